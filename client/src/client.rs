@@ -281,6 +281,8 @@ impl Client {
     }
 
     /// Asks the leader to hand over, to `node` or to the voter that is furthest. Answers to whom.
+    ///
+    /// A voter that the leader does not hear, as one that has just been started, is waited for until the timeout.
     pub async fn transfer(&self, node: Option<u64>) -> Result<u64> {
         match self.call(Request::Transfer { node }).await? {
             Response::Transferring { node } => Ok(node),

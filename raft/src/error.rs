@@ -118,10 +118,16 @@ pub enum TransferError {
     /// Ask the leader.
     #[error("not the leader")]
     NotLeader { leader: Option<NodeId> },
-    /// Only a voter that is heard can take over.
-    #[error("node {target} is no voter that is heard")]
+    /// Only another voter can take over.
+    #[error("node {target} is not one of the other voters")]
     NotEligible { target: NodeId },
-    /// No other voter is heard.
+    /// The voter is not heard, or is in doubt; retry in a moment.
+    #[error("node {target} is not heard, or has no say yet")]
+    Unheard { target: NodeId },
+    /// There is no other voter.
+    #[error("there is no other voter")]
+    Alone,
+    /// No other voter is heard; retry in a moment.
     #[error("no other voter is heard")]
     Nobody,
     /// A transfer is under way.

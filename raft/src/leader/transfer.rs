@@ -29,9 +29,15 @@ impl Leader {
         if let Some(Transfer { target, .. }) = self.transfer {
             return Err(TransferError::Pending { target });
         }
+        let voters = core.log.membership().voters.ids.iter();
+        let others: Vec<NodeId> = voters.copied().filter(|&id| id != core.config.id).collect();
         let target = match target {
             Some(target) if self.can_take_over(core, target) => target,
+            Some(target) if others.contains(&target) => {
+                return Err(TransferError::Unheard { target });
+            }
             Some(target) => return Err(TransferError::NotEligible { target }),
+            None if others.is_empty() => return Err(TransferError::Alone),
             None => self.furthest(core, None).ok_or(TransferError::Nobody)?,
         };
         let deadline = core.ticks() + core.election_timeout();

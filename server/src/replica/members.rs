@@ -87,6 +87,11 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     }
 
     fn hand_over(&mut self, node: Option<u64>) -> Result<Response, protocol::Error> {
+        // The target may have been elected while its client was asking again and again.
+        let NodeId(own) = self.raft.id();
+        if node == Some(own) && self.raft.transfer_target().is_none() {
+            return Ok(Response::Transferring { node: own });
+        }
         match self.raft.transfer(node.map(NodeId)) {
             Ok(NodeId(target)) => {
                 if self.deadlines.has_unheard() {
@@ -102,8 +107,11 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                 Ok(Response::Transferring { node: target })
             }
             Err(error) => {
-                let message = format!("leadership stays here: {error}");
-                Err(protocol::Error::not_done(ErrorCode::BadRequest, message))
+                // All else may pass, and clients wait for that: a voter that has just started is not heard yet.
+                let is_refused =
+                    matches!(error, TransferError::NotEligible { .. } | TransferError::Alone);
+                let code = if is_refused { ErrorCode::BadRequest } else { ErrorCode::Unavailable };
+                Err(protocol::Error::not_done(code, format!("leadership stays here: {error}")))
             }
         }
     }

@@ -12,6 +12,7 @@ mod resume;
 mod rot;
 mod self_check;
 mod space;
+mod transfers;
 mod watches;
 
 use std::sync::atomic::Ordering;
