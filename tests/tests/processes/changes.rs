@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use client::{Client, MemberChange, MemberRole, Members};
+use protocol::ErrorCode;
 use tests::cluster::{Cluster, PATIENCE};
 use tests::workload::Running;
 
-use super::{judge, loaded, run, three_nodes};
+use super::{formed, judge, loaded, run, three_nodes};
 
 /// Looks at the members until they are as wanted.
 async fn members_until(client: &Client, is_done: impl Fn(&Members) -> bool) -> Members {
@@ -117,5 +118,34 @@ fn leadership_goes_where_it_is_asked_to_go() {
             report("leadership handed over", &load).await;
         }
         judge(&load.finish().await);
+    });
+}
+
+/// A script restarted a node and handed over to it. The leader was not linked to it yet, and called that a bad request.
+#[test]
+fn transfer_waits_for_a_voter_that_has_just_been_started() {
+    run(async {
+        let mut cluster = three_nodes();
+        let target = formed(&cluster).await % 3 + 1;
+        let client = cluster.client().with_timeout(PATIENCE);
+        cluster.kill(target);
+        members_until(&client, |members| {
+            members
+                .members
+                .iter()
+                .any(|member| member.peer.node == target && !member.peer.connected)
+        })
+        .await;
+        let hasty = client.with_timeout(Duration::from_millis(300));
+        // On a busy machine the time may be over before the leader has said why.
+        loop {
+            let error = hasty.transfer(Some(target)).await.unwrap_err();
+            assert_eq!(error.code(), ErrorCode::Timeout, "{error}");
+            if error.to_string().contains(&format!("node {target} is not heard")) {
+                break;
+            }
+        }
+        cluster.start_node(target);
+        assert_eq!(client.transfer(Some(target)).await, Ok(target));
     });
 }

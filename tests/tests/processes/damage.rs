@@ -48,6 +48,7 @@ fn value_that_has_rotted_on_the_leader_is_read_from_a_peer() {
         for (key, value) in values {
             client.put(key, value.clone()).await.unwrap();
         }
+        cluster.converged().await;
         push_out_of_memory(&client).await;
         for (_, value) in values {
             rot(&first_slot(&cluster, leader), value);

@@ -40,8 +40,15 @@ fn three_nodes() -> Cluster {
     Cluster::start(PROGRAM, 3, &["--slot-bytes", "8MiB"])
 }
 
-async fn loaded(cluster: &Cluster) -> Running {
+/// The leader, once every node is a member and has its log. A majority elects one while the last node is still starting.
+async fn formed(cluster: &Cluster) -> u64 {
     cluster.leader().await;
+    while cluster.converged().await == 0 {}
+    cluster.leader().await
+}
+
+async fn loaded(cluster: &Cluster) -> Running {
+    formed(cluster).await;
     let load = Workload::default().start(&cluster.client());
     load.progress(200, PATIENCE).await;
     load

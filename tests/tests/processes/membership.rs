@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tests::cluster::{Cluster, PATIENCE};
 
-use super::{PROGRAM, judge, loaded, run, three_nodes};
+use super::{PROGRAM, formed, judge, loaded, run, three_nodes};
 
 #[test]
 fn wiped_node_refuses_to_start_and_the_others_go_on() {
@@ -28,7 +28,7 @@ fn wiped_node_refuses_to_start_and_the_others_go_on() {
 fn second_process_on_a_directory_is_refused() {
     run(async {
         let cluster = three_nodes();
-        cluster.leader().await;
+        formed(&cluster).await;
         // Ports of its own, but the directory of node 1.
         let ports = [("--listen", "127.0.0.1:17990"), ("--peer-listen", "127.0.0.1:17991")];
         let output = cluster.command_with(1, &ports).output().expect("the program runs");
@@ -60,7 +60,7 @@ fn port_in_use_is_named_with_its_flag_and_nothing_is_written() {
 fn directory_of_another_node_is_refused_and_left_as_it_was() {
     run(async {
         let mut cluster = three_nodes();
-        cluster.leader().await;
+        formed(&cluster).await;
         cluster.stop(1);
         cluster.stop(2);
         let data = cluster.data(2);
@@ -92,7 +92,7 @@ fn cluster_of_one_serves_alone() {
 fn founded_node_whose_peers_are_not_the_members_does_not_start() {
     run(async {
         let mut cluster = three_nodes();
-        cluster.leader().await;
+        formed(&cluster).await;
         assert!(cluster.stop(1).success());
         let peer = |id| format!("{id}={}", cluster.peer_endpoint(id));
         for (peers, names) in [
@@ -121,7 +121,7 @@ fn founded_node_whose_peers_are_not_the_members_does_not_start() {
 fn links_between_followers_stay() {
     run(async {
         let cluster = three_nodes();
-        cluster.leader().await;
+        formed(&cluster).await;
         tokio::time::sleep(Duration::from_secs(7)).await;
         for id in cluster.ids() {
             let log = cluster.log(id);

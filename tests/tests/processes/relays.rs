@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use client::{Client, ClientOptions, Wait};
+use protocol::ErrorCode;
 use tests::cluster::{Cluster, PATIENCE};
 use tests::workload::Workload;
 use tokio::net::TcpListener;
 
-use super::{PROGRAM, judge, run};
+use super::{PROGRAM, formed, judge, run};
 
 /// What stands before the addresses that nodes name.
 #[derive(Clone, Copy)]
@@ -36,12 +37,27 @@ async fn behind(wall: Wall) -> Cluster {
 
 /// One that does not lead.
 async fn follower(cluster: &Cluster) -> u64 {
-    cluster.leader().await % 3 + 1
+    formed(cluster).await % 3 + 1
 }
 
 fn client_of(cluster: &Cluster, id: u64) -> Client {
     let client = Client::connect(&[cluster.endpoint(id)], ClientOptions::default());
     client.expect("the endpoint is well-formed")
+}
+
+/// Who leads, after `own` has handed over if it did.
+async fn leader_other_than(cluster: &Cluster, own: u64) -> u64 {
+    let client = client_of(cluster, own).with_timeout(Duration::from_secs(1));
+    loop {
+        let leader = cluster.leader().await;
+        if leader != own {
+            return leader;
+        }
+        // It may have handed over by now, and this request is not relayed.
+        if let Err(error) = client.transfer(Some(own % 3 + 1)).await {
+            assert_eq!(error.code(), ErrorCode::Timeout, "{error}");
+        }
+    }
 }
 
 #[test]
@@ -53,11 +69,7 @@ fn all_requests_go_through_one_node_while_one_leader_after_the_other_is_killed()
         let load = Workload::default().start_at(&client, &[cluster.endpoint(own)]);
         load.progress(200, PATIENCE).await;
         for _ in 0..3 {
-            let leader = cluster.leader().await;
-            if leader == own {
-                client.transfer(Some(own % 3 + 1)).await.unwrap();
-                continue;
-            }
+            let leader = leader_other_than(&cluster, own).await;
             cluster.kill(leader);
             load.progress(200, PATIENCE).await;
             cluster.start_node(leader);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tests::cluster::{Cluster, PATIENCE};
 use tests::workload::Workload;
 
-use super::{PROGRAM, judge, run};
+use super::{PROGRAM, formed, judge, run};
 
 /// Checkpoints every 2 MiB of 1 MiB slots: the log that an absent follower needs is soon recycled.
 const SMALL: [&str; 6] =
@@ -15,7 +15,7 @@ const SMALL: [&str; 6] =
 fn follower_that_missed_recycled_log_is_fed_a_snapshot_under_load() {
     run(async {
         let mut cluster = Cluster::start(PROGRAM, 3, &SMALL);
-        let leader = cluster.leader().await;
+        let leader = formed(&cluster).await;
         let load = Workload::default().start(&cluster.client());
         let follower = leader % 3 + 1;
         cluster.kill(follower);
