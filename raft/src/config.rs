@@ -18,8 +18,9 @@ pub struct Config {
     pub tick: Micros,
     /// The interval of a leader's heartbeats. At least 1.
     pub heartbeat_ticks: u32,
-    /// The election timeout E: a follower waits between E and 2 E ticks for its leader; a leader
-    /// that hears no quorum for E steps down. At least 3 heartbeats.
+    /// The election timeout E: a follower waits between E and 1.5 E ticks for a silent leader, and
+    /// up to 2 E for an election; a leader that hears no quorum for E steps down. At least 3
+    /// heartbeats.
     pub election_ticks: u32,
     /// Entries sent to one peer and not acknowledged, in bytes. At least `append_bytes_max`.
     pub window_bytes_max: u64,

@@ -26,7 +26,8 @@ pub enum Message {
         /// The follower has acknowledged the log up to here.
         match_index: LogIndex,
         round: Round,
-        /// The leader's clock when it was sent; comes back unchanged.
+        /// The leader's clock when it was sent; comes back unchanged. 0 if no lease will rest on
+        /// the answer.
         sent_at: Micros,
     },
     /// The follower's answer to a heartbeat. It does not wait for the disk.

@@ -128,4 +128,6 @@ mutants! {
     LostPeerCounts lost_peer_counts
     /// Others hear that a long entry is committed while its leader still applies it.
     LongEntryTold long_entry_told
+    /// A follower whose connection breaks gives up a leader that may have a lease.
+    LeaseEndsWithLink lease_ends_with_link
 }

@@ -2,6 +2,7 @@
 
 mod common;
 mod explore;
+mod failover;
 mod model;
 #[cfg(feature = "mutants")]
 mod mutants;

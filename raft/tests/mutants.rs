@@ -13,7 +13,8 @@ use raft::{Config, Mutant};
 const SEEDS_MAX: u64 = 6_000;
 
 /// Those that chance seldom meets.
-const STORIES: [(Mutant, Story); 8] = [
+const STORIES: [(Mutant, Story); 9] = [
+    (Mutant::LeaseEndsWithLink, stories::lease_outlasts_the_connections_of_its_leader),
     (Mutant::StaleRejectionLowers, stories::stale_refusal_does_not_move_the_search),
     (Mutant::LeaseKeptInTransfer, stories::lease_is_void_once_leadership_was_offered),
     (Mutant::VotesInDoubt, stories::member_in_doubt_votes_for_nobody),

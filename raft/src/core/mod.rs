@@ -16,6 +16,7 @@ use crate::core::apply::Replay;
 use crate::core::doubt::Doubt;
 use crate::core::install::Install;
 use crate::core::log::Log;
+use crate::core::time::Turns;
 use crate::mutant::Bugs;
 use crate::rng::Rng;
 use crate::{
@@ -55,6 +56,7 @@ pub(crate) struct Core {
     ticks: u64,
     /// The tick at which this node asks for an election, unless it leads.
     election_at: u64,
+    turns: Option<Turns>,
     /// Where reads rest on leases, no other node than the last leader gets a vote before this tick.
     vote_withheld_until: u64,
     /// The tick since which no node leads, as far as this one knows. Lies ahead while it hears a
@@ -113,6 +115,7 @@ impl Core {
         self.term = term;
         self.vote = vote;
         self.vote_reply_due = None;
+        self.end_turns();
         if let Some(install) = &mut self.install {
             install.is_outdated = true;
         }

@@ -142,6 +142,7 @@ impl Core {
             now: Micros(0),
             ticks: 0,
             election_at: 0,
+            turns: None,
             // It may have answered a leader right before it went down.
             vote_withheld_until: u64::from(config.election_ticks),
             leaderless_since: u64::from(config.election_ticks),

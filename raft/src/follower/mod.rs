@@ -9,13 +9,25 @@ use crate::{
     SnapshotMeta, StepError,
 };
 
+/// Whether the leader may rest a lease on this node's answers, by what its heartbeats have said.
+/// It only moves down this list.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+enum LeaderLease {
+    /// None has come. This node may have answered one before it started.
+    Unknown,
+    /// None has named a time that a lease could be counted from.
+    Waived,
+    Possible,
+}
+
 /// See the module.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Follower {
     /// The leader of the current term, if it is known.
     leader: Option<NodeId>,
-    /// The tick at which it was last heard.
-    heard: u64,
+    /// The tick at which it was last heard, unless it was given up since.
+    heard: Option<u64>,
+    leader_lease: LeaderLease,
     /// Up to here the log is known to equal the leader's.
     matched: LogIndex,
     /// The newest acknowledgement over the present connection to the leader.
@@ -31,7 +43,8 @@ impl Follower {
     pub(crate) fn new(core: &Core) -> Follower {
         Follower {
             leader: None,
-            heard: 0,
+            heard: None,
+            leader_lease: LeaderLease::Unknown,
             matched: core.commit_index(),
             acknowledged: None,
             answer_from: None,
@@ -50,12 +63,12 @@ impl Follower {
 
     /// Notes that the leader of the current term is alive.
     pub(crate) fn hear(&mut self, core: &Core, leader: NodeId) {
-        (self.leader, self.heard) = (Some(leader), core.ticks());
+        (self.leader, self.heard) = (Some(leader), Some(core.ticks()));
     }
 
     /// A follower without a vote keeps its last leader for ever, but does not hear it.
     pub(crate) fn hears_its_leader(&self, core: &Core) -> bool {
-        self.leader.is_some() && core.is_recent(self.heard)
+        self.heard.is_some_and(|heard| core.is_recent(heard))
     }
 
     /// A connection is gone. If it was the leader's, so are the answers that were given or owed
@@ -64,6 +77,17 @@ impl Follower {
         if self.leader == Some(peer) {
             (self.acknowledged, self.answer_from) = (None, None);
             core.answer_reads(self.questions.drain(), Err(ReadError::Unanswered));
+        }
+    }
+
+    /// A connection has broken, and no other has taken its place. A leader whose process has ended
+    /// is not worth an election timeout, and one that lives is kept by those who still hear it. But
+    /// a lease counts on this node to wait, whatever becomes of the connection (P29).
+    pub(crate) fn suspect(&mut self, core: &mut Core, peer: NodeId) {
+        let is_free = self.leader_lease == LeaderLease::Waived && !core.withholds_vote();
+        if self.leader == Some(peer) && (is_free || core.bugs().lease_ends_with_link()) {
+            self.heard = None;
+            core.begin_turns();
         }
     }
 
@@ -130,7 +154,7 @@ impl Follower {
 
     /// Heartbeats are answered at once: nothing in the answer depends on the disk.
     pub(crate) fn handle_heartbeat(
-        &self,
+        &mut self,
         core: &mut Core,
         (commit, match_index): (LogIndex, LogIndex),
         (round, sent_at): (Round, Micros),
@@ -138,6 +162,8 @@ impl Follower {
         core.look_for_loss(match_index);
         core.commit_to(commit.min(self.committable_index(core)));
         core.heard_heartbeat();
+        let said = if sent_at == Micros(0) { LeaderLease::Waived } else { LeaderLease::Possible };
+        self.leader_lease = self.leader_lease.max(said);
         self.answer(core, core.heartbeat_reply(round, sent_at));
     }
 
@@ -250,7 +276,7 @@ impl Follower {
     pub(crate) fn rest(&mut self, core: &Core) {
         if self.leader.is_some() {
             // It takes part in elections: not to answer looks like a lost question.
-            self.heard = core.long_ago();
+            (self.heard, self.leader_lease) = (Some(core.long_ago()), LeaderLease::Unknown);
             // It owes an answer, as if it had been asked again.
             (self.acknowledged, self.answer_from) = (None, Some(LogIndex(0)));
         }

@@ -280,7 +280,8 @@ impl Progress {
 
     /// Reports no commit beyond the acknowledged entries: the peer may hold others there.
     pub(super) fn send_heartbeat(&self, core: &mut Core, commit: LogIndex) {
-        let (term, round, sent_at) = (core.term(), core.round(), core.now());
+        let (term, round) = (core.term(), core.round());
+        let sent_at = if core.config.lease.is_some() { core.now() } else { Micros(0) };
         let (match_index, commit) = (self.match_index, commit.min(self.match_index));
         core.send(self.id, Message::Heartbeat { term, commit, match_index, round, sent_at });
     }

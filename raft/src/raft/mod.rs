@@ -223,7 +223,7 @@ impl Raft {
         match &mut self.role {
             Role::Leader(leader) => leader.receives_from(core, from),
             Role::Follower(follower) if follower.leader() == Some(from) => {
-                core.reset_election_timer();
+                core.wait_for_leader();
                 core.send(from, core.heartbeat_reply(Round(0), Micros(0))); // Of no heartbeat.
             }
             Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) => {}
@@ -248,7 +248,7 @@ impl Raft {
         if let Some(leader) = known.filter(|&leader| leader != from) {
             return Err(StepError::TwoLeaders { from, leader, term: self.core.term() });
         }
-        self.core.reset_election_timer();
+        self.core.wait_for_leader();
         let has_missed_it = matches!(self.role, Role::PreCandidate(_));
         if known.is_none() {
             self.change_role(Some(Next::Follower { term: self.core.term() }));
@@ -306,8 +306,8 @@ impl Raft {
     /// Requires: `link` was never used before for this peer, which is not this node.
     pub fn peer_up(&mut self, peer: NodeId, link: Link) {
         assert!(peer != self.id());
-        if let Some(old) = self.core.link_to(peer) {
-            self.peer_lost(peer, old);
+        if self.core.link_to(peer).is_some() {
+            self.forget_link(peer);
         }
         let core = &mut self.core;
         core.peer_up(peer, link);
@@ -320,12 +320,20 @@ impl Raft {
     }
 
     /// The connection is gone, and with it everything that was under way on it. One that is not
-    /// the current one is ignored.
+    /// the current one is ignored. If it was that of a leader without leases, this node takes part
+    /// in elections at once, and soon asks for one.
     pub fn peer_lost(&mut self, peer: NodeId, link: Link) {
-        let core = &mut self.core;
-        if core.link_to(peer) != Some(link) {
+        if self.core.link_to(peer) != Some(link) {
             return;
         }
+        self.forget_link(peer);
+        if let Role::Follower(follower) = &mut self.role {
+            follower.suspect(&mut self.core, peer);
+        }
+    }
+
+    fn forget_link(&mut self, peer: NodeId) {
+        let core = &mut self.core;
         core.peer_lost(peer);
         match &mut self.role {
             Role::Leader(leader) => leader.peer_lost(core, peer),

@@ -193,3 +193,23 @@ pub(crate) fn loss_of_what_was_acknowledged_and_not_committed_is_seen(
         assert_eq!(world.raft(1).commit_index(), committed);
     }
 }
+
+/// Node 1 alone is configured with leases. Its connections break, and it lives on and reads: the others
+/// must not commit anything before its lease is over.
+pub(crate) fn lease_outlasts_the_connections_of_its_leader(configure: &dyn Fn(&mut Config)) {
+    let mut world = world(3, configure, |config| {
+        config.lease = (config.id == NodeId(1)).then(|| config.lease_max());
+    });
+    world.elect(1);
+    world.ticks(1, u64::from(world.nodes[0].config.heartbeat_ticks));
+    world.settle();
+    world.cut(1, 2);
+    world.cut(1, 3);
+    for _ in 0..15 {
+        (1..=3).for_each(|id| world.tick(id));
+        world.settle();
+        world.read(1).unwrap();
+        world.ready(1);
+        assert_eq!(world.node(1).open_reads(), 0, "it has a lease");
+    }
+}

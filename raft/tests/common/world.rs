@@ -358,9 +358,13 @@ impl World {
 
     /// `id` notices that its connection to `peer` is gone.
     pub(crate) fn lose(&mut self, id: u64, peer: u64) {
+        let has_leases = self.node(peer).config.lease.is_some();
         let node = self.node(id);
         let Some(link) = node.links.remove(&NodeId(peer)) else { return };
         let Some(raft) = &mut node.raft else { return };
+        if raft.leader() == Some(NodeId(peer)) && !has_leases {
+            node.contact = None;
+        }
         raft.peer_lost(NodeId(peer), link);
         let Some(status) = raft.peers().find(|status| status.id.0 == peer) else { return };
         assert_eq!(status.inflight_bytes, 0, "a lost connection still carries entries");

@@ -648,6 +648,11 @@ impl Node {
                     .say(ground.now_us(), format_args!("node {id} hears node {from}: {message:?}"));
                 ground.oracle.heard(id, *from, message);
             }
+            if let Input::PeerLost { peer, .. } = input
+                && !self.plan.has_leases()
+            {
+                ground.oracle.unlinked(id, *peer);
+            }
         }
         process.inbox.append(&mut process.links.inputs);
         self.take_requests(ground.now_us());

@@ -376,6 +376,15 @@ impl Oracle {
         }
     }
 
+    /// `node` has lost its link to `peer`, which has no leases: if that is its leader, it may vote at once.
+    pub fn unlinked(&mut self, node: NodeId, peer: NodeId) {
+        if let Some((term, led_us)) = self.led.get_mut(&node)
+            && self.leaders.get(term).is_some_and(|leader| leader.0 == peer)
+        {
+            *led_us = None;
+        }
+    }
+
     /// `node` has heard of this term, or its leader at that time. The rule of earlier leaders is over for it.
     fn hears_of(&mut self, node: NodeId, term: u64, led_us: Option<u64>) {
         let newest = self.led.entry(node).or_default();

@@ -1,0 +1,146 @@
+//! How soon a leader is replaced, and when it is not (`docs/raft.md`, rules C6 and D9).
+
+use raft::{Config, Link, NodeId, RoleKind, Term};
+
+use crate::common::stories;
+use crate::common::world::World;
+
+const TURN_TICKS: u64 = 5;
+const ELECTION_TICKS: u64 = 25;
+
+/// Node 1 leads term 1, and all have just answered its heartbeat.
+fn led(count: u64, seed: u64) -> World {
+    let mut world = World::new(count, seed, Config::new);
+    world.elect(1);
+    world.ticks(1, TURN_TICKS);
+    world.settle();
+    world
+}
+
+/// Time passes for these nodes, and they hear each other.
+fn pass(world: &mut World, ids: &[u64], ticks: u64) {
+    for _ in 0..ticks {
+        for &id in ids {
+            world.tick(id);
+        }
+        world.settle_among(ids);
+    }
+}
+
+#[track_caller]
+fn expect_leader(world: &mut World, id: u64, term: u64) {
+    assert_eq!((world.leader(), world.raft(id).term()), (Some(id), Term(term)));
+}
+
+/// Node 2 lacks an entry that node 3 has.
+fn with_node_2_behind() -> World {
+    let mut world = led(3, 7);
+    world.propose(1).expect("it leads");
+    world.settle_among(&[1, 3]);
+    world
+}
+
+#[test]
+fn killed_leader_is_replaced_at_the_next_tick_by_one_election() {
+    for count in [3, 4, 5] {
+        let (mut world, rest) = (led(count, 7), (2..=count).collect::<Vec<_>>());
+        world.crash(1, 0, 0);
+        pass(&mut world, &rest, 1);
+        expect_leader(&mut world, 2, 2);
+        pass(&mut world, &rest, 4 * ELECTION_TICKS);
+        expect_leader(&mut world, 2, 2);
+    }
+}
+
+#[test]
+fn voter_that_is_down_has_no_turn() {
+    let mut world = led(5, 7);
+    world.crash(2, 0, 0);
+    world.crash(1, 0, 0);
+    pass(&mut world, &[3, 4, 5], 1);
+    expect_leader(&mut world, 3, 2);
+}
+
+#[test]
+fn follower_with_the_shorter_log_costs_one_turn() {
+    let mut world = with_node_2_behind();
+    world.crash(1, 0, 0);
+    pass(&mut world, &[2, 3], 1 + TURN_TICKS);
+    expect_leader(&mut world, 3, 2);
+}
+
+/// The only node that can win is refused at its first turn.
+#[test]
+fn follower_that_learns_of_the_break_later_is_asked_again() {
+    let mut world = with_node_2_behind();
+    world.lose(3, 1);
+    pass(&mut world, &[2, 3], 1 + TURN_TICKS);
+    assert_eq!(world.node(3).role(), RoleKind::PreCandidate);
+    world.crash(1, 0, 0);
+    pass(&mut world, &[2, 3], 2 * TURN_TICKS);
+    expect_leader(&mut world, 3, 2);
+}
+
+#[test]
+fn candidate_with_a_slow_disk_is_not_overtaken_at_a_later_turn() {
+    let mut world = led(3, 7);
+    world.node(2).disk_hangs = true;
+    world.crash(1, 0, 0);
+    pass(&mut world, &[2, 3], 4 * TURN_TICKS);
+    world.node(2).disk_hangs = false;
+    world.settle();
+    expect_leader(&mut world, 2, 2);
+}
+
+#[test]
+fn links_that_break_one_after_the_other_depose_nobody() {
+    let mut world = led(3, 7);
+    for (id, ticks) in [(2, 0), (3, 2 * TURN_TICKS), (2, 4 * ELECTION_TICKS), (3, 1)] {
+        world.cut(1, id);
+        pass(&mut world, &[1, 2, 3], ticks);
+        world.connect(1, id);
+        world.settle();
+        expect_leader(&mut world, 1, 1);
+    }
+}
+
+#[test]
+fn link_that_is_replaced_is_not_broken() {
+    let mut world = led(3, 7);
+    world.raft(2).peer_up(NodeId(1), Link(99));
+    world.ticks(2, ELECTION_TICKS - 1);
+    assert!(world.raft(2).hears_a_leader());
+}
+
+#[test]
+fn broken_link_to_another_follower_changes_nothing() {
+    let mut world = led(3, 7);
+    world.cut(2, 3);
+    world.ticks(2, ELECTION_TICKS - 1);
+    assert!(world.raft(2).hears_a_leader());
+}
+
+#[test]
+fn leader_that_has_not_said_yet_whether_it_has_leases_is_waited_for() {
+    let mut world = World::new(3, 7, Config::new);
+    world.elect(1);
+    world.crash(1, 0, 0);
+    pass(&mut world, &[2, 3], ELECTION_TICKS - 1);
+    assert_eq!(world.leader(), None);
+}
+
+#[test]
+fn lease_outlasts_the_connections_of_its_leader() {
+    stories::lease_outlasts_the_connections_of_its_leader(&|_| {});
+}
+
+#[test]
+fn silent_leader_is_waited_for_between_one_election_timeout_and_one_and_a_half() {
+    for seed in 0..50 {
+        let mut world = led(3, seed);
+        world.ticks(2, ELECTION_TICKS - 1);
+        assert_eq!(world.node(2).role(), RoleKind::Follower);
+        world.ticks(2, 1 + ELECTION_TICKS / 2);
+        assert_eq!(world.node(2).role(), RoleKind::PreCandidate);
+    }
+}
