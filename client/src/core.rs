@@ -21,6 +21,7 @@ mod calls;
 mod conn;
 mod endpoints;
 mod leader;
+mod lookout;
 mod problems;
 mod replies;
 mod session;
@@ -195,6 +196,8 @@ enum Role {
     KeepAlive(SessionKey),
     /// The client itself, which asks for the other nodes.
     Survey,
+    /// The client itself, which looks for the successor of a silent leader.
+    Lookout,
 }
 
 /// The client, without I/O. See the module's description.
@@ -290,7 +293,7 @@ impl Core {
         let conns = self.conns.values().map(Conn::wake_at);
         let sessions = self.sessions.values().map(Session::wake_at);
         let earliest = conns.chain(sessions).fold(deadline, Micros::min);
-        let earliest = earliest.min(self.pinned_wake_at());
+        let earliest = earliest.min(self.pinned_wake_at()).min(self.lookout_wake_at());
         if self.waiting.is_empty() { earliest } else { earliest.min(self.leader_wake_at()) }
     }
 
@@ -299,6 +302,7 @@ impl Core {
         self.expire_calls(now);
         self.tick_sessions(now);
         self.tick_conns(now);
+        self.tick_lookout(now);
         self.send_waiting(now);
     }
 

@@ -38,7 +38,12 @@ impl Core {
             }
             Some(Role::Open(session)) => self.lose_session(session, "nobody waited for it"),
             Some(
-                Role::Caller | Role::Orphan | Role::Close(_) | Role::KeepAlive(_) | Role::Survey,
+                Role::Caller
+                | Role::Orphan
+                | Role::Close(_)
+                | Role::KeepAlive(_)
+                | Role::Survey
+                | Role::Lookout,
             )
             | None => {}
         }
@@ -269,6 +274,7 @@ impl Core {
             }
             Role::KeepAlive(session) => self.finish_keep_alive(session, pending.sent_at, result),
             Role::Survey => self.finish_survey(result),
+            Role::Lookout => {}
         }
     }
 

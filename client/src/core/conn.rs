@@ -21,6 +21,11 @@ const PING_AFTER_US: u64 = 400_000;
 const PING_WATCHED_AFTER_US: u64 = 5_000_000;
 /// How long the node may take for a sign of life, besides what the line needs.
 const PONG_US_MAX: u64 = 600_000;
+/// After how long a silence, with an answer due, other nodes are asked whether they lead: with the default election timeout
+/// none does earlier.
+const LOOK_AROUND_AFTER_US: u64 = 250_000;
+/// They are asked again whenever the silence has grown by this part.
+const LOOK_AROUND_PARTS: u64 = 10;
 /// After how long without use a connection to a node that does not lead is closed.
 const IDLE_US_MAX: u64 = 10_000_000;
 
@@ -191,6 +196,10 @@ pub(super) struct Conn {
     /// When the phase began, or when there was a sign of life last, or something was sent while
     /// nothing waited.
     quiet_since: Micros,
+    /// The same, but what may wait for ever counts as nothing.
+    owes_since: Micros,
+    /// When other nodes were last asked whether they lead.
+    looked_around_at: Micros,
     /// Since when a sign of life is overdue.
     pinged_at: Option<Micros>,
     /// Whether a ping has no answer yet: it may be behind what was sent before it.
@@ -219,6 +228,8 @@ impl Conn {
             phase_began_at: now,
             is_late: false,
             quiet_since: now,
+            owes_since: now,
+            looked_around_at: now,
             pinged_at: None,
             has_ping: false,
             greeting_us: 0,
@@ -304,6 +315,9 @@ impl Conn {
         if self.sent.is_empty() {
             self.quiet_since = now;
         }
+        if !self.owes_answer() {
+            self.owes_since = now;
+        }
         self.has_ping |= what == SentWhat::Ping;
         self.waiting += usize::from(what.may_wait());
         self.watches += usize::from(what.class() == Some(Class::Watch));
@@ -314,7 +328,31 @@ impl Conn {
     /// The other side lives: something arrived, or what waited to be sent moves on.
     pub(super) fn heard(&mut self, now: Micros) {
         self.quiet_since = now;
+        self.owes_since = now;
         self.pinged_at = None;
+    }
+
+    fn owes_answer(&self) -> bool {
+        self.sent.len() > self.waiting
+    }
+
+    /// From when on the node has been silent for so long that another one may lead.
+    pub(super) fn suspected_at(&self) -> Micros {
+        if self.owes_answer() {
+            self.owes_since.plus(LOOK_AROUND_AFTER_US.max(self.greeting_us.saturating_mul(2)))
+        } else {
+            Micros::NEVER
+        }
+    }
+
+    /// When other nodes are to be asked whether they lead.
+    pub(super) fn look_around_at(&self) -> Micros {
+        let silent_us = self.looked_around_at.since(self.owes_since);
+        self.suspected_at().max(self.looked_around_at.plus(silent_us / LOOK_AROUND_PARTS))
+    }
+
+    pub(super) fn looked_around(&mut self, now: Micros) {
+        self.looked_around_at = now;
     }
 
     /// Everything that waits for a reply: none will come.

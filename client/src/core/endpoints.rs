@@ -85,6 +85,12 @@ impl Endpoints {
         self.leader
     }
 
+    /// All but that one.
+    pub(super) fn others(&self) -> impl Iterator<Item = usize> + use<> {
+        let leader = self.leader;
+        (0..self.all.len()).filter(move |other| *other != leader)
+    }
+
     pub(super) fn set_leader(&mut self, endpoint: usize) {
         assert!(endpoint < self.all.len());
         self.leader = endpoint;

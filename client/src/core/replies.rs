@@ -109,6 +109,9 @@ impl Core {
         if let Response::Error(refusal) = response {
             return self.refused(now, conn, ticket, refusal);
         }
+        if let Response::Status(status) = &response {
+            self.heed_status(now, conn, status);
+        }
         self.leader_answered(conn);
         if std::mem::take(&mut self.knows_one) {
             let endpoint = Some(self.conn(conn).endpoint);

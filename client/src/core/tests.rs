@@ -15,6 +15,7 @@ use super::{Call, ConnId, Core, Micros, Output, SessionKey, Target, Ticket};
 use crate::Error;
 
 mod locks;
+mod lookout;
 mod relays;
 mod revisions;
 mod sessions;
@@ -571,9 +572,12 @@ fn silent_node_is_pinged_then_given_up_and_the_read_goes_elsewhere() {
     world.take("a:1");
     world.advance(500 * MS);
     assert_eq!(world.take("a:1").request, Request::Ping);
-    world.advance(600 * MS);
-    assert!(!world.links.contains_key("a:1"));
+    world.advance(400 * MS);
     world.welcome("b:1", 2, None);
+    // It does not say whether it leads, so the silence alone decides.
+    assert_eq!(world.take("b:1").request, Request::Status);
+    world.advance(200 * MS);
+    assert!(!world.links.contains_key("a:1"));
     let got = Response::Get { revision: 5, item: None };
     world.answer("b:1", got.clone());
     assert_eq!(world.result(ticket), Ok(got));

@@ -5,7 +5,7 @@ use protocol::{DiskStatus, NodeStatus, PeerState, PeerStatus, Role};
 use super::*;
 
 /// What a node tells that has these peers.
-fn status(peers: &[&str]) -> Response {
+pub(super) fn status(peers: &[&str]) -> Response {
     let peer = |(node, addr): (u64, &&str)| PeerStatus {
         node,
         addr: (*addr).to_owned(),

@@ -1,0 +1,67 @@
+//! A leader that falls silent, and breaks no connection.
+
+use protocol::Role;
+
+use super::*;
+
+fn status(node: u64, role: Role) -> Response {
+    let Response::Status(mut status) = survey::status(&[]) else { unreachable!() };
+    (status.node, status.role) = (node, role);
+    Response::Status(status)
+}
+
+/// Node 1 has not answered this request for so long that node 2, which follows it, is asked.
+fn unanswered(request: Request) -> (World, Ticket) {
+    let mut world = World::new(&["a:1", "b:1"]);
+    let ticket = world.call(request, 5_000 * MS);
+    world.welcome("a:1", 1, None);
+    world.advance(249 * MS);
+    assert_eq!(world.connects, ["a:1"]);
+    world.advance(MS);
+    world.welcome("b:1", 2, Some((1, "a:1")));
+    (world, ticket)
+}
+
+/// The cluster had a new leader after 300 ms, and its clients waited a second for the old one.
+#[test]
+fn what_can_be_repeated_goes_to_the_successor_as_soon_as_there_is_one() {
+    let (mut world, _) = unanswered(get());
+    assert_eq!(world.answer("b:1", status(2, Role::Follower)), Request::Status);
+    assert!(!world.has_request("b:1"));
+    world.advance(25 * MS);
+    world.answer("b:1", status(2, Role::Leader));
+    assert_eq!(world.take("b:1").request, get());
+}
+
+#[test]
+fn write_without_a_session_still_waits_for_its_answer_and_later_ones_do_not() {
+    let (mut world, first) = unanswered(put());
+    world.answer("b:1", status(2, Role::Leader));
+    let second = world.call(put(), 5_000 * MS);
+    world.answer("b:1", PUT_DONE);
+    assert_eq!(world.result(second), Ok(PUT_DONE));
+    world.answer("a:1", PUT_DONE);
+    assert_eq!(world.result(first), Ok(PUT_DONE));
+}
+
+#[test]
+fn leader_that_has_spoken_meanwhile_is_kept() {
+    let (mut world, _) = unanswered(get());
+    world.core.progressed(world.now, world.link("a:1"));
+    world.answer("b:1", status(2, Role::Leader));
+    assert!(world.has_request("a:1") && !world.has_request("b:1"));
+}
+
+#[test]
+fn leader_under_another_address_is_not_its_own_successor() {
+    let (mut world, _) = unanswered(get());
+    world.answer("b:1", status(1, Role::Leader));
+    assert!(world.has_request("a:1") && !world.has_request("b:1"));
+}
+
+#[test]
+fn node_has_one_question_to_answer_at_a_time() {
+    let (mut world, _) = unanswered(get());
+    world.advance(300 * MS);
+    assert_eq!(world.arrived_at("b:1").len(), 1);
+}
