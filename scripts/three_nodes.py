@@ -17,8 +17,17 @@ from single_node import ROOT, build
 class Cluster:
     """Founded by three nodes with these flags. Its data lies under target/ and goes with it."""
 
-    def __init__(self, name: str, base_port: int, flags: Sequence[str] = (), release: str | None = None) -> None:
-        self.program, self.bench = build("holdfast", "holdfast-server"), build("holdfast-bench", "bench")
+    def __init__(
+        self,
+        name: str,
+        base_port: int,
+        flags: Sequence[str] = (),
+        release: str | None = None,
+        program: str | None = None,
+        bench: str | None = None,
+    ) -> None:
+        self.program = program or build("holdfast", "holdfast-server")
+        self.bench = bench or build("holdfast-bench", "bench")
         self.base_port, self.flags = base_port, list(flags)
         # What the nodes run.
         self.release = release or self.program
