@@ -19,6 +19,7 @@ use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use crate::clock::Clock;
 use crate::error::Error;
+use crate::figures::median;
 use crate::options::CrowdPlan;
 use crate::run;
 use crate::tally::Tally;
@@ -97,14 +98,13 @@ pub fn run(plan: &CrowdPlan) -> Result<CrowdReport, Error> {
         all.merge(&heard);
         ratios.push(watched[watched.len() - 1] / alone[alone.len() - 1]);
     }
-    ratios.sort_by(f64::total_cmp);
     Ok(CrowdReport {
         idle: plan.idle,
         followers: plan.followers,
         deaf: plan.deaf,
         alone,
         watched,
-        ratio: ratios[ratios.len() / 2],
+        ratio: median(ratios).expect("there is a round"),
         told: all.lateness.ops(),
         p50_us: all.lateness.quantile_us(0.5),
         p99_us: all.lateness.quantile_us(0.99),

@@ -1,9 +1,9 @@
 //! What a lane does with its connection: operations, one slot each.
 
-use client::Connection;
 use protocol::Response;
 
 use crate::error::Failure;
+use crate::link::Link;
 
 /// What a job wants of a free slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,7 +41,7 @@ pub struct Done {
 /// Work for the slots of one lane.
 pub trait Job {
     /// Queues the next operation of `slot`, which is free.
-    fn next(&mut self, slot: u32, now: u64, connection: &mut Connection) -> Next;
+    fn next(&mut self, slot: u32, now: u64, link: &mut dyn Link) -> Next;
 
     /// Takes what came of an operation. Answers how many operations that completes, for the progress line.
     fn finished(&mut self, done: Done) -> u64;
@@ -50,7 +50,7 @@ pub trait Job {
     fn is_over(&self, now: u64) -> bool;
 
     /// Queues a request beside the operations, such as a keep-alive, if one is due: its slot and id.
-    fn upkeep(&mut self, _now: u64, _connection: &mut Connection) -> Option<(u32, u64)> {
+    fn upkeep(&mut self, _now: u64, _link: &mut dyn Link) -> Option<(u32, u64)> {
         None
     }
 

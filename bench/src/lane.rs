@@ -5,23 +5,31 @@
 //! connection that breaks, or a request without an answer in time, at once, and the outcome of what was in flight
 //! is unknown.
 
+use std::future::poll_fn;
+use std::io;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::Poll;
 use std::time::Duration;
 
-use client::{Connection, Reply, Tls};
-use protocol::{ErrorCode, Hello, Response};
+use client::{Reply, Tls};
+use protocol::{ErrorCode, Response};
 use tokio::sync::Notify;
-use tokio::time::{Interval, MissedTickBehavior, interval, sleep, timeout};
+use tokio::time::{Sleep, sleep, timeout};
 
 use crate::clock::Clock;
 use crate::directory::Directory;
 use crate::error::{Error, Failure};
 use crate::job::{Done, Job, Next};
+use crate::link::{self, Found, Link};
+use crate::options::Target;
 use crate::pending::{Entry, Pending, Ticket};
 
-/// How often a lane looks at the time when nothing else wakes it.
-const TICK: Duration = Duration::from_millis(20);
+/// How soon a lane looks at the time when that is what it waits for, in nanoseconds.
+const LOOK_SOON_NS: u64 = 20_000_000;
+/// How soon at the latest when it waits for answers or the pacer: seldom, because there may be thousands of lanes.
+const LOOK_LATE_NS: u64 = 1_000_000_000;
 /// How long one node may take to shake hands.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a lane waits after an attempt to connect that led nowhere.
@@ -38,12 +46,12 @@ const REST_MS: u32 = 10;
 pub struct Shared {
     /// The clock of all times.
     pub clock: Clock,
+    /// What is driven.
+    pub target: Target,
     /// Who leads.
     pub directory: Directory,
     /// What the nodes are spoken to with.
     pub tls: Option<Tls>,
-    /// Whether requests leave when they are due, also when the server asks for patience.
-    pub is_open_loop: bool,
     /// Nanoseconds after which a request is given up.
     pub timeout_ns: u64,
     /// Operations done since the program began.
@@ -55,8 +63,12 @@ pub struct Shared {
 /// One connection after another.
 pub struct Lane {
     shared: Arc<Shared>,
-    wake: Arc<Notify>,
-    connection: Option<Connection>,
+    /// Only in an open loop, where requests leave when they are due, also when the server asks for patience.
+    wake: Option<Arc<Notify>>,
+    link: Option<Box<dyn Link>>,
+    /// The address and the id of the node that was connected to last.
+    addr: String,
+    node: u64,
     is_first: bool,
     pending: Pending,
     free: Vec<u32>,
@@ -64,18 +76,19 @@ pub struct Lane {
     replies: Vec<Reply>,
     leaving_since: Option<u64>,
     paused_until: u64,
-    tick: Interval,
+    look: Pin<Box<Sleep>>,
+    look_ns: u64,
 }
 
 impl Lane {
-    /// A lane with `inflight` slots that has not connected yet. `wake` makes it look for work.
-    pub fn new(shared: Arc<Shared>, wake: Arc<Notify>, inflight: u32) -> Lane {
-        let mut tick = interval(TICK);
-        tick.set_missed_tick_behavior(MissedTickBehavior::Skip);
+    /// A lane with `inflight` slots that has not connected yet. In an open loop `wake` makes it look for work.
+    pub fn new(shared: Arc<Shared>, wake: Option<Arc<Notify>>, inflight: u32) -> Lane {
         Lane {
             shared,
             wake,
-            connection: None,
+            link: None,
+            addr: String::new(),
+            node: 0,
             is_first: true,
             pending: Pending::default(),
             free: (0..inflight).rev().collect(),
@@ -83,7 +96,8 @@ impl Lane {
             replies: Vec::new(),
             leaving_since: None,
             paused_until: 0,
-            tick,
+            look: Box::pin(sleep(Duration::ZERO)),
+            look_ns: 0,
         }
     }
 
@@ -96,15 +110,18 @@ impl Lane {
             if self.pending.is_empty() && job.is_over(self.shared.clock.now_ns()) {
                 return Ok(());
             }
-            if self.connection.is_none() && !self.connect(|now| job.is_over(now)).await? {
+            if self.link.is_none() && !self.connect(|now| job.is_over(now)).await? {
                 return Ok(());
             }
-            self.submit(job);
+            let now = self.shared.clock.now_ns();
+            self.submit(job, now);
+            self.plan_look(now);
             let waited = self.wait().await;
-            self.take_replies(job);
+            let now = self.shared.clock.now_ns();
+            self.take_replies(job, now);
             match waited {
                 Err(error) => self.lose(job, "disconnected", &error.to_string()),
-                Ok(()) => self.leave_if_due(job),
+                Ok(()) => self.leave_if_due(job, now),
             }
         }
     }
@@ -140,52 +157,46 @@ impl Lane {
     /// Connects to `addr` if it leads; notes who does otherwise.
     async fn try_connect(&mut self, addr: &str) -> Result<(), String> {
         let directory = &self.shared.directory;
-        let hello = Hello::new("holdfast-bench");
-        let connect = Connection::connect_with(addr, &hello, self.shared.tls.as_ref());
-        let attempt = timeout(CONNECT_TIMEOUT, connect).await;
-        let attempt = attempt.unwrap_or_else(|_| {
-            let message = format!("{addr} does not answer");
-            Err(protocol::Error::not_done(ErrorCode::Timeout, message).into())
-        });
-        let problem = match attempt {
-            Err(error) => error.to_string(),
-            Ok(connection) => match &connection.welcome().leader {
-                Some(leader) if leader.node == connection.welcome().node => {
-                    directory.learn(addr);
-                    self.adopt(connection);
-                    return Ok(());
-                }
-                Some(leader) if leader.addr != addr => {
-                    directory.learn(&leader.addr);
-                    return Err(format!("{addr} says that {} leads", leader.addr));
-                }
-                Some(_) | None => format!("{addr} knows no leader"),
-            },
+        let connect = link::connect(self.shared.target, addr, self.shared.tls.as_ref());
+        let problem = match timeout(CONNECT_TIMEOUT, Box::pin(connect)).await {
+            Ok(Ok(Found::Leader(link))) => {
+                directory.learn(addr);
+                self.adopt(link, addr);
+                return Ok(());
+            }
+            Ok(Ok(Found::Follower(Some(leader)))) if leader != addr => {
+                directory.learn(&leader);
+                return Err(format!("{addr} says that {leader} leads"));
+            }
+            Ok(Ok(Found::Follower(_))) => format!("{addr} does not lead, and names no leader"),
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => format!("{addr} does not answer"),
         };
         directory.forget(addr);
         sleep(RETRY_AFTER).await;
         Err(problem)
     }
 
-    fn adopt(&mut self, connection: Connection) {
+    fn adopt(&mut self, link: Box<dyn Link>, addr: &str) {
         if !self.is_first {
             self.shared.reconnects.fetch_add(1, Ordering::Relaxed);
         }
         self.is_first = false;
         self.leaving_since = None;
-        self.connection = Some(connection);
+        addr.clone_into(&mut self.addr);
+        self.node = link.node();
+        self.link = Some(link);
     }
 
     /// Gives every free slot something to do.
-    fn submit(&mut self, job: &mut impl Job) {
-        let now = self.shared.clock.now_ns();
-        let Some(connection) = &mut self.connection else { return };
+    fn submit(&mut self, job: &mut impl Job, now: u64) {
+        let Some(link) = self.link.as_deref_mut() else { return };
         if self.leaving_since.is_some() || now < self.paused_until {
             return;
         }
-        let limit = connection.welcome().limits.inflight_requests_max as usize;
+        let limit = link.inflight_max();
         while self.pending.len() < limit
-            && let Some((slot, id)) = job.upkeep(now, connection)
+            && let Some((slot, id)) = job.upkeep(now, link)
         {
             let entry = Entry { ticket: Ticket::Upkeep(slot), start_ns: now, sent_ns: now };
             self.pending.insert(id, entry);
@@ -193,7 +204,7 @@ impl Lane {
         while self.pending.len() < limit
             && let Some(slot) = self.free.pop()
         {
-            match job.next(slot, now, connection) {
+            match job.next(slot, now, link) {
                 Next::Sent { id, start_ns } => {
                     let entry = Entry { ticket: Ticket::Slot(slot), start_ns, sent_ns: now };
                     self.pending.insert(id, entry);
@@ -208,19 +219,34 @@ impl Lane {
         self.free.append(&mut self.resting);
     }
 
-    /// Sends, and waits until replies have arrived or it is time to look round.
-    async fn wait(&mut self) -> client::Result<()> {
-        let Some(connection) = &mut self.connection else { return Ok(()) };
-        tokio::select! {
-            biased;
-            result = connection.exchange(&mut self.replies) => result,
-            () = self.wake.notified() => Ok(()),
-            _ = self.tick.tick() => Ok(()),
+    /// Sets the timer, unless it runs and is soon enough.
+    fn plan_look(&mut self, now: u64) {
+        let is_idle = self.pending.is_empty() && self.wake.is_none();
+        let after_ns = if is_idle || self.leaving_since.is_some() || now < self.paused_until {
+            LOOK_SOON_NS
+        } else {
+            (self.shared.timeout_ns / 10).clamp(LOOK_SOON_NS, LOOK_LATE_NS)
+        };
+        if self.look.is_elapsed() || now + after_ns < self.look_ns {
+            self.look.set(sleep(Duration::from_nanos(after_ns)));
+            self.look_ns = now + after_ns;
         }
     }
 
-    fn take_replies(&mut self, job: &mut impl Job) {
-        let now = self.shared.clock.now_ns();
+    /// Sends, and waits until replies have arrived or it is time to look round.
+    async fn wait(&mut self) -> io::Result<()> {
+        let Some(link) = &mut self.link else { return Ok(()) };
+        let mut woken = pin!(self.wake.as_deref().map(Notify::notified));
+        poll_fn(|cx| {
+            let is_ready = link.poll_exchange(cx, &mut self.replies)?.is_ready()
+                || woken.as_mut().as_pin_mut().is_some_and(|woken| woken.poll(cx).is_ready())
+                || self.look.as_mut().poll(cx).is_ready();
+            if is_ready { Poll::Ready(Ok(())) } else { Poll::Pending }
+        })
+        .await
+    }
+
+    fn take_replies(&mut self, job: &mut impl Job, now: u64) {
         let mut replies = std::mem::take(&mut self.replies);
         let mut ops = 0;
         for Reply { request_id, response } in replies.drain(..) {
@@ -246,11 +272,10 @@ impl Lane {
         result: Result<Response, Failure>,
     ) -> u64 {
         let Entry { ticket, start_ns, sent_ns } = entry;
-        let node = self.connection.as_ref().map_or(0, |connection| connection.welcome().node);
         match ticket {
             Ticket::Slot(slot) => {
                 self.free.push(slot);
-                job.finished(Done { slot, start_ns, sent_ns, end_ns, node, result })
+                job.finished(Done { slot, start_ns, sent_ns, end_ns, node: self.node, result })
             }
             Ticket::Upkeep(slot) => {
                 job.kept_up(slot, result);
@@ -262,22 +287,19 @@ impl Lane {
     /// Leaves, or rests, as an error demands.
     fn react(&mut self, error: &protocol::Error, now: u64) {
         if means_leave(error.code) {
-            if let Some(connection) = &self.connection {
-                self.shared.directory.forget(connection.addr());
-            }
+            self.shared.directory.forget(&self.addr);
             if let Some(leader) = &error.leader {
                 self.shared.directory.learn(&leader.addr);
             }
             self.leaving_since.get_or_insert(now);
-        } else if means_rest(error.code) && !self.shared.is_open_loop {
+        } else if means_rest(error.code) && self.wake.is_none() {
             let rest_ms = error.retry_after_ms.unwrap_or(REST_MS);
             self.paused_until = now + u64::from(rest_ms) * 1_000_000;
         }
     }
 
     /// Drops the connection when it is being left and has nothing more to say, or says nothing any more.
-    fn leave_if_due(&mut self, job: &mut impl Job) {
-        let now = self.shared.clock.now_ns();
+    fn leave_if_due(&mut self, job: &mut impl Job, now: u64) {
         if let Some(since) = self.leaving_since {
             if self.pending.is_empty() || now - since > LEAVE_NS {
                 self.lose(job, "disconnected", "left a node that does not lead");
@@ -292,17 +314,15 @@ impl Lane {
     /// Drops the connection; what was in flight on it may or may not be done.
     fn lose(&mut self, job: &mut impl Job, code: &str, message: &str) {
         let now = self.shared.clock.now_ns();
-        if let Some(connection) = &self.connection
-            && self.leaving_since.is_none()
-        {
-            self.shared.directory.forget(connection.addr());
+        if self.leaving_since.is_none() {
+            self.shared.directory.forget(&self.addr);
         }
         let mut ops = 0;
         while let Some(entry) = self.pending.pop() {
             ops += self.finish(job, entry, now, Err(Failure::lost(code, message)));
         }
         self.shared.ops.fetch_add(ops, Ordering::Relaxed);
-        self.connection = None;
+        self.link = None;
     }
 }
 

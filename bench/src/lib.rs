@@ -2,7 +2,7 @@
 //!
 //! A run is a fixed number of [`lane`]s, one task and one connection each; a lane keeps a number of slots busy
 //! with a [`job`]: preparing keys ([`sweep`]), the load on keys ([`load`]) or on locks ([`locks`]), a whole data set ([`whole`]). Nothing is
-//! shared while the load runs but a counter and who leads. [`run`] puts it together.
+//! shared while the load runs but the counts and who leads. A [`link`] speaks to holdfast or a rival. [`run`] puts it together.
 //!
 //! Beside it is [`shared_log`], by which threads append to a log alone.
 
@@ -12,12 +12,15 @@ pub mod clock;
 pub mod crowd;
 pub mod directory;
 pub mod error;
+pub mod figures;
 pub mod job;
 pub mod judge;
 pub mod lane;
+pub mod link;
 pub mod load;
 pub mod locks;
 pub mod material;
+pub mod mix;
 pub mod options;
 pub mod pace;
 pub mod pacer;
@@ -34,3 +37,4 @@ pub mod strain;
 pub mod sweep;
 pub mod tally;
 pub mod whole;
+pub mod zipf;

@@ -3,30 +3,43 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use client::Connection;
 use protocol::{Consistency, Expect, KeyRange, Origin, Request, Response};
 use tests::history::{Op, Reply};
 
 use crate::error::Failure;
 use crate::job::{Done, Job, Next};
-use crate::material::{KEY_BYTES, Values, key, unique_value};
+use crate::link::Link;
+use crate::material::{Values, key, unique_value};
+use crate::mix::{Access, Mix};
 use crate::options::{OpKind, Plan};
 use crate::pace::Pace;
 use crate::random::Random;
 use crate::scribe::{Asked, Scribe, Told};
-use crate::tally::Tally;
+use crate::tally::Meter;
 
 /// One lane's load.
 #[derive(Debug)]
 pub struct Load {
     op: OpKind,
     keys: u64,
-    range_limit: u32,
+    mix: Arc<Mix>,
+    /// What each slot does when its answer has come.
+    sequels: Vec<Sequel>,
     pace: Pace,
     random: Random,
     values: Arc<Values>,
-    tally: Tally,
+    /// Keys that have been read and are still to be written, and when each operation should have started.
+    unwritten: Vec<(u64, u64)>,
+    meter: Meter,
     recorded: Option<Recorded>,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Sequel {
+    None,
+    NoteInserted,
+    /// Writes the key that was read, as the second half of the same operation.
+    Write(u64),
 }
 
 /// What a recorded load remembers besides.
@@ -42,15 +55,24 @@ struct Recorded {
 
 impl Load {
     /// The load of lane `lane`, without a record.
-    pub fn new(plan: &Plan, lane: u32, pace: Pace, values: Arc<Values>) -> Load {
+    pub fn new(
+        plan: &Plan,
+        lane: u32,
+        pace: Pace,
+        meter: Meter,
+        mix: Arc<Mix>,
+        values: Arc<Values>,
+    ) -> Load {
         Load {
             op: plan.op,
             keys: plan.keys,
-            range_limit: plan.range_limit,
+            mix,
+            sequels: vec![Sequel::None; plan.inflight as usize],
             pace,
             random: Random::new(plan.seed, u64::from(lane)),
             values,
-            tally: Tally::default(),
+            unwritten: Vec::new(),
+            meter,
             recorded: None,
         }
     }
@@ -67,54 +89,63 @@ impl Load {
         Load { recorded: Some(recorded), ..self }
     }
 
-    /// What was counted, and the scribe.
-    pub fn finish(mut self) -> (Tally, Option<Scribe>) {
-        self.tally.add_errors("never_started", self.pace.unstarted());
-        (self.tally, self.recorded.map(|recorded| recorded.scribe))
+    /// Counts what is left, and gives the scribe back.
+    pub fn finish(self) -> Option<Scribe> {
+        self.meter.tally().add_errors("never_started", self.pace.unstarted());
+        self.recorded.map(|recorded| recorded.scribe)
     }
 
-    fn submit(&mut self, key: &[u8; KEY_BYTES], connection: &mut Connection) -> u64 {
-        let is_put = match self.op {
-            OpKind::Put => true,
-            OpKind::Mixed => self.random.below(2) == 0,
-            OpKind::Get => false,
-            OpKind::Range => return connection.submit(&range(key, self.range_limit)),
-            OpKind::Lock => unreachable!("locks are another load"),
+    fn submit(&mut self, slot: u32, access: Access, link: &mut dyn Link) -> u64 {
+        self.sequels[slot as usize] = match access {
+            Access::Get(_) | Access::Put(_) | Access::Range(..) => Sequel::None,
+            Access::Insert(_) => Sequel::NoteInserted,
+            Access::Modify(index) => Sequel::Write(index),
         };
-        if is_put {
-            connection.submit_put(Origin::NONE, key, self.values.draw(&mut self.random))
-        } else {
-            connection.submit_get(Consistency::Linearizable, key)
+        match access {
+            Access::Get(index) | Access::Modify(index) => link.submit_get(&key(index)),
+            Access::Put(index) | Access::Insert(index) => {
+                link.submit_put(&key(index), self.values.draw(&mut self.random))
+            }
+            Access::Range(index, limit) => link.submit(&range(index, limit)),
         }
     }
 }
 
 impl Job for Load {
-    fn next(&mut self, slot: u32, now: u64, connection: &mut Connection) -> Next {
+    fn next(&mut self, slot: u32, now: u64, link: &mut dyn Link) -> Next {
+        if let Some((index, start_ns)) = self.unwritten.pop() {
+            return Next::Sent { id: self.submit(slot, Access::Put(index), link), start_ns };
+        }
         let Some(start_ns) = self.pace.take(now) else { return Next::AllRest };
-        let index = self.random.below(self.keys);
-        let key = key(index);
-        let id = match &mut self.recorded {
-            None => self.submit(&key, connection),
-            Some(recorded) => {
-                let request = recorded.ask(slot, index, &key, self.op, &mut self.random);
-                connection.submit(&request)
-            }
+        let id = if let Some(recorded) = &mut self.recorded {
+            let index = self.random.below(self.keys);
+            link.submit(&recorded.ask(slot, index, &key(index), self.op, &mut self.random))
+        } else {
+            let access = self.mix.draw(&mut self.random);
+            self.submit(slot, access, link)
         };
         Next::Sent { id, start_ns }
     }
 
     fn finished(&mut self, done: Done) -> u64 {
-        let Done { start_ns, end_ns, .. } = done;
+        let Done { slot, start_ns, end_ns, .. } = done;
+        match (self.sequels[slot as usize], &done.result) {
+            (Sequel::None, _) | (_, Err(_)) => {}
+            (Sequel::NoteInserted, Ok(_)) => self.mix.note_inserted(),
+            (Sequel::Write(index), Ok(_)) => {
+                self.unwritten.push((index, start_ns));
+                return 0;
+            }
+        }
         let counts = self.pace.counts(start_ns, end_ns);
         match &done.result {
             Ok(response) if counts => {
-                self.tally.done(end_ns - start_ns);
+                self.meter.done(end_ns - start_ns);
                 if let Response::Range { items, .. } = response {
-                    self.tally.items += items.len() as u64;
+                    self.meter.tally().items += items.len() as u64;
                 }
             }
-            Err(failure) if counts => self.tally.failed(&failure.code, failure.is_unknown),
+            Err(failure) if counts => self.meter.tally().failed(&failure.code, failure.is_unknown),
             Ok(_) | Err(_) => {}
         }
         let ops = u64::from(done.result.is_ok());
@@ -125,7 +156,7 @@ impl Job for Load {
     }
 
     fn is_over(&self, now: u64) -> bool {
-        self.pace.is_over(now)
+        self.pace.is_over(now) && (self.unwritten.is_empty() || self.pace.is_given_up(now))
     }
 }
 
@@ -140,10 +171,12 @@ impl Recorded {
         random: &mut Random,
     ) -> Request {
         let value_bytes = self.value_bytes;
-        let draw = match kind {
-            OpKind::Put => 0,
-            OpKind::Get => 4,
-            OpKind::Mixed | OpKind::Range | OpKind::Lock => random.below(10),
+        let draw = if kind == OpKind::Put {
+            0
+        } else if kind == OpKind::Get {
+            4
+        } else {
+            random.below(10)
         };
         let index = usize::try_from(index).expect("a history's keys fit in memory");
         let expect = self.seen[index].clone();
@@ -177,11 +210,13 @@ impl Recorded {
     }
 }
 
-fn range(key: &[u8], limit: u32) -> Request {
-    let start = Bytes::copy_from_slice(key);
+/// The range ends where its limit does: etcd would count every key behind it.
+fn range(index: u64, limit: u32) -> Request {
+    let bound = |index| Bytes::copy_from_slice(&key(index));
+    let (start, end) = (bound(index), (limit > 0).then(|| bound(index + u64::from(limit))));
     Request::Range {
         consistency: Consistency::Linearizable,
-        range: KeyRange { start, end: None },
+        range: KeyRange { start, end },
         limit,
         keys_only: false,
     }

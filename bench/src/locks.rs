@@ -6,18 +6,18 @@
 //! opens another.
 
 use bytes::Bytes;
-use client::Connection;
 use protocol::{ErrorCode, LockMode, Origin, Request, Response, SESSION_TTL_MS_DEFAULT, Wait};
 use tests::history::{Op, Reply};
 
 use crate::error::Failure;
 use crate::job::{Done, Job, Next};
+use crate::link::Link;
 use crate::material::key;
 use crate::options::Plan;
 use crate::pace::Pace;
 use crate::random::Random;
 use crate::scribe::{Asked, Scribe, Told};
-use crate::tally::Tally;
+use crate::tally::Meter;
 
 /// How often a session is kept alive, in nanoseconds: three times within its time to live.
 const KEEP_ALIVE_NS: u64 = SESSION_TTL_MS_DEFAULT * 1_000_000 / 3;
@@ -27,8 +27,6 @@ const KEEP_ALIVE_NS: u64 = SESSION_TTL_MS_DEFAULT * 1_000_000 / 3;
 pub struct Locks {
     keys: u64,
     wait: Wait,
-    /// When the load gives up closing its sessions, in nanoseconds.
-    deadline_ns: u64,
     pace: Pace,
     random: Random,
     seats: Vec<Seat>,
@@ -37,7 +35,7 @@ pub struct Locks {
     /// Where the search for a session that is due begins.
     upkeep_at: usize,
     upkeep_due_ns: u64,
-    tally: Tally,
+    meter: Meter,
     scribe: Option<Scribe>,
 }
 
@@ -80,33 +78,25 @@ enum State {
 }
 
 impl Locks {
-    /// The load of lane `lane`, which goes on closing its sessions until `deadline_ns`; `scribe` records it.
-    pub fn new(
-        plan: &Plan,
-        lane: u32,
-        pace: Pace,
-        deadline_ns: u64,
-        scribe: Option<Scribe>,
-    ) -> Locks {
+    /// The load of lane `lane`, which goes on closing its sessions until its pace gives up; `scribe` records it.
+    pub fn new(plan: &Plan, lane: u32, pace: Pace, meter: Meter, scribe: Option<Scribe>) -> Locks {
         Locks {
             keys: plan.keys,
             wait: Wait::Millis((plan.timeout_ns / 2_000_000).max(1)),
-            deadline_ns,
             pace,
             random: Random::new(plan.seed, u64::from(lane)),
             seats: (0..plan.inflight).map(|_| Seat::default()).collect(),
             open_count: 0,
             upkeep_at: 0,
             upkeep_due_ns: 0,
-            tally: Tally::default(),
+            meter,
             scribe,
         }
     }
 
-    /// What was counted.
-    pub fn finish(mut self) -> Tally {
-        self.tally.add_errors("never_started", self.pace.unstarted());
-        self.tally
+    /// Counts what is left.
+    pub fn finish(self) {
+        self.meter.tally().add_errors("never_started", self.pace.unstarted());
     }
 
     /// The next request of a slot; `None` when it has nothing to do.
@@ -271,10 +261,10 @@ impl Session {
 }
 
 impl Job for Locks {
-    fn next(&mut self, slot: u32, now: u64, connection: &mut Connection) -> Next {
+    fn next(&mut self, slot: u32, now: u64, link: &mut dyn Link) -> Next {
         let Some(request) = self.request(slot, now) else { return Next::Rest };
         self.note_asked(slot);
-        Next::Sent { id: connection.submit(&request), start_ns: now }
+        Next::Sent { id: link.submit(&request), start_ns: now }
     }
 
     fn finished(&mut self, done: Done) -> u64 {
@@ -302,18 +292,18 @@ impl Job for Locks {
         };
         let counts = self.pace.counts(start_ns, end_ns);
         match &failure {
-            None if counts => self.tally.done(end_ns - start_ns),
-            Some(failure) if counts => self.tally.failed(&failure.code, failure.is_unknown),
+            None if counts => self.meter.done(end_ns - start_ns),
+            Some(failure) if counts => self.meter.tally().failed(&failure.code, failure.is_unknown),
             None | Some(_) => {}
         }
         u64::from(failure.is_none())
     }
 
     fn is_over(&self, now: u64) -> bool {
-        self.pace.is_over(now) && (self.open_count == 0 || now >= self.deadline_ns)
+        self.pace.is_over(now) && (self.open_count == 0 || self.pace.is_given_up(now))
     }
 
-    fn upkeep(&mut self, now: u64, connection: &mut Connection) -> Option<(u32, u64)> {
+    fn upkeep(&mut self, now: u64, link: &mut dyn Link) -> Option<(u32, u64)> {
         if now < self.upkeep_due_ns {
             return None;
         }
@@ -328,7 +318,7 @@ impl Job for Locks {
                 session.is_being_kept = true;
                 session.kept_ns = now;
                 let request = Request::SessionKeepAlive { session: session.id };
-                return Some((slot, connection.submit(&request)));
+                return Some((slot, link.submit(&request)));
             }
         }
         self.upkeep_at = 0;

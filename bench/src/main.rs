@@ -18,10 +18,16 @@ use bench::sessions;
 use bench::whole::{self, Act};
 use bench::{steady, strain};
 use clap::Parser;
+use mimalloc::MiMalloc;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde::Serialize;
 use tests::check::Verdict;
 
+#[global_allocator]
+static ALLOCATOR: MiMalloc = MiMalloc;
+
 fn main() -> ExitCode {
+    allow_many_connections();
     let result = match Cli::parse().command {
         Command::Run(options) => run_and_report(options),
         Command::Watch(options) => watch_and_report(options),
@@ -39,6 +45,12 @@ fn main() -> ExitCode {
             ExitCode::from(error.exit_code())
         }
     }
+}
+
+fn allow_many_connections() {
+    let limit = getrlimit(Resource::Nofile);
+    // If it stays low, the connection that is one too many says so.
+    setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }).ok();
 }
 
 fn run_and_report(options: RunOptions) -> Result<ExitCode, Error> {

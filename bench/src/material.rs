@@ -20,6 +20,9 @@ pub fn key(index: u64) -> [u8; KEY_BYTES] {
     for digit in digits.iter_mut().rev() {
         *digit = b'0' + u8::try_from(rest % 10).expect("a digit is below ten");
         rest /= 10;
+        if rest == 0 {
+            break;
+        }
     }
     assert!(rest == 0);
     key

@@ -1,5 +1,6 @@
 //! The command line, and what it means together.
 
+use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -164,7 +165,7 @@ impl SteadyOptions {
 /// Options of `run`.
 #[derive(Debug, Clone, Args)]
 pub struct RunOptions {
-    /// What to drive; only holdfast so far
+    /// What to drive
     #[arg(long, value_enum, default_value_t = Target::Holdfast)]
     pub target: Target,
 
@@ -178,6 +179,14 @@ pub struct RunOptions {
     #[arg(long, value_enum, default_value_t = OpKind::Put)]
     pub op: OpKind,
 
+    /// A workload of YCSB, a to f: short for --op ycsb-a and so on
+    #[arg(long, value_name = "LETTER", conflicts_with = "op", value_parser = workload)]
+    pub workload: Option<OpKind>,
+
+    /// Do not write the keys before they are read: they are there
+    #[arg(long)]
+    pub no_fill: bool,
+
     /// TCP connections
     #[arg(long, value_name = "C", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub connections: u32,
@@ -190,7 +199,7 @@ pub struct RunOptions {
     #[arg(long, value_name = "V")]
     pub value_bytes: Option<usize>,
 
-    /// Different keys (or locks), chosen uniformly [default: 100000; with --history 5]
+    /// Different keys (or locks), chosen uniformly but by YCSB [default: 100000; with --history 5]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=1_000_000_000_000))]
     pub keys: Option<u64>,
 
@@ -297,7 +306,8 @@ pub struct CrowdPlan {
 impl CrowdOptions {
     /// Checks the options together.
     pub fn plan(self) -> Result<CrowdPlan, Error> {
-        if self.load.op != OpKind::Put
+        self.load.require_holdfast()?;
+        if self.load.workload.unwrap_or(self.load.op) != OpKind::Put
             || self.load.history.is_some()
             || self.load.tls.cacert.is_some()
         {
@@ -375,6 +385,7 @@ pub struct StrainPlan {
 impl StrainOptions {
     /// Checks the options together.
     pub fn plan(self) -> Result<StrainPlan, Error> {
+        self.load.require_holdfast()?;
         if self.load.history.is_some() || self.load.tls.cacert.is_some() {
             return Err(usage("a load under strain has neither --history nor certificates"));
         }
@@ -545,12 +556,25 @@ pub struct CheckOptions {
 pub enum Target {
     /// A holdfast cluster
     Holdfast,
-    /// Not yet
+    /// etcd, by gRPC; linearizable reads
     Etcd,
-    /// Not yet
+    /// ZooKeeper; its reads ask no majority, so they are not linearizable
     Zookeeper,
-    /// Not yet
+    /// Redis; durable only if it runs with `appendfsync always`
     Redis,
+}
+
+impl Target {
+    /// Whether it can do operations of this kind.
+    pub fn has(self, op: OpKind) -> bool {
+        matches!(self, Target::Holdfast | Target::Etcd) || !op.has_ranges()
+    }
+}
+
+impl fmt::Display for Target {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write_name(self, f)
+    }
 }
 
 /// What one operation is.
@@ -566,11 +590,49 @@ pub enum OpKind {
     Mixed,
     /// Acquire a lock and release it, each request in flight with a session of its own
     Lock,
+    /// Half gets, half puts, of popular keys
+    #[value(alias = "a")]
+    YcsbA,
+    /// 95 % gets, 5 % puts, of popular keys
+    #[value(alias = "b")]
+    YcsbB,
+    /// Gets of popular keys
+    #[value(alias = "c")]
+    YcsbC,
+    /// 95 % gets of the latest keys, 5 % new keys
+    #[value(alias = "d")]
+    YcsbD,
+    /// 95 % short ranges from popular keys on, 5 % new keys
+    #[value(alias = "e")]
+    YcsbE,
+    /// Half gets, half a get and then a put, of popular keys
+    #[value(alias = "f")]
+    YcsbF,
+}
+
+impl OpKind {
+    /// Whether it reads ranges.
+    pub fn has_ranges(self) -> bool {
+        matches!(self, OpKind::Range | OpKind::YcsbE)
+    }
+
+    /// Whether it adds keys.
+    pub fn has_inserts(self) -> bool {
+        matches!(self, OpKind::YcsbD | OpKind::YcsbE)
+    }
+}
+
+impl fmt::Display for OpKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write_name(self, f)
+    }
 }
 
 /// A run's options, checked.
 #[derive(Debug, Clone)]
 pub struct Plan {
+    /// What is driven.
+    pub target: Target,
     /// Nodes to begin with.
     pub endpoints: Vec<String>,
     /// What they are spoken to with.
@@ -585,6 +647,8 @@ pub struct Plan {
     pub value_bytes: usize,
     /// Different keys.
     pub keys: u64,
+    /// Whether they have been written already.
+    pub is_filled: bool,
     /// Nanoseconds measured.
     pub measured_ns: u64,
     /// Nanoseconds before that.
@@ -608,27 +672,31 @@ pub struct Plan {
 impl RunOptions {
     /// Checks the options together.
     pub fn plan(self) -> Result<Plan, Error> {
-        if self.target != Target::Holdfast {
-            let name = self.target.to_possible_value().expect("no target is hidden");
-            let name = name.get_name().to_owned();
-            return Err(usage(format!(
-                "target {name} cannot be driven yet; use --target holdfast"
-            )));
-        }
+        let (target, op) = (self.target, self.workload.unwrap_or(self.op));
         let is_recorded = self.history.is_some();
-        if is_recorded && self.op == OpKind::Range {
-            return Err(usage("ranges cannot be recorded; use another --op with --history"));
+        if target != Target::Holdfast && (is_recorded || self.tls.cacert.is_some()) {
+            return Err(usage(format!("{target} is driven without --history and certificates")));
+        }
+        if !target.has(op) {
+            return Err(usage(format!("{target} has no ranges; use another --op than {op}")));
+        }
+        if is_recorded && !matches!(op, OpKind::Put | OpKind::Get | OpKind::Mixed | OpKind::Lock) {
+            return Err(usage(
+                "ranges and YCSB cannot be recorded; use another --op with --history",
+            ));
         }
         let value_bytes =
             value_bytes(self.value_bytes.unwrap_or(if is_recorded { 0 } else { 256 }))?;
         Ok(Plan {
+            target,
             endpoints: self.cluster.endpoints()?,
             tls: self.tls.tls(),
-            op: self.op,
+            op,
             lanes: self.connections,
             inflight: self.inflight,
             value_bytes,
             keys: self.keys.unwrap_or(if is_recorded { 5 } else { 100_000 }),
+            is_filled: self.no_fill,
             measured_ns: ns("--seconds", self.seconds, true)?,
             warmup_ns: ns(
                 "--warmup",
@@ -644,14 +712,30 @@ impl RunOptions {
             history: self.history,
         })
     }
+
+    fn require_holdfast(&self) -> Result<(), Error> {
+        if self.target != Target::Holdfast {
+            return Err(usage(format!("only `run` and `compare` drive {}", self.target)));
+        }
+        Ok(())
+    }
 }
 
-fn usage(message: impl Into<String>) -> Error {
+fn workload(letter: &str) -> Result<OpKind, &'static str> {
+    OpKind::from_str(&format!("ycsb-{letter}"), true).map_err(|_| "the workloads are a to f")
+}
+
+/// Writes a value as it is called on the command line.
+pub(crate) fn write_name(value: &impl ValueEnum, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    f.write_str(value.to_possible_value().expect("no value is hidden").get_name())
+}
+
+pub(crate) fn usage(message: impl Into<String>) -> Error {
     Error::Usage(message.into())
 }
 
 /// A length that the protocol takes.
-fn value_bytes(given: usize) -> Result<usize, Error> {
+pub(crate) fn value_bytes(given: usize) -> Result<usize, Error> {
     let max = protocol::VALUE_BYTES_MAX;
     if given > max {
         return Err(usage(format!("--value-bytes {given} exceeds the limit of {max}")));
@@ -662,7 +746,7 @@ fn value_bytes(given: usize) -> Result<usize, Error> {
 /// Seconds as nanoseconds; at most a hundred days.
 #[expect(clippy::cast_possible_truncation, reason = "the range was checked")]
 #[expect(clippy::cast_sign_loss, reason = "the range was checked")]
-fn ns(option: &str, seconds: f64, must_be_positive: bool) -> Result<u64, Error> {
+pub(crate) fn ns(option: &str, seconds: f64, must_be_positive: bool) -> Result<u64, Error> {
     let is_good = (0.0..=8_640_000.0).contains(&seconds) && (seconds > 0.0 || !must_be_positive);
     if !is_good {
         return Err(usage(format!("{option} {seconds} is not a sensible number of seconds")));
@@ -687,14 +771,12 @@ mod tests {
     }
 
     #[test]
-    fn targets_that_are_not_there_are_refused_by_name() {
-        for target in ["etcd", "zookeeper", "redis"] {
-            let refusal = refusal(&["--target", target]);
-            assert_eq!(
-                refusal,
-                format!("target {target} cannot be driven yet; use --target holdfast")
-            );
-        }
+    fn what_a_rival_cannot_do_is_refused_by_name() {
+        assert!(
+            refusal(&["--target", "redis", "--workload", "e"]).starts_with("redis has no ranges")
+        );
+        assert!(refusal(&["--target", "etcd", "--history", "x"]).starts_with("etcd is driven"));
+        assert_eq!(plan(&["--target", "etcd", "--workload", "E"]).unwrap().op, OpKind::YcsbE);
     }
 
     #[test]

@@ -76,6 +76,11 @@ impl Pace {
         }
     }
 
+    /// Whether it is too late to finish what has begun.
+    pub fn is_given_up(&self, now: u64) -> bool {
+        now >= self.window.deadline
+    }
+
     /// How many operations were due in the window and have not started.
     pub fn unstarted(&self) -> u64 {
         let Some(share) = self.open else { return 0 };

@@ -1,54 +1,40 @@
 //! Wakes lanes when an operation of an open loop is due.
 //!
-//! The runtime's timers count milliseconds; a thread that parks is woken within a few tens of microseconds.
+//! The runtime's timers count milliseconds. A timer of the kernel counts nanoseconds, and is waited for together with the
+//! sockets, so that no thread has to wake another.
 
+use std::convert::Infallible;
+use std::io;
+use std::os::fd::OwnedFd;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use rustix::time::{
+    Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create,
+    timerfd_settime,
+};
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
 use tokio::sync::Notify;
 
 use crate::clock::Clock;
-use crate::error::Error;
 use crate::pace::due_ns;
 
-/// A thread that wakes lanes until it is dropped.
-#[derive(Debug)]
-pub struct Pacer {
-    is_stopped: Arc<AtomicBool>,
-    thread: Option<JoinHandle<()>>,
-}
+/// The shortest wait, in nanoseconds: what comes due within it leaves together.
+const GRAIN_NS: u64 = 50_000;
 
-impl Pacer {
-    /// Wakes the lanes `wakes` in turn, `rate` times a second in all, from `begin` on.
-    pub fn start(
-        clock: Clock,
-        begin: u64,
-        rate: u64,
-        wakes: Vec<Arc<Notify>>,
-    ) -> Result<Pacer, Error> {
-        let is_stopped = Arc::new(AtomicBool::new(false));
-        let stop = Arc::clone(&is_stopped);
-        let body = move || wake_in_turn(clock, begin, rate, &wakes, &stop);
-        let thread = thread::Builder::new().name("pacer".to_owned()).spawn(body);
-        Ok(Pacer { is_stopped, thread: Some(thread.map_err(Error::Runtime)?) })
-    }
-}
-
-impl Drop for Pacer {
-    fn drop(&mut self) {
-        self.is_stopped.store(true, Ordering::Relaxed);
-        if let Some(thread) = self.thread.take() {
-            thread.thread().unpark();
-            thread.join().expect("the pacer does not panic");
-        }
-    }
-}
-
-fn wake_in_turn(clock: Clock, begin: u64, rate: u64, wakes: &[Arc<Notify>], stop: &AtomicBool) {
+/// Wakes the lanes `wakes` in turn, `rate` times a second in all, from `begin` on. Ends only with an error.
+pub async fn wake_in_turn(
+    clock: Clock,
+    begin: u64,
+    rate: u64,
+    wakes: &[Arc<Notify>],
+) -> io::Result<Infallible> {
+    let timer = timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::CLOEXEC)?;
+    #[expect(deprecated, reason = "sound with a descriptor that it owns; its successor is unsafe")]
+    let timer = AsyncFd::with_interest(timer, Interest::READABLE)?;
     let mut number = 0;
-    while !stop.load(Ordering::Relaxed) {
+    loop {
         let now = clock.now_ns();
         let first = number;
         while due_ns(begin, number, rate) <= now && number - first < wakes.len() as u64 {
@@ -60,9 +46,17 @@ fn wake_in_turn(clock: Clock, begin: u64, rate: u64, wakes: &[Arc<Notify>], stop
             // All lanes are awake; each takes whatever is due.
             number = number.max(due_count(begin, now, rate));
         }
-        let wait = due_ns(begin, number, rate).saturating_sub(clock.now_ns());
-        thread::park_timeout(Duration::from_nanos(wait));
+        wait(&timer, due_ns(begin, number, rate).saturating_sub(now).max(GRAIN_NS)).await?;
     }
+}
+
+async fn wait(timer: &AsyncFd<OwnedFd>, ns: u64) -> io::Result<()> {
+    let it_value = Duration::from_nanos(ns).try_into().map_err(io::Error::other)?;
+    let once = Itimerspec { it_interval: Timespec::default(), it_value };
+    // Setting a timer forgets that it has run out before, so it is never read.
+    timerfd_settime(timer, TimerfdTimerFlags::empty(), &once)?;
+    timer.readable().await?.clear_ready();
+    Ok(())
 }
 
 /// How many operations were due before `now`.
@@ -76,15 +70,14 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn every_lane_is_woken_and_the_thread_ends_with_the_pacer() {
+    async fn every_lane_is_woken_again_and_again() {
         let wakes: Vec<Arc<Notify>> = (0..3).map(|_| Arc::new(Notify::new())).collect();
-        let pacer = Pacer::start(Clock::start(), 0, 1000, wakes.clone()).unwrap();
+        let woken = wakes.clone();
+        tokio::spawn(async move { wake_in_turn(Clock::start(), 0, 1000, &woken).await });
         for wake in &wakes {
             wake.notified().await;
             wake.notified().await;
         }
-        drop(pacer);
-        assert!(wakes.iter().all(|wake| Arc::strong_count(wake) == 1));
     }
 
     #[test]

@@ -3,17 +3,16 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use clap::ValueEnum;
 use serde::Serialize;
 
-use crate::options::{OpKind, Plan};
+use crate::options::Plan;
 use crate::tally::Tally;
 
 /// The figures of one run; the JSON line.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Report {
     /// What was driven.
-    pub target: &'static str,
+    pub target: String,
     /// What one operation was.
     pub op: String,
     /// TCP connections.
@@ -24,6 +23,8 @@ pub struct Report {
     pub value_bytes: usize,
     /// Different keys.
     pub keys: u64,
+    /// Keys that were added behind those, in the warm-up too.
+    pub inserted: u64,
     /// Seconds measured.
     pub seconds: f64,
     /// Operations a second asked for; absent in a closed loop.
@@ -60,16 +61,16 @@ pub struct Report {
 
 impl Report {
     /// The report of a run of `plan`.
-    pub fn new(plan: &Plan, tally: &Tally, reconnects: u64, gap_ns: u64) -> Report {
+    pub fn new(plan: &Plan, tally: &Tally, reconnects: u64, gap_ns: u64, inserted: u64) -> Report {
         let seconds = seconds(plan.measured_ns);
-        let op = plan.op.to_possible_value().expect("no operation is hidden");
         Report {
-            target: "holdfast",
-            op: op.get_name().to_owned(),
+            target: plan.target.to_string(),
+            op: plan.op.to_string(),
             connections: plan.lanes,
             inflight: plan.inflight,
             value_bytes: plan.value_bytes,
             keys: plan.keys,
+            inserted,
             seconds,
             rate: plan.rate,
             ops: tally.ops(),
@@ -84,7 +85,7 @@ impl Report {
             unknown: tally.unknown,
             errors_by_code: tally.errors.clone(),
             reconnects,
-            items_per_s: (plan.op == OpKind::Range).then(|| per_second(tally.items, seconds)),
+            items_per_s: plan.op.has_ranges().then(|| per_second(tally.items, seconds)),
         }
     }
 }

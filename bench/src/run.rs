@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use tokio::sync::Notify;
+use parking_lot::Mutex;
+use tokio::sync::{Notify, Semaphore};
 use tokio::task::JoinSet;
 
 use crate::clock::Clock;
@@ -13,28 +14,41 @@ use crate::lane::{Lane, Shared};
 use crate::load::Load;
 use crate::locks::Locks;
 use crate::material::Values;
+use crate::mix::Mix;
 use crate::options::{OpKind, Plan};
 use crate::pace::{Pace, Window};
-use crate::pacer::Pacer;
+use crate::pacer;
 use crate::progress;
 use crate::random::Random;
 use crate::report::Report;
 use crate::scribe::{HistoryFile, Scribe};
 use crate::sweep::{Act, Sweep};
-use crate::tally::Tally;
+use crate::tally::{Meter, Tally};
 
-/// Connections that prepare the keys, and requests in flight on each.
+/// Connections that prepare the keys, and the requests and bytes in flight on each at most.
 const FILL_LANES: u32 = 4;
-const FILL_INFLIGHT: u32 = 64;
+const FILL_INFLIGHT_MAX: usize = 256;
+const FILL_BYTES_MAX: usize = 4 << 20;
+/// How many lanes connect at a time: more would overflow the queue of a listener.
+const CONNECTING_MAX: usize = 32;
 
 /// Makes the run that `plan` describes, on a runtime of its own.
 pub fn run(plan: Plan) -> Result<Report, Error> {
-    let mut runtime = match plan.threads {
+    runtime(plan.threads)?.block_on(Run::new(plan)?.make())
+}
+
+/// Writes every key of `plan` once, for runs that then need not.
+pub fn write_keys(plan: Plan) -> Result<(), Error> {
+    runtime(plan.threads)?.block_on(Run::new(plan)?.write_keys())
+}
+
+/// A runtime with so many threads; with one, that is the caller's.
+pub fn runtime(threads: u32) -> Result<tokio::runtime::Runtime, Error> {
+    let mut runtime = match threads {
         1 => tokio::runtime::Builder::new_current_thread(),
         _ => tokio::runtime::Builder::new_multi_thread(),
     };
-    let runtime = runtime.worker_threads(plan.threads as usize).enable_all().build();
-    runtime.map_err(Error::Runtime)?.block_on(Run::new(plan)?.make())
+    runtime.worker_threads(threads as usize).enable_all().build().map_err(Error::Runtime)
 }
 
 /// A lane between two phases, with what it keeps.
@@ -48,6 +62,8 @@ struct Run {
     plan: Arc<Plan>,
     shared: Arc<Shared>,
     values: Arc<Values>,
+    mix: Arc<Mix>,
+    tally: Arc<Mutex<Tally>>,
     wakes: Vec<Arc<Notify>>,
     history: Option<Arc<HistoryFile>>,
 }
@@ -59,7 +75,7 @@ impl Run {
             clock: Clock::start(),
             directory: Directory::new(plan.endpoints.clone()),
             tls: plan.tls.clone(),
-            is_open_loop: plan.rate.is_some(),
+            target: plan.target,
             timeout_ns: plan.timeout_ns,
             ops: AtomicU64::new(0),
             reconnects: AtomicU64::new(0),
@@ -67,6 +83,8 @@ impl Run {
         Ok(Run {
             shared: Arc::new(shared),
             values: Arc::new(Values::new(plan.value_bytes, plan.seed)),
+            mix: Arc::new(Mix::new(plan.op, plan.keys, plan.range_limit)),
+            tally: Arc::default(),
             wakes: (0..plan.lanes).map(|_| Arc::new(Notify::new())).collect(),
             history,
             plan: Arc::new(plan),
@@ -80,33 +98,41 @@ impl Run {
         let from = begin + self.plan.warmup_ns;
         let until = from + self.plan.measured_ns;
         let window = Window { from, until, deadline: until + self.plan.timeout_ns };
-        let pacer = self
-            .plan
-            .rate
-            .map(|rate| Pacer::start(self.shared.clock, begin, rate, self.wakes.clone()));
-        let pacer = pacer.transpose()?;
         let watch = tokio::spawn(progress::watch(Arc::clone(&self.shared), window));
-        let (workers, tally) = self.load(workers, begin, window).await?;
-        drop(pacer);
+        let workers = tokio::select! {
+            workers = self.load(workers, begin, window) => workers?,
+            error = self.keep_pace(begin) => return Err(error),
+        };
         let gap_ns = watch.await.expect("watching does not panic");
         let reconnects = self.shared.reconnects.load(Ordering::Relaxed);
         self.read_back(workers).await?;
         if let Some(history) = &self.history {
             history.finish()?;
         }
+        let tally = self.tally.lock();
         if tally.ops() == 0 {
             return Err(Error::NothingDone { errors: format!("{:?}", tally.errors) });
         }
-        Ok(Report::new(&self.plan, &tally, reconnects, gap_ns))
+        Ok(Report::new(&self.plan, &tally, reconnects, gap_ns, self.mix.inserted()))
+    }
+
+    /// Wakes the lanes of an open loop for as long as it can.
+    async fn keep_pace(&self, begin: u64) -> Error {
+        let Some(rate) = self.plan.rate else { return std::future::pending().await };
+        let Err(error) = pacer::wake_in_turn(self.shared.clock, begin, rate, &self.wakes).await;
+        Error::Runtime(error)
     }
 
     async fn connected_workers(&self) -> Result<Vec<Worker>, Error> {
         let inflight = self.plan.inflight;
         let mut tasks = JoinSet::new();
+        let turns = Arc::new(Semaphore::new(CONNECTING_MAX));
         for (number, wake) in (0..).zip(&self.wakes) {
-            let mut lane = Lane::new(Arc::clone(&self.shared), Arc::clone(wake), inflight);
-            let file = self.history.clone();
+            let wake = self.plan.rate.map(|_| Arc::clone(wake));
+            let mut lane = Lane::new(Arc::clone(&self.shared), wake, inflight);
+            let (file, turns) = (self.history.clone(), Arc::clone(&turns));
             tasks.spawn(async move {
+                let _turn = turns.acquire().await;
                 lane.open().await?;
                 let scribe = file.map(|file| Scribe::new(file, number, inflight));
                 Ok(Worker { number, lane, scribe })
@@ -117,26 +143,30 @@ impl Run {
 
     /// Writes the keys that will be read. A history begins with no keys at all.
     async fn prepare(&self) -> Result<(), Error> {
-        let (values, seed) = (&self.values, !self.plan.seed);
-        match self.plan.op {
-            OpKind::Lock => Ok(()),
-            _ if self.history.is_some() => self.fill("deleting", |_| Act::Delete).await,
-            OpKind::Put => Ok(()),
-            OpKind::Get | OpKind::Range | OpKind::Mixed => {
-                let act =
-                    |lane: u32| Act::Put(Arc::clone(values), Random::new(seed, u64::from(lane)));
-                self.fill("writing", act).await
-            }
+        if self.plan.op == OpKind::Lock {
+            Ok(())
+        } else if self.history.is_some() {
+            self.fill("deleting", |_| Act::Delete).await
+        } else if self.plan.op == OpKind::Put || self.plan.is_filled {
+            Ok(())
+        } else {
+            self.write_keys().await
         }
+    }
+
+    async fn write_keys(&self) -> Result<(), Error> {
+        let random = |lane| Random::new(!self.plan.seed, u64::from(lane));
+        self.fill("writing", |lane| Act::Put(Arc::clone(&self.values), random(lane))).await
     }
 
     /// Goes over all keys with lanes of its own, enough of them to take little time whatever the load is like.
     async fn fill(&self, what: &'static str, act: impl Fn(u32) -> Act) -> Result<(), Error> {
+        let inflight = (FILL_BYTES_MAX / self.plan.value_bytes.max(1)).clamp(1, FILL_INFLIGHT_MAX);
+        let inflight = u32::try_from(inflight).expect("it is limited");
         let sweeps = (0..FILL_LANES).map(|number| {
-            let wake = Arc::new(Notify::new());
-            let lane = Lane::new(Arc::clone(&self.shared), wake, FILL_INFLIGHT);
+            let lane = Lane::new(Arc::clone(&self.shared), None, inflight);
             let worker = Worker { number, lane, scribe: None };
-            (worker, self.new_sweep(act(number), number, FILL_LANES, FILL_INFLIGHT))
+            (worker, self.new_sweep(act(number), number, FILL_LANES, inflight))
         });
         self.sweep(what, sweeps.collect()).await
     }
@@ -179,59 +209,41 @@ impl Run {
         workers: Vec<Worker>,
         begin: u64,
         window: Window,
-    ) -> Result<(Vec<Worker>, Tally), Error> {
+    ) -> Result<Vec<Worker>, Error> {
         let mut tasks = JoinSet::new();
-        for worker in workers {
+        for mut worker in workers {
             let lanes = u64::from(self.plan.lanes);
             let pace = match self.plan.rate {
                 None => Pace::closed(begin, window),
                 Some(rate) => Pace::open(begin, window, rate, u64::from(worker.number), lanes),
             };
-            let (plan, values) = (Arc::clone(&self.plan), Arc::clone(&self.values));
-            tasks.spawn(async move {
-                match plan.op {
-                    OpKind::Lock => load_locks(worker, &plan, pace, window.deadline).await,
-                    OpKind::Put | OpKind::Get | OpKind::Range | OpKind::Mixed => {
-                        load_keys(worker, &plan, pace, values).await
-                    }
+            let (meter, scribe) = (Meter::new(Arc::clone(&self.tally)), worker.scribe.take());
+            if self.plan.op == OpKind::Lock {
+                let locks = Locks::new(&self.plan, worker.number, pace, meter, scribe);
+                tasks.spawn(load_locks(worker, locks));
+            } else {
+                let (mix, values) = (Arc::clone(&self.mix), Arc::clone(&self.values));
+                let mut load = Load::new(&self.plan, worker.number, pace, meter, mix, values);
+                if let Some(scribe) = scribe {
+                    load = load.recorded(&self.plan, scribe);
                 }
-            });
+                tasks.spawn(load_keys(worker, load));
+            }
         }
-        let mut all = Tally::default();
-        let mut workers = Vec::new();
-        for (worker, tally) in join(tasks).await? {
-            all.merge(&tally);
-            workers.push(worker);
-        }
-        Ok((workers, all))
+        join(tasks).await
     }
 }
 
-async fn load_keys(
-    mut worker: Worker,
-    plan: &Plan,
-    pace: Pace,
-    values: Arc<Values>,
-) -> Result<(Worker, Tally), Error> {
-    let mut load = Load::new(plan, worker.number, pace, values);
-    if let Some(scribe) = worker.scribe.take() {
-        load = load.recorded(plan, scribe);
-    }
+async fn load_keys(mut worker: Worker, mut load: Load) -> Result<Worker, Error> {
     worker.lane.run(&mut load).await?;
-    let (tally, scribe) = load.finish();
-    worker.scribe = scribe;
-    Ok((worker, tally))
+    worker.scribe = load.finish();
+    Ok(worker)
 }
 
-async fn load_locks(
-    mut worker: Worker,
-    plan: &Plan,
-    pace: Pace,
-    deadline_ns: u64,
-) -> Result<(Worker, Tally), Error> {
-    let mut locks = Locks::new(plan, worker.number, pace, deadline_ns, worker.scribe.take());
+async fn load_locks(mut worker: Worker, mut locks: Locks) -> Result<Worker, Error> {
     worker.lane.run(&mut locks).await?;
-    Ok((worker, locks.finish()))
+    locks.finish();
+    Ok(worker)
 }
 
 /// What all tasks answer, or the first error, which ends the others.

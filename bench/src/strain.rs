@@ -18,6 +18,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::error::Error;
+use crate::figures::median;
 use crate::options::StrainPlan;
 use crate::run;
 use crate::sessions::find_leader;
@@ -113,9 +114,7 @@ pub fn run(plan: &StrainPlan) -> Result<StrainReport, Error> {
         report.errors += beside.errors;
     }
     let rounds = report.beside_p99_us.iter().zip(&report.alone_p99_us);
-    let mut ratios: Vec<f64> = rounds.map(|(beside, alone)| beside / alone).collect();
-    ratios.sort_by(f64::total_cmp);
-    report.ratio = ratios[ratios.len() / 2];
+    report.ratio = median(rounds.map(|(beside, alone)| beside / alone)).expect("there is a round");
     Ok(report)
 }
 

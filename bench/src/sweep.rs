@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use client::Connection;
-use protocol::{Consistency, Origin, Request, Response};
+use protocol::{Origin, Request, Response};
 use tests::history::{Op, Reply};
 
 use crate::error::{Error, Failure};
 use crate::job::{Done, Job, Next};
+use crate::link::Link;
 use crate::material::{Values, key};
 use crate::random::Random;
 use crate::scribe::{Asked, Scribe, Told};
@@ -95,7 +95,7 @@ impl Sweep {
 }
 
 impl Job for Sweep {
-    fn next(&mut self, slot: u32, now: u64, connection: &mut Connection) -> Next {
+    fn next(&mut self, slot: u32, now: u64, link: &mut dyn Link) -> Next {
         if self.is_stuck(now) {
             self.is_stuck = true;
             return Next::AllRest;
@@ -106,14 +106,12 @@ impl Job for Sweep {
         let id = match &mut self.act {
             Act::Delete => {
                 let key = bytes::Bytes::copy_from_slice(&key);
-                connection.submit(&Request::Delete { origin: Origin::NONE, key })
+                link.submit(&Request::Delete { origin: Origin::NONE, key })
             }
-            Act::Put(values, random) => {
-                connection.submit_put(Origin::NONE, &key, values.draw(random))
-            }
+            Act::Put(values, random) => link.submit_put(&key, values.draw(random)),
             Act::Get(scribe) => {
                 asked = Some(scribe.ask(slot, &key, |_, _| Op::Get));
-                connection.submit_get(Consistency::Linearizable, &key)
+                link.submit_get(&key)
             }
         };
         self.under_way[slot as usize] = Some((index, asked));

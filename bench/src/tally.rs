@@ -1,13 +1,18 @@
 //! What is counted: latencies in a histogram, errors by their code.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use hdrhistogram::Histogram;
+use parking_lot::{Mutex, MutexGuard};
 
 /// Latencies above this, in nanoseconds, are counted as this: a day.
 const LATENCY_NS_MAX: u64 = 24 * 3600 * 1_000_000_000;
 
-/// Counts of one lane, or of all together.
+/// How many latencies a lane gathers before it takes the lock of the tally.
+const GATHERED_MAX: usize = 128;
+
+/// The counts of a run.
 #[derive(Debug, Clone)]
 pub struct Tally {
     /// Latencies of operations that were done, in nanoseconds, to three digits.
@@ -87,6 +92,48 @@ impl Tally {
     }
 }
 
+/// One lane's hand on the tally of all. A histogram takes 300 KiB: one for each lane would push everything else out of the caches.
+#[derive(Debug)]
+pub struct Meter {
+    tally: Arc<Mutex<Tally>>,
+    gathered_ns: Vec<u64>,
+}
+
+impl Meter {
+    /// A meter that has added everything to `tally` when it is dropped.
+    pub fn new(tally: Arc<Mutex<Tally>>) -> Meter {
+        Meter { tally, gathered_ns: Vec::with_capacity(GATHERED_MAX) }
+    }
+
+    /// Counts an operation that was done.
+    pub fn done(&mut self, latency_ns: u64) {
+        self.gathered_ns.push(latency_ns);
+        if self.gathered_ns.len() == GATHERED_MAX {
+            self.hand_in();
+        }
+    }
+
+    /// The tally itself, for what is counted seldom.
+    pub fn tally(&self) -> MutexGuard<'_, Tally> {
+        self.tally.lock()
+    }
+
+    fn hand_in(&mut self) {
+        let mut tally = self.tally.lock();
+        // What left in one write and was answered in one read has one latency.
+        for same in self.gathered_ns.chunk_by(u64::eq) {
+            tally.latency_ns.saturating_record_n(same[0], same.len() as u64);
+        }
+        self.gathered_ns.clear();
+    }
+}
+
+impl Drop for Meter {
+    fn drop(&mut self) {
+        self.hand_in();
+    }
+}
+
 /// Nanoseconds as microseconds with one digit.
 #[expect(clippy::cast_precision_loss, reason = "tenths of microseconds below 2^53 are exact")]
 fn us(ns: u64) -> f64 {
@@ -124,6 +171,15 @@ mod tests {
         all.merge(&tally);
         assert_eq!(all.errors, BTreeMap::from([("timeout".into(), 2), ("not_leader".into(), 2)]));
         assert_eq!((all.errors_count(), all.unknown, all.ops()), (4, 2, 0));
+    }
+
+    #[test]
+    fn a_meter_hands_in_every_latency_once() {
+        let tally = Arc::default();
+        let mut meter = Meter::new(Arc::clone(&tally));
+        (0..1000).for_each(|number| meter.done(number / 7));
+        drop(meter);
+        assert_eq!(tally.lock().ops(), 1000);
     }
 
     #[test]

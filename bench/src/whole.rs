@@ -8,10 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use client::Connection;
-use protocol::{Consistency, KeyRange, Origin, RangeItem, Request, Response};
+use protocol::{Consistency, KeyRange, RangeItem, Request, Response};
 use serde::Serialize;
-use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
 use crate::clock::Clock;
@@ -19,8 +17,9 @@ use crate::directory::Directory;
 use crate::error::{Error, Failure};
 use crate::job::{Done, Job, Next};
 use crate::lane::{Lane, Shared};
+use crate::link::Link;
 use crate::material::{key, value_of};
-use crate::options::WholePlan;
+use crate::options::{Target, WholePlan};
 use crate::progress;
 
 /// How long a lane may go without getting anything done, in seconds.
@@ -174,7 +173,7 @@ impl Part {
 }
 
 impl Job for Part {
-    fn next(&mut self, slot: u32, now: u64, connection: &mut Connection) -> Next {
+    fn next(&mut self, slot: u32, now: u64, link: &mut dyn Link) -> Next {
         if self.is_stuck(now) {
             self.is_stuck = true;
             return Next::AllRest;
@@ -187,14 +186,14 @@ impl Job for Part {
         let id = match self.work.act {
             Act::Fill => {
                 value_of(at, self.work.seed, self.work.value_bytes, &mut self.value);
-                connection.submit_put(Origin::NONE, &key(at), &self.value)
+                link.submit_put(&key(at), &self.value)
             }
             Act::Verify => {
                 let (start, end) = (Bytes::copy_from_slice(&key(at)), key(end));
                 let range = KeyRange { start, end: Some(Bytes::copy_from_slice(&end)) };
                 let consistency = Consistency::Linearizable;
                 let request = Request::Range { consistency, range, limit: 0, keys_only: false };
-                connection.submit(&request)
+                link.submit(&request)
             }
         };
         Next::Sent { id, start_ns: now }
@@ -236,8 +235,8 @@ async fn go_over(plan: &WholePlan) -> Result<WholeReport, Error> {
     let shared = Arc::new(Shared {
         clock: Clock::start(),
         directory: Directory::new(plan.endpoints.clone()),
+        target: Target::Holdfast,
         tls: None,
-        is_open_loop: false,
         timeout_ns: plan.timeout_ns,
         ops: AtomicU64::new(0),
         reconnects: AtomicU64::new(0),
@@ -254,7 +253,7 @@ async fn go_over(plan: &WholePlan) -> Result<WholeReport, Error> {
     let began = shared.clock.now_ns();
     let mut tasks = JoinSet::new();
     for _ in 0..plan.lanes {
-        let mut lane = Lane::new(Arc::clone(&shared), Arc::new(Notify::new()), plan.inflight);
+        let mut lane = Lane::new(Arc::clone(&shared), None, plan.inflight);
         let mut part = Part::new(Arc::clone(&work), plan.inflight, began);
         tasks.spawn(async move {
             lane.run(&mut part).await?;

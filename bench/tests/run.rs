@@ -411,3 +411,14 @@ fn status(sessions: u64) -> NodeStatus {
         peers: Vec::new(),
     }
 }
+
+#[test]
+fn a_read_and_the_write_that_follows_it_are_one_operation() {
+    let (nodes, store) = (Nodes::new(), Arc::<Store>::default());
+    let node = nodes.start(None, obliging(&store));
+    let options = ["--workload", "f", "--no-fill", "--rate", "1000", "--seconds", "0.1"];
+    let report = run(node, &options).unwrap();
+    assert_eq!((report.ops, report.errors), (100, 0));
+    let writes = store.0.lock().0;
+    assert!((35..65).contains(&writes), "{writes}");
+}

@@ -1,0 +1,65 @@
+//! The arithmetic of reports.
+
+/// The middle value, or the mean of the two in the middle; `None` of nothing.
+pub fn median(values: impl IntoIterator<Item = f64>) -> Option<f64> {
+    let mut values: Vec<f64> = values.into_iter().collect();
+    values.sort_by(f64::total_cmp);
+    let last = values.len().checked_sub(1)?;
+    Some(values[last / 2].midpoint(values[last.div_ceil(2)]))
+}
+
+/// A count, to calculate with.
+#[expect(clippy::cast_precision_loss, reason = "no figure has more than 15 digits that matter")]
+pub fn real(count: u64) -> f64 {
+    count as f64
+}
+
+/// The nearest count.
+#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "it saturates")]
+pub fn whole(value: f64) -> u64 {
+    value.round() as u64
+}
+
+/// A figure to three digits, for people: `0.457`, `12.3`, `456 k`.
+pub fn short(value: f64) -> String {
+    match value {
+        0.0 => "0".to_owned(),
+        ..0.9995 => format!("{value:.3}"),
+        ..9.995 => format!("{value:.2}"),
+        ..99.95 => format!("{value:.1}"),
+        ..999.5 => format!("{value:.0}"),
+        ..999_500.0 => format!("{} k", short(value / 1e3)),
+        ..1e12 => format!("{} M", short(value / 1e6)),
+        _ => value.to_string(),
+    }
+}
+
+/// Microseconds to three digits, in the unit that suits them.
+pub fn time(us: f64) -> String {
+    match us {
+        ..999.5 => format!("{} µs", short(us)),
+        ..999_500.0 => format!("{} ms", short(us / 1e3)),
+        _ => format!("{} s", short(us / 1e6)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_median_of_an_even_count_favours_neither_side() {
+        assert_eq!(median([9.0, 1.0, 2.0]), Some(2.0));
+        assert_eq!(median([9.0, 1.0, 2.0, 4.0]), Some(3.0));
+        assert_eq!(median([]), None);
+    }
+
+    #[test]
+    fn figures_have_three_digits_also_where_they_round_up() {
+        assert_eq!(
+            [0.4567, 9.999, 999.7, 1_234_567.0].map(short),
+            ["0.457", "10.0", "1.00 k", "1.23 M"]
+        );
+        assert_eq!([45.67, 999.7, 2e6].map(time), ["45.7 µs", "1.00 ms", "2.00 s"]);
+    }
+}

@@ -1,0 +1,153 @@
+//! Calls of gRPC with one message each way, on one connection of HTTP/2.
+
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use bytes::{BufMut, Bytes, BytesMut};
+use h2::client::SendRequest;
+use http::header::{CONTENT_TYPE, TE};
+use http::uri::{Authority, PathAndQuery, Scheme};
+use http::{HeaderMap, HeaderValue, Uri};
+use protocol::ErrorCode;
+use tokio::io::AsyncWrite;
+use tokio::net::tcp::OwnedWriteHalf;
+
+use super::protobuf::{Field, Message};
+use super::{dial, malformed};
+
+/// Before each message: a byte that says whether it is compressed, and its length.
+const PREFIX_BYTES: usize = 5;
+/// So wide that the server never waits for leave to send.
+const WINDOW_BYTES: u32 = 1 << 30;
+
+/// The server's message, or its refusal.
+pub(super) type Answer = Result<Message, protocol::Error>;
+
+/// A connection, which ends when it and all its calls are dropped.
+pub(super) struct Channel {
+    sender: SendRequest<Bytes>,
+    authority: Authority,
+}
+
+impl Channel {
+    pub(super) async fn connect(addr: &str) -> io::Result<Channel> {
+        let authority = addr.parse().map_err(io::Error::other)?;
+        let (read, write) = dial(addr).await?.into_split();
+        let handshake = h2::client::Builder::new()
+            .initial_window_size(WINDOW_BYTES)
+            .initial_connection_window_size(WINDOW_BYTES)
+            .handshake(tokio::io::join(read, Unvectored(write)));
+        let (sender, connection) = handshake.await.map_err(io::Error::other)?;
+        // Its errors reach the calls.
+        tokio::spawn(connection);
+        Ok(Channel { sender, authority })
+    }
+
+    pub(super) fn call(
+        &self,
+        method: &'static str,
+        fields: &[Field<'_>],
+    ) -> impl Future<Output = io::Result<Answer>> + use<> {
+        let uri = Uri::builder()
+            .scheme(Scheme::HTTP)
+            .authority(self.authority.clone())
+            .path_and_query(PathAndQuery::from_static(method));
+        let head = http::Request::post(uri.build().expect("each part is well formed"))
+            .header(CONTENT_TYPE, HeaderValue::from_static("application/grpc"))
+            .header(TE, HeaderValue::from_static("trailers"))
+            .body(())
+            .expect("each part is well formed");
+        let (sender, body) = (self.sender.clone(), encode(fields));
+        async move {
+            let (body, status) = exchange(sender, head, body).await.map_err(io::Error::other)?;
+            decode(&body, &status)
+        }
+    }
+}
+
+/// The body of the answer, and the headers that end it.
+async fn exchange(
+    sender: SendRequest<Bytes>,
+    head: http::Request<()>,
+    body: Bytes,
+) -> Result<(Bytes, HeaderMap), h2::Error> {
+    let (response, mut stream) = sender.ready().await?.send_request(head, false)?;
+    stream.send_data(body, true)?;
+    let (head, mut stream) = response.await?.into_parts();
+    let mut body = BytesMut::new();
+    while let Some(chunk) = stream.data().await.transpose()? {
+        stream.flow_control().release_capacity(chunk.len())?;
+        body.put_slice(&chunk);
+    }
+    Ok((body.freeze(), stream.trailers().await?.unwrap_or(head.headers)))
+}
+
+fn encode(fields: &[Field<'_>]) -> Bytes {
+    let bytes_max: usize = fields.iter().map(Field::bytes_max).sum();
+    let mut out = BytesMut::with_capacity(PREFIX_BYTES + bytes_max);
+    out.put_bytes(0, PREFIX_BYTES);
+    for field in fields {
+        field.encode_into(&mut out);
+    }
+    let length = u32::try_from(out.len() - PREFIX_BYTES).expect("values are limited");
+    (&mut out[1..]).put_u32(length);
+    out.freeze()
+}
+
+fn decode(body: &Bytes, status: &HeaderMap) -> io::Result<Answer> {
+    let header = |name| status.get(name).and_then(|value| value.to_str().ok());
+    let code = match header("grpc-status") {
+        Some("0") if body.len() >= PREFIX_BYTES => {
+            return Ok(Ok(Message(body.slice(PREFIX_BYTES..))));
+        }
+        Some("0") | None => return Err(malformed("answer of gRPC")),
+        Some("3") => ErrorCode::BadRequest,
+        Some("4") => ErrorCode::Timeout,
+        // Of what a load names, only a lease can be not found.
+        Some("5") => ErrorCode::SessionUnknown,
+        Some("8") => ErrorCode::ResourceExhausted,
+        Some("14") => ErrorCode::Unavailable,
+        Some(_) => ErrorCode::Internal,
+    };
+    Ok(Err(protocol::Error::unknown(code, header("grpc-message").unwrap_or_default())))
+}
+
+/// Hides that a socket takes vectored writes. To one that does, `h2` writes every body of 256 bytes and more with a system call
+/// of its own; for others it gathers those below 1 KiB.
+struct Unvectored(OwnedWriteHalf);
+
+impl AsyncWrite for Unvectored {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.0).poll_write(cx, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_shutdown(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_message_with_status_zero_is_a_success() {
+        let status =
+            |code: u16| HeaderMap::from_iter([("grpc-status".parse().unwrap(), code.into())]);
+        let body = encode(&[Field::Number(1, 7)]);
+        assert_eq!(body, "\0\0\0\0\x02\x08\x07");
+        assert_eq!(decode(&body, &status(0)).unwrap().unwrap().number(1).unwrap(), 7);
+        assert_eq!(decode(&body, &status(14)).unwrap().err().unwrap().code, ErrorCode::Unavailable);
+        assert!(decode(&body, &HeaderMap::new()).is_err());
+        assert!(decode(&Bytes::new(), &status(0)).is_err());
+    }
+}

@@ -1,0 +1,48 @@
+//! The link to holdfast, which has nothing to translate.
+
+use std::io;
+use std::task::{Context, Poll};
+
+use client::{Connection, Reply, Tls};
+use protocol::{Consistency, Hello, Origin, Request};
+
+use super::{Found, Link};
+
+pub(super) async fn connect(addr: &str, tls: Option<&Tls>) -> io::Result<Found> {
+    let hello = Hello::new("holdfast-bench");
+    let connection = Connection::connect_with(addr, &hello, tls).await.map_err(io::Error::other)?;
+    Ok(match connection.welcome().leader.clone() {
+        Some(leader) if leader.node == connection.node() => Found::Leader(Box::new(connection)),
+        leader => Found::Follower(leader.map(|leader| leader.addr)),
+    })
+}
+
+impl Link for Connection {
+    fn submit_put(&mut self, key: &[u8], value: &[u8]) -> u64 {
+        Connection::submit_put(self, Origin::NONE, key, value)
+    }
+
+    fn submit_get(&mut self, key: &[u8]) -> u64 {
+        Connection::submit_get(self, Consistency::Linearizable, key)
+    }
+
+    fn submit(&mut self, request: &Request) -> u64 {
+        Connection::submit(self, request)
+    }
+
+    fn poll_exchange(
+        &mut self,
+        cx: &mut Context<'_>,
+        replies: &mut Vec<Reply>,
+    ) -> Poll<io::Result<()>> {
+        Connection::poll_exchange(self, cx, replies).map_err(io::Error::other)
+    }
+
+    fn node(&self) -> u64 {
+        self.welcome().node
+    }
+
+    fn inflight_max(&self) -> usize {
+        self.welcome().limits.inflight_requests_max as usize
+    }
+}

@@ -1,0 +1,212 @@
+//! Redis, in RESP 2.
+//!
+//! A lock is a key that is set if it is absent, and deleted by a script if it still names its holder. Nobody can wait for
+//! one: who finds it taken asks again at once.
+
+use std::io;
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use protocol::{ErrorCode, Request, Response};
+
+use super::pipeline::{Dialect, Pipeline, Step, ask};
+use super::{Found, dial, got, malformed, nominal_session};
+
+const UNLOCK_SCRIPT: &[u8] =
+    b"return redis.call('GET', KEYS[1]) == ARGV[1] and redis.call('DEL', KEYS[1]) or 0";
+const LOCK_TTL_MS: &[u8] = b"10000";
+const LINE_END: &[u8] = b"\r\n";
+
+struct Redis {
+    /// By what the server knows [`UNLOCK_SCRIPT`].
+    unlock_digest: Bytes,
+}
+
+#[derive(Debug, PartialEq)]
+enum Asked {
+    Put,
+    Get,
+    Lock { key: Vec<u8>, holder: u64 },
+    Unlock,
+    Session(Box<Response>),
+}
+
+#[derive(Debug, PartialEq)]
+enum Message {
+    Status,
+    Error(String),
+    Number(i64),
+    Bulk(Option<Bytes>),
+}
+
+pub(super) async fn connect(addr: &str) -> io::Result<Found> {
+    let mut stream = dial(addr).await?;
+    let mut text_of =
+        async |words: &[&[u8]]| match ask::<Redis>(&mut stream, |out| command(words, out)).await? {
+            Message::Bulk(Some(text)) => Ok(Bytes::copy_from_slice(&text)),
+            Message::Error(why) => Err(io::Error::other(why)),
+            Message::Status | Message::Number(_) | Message::Bulk(None) => {
+                Err(malformed("greeting"))
+            }
+        };
+    let replication = text_of(&[b"INFO", b"replication"]).await?;
+    if !String::from_utf8_lossy(&replication).contains("role:master") {
+        return Ok(Found::Follower(None));
+    }
+    let unlock_digest = text_of(&[b"SCRIPT", b"LOAD", UNLOCK_SCRIPT]).await?;
+    Ok(Found::Leader(Box::new(Pipeline::new(stream, Redis { unlock_digest }))))
+}
+
+impl Dialect for Redis {
+    type Asked = Asked;
+    type Message = Message;
+
+    fn put(&mut self, key: &[u8], value: &[u8], out: &mut BytesMut) -> Asked {
+        command(&[b"SET", key, value], out);
+        Asked::Put
+    }
+
+    fn get(&mut self, key: &[u8], out: &mut BytesMut) -> Asked {
+        command(&[b"GET", key], out);
+        Asked::Get
+    }
+
+    fn other(&mut self, request: &Request, out: &mut BytesMut) -> Asked {
+        let key_of = |name: &[u8]| [name, b".lock"].concat();
+        if let Request::LockAcquire { origin, name, .. } = request {
+            lock(key_of(name), origin.session, out)
+        } else if let Request::LockRelease { origin, name, .. } = request {
+            let holder = origin.session.to_le_bytes();
+            command(&[b"EVALSHA", &self.unlock_digest, b"1", &key_of(name), &holder], out);
+            Asked::Unlock
+        } else {
+            command(&[b"PING"], out);
+            Asked::Session(Box::new(nominal_session(request)))
+        }
+    }
+
+    fn split(input: &mut BytesMut) -> io::Result<Option<Message>> {
+        let Some(end) = input.windows(2).position(|pair| pair == LINE_END) else { return Ok(None) };
+        let line_bytes = end + LINE_END.len();
+        let message = match &input[..end] {
+            [b'+', ..] => Message::Status,
+            [b'-', why @ ..] => Message::Error(String::from_utf8_lossy(why).into_owned()),
+            [b':', digits @ ..] => Message::Number(number(digits)?),
+            b"$-1" => Message::Bulk(None),
+            [b'$', digits @ ..] => {
+                let bytes = usize::try_from(number(digits)?).map_err(|_| malformed("length"))?;
+                if input.len() < line_bytes + bytes + LINE_END.len() {
+                    return Ok(None);
+                }
+                input.advance(line_bytes);
+                let value = input.split_to(bytes).freeze();
+                input.advance(LINE_END.len());
+                return Ok(Some(Message::Bulk(Some(value))));
+            }
+            _ => return Err(malformed("answer")),
+        };
+        input.advance(line_bytes);
+        Ok(Some(message))
+    }
+
+    fn interpret(
+        &mut self,
+        asked: Asked,
+        message: Message,
+        out: &mut BytesMut,
+    ) -> io::Result<Step<Asked>> {
+        let refusal = |code, why: &str| Response::Error(protocol::Error::not_done(code, why));
+        Ok(Step::Done(match (asked, message) {
+            (Asked::Put, Message::Status) => Response::Put { revision: 0 },
+            (Asked::Get, Message::Bulk(value)) => got(value),
+            (Asked::Lock { .. }, Message::Status) => Response::LockGranted { token: 0 },
+            (Asked::Lock { key, holder }, Message::Bulk(None)) => {
+                return Ok(Step::Again(lock(key, holder, out)));
+            }
+            (Asked::Unlock, Message::Number(1)) => Response::LockReleased,
+            (Asked::Unlock, Message::Number(0)) => refusal(ErrorCode::NotHolder, "it has expired"),
+            (Asked::Session(response), Message::Status) => *response,
+            (_, Message::Error(why)) if why.starts_with("READONLY") => {
+                refusal(ErrorCode::NotLeader, &why)
+            }
+            (_, Message::Error(why)) => refusal(ErrorCode::Internal, &why),
+            (asked, message) => {
+                return Err(malformed(&format!("answer to {asked:?}: {message:?}")));
+            }
+        }))
+    }
+}
+
+fn lock(key: Vec<u8>, holder: u64, out: &mut BytesMut) -> Asked {
+    command(&[b"SET", &key, &holder.to_le_bytes(), b"NX", b"PX", LOCK_TTL_MS], out);
+    Asked::Lock { key, holder }
+}
+
+fn command(words: &[&[u8]], out: &mut BytesMut) {
+    put_count(b'*', words.len(), out);
+    for word in words {
+        put_count(b'$', word.len(), out);
+        out.extend_from_slice(word);
+        out.extend_from_slice(LINE_END);
+    }
+}
+
+fn put_count(kind: u8, count: usize, out: &mut BytesMut) {
+    out.put_u8(kind);
+    put_decimal(count, out);
+    out.extend_from_slice(LINE_END);
+}
+
+fn put_decimal(number: usize, out: &mut BytesMut) {
+    if number >= 10 {
+        put_decimal(number / 10, out);
+    }
+    out.extend_from_slice(&[b"0123456789"[number % 10]]);
+}
+
+fn number(digits: &[u8]) -> io::Result<i64> {
+    let number = str::from_utf8(digits).ok().and_then(|digits| digits.parse().ok());
+    number.ok_or_else(|| malformed("number"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_command_is_a_list_of_counted_words() {
+        let mut out = BytesMut::new();
+        command(&[b"SET", b"0123456789", b""], &mut out);
+        assert_eq!(out, "*3\r\n$3\r\nSET\r\n$10\r\n0123456789\r\n$0\r\n\r\n");
+    }
+
+    #[test]
+    fn answers_that_come_byte_by_byte_are_taken_whole() {
+        let (mut input, mut messages) = (BytesMut::new(), Vec::new());
+        for byte in b"+OK\r\n$4\r\na\r\nb\r\n$-1\r\n:1\r\n-no\r\n" {
+            input.put_u8(*byte);
+            messages.extend(Redis::split(&mut input).unwrap());
+        }
+        let (value, error) = (Message::Bulk(Some("a\r\nb".into())), Message::Error("no".into()));
+        assert_eq!(
+            messages,
+            [Message::Status, value, Message::Bulk(None), Message::Number(1), error]
+        );
+    }
+
+    #[test]
+    fn what_is_no_answer_is_an_error() {
+        for bad in ["\r\n", "HTTP/1.1 400\r\n", "$-2\r\n", ":x\r\n"] {
+            assert!(Redis::split(&mut bad.into()).is_err(), "{bad:?}");
+        }
+    }
+
+    #[test]
+    fn a_lock_that_is_taken_is_asked_for_again() {
+        let (mut first, mut second) = (BytesMut::new(), BytesMut::new());
+        let asked = lock(b"k".to_vec(), 7, &mut first);
+        let mut redis = Redis { unlock_digest: Bytes::new() };
+        let step = redis.interpret(asked, Message::Bulk(None), &mut second).unwrap();
+        assert!(matches!(step, Step::Again(_)));
+        assert_eq!(first, second);
+    }
+}

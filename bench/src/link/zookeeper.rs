@@ -1,0 +1,292 @@
+//! ZooKeeper, in its own protocol: big-endian records behind their length.
+//!
+//! A key is a znode below `/bench`, which a put creates if setting it finds none. A get is answered from the memory of the
+//! server that is asked, without a word to the others: it is not linearizable. A lock is one ephemeral znode of the
+//! connection's session, which is less work than a queue of sequential ones; who finds it taken asks again at once.
+
+use std::io;
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use protocol::{ErrorCode, Request, Response};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use super::pipeline::{Dialect, Pipeline, Step, ask};
+use super::{Found, dial, got, malformed, nominal_session};
+
+const OP_CREATE: i32 = 1;
+const OP_DELETE: i32 = 2;
+const OP_EXISTS: i32 = 3;
+const OP_GET_DATA: i32 = 4;
+const OP_SET_DATA: i32 = 5;
+
+const OK: i32 = 0;
+const NO_NODE: i32 = -101;
+const NODE_EXISTS: i32 = -110;
+
+const PERSISTENT: i32 = 0;
+const EPHEMERAL: i32 = 1;
+const ANY_VERSION: i32 = -1;
+const ALL_PERMISSIONS: i32 = 31;
+const NO_WATCH: u8 = 0;
+
+const SESSION_TIMEOUT_MS: i32 = 30_000;
+const LENGTH_BYTES: usize = 4;
+const PARENT: &[u8] = b"bench";
+
+#[derive(Default)]
+struct Zookeeper {
+    last_xid: i32,
+}
+
+/// The path and the value of a znode, encoded: what setting and creating it begin with.
+#[derive(Debug, PartialEq)]
+struct Znode(BytesMut);
+
+#[derive(Debug, PartialEq)]
+enum Asked {
+    Set(Znode),
+    Create(Znode),
+    Get,
+    Lock(Znode),
+    Unlock,
+    Session(Box<Response>),
+}
+
+pub(super) async fn connect(addr: &str) -> io::Result<Found> {
+    if !leads(addr).await? {
+        return Ok(Found::Follower(None));
+    }
+    let (mut stream, mut zookeeper) = (dial(addr).await?, Zookeeper::default());
+    ask::<Zookeeper>(&mut stream, open_session).await?;
+    let parent = Znode::new(PARENT, b"");
+    let created = ask::<Zookeeper>(&mut stream, |out| zookeeper.create(&parent, PERSISTENT, out));
+    match take_code(&mut created.await?)? {
+        OK | NODE_EXISTS => Ok(Found::Leader(Box::new(Pipeline::new(stream, zookeeper)))),
+        code => Err(io::Error::other(format!("/bench cannot be created: error {code}"))),
+    }
+}
+
+/// A server tells its role only on a connection that is good for nothing else.
+async fn leads(addr: &str) -> io::Result<bool> {
+    let (mut stream, mut text) = (dial(addr).await?, String::new());
+    stream.write_all(b"srvr").await?;
+    stream.read_to_string(&mut text).await?;
+    match text.lines().find_map(|line| line.strip_prefix("Mode: ")) {
+        Some(mode) => Ok(matches!(mode, "leader" | "standalone")),
+        None => Err(io::Error::other(format!("`srvr` is answered with {:?}", text.trim()))),
+    }
+}
+
+impl Zookeeper {
+    fn request(&mut self, op: i32, out: &mut BytesMut, body: impl FnOnce(&mut BytesMut)) {
+        // Negative numbers have meanings of their own.
+        self.last_xid = self.last_xid % i32::MAX + 1;
+        put_counted(out, |out| {
+            out.put_i32(self.last_xid);
+            out.put_i32(op);
+            body(out);
+        });
+    }
+
+    fn read(&mut self, op: i32, key: &[u8], out: &mut BytesMut) {
+        self.request(op, out, |out| {
+            put_path(key, out);
+            out.put_u8(NO_WATCH);
+        });
+    }
+
+    fn create(&mut self, znode: &Znode, mode: i32, out: &mut BytesMut) {
+        self.request(OP_CREATE, out, |out| {
+            out.put_slice(&znode.0);
+            out.put_i32(1); // Entries of the access list.
+            out.put_i32(ALL_PERMISSIONS);
+            put_buffer(b"world", out);
+            put_buffer(b"anyone", out);
+            out.put_i32(mode);
+        });
+    }
+
+    fn set(&mut self, znode: Znode, out: &mut BytesMut) -> Asked {
+        self.request(OP_SET_DATA, out, |out| {
+            out.put_slice(&znode.0);
+            out.put_i32(ANY_VERSION);
+        });
+        Asked::Set(znode)
+    }
+
+    fn lock(&mut self, znode: Znode, out: &mut BytesMut) -> Asked {
+        self.create(&znode, EPHEMERAL, out);
+        Asked::Lock(znode)
+    }
+}
+
+impl Dialect for Zookeeper {
+    type Asked = Asked;
+    type Message = Bytes;
+
+    fn put(&mut self, key: &[u8], value: &[u8], out: &mut BytesMut) -> Asked {
+        self.set(Znode::new(key, value), out)
+    }
+
+    fn get(&mut self, key: &[u8], out: &mut BytesMut) -> Asked {
+        self.read(OP_GET_DATA, key, out);
+        Asked::Get
+    }
+
+    fn other(&mut self, request: &Request, out: &mut BytesMut) -> Asked {
+        let key_of = |name: &[u8]| [name, b".lock"].concat();
+        if let Request::LockAcquire { name, .. } = request {
+            self.lock(Znode::new(&key_of(name), b""), out)
+        } else if let Request::LockRelease { name, .. } = request {
+            self.request(OP_DELETE, out, |out| {
+                put_path(&key_of(name), out);
+                out.put_i32(ANY_VERSION);
+            });
+            Asked::Unlock
+        } else {
+            // Any request keeps the connection's session alive.
+            self.read(OP_EXISTS, PARENT, out);
+            Asked::Session(Box::new(nominal_session(request)))
+        }
+    }
+
+    fn split(input: &mut BytesMut) -> io::Result<Option<Bytes>> {
+        let Ok(length) = (&input[..]).try_get_i32() else { return Ok(None) };
+        let bytes = usize::try_from(length).map_err(|_| malformed("length"))?;
+        if input.len() < LENGTH_BYTES + bytes {
+            return Ok(None);
+        }
+        input.advance(LENGTH_BYTES);
+        Ok(Some(input.split_to(bytes).freeze()))
+    }
+
+    fn interpret(
+        &mut self,
+        asked: Asked,
+        mut message: Bytes,
+        out: &mut BytesMut,
+    ) -> io::Result<Step<Asked>> {
+        let refusal = |error| Step::Done(Response::Error(error));
+        Ok(match (asked, take_code(&mut message)?) {
+            (Asked::Set(_) | Asked::Create(_), OK) => Step::Done(Response::Put { revision: 0 }),
+            (Asked::Set(znode), NO_NODE) => {
+                self.create(&znode, PERSISTENT, out);
+                Step::Again(Asked::Create(znode))
+            }
+            (Asked::Create(znode), NODE_EXISTS) => Step::Again(self.set(znode, out)),
+            (Asked::Get, OK) => Step::Done(got(Some(first_buffer(message)?))),
+            (Asked::Get, NO_NODE) => Step::Done(got(None)),
+            (Asked::Lock(_), OK) => Step::Done(Response::LockGranted { token: 0 }),
+            (Asked::Lock(znode), NODE_EXISTS) => Step::Again(self.lock(znode, out)),
+            (Asked::Unlock, OK) => Step::Done(Response::LockReleased),
+            (Asked::Unlock, NO_NODE) => {
+                refusal(protocol::Error::not_done(ErrorCode::NotHolder, "it has expired"))
+            }
+            (Asked::Session(response), OK) => Step::Done(*response),
+            (_, code) => {
+                refusal(protocol::Error::unknown(ErrorCode::Internal, format!("error {code}")))
+            }
+        })
+    }
+}
+
+impl Znode {
+    fn new(key: &[u8], value: &[u8]) -> Znode {
+        let mut out = BytesMut::with_capacity(2 * LENGTH_BYTES + 1 + key.len() + value.len());
+        put_path(key, &mut out);
+        put_buffer(value, &mut out);
+        Znode(out)
+    }
+}
+
+fn open_session(out: &mut BytesMut) {
+    let (protocol_version, last_zxid_seen, session, password, read_only) = (0, 0, 0, [0; 16], 0);
+    put_counted(out, |out| {
+        out.put_i32(protocol_version);
+        out.put_i64(last_zxid_seen);
+        out.put_i32(SESSION_TIMEOUT_MS);
+        out.put_i64(session);
+        put_buffer(&password, out);
+        out.put_u8(read_only);
+    });
+}
+
+/// Writes `body` behind its length.
+fn put_counted(out: &mut BytesMut, body: impl FnOnce(&mut BytesMut)) {
+    let start = out.len();
+    out.put_i32(0);
+    body(out);
+    let length = i32::try_from(out.len() - start - LENGTH_BYTES).expect("values are limited");
+    (&mut out[start..]).put_i32(length);
+}
+
+fn put_buffer(bytes: &[u8], out: &mut BytesMut) {
+    put_counted(out, |out| out.put_slice(bytes));
+}
+
+fn put_path(key: &[u8], out: &mut BytesMut) {
+    put_counted(out, |out| {
+        out.put_u8(b'/');
+        out.put_slice(key);
+    });
+}
+
+/// Takes the header off an answer; answers its error code.
+fn take_code(message: &mut Bytes) -> io::Result<i32> {
+    let (_xid, _zxid) = (message.try_get_i32()?, message.try_get_i64()?);
+    Ok(message.try_get_i32()?)
+}
+
+fn first_buffer(mut body: Bytes) -> io::Result<Bytes> {
+    // No value at all has the length -1.
+    let bytes = usize::try_from(body.try_get_i32()?).unwrap_or(0);
+    if body.len() < bytes {
+        return Err(malformed("value"));
+    }
+    body.truncate(bytes);
+    Ok(body)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn answer(code: i32, body: &[u8]) -> Bytes {
+        let mut message = BytesMut::zeroed(12);
+        message.put_i32(code);
+        message.put_slice(body);
+        message.freeze()
+    }
+
+    #[test]
+    fn a_get_is_length_number_operation_path_and_no_watch() {
+        let mut out = BytesMut::new();
+        Zookeeper::default().get(b"k", &mut out);
+        assert_eq!(out, "\0\0\0\x0f\0\0\0\x01\0\0\0\x04\0\0\0\x02/k\0");
+        for end in 0..out.len() {
+            assert_eq!(Zookeeper::split(&mut out[..end].into()).unwrap(), None);
+        }
+    }
+
+    #[test]
+    fn a_put_creates_what_is_missing_and_sets_what_another_has_created_first() {
+        let (mut zookeeper, mut out) = (Zookeeper::default(), BytesMut::new());
+        let mut step = Step::Again(zookeeper.put(b"k", b"v", &mut out));
+        for (op, code) in [(OP_SET_DATA, NO_NODE), (OP_CREATE, NODE_EXISTS), (OP_SET_DATA, OK)] {
+            let sent = Zookeeper::split(&mut out).unwrap().unwrap();
+            assert_eq!((&sent[4..]).get_i32(), op);
+            let Step::Again(asked) = step else { panic!("done too soon: {step:?}") };
+            step = zookeeper.interpret(asked, answer(code, b""), &mut out).unwrap();
+        }
+        assert_eq!(step, Step::Done(Response::Put { revision: 0 }));
+    }
+
+    #[test]
+    fn an_answer_that_is_cut_is_an_error() {
+        let get =
+            |message| Zookeeper::default().interpret(Asked::Get, message, &mut BytesMut::new());
+        let whole = answer(OK, b"\0\0\0\x02ab");
+        assert!((0..whole.len()).all(|end| get(whole.slice(..end)).is_err()));
+        assert_eq!(get(whole).unwrap(), Step::Done(got(Some("ab".into()))));
+    }
+}
