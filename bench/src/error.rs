@@ -1,7 +1,9 @@
 //! What ends a run.
 
+use std::collections::BTreeMap;
 use std::io;
-use std::path::PathBuf;
+use std::net::Ipv4Addr;
+use std::path::{Path, PathBuf};
 
 /// Why a run could not be made, or its figures not be trusted.
 #[derive(Debug, thiserror::Error)]
@@ -29,10 +31,10 @@ pub enum Error {
         problem: String,
     },
     /// No operation was done.
-    #[error("no operation was done in the time that counts; errors: {errors}")]
+    #[error("no operation was done in the time that counts; errors: {errors:?}")]
     NothingDone {
         /// The errors by code.
-        errors: String,
+        errors: BTreeMap<String, u64>,
     },
     /// The history could not be written or read.
     #[error("history {path}: {source}", path = path.display())]
@@ -64,12 +66,39 @@ pub enum Error {
         /// What the system said.
         source: io::Error,
     },
+    /// A server or another program that the generator starts did not do its part.
+    #[error("{name}: {problem}")]
+    Program {
+        /// What it is called.
+        name: String,
+        /// What went wrong, and the last that it printed.
+        problem: String,
+    },
+    /// There is no port for a server.
+    #[error("no port can be listened at on {host}; is the loopback interface up?")]
+    NoPorts {
+        /// The address that was tried.
+        host: Ipv4Addr,
+    },
+    /// A file or a directory could not be made.
+    #[error("{path}: {source}", path = path.display())]
+    File {
+        /// Which.
+        path: PathBuf,
+        /// What the system said.
+        source: io::Error,
+    },
     /// The runtime could not be started.
     #[error("the runtime cannot start: {0}")]
     Runtime(#[source] io::Error),
 }
 
 impl Error {
+    /// Makes an error about `path` of what the system said.
+    pub fn file(path: &Path) -> impl FnOnce(io::Error) -> Error {
+        |source| Error::File { path: path.to_owned(), source }
+    }
+
     /// What the program exits with: 2 for options that make no sense, else 1.
     pub fn exit_code(&self) -> u8 {
         if matches!(self, Error::Usage(_)) { 2 } else { 1 }

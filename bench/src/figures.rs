@@ -8,6 +8,11 @@ pub fn median(values: impl IntoIterator<Item = f64>) -> Option<f64> {
     Some(values[last / 2].midpoint(values[last.div_ceil(2)]))
 }
 
+/// The lowest value and the highest.
+pub fn extremes(values: impl Iterator<Item = f64>) -> (f64, f64) {
+    values.fold((f64::MAX, f64::MIN), |(low, high), value| (low.min(value), high.max(value)))
+}
+
 /// A count, to calculate with.
 #[expect(clippy::cast_precision_loss, reason = "no figure has more than 15 digits that matter")]
 pub fn real(count: u64) -> f64 {

@@ -8,7 +8,9 @@
 
 #![forbid(unsafe_code)]
 
+pub mod chart;
 pub mod clock;
+pub mod compare;
 pub mod crowd;
 pub mod directory;
 pub mod error;
@@ -28,13 +30,17 @@ pub mod pending;
 pub mod progress;
 pub mod random;
 pub mod report;
+pub mod rounds;
 pub mod run;
 pub mod scribe;
 pub mod sessions;
 pub mod shared_log;
+pub mod stage;
 pub mod steady;
 pub mod strain;
 pub mod sweep;
+pub mod table;
 pub mod tally;
 pub mod whole;
+pub mod work;
 pub mod zipf;

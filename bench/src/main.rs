@@ -6,6 +6,7 @@ use std::fmt::Display;
 use std::io::{self, Write};
 use std::process::ExitCode;
 
+use bench::compare::{self, CompareOptions};
 use bench::crowd;
 use bench::error::Error;
 use bench::judge::{Judgement, judge};
@@ -30,6 +31,7 @@ fn main() -> ExitCode {
     allow_many_connections();
     let result = match Cli::parse().command {
         Command::Run(options) => run_and_report(options),
+        Command::Compare(options) => compare_and_report(&options),
         Command::Watch(options) => watch_and_report(options),
         Command::Strain(options) => strain_and_report(options),
         Command::Steady(options) => go_on_and_report(options),
@@ -57,6 +59,15 @@ fn run_and_report(options: RunOptions) -> Result<ExitCode, Error> {
     let plan = options.plan()?;
     let json = plan.json;
     tell(&run(plan)?, json)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn compare_and_report(options: &CompareOptions) -> Result<ExitCode, Error> {
+    let report = compare::run(options)?;
+    tell(&report, options.stage.json)?;
+    if let Some(path) = &options.svg {
+        report.chart().save(path)?;
+    }
     Ok(ExitCode::SUCCESS)
 }
 

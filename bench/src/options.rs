@@ -7,6 +7,7 @@ use std::time::Duration;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use client::Tls;
 
+use crate::compare::CompareOptions;
 use crate::error::Error;
 use crate::whole::Act;
 
@@ -25,6 +26,8 @@ pub enum Command {
     /// Put a load on a cluster and report throughput and latency
     #[command(after_help = RUN_HELP)]
     Run(RunOptions),
+    /// Start holdfast, etcd, ZooKeeper and Redis, and give them the same work in alternating rounds
+    Compare(CompareOptions),
     /// Have many watch beside a load of puts: what does that cost, and is everybody told everything?
     ///
     /// Exits with 0 when every follower was told every change, once and in order, with 1 when not.

@@ -32,6 +32,8 @@ pub struct Report {
     pub rate: Option<u64>,
     /// Operations done.
     pub ops: u64,
+    /// The same with those of the warm-up, and those that were under way at the end.
+    pub ops_in_all: u64,
     /// Operations done a second.
     pub ops_per_s: f64,
     /// Latencies of operations done, in microseconds.
@@ -59,9 +61,23 @@ pub struct Report {
     pub items_per_s: Option<f64>,
 }
 
+/// What is counted of a run beside its tally.
+#[derive(Debug, Clone, Copy)]
+pub struct Course {
+    /// Operations done, in the time that counts or not.
+    pub ops_in_all: u64,
+    /// Keys added.
+    pub inserted: u64,
+    /// Connections made again.
+    pub reconnects: u64,
+    /// The longest time in which no operation ended.
+    pub gap_ns: u64,
+}
+
 impl Report {
     /// The report of a run of `plan`.
-    pub fn new(plan: &Plan, tally: &Tally, reconnects: u64, gap_ns: u64, inserted: u64) -> Report {
+    pub fn new(plan: &Plan, tally: &Tally, course: Course) -> Report {
+        let Course { ops_in_all, inserted, reconnects, gap_ns } = course;
         let seconds = seconds(plan.measured_ns);
         Report {
             target: plan.target.to_string(),
@@ -74,6 +90,7 @@ impl Report {
             seconds,
             rate: plan.rate,
             ops: tally.ops(),
+            ops_in_all,
             ops_per_s: per_second(tally.ops(), seconds),
             mean_us: tally.mean_us(),
             p50_us: tally.quantile_us(0.5),

@@ -20,7 +20,7 @@ use crate::pace::{Pace, Window};
 use crate::pacer;
 use crate::progress;
 use crate::random::Random;
-use crate::report::Report;
+use crate::report::{Course, Report};
 use crate::scribe::{HistoryFile, Scribe};
 use crate::sweep::{Act, Sweep};
 use crate::tally::{Meter, Tally};
@@ -94,6 +94,7 @@ impl Run {
     async fn make(&self) -> Result<Report, Error> {
         self.prepare().await?;
         let workers = self.connected_workers().await?;
+        let ops_before = self.shared.ops.load(Ordering::Relaxed);
         let begin = self.shared.clock.now_ns();
         let from = begin + self.plan.warmup_ns;
         let until = from + self.plan.measured_ns;
@@ -103,17 +104,21 @@ impl Run {
             workers = self.load(workers, begin, window) => workers?,
             error = self.keep_pace(begin) => return Err(error),
         };
-        let gap_ns = watch.await.expect("watching does not panic");
-        let reconnects = self.shared.reconnects.load(Ordering::Relaxed);
+        let course = Course {
+            ops_in_all: self.shared.ops.load(Ordering::Relaxed) - ops_before,
+            inserted: self.mix.inserted(),
+            reconnects: self.shared.reconnects.load(Ordering::Relaxed),
+            gap_ns: watch.await.expect("watching does not panic"),
+        };
         self.read_back(workers).await?;
         if let Some(history) = &self.history {
             history.finish()?;
         }
         let tally = self.tally.lock();
         if tally.ops() == 0 {
-            return Err(Error::NothingDone { errors: format!("{:?}", tally.errors) });
+            return Err(Error::NothingDone { errors: tally.errors.clone() });
         }
-        Ok(Report::new(&self.plan, &tally, reconnects, gap_ns, self.mix.inserted()))
+        Ok(Report::new(&self.plan, &tally, course))
     }
 
     /// Wakes the lanes of an open loop for as long as it can.

@@ -1,0 +1,186 @@
+//! Pictures in SVG: panels of lines on logarithmic axes, two abreast below one legend.
+
+use std::path::Path;
+use std::{fmt, fs};
+
+use crate::error::Error;
+use crate::figures::{extremes, real, short, time};
+
+const COLUMNS: usize = 2;
+const PANEL_WIDTH: f64 = 460.0;
+const PANEL_HEIGHT: f64 = 310.0;
+const LEGEND_LINE_HEIGHT: f64 = 18.0;
+// The edges of the plot within a panel.
+const LEFT: f64 = 70.0;
+const RIGHT: f64 = PANEL_WIDTH - 30.0;
+const TOP: f64 = 40.0;
+const BOTTOM: f64 = PANEL_HEIGHT - 50.0;
+const COLOURS: [&str; 7] =
+    ["#0072b2", "#d55e00", "#009e73", "#cc79a7", "#e69f00", "#56b4e9", "#333"];
+
+/// A picture.
+#[derive(Debug)]
+pub struct Chart {
+    /// What the lines are called, the same in each panel.
+    pub legend: Vec<String>,
+    /// The panels, row by row.
+    pub panels: Vec<Panel>,
+}
+
+/// One pair of axes.
+#[derive(Debug)]
+pub struct Panel {
+    /// What is shown upwards.
+    pub title: String,
+    /// What is shown to the right.
+    pub caption: String,
+    /// The marks to the right.
+    pub x: Marks,
+    /// The marks upwards.
+    pub y: Marks,
+    /// The points of each line, in the order of the legend. Those that are not above 0 are left out.
+    pub lines: Vec<Vec<(f64, f64)>>,
+}
+
+/// How an axis is marked.
+#[derive(Debug)]
+pub enum Marks {
+    /// With round numbers.
+    Counts,
+    /// With round times; the values are microseconds.
+    Times,
+    /// At these values, with these names.
+    Named(Vec<(f64, String)>),
+}
+
+impl Chart {
+    /// Writes the picture to a file.
+    pub fn save(&self, path: &Path) -> Result<(), Error> {
+        fs::write(path, self.to_string()).map_err(Error::file(path))
+    }
+}
+
+impl fmt::Display for Chart {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let rows = |count: usize| real(count.div_ceil(COLUMNS) as u64);
+        let corner = |index: usize, height: f64| {
+            (real((index % COLUMNS) as u64) * PANEL_WIDTH, real((index / COLUMNS) as u64) * height)
+        };
+        let top = (rows(self.legend.len()) + 0.5) * LEGEND_LINE_HEIGHT;
+        let (width, height) =
+            (real(COLUMNS as u64) * PANEL_WIDTH, top + rows(self.panels.len()) * PANEL_HEIGHT);
+        writeln!(f, "<svg xmlns='http://www.w3.org/2000/svg' viewBox='0 0 {width} {height}'")?;
+        writeln!(f, " width='{width}' font-family='sans-serif' font-size='12'>")?;
+        writeln!(f, "<rect width='100%' height='100%' fill='white'/>")?;
+        for (index, (name, colour)) in self.legend.iter().zip(COLOURS.iter().cycle()).enumerate() {
+            let (x, y) = corner(index, LEGEND_LINE_HEIGHT);
+            dot(f, (x + LEFT, y + LEGEND_LINE_HEIGHT), colour)?;
+            text(f, (x + LEFT + 10.0, y + LEGEND_LINE_HEIGHT), "start", name)?;
+        }
+        for (index, panel) in self.panels.iter().enumerate() {
+            let (x, y) = corner(index, PANEL_HEIGHT);
+            writeln!(f, "<g transform='translate({x} {})'>\n{panel}</g>", top + y)?;
+        }
+        writeln!(f, "</svg>")
+    }
+}
+
+impl fmt::Display for Panel {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let is_shown = |(x, y): &&(f64, f64)| *x > 0.0 && *y > 0.0;
+        let points = self.lines.iter().flatten().filter(is_shown);
+        let across = Axis::new(&self.x, points.clone().map(|point| point.0), (LEFT, RIGHT));
+        let up = Axis::new(&self.y, points.map(|point| point.1), (BOTTOM, TOP));
+        text(f, (LEFT.midpoint(RIGHT), TOP - 16.0), "middle", &self.title)?;
+        text(f, (LEFT.midpoint(RIGHT), BOTTOM + 34.0), "middle", &self.caption)?;
+        for (value, name) in &across.marks {
+            let x = across.place(*value);
+            line(f, &[(x, TOP), (x, BOTTOM)], "#ddd")?;
+            text(f, (x, BOTTOM + 14.0), "middle", name)?;
+        }
+        for (value, name) in &up.marks {
+            let y = up.place(*value);
+            line(f, &[(LEFT, y), (RIGHT, y)], "#ddd")?;
+            text(f, (LEFT - 8.0, y), "end", name)?;
+        }
+        for (points, colour) in self.lines.iter().zip(COLOURS.iter().cycle()) {
+            let points = points.iter().filter(is_shown);
+            let points: Vec<_> = points.map(|(x, y)| (across.place(*x), up.place(*y))).collect();
+            line(f, &points, colour)?;
+            points.iter().try_for_each(|point| dot(f, *point, colour))?;
+        }
+        Ok(())
+    }
+}
+
+/// An axis that reaches from its lowest mark to its highest.
+struct Axis {
+    marks: Vec<(f64, String)>,
+    ends: (f64, f64),
+}
+
+impl Axis {
+    fn new(marks: &Marks, values: impl Iterator<Item = f64>, ends: (f64, f64)) -> Axis {
+        let round = round_values_around(extremes(values)).into_iter();
+        let mark = |value, name: String| (value, name.replace(".00 ", " ").replace(".0 ", " "));
+        let marks = match marks {
+            Marks::Counts => round.map(|value| mark(value, short(value))).collect(),
+            Marks::Times => round.map(|value| mark(value, time(value))).collect(),
+            Marks::Named(marks) => marks.clone(),
+        };
+        Axis { marks, ends }
+    }
+
+    fn place(&self, value: f64) -> f64 {
+        let (low, high) = extremes(self.marks.iter().map(|mark| mark.0));
+        let share = if low < high { (value / low).ln() / (high / low).ln() } else { 0.5 };
+        self.ends.0 + share * (self.ends.1 - self.ends.0)
+    }
+}
+
+/// Round values from the last that is not above `low` to the first that is not below `high`.
+fn round_values_around((low, high): (f64, f64)) -> Vec<f64> {
+    let steps: &[f64] = if high / low > 100.0 { &[1.0] } else { &[1.0, 2.0, 5.0] };
+    let all = (-3..12).flat_map(|power| steps.iter().map(move |step| step * 10_f64.powi(power)));
+    let all: Vec<f64> = all.collect();
+    let start = all.partition_point(|value| *value <= low).saturating_sub(1);
+    let end = all.partition_point(|value| *value < high) + 1;
+    all.into_iter().take(end).skip(start).collect()
+}
+
+fn text(f: &mut fmt::Formatter<'_>, (x, y): (f64, f64), anchor: &str, words: &str) -> fmt::Result {
+    let words = words.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
+    writeln!(f, "<text x='{x:.1}' y='{y:.1}' dy='4' text-anchor='{anchor}'>{words}</text>")
+}
+
+fn line(f: &mut fmt::Formatter<'_>, points: &[(f64, f64)], colour: &str) -> fmt::Result {
+    let points: Vec<String> = points.iter().map(|(x, y)| format!("{x:.1},{y:.1}")).collect();
+    writeln!(f, "<polyline points='{}' fill='none' stroke='{colour}'/>", points.join(" "))
+}
+
+fn dot(f: &mut fmt::Formatter<'_>, (x, y): (f64, f64), colour: &str) -> fmt::Result {
+    writeln!(f, "<circle cx='{x:.1}' cy='{y:.1}' r='3.5' fill='{colour}'/>")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn marks_are_round_and_enclose_the_values() {
+        assert_eq!(round_values_around((30.0, 200.0)), [20.0, 50.0, 100.0, 200.0]);
+        assert_eq!(round_values_around((3.0, 900.0)), [1.0, 10.0, 100.0, 1000.0]);
+    }
+
+    #[test]
+    fn no_point_one_point_and_zero_make_a_sound_picture() {
+        let panels = [vec![], vec![(10.0, 10.0)], vec![(0.0, 0.0), (3.0, 4.0)]].map(|points| {
+            let (title, caption) = Default::default();
+            Panel { title, caption, x: Marks::Counts, y: Marks::Times, lines: vec![points] }
+        });
+        let svg = Chart { legend: vec!["a<&".to_owned()], panels: panels.into() }.to_string();
+        assert!(!svg.contains("NaN") && !svg.contains("inf"), "{svg}");
+        assert!(svg.contains(">a&lt;&amp;<"));
+        assert_eq!(svg.matches("<circle").count(), 3);
+    }
+}

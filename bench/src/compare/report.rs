@@ -1,0 +1,154 @@
+//! What a comparison found: a table and a picture.
+
+use std::fmt;
+
+use clap::ValueEnum;
+use serde::Serialize;
+
+use crate::chart::{Chart, Marks, Panel};
+use crate::figures::{extremes, median, short};
+use crate::options::OpKind;
+use crate::rounds::{Figure, Sample, ratio};
+use crate::table::{Table, cell, write_notes};
+use crate::work::Work;
+
+/// The figures of a comparison; the JSON line.
+#[derive(Debug, Serialize)]
+pub struct Comparison {
+    /// Nodes of each cluster.
+    pub nodes: usize,
+    /// Who took part; ratios are those of the first.
+    pub names: Vec<String>,
+    /// Each work by each who can do it.
+    pub rows: Vec<Row>,
+    /// Durable writes of 4 KiB a second, one at a time, in each round.
+    pub disk_writes_per_s: Vec<f64>,
+    /// The method, how each was set up, and who was left out.
+    pub notes: Vec<String>,
+}
+
+/// One work by one who takes part.
+#[derive(Debug, Serialize)]
+pub struct Row {
+    /// What was done.
+    pub work: Work,
+    /// By whom.
+    pub name: String,
+    /// The medians of the rounds.
+    #[serde(flatten)]
+    pub median: Sample,
+    /// The first one's throughput by this one's: the median of the rounds.
+    pub ops_ratio: Option<f64>,
+    /// The same of their p50.
+    pub p50_ratio: Option<f64>,
+    /// The same of their p99.
+    pub p99_ratio: Option<f64>,
+    /// Each round.
+    pub rounds: Vec<Sample>,
+}
+
+impl Row {
+    /// The rows of a work, from the rounds of each of `names`.
+    pub(super) fn all(work: Work, names: &[String], samples: &[Vec<Sample>]) -> Vec<Row> {
+        let rows = names.iter().zip(samples).enumerate().map(|(index, (name, rounds))| {
+            let of = |figure| ratio(&samples[0], rounds, figure).filter(|_| index > 0);
+            Row {
+                work,
+                name: name.clone(),
+                median: Sample::median(rounds),
+                ops_ratio: of(|round| round.ops_per_s),
+                p50_ratio: of(|round| round.p50_us),
+                p99_ratio: of(|round| round.p99_us),
+                rounds: rounds.clone(),
+            }
+        });
+        rows.filter(|row| !row.rounds.is_empty()).collect()
+    }
+}
+
+impl Comparison {
+    /// Latency over throughput: two panels for each operation, a line for each who tells latencies, a point for each work.
+    pub fn chart(&self) -> Chart {
+        let mut rows: Vec<&Row> =
+            self.rows.iter().filter(|row| row.median.p50_us.is_some()).collect();
+        rows.sort_by_key(|Row { work, .. }| {
+            (work.shape.connections * work.shape.inflight, work.rate.unwrap_or(u64::MAX))
+        });
+        let mut legend = self.names.clone();
+        legend.retain(|name| rows.iter().any(|row| row.name == *name));
+        let panel = |op: OpKind, quantile: &str, latency: Figure| {
+            let line = |name: &String| {
+                let rows = rows.iter().filter(|row| row.work.op == op && row.name == *name);
+                rows.filter_map(|row| row.median.ops_per_s.zip(latency(&row.median))).collect()
+            };
+            Panel {
+                title: format!("{op}: latency, {quantile}"),
+                caption: "operations a second".to_owned(),
+                x: Marks::Counts,
+                y: Marks::Times,
+                lines: legend.iter().map(line).collect(),
+            }
+        };
+        let ops =
+            OpKind::value_variants().iter().filter(|op| rows.iter().any(|row| row.work.op == **op));
+        let panels = ops
+            .flat_map(|op| [panel(*op, "p50", |of| of.p50_us), panel(*op, "p99", |of| of.p99_us)]);
+        Chart { panels: panels.collect(), legend }
+    }
+}
+
+impl fmt::Display for Comparison {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let heads =
+            [Sample::HEADS, ["ops/s ratio", "p50 ratio", "p99 ratio", "ops/s of the rounds"]];
+        let mut table = Table::new(&["work", "target"], heads.as_flattened());
+        for row in &self.rows {
+            let names = [row.work.to_string(), row.name.clone()];
+            let ratios =
+                [row.ops_ratio, row.p50_ratio, row.p99_ratio].map(|ratio| cell(ratio, short));
+            let spread = spread(row.rounds.iter().filter_map(|round| round.ops_per_s));
+            table.push(names.into_iter().chain(row.median.cells()).chain(ratios).chain([spread]));
+        }
+        writeln!(f, "{table}")?;
+        let floors = self.disk_writes_per_s.iter().copied();
+        let (rounds, nodes, first) = (floors.len(), self.nodes, &self.names[0]);
+        writeln!(
+            f,
+            "- Medians of {rounds} alternating rounds on clusters of {nodes}; errors are sums."
+        )?;
+        writeln!(
+            f,
+            "- A ratio is the figure of {first} by that of the row, taken within each round."
+        )?;
+        let (floor, spread) = (cell(median(floors.clone()), short), spread(floors));
+        writeln!(
+            f,
+            "- The disk made {floor} durable 4 KiB writes a second, one at a time ({spread})."
+        )?;
+        write_notes(&self.notes, f)
+    }
+}
+
+fn spread(values: impl Iterator<Item = f64>) -> String {
+    let (low, high) = extremes(values);
+    format!("{} to {}", short(low), short(high))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn who_did_not_run_has_no_row_and_who_tells_no_latency_has_no_line() {
+        let names = ["holdfast", "yardstick", "redis"].map(String::from).to_vec();
+        let timed = Sample { p50_us: Some(10.0), ..Sample::of_rate(300.0) };
+        let samples = [vec![timed], vec![Sample::of_rate(400.0)], vec![]];
+        let rows = Row::all("put:1x1".parse().unwrap(), &names, &samples);
+        assert!(rows.iter().map(|row| row.ops_ratio).eq([None, Some(0.75)]));
+        let comparison =
+            Comparison { nodes: 3, names, rows, disk_writes_per_s: vec![9e3], notes: vec![] };
+        let text = comparison.to_string().replace(' ', "");
+        assert!(text.contains("|put:1x1|yardstick|400|–|–|0|0.750|–|–|400to400|"), "{text}");
+        assert_eq!(comparison.chart().panels[0].lines, [[(300.0, 10.0)]]);
+    }
+}

@@ -1,0 +1,178 @@
+//! Starting etcd, ZooKeeper and Redis, each so that a write is durable before it is answered.
+
+use std::fs;
+use std::net::SocketAddrV4;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use clap::{Args, ValueEnum};
+
+use super::site::{Site, free_addresses};
+use super::{Servers, Stage, locate};
+use crate::error::Error;
+use crate::options::Target;
+
+/// With its default of 2 GiB a long comparison would end in refusals.
+const ETCD_FLAGS: [&str; 1] = ["--quota-backend-bytes=8589934592"];
+const ZOOKEEPER_HEAP: &str = "-Xmx2g";
+const ZOOKEEPER_SETTINGS: [&str; 6] = [
+    "tickTime=2000",
+    "initLimit=10",
+    "syncLimit=5",
+    "forceSync=yes",
+    "maxClientCnxns=0",
+    "admin.enableServer=false",
+];
+const REDIS_FLAGS: [&str; 6] = ["--appendonly", "yes", "--appendfsync", "always", "--save", ""];
+
+/// What holdfast is compared with.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Rival {
+    /// As many nodes as holdfast
+    Etcd,
+    /// As many nodes as holdfast
+    Zookeeper,
+    /// Always one node
+    Redis,
+}
+
+impl Rival {
+    /// What a load calls it.
+    pub fn target(self) -> Target {
+        match self {
+            Rival::Etcd => Target::Etcd,
+            Rival::Zookeeper => Target::Zookeeper,
+            Rival::Redis => Target::Redis,
+        }
+    }
+}
+
+/// Where the rivals are; by default where Debian's packages put them.
+#[derive(Debug, Clone, Args)]
+pub struct Programs {
+    /// The server of etcd
+    #[arg(long, value_name = "PATH", default_value = "etcd")]
+    etcd: PathBuf,
+
+    /// ZooKeeper's jar, or the directory with all its jars; `java` runs it
+    #[arg(long, value_name = "PATH", default_value = "/usr/share/java/zookeeper.jar")]
+    zookeeper: PathBuf,
+
+    /// The server of Redis
+    #[arg(long, value_name = "PATH", default_value = "redis-server")]
+    redis: PathBuf,
+}
+
+impl Programs {
+    /// What a rival lacks to be started, if anything.
+    pub fn missing(&self, rival: Rival) -> Option<String> {
+        let lacks = |path: &Path, package| {
+            format!("there is no `{}` (Debian's package is {package})", path.display())
+        };
+        let (program, package) = match rival {
+            Rival::Etcd => (&*self.etcd, "etcd-server"),
+            Rival::Zookeeper if !self.zookeeper.exists() => {
+                return Some(lacks(&self.zookeeper, "zookeeper"));
+            }
+            Rival::Zookeeper => (Path::new("java"), "default-jre-headless"),
+            Rival::Redis => (&*self.redis, "redis-server"),
+        };
+        locate(program).is_none().then(|| lacks(program, package))
+    }
+
+    /// Starts a rival, and writes its keys.
+    pub fn start(&self, rival: Rival, stage: &Stage, nodes: usize) -> Result<Servers, Error> {
+        let mut site = Site::create(&stage.dir, &rival.target().to_string())?;
+        let clients = free_addresses(if rival == Rival::Redis { 1 } else { nodes })?;
+        let setup = match rival {
+            Rival::Etcd => self.start_etcd(&mut site, &clients)?,
+            Rival::Zookeeper => self.start_zookeeper(&mut site, &clients)?,
+            Rival::Redis => self.start_redis(&mut site, clients[0])?,
+        };
+        let endpoints = clients.iter().map(ToString::to_string).collect();
+        Servers::fill(site, setup, stage.plan(rival.target(), endpoints, None)?)
+    }
+
+    fn start_etcd(&self, site: &mut Site, clients: &[SocketAddrV4]) -> Result<String, Error> {
+        let version = site.first_line(Command::new(&self.etcd).arg("--version"))?;
+        let peers = free_addresses(clients.len())?;
+        let members: Vec<String> =
+            (0..).zip(&peers).map(|(node, peer)| format!("n{node}=http://{peer}")).collect();
+        for (node, (client, peer)) in clients.iter().zip(&peers).enumerate() {
+            let mut command = Command::new(&self.etcd);
+            command.arg("--data-dir").arg(site.data(node)).args([
+                format!("--name=n{node}"),
+                format!("--listen-client-urls=http://{client}"),
+                format!("--advertise-client-urls=http://{client}"),
+                format!("--listen-peer-urls=http://{peer}"),
+                format!("--initial-advertise-peer-urls=http://{peer}"),
+                format!("--initial-cluster={}", members.join(",")),
+            ]);
+            // Under load it would spend its time on warnings about slow requests.
+            site.start(node, command.args(["--logger=zap", "--log-level=error"]).args(ETCD_FLAGS))?;
+        }
+        Ok(format!(
+            "`{version}`, its defaults but for `{}` and a log of errors only; gRPC without TLS, \
+             linearizable reads, its lock service with a lease for each client.",
+            ETCD_FLAGS.join(" ")
+        ))
+    }
+
+    fn start_zookeeper(&self, site: &mut Site, clients: &[SocketAddrV4]) -> Result<String, Error> {
+        let version = site.first_line(&mut self.java("version.VersionInfoMain"))?;
+        let mut common = ZOOKEEPER_SETTINGS.map(String::from).to_vec();
+        for (id, ports) in (1..).zip(free_addresses(2 * clients.len())?.chunks(2)) {
+            common.push(format!("server.{id}={}:{}", ports[0], ports[1].port()));
+        }
+        for (node, client) in clients.iter().enumerate() {
+            let (data, common) = (site.data(node), common.join("\n"));
+            let (host, port) = (client.ip(), client.port());
+            let settings = format!(
+                "{common}\ndataDir=./{node}\nclientPortAddress={host}\nclientPort={port}\n"
+            );
+            fs::create_dir(&data)
+                .and_then(|()| fs::write(data.join("myid"), (node + 1).to_string()))
+                .and_then(|()| fs::write(data.join("zoo.cfg"), settings))
+                .map_err(Error::file(&data))?;
+            let mut command = self.java("server.quorum.QuorumPeerMain");
+            command.arg(data.join("zoo.cfg")).current_dir(site.dir());
+            site.start(node, &mut command)?;
+        }
+        Ok(format!(
+            "`{version}`, `{ZOOKEEPER_HEAP}`, `{}`, log and snapshots on the same disk, no TLS; \
+             its reads ask no majority and are not linearizable; a lock is one ephemeral znode, without a queue.",
+            ZOOKEEPER_SETTINGS.join(" ")
+        ))
+    }
+
+    fn java(&self, class: &str) -> Command {
+        let jars = self.zookeeper.canonicalize().unwrap_or_else(|_| self.zookeeper.clone());
+        let class_path = if jars.is_dir() {
+            jars.join("*").into_os_string()
+        } else {
+            // Debian's jar names all that it needs but a logger, without which it fails in silence.
+            [jars.as_os_str(), jars.with_file_name("slf4j-simple.jar").as_os_str()]
+                .join(":".as_ref())
+        };
+        let mut command = Command::new("java");
+        // A virtual machine that is killed would leave the file of its counters behind.
+        command.args([ZOOKEEPER_HEAP, "-XX:-UsePerfData", "-cp"]).arg(class_path);
+        command.arg("-Dorg.slf4j.simpleLogger.defaultLogLevel=error");
+        command.arg(format!("org.apache.zookeeper.{class}"));
+        command
+    }
+
+    fn start_redis(&self, site: &mut Site, addr: SocketAddrV4) -> Result<String, Error> {
+        let line = site.first_line(Command::new(&self.redis).arg("--version"))?;
+        let version = line.split(" sha=").next().unwrap_or_default();
+        let mut command = Command::new(&self.redis);
+        command.args(["--bind", &addr.ip().to_string(), "--port", &addr.port().to_string()]);
+        command.arg("--dir").arg(site.dir()).args(REDIS_FLAGS);
+        site.start(0, &mut command)?;
+        Ok(format!(
+            "`{version}`, always one node, without replication and TLS, `{}''`; \
+             a lock is `SET NX PX` and a script that deletes it, without a queue.",
+            REDIS_FLAGS.join(" ")
+        ))
+    }
+}

@@ -1,0 +1,212 @@
+//! A directory and the processes that work in it, none of which outlives this program, however it ends.
+//!
+//! Two shells see to that, because nothing in a process runs after SIGKILL. The first leads the process group that all children
+//! join, and their children with them; it reads a pipe from this program, and kills the group when that closes. The second reads
+//! a pipe from the first, and then removes the directory. Neither is in the terminal's group, so ctrl-C does not reach them.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io;
+use std::net::{Ipv4Addr, SocketAddrV4, TcpListener};
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicU16, Ordering};
+use std::time::Duration;
+
+use crate::clock::{Clock, pause};
+use crate::error::Error;
+
+const KILLER: &str = "trap '' HUP INT TERM; read line; kill -s KILL 0";
+/// A process that is dying may still make a file.
+const SWEEPER: &str =
+    r#"trap '' HUP INT TERM; read line; rm -rf "$1" || { sleep 1; rm -rf "$1"; }"#;
+
+const PATIENCE: Duration = Duration::from_mins(1);
+const POLL: Duration = Duration::from_millis(20);
+/// How much of a log an error shows.
+const LAST_LINES: usize = 8;
+/// Below the ports that the kernel hands out by itself.
+const PORT_FIRST: u16 = 21_000;
+const PORTS_COUNT: u16 = 10_000;
+
+/// A directory, and processes by their numbers.
+#[derive(Debug)]
+pub struct Site {
+    name: String,
+    dir: PathBuf,
+    children: BTreeMap<usize, Child>,
+    killer: Child,
+    sweeper: Child,
+}
+
+impl Site {
+    /// Makes a new directory in `parent`. Errors call what runs there `name`.
+    pub fn create(parent: &Path, name: &str) -> Result<Site, Error> {
+        let dir = tempfile::Builder::new().prefix("holdfast-bench-").tempdir_in(parent);
+        let dir = dir.map_err(Error::file(parent))?;
+        let shell = |script, input: Stdio| {
+            let mut shell = Command::new("sh");
+            shell.args(["-c", script, "sh"]).arg(dir.path()).process_group(0);
+            spawn(shell.stdin(input).stdout(Stdio::piped()))
+        };
+        let mut killer = shell(KILLER, Stdio::piped())?;
+        let sweeper = shell(SWEEPER, killer.stdout.take().expect("it is piped").into())?;
+        Ok(Site {
+            name: name.to_owned(),
+            dir: dir.keep(),
+            children: BTreeMap::new(),
+            killer,
+            sweeper,
+        })
+    }
+
+    /// The directory.
+    pub fn dir(&self) -> &Path {
+        &self.dir
+    }
+
+    /// Where a process is to keep its data.
+    pub fn data(&self, number: usize) -> PathBuf {
+        self.dir.join(number.to_string())
+    }
+
+    /// Starts a process, in place of the one that had its number.
+    pub fn start(&mut self, number: usize, command: &mut Command) -> Result<(), Error> {
+        self.kill(number);
+        let path = self.log_path(number);
+        let log = File::create(&path).map_err(Error::file(&path))?;
+        command.stdout(log.try_clone().map_err(Error::file(&path))?).stderr(log);
+        // A report says how servers are set up; variables would change that behind its back.
+        for (name, _) in std::env::vars_os() {
+            if ["HOLDFAST_", "ETCD_"].iter().any(|start| name.to_string_lossy().starts_with(start))
+            {
+                command.env_remove(name);
+            }
+        }
+        command.stdin(Stdio::null()).process_group(self.killer.id().cast_signed());
+        self.children.insert(number, spawn(command)?);
+        Ok(())
+    }
+
+    /// Runs a command to its end, which is expected after `takes`; answers what it has printed.
+    pub fn run(&mut self, command: &mut Command, takes: Duration) -> Result<String, Error> {
+        let (number, clock) = (usize::MAX, Clock::start());
+        self.start(number, command)?;
+        let problem = loop {
+            match self.children.get_mut(&number).expect("it was started").try_wait() {
+                Ok(None) if clock.elapsed() < takes + PATIENCE => pause(POLL),
+                Ok(None) => break Some("does not end".to_owned()),
+                Ok(Some(status)) => break (!status.success()).then(|| format!("ended, {status}")),
+                Err(error) => break Some(error.to_string()),
+            }
+        };
+        self.kill(number);
+        match problem {
+            Some(problem) => Err(self.failure(number, &problem)),
+            None => Ok(self.log(number)),
+        }
+    }
+
+    /// The first line that a command prints.
+    pub fn first_line(&mut self, command: &mut Command) -> Result<String, Error> {
+        Ok(self.run(command, Duration::ZERO)?.lines().next().unwrap_or_default().to_owned())
+    }
+
+    /// Ends a process with SIGKILL, if it runs.
+    pub fn kill(&mut self, number: usize) {
+        if let Some(mut child) = self.children.remove(&number) {
+            // It may have ended already.
+            child.kill().ok();
+            child.wait().ok();
+        }
+    }
+
+    /// The number and the id of each process.
+    pub fn pids(&self) -> impl Iterator<Item = (usize, u32)> {
+        self.children.iter().map(|(number, child)| (*number, child.id()))
+    }
+
+    /// What a process has printed since its last start.
+    pub fn log(&self, number: usize) -> String {
+        String::from_utf8_lossy(&fs::read(self.log_path(number)).unwrap_or_default()).into_owned()
+    }
+
+    /// Fails if a process has ended by itself.
+    pub fn require_alive(&mut self) -> Result<(), Error> {
+        let mut children = self.children.iter_mut();
+        match children.find_map(|(number, child)| Some((*number, child.try_wait().ok()??))) {
+            Some((number, status)) => Err(self.failure(number, &format!("ended, {status}"))),
+            None => Ok(()),
+        }
+    }
+
+    /// Looks again and again until `look` finds something, for a minute at most and while all processes live.
+    pub fn wait_for<T>(
+        &mut self,
+        what: &str,
+        mut look: impl FnMut(&Site) -> Result<Option<T>, Error>,
+    ) -> Result<T, Error> {
+        let clock = Clock::start();
+        while clock.elapsed() < PATIENCE {
+            self.require_alive()?;
+            if let Some(found) = look(self)? {
+                return Ok(found);
+            }
+            pause(POLL);
+        }
+        Err(self.failure(0, &format!("waited {} s for {what}", PATIENCE.as_secs())))
+    }
+
+    fn log_path(&self, number: usize) -> PathBuf {
+        self.dir.join(format!("{number}.log"))
+    }
+
+    fn failure(&self, number: usize, problem: &str) -> Error {
+        let log = self.log(number);
+        let lines: Vec<&str> = log.lines().collect();
+        let last = &lines[lines.len().saturating_sub(LAST_LINES)..];
+        Error::Program {
+            name: self.name.clone(),
+            problem: [&[problem], last].concat().join("\n    "),
+        }
+    }
+}
+
+impl Drop for Site {
+    fn drop(&mut self) {
+        while let Some(&number) = self.children.keys().next() {
+            self.kill(number);
+        }
+        // Waiting closes the pipe first.
+        self.killer.wait().ok();
+        self.sweeper.wait().ok();
+    }
+}
+
+/// A loopback address made of the id of this process, so that two of them never choose the same port.
+pub fn own_host() -> Ipv4Addr {
+    let [low, middle, high, _] = std::process::id().to_le_bytes();
+    Ipv4Addr::new(127, high | 0x80, middle, low)
+}
+
+/// Addresses of [`own_host`] at which nobody listens.
+pub fn free_addresses(count: usize) -> Result<Vec<SocketAddrV4>, Error> {
+    static NEXT: AtomicU16 = AtomicU16::new(0);
+    let ports =
+        (0..PORTS_COUNT).map(|_| PORT_FIRST + NEXT.fetch_add(1, Ordering::Relaxed) % PORTS_COUNT);
+    let addresses = ports.map(|port| SocketAddrV4::new(own_host(), port));
+    let free: Vec<_> =
+        addresses.filter(|addr| TcpListener::bind(addr).is_ok()).take(count).collect();
+    if free.len() < count {
+        return Err(Error::NoPorts { host: own_host() });
+    }
+    Ok(free)
+}
+
+fn spawn(command: &mut Command) -> Result<Child, Error> {
+    let name = command.get_program().display().to_string();
+    let failure =
+        |error: io::Error| Error::Program { name, problem: format!("cannot be started: {error}") };
+    command.spawn().map_err(failure)
+}

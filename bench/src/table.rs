@@ -1,0 +1,71 @@
+//! Tables in Markdown that can also be read as they are.
+
+use std::fmt;
+
+/// A table whose first columns name a row and whose others hold figures.
+#[derive(Debug)]
+pub struct Table {
+    names_count: usize,
+    /// The first is the head.
+    rows: Vec<Vec<String>>,
+}
+
+impl Table {
+    /// A table without rows.
+    pub fn new(names: &[&str], figures: &[&str]) -> Table {
+        let head = names.iter().chain(figures).map(ToString::to_string).collect();
+        Table { names_count: names.len(), rows: vec![head] }
+    }
+
+    /// Adds a row. Requires: a cell for each column.
+    pub fn push(&mut self, cells: impl IntoIterator<Item = String>) {
+        let row: Vec<String> = cells.into_iter().collect();
+        assert!(row.len() == self.rows[0].len());
+        self.rows.push(row);
+    }
+
+    fn write_row(&self, row: &[String], f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (column, cell) in row.iter().enumerate() {
+            let width = self.rows.iter().map(|row| row[column].chars().count()).fold(3, usize::max);
+            if column < self.names_count {
+                write!(f, "| {cell:<width$} ")?;
+            } else {
+                write!(f, "| {cell:>width$} ")?;
+            }
+        }
+        writeln!(f, "|")
+    }
+}
+
+impl fmt::Display for Table {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut rule = vec!["---".to_owned(); self.names_count];
+        rule.resize(self.rows[0].len(), "--:".to_owned());
+        [&self.rows[0], &rule]
+            .into_iter()
+            .chain(&self.rows[1..])
+            .try_for_each(|row| self.write_row(row, f))
+    }
+}
+
+/// A figure, or a dash where there is none.
+pub fn cell(figure: Option<f64>, format: fn(f64) -> String) -> String {
+    figure.map_or_else(|| "–".to_owned(), format)
+}
+
+/// Writes the list that follows a table.
+pub fn write_notes(notes: &[String], f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    notes.iter().try_for_each(|note| writeln!(f, "- {note}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_stand_left_and_figures_right() {
+        let mut table = Table::new(&["work"], &["p50"]);
+        table.push(["a", "12 µs"].map(String::from));
+        assert_eq!(table.to_string(), "| work |   p50 |\n| ---  |   --: |\n| a    | 12 µs |\n");
+    }
+}

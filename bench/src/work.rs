@@ -1,0 +1,121 @@
+//! A load in one word, such as `put:30x33`.
+
+use std::fmt;
+use std::ops::RangeInclusive;
+use std::str::FromStr;
+
+use clap::ValueEnum;
+use serde::{Serialize, Serializer};
+
+use crate::options::OpKind;
+
+/// How many connections a load may have.
+pub const CONNECTIONS: RangeInclusive<u32> = 1..=10_000;
+/// How many requests each may have in flight.
+pub const INFLIGHT: RangeInclusive<u32> = 1..=100_000;
+const RATES: RangeInclusive<u64> = 1..=100_000_000;
+
+/// Connections, and requests in flight on each: `30x33`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Shape {
+    /// Connections.
+    pub connections: u32,
+    /// Requests in flight on each.
+    pub inflight: u32,
+}
+
+/// `OP:CxP` is a closed loop, `OP:CxP@RATE` an open one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Work {
+    /// What one operation is.
+    pub op: OpKind,
+    /// How many are under way at most.
+    pub shape: Shape,
+    /// Operations a second, in an open loop.
+    pub rate: Option<u64>,
+}
+
+impl FromStr for Shape {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Shape, String> {
+        let (connections, inflight) = text.split_once('x').ok_or("expected CxP, such as 30x33")?;
+        Ok(Shape {
+            connections: number(connections, &CONNECTIONS)?,
+            inflight: number(inflight, &INFLIGHT)?,
+        })
+    }
+}
+
+impl fmt::Display for Shape {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}x{}", self.connections, self.inflight)
+    }
+}
+
+impl FromStr for Work {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Work, String> {
+        let (op, rest) = text.split_once(':').ok_or("expected OP:CxP, such as put:30x33")?;
+        let (shape, rate) = match rest.split_once('@') {
+            Some((shape, rate)) => (shape, Some(number(rate, &RATES)?)),
+            None => (rest, None),
+        };
+        Ok(Work { op: named(op)?, shape: shape.parse()?, rate })
+    }
+}
+
+impl fmt::Display for Work {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}:{}", self.op, self.shape)?;
+        self.rate.map_or(Ok(()), |rate| write!(f, "@{rate}"))
+    }
+}
+
+impl Serialize for Work {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}
+
+/// The number in `text`, or what would have been allowed.
+pub(crate) fn number<N: FromStr + PartialOrd + fmt::Display>(
+    text: &str,
+    allowed: &RangeInclusive<N>,
+) -> Result<N, String> {
+    let number = text.parse().ok().filter(|number| allowed.contains(number));
+    number.ok_or_else(|| {
+        format!("`{text}` is no number from {} to {}", allowed.start(), allowed.end())
+    })
+}
+
+/// The value with this name, or the names that there are.
+pub(crate) fn named<T: ValueEnum + fmt::Display>(name: &str) -> Result<T, String> {
+    T::from_str(name, true).map_err(|_| {
+        let names: Vec<String> = T::value_variants().iter().map(T::to_string).collect();
+        format!("`{name}` is none of {}", names.join(", "))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_work_is_written_as_it_is_read() {
+        for text in ["put:30x33", "ycsb-f:1x1@5000"] {
+            assert_eq!(text.parse::<Work>().unwrap().to_string(), text);
+        }
+        assert_eq!("a:1x2".parse::<Work>().unwrap().op, OpKind::YcsbA);
+    }
+
+    #[test]
+    fn a_refusal_says_what_is_allowed() {
+        let refusal = |text: &str| text.parse::<Work>().unwrap_err();
+        assert_eq!(refusal("put"), "expected OP:CxP, such as put:30x33");
+        assert_eq!(refusal("put:0x1"), "`0` is no number from 1 to 10000");
+        assert!(refusal("set:1x1").starts_with("`set` is none of put, get, "));
+        assert!(refusal("put:1x1@0").starts_with("`0` is no number"));
+    }
+}
