@@ -11,6 +11,7 @@
 pub mod chart;
 pub mod clock;
 pub mod compare;
+pub mod cost;
 pub mod crowd;
 pub mod directory;
 pub mod error;

@@ -7,6 +7,7 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 
 use bench::compare::{self, CompareOptions};
+use bench::cost::{self, CostOptions};
 use bench::crowd;
 use bench::error::Error;
 use bench::judge::{Judgement, judge};
@@ -32,6 +33,7 @@ fn main() -> ExitCode {
     let result = match Cli::parse().command {
         Command::Run(options) => run_and_report(options),
         Command::Compare(options) => compare_and_report(&options),
+        Command::Cost(options) => cost_and_report(&options),
         Command::Watch(options) => watch_and_report(options),
         Command::Strain(options) => strain_and_report(options),
         Command::Steady(options) => go_on_and_report(options),
@@ -68,6 +70,11 @@ fn compare_and_report(options: &CompareOptions) -> Result<ExitCode, Error> {
     if let Some(path) = &options.svg {
         report.chart().save(path)?;
     }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn cost_and_report(options: &CostOptions) -> Result<ExitCode, Error> {
+    tell(&cost::run(options)?, options.stage.json)?;
     Ok(ExitCode::SUCCESS)
 }
 

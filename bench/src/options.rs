@@ -8,6 +8,7 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 use client::Tls;
 
 use crate::compare::CompareOptions;
+use crate::cost::CostOptions;
 use crate::error::Error;
 use crate::whole::Act;
 
@@ -28,6 +29,8 @@ pub enum Command {
     Run(RunOptions),
     /// Start holdfast, etcd, ZooKeeper and Redis, and give them the same work in alternating rounds
     Compare(CompareOptions),
+    /// Start holdfast: what does one operation cost each of its threads?
+    Cost(CostOptions),
     /// Have many watch beside a load of puts: what does that cost, and is everybody told everything?
     ///
     /// Exits with 0 when every follower was told every change, once and in order, with 1 when not.

@@ -1,0 +1,173 @@
+//! What one operation costs each thread, and what that allows a node that has a machine to itself.
+//!
+//! Each work is run three times, because tracing takes processor time: once for what `/proc` tells, once to count system calls,
+//! and once, briefly, to add up the bytes of the sockets.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use clap::Args;
+
+use self::perf::Perf;
+pub use self::report::{Case, Costs, ThreadCost};
+use self::threads::{Thread, Tid};
+use crate::error::Error;
+use crate::figures::real;
+use crate::options::Plan;
+use crate::rounds::Sample;
+use crate::stage::holdfast::Holdfast;
+use crate::stage::{Servers, Stage, nodes_count, program};
+use crate::work::Work;
+
+mod perf;
+mod report;
+mod threads;
+
+/// How long a run lasts at most that is traced, in nanoseconds.
+const TRACED_NS_MAX: u64 = 1_000_000_000;
+/// What the generator's own process is called.
+const LOAD: &str = "load";
+
+/// Options of `cost`.
+#[derive(Debug, Clone, Args)]
+pub struct CostOptions {
+    /// What is run, as for `compare`
+    #[arg(
+        long,
+        value_name = "OP:CxP[@RATE]",
+        value_delimiter = ',',
+        default_value = "put:30x33,get:30x33,lock:30x33"
+    )]
+    work: Vec<Work>,
+
+    /// Nodes of the clusters on which it is run
+    #[arg(long, value_name = "N,…", value_delimiter = ',', default_value = "1,3", value_parser = nodes_count)]
+    nodes: Vec<usize>,
+
+    /// The server [default: beside this program]
+    #[arg(long, value_name = "PATH", value_parser = program)]
+    holdfast: Option<PathBuf>,
+
+    /// Do without `perf`, and so without system calls and the bytes of sockets
+    #[arg(long)]
+    no_perf: bool,
+
+    /// Where and how long.
+    #[command(flatten)]
+    pub stage: Stage,
+}
+
+/// Measures the costs.
+pub fn run(options: &CostOptions) -> Result<Costs, Error> {
+    let stage = &options.stage;
+    stage.check()?;
+    let mut costs = Costs { cases: Vec::new(), notes: vec![stage.method()] };
+    for &nodes in &options.nodes {
+        let mut servers = Holdfast::start(stage, options.holdfast.as_deref(), nodes, &[])?.servers;
+        costs.note(servers.setup.clone());
+        for &work in &options.work {
+            eprintln!("{work} on a cluster of {nodes}");
+            stage.settle();
+            let mut probe = Probe::warmed_up(&mut servers, work)?;
+            let ops_per_s = probe.account()?;
+            if !options.no_perf {
+                probe.count_system_calls(&mut costs)?;
+                probe.add_up_sockets(&mut costs)?;
+            }
+            costs.cases.push(Case::new(
+                work,
+                nodes,
+                ops_per_s,
+                probe.threads.into_values().collect(),
+            ));
+        }
+    }
+    Ok(costs)
+}
+
+/// The runs of one work, and what they have found.
+struct Probe<'a> {
+    servers: &'a mut Servers,
+    work: Work,
+    /// The role of each process, by its id.
+    roles: BTreeMap<u32, String>,
+    threads: BTreeMap<Tid, ThreadCost>,
+}
+
+impl Probe<'_> {
+    fn warmed_up(servers: &mut Servers, work: Work) -> Result<Probe<'_>, Error> {
+        let plan = servers.plan(work);
+        Sample::of(servers.run(Plan { measured_ns: 0, ..plan }))?;
+        let leader = servers.leader()?;
+        let role = |node| {
+            if node == leader { "leader".to_owned() } else { format!("follower {}", node + 1) }
+        };
+        let nodes = servers.site.pids().map(|(node, pid)| (pid, role(node)));
+        let roles = nodes.chain([(std::process::id(), LOAD.to_owned())]).collect();
+        Ok(Probe { servers, work, roles, threads: BTreeMap::new() })
+    }
+
+    /// Takes what `/proc` tells; answers operations a second.
+    fn account(&mut self) -> Result<f64, Error> {
+        let plan = Plan { warmup_ns: 0, ..self.servers.plan(self.work) };
+        let before = threads::read(self.roles.keys())?;
+        let report = self.servers.run(plan)?;
+        for (tid, after) in threads::read(self.roles.keys())? {
+            let each = |count: fn(&Thread) -> Option<u64>| {
+                let grown = count(&after)?.checked_sub(before.get(&tid).map_or(Some(0), count)?)?;
+                Some(real(grown) / real(report.ops_in_all))
+            };
+            let cost = ThreadCost {
+                process: self.roles[&after.pid].clone(),
+                thread: after.name.clone(),
+                processor_us: each(|thread| thread.processor_ns).map(|ns| ns / 1e3),
+                switches: each(|thread| thread.switches),
+                device_bytes: each(|thread| thread.device_bytes),
+                ..ThreadCost::default()
+            };
+            self.threads.insert(tid, cost);
+        }
+        Ok(report.ops_per_s)
+    }
+
+    fn count_system_calls(&mut self, costs: &mut Costs) -> Result<(), Error> {
+        let perf = Perf::count_system_calls(self.servers.site.dir(), self.roles.keys());
+        let ops = self.run_briefly()?;
+        match perf.and_then(Perf::system_calls) {
+            Ok(calls) => self.enter(&calls, ops, |cost| &mut cost.system_calls),
+            Err(why) => costs.note(format!("System calls could not be counted: perf: {why}")),
+        }
+        Ok(())
+    }
+
+    fn add_up_sockets(&mut self, costs: &mut Costs) -> Result<(), Error> {
+        let perf = Perf::record_sockets(self.servers.site.dir(), self.roles.keys());
+        let ops = self.run_briefly()?;
+        match perf.and_then(Perf::socket_bytes) {
+            Ok(bytes) => {
+                self.enter(&bytes.sent, ops, |cost| &mut cost.sent_bytes);
+                self.enter(&bytes.received, ops, |cost| &mut cost.received_bytes);
+            }
+            Err(why) => costs.note(format!("Bytes of sockets could not be counted: perf: {why}")),
+        }
+        Ok(())
+    }
+
+    /// Answers how many operations were done.
+    fn run_briefly(&mut self) -> Result<u64, Error> {
+        let plan = self.servers.plan(self.work);
+        let measured_ns = plan.measured_ns.min(TRACED_NS_MAX);
+        Ok(self.servers.run(Plan { warmup_ns: 0, measured_ns, ..plan })?.ops_in_all)
+    }
+
+    fn enter(
+        &mut self,
+        counts: &perf::Counts,
+        ops: u64,
+        field: fn(&mut ThreadCost) -> &mut Option<f64>,
+    ) {
+        for (tid, cost) in &mut self.threads {
+            *field(cost) = Some(real(counts.get(tid).copied().unwrap_or(0)) / real(ops));
+        }
+    }
+}

@@ -1,0 +1,150 @@
+//! What only the kernel's tracepoints tell, by way of `perf`: system calls, and bytes through sockets, with a ring or without.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::{self, Read, Write};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Output, Stdio};
+
+use super::threads::Tid;
+
+const SYSTEM_CALL: &str = "raw_syscalls:sys_enter";
+const SENT: &str = "sock:sock_send_length";
+const RECEIVED: &str = "sock:sock_recv_length";
+
+/// A count for each thread that has one.
+pub(super) type Counts = BTreeMap<Tid, u64>;
+
+#[derive(Debug, Default)]
+pub(super) struct SocketBytes {
+    pub(super) sent: Counts,
+    pub(super) received: Counts,
+}
+
+/// `perf` while it watches.
+///
+/// It does so for as long as a `cat` runs: the first echo says that it has begun, and the end of the input ends it, also when
+/// this program is killed.
+pub(super) struct Perf {
+    child: Child,
+    file: PathBuf,
+}
+
+impl Perf {
+    /// Begins what [`Perf::system_calls`] ends.
+    pub(super) fn count_system_calls<'a>(
+        dir: &Path,
+        pids: impl Iterator<Item = &'a u32>,
+    ) -> io::Result<Perf> {
+        Perf::start(&["stat", "--per-thread", "-x", ";", "-e", SYSTEM_CALL], dir, pids)
+    }
+
+    /// Begins what [`Perf::socket_bytes`] ends.
+    pub(super) fn record_sockets<'a>(
+        dir: &Path,
+        pids: impl Iterator<Item = &'a u32>,
+    ) -> io::Result<Perf> {
+        let words =
+            ["record", "--no-buildid", "--no-bpf-event", "-m", "8M", "-e", SENT, "-e", RECEIVED];
+        Perf::start(&words, dir, pids)
+    }
+
+    pub(super) fn system_calls(self) -> io::Result<Counts> {
+        parse_counts(&fs::read_to_string(self.stop()?)?)
+    }
+
+    pub(super) fn socket_bytes(self) -> io::Result<SocketBytes> {
+        let words = ["script", "--show-lost-events", "-F", "tid,event,trace", "-i"];
+        parse_events(&printed(&Command::new("perf").args(words).arg(self.stop()?).output()?)?)
+    }
+
+    fn start<'a>(
+        words: &[&str],
+        dir: &Path,
+        pids: impl Iterator<Item = &'a u32>,
+    ) -> io::Result<Perf> {
+        let (file, pids) = (dir.join("perf"), pids.map(u32::to_string).collect::<Vec<_>>());
+        let mut command = Command::new("perf");
+        command.args(words).arg("-o").arg(&file).args(["-p", &pids.join(","), "--", "cat"]);
+        let child =
+            command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
+        let mut perf = Perf { child, file };
+        match perf.echo() {
+            Ok(()) => Ok(perf),
+            Err(error) => perf.stop().and(Err(error)),
+        }
+    }
+
+    fn echo(&mut self) -> io::Result<()> {
+        self.child.stdin.as_mut().expect("it is piped").write_all(b"\n")?;
+        self.child.stdout.as_mut().expect("it is piped").read_exact(&mut [0])
+    }
+
+    fn stop(self) -> io::Result<PathBuf> {
+        printed(&self.child.wait_with_output()?)?;
+        Ok(self.file)
+    }
+}
+
+/// What a command has printed, or the beginning of its complaint.
+fn printed(output: &Output) -> io::Result<String> {
+    if !output.status.success() {
+        let complaint = String::from_utf8_lossy(&output.stderr);
+        let lines: Vec<&str> = complaint.lines().take(2).map(str::trim).collect();
+        return Err(io::Error::other(format!("{}: {}", output.status, lines.join(" "))));
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+/// Lines of `NAME-TID;COUNT;…`.
+fn parse_counts(text: &str) -> io::Result<Counts> {
+    let count = |line: &str| {
+        let mut fields = line.split(';');
+        Some((fields.next()?.rsplit('-').next()?.parse().ok()?, fields.next()?.parse().ok()?))
+    };
+    let counts: Counts = text.lines().filter_map(count).collect();
+    if counts.is_empty() {
+        return Err(io::Error::other("it has counted nothing"));
+    }
+    Ok(counts)
+}
+
+/// Lines of `TID EVENT: … length = BYTES, …`.
+fn parse_events(text: &str) -> io::Result<SocketBytes> {
+    let event = |line: &str| -> Option<(Tid, u64)> {
+        let length = line.split_once("length = ")?.1.split(',').next()?;
+        Some((line.split_whitespace().next()?.parse().ok()?, length.parse().ok()?))
+    };
+    let mut bytes = SocketBytes::default();
+    for line in text.lines() {
+        let counts = if line.contains(SENT) { &mut bytes.sent } else { &mut bytes.received };
+        if let Some((tid, length)) = event(line) {
+            *counts.entry(tid).or_default() += length;
+        }
+    }
+    if bytes.sent.is_empty() || text.contains("PERF_RECORD_LOST") {
+        return Err(io::Error::other("events are missing"));
+    }
+    Ok(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn counts_belong_to_the_number_behind_the_last_dash() {
+        let text = "# started\n\niou-wrk-7-12;40;;x\nidle-13;<not counted>;;x\n";
+        assert_eq!(parse_counts(text).unwrap(), Counts::from([(12, 40)]));
+        assert!(parse_counts("# started\n").is_err());
+    }
+
+    #[test]
+    fn bytes_are_added_up_by_thread_unless_events_were_lost() {
+        let line = |event, length| format!("  12 {event}: length = {length}, error = 0\n");
+        let text = [line(SENT, 5), line(RECEIVED, 9), line(SENT, 6)].concat();
+        let SocketBytes { sent, received } = parse_events(&text).unwrap();
+        assert_eq!((sent[&12], received[&12]), (11, 9));
+        assert!(parse_events(&format!("{text}12 PERF_RECORD_LOST lost 3\n")).is_err());
+    }
+}

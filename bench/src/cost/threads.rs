@@ -1,0 +1,72 @@
+//! What the kernel counts for every thread anyway.
+
+use std::collections::BTreeMap;
+use std::fs;
+
+use crate::error::Error;
+
+/// The id of a thread.
+pub(super) type Tid = u32;
+
+/// A thread's counts since its start; `None` where the kernel keeps none.
+#[derive(Debug, PartialEq)]
+pub(super) struct Thread {
+    pub(super) pid: u32,
+    pub(super) name: String,
+    pub(super) processor_ns: Option<u64>,
+    pub(super) switches: Option<u64>,
+    pub(super) device_bytes: Option<u64>,
+}
+
+/// All threads of these processes.
+pub(super) fn read<'a>(
+    pids: impl Iterator<Item = &'a u32>,
+) -> Result<BTreeMap<Tid, Thread>, Error> {
+    let mut threads = BTreeMap::new();
+    for &pid in pids {
+        let tasks = fs::read_dir(format!("/proc/{pid}/task"));
+        // A thread may end at any moment.
+        for task in tasks.map_err(|source| Error::Process { pid, source })?.flatten() {
+            let tid = task.file_name().to_string_lossy().parse::<Tid>().ok();
+            let thread = Thread::parse(pid, |file| {
+                fs::read_to_string(task.path().join(file)).unwrap_or_default()
+            });
+            threads.extend(tid.zip(thread));
+        }
+    }
+    Ok(threads)
+}
+
+impl Thread {
+    fn parse(pid: u32, file: impl Fn(&str) -> String) -> Option<Thread> {
+        let (times, lines) = (file("schedstat"), [file("io"), file("status")].concat());
+        let field = |name| lines.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);
+        let number = |name| field(name)?.parse::<u64>().ok();
+        let switches = ["voluntary_ctxt_switches:", "nonvoluntary_ctxt_switches:"];
+        Some(Thread {
+            pid,
+            name: field("Name:")?.to_owned(),
+            processor_ns: times.split(' ').next().and_then(|ns| ns.parse().ok()),
+            switches: switches.into_iter().map(number).sum(),
+            device_bytes: number("write_bytes:"),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_count_that_the_kernel_does_not_keep_is_not_zero() {
+        let status = "Name:\ta b\nvoluntary_ctxt_switches:\t3\nnonvoluntary_ctxt_switches:\t4\n";
+        let files = BTreeMap::from([("status", status), ("schedstat", "900 5 7\n"), ("io", "")]);
+        let thread = Thread::parse(1, |file| files[file].to_owned()).unwrap();
+        assert_eq!(thread.name, "a b");
+        assert_eq!(
+            [thread.processor_ns, thread.switches, thread.device_bytes],
+            [Some(900), Some(7), None]
+        );
+        assert_eq!(Thread::parse(1, |_| String::new()), None);
+    }
+}
