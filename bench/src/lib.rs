@@ -33,6 +33,7 @@ pub mod random;
 pub mod report;
 pub mod rounds;
 pub mod run;
+pub mod scale;
 pub mod scribe;
 pub mod sessions;
 pub mod shared_log;

@@ -16,6 +16,7 @@ use bench::options::{
     StrainOptions, WholeOptions,
 };
 use bench::run::run;
+use bench::scale::{self, ScaleOptions};
 use bench::sessions;
 use bench::whole::{self, Act};
 use bench::{steady, strain};
@@ -34,6 +35,7 @@ fn main() -> ExitCode {
         Command::Run(options) => run_and_report(options),
         Command::Compare(options) => compare_and_report(&options),
         Command::Cost(options) => cost_and_report(&options),
+        Command::Scale(options) => scale_and_report(&options),
         Command::Watch(options) => watch_and_report(options),
         Command::Strain(options) => strain_and_report(options),
         Command::Steady(options) => go_on_and_report(options),
@@ -75,6 +77,21 @@ fn compare_and_report(options: &CompareOptions) -> Result<ExitCode, Error> {
 
 fn cost_and_report(options: &CostOptions) -> Result<ExitCode, Error> {
     tell(&cost::run(options)?, options.stage.json)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn scale_and_report(options: &ScaleOptions) -> Result<ExitCode, Error> {
+    let curves = scale::run(options)?;
+    if let Some(dir) = &options.svg_dir {
+        std::fs::create_dir_all(dir).map_err(Error::file(dir))?;
+    }
+    for curve in curves {
+        let curve = curve?;
+        tell(&curve, options.stage.json)?;
+        if let Some(dir) = &options.svg_dir {
+            curve.chart().save(&dir.join(format!("scale-{}.svg", curve.axis)))?;
+        }
+    }
     Ok(ExitCode::SUCCESS)
 }
 

@@ -10,6 +10,7 @@ use client::Tls;
 use crate::compare::CompareOptions;
 use crate::cost::CostOptions;
 use crate::error::Error;
+use crate::scale::ScaleOptions;
 use crate::whole::Act;
 
 /// Drives a cluster and measures it.
@@ -31,6 +32,8 @@ pub enum Command {
     Compare(CompareOptions),
     /// Start holdfast: what does one operation cost each of its threads?
     Cost(CostOptions),
+    /// Start holdfast: how fast is it with more connections, requests in flight, bytes, keys or nodes?
+    Scale(ScaleOptions),
     /// Have many watch beside a load of puts: what does that cost, and is everybody told everything?
     ///
     /// Exits with 0 when every follower was told every change, once and in order, with 1 when not.

@@ -1,0 +1,175 @@
+//! Throughput and latency while one thing grows: connections, requests in flight, values, keys or nodes.
+
+use std::fmt;
+use std::path::PathBuf;
+
+use clap::{Args, ValueEnum};
+use serde::Serialize;
+
+use self::axis::{Axis, Points, Setting};
+use crate::chart::{Chart, Marks, Panel};
+use crate::error::Error;
+use crate::options::OpKind;
+use crate::rounds::{Figure, Sample};
+use crate::stage::holdfast::Holdfast;
+use crate::stage::{Servers, Stage, nodes_count, program};
+use crate::table::{Table, write_notes};
+use crate::work::{Shape, Work};
+
+pub mod axis;
+
+/// Room for the most connections that a load may have, while those of the one before are still being closed.
+const FLAGS: [&str; 1] = ["--connections-max=20000"];
+
+/// Options of `scale`.
+#[derive(Debug, Clone, Args)]
+pub struct ScaleOptions {
+    /// What grows: connections, inflight, value-bytes, keys or nodes, with points of its own or those given; may be repeated [default: all]
+    #[arg(long, value_name = "NAME[=N,…]")]
+    axis: Vec<Points>,
+
+    /// The operations
+    #[arg(long, value_name = "OP,…", value_delimiter = ',', default_value = "put,get")]
+    op: Vec<OpKind>,
+
+    /// Connections, and requests in flight on each [default: 30x33; 1x1 where one of the two grows]
+    #[arg(long, value_name = "CxP")]
+    shape: Option<Shape>,
+
+    /// Runs of each operation at each point
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..))]
+    rounds: u16,
+
+    /// Nodes of the cluster
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = nodes_count)]
+    nodes: usize,
+
+    /// The server [default: beside this program]
+    #[arg(long, value_name = "PATH", value_parser = program)]
+    holdfast: Option<PathBuf>,
+
+    /// Draw each axis to `scale-NAME.svg` in this directory
+    #[arg(long, value_name = "DIR")]
+    pub svg_dir: Option<PathBuf>,
+
+    /// Where and how long.
+    #[command(flatten)]
+    pub stage: Stage,
+}
+
+/// The figures along one axis; one JSON line.
+#[derive(Debug, Serialize)]
+pub struct Curve {
+    /// What grew.
+    pub axis: Axis,
+    /// Each point of each operation.
+    pub rows: Vec<Row>,
+    /// The method.
+    pub notes: Vec<String>,
+}
+
+/// One operation at one point.
+#[derive(Debug, Serialize)]
+pub struct Row {
+    /// The point.
+    pub at: u32,
+    /// What was done.
+    pub work: Work,
+    /// On how many keys.
+    pub keys: u64,
+    /// On how many nodes.
+    pub nodes: usize,
+    /// The medians of the rounds.
+    #[serde(flatten)]
+    pub median: Sample,
+}
+
+/// Measures one axis after the other, as they are asked for.
+pub fn run(options: &ScaleOptions) -> Result<impl Iterator<Item = Result<Curve, Error>>, Error> {
+    options.stage.check()?;
+    let mut axes = options.axis.clone();
+    if axes.is_empty() {
+        axes.extend(Axis::value_variants().iter().map(|axis| axis.default_points()));
+    }
+    Ok(axes.into_iter().map(|points| measure_axis(options, &points)))
+}
+
+fn measure_axis(options: &ScaleOptions, points: &Points) -> Result<Curve, Error> {
+    let (axis, mut rows, mut setup) = (points.axis, Vec::new(), String::new());
+    let shape = options.shape.unwrap_or(axis.default_shape());
+    let mut kept = None;
+    for &at in &points.at {
+        let setting =
+            axis.apply(at, Setting { stage: options.stage.clone(), nodes: options.nodes, shape });
+        let mut servers = match kept.take() {
+            Some(servers) => servers,
+            None => {
+                Holdfast::start(&setting.stage, options.holdfast.as_deref(), setting.nodes, &FLAGS)?
+                    .servers
+            }
+        };
+        for &op in &options.op {
+            let work = Work { op, shape: setting.shape, rate: None };
+            let median =
+                measure_point(options, &mut servers, work, &format!("{axis} {at}, {work}"))?;
+            rows.push(Row { at, work, keys: setting.stage.keys, nodes: setting.nodes, median });
+        }
+        setup.clone_from(&servers.setup);
+        kept = axis.is_of_the_shape().then_some(servers);
+    }
+    rows.sort_by_key(|row| (options.op.iter().position(|op| *op == row.work.op), row.at));
+    let rounds =
+        format!("Medians of {} runs; what a row says overrules the next line.", options.rounds);
+    Ok(Curve { axis, rows, notes: vec![rounds, options.stage.method(), setup] })
+}
+
+fn measure_point(
+    options: &ScaleOptions,
+    servers: &mut Servers,
+    work: Work,
+    name: &str,
+) -> Result<Sample, Error> {
+    let rounds = (0..usize::from(options.rounds)).map(|round| {
+        options.stage.settle();
+        Sample::of(servers.measure(work)).inspect(|sample| sample.announce(round, name))
+    });
+    Ok(Sample::median(&rounds.collect::<Result<Vec<_>, _>>()?))
+}
+
+impl Curve {
+    /// Throughput and three latencies along the axis, with a line for each operation.
+    pub fn chart(&self) -> Chart {
+        let lines: Vec<&[Row]> = self.rows.chunk_by(|a, b| a.work.op == b.work.op).collect();
+        let panel = |title: &str, y, figure: Figure| {
+            let point = |row: &Row| Some((f64::from(row.at), figure(&row.median)?));
+            let mark = |row: &Row| (f64::from(row.at), self.axis.label(row.at));
+            Panel {
+                title: title.to_owned(),
+                caption: self.axis.to_string(),
+                x: Marks::Named(lines[0].iter().map(mark).collect()),
+                y,
+                lines: lines.iter().map(|rows| rows.iter().filter_map(point).collect()).collect(),
+            }
+        };
+        let panels = vec![
+            panel("operations a second", Marks::Counts, |of| of.ops_per_s),
+            panel("latency, p50", Marks::Times, |of| of.p50_us),
+            panel("latency, p99", Marks::Times, |of| of.p99_us),
+            panel("latency, p99.9", Marks::Times, |of| of.p999_us),
+        ];
+        Chart { legend: lines.iter().map(|rows| rows[0].work.op.to_string()).collect(), panels }
+    }
+}
+
+impl fmt::Display for Curve {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut table = Table::new(&[&self.axis.to_string(), "work", "cluster"], &Sample::HEADS);
+        for Row { at, work, keys, nodes, median } in &self.rows {
+            let names =
+                [self.axis.label(*at), work.to_string(), format!("of {nodes}, {keys} keys")];
+            table.push(names.into_iter().chain(median.cells()));
+        }
+        writeln!(f, "\n{table}")?;
+        write_notes(&self.notes, f)
+    }
+}

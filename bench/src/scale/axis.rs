@@ -1,0 +1,149 @@
+//! What can grow, and what a run is like at each point.
+
+use std::fmt;
+use std::ops::RangeInclusive;
+use std::str::FromStr;
+
+use clap::ValueEnum;
+use serde::Serialize;
+
+use crate::options::write_name;
+use crate::stage::Stage;
+use crate::work::{CONNECTIONS, INFLIGHT, Shape, named, number};
+
+const KIB: u32 = 1 << 10;
+const MIB: u32 = 1 << 20;
+/// As values grow, keys and requests in flight get fewer so as to stay within these.
+const STORED_BYTES_MAX: u32 = 128 * MIB;
+const INFLIGHT_BYTES_MAX: u32 = 16 * MIB;
+
+/// What grows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Axis {
+    /// Connections.
+    Connections,
+    /// Requests in flight on each.
+    Inflight,
+    /// Bytes of a value.
+    ValueBytes,
+    /// Keys.
+    Keys,
+    /// Nodes.
+    Nodes,
+}
+
+/// An axis and where it is measured: `keys`, or `keys=1000,50000`.
+#[derive(Debug, Clone)]
+pub(super) struct Points {
+    pub(super) axis: Axis,
+    pub(super) at: Vec<u32>,
+}
+
+/// All that an axis may change.
+pub(super) struct Setting {
+    pub(super) stage: Stage,
+    pub(super) nodes: usize,
+    pub(super) shape: Shape,
+}
+
+impl Axis {
+    pub(super) fn default_points(self) -> Points {
+        let at = match self {
+            Axis::Connections => vec![1, 10, 100, 1_000, 10_000],
+            Axis::Inflight => vec![1, 8, 64, 512, 4_096],
+            Axis::ValueBytes => vec![16, 256, 4 * KIB, 64 * KIB, MIB],
+            Axis::Keys => vec![10_000, 100_000, 1_000_000, 20_000_000],
+            Axis::Nodes => vec![1, 3, 5],
+        };
+        Points { axis: self, at }
+    }
+
+    /// Whether it changes the load alone, so that one cluster serves all points.
+    pub(super) fn is_of_the_shape(self) -> bool {
+        matches!(self, Axis::Connections | Axis::Inflight)
+    }
+
+    pub(super) fn default_shape(self) -> Shape {
+        let (connections, inflight) = if self.is_of_the_shape() { (1, 1) } else { (30, 33) };
+        Shape { connections, inflight }
+    }
+
+    pub(super) fn apply(self, at: u32, mut setting: Setting) -> Setting {
+        let Setting { stage, nodes, shape } = &mut setting;
+        match self {
+            Axis::Connections => shape.connections = at,
+            Axis::Inflight => shape.inflight = at,
+            Axis::ValueBytes => {
+                stage.value_bytes = at as usize;
+                stage.keys = stage.keys.min(u64::from(STORED_BYTES_MAX / at));
+                shape.inflight =
+                    (INFLIGHT_BYTES_MAX / at / shape.connections).clamp(1, shape.inflight);
+            }
+            Axis::Keys => stage.keys = u64::from(at),
+            Axis::Nodes => *nodes = at as usize,
+        }
+        setting
+    }
+
+    /// A point, exactly and in the largest unit that allows that.
+    pub(super) fn label(self, at: u32) -> String {
+        let units = if self == Axis::ValueBytes {
+            [(MIB, " MiB"), (KIB, " KiB"), (1, " B")]
+        } else {
+            [(1_000_000, " M"), (1_000, " k"), (1, "")]
+        };
+        let unit = units.into_iter().find(|(size, _)| at.is_multiple_of(*size));
+        let (size, name) = unit.expect("one divides everything");
+        format!("{}{name}", at / size)
+    }
+
+    fn allowed(self) -> RangeInclusive<u32> {
+        match self {
+            Axis::Connections => CONNECTIONS,
+            Axis::Inflight => INFLIGHT,
+            Axis::ValueBytes => 1..=MIB,
+            Axis::Keys => 1..=u32::MAX,
+            Axis::Nodes => 1..=7,
+        }
+    }
+}
+
+impl fmt::Display for Axis {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write_name(self, f)
+    }
+}
+
+impl FromStr for Points {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Points, String> {
+        let Some((name, list)) = text.split_once('=') else {
+            return named(text).map(Axis::default_points);
+        };
+        let axis: Axis = named(name)?;
+        let at = list.split(',').map(|point| number(point, &axis.allowed()));
+        Ok(Points { axis, at: at.collect::<Result<_, _>>()? })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn points_are_those_given_or_those_of_the_axis() {
+        let at = |text: &str| text.parse::<Points>().map(|points| points.at);
+        assert_eq!(at("nodes").unwrap(), [1, 3, 5]);
+        assert_eq!(at("value-bytes=7,9").unwrap(), [7, 9]);
+        assert_eq!(at("nodes=0").unwrap_err(), "`0` is no number from 1 to 7");
+        assert!(at("disks").unwrap_err().contains("connections, inflight"));
+    }
+
+    #[test]
+    fn labels_are_never_rounded() {
+        assert_eq!([MIB, 1000].map(|at| Axis::ValueBytes.label(at)), ["1 MiB", "1000 B"]);
+        assert_eq!([20_000, 4096].map(|at| Axis::Keys.label(at)), ["20 k", "4096"]);
+    }
+}
