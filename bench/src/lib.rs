@@ -4,6 +4,8 @@
 //! with a [`job`]: preparing keys ([`sweep`]), the load on keys ([`load`]) or on locks ([`locks`]), a whole data set ([`whole`]). Nothing is
 //! shared while the load runs but the counts and who leads. A [`link`] speaks to holdfast or a rival. [`run`] puts it together.
 //!
+//! [`compare`], [`cost`], [`scale`] and [`tail`] make many runs, against servers that they start on a [`stage`].
+//!
 //! Beside it is [`shared_log`], by which threads append to a log alone.
 
 #![forbid(unsafe_code)]
@@ -42,6 +44,7 @@ pub mod steady;
 pub mod strain;
 pub mod sweep;
 pub mod table;
+pub mod tail;
 pub mod tally;
 pub mod whole;
 pub mod work;

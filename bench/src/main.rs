@@ -18,6 +18,7 @@ use bench::options::{
 use bench::run::run;
 use bench::scale::{self, ScaleOptions};
 use bench::sessions;
+use bench::tail::{self, TailOptions};
 use bench::whole::{self, Act};
 use bench::{steady, strain};
 use clap::Parser;
@@ -36,6 +37,7 @@ fn main() -> ExitCode {
         Command::Compare(options) => compare_and_report(&options),
         Command::Cost(options) => cost_and_report(&options),
         Command::Scale(options) => scale_and_report(&options),
+        Command::Tail(options) => tail_and_report(&options),
         Command::Watch(options) => watch_and_report(options),
         Command::Strain(options) => strain_and_report(options),
         Command::Steady(options) => go_on_and_report(options),
@@ -68,6 +70,15 @@ fn run_and_report(options: RunOptions) -> Result<ExitCode, Error> {
 
 fn compare_and_report(options: &CompareOptions) -> Result<ExitCode, Error> {
     let report = compare::run(options)?;
+    tell(&report, options.stage.json)?;
+    if let Some(path) = &options.svg {
+        report.chart().save(path)?;
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn tail_and_report(options: &TailOptions) -> Result<ExitCode, Error> {
+    let report = tail::run(options)?;
     tell(&report, options.stage.json)?;
     if let Some(path) = &options.svg {
         report.chart().save(path)?;

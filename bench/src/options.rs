@@ -11,6 +11,7 @@ use crate::compare::CompareOptions;
 use crate::cost::CostOptions;
 use crate::error::Error;
 use crate::scale::ScaleOptions;
+use crate::tail::TailOptions;
 use crate::whole::Act;
 
 /// Drives a cluster and measures it.
@@ -34,6 +35,8 @@ pub enum Command {
     Cost(CostOptions),
     /// Start holdfast: how fast is it with more connections, requests in flight, bytes, keys or nodes?
     Scale(ScaleOptions),
+    /// Start holdfast: how slow are the slowest operations while it has other things to do?
+    Tail(TailOptions),
     /// Have many watch beside a load of puts: what does that cost, and is everybody told everything?
     ///
     /// Exits with 0 when every follower was told every change, once and in order, with 1 when not.

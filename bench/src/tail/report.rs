@@ -1,0 +1,118 @@
+//! The tails, as a table and a picture.
+
+use std::fmt;
+
+use serde::Serialize;
+
+use super::{Event, NODES, Trial};
+use crate::chart::{Chart, Marks, Panel};
+use crate::figures::{real, short, time};
+use crate::rounds::{Figure, Sample, ratio};
+use crate::table::{Table, cell, write_notes};
+use crate::work::Work;
+
+const LEGEND: &str = "\
+- Latency counts from when an operation was due, so the longest is the longest pause that anybody saw.
+- Medians of the rounds; errors and the leader's checkpoints are sums; the ratio is to the p99.9 with nothing in the same round.
+- Covered are the rounds in which the event was seen to be done within the run.";
+
+/// What is drawn, at even distances on a logarithmic axis.
+const QUANTILES: [(f64, &str, Figure); 4] = [
+    (1.0, "p50", |of| of.p50_us),
+    (2.0, "p99", |of| of.p99_us),
+    (4.0, "p99.9", |of| of.p999_us),
+    (8.0, "longest", |of| of.max_us),
+];
+
+/// All tails; the JSON line.
+#[derive(Debug, Serialize)]
+pub struct Tails {
+    /// The load.
+    pub work: Work,
+    /// Its rate in a closed loop.
+    pub peak_ops_per_s: u64,
+    /// Each event at each rate.
+    pub rows: Vec<Row>,
+    /// The method.
+    pub notes: Vec<String>,
+}
+
+/// One event at one rate.
+#[derive(Debug, Serialize)]
+pub struct Row {
+    /// The rate, in percent of the peak.
+    pub percent: u8,
+    /// What happened.
+    pub event: Event,
+    /// The medians of the rounds.
+    #[serde(flatten)]
+    pub median: Sample,
+    /// The p99.9 by that with nothing: the median of the rounds.
+    pub p999_ratio: Option<f64>,
+    /// Checkpoints of the leader, in all rounds.
+    pub checkpoints: u64,
+    /// Rounds in which the event was done before the load.
+    pub covered: usize,
+    /// Each round.
+    pub rounds: Vec<Sample>,
+}
+
+impl Row {
+    pub(super) fn new(percent: u8, event: Event, with: &[Trial], without: &[Trial]) -> Row {
+        let [rounds, calm] = [with, without]
+            .map(|trials| trials.iter().map(|trial| trial.sample).collect::<Vec<_>>());
+        Row {
+            percent,
+            event,
+            median: Sample::median(&rounds),
+            p999_ratio: ratio(&rounds, &calm, |round| round.p999_us),
+            checkpoints: with.iter().map(|trial| trial.checkpoints).sum(),
+            covered: with.iter().filter(|trial| trial.is_covered).count(),
+            rounds,
+        }
+    }
+}
+
+impl Tails {
+    /// Latency by quantile: a panel for each rate, a line for each event.
+    pub fn chart(&self) -> Chart {
+        let rates: Vec<&[Row]> = self.rows.chunk_by(|a, b| a.percent == b.percent).collect();
+        let line = |row: &Row| {
+            QUANTILES.iter().filter_map(|(x, _, figure)| Some((*x, figure(&row.median)?))).collect()
+        };
+        let panels = rates.iter().map(|rows| Panel {
+            title: format!("{}: latency at {} % of the peak", self.work, rows[0].percent),
+            caption: "quantile".to_owned(),
+            x: Marks::Named(QUANTILES.map(|(x, name, _)| (x, name.to_owned())).into()),
+            y: Marks::Times,
+            lines: rows.iter().map(line).collect(),
+        });
+        Chart {
+            legend: rates[0].iter().map(|row| row.event.to_string()).collect(),
+            panels: panels.collect(),
+        }
+    }
+}
+
+impl fmt::Display for Tails {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let heads = [&Sample::HEADS[..], &["p99.9", "ratio", "longest", "checkpoints", "covered"]];
+        let mut table = Table::new(&["of the peak", "event"], &heads.concat());
+        for row in &self.rows {
+            let names = [format!("{} %", row.percent), row.event.to_string()];
+            table.push(names.into_iter().chain(row.median.cells()).chain([
+                cell(row.median.p999_us, time),
+                cell(row.p999_ratio, short),
+                cell(row.median.max_us, time),
+                row.checkpoints.to_string(),
+                format!("{} of {}", row.covered, row.rounds.len()),
+            ]));
+        }
+        let (work, peak) = (self.work, short(real(self.peak_ops_per_s)));
+        writeln!(
+            f,
+            "{table}\n- An open loop of {work} on {NODES} nodes, whose peak is {peak} ops/s.\n{LEGEND}"
+        )?;
+        write_notes(&self.notes, f)
+    }
+}
