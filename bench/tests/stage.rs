@@ -1,0 +1,150 @@
+//! The commands that start servers: what they leave behind, what they say when a server fails, and whole runs with real ones.
+
+use std::fs::{self, File};
+use std::io::{BufRead, BufReader, Read};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use serde_json::Value;
+use tempfile::TempDir;
+
+const BENCH: &str = env!("CARGO_BIN_EXE_holdfast-bench");
+
+/// A directory to work in, with the one that servers are given.
+struct Place(TempDir);
+
+impl Place {
+    fn new() -> Place {
+        let place =
+            Place(tempfile::tempdir_in(tests::cluster::clusters_dir()).expect("it is writable"));
+        fs::create_dir(place.path("disk")).expect("it is writable");
+        place
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
+    }
+
+    /// Writes a program. A shell does that: one that is open for writing while another test forks could not be started.
+    fn script(&self, name: &str, body: &str) {
+        let write = r#"printf '#!/bin/sh\n%s\n' "$1" >"$0" && chmod +x "$0""#;
+        let status = Command::new("sh").args(["-c", write]).arg(self.path(name)).arg(body).status();
+        assert!(status.expect("there is a shell").success());
+    }
+
+    fn command(&self, words: &str) -> Command {
+        let mut command = Command::new(BENCH);
+        command.args(words.split_whitespace()).args(["--dir", "disk"]).current_dir(&self.0);
+        command
+    }
+
+    /// The exit code and the complaint of a command that fails.
+    fn refusal(&self, words: &str) -> (Option<i32>, String) {
+        let output = self.command(words).output().expect("it was built");
+        self.assert_nothing_is_left();
+        (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
+    }
+
+    /// The report of a short run with real nodes.
+    fn report(&self, words: &str) -> Value {
+        let node = Path::new(BENCH).with_file_name("holdfast-node");
+        assert!(node.exists(), "{} is not built; test the whole workspace", node.display());
+        let mut command =
+            self.command(&format!("{words} --json --keys 20 --seconds 1 --warmup 0 --settle 0"));
+        let output = command.arg("--holdfast").arg(node).output().expect("it was built");
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        self.assert_nothing_is_left();
+        serde_json::from_slice(&output.stdout).expect("it is one line of JSON")
+    }
+
+    fn assert_nothing_is_left(&self) {
+        assert_eq!(fs::read_dir(self.path("disk")).expect("it is there").count(), 0);
+    }
+}
+
+fn assert_all_worked(rows: &Value, count: usize) {
+    let rows = rows.as_array().expect("they are a list");
+    assert_eq!(rows.len(), count);
+    for row in rows {
+        assert!(row["ops_per_s"].as_f64() > Some(0.0), "{row}");
+    }
+}
+
+#[test]
+fn a_server_that_ends_is_reported_with_its_last_words() {
+    let place = Place::new();
+    place.script("server", "[ $1 = serve ] || exit 0; echo no room; exit 3");
+    let (code, complaint) = place.refusal("compare --no-rivals --holdfast ./server");
+    assert_eq!(code, Some(1));
+    assert!(complaint.ends_with("./server: ended, exit status: 3\n    no room\n"), "{complaint}");
+}
+
+#[test]
+fn bad_options_are_refused_before_anything_is_started() {
+    for (words, why) in [
+        ("compare --yardstick ./missing", "no such program"),
+        ("compare --svg missing/a.svg", "a directory that is there"),
+        ("cost --seconds 0", "--seconds 0"),
+        ("scale --settle NaN", "--settle NaN"),
+        ("tail --work d:1x1", "adds keys"),
+    ] {
+        let (code, complaint) = Place::new().refusal(words);
+        assert_eq!(code, Some(2), "{words}");
+        assert!(complaint.contains(why), "{words}: {complaint}");
+    }
+}
+
+#[test]
+fn a_generator_that_is_killed_leaves_no_server_no_child_of_one_and_no_file() {
+    let place = Place::new();
+    assert!(Command::new("mkfifo").arg(place.path("pipe")).status().unwrap().success());
+    let body = "[ $1 = serve ] || exit 0; (echo up; sleep 60; echo survived) >pipe & wait";
+    place.script("server", body);
+    let mut command = place.command("compare --no-rivals --nodes 1 --holdfast ./server");
+    let mut generator = command.stderr(Stdio::piped()).spawn().unwrap();
+    let (mut pipe, mut said) =
+        (BufReader::new(File::open(place.path("pipe")).unwrap()), String::new());
+    pipe.read_line(&mut said).unwrap();
+    generator.kill().unwrap();
+    pipe.read_to_string(&mut said).unwrap();
+    assert_eq!(said, "up\n");
+    // Its standard error stays open until those who clean up have ended.
+    generator.wait_with_output().unwrap();
+    place.assert_nothing_is_left();
+}
+
+#[test]
+#[ignore = "needs etcd, ZooKeeper and Redis: scripts/soak runs it"]
+fn every_rival_that_is_installed_does_every_work_that_it_has() {
+    let report = Place::new().report("compare --rounds 1 --work mixed:2x4,lock:2x4,e:2x2@200");
+    let notes = report["notes"].as_array().unwrap().iter().filter_map(Value::as_str);
+    notes.filter(|note| note.contains("is left out:")).for_each(|note| eprintln!("{note}"));
+    let names = report["names"].as_array().unwrap();
+    let with_ranges = 1 + usize::from(names.contains(&"etcd".into()));
+    assert_all_worked(&report["rows"], 2 * names.len() + with_ranges);
+    assert!(report["rows"].as_array().unwrap().iter().all(|row| row["errors"] == 0), "{report}");
+}
+
+#[test]
+#[ignore = "long: scripts/soak runs it"]
+fn a_missing_rival_is_named_and_the_others_take_part() {
+    let place = Place::new();
+    place.script("yardstick", "echo $3: 50 puts/s");
+    let report = place.report(
+        "compare --rounds 1 --work put:1x2 --tls --plain-too --yardstick ./yardstick \
+         --rivals redis --redis ./missing",
+    );
+    assert_all_worked(&report["rows"], 3);
+    assert!(report["notes"].to_string().contains("redis is left out: there is no `./missing`"));
+}
+
+#[test]
+#[ignore = "long: scripts/soak runs it"]
+fn costs_curves_and_tails_are_measured() {
+    let place = Place::new();
+    assert_all_worked(&place.report("cost --work put:2x2")["cases"], 2);
+    assert_all_worked(&place.report("scale --rounds 1 --axis nodes=1,3 --svg-dir .")["rows"], 4);
+    assert!(place.path("scale-nodes.svg").exists());
+    let tails = place.report("tail --rounds 1 --percent 50 --work put:2x8@400 --value-bytes 4096");
+    assert_all_worked(&tails["rows"], 7);
+}
