@@ -131,13 +131,12 @@ pub async fn mind(files: Vec<PathBuf>, first_end: FirstEnd, clock: Clock) {
     while !files.is_empty() {
         let names = Arc::clone(&files);
         // A disk that hangs must not hold up a thread that others need.
-        let read = spawn_blocking(move || names.iter().map(|it| Certificate::read(it)).collect());
-        let certificates: Vec<Result<Certificate, FileError>> = read.await.unwrap_or_default();
-        let ends = certificates.iter().flatten().map(|certificate| certificate.ends).min();
+        let certificates = spawn_blocking(move || readable(&names)).await.unwrap_or_default();
+        let ends = certificates.iter().map(|(_, certificate)| certificate.ends).min();
         first_end.0.store(ends.unwrap_or(0), Ordering::Relaxed);
         let now = clock.wall_s();
         let (today, mut tells) = (Some(now / 86_400), false);
-        for (file, certificate) in files.iter().zip(certificates.iter().flatten()) {
+        for (file, certificate) in certificates {
             let age = certificate.age(now);
             if !matches!(age, Age::Good { .. }) && told != today {
                 tells = true;
@@ -149,6 +148,11 @@ pub async fn mind(files: Vec<PathBuf>, first_end: FirstEnd, clock: Clock) {
         }
         tokio::time::sleep(LOOK_EVERY).await;
     }
+}
+
+/// The files that hold a certificate, each with its own.
+fn readable(files: &[PathBuf]) -> Vec<(PathBuf, Certificate)> {
+    files.iter().filter_map(|file| Some((file.clone(), Certificate::read(file).ok()?))).collect()
 }
 
 fn name_of(name: &GeneralName<'_>) -> Option<String> {
@@ -168,5 +172,20 @@ fn name_of(name: &GeneralName<'_>) -> Option<String> {
         | GeneralName::EDIPartyName(_)
         | GeneralName::RegisteredID(_)
         | GeneralName::Invalid(..) => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// One file could not be read, and the warning that the next one ends soon had the name of the first.
+    #[test]
+    fn certificate_keeps_the_name_of_its_file_behind_one_that_is_missing() {
+        let dir = tempfile::tempdir().unwrap();
+        let files = ["missing.pem", "node.pem"].map(|name| dir.path().join(name));
+        let made = rcgen::generate_simple_self_signed(["node".to_owned()]).unwrap();
+        std::fs::write(&files[1], made.cert.pem()).unwrap();
+        assert_eq!(readable(&files), [(files[1].clone(), Certificate::read(&files[1]).unwrap())]);
     }
 }
