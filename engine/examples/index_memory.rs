@@ -1,4 +1,4 @@
-//! What a key costs in memory, all in: a tree of 24-byte keys and 56-byte values, by the growth of the process.
+//! What a key costs in memory, all in: a tree of 24-byte keys and 48-byte values, by the growth of the process.
 //!
 //! `cargo run --release -p holdfast-engine --example index_memory -- random 10000000`; the orders are `ascending`, `descending`,
 //! `random`, `built`, and `removed` (twice as many at random, of which half are removed).
@@ -6,7 +6,7 @@
 use engine::tree::{Builder, Tree};
 use std::{env, fs};
 
-type Value = [u64; 7];
+type Value = [u64; 6];
 
 fn main() {
     let mut arguments = env::args().skip(1);
@@ -32,7 +32,7 @@ fn main() {
 fn built(numbers: &[u32]) -> Tree<Value> {
     let mut builder = Builder::new();
     for &n in numbers {
-        builder.push(&key(n.into()), [n.into(); 7]);
+        builder.push(&key(n.into()), [n.into(); 6]);
     }
     builder.finish()
 }
@@ -41,7 +41,7 @@ fn built(numbers: &[u32]) -> Tree<Value> {
 fn inserted(numbers: &[u32], count: u32) -> Tree<Value> {
     let mut tree = Tree::new();
     for &n in numbers {
-        tree.insert(&key(n.into()), [n.into(); 7]);
+        tree.insert(&key(n.into()), [n.into(); 6]);
     }
     for &n in &numbers[..numbers.len() - count as usize] {
         tree.remove(&key(n.into()));

@@ -5,7 +5,7 @@
 //!
 //! ```text
 //! Inner  heads [4 B; 64] | separators, children, their counts     separator <= keys of a child < next separator
-//! Leaf   heads [4 B; 64] | items (key 32 B, value), grown eight at a time
+//! Leaf   heads [4 B; 64] | items (key 32 B, value)                nine tenths full in whatever order keys come
 //! ```
 //!
 //! - Every leaf is equally deep. But for the root, an inner node has at least two children, a leaf at least one item.

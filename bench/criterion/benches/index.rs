@@ -1,4 +1,4 @@
-//! What the index costs beside a plain `BTreeMap`: 24-byte keys with 56-byte values, looked for in random order.
+//! What the index costs beside a plain `BTreeMap`: 24-byte keys with 48-byte values, looked for in random order.
 //!
 //! "warmed" takes sixteen keys at a time down the tree before it changes them, as one that applies a group does.
 
@@ -10,7 +10,7 @@ use criterion::{Bencher, Criterion, Throughput, criterion_group, criterion_main}
 use engine::tree::{Builder, Tree};
 
 type Key = [u8; 24];
-type Value = [u64; 7];
+type Value = [u64; 6];
 
 const SIZES: [(u64, &str); 3] = [(100_000, "100k"), (2_000_000, "2M"), (10_000_000, "10M")];
 const GROUP: usize = 16;
@@ -45,7 +45,7 @@ fn keys(end: u64) -> Vec<Key> {
 
 fn tree(size: u64) -> Tree<Value> {
     let mut builder = Builder::new();
-    (0..size).for_each(|n| builder.push(&key(n), [n; 7]));
+    (0..size).for_each(|n| builder.push(&key(n), [n; 6]));
     builder.finish()
 }
 
@@ -63,7 +63,7 @@ fn update(c: &mut Criterion) {
     let mut group = c.benchmark_group("update");
     for (size, name) in SIZES {
         let keys = keys(size);
-        let mut map = (0..size).map(|n| (key(n), [n; 7])).collect::<BTreeMap<Key, Value>>();
+        let mut map = (0..size).map(|n| (key(n), [n; 6])).collect::<BTreeMap<Key, Value>>();
         group.bench_function(format!("btreemap {name}"), |b| {
             each(b, &keys, |key| map.get_mut(key).expect("the key is present")[0] += 1);
         });
@@ -134,7 +134,7 @@ fn others(c: &mut Criterion) {
         each(b, &keys, |key| {
             let mut key = *key;
             key[0] = b'l';
-            if tree.insert(&key, [0; 7]).is_some() {
+            if tree.insert(&key, [0; 6]).is_some() {
                 tree.remove(&key);
             }
         });

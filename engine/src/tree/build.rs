@@ -5,7 +5,7 @@ use super::fences::Fences;
 use super::heads::FANOUT;
 use super::inner::Inner;
 use super::key::Key;
-use super::leaf::{Item, Leaf};
+use super::leaf::{ITEMS_MAX, Item, Leaf};
 use super::node::Node;
 
 /// Leaves made of ascending keys, perhaps on a thread of their own, for a [`Builder`] to take in.
@@ -41,12 +41,12 @@ impl<V> Run<V> {
         if let Some(last) = self.open.last() {
             let last = last.key.as_slice();
             assert!(last < key, "keys must ascend");
-            if self.open.len() == FANOUT {
+            if self.open.len() == ITEMS_MAX {
                 self.close(Key::between(last, key));
             }
         }
         if self.open.is_empty() {
-            self.open.reserve_exact(FANOUT);
+            self.open.reserve_exact(ITEMS_MAX);
         }
         self.open.push(Item { key: Key::new(key), value });
     }

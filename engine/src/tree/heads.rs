@@ -4,7 +4,7 @@ use super::fences::Fences;
 use super::key::Keyed;
 use std::cmp::Ordering;
 
-/// How many items a leaf holds at most, and how many children an inner node.
+/// How many heads a node has room for, and how many children an inner node.
 pub(super) const FANOUT: usize = 64;
 
 /// Twice as many bytes would be equal less often, but a search waits for every line of heads.

@@ -3,7 +3,13 @@
 use super::fences::Fences;
 use super::heads::{FANOUT, Heads};
 use super::key::Key;
+use super::leaf::ITEMS_MAX;
 use super::node::{Node, WIDTH_JOINED_MAX, WIDTH_MIN, insert_tightly, touch_owners, trim};
+
+/// How many siblings on either side a full leaf looks at before it is split.
+const REACH: usize = 4;
+/// Fewer free places in a sibling are not worth moving items for.
+const ROOM_MIN: u64 = 2;
 
 /// One separator stands between every two children: the left one's keys are below it, the right one's are not.
 #[repr(C)]
@@ -104,7 +110,10 @@ impl<V: Clone> Inner<V> {
         key: &[u8],
         value: V,
     ) -> Option<(Key, Inner<V>)> {
-        let at = self.route(key);
+        let mut at = self.route(key);
+        if self.children[at].is_full_leaf() && self.relieve(at, fences) {
+            at = self.route(key);
+        }
         self.counts[at] += 1;
         let split = self.children[at].insert(fences.of_child(&self.separators, at), key, value)?;
         self.adopt(at, split, fences);
@@ -146,6 +155,35 @@ impl<V: Clone> Inner<V> {
         }
         self.heads = Heads::of(&self.separators, fences);
         None
+    }
+
+    /// Passes items of the full leaf at `at` on to the nearest sibling with room, through those in between. Whether there was
+    /// one. Splits alone would leave a third of every leaf empty.
+    fn relieve(&mut self, at: usize, fences: Fences<'_>) -> bool {
+        let near = (1..=REACH).flat_map(|steps| [at.checked_sub(steps), Some(at + steps)]);
+        let has_room = |to: &usize| {
+            self.counts.get(*to).is_some_and(|count| count + ROOM_MIN <= ITEMS_MAX as u64)
+        };
+        let Some(to) = near.flatten().find(has_room) else { return false };
+        let moved = (ITEMS_MAX - self.children[to].width()) / 2;
+        for left in to..at {
+            self.share(left, self.children[left].width() + moved, fences);
+        }
+        for left in (at..to).rev() {
+            self.share(left, self.children[left].width() - moved, fences);
+        }
+        self.heads = Heads::of(&self.separators, fences);
+        true
+    }
+
+    /// [`super::leaf::Leaf::share`] of the children at `left` and after it. The heads are left to the caller.
+    fn share(&mut self, left: usize, width: usize, fences: Fences<'_>) {
+        let low = fences.of_child(&self.separators, left).low;
+        let high = fences.of_child(&self.separators, left + 1).high;
+        let [first, second] = self.children.get_disjoint_mut([left, left + 1]).expect("siblings");
+        let separator = first.leaf_mut().share(second.leaf_mut(), width, Fences { low, high });
+        (self.counts[left], self.counts[left + 1]) = (first.count(), second.count());
+        self.separators[left] = separator;
     }
 
     /// Merges the child at `at` with a sibling, or levels the two.

@@ -3,7 +3,12 @@
 use super::fences::Fences;
 use super::heads::{FANOUT, Heads};
 use super::key::{Key, Keyed};
-use super::node::{WIDTH_JOINED_MAX, insert_tightly, trim};
+use super::node::{WIDTH_JOINED_MAX, trim};
+
+/// With values of 48 bytes so many items stay just below 4 KiB, a size of which allocators waste nothing. 64 of them took a
+/// quarter more than they need.
+pub(super) const ITEMS_MAX: usize = 51;
+const _: () = assert!(WIDTH_JOINED_MAX < ITEMS_MAX && ITEMS_MAX <= FANOUT);
 
 #[derive(Clone)]
 pub(super) struct Item<V> {
@@ -27,7 +32,7 @@ pub(super) struct Leaf<V> {
 impl<V> Leaf<V> {
     pub(super) const EMPTY: Leaf<V> = Leaf { heads: Heads::EMPTY, items: Vec::new() };
 
-    /// Requires: `items` ascend between the fences and are at most `FANOUT`.
+    /// Requires: `items` ascend between the fences and are at most `ITEMS_MAX`.
     pub(super) fn new(items: Vec<Item<V>>, fences: Fences<'_>) -> Leaf<V> {
         Leaf { heads: Heads::of(&items, fences), items }
     }
@@ -64,7 +69,7 @@ impl<V> Leaf<V> {
         &mut self.items[at].value
     }
 
-    /// Adds a key. An overfull leaf is split, and its upper part returned with the separator.
+    /// Adds a key. A full leaf is split, and its upper part returned with the separator.
     ///
     /// Requires: the key is absent.
     pub(super) fn insert(
@@ -74,14 +79,23 @@ impl<V> Leaf<V> {
         value: V,
     ) -> Option<(Key, Leaf<V>)> {
         let at = self.search(key).expect_err("the key is absent");
-        insert_tightly(&mut self.items, at, Item { key: Key::new(key), value });
-        if self.items.len() <= FANOUT {
+        let item = Item { key: Key::new(key), value };
+        if self.items.len() < ITEMS_MAX {
+            self.make_room(1);
+            self.items.insert(at, item);
             self.heads.insert(at, &self.items, fences);
             return None;
         }
         // Ascending keys leave full leaves behind.
-        let appended = fences.is_rightmost() && at == FANOUT;
-        Some(self.split(if appended { FANOUT } else { FANOUT / 2 }, fences))
+        let kept = if fences.is_rightmost() && at == ITEMS_MAX { ITEMS_MAX } else { ITEMS_MAX / 2 };
+        let mut right = Leaf::EMPTY;
+        right.make_room(ITEMS_MAX);
+        right.items.extend(self.items.drain(kept..));
+        match at.checked_sub(kept) {
+            Some(at) => right.items.insert(at, item),
+            None => self.items.insert(at, item),
+        }
+        Some((self.separate(&mut right, fences), right))
     }
 
     /// Requires: the key is present.
@@ -89,7 +103,9 @@ impl<V> Leaf<V> {
         let at = self.search(key).expect("the key is present");
         self.heads.remove(at);
         let item = self.items.remove(at);
-        trim(&mut self.items);
+        if self.items.len() < ITEMS_MAX / 2 {
+            trim(&mut self.items);
+        }
         item.value
     }
 
@@ -99,32 +115,54 @@ impl<V> Leaf<V> {
         mut right: Leaf<V>,
         fences: Fences<'_>,
     ) -> Option<(Key, Leaf<V>)> {
+        let width = self.items.len() + right.items.len();
+        if width > WIDTH_JOINED_MAX {
+            return Some((self.share(&mut right, width / 2, fences), right));
+        }
         self.items.reserve_exact(right.items.len());
         self.items.append(&mut right.items);
-        if self.items.len() > WIDTH_JOINED_MAX {
-            return Some(self.split(self.items.len() / 2, fences));
-        }
         self.set_fences(fences);
         None
+    }
+
+    /// Moves items to or from the sibling to the right until this leaf has `width`. Returns their new separator.
+    ///
+    /// Requires: neither is left empty or overfull; the fences are those around both.
+    pub(super) fn share(&mut self, right: &mut Leaf<V>, width: usize, fences: Fences<'_>) -> Key {
+        if let Some(taken) = width.checked_sub(self.items.len()) {
+            self.make_room(taken);
+            self.items.extend(right.items.drain(..taken));
+        } else {
+            right.make_room(self.items.len() - width);
+            right.items.splice(..0, self.items.drain(width..));
+        }
+        self.separate(right, fences)
     }
 
     pub(super) fn set_fences(&mut self, fences: Fences<'_>) {
         self.heads = Heads::of(&self.items, fences);
     }
 
-    fn split(&mut self, at: usize, fences: Fences<'_>) -> (Key, Leaf<V>) {
-        let right = self.items.split_off(at);
-        trim(&mut self.items);
-        let separator = Key::between(self.items[at - 1].key.as_slice(), right[0].key.as_slice());
+    /// Puts a separator between this leaf and the sibling to the right, within the fences around both.
+    fn separate(&mut self, right: &mut Leaf<V>, fences: Fences<'_>) -> Key {
+        let last = self.items.last().expect("a leaf with a sibling has an item");
+        let separator = Key::between(last.key.as_slice(), right.items[0].key.as_slice());
         let (below, above) = fences.split(&separator);
         self.set_fences(below);
-        let right = Leaf::new(right, above);
-        (separator, right)
+        right.set_fences(above);
+        separator
+    }
+
+    /// A leaf that grows gets all of its room at once: the blocks that smaller steps leave behind cost more than they save.
+    fn make_room(&mut self, more: usize) {
+        if self.items.len() + more > self.items.capacity() {
+            self.items.reserve_exact(ITEMS_MAX - self.items.len());
+        }
     }
 
     #[cfg(test)]
     pub(super) fn check(&self, fences: Fences<'_>) {
         self.heads.check(&self.items, fences);
-        assert!(self.items.capacity() < self.items.len() + 2 * super::node::GROWTH);
+        assert!(self.items.capacity() <= ITEMS_MAX);
     }
 }

@@ -4,20 +4,20 @@ use super::fences::Fences;
 use super::heads::FANOUT;
 use super::inner::Inner;
 use super::key::Key;
-use super::leaf::Leaf;
+use super::leaf::{ITEMS_MAX, Leaf};
 use super::warm::read;
-use std::sync::Arc;
+use triomphe::{Arc, UniqueArc};
 
 /// A node that a removal leaves narrower than this is merged with a sibling or levelled with it.
 pub(super) const WIDTH_MIN: usize = FANOUT / 4;
 /// Two siblings become one if that is not wider than this, which leaves room to grow.
 pub(super) const WIDTH_JOINED_MAX: usize = FANOUT * 3 / 4;
-/// A node's memory grows by so many places, so that it follows what the node holds.
+/// An inner node's memory grows by so many places, so that it follows what the node holds.
 pub(super) const GROWTH: usize = 8;
 /// Nodes are at least `WIDTH_MIN` wide but for those at the right edge, so no tree that fits in memory is higher.
 const HEIGHT_MAX: usize = 16;
 
-/// A node, and whoever shares it.
+/// A node, and whoever shares it. Without weak references one load tells whether anybody does.
 pub(super) struct Node<V>(Arc<Kind<V>>);
 
 /// Both kinds lie behind one pointer, so that those of a parent's children fill few cache lines. Both begin with their
@@ -58,7 +58,7 @@ impl<V> Node<V> {
 
     /// What it holds, unless somebody else shares it.
     pub(super) fn into_unshared(self) -> Option<Kind<V>> {
-        Arc::into_inner(self.0)
+        Arc::into_unique(self.0).map(UniqueArc::into_inner)
     }
 
     /// A leaf that nobody shares yet.
@@ -76,6 +76,11 @@ impl<V> Node<V> {
             Kind::Leaf(leaf) => leaf,
             Kind::Inner(_) => unreachable!("leaves are equally deep"),
         }
+    }
+
+    /// Whether it is a leaf that another key would split.
+    pub(super) fn is_full_leaf(&self) -> bool {
+        matches!(self.kind(), Kind::Leaf(leaf) if leaf.items().len() == ITEMS_MAX)
     }
 
     /// How many items or children it holds itself.
@@ -193,6 +198,14 @@ impl<V: Clone> Node<V> {
     /// What it holds, to be changed: copied if somebody shares it.
     fn kind_mut(&mut self) -> &mut Kind<V> {
         Arc::make_mut(&mut self.0)
+    }
+
+    /// Requires: it is a leaf.
+    pub(super) fn leaf_mut(&mut self) -> &mut Leaf<V> {
+        match self.kind_mut() {
+            Kind::Leaf(leaf) => leaf,
+            Kind::Inner(_) => unreachable!("leaves are equally deep"),
+        }
     }
 
     /// The value at the end of a path. The descent before has loaded what this one locks.

@@ -1,5 +1,6 @@
 //! The tree against a `BTreeMap`, with its invariants checked after every change.
 
+use super::leaf::ITEMS_MAX;
 use super::node::Kind;
 use super::*;
 use proptest::prelude::*;
@@ -129,8 +130,21 @@ fn keys_inserted_in_any_order_come_out_sorted() {
 
 #[test]
 fn ascending_keys_leave_full_leaves_behind() {
-    let pair = Pair::of(0..64 * 100);
+    let pair = Pair::of(0..ITEMS_MAX as u64 * 100);
     assert_eq!(leaves(&pair.tree.root), 100);
+}
+
+/// Leaves that were only ever split were two thirds full, and a key took 124 bytes.
+#[test]
+fn keys_in_any_order_fill_seven_eighths_of_their_leaves() {
+    let count = ITEMS_MAX as u64 * 700;
+    let mixed = (0..count).map(|n: u64| {
+        n.wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(23).wrapping_mul(0xbf58_476d_1ce4_e5b9)
+    });
+    for pair in [Pair::of(mixed), Pair::of((0..count).rev())] {
+        pair.check();
+        assert!(leaves(&pair.tree.root) <= 800, "{}", leaves(&pair.tree.root));
+    }
 }
 
 #[test]
@@ -224,7 +238,7 @@ fn remains_free_at_most_so_many_nodes_a_step_and_spare_what_others_share() {
     let Pair { tree, .. } = pair;
     let mut remains = tree.dismantle();
     let steps = (1..=nodes).find(|_| remains.work(10)).unwrap();
-    assert!(steps > 5_000 / 64 / 10 && steps <= nodes / 10 + 1);
+    assert!(steps > 5_000 / ITEMS_MAX / 10 && steps <= nodes / 10 + 1);
     other.check();
 }
 
@@ -244,7 +258,7 @@ fn dismantling_the_last_owner_drops_every_value() {
 
 #[test]
 fn a_built_tree_has_full_leaves_and_takes_changes() {
-    for count in [0, 1, 63, 64, 65, 4_096, 4_097, 30_000] {
+    for count in [0, 1, 50, 51, 52, 51 * 64, 51 * 64 + 1, 30_000] {
         let mut builder = Builder::new();
         let mut model = Model::new();
         for n in 0..count {
@@ -253,7 +267,10 @@ fn a_built_tree_has_full_leaves_and_takes_changes() {
         }
         let mut pair = Pair { tree: builder.finish(), model };
         pair.check();
-        assert_eq!(leaves(&pair.tree.root), usize::try_from(count).unwrap().div_ceil(64).max(1));
+        assert_eq!(
+            leaves(&pair.tree.root),
+            usize::try_from(count).unwrap().div_ceil(ITEMS_MAX).max(1)
+        );
         for n in scattered(count).take(3_000) {
             pair.remove(&key(n));
             pair.insert(&[&key(n)[..], b"+"].concat(), n);
@@ -264,7 +281,7 @@ fn a_built_tree_has_full_leaves_and_takes_changes() {
 
 #[test]
 fn runs_made_on_other_threads_join_into_one_tree() {
-    let lengths = [0, 1, 5_000, 64, 0, 65, 1, 1, 128, 3_000];
+    let lengths = [0, 1, 5_000, 51, 0, 52, 1, 1, 102, 3_000];
     let starts = (0..).step_by(10_000);
     let threads = starts.zip(lengths).map(|(start, length)| {
         thread::spawn(move || {

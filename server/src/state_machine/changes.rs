@@ -11,7 +11,7 @@
 use super::item::{Item, ItemRef};
 use super::key::Key;
 use std::collections::VecDeque;
-use std::sync::Arc;
+use triomphe::Arc;
 
 /// Changes of a chunk. A clone costs a pointer for each chunk, and the next change the copy of one.
 const CHUNK_CHANGES: usize = 128;

@@ -97,7 +97,7 @@ impl Superseded {
             let bytes = item.footprint(key);
             self.slots.add(location, bytes);
             self.slot_bytes += bytes;
-            self.located_bytes += records::located_bytes(item.value_bytes);
+            self.located_bytes += records::located_bytes(item.value.bytes());
         }
     }
 
@@ -106,7 +106,7 @@ impl Superseded {
             let bytes = item.footprint(key);
             self.slots.subtract(location, bytes);
             self.slot_bytes -= bytes;
-            self.located_bytes -= records::located_bytes(item.value_bytes);
+            self.located_bytes -= records::located_bytes(item.value.bytes());
         }
     }
 }

@@ -4,27 +4,18 @@
 //! there, and a location names the key's first byte. Locations are this node's own and no part of the state's hash.
 
 use super::hash::{Domain, ItemHash};
+use super::value::{Digest, Stored, ValueRef};
 use crate::mutant::{self, Mutant};
 use bytes::Bytes;
 use engine::{Location, Wanted, value_footprint};
 use protocol::End;
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 /// Values up to this long lie in the index: they need no more memory than their location would, all told.
 pub const INLINE_BYTES_MAX: usize = 64;
 
 /// Values that were read for the compares of an entry, by where they lie.
 pub type Loaded = BTreeMap<Location, Bytes>;
-
-/// A value as readers see it.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ValueRef<'a> {
-    /// Here it is.
-    Inline(&'a [u8]),
-    /// The key and then the value lie there.
-    At(Location),
-}
 
 /// A key's value and history as readers see it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -60,16 +51,6 @@ impl ItemRef<'_> {
     }
 }
 
-/// Where a value is.
-#[derive(Clone, Debug)]
-pub(super) enum Stored {
-    /// Shared with the change that set it.
-    Inline(Arc<[u8]>),
-    At(Location),
-}
-
-const _: () = assert!(size_of::<Stored>() == 16);
-
 /// How often a key was set since it was created, and which change of its revision did it last, in one word.
 ///
 /// A revision may have more changes than 16 bits count: this is the place modulo 65,536, and the key tells those apart
@@ -99,8 +80,6 @@ impl Writes {
 #[derive(Clone, Debug)]
 pub(super) struct Item {
     pub(super) value: Stored,
-    pub(super) value_bytes: u32,
-    pub(super) checksum: u32,
     pub(super) create_revision: u64,
     pub(super) mod_revision: u64,
     pub(super) writes: Writes,
@@ -108,7 +87,8 @@ pub(super) struct Item {
     pub(super) end: u64,
 }
 
-const _: () = assert!(size_of::<Item>() == 56);
+// The leaves of the index are cut to this size.
+const _: () = assert!(size_of::<Item>() == 48);
 
 /// A value that a command brings, and where the command's key lies.
 #[derive(Clone, Copy)]
@@ -120,23 +100,11 @@ pub(super) struct NewValue<'a> {
     pub(super) end: Option<End>,
 }
 
-impl NewValue<'_> {
-    fn to_stored(self) -> Stored {
-        if self.bytes.len() > INLINE_BYTES_MAX {
-            Stored::At(self.place)
-        } else {
-            Stored::Inline(self.bytes.into())
-        }
-    }
-}
-
 impl Item {
     /// A key that the change at `place` of this revision removed; (0, 0) for one that nobody knows.
     pub(super) fn absent(revision: u64, place: u64) -> Item {
         Item {
-            value: Stored::Inline(Arc::default()),
-            value_bytes: 0,
-            checksum: 0,
+            value: Stored::Missing(Digest::default()),
             create_revision: 0,
             mod_revision: revision,
             writes: Writes::new(0, place),
@@ -150,18 +118,15 @@ impl Item {
         (revision, place): (u64, u64),
         value: NewValue<'_>,
     ) -> Item {
-        let stored = match before {
-            Some(Item { value: former @ Stored::At(_), .. })
-                if value.bytes.len() > INLINE_BYTES_MAX && mutant::is(Mutant::FormerPlaceKept) =>
-            {
-                former.clone()
-            }
-            _ => value.to_stored(),
+        let digest =
+            Digest::new(value.bytes.len(), value.checksum).expect("its command was checked");
+        let found = match before.and_then(Item::location) {
+            _ if value.bytes.len() <= INLINE_BYTES_MAX => ValueRef::Inline(value.bytes),
+            Some(former) if mutant::is(Mutant::FormerPlaceKept) => ValueRef::At(former),
+            _ => ValueRef::At(value.place),
         };
         Item {
-            value: stored,
-            value_bytes: u32::try_from(value.bytes.len()).expect("a value is at most 8 MiB"),
-            checksum: value.checksum,
+            value: Stored::new(digest, found),
             create_revision: before.map_or(revision, |item| item.create_revision),
             mod_revision: revision,
             writes: Writes::new(before.map_or(1, |item| item.writes.version() + 1), place),
@@ -175,12 +140,9 @@ impl Item {
 
     pub(super) fn to_ref(&self) -> ItemRef<'_> {
         ItemRef {
-            value: match &self.value {
-                Stored::Inline(bytes) => ValueRef::Inline(bytes),
-                Stored::At(location) => ValueRef::At(*location),
-            },
-            value_bytes: self.value_bytes,
-            checksum: self.checksum,
+            value: self.value.to_ref(),
+            value_bytes: self.value.bytes(),
+            checksum: self.value.checksum(),
             create_revision: self.create_revision,
             mod_revision: self.mod_revision,
             version: self.writes.version(),
@@ -190,51 +152,51 @@ impl Item {
 
     /// `key` is the hash so far, with the key absorbed.
     pub(super) fn hash(&self, key: ItemHash) -> u128 {
-        let value = u64::from(self.value_bytes) | u64::from(self.checksum) << 32;
+        let value = u64::from(self.value.bytes()) | u64::from(self.value.checksum()) << 32;
         key.words([value, self.create_revision, self.mod_revision, self.writes.0, self.end])
             .finish()
     }
 
     /// Whether it is what it says itself: of a value in memory the hash knows the checksum alone.
     pub(super) fn is_sound(&self) -> bool {
-        match &self.value {
-            Stored::Inline(bytes) => self.resembles(bytes),
-            Stored::At(_) => true,
+        match self.value.to_ref() {
+            ValueRef::Inline(bytes) => self.resembles(bytes),
+            ValueRef::At(_) => true,
         }
     }
 
     /// Whether the same change made both.
     pub(super) fn is_same_version(&self, other: &Item) -> bool {
-        let version =
-            |item: &Item| (item.mod_revision, item.writes, item.checksum, item.value_bytes);
+        let version = |item: &Item| (item.mod_revision, item.writes, item.value.digest());
         version(self) == version(other)
     }
 
     /// Whether it stands for the newest version of its key, which has the value.
     pub(super) fn lacks_value(&self) -> bool {
-        matches!(&self.value, Stored::Inline(bytes) if bytes.len() != self.value_bytes as usize)
+        matches!(self.value, Stored::Missing(_)) && self.value.bytes() > 0
     }
 
     /// Where its value lies, if that is in the log.
     pub(super) fn location(&self) -> Option<Location> {
-        match self.value {
-            Stored::Inline(_) => None,
-            Stored::At(location) => Some(location),
+        match self.value.to_ref() {
+            ValueRef::Inline(_) => None,
+            ValueRef::At(location) => Some(location),
         }
     }
 
     pub(super) fn lies_at(&self, location: Location, checksum: u32) -> bool {
-        self.location() == Some(location) && self.checksum == checksum
+        self.location() == Some(location) && self.value.checksum() == checksum
     }
 
     /// What its value takes in its slot, with its key.
     pub(super) fn footprint(&self, key: &[u8]) -> u64 {
-        value_footprint(key.len(), self.value_bytes as usize) as u64
+        value_footprint(key.len(), self.value.bytes() as usize) as u64
     }
 
     /// Whether only the bytes themselves can tell if this is the value.
     pub(super) fn resembles(&self, expected: &[u8]) -> bool {
-        self.value_bytes as usize == expected.len() && self.checksum == crc32fast::hash(expected)
+        self.value.bytes() as usize == expected.len()
+            && self.value.checksum() == crc32fast::hash(expected)
     }
 }
 

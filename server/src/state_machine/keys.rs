@@ -7,9 +7,10 @@ use super::check::{Checked, Pass};
 use super::entry::ValueCompare;
 use super::hash::ItemHash;
 use super::history::Gone;
-use super::item::{Item, NewValue, Stored, hash_key};
+use super::item::{Item, NewValue, hash_key};
 use super::mortal::Mortal;
 use super::snapshot::records;
+use super::value::ValueRef;
 use engine::tree::{self, Range, Tree};
 use engine::{Location, Wanted};
 use protocol::End;
@@ -100,7 +101,7 @@ impl Totals {
         self.hash = self.hash.wrapping_add(item.hash(hash));
         self.encoded_bytes += records::item_bytes(key.len(), item);
         if let Some(location) = item.location() {
-            self.located_bytes += records::located_bytes(item.value_bytes);
+            self.located_bytes += records::located_bytes(item.value.bytes());
             self.live.add(location, item.footprint(key));
         }
     }
@@ -109,7 +110,7 @@ impl Totals {
         self.hash = self.hash.wrapping_sub(item.hash(hash));
         self.encoded_bytes -= records::item_bytes(key.len(), item);
         if let Some(location) = item.location() {
-            self.located_bytes -= records::located_bytes(item.value_bytes);
+            self.located_bytes -= records::located_bytes(item.value.bytes());
             self.live.subtract(location, item.footprint(key));
         }
     }
@@ -207,20 +208,19 @@ impl Keys {
     #[cfg(any(test, feature = "simulated"))]
     pub(super) fn flip(&mut self, flip: Flip, choice: usize) -> bool {
         let is_value = flip == Flip::Value;
-        let has_value =
-            |item: &Item| matches!(&item.value, Stored::Inline(bytes) if !bytes.is_empty());
+        let has_value = |item: &Item| matches!(item.value.to_ref(), ValueRef::Inline(bytes) if !bytes.is_empty());
         let items = self.tree.iter().filter(|(_, item)| !is_value || has_value(item));
         let keys: Vec<Vec<u8>> = items.map(|(key, _)| key.to_vec()).collect();
         let Some(key) = keys.get(choice % keys.len().max(1)) else { return false };
         let item = self.tree.get_mut(key).expect("it was just seen");
-        match &mut item.value {
-            Stored::Inline(bytes) if is_value => {
+        match item.value.to_ref() {
+            ValueRef::Inline(bytes) if is_value => {
                 let mut flipped = bytes.to_vec();
                 flipped[0] ^= 1;
-                *bytes = flipped.into();
+                item.value.place(ValueRef::Inline(&flipped));
             }
             _ if flip == Flip::Revision => item.mod_revision ^= 1 << 62,
-            Stored::Inline(_) | Stored::At(_) => item.end ^= 1 << (choice % 64),
+            ValueRef::Inline(_) | ValueRef::At(_) => item.end ^= 1 << (choice % 64),
         }
         true
     }
@@ -256,7 +256,7 @@ impl Keys {
         }
         let item = self.tree.get_mut(key).expect("it was just seen");
         let bytes = item.footprint(key);
-        item.value = Stored::At(to);
+        item.value.place(ValueRef::At(to));
         self.totals.live.subtract(from, bytes);
         self.totals.live.add(to, bytes);
         Some(item)

@@ -38,6 +38,7 @@ mod snapshot;
 mod store;
 mod table;
 mod transaction;
+mod value;
 
 pub use ahead::ahead_of;
 pub use changes::ChangeRef;
@@ -55,7 +56,7 @@ pub use entry::{
     encode_raise, open_command, sign_command, time_of,
 };
 pub use history::{Keep, Retained, Stamp};
-pub use item::{INLINE_BYTES_MAX, ItemRef, Loaded, ValueRef};
+pub use item::{INLINE_BYTES_MAX, ItemRef, Loaded};
 pub use keys::{Remains, prefix_end};
 pub use lock::{Claim, Holder, Lock, LockView, Queue, Waiter};
 pub use operation::{
@@ -73,6 +74,7 @@ pub use session::SessionView;
 pub use snapshot::{Expander, Piece, SNAPSHOT_VERSION, ViewProgress};
 pub use store::{Order, RevisionError, Seen};
 pub use transaction::sequential_key;
+pub use value::ValueRef;
 
 use crate::mutant::{self, Mutant};
 use bytes::Bytes;
@@ -89,6 +91,7 @@ use portion::{Begun, Removal};
 use protocol::{End, Moment};
 use readers::Readers;
 use session::{Admission, Answer, Sessions};
+use smallvec::SmallVec;
 use std::mem;
 use std::sync::Arc;
 use store::Store;
@@ -100,8 +103,8 @@ pub const FIRST_LEVEL: u16 = 0;
 pub const HISTORY_LEVEL: u16 = 1;
 
 /// Commands of an entry whose searches are worth being made together, in an index of so many keys.
-const WARM_COMMANDS_MIN: u32 = 4;
-const WARM_KEYS_MIN: u64 = 100_000;
+const WARM_REQUESTS_MIN: usize = 4;
+const WARM_KEYS_MIN: u64 = 50_000;
 
 /// The replicated state. Reading needs `&State` only.
 #[derive(Clone)]
@@ -257,17 +260,16 @@ impl State {
         if mutant::is(Mutant::LocalPlaceInState) {
             self.time_ms += u64::from(place.slot());
         }
-        self.warm(entry);
+        let keys = entry.commands().filter_map(|decoded| Some(decoded.command.change()?.0));
+        self.warm(entry.count() as usize, keys);
         Ok(())
     }
 
-    /// Loads what the commands will look for, all at once, where the index is larger than the caches.
-    fn warm(&self, entry: &EntryReader<'_>) {
-        if entry.count() < WARM_COMMANDS_MIN || self.store.keys.len() < WARM_KEYS_MIN {
-            return;
+    /// Loads what so many requests will look for, all at once, where the index is larger than the caches.
+    pub fn warm<'a>(&self, requests: usize, keys: impl Iterator<Item = &'a [u8]>) {
+        if requests >= WARM_REQUESTS_MIN && self.store.keys.len() >= WARM_KEYS_MIN {
+            self.store.keys.warm(&keys.collect::<SmallVec<[_; 64]>>());
         }
-        let keys = entry.commands().filter_map(|decoded| Some(decoded.command.change()?.0));
-        self.store.keys.warm(&keys.collect::<Vec<_>>());
     }
 
     /// The index of the last applied entry, 0 before the first.

@@ -7,7 +7,7 @@
 
 use super::command::ExpectRef;
 use super::history::Stamp;
-use super::item::{Item, NewValue, Stored};
+use super::item::{Item, NewValue};
 use super::keys::{Doomed, Keys};
 use super::lock::Locks;
 use super::operation::{ConditionRef, Operation, Operations, Placed};
@@ -15,6 +15,7 @@ use super::outcome::{Outcome, Undone};
 use super::portion::Portion;
 use super::session::Sessions;
 use super::store::Edit;
+use super::value::ValueRef;
 use super::{Source, State};
 use crate::mutant::{self, Mutant};
 use protocol::{Condition, Life, Property, Relation, SEQUENTIAL_DIGITS, TRANSACTION_KEYS_MAX};
@@ -178,9 +179,9 @@ fn compares(
     if !relation.is_order() && !item.resembles(other) {
         return relation == Relation::NotEqual;
     }
-    let value = match &item.value {
-        Stored::Inline(value) => value,
-        Stored::At(location) => source.value_at(key, *location, item.value_bytes),
+    let value = match item.value.to_ref() {
+        ValueRef::Inline(value) => value,
+        ValueRef::At(location) => source.value_at(key, location, item.value.bytes()),
     };
     relation.holds(value, other)
 }

@@ -41,7 +41,7 @@ impl Arrived {
         framing.put(kind, &mut self.bytes, |out| encode(key, item, out));
         self.upto += (self.bytes.len() - before) as u64;
         if let Some(location) = item.location() {
-            self.upto += located_bytes(item.value_bytes);
+            self.upto += located_bytes(item.value.bytes());
             self.slots.insert(location.slot());
         }
     }

@@ -2,19 +2,19 @@
 #![deny(clippy::indexing_slicing)]
 
 use super::super::codec::Reader;
-use super::super::command::{KEY_BYTES_MAX, SESSION_WINDOW, VALUE_BYTES_MAX};
+use super::super::command::{KEY_BYTES_MAX, SESSION_WINDOW};
 use super::super::history::Stamp;
-use super::super::item::{INLINE_BYTES_MAX, Item, Stored, Writes};
+use super::super::item::{INLINE_BYTES_MAX, Item, Writes};
 use super::super::key::Key;
 use super::super::session::{Answer, Session};
 use super::super::snapshot::records::{
     ANSWER_BYTES, ITEM_HEADER_BYTES, Kind, LOCATION_BYTES, Problem, SESSION_HEADER_BYTES, TOO_LONG,
     USER_BYTES, VALUE_HERE, VALUE_LOCATED, VALUE_NEWEST,
 };
+use super::super::value::{Digest, Stored, ValueRef};
 use super::COUNTER_MAX;
 use engine::Location;
 use std::collections::VecDeque;
-use std::sync::Arc;
 
 /// No key was set so often; beyond it the next change could overflow.
 const VERSION_MAX: u64 = 1 << 47;
@@ -138,9 +138,10 @@ pub(super) fn decode_item(
     values: Values,
 ) -> Result<DecodedItem<'_>, Problem> {
     let mut reader = Reader::new(record);
-    let ItemRecord { mut item, key_bytes, form } = read_item_header(&mut reader).ok_or(CUT)?;
-    let value_bytes = item.value_bytes as usize;
-    if key_bytes == 0 || key_bytes > KEY_BYTES_MAX || value_bytes > VALUE_BYTES_MAX {
+    let ItemRecord { key_bytes, value_bytes, checksum, form, mut item } =
+        read_item_header(&mut reader).ok_or(CUT)?;
+    item.value = Stored::Missing(Digest::new(value_bytes, checksum).ok_or(TOO_LONG)?);
+    if key_bytes == 0 || key_bytes > KEY_BYTES_MAX {
         return Err(TOO_LONG);
     }
     if item.is_absent() && kind != Kind::Change {
@@ -150,14 +151,14 @@ pub(super) fn decode_item(
     let rest = reader.take(reader.remaining()).unwrap_or_default();
     match form {
         VALUE_HERE if rest.len() == value_bytes => {
-            if crc32fast::hash(rest) != item.checksum {
+            if crc32fast::hash(rest) != checksum {
                 return Err("its value does not match its checksum");
             }
             if value_bytes > INLINE_BYTES_MAX && values == Values::Located {
                 return Err("its value is too long to lie in a checkpoint");
             }
             if value_bytes <= INLINE_BYTES_MAX {
-                item.value = Stored::Inline(rest.into());
+                item.value.place(ValueRef::Inline(rest));
             }
             Ok(DecodedItem { key, item, value: rest })
         }
@@ -168,7 +169,7 @@ pub(super) fn decode_item(
         {
             let location = Reader::new(rest).u64().and_then(Location::from_u64);
             let location = location.filter(|location| location.slot() < SLOTS_MAX);
-            item.value = Stored::At(location.ok_or("its location cannot be")?);
+            item.value.place(ValueRef::At(location.ok_or("its location cannot be")?));
             Ok(DecodedItem { key, item, value: &[] })
         }
         VALUE_NEWEST
@@ -181,26 +182,29 @@ pub(super) fn decode_item(
 }
 
 struct ItemRecord {
-    item: Item,
     key_bytes: usize,
+    value_bytes: usize,
+    checksum: u32,
     form: u32,
+    /// Without its value.
+    item: Item,
 }
 
 fn read_item_header(reader: &mut Reader<'_>) -> Option<ItemRecord> {
     let before = reader.remaining();
-    let key_bytes = reader.u32()? as usize;
-    let value_bytes = reader.u32()?;
-    let checksum = reader.u32()?;
-    let form = reader.u32()?;
-    let item = Item {
-        value: Stored::Inline(Arc::default()),
-        value_bytes,
-        checksum,
-        create_revision: reader.u64()?,
-        mod_revision: reader.u64()?,
-        writes: Writes(reader.u64()?),
-        end: reader.u64()?,
+    let record = ItemRecord {
+        key_bytes: reader.u32()? as usize,
+        value_bytes: reader.u32()? as usize,
+        checksum: reader.u32()?,
+        form: reader.u32()?,
+        item: Item {
+            value: Stored::Missing(Digest::default()),
+            create_revision: reader.u64()?,
+            mod_revision: reader.u64()?,
+            writes: Writes(reader.u64()?),
+            end: reader.u64()?,
+        },
     };
     assert_eq!(before - reader.remaining(), ITEM_HEADER_BYTES);
-    Some(ItemRecord { item, key_bytes, form })
+    Some(record)
 }

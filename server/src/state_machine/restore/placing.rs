@@ -4,9 +4,10 @@
 //! is added in the order in which it came.
 
 use super::super::history::Stamp;
-use super::super::item::{INLINE_BYTES_MAX, Item, Stored};
+use super::super::item::{INLINE_BYTES_MAX, Item};
 use super::super::key::Key;
 use super::super::snapshot::records::{Framing, Kind};
+use super::super::value::ValueRef;
 use super::arrived::Arrived;
 use super::items::DecodedItem;
 use engine::{Location, ValueBatch, value_footprint};
@@ -62,7 +63,7 @@ impl Placing {
     /// An item; a long value of it goes into a batch.
     pub(super) fn add(&mut self, kind: Kind, decoded: DecodedItem<'_>) {
         let DecodedItem { key, item, value } = decoded;
-        let checksum = item.checksum;
+        let checksum = item.value.checksum();
         let is_long = value.len() > INLINE_BYTES_MAX;
         let value = is_long.then(|| self.add_value(key, value, checksum));
         self.waiting.push_back(Waiting { ready: Ready::Item(kind, Key::new(key), item), value });
@@ -95,7 +96,7 @@ impl Placing {
                 && number == self.placed
                 && let Ready::Item(_, _, item) = &mut waiting.ready
             {
-                item.value = Stored::At(place.plus(start));
+                item.value.place(ValueRef::At(place.plus(start)));
                 waiting.value = None;
             }
         }

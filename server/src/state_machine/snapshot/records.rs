@@ -7,11 +7,12 @@ use super::super::changes::Change;
 use super::super::codec::Reader;
 use super::super::command::{KEY_BYTES_MAX, SESSION_WINDOW, VALUE_BYTES_MAX};
 use super::super::history::Stamp;
-use super::super::item::{INLINE_BYTES_MAX, Item, Stored};
+use super::super::item::{INLINE_BYTES_MAX, Item};
 use super::super::key::Key;
 use super::super::lock::{Claim, Holder, Lock, Waiter};
 use super::super::readers::READER_BYTES_MAX;
 use super::super::session::Session;
+use super::super::value::ValueRef;
 use crate::bytes_reader::length_u32;
 use crate::mutant::{self, Mutant};
 
@@ -444,14 +445,14 @@ fn encode_lone_lock((name, waiters): (&[u8], u32), lock: &Lock, out: &mut Vec<u8
 }
 
 pub(crate) fn encode_item(key: &[u8], item: &Item, out: &mut Vec<u8>) {
-    let form = match item.value {
-        Stored::Inline(_) => VALUE_HERE,
-        Stored::At(_) => VALUE_LOCATED,
+    let form = match item.value.to_ref() {
+        ValueRef::Inline(_) => VALUE_HERE,
+        ValueRef::At(_) => VALUE_LOCATED,
     };
     put_item_header(key, item, form, out);
-    match &item.value {
-        Stored::Inline(bytes) => out.extend_from_slice(bytes),
-        Stored::At(location) => put_words([location.to_u64()], out),
+    match item.value.to_ref() {
+        ValueRef::Inline(bytes) => out.extend_from_slice(bytes),
+        ValueRef::At(location) => put_words([location.to_u64()], out),
     }
 }
 
@@ -461,7 +462,7 @@ pub(crate) fn encode_newest(key: &[u8], item: &Item, out: &mut Vec<u8>) {
 }
 
 fn put_item_header(key: &[u8], item: &Item, form: u32, out: &mut Vec<u8>) {
-    put_lengths([length_u32(key.len()), item.value_bytes, item.checksum, form], out);
+    put_lengths([length_u32(key.len()), item.value.bytes(), item.value.checksum(), form], out);
     put_words([item.create_revision, item.mod_revision, item.writes.0, item.end], out);
     out.extend_from_slice(key);
 }
@@ -490,9 +491,9 @@ pub(crate) fn lock_bytes(framing: Framing, name: &Key, lock: &Lock) -> u64 {
 
 /// The size of an item's record in a checkpoint, without its head.
 pub(crate) fn item_bytes(key: usize, item: &Item) -> u64 {
-    let value = match &item.value {
-        Stored::Inline(bytes) => bytes.len(),
-        Stored::At(_) => LOCATION_BYTES,
+    let value = match item.value.to_ref() {
+        ValueRef::Inline(bytes) => bytes.len(),
+        ValueRef::At(_) => LOCATION_BYTES,
     };
     (ITEM_HEADER_BYTES + key + value) as u64
 }
@@ -501,7 +502,7 @@ pub(crate) fn item_bytes(key: usize, item: &Item) -> u64 {
 pub(crate) fn change_bytes_max(change: &Change) -> u64 {
     const HEADS_BYTES: usize = 3 * HEAD_BYTES + STAMP_BYTES_MAX;
     let key = change.key.as_slice().len();
-    let bytes = |item: &Item| match item.value_bytes as usize {
+    let bytes = |item: &Item| match item.value.bytes() as usize {
         bytes if bytes > INLINE_BYTES_MAX => ITEM_HEADER_BYTES + key + LOCATION_BYTES,
         bytes => ITEM_HEADER_BYTES + key + bytes,
     };

@@ -1,0 +1,100 @@
+//! A value as the index knows it, in two words: its length, its checksum, and its bytes or where they lie.
+
+use super::command::VALUE_BYTES_MAX;
+use engine::Location;
+use triomphe::ThinArc;
+
+/// A value as readers see it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ValueRef<'a> {
+    /// Here it is.
+    Inline(&'a [u8]),
+    /// The key and then the value lie there.
+    At(Location),
+}
+
+/// Length and checksum of a value, in the seven bytes that a word has beside a tag.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub(super) struct Digest {
+    bytes: [u8; 3],
+    checksum: [u8; 4],
+}
+
+const _: () = assert!(VALUE_BYTES_MAX < 1 << 24);
+
+impl Digest {
+    /// None if no value is so long.
+    pub(super) fn new(bytes: usize, checksum: u32) -> Option<Digest> {
+        let [low, middle, high, ..] = bytes.to_le_bytes();
+        let digest = Digest { bytes: [low, middle, high], checksum: checksum.to_le_bytes() };
+        (bytes <= VALUE_BYTES_MAX).then_some(digest)
+    }
+}
+
+/// A value, or where it is.
+#[derive(Clone, Debug)]
+pub(super) enum Stored {
+    /// Of a key that is absent, or of one that is restored and has not got its value yet.
+    Missing(Digest),
+    /// Shared with the change that set it.
+    Inline(Digest, ThinArc<(), u8>),
+    At(Digest, Location),
+}
+
+const _: () = assert!(size_of::<Stored>() == 16);
+
+impl Stored {
+    pub(super) fn new(digest: Digest, value: ValueRef<'_>) -> Stored {
+        match value {
+            ValueRef::Inline(bytes) => {
+                Stored::Inline(digest, ThinArc::from_header_and_slice((), bytes))
+            }
+            ValueRef::At(location) => Stored::At(digest, location),
+        }
+    }
+
+    /// The same value is found there from now on.
+    pub(super) fn place(&mut self, value: ValueRef<'_>) {
+        *self = Stored::new(self.digest(), value);
+    }
+
+    /// One that is missing looks empty.
+    pub(super) fn to_ref(&self) -> ValueRef<'_> {
+        match self {
+            Stored::Missing(_) => ValueRef::Inline(&[]),
+            Stored::Inline(_, bytes) => ValueRef::Inline(&bytes.slice),
+            Stored::At(_, location) => ValueRef::At(*location),
+        }
+    }
+
+    pub(super) fn digest(&self) -> Digest {
+        let (Stored::Missing(digest) | Stored::Inline(digest, _) | Stored::At(digest, _)) = self;
+        *digest
+    }
+
+    /// Its length.
+    pub(super) fn bytes(&self) -> u32 {
+        let [low, middle, high] = self.digest().bytes;
+        u32::from_le_bytes([low, middle, high, 0])
+    }
+
+    /// Its CRC-32.
+    pub(super) fn checksum(&self) -> u32 {
+        u32::from_le_bytes(self.digest().checksum)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn length_and_checksum_are_kept_up_to_the_longest_value() {
+        for bytes in [0, 255, 65_537, VALUE_BYTES_MAX] {
+            let value = Stored::Missing(Digest::new(bytes, 0xF1E2_D3C4).unwrap());
+            assert_eq!((value.bytes() as usize, value.checksum()), (bytes, 0xF1E2_D3C4));
+        }
+        assert_eq!(Digest::new(VALUE_BYTES_MAX + 1, 0), None);
+        assert_eq!(Digest::new(1 << 24, 0), None);
+    }
+}
