@@ -26,6 +26,7 @@ pub mod open;
 pub(crate) mod owner;
 mod path;
 mod schedule;
+pub mod signal;
 pub mod syscall;
 pub mod uring;
 

@@ -228,6 +228,14 @@ impl<D: Disk> Engine<D> {
         }
     }
 
+    /// Sends what was submitted to the device, as [`Engine::wait`] does, for a caller that waits elsewhere: until
+    /// [`Engine::next_due_us`], or the [signal](crate::disk::open::AnyDisk::signal) of the disk.
+    pub fn poll(&mut self) {
+        if self.halted.is_none() {
+            self.disk.poll(&mut self.completions);
+        }
+    }
+
     /// Whether another thread may use the engine from now on, see [`Disk::may_move`].
     pub fn may_move(&self) -> bool {
         self.disk.may_move()

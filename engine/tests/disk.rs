@@ -492,3 +492,38 @@ fn a_disk_may_move_to_another_thread_unless_that_would_end_its_operations() {
         }
     }
 }
+
+#[test]
+fn an_owner_that_waits_for_the_signal_alone_misses_no_completion() {
+    use engine::disk::open::{Backend, open_disk};
+    use engine::disk::signal::Signal;
+    use rustix::event::{Timespec, epoll};
+
+    for backend in [Backend::Auto, Backend::Syscall] {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut disk, _) = open_disk(dir.path(), backend).unwrap();
+        let (signal, edges) =
+            (Signal::new().unwrap(), epoll::create(epoll::CreateFlags::CLOEXEC).unwrap());
+        let flags = epoll::EventFlags::IN | epoll::EventFlags::ET;
+        let mut events = [epoll::Event { flags, data: epoll::EventData::new_u64(0) }];
+        epoll::add(&edges, &signal, events[0].data, flags).unwrap();
+        disk.signal(signal).unwrap();
+        let mut bench = Bench { disk: Box::new(disk), dir, tags: 0 };
+        let file = bench.create("a");
+        // Also more than the device is given at once.
+        for at_once in 1..50 {
+            for _ in 0..at_once {
+                bench.submit(Class::Commit, Op::Sync { file });
+            }
+            let mut out = Vec::new();
+            while out.len() < at_once {
+                let before = out.len();
+                bench.disk.poll(&mut out);
+                if out.len() == before {
+                    let patience = Timespec { tv_sec: 60, tv_nsec: 0 };
+                    assert_ne!(epoll::wait(&edges, &mut events, Some(&patience)), Ok(0));
+                }
+            }
+        }
+    }
+}

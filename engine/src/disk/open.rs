@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::data_dir::PageCache;
+use super::signal::Signal;
 use super::syscall::{SyscallDisk, SyscallOptions};
 use super::uring::{UringDisk, UringOptions};
 use super::{Class, Completion, Disk, Op, Tag, Wake, medium};
@@ -52,6 +53,17 @@ pub enum AnyDisk {
     Uring(Box<UringDisk>),
     /// Through system calls.
     Syscall(SyscallDisk),
+}
+
+impl AnyDisk {
+    /// For an owner that waits for sockets, too, and so not in [`Disk::wait`]: after a [`Disk::poll`] that has brought
+    /// nothing, `completed` is raised as soon as another one is due, and perhaps more often. A disk takes one signal.
+    pub fn signal(&mut self, completed: Signal) -> io::Result<()> {
+        match self {
+            AnyDisk::Uring(disk) => disk.signal(completed),
+            AnyDisk::Syscall(disk) => disk.signal(completed),
+        }
+    }
 }
 
 /// Opens the data directory, which must exist. With the disk comes the reason if it is not the ring that

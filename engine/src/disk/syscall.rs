@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -20,6 +20,7 @@ use super::bell::Bell;
 use super::data_dir::{self, DataDir, FileFacts, PageCache};
 use super::medium::DurableBy;
 use super::schedule::{Limit, Limits, Permit, Schedule};
+use super::signal::Signal;
 use super::{
     Class, Completion, Disk, Done, FileId, Op, OpenMode, READ_BYTES_MAX, Tag, Wake, WriteSync, path,
 };
@@ -75,12 +76,18 @@ impl SyscallDisk {
             other_waits: Condvar::new(),
             owner: Condvar::new(),
             bell: Bell::default(),
+            completed: OnceLock::new(),
         });
         let mut disk =
             SyscallDisk { shared, threads: Vec::new(), inline_commits: options.inline_commits };
         disk.start(options.commit_threads, Lane::Commits)?;
         disk.start(options.other_threads, Lane::Others)?;
         Ok(disk)
+    }
+
+    /// See [`AnyDisk::signal`](super::open::AnyDisk::signal).
+    pub(super) fn signal(&mut self, completed: Signal) -> io::Result<()> {
+        self.shared.completed.set(completed).map_err(|_| Errno::BUSY.into())
     }
 
     fn start(&mut self, threads: usize, lane: Lane) -> io::Result<()> {
@@ -248,6 +255,7 @@ struct Shared {
     other_waits: Condvar,
     owner: Condvar,
     bell: Bell,
+    completed: OnceLock<Signal>,
 }
 
 impl Wake for Shared {
@@ -296,6 +304,11 @@ impl Shared {
         state.schedule.finished(permit);
         state.done.push(completion);
         self.owner.notify_one();
+        let is_first = state.done.len() == 1;
+        drop(state);
+        if is_first && let Some(completed) = self.completed.get() {
+            completed.raise();
+        }
     }
 
     fn execute(&self, op: Op) -> io::Result<Done> {

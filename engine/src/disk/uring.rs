@@ -33,12 +33,13 @@ use std::time::{Duration, Instant};
 use io_uring::squeue::Entry;
 use io_uring::types::{Fd, SubmitArgs, Timespec};
 use io_uring::{IoUring, cqueue, opcode};
-use rustix::event::{EventfdFlags, PollFlags, eventfd};
+use rustix::event::PollFlags;
 use rustix::io::Errno;
 
 use super::bell::Bell;
 use super::data_dir::{DataDir, FileFacts, PageCache};
 use super::schedule::{Limit, Limits, Schedule};
+use super::signal::Signal;
 use super::{Class, Completion, Disk, Done, Op, Tag, Wake};
 
 mod files;
@@ -104,6 +105,7 @@ pub struct UringDisk {
     ready: Vec<Completion>,
     arrived: Vec<Arrival>,
     waker: Arc<Waker>,
+    completed: Option<Signal>,
     is_wake_armed: bool,
     broken: Option<(io::ErrorKind, String)>,
 }
@@ -140,7 +142,6 @@ impl UringDisk {
     }
 
     fn with_ring(made: Made, dir: DataDir) -> io::Result<UringDisk> {
-        let eventfd = eventfd(0, EventfdFlags::CLOEXEC)?;
         let mut files = Files::new(crate::disk::lock::held(&dir.root)?);
         files.move_to(&made.ring.submitter()).map_err(|error| setup::explain(&error))?;
         Ok(UringDisk {
@@ -154,10 +155,18 @@ impl UringDisk {
             table: Table::new(LIMITS.total()),
             ready: Vec::new(),
             arrived: Vec::new(),
-            waker: Arc::new(Waker { bell: Bell::default(), eventfd }),
+            waker: Arc::new(Waker { bell: Bell::default(), signal: Signal::new()? }),
+            completed: None,
             is_wake_armed: false,
             broken: None,
         })
+    }
+
+    /// See [`AnyDisk::signal`](super::open::AnyDisk::signal).
+    pub(super) fn signal(&mut self, completed: Signal) -> io::Result<()> {
+        self.ring.submitter().register_eventfd(completed.as_raw_fd())?;
+        self.completed = Some(completed);
+        Ok(())
     }
 
     /// Makes the calling thread the ring's, see the module's head.
@@ -195,6 +204,9 @@ impl UringDisk {
         self.rung = made.rung;
         self.is_wake_armed = false;
         self.files.move_to(&self.ring.submitter())?;
+        if let Some(completed) = self.completed.take() {
+            self.signal(completed)?;
+        }
         self.enable()
     }
 
@@ -219,7 +231,7 @@ impl UringDisk {
     /// Moves what the schedule allows into the submission queue.
     fn fill(&mut self) {
         if !self.is_wake_armed {
-            let (fd, events) = (Fd(self.waker.eventfd.as_raw_fd()), PollFlags::IN.bits().into());
+            let (fd, events) = (Fd(self.waker.signal.as_raw_fd()), PollFlags::IN.bits().into());
             let entry = opcode::PollAdd::new(fd, events).multi(true).build().user_data(WAKE);
             self.push(&entry);
             self.is_wake_armed = true;
@@ -481,20 +493,13 @@ impl Drop for UringDisk {
 
 struct Waker {
     bell: Bell,
-    eventfd: OwnedFd,
+    signal: Signal,
 }
 
 impl Wake for Waker {
     fn wake(&self) {
         if self.bell.ring() {
-            #[expect(
-                clippy::host_endian_bytes,
-                reason = "an eventfd counts in the machine's order"
-            )]
-            let one = 1_u64.to_ne_bytes();
-            // The counter is never read: each write ends the ring's wait by itself, and 2^64 of them
-            // are not to be reached. So there is no error that could come back.
-            drop(rustix::io::write(&self.eventfd, &one).map_err(io::Error::from));
+            self.signal.raise();
         }
     }
 }

@@ -110,10 +110,10 @@ impl RecentFrames {
     /// The bytes from `location` on, if a frame in memory holds `bytes` of them.
     pub(crate) fn at(&self, location: Location, bytes: usize) -> Option<Cached> {
         let (place, seq) = self.seqs.range(..=location).next_back()?;
-        let cached = self.find(*seq)?;
         if place.slot() != location.slot() {
             return None;
         }
+        let cached = self.find(*seq)?;
         let within = usize::try_from(location.offset() - place.offset()).ok()?;
         let is_inside = within + bytes <= cached.header.frame_bytes();
         is_inside.then(|| Cached { frame: Arc::clone(&cached.frame), start: cached.start + within })
