@@ -7,7 +7,7 @@
 
 use std::future::poll_fn;
 use std::io;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::Poll;
@@ -50,6 +50,7 @@ mod guard;
 mod inflight;
 mod intake;
 mod question;
+mod seats;
 mod slow;
 
 pub use self::admission::{Work, admit};
@@ -59,6 +60,8 @@ pub use self::frames::Frames;
 use self::frames::{Progress, Taking};
 pub use self::guard::Guard;
 pub use self::question::{ask, check_admin};
+pub use self::seats::Seats;
+use self::seats::{Leaving, Served, Spot};
 
 /// A client that has not said hello by then is let go.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -77,6 +80,8 @@ const NAMELESS: &str = "the certificate that was shown names nobody: the name of
 pub struct Shared {
     /// Into the replica.
     pub inbox: Arc<Inbox>,
+    /// On the replica's thread.
+    pub seats: Seats,
     /// The table of connections.
     pub clients: Arc<Clients>,
     /// Who belongs to the cluster.
@@ -223,16 +228,7 @@ pub async fn serve(
     let conversation = Conversation::begin(&shared, id, Frames::new(input), budget);
     let mut conversation = conversation.with_caller(caller);
     conversation.from = stream.socket().peer_addr().ok();
-    match stream {
-        Stream::Plain(mut stream) => {
-            let (read, write) = stream.split();
-            conversation.run(read, write).await
-        }
-        Stream::Tls(stream) => {
-            let (read, write) = tokio::io::split(stream);
-            conversation.run(read, write).await
-        }
-    }
+    Box::new(Served { conversation, stream }).run().await
 }
 
 type First = Result<Frame, protocol::FrameError>;
@@ -299,26 +295,31 @@ async fn read_hello(stream: &mut Stream, input: &mut BytesMut) -> io::Result<May
 }
 
 impl Conversation {
+    /// Goes on until the connection ends or belongs in another spot.
     async fn run(
         &mut self,
-        mut read: impl AsyncRead + Unpin,
-        mut write: impl AsyncWrite + Unpin,
-    ) -> io::Result<()> {
+        (mut read, mut write): (impl AsyncRead + Unpin, impl AsyncWrite + Unpin),
+        mut spot: Spot,
+    ) -> io::Result<Leaving> {
         let queue = Arc::clone(&self.presence.queue);
         let mut closing = self.shared.clients.closing();
+        let (mut closed, mut term) = (pin!(closed(&mut closing)), pin!(sleep(seats::TERM)));
         let mut stall_check = interval(STALL_CHECK);
         stall_check.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             // What came with the hello is parsed before anything is waited for.
             if !self.work() {
                 timeout(LAST_TIMEOUT, write.write_all_buf(&mut self.wire.output)).await??;
-                return shut(&mut write).await;
+                return shut(&mut write).await.map(|()| Leaving::Ends);
+            }
+            if let Some(leaving) = spot.review(self.load(), &self.shared.seats) {
+                return Ok(leaving);
             }
             tokio::select! {
                 read = read.read_buf(&mut self.wire.intake.buffer), if self.may_read() => {
                     let bytes = read?;
                     if bytes == 0 {
-                        return Ok(());
+                        return Ok(Leaving::Ends);
                     }
                     self.wire.sending.bytes += bytes;
                     self.wire.intake.note_read(bytes);
@@ -335,13 +336,14 @@ impl Conversation {
                         self.part(error);
                         // As much of it as the client takes at once.
                         write_at_once(&mut write, &self.wire.output).await;
-                        return shut(&mut write).await;
+                        return shut(&mut write).await.map(|()| Leaving::Ends);
                     }
                 }
-                closing = closed(&mut closing) => {
+                () = &mut term, if spot == Spot::Seated => return Ok(Leaving::StandsUp),
+                closing = &mut closed => {
                     self.take_answers();
                     timeout(LAST_TIMEOUT, self.write_last_answers(&mut write, closing)).await??;
-                    return linger(&mut read).await;
+                    return linger(&mut read).await.map(|()| Leaving::Ends);
                 }
             }
         }

@@ -1,9 +1,7 @@
 //! The one queue into the replica's thread.
 
-use std::sync::Arc;
-
-use engine::disk::Wake;
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 
 use crate::peer_message::PeerMessage;
 use crate::replica::Input;
@@ -14,9 +12,10 @@ const TURN_BYTES: usize = 4 << 20;
 
 /// Filled by any thread, emptied by the replica's. What clients put in is bounded by their
 /// connections' windows.
+#[derive(Default)]
 pub struct Inbox {
     queue: Mutex<Queue>,
-    waker: Arc<dyn Wake>,
+    filled: Notify,
 }
 
 #[derive(Default)]
@@ -45,21 +44,6 @@ impl Queue {
 }
 
 impl Inbox {
-    /// An empty queue; `waker` ends the wait of the thread that empties it.
-    pub fn new(waker: Arc<dyn Wake>) -> Inbox {
-        Inbox { queue: Mutex::default(), waker }
-    }
-
-    /// The same where no thread sleeps on it.
-    #[cfg(any(test, feature = "simulated"))]
-    pub fn without_thread() -> Inbox {
-        struct NoThread;
-        impl Wake for NoThread {
-            fn wake(&self) {}
-        }
-        Inbox::new(Arc::new(NoThread))
-    }
-
     /// Adds one.
     pub fn push(&self, input: Input) {
         let mut queue = self.queue.lock();
@@ -101,10 +85,17 @@ impl Inbox {
         self.queue.lock().inputs.is_empty()
     }
 
+    /// Waits until there is something to take.
+    pub async fn filled(&self) {
+        while self.is_empty() {
+            self.filled.notified().await;
+        }
+    }
+
     /// A queue that was not empty has a wake-up under way already.
     fn wake_if(&self, was_empty: bool) {
         if was_empty {
-            self.waker.wake();
+            self.filled.notify_one();
         }
     }
 }
@@ -133,7 +124,7 @@ mod tests {
     /// nothing, and the others elected another one.
     #[test]
     fn burst_of_large_commands_takes_several_turns_and_peers_are_heard_in_the_first() {
-        let inbox = Inbox::without_thread();
+        let inbox = Inbox::default();
         let command = Bytes::from(vec![7; TURN_BYTES / 2]);
         for request in 0..5 {
             let (reply_to, command) = (ReplyTo::new(ClientId(1), request), command.clone());

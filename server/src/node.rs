@@ -10,8 +10,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use engine::disk::Disk;
 use engine::disk::open::{AnyDisk, OpenDiskError, medium_warning, open_disk};
+use engine::disk::signal::Signal;
 use engine::{DirLock, Engine, Identity, OnDamage, OpenError, Recovered};
 use parking_lot::{Mutex, RwLock};
 use protocol::Limits;
@@ -19,15 +19,16 @@ use raft::{LogIndex, Membership, Micros, NodeId};
 use thiserror::Error;
 use tls::{FileError, Port};
 use tokio::net::TcpListener;
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::{mpsc, oneshot};
+use tokio::task::yield_now;
 
 use crate::admin::{self, Admin, Door};
 use crate::bytes_reader::{Malformed, length_u32};
 use crate::certificates::{self, FirstEnd};
 use crate::clock::Clock;
 use crate::config::{NodeConfig, TlsConfig};
-use crate::connection::{self, Budget, Shared};
+use crate::connection::{self, Budget, Seats, Shared};
 use crate::descriptors;
 use crate::edge::{Clients, Closing, Edge};
 use crate::founding::{Founder, Part, Refusal};
@@ -36,25 +37,21 @@ use crate::inbox::Inbox;
 use crate::listener::{self, Phase};
 use crate::log_store::MEMBERSHIP_KIND;
 use crate::login::Doorkeeper;
-use crate::metrics::{self, Requests, Tallies};
+use crate::metrics::{self, Tallies};
 use crate::notify::{self, Stage};
 use crate::peer::{Links, PeerEvent};
 use crate::ports::Ports;
-use crate::replica::{Input, Loader, Outbox, Renewals, Replica, ReplicaError, ReplicaOptions};
+use crate::replica::{Input, Loader, Renewals, Replica, ReplicaError, ReplicaOptions};
 use crate::shutdown::Stop;
 use crate::survivor;
 
 mod listeners;
+mod turns;
 
 use listeners::{Listeners, look_up};
 
 /// How long a stopping node lets its connections write their last answers.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// A turn of the replica that takes this long is worth a word to the operator: heartbeats wait for its end.
-const SLOW_TURN_US: u64 = 100_000;
-/// After one such word there is no other for so long.
-const SLOW_TURN_PAUSE_US: u64 = 10_000_000;
 
 /// Why a node did not start, or stopped by itself.
 #[derive(Debug, Error)]
@@ -214,8 +211,8 @@ fn run_as(config: &NodeConfig, stop: Stop, phase: &Arc<RwLock<Phase>>) -> Result
     let mut renewals = Renewals::default();
     loop {
         let peers = listeners.peers.try_clone()?;
-        let life = Life::spawn(config, &ports, phase, renewals, (clock, &tallies))?;
-        let lived = life.run(&runtime, &mut stopping, peers)?;
+        let life = Life::spawn(config, (&ports, peers), phase, renewals, (clock, &tallies))?;
+        let lived = runtime.block_on(life.run(&mut stopping))?;
         if let Some(next) = lived.renewals() {
             tracing::warn!(renewals = next.count, "the state is loaded anew");
             renewals = next;
@@ -233,18 +230,24 @@ fn run_as(config: &NodeConfig, stop: Stop, phase: &Arc<RwLock<Phase>>) -> Result
 /// One replica's life: its thread, and what the main thread has in common with it.
 struct Life {
     clients: Arc<Clients>,
+    inbox: Arc<Inbox>,
     stops: Arc<AtomicBool>,
     events: mpsc::UnboundedSender<PeerEvent>,
-    opened: oneshot::Receiver<Started>,
-    /// Ends with the thread.
-    ended: oneshot::Receiver<()>,
-    replica: JoinHandle<Result<(), NodeError>>,
+    ended: oneshot::Receiver<Result<(), NodeError>>,
+    thread: Thread,
+}
+
+/// The replica's thread. It outlasts the replica: its links and clients have their last words to say.
+struct Thread {
+    handle: JoinHandle<()>,
+    /// Dropped to end it.
+    running: oneshot::Sender<()>,
 }
 
 /// What a replica has left.
 struct Lived {
     clients: Arc<Clients>,
-    peers: Option<Peers>,
+    thread: Thread,
     is_asked: bool,
     result: Result<(), NodeError>,
 }
@@ -252,69 +255,60 @@ struct Lived {
 impl Life {
     fn spawn(
         config: &NodeConfig,
-        ports: &Ports,
+        (ports, peers): (&Ports, StdListener),
         phase: &Arc<RwLock<Phase>>,
         renewals: Renewals,
         (clock, tallies): (Clock, &Arc<Tallies>),
     ) -> Result<Life, NodeError> {
         let clients = Arc::new(Clients::counted(Arc::clone(tallies)));
         let (events, heard) = mpsc::unbounded_channel();
-        let (started, opened) = oneshot::channel();
-        let stops = Arc::new(AtomicBool::new(false));
+        let (inbox, stops) = (Arc::default(), Arc::default());
         let replica = Starter {
             stops: Arc::clone(&stops),
             config: config.clone(),
             ports: ports.clone(),
+            peers,
             phase: Arc::clone(phase),
             clients: Arc::clone(&clients),
+            inbox: Arc::clone(&inbox),
             events: events.clone(),
             heard,
-            started,
             entry_bytes_max: 0,
             renewals,
             clock,
         };
-        let (alive, ended) = oneshot::channel::<()>();
-        let replica = spawn("holdfast-replica", move || {
-            let _alive = alive; // dropped, and so seen by the main thread, however the replica ends
-            replica.run()
+        let runtime = Builder::new_current_thread().enable_all().build()?;
+        let ((ends, ended), (running, released)) = (oneshot::channel(), oneshot::channel());
+        let handle = spawn("holdfast-replica", move || {
+            // If the main thread is gone, the process is ending.
+            ends.send(runtime.block_on(replica.run())).ok();
+            runtime.block_on(async {
+                yield_now().await;
+                released.await.ok();
+            });
         })?;
-        Ok(Life { clients, stops, events, opened, ended, replica })
+        Ok(Life { clients, inbox, stops, events, ended, thread: Thread { handle, running } })
     }
 
     /// Returns when the replica has ended, by itself or because that was asked for.
-    fn run(
+    async fn run(
         self,
-        runtime: &Runtime,
         stopping: &mut (impl Future<Output = io::Result<()>> + Unpin),
-        listener: StdListener,
     ) -> Result<Lived, NodeError> {
-        let Life { clients, stops, events, mut opened, ended, replica } = self;
-        let (peers, is_asked) = runtime.block_on(async {
-            let (opened, mut is_asked) = tokio::select! {
-                opened = &mut opened => (opened, false),
-                asked = &mut *stopping => {
-                    asked?;
-                    // Only the wait for the directory is broken off: an open log can be told to stop.
-                    stops.store(true, Ordering::Relaxed);
-                    (opened.await, true)
-                }
-            };
-            let Ok(Started { inbox, links }) = opened else { return Ok((None, is_asked)) };
-            let mut peers = None;
-            if !is_asked {
-                peers = Some(Peers::spawn(links, listener)?);
-                is_asked = tokio::select! {
-                    asked = stopping => asked.map(|()| true)?,
-                    _ = ended => false,
-                };
+        let Life { clients, inbox, stops, events, mut ended, thread } = self;
+        let (result, is_asked) = tokio::select! {
+            result = &mut ended => (result, false),
+            asked = stopping => {
+                asked?;
+                // It waits for its directory, or for the other founders, or it takes turns.
+                stops.store(true, Ordering::Relaxed);
+                events.send(PeerEvent::Stop).ok();
+                inbox.push(Input::Stop);
+                (ended.await, true)
             }
-            inbox.push(Input::Stop);
-            // Still founding: nobody empties the inbox yet.
-            events.send(PeerEvent::Stop).ok();
-            Ok::<_, NodeError>((peers, is_asked))
-        })?;
-        Ok(Lived { clients, peers, is_asked, result: join(replica) })
+        };
+        let result = result.expect("the replica's thread says how it has ended unless it panics");
+        Ok(Lived { clients, thread, is_asked, result })
     }
 }
 
@@ -337,9 +331,8 @@ impl Lived {
         };
         let closing = if result.is_ok() { Closing::Stopped } else { Closing::Failed };
         runtime.block_on(self.clients.close(closing, CLOSE_TIMEOUT));
-        if let Some(peers) = self.peers {
-            peers.stop()?;
-        }
+        drop(self.thread.running);
+        join(self.thread.handle);
         result
     }
 }
@@ -365,53 +358,18 @@ fn clients_runtime(config: &NodeConfig) -> io::Result<Runtime> {
         .build()
 }
 
-/// The thread of the peer links: its own, so that client work cannot delay a heartbeat.
-struct Peers {
-    thread: JoinHandle<io::Result<()>>,
-    /// Dropped to end it.
-    running: oneshot::Sender<()>,
-}
-
-impl Peers {
-    fn spawn(links: Arc<Links>, listener: StdListener) -> io::Result<Peers> {
-        let runtime = Builder::new_current_thread().enable_all().build()?;
-        let (running, ended) = oneshot::channel();
-        let thread = spawn("holdfast-peers", move || {
-            runtime.block_on(async move {
-                let listener = TcpListener::from_std(listener)?;
-                tokio::select! {
-                    () = links.run(listener) => {}
-                    _ = ended => {}
-                }
-                Ok(())
-            })
-        })?;
-        Ok(Peers { thread, running })
-    }
-
-    fn stop(self) -> io::Result<()> {
-        drop(self.running);
-        join(self.thread)
-    }
-}
-
-/// What the replica's thread tells once its log is open.
-struct Started {
-    inbox: Arc<Inbox>,
-    links: Arc<Links>,
-}
-
 /// What the replica's thread starts with.
 struct Starter {
     /// The node is asked to stop.
     stops: Arc<AtomicBool>,
     config: NodeConfig,
     ports: Ports,
+    peers: StdListener,
     phase: Arc<RwLock<Phase>>,
     clients: Arc<Clients>,
     events: mpsc::UnboundedSender<PeerEvent>,
     heard: mpsc::UnboundedReceiver<PeerEvent>,
-    started: oneshot::Sender<Started>,
+    inbox: Arc<Inbox>,
     /// Known once the log's options are.
     entry_bytes_max: u32,
     /// From the replicas before this one.
@@ -422,7 +380,7 @@ struct Starter {
 
 impl Starter {
     /// Opens, founds, recovers, serves. Returns when asked to stop, or with the reason why it cannot go on.
-    fn run(mut self) -> Result<(), NodeError> {
+    async fn run(mut self) -> Result<(), NodeError> {
         notify::tell(Stage::Starting, "opens its log");
         let path = self.config.data.clone();
         let locked = DirLock::acquire_with(&path, &mut |wait| {
@@ -443,10 +401,12 @@ impl Starter {
         if let Some(warning) = medium_warning(&path) {
             tracing::warn!(path = %path.display(), "{warning}");
         }
-        let (disk, fallback) = open_disk(&path, self.config.io.backend())?;
+        let (mut disk, fallback) = open_disk(&path, self.config.io.backend())?;
         if let Some(reason) = fallback {
             tracing::warn!(reason, "io_uring is not available; using system calls");
         }
+        let completed = Signal::new()?;
+        disk.signal(completed.clone())?;
         let identity = identity(self.config.id)?;
         let options = engine_options(&self.config)?;
         self.entry_bytes_max = entry_bytes_max(&self.config, &options)?;
@@ -458,30 +418,31 @@ impl Starter {
         } else {
             tracing::info!(%report, "log open");
         }
-        self.serve(opened.engine, (&opened.recovered, loader))
+        Box::pin(self.serve((opened.engine, completed), (&opened.recovered, loader))).await
     }
 
-    fn serve(
+    async fn serve(
         mut self,
-        mut engine: Engine<AnyDisk>,
+        (mut engine, completed): (Engine<AnyDisk>, Signal),
         recovered: (&Recovered, Loader),
     ) -> Result<(), NodeError> {
-        let inbox = Arc::new(Inbox::new(engine.waker()));
         let founder = Arc::new(Mutex::new(self.founder(&engine)?));
         let links = Links::new(
             Arc::clone(&founder),
             self.config.advertise.clone(),
             &self.ports,
-            Arc::clone(&inbox),
+            Arc::clone(&self.inbox),
             self.events.clone(),
         );
-        // If the main thread is gone, the process is ending.
-        self.started.send(Started { inbox: Arc::clone(&inbox), links: Arc::clone(&links) }).ok();
+        if !self.stops.load(Ordering::Relaxed) {
+            tokio::spawn(Arc::clone(&links).run(TcpListener::from_std(self.peers)?));
+        }
         *self.phase.write() = Phase::Founding(Arc::clone(&founder));
         // From here on clients are answered, if only with what this node waits for. The first nodes of a cluster wait for
         // each other: whoever starts one after the other would wait for ever if this were not enough.
         notify::tell(Stage::Ready, waits_for(&founder.lock()));
-        let Some(charter) = chartered(&mut engine, &self.config, &links, &mut self.heard)? else {
+        let Some(charter) = chartered(&mut engine, &self.config, &links, &mut self.heard).await?
+        else {
             return Ok(());
         };
 
@@ -505,8 +466,9 @@ impl Starter {
         }
         // Until now there was nobody to take turns.
         tallies.requests.turn(self.clock.now());
-        *self.phase.write() = Phase::Serving(Arc::new(Shared {
-            inbox: Arc::clone(&inbox),
+        let shared = Arc::new(Shared {
+            inbox: self.inbox,
+            seats: Seats::on(Handle::current()),
             clients: self.clients,
             founder,
             state: replica.state(),
@@ -519,10 +481,12 @@ impl Starter {
             limits: Limits::with_value_bytes_max(self.config.value_bytes_max),
             cluster_id: charter.founding.cluster_id(),
             node: self.config.id,
-        }));
+        });
+        *self.phase.write() = Phase::Serving(Arc::clone(&shared));
         notify::tell(Stage::Ready, "serves; `holdfast status` shows the cluster");
-        drive(&mut replica, &inbox, self.clock, &tallies.requests)?;
-        Ok(replica.ended()?)
+        // As a task it takes its place behind the links that have something for it.
+        let turns = tokio::spawn(turns::drive(Box::new(replica), shared, completed, self.clock));
+        turns.await.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))
     }
 
     fn founder(&self, engine: &Engine<AnyDisk>) -> Result<Founder, NodeError> {
@@ -591,7 +555,7 @@ fn check_peers(
 }
 
 /// The durable charter of this node, waiting for the peers if need be; `None` when asked to stop.
-fn chartered(
+async fn chartered(
     engine: &mut Engine<AnyDisk>,
     config: &NodeConfig,
     links: &Links,
@@ -619,7 +583,7 @@ fn chartered(
             }
             charter
         }
-        None => match heard.blocking_recv() {
+        None => match heard.recv().await {
             Some(PeerEvent::Found(charter)) => charter,
             Some(PeerEvent::Fatal(refusal)) => return Err(refusal.into()),
             Some(PeerEvent::Stop) | None => return Ok(None),
@@ -632,35 +596,6 @@ fn chartered(
     links.chartered(&charter);
     tracing::info!(cluster = %charter.founding.cluster_id(), "this node is a member");
     Ok(Some(charter))
-}
-
-/// The replica's loop: everything that has arrived, one turn, and a wait when nothing is left.
-fn drive<D: Disk, O: Outbox>(
-    replica: &mut Replica<D, O>,
-    inbox: &Inbox,
-    clock: Clock,
-    requests: &Requests,
-) -> Result<(), ReplicaError> {
-    let (mut inputs, mut warns_from) = (Vec::new(), Micros(0));
-    while !replica.is_stopped() {
-        inbox.take(&mut inputs);
-        let began = clock.now();
-        requests.turn(began);
-        replica.turn(began, clock.wall_ms(), &mut inputs)?;
-        let ended = clock.now();
-        let took_us = ended.0 - began.0;
-        if took_us >= SLOW_TURN_US && ended >= warns_from {
-            warns_from = Micros(ended.0 + SLOW_TURN_PAUSE_US);
-            tracing::warn!(
-                took_ms = took_us / 1000,
-                "slow turn: the others heard nothing from this node meanwhile; the machine is overloaded, swaps, or was paused; where that is usual, raise --election-timeout-ms"
-            );
-        }
-        if inbox.is_empty() {
-            replica.wait(ended);
-        }
-    }
-    Ok(())
 }
 
 fn identity(node: u64) -> io::Result<Identity> {

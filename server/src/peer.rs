@@ -705,7 +705,7 @@ mod tests {
 
     fn links_of(founder: Founder) -> Arc<Links> {
         let founder = Arc::new(Mutex::new(founder));
-        let (inbox, (events, _)) = (Inbox::without_thread(), mpsc::unbounded_channel());
+        let (inbox, (events, _)) = (Inbox::default(), mpsc::unbounded_channel());
         Links::new(founder, String::new(), &Ports::default(), Arc::new(inbox), events)
     }
 

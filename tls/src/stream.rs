@@ -1,6 +1,8 @@
 //! A connection, plain or not.
 
 use std::io::{self, IoSlice};
+#[cfg(unix)]
+use std::os::fd::AsFd;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
@@ -25,6 +27,17 @@ impl Stream {
             Stream::Plain(stream) => stream,
             Stream::Tls(stream) => stream.get_ref().0,
         }
+    }
+
+    /// Has the runtime of the calling thread watch the socket from now on. After an error the former one goes on doing so.
+    #[cfg(unix)]
+    pub fn move_here(&mut self) -> io::Result<()> {
+        let socket = match self {
+            Stream::Plain(stream) => stream,
+            Stream::Tls(stream) => stream.get_mut().0,
+        };
+        *socket = TcpStream::from_std(socket.as_fd().try_clone_to_owned()?.into())?;
+        Ok(())
     }
 
     /// What the other side has shown of itself, and was checked.

@@ -123,6 +123,11 @@ impl Share {
         count(&self.budget.untaken, &mut self.untaken, untaken as u64);
     }
 
+    /// See [`Budget::requests`].
+    pub(super) fn requests_of_all(&self) -> u64 {
+        self.budget.requests()
+    }
+
     /// Whether one more would have to wait for too long, when so many of the connection do.
     pub(super) fn is_crowded(&self, work: Work, waiting: usize) -> bool {
         let others = self.budget.waiting(work).saturating_sub(self.waiting[work as usize]);

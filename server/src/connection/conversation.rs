@@ -22,6 +22,7 @@ use super::budget::{Budget, SMALL_BYTES, Share};
 use super::frames::Frames;
 use super::guard::Guard;
 use super::inflight::{Asked, Confirmed, Inflight, Read, Slot};
+use super::seats::Load;
 use crate::edge::{Closing, Presence};
 use crate::login::Caller;
 use crate::metrics::Requests;
@@ -37,6 +38,9 @@ const UNWRITTEN_BYTES_MAX: usize = 4 << 20;
 pub(super) const RETRY_AFTER_MS: u32 = 100;
 /// About so many bytes of answers are encoded before applying gets a chance to change the state.
 const PORTION_BYTES: usize = 64 << 10;
+
+/// For so many gets at the beginning of a portion the index is searched at once.
+const PORTION_GETS: usize = 64;
 
 /// One client, from its welcome on.
 pub struct Conversation<W = Frames> {
@@ -105,6 +109,16 @@ impl<W: Wire> Conversation<W> {
     pub fn requests(&self) -> usize {
         let waiting = self.inflight.waiting - self.inflight.watches();
         self.inflight.requests + waiting + self.confirmed.len()
+    }
+
+    pub(super) fn load(&self) -> Load {
+        let requests_bytes = usize::try_from(self.inflight.held_bytes()).unwrap_or(usize::MAX);
+        Load {
+            waits: self.inflight.requests > 0,
+            bytes: requests_bytes.saturating_add(self.unwritten_bytes()),
+            is_unfinished: self.is_unfinished,
+            requests: self.share.requests_of_all(),
+        }
     }
 
     /// Tells the others what this connection holds.
@@ -425,6 +439,7 @@ impl<W: Wire> Conversation<W> {
         let end = self.unwritten_bytes_max().min(self.unwritten_bytes() + PORTION_BYTES);
         let shared = Arc::clone(&self.shared);
         let state = shared.state.read();
+        state.warm(self.confirmed.len(), self.confirmed.keys(PORTION_GETS));
         while self.unwritten_bytes() < end
             && !self.is_unfinished
             && let Some(read) = self.confirmed.pop()

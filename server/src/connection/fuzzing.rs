@@ -12,7 +12,7 @@ use protocol::{
 };
 use tokio::sync::mpsc;
 
-use super::{Budget, Conversation, Frames, Shared, answer_hello};
+use super::{Budget, Conversation, Frames, Seats, Shared, answer_hello};
 use crate::edge::{Clients, Closing, Edge};
 use crate::founding::{Founder, Part};
 use crate::fuzzing::{Node, charter, member};
@@ -162,7 +162,7 @@ struct Server {
 impl Server {
     /// A node that leads and serves.
     fn start(limits: Limits) -> Server {
-        let inbox = Arc::new(Inbox::without_thread());
+        let inbox = Arc::new(Inbox::default());
         let clients = Arc::new(Clients::default());
         let charter = charter(1);
         let part =
@@ -179,6 +179,7 @@ impl Server {
             state: node.replica.state(),
             reader: node.replica.reader(),
             known_from: node.replica.known_from(),
+            seats: Seats::default(),
             is_alone: node.replica.is_alone(),
             time_ms: node.replica.time_ms(),
             rights_changes: node.replica.rights_changes(),

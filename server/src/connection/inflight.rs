@@ -87,6 +87,14 @@ impl Confirmed {
         self.reads.front()
     }
 
+    /// The keys of the gets among the next so many.
+    pub(super) fn keys(&self, reads_max: usize) -> impl Iterator<Item = &[u8]> {
+        self.reads.iter().take(reads_max).filter_map(|read| {
+            let Query::Get { key, .. } = &read.query else { return None };
+            Some(&key[..])
+        })
+    }
+
     pub(super) fn push(&mut self, read: Read) {
         self.bytes += read.asked.bytes;
         self.reads.push_back(read);

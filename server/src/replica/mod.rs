@@ -9,7 +9,6 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::time::Duration;
 
 use engine::disk::Disk;
 use engine::{Engine, EngineError, Event, Recovered};
@@ -205,6 +204,8 @@ pub enum ReplicaError {
 
 /// One node's replica. See the module's head.
 pub struct Replica<D: Disk, O: Outbox> {
+    /// Dropped first: no read is answered without a ticket once the log is closed.
+    alone: Alone,
     options: ReplicaOptions,
     raft: Raft,
     engine: Engine<D>,
@@ -267,7 +268,6 @@ pub struct Replica<D: Disk, O: Outbox> {
     relays: Relays,
     watches: Watches,
     reads: Reads,
-    alone: Alone,
     deadlines: Deadlines,
     peers: Peers,
     checkpointer: Checkpointer,
@@ -413,11 +413,11 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         &mut self.out
     }
 
-    /// Blocks until something is there to do: a disk completion, a wake-up, a due time.
-    pub fn wait(&mut self, now: Micros) {
-        let timeout = self.next_due().0.saturating_sub(now.0);
-        self.engine.wait(Some(Duration::from_micros(timeout)));
+    /// Nothing has arrived. Until when the caller may wait for an input or for the disk, if at all.
+    pub fn rest(&mut self, now: Micros) -> Option<Micros> {
+        self.engine.poll();
         self.has_waited = true;
+        Some(self.next_due()).filter(|due| *due > now)
     }
 
     /// When the next turn is due even if nothing arrives.

@@ -13,7 +13,7 @@ use engine::{Engine, Identity, OnDamage, Recovered};
 use parking_lot::Mutex;
 use protocol::{LeaderHint, Limits};
 use raft::{Lane, Link, LogIndex, Membership, Micros, NodeId, RoleKind};
-use server::connection::Shared;
+use server::connection::{Seats, Shared};
 use server::edge::Clients;
 use server::founding::{Founder, Part};
 use server::identity::{Charter, Member};
@@ -538,13 +538,14 @@ impl Node {
         replica.remove_in_portions_of(self.plan.turn_keys);
         let serving = Shared {
             // The schedule wakes the process.
-            inbox: Arc::new(Inbox::without_thread()),
+            inbox: Arc::new(Inbox::default()),
             clients: Arc::new(Clients::default()),
             // Questions about members get what the links know, on their way to the replica.
             founder: Arc::new(Mutex::new(process.links.founder().clone())),
             state: replica.state(),
             reader: replica.reader(),
             known_from: replica.known_from(),
+            seats: Seats::default(),
             is_alone: replica.is_alone(),
             time_ms: replica.time_ms(),
             rights_changes: replica.rights_changes(),

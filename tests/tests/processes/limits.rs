@@ -84,3 +84,21 @@ fn reads_of_large_values_that_are_taken_late_are_all_answered_and_delay_nobody()
         judge(&load.finish().await);
     });
 }
+
+/// One who asks little is served on the replica's thread, and elsewhere as soon as it asks for much. A put whose connection ended
+/// on the way would fail.
+#[test]
+fn client_that_asks_little_and_much_by_turns_gets_every_answer() {
+    run(async {
+        let mut cluster = Cluster::start(PROGRAM, 1, &["--slot-bytes", "8MiB"]);
+        cluster.leader().await;
+        let client = cluster.client();
+        let first = client.put("key", "").await.unwrap();
+        for number in 1..400 {
+            let value = vec![b'v'; if number % 100 == 0 { 1 << 20 } else { 100 }];
+            assert_eq!(client.put("key", value).await.unwrap(), first + number);
+        }
+        assert!(cluster.stop(1).success());
+        assert!(!cluster.log(1).contains("did not end in time"), "{}", cluster.log(1));
+    });
+}

@@ -62,12 +62,13 @@ fn node(value_bytes: usize) -> Arc<Shared> {
     let place = log.place(1).unwrap();
     state.apply(1, &entry, place, &Loaded::new(), &mut Vec::new()).unwrap();
     Arc::new(Shared {
-        inbox: Arc::new(Inbox::without_thread()),
+        inbox: Arc::new(Inbox::default()),
         clients: Arc::new(Clients::default()),
         founder: founder(),
         state: Arc::new(RwLock::new(state)),
         reader: log.reader(),
         known_from: Arc::new(AtomicU64::new(1)),
+        seats: crate::connection::Seats::default(),
         is_alone: Arc::default(),
         time_ms: Arc::new(AtomicU64::new(0)),
         rights_changes: Arc::new(AtomicU64::new(0)),

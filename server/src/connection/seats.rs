@@ -1,0 +1,184 @@
+//! A few seats on the replica's thread, for clients that ask one thing after the other while little else goes on.
+//!
+//! Such a client waits mostly for threads to wake: the replica's for its request, its own for the answer. In a seat it needs
+//! neither. Whoever has much to ask or to be told is served beside the replica, where it delays no heartbeat.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tls::Stream;
+use tokio::runtime::Handle;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::task::JoinSet;
+
+use super::Conversation;
+
+/// How many there are, and how many requests a node may have that is quiet.
+const SEATS: u8 = 4;
+/// A client that holds more is no light load.
+const LIGHT_BYTES_MAX: usize = 16 << 10;
+/// A client gets a seat when it was seen to wait for the replica so many times in a row: moving takes some system calls.
+const WAITS_MIN: u32 = 32;
+/// Then it has to earn it again, so that nobody keeps one who has fallen silent.
+pub(super) const TERM: Duration = Duration::from_secs(1);
+
+/// The seats of a replica. By default there are none.
+#[derive(Debug, Default)]
+pub struct Seats(Option<(Handle, Arc<Semaphore>)>);
+
+impl Seats {
+    /// Those of the replica that runs on this runtime.
+    pub fn on(runtime: Handle) -> Seats {
+        Seats(Some((runtime, Arc::new(Semaphore::new(SEATS.into())))))
+    }
+
+    fn take(&self) -> Option<Seat> {
+        let (runtime, free) = self.0.as_ref()?;
+        let permit = Arc::clone(free).try_acquire_owned().ok()?;
+        Some(Seat { runtime: runtime.clone(), _permit: permit })
+    }
+}
+
+/// One of them, until it is dropped.
+#[derive(Debug)]
+pub(super) struct Seat {
+    runtime: Handle,
+    _permit: OwnedSemaphorePermit,
+}
+
+/// What a client means to its node at the moment.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Load {
+    /// Whether a request of its own waits for the replica.
+    pub(super) waits: bool,
+    /// Of its requests and answers.
+    pub(super) bytes: usize,
+    /// Whether a read of its own takes several looks.
+    pub(super) is_unfinished: bool,
+    /// Of all clients.
+    pub(super) requests: u64,
+}
+
+impl Load {
+    fn is_light(self) -> bool {
+        self.bytes <= LIGHT_BYTES_MAX && !self.is_unfinished && self.requests <= SEATS.into()
+    }
+}
+
+/// Where a client is served.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Spot {
+    /// By the clients' threads.
+    Beside {
+        waits: u32,
+    },
+    Seated,
+}
+
+/// Why it is served there no longer.
+#[derive(Debug)]
+pub(super) enum Leaving {
+    Ends,
+    SitsDown(Seat),
+    StandsUp,
+}
+
+impl Spot {
+    /// Whether a client with this load belongs elsewhere.
+    pub(super) fn review(&mut self, load: Load, seats: &Seats) -> Option<Leaving> {
+        let Spot::Beside { waits } = self else {
+            return (!load.is_light()).then_some(Leaving::StandsUp);
+        };
+        *waits = if load.is_light() { *waits + u32::from(load.waits) } else { 0 };
+        if *waits < WAITS_MIN {
+            return None;
+        }
+        *waits = 0;
+        seats.take().map(Leaving::SitsDown)
+    }
+}
+
+/// A client after its welcome.
+pub(super) struct Served {
+    pub(super) conversation: Conversation,
+    pub(super) stream: Stream,
+}
+
+impl Served {
+    /// Serves it to its end, wherever it belongs.
+    pub(super) async fn run(mut self: Box<Self>) -> io::Result<()> {
+        while let Leaving::SitsDown(seat) = self.stay(Spot::Beside { waits: 0 }).await? {
+            // In a set, so that it ends with this task: a client may have to give way to another.
+            let mut seated = JoinSet::new();
+            seated.spawn_on(self.sit(), &seat.runtime);
+            let Some(back) = seated.join_next().await.expect("it was just spawned")?? else {
+                break;
+            };
+            self = back;
+            self.settle();
+        }
+        Ok(())
+    }
+
+    /// Gives the client back unless it has ended.
+    async fn sit(mut self: Box<Self>) -> io::Result<Option<Box<Served>>> {
+        self.settle();
+        let leaving = self.stay(Spot::Seated).await?;
+        Ok(matches!(leaving, Leaving::StandsUp).then_some(self))
+    }
+
+    fn settle(&mut self) {
+        if let Err(error) = self.stream.move_here() {
+            tracing::debug!(%error, "another thread goes on watching the socket of a client");
+        }
+    }
+
+    async fn stay(&mut self, spot: Spot) -> io::Result<Leaving> {
+        match &mut self.stream {
+            Stream::Plain(stream) => self.conversation.run(stream.split(), spot).await,
+            Stream::Tls(stream) => self.conversation.run(tokio::io::split(stream), spot).await,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LIGHT: Load = Load { waits: true, bytes: 300, is_unfinished: false, requests: 1 };
+    const HEAVY: [Load; 3] = [
+        Load { bytes: 1 << 20, ..LIGHT },
+        Load { is_unfinished: true, ..LIGHT },
+        Load { requests: 64, ..LIGHT },
+    ];
+
+    /// What becomes of a client that has these loads by turns.
+    fn after(loads: &[Load], seats: &Seats) -> Option<Leaving> {
+        let mut spot = Spot::Beside { waits: 0 };
+        loads.iter().cycle().take(1_000).find_map(|load| spot.review(*load, seats))
+    }
+
+    #[tokio::test]
+    async fn light_clients_get_the_seats_that_are_free() {
+        let seats = Seats::on(Handle::current());
+        let mut seated: Vec<_> = (0..9).filter_map(|_| after(&[LIGHT], &seats)).collect();
+        assert_eq!(seated.len(), usize::from(SEATS));
+        seated.pop();
+        assert!(
+            after(&[Load { waits: false, ..LIGHT }], &seats).is_none(),
+            "it would gain nothing"
+        );
+        assert!(matches!(after(&[LIGHT], &seats), Some(Leaving::SitsDown(_))));
+    }
+
+    #[tokio::test]
+    async fn heavy_load_gets_no_seat_and_ends_one_at_once() {
+        let seats = Seats::on(Handle::current());
+        assert!(Spot::Seated.review(LIGHT, &seats).is_none());
+        for heavy in HEAVY {
+            assert!(after(&[LIGHT, LIGHT, heavy], &seats).is_none());
+            assert!(matches!(Spot::Seated.review(heavy, &seats), Some(Leaving::StandsUp)));
+        }
+    }
+}
