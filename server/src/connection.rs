@@ -307,6 +307,10 @@ impl Conversation {
         let mut stall_check = interval(STALL_CHECK);
         stall_check.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
+            // Before the work, so that a burst is not done in a seat; and after it, when it is known what waits.
+            if let Some(leaving) = spot.review(self.load(), &self.shared.seats) {
+                return Ok(leaving);
+            }
             // What came with the hello is parsed before anything is waited for.
             if !self.work() {
                 timeout(LAST_TIMEOUT, write.write_all_buf(&mut self.wire.output)).await??;

@@ -87,6 +87,7 @@ impl SyscallDisk {
 
     /// See [`AnyDisk::signal`](super::open::AnyDisk::signal).
     pub(super) fn signal(&mut self, completed: Signal) -> io::Result<()> {
+        assert!(!self.inline_commits, "such commits need an owner that waits here");
         self.shared.completed.set(completed).map_err(|_| Errno::BUSY.into())
     }
 

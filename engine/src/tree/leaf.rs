@@ -3,7 +3,7 @@
 use super::fences::Fences;
 use super::heads::{FANOUT, Heads};
 use super::key::{Key, Keyed};
-use super::node::{WIDTH_JOINED_MAX, trim};
+use super::node::{GROWTH, WIDTH_JOINED_MAX};
 
 /// With values of 48 bytes so many items stay just below 4 KiB, a size of which allocators waste nothing. 64 of them took a
 /// quarter more than they need.
@@ -103,8 +103,9 @@ impl<V> Leaf<V> {
         let at = self.search(key).expect("the key is present");
         self.heads.remove(at);
         let item = self.items.remove(at);
-        if self.items.len() < ITEMS_MAX / 2 {
-            trim(&mut self.items);
+        if self.items.len() + GROWTH < self.items.capacity() * 2 / 3 {
+            // Some room stays, or a key that comes and goes would move them all each time.
+            self.items.shrink_to(self.items.len() + GROWTH);
         }
         item.value
     }

@@ -386,7 +386,7 @@ pub const SETTINGS: &[Setting] = &[
     Setting {
         flag: "election-timeout-ms",
         value_name: "MS",
-        help: "A follower stands for election when its leader has been silent for T to 1.5T, or at once when their link breaks [default: 250]",
+        help: "A follower stands for election when its leader has been silent for T to 1.5T, or, without --lease-reads, when their link breaks [default: 250]",
         set: |draft, text| {
             number(text, 1..=600_000).map(|ms| draft.config.election_timeout_ms = ms)
         },

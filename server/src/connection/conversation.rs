@@ -111,12 +111,13 @@ impl<W: Wire> Conversation<W> {
         self.inflight.requests + waiting + self.confirmed.len()
     }
 
-    pub(super) fn load(&self) -> Load {
+    /// That of what has been asked.
+    pub(super) fn asked_load(&self) -> Load {
         let requests_bytes = usize::try_from(self.inflight.held_bytes()).unwrap_or(usize::MAX);
         Load {
             waits: self.inflight.requests > 0,
             bytes: requests_bytes.saturating_add(self.unwritten_bytes()),
-            is_unfinished: self.is_unfinished,
+            has_more: self.is_unfinished || self.confirmed.len() > 1,
             requests: self.share.requests_of_all(),
         }
     }

@@ -7,6 +7,7 @@ use super::budget::SMALL_BYTES;
 use super::conversation::Conversation;
 use super::inflight::Asked;
 use super::intake::{Arrived, Intake};
+use super::seats::Load;
 use crate::wire::Wire;
 
 /// After so many checks without progress a client is let go.
@@ -178,6 +179,13 @@ impl Conversation {
         if bytes as usize > SMALL_BYTES {
             self.note_held();
         }
+    }
+
+    /// With what has arrived and is not parsed yet.
+    pub(super) fn load(&self) -> Load {
+        let (load, next_bytes) = (self.asked_load(), self.wire.intake.next_bytes());
+        let has_more = load.has_more || self.wire.intake.buffer.len() > next_bytes;
+        Load { bytes: load.bytes.saturating_add(next_bytes), has_more, ..load }
     }
 
     /// Whether it is the client's turn: to send the rest of a request, or to take its answers.

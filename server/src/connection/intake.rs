@@ -58,6 +58,15 @@ impl Intake {
         self.buffer.len().max(self.awaited_bytes)
     }
 
+    /// How long the next request is, as far as that is known.
+    pub(super) fn next_bytes(&self) -> usize {
+        let header = match &self.passing {
+            Some(refusing) => Some(refusing.frame.header()),
+            None => frame::peek(&self.buffer, u32::MAX).unwrap_or_default(),
+        };
+        header.map_or(0, |header| frame::HEADER_BYTES + header.body_bytes as usize)
+    }
+
     /// Whether a request has arrived in part.
     pub(super) fn is_within_request(&self) -> bool {
         !self.buffer.is_empty() || self.passing.is_some()

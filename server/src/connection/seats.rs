@@ -1,7 +1,7 @@
 //! A few seats on the replica's thread, for clients that ask one thing after the other while little else goes on.
 //!
 //! Such a client waits mostly for threads to wake: the replica's for its request, its own for the answer. In a seat it needs
-//! neither. Whoever has much to ask or to be told is served beside the replica, where it delays no heartbeat.
+//! neither. Whoever asks for more stands up before that is done: a seat holds up a turn for one request at most.
 
 use std::io;
 use std::sync::Arc;
@@ -54,15 +54,15 @@ pub(super) struct Load {
     pub(super) waits: bool,
     /// Of its requests and answers.
     pub(super) bytes: usize,
-    /// Whether a read of its own takes several looks.
-    pub(super) is_unfinished: bool,
+    /// Whether there is more to do for it than one request, or one look at the state.
+    pub(super) has_more: bool,
     /// Of all clients.
     pub(super) requests: u64,
 }
 
 impl Load {
     fn is_light(self) -> bool {
-        self.bytes <= LIGHT_BYTES_MAX && !self.is_unfinished && self.requests <= SEATS.into()
+        self.bytes <= LIGHT_BYTES_MAX && !self.has_more && self.requests <= SEATS.into()
     }
 }
 
@@ -123,6 +123,7 @@ impl Served {
 
     /// Gives the client back unless it has ended.
     async fn sit(mut self: Box<Self>) -> io::Result<Option<Box<Served>>> {
+        tracing::trace!(client = self.conversation.presence.client.0, "takes a seat");
         self.settle();
         let leaving = self.stay(Spot::Seated).await?;
         Ok(matches!(leaving, Leaving::StandsUp).then_some(self))
@@ -146,10 +147,10 @@ impl Served {
 mod tests {
     use super::*;
 
-    const LIGHT: Load = Load { waits: true, bytes: 300, is_unfinished: false, requests: 1 };
+    const LIGHT: Load = Load { waits: true, bytes: 300, has_more: false, requests: 1 };
     const HEAVY: [Load; 3] = [
         Load { bytes: 1 << 20, ..LIGHT },
-        Load { is_unfinished: true, ..LIGHT },
+        Load { has_more: true, ..LIGHT },
         Load { requests: 64, ..LIGHT },
     ];
 

@@ -3,6 +3,7 @@
 //! It is one task of a runtime with one thread, and the links to peers are others. So what a peer sends is received, appended
 //! and acknowledged without waking another thread, and one wait stands for sockets, the disk and the clock.
 
+use std::io::ErrorKind::WouldBlock;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,6 +34,18 @@ pub(super) async fn drive(
     completed: Signal,
     clock: Clock,
 ) -> Result<(), NodeError> {
+    let result = take_turns(&mut replica, &shared, completed, clock).await;
+    // Its last words leave first: a disk that is dropped waits for what it has in flight.
+    yield_now().await;
+    result
+}
+
+async fn take_turns(
+    replica: &mut Replica<AnyDisk, Edge>,
+    shared: &Shared,
+    completed: Signal,
+    clock: Clock,
+) -> Result<(), NodeError> {
     #[expect(
         deprecated,
         reason = "its successor is unsafe, and asks what a signal ensures: it owns its descriptor"
@@ -41,6 +54,8 @@ pub(super) async fn drive(
     let (inbox, mut alarm) = (&shared.inbox, Alarm::new());
     let (mut inputs, mut warns_from) = (Vec::new(), Micros(0));
     loop {
+        // The turn looks at the disk: what was signalled until now is no reason for another one.
+        completed.try_io(Interest::READABLE, |_| Err::<(), _>(WouldBlock.into())).ok();
         inbox.take(&mut inputs);
         let began = clock.now();
         shared.clients.tallies.requests.turn(began);
@@ -58,7 +73,7 @@ pub(super) async fn drive(
         };
         tokio::select! {
             biased;
-            ready = completed.readable() => ready?.clear_ready(),
+            ready = completed.readable() => ready?.retain_ready(),
             () = inbox.filled() => {}
             () = alarm.by(due, ended) => {}
         }

@@ -90,7 +90,10 @@ fn reads_of_large_values_that_are_taken_late_are_all_answered_and_delay_nobody()
 #[test]
 fn client_that_asks_little_and_much_by_turns_gets_every_answer() {
     run(async {
-        let mut cluster = Cluster::start(PROGRAM, 1, &["--slot-bytes", "8MiB"]);
+        let dir = tempfile::tempdir().unwrap();
+        let log = "HOLDFAST_LOG=info,server::connection::seats=trace";
+        let program = script(&format!("export {log}\nexec {PROGRAM} \"$@\""), &dir);
+        let mut cluster = Cluster::start(program, 1, &["--slot-bytes", "8MiB"]);
         cluster.leader().await;
         let client = cluster.client();
         let first = client.put("key", "").await.unwrap();
@@ -99,6 +102,7 @@ fn client_that_asks_little_and_much_by_turns_gets_every_answer() {
             assert_eq!(client.put("key", value).await.unwrap(), first + number);
         }
         assert!(cluster.stop(1).success());
-        assert!(!cluster.log(1).contains("did not end in time"), "{}", cluster.log(1));
+        let log = cluster.log(1);
+        assert!(log.matches("takes a seat").count() >= 4, "{log}");
     });
 }
