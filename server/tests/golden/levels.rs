@@ -42,6 +42,13 @@ fn level_rises_when_every_member_supports_it_and_older_releases_are_refused_from
         put(&mut nodes);
         assert_eq!(levels(&nodes), [FIRST_LEVEL; 3]);
     }
+    // Only a leader that is upgraded could raise the level too early.
+    nodes.kill(3);
+    nodes.leader();
+    nodes.start(3, |replica| replica.support_levels_upto(FIRST_LEVEL));
+    put(&mut nodes);
+    assert_ne!(nodes.leader(), 3);
+    assert_eq!(levels(&nodes), [FIRST_LEVEL; 3]);
     // Nothing that the old release does not know has been written: a node can go back to it.
     restart(&mut nodes, 1, FIRST_LEVEL);
     put(&mut nodes);
