@@ -7,9 +7,9 @@ use super::leaf::ITEMS_MAX;
 use super::node::{Node, WIDTH_JOINED_MAX, WIDTH_MIN, insert_tightly, touch_owners, trim};
 
 /// How many siblings on either side a full leaf looks at before it is split.
-const REACH: usize = 4;
+const REACH: usize = 6;
 /// Fewer free places in a sibling are not worth moving items for.
-const ROOM_MIN: u64 = 2;
+const ROOM_MIN: u64 = 4;
 
 /// One separator stands between every two children: the left one's keys are below it, the right one's are not.
 #[repr(C)]
