@@ -140,7 +140,7 @@ impl Job for Load {
         let counts = self.pace.counts(start_ns, end_ns);
         match &done.result {
             Ok(response) if counts => {
-                self.meter.done(end_ns - start_ns);
+                self.meter.done(start_ns, end_ns);
                 if let Response::Range { items, .. } = response {
                     self.meter.tally().items += items.len() as u64;
                 }

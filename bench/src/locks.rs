@@ -292,7 +292,7 @@ impl Job for Locks {
         };
         let counts = self.pace.counts(start_ns, end_ns);
         match &failure {
-            None if counts => self.meter.done(end_ns - start_ns),
+            None if counts => self.meter.done(start_ns, end_ns),
             Some(failure) if counts => self.meter.tally().failed(&failure.code, failure.is_unknown),
             None | Some(_) => {}
         }

@@ -21,6 +21,11 @@ impl Window {
     pub fn contains(&self, at: u64) -> bool {
         (self.from..self.until).contains(&at)
     }
+
+    /// How long the operations that count took, if the last was done at `last_done`: an open loop may overrun its end.
+    pub fn measured_ns(&self, last_done: u64) -> u64 {
+        self.until.max(last_done) - self.from
+    }
 }
 
 /// The starts of one lane's operations.
@@ -159,6 +164,12 @@ mod tests {
         assert!(!pace.is_over(WINDOW.deadline - 1));
         assert_eq!(pace.take(WINDOW.deadline), None);
         assert!(pace.is_over(WINDOW.deadline));
+    }
+
+    #[test]
+    fn the_time_measured_lasts_to_the_end_or_to_a_later_answer() {
+        assert_eq!(WINDOW.measured_ns(WINDOW.from), SECOND);
+        assert_eq!(WINDOW.measured_ns(WINDOW.until + 7), SECOND + 7);
     }
 
     #[test]

@@ -25,7 +25,7 @@ pub struct Report {
     pub keys: u64,
     /// Keys that were added behind those, in the warm-up too.
     pub inserted: u64,
-    /// Seconds measured.
+    /// Seconds measured; in an open loop that overran its end, up to the last operation done.
     pub seconds: f64,
     /// Operations a second asked for; absent in a closed loop.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -64,6 +64,8 @@ pub struct Report {
 /// What is counted of a run beside its tally.
 #[derive(Debug, Clone, Copy)]
 pub struct Course {
+    /// The time in which the operations that count were done.
+    pub measured_ns: u64,
     /// Operations done, in the time that counts or not.
     pub ops_in_all: u64,
     /// Keys added.
@@ -77,8 +79,8 @@ pub struct Course {
 impl Report {
     /// The report of a run of `plan`.
     pub fn new(plan: &Plan, tally: &Tally, course: Course) -> Report {
-        let Course { ops_in_all, inserted, reconnects, gap_ns } = course;
-        let seconds = seconds(plan.measured_ns);
+        let Course { measured_ns, ops_in_all, inserted, reconnects, gap_ns } = course;
+        let seconds = seconds(measured_ns);
         Report {
             target: plan.target.to_string(),
             op: plan.op.to_string(),

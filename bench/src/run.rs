@@ -104,7 +104,9 @@ impl Run {
             workers = self.load(workers, begin, window) => workers?,
             error = self.keep_pace(begin) => return Err(error),
         };
+        let measured_ns = window.measured_ns(self.tally.lock().last_done_ns);
         let course = Course {
+            measured_ns,
             ops_in_all: self.shared.ops.load(Ordering::Relaxed) - ops_before,
             inserted: self.mix.inserted(),
             reconnects: self.shared.reconnects.load(Ordering::Relaxed),

@@ -23,6 +23,8 @@ pub struct Tally {
     pub unknown: u64,
     /// Items that ranges answered.
     pub items: u64,
+    /// When the last operation that a [`Meter`] counted was done, in nanoseconds of the run's clock.
+    pub last_done_ns: u64,
 }
 
 impl Default for Tally {
@@ -33,6 +35,7 @@ impl Default for Tally {
             errors: BTreeMap::new(),
             unknown: 0,
             items: 0,
+            last_done_ns: 0,
         }
     }
 }
@@ -64,6 +67,7 @@ impl Tally {
         }
         self.unknown += other.unknown;
         self.items += other.items;
+        self.last_done_ns = self.last_done_ns.max(other.last_done_ns);
     }
 
     /// Operations done.
@@ -97,17 +101,19 @@ impl Tally {
 pub struct Meter {
     tally: Arc<Mutex<Tally>>,
     gathered_ns: Vec<u64>,
+    last_done_ns: u64,
 }
 
 impl Meter {
     /// A meter that has added everything to `tally` when it is dropped.
     pub fn new(tally: Arc<Mutex<Tally>>) -> Meter {
-        Meter { tally, gathered_ns: Vec::with_capacity(GATHERED_MAX) }
+        Meter { tally, gathered_ns: Vec::with_capacity(GATHERED_MAX), last_done_ns: 0 }
     }
 
     /// Counts an operation that was done.
-    pub fn done(&mut self, latency_ns: u64) {
-        self.gathered_ns.push(latency_ns);
+    pub fn done(&mut self, start_ns: u64, end_ns: u64) {
+        self.gathered_ns.push(end_ns - start_ns);
+        self.last_done_ns = self.last_done_ns.max(end_ns);
         if self.gathered_ns.len() == GATHERED_MAX {
             self.hand_in();
         }
@@ -124,6 +130,7 @@ impl Meter {
         for same in self.gathered_ns.chunk_by(u64::eq) {
             tally.latency_ns.saturating_record_n(same[0], same.len() as u64);
         }
+        tally.last_done_ns = tally.last_done_ns.max(self.last_done_ns);
         self.gathered_ns.clear();
     }
 }
@@ -177,9 +184,18 @@ mod tests {
     fn a_meter_hands_in_every_latency_once() {
         let tally = Arc::default();
         let mut meter = Meter::new(Arc::clone(&tally));
-        (0..1000).for_each(|number| meter.done(number / 7));
+        (0..1000).for_each(|number| meter.done(0, number / 7));
         drop(meter);
         assert_eq!(tally.lock().ops(), 1000);
+    }
+
+    #[test]
+    fn the_last_answer_is_the_latest_of_all_lanes() {
+        let tally = Arc::default();
+        for end_ns in [5, 9, 7] {
+            Meter::new(Arc::clone(&tally)).done(1, end_ns);
+        }
+        assert_eq!(tally.lock().last_done_ns, 9);
     }
 
     #[test]

@@ -6,7 +6,9 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
+use bench::clock::pause;
 use bench::error::Error;
 use bench::judge::judge;
 use bench::material::key;
@@ -421,4 +423,17 @@ fn a_read_and_the_write_that_follows_it_are_one_operation() {
     assert_eq!((report.ops, report.errors), (100, 0));
     let writes = store.0.lock().0;
     assert!((35..65).contains(&writes), "{writes}");
+}
+
+#[test]
+fn an_open_loop_that_falls_behind_reports_the_rate_it_achieved() {
+    let (nodes, store) = (Nodes::new(), Store::default());
+    let slow: Behaviour = Arc::new(move |_, request| {
+        pause(Duration::from_millis(20));
+        Answer::Reply(store.answer(request))
+    });
+    let options = ["--op", "put", "--rate", "100", "--seconds", "0.05"];
+    let report = run(nodes.start(None, slow), &options).unwrap();
+    // A busy machine can only lower it.
+    assert!(report.ops_per_s <= 50.0, "{report:?}");
 }
