@@ -18,7 +18,7 @@ pub struct Sample {
     pub p99_us: Option<f64>,
     /// 999 in 1,000.
     pub p999_us: Option<f64>,
-    /// All of them.
+    /// All of them, of several rounds too.
     pub max_us: Option<f64>,
     /// Operations that failed, or may have; of several rounds the sum.
     pub errors: u64,
@@ -54,7 +54,7 @@ impl Sample {
         Sample { ops_per_s: Some(ops_per_s), ..Sample::default() }
     }
 
-    /// The medians of `rounds`.
+    /// The medians of `rounds`, but the longest latency of all and the sum of the errors.
     pub fn median(rounds: &[Sample]) -> Sample {
         let of = |figure: Figure| median(rounds.iter().filter_map(figure));
         Sample {
@@ -62,7 +62,7 @@ impl Sample {
             p50_us: of(|round| round.p50_us),
             p99_us: of(|round| round.p99_us),
             p999_us: of(|round| round.p999_us),
-            max_us: of(|round| round.max_us),
+            max_us: rounds.iter().filter_map(|round| round.max_us).reduce(f64::max),
             errors: rounds.iter().map(|round| round.errors).sum(),
         }
     }
@@ -93,9 +93,13 @@ pub fn ratio(above: &[Sample], below: &[Sample], figure: Figure) -> Option<f64> 
     median(ratios.filter(|ratio| ratio.is_finite()))
 }
 
-/// The order in which `count` things take their turns in a round: each round begins with another.
+/// The order in which `count` things take their turns in a round. An odd round is the one before it backwards, so that nobody
+/// always follows the same other. Only pairs of rounds rotate: with two things, rotating would undo the reversal.
 pub fn turns(round: usize, count: usize) -> impl Iterator<Item = usize> {
-    (0..count).map(move |turn| (round + turn) % count)
+    (0..count).map(move |turn| {
+        let place = if round.is_multiple_of(2) { turn } else { count - 1 - turn };
+        (round / 2 + place) % count
+    })
 }
 
 #[cfg(test)]
@@ -111,8 +115,16 @@ mod tests {
     }
 
     #[test]
-    fn everybody_has_one_turn_and_another_begins() {
-        assert!(turns(0, 3).eq([0, 1, 2]));
-        assert!(turns(4, 3).eq([1, 2, 0]));
+    fn the_longest_latency_is_that_of_the_worst_round() {
+        let rounds = [Some(1.0), Some(9.0), None, Some(2.0)]
+            .map(|max_us| Sample { max_us, ..Sample::default() });
+        assert_eq!(Sample::median(&rounds).max_us, Some(9.0));
+    }
+
+    #[test]
+    fn everybody_has_one_turn_and_not_always_after_the_same_other() {
+        let orders = |count| [0, 1, 2, 3].map(|round| turns(round, count).collect::<Vec<_>>());
+        assert_eq!(orders(3), [[0, 1, 2], [2, 1, 0], [1, 2, 0], [0, 2, 1]]);
+        assert_eq!(orders(2), [[0, 1], [1, 0], [1, 0], [0, 1]]);
     }
 }
