@@ -69,8 +69,43 @@ struct Trial {
     sample: Sample,
     /// Whether the event was seen to be done before the load was.
     is_covered: bool,
-    /// Checkpoints that the leader took meanwhile.
+    /// Checkpoints that the leader took in the measured time.
     checkpoints: u64,
+}
+
+/// The moments of a run, from the start of its load.
+#[derive(Debug, Clone, Copy)]
+struct Schedule {
+    /// The end of the warm-up.
+    from: Duration,
+    /// The start of the event.
+    lead: Duration,
+    /// The end of the measured time.
+    until: Duration,
+}
+
+impl Schedule {
+    fn new(warmup: f64, seconds: f64) -> Schedule {
+        let at = |share: f64| Duration::from_secs_f64(warmup + share * seconds);
+        Schedule { from: at(0.0), lead: at(LEAD_SHARE), until: at(1.0) }
+    }
+
+    /// Answers whether the event was done in time, and the checkpoints of the measured time; `cause` answers when it was done.
+    /// An event that overruns delays the second count, but only those can whose nodes take no checkpoints of their own accord.
+    fn follow<S>(
+        self,
+        scene: &mut S,
+        wait_until: impl Fn(Duration),
+        checkpoints: impl Fn(&S) -> Result<u64, Error>,
+        cause: impl FnOnce(&mut S) -> Result<Duration, Error>,
+    ) -> Result<(bool, u64), Error> {
+        wait_until(self.from);
+        let before = checkpoints(scene)?;
+        wait_until(self.lead);
+        let is_in_time = cause(scene)? < self.until;
+        wait_until(self.until);
+        Ok((is_in_time, checkpoints(scene)?.saturating_sub(before)))
+    }
 }
 
 /// Measures the tails.
@@ -127,23 +162,43 @@ fn find_peak(options: &TailOptions) -> Result<(u64, String), Error> {
 
 fn measure(options: &TailOptions, work: Work, event: Event) -> Result<Trial, Error> {
     let Stage { warmup, seconds, keys, .. } = options.stage;
-    let lead = Duration::from_secs_f64(warmup + LEAD_SHARE * seconds);
+    let schedule = Schedule::new(warmup, seconds);
     let mut scene = Scene::new(start(options, event)?, keys)?;
-    scene.prepare(event, lead)?;
+    scene.prepare(event, schedule.lead)?;
     // Keys that expire do not wait.
     if event != Event::Expiry {
         options.stage.settle();
     }
-    let (plan, before) = (scene.cluster.servers.plan(work), scene.checkpoints()?);
-    let (report, done_after) = thread::scope(|scope| {
+    let plan = scene.cluster.servers.plan(work);
+    let (report, seen) = thread::scope(|scope| {
         let (clock, running) = (Clock::start(), scope.spawn(|| crate::run::run(plan)));
-        pause(lead);
-        let done_after = scene.cause(event).map(|()| clock.elapsed());
-        (running.join().expect("a load does not panic"), done_after)
+        let wait_until = |at: Duration| pause(at.saturating_sub(clock.elapsed()));
+        let cause = |scene: &mut Scene| scene.cause(event).map(|()| clock.elapsed());
+        let seen = schedule.follow(&mut scene, wait_until, Scene::checkpoints, cause);
+        (running.join().expect("a load does not panic"), seen)
     });
     scene.cluster.servers.site.require_alive()?;
-    let is_in_time = done_after?.as_secs_f64() < warmup + seconds;
-    let checkpoints = scene.checkpoints()?.saturating_sub(before);
+    let (is_in_time, checkpoints) = seen?;
     let is_covered = is_in_time && (event != Event::Checkpoint || checkpoints > 0);
     Ok(Trial { sample: Sample::of(report)?, is_covered, checkpoints })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    #[test]
+    fn only_checkpoints_of_the_measured_time_are_counted() {
+        let now = Cell::new(Duration::ZERO);
+        let one_a_second = |(): &()| Ok(now.get().as_secs());
+        let seen = Schedule::new(5.0, 20.0).follow(
+            &mut (),
+            |at| now.set(at),
+            one_a_second,
+            |()| Ok(now.get()),
+        );
+        assert_eq!(seen.unwrap(), (true, 20));
+    }
 }

@@ -12,9 +12,9 @@ use crate::table::{Table, cell, write_notes};
 use crate::work::Work;
 
 const LEGEND: &str = "\
-- Latency counts from when an operation was due, so the longest is the longest pause that anybody saw.
+- Latency counts from when an operation was due, so the longest is the longest pause that anybody saw in any round.
 - Medians of the rounds; errors and the leader's checkpoints are sums; the ratio is to the p99.9 with nothing in the same round.
-- Covered are the rounds in which the event was seen to be done within the run.";
+- Covered are the rounds in which the event was seen to be done within the run; only they enter the p99.9 and its ratio.";
 
 /// What is drawn, at even distances on a logarithmic axis.
 const QUANTILES: [(f64, &str, Figure); 4] = [
@@ -44,12 +44,12 @@ pub struct Row {
     pub percent: u8,
     /// What happened.
     pub event: Event,
-    /// The medians of the rounds.
+    /// The medians of the rounds; for the p99.9, of those that are covered.
     #[serde(flatten)]
     pub median: Sample,
-    /// The p99.9 by that with nothing: the median of the rounds.
+    /// The p99.9 by that with nothing: the median of the covered rounds.
     pub p999_ratio: Option<f64>,
-    /// Checkpoints of the leader, in all rounds.
+    /// Checkpoints of the leader, in the measured time of all rounds.
     pub checkpoints: u64,
     /// Rounds in which the event was done before the load.
     pub covered: usize,
@@ -59,15 +59,17 @@ pub struct Row {
 
 impl Row {
     pub(super) fn new(percent: u8, event: Event, with: &[Trial], without: &[Trial]) -> Row {
-        let [rounds, calm] = [with, without]
-            .map(|trials| trials.iter().map(|trial| trial.sample).collect::<Vec<_>>());
+        let rounds: Vec<Sample> = with.iter().map(|trial| trial.sample).collect();
+        let pairs = with.iter().zip(without).filter(|(trial, _)| trial.is_covered);
+        let (covered, calm): (Vec<_>, Vec<_>) =
+            pairs.map(|(trial, calm)| (trial.sample, calm.sample)).unzip();
         Row {
             percent,
             event,
-            median: Sample::median(&rounds),
-            p999_ratio: ratio(&rounds, &calm, |round| round.p999_us),
+            median: Sample { p999_us: Sample::median(&covered).p999_us, ..Sample::median(&rounds) },
+            p999_ratio: ratio(&covered, &calm, |round| round.p999_us),
             checkpoints: with.iter().map(|trial| trial.checkpoints).sum(),
-            covered: with.iter().filter(|trial| trial.is_covered).count(),
+            covered: covered.len(),
             rounds,
         }
     }
@@ -114,5 +116,26 @@ impl fmt::Display for Tails {
             "{table}\n- An open loop of {work} on {NODES} nodes, whose peak is {peak} ops/s.\n{LEGEND}"
         )?;
         write_notes(&self.notes, f)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn trial(us: f64, is_covered: bool) -> Trial {
+        let sample = Sample { p999_us: Some(us), max_us: Some(us), ..Sample::default() };
+        Trial { sample, is_covered, checkpoints: 0 }
+    }
+
+    #[test]
+    fn a_round_that_missed_its_event_is_left_out_of_the_tail_but_not_of_the_longest() {
+        let figures = |is_covered| {
+            let with = [trial(90.0, false), trial(8.0, is_covered)];
+            let row = Row::new(50, Event::Snapshot, &with, &[trial(1.0, true), trial(2.0, true)]);
+            (row.covered, row.median.p999_us, row.p999_ratio, row.median.max_us)
+        };
+        assert_eq!(figures(true), (1, Some(8.0), Some(4.0), Some(90.0)));
+        assert_eq!(figures(false), (0, None, None, Some(90.0)));
     }
 }
