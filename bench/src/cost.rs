@@ -13,7 +13,7 @@ pub use self::report::{Case, Costs, ThreadCost};
 use self::threads::{Thread, Tid};
 use crate::error::Error;
 use crate::figures::real;
-use crate::options::Plan;
+use crate::options::{Plan, usage};
 use crate::rounds::Sample;
 use crate::stage::holdfast::Holdfast;
 use crate::stage::{Servers, Stage, nodes_count, program};
@@ -61,6 +61,12 @@ pub struct CostOptions {
 pub fn run(options: &CostOptions) -> Result<Costs, Error> {
     let stage = &options.stage;
     stage.check()?;
+    if stage.threads > 1 {
+        return Err(usage(format!(
+            "--threads {}: they would end before their cost is read; use one",
+            stage.threads
+        )));
+    }
     let mut costs = Costs { cases: Vec::new(), notes: vec![stage.method()] };
     for &nodes in &options.nodes {
         let mut servers = Holdfast::start(stage, options.holdfast.as_deref(), nodes, &[])?.servers;

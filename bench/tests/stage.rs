@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
 
 use serde_json::Value;
 use tempfile::TempDir;
@@ -57,6 +57,18 @@ impl Place {
         serde_json::from_slice(&output.stdout).expect("it is one line of JSON")
     }
 
+    /// Starts a generator whose server is the script `serve`; answers it, and what the script writes to the FIFO `pipe`.
+    fn start_with_pipe(&self, serve: &str) -> (Child, BufReader<File>) {
+        self.script("server", &format!("[ $1 = serve ] || exit 0; {serve}"));
+        let path = self.path("pipe");
+        assert!(Command::new("mkfifo").arg(&path).status().expect("it is installed").success());
+        // Opening both ways waits for nobody. The generator holds that end, so the pipe ends with it if no server ever writes.
+        let held = File::options().read(true).write(true).open(&path).expect("it was made");
+        let pipe = BufReader::new(File::open(&path).expect("it was made"));
+        let mut command = self.command("compare --no-rivals --nodes 1 --holdfast ./server");
+        (command.stdout(held).stderr(Stdio::piped()).spawn().expect("it was built"), pipe)
+    }
+
     fn assert_nothing_is_left(&self) {
         assert_eq!(fs::read_dir(self.path("disk")).expect("it is there").count(), 0);
     }
@@ -85,6 +97,7 @@ fn bad_options_are_refused_before_anything_is_started() {
         ("compare --yardstick ./missing", "no such program"),
         ("compare --svg missing/a.svg", "a directory that is there"),
         ("cost --seconds 0", "--seconds 0"),
+        ("cost --threads 2", "--threads 2"),
         ("scale --settle NaN", "--settle NaN"),
         ("tail --work d:1x1", "adds keys"),
     ] {
@@ -97,13 +110,9 @@ fn bad_options_are_refused_before_anything_is_started() {
 #[test]
 fn a_generator_that_is_killed_leaves_no_server_no_child_of_one_and_no_file() {
     let place = Place::new();
-    assert!(Command::new("mkfifo").arg(place.path("pipe")).status().unwrap().success());
-    let body = "[ $1 = serve ] || exit 0; (echo up; sleep 60; echo survived) >pipe & wait";
-    place.script("server", body);
-    let mut command = place.command("compare --no-rivals --nodes 1 --holdfast ./server");
-    let mut generator = command.stderr(Stdio::piped()).spawn().unwrap();
-    let (mut pipe, mut said) =
-        (BufReader::new(File::open(place.path("pipe")).unwrap()), String::new());
+    let (mut generator, mut pipe) =
+        place.start_with_pipe("(echo up; sleep 60; echo survived) >pipe & wait");
+    let mut said = String::new();
     pipe.read_line(&mut said).unwrap();
     generator.kill().unwrap();
     pipe.read_to_string(&mut said).unwrap();
@@ -111,6 +120,14 @@ fn a_generator_that_is_killed_leaves_no_server_no_child_of_one_and_no_file() {
     // Its standard error stays open until those who clean up have ended.
     generator.wait_with_output().unwrap();
     place.assert_nothing_is_left();
+}
+
+#[test]
+fn a_generator_that_ends_early_leaves_nobody_waiting_for_its_server() {
+    let place = Place::new();
+    let (generator, mut pipe) = place.start_with_pipe("exit 3");
+    assert_eq!(pipe.read_line(&mut String::new()).unwrap(), 0);
+    assert_eq!(generator.wait_with_output().unwrap().status.code(), Some(1));
 }
 
 #[test]
