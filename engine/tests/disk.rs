@@ -493,6 +493,7 @@ fn a_disk_may_move_to_another_thread_unless_that_would_end_its_operations() {
     }
 }
 
+/// A ring that deferred its completions now and then raised no signal for some that ended together.
 #[test]
 fn an_owner_that_waits_for_the_signal_alone_misses_no_completion() {
     use engine::disk::open::{Backend, open_disk};

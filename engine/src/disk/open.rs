@@ -57,7 +57,9 @@ pub enum AnyDisk {
 
 impl AnyDisk {
     /// For an owner that waits for sockets, too, and so not in [`Disk::wait`]: after a [`Disk::poll`] that has brought
-    /// nothing, `completed` is raised as soon as another one is due, and perhaps more often. A disk takes one signal.
+    /// nothing, `completed` is raised as soon as another one is due, and perhaps more often.
+    ///
+    /// Requires: the disk has no signal yet, and nothing in flight.
     pub fn signal(&mut self, completed: Signal) -> io::Result<()> {
         match self {
             AnyDisk::Uring(disk) => disk.signal(completed),

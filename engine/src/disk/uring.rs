@@ -164,9 +164,9 @@ impl UringDisk {
 
     /// See [`AnyDisk::signal`](super::open::AnyDisk::signal).
     pub(super) fn signal(&mut self, completed: Signal) -> io::Result<()> {
-        self.ring.submitter().register_eventfd(completed.as_raw_fd())?;
+        assert!(self.table.is_empty(), "what is in flight would be lost with its ring");
         self.completed = Some(completed);
-        Ok(())
+        self.renew()
     }
 
     /// Makes the calling thread the ring's, see the module's head.
@@ -199,14 +199,14 @@ impl UringDisk {
     }
 
     fn renew(&mut self) -> io::Result<()> {
-        let made = setup::make(SUBMISSION_ENTRIES)?;
+        let made = match &self.completed {
+            Some(completed) => setup::make_signalling(SUBMISSION_ENTRIES, completed)?,
+            None => setup::make(SUBMISSION_ENTRIES)?,
+        };
         self.ring = made.ring;
         self.rung = made.rung;
         self.is_wake_armed = false;
         self.files.move_to(&self.ring.submitter())?;
-        if let Some(completed) = self.completed.take() {
-            self.signal(completed)?;
-        }
         self.enable()
     }
 

@@ -1,9 +1,12 @@
 //! Getting a ring out of the kernel: the best settings it accepts, or an error that says who refuses.
 
 use std::io;
+use std::os::fd::AsRawFd;
 
 use io_uring::{Builder, IoUring, Probe, opcode};
 use rustix::io::Errno;
+
+use crate::disk::signal::Signal;
 
 /// Settings, best first. Each kernel that lacks one refuses with EINVAL.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -32,6 +35,17 @@ pub(super) type Setup<'a> = &'a mut dyn FnMut(Rung, &Builder) -> io::Result<IoUr
 /// Makes a ring with `entries` submission entries and checks that it can do what is asked of it.
 pub(super) fn make(entries: u32) -> io::Result<Made> {
     make_with(&mut |_, builder| builder.build(entries))
+}
+
+/// The same of one that raises a signal for its completions. It defers none: for those that wait until the owner asks, the
+/// kernel does not always raise it (seen on Linux 7.3).
+pub(super) fn make_signalling(entries: u32, completed: &Signal) -> io::Result<Made> {
+    let made = make_with(&mut |rung, builder| match rung {
+        Rung::Deferred => Err(Errno::INVAL.into()),
+        Rung::Cooperative | Rung::Plain => builder.build(entries),
+    })?;
+    made.ring.submitter().register_eventfd(completed.as_raw_fd())?;
+    Ok(made)
 }
 
 pub(super) fn make_with(setup: Setup<'_>) -> io::Result<Made> {
