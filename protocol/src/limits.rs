@@ -43,6 +43,14 @@ pub const TRANSACTION_OPERATIONS_MAX: usize = 30_000;
 /// How many conditions of a transaction may ask whether a value is less or greater than another: what is
 /// stored is loaded for each, however long it is.
 pub const TRANSACTION_ORDERED_MAX: usize = 16;
+
+/// How many keys the ranges may hold whose values a transaction compares, all together and before it changes anything: every
+/// member loads those values.
+pub const TRANSACTION_RANGE_VALUES_MAX: usize = 1_000;
+
+/// How long those values may be together, in bytes.
+pub const TRANSACTION_RANGE_VALUES_BYTES_MAX: usize = 16 << 20;
+
 /// The longest value of a key that is [made with a number](crate::Operation::PutSequential), in bytes.
 pub const SEQUENTIAL_VALUE_BYTES_MAX: u32 = 64;
 /// How many digits such a key has behind its prefix.

@@ -88,6 +88,18 @@ pub enum Condition<B = Bytes> {
         /// With what.
         value: B,
     },
+    /// A range has keys, and the value of each compares so with another one. A transaction is refused whose ranges hold
+    /// more than [`TRANSACTION_RANGE_VALUES_MAX`](crate::TRANSACTION_RANGE_VALUES_MAX) such values.
+    Values {
+        /// The first key of the range.
+        start: B,
+        /// The first key after it; `None`: there is none.
+        end: Option<B>,
+        /// How.
+        relation: Relation,
+        /// With what.
+        value: B,
+    },
     /// A number of every key of a range compares so with another one. Those of a key that is absent are
     /// 0, and so are those of a range without keys.
     Number {
@@ -178,6 +190,12 @@ impl Condition {
         Condition::Value { key: key.into(), relation: Relation::Equal, value: value.into() }
     }
 
+    /// The range has keys, and the value of each compares so with this one.
+    pub fn every_value(range: KeyRange, relation: Relation, value: impl Into<Bytes>) -> Condition {
+        let KeyRange { start, end } = range;
+        Condition::Values { start, end, relation, value: value.into() }
+    }
+
     /// The key was last changed by this revision; 0 if it does not exist.
     pub fn unchanged(key: impl Into<Bytes>, mod_revision: u64) -> Condition {
         Condition::number(key, Property::ModRevision, Relation::Equal, mod_revision)
@@ -215,6 +233,9 @@ impl Condition {
             Condition::Value { key, relation, value } => {
                 Condition::Value { key, relation: *relation, value }
             }
+            Condition::Values { start, end, relation, value } => {
+                Condition::Values { start, end: end.as_deref(), relation: *relation, value }
+            }
             Condition::Number { start, end, property, relation, number } => Condition::Number {
                 start,
                 end: end.as_deref(),
@@ -229,7 +250,7 @@ impl Condition {
     fn validate(&self, limits: &Limits) -> Result<(), Error> {
         match self {
             Condition::Value { key, .. } => check_key(key, limits),
-            Condition::Number { start, end, .. } => {
+            Condition::Values { start, end, .. } | Condition::Number { start, end, .. } => {
                 let range = KeyRange { start: start.clone(), end: end.clone() };
                 check_read_range(&range, limits)
             }
@@ -261,6 +282,13 @@ impl Condition {
                 put_bytes(out, lock);
                 out.put_u64_le(*token);
             }
+            Condition::Values { start, end, relation, value } => {
+                out.put_u8(5);
+                relation.encode_body(out);
+                put_bytes(out, start);
+                put_optional(out, end.as_ref(), |out, end| put_bytes(out, end));
+                put_bytes(out, value);
+            }
         }
     }
 
@@ -279,6 +307,10 @@ impl Condition {
             4 => {
                 let (lock, token) = (reader.bytes("lock")?, reader.u64("token")?);
                 return Ok(Condition::Holds { lock, token });
+            }
+            5 => {
+                let (relation, range) = (Relation::read(reader)?, KeyRange::read(reader)?);
+                return Ok(Condition::every_value(range, relation, reader.bytes("value")?));
             }
             value => {
                 return Err(DecodeError::BadField { field: "condition", value: value.into() });
@@ -559,7 +591,7 @@ pub struct Tally {
     pub branches: u32,
     /// How many there are.
     pub operations: usize,
-    /// How many conditions ask whether a value is less or greater: what is stored is loaded for each, however long it is.
+    /// How many conditions ask whether the value of one key is less or greater: what is stored is loaded for each, however long it is.
     pub ordered: usize,
     /// What they count towards the limit of a transaction.
     pub bytes: usize,
@@ -608,6 +640,9 @@ impl Tally {
             Condition::Value { key, relation, value } => {
                 self.ordered += usize::from(relation.is_order());
                 key.len() + value.len()
+            }
+            Condition::Values { start, end, value, .. } => {
+                start.len() + end.as_ref().map_or(0, Bytes::len) + value.len()
             }
             Condition::Number { start, end, .. } => {
                 start.len() + end.as_ref().map_or(0, Bytes::len)

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use protocol::{
     Certainty, Consistency, Error, ErrorCode, KeyRange, Operation, Request, Response, Scan,
-    TRANSACTION_KEYS_MAX, Watch,
+    TRANSACTION_KEYS_MAX, TRANSACTION_RANGE_VALUES_BYTES_MAX, TRANSACTION_RANGE_VALUES_MAX, Watch,
 };
 
 use crate::connection::{Guard, Work};
@@ -398,6 +398,12 @@ fn undone(operation: u32, why: Undone) -> Response {
         Undone::TooManyKeys => {
             let message = format!(
                 "the transaction was undone: its deletes and its conditions on ranges go over more than {TRANSACTION_KEYS_MAX} keys; take smaller ranges, or delete the range by itself, which has no limit"
+            );
+            return refused(ErrorCode::TooLarge, Certainty::NotDone, &message);
+        }
+        Undone::TooManyValues => {
+            let message = format!(
+                "the transaction was undone: the ranges whose values it compares hold more than {TRANSACTION_RANGE_VALUES_MAX} keys or {TRANSACTION_RANGE_VALUES_BYTES_MAX} bytes of values; take smaller ranges, or compare their revisions"
             );
             return refused(ErrorCode::TooLarge, Certainty::NotDone, &message);
         }

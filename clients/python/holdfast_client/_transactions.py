@@ -10,7 +10,7 @@ from enum import IntEnum
 from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn, Union
 
 from ._codec import Text, i64, u64
-from ._types import EVERYTHING, Consistency, Filter, Items, Keys, Order, Scan
+from ._types import EVERYTHING, Consistency, Filter, Items, KeyRange, Keys, Order, Scan
 
 if TYPE_CHECKING:
     from typing_extensions import Self
@@ -73,26 +73,43 @@ class Holds(NamedTuple):
         return _undecided()
 
 
-Condition = Union[ValueIs, VersionIs, CreateRevisionIs, ModRevisionIs, Holds]
+class ValuesAre(NamedTuple):
+    relation: Relation
+    keys: Keys
+    value: Text
+
+    def __bool__(self) -> bool:
+        return _undecided()
+
+
+Condition = Union[ValueIs, VersionIs, CreateRevisionIs, ModRevisionIs, Holds, ValuesAre]
 
 
 class Value:
-    """`Value("city") == "Bonn"`: the key exists, and its value compares so. Also `!=`, `<` and `>`."""
+    """`Value("city") == "Bonn"`: the key exists, and its value compares so. Also `!=`, `<` and `>`.
 
-    def __init__(self, key: Text) -> None:
-        self._key = key
+    Of a range: it has keys, and the value of each compares so. A transaction may look at 1,000 values in ranges.
+    """
 
-    def __eq__(self, value: Text) -> ValueIs:  # type: ignore[override]
-        return ValueIs(Relation.EQUAL, self._key, value)
+    def __init__(self, key: Keys) -> None:
+        self._keys = key
 
-    def __ne__(self, value: Text) -> ValueIs:  # type: ignore[override]
-        return ValueIs(Relation.NOT_EQUAL, self._key, value)
+    def __eq__(self, value: Text) -> Condition:  # type: ignore[override]
+        return self._is(Relation.EQUAL, value)
 
-    def __lt__(self, value: Text) -> ValueIs:
-        return ValueIs(Relation.LESS, self._key, value)
+    def __ne__(self, value: Text) -> Condition:  # type: ignore[override]
+        return self._is(Relation.NOT_EQUAL, value)
 
-    def __gt__(self, value: Text) -> ValueIs:
-        return ValueIs(Relation.GREATER, self._key, value)
+    def __lt__(self, value: Text) -> Condition:
+        return self._is(Relation.LESS, value)
+
+    def __gt__(self, value: Text) -> Condition:
+        return self._is(Relation.GREATER, value)
+
+    def _is(self, relation: Relation, value: Text) -> Condition:
+        if isinstance(self._keys, KeyRange):
+            return ValuesAre(relation, self._keys, value)
+        return ValueIs(relation, self._keys, value)
 
 
 class _Number:

@@ -198,6 +198,7 @@ SAMPLES = {
             t.Advance(b"register", 41),
         ),
     ),
+    "transaction_on_values": m.Transaction(ORIGIN, (t.Require(t.ValuesAre(t.Relation.EQUAL, JOBS, b"done")),)),
     "transaction_done": m.TransactionDone(
         12,
         (

@@ -74,6 +74,7 @@ class Transactions(unittest.TestCase):
             Value("a") != "x",
             Value("a") < "n",
             Value("a") > "l",
+            Value(KeyRange.prefix("a")) == "m",
             Version("a") == 2,
             Version("a") != 1,
             CreateRevision("a") < second,
@@ -82,6 +83,7 @@ class Transactions(unittest.TestCase):
             absent("b"),
         ]
         false = [Value("b") != "x", Value("a") > "m", Version("b") > 0, ModRevision("a") < second, exists("b")]
+        false += [Value(KeyRange.prefix("a")) < "m", Value(KeyRange.prefix("b")) != "x"]
         for conditions, holds in ((true, True), (false, False)):
             for condition in conditions:
                 with self.subTest(condition):

@@ -134,10 +134,16 @@ fn writes() -> Vec<(&'static str, Request)> {
         ("compare_and_set_value", compare(Expect::Value(bytes("Bonn")), Some(value))),
         ("compare_and_delete_revision", compare(Expect::Revision(9), None)),
         ("transaction", Request::Transaction { origin: ORIGIN, operations: operations() }),
+        ("transaction_on_values", Request::Transaction { origin: ORIGIN, operations: on_values() }),
     ]
 }
 
-/// One operation and one condition of every kind.
+fn on_values() -> Vec<Operation> {
+    let all_done = Condition::every_value(KeyRange::prefix("jobs/"), Relation::Equal, "done");
+    vec![Operation::Require(all_done)]
+}
+
+/// One operation and one condition of every other kind.
 fn operations() -> Vec<Operation> {
     let jobs = || KeyRange::prefix("jobs/");
     let every = |property, relation, number| Condition::every(jobs(), property, relation, number);

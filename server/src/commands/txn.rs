@@ -40,8 +40,8 @@ decides on the state before the transaction, a `require` where it stands, and un
    {\"add\": {\"key\": \"jobs\", \"amount\": 1}},
    {\"del\": {\"from\": \"old/a\", \"to\": \"old/m\"}}]
 
-Keys are a `key`, a `prefix`, `from` and `to`, or `\"all\": true`. Conditions are on the `value` of a key, or on the `version`, \
-`create_revision` or `mod_revision` of all keys of a range; they ask for the same, or with {\"<\": …}, {\">\": …} and {\"!=\": …} \
+Keys are a `key`, a `prefix`, `from` and `to`, or `\"all\": true`. Conditions are on the `value`, `version`, \
+`create_revision` or `mod_revision` of all those keys; they ask for the same, or with {\"<\": …}, {\">\": …} and {\"!=\": …} \
 for something else. A `get` may name the lowest and highest revisions it wants, as `mod_revision_min`. \
 A `put` may say when the key ends by itself: `\"ttl_ms\": 60000`, or with a `session`. Bytes that are no text \
 stand in hex in a field whose name ends in `_hex`, as in the output of `-o json`.

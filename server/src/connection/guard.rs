@@ -172,7 +172,10 @@ impl Guard {
             }
             // These are in the command.
             Operation::Require(
-                Condition::Value { .. } | Condition::Number { .. } | Condition::Holds { .. },
+                Condition::Value { .. }
+                | Condition::Values { .. }
+                | Condition::Number { .. }
+                | Condition::Holds { .. },
             )
             | Operation::Put { .. }
             | Operation::Delete(_)

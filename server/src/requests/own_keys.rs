@@ -62,7 +62,7 @@ fn of_operations(operations: &mut [Operation]) {
 
 fn of_condition(condition: &mut Condition) {
     match condition {
-        Condition::Number { start, end, .. } => {
+        Condition::Values { start, end, .. } | Condition::Number { start, end, .. } => {
             if let Some(own) = shortened(start, end.as_ref()) {
                 *end = Some(own);
             }

@@ -12,7 +12,7 @@ use super::codec::Reader;
 use super::command::{Command, CommandError, CommandRef, ExpectRef, LockTerms, Origin, Wait};
 use super::hash::{Domain, ItemHash};
 use super::keys::Doomed;
-use super::operation::{Operation, Operations, Placed};
+use super::operation::{ConditionRef, Operation, Operations, Placed};
 use crate::bytes_reader::length_u32;
 use bytes::{BufMut, Bytes, BytesMut};
 use protocol::{Condition, Relation, TRANSACTION_ORDERED_MAX};
@@ -112,6 +112,12 @@ pub enum EntryError {
     /// A transaction whose operations are of an unknown form, contradict their lengths or checksums, or break a limit.
     #[error("the operations of command {position} are not sound")]
     Operations {
+        /// The number of the command within the entry.
+        position: u32,
+    },
+    /// A transaction that compares the values of a range, behind other commands.
+    #[error("command {position} compares the values of a range, and is not the first")]
+    NotFirst {
         /// The number of the command within the entry.
         position: u32,
     },
@@ -234,12 +240,15 @@ impl EntryBuilder {
         assert_eq!(stated, Some(encoded_command.len()), "one whole command at a time");
         self.bytes.put_slice(encoded_command);
         self.count += 1;
-        self.ordered += ordered_compares(encoded_command);
+        self.ordered += operations_of(encoded_command).map_or(0, ordered_compares);
     }
 
     /// Whether the entry takes this command, too, without more values to be loaded at once than one transaction may need.
+    /// One that compares the values of a range comes first: what it needs is known before the entry is applied.
     pub fn takes(&self, encoded_command: &[u8]) -> bool {
-        self.ordered + ordered_compares(encoded_command) <= TRANSACTION_ORDERED_MAX
+        let Some(operations) = operations_of(encoded_command) else { return true };
+        self.ordered + ordered_compares(operations) <= TRANSACTION_ORDERED_MAX
+            && (self.count == 0 || !operations.compares_ranges())
     }
 
     /// The size of the entry so far, in bytes.
@@ -329,6 +338,20 @@ impl<'a> Decoded<'a> {
         };
         Operations::new(operations, self.key_offset)
     }
+
+    /// Its conditions; of a compare-and-set the one on a value.
+    pub(super) fn conditions(&self) -> impl Iterator<Item = ConditionRef<'a>> + use<'a> {
+        let own =
+            if let CommandRef::CompareAndSet { key, expect: ExpectRef::Value(value), .. } =
+                self.command
+            {
+                Some(Condition::Value { key, relation: Relation::Equal, value })
+            } else {
+                None
+            };
+        own.into_iter().chain(self.operations().conditions())
+    }
+
     /// Tells the request apart from others of its session, whatever it said of answers and waiting; never 0.
     pub(super) fn fingerprint(&self) -> u32 {
         let mut number = [0; 16];
@@ -415,12 +438,11 @@ impl<'a> EntryReader<'a> {
         first.map(length_u32)
     }
 
-    /// The compares with a value in an entry that may hold anything. What is not sound is passed over, because applying it will
-    /// say so.
-    pub(super) fn compares(payload: &'a [u8]) -> impl Iterator<Item = ValueCompare<'a>> + use<'a> {
+    /// The commands that may compare values, in an entry that may hold anything. What is not sound is passed over, because
+    /// applying it will say so.
+    pub(super) fn comparing(payload: &'a [u8]) -> impl Iterator<Item = Decoded<'a>> + use<'a> {
         let may_compare = |kind, variant| kind == TRANSACTION || is_value_compared(kind, variant);
         EntryReader::select(payload, may_compare)
-            .flat_map(|decoded| ValueCompare::all_of(&decoded.command))
     }
 
     /// What an entry removes in one go outside of transactions, after one of this time. What is not sound is passed over, too.
@@ -466,40 +488,16 @@ impl<'a> EntryReader<'a> {
     }
 }
 
-/// A key whose value is held against another one.
-pub(super) struct ValueCompare<'a> {
-    pub(super) key: &'a [u8],
-    pub(super) relation: Relation,
-    pub(super) value: &'a [u8],
+/// Those of a command as [`encode_command`] wrote it, if it is a transaction.
+fn operations_of(encoded_command: &[u8]) -> Option<Operations<'_>> {
+    peek_command(encoded_command).filter(|(kind, ..)| *kind == TRANSACTION)?;
+    Some(decode_command(&mut Reader::new(encoded_command), 0)?.operations())
 }
 
-impl<'a> ValueCompare<'a> {
-    fn all_of(command: &CommandRef<'a>) -> impl Iterator<Item = ValueCompare<'a>> + use<'a> {
-        let (mut own, mut operations) = (None, &[][..]);
-        if let CommandRef::CompareAndSet { key, expect: ExpectRef::Value(value), .. } = *command {
-            own = Some(ValueCompare { key, relation: Relation::Equal, value });
-        } else if let CommandRef::Transaction { operations: all } = *command {
-            operations = all;
-        }
-        let operations = Operations::new(operations, 0).walk();
-        own.into_iter().chain(operations.filter_map(|placed| {
-            let (Operation::Condition(condition) | Operation::Require { condition, .. }) =
-                placed.operation
-            else {
-                return None;
-            };
-            let Condition::Value { key, relation, value } = condition else { return None };
-            Some(ValueCompare { key, relation, value })
-        }))
-    }
-}
-
-/// How many values a command holds against others by their order: what is stored is loaded for each, however long it is.
-fn ordered_compares(encoded_command: &[u8]) -> usize {
-    let has_any = peek_command(encoded_command).is_some_and(|(kind, ..)| kind == TRANSACTION);
-    let decoded = has_any.then(|| decode_command(&mut Reader::new(encoded_command), 0)).flatten();
-    let compares = decoded.iter().flat_map(|decoded| ValueCompare::all_of(&decoded.command));
-    compares.filter(|compare| compare.relation.is_order()).count()
+/// How many values of single keys are held against others by their order: what is stored is loaded for each, however long it is.
+fn ordered_compares(operations: Operations<'_>) -> usize {
+    let is_ordered = |condition: &ConditionRef<'_>| matches!(condition, Condition::Value { relation, .. } if relation.is_order());
+    operations.conditions().filter(is_ordered).count()
 }
 
 /// A command as its fields lie in the bytes; encoding and decoding both pass through it.
@@ -684,10 +682,14 @@ fn check_command(reader: &mut Reader<'_>, position: u32) -> Result<(), EntryErro
     let form = EntryError::Form { position, kind: parts.kind, variant: parts.variant };
     let command = parts.to_command().filter(|command| parts.is_canonical(command)).ok_or(form)?;
     command.check(origin).map_err(|source| EntryError::Limit { position, source })?;
-    if let CommandRef::Transaction { operations } = command
-        && !Operations::new(operations, 0).is_sound()
-    {
-        return Err(EntryError::Operations { position });
+    if let CommandRef::Transaction { operations } = command {
+        let operations = Operations::new(operations, 0);
+        if !operations.is_sound() {
+            return Err(EntryError::Operations { position });
+        }
+        if position > 0 && operations.compares_ranges() {
+            return Err(EntryError::NotFirst { position });
+        }
     }
     verify_value(position, parts.value, value_checksum)
 }

@@ -4,15 +4,14 @@ use super::changes::Changes;
 #[cfg(any(test, feature = "simulated"))]
 use super::check::Flip;
 use super::check::{Checked, Pass};
-use super::entry::ValueCompare;
 use super::hash::ItemHash;
 use super::history::Gone;
 use super::item::{Item, NewValue, hash_key};
 use super::mortal::Mortal;
 use super::snapshot::records;
 use super::value::ValueRef;
+use engine::Location;
 use engine::tree::{self, Range, Tree};
-use engine::{Location, Wanted};
 use protocol::End;
 use std::{fmt, mem};
 
@@ -320,13 +319,6 @@ impl Keys {
                 keys.map(|(end, key)| (end, key.into())).collect()
             }
         }
-    }
-
-    /// The value that must be loaded to make a compare.
-    pub(super) fn compared(&self, compare: &ValueCompare<'_>) -> Option<Wanted> {
-        let ValueCompare { key, relation, value } = *compare;
-        let is_read = |item: &&Item| relation.is_order() || item.resembles(value);
-        self.tree.get(key).filter(is_read)?.to_ref().wanted(key)
     }
 
     /// Sets a key by the change at this revision and place. Returns what it was before and what it is now.

@@ -19,6 +19,7 @@ mod changes;
 mod check;
 mod codec;
 mod command;
+mod compared;
 mod entry;
 mod hash;
 mod history;
@@ -171,9 +172,11 @@ impl State {
     /// The values that an entry compares with others and that do not lie in the state: they must be loaded before it is
     /// applied. What the entry itself brings need not be.
     pub fn compared(&self, payload: &[u8]) -> Vec<Wanted> {
-        EntryReader::compares(payload)
-            .filter_map(|compare| self.store.keys.compared(&compare))
-            .collect()
+        let mut wanted = Vec::new();
+        for command in EntryReader::comparing(payload) {
+            compared::add_wanted(&self.store.keys, &command, &mut wanted);
+        }
+        wanted
     }
 
     /// Whether an entry would remove more keys than a portion holds, if it was applied now.

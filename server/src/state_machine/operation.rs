@@ -34,6 +34,7 @@ const TARGET_VERSION: u8 = 1;
 const TARGET_CREATE_REVISION: u8 = 2;
 const TARGET_MOD_REVISION: u8 = 3;
 const TARGET_LOCK: u8 = 4;
+const TARGET_VALUES: u8 = 5;
 const TARGET_MASK: u8 = 0x0F;
 const RELATION_SHIFT: u32 = 4;
 const RELATION_MASK: u8 = 0x30;
@@ -182,8 +183,8 @@ impl<'a> Operations<'a> {
         let (own, after) = self.split_at(header.bytes.into())?;
         let (_, body) = own.split_at(OPERATION_HEADER_BYTES as u64)?;
         let (key, rest) = body.split_at(header.key_bytes.into())?;
-        let (value, lists) = rest.split_at(header.value_bytes.into())?;
-        let operation = header.to_operation(key.bytes, value.bytes, lists)?;
+        let (value, rest) = rest.split_at(header.value_bytes.into())?;
+        let operation = header.to_operation(key.bytes, value.bytes, rest)?;
         let (value_checksum, key_offset) = (header.value_checksum, body.offset);
         Some((Placed { operation, value_checksum, key_offset }, after))
     }
@@ -191,7 +192,7 @@ impl<'a> Operations<'a> {
     /// Whether the bytes of the first one are those that it would be written as.
     fn begins_with(self, operation: &Operation<'_>) -> bool {
         let header = Header::of(operation);
-        let parts = header.key_bytes as usize + header.value_bytes as usize;
+        let parts = Parts::of(operation).bytes();
         let padding = self.bytes.get(OPERATION_HEADER_BYTES + parts..header.bytes as usize);
         let is_list = matches!(operation, Operation::If { .. });
         Header::read(&mut Reader::new(self.bytes)) == Some(header)
@@ -228,6 +229,23 @@ impl<'a> Operations<'a> {
             Some(first)
         })
     }
+
+    /// The conditions of all ifs and requires, in the order of their bytes.
+    pub(super) fn conditions(self) -> impl Iterator<Item = ConditionRef<'a>> + use<'a> {
+        self.walk().filter_map(|placed| {
+            let (Operation::Condition(condition) | Operation::Require { condition, .. }) =
+                placed.operation
+            else {
+                return None;
+            };
+            Some(condition)
+        })
+    }
+
+    /// Whether a condition is on the values of a range.
+    pub(super) fn compares_ranges(self) -> bool {
+        self.conditions().any(|condition| matches!(condition, Condition::Values { .. }))
+    }
 }
 
 impl Operation<'_> {
@@ -241,6 +259,11 @@ impl Operation<'_> {
                 match condition {
                     Condition::Value { key, value, .. } => {
                         is_key(key) && value.len() <= VALUE_BYTES_MAX
+                    }
+                    Condition::Values { start, end, value, .. } => {
+                        is_bound(start)
+                            && end.is_none_or(is_bound)
+                            && value.len() <= VALUE_BYTES_MAX
                     }
                     Condition::Number { start, end, .. } => {
                         is_bound(start) && end.is_none_or(is_bound)
@@ -279,18 +302,22 @@ struct Parts<'a> {
     variant: u8,
     key: &'a [u8],
     value: &'a [u8],
+    /// The end of a range whose values are compared; its length is the first argument.
+    appendix: &'a [u8],
     arguments: [u64; 2],
 }
 
+const NO_PARTS: Parts<'static> =
+    Parts { kind: 0, variant: 0, key: &[], value: &[], appendix: &[], arguments: [0, 0] };
+
 impl<'a> Parts<'a> {
     fn of(operation: &Operation<'a>) -> Parts<'a> {
-        let (variant, arguments) = (0, [0, 0]);
         match *operation {
             Operation::If { conditions, then, otherwise } => {
                 let bytes =
                     |operations: Operations<'_>| u64::from(length_u32(operations.bytes.len()));
                 let arguments = [bytes(conditions) | bytes(then) << 32, bytes(otherwise)];
-                Parts { kind: IF, variant, key: &[], value: &[], arguments }
+                Parts { kind: IF, arguments, ..NO_PARTS }
             }
             Operation::Condition(condition) => Parts::of_condition(CONDITION, condition, 0),
             Operation::Require { condition, number } => {
@@ -298,24 +325,23 @@ impl<'a> Parts<'a> {
             }
             Operation::Put { key, value, life, number } => {
                 let arguments = [life.to_word(), number.into()];
-                Parts { kind: PUT, variant, key, value, arguments }
+                Parts { kind: PUT, key, value, arguments, ..NO_PARTS }
             }
             Operation::Delete { start, end } => {
-                let variant = if end.is_some() { 0 } else { OPEN };
-                let value = end.unwrap_or_default();
-                Parts { kind: DELETE, variant, key: start, value, arguments }
+                let (variant, value) = bounds(end);
+                Parts { kind: DELETE, variant, key: start, value, ..NO_PARTS }
             }
             Operation::Add { key, amount, number } => {
                 let arguments = [amount.cast_unsigned(), number.into()];
-                Parts { kind: ADD, variant, key, value: &[], arguments }
+                Parts { kind: ADD, key, arguments, ..NO_PARTS }
             }
             Operation::PutSequential { prefix, value, life, number } => {
                 let arguments = [life.to_word(), number.into()];
-                Parts { kind: PUT_SEQUENTIAL, variant, key: prefix, value, arguments }
+                Parts { kind: PUT_SEQUENTIAL, key: prefix, value, arguments, ..NO_PARTS }
             }
             Operation::Advance { key, token, number } => {
                 let arguments = [token, number.into()];
-                Parts { kind: ADVANCE, variant, key, value: &[], arguments }
+                Parts { kind: ADVANCE, key, arguments, ..NO_PARTS }
             }
         }
     }
@@ -330,9 +356,22 @@ impl<'a> Parts<'a> {
             };
             bits << RELATION_SHIFT
         };
-        let (variant, key, value, first) = match condition {
+        let parts = |variant, key, value, first| Parts {
+            kind,
+            variant,
+            key,
+            value,
+            arguments: [first, operation.into()],
+            ..NO_PARTS
+        };
+        match condition {
             Condition::Value { key, relation, value } => {
-                (TARGET_VALUE | relation_bits(relation), key, value, 0)
+                parts(TARGET_VALUE | relation_bits(relation), key, value, 0)
+            }
+            Condition::Values { start, end, relation, value } => {
+                let (open, appendix) = bounds(end);
+                let variant = TARGET_VALUES | relation_bits(relation) | open;
+                Parts { appendix, ..parts(variant, start, value, appendix.len() as u64) }
             }
             Condition::Number { start, end, property, relation, number } => {
                 let target = match property {
@@ -340,22 +379,31 @@ impl<'a> Parts<'a> {
                     Property::CreateRevision => TARGET_CREATE_REVISION,
                     Property::ModRevision => TARGET_MOD_REVISION,
                 };
-                let open = if end.is_some() { 0 } else { OPEN };
-                (target | relation_bits(relation) | open, start, end.unwrap_or_default(), number)
+                let (open, end) = bounds(end);
+                parts(target | relation_bits(relation) | open, start, end, number)
             }
-            Condition::Holds { lock, token } => (TARGET_LOCK, lock, &[][..], token),
-        };
-        Parts { kind, variant, key, value, arguments: [first, operation.into()] }
+            Condition::Holds { lock, token } => parts(TARGET_LOCK, lock, &[], token),
+        }
     }
+
+    /// Behind the header and before the padding.
+    fn bytes(&self) -> usize {
+        self.key.len() + self.value.len() + self.appendix.len()
+    }
+}
+
+/// What the end of a range adds to the variant, and its bytes.
+fn bounds(end: Option<&[u8]>) -> (u8, &[u8]) {
+    end.map_or((OPEN, &[]), |end| (0, end))
 }
 
 impl Header {
     fn of(operation: &Operation<'_>) -> Header {
-        let Parts { kind, variant, key, value, arguments } = Parts::of(operation);
+        let parts @ Parts { kind, variant, key, value, arguments, .. } = Parts::of(operation);
         let within = if let Operation::If { conditions, then, otherwise } = operation {
             conditions.bytes.len() + then.bytes.len() + otherwise.bytes.len()
         } else {
-            (key.len() + value.len()).next_multiple_of(COMMAND_ALIGN_BYTES)
+            parts.bytes().next_multiple_of(COMMAND_ALIGN_BYTES)
         };
         Header {
             bytes: length_u32(OPERATION_HEADER_BYTES + within),
@@ -391,18 +439,18 @@ impl Header {
         self.arguments.iter().for_each(|argument| out.put_u64_le(*argument));
     }
 
-    /// `None` for an unknown kind or variant. `lists` is what an `if` holds.
+    /// `None` for an unknown kind or variant. `rest` is what it holds behind its value.
     fn to_operation<'a>(
         self,
         key: &'a [u8],
         value: &'a [u8],
-        lists: Operations<'a>,
+        rest: Operations<'a>,
     ) -> Option<Operation<'a>> {
         let [first, second] = self.arguments;
         let number = || u32::try_from(second).ok();
         let operation = match self.kind {
             IF => {
-                let (conditions, rest) = lists.split_at(first & u64::from(u32::MAX))?;
+                let (conditions, rest) = rest.split_at(first & u64::from(u32::MAX))?;
                 let (then, rest) = rest.split_at(first >> 32)?;
                 let (otherwise, rest) = rest.split_at(second)?;
                 if !rest.bytes.is_empty() {
@@ -410,10 +458,11 @@ impl Header {
                 }
                 Operation::If { conditions, then, otherwise }
             }
-            CONDITION => Operation::Condition(self.to_condition(key, value)?),
-            REQUIRE => {
-                Operation::Require { condition: self.to_condition(key, value)?, number: number()? }
-            }
+            CONDITION => Operation::Condition(self.to_condition(key, value, rest)?),
+            REQUIRE => Operation::Require {
+                condition: self.to_condition(key, value, rest)?,
+                number: number()?,
+            },
             PUT => Operation::Put { key, value, life: Life::from_word(first), number: number()? },
             DELETE => Operation::Delete { start: key, end: self.end(value) },
             ADD => Operation::Add { key, amount: first.cast_signed(), number: number()? },
@@ -427,7 +476,12 @@ impl Header {
         Some(operation)
     }
 
-    fn to_condition<'a>(self, key: &'a [u8], value: &'a [u8]) -> Option<ConditionRef<'a>> {
+    fn to_condition<'a>(
+        self,
+        key: &'a [u8],
+        value: &'a [u8],
+        rest: Operations<'a>,
+    ) -> Option<ConditionRef<'a>> {
         let relation = match (self.variant & RELATION_MASK) >> RELATION_SHIFT {
             0 => Relation::Equal,
             1 => Relation::NotEqual,
@@ -436,6 +490,10 @@ impl Header {
         };
         let property = match self.variant & TARGET_MASK {
             TARGET_VALUE => return Some(Condition::Value { key, relation, value }),
+            TARGET_VALUES => {
+                let end = self.end(rest.split_at(self.first())?.0.bytes);
+                return Some(Condition::Values { start: key, end, relation, value });
+            }
             TARGET_VERSION => Property::Version,
             TARGET_CREATE_REVISION => Property::CreateRevision,
             TARGET_MOD_REVISION => Property::ModRevision,
@@ -536,11 +594,12 @@ impl Writer {
 
     fn write(&mut self, operation: &Operation<'_>) {
         let (header, start) = (Header::of(operation), self.out.len());
-        let Parts { key, value, .. } = Parts::of(operation);
+        let Parts { key, value, appendix, .. } = Parts::of(operation);
         self.out.reserve(header.bytes as usize);
         header.write(&mut self.out);
         self.out.put_slice(key);
         self.out.put_slice(value);
+        self.out.put_slice(appendix);
         self.out.put_bytes(0, start + header.bytes as usize - self.out.len());
     }
 }

@@ -60,7 +60,8 @@ pub enum Outcome {
     TransactionUndone {
         /// The store's revision.
         revision: u64,
-        /// The number of the operation in the client's request, from 0. Says nothing of [`Undone::TooManyKeys`].
+        /// The number of the operation in the client's request, from 0. Says nothing of [`Undone::TooManyKeys`] and
+        /// [`Undone::TooManyValues`].
         operation: u32,
         /// What was wrong.
         why: Undone,
@@ -169,11 +170,13 @@ pub enum Undone {
     KeyExists = 6,
     /// The register has seen a higher token.
     TokenPassed = 7,
+    /// The ranges whose values it compares hold more than [`protocol::TRANSACTION_RANGE_VALUES_MAX`] of them, or too many bytes.
+    TooManyValues = 8,
 }
 
 impl Undone {
     /// Each at the place of its number.
-    const ALL: [Undone; 8] = [
+    const ALL: [Undone; 9] = [
         Undone::ConditionFailed,
         Undone::NotHolder,
         Undone::NotANumber,
@@ -182,6 +185,7 @@ impl Undone {
         Undone::SessionUnknown,
         Undone::KeyExists,
         Undone::TokenPassed,
+        Undone::TooManyValues,
     ];
 }
 

@@ -6,6 +6,7 @@
 //! - Nothing else is done meanwhile, so the keys are few that one may remove or look through.
 
 use super::command::ExpectRef;
+use super::compared::{are_few, compares};
 use super::history::Stamp;
 use super::item::{Item, NewValue};
 use super::keys::{Doomed, Keys};
@@ -15,10 +16,12 @@ use super::outcome::{Outcome, Undone};
 use super::portion::Portion;
 use super::session::Sessions;
 use super::store::Edit;
-use super::value::ValueRef;
 use super::{Source, State};
 use crate::mutant::{self, Mutant};
-use protocol::{Condition, Life, Property, Relation, SEQUENTIAL_DIGITS, TRANSACTION_KEYS_MAX};
+use protocol::{
+    Condition, Life, Property, Relation, SEQUENTIAL_DIGITS, TRANSACTION_KEYS_MAX,
+    TRANSACTION_RANGE_VALUES_MAX,
+};
 
 /// Carries out one transaction.
 struct Run<'s> {
@@ -95,6 +98,10 @@ fn branches(
     source: &Source<'_>,
     walked: &mut Walked,
 ) -> Result<u64, Undone> {
+    if !are_few(keys, operations.conditions()) {
+        walked.0 += TRANSACTION_RANGE_VALUES_MAX as u64;
+        return Err(Undone::TooManyValues);
+    }
     let mut branches = 0;
     let lists = operations.walk().filter_map(|placed| {
         let Operation::If { conditions, .. } = placed.operation else { return None };
@@ -133,6 +140,12 @@ fn holds(
         Condition::Value { key, relation, value } => {
             keys.item(key).is_some_and(|item| compares(key, item, (relation, value), source))
         }
+        Condition::Values { start, end, relation, value } => {
+            let count = keys.count(start, end);
+            walked.add(count)?;
+            let is_met = |(key, item)| compares(key, item, (relation, value), source);
+            count > 0 && keys.range(start, end).all(is_met)
+        }
         Condition::Number { start, end, property, relation, number } => {
             walked.add(keys.count(start, end))?;
             let number_of = |item: &Item| match property {
@@ -167,23 +180,6 @@ pub(super) fn is_as_expected(
             keys.item(key).is_some_and(|item| compares(key, item, compare, source))
         }
     }
-}
-
-/// Whether the value of a key compares so with another one. Most differ in length or checksum already, and are not read.
-fn compares(
-    key: &[u8],
-    item: &Item,
-    (relation, other): (Relation, &[u8]),
-    source: &Source<'_>,
-) -> bool {
-    if !relation.is_order() && !item.resembles(other) {
-        return relation == Relation::NotEqual;
-    }
-    let value = match item.value.to_ref() {
-        ValueRef::Inline(value) => value,
-        ValueRef::At(location) => source.value_at(key, location, item.value.bytes()),
-    };
-    relation.holds(value, other)
 }
 
 /// The key that a revision makes under a prefix.

@@ -1,10 +1,10 @@
 //! Random commands from a seed, over few keys, sessions and locks, so that they meet.
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use protocol::{Condition, KeyRange, Life, LockMode, Operation, Property, Relation};
 use server::state_machine::{
-    Command, Expect, HISTORY_LEVEL, LockTerms, Origin, State, Wait, encode_lock_names,
-    encode_operations,
+    Command, EntryBuilder, Expect, HISTORY_LEVEL, LockTerms, Origin, State, Wait, encode_command,
+    encode_lock_names, encode_operations,
 };
 use std::collections::VecDeque;
 
@@ -110,7 +110,19 @@ impl Clients {
     }
 
     pub(crate) fn entry(&mut self, count_max: u64) -> Vec<(Origin, Command)> {
-        (0..=self.random.below(count_max)).map(|_| self.command()).collect()
+        let mut builder = EntryBuilder::new();
+        builder.begin(0);
+        // What a leader would keep for its next entry is lost on its way.
+        let is_taken = |(origin, command): &(Origin, Command)| {
+            let mut encoded = BytesMut::new();
+            encode_command(*origin, command, &mut encoded);
+            let is_taken = builder.count() == 0 || builder.takes(&encoded);
+            if is_taken {
+                builder.push(&encoded);
+            }
+            is_taken
+        };
+        (0..=self.random.below(count_max)).map(|_| self.command()).filter(is_taken).collect()
     }
 
     fn command(&mut self) -> (Origin, Command) {
@@ -304,10 +316,14 @@ impl Clients {
             _ => Property::ModRevision,
         };
         let number = self.random.below(self.revision.min(40) + 1);
-        match self.random.below(6) {
+        match self.random.below(7) {
             0 => Condition::Holds { lock: self.name(), token: self.token() },
             1 => Condition::every(KeyRange::from(self.key()), property, relation, number),
             2 | 3 => Condition::Value { key: self.key(), relation, value: self.value() },
+            4 => {
+                let range = KeyRange::between(self.key(), self.key());
+                Condition::every_value(range, relation, self.value())
+            }
             _ => Condition::number(self.key(), property, relation, number),
         }
     }

@@ -159,6 +159,18 @@ fn an_entry_of_every_operation_of_a_transaction_keeps_its_bytes() {
 }
 
 #[test]
+fn an_entry_that_compares_the_values_of_ranges_keeps_its_bytes() {
+    let conditions =
+        vec![Condition::every_value(KeyRange::prefix("jobs/"), Relation::Equal, "done")];
+    let operations = [
+        Operation::If { conditions, then: vec![], otherwise: vec![] },
+        Operation::Require(Condition::every_value(KeyRange::from("x"), Relation::Less, "value")),
+    ];
+    let transaction = transaction(&operations);
+    check("entry_range_values.bin", &entry(1_700_000_000_003, &[(Origin::NONE, transaction)]));
+}
+
+#[test]
 fn a_snapshot_with_history_keeps_its_bytes() {
     let mut node = Node::new();
     node.raise(HISTORY_LEVEL);

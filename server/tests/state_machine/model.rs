@@ -344,6 +344,12 @@ impl Model {
             Condition::Value { key, relation, value } => {
                 self.keys.get(key).is_some_and(|item| relation.holds(&item.value[..], value))
             }
+            Condition::Values { start, end, relation, value } => {
+                let within = |key: &[u8]| key >= start && end.is_none_or(|end| key < end);
+                let items: Vec<_> = self.keys.iter().filter(|(key, _)| within(key)).collect();
+                !items.is_empty()
+                    && items.iter().all(|(_, item)| relation.holds(&item.value[..], value))
+            }
             Condition::Number { start, end, property, relation, number } => {
                 let within = |key: &[u8]| key >= start && end.is_none_or(|end| key < end);
                 let items = self.keys.iter().filter(|(key, _)| within(key));

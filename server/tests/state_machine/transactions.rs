@@ -4,9 +4,11 @@ use crate::harness::*;
 use bytes::Bytes;
 use protocol::{
     Condition, KeyRange, Life, Moment, Operation, Property, Relation, TRANSACTION_KEYS_MAX,
+    TRANSACTION_RANGE_VALUES_BYTES_MAX, TRANSACTION_RANGE_VALUES_MAX,
 };
 use server::state_machine::{
-    Command, HISTORY_LEVEL, Order, Origin, Outcome, Undone, Wait, encode_operations,
+    Command, EntryError, EntryReader, HISTORY_LEVEL, Order, Origin, Outcome, Undone, Wait,
+    encode_operations,
 };
 
 fn node() -> Node {
@@ -59,6 +61,68 @@ fn transaction_over_too_many_keys_is_undone_as_a_whole() {
         Outcome::Transaction { revision: revision + 1, changed: true, branches: 0 }
     );
     assert_eq!(node.all_keys(), [key(0)]);
+}
+
+fn require_values(prefix: &'static str, relation: Relation, value: &str) -> Operation {
+    Operation::Require(Condition::every_value(KeyRange::prefix(prefix), relation, bytes(value)))
+}
+
+fn why_undone(outcome: Outcome) -> Option<Undone> {
+    let Outcome::TransactionUndone { why, .. } = outcome else { return None };
+    Some(why)
+}
+
+#[test]
+fn condition_on_the_values_of_a_range_holds_when_there_are_some_and_it_does_for_each() {
+    let mut node = node();
+    // Too long for the index: they have to be loaded.
+    let [low, middle, high] = ["a", "b", "c"].map(|letter| letter.repeat(100));
+    for (key, value) in [("j/1", &middle), ("j/2", &middle), ("k", &high)] {
+        node.outcome(Origin::NONE, put(key, value));
+    }
+    let set = |value: &str| Operation::put("j/3", bytes(value));
+    for (operations, is_met) in [
+        (vec![require_values("j/", Relation::Equal, &middle)], true),
+        (vec![require_values("j/", Relation::Greater, &low)], true),
+        (vec![require_values("j/", Relation::Less, &high)], true),
+        (vec![require_values("j/", Relation::NotEqual, &middle)], false),
+        (vec![require_values("", Relation::Equal, &middle)], false),
+        (vec![require_values("none/", Relation::NotEqual, "")], false),
+        (vec![set(&low), require_values("j/", Relation::Greater, &low)], false),
+        (vec![set(&middle), require_values("j/", Relation::Equal, &middle)], true),
+    ] {
+        let expected = (!is_met).then_some(Undone::ConditionFailed);
+        assert_eq!(why_undone(run(&mut node, &operations)), expected, "{operations:?}");
+    }
+}
+
+/// Every member loads them before the entry is applied: so the state before it decides, whatever the transaction deletes first.
+#[test]
+fn transaction_that_compares_too_many_values_is_undone_and_has_none_loaded() {
+    let mut node = node();
+    let (short, long) = ("v".repeat(100), "v".repeat(TRANSACTION_RANGE_VALUES_BYTES_MAX / 4));
+    let many = (0..=TRANSACTION_RANGE_VALUES_MAX).map(|at| put(&format!("many/{at}"), &short));
+    let large = (0..5).map(|at| put(&format!("large/{at}"), &long));
+    node.apply(&many.chain(large).map(|put| (Origin::NONE, put)).collect::<Vec<_>>());
+    for prefix in ["many/", "large/"] {
+        let one_less = Operation::delete(format!("{prefix}0"));
+        let operations = [one_less, require_values(prefix, Relation::Greater, "")];
+        let payload = entry(1, &[(Origin::NONE, transaction(&operations))]);
+        assert_eq!(node.state.compared(&payload), []);
+        assert_eq!(why_undone(run(&mut node, &operations)), Some(Undone::TooManyValues));
+        run(&mut node, &operations[..1]);
+        assert_eq!(why_undone(run(&mut node, &operations)), None);
+    }
+}
+
+/// A delete before it could leave few keys of a range that had too many for its values to be loaded.
+#[test]
+fn transaction_that_compares_the_values_of_a_range_is_the_first_of_its_entry() {
+    let compare = (Origin::NONE, transaction(&[require_values("j/", Relation::Less, "v")]));
+    let other = (Origin::NONE, delete("j/1"));
+    assert!(EntryReader::open(&entry(1, &[compare.clone(), other.clone()])).is_ok());
+    let refused = EntryReader::open(&entry(1, &[other, compare])).err();
+    assert_eq!(refused, Some(EntryError::NotFirst { position: 1 }));
 }
 
 /// What etcd does, and its users build on.

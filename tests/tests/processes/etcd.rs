@@ -192,10 +192,11 @@ impl Generator {
         let relation = *self.random.pick(&relations);
         let properties = [Property::Version, Property::CreateRevision, Property::ModRevision];
         let (property, number) = (*self.random.pick(&properties), self.random.below(self.newest));
-        match self.random.below(5) {
+        match self.random.below(6) {
             0 => Condition::absent(self.key()),
             1 => Condition::every(self.range(), property, relation, number),
             2 => Condition::number(self.key(), property, relation, number),
+            3 => Condition::every_value(self.range(), relation, self.value()),
             _ => Condition::Value { key: self.key(), relation, value: self.value() },
         }
     }
@@ -518,6 +519,13 @@ fn compared(condition: &Condition) -> Value {
         Condition::Value { key, relation, value } => json!({
             "key": base64(key), "target": "VALUE", "result": result(*relation), "value": base64(value),
         }),
+        Condition::Values { start, end, relation, value } => {
+            let mut compare = keys(&KeyRange { start: start.clone(), end: end.clone() });
+            compare["target"] = "VALUE".into();
+            compare["result"] = result(*relation).into();
+            compare["value"] = base64(value).into();
+            compare
+        }
         Condition::Number { start, end, property, relation, number } => {
             let mut compare = keys(&KeyRange { start: start.clone(), end: end.clone() });
             let (target, field) = match property {

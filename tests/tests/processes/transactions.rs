@@ -167,5 +167,12 @@ fn what_a_transaction_may_not_do_is_refused_with_a_code_and_the_reason() {
             assert!(error.to_string().contains(reason), "{error}");
         }
         assert_eq!(client.count(0, KeyRange::all()).await.unwrap().count, 1, "nothing was done");
+        let jobs = (0..1_000).map(|job| Operation::put(format!("jobs/{job}"), vec![7; 100]));
+        client.transaction(jobs).await.unwrap();
+        let all_of = |range| require(Condition::every_value(range, Relation::Equal, vec![7; 100]));
+        client.transaction(all_of(KeyRange::prefix("jobs/"))).await.unwrap();
+        let error = client.transaction(all_of(KeyRange::all())).await.unwrap_err();
+        assert_eq!(error.code(), ErrorCode::TooLarge, "{error}");
+        assert!(error.to_string().contains("more than 1000 keys"), "{error}");
     });
 }

@@ -153,13 +153,14 @@ fn compare(fields: &mut Fields<'_>, range: KeyRange) -> Result<Condition> {
             return Ok(Condition::every(range, property, relation, number.number()?));
         }
     }
-    // The value of a range is not compared: all of them would have to be read.
-    let is_key = range == KeyRange::key(range.start.clone());
-    if is_key && let Some((place, form)) = fields.take_bytes("value") {
-        let (relation, value) = relation(&place)?;
-        return Ok(Condition::Value { key: range.start, relation, value: value.bytes(form)? });
-    }
-    Err(fields.lacking())
+    let (place, form) = fields.take_bytes("value").ok_or_else(|| fields.lacking())?;
+    let (relation, value) = relation(&place)?;
+    let value = value.bytes(form)?;
+    Ok(if range == KeyRange::key(range.start.clone()) {
+        Condition::Value { key: range.start, relation, value }
+    } else {
+        Condition::every_value(range, relation, value)
+    })
 }
 
 /// `7` is equal to 7, `{"<": 7}` is less.
@@ -228,6 +229,9 @@ mod tests {
         ];
         assert_eq!(read(text), Ok(expected));
         assert_eq!(read(r#"{"del": {"key": "k"}}"#), Ok(vec![Operation::delete("k")]));
+        let all_done = Condition::every_value(KeyRange::prefix("p"), Relation::Equal, "done");
+        let text = r#"{"require": {"prefix": "p", "value": "done"}}"#;
+        assert_eq!(read(text), Ok(vec![Operation::Require(all_done)]));
     }
 
     #[test]
@@ -274,7 +278,7 @@ mod tests {
                 ".if[0].version: found",
                 "`<` or `>`",
             ),
-            (r#"{"if": [{"prefix": "k", "value": "v"}]}"#, ".if[0]: found", "`mod_revision`"),
+            (r#"{"if": [{"prefix": "k"}]}"#, ".if[0]: found", "`mod_revision`"),
             (
                 r#"{"if": [{"key": "k", "value": "v", "version": 1}]}"#,
                 ".if[0].value: found",

@@ -42,19 +42,22 @@ impl<'a> Named<'a> {
 fn key_of<'a>(condition: &ConditionRef<'a>) -> &'a [u8] {
     match *condition {
         Condition::Value { key, .. } => key,
-        Condition::Number { start, .. } => start,
+        Condition::Values { start, .. } | Condition::Number { start, .. } => start,
         Condition::Holds { lock, .. } => lock,
     }
 }
 
 fn asks(condition: &ConditionRef<'_>) -> String {
+    let within = |start, end| reach(start, end).map_or_else(String::new, |reach| reach + ", ");
     match *condition {
         Condition::Value { relation, value, .. } => {
             format!("value {} {} bytes", relation.sign(), value.len())
         }
+        Condition::Values { start, end, relation, value } => {
+            format!("{}value {} {} bytes", within(start, end), relation.sign(), value.len())
+        }
         Condition::Number { start, end, property, relation, number } => {
-            let reach = reach(start, end).map_or_else(String::new, |reach| format!("{reach}, "));
-            format!("{reach}{} {} {number}", property.name(), relation.sign())
+            format!("{}{} {} {number}", within(start, end), property.name(), relation.sign())
         }
         Condition::Holds { token, .. } => format!("held under token {token}"),
     }

@@ -215,7 +215,9 @@ fn of_operation(
         Operation::If { .. } => None,
         Operation::Condition(condition) | Operation::Require { condition, .. } => match condition {
             Condition::Value { key, .. } => refused(Demand::key(Verb::Read, key)),
-            Condition::Number { start, end, .. } => refused(Demand::keys(Verb::Read, start, end)),
+            Condition::Values { start, end, .. } | Condition::Number { start, end, .. } => {
+                refused(Demand::keys(Verb::Read, start, end))
+            }
             Condition::Holds { lock, .. } => refused(Demand::lock(Verb::Read, lock)),
         },
         Operation::Put { key, .. } | Operation::Advance { key, .. } => {
