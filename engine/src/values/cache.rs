@@ -6,9 +6,9 @@
 //! Invariant: what is found was read in the life of its slot that is asked for. Lives are told apart by their salts, see
 //! [`crate::segment::recent::RecentFrames::life`].
 
-use std::hash::{BuildHasherDefault, DefaultHasher};
+use std::hash::{BuildHasherDefault, Hasher};
+use std::sync::Arc;
 
-use bytes::Bytes;
 use quick_cache::sync::{Cache, DefaultLifecycle};
 use quick_cache::{OptionsBuilder, Weighter};
 
@@ -28,13 +28,36 @@ const SHARDS_MIN: usize = 16;
 /// others.
 const KEPT_BYTES_MAX: usize = 256 << 10;
 
-type Hasher = BuildHasherDefault<DefaultHasher>;
+/// Spreads locations by one multiplication. No client chooses them, so the hash need not withstand anybody.
+#[derive(Default)]
+struct Spread(u64);
+
+impl Hasher for Spread {
+    fn write(&mut self, bytes: &[u8]) {
+        for byte in bytes {
+            self.write_u64((*byte).into());
+        }
+    }
+
+    #[inline]
+    fn write_u64(&mut self, word: u64) {
+        // 2^64 by the golden ratio. The upper half of a product is the better one, and tables look at both ends.
+        let product = (self.0 ^ word).wrapping_mul(0x9E37_79B9_7F4A_7C15);
+        self.0 = product ^ product >> 32;
+    }
+
+    #[inline]
+    fn finish(&self) -> u64 {
+        self.0
+    }
+}
 
 /// Key and value as they lie in the log.
 #[derive(Clone, Debug)]
 struct Kept {
     life: u64,
-    bytes: Bytes,
+    /// Behind the count of their references: one miss of the processor's caches brings both.
+    bytes: Arc<[u8]>,
 }
 
 #[derive(Clone, Debug)]
@@ -50,7 +73,7 @@ impl Weighter<Location, Kept> for BytesHeld {
 #[derive(Debug)]
 pub(crate) struct ValueCache {
     /// None where nothing is to be kept.
-    kept: Option<Cache<Location, Kept, BytesHeld, Hasher>>,
+    kept: Option<Cache<Location, Kept, BytesHeld, BuildHasherDefault<Spread>>>,
     /// Longer ones, key included, are not kept.
     kept_bytes_max: usize,
 }
@@ -64,14 +87,14 @@ impl ValueCache {
             .weight_capacity(bytes_max as u64)
             .build()
             .expect("both capacities are given");
-        let (hasher, lifecycle) = (Hasher::default(), DefaultLifecycle::default());
+        let (hasher, lifecycle) = (BuildHasherDefault::default(), DefaultLifecycle::default());
         let make = || Cache::with_options(options, BytesHeld, hasher, lifecycle);
         let kept_bytes_max = KEPT_BYTES_MAX.min(bytes_max / SHARDS_MIN / 4);
         ValueCache { kept: (bytes_max > 0).then(make), kept_bytes_max }
     }
 
     /// Key and value at a location in this life of its slot.
-    pub(crate) fn get(&self, location: Location, life: u64) -> Option<Bytes> {
+    pub(crate) fn get(&self, location: Location, life: u64) -> Option<Arc<[u8]>> {
         let kept = self.kept.as_ref()?.get(&location)?;
         (kept.life == life || mutant::is(Mutant::CacheAcrossLives)).then_some(kept.bytes)
     }
@@ -94,6 +117,8 @@ impl ValueCache {
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+
     use super::*;
 
     #[test]

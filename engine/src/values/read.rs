@@ -53,7 +53,7 @@ impl Reader {
     pub fn recent(&self, wanted: &Wanted) -> Option<Bytes> {
         let bytes = match self.look(wanted.location, wanted.bytes()) {
             Found::InFrame(cached) => cached.frame.slice(cached.start, wanted.bytes()),
-            Found::Kept(bytes) => bytes,
+            Found::Kept(bytes) => Bytes::from_owner(bytes),
             Found::Nothing => return None,
         };
         wanted.take_from(&bytes).ok()
@@ -105,7 +105,7 @@ impl Reader {
 /// Where in memory the bytes at a location are.
 enum Found {
     InFrame(Cached),
-    Kept(Bytes),
+    Kept(Arc<[u8]>),
     Nothing,
 }
 
