@@ -35,6 +35,7 @@ mod warm;
 pub use build::{Builder, Run};
 pub use range::Range;
 pub use remains::Remains;
+pub use warm::Hint;
 
 use fences::Fences;
 use leaf::Leaf;
@@ -75,17 +76,29 @@ impl<V: Clone> Tree<V> {
         self.root.get(key)
     }
 
-    /// Loads what searches for these keys will read, for a caller that is about to look for or change all of them.
+    /// The same without a search, if the key is where the hint says.
+    #[inline]
+    pub fn get_hinted(&self, key: &[u8], hint: Hint) -> Option<&V> {
+        hint.0.and_then(|path| self.root.follow(&path, key)).or_else(|| self.get(key))
+    }
+
+    /// Searches these keys and loads their items, for a caller that is about to look at or change all of them. A hint for each.
     ///
     /// A search in a tree much larger than the caches waits for memory several times over; those of many keys can wait
     /// together.
-    pub fn warm(&self, keys: &[&[u8]]) {
-        warm::warm(&self.root, keys);
+    pub fn warm(&self, keys: &[&[u8]]) -> Vec<Hint> {
+        warm::warm(&self.root, keys)
     }
 
     /// The value of a key, to be changed. Copies the nodes on its path that a view shares, and none if it is absent.
     pub fn get_mut(&mut self, key: &[u8]) -> Option<&mut V> {
-        let path = self.root.find(key)?;
+        self.get_mut_hinted(key, Hint::NONE)
+    }
+
+    /// The same without a search, if the key is where the hint says.
+    pub fn get_mut_hinted(&mut self, key: &[u8], hint: Hint) -> Option<&mut V> {
+        let hinted = hint.0.filter(|path| self.root.follow(path, key).is_some());
+        let path = hinted.or_else(|| self.root.find(key))?;
         Some(self.root.value_mut(&path))
     }
 

@@ -6,6 +6,7 @@
 
 use bytes::Bytes;
 use engine::Reader;
+use engine::tree::Hint;
 use protocol::{
     Error, ErrorCode, HistoryReply, Item, ItemRef, KeyChange, KeyRange, LockHolder, Moment,
     RangeItem, RangeReply, ReaderPlace, Response, Scan, Watch,
@@ -39,6 +40,8 @@ pub enum Query {
         key: Bytes,
         /// As it was then.
         revision: u64,
+        /// Where the key probably is.
+        hint: Hint,
     },
     /// One page of keys.
     Scan(Scan),
@@ -99,6 +102,13 @@ pub enum Looked {
     Waits(Watch),
 }
 
+impl Query {
+    /// For one key as it was at a revision.
+    pub fn get(key: Bytes, revision: u64) -> Query {
+        Query::Get { key, revision, hint: Hint::NONE }
+    }
+}
+
 /// What reads look at: the state, and the values that are in memory.
 #[derive(Clone, Copy)]
 pub struct View<'a> {
@@ -122,7 +132,9 @@ impl View<'_> {
             }));
         }
         let looked = match query {
-            Query::Get { key, revision } => self.answer_get(request_id, key, *revision, wire),
+            Query::Get { key, revision, hint } => {
+                self.answer_get(request_id, (key, *hint), *revision, wire)
+            }
             Query::Scan(scan) if scan.keys_only => self.answer_keys(request_id, scan, wire),
             Query::Scan(scan) => self.answer_scan(scan),
             Query::Count(count) => self.answer_count(count),
@@ -168,12 +180,12 @@ impl View<'_> {
     fn answer_get(
         &self,
         request_id: u64,
-        key: &[u8],
+        (key, hint): (&[u8], Hint),
         revision: u64,
         wire: &mut impl Wire,
     ) -> Result<Looked, RevisionError> {
         let revision = self.state.readable(revision)?;
-        let item = self.state.get_at(key, revision);
+        let item = self.state.get_hinted(key, hint, revision);
         let revision = revision + u64::from(mutant::is(Mutant::ReadPostdated));
         let Some(item) = item else {
             wire.got(request_id, revision, None);
@@ -341,7 +353,7 @@ pub fn answer_exceeds(state: &State, query: &Query, bytes_max: usize) -> bool {
         left.is_some()
     };
     match query {
-        Query::Get { key, revision } => {
+        Query::Get { key, revision, .. } => {
             let item = state.readable(*revision).ok().and_then(|at| state.get_at(key, at));
             take(item.map_or(0, |item| item.value_bytes as usize));
         }

@@ -119,14 +119,12 @@ fn plan_into(request: Request, command: &mut Draft<'_>) -> Result<Plan, Error> {
         Request::ChangeMembers(change) => plan_members(command.guard, MembersAsk::Change(change))?,
         Request::Transfer { node } => plan_members(command.guard, MembersAsk::Transfer(node))?,
         Request::SessionKeepAlive { session } => Plan::KeepAlive { session },
-        Request::Get { consistency, key } => {
-            Plan::Read(Query::Get { key, revision: 0 }, consistency)
-        }
+        Request::Get { consistency, key } => Plan::Read(Query::get(key, 0), consistency),
         Request::Range { consistency, range, limit, keys_only } => {
             Plan::Read(Query::Scan(Scan { limit, keys_only, ..Scan::new(range) }), consistency)
         }
         Request::GetAt { consistency, revision, key } => {
-            Plan::Read(Query::Get { key, revision }, consistency)
+            Plan::Read(Query::get(key, revision), consistency)
         }
         Request::Scan(scan) => {
             let consistency = scan.consistency;

@@ -77,9 +77,9 @@ fn update(c: &mut Criterion) {
             let mut groups = keys.chunks(GROUP).cycle();
             b.iter(|| {
                 let keys = groups.next().expect("a cycle has no end");
-                tree.warm(&keys.iter().map(Key::as_slice).collect::<Vec<_>>());
-                for key in keys {
-                    change(&mut tree, key);
+                let hints = tree.warm(&keys.iter().map(Key::as_slice).collect::<Vec<_>>());
+                for (key, hint) in keys.iter().zip(hints) {
+                    tree.get_mut_hinted(key, hint).expect("the key is present")[0] += 1;
                 }
             });
         });

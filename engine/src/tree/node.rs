@@ -30,7 +30,23 @@ pub(super) enum Kind<V> {
 }
 
 /// Which place to take at each level, the leaf's own at the end.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Path([u8; HEIGHT_MAX]);
+
+impl Path {
+    /// To the first key.
+    pub(super) const FIRST: Path = Path([0; HEIGHT_MAX]);
+
+    #[inline]
+    pub(super) fn at(&self, level: usize) -> usize {
+        self.0[level].into()
+    }
+
+    #[inline]
+    pub(super) fn set(&mut self, level: usize, at: usize) {
+        self.0[level] = place(at);
+    }
+}
 
 impl<V> Clone for Node<V> {
     fn clone(&self) -> Node<V> {
@@ -102,10 +118,12 @@ impl<V> Node<V> {
     /// Reads a word of each of its cache lines; see [`super::warm`].
     #[inline]
     pub(super) fn touch(&self) -> usize {
-        match self.kind() {
-            Kind::Inner(inner) => inner.touch(),
-            Kind::Leaf(leaf) => leaf.touch(),
-        }
+        // How many own it lies in front of its heads, and is read before it is changed.
+        Arc::strong_count(&self.0)
+            ^ match self.kind() {
+                Kind::Inner(inner) => inner.touch(),
+                Kind::Leaf(leaf) => leaf.touch(),
+            }
     }
 
     pub(super) fn get(&self, key: &[u8]) -> Option<&V> {
@@ -122,7 +140,7 @@ impl<V> Node<V> {
 
     /// The way to a key that is present.
     pub(super) fn find(&self, key: &[u8]) -> Option<Path> {
-        let mut path = Path([0; HEIGHT_MAX]);
+        let mut path = Path::FIRST;
         let mut node = self;
         for step in &mut path.0 {
             match node.kind() {
@@ -134,6 +152,22 @@ impl<V> Node<V> {
                 Kind::Leaf(leaf) => {
                     *step = place(leaf.search(key).ok()?);
                     return Some(path);
+                }
+            }
+        }
+        unreachable!("higher than any tree");
+    }
+
+    /// The value at the end of a path, if there is one and it is that of this key.
+    #[inline]
+    pub(super) fn follow(&self, path: &Path, key: &[u8]) -> Option<&V> {
+        let mut node = self;
+        for at in path.0.into_iter().map(usize::from) {
+            match node.kind() {
+                Kind::Inner(inner) => node = inner.children().get(at)?,
+                Kind::Leaf(leaf) => {
+                    let item = leaf.items().get(at)?;
+                    return (item.key.as_slice() == key).then_some(&item.value);
                 }
             }
         }
@@ -284,6 +318,7 @@ pub(super) fn trim<T>(places: &mut Vec<T>) {
     }
 }
 
+#[inline]
 fn place(at: usize) -> u8 {
-    u8::try_from(at).expect("below the fanout")
+    u8::try_from(at).expect("at most the fanout")
 }

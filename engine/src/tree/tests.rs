@@ -197,8 +197,40 @@ fn keys_of_any_form_may_be_warmed() {
         let numbers = scattered(count).map(key);
         let others = [vec![], vec![0; 100], vec![255; 100], b"key".to_vec(), b"key-".to_vec()];
         let keys = numbers.chain(others).collect::<Vec<_>>();
-        pair.tree.warm(&keys.iter().map(Vec::as_slice).collect::<Vec<_>>());
-        pair.tree.warm(&[]);
+        let hints = pair.tree.warm(&keys.iter().map(Vec::as_slice).collect::<Vec<_>>());
+        assert_eq!(hints.len(), keys.len());
+        for (key, hint) in keys.iter().zip(hints) {
+            assert_eq!(pair.tree.get_hinted(key, hint), pair.tree.get(key));
+        }
+        assert_eq!(pair.tree.warm(&[]), []);
+    }
+}
+
+#[test]
+fn hints_lead_to_their_keys_and_mislead_nobody_after_the_tree_has_changed() {
+    let key = |number: u32| format!("{number:05}").into_bytes();
+    let mut tree = Tree::new();
+    for number in (0..20_000).step_by(2) {
+        tree.insert(&key(number), number);
+    }
+    let keys: Vec<_> = (0..20_000).step_by(2).map(key).collect();
+    let hints = tree.warm(&keys.iter().map(Vec::as_slice).collect::<Vec<_>>());
+    let leads = |(key, hint): &(&Vec<u8>, &Hint)| tree.root.follow(&hint.0.unwrap(), key).is_some();
+    assert!(keys.iter().zip(&hints).filter(leads).count() > keys.len() * 9 / 10);
+    // Keys come between them and go, until the tree is one leaf.
+    for kept in [1, 3, 1_000] {
+        for number in 0..20_000 {
+            if number % kept == 0 {
+                tree.insert(&key(number), number);
+            } else {
+                tree.remove(&key(number));
+            }
+        }
+        for (key, hint) in keys.iter().zip(&hints) {
+            let value = tree.get(key).copied();
+            assert_eq!(tree.get_hinted(key, *hint).copied(), value);
+            assert_eq!(tree.get_mut_hinted(key, *hint).copied(), value);
+        }
     }
 }
 

@@ -1,41 +1,51 @@
-//! Loading what searches will read, for many keys level by level: their misses of the caches overlap.
+//! Searches for many keys that go down level by level, so that their misses of the caches overlap.
 //!
 //! Safe Rust has no prefetch, so a word of each line is read, and the sum is given to nobody.
 
-use super::node::{Kind, Node};
+use super::node::{Kind, Node, Path};
 use std::hint::black_box;
 
 /// Keys that go down together. With half as many memory idles, and twice as many are hardly faster.
 const GROUP: usize = 16;
 
-pub(super) fn warm<V>(root: &Node<V>, keys: &[&[u8]]) {
-    for keys in keys.chunks(GROUP) {
-        let mut nodes = [root; GROUP];
-        let nodes = &mut nodes[..keys.len()];
-        read(nodes.iter().map(|node| node.touch()));
-        while descend(nodes, keys) {
-            read(nodes.iter().map(|node| node.touch()));
-        }
-        warm_items(nodes, keys);
-    }
+/// Where a key probably is. It is believed only if the key is there, so any hint may be given for any key at any time.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Hint(pub(super) Option<Path>);
+
+impl Hint {
+    /// The key is searched.
+    pub const NONE: Hint = Hint(None);
 }
 
-/// The places first, then all the reads: as many as are few instructions apart go on at once.
-fn warm_items<V>(leaves: &[&Node<V>], keys: &[&[u8]]) {
-    let mut places = [0; GROUP];
-    for ((place, leaf), key) in places.iter_mut().zip(leaves).zip(keys) {
-        *place = leaf.leaf().guess(key);
+pub(super) fn warm<V>(root: &Node<V>, keys: &[&[u8]]) -> Vec<Hint> {
+    let mut hints = Vec::with_capacity(keys.len());
+    for keys in keys.chunks(GROUP) {
+        let (mut nodes, mut paths) = ([root; GROUP], [Path::FIRST; GROUP]);
+        let (nodes, paths) = (&mut nodes[..keys.len()], &mut paths[..keys.len()]);
+        let mut level = 0;
+        while descend(nodes, keys, paths, level) {
+            read(nodes.iter().map(|node| node.touch()));
+            level += 1;
+        }
+        // The places first, then all the reads: as many as are few instructions apart go on at once.
+        for ((path, node), key) in paths.iter_mut().zip(&*nodes).zip(keys) {
+            path.set(level, node.leaf().guess(key));
+        }
+        read(nodes.iter().zip(&*paths).map(|(node, path)| node.leaf().touch_item(path.at(level))));
+        hints.extend(paths.iter().map(|path| Hint(Some(*path))));
     }
-    read(leaves.iter().zip(places).map(|(leaf, place)| leaf.leaf().touch_item(place)));
+    hints
 }
 
 /// Goes one level down with each key. False if these are leaves.
-fn descend<V>(nodes: &mut [&Node<V>], keys: &[&[u8]]) -> bool {
-    for (node, key) in nodes.iter_mut().zip(keys) {
+fn descend<V>(nodes: &mut [&Node<V>], keys: &[&[u8]], paths: &mut [Path], level: usize) -> bool {
+    for ((node, key), path) in nodes.iter_mut().zip(keys).zip(paths) {
         let Kind::Inner(inner) = node.kind() else {
             return false;
         };
-        *node = &inner.children()[inner.route(key)];
+        let at = inner.route(key);
+        path.set(level, at);
+        *node = &inner.children()[at];
     }
     true
 }

@@ -54,7 +54,8 @@ pub struct Conversation<W = Frames> {
     guard: Guard,
     /// Its login has ended while it was connected.
     pub(super) is_stranger: bool,
-    commands: BytesMut,
+    /// Room for the next commands.
+    pub(super) commands: BytesMut,
     inputs: Vec<Input>,
     answers: Vec<(ReplyTo, Answer)>,
     /// Linearizable reads of this wake-up: they share one ticket.
@@ -166,10 +167,12 @@ impl<W: Wire> Conversation<W> {
         self.guard.refresh(&self.shared);
         let user = self.guard.check_user();
         self.is_stranger = user.is_err();
-        if let Some(work) = work_that_can_wait(&request)
-            && self.is_crowded(work)
-        {
+        let work = work_that_can_wait(&request);
+        if work.is_some_and(|work| self.is_crowded(work)) {
             return self.refuse_one(Asked::of(header), overloaded());
+        }
+        if work != Some(Work::Read) {
+            self.guard.note_leader(&self.shared);
         }
         let valid = request.validate(&self.shared.limits).and(user);
         match valid.and_then(|()| plan(request, &self.guard, &mut self.commands)) {
@@ -440,7 +443,7 @@ impl<W: Wire> Conversation<W> {
         let end = self.unwritten_bytes_max().min(self.unwritten_bytes() + PORTION_BYTES);
         let shared = Arc::clone(&self.shared);
         let state = shared.state.read();
-        state.warm(self.confirmed.len(), self.confirmed.keys(PORTION_GETS));
+        self.confirmed.warm(&state, PORTION_GETS);
         while self.unwritten_bytes() < end
             && !self.is_unfinished
             && let Some(read) = self.confirmed.pop()
@@ -466,7 +469,7 @@ impl<W: Wire> Conversation<W> {
         }
         let is_known = state.applied_index() >= shared.known_from.load(Ordering::Relaxed);
         let is_there =
-            matches!(&read.query, Query::Get { key, revision: 0 } if state.get(key).is_some());
+            matches!(&read.query, Query::Get { key, revision: 0, .. } if state.get(key).is_some());
         // A watch says up to where it knows.
         if is_known || is_there || matches!(read.query, Query::Watch(_)) {
             return self.answer_from(&state, &read);

@@ -16,6 +16,9 @@ pub(super) const STALLS_MAX: u32 = 4;
 const PROGRESS_BYTES: usize = 10 << 10;
 /// An answered client keeps a buffer of up to this size for its next answers.
 const KEPT_OUTPUT_BYTES_MAX: usize = 256 << 10;
+/// The commands of requests that arrive together with so many bytes share their memory, in pieces of up to the second size.
+const BURST_BYTES_MIN: usize = 1 << 10;
+const COMMANDS_BYTES_MAX: usize = 32 << 10;
 
 /// The bytes of one client.
 #[derive(Debug)]
@@ -150,7 +153,12 @@ impl Conversation {
     /// Parses all whole frames and hands them on.
     pub(super) fn parse(&mut self) -> Result<(), protocol::FrameError> {
         let limits = self.shared.limits;
-        let mut result = Ok(());
+        let (mut result, arrived_bytes) = (Ok(()), self.wire.intake.buffer.len());
+        let is_burst = arrived_bytes >= BURST_BYTES_MIN;
+        if is_burst {
+            // A command is somewhat longer than its request.
+            self.commands = BytesMut::with_capacity(COMMANDS_BYTES_MAX.min(2 * arrived_bytes));
+        }
         while self.may_read() {
             match self.wire.intake.next(&limits, &self.share) {
                 Ok(Some(Arrived::Frame(frame))) => self.handle_frame(frame),
@@ -164,6 +172,10 @@ impl Conversation {
                 }
             }
             self.wire.sending = Progress::default();
+        }
+        if is_burst {
+            // A client that falls silent now keeps none of it.
+            self.commands = BytesMut::new();
         }
         self.wire.intake.make_room();
         self.hand_on();

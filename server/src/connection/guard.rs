@@ -57,6 +57,7 @@ impl Guard {
     }
 
     /// Takes the newest rights, if others have come.
+    #[inline]
     pub(super) fn refresh(&mut self, shared: &Shared) {
         let newest = Some(shared.rights_changes.load(Ordering::Acquire));
         if self.seen != newest || self.is_behind {
@@ -65,6 +66,10 @@ impl Guard {
             self.is_behind = !shared.knows_users(&state);
             self.refresh_from(&state);
         }
+    }
+
+    /// Looks who leads, before a command is checked.
+    pub(super) fn note_leader(&mut self, shared: &Shared) {
         self.leads = self.is_open() || shared.clients.is_led_by(shared.node);
     }
 
@@ -90,10 +95,13 @@ impl Guard {
     }
 
     /// Whether it has logged in, if that is asked for.
+    #[inline]
     pub(super) fn check_user(&self) -> Result<(), Error> {
-        if self.is_open() || self.user != 0 {
-            return Ok(());
-        }
+        if self.is_open() || self.user != 0 { Ok(()) } else { Err(self.not_logged_in()) }
+    }
+
+    #[cold]
+    fn not_logged_in(&self) -> Error {
         let message = match &self.caller {
             Caller::User { name, .. } => format!(
                 "the login of {name} no longer counts: the user, its password or its token has been changed; log in again"
@@ -102,10 +110,11 @@ impl Guard {
                 "this cluster has users: log in as one, or show the certificate of one".to_owned()
             }
         };
-        Err(Error::not_done(ErrorCode::Unauthenticated, message))
+        Error::not_done(ErrorCode::Unauthenticated, message)
     }
 
     /// Whether it may do this.
+    #[inline]
     pub fn check(&self, demand: &Demand<'_>) -> Result<(), Error> {
         self.check_user()?;
         if self.permits(demand) { Ok(()) } else { Err(self.refusal(Refused::of(demand))) }
@@ -185,12 +194,14 @@ impl Guard {
         })
     }
 
+    #[inline]
     fn permits(&self, demand: &Demand<'_>) -> bool {
         let may = |granted: &Arc<Granted>| granted.permits(demand);
         self.is_open || self.user == ADMINISTRATOR || self.granted.as_ref().is_some_and(may)
     }
 
     /// Says what its user has no right to, here and in the log.
+    #[cold]
     pub(super) fn refusal(&self, refused: Refused) -> Error {
         let name = self.caller.name();
         audit::refused(name, refused);

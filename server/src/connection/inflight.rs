@@ -8,6 +8,7 @@ use raft::Micros;
 
 use crate::edge::Closing;
 use crate::queries::{Fetch, Query};
+use crate::state_machine::State;
 
 /// What is remembered of a request until it is answered.
 #[derive(Clone, Copy, Debug)]
@@ -87,12 +88,18 @@ impl Confirmed {
         self.reads.front()
     }
 
-    /// The keys of the gets among the next so many.
-    pub(super) fn keys(&self, reads_max: usize) -> impl Iterator<Item = &[u8]> {
-        self.reads.iter().take(reads_max).filter_map(|read| {
+    /// Searches the keys of the gets among the next so many, all at once.
+    pub(super) fn warm(&mut self, state: &State, reads_max: usize) {
+        let keys = self.reads.iter().take(reads_max).filter_map(|read| {
             let Query::Get { key, .. } = &read.query else { return None };
             Some(&key[..])
-        })
+        });
+        let found = state.warm(self.len(), keys);
+        let hints = self.reads.iter_mut().filter_map(|read| {
+            let Query::Get { hint, .. } = &mut read.query else { return None };
+            Some(hint)
+        });
+        found.into_iter().zip(hints).for_each(|(found, hint)| *hint = found);
     }
 
     pub(super) fn push(&mut self, read: Read) {
@@ -232,7 +239,7 @@ mod tests {
         let asked = |request_id, bytes| Asked { request_id, bytes, kind: 0, since: Micros(0) };
         let mut inflight = Inflight::default();
         let first = inflight.enter(Slot::One(asked(7, 10)));
-        let query = Query::Get { key: Bytes::from_static(b"k"), revision: 0 };
+        let query = Query::get(Bytes::from_static(b"k"), 0);
         let read =
             |request_id, bytes| Read { asked: asked(request_id, bytes), query: query.clone() };
         let second = inflight.enter(Slot::Reads(vec![read(8, 2), read(9, 3)]));

@@ -6,6 +6,7 @@ use protocol::{Condition, KeyRange, Operation, Request};
 use crate::state_machine::OWN_KEYS;
 
 /// Ends ranges that begin before the cluster's own keys in front of them.
+#[inline]
 pub(super) fn leave_out_own_keys(request: &mut Request) {
     match request {
         Request::Range { range, .. }

@@ -371,14 +371,36 @@ impl<'a> EntryReader<'a> {
     /// Reads and checks a whole entry: lengths, forms, limits and value checksums.
     pub fn open(payload: &'a [u8]) -> Result<EntryReader<'a>, EntryError> {
         let entry = EntryReader::open_header(payload)?;
-        let mut reader = Reader::new(entry.commands);
-        for position in 0..entry.count {
-            check_command(&mut reader, position)?;
+        entry.check(|_| {}).map(|()| entry)
+    }
+
+    /// The same, with its commands: they are decoded once.
+    pub(super) fn decode(
+        payload: &'a [u8],
+    ) -> Result<(EntryReader<'a>, Vec<Decoded<'a>>), EntryError> {
+        let entry = EntryReader::open_header(payload)?;
+        let count_max = payload.len() / COMMAND_HEADER_BYTES;
+        let mut commands = Vec::with_capacity(count_max.min(entry.count as usize));
+        entry.check(|decoded| commands.push(decoded))?;
+        Ok((entry, commands))
+    }
+
+    /// Passes each command to `take` that is sound.
+    fn check(&self, mut take: impl FnMut(Decoded<'a>)) -> Result<(), EntryError> {
+        let mut reader = Reader::new(self.commands);
+        for position in 0..self.count {
+            let key_offset = self.next_key_offset(reader);
+            take(check_command(&mut reader, position, key_offset)?);
         }
         match reader.remaining() {
-            0 => Ok(entry),
+            0 => Ok(()),
             bytes => Err(EntryError::Trailing { bytes }),
         }
+    }
+
+    /// Where in the payload the key lies of the command at which `reader` stands.
+    fn next_key_offset(&self, reader: Reader<'_>) -> usize {
+        ENTRY_HEADER_BYTES + self.commands.len() - reader.remaining() + COMMAND_HEADER_BYTES
     }
 
     fn open_header(payload: &'a [u8]) -> Result<EntryReader<'a>, EntryError> {
@@ -416,10 +438,9 @@ impl<'a> EntryReader<'a> {
 
     /// The commands, in order.
     pub fn commands(&self) -> impl Iterator<Item = Decoded<'a>> + use<'a> {
-        let mut reader = Reader::new(self.commands);
-        let bytes = ENTRY_HEADER_BYTES + self.commands.len();
+        let (entry, mut reader) = (*self, Reader::new(self.commands));
         let next = move |_| {
-            let key_offset = bytes - reader.remaining() + COMMAND_HEADER_BYTES;
+            let key_offset = entry.next_key_offset(reader);
             decode_command(&mut reader, key_offset).expect("open has checked every command")
         };
         (0..self.count).map(next)
@@ -599,12 +620,14 @@ impl<'a> Parts<'a> {
         }
     }
 
+    #[inline]
     fn encoded_bytes(&self) -> usize {
         let parts = self.key.len() + self.value.len() + self.appendix.len();
         (COMMAND_HEADER_BYTES + parts).next_multiple_of(COMMAND_ALIGN_BYTES)
     }
 
     /// `None` for an unknown kind or variant.
+    #[inline]
     fn to_command(&self) -> Option<CommandRef<'a>> {
         let Parts { argument, key, value, appendix, .. } = *self;
         let command = match (self.kind, self.variant) {
@@ -676,9 +699,14 @@ fn eight_bytes(number: &mut [u8; 16], value: u64) -> &[u8] {
 }
 
 /// Decodes and checks the next command.
-fn check_command(reader: &mut Reader<'_>, position: u32) -> Result<(), EntryError> {
+#[inline]
+fn check_command<'a>(
+    reader: &mut Reader<'a>,
+    position: u32,
+    key_offset: usize,
+) -> Result<Decoded<'a>, EntryError> {
     let wrong_length = EntryError::Length { position };
-    let Sent { parts, origin, value_checksum, .. } = decode_parts(reader).ok_or(wrong_length)?;
+    let Sent { parts, origin, user, value_checksum } = decode_parts(reader).ok_or(wrong_length)?;
     let form = EntryError::Form { position, kind: parts.kind, variant: parts.variant };
     let command = parts.to_command().filter(|command| parts.is_canonical(command)).ok_or(form)?;
     command.check(origin).map_err(|source| EntryError::Limit { position, source })?;
@@ -691,7 +719,8 @@ fn check_command(reader: &mut Reader<'_>, position: u32) -> Result<(), EntryErro
             return Err(EntryError::NotFirst { position });
         }
     }
-    verify_value(position, parts.value, value_checksum)
+    verify_value(position, parts.value, value_checksum)?;
+    Ok(Decoded { origin, user, command, value_checksum, key_offset })
 }
 
 /// The kind, the variant and the length of the next command.
@@ -708,9 +737,9 @@ fn is_value_compared(kind: u8, variant: u8) -> bool {
 /// Reads and checks one command as [`encode_command`] wrote it elsewhere.
 pub fn open_command(encoded: &[u8]) -> Result<Decoded<'_>, EntryError> {
     let mut reader = Reader::new(encoded);
-    check_command(&mut reader, 0)?;
+    let decoded = check_command(&mut reader, 0, 0)?;
     match reader.remaining() {
-        0 => Ok(decode_command(&mut Reader::new(encoded), 0).expect("it has just been checked")),
+        0 => Ok(decoded),
         bytes => Err(EntryError::Trailing { bytes }),
     }
 }
@@ -730,6 +759,7 @@ struct Sent<'a> {
 }
 
 /// `None` when the lengths contradict each other or the padding is not zero.
+#[inline]
 fn decode_parts<'a>(reader: &mut Reader<'a>) -> Option<Sent<'a>> {
     let mut command = *reader;
     let bytes = command.u32()? as usize;

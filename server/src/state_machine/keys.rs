@@ -11,7 +11,7 @@ use super::mortal::Mortal;
 use super::snapshot::records;
 use super::value::ValueRef;
 use engine::Location;
-use engine::tree::{self, Range, Tree};
+use engine::tree::{self, Hint, Range, Tree};
 use protocol::End;
 use std::{fmt, mem};
 
@@ -266,8 +266,8 @@ impl Keys {
         self.tree.clone()
     }
 
-    pub(super) fn warm(&self, keys: &[&[u8]]) {
-        self.tree.warm(keys);
+    pub(super) fn warm(&self, keys: &[&[u8]]) -> Vec<Hint> {
+        self.tree.warm(keys)
     }
 
     pub(super) fn mortal(&self) -> &Mortal {
@@ -284,6 +284,10 @@ impl Keys {
 
     pub(super) fn item(&self, key: &[u8]) -> Option<&Item> {
         self.tree.get(key)
+    }
+
+    pub(super) fn item_hinted(&self, key: &[u8], hint: Hint) -> Option<&Item> {
+        self.tree.get_hinted(key, hint)
     }
 
     /// 0 when the key does not exist.
@@ -324,11 +328,11 @@ impl Keys {
     /// Sets a key by the change at this revision and place. Returns what it was before and what it is now.
     pub(super) fn put(
         &mut self,
-        key: &[u8],
+        (key, hint): (&[u8], Hint),
         at: (u64, u64),
         value: NewValue<'_>,
     ) -> (Option<Item>, Item) {
-        let item = self.tree.get_mut(key);
+        let item = self.tree.get_mut_hinted(key, hint);
         let after = Item::set(item.as_deref(), at, value);
         self.pass.changed(key, self.totals.replace(key, item.as_deref(), Some(&after)));
         let end = item.as_ref().map_or(0, |item| item.end);

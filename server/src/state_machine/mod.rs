@@ -81,6 +81,7 @@ use crate::mutant::{self, Mutant};
 use bytes::Bytes;
 use changes::Change;
 use command::LockNames;
+use engine::tree::Hint;
 use engine::{Location, Wanted};
 use hash::{Domain, ItemHash};
 use history::History;
@@ -213,8 +214,8 @@ impl State {
         out: &mut Vec<Applied>,
     ) -> Result<Progress, ApplyError> {
         assert_eq!(index, self.applied_index + 1, "entries are applied in order, none left out");
-        let entry =
-            EntryReader::open(source.payload).map_err(|source| ApplyError { index, source })?;
+        let (entry, commands) =
+            EntryReader::decode(source.payload).map_err(|source| ApplyError { index, source })?;
         let first = out.len();
         let mut begun = if let Some(begun) = self.begun.take() {
             begun
@@ -223,10 +224,17 @@ impl State {
             Begun::default()
         };
         out.append(&mut begun.outcomes);
-        for (position, decoded) in (0..).zip(entry.commands()).skip(begun.commands as usize) {
+        let commands = &commands[begun.commands as usize..];
+        let keys = commands.iter().filter_map(|decoded| Some(decoded.command.change()?.0));
+        let mut hints = self.warm(commands.len(), keys).into_iter();
+        for (position, decoded) in (begun.commands..).zip(commands) {
             let Origin { session, sequence, .. } = decoded.origin;
-            let outcome =
-                if portion.is_spent() { None } else { self.execute(&decoded, source, portion) };
+            let hint = decoded.command.change().and_then(|_| hints.next()).unwrap_or(Hint::NONE);
+            let outcome = if portion.is_spent() {
+                None
+            } else {
+                self.execute(decoded, hint, source, portion)
+            };
             let Some(outcome) = outcome else {
                 self.begun = Some(Begun { commands: position, outcomes: out.split_off(first) });
                 return Ok(Progress::Part);
@@ -263,16 +271,16 @@ impl State {
         if mutant::is(Mutant::LocalPlaceInState) {
             self.time_ms += u64::from(place.slot());
         }
-        let keys = entry.commands().filter_map(|decoded| Some(decoded.command.change()?.0));
-        self.warm(entry.count() as usize, keys);
         Ok(())
     }
 
-    /// Loads what so many requests will look for, all at once, where the index is larger than the caches.
-    pub fn warm<'a>(&self, requests: usize, keys: impl Iterator<Item = &'a [u8]>) {
-        if requests >= WARM_REQUESTS_MIN && self.store.keys.len() >= WARM_KEYS_MIN {
-            self.store.keys.warm(&keys.collect::<SmallVec<[_; 64]>>());
+    /// Searches the keys of so many requests all at once, where the index is larger than the caches. A hint for each key, or
+    /// none at all.
+    pub fn warm<'a>(&self, requests: usize, keys: impl Iterator<Item = &'a [u8]>) -> Vec<Hint> {
+        if requests < WARM_REQUESTS_MIN || self.store.keys.len() < WARM_KEYS_MIN {
+            return Vec::new();
         }
+        self.store.keys.warm(&keys.collect::<SmallVec<[_; 64]>>())
     }
 
     /// The index of the last applied entry, 0 before the first.
@@ -366,7 +374,12 @@ impl State {
     ///
     /// Requires: it is [readable](State::readable).
     pub fn get_at(&self, key: &[u8], revision: u64) -> Option<ItemRef<'_>> {
-        self.store.get_at(key, revision)
+        self.get_hinted(key, Hint::NONE, revision)
+    }
+
+    /// The same with what [`State::warm`] has found.
+    pub fn get_hinted(&self, key: &[u8], hint: Hint, revision: u64) -> Option<ItemRef<'_>> {
+        self.store.get_at(key, hint, revision)
     }
 
     /// What the keys of a range held at a revision, in either order. One that was absent then may come, too, and each says what
@@ -590,11 +603,12 @@ impl State {
     fn execute(
         &mut self,
         decoded: &Decoded<'_>,
+        hint: Hint,
         source: &Source<'_>,
         portion: &mut Portion,
     ) -> Option<Outcome> {
         if decoded.command.has_window() {
-            return self.execute_once(decoded, source, portion);
+            return self.execute_once(decoded, hint, source, portion);
         }
         let refused = self.refused_sender(decoded).or_else(|| self.refused(decoded));
         if let Some(refused) = refused {
@@ -648,6 +662,7 @@ impl State {
     fn execute_once(
         &mut self,
         decoded: &Decoded<'_>,
+        hint: Hint,
         source: &Source<'_>,
         portion: &mut Portion,
     ) -> Option<Outcome> {
@@ -659,7 +674,7 @@ impl State {
         if origin.session == 0 {
             return match self.refused(decoded) {
                 Some(refused) => Some(Outcome::Forbidden(refused)),
-                None => self.perform(decoded, source, portion),
+                None => self.perform(decoded, hint, source, portion),
             };
         }
         // The first release remembers nothing of a request.
@@ -678,7 +693,7 @@ impl State {
                 if let Some(refused) = self.refused(decoded) {
                     return Some(Outcome::Forbidden(refused));
                 }
-                let outcome = self.perform(decoded, source, portion)?;
+                let outcome = self.perform(decoded, hint, source, portion)?;
                 self.sessions.record(origin, Answer { outcome, fingerprint });
                 Some(outcome)
             }
@@ -707,7 +722,7 @@ impl State {
         } else {
             origin.session
         };
-        (!rights.may_use(user, self.owner_of(session))).then_some(Refused::Session)
+        (session != 0 && !rights.may_use(user, self.owner_of(session))).then_some(Refused::Session)
     }
 
     /// The user who has opened a session; 0 if nobody had to say who he is, or there is no such session.
@@ -720,8 +735,11 @@ impl State {
         let rights = self.asked_rights(decoded)?;
         let Decoded { user, command, .. } = *decoded;
         let refused = command.refused(|demand| rights.permits(user, demand));
+        if refused.is_some() || !matches!(command, CommandRef::Transaction { .. }) {
+            return refused;
+        }
         let is_others = |session| !rights.may_use(user, self.owner_of(session));
-        refused.or_else(|| command.ends_of_keys().any(is_others).then_some(Refused::Session))
+        command.ends_of_keys().any(is_others).then_some(Refused::Session)
     }
 
     /// What a command changes now is stamped so.
@@ -732,13 +750,14 @@ impl State {
     fn perform(
         &mut self,
         decoded: &Decoded<'_>,
+        hint: Hint,
         source: &Source<'_>,
         portion: &mut Portion,
     ) -> Option<Outcome> {
         let (Origin { session, sequence, .. }, stamp) = (decoded.origin, self.stamp(decoded));
         let new_value = |value| source.new_value(decoded.key_offset, value, decoded.value_checksum);
         let outcome = match decoded.command {
-            CommandRef::Put { key, value } => self.put(key, new_value(value), stamp),
+            CommandRef::Put { key, value } => self.put(key, hint, new_value(value), stamp),
             CommandRef::Delete { key } => self.delete(key, stamp),
             CommandRef::DeleteRange { start, end } => {
                 let deleted = self.remove(Doomed::Range(start, end), stamp, portion)?;
@@ -748,7 +767,7 @@ impl State {
                 let swapped = transaction::is_as_expected(&self.store.keys, key, expect, source);
                 if swapped {
                     match value {
-                        Some(value) => self.put(key, new_value(value), stamp),
+                        Some(value) => self.put(key, hint, new_value(value), stamp),
                         None => self.delete(key, stamp),
                     };
                 }
@@ -776,9 +795,9 @@ impl State {
         Some(outcome)
     }
 
-    fn put(&mut self, key: &[u8], value: NewValue<'_>, stamp: Stamp) -> Outcome {
+    fn put(&mut self, key: &[u8], hint: Hint, value: NewValue<'_>, stamp: Stamp) -> Outcome {
         let mut edit = self.store.edit(stamp);
-        edit.put(key, value);
+        edit.put(key, hint, value);
         Outcome::Put { revision: edit.finish() }
     }
 

@@ -172,6 +172,7 @@ impl Granted {
     }
 
     /// Whether the user may do this.
+    #[inline]
     pub fn permits(&self, Demand { verb, target }: &Demand<'_>) -> bool {
         let (keys, locks) = match verb {
             _ if self.is_admin => return true,

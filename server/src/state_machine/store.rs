@@ -11,6 +11,7 @@ use super::keys::{Doomed, Keys, Remains};
 use super::rights::{OWN_KEYS, Rights};
 use crate::mutant::{self, Mutant};
 use engine::Location;
+use engine::tree::Hint;
 use protocol::Moment;
 use std::sync::{Arc, OnceLock};
 use std::{iter, mem};
@@ -155,8 +156,8 @@ impl Store {
     /// What a key held at a revision.
     ///
     /// Requires: the revision is readable.
-    pub(super) fn get_at(&self, key: &[u8], revision: u64) -> Option<ItemRef<'_>> {
-        let newest = self.keys.item(key);
+    pub(super) fn get_at(&self, key: &[u8], hint: Hint, revision: u64) -> Option<ItemRef<'_>> {
+        let newest = self.keys.item_hinted(key, hint);
         match &self.history {
             Some(history) if revision < self.revision => {
                 history.as_of(key, newest, revision.into()).0
@@ -243,9 +244,9 @@ pub(super) struct Edit<'a> {
 }
 
 impl Edit<'_> {
-    pub(super) fn put(&mut self, key: &[u8], value: NewValue<'_>) {
+    pub(super) fn put(&mut self, key: &[u8], hint: Hint, value: NewValue<'_>) {
         self.note_own(key);
-        let (before, after) = self.store.keys.put(key, self.next_place(), value);
+        let (before, after) = self.store.keys.put((key, hint), self.next_place(), value);
         if let Some(history) = &mut self.store.history {
             history.add(key, before, after);
         }

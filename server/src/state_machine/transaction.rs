@@ -18,6 +18,7 @@ use super::session::Sessions;
 use super::store::Edit;
 use super::{Source, State};
 use crate::mutant::{self, Mutant};
+use engine::tree::Hint;
 use protocol::{
     Condition, Life, Property, Relation, SEQUENTIAL_DIGITS, TRANSACTION_KEYS_MAX,
     TRANSACTION_RANGE_VALUES_MAX,
@@ -261,7 +262,7 @@ impl Run<'_> {
             return Err(Failed { number, why: Undone::SessionUnknown });
         }
         let value = self.source.new_value(placed.key_offset, value, placed.value_checksum);
-        self.edit.put(key, NewValue { end: Some(life.end(self.edit.ms())), ..value });
+        self.edit.put(key, Hint::NONE, NewValue { end: Some(life.end(self.edit.ms())), ..value });
         Ok(())
     }
 
@@ -275,6 +276,6 @@ impl Run<'_> {
         let text = number.to_string();
         let (value, checksum) = (text.as_bytes(), crc32fast::hash(text.as_bytes()));
         let value = self.source.new_value(placed.key_offset, value, checksum);
-        self.edit.put(key, NewValue { end: None, ..value });
+        self.edit.put(key, Hint::NONE, NewValue { end: None, ..value });
     }
 }

@@ -1,7 +1,9 @@
 //! Transactions as programs use them.
 
 use bytes::Bytes;
-use client::{Client, Condition, ErrorCode, KeyRange, Life, Operation, OperationResult, Scan};
+use client::{
+    Client, Condition, ErrorCode, KeyRange, Life, Operation, OperationResult, Relation, Scan,
+};
 use tests::cluster::Cluster;
 
 use super::{run, three_nodes};
