@@ -140,7 +140,7 @@ pub async fn mind(files: Vec<PathBuf>, first_end: FirstEnd, clock: Clock) {
             let age = certificate.age(now);
             if !matches!(age, Age::Good { .. }) && told != today {
                 tells = true;
-                tracing::warn!(file = %file.display(), "a certificate that {age}: put another one in its place, which needs no restart");
+                tracing::warn!(file = %file.display(), intermediate = certificate.is_authority, "a certificate that {age}: put another one in its place, which needs no restart");
             }
         }
         if tells {
@@ -150,9 +150,14 @@ pub async fn mind(files: Vec<PathBuf>, first_end: FirstEnd, clock: Clock) {
     }
 }
 
-/// The files that hold a certificate, each with its own.
+/// All certificates of the files that can be read, each with its file: a chain holds no longer than any of its links.
 fn readable(files: &[PathBuf]) -> Vec<(PathBuf, Certificate)> {
-    files.iter().filter_map(|file| Some((file.clone(), Certificate::read(file).ok()?))).collect()
+    let mut all = Vec::new();
+    for file in files {
+        let chain = Certificate::read_all(file).unwrap_or_default();
+        all.extend(chain.into_iter().map(|certificate| (file.clone(), certificate)));
+    }
+    all
 }
 
 fn name_of(name: &GeneralName<'_>) -> Option<String> {
@@ -187,5 +192,19 @@ mod tests {
         let made = rcgen::generate_simple_self_signed(["node".to_owned()]).unwrap();
         std::fs::write(&files[1], made.cert.pem()).unwrap();
         assert_eq!(readable(&files), [(files[1].clone(), Certificate::read(&files[1]).unwrap())]);
+    }
+
+    /// An intermediate certificate ended and nobody got in, while the metric and the log knew only of the first in the file.
+    #[test]
+    fn intermediate_certificate_is_looked_at_too() {
+        let dir = tempfile::tempdir().unwrap();
+        let files = [dir.path().join("chain.pem")];
+        let made = rcgen::generate_simple_self_signed(["node".to_owned()]).unwrap();
+        let mut params = rcgen::CertificateParams::default();
+        params.not_after = rcgen::date_time_ymd(2020, 1, 1);
+        let ended = params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap();
+        std::fs::write(&files[0], [made.cert.pem(), ended.pem()].concat()).unwrap();
+        let first_end = readable(&files).iter().map(|(_, certificate)| certificate.ends).min();
+        assert_eq!(first_end, Some(1_577_836_800));
     }
 }

@@ -207,7 +207,8 @@ pub struct TlsConfig {
 }
 
 impl TlsConfig {
-    /// The files with what this node shows to others.
+    /// The files with what this node shows to others. Those of the authorities are not among them: a node trusts an
+    /// authority whatever its dates are, so one that has ended keeps nobody out.
     pub fn shown(&self) -> Vec<PathBuf> {
         let mut files = vec![self.identity.cert.clone(), self.peer_identity.cert.clone()];
         files.dedup();

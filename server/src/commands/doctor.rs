@@ -1,6 +1,6 @@
 //! `holdfast doctor`: whether a node can run well here.
 
-use std::path::PathBuf;
+use std::path::Path;
 
 use super::connect::{ConnectArgs, block_on};
 use super::outcome::{Exit, Failure};
@@ -83,25 +83,56 @@ pub(super) fn examine(loaded: &Loaded, connect: &ConnectArgs) -> Result<Vec<Find
 
 /// How long others take what this node shows.
 fn certificates(config: &NodeConfig) -> Vec<Finding> {
-    const ADVICE: &str = "put another one in its place: `holdfast cert node` makes it, and the node takes it without a restart";
     let files = config.tls.as_ref().map(TlsConfig::shown).unwrap_or_default();
-    let finding = |file: &PathBuf| {
-        let age = match Certificate::read(file) {
-            Ok(certificate) => certificate.age(Clock::start().wall_s()),
-            Err(error) => return Finding::bad("certificate", error.to_string(), ADVICE),
+    let now = Clock::start().wall_s();
+    files.iter().flat_map(|file| chain(file, now)).collect()
+}
+
+/// A finding for each certificate of the file, at a time in seconds since 1970.
+fn chain(file: &Path, now: i64) -> Vec<Finding> {
+    const ADVICE: &str = "put another one in its place: `holdfast cert node` makes it, and the node takes it without a restart";
+    const CHAIN_ADVICE: &str = "put the current chain of your authority in its place, which the node takes without a restart";
+    let finding = |(index, certificate): (usize, &Certificate)| {
+        let age = certificate.age(now);
+        let (text, advice) = if index == 0 {
+            (format!("{}: {age}", file.display()), ADVICE)
+        } else {
+            (format!("{}, certificate {}: {age}", file.display(), index + 1), CHAIN_ADVICE)
         };
-        let text = format!("{}: {age}", file.display());
         match age {
             Age::Good { .. } => Finding::ok("certificate", text),
-            Age::Due { .. } => Finding::warning("certificate", text, ADVICE),
-            Age::Early | Age::Ended => Finding::bad("certificate", text, ADVICE),
+            Age::Due { .. } => Finding::warning("certificate", text, advice),
+            Age::Early | Age::Ended => Finding::bad("certificate", text, advice),
         }
     };
-    files.iter().map(finding).collect()
+    match Certificate::read_all(file) {
+        Ok(certificates) => certificates.iter().enumerate().map(finding).collect(),
+        Err(error) => vec![Finding::bad("certificate", error.to_string(), ADVICE)],
+    }
 }
 
 /// Without settings nobody knows where to look.
 fn refused(mistakes: &Mistakes) -> Vec<Finding> {
     let advice = "`holdfast serve --help` lists all settings";
     mistakes.0.iter().map(|mistake| Finding::bad("settings", mistake.to_string(), advice)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Nobody got in since an intermediate certificate had ended, and `doctor` called the file ok.
+    #[test]
+    fn chain_with_a_certificate_that_has_ended_is_bad() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("chain.pem");
+        let made = rcgen::generate_simple_self_signed(["node".to_owned()]).unwrap();
+        let mut params = rcgen::CertificateParams::default();
+        params.not_after = rcgen::date_time_ymd(2020, 1, 1);
+        let ended = params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap();
+        std::fs::write(&file, [made.cert.pem(), ended.pem()].concat()).unwrap();
+        let findings = chain(&file, 1_700_000_000);
+        assert_eq!(finding::worst(&findings[..1]), Grade::Ok);
+        assert_eq!(finding::worst(&findings[1..]), Grade::Bad);
+    }
 }
