@@ -11,19 +11,23 @@ use crate::files::{FileError, certificates, wrong};
 use crate::problem::span;
 use crate::provider;
 
-/// Refuses a certificate that has ended or does not hold yet.
+/// Refuses a chain with a certificate that has ended or does not hold yet.
 pub(crate) fn check(file: &Path) -> Result<(), FileError> {
-    let chain = certificates(file)?;
-    match chain.first().and_then(|first| refusal(first, UnixTime::now())) {
-        Some(CertificateError::ExpiredContext { time, not_after }) => {
-            Err(wrong(file, format!("a certificate that ended {} ago", span(not_after, time))))
-        }
-        Some(CertificateError::NotValidYetContext { time, not_before }) => {
-            let begins = span(time, not_before);
-            Err(wrong(file, format!("a certificate that begins in {begins}; is the clock right?")))
-        }
-        _ => Ok(()),
+    let now = UnixTime::now();
+    for (index, certificate) in certificates(file)?.iter().enumerate() {
+        let what = if index == 0 { "a certificate" } else { "an intermediate certificate" };
+        let problem = match refusal(certificate, now) {
+            Some(CertificateError::ExpiredContext { time, not_after }) => {
+                format!("{what} that ended {} ago", span(not_after, time))
+            }
+            Some(CertificateError::NotValidYetContext { time, not_before }) => {
+                format!("{what} that begins in {}; is the clock right?", span(time, not_before))
+            }
+            _ => continue,
+        };
+        return Err(wrong(file, problem));
     }
+    Ok(())
 }
 
 /// Why a certificate is not taken by somebody who trusts nobody: its time is looked at first.

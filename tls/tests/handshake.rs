@@ -228,3 +228,25 @@ async fn certificate_that_holds_is_not_given_up_for_one_that_does_not() {
         call(&port, Some(&caller)).await.unwrap();
     }
 }
+
+/// Only the first certificate of the new file was looked at, and the one that had signed it had ended.
+#[tokio::test]
+async fn certificate_that_holds_is_not_given_up_for_a_chain_that_does_not() {
+    let ours = Authority::new();
+    let node = ours.sign("localhost", |_| {});
+    let (port, caller) = (port(&node, &Callers::Anyone), connector(&ours.ca(), None));
+    let key = KeyPair::generate().unwrap();
+    let mut params = CertificateParams::new(Vec::new()).unwrap();
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    params.distinguished_name.push(rcgen::DnType::CommonName, "intermediate");
+    params.not_after = date_time_ymd(2020, 1, 1);
+    let ended = params.signed_by(&key, &ours.issuer).unwrap().pem();
+    let between = Authority { dir: tempfile::tempdir().unwrap(), issuer: Issuer::new(params, key) };
+    let next = between.sign("localhost", |_| {});
+    fs::write(&node.cert, [fs::read_to_string(&next.cert).unwrap(), ended].concat()).unwrap();
+    fs::copy(&next.key, &node.key).unwrap();
+    tokio::time::pause();
+    tokio::time::advance(std::time::Duration::from_secs(2)).await;
+    tokio::time::resume();
+    call(&port, Some(&caller)).await.unwrap();
+}
