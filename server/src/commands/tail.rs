@@ -2,15 +2,17 @@
 
 use std::collections::VecDeque;
 use std::ffi::OsString;
-use std::ops::ControlFlow;
 use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
 use client::{Client, Event, Watch};
 use protocol::KeyRange;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::io::Errno;
 use serde_json::{Map, Value, json};
-use tokio::time::{Interval, MissedTickBehavior, interval};
+use tokio::task::yield_now;
+use tokio::time::{Interval, interval};
 
 use super::connect::{ConnectArgs, block_on, bytes_of, revision_arg, shown, word_parser};
 use super::events::{Follower, change};
@@ -21,6 +23,12 @@ use super::signals::{Signals, exit_of};
 
 /// How often the place of a reader is kept.
 const KEEP_EVERY: Duration = Duration::from_secs(1);
+
+/// A pipe that has room takes so much at once, without making the writer wait: `PIPE_BUF`.
+const PIECE_BYTES: usize = 4096;
+
+/// For how long room in stdout is waited for before signals and the place have their turn.
+const ROOM_WAIT: Timespec = Timespec { tv_sec: 0, tv_nsec: 50_000_000 };
 
 const LONG_ABOUT: &str = "\
 Writes every change of every key as lines of JSON, one for each revision, from the oldest to the newest, and goes on as \
@@ -120,6 +128,25 @@ struct Tail {
     place: Place,
 }
 
+/// What is seen to whenever something is waited for.
+struct Duties {
+    signals: Signals,
+    keeps: Interval,
+}
+
+/// Why no more is written, although there may be more.
+enum Stop {
+    /// A signal has asked for it, or nobody reads.
+    Asked(Exit),
+    Failed(Failure),
+}
+
+impl From<Failure> for Stop {
+    fn from(failure: Failure) -> Stop {
+        Stop::Failed(failure)
+    }
+}
+
 /// Up to where everything has arrived.
 struct Place {
     client: Client,
@@ -157,75 +184,91 @@ impl Tail {
     }
 
     async fn run(mut self) -> Result<Exit, Failure> {
+        let mut duties = Duties { signals: Signals::catch()?, keeps: interval(KEEP_EVERY) };
         let exit = tokio::select! {
-            // First, or what nobody has read would count as arrived.
             biased;
             () = reader_gone() => Exit::Done,
-            exit = self.write_all() => exit?,
+            written = self.write_all(&mut duties) => match written {
+                Ok(()) => Exit::Done,
+                Err(Stop::Asked(exit)) => exit,
+                Err(Stop::Failed(failure)) => return Err(failure),
+            },
         };
         self.place.keep().await?;
         Ok(exit)
     }
 
-    async fn write_all(&mut self) -> Result<Exit, Failure> {
-        let mut signals = Signals::catch()?;
-        let mut keeps = interval(KEEP_EVERY);
-        keeps.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    async fn write_all(&mut self, duties: &mut Duties) -> Result<(), Stop> {
         loop {
-            match self.next(&mut signals, &mut keeps).await? {
-                ControlFlow::Continue(revisions) if self.write(&revisions)? => {}
-                ControlFlow::Continue(_) => return Ok(Exit::Done),
-                ControlFlow::Break(exit) => return Ok(exit),
+            let revisions = duties.during(self.follower.next_whole(), &mut self.place).await??;
+            if !self.write(&revisions, duties).await? {
+                break;
             }
         }
-    }
-
-    /// The next revisions, while the place of those before is kept; or the end that a signal asks for.
-    async fn next(
-        &mut self,
-        signals: &mut Signals,
-        keeps: &mut Interval,
-    ) -> Result<ControlFlow<Exit, Vec<Vec<Event>>>, Failure> {
-        let mut next = pin!(self.follower.next_whole());
-        loop {
-            tokio::select! {
-                revisions = &mut next => return revisions.map(ControlFlow::Continue),
-                signal = signals.next() => return Ok(ControlFlow::Break(exit_of(signal.as_raw()))),
-                _ = keeps.tick() => match self.place.keep().await {
-                    // The next second is as good.
-                    Err(failure) if failure.exit == Exit::Unavailable => {}
-                    kept => kept?,
-                },
-            }
-        }
+        self.place.arrived(0);
+        Ok(())
     }
 
     /// Whether there is more to write.
-    fn write(&mut self, revisions: &[Vec<Event>]) -> Result<bool, Failure> {
+    async fn write(&mut self, revisions: &[Vec<Event>], duties: &mut Duties) -> Result<bool, Stop> {
         for events in revisions {
-            let line = line(events);
-            if !self.output.line(&line)? {
-                return Ok(false);
-            }
-            self.place.wrote(line.len() + 1, events.first().map_or(0, |event| event.revision));
+            self.write_line(line(events), duties).await?;
+            self.place.wrote(events.first().map_or(0, |event| event.revision));
             self.left -= 1;
             if self.left == 0 {
-                self.place.arrived(0);
                 return Ok(false);
             }
         }
-        self.place.wrote(0, self.follower.revision());
-        if revisions.is_empty() {
-            self.place.arrived(0);
-        }
+        self.place.wrote(self.follower.revision());
         Ok(!revisions.is_empty())
+    }
+
+    /// A signal cuts a line short only if it is longer than a piece and its reader does not go on.
+    async fn write_line(&mut self, mut text: String, duties: &mut Duties) -> Result<(), Stop> {
+        text.push('\n');
+        duties.during(yield_now(), &mut self.place).await?;
+        for piece in text.as_bytes().chunks(PIECE_BYTES) {
+            while !has_room() {
+                duties.during(yield_now(), &mut self.place).await?;
+            }
+            if !self.output.write(piece)? {
+                return Err(Stop::Asked(Exit::Done));
+            }
+            self.place.written += piece.len() as u64;
+        }
+        Ok(())
+    }
+}
+
+impl Duties {
+    /// Waits for something, while the place is kept and signals are heeded.
+    async fn during<T>(
+        &mut self,
+        awaited: impl Future<Output = T>,
+        place: &mut Place,
+    ) -> Result<T, Stop> {
+        let mut awaited = pin!(awaited);
+        loop {
+            tokio::select! {
+                biased;
+                signal = self.signals.next() => return Err(Stop::Asked(exit_of(signal.as_raw()))),
+                _ = self.keeps.tick() => {}
+                outcome = &mut awaited => return Ok(outcome),
+            }
+            match place.keep().await {
+                // The next second is as good.
+                Err(failure) if failure.exit == Exit::Unavailable => {}
+                kept => kept?,
+            }
+            // However long that took, the rest has a second now.
+            self.keeps.reset();
+        }
     }
 }
 
 impl Place {
-    /// With these bytes everything up to the revision is written.
-    fn wrote(&mut self, bytes: usize, revision: u64) {
-        self.written += bytes as u64;
+    /// With the bytes so far everything up to the revision is written.
+    fn wrote(&mut self, revision: u64) {
         self.under_way.push_back((self.written, revision));
     }
 
@@ -247,6 +290,13 @@ impl Place {
         }
         Ok(())
     }
+}
+
+/// Whether stdout takes a piece, now or in a moment. What is wrong with it is left for the write to find.
+fn has_room() -> bool {
+    let stdout = rustix::stdio::stdout();
+    let ready = poll(&mut [PollFd::new(&stdout, PollFlags::OUT)], Some(&ROOM_WAIT));
+    ready != Ok(0) && ready != Err(Errno::INTR)
 }
 
 fn line(events: &[Event]) -> String {

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use server::clock::Clock;
 
 use crate::history::node_with_history;
-use crate::support::{Node, Process};
+use crate::support::{Node, Process, run_with_input};
 
 #[test]
 fn watch_tells_changes_of_the_past_and_those_that_come() {
@@ -128,4 +128,21 @@ fn watch_ends_when_nobody_reads_it_any_more() {
     watch.read_until(|line| line.contains("town"));
     drop(watch.0.stdout.take());
     assert!(watch.wait().success());
+}
+
+/// It stood in a write to a pipe that was full: its place was not kept, and SIGTERM did not end it.
+#[test]
+fn tail_keeps_its_place_and_heeds_signals_while_its_pipe_is_full() {
+    let node = node_with_history();
+    run_with_input(&mut node.client(&["put", "long", "-"]), &vec![b'v'; 1 << 20]).expect(0, &[]);
+    let mut tail = node.client(&["tail", "--as", "slow", "--from", "5"]);
+    let mut tail = Process::spawn(tail.stdout(Stdio::piped()));
+    tail.read_until(|line| line.contains("town"));
+    let begun = Clock::start();
+    while !node.run(&["tail", "--readers"]).text().contains(r#""revision":5"#) {
+        assert!(begun.now().0 < 120_000_000, "the place is not kept");
+    }
+    tail.signal(Signal::TERM);
+    assert_eq!(tail.wait().code(), Some(143));
+    assert_eq!(revisions(&node, &["--as", "slow", "--no-wait"]), [6]);
 }
