@@ -12,7 +12,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use serde_json::{Map, Value, json};
 use tokio::task::yield_now;
-use tokio::time::{Interval, interval};
+use tokio::time::{Interval, interval, sleep};
 
 use super::connect::{ConnectArgs, block_on, bytes_of, revision_arg, shown, word_parser};
 use super::events::{Follower, change};
@@ -23,6 +23,9 @@ use super::signals::{Signals, exit_of};
 
 /// How often the place of a reader is kept.
 const KEEP_EVERY: Duration = Duration::from_secs(1);
+
+/// How often a pipe is looked at that is to become empty: the kernel does not tell.
+const DRAINED_LOOK_EVERY: Duration = Duration::from_millis(10);
 
 /// A pipe that has room takes so much at once, without making the writer wait: `PIPE_BUF`.
 const PIECE_BYTES: usize = 4096;
@@ -40,7 +43,8 @@ What was changed at once is on one line, in the order in which it happened. Wher
 who did it; one who was removed since is a number behind a #.
 
 With --as the cluster remembers up to where everything was written, once a second and at the end, and the next `tail` with \
-that name goes on there, from whichever machine. What lies in a pipe and was not read counts only when `tail` ends by itself. \
+that name goes on there, from whichever machine. What lies in a pipe and was not read does not count, so `tail` waits at \
+its end until the pipe is empty or nobody reads it any more. \
 After a crash a second's lines may come again. What the reader has not read yet is kept for it for longer than other changes: \
 until there are more of them than keys.";
 
@@ -205,7 +209,10 @@ impl Tail {
                 break;
             }
         }
-        self.place.arrived(0);
+        // What lies in the pipe may never be read. Without a place nothing depends on that.
+        while self.place.reader.is_some() && unread_bytes() > 0 {
+            duties.during(sleep(DRAINED_LOOK_EVERY), &mut self.place).await?;
+        }
         Ok(())
     }
 

@@ -146,3 +146,17 @@ fn tail_keeps_its_place_and_heeds_signals_while_its_pipe_is_full() {
     assert_eq!(tail.wait().code(), Some(143));
     assert_eq!(revisions(&node, &["--as", "slow", "--no-wait"]), [6]);
 }
+
+/// With --no-wait or --limit all that was written counted as read, also if the program behind the pipe then failed.
+#[test]
+fn tail_that_ends_by_itself_does_not_count_what_nobody_has_read() {
+    let node = node_with_history();
+    for (reader, end) in [("all", "--no-wait"), ("some", "--limit=3")] {
+        let mut tail = node.client(&["tail", "--as", reader, "--from", "2", end]);
+        let mut tail = Process::spawn(tail.stdout(Stdio::piped()));
+        tail.read_until(|line| line.contains("Bonn"));
+        drop(tail.0.stdout.take());
+        assert!(tail.wait().success());
+        assert_eq!(revisions(&node, &["--as", reader, "--no-wait"]), [3, 4, 5]);
+    }
+}
