@@ -17,6 +17,7 @@ use tokio::time::{Interval, interval, sleep};
 use super::connect::{ConnectArgs, block_on, bytes_of, revision_arg, shown, word_parser};
 use super::events::{Follower, change};
 use super::get::Values;
+use super::hold::notice;
 use super::outcome::{Exit, Failure};
 use super::output::{Output, insert_bytes, reader_gone, unread_bytes};
 use super::signals::{Signals, exit_of};
@@ -46,7 +47,8 @@ With --as the cluster remembers up to where everything was written, once a secon
 that name goes on there, from whichever machine. What lies in a pipe and was not read does not count, so `tail` waits at \
 its end until the pipe is empty or nobody reads it any more. \
 After a crash a second's lines may come again. What the reader has not read yet is kept for it for longer than other changes: \
-until there are more of them than keys.";
+until there are more of them than keys. A name that the cluster does not know, as after a restore, begins with the next \
+revision unless --from is given, and stderr says so.";
 
 const AFTER_HELP: &str = "\
 Examples:
@@ -181,6 +183,10 @@ impl Tail {
         let follower = Follower::watch(&client, watch).await?;
         // A reader that is new has its place from here on.
         let (revision, kept) = (follower.revision(), known.unwrap_or(0));
+        if let (Some(reader), None) = (&reader, after) {
+            let (reader, first) = (shown(reader), revision + 1);
+            notice(&format!("reader `{reader}` is new: it begins now, with revision {first}"));
+        }
         let place =
             Place { client, reader, revision, kept, written: 0, under_way: VecDeque::new() };
         let left = args.limit.unwrap_or(u64::MAX);

@@ -160,3 +160,13 @@ fn tail_that_ends_by_itself_does_not_count_what_nobody_has_read() {
         assert_eq!(revisions(&node, &["--as", reader, "--no-wait"]), [3, 4, 5]);
     }
 }
+
+/// A restored cluster knows no readers, and one of them went on from the present without a word.
+#[test]
+fn tail_says_that_its_reader_is_new_and_where_it_begins() {
+    let node = node_with_history();
+    let arguments = ["tail", "--as", "index", "--no-wait"];
+    node.run(&arguments).expect(0, &["reader `index` is new", "revision 6"]);
+    let again = node.run(&arguments).expect(0, &[]);
+    assert!(!again.stderr.contains("is new"), "{again:?}");
+}
