@@ -110,13 +110,13 @@ impl Follower {
         }
     }
 
-    /// The next revisions, each with all its events; or the keys as they are, as one. None if a watch that does not wait has
-    /// told everything.
+    /// The next revisions, each with all its events; or the keys as they are, as one, even if there are none. None if a watch
+    /// that does not wait has told everything.
     pub async fn next_whole(&mut self) -> Result<Vec<Vec<Event>>, Failure> {
         loop {
             let is_state = self.watcher.upto().is_none();
             let events = self.next().await?;
-            if events.is_empty() {
+            if events.is_empty() && !is_state {
                 return Ok(Vec::new());
             }
             self.begun.extend(events);

@@ -28,7 +28,7 @@ command waits. --revision begins with older changes, as far back as the cluster 
 
 With COMMAND it writes nothing, and runs COMMAND for each revision that changes one of the keys, one after the other. \
 COMMAND finds the revision in HOLDFAST_REVISION, and on its stdin a line of JSON for each change. If it fails, `holdfast \
-watch` ends with its exit code.";
+watch` ends with its exit code. With --now it runs first for the keys as they are, even if there are none.";
 
 const AFTER_HELP: &str = "\
 Examples:
@@ -150,22 +150,38 @@ impl Args {
     }
 
     async fn run_all(&self, follower: &mut Follower) -> Result<Exit, Failure> {
-        let mut left = self.limit.unwrap_or(u64::MAX);
+        let (mut left, mut is_state) = (self.limit.unwrap_or(u64::MAX), self.now);
         while left > 0 {
             for events in follower.next_whole().await? {
                 if left == 0 {
                     break;
                 }
                 left -= 1;
-                self.run_for(&events).await?;
+                let newest = events.iter().map(|event| event.revision).max();
+                let revision = newest.unwrap_or_else(|| follower.revision());
+                let exit = self.run_for(revision, &events).await?;
+                if exit.code() != 0 {
+                    let again = if is_state {
+                        "--now".to_owned()
+                    } else {
+                        format!("--revision {revision}")
+                    };
+                    let message = format!(
+                        "the command has ended with {} at revision {revision}",
+                        exit.code()
+                    );
+                    return Err(
+                        Failure::new(exit, message).hint(format!("`{again}` begins with it again"))
+                    );
+                }
+                is_state = false;
             }
         }
         Ok(Exit::Done)
     }
 
-    /// Runs the command for one revision.
-    async fn run_for(&self, events: &[Event]) -> Result<(), Failure> {
-        let revision = events.iter().map(|event| event.revision).max().unwrap_or(0);
+    /// Runs the command for one revision, and answers how it has ended.
+    async fn run_for(&self, revision: u64, events: &[Event]) -> Result<Exit, Failure> {
         let failed = |error| Failure::failed(format!("cannot run the command: {error}"));
         let lines: Vec<String> =
             events.iter().map(|event| object(event, self.values()).to_string() + "\n").collect();
@@ -180,12 +196,6 @@ impl Args {
             stdin.write_all(lines.concat().as_bytes()).await.ok();
         };
         let ((), status) = tokio::join!(write, process.wait());
-        let exit = exec::exit_after(status)?;
-        if exit.code() == 0 {
-            return Ok(());
-        }
-        let message = format!("the command has ended with {} at revision {revision}", exit.code());
-        let again = format!("`--revision {revision}` begins with it again");
-        Err(Failure::new(exit, message).hint(again))
+        exec::exit_after(status)
     }
 }

@@ -170,3 +170,19 @@ fn tail_says_that_its_reader_is_new_and_where_it_begins() {
     let again = node.run(&arguments).expect(0, &[]);
     assert!(!again.stderr.contains("is new"), "{again:?}");
 }
+
+/// The hint named the revision of the newest key, and who followed it was told of that key alone.
+#[test]
+fn command_that_fails_for_the_keys_as_they_are_is_told_to_begin_with_them_again() {
+    let node = node_with_history();
+    node.run(&["watch", "--now", "--", "sh", "-c", "exit 3"]).expect(3, &["hint: `--now`"]);
+}
+
+/// The last key was deleted while nobody watched, and what had been made of the keys stayed as it was.
+#[test]
+fn command_runs_at_once_also_where_there_are_no_keys() {
+    let node = node_with_history();
+    let script = "echo at $HOLDFAST_REVISION; cat";
+    let arguments = ["watch", "--prefix", "e/", "--now", "--limit", "1", "--", "sh", "-c", script];
+    assert_eq!(node.run(&arguments).expect(0, &[]).text(), "at 5\n");
+}
