@@ -1,10 +1,12 @@
 //! `holdfast watch`: follow what becomes of keys.
 
 use std::ffi::OsString;
+use std::pin::pin;
 use std::process::Stdio;
 
 use client::Event;
 use protocol::{EventKind, KeyRange, Watch};
+use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
@@ -15,6 +17,8 @@ use super::get::Values;
 use super::outcome::{Exit, Failure};
 use super::output::{Format, Output, OutputArgs, reader_gone};
 use super::range::RangeArgs;
+use super::signals::{Signals, exit_of};
+use super::terminal::Terminal;
 
 /// Where the command finds the revision.
 const REVISION_VARIABLE: &str = "HOLDFAST_REVISION";
@@ -28,7 +32,8 @@ command waits. --revision begins with older changes, as far back as the cluster 
 
 With COMMAND it writes nothing, and runs COMMAND for each revision that changes one of the keys, one after the other. \
 COMMAND finds the revision in HOLDFAST_REVISION, and on its stdin a line of JSON for each change. If it fails, `holdfast \
-watch` ends with its exit code. With --now it runs first for the keys as they are, even if there are none.";
+watch` ends with its exit code. With --now it runs first for the keys as they are, even if there are none. SIGINT, SIGTERM \
+and SIGHUP are passed on to COMMAND, and `holdfast watch` ends when that has ended.";
 
 const AFTER_HELP: &str = "\
 Examples:
@@ -82,6 +87,14 @@ enum Only {
     Set,
     /// Keys that were deleted
     Deleted,
+}
+
+/// How a run of the command has ended.
+enum Ended {
+    /// By itself.
+    With(Exit),
+    /// After a signal that asks this process to end.
+    After(Signal),
 }
 
 /// Runs the command.
@@ -151,15 +164,24 @@ impl Args {
 
     async fn run_all(&self, follower: &mut Follower) -> Result<Exit, Failure> {
         let (mut left, mut is_state) = (self.limit.unwrap_or(u64::MAX), self.now);
+        let mut signals = Signals::catch()?;
         while left > 0 {
-            for events in follower.next_whole().await? {
+            let revisions = tokio::select! {
+                biased;
+                signal = signals.next() => return end_by(signal),
+                revisions = follower.next_whole() => revisions?,
+            };
+            for events in revisions {
                 if left == 0 {
                     break;
                 }
                 left -= 1;
                 let newest = events.iter().map(|event| event.revision).max();
                 let revision = newest.unwrap_or_else(|| follower.revision());
-                let exit = self.run_for(revision, &events).await?;
+                let exit = match self.run_for(revision, &events, &mut signals).await? {
+                    Ended::With(exit) => exit,
+                    Ended::After(signal) => return end_by(signal),
+                };
                 if exit.code() != 0 {
                     let again = if is_state {
                         "--now".to_owned()
@@ -180,22 +202,62 @@ impl Args {
         Ok(Exit::Done)
     }
 
-    /// Runs the command for one revision, and answers how it has ended.
-    async fn run_for(&self, revision: u64, events: &[Event]) -> Result<Exit, Failure> {
+    /// Runs the command for one revision, and passes signals on to it.
+    async fn run_for(
+        &self,
+        revision: u64,
+        events: &[Event],
+        signals: &mut Signals,
+    ) -> Result<Ended, Failure> {
         let failed = |error| Failure::failed(format!("cannot run the command: {error}"));
         let lines: Vec<String> =
             events.iter().map(|event| object(event, self.values()).to_string() + "\n").collect();
-        let mut process = Command::from(exec::command(&self.command, Place::Background)?)
-            .env(REVISION_VARIABLE, revision.to_string())
-            .stdin(Stdio::piped())
-            .spawn()
-            .map_err(failed)?;
+        let terminal = Terminal::open();
+        let mut command = Command::from(exec::command(&self.command, Place::Background)?);
+        command.env(REVISION_VARIABLE, revision.to_string()).stdin(Stdio::piped());
+        // Signals are to reach what it starts, too. At a terminal it stays in our group, where it can ask for a password.
+        if terminal.is_none() {
+            command.process_group(0);
+        }
+        let mut process = command.spawn().map_err(failed)?;
+        let pid = process.id().and_then(|pid| Pid::from_raw(i32::try_from(pid).ok()?));
+        let pid = pid.expect("a process that nobody has waited for has an id");
         let mut stdin = process.stdin.take().expect("it was asked for");
         // Whether the command reads what happened is its own affair.
-        let write = async move {
+        let mut write = pin!(async move {
             stdin.write_all(lines.concat().as_bytes()).await.ok();
+        });
+        let (mut is_written, mut asked) = (false, None);
+        let status = loop {
+            tokio::select! {
+                biased;
+                signal = signals.next() => {
+                    asked = Some(signal);
+                    pass_on(signal, pid, terminal.as_ref());
+                }
+                () = &mut write, if !is_written => is_written = true,
+                status = process.wait() => break status,
+            }
         };
-        let ((), status) = tokio::join!(write, process.wait());
-        exec::exit_after(status)
+        let exit = exec::exit_after(status)?;
+        Ok(asked.map_or(Ended::With(exit), Ended::After))
     }
+}
+
+/// Sends a signal to the command, which needs none if it has ended meanwhile.
+fn pass_on(signal: Signal, command: Pid, terminal: Option<&Terminal>) {
+    match terminal {
+        None => kill_process_group(command, signal).ok(),
+        // Ctrl-C has reached it already.
+        Some(terminal) if signal == Signal::INT && terminal.is_ours() => None,
+        Some(_) => kill_process(command, signal).ok(),
+    };
+}
+
+/// Ends as a signal has asked.
+fn end_by(signal: Signal) -> Result<Exit, Failure> {
+    if signal == Signal::INT {
+        exec::end_interrupted()?;
+    }
+    Ok(exit_of(signal.as_raw()))
 }

@@ -186,3 +186,16 @@ fn command_runs_at_once_also_where_there_are_no_keys() {
     let arguments = ["watch", "--prefix", "e/", "--now", "--limit", "1", "--", "sh", "-c", script];
     assert_eq!(node.run(&arguments).expect(0, &[]).text(), "at 5\n");
 }
+
+/// SIGTERM ended `watch` at once, and the kernel killed the command in the middle of its work.
+#[test]
+fn command_gets_the_signal_that_ends_its_watch_and_is_waited_for() {
+    let node = node_with_history();
+    let script = "trap 'echo tidied; exit 0' TERM; echo begun; while :; do sleep 0.1; done";
+    let mut watch = node.client(&["watch", "--now", "--", "sh", "-c", script]);
+    let mut watch = Process::spawn(watch.stdout(Stdio::piped()));
+    watch.read_until(|line| line == "begun");
+    watch.signal(Signal::TERM);
+    watch.read_until(|line| line == "tidied");
+    assert_eq!(watch.wait().code(), Some(143));
+}
