@@ -79,6 +79,18 @@ fn members_come_and_go_and_disks_are_lost_and_nothing_acknowledged_is() {
 }
 
 #[test]
+fn compares_counters_guards_and_reads_of_old_revisions_agree_under_faults() {
+    let summary = run_seeds(Profile::State);
+    let of_keys = ["turn", "scan", "count", "history", "keep-place", "readers"];
+    for kind in of_keys.into_iter().chain(["acquire", "guarded", "revoke", "locks"]) {
+        assert!(summary.requests(kind, "ok") > 0, "no {kind} was done: {summary}");
+    }
+    for kind in ["guarded", "revoke", "jump-ahead"] {
+        assert!(summary.requests(kind, "refused") > 0, "no {kind} was refused: {summary}");
+    }
+}
+
+#[test]
 fn same_seed_gives_the_same_trace_and_another_seed_another() {
     let trace = |seed| run_seed(Profile::Chaos, seed).trace_hash;
     let once: Vec<u128> = (100..104).map(trace).collect();

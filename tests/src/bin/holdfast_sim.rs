@@ -26,7 +26,7 @@ struct Args {
     /// How many seeds from there on.
     #[arg(long, default_value_t = 1)]
     seeds: u64,
-    /// What may happen: calm, crash, partition, disk, rot, ruin, chaos, churn, or mixed (each seed is one of the others, but no ruin).
+    /// What may happen: calm, crash, partition, disk, rot, ruin, chaos, churn, mixed (each seed is one of the others, but no ruin), or state (mixed, with more kinds of requests).
     #[arg(long, default_value = "mixed", value_parser = profile)]
     profile: Profile,
     /// Print the trace's hash of every seed.

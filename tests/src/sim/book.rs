@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use super::chronicle::Chronicle;
+use super::ledger::Ledger;
 use super::numbers::Numbers;
 use super::profile::OpKind;
 use crate::check::{Verdict, linearizable, lock};
@@ -42,6 +43,8 @@ pub struct Book {
     ranges: u64,
     /// What they were told of numbers that only rise.
     pub numbers: Numbers,
+    /// What they were told in the profile `state`.
+    pub ledger: Ledger,
 }
 
 impl Book {

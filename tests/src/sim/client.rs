@@ -423,6 +423,7 @@ impl Client {
             What::Stale { kind, key } => {
                 Worker::stale_read((kind, key), result, ground, book);
             }
+            What::Ledger(question) => Worker::ledger_answered(&question, &result, ground, book),
             What::Counted(kind) => ground.counters.count_op(kind.name(), outcome_of(&result)),
         }
     }

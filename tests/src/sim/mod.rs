@@ -7,6 +7,7 @@
 //! - [`world`]: the acts of a seed, and the one queue that makes time pass;
 //! - [`node`], [`links`], [`edge`], [`power`]: a node's disk and its processes;
 //! - [`client`], [`values`], [`book`], [`numbers`]: clients, what they write, what they were told;
+//! - [`ledger`]: the requests of the profile `state`, and what their answers must be;
 //! - [`chronicle`]: what became of the keys, and what those who watch were told of it;
 //! - [`network`], [`nemesis`], [`rot`], [`profile`]: what goes wrong, and how often;
 //! - [`script`]: bytes in place of a seed, for the fuzz target `cluster`;
@@ -25,6 +26,7 @@ pub mod chronicle;
 pub mod client;
 pub mod edge;
 pub mod ground;
+pub mod ledger;
 pub mod links;
 pub mod marks;
 pub mod members;

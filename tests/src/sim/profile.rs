@@ -37,6 +37,8 @@ pub enum Profile {
     Churn,
     /// Each seed is one of the others, but for the one that nobody survives.
     Mixed,
+    /// Likewise, and half of the requests are those of the [ledger](super::ledger).
+    State,
 }
 
 /// One thing that is done to the cluster.
@@ -205,7 +207,7 @@ const DISK_FAULTS: &[(Fault, u32)] = &[
 
 impl Profile {
     /// All profiles, by name.
-    pub const ALL: [(&'static str, Profile); 10] = [
+    pub const ALL: [(&'static str, Profile); 11] = [
         ("calm", Profile::Calm),
         ("slow", Profile::Slow),
         ("crash", Profile::Crash),
@@ -216,6 +218,7 @@ impl Profile {
         ("chaos", Profile::Chaos),
         ("churn", Profile::Churn),
         ("mixed", Profile::Mixed),
+        ("state", Profile::State),
     ];
 
     /// The profile of this name.
@@ -239,7 +242,7 @@ impl Profile {
                 let rot = Rot::ALL.map(|(rot, weight)| (Fault::Rot(rot), weight));
                 [&rot, CRASH_FAULTS, PARTITION_FAULTS].concat()
             }
-            Profile::Churn | Profile::Chaos | Profile::Mixed => {
+            Profile::Churn | Profile::Chaos | Profile::Mixed | Profile::State => {
                 [CRASH_FAULTS, PARTITION_FAULTS, DISK_FAULTS].concat()
             }
         }
@@ -302,6 +305,8 @@ pub enum OpKind {
     Status,
     /// Let another node lead.
     Transfer,
+    /// One of the requests of the [ledger](super::ledger), which are counted under names of their own.
+    Ledger,
 }
 
 impl OpKind {
@@ -324,6 +329,7 @@ impl OpKind {
             OpKind::DropBallast => "drop-ballast",
             OpKind::Status => "status",
             OpKind::Transfer => "transfer",
+            OpKind::Ledger => "ledger",
         }
     }
 }
@@ -439,6 +445,9 @@ pub struct Plan {
 impl Plan {
     /// What `profile` and `seed` decide.
     pub fn new(profile: Profile, seed: u64) -> Plan {
+        if profile == Profile::State {
+            return Plan::new(Profile::Mixed, seed).with_ledger();
+        }
         let mut random = Random::new(seed ^ 0x0070_6c61_6e00);
         let profile = profile.resolve(&mut random);
         let shape = Shape::draw(&mut random);
@@ -482,6 +491,14 @@ impl Plan {
             tied_ppm: tied_ppm(profile, &mut random),
             profile,
         }
+    }
+
+    /// No memory flips here: an add keeps the end of its key, so that clients might see a flipped one before the node finds it.
+    fn with_ledger(mut self) -> Plan {
+        let others: u32 = self.ops.iter().map(|(_, weight)| *weight).sum();
+        self.ops.push((OpKind::Ledger, others));
+        self.faults.retain(|(fault, _)| *fault != Fault::Rot(Rot::Memory));
+        self
     }
 
     /// Whether leaders serve reads under a lease.
@@ -535,7 +552,7 @@ fn crash_in_start_ppm(profile: Profile, random: &mut Random) -> u32 {
         | Profile::Ruin
         | Profile::Churn
         | Profile::Chaos => *random.pick(&[0, 100_000, 400_000]),
-        Profile::Calm | Profile::Slow | Profile::Partition | Profile::Mixed => 0,
+        Profile::Calm | Profile::Slow | Profile::Partition | Profile::Mixed | Profile::State => 0,
     }
 }
 

@@ -126,6 +126,11 @@ impl Summary {
         tables.into_iter().find_map(|table| table.get(name)).copied().unwrap_or(0)
     }
 
+    /// How many requests of a kind had this outcome, by the names that the summary prints.
+    pub fn requests(&self, kind: &'static str, outcome: &'static str) -> u64 {
+        self.ops.get(&(kind, outcome)).copied().unwrap_or(0)
+    }
+
     /// Adds one seed.
     pub fn add(&mut self, report: &Report, is_ok: bool) {
         self.seeds += 1;

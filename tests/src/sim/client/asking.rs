@@ -125,6 +125,7 @@ impl Client {
             OpKind::Lock => self.ask_lock(at, lock, deadline_us, ground, book),
             OpKind::Number => self.ask_number(at, deadline_us, ground, book),
             OpKind::Range => self.ask_range(at, deadline_us, ground, book),
+            OpKind::Ledger => self.ask_ledger(at, node, deadline_us, ground, book),
             OpKind::StaleGet => {
                 let consistency = Consistency::Stale;
                 let request = Request::Get { consistency, key: Bytes::from(key.clone()) };
@@ -233,6 +234,7 @@ impl Client {
             | OpKind::Number
             | OpKind::LockQuery
             | OpKind::DropBallast
+            | OpKind::Ledger
             | OpKind::Status
             | OpKind::Transfer => {
                 let consistency = Consistency::Linearizable;
@@ -301,6 +303,27 @@ impl Client {
         let (session, target) = (worker.session_of(&request), Target::Leader);
         let call = Call { request, session, target, deadline: Micros(deadline_us) };
         self.submit(at, call, What::Number { call_ns, register }, ground);
+    }
+
+    /// Asks what the ledger wants to know. Reads of keys go to `node`, whoever leads.
+    fn ask_ledger(
+        &mut self,
+        at: usize,
+        node: NodeId,
+        deadline_us: u64,
+        ground: &mut Ground,
+        book: &mut Book,
+    ) {
+        let Some(worker) = self.workers.get(at) else { return };
+        let has_session = matches!(worker.session, Session::Open(..));
+        let question = book.ledger.ask(has_session, &mut self.random);
+        let request = question.request();
+        let session = worker.session_of(&request).filter(|_| question.wants_session());
+        let is_read =
+            matches!(request, Request::Scan(_) | Request::Count { .. } | Request::History { .. });
+        let target = if is_read { Target::Endpoint(address_of(node)) } else { Target::Leader };
+        let call = Call { request, session, target, deadline: Micros(deadline_us) };
+        self.submit(at, call, What::Ledger(Box::new(question)), ground);
     }
 
     /// Deletes many keys at once, those that others read first: to the checkers a delete of each by a client of its own.

@@ -15,6 +15,7 @@ use super::asking::{NUMBERED, key_of};
 use crate::history::{Op, Reply};
 use crate::sim::book::{Asked, Book};
 use crate::sim::ground::Ground;
+use crate::sim::ledger::Question;
 use crate::sim::profile::{OpKind, Plan};
 use crate::sim::random::Random;
 use crate::sim::values::{expand, recognise};
@@ -66,6 +67,8 @@ pub(super) enum What {
     Range { call_ns: u64 },
     /// A key as it was some time ago.
     Stale { kind: OpKind, key: String },
+    /// Something that the ledger judges.
+    Ledger(Box<Question>),
     /// Something that is only counted.
     Counted(OpKind),
 }
@@ -80,6 +83,7 @@ impl What {
             | What::Number { .. }
             | What::Range { .. }
             | What::Stale { .. }
+            | What::Ledger(_)
             | What::Counted(_) => Vec::new(),
         }
     }
@@ -367,6 +371,23 @@ impl Worker {
         };
         if let Some((register, token)) = register {
             book.numbers.told(&register, token, when, is_seen);
+        }
+    }
+
+    pub(super) fn ledger_answered(
+        question: &Question,
+        result: &Result<Response, Error>,
+        ground: &mut Ground,
+        book: &mut Book,
+    ) {
+        let is_refused = result
+            .as_ref()
+            .is_err_and(|error| matches!(error.code(), ErrorCode::NotHolder | ErrorCode::NotEmpty));
+        let outcome = if is_refused { "refused" } else { outcome_of(result) };
+        ground.counters.count_op(question.name(), outcome);
+        ground.note(&[u64::from(result.is_ok())], || format!("{question:?}: {result:?}"));
+        if let Err(reason) = book.ledger.hear(question, result) {
+            ground.oracle.fail(|| reason);
         }
     }
 

@@ -1,0 +1,414 @@
+//! The requests of the profile `state`, and what their answers must be. They use keys and a lock that nobody else does.
+//!
+//! Only one kind of transaction, a *turn*, changes the four keys of the ledger. It adds 1 to the count, takes 1 from the debt, and
+//! sets both twins to one value or deletes both, as its compares decide. So the count names a state of all four, and whatever
+//! anybody is told of any revision must fit all that others were told.
+//!
+//! An error proves nothing, but that a token is not held. A request that is never answered may have been done.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use client::Error;
+use protocol::{
+    Certainty, Condition, Consistency, ErrorCode, KeyChange, KeyRange, LockStatus, Operation,
+    OperationResult, Order, Origin, RangeItem, ReaderPlace, Relation, Request, Response, Scan,
+    Wait,
+};
+
+use super::random::Random;
+use super::values::{expand, name_of};
+
+const PREFIX: &str = "s/";
+const COUNT: &str = "s/count";
+const DEBT: &str = "s/debt";
+const TWIN_PREFIX: &str = "s/twin";
+const TWINS: [&str; 2] = ["s/twin0", "s/twin1"];
+/// It is only ever held alone.
+const LOCK: &str = "state";
+/// Written under that lock.
+const GUARDED: &str = "state";
+
+/// A request on its way, with what was known when it was made.
+#[derive(Debug)]
+pub struct Question {
+    kind: Kind,
+    count_min: i64,
+    token_min: u64,
+}
+
+#[derive(Debug)]
+enum Kind {
+    Turn { outer: (Relation, Bytes), inner: (Relation, Bytes), value: Bytes },
+    Scan { consistency: Consistency, revision: u64, order: Order },
+    Count { consistency: Consistency, revision: u64 },
+    History { consistency: Consistency, before: u64 },
+    KeepPlace { reader: Bytes, revision: u64 },
+    Readers { kept: BTreeSet<Bytes> },
+    Acquire,
+    Guarded { token: u64 },
+    Revoke { token: u64 },
+    Locks,
+    JumpAhead,
+}
+
+/// What the keys hold at a revision.
+#[derive(Clone, PartialEq, Eq, Debug)]
+struct Balance {
+    count: i64,
+    twin: Option<Bytes>,
+}
+
+/// All that clients were told of these keys, of the lock and of readers.
+#[derive(Debug, Default)]
+pub struct Ledger {
+    /// How many questions there were.
+    asked: u64,
+    /// How many turns were asked for and not refused for certain.
+    count_max: i64,
+    balances: BTreeMap<u64, Balance>,
+    /// Those that were granted.
+    tokens: BTreeSet<u64>,
+    /// No lower one can be held any more.
+    token_min: u64,
+    /// The tokens of guarded writes, by revision.
+    guarded: BTreeMap<u64, u64>,
+    /// Each reader has one place for ever, since a request that is repeated may be done late.
+    places: BTreeMap<Bytes, u64>,
+    /// Readers whose place was kept, and whom nobody has asked to forget.
+    kept: BTreeSet<Bytes>,
+}
+
+impl Question {
+    /// Its name in the summary.
+    pub fn name(&self) -> &'static str {
+        match self.kind {
+            Kind::Turn { .. } => "turn",
+            Kind::Scan { .. } => "scan",
+            Kind::Count { .. } => "count",
+            Kind::History { .. } => "history",
+            Kind::KeepPlace { .. } => "keep-place",
+            Kind::Readers { .. } => "readers",
+            Kind::Acquire => "acquire",
+            Kind::Guarded { .. } => "guarded",
+            Kind::Revoke { .. } => "revoke",
+            Kind::Locks => "locks",
+            Kind::JumpAhead => "jump-ahead",
+        }
+    }
+
+    /// Whether it goes under its worker's session, if there is one.
+    pub fn wants_session(&self) -> bool {
+        matches!(self.kind, Kind::Turn { .. } | Kind::Acquire | Kind::Guarded { .. })
+    }
+
+    /// What is sent.
+    pub fn request(&self) -> Request {
+        let (origin, consistency) = (Origin::NONE, Consistency::Linearizable);
+        let (range, name) = (KeyRange::prefix(PREFIX), Bytes::from(LOCK));
+        match self.kind {
+            Kind::Turn { ref outer, ref inner, ref value } => {
+                Request::Transaction { origin, operations: turn(outer, inner, value) }
+            }
+            Kind::Scan { consistency, revision, order } => {
+                Request::Scan(Scan { consistency, revision, order, ..Scan::new(range) })
+            }
+            Kind::Count { consistency, revision } => {
+                Request::Count { consistency, revision, range }
+            }
+            Kind::History { consistency, before } => {
+                Request::History { consistency, key: Bytes::from(TWINS[0]), before, limit: 8 }
+            }
+            Kind::KeepPlace { ref reader, revision } => {
+                Request::KeepPlace { reader: reader.clone(), revision }
+            }
+            Kind::Readers { .. } => Request::Readers { consistency },
+            Kind::Acquire => Request::LockAcquire { origin, name, wait: Wait::Try },
+            Kind::Guarded { token } => {
+                let guard = Operation::Require(Condition::holds(name, token));
+                let operations = vec![guard, Operation::put(GUARDED, token.to_string())];
+                Request::Transaction { origin, operations }
+            }
+            Kind::Revoke { token } => Request::LockRelease { origin, name, token },
+            Kind::Locks => Request::Locks { consistency, range: KeyRange::all(), limit: 0 },
+            Kind::JumpAhead => Request::JumpAhead { number: 1 << 40 },
+        }
+    }
+}
+
+impl Ledger {
+    /// The next request of a worker.
+    pub fn ask(&mut self, has_session: bool, random: &mut Random) -> Question {
+        self.asked += 1;
+        let count_min = self.balances.values().next_back().map_or(0, |balance| balance.count);
+        let known = self.balances.keys().rev().nth(random.index(30)).copied().unwrap_or(0);
+        let revision = *random.pick(&[0, known]);
+        let consistency = *random.pick(&[Consistency::Linearizable, Consistency::Stale]);
+        let order = *random.pick(&[Order::Ascending, Order::Descending]);
+        let token = self.tokens.iter().rev().nth(*random.pick(&[0, 0, 1])).copied();
+        let kind = match (random.below(20), token) {
+            (0..=2, _) => Kind::Scan { consistency, revision, order },
+            (3, _) => Kind::Count { consistency, revision },
+            (4, _) => Kind::History { consistency, before: revision },
+            (5, _) if known > 0 => self.place(known),
+            (6, _) => Kind::Readers { kept: self.kept.clone() },
+            (7 | 8, _) if has_session => Kind::Acquire,
+            (9 | 10, Some(token)) => Kind::Guarded { token },
+            (11, Some(token)) => Kind::Revoke { token },
+            (12, _) => Kind::Locks,
+            // The count is never deleted, so the store has a key from then on.
+            (13, _) if count_min > 0 => Kind::JumpAhead,
+            (_, _) => self.next_turn(random),
+        };
+        Question { kind, count_min, token_min: self.token_min }
+    }
+
+    /// The values are too long to be held in the state: who compares them has to load them.
+    fn next_turn(&mut self, random: &mut Random) -> Kind {
+        self.count_max += 1;
+        let value = expand(&name_of(random.below(10), self.asked, random.within(&(65..=600))));
+        let twin = self.balances.values().rev().find_map(|balance| balance.twin.clone());
+        let others = [twin.unwrap_or_default(), value.clone()];
+        let mut compare = || (*random.pick(&Relation::ALL), random.pick(&others).clone());
+        Kind::Turn { outer: compare(), inner: compare(), value }
+    }
+
+    /// A new reader, or one less if there are enough.
+    fn place(&mut self, revision: u64) -> Kind {
+        if self.kept.len() > 2
+            && let Some(reader) = self.kept.pop_first()
+        {
+            return Kind::KeepPlace { reader, revision: 0 };
+        }
+        let reader = Bytes::from(format!("reader{:06}", self.asked));
+        self.places.insert(reader.clone(), revision);
+        Kind::KeepPlace { reader, revision }
+    }
+
+    /// A request has ended: whether that fits all that is known.
+    pub fn hear(
+        &mut self,
+        question: &Question,
+        result: &Result<Response, Error>,
+    ) -> Result<(), String> {
+        let fits = match (&question.kind, result) {
+            (_, Ok(response)) => self.fits(question, response),
+            (Kind::Turn { .. }, Err(error)) if error.certainty() == Certainty::NotDone => {
+                self.count_max -= 1;
+                // Its keys hold nothing but numbers, and it requires nothing.
+                !matches!(error.code(), ErrorCode::NotACounter | ErrorCode::ConditionFailed)
+            }
+            (Kind::Guarded { token } | Kind::Revoke { token }, Err(error))
+                if error.code() == ErrorCode::NotHolder =>
+            {
+                self.token_min = self.token_min.max(*token + 1);
+                true
+            }
+            (_, Err(_)) => true,
+        };
+        if fits {
+            return Ok(());
+        }
+        let (count_max, newest) = (self.count_max, self.balances.last_key_value());
+        Err(format!(
+            "{question:?} was answered with {result:?}, after at most {count_max} turns and {newest:?}"
+        ))
+    }
+
+    fn fits(&mut self, question: &Question, response: &Response) -> bool {
+        let Question { kind, count_min, token_min } = question;
+        match (kind, response) {
+            (Kind::Turn { outer, inner, value }, Response::Transaction { revision, results }) => {
+                let Some((OperationResult::Read { items, more: false }, done)) =
+                    results.split_first()
+                else {
+                    return false;
+                };
+                let Some(before) = Balance::of(items) else { return false };
+                let (after, expected) = before.turned(outer, inner, value);
+                done == expected.as_slice()
+                    && before.count >= *count_min
+                    && self.enter(revision.saturating_sub(1), before)
+                    && self.enter(*revision, after)
+            }
+            (
+                Kind::Scan { consistency, revision: asked, order },
+                Response::Range { revision, items, more: false },
+            ) => {
+                let mut items = items.clone();
+                if *order == Order::Descending {
+                    items.reverse();
+                }
+                let Some(balance) = Balance::of(&items) else { return false };
+                let may_be_old = *asked > 0 || *consistency == Consistency::Stale;
+                let revision = if *asked > 0 { *asked } else { *revision };
+                (may_be_old || balance.count >= *count_min) && self.enter(revision, balance)
+            }
+            (Kind::Count { revision: asked, .. }, Response::Counted { revision, count }) => {
+                let known = self.balances.get(if *asked > 0 { asked } else { revision });
+                matches!(*count, 0 | 2 | 4)
+                    && known.is_none_or(|known| known.items().len() as u64 == *count)
+            }
+            (Kind::History { before, .. }, Response::History { revision, changes, .. }) => {
+                let upto = before.checked_sub(1).map_or(*revision, |last| last.min(*revision));
+                self.is_history(changes, upto)
+            }
+            (Kind::KeepPlace { reader, revision }, Response::PlaceKept) => {
+                if *revision > 0 {
+                    self.kept.insert(reader.clone());
+                }
+                true
+            }
+            (Kind::Readers { kept }, Response::Readers { readers, .. }) => {
+                self.are_readers(readers, kept)
+            }
+            (Kind::Acquire, Response::LockGranted { token }) => {
+                self.tokens.insert(*token);
+                self.token_min = self.token_min.max(*token);
+                token >= token_min
+            }
+            (Kind::Acquire, Response::LockNotAcquired) => true,
+            (Kind::Guarded { token }, Response::Transaction { revision, .. }) => {
+                let is_first = self.guarded.insert(*revision, *token).is_none();
+                is_first && token >= token_min && self.guarded.values().is_sorted()
+            }
+            (Kind::Revoke { token }, Response::LockReleased) => {
+                self.token_min = self.token_min.max(*token + 1);
+                token >= token_min
+            }
+            (Kind::Locks, Response::Locks { locks, .. }) => are_locks(locks, *token_min),
+            (_, _) => false,
+        }
+    }
+
+    /// Notes what the keys held at a revision. Whether that fits what they held before and after.
+    fn enter(&mut self, revision: u64, balance: Balance) -> bool {
+        let earlier = self.balances.range(..=revision).next_back();
+        let later = self.balances.range(revision..).next();
+        let fits = balance.count <= self.count_max
+            && earlier.is_none_or(|(_, it)| *it == balance || it.count < balance.count)
+            && later.is_none_or(|(_, it)| *it == balance || it.count > balance.count);
+        if fits {
+            self.balances.insert(revision, balance);
+        }
+        fits
+    }
+
+    /// From the oldest of the changes on, they say of each revision what others were told of it.
+    fn is_history(&self, changes: &[KeyChange], upto: u64) -> bool {
+        let agrees = |(revision, balance): (&u64, &Balance)| {
+            let last = changes.iter().find(|change| change.revision <= *revision);
+            last.is_none_or(|it| it.item.as_ref().map(|item| &item.value) == balance.twin.as_ref())
+        };
+        changes.is_sorted_by(|newer, older| newer.revision > older.revision)
+            && changes.iter().all(|change| change.revision <= upto)
+            && self.balances.range(..=upto).all(agrees)
+    }
+
+    /// Each is where it was put, and none is missing that was kept all the while.
+    fn are_readers(&self, readers: &[ReaderPlace], kept: &BTreeSet<Bytes>) -> bool {
+        readers.is_sorted_by(|a, b| a.name < b.name)
+            && readers.iter().all(|it| self.places.get(&it.name) == Some(&it.revision))
+            && kept.intersection(&self.kept).all(|name| readers.iter().any(|it| it.name == *name))
+    }
+}
+
+impl Balance {
+    /// `None` if no number of turns leaves these items, in this order.
+    fn of(items: &[RangeItem]) -> Option<Balance> {
+        // Each turn sets the count once.
+        let count = i64::try_from(items.first().map_or(0, |first| first.item.version)).ok()?;
+        let balance = Balance { count, twin: items.get(2).map(|twin| twin.item.value.clone()) };
+        let found = items.iter().map(|found| (found.key.clone(), found.item.value.clone()));
+        found.eq(balance.items()).then_some(balance)
+    }
+
+    /// Keys and values, in ascending order.
+    fn items(&self) -> Vec<(Bytes, Bytes)> {
+        let mut items = Vec::new();
+        if self.count > 0 {
+            items.push((Bytes::from(COUNT), Bytes::from(self.count.to_string())));
+            items.push((Bytes::from(DEBT), Bytes::from((-self.count).to_string())));
+        }
+        if let Some(twin) = &self.twin {
+            items.extend(TWINS.map(|key| (Bytes::from(key), twin.clone())));
+        }
+        items
+    }
+
+    /// What a [`turn`] makes of it, and the results of the operations behind its read.
+    fn turned(
+        &self,
+        outer: &(Relation, Bytes),
+        inner: &(Relation, Bytes),
+        value: &Bytes,
+    ) -> (Balance, [OperationResult; 3]) {
+        let holds = |(relation, other): &(Relation, Bytes)| {
+            self.twin.as_ref().is_some_and(|twin| relation.holds(twin, other))
+        };
+        let (held, deletes) = (holds(outer), holds(outer) && holds(inner));
+        let mut results = if deletes {
+            vec![OperationResult::Deleted(2)]
+        } else {
+            vec![OperationResult::Done; 2]
+        };
+        if held {
+            results = vec![OperationResult::If { held: deletes, results }];
+        }
+        let count = self.count + 1;
+        let branch = OperationResult::If { held, results };
+        let after = Balance { count, twin: (!deletes).then(|| value.clone()) };
+        (after, [branch, OperationResult::Added(count), OperationResult::Added(-count)])
+    }
+}
+
+/// Reads the ledger, deletes the twins if both compares hold and sets them otherwise, and counts.
+fn turn(outer: &(Relation, Bytes), inner: &(Relation, Bytes), value: &Bytes) -> Vec<Operation> {
+    let twins = KeyRange::prefix(TWIN_PREFIX);
+    let puts = Vec::from(TWINS.map(|key| Operation::put(key, value.clone())));
+    let one =
+        Condition::Value { key: Bytes::from(TWINS[1]), relation: inner.0, value: inner.1.clone() };
+    let both = Condition::every_value(twins.clone(), outer.0, outer.1.clone());
+    let then = vec![Operation::Delete(twins)];
+    let nested = Operation::If { conditions: vec![one], then, otherwise: puts.clone() };
+    vec![
+        Operation::Read(Scan::new(KeyRange::prefix(PREFIX))),
+        Operation::If { conditions: vec![both], then: vec![nested], otherwise: puts },
+        Operation::add(COUNT, 1),
+        Operation::add(DEBT, -1),
+    ]
+}
+
+/// They come in order, and [`LOCK`] has at most one holder, whose token is none that had ended.
+fn are_locks(locks: &[LockStatus], token_min: u64) -> bool {
+    let own = locks.iter().find(|lock| lock.name == LOCK.as_bytes());
+    locks.is_sorted_by(|a, b| a.name < b.name)
+        && own.is_none_or(|lock| {
+            let mut holders = lock.claims.iter().filter(|claim| claim.token > 0);
+            lock.holders <= 1 && holders.all(|holder| holder.token >= token_min)
+        })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn count_that_falls_or_exceeds_the_turns_or_names_two_states_is_seen() {
+        let balance = |count, twin: &'static str| Balance { count, twin: Some(Bytes::from(twin)) };
+        let mut ledger = Ledger { count_max: 3, ..Ledger::default() };
+        assert!(ledger.enter(10, balance(2, "a")));
+        assert!(!ledger.enter(11, balance(1, "b")));
+        assert!(!ledger.enter(11, balance(4, "b")));
+        assert!(!ledger.enter(11, balance(2, "b")));
+        assert!(!ledger.enter(10, balance(3, "b")));
+        assert!(ledger.enter(11, balance(3, "b")));
+    }
+
+    #[test]
+    fn guarded_write_under_a_token_that_had_ended_is_seen() {
+        let question = Question { kind: Kind::Guarded { token: 4 }, count_min: 0, token_min: 5 };
+        let done = Ok(Response::Transaction { revision: 9, results: Vec::new() });
+        assert!(Ledger::default().hear(&question, &done).is_err());
+    }
+}
