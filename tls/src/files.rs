@@ -11,6 +11,9 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 /// The authorities of a whole operating system take a quarter of a megabyte.
 const FILE_BYTES_MAX: u64 = 4 << 20;
 
+const OLD_VERSION: &str = "a certificate that is not of X.509 version 3; `openssl x509 -req` makes one if it is given \
+                           `-extfile FILE` with a line such as `subjectAltName=DNS:HOST`";
+
 /// A file that does not hold what it should.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{}: {problem}", path.display())]
@@ -56,7 +59,12 @@ impl IdentityFiles {
             let problem = format!("not the key of the certificate in {}", self.cert.display());
             return wrong(&self.key, problem);
         }
-        wrong(&self.cert, error.to_string())
+        let problem = error.to_string();
+        // rustls has no variant for it, and passes on the name that its parser has.
+        if problem.contains("UnsupportedCertVersion") {
+            return wrong(&self.cert, OLD_VERSION);
+        }
+        wrong(&self.cert, problem)
     }
 }
 

@@ -250,3 +250,23 @@ async fn certificate_that_holds_is_not_given_up_for_a_chain_that_does_not() {
     tokio::time::resume();
     call(&port, Some(&caller)).await.unwrap();
 }
+
+/// What a plain `openssl x509 -req` makes was refused with `Other(OtherError(UnsupportedCertVersion))`.
+#[test]
+fn certificate_of_version_1_is_refused_with_a_remedy() {
+    const VERSION_1: &str = "\
+-----BEGIN CERTIFICATE-----
+MIIBETCBuQIUb/TkuZM6GOD1+DZuEVQDdXpTUekwCgYIKoZIzj0EAwIwDDEKMAgG
+A1UEAwwBYTAeFw0yNjEyMjUxODQyMDBaFw0yNjEyMjYxODQyMDBaMAwxCjAIBgNV
+BAMMAWEwWTATBgcqhkjOPQIBBggqhkjOPQMBBwNCAAR6BvqOAFC1VAFTklayKbS5
+wiE4dOp/6LJYrllOdSfZ0T36lBOx2kH/D0OckpxcMLqLSM2O/NaxJkr3XUVt7ieq
+MAoGCCqGSM49BAMCA0cAMEQCIH6anfMon9SL0PJhwZtQA4gZDK89afpKWG9giv8R
+tVowAiAQ1TkhPohejgE954hhBBZSeJFBSL2khSJCiVI7F1InfQ==
+-----END CERTIFICATE-----
+";
+    let ours = Authority::new();
+    let node = ours.sign("localhost", |_| {});
+    fs::write(&node.cert, VERSION_1).unwrap();
+    let error = Port::new(&node, &Callers::Anyone, false).unwrap_err().to_string();
+    assert!(error.contains("-extfile"), "{error}");
+}
