@@ -18,7 +18,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 const MISSED_HINT: &str = "begin anew with the keys as they are: `holdfast watch --now`; or `holdfast range -o json`, and \
                            what comes after its revision";
 
-/// What a change of a key was.
+/// What a revision has made of a key.
 pub fn verb(revision: u64, item: Option<&Item>) -> &'static str {
     match item {
         None => "deleted",
@@ -27,9 +27,15 @@ pub fn verb(revision: u64, item: Option<&Item>) -> &'static str {
     }
 }
 
+/// What one change was. A revision can have several of a key, of which only the first creates it.
+fn verb_of(event: &Event) -> &'static str {
+    let item = event.item.as_ref();
+    if item.is_some_and(|item| item.version > 1) { "set" } else { verb(event.revision, item) }
+}
+
 /// A line without its end: the revision, what happened, the key, the value.
 pub fn line(event: &Event, values: Values) -> String {
-    let verb = verb(event.revision, event.item.as_ref());
+    let verb = verb_of(event);
     let mut line = format!("{}\t{verb}\t{}", event.revision, shown(&event.key));
     if let Some(item) = event.item.as_ref().filter(|_| values == Values::Shown) {
         line.push('\t');
@@ -45,7 +51,7 @@ pub fn change(event: &Event, values: Values) -> Map<String, Value> {
     if let Some(item) = &event.item {
         object = item_json(&event.key, item, values);
     }
-    let verb = verb(event.revision, event.item.as_ref());
+    let verb = verb_of(event);
     object.insert("change".to_owned(), Value::from(verb));
     if let Some(previous) = &event.previous {
         let mut previous = item_json(&event.key, previous, values);
@@ -178,9 +184,18 @@ mod tests {
     #[test]
     fn each_event_is_one_line_whatever_its_bytes_are() {
         assert_eq!(line(&event(None, None), Values::Shown), "9\tdeleted\ta\\tb");
-        assert_eq!(line(&event(Some(item(9)), None), Values::Left), "9\tcreated\ta\\tb");
+        let first = Item { version: 1, ..item(9) };
+        assert_eq!(line(&event(Some(first), None), Values::Left), "9\tcreated\ta\\tb");
         let set = line(&event(Some(item(2)), None), Values::Shown);
         assert_eq!(set, "9\tset\ta\\tb\ttwo\\nlines");
+    }
+
+    /// A transaction put a new key twice, and the key was said to be created twice.
+    #[test]
+    fn second_put_in_the_revision_that_creates_a_key_sets_it() {
+        let second = event(Some(Item { version: 2, ..item(9) }), None);
+        assert_eq!(line(&second, Values::Left), "9\tset\ta\\tb");
+        assert_eq!(change(&second, Values::Left)["change"], "set");
     }
 
     #[test]
