@@ -209,3 +209,6 @@ impl Guard {
         Error::not_done(ErrorCode::PermissionDenied, message)
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,7 +1,7 @@
 //! Rights when commands are applied: every command against every kind of sender, with and without each right that it needs.
 
 use bytes::BytesMut;
-use protocol::{Condition, KeyRange, Life, Operation, Property, Relation};
+use protocol::{Condition, KeyRange, Life, Operation, Relation};
 use server::state_machine::{
     ADMIN_ROLE, ADMINISTRATOR, Command, EntryBuilder, Expect, HISTORY_LEVEL, LockTerms, Origin,
     Outcome, Over, Record, Right, Verb, Verbs, Wait, encode_command, encode_lock_names,
@@ -12,7 +12,7 @@ use crate::golden::check;
 use crate::harness::*;
 use crate::transactions::transaction;
 
-/// What a command needs: a verb over one name.
+/// What a command needs: a verb over one name, or over all that begin with it if it ends in a slash.
 type Need = (Verb, Over, &'static str);
 
 const READ: Verb = Verb::Read;
@@ -53,9 +53,10 @@ fn node(needs: &[Need]) -> (Node, u64) {
     set(&mut node, Record::User("u"));
     set(&mut node, Record::Member { user: "u", role: "r" });
     for (verb, over, name) in needs {
-        let (end, verbs) = ([name.as_bytes(), &[0]].concat(), Verbs::of([*verb]));
+        let names = if name.ends_with('/') { KeyRange::prefix(*name) } else { one(name) };
+        let verbs = Verbs::of([*verb]);
         let grant = if verb.has_names() {
-            Right { verbs, over: *over, start: name.as_bytes(), end: Some(&end) }
+            Right { verbs, over: *over, start: name.as_bytes(), end: names.end.as_deref() }
         } else {
             Right { verbs, over: *over, start: b"", end: None }
         };
@@ -110,37 +111,75 @@ fn each_revision_says_who_made_it_also_behind_a_snapshot() {
     }
 }
 
-/// Every command that clients send, and what it needs.
-fn commands() -> Vec<(Command, Vec<Need>)> {
-    let nested = |operation: Operation, depth: usize| {
-        (0..depth).fold(operation, |inner, _| Operation::If {
-            conditions: vec![],
-            then: vec![],
-            otherwise: vec![inner],
-        })
+/// Each kind of the first list has a row. A kind that stands in neither list does not compile.
+macro_rules! assert_rows {
+    ($rows:ident have [$($kind:pat_param),+] but not [$($without:pat_param),*]) => {
+        for (row, _) in &$rows {
+            let ($($kind)|+ $(| $without)*) = row;
+        }
+        $(assert!($rows.iter().any(|(row, _)| matches!(row, $kind)), "no row: {}", stringify!($kind));)+
     };
-    let KeyRange { start, end } = one("a");
-    let number = Condition::Number {
-        start,
-        end,
-        property: Property::Version,
-        relation: Relation::Greater,
-        number: 0,
-    };
-    let operations = [
+}
+
+/// Every condition, and what it needs.
+fn conditions() -> Vec<(Condition, Vec<Need>)> {
+    let conditions = vec![
+        (Condition::value("a", "1"), vec![(READ, KEYS, "a")]),
+        (Condition::every_value(one("a"), Relation::Equal, "1"), vec![(READ, KEYS, "a")]),
+        (Condition::exists("a"), vec![(READ, KEYS, "a")]),
+        (Condition::holds("l", 1), vec![(READ, LOCKS, "l")]),
+    ];
+    assert_rows!(conditions have [
+        Condition::Value { .. }, Condition::Values { .. }, Condition::Number { .. },
+        Condition::Holds { .. }
+    ] but not []);
+    conditions
+}
+
+/// Every operation that is applied, and what it needs.
+fn operations() -> Vec<(Operation, Vec<Need>)> {
+    let mut operations = vec![
         (Operation::put("a", "2"), vec![(WRITE, KEYS, "a")]),
         (Operation::put_for(Life::Millis(5), "a", "2"), vec![(WRITE, KEYS, "a")]),
+        (Operation::put_sequential(Life::Endless, "q/", "2"), vec![(WRITE, KEYS, "q/")]),
         (Operation::Delete(one("a")), vec![(WRITE, KEYS, "a")]),
         (Operation::add("a", 1), vec![(WRITE, KEYS, "a"), (READ, KEYS, "a")]),
         (Operation::advance("a", 9), vec![(WRITE, KEYS, "a")]),
-        (Operation::Require(Condition::value("a", "1")), vec![(READ, KEYS, "a")]),
-        (Operation::Require(number), vec![(READ, KEYS, "a")]),
-        (Operation::Require(Condition::holds("l", 1)), vec![(READ, LOCKS, "l")]),
     ];
+    for (condition, needs) in conditions() {
+        operations.push((Operation::Require(condition.clone()), needs.clone()));
+        // Behind one that does not hold: it needs its right although it decides nothing.
+        let conditions = vec![Condition::exists("z"), condition];
+        let needs = [needs, vec![(READ, KEYS, "z")]].concat();
+        operations.push((Operation::If { conditions, then: vec![], otherwise: vec![] }, needs));
+    }
+    assert_rows!(operations have [
+        Operation::If { .. }, Operation::Require(_), Operation::Put { .. }, Operation::Delete(_),
+        Operation::Add { .. }, Operation::PutSequential { .. }, Operation::Advance { .. }
+    ] but not [
+        // It is not in the command: `connection/guard/tests.rs` has its rows.
+        Operation::Read(_)
+    ]);
+    operations
+}
+
+/// An operation by itself, and in each branch of one `if` and of two.
+fn placed(operation: Operation) -> Vec<Operation> {
+    let branches = |inner: &Operation| {
+        [(vec![inner.clone()], vec![]), (vec![], vec![inner.clone()])]
+            .map(|(then, otherwise)| Operation::If { conditions: vec![], then, otherwise })
+    };
+    let once = branches(&operation);
+    let twice: Vec<Operation> = once.iter().flat_map(branches).collect();
+    [operation].into_iter().chain(once).chain(twice).collect()
+}
+
+/// Every command that clients send, and what it needs.
+fn commands() -> Vec<(Command, Vec<Need>)> {
     let mut commands: Vec<(Command, Vec<Need>)> = Vec::new();
-    for (operation, needs) in operations {
-        for depth in 0..3 {
-            commands.push((transaction(&[nested(operation.clone(), depth)]), needs.clone()));
+    for (operation, needs) in operations() {
+        for operation in placed(operation) {
+            commands.push((transaction(&[operation]), needs.clone()));
         }
     }
     let KeyRange { start, end } = one("a");
@@ -162,6 +201,17 @@ fn commands() -> Vec<(Command, Vec<Need>)> {
         (Command::JumpAhead { number: 1 }, vec![(Verb::Admin, KEYS, "x")]),
         (Command::LockRevoke { name: bytes("l"), token: 1 }, vec![(Verb::Admin, KEYS, "x")]),
         (Command::SessionOpen { ttl_ms: 1_000, nonce: 9, label: bytes("") }, vec![]),
+        (Command::SessionClose { session: 9 }, vec![]),
+    ]);
+    assert_rows!(commands have [
+        Command::Put { .. }, Command::Delete { .. }, Command::DeleteRange { .. },
+        Command::CompareAndSet { .. }, Command::Transaction { .. }, Command::Compact { .. },
+        Command::JumpAhead { .. }, Command::KeepPlace { .. }, Command::SessionOpen { .. },
+        Command::SessionClose { .. }, Command::LockAcquire { .. }, Command::LockRelease { .. },
+        Command::LockRevoke { .. }
+    ] but not [
+        // No request becomes one of these: only a leader's driver sends them.
+        Command::Expire, Command::SessionExpire { .. }, Command::LockCancel { .. }
     ]);
     commands
 }
