@@ -13,6 +13,7 @@ use tests::workload::{Running, Workload};
 
 mod backup;
 mod bad_input;
+mod bad_locks;
 mod changes;
 mod crashes;
 mod damage;

@@ -1,0 +1,173 @@
+//! Mistakes with locks and sessions: each has its code and a message that names it, on the wire and through the client.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use client::{Condition, Connection, LockOptions, Operation};
+use protocol::{ErrorCode, Hello, LockMode, Origin, Request, Response, Wait};
+use tests::cluster::{Cluster, PATIENCE};
+
+use super::transactions::ready;
+use super::{PROGRAM, run};
+
+/// A code, and a part of the message.
+type Refusal = (ErrorCode, &'static str);
+
+const NO_SESSION: Refusal = (ErrorCode::SessionUnknown, "there is no such session");
+const ENDED: Refusal = (ErrorCode::SessionUnknown, "has ended, or is about to");
+const LOST: Refusal = (ErrorCode::SessionExpired, "the session is lost");
+const NOT_HOLDER: Refusal = (ErrorCode::NotHolder, "does not hold the lock under this token");
+const NOT_HELD: Refusal = (ErrorCode::NotHolder, "the lock is not held under this token");
+const OTHER_LIMIT: Refusal = (ErrorCode::LimitDiffers, "with another limit");
+const NO_PERMITS: Refusal = (ErrorCode::BadRequest, "held by 1 to 100000 at once, not by 0");
+const MANY_PERMITS: Refusal = (ErrorCode::BadRequest, "held by 1 to 100000 at once, not by 100001");
+const TWICE: Refusal = (ErrorCode::BadRequest, "the lock \"a\" is named twice");
+const NO_NAME: Refusal = (ErrorCode::BadRequest, "names at least one lock");
+const SHORT_TTL: Refusal = (ErrorCode::BadRequest, "ttl of 999 ms is not in 1000..=86400000");
+const LONG_TTL: Refusal = (ErrorCode::BadRequest, "ttl of 86400001 ms is not in 1000..=86400000");
+
+/// A time to live that outlasts every test.
+const HOUR_MS: u64 = 3_600_000;
+
+/// Nobody can take the lead from it.
+fn one_node() -> Cluster {
+    Cluster::start(PROGRAM, 1, &["--slot-bytes", "8MiB"])
+}
+
+/// A connection that sends whatever it is given.
+struct Wire(Connection);
+
+impl Wire {
+    async fn to(cluster: &Cluster) -> Wire {
+        let connected = Connection::connect(&cluster.endpoint(1), &Hello::new("careless")).await;
+        Wire(connected.expect("the node serves"))
+    }
+
+    async fn ask(&mut self, request: &Request) -> Response {
+        self.0.submit(request);
+        let mut replies = Vec::new();
+        self.0.exchange(&mut replies).await.expect("the connection goes on");
+        replies.remove(0).response
+    }
+
+    async fn session(&mut self, nonce: u128, ttl_ms: u64) -> u64 {
+        let opened = self.ask(&open(nonce, ttl_ms)).await;
+        let Response::SessionOpened { session, .. } = opened else { panic!("{opened:?}") };
+        session
+    }
+
+    async fn token(&mut self, request: &Request) -> u64 {
+        let granted = self.ask(request).await;
+        let Response::LockGranted { token } = granted else { panic!("{granted:?}") };
+        token
+    }
+}
+
+fn open(nonce: u128, ttl_ms: u64) -> Request {
+    Request::SessionOpen { nonce, ttl_ms, label: Bytes::new() }
+}
+
+fn from(session: u64, sequence: u64) -> Origin {
+    Origin { session, sequence, lowest_unanswered: 1 }
+}
+
+fn acquire(origin: Origin, name: &'static str, wait: Wait) -> Request {
+    Request::LockAcquire { origin, name: name.into(), wait }
+}
+
+fn claim(origin: Origin, names: &[&'static str], mode: LockMode) -> Request {
+    let names = names.iter().copied().map(Bytes::from).collect();
+    Request::LockClaim { origin, names, mode, delay_ms: 0, wait: Wait::Try }
+}
+
+fn release(origin: Origin, name: &'static str, token: u64) -> Request {
+    Request::LockRelease { origin, name: name.into(), token }
+}
+
+#[test]
+fn each_mistake_with_a_lock_or_a_session_has_its_code_and_message_on_the_wire() {
+    run(async {
+        let cluster = one_node();
+        ready(&cluster).await;
+        let mut wire = Wire::to(&cluster).await;
+        let (own, other) = (wire.session(1, HOUR_MS).await, wire.session(2, HOUR_MS).await);
+        let expired = wire.session(3, 1_000).await;
+        // Either it has expired already, or the lock passes on when it does.
+        wire.ask(&acquire(from(expired, 1), "held", Wait::Try)).await;
+        let token = wire.token(&acquire(from(own, 1), "held", Wait::Forever)).await;
+        wire.token(&claim(from(own, 2), &["three"], LockMode::Limited(3))).await;
+        let table = [
+            (acquire(from(u64::MAX, 1), "a", Wait::Try), NO_SESSION),
+            (acquire(from(expired, 2), "a", Wait::Try), NO_SESSION),
+            (release(from(expired, 3), "held", token), NO_SESSION),
+            (Request::SessionKeepAlive { session: u64::MAX }, ENDED),
+            (Request::SessionKeepAlive { session: expired }, ENDED),
+            (release(from(own, 3), "held", token + 1), NOT_HOLDER),
+            (release(from(own, 4), "free", token), NOT_HOLDER),
+            (release(from(other, 1), "held", token), NOT_HOLDER),
+            (claim(from(other, 2), &["three"], LockMode::Limited(2)), OTHER_LIMIT),
+            (claim(from(other, 3), &["three"], LockMode::Shared), OTHER_LIMIT),
+            (acquire(from(other, 4), "three", Wait::Try), OTHER_LIMIT),
+            (claim(from(other, 5), &["held"], LockMode::Limited(3)), OTHER_LIMIT),
+            (claim(from(other, 6), &["a"], LockMode::Limited(100_001)), MANY_PERMITS),
+            (claim(from(other, 7), &["a", "b", "a"], LockMode::Exclusive), TWICE),
+            (claim(from(other, 8), &[], LockMode::Exclusive), NO_NAME),
+            (open(4, 999), SHORT_TTL),
+            (open(5, 86_400_001), LONG_TTL),
+        ];
+        for (request, (code, says)) in table {
+            let answer = wire.ask(&request).await;
+            let Response::Error(error) = &answer else { panic!("{request:?}: {answer:?}") };
+            assert!(error.code == code && error.message.contains(says), "{request:?}: {error:?}");
+        }
+        let released = wire.ask(&release(from(own, 5), "held", token)).await;
+        assert_eq!(released, Response::LockReleased, "none of it has freed the lock");
+    });
+}
+
+#[test]
+fn each_mistake_with_a_lock_or_a_session_has_its_code_and_message_in_the_client() {
+    run(async {
+        let cluster = one_node();
+        let client = ready(&cluster).await.with_timeout(PATIENCE);
+        let session = async |ttl_ms: u64| client.session(Duration::from_millis(ttl_ms), "").await;
+        let (own, other) = (session(HOUR_MS).await.unwrap(), session(HOUR_MS).await.unwrap());
+        let three = own.lock_with(["three"], LockOptions::limited(3), Wait::Try).await;
+        let three = three.unwrap().unwrap();
+        let revoked = own.lock("revoked", Wait::Try).await.unwrap().unwrap();
+        client.revoke_lock("revoked", revoked.token()).await.unwrap();
+        let ended = session(HOUR_MS).await.unwrap();
+        let mut wire = Wire::to(&cluster).await;
+        wire.ask(&Request::SessionClose { session: ended.id() }).await;
+        // By this call at the latest the client hears of it.
+        assert!(ended.lock("a", Wait::Try).await.is_err());
+        ended.lost().await;
+
+        let take = async |names: Vec<&'static str>, options: LockOptions| {
+            other.lock_with(names, options, Wait::Try).await.err()
+        };
+        let stale = Operation::Require(Condition::holds("three", three.token() + 1));
+        let table = [
+            (ended.lock("a", Wait::Try).await.err(), LOST),
+            (revoked.release().await.err(), NOT_HOLDER),
+            (own.transaction([stale]).await.err(), NOT_HELD),
+            (take(vec!["three"], LockOptions::limited(2)).await, OTHER_LIMIT),
+            (take(vec!["three"], LockOptions::shared()).await, OTHER_LIMIT),
+            (take(vec!["three"], LockOptions::default()).await, OTHER_LIMIT),
+            (take(vec!["a"], LockOptions::limited(0)).await, NO_PERMITS),
+            (take(vec!["a"], LockOptions::limited(100_001)).await, MANY_PERMITS),
+            (take(vec!["a", "b", "a"], LockOptions::default()).await, TWICE),
+            (take(vec![], LockOptions::default()).await, NO_NAME),
+            (session(999).await.err(), SHORT_TTL),
+            (session(86_400_001).await.err(), LONG_TTL),
+        ];
+        for (row, (error, (code, says))) in table.into_iter().enumerate() {
+            let Some(error) = error else { panic!("row {row} was not refused: {says}") };
+            assert!(
+                error.code() == code && error.to_string().contains(says),
+                "row {row}: {error:?}"
+            );
+        }
+        three.release().await.expect("none of it has freed the lock");
+    });
+}
