@@ -9,6 +9,7 @@ import subprocess
 import tempfile
 import unittest
 from typing import Any
+from unittest import mock
 
 from support import PATIENCE, cluster
 
@@ -17,16 +18,16 @@ from holdfast_client._credentials import Credentials
 
 
 class Secured:
-    """A node with certificates, and an administrator with a password."""
+    """A node with certificates, on this port and the next."""
 
-    def __init__(self) -> None:
+    def __init__(self, port: int = 19521) -> None:
         self.program = cluster().program
         self.dir = tempfile.mkdtemp(prefix="secured-", dir=os.path.dirname(cluster().data))
-        self.endpoint = f"{cluster().address}:19521"
+        self.endpoint = f"{cluster().address}:{port}"
         for kind in (["authority"], ["node", cluster().address], ["user", "admin"]):
             self.run("cert", *kind, "--dir", self.dir)
         node = self.file(cluster().address)
-        serve = [self.program, "serve", "--listen", self.endpoint, "--peer-listen", f"{cluster().address}:19522"]
+        serve = [self.program, "serve", "--listen", self.endpoint, "--peer-listen", f"{cluster().address}:{port + 1}"]
         serve += ["--data", f"{self.dir}/data", "--tls-cert", f"{node}.crt", "--tls-key", f"{node}.key", "--tls-ca", self.file("ca.crt")]
         with open(self.file("log"), "w") as log:
             self.node = subprocess.Popen(serve, stdout=log, stderr=log)
@@ -36,6 +37,18 @@ class Secured:
 
     def run(self, *arguments: str) -> None:
         subprocess.run([self.program, *arguments], check=True, stdout=subprocess.PIPE)
+
+    def secret(self, name: str, text: str) -> str:
+        """A file with this line."""
+        with open(self.file(name), "w") as file:
+            file.write(f"{text}\n")
+        return self.file(name)
+
+    def command(self, *arguments: str) -> str:
+        """What a command of the administrator prints."""
+        shown = ["--cacert", self.file("ca.crt"), "--cert", self.file("admin.crt"), "--key", self.file("admin.key")]
+        command = [self.program, *arguments, "--endpoints", self.endpoint, "--timeout", f"{PATIENCE:.0f}s", *shown]
+        return subprocess.run(command, check=True, capture_output=True, text=True).stdout.strip()
 
     def admin(self) -> dict[str, Any]:
         """What an administrator's client is made with."""
@@ -95,6 +108,56 @@ class Security(unittest.TestCase):
         for given in cases:
             with self.subTest(given=given), self.assertRaises(ValueError):
                 Client(self.secured.endpoint, **given)
+
+
+class Logins(unittest.TestCase):
+    """The user `app` may read and write under `app/`, and shows no certificate."""
+
+    secured: Secured
+    token: str
+
+    @classmethod
+    def setUpClass(cls) -> None:
+        secured = cls.secured = Secured(19523)
+        cls.addClassCleanup(shutil.rmtree, secured.dir)
+        cls.addClassCleanup(secured.node.wait)
+        cls.addClassCleanup(secured.node.kill)
+        secured.command("role", "grant", "app", "read,write", "--prefix", "app/")
+        secured.command("user", "add", "app", "--role", "app", "--new-password-file", secured.secret("password", "opened"))
+        secured.command("user", "add", "root", "--role", "admin", "--no-password")
+        cls.token = secured.command("user", "token", "app")
+
+    def assert_is_app(self, **login: Any) -> None:
+        """Both clients may do what that user may, and no more."""
+        given: dict[str, Any] = {"cacert": self.secured.file("ca.crt"), "timeout": PATIENCE, **login}
+        with Client(self.secured.endpoint, **given) as client:
+            client.put("app/last", self.id())
+            with self.assertRaises(HoldfastError) as refused:
+                client.get("other")
+        self.assertEqual(refused.exception.code, Code.PERMISSION_DENIED)
+        self.assertIn("user app has no right", refused.exception.message)
+
+        async def read() -> bytes:
+            async with aio.Client(self.secured.endpoint, **given) as client:
+                item = await client.get("app/last")
+                assert item
+                return item.value
+
+        self.assertEqual(asyncio.run(read()), self.id().encode())
+
+    def test_password_makes_a_client_its_user(self) -> None:
+        self.assert_is_app(user="app", password="opened")
+
+    def test_token_makes_a_client_its_user(self) -> None:
+        self.assert_is_app(token=self.token)
+
+    def test_password_comes_from_the_file_that_the_environment_names(self) -> None:
+        with mock.patch.dict(os.environ, HOLDFAST_USER="app", HOLDFAST_PASSWORD_FILE=self.secured.file("password")):
+            self.assert_is_app()
+
+    def test_token_comes_from_the_file_that_the_environment_names(self) -> None:
+        with mock.patch.dict(os.environ, HOLDFAST_USER="", HOLDFAST_TOKEN_FILE=self.secured.secret("token", self.token)):
+            self.assert_is_app()
 
 
 if __name__ == "__main__":
