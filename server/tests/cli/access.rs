@@ -8,9 +8,10 @@ use std::process::Stdio;
 use bytes::BytesMut;
 use client::{Client, ClientOptions, Login};
 use protocol::{ErrorCode, Hello, Response, frame, kind};
+use rustix::process::Signal;
 use tempfile::TempDir;
 
-use crate::support::{Node, Process, Run, run};
+use crate::support::{Node, Process, Run, free_port, holdfast, run};
 
 /// A cluster of one with users, and their passwords in files.
 struct Secured {
@@ -96,6 +97,30 @@ fn from_the_first_user_on_each_may_do_what_its_roles_say() {
     root(&["user", "remove", "app"]).expect(0, &[]);
     app(&["get", "app/a"]).expect(1, &["wrong user or password"]);
     assert_eq!(root(&["user", "list"]).expect(0, &[]).text(), "root admin\n");
+}
+
+/// One refusal alone: of several in a row the log may leave some out.
+#[test]
+fn refusal_stands_in_the_audit_log_with_its_user() {
+    let dir = tempfile::tempdir().unwrap();
+    let [listen, peers] = [free_port(), free_port()].map(|port| format!("127.0.0.1:{port}"));
+    let mut serve = holdfast(&["serve", "--listen", &listen, "--peer-listen", &peers]);
+    serve.args(["--slot-bytes", "8MiB", "--checkpoint-interval-bytes", "64MiB", "--data"]);
+    serve.arg(dir.path().join("data")).env("HOLDFAST_LOG", "audit=warn");
+    let mut node = Process::spawn(serve.stderr(Stdio::piped()));
+    let ask = |arguments: &[&str]| run(holdfast(arguments).env("HOLDFAST_ENDPOINTS", &listen));
+    ask(&["get", "a", "--timeout", "60s"]).expect(3, &[]);
+    let password = dir.path().join("password");
+    std::fs::write(&password, "opened\n").unwrap();
+    let password = password.to_str().unwrap();
+    ask(&["user", "add", "app", "--new-password-file", password]).expect(0, &[]);
+    ask(&["user", "add", "root", "--role", "admin", "--new-password-file", password])
+        .expect(0, &[]);
+    ask(&["get", "a", "--user", "app", "--password-file", password]).expect(1, &["no right"]);
+    node.signal(Signal::TERM);
+    let log = node.read_stderr();
+    let parts = ["audit", "refused: to read these keys", "user=\"app\""];
+    assert!(log.lines().any(|line| parts.iter().all(|part| line.contains(part))), "{log}");
 }
 
 /// No program could have a login before there was a user, and from the first one on all others were cut off.
