@@ -48,7 +48,7 @@ fn refusal(words: &[String]) -> Option<clap::Error> {
     // A number in place of what a reader puts in.
     let is_open = |word: &str| matches!(word, "ID" | "N" | "…");
     let words = words.iter().map(|word| if is_open(word) { "1" } else { word });
-    Cli::try_parse_from(words).err()
+    Cli::try_parse_from(words).err().filter(|error| error.kind() != ErrorKind::DisplayHelp)
 }
 
 /// In a sentence a command or a flag may be named without what it needs.
@@ -65,7 +65,7 @@ fn is_incomplete(words: &[String], error: &clap::Error) -> bool {
 #[test]
 fn every_command_of_the_pages_for_operators_is_taken() {
     let mut count = 0;
-    for name in PAGES {
+    for name in PAGES.into_iter().chain(["../README.md"]) {
         for command in shell_lines(&page(name)).iter().flat_map(|line| own_commands(line)) {
             count += 1;
             if let Some(error) = refusal(&command) {
