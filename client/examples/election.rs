@@ -1,0 +1,48 @@
+//! Stands for an election, and works for as long as it leads. Start several: they lead one after the other.
+//!
+//! `cargo run -p holdfast-client --example election -- 127.0.0.1:7400`
+
+use std::time::Duration;
+
+use holdfast_client::{Client, ClientOptions, Condition, Operation, Result, Session, Wait};
+
+const ELECTION: &str = "example/scheduler";
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> Result<()> {
+    let mut endpoints: Vec<String> = std::env::args().skip(1).collect();
+    if endpoints.is_empty() {
+        endpoints.push("127.0.0.1:7400".to_owned());
+    }
+    let client = Client::connect(&endpoints, ClientOptions::default())?;
+    // Anybody can ask who leads, without standing for it.
+    match client.observe(ELECTION).next().await? {
+        Some(leader) => eprintln!("{} leads", String::from_utf8_lossy(&leader.value)),
+        None => eprintln!("nobody leads"),
+    }
+
+    let session = client.session(Duration::from_secs(10), "example").await?;
+    let candidate = format!("process {}", std::process::id());
+    let leadership = session.campaign(ELECTION, candidate, Wait::Forever).await?;
+    let leadership = leadership.expect("it waits for as long as it takes");
+    let token = leadership.token();
+    eprintln!("this one leads, under the fencing token {token}");
+    tokio::select! {
+        reason = leadership.lost() => eprintln!("stopped, the lead is lost: {reason}"),
+        worked = work(&session, token) => {
+            worked?;
+            leadership.resign().await?;
+        }
+    }
+    session.close().await
+}
+
+/// A leader may have been replaced before it hears of that, so each write requires the lead.
+async fn work(session: &Session, token: u64) -> Result<()> {
+    for _ in 0..5 {
+        let leads = Operation::Require(Condition::holds(ELECTION, token));
+        session.transaction([leads, Operation::add("example/scheduler/rounds", 1)]).await?;
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    Ok(())
+}
