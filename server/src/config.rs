@@ -187,6 +187,8 @@ pub struct NodeConfig {
     pub election_timeout_ms: u64,
     /// Threads that serve clients; 0 is by the number of cores.
     pub client_threads: usize,
+    /// How long the replica's thread waits without sleeping after something has arrived, in microseconds.
+    pub spin_us: u64,
     /// Threads that decode the checkpoint at a start; 0 is by the number of cores.
     pub recovery_threads: usize,
 }

@@ -46,9 +46,11 @@ use crate::shutdown::Stop;
 use crate::survivor;
 
 mod listeners;
+mod spin;
 mod turns;
 
 use listeners::{Listeners, look_up};
+use spin::Spin;
 
 /// How long a stopping node lets its connections write their last answers.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -484,8 +486,10 @@ impl Starter {
         });
         *self.phase.write() = Phase::Serving(Arc::clone(&shared));
         notify::tell(Stage::Ready, "serves; `holdfast status` shows the cluster");
+        let spin = Spin::new(self.config.spin_us);
         // As a task it takes its place behind the links that have something for it.
-        let turns = tokio::spawn(turns::drive(Box::new(replica), shared, completed, self.clock));
+        let turns =
+            tokio::spawn(turns::drive(Box::new(replica), shared, completed, spin, self.clock));
         turns.await.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))
     }
 

@@ -112,6 +112,7 @@ impl Default for Draft {
             lease_reads: false,
             election_timeout_ms: 250,
             client_threads: 0,
+            spin_us: 0,
             recovery_threads: 0,
         };
         Draft {
@@ -402,6 +403,12 @@ pub const SETTINGS: &[Setting] = &[
         value_name: "N",
         help: "Threads that serve clients; 0 is by the number of cores [default: 0]",
         set: |draft, text| number(text, 0..=256).map(|count| draft.config.client_threads = count),
+    },
+    Setting {
+        flag: "spin-us",
+        value_name: "N",
+        help: "For so many microseconds after a request or a message of a peer, wait for the next without sleeping, unless others want the core. About 400 answers a single client sooner, and takes up to a whole core for it [default: 0]",
+        set: |draft, text| number(text, 0..=10_000).map(|us| draft.config.spin_us = us),
     },
     Setting {
         flag: "cache-bytes-max",

@@ -17,6 +17,7 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, Sleep, sleep};
 
 use super::NodeError;
+use super::spin::Spin;
 use crate::clock::Clock;
 use crate::connection::Shared;
 use crate::edge::Edge;
@@ -32,9 +33,10 @@ pub(super) async fn drive(
     mut replica: Box<Replica<AnyDisk, Edge>>,
     shared: Arc<Shared>,
     completed: Signal,
+    spin: Spin,
     clock: Clock,
 ) -> Result<(), NodeError> {
-    let result = take_turns(&mut replica, &shared, completed, clock).await;
+    let result = take_turns(&mut replica, &shared, completed, spin, clock).await;
     // Its last words leave first: a disk that is dropped waits for what it has in flight.
     yield_now().await;
     result
@@ -44,6 +46,7 @@ async fn take_turns(
     replica: &mut Replica<AnyDisk, Edge>,
     shared: &Shared,
     completed: Signal,
+    mut spin: Spin,
     clock: Clock,
 ) -> Result<(), NodeError> {
     #[expect(
@@ -59,6 +62,9 @@ async fn take_turns(
         inbox.take(&mut inputs);
         let began = clock.now();
         shared.clients.tallies.requests.turn(began);
+        if !inputs.is_empty() {
+            spin.arrived(began);
+        }
         replica.turn(began, clock.wall_ms(), &mut inputs)?;
         let ended = clock.now();
         warn_if_slow(began, ended, &mut warns_from);
@@ -76,6 +82,7 @@ async fn take_turns(
             ready = completed.readable() => ready?.retain_ready(),
             () = inbox.filled() => {}
             () = alarm.by(due, ended) => {}
+            never = spin.run(clock), if spin.is_on(ended) => match never {},
         }
     }
 }
