@@ -69,9 +69,9 @@ fn check_certificate(config: &NodeConfig) -> Result<(), Failure> {
         Failure::usage(message).hint("`holdfast cert node HOST…` makes another one")
     };
     for file in tls.shown() {
-        let certificate = Certificate::read(&file).map_err(|error| wrong(error.to_string()))?;
-        let age = certificate.age(Clock::start().wall_s());
-        if matches!(age, Age::Early | Age::Ended) {
+        let chain = Certificate::read_all(&file).map_err(|error| wrong(error.to_string()))?;
+        let mut ages = chain.iter().map(|certificate| certificate.age(Clock::start().wall_s()));
+        if let Some(age) = ages.find(|age| matches!(age, Age::Early | Age::Ended)) {
             return Err(wrong(format!("{}: this certificate {age}", file.display())));
         }
     }
