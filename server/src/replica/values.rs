@@ -1,7 +1,7 @@
 //! Values that do not lie in the state: those that an entry compares with, those that clients read, those of snapshots.
 //!
-//! The outcome of an entry may depend on value bytes, through a compare. They are asked for when the entry is appended,
-//! so that they are here when it is committed, and an entry is not applied before they are. A value that cannot be read
+//! The outcome of an entry may depend on value bytes, through a compare. Those of single keys are asked for when the entry is
+//! appended, so that they are here when it is committed, and an entry is not applied before all are. A value that cannot be read
 //! here is waited for until a peer gives it (`rescue`); one that no member has any more ends this node: it must not
 //! decide what the others decide otherwise.
 
@@ -140,7 +140,7 @@ impl Values {
         index: u64,
         payload: &[u8],
     ) {
-        for wanted in state.compared(payload) {
+        for wanted in state.compared_later(payload) {
             if self.compared_bytes < COMPARED_BYTES_MAX && engine.reader().recent(&wanted).is_none()
             {
                 self.compare(engine, index, wanted);

@@ -4,7 +4,7 @@
 //! a transaction that goes over the values of a range has no command before it.
 
 use super::Source;
-use super::entry::Decoded;
+use super::entry::{Decoded, EntryReader};
 use super::item::Item;
 use super::keys::Keys;
 use super::operation::ConditionRef;
@@ -14,11 +14,26 @@ use protocol::{
     Condition, Relation, TRANSACTION_RANGE_VALUES_BYTES_MAX, TRANSACTION_RANGE_VALUES_MAX,
 };
 
-/// Adds the values that must be loaded for a command. One that asks for too many needs none: it is undone.
-pub(super) fn add_wanted(keys: &Keys, command: &Decoded<'_>, wanted: &mut Vec<Wanted>) {
-    if !are_few(keys, command.conditions()) {
-        return;
+/// Whether the values of ranges are among those that are asked for. A few bytes of a command name a thousand of them.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Ranges {
+    With,
+    Without,
+}
+
+/// The values that must be loaded for an entry.
+pub(super) fn wanted(keys: &Keys, payload: &[u8], ranges: Ranges) -> Vec<Wanted> {
+    let mut wanted = Vec::new();
+    for command in EntryReader::comparing(payload) {
+        // One that asks for too many needs none: it is undone.
+        if ranges == Ranges::Without || count_in_ranges(keys, command.conditions()).is_some() {
+            add_wanted(keys, &command, ranges, &mut wanted);
+        }
     }
+    wanted
+}
+
+fn add_wanted(keys: &Keys, command: &Decoded<'_>, ranges: Ranges, wanted: &mut Vec<Wanted>) {
     for condition in command.conditions() {
         let mut add = |key, item: &Item, relation, other| {
             let is_needed = needs_bytes(item, (relation, other));
@@ -28,24 +43,30 @@ pub(super) fn add_wanted(keys: &Keys, command: &Decoded<'_>, wanted: &mut Vec<Wa
             Condition::Value { key, relation, value } => {
                 keys.item(key).into_iter().for_each(|item| add(key, item, relation, value));
             }
-            Condition::Values { start, end, relation, value } => {
+            Condition::Values { start, end, relation, value } if ranges == Ranges::With => {
                 keys.range(start, end).for_each(|(key, item)| add(key, item, relation, value));
             }
-            Condition::Number { .. } | Condition::Holds { .. } => {}
+            Condition::Values { .. } | Condition::Number { .. } | Condition::Holds { .. } => {}
         }
     }
 }
 
-/// Whether the ranges whose values are compared keep their limits. That does not depend on where any value lies.
-pub(super) fn are_few<'a>(keys: &Keys, conditions: impl Iterator<Item = ConditionRef<'a>>) -> bool {
+/// How many keys the ranges hold whose values are compared; none if they break a limit. That does not depend on where any
+/// value lies.
+pub(super) fn count_in_ranges<'a>(
+    keys: &Keys,
+    conditions: impl Iterator<Item = ConditionRef<'a>>,
+) -> Option<usize> {
     let ranges = conditions.filter_map(|condition| {
         let Condition::Values { start, end, .. } = condition else { return None };
         Some(keys.range(start, end))
     });
     let mut bytes = 0;
-    ranges.flatten().zip(1..).all(|((_, item), count)| {
+    ranges.flatten().try_fold(0, |count, (_, item)| {
         bytes += item.value.bytes() as usize;
-        count <= TRANSACTION_RANGE_VALUES_MAX && bytes <= TRANSACTION_RANGE_VALUES_BYTES_MAX
+        let fits =
+            count < TRANSACTION_RANGE_VALUES_MAX && bytes <= TRANSACTION_RANGE_VALUES_BYTES_MAX;
+        fits.then_some(count + 1)
     })
 }
 

@@ -81,6 +81,7 @@ use crate::mutant::{self, Mutant};
 use bytes::Bytes;
 use changes::Change;
 use command::LockNames;
+use compared::Ranges;
 use engine::tree::Hint;
 use engine::{Location, Wanted};
 use hash::{Domain, ItemHash};
@@ -170,14 +171,18 @@ impl State {
         }
     }
 
-    /// The values that an entry compares with others and that do not lie in the state: they must be loaded before it is
+    /// The values that the next entry compares with others and that do not lie in the state: they must be loaded before it is
     /// applied. What the entry itself brings need not be.
     pub fn compared(&self, payload: &[u8]) -> Vec<Wanted> {
-        let mut wanted = Vec::new();
-        for command in EntryReader::comparing(payload) {
-            compared::add_wanted(&self.store.keys, &command, &mut wanted);
-        }
-        wanted
+        // Only its first command goes over ranges.
+        let is_past_first = self.begun.as_ref().is_some_and(|begun| begun.commands > 0);
+        let ranges = if is_past_first { Ranges::Without } else { Ranges::With };
+        compared::wanted(&self.store.keys, payload, ranges)
+    }
+
+    /// Those that a later entry is likely to need, as far as they are worth asking for ahead.
+    pub fn compared_later(&self, payload: &[u8]) -> Vec<Wanted> {
+        compared::wanted(&self.store.keys, payload, Ranges::Without)
     }
 
     /// Whether an entry would remove more keys than a portion holds, if it was applied now.

@@ -6,7 +6,7 @@
 //! - Nothing else is done meanwhile, so the keys are few that one may remove or look through.
 
 use super::command::ExpectRef;
-use super::compared::{are_few, compares};
+use super::compared::{compares, count_in_ranges};
 use super::history::Stamp;
 use super::item::{Item, NewValue};
 use super::keys::{Doomed, Keys};
@@ -67,7 +67,10 @@ impl State {
     ) -> Outcome {
         let State { store, locks, sessions, .. } = self;
         let mut walked = Walked::default();
-        let branches = match branches(operations, &store.keys, locks, source, &mut walked) {
+        let loaded = count_in_ranges(&store.keys, operations.conditions());
+        portion.spend(loaded.unwrap_or(TRANSACTION_RANGE_VALUES_MAX) as u64);
+        let decide = |_| branches(operations, &store.keys, locks, source, &mut walked);
+        let branches = match loaded.ok_or(Undone::TooManyValues).and_then(decide) {
             Ok(branches) => branches,
             Err(why) => {
                 portion.spend(walked.0);
@@ -99,10 +102,6 @@ fn branches(
     source: &Source<'_>,
     walked: &mut Walked,
 ) -> Result<u64, Undone> {
-    if !are_few(keys, operations.conditions()) {
-        walked.0 += TRANSACTION_RANGE_VALUES_MAX as u64;
-        return Err(Undone::TooManyValues);
-    }
     let mut branches = 0;
     let lists = operations.walk().filter_map(|placed| {
         let Operation::If { conditions, .. } = placed.operation else { return None };

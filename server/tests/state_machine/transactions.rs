@@ -7,8 +7,8 @@ use protocol::{
     TRANSACTION_RANGE_VALUES_BYTES_MAX, TRANSACTION_RANGE_VALUES_MAX,
 };
 use server::state_machine::{
-    Command, EntryError, EntryReader, HISTORY_LEVEL, Order, Origin, Outcome, Undone, Wait,
-    encode_operations,
+    Command, EntryError, EntryReader, HISTORY_LEVEL, Order, Origin, Outcome, Portion, Progress,
+    Source, Undone, Wait, encode_operations,
 };
 
 fn node() -> Node {
@@ -113,6 +113,25 @@ fn transaction_that_compares_too_many_values_is_undone_and_has_none_loaded() {
         run(&mut node, &operations[..1]);
         assert_eq!(why_undone(run(&mut node, &operations)), None);
     }
+}
+
+/// Each entry that was appended had its thousand values looked up at once, and so had each portion of a delete behind it.
+#[test]
+fn values_of_a_range_are_asked_for_when_their_transaction_is_next_and_at_no_other_time() {
+    let mut node = node();
+    let puts = (0..10).map(|at| (Origin::NONE, put(&format!("j/{at}"), &"v".repeat(100))));
+    node.apply(&puts.collect::<Vec<_>>());
+    let compare = transaction(&[require_values("j/", Relation::Less, "w")]);
+    let payload = entry(1, &[(Origin::NONE, compare), (Origin::NONE, delete("j/0"))]);
+    assert_eq!(node.state.compared_later(&payload), []);
+    let wanted = node.state.compared(&payload);
+    assert_eq!(wanted.len(), 10);
+    let loaded = wanted.iter().map(|wanted| (wanted.location, node.shelf.read(wanted))).collect();
+    let source = Source { payload: &payload, place: node.shelf.put(&payload), loaded: &loaded };
+    let index = node.state.applied_index() + 1;
+    let progress = node.state.apply_portion(index, &source, &mut Portion::of(5), &mut Vec::new());
+    assert_eq!(progress, Ok(Progress::Part));
+    assert_eq!(node.state.compared(&payload), []);
 }
 
 /// A delete before it could leave few keys of a range that had too many for its values to be loaded.
