@@ -9,6 +9,7 @@ use protocol::{EventKind, KeyRange, Watch};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
+use tokio::task::yield_now;
 
 use super::connect::{ConnectArgs, block_on, bytes_of, revision_arg, word_parser};
 use super::events::{Follower, line, object};
@@ -33,7 +34,8 @@ command waits. --revision begins with older changes, as far back as the cluster 
 With COMMAND it writes nothing, and runs COMMAND for each revision that changes one of the keys, one after the other. \
 COMMAND finds the revision in HOLDFAST_REVISION, and on its stdin a line of JSON for each change. If it fails, `holdfast \
 watch` ends with its exit code. With --now it runs first for the keys as they are, even if there are none. SIGINT, SIGTERM \
-and SIGHUP are passed on to COMMAND, and `holdfast watch` ends when that has ended.";
+and SIGHUP are passed on to COMMAND, and `holdfast watch` ends when that has ended. In the foreground of a terminal SIGINT \
+is taken for ctrl-C, which reaches COMMAND by itself.";
 
 const AFTER_HELP: &str = "\
 Examples:
@@ -174,6 +176,12 @@ impl Args {
             for events in revisions {
                 if left == 0 {
                     break;
+                }
+                // One that has come since the last run is for no new command.
+                tokio::select! {
+                    biased;
+                    signal = signals.next() => return end_by(signal),
+                    () = yield_now() => {}
                 }
                 left -= 1;
                 let newest = events.iter().map(|event| event.revision).max();
