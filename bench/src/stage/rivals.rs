@@ -15,11 +15,13 @@ use crate::options::Target;
 /// With its default of 2 GiB a long comparison would end in refusals.
 const ETCD_FLAGS: [&str; 1] = ["--quota-backend-bytes=8589934592"];
 const ZOOKEEPER_HEAP: &str = "-Xmx2g";
-const ZOOKEEPER_SETTINGS: [&str; 6] = [
+/// Its guide advises fewer snapshots where they share a device with the log.
+const ZOOKEEPER_SETTINGS: [&str; 7] = [
     "tickTime=2000",
     "initLimit=10",
     "syncLimit=5",
     "forceSync=yes",
+    "snapCount=1000000",
     "maxClientCnxns=0",
     "admin.enableServer=false",
 ];
