@@ -6,9 +6,9 @@ use tokio::sync::Notify;
 use crate::peer_message::PeerMessage;
 use crate::replica::Input;
 
-/// A turn gets about so many bytes of commands. More would take so long to copy that the others miss
-/// their leader's heartbeats.
-const TURN_BYTES: usize = 4 << 20;
+/// A turn gets about so many bytes of commands. More would take so long that the others miss their leader's
+/// heartbeats, at least where it has a part of a core.
+const TURN_BYTES: usize = 1 << 20;
 
 /// Filled by any thread, emptied by the replica's. What clients put in is bounded by their
 /// connections' windows.

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use engine::disk::Disk;
 use raft::{Batch, Kind, LogId, LogIndex, Micros, RoleKind};
 
-use super::{Outbox, Replica, ReplicaError, Stop};
+use super::{Outbox, Replica, ReplicaError, Stop, TURN_APPLY_BYTES};
 use crate::state_machine::{Portion, Progress, Source, State, time_of};
 
 /// How long a leader that cannot apply an entry waits for the value that it lacks, until it hands over; and until it
@@ -37,16 +37,15 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     }
 
     /// Applies what is committed, up to the first entry that has no place in the log yet or compares a value that is
-    /// still read, and up to about so many bytes or the end of this turn's portion.
-    pub(super) fn apply_committed(&mut self, bytes_max: u64) -> Result<(), ReplicaError> {
+    /// still read, and up to the end of this turn's bytes or of its portion.
+    pub(super) fn apply_committed(&mut self) -> Result<(), ReplicaError> {
         if self.committed.is_empty() || self.is_quarantined() {
             return Ok(());
         }
         let before = self.applied.index;
         let state = Arc::clone(&self.state);
         let mut state = state.write();
-        let mut bytes = 0;
-        while bytes < bytes_max
+        while self.applied_bytes < TURN_APPLY_BYTES
             && let Some(batch) = self.committed.front().cloned()
         {
             let last = batch.last();
@@ -62,7 +61,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             if self.applied.index < last {
                 break;
             }
-            bytes += u64::from(batch.bytes());
+            self.applied_bytes += u64::from(batch.bytes());
             self.committed.pop_front();
         }
         self.checkpointer.bury_remains(state.take_remains());

@@ -90,8 +90,9 @@ use values::Values;
 use waiters::{Waiter, Waiters};
 use watches::Watches;
 
-/// About so many bytes of old entries are applied in one turn after a start.
-const REPLAY_BYTES: u64 = 1 << 20;
+/// A turn applies about so many bytes of entries: heartbeats wait for its end, and in a replay the next entries are read
+/// meanwhile.
+const TURN_APPLY_BYTES: u64 = 1 << 20;
 
 /// Deletes remove about so many keys in one turn: some milliseconds of work.
 const TURN_KEYS: u64 = 4_096;
@@ -228,6 +229,8 @@ pub struct Replica<D: Disk, O: Outbox> {
     /// What may be applied in this turn, and in any.
     portion: Portion,
     turn_portion: Portion,
+    /// Of the entries that this turn has applied.
+    applied_bytes: u64,
     values: Values,
     rescues: Rescues,
     mender: Mender,
@@ -315,6 +318,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             committed: VecDeque::new(),
             portion: Portion::of(TURN_KEYS),
             turn_portion: Portion::of(TURN_KEYS),
+            applied_bytes: 0,
             values: Values::default(),
             rescues: Rescues::default(),
             mender: Mender::default(),
@@ -454,6 +458,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.now = now;
         self.wall_ms = self.time.at(now, wall_ms);
         self.portion = self.turn_portion;
+        self.applied_bytes = 0;
         // The inputs had arrived before the clock was read: a lease may answer the reads among them.
         self.raft.set_now(now);
         self.handle_engine_events()?;
@@ -476,7 +481,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         let before = self.applied.index;
         if self.is_replaying() {
             // After the turn of the log: the next entries are read while these are applied.
-            self.apply_committed(REPLAY_BYTES)?;
+            self.apply_committed()?;
         }
         self.has_replayed = self.applied.index > before;
         Ok(())
@@ -491,6 +496,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         !self.events.is_empty()
             || self.has_replayed
             || self.portion.is_spent()
+            || self.applied_bytes >= TURN_APPLY_BYTES
             || !self.is_trimmed
             || self.checkpointer.is_busy(&self.engine)
             || self.engine.is_cleaning_busy()

@@ -15,7 +15,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     pub(super) fn carry_out(&mut self) -> Result<(), ReplicaError> {
         if !self.is_replaying() {
             // What has waited for a value, or for its place in the log: the core hands out no more before.
-            self.apply_committed(u64::MAX)?;
+            self.apply_committed()?;
         }
         loop {
             self.mind_doubt()?;
@@ -34,7 +34,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                 self.way.committed(batch.last(), self.now);
             }
             if !self.is_replaying() {
-                self.apply_committed(u64::MAX)?;
+                self.apply_committed()?;
             }
             for read in ready.reads.drain(..) {
                 self.reads.indexed(read, self.now);

@@ -120,8 +120,12 @@ struct Member {
 struct Settings {
     /// Log between two checkpoints.
     interval_bytes: u64,
+    slot_bytes: u64,
     scrub_bytes_per_second: u64,
 }
+
+const USUAL: Settings =
+    Settings { interval_bytes: 1 << 30, slot_bytes: 1 << 20, scrub_bytes_per_second: 0 };
 
 pub(crate) struct Cluster {
     members: BTreeMap<u64, Member>,
@@ -135,12 +139,10 @@ pub(crate) struct Cluster {
 impl Cluster {
     /// Three nodes that know of each other and have no leader yet.
     pub(crate) fn new() -> Cluster {
-        Cluster::with_checkpoints(1 << 30)
+        Cluster::with(USUAL)
     }
 
-    /// The same, with a checkpoint after so many bytes of log.
-    fn with_checkpoints(interval_bytes: u64) -> Cluster {
-        let settings = Settings { interval_bytes, scrub_bytes_per_second: 0 };
+    fn with(settings: Settings) -> Cluster {
         let new = |id| (id, start(id, SimDisk::new(id, SimFaults::none()), settings));
         let members = (1..=3).map(new).collect();
         let if_not_leader = IfNotLeader::Refuse;
@@ -154,7 +156,12 @@ impl Cluster {
 
     /// One whose logs begin late, so that who falls behind needs a snapshot; and its leader.
     pub(crate) fn led_with_short_logs() -> (Cluster, u64) {
-        Cluster::with_checkpoints(1 << 20).into_led()
+        Cluster::with(Settings { interval_bytes: 1 << 20, ..USUAL }).into_led()
+    }
+
+    /// One whose followers have room for megabytes at once; and its leader.
+    pub(crate) fn led_with_large_slots() -> (Cluster, u64) {
+        Cluster::with(Settings { slot_bytes: 8 << 20, ..USUAL }).into_led()
     }
 
     /// Clients have nodes relay from now on.
@@ -399,9 +406,9 @@ fn founding() -> Founding {
 }
 
 fn open(id: u64, disk: &SimDisk, settings: Settings) -> (Opened<SimHandle>, Loader) {
-    let Settings { scrub_bytes_per_second, .. } = settings;
+    let Settings { slot_bytes, scrub_bytes_per_second, .. } = settings;
     let options = Options {
-        slot_bytes: 1 << 20,
+        slot_bytes,
         seed: [id, 1],
         on_damage: OnDamage::HandUp,
         scrub_bytes_per_second,

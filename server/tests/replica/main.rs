@@ -261,3 +261,30 @@ fn put_is_applied_on_every_node() {
         applied.into_iter().all(|applied| applied >= index).then_some(())
     });
 }
+
+/// An overloaded leader with a quarter of a core applied all that was committed in one turn. Its heartbeats waited for the end of
+/// that, and the others elected another one every few seconds.
+#[test]
+fn much_that_is_committed_at_once_is_applied_in_several_turns() {
+    let (mut cluster, leader) = Cluster::led_with_large_slots();
+    let first = cluster.put(leader);
+    cluster.answer(leader, first);
+    let revision = |cluster: &mut Cluster| cluster.node(leader).state().read().revision();
+    let before = revision(&mut cluster);
+    let put = Command::Put { key: Bytes::from_static(b"key"), value: vec![7; 64 << 10].into() };
+    let mut held = Vec::new();
+    for step in 0..100 {
+        if step < 24 {
+            cluster.propose(leader, Origin::NONE, &put);
+        }
+        cluster.step();
+        held.extend(cluster.hold_back(leader, |message| matches!(message, PeerMessage::Raft(_))));
+    }
+    assert_eq!(revision(&mut cluster), before);
+    cluster.push_all(leader, held);
+    cluster.step();
+    assert_eq!(revision(&mut cluster), before + 16, "a megabyte of them");
+    assert!(cluster.is_busy(leader));
+    cluster.step();
+    assert_eq!(revision(&mut cluster), before + 24);
+}
