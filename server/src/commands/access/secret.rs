@@ -33,8 +33,9 @@ pub fn ask(question: &str) -> Result<String, Failure> {
     }
     let failed = |error: &dyn std::fmt::Display| Failure::failed(format!("the terminal: {error}"));
     let mut terminal = std::io::stderr();
-    write!(terminal, "{question}: ").map_err(|error| failed(&error))?;
+    // First, because it drops what was typed until then: a program answers as soon as it sees the question.
     let hidden = Hidden::begin().map_err(|error| failed(&error))?;
+    write!(terminal, "{question}: ").map_err(|error| failed(&error))?;
     let mut line = String::new();
     let read = stdin.lock().take(BYTES_MAX).read_line(&mut line);
     drop(hidden);
