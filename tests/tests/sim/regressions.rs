@@ -122,4 +122,10 @@ pub(crate) const ALL: &[Regression] = &[
         story: "a new node had caught up on a full disk: it could not write that its doubt was over, and its process ended; \
                 its test is in server/tests/replica/doubt.rs",
     },
+    Regression {
+        seed: 65_291_702_137_395,
+        profile: "rot",
+        story: "the recent frames were full to the byte beside a frame of the largest size in flight; the bound of the check \
+                had left out the block by which its buffer is aligned",
+    },
 ];

@@ -8,6 +8,9 @@ use crate::sim::ground::Ground;
 /// What a frame takes in memory beside its entries: headers, its own and a segment's, and padding.
 const FRAME_EXTRA_BYTES: u64 = 16 << 10;
 
+/// What its buffer takes beside what it holds, to be aligned.
+const ALIGNMENT_BYTES: u64 = 4 << 10;
+
 /// One of so many turns is looked at: counting takes time.
 const TURNS: u64 = 64;
 
@@ -30,7 +33,7 @@ impl Bounds {
         Bounds {
             tail: options.tail_bytes_max as u64,
             values: options.cache_bytes_max as u64,
-            in_flight: options.inflight_frames_max as u64 * frame_bytes,
+            in_flight: options.inflight_frames_max as u64 * (frame_bytes + ALIGNMENT_BYTES),
         }
     }
 }
