@@ -161,6 +161,8 @@ pub struct NodeConfig {
     pub history: Option<HistoryLimits>,
     /// Durable writes in flight at once; 1 to 64.
     pub inflight_frames_max: usize,
+    /// Memory for the newest frames of the log.
+    pub recent_bytes_max: usize,
     /// Values that were read from the disk are kept in memory up to this size, in bytes; 0 keeps none.
     pub cache_bytes_max: usize,
     /// Slots are cleaned while less than this much of those that hold nothing but values is live, in hundredths; 0 is never.

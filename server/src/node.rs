@@ -618,6 +618,7 @@ fn engine_options(config: &NodeConfig) -> io::Result<engine::Options> {
     Ok(engine::Options {
         slot_bytes: config.slot_bytes,
         inflight_frames_max: config.inflight_frames_max,
+        tail_bytes_max: config.recent_bytes_max,
         cache_bytes_max: config.cache_bytes_max,
         clean_below_percent: config.clean_below_percent,
         clean_bytes_per_second: config.clean_bytes_per_second,

@@ -3,7 +3,7 @@
 //!
 //! Invariant: a frame that is not durable is never dropped, so a read never finds a place on disk that is not written.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use parking_lot::RwLock;
@@ -25,12 +25,6 @@ pub(crate) struct RecentFrame {
     pub(crate) held_bytes: usize,
 }
 
-impl RecentFrame {
-    fn place(&self) -> Location {
-        Location::new(self.header.slot, u64::from(self.header.block) * BLOCK_BYTES as u64)
-    }
-}
-
 /// Bytes of a frame in memory.
 #[derive(Clone, Debug)]
 pub(crate) struct Cached {
@@ -46,39 +40,43 @@ pub(crate) type SharedFrames = Arc<RwLock<RecentFrames>>;
 #[derive(Debug)]
 pub(crate) struct RecentFrames {
     frames: VecDeque<RecentFrame>,
-    /// The number of the newest frame that starts at a place.
-    seqs: BTreeMap<Location, u64>,
-    /// See [`RecentFrames::life`].
-    lives: BTreeMap<u32, u64>,
+    /// The same by the number of their slot.
+    slots: Vec<Life>,
     held_bytes: usize,
     bytes_max: usize,
 }
 
+/// The frames of the segment that a slot has now.
+#[derive(Default, Debug)]
+struct Life {
+    salt: u64,
+    /// Where each begins, ascending. Apart from the frames, so that a search passes few lines of the processor's cache.
+    blocks: VecDeque<u32>,
+    frames: VecDeque<Cached>,
+}
+
 impl RecentFrames {
     pub(crate) fn new(bytes_max: usize) -> RecentFrames {
-        RecentFrames {
-            frames: VecDeque::new(),
-            seqs: BTreeMap::new(),
-            lives: BTreeMap::new(),
-            held_bytes: 0,
-            bytes_max,
-        }
+        RecentFrames { frames: VecDeque::new(), slots: Vec::new(), held_bytes: 0, bytes_max }
     }
 
     pub(crate) fn held_bytes(&self) -> usize {
         self.held_bytes
     }
 
+    /// Requires: it follows the frames of its slot's life.
     pub(crate) fn push(&mut self, frame: RecentFrame) {
+        let life = self.life_mut(frame.header.slot);
+        assert!(life.blocks.back().is_none_or(|last| *last < frame.header.block));
+        life.blocks.push_back(frame.header.block);
+        life.frames.push_back(Cached { frame: Arc::clone(&frame.frame), start: frame.start });
         self.held_bytes += frame.held_bytes;
-        self.seqs.insert(frame.place(), frame.header.seq);
         self.frames.push_back(frame);
     }
 
     /// The slot has a segment with this salt from now on. What was kept of an earlier life is not its own.
     pub(crate) fn begin_life(&mut self, slot: u32, salt: u64) {
-        self.lives.insert(slot, salt);
-        self.seqs.retain(|place, _| place.slot() != slot);
+        *self.life_mut(slot) = Life { salt, ..Life::default() };
     }
 
     /// Drops what is too much, oldest first, as far as it is durable.
@@ -89,11 +87,7 @@ impl RecentFrames {
         {
             let dropped = self.frames.pop_front().expect("it was just seen");
             self.held_bytes -= dropped.held_bytes;
-            let place = dropped.place();
-            // In a slot that is used anew a newer frame may start there.
-            if self.seqs.get(&place) == Some(&dropped.header.seq) {
-                self.seqs.remove(&place);
-            }
+            self.life_mut(dropped.header.slot).forget(&dropped.frame);
         }
     }
 
@@ -104,19 +98,52 @@ impl RecentFrames {
 
     /// The salt of the segment in a slot; 0 of one that the open has found and that nothing is written to.
     pub(crate) fn life(&self, slot: u32) -> u64 {
-        self.lives.get(&slot).copied().unwrap_or(0)
+        self.slots.get(slot as usize).map_or(0, |life| life.salt)
     }
 
     /// The bytes from `location` on, if a frame in memory holds `bytes` of them.
     pub(crate) fn at(&self, location: Location, bytes: usize) -> Option<Cached> {
-        let (place, seq) = self.seqs.range(..=location).next_back()?;
-        if place.slot() != location.slot() {
-            return None;
+        let (frame, start) = self.locate(location, bytes)?;
+        Some(Cached { frame: Arc::clone(frame), start })
+    }
+
+    /// The same, for as long as no frame comes or goes.
+    pub(crate) fn bytes_at(&self, location: Location, bytes: usize) -> Option<&[u8]> {
+        let (frame, start) = self.locate(location, bytes)?;
+        Some(&frame.as_slice()[start..start + bytes])
+    }
+
+    /// The frame, and where in its buffer the bytes begin.
+    fn locate(&self, location: Location, bytes: usize) -> Option<(&Arc<Frame>, usize)> {
+        let life = self.slots.get(location.slot() as usize)?;
+        let offset_of = |block: u32| u64::from(block) * BLOCK_BYTES as u64;
+        let later = life.blocks.partition_point(|block| offset_of(*block) <= location.offset());
+        let at = later.checked_sub(1)?;
+        let Cached { frame, start } = &life.frames[at];
+        let start = start + usize::try_from(location.offset() - offset_of(life.blocks[at])).ok()?;
+        (start + bytes <= frame.as_slice().len()).then_some((frame, start))
+    }
+
+    fn life_mut(&mut self, slot: u32) -> &mut Life {
+        let slot = slot as usize;
+        if slot >= self.slots.len() {
+            self.slots.resize_with(slot + 1, Life::default);
         }
-        let cached = self.find(*seq)?;
-        let within = usize::try_from(location.offset() - place.offset()).ok()?;
-        let is_inside = within + bytes <= cached.header.frame_bytes();
-        is_inside.then(|| Cached { frame: Arc::clone(&cached.frame), start: cached.start + within })
+        &mut self.slots[slot]
+    }
+}
+
+impl Life {
+    /// The oldest of all frames goes. It may be of an earlier life.
+    fn forget(&mut self, frame: &Arc<Frame>) {
+        if self.frames.front().is_some_and(|first| Arc::ptr_eq(&first.frame, frame)) {
+            self.blocks.pop_front();
+            self.frames.pop_front();
+        }
+        if self.frames.is_empty() {
+            // A slot may rest for long, and there may be thousands.
+            *self = Life { salt: self.salt, ..Life::default() };
+        }
     }
 }
 
@@ -205,5 +232,15 @@ mod tests {
         assert_eq!(tail.at(Location::new(1, BLOCK), 1).map(|cached| cached.start), None);
         tail.trim(1);
         assert_eq!((at(&tail, BLOCK), at(&tail, 2 * BLOCK)), (None, Some(2)));
+    }
+
+    #[test]
+    fn frame_of_an_earlier_life_that_goes_takes_none_of_this_life_along() {
+        let mut tail = RecentFrames::new(1);
+        tail.push(frame(1, 1, 1));
+        tail.begin_life(2, 7);
+        tail.push(frame(2, 1, 1));
+        tail.trim(2);
+        assert_eq!((at(&tail, BLOCK), tail.life(2), tail.held_bytes()), (Some(2), 7, 1));
     }
 }

@@ -5,6 +5,7 @@
 //!
 //! Invariant: a span is read once for all values of one request that lie in it.
 
+use std::hint::black_box;
 use std::io;
 use std::sync::Arc;
 
@@ -26,6 +27,10 @@ use crate::values::cache::ValueCache;
 const SPAN_BYTES_MAX: u64 = 256 << 10;
 /// Bytes between two values that are read rather than asked for apart.
 const GAP_BYTES_MAX: u64 = 4 << 10;
+
+/// So much of a value is brought into the processor's cache ahead: by then the processor has noticed that more follows.
+const WARM_BYTES_MAX: usize = 512;
+const CACHE_LINE_BYTES: usize = 64;
 
 /// Reads what is in memory, on any thread.
 #[derive(Clone, Debug)]
@@ -78,6 +83,21 @@ impl Reader {
         };
         let (own_key, value) = bytes.split_at_checked(key.len())?;
         (bytes.len() == length && own_key == key && crc(value) == checksum).then(|| take(value))
+    }
+
+    /// Brings so many bytes at each location into the processor's cache, where recent frames hold them. Together they take
+    /// hardly longer than one alone.
+    pub fn warm(&self, wanted: &[(Location, usize)]) {
+        let tail = self.tail.read();
+        let find = |&(at, bytes): &(Location, usize)| tail.bytes_at(at, bytes.min(WARM_BYTES_MAX));
+        // All are found before the first is read: only reads that are few instructions apart overlap.
+        let mut found = Vec::with_capacity(wanted.len());
+        found.extend(wanted.iter().filter_map(find));
+        let lines = |bytes: &&[u8]| {
+            let lines = bytes.iter().step_by(CACHE_LINE_BYTES).chain(bytes.last());
+            lines.fold(0, |sum, byte| sum ^ byte)
+        };
+        black_box(found.iter().map(lines).fold(0, |sum, byte| sum ^ byte));
     }
 
     /// Keeps a value that the disk has just brought: while its read is under way a slot stays in the same life.

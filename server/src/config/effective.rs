@@ -69,6 +69,7 @@ fn default_words(config: &NodeConfig, flag: &str) -> Option<String> {
         "election-timeout-ms" => config.election_timeout_ms.to_string(),
         "client-threads" => config.client_threads.to_string(),
         "spin-us" => config.spin_us.to_string(),
+        "recent-bytes-max" => size(config.recent_bytes_max as u64),
         "cache-bytes-max" => size(config.cache_bytes_max as u64),
         "clean-below-percent" => config.clean_below_percent.to_string(),
         "clean-bytes-per-second" => size(config.clean_bytes_per_second),

@@ -99,6 +99,7 @@ impl Default for Draft {
             space_bytes_max: 0,
             history: Some(HistoryLimits::default()),
             inflight_frames_max: 4,
+            recent_bytes_max: 32 << 20,
             cache_bytes_max: 256 << 20,
             clean_below_percent: 60,
             clean_bytes_per_second: 8 << 20,
@@ -411,9 +412,20 @@ pub const SETTINGS: &[Setting] = &[
         set: |draft, text| number(text, 0..=10_000).map(|us| draft.config.spin_us = us),
     },
     Setting {
+        flag: "recent-bytes-max",
+        value_name: "SIZE",
+        help: "Memory for the end of the log, from which values and entries are read without the disk; it fills as the node writes, and 0 keeps only what is not durable yet [default: 32MiB]",
+        set: |draft, text| {
+            let bytes = size(text, 0..=1 << 40)?;
+            draft.config.recent_bytes_max =
+                usize::try_from(bytes).map_err(|error| error.to_string())?;
+            Ok(())
+        },
+    },
+    Setting {
         flag: "cache-bytes-max",
         value_name: "SIZE",
-        help: "Memory for values of up to 256 KiB that were read from the disk, beside the 32 MiB of the log's end; 0 keeps none [default: 256MiB]",
+        help: "Memory for values of up to 256 KiB that were read from the disk; 0 keeps none [default: 256MiB]",
         set: |draft, text| {
             let bytes = size(text, 0..=1 << 40)?;
             draft.config.cache_bytes_max =

@@ -443,12 +443,12 @@ impl<W: Wire> Conversation<W> {
         let end = self.unwritten_bytes_max().min(self.unwritten_bytes() + PORTION_BYTES);
         let shared = Arc::clone(&self.shared);
         let state = shared.state.read();
-        self.confirmed.warm(&state, PORTION_GETS);
+        self.confirmed.warm(&state, &shared.reader, PORTION_GETS);
         while self.unwritten_bytes() < end
             && !self.is_unfinished
             && let Some(read) = self.confirmed.pop()
         {
-            self.answer_from(&state, &read);
+            self.answer_from(&shared, &state, &read);
         }
     }
 
@@ -472,14 +472,14 @@ impl<W: Wire> Conversation<W> {
             matches!(&read.query, Query::Get { key, revision: 0, .. } if state.get(key).is_some());
         // A watch says up to where it knows.
         if is_known || is_there || matches!(read.query, Query::Watch(_)) {
-            return self.answer_from(&state, &read);
+            return self.answer_from(&shared, &state, &read);
         }
         let message = "this node does not know yet what is committed: it has started, and has heard no leader since";
         self.refuse_one(read.asked, Error::not_done(ErrorCode::Unavailable, message));
     }
 
     /// Answers a read, or asks for the values that it lacks.
-    fn answer_from(&mut self, state: &State, read: &Read) {
+    fn answer_from(&mut self, shared: &Shared, state: &State, read: &Read) {
         self.guard.refresh_from(state);
         if let Err(error) = self.guard.check_query(&read.query) {
             self.is_stranger |= error.code == ErrorCode::Unauthenticated;
@@ -488,7 +488,6 @@ impl<W: Wire> Conversation<W> {
             let certainty = if is_done { Certainty::Done } else { error.certainty };
             return self.refuse_one(read.asked, Error { certainty, ..error });
         }
-        let shared = Arc::clone(&self.shared);
         if self.share.is_tight() && answer_exceeds(state, &read.query, SMALL_BYTES) {
             return self.refuse_one(read.asked, no_memory());
         }

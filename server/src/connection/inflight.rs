@@ -3,12 +3,13 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use engine::Reader;
 use protocol::{Header, Operation, Watch};
 use raft::Micros;
 
 use crate::edge::Closing;
 use crate::queries::{Fetch, Query};
-use crate::state_machine::State;
+use crate::state_machine::{State, ValueRef};
 
 /// What is remembered of a request until it is answered.
 #[derive(Clone, Copy, Debug)]
@@ -88,18 +89,30 @@ impl Confirmed {
         self.reads.front()
     }
 
-    /// Searches the keys of the gets among the next so many, all at once.
-    pub(super) fn warm(&mut self, state: &State, reads_max: usize) {
+    /// Searches the keys of the gets among the next so many, all at once, and then their values.
+    pub(super) fn warm(&mut self, state: &State, reader: &Reader, reads_max: usize) {
         let keys = self.reads.iter().take(reads_max).filter_map(|read| {
             let Query::Get { key, .. } = &read.query else { return None };
             Some(&key[..])
         });
         let found = state.warm(self.len(), keys);
-        let hints = self.reads.iter_mut().filter_map(|read| {
-            let Query::Get { hint, .. } = &mut read.query else { return None };
-            Some(hint)
+        if found.is_empty() {
+            return;
+        }
+        let gets = self.reads.iter_mut().filter_map(|read| {
+            let Query::Get { key, hint, .. } = &mut read.query else { return None };
+            Some((key, hint))
         });
-        found.into_iter().zip(hints).for_each(|(found, hint)| *hint = found);
+        let mut values = Vec::with_capacity(found.len());
+        for (found, (key, hint)) in found.into_iter().zip(gets) {
+            *hint = found;
+            if let Some(item) = state.get_hinted(key, found, state.revision())
+                && let ValueRef::At(location) = item.value
+            {
+                values.push((location, key.len() + item.value_bytes as usize));
+            }
+        }
+        reader.warm(&values);
     }
 
     pub(super) fn push(&mut self, read: Read) {

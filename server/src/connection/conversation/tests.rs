@@ -50,13 +50,22 @@ fn connection_within(value_bytes: usize, budget: &Arc<Budget>) -> Conversation {
 }
 
 fn node(value_bytes: usize) -> Arc<Shared> {
-    let mut command = BytesMut::new();
-    let value = vec![b'v'; value_bytes];
-    let put = CommandRef::Put { key: b"k", value: &value };
-    encode_command_ref(Origin::NONE, &put, &mut command);
+    node_after([(b"k".to_vec(), vec![b'v'; value_bytes])])
+}
+
+/// One whose first entry has put these keys and values.
+fn node_after(puts: impl IntoIterator<Item = (Vec<u8>, Vec<u8>)>) -> Arc<Shared> {
     let mut entry = EntryBuilder::new();
     entry.begin(0);
-    entry.push(&command);
+    for (key, value) in puts {
+        let mut command = BytesMut::new();
+        encode_command_ref(
+            Origin::NONE,
+            &CommandRef::Put { key: &key, value: &value },
+            &mut command,
+        );
+        entry.push(&command);
+    }
     let (mut state, entry) = (State::new(), entry.finish());
     let log = log_of(&entry);
     let place = log.place(1).unwrap();
@@ -99,6 +108,35 @@ fn confirm(connection: &mut Conversation<impl Wire>) {
         connection.shared.clients.answer(reply_to, Answer::ReadNow);
     }
     connection.take_answers();
+}
+
+/// From 50,000 keys on, puts and gets search their keys together, and believe what was found then.
+#[test]
+fn puts_and_gets_of_a_large_index_find_their_own_keys_and_values() {
+    let key = |number: usize| format!("{number:06}").into_bytes();
+    // Some values lie in the index, some in the log, and every fourth key is not there.
+    let put = |number: usize, round: usize| (key(number), key(number + round).repeat(number % 15));
+    let first = (0..67_000).filter(|number| number % 4 != 0).map(|number| put(number, 0));
+    // New keys move those behind them, between the search and the put.
+    let puts: Vec<_> = first.chain((0..300).rev().map(|number| put(number, 1))).collect();
+    let expected: BTreeMap<_, _> = puts.iter().cloned().collect();
+    let (wire, budget) = (Frames::new(BytesMut::new()), Budget::new(Budget::BYTES_MAX_DEFAULT));
+    let mut connection =
+        Conversation::begin(&node_after(puts), ClientId(1), wire, Arc::new(budget));
+    assert!(!connection.shared.state.read().warm(4, [&b"k"[..]].into_iter()).is_empty());
+    for number in 0..500 {
+        let get = Request::Get { consistency: Consistency::Linearizable, key: key(number).into() };
+        get.encode_into(number as u64 + 1, &mut connection.wire.intake.buffer);
+    }
+    connection.parse().unwrap();
+    confirm(&mut connection);
+    connection.answer_reads();
+    for number in 0..500 {
+        let frame = frame::decode(&mut connection.wire.output, u32::MAX).unwrap().unwrap();
+        let answer = Response::decode(frame.header.kind, frame.body).unwrap();
+        let Response::Get { item, .. } = answer else { panic!("{answer:?}") };
+        assert_eq!(item.map(|item| item.value.to_vec()).as_ref(), expected.get(&key(number)));
+    }
 }
 
 /// A put that arrived as the node stopped was "perhaps done" for its client, though nobody had looked at it.
