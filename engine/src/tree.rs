@@ -107,11 +107,18 @@ impl<V: Clone> Tree<V> {
         if let Some(present) = self.get_mut(key) {
             return Some(mem::replace(present, value));
         }
+        self.add(key, value);
+        None
+    }
+
+    /// The same without a search for the value that it had.
+    ///
+    /// Requires: the key is absent.
+    pub fn add(&mut self, key: &[u8], value: V) {
         if let Some(split) = self.root.insert(Fences::NONE, key, value) {
             self.root.grow(split);
         }
         self.len += 1;
-        None
     }
 
     /// Removes a key and returns its value. Beside its path, a sibling of each node on it may be copied.

@@ -238,8 +238,13 @@ impl Keys {
     }
 
     /// Whether this value of this key lies there.
-    pub(super) fn lies_at(&self, key: &[u8], location: Location, checksum: u32) -> bool {
-        self.tree.get(key).is_some_and(|item| item.lies_at(location, checksum))
+    pub(super) fn lies_at(
+        &self,
+        (key, hint): (&[u8], Hint),
+        location: Location,
+        checksum: u32,
+    ) -> bool {
+        self.tree.get_hinted(key, hint).is_some_and(|item| item.lies_at(location, checksum))
     }
 
     /// The value lies at `to` from now on, if it lies at `from` now: then the item is returned.
@@ -250,7 +255,7 @@ impl Keys {
         to: Location,
         checksum: u32,
     ) -> Option<&Item> {
-        if !self.lies_at(key, from, checksum) {
+        if !self.lies_at((key, Hint::NONE), from, checksum) {
             return None;
         }
         let item = self.tree.get_mut(key).expect("it was just seen");
@@ -340,7 +345,7 @@ impl Keys {
         if let Some(item) = item {
             return (Some(mem::replace(item, after.clone())), after);
         }
-        self.tree.insert(key, after.clone());
+        self.tree.add(key, after.clone());
         (None, after)
     }
 
@@ -356,9 +361,7 @@ impl Keys {
         change_end(&mut self.mortal, key, end, before.end);
         match item {
             Some(item) => *item = before,
-            None => {
-                self.tree.insert(key, before);
-            }
+            None => self.tree.add(key, before),
         }
     }
 

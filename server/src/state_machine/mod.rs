@@ -109,6 +109,9 @@ pub const HISTORY_LEVEL: u16 = 1;
 const WARM_REQUESTS_MIN: usize = 4;
 const WARM_KEYS_MIN: u64 = 50_000;
 
+/// Commands whose keys are searched together: what more of them bring would have left the nearest cache before its turn.
+const WARM_GROUP: usize = 64;
+
 /// The replicated state. Reading needs `&State` only.
 #[derive(Clone)]
 pub struct State {
@@ -230,9 +233,30 @@ impl State {
         };
         out.append(&mut begun.outcomes);
         let commands = &commands[begun.commands as usize..];
+        for (position, group) in
+            (begun.commands..).step_by(WARM_GROUP).zip(commands.chunks(WARM_GROUP))
+        {
+            if let Some(next) = self.apply_group(position, group, source, portion, out) {
+                self.begun = Some(Begun { commands: next, outcomes: out.split_off(first) });
+                return Ok(Progress::Part);
+            }
+        }
+        self.applied_index = index;
+        Ok(Progress::Whole)
+    }
+
+    /// Applies commands from the one at position `first` on. Where the portion ends before them, which one is next.
+    fn apply_group(
+        &mut self,
+        first: u32,
+        commands: &[Decoded<'_>],
+        source: &Source<'_>,
+        portion: &mut Portion,
+        out: &mut Vec<Applied>,
+    ) -> Option<u32> {
         let keys = commands.iter().filter_map(|decoded| Some(decoded.command.change()?.0));
         let mut hints = self.warm(commands.len(), keys).into_iter();
-        for (position, decoded) in (begun.commands..).zip(commands) {
+        for (position, decoded) in (first..).zip(commands) {
             let Origin { session, sequence, .. } = decoded.origin;
             let hint = decoded.command.change().and_then(|_| hints.next()).unwrap_or(Hint::NONE);
             let outcome = if portion.is_spent() {
@@ -240,15 +264,11 @@ impl State {
             } else {
                 self.execute(decoded, hint, source, portion)
             };
-            let Some(outcome) = outcome else {
-                self.begun = Some(Begun { commands: position, outcomes: out.split_off(first) });
-                return Ok(Progress::Part);
-            };
+            let Some(outcome) = outcome else { return Some(position) };
             out.push(Applied { session, sequence, position, outcome });
             out.append(&mut self.resolved);
         }
-        self.applied_index = index;
-        Ok(Progress::Whole)
+        None
     }
 
     /// Whether an entry has been applied in part.
@@ -489,6 +509,11 @@ impl State {
 
     /// Whether this value of this key lies at this location of this node's.
     pub fn lies_at(&self, key: &[u8], location: Location, checksum: u32) -> bool {
+        self.lies_at_hinted((key, Hint::NONE), location, checksum)
+    }
+
+    /// The same with what [`State::warm`] has found.
+    pub fn lies_at_hinted(&self, key: (&[u8], Hint), location: Location, checksum: u32) -> bool {
         self.store.keys.lies_at(key, location, checksum)
     }
 
