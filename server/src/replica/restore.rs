@@ -139,9 +139,11 @@ enum Reading {
     Worker { pieces: SyncSender<Vec<u8>>, thread: JoinHandle<Result<BodyReader, BodyError>> },
 }
 
-/// Bytes that are handed to the worker at a time, and how many such pieces may wait for it.
+/// Bytes that are handed to the worker at a time.
 const PIECE_BYTES: usize = 1 << 20;
-const PIECES_MAX: usize = 16;
+/// So many may wait for it. The open reads the log while these are decoded, which takes about as long. Nothing is
+/// cached yet that would need their memory.
+const PIECES_MAX: usize = 128;
 
 impl Loader {
     /// One that reads on a thread of its own, and decodes keys on so many more.

@@ -6,7 +6,8 @@ use super::super::item::Item;
 use super::super::key::Key;
 use super::super::keys::Keys;
 use super::super::snapshot::records::{Past, Problem};
-use std::collections::BTreeMap;
+use hashbrown::HashTable;
+use std::hash::{BuildHasher, RandomState};
 
 pub(super) struct HistoryBuilder {
     history: History,
@@ -16,12 +17,22 @@ pub(super) struct HistoryBuilder {
     stamp: Option<Stamp>,
     /// What the key of the next change was, if this is its first.
     former: Option<(Key, Item)>,
-    /// The last change of each key.
-    last: BTreeMap<Key, u64>,
+    /// The keys that have changed so far. Nobody walks over them, so that their order, which is by chance, shows nowhere.
+    seen: HashTable<Seen>,
+    hasher: RandomState,
     /// Changes that have made keys what they are.
     newest: u64,
     /// Keys whose last change so far has not made them what they are.
     open: u64,
+}
+
+/// A key that has changed. Its last change says which one it is.
+struct Seen {
+    hash: u64,
+    /// The number of that change.
+    last: u64,
+    /// The revision of what the snapshot holds under it, so that its other changes need not search for that.
+    newest_revision: Option<u64>,
 }
 
 impl HistoryBuilder {
@@ -31,7 +42,8 @@ impl HistoryBuilder {
             revision,
             stamp: None,
             former: None,
-            last: BTreeMap::new(),
+            seen: HashTable::new(),
+            hasher: RandomState::new(),
             newest: 0,
             open: 0,
         }
@@ -59,21 +71,23 @@ impl HistoryBuilder {
         mut after: Item,
     ) -> Result<(), Problem> {
         let number = self.check_place(&after)?;
-        let newest = keys.item(key.as_slice());
-        let is_open = |item: &Item| match newest {
-            Some(newest) => !newest.is_same_version(item),
+        let (last, newest_revision) = self.see(keys, key, number);
+        let as_newest = |item: &Item| {
+            let found = newest_revision.filter(|revision| *revision == item.mod_revision);
+            found.and_then(|_| keys.item(key.as_slice())).filter(|it| it.is_same_version(item))
+        };
+        let is_open = |item: &Item| match newest_revision {
+            Some(_) => as_newest(item).is_none(),
             None => !item.is_absent(),
         };
-        self.open += u64::from(is_open(&after));
-        match newest.filter(|newest| newest.is_same_version(&after)) {
+        match as_newest(&after) {
             Some(newest) => {
                 after.value = newest.value.clone();
                 self.newest += 1;
             }
             None if after.lacks_value() => return Err("its key has another value"),
-            None => {}
+            None => self.open += u64::from(is_open(&after)),
         }
-        let last = self.last.insert(key.clone(), number);
         let last = last.and_then(|last| self.history.changes().get(last)).map(|last| &last.after);
         self.open -= u64::from(last.is_some_and(is_open));
         let before = match (self.former.take(), last) {
@@ -91,6 +105,21 @@ impl HistoryBuilder {
         Ok(())
     }
 
+    /// The change with this number is the last of its key from now on. Which one was that before, and [`Seen::newest_revision`].
+    fn see(&mut self, keys: &Keys, key: &Key, number: u64) -> (Option<u64>, Option<u64>) {
+        let (hash, changes) = (self.hasher.hash_one(key.as_slice()), self.history.changes());
+        let is_it = |seen: &Seen| {
+            seen.hash == hash && changes.get(seen.last).is_some_and(|last| last.key == *key)
+        };
+        if let Some(seen) = self.seen.find_mut(hash, is_it) {
+            return (Some(std::mem::replace(&mut seen.last, number)), seen.newest_revision);
+        }
+        let newest_revision = keys.item(key.as_slice()).map(|item| item.mod_revision);
+        self.seen
+            .insert_unique(hash, Seen { hash, last: number, newest_revision }, |seen| seen.hash);
+        (None, newest_revision)
+    }
+
     /// The number that the next change gets, if it is this one.
     fn check_place(&self, after: &Item) -> Result<u64, Problem> {
         let changes = self.history.changes();
@@ -100,7 +129,9 @@ impl HistoryBuilder {
         {
             return Err("its revision is out of order");
         }
-        if after.writes.place() != (number - changes.first_of(revision)) & 0xFFFF {
+        let before = changes.last().filter(|last| last.revision() == revision);
+        let place = before.map_or(0, |before| (before.after.writes.place() + 1) & 0xFFFF);
+        if after.writes.place() != place {
             return Err("it is not the change of its revision that it says");
         }
         Ok(number)
