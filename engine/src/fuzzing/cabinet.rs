@@ -93,7 +93,7 @@ impl ValueIndex for Cabinet {
         there.map(|value| value_footprint(KEY_BYTES, value.bytes.len()) as u64).sum()
     }
 
-    fn values_of(&self, _: u8, payload: &[u8], show: &mut dyn FnMut(StoredValue<'_>)) {
+    fn values_of<'a>(&self, _: u8, payload: &'a [u8], show: &mut dyn FnMut(StoredValue<'a>)) {
         if let Some((key, value)) = payload.split_at_checked(KEY_BYTES) {
             show(StoredValue { start: 0, key, value, checksum: crc(value) });
         }

@@ -47,10 +47,15 @@ pub trait ValueIndex {
     fn live_bytes(&self, slot: u32) -> u64;
 
     /// Shows every value that the payload of an entry of this kind holds and that may be live somewhere in the log.
-    fn values_of(&self, kind: u8, payload: &[u8], show: &mut dyn FnMut(StoredValue<'_>));
+    fn values_of<'a>(&self, kind: u8, payload: &'a [u8], show: &mut dyn FnMut(StoredValue<'a>));
 
     /// Whether this value of this key is live at this location.
     fn is_live(&self, key: &[u8], at: Location, checksum: u32) -> bool;
+
+    /// Keeps those that are live of the values of a record that lies at `place`. An index may be faster with many at once.
+    fn retain_live(&self, place: Location, values: &mut Vec<StoredValue<'_>>) {
+        values.retain(|value| self.is_live(value.key, place.plus(value.start), value.checksum));
+    }
 
     /// The value is at `to` from now on, if it is live at `from` now.
     fn relocate(&mut self, key: &[u8], from: Location, to: Location, checksum: u32);
@@ -92,8 +97,21 @@ pub(crate) enum Request {
     Append(ValueBatch),
     /// The values of a batch are where the caller's state says.
     Settle(u64),
+    /// So many bytes of a victim were looked at.
+    Looked(usize),
     /// The run is over: its victims may be reused.
     End { victims: Vec<u32> },
+}
+
+/// A step, as far as its pace is concerned.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Next {
+    /// Reads a victim, or looks at what was read.
+    Look,
+    /// Appends a batch of about so many bytes.
+    Copy(usize),
+    /// Finishes a batch or a run.
+    Unpaced,
 }
 
 /// A run under way.
@@ -179,19 +197,15 @@ impl Cleaner {
         });
     }
 
-    /// Whether a step would do something now. `may_append` says whether another batch may go.
-    pub(crate) fn is_busy(&self, may_append: bool) -> bool {
-        let Some(run) = &self.run else { return false };
+    /// What the next step is, if it need not wait for the disk.
+    pub(crate) fn next_step(&self) -> Option<Next> {
+        let run = self.run.as_ref()?;
         match &run.batch {
-            Some(batch) => batch.place.is_some(),
-            None if run.is_read() => may_append || run.live.is_empty(),
-            None => !run.needs_read,
+            Some(batch) => batch.place.map(|_| Next::Unpaced),
+            None if !run.is_read() => (!run.needs_read).then_some(Next::Look),
+            None if run.live.is_empty() => Some(Next::Unpaced),
+            None => Some(Next::Copy(run.live_bytes.min(self.batch_bytes))),
         }
-    }
-
-    /// What the next batch will take, as far as is known.
-    pub(crate) fn next_batch_bytes(&self) -> usize {
-        self.run.as_ref().map_or(0, |run| run.live_bytes.min(self.batch_bytes))
     }
 
     /// The appended batch got this id.
@@ -223,7 +237,7 @@ impl Cleaner {
     }
 
     /// Goes on by a little.
-    pub(crate) fn step(&mut self, index: &mut dyn ValueIndex, may_append: bool) -> Option<Request> {
+    pub(crate) fn step(&mut self, index: &mut dyn ValueIndex) -> Option<Request> {
         let run = self.run.as_mut()?;
         if let Some(batch) = &mut run.batch {
             let place = batch.place?;
@@ -243,9 +257,6 @@ impl Cleaner {
         }
         if run.live.is_empty() {
             return Some(self.end(index));
-        }
-        if !may_append {
-            return None;
         }
         let batch = self.next_batch(index);
         (!batch.is_empty()).then_some(Request::Append(batch))
@@ -299,6 +310,11 @@ impl Run {
             self.walk = Some(Walk::new(log_id, slot, slot_bytes));
         }
         let walk = self.walk.as_mut()?;
+        if !self.is_reading && index.live_bytes(walk.slot()) == 0 {
+            // Its last values were overwritten meanwhile.
+            (self.walk, self.frame) = (None, None);
+            return None;
+        }
         if !self.is_reading && walk.wants(AHEAD_BYTES) {
             self.is_reading = true;
             return Some(read_of(walk, slot_bytes));
@@ -322,29 +338,29 @@ impl Run {
                 }
             }
         }
-        self.look_at_frame(index);
-        None
+        Some(Request::Looked(self.look_at_frame(index)))
     }
 
-    fn look_at_frame(&mut self, index: &dyn ValueIndex) {
-        let (Some(walk), Some((frame, next))) = (&mut self.walk, &mut self.frame) else { return };
+    /// How many bytes it has looked at.
+    fn look_at_frame(&mut self, index: &dyn ValueIndex) -> usize {
+        let (Some(walk), Some((frame, next))) = (&mut self.walk, &mut self.frame) else { return 0 };
         let mut bytes = 0;
         while let Some(record) = frame.records.get(*next)
             && bytes < LOOK_BYTES
         {
             let payload = walk.payload(record);
             let place = Location::new(walk.slot(), frame.offset).plus(record.start);
-            let mut keep = |value: StoredValue<'_>| {
-                self.live_bytes += keep(&mut self.live, index, place, value);
-            };
+            let mut values = Vec::new();
             match record.kind {
                 RecordKind::Entry(kind) | RecordKind::Repair(kind) => {
-                    index.values_of(kind, payload, &mut keep);
+                    index.values_of(kind, payload, &mut |value| values.push(value));
                 }
                 RecordKind::Reset => {}
-                RecordKind::Values => {
-                    values_in(payload).filter_map(Result::ok).for_each(keep);
-                }
+                RecordKind::Values => values.extend(values_in(payload).filter_map(Result::ok)),
+            }
+            index.retain_live(place, &mut values);
+            for value in values {
+                self.live_bytes += keep(&mut self.live, place, value);
             }
             bytes += record.bytes;
             *next += 1;
@@ -353,6 +369,7 @@ impl Run {
             walk.pass();
             self.frame = None;
         }
+        bytes
     }
 }
 
@@ -363,19 +380,11 @@ fn read_of(walk: &Walk, slot_bytes: u64) -> Request {
     Request::Read { slot, offset, buf: AlignedBuf::zeroed(bytes) }
 }
 
-/// Keeps a value if it is live, and says what its copy will take.
-fn keep(
-    live: &mut BTreeMap<Box<[u8]>, Live>,
-    index: &dyn ValueIndex,
-    place: Location,
-    value: StoredValue<'_>,
-) -> usize {
+/// Keeps a live value, and says what its copy will take.
+fn keep(live: &mut BTreeMap<Box<[u8]>, Live>, place: Location, value: StoredValue<'_>) -> usize {
     assert!(value.start.is_multiple_of(RECORD_ALIGN_BYTES));
     let from = place.plus(value.start);
     let StoredValue { key, value, checksum, .. } = value;
-    if !index.is_live(key, from, checksum) {
-        return 0;
-    }
     let replaced = live.insert(key.into(), Live { from, value: value.into(), checksum });
     assert!(replaced.is_none(), "a key is live in one place");
     value_footprint(key.len(), value.len())

@@ -42,7 +42,7 @@ impl ValueIndex for Shelf {
         there.map(|(key, item)| engine::value_footprint(key.len(), item.value.len()) as u64).sum()
     }
 
-    fn values_of(&self, kind: u8, payload: &[u8], show: &mut dyn FnMut(StoredValue<'_>)) {
+    fn values_of<'a>(&self, kind: u8, payload: &'a [u8], show: &mut dyn FnMut(StoredValue<'a>)) {
         assert_eq!(kind, 1);
         values_in(payload).for_each(|value| show(value.unwrap()));
     }
@@ -522,4 +522,34 @@ fn segments_of_values_are_verified_like_those_of_the_log() {
     let rotten = verify(&world);
     assert_eq!(rotten.len(), 1, "{rotten:?}");
     assert_eq!((rotten[0].slot, rotten[0].check), (slot, engine::Check::RecordChecksum));
+}
+
+#[test]
+fn victim_whose_last_value_goes_is_not_read_to_its_end() {
+    let steps_if = |is_removed: bool| {
+        let (mut world, mut shelf) = (eager(), Shelf::default());
+        world.options.clean_below_percent = 0;
+        world.open_and_check("without a cleaner");
+        shelf.put(&mut world, &[1], 9_000);
+        for _ in 0..4 {
+            (0..12).for_each(|_| shelf.put(&mut world, &[2], 60_000));
+            shelf.checkpoint(&mut world, 0);
+        }
+        world.options.clean_below_percent = 70;
+        shelf.reopen(&mut world, "with a cleaner");
+        let mut steps = 0;
+        for _ in 0..1_000 {
+            world.turn().unwrap();
+            let now_us = world.disk.now_us();
+            if world.engine().cleans(now_us) {
+                world.engine().clean(&mut shelf);
+                steps += 1;
+                shelf.items.retain(|key, _| !is_removed || key != "key 00001");
+            }
+        }
+        assert_eq!(world.engine().status().slots_spared, 0);
+        steps
+    };
+    let (removed, kept) = (steps_if(true), steps_if(false));
+    assert!(removed + 12 < kept, "{removed} steps instead of {kept}");
 }

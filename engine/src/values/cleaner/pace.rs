@@ -2,11 +2,24 @@
 //!
 //! A slot of which u is live gives 1 - u of itself back for u that is copied, so u / (1 - u) bytes are copied for each
 //! byte that is written, to stand still; twice that, to gain on it.
+//!
+//! To find what is live costs a search of the index for each value, dead or not, so that has a pace, too, while anybody
+//! writes: looking through the victims takes less time than writers need for half of what these give back.
+
+use super::LOOK_BYTES;
 
 /// What may be saved up: what is copied in one go after a pause.
 const CREDIT_BYTES_MAX: u64 = 4 << 20;
 /// Copied bytes for one that is written, at most.
 const RATIO_MAX: u64 = 8;
+
+/// Bytes that are looked at for one that is written, and for one that may be copied.
+const LOOKS_PER_WRITTEN: u64 = 2;
+const LOOKS_PER_COPIED: u64 = 4;
+/// What may be saved up of that.
+const LOOK_CREDIT_BYTES_MAX: u64 = 1 << 20;
+/// After so long without a write, looking is in nobody's way.
+const CALM_US: u64 = 10_000;
 
 /// Whether there is time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -23,6 +36,9 @@ pub(crate) struct Pace {
     /// When nobody writes.
     bytes_per_second: u64,
     credit_bytes: u64,
+    look_credit_bytes: u64,
+    /// From when on nobody counts as writing; none if that time has come.
+    calm_from_us: Option<u64>,
     seen_us: u64,
     seen_bytes: u64,
     /// What is live of the victims and what is not.
@@ -31,7 +47,15 @@ pub(crate) struct Pace {
 
 impl Pace {
     pub(crate) fn new(bytes_per_second: u64) -> Pace {
-        Pace { bytes_per_second, credit_bytes: 0, seen_us: 0, seen_bytes: 0, victims: (0, 1) }
+        Pace {
+            bytes_per_second,
+            credit_bytes: 0,
+            look_credit_bytes: 0,
+            calm_from_us: None,
+            seen_us: 0,
+            seen_bytes: 0,
+            victims: (0, 1),
+        }
     }
 
     /// A run begins over victims of which so much is live.
@@ -48,7 +72,15 @@ impl Pace {
         let by_writes = u128::from(written) * 2 * u128::from(live) / u128::from(dead);
         let by_writes = by_writes.min(u128::from(written) * u128::from(RATIO_MAX));
         let earned = u64::try_from(by_time + by_writes).unwrap_or(u64::MAX);
-        if earned > 0 {
+        let calm_from_us =
+            if written > 0 { Some(now_us.saturating_add(CALM_US)) } else { self.calm_from_us };
+        self.calm_from_us = calm_from_us.filter(|from_us| now_us < *from_us);
+        if earned > 0 || written > 0 {
+            let looks = written
+                .saturating_mul(LOOKS_PER_WRITTEN)
+                .saturating_add(earned.saturating_mul(LOOKS_PER_COPIED));
+            self.look_credit_bytes =
+                self.look_credit_bytes.saturating_add(looks).min(LOOK_CREDIT_BYTES_MAX);
             self.credit_bytes = self.credit_bytes.saturating_add(earned).min(CREDIT_BYTES_MAX);
             (self.seen_us, self.seen_bytes) = (now_us, written_bytes);
         }
@@ -60,6 +92,21 @@ impl Pace {
 
     pub(crate) fn spend(&mut self, bytes: usize) {
         self.credit_bytes = self.credit_bytes.saturating_sub(bytes as u64);
+    }
+
+    pub(crate) fn may_look(&self, urgency: Urgency) -> bool {
+        urgency == Urgency::Full
+            || self.calm_from_us.is_none()
+            || self.look_credit_bytes >= LOOK_BYTES as u64
+    }
+
+    pub(crate) fn looked(&mut self, bytes: usize) {
+        self.look_credit_bytes = self.look_credit_bytes.saturating_sub(bytes as u64);
+    }
+
+    /// When the cleaner may look again although nobody writes.
+    pub(crate) fn look_due_us(&self) -> Option<u64> {
+        self.calm_from_us
     }
 
     /// When so much may be spent although nobody writes; never, if time alone earns nothing.
@@ -102,6 +149,24 @@ mod tests {
         assert!(pace.may_spend(Urgency::Steady, 1 << 20));
         pace.earn(1 << 40, 0);
         assert!(!pace.may_spend(Urgency::Steady, (4 << 20) + 1));
+    }
+
+    /// Victims were looked through as fast as the processor went, and requests waited for a tenth of a second.
+    #[test]
+    fn victims_are_looked_through_as_writers_go_on_and_freely_when_they_pause() {
+        let mut pace = Pace::new(0);
+        pace.begin(0, 100);
+        assert!(pace.may_look(Urgency::Steady));
+        pace.earn(1_000, LOOK_BYTES as u64);
+        for _ in 0..LOOKS_PER_WRITTEN {
+            assert!(pace.may_look(Urgency::Steady));
+            pace.looked(LOOK_BYTES);
+        }
+        pace.earn(10_999, LOOK_BYTES as u64);
+        assert!(!pace.may_look(Urgency::Steady) && pace.may_look(Urgency::Full));
+        assert_eq!(pace.look_due_us(), Some(11_000));
+        pace.earn(11_000, LOOK_BYTES as u64);
+        assert!(pace.may_look(Urgency::Steady));
     }
 
     #[test]

@@ -7,7 +7,9 @@ use crate::disk::{Class, Disk, Done, Op};
 use crate::options::Options;
 use crate::segment::slots::SlotTable;
 use crate::types::{Location, ValuesOwner};
-use crate::values::cleaner::{Candidate, Cleaner, Pace, Request, Urgency, ValueIndex, choose};
+use crate::values::cleaner::{
+    Candidate, Cleaner, Next, Pace, Request, Urgency, ValueIndex, choose,
+};
 use crate::values::writer::ValueLog;
 
 /// Parts of a slot that are written before it is worth to look for victims again.
@@ -39,7 +41,6 @@ pub(crate) struct Cleaning {
     is_worth_a_look: bool,
     /// What had been written at the last look.
     looked_bytes: u64,
-    may_append: bool,
     /// When to look again while slots are short.
     look_due_us: u64,
 }
@@ -54,7 +55,6 @@ impl Cleaning {
             below_percent: u64::from(options.clean_below_percent),
             is_worth_a_look: true,
             looked_bytes: 0,
-            may_append: false,
             look_due_us: 0,
         }
     }
@@ -81,13 +81,20 @@ impl Cleaning {
 
     /// Whether `work` would go on at once.
     pub(crate) fn is_busy(&self) -> bool {
-        self.cleaner.is_busy(self.may_append)
+        self.cleaner.next_step().is_some_and(|next| match next {
+            Next::Look => self.pace.may_look(self.urgency),
+            Next::Copy(bytes) => self.pace.may_spend(self.urgency, bytes),
+            Next::Unpaced => true,
+        })
     }
 
     /// When `work` may go on although nothing else happens.
     pub(crate) fn next_due_us(&self) -> Option<u64> {
-        let waits_for_time = self.cleaner.is_busy(true) && !self.cleaner.is_busy(self.may_append);
-        waits_for_time.then(|| self.pace.next_due_us(self.cleaner.next_batch_bytes())).flatten()
+        match self.cleaner.next_step().filter(|_| !self.is_busy())? {
+            Next::Look => self.pace.look_due_us(),
+            Next::Copy(bytes) => self.pace.next_due_us(bytes),
+            Next::Unpaced => None,
+        }
     }
 
     /// The disk has answered.
@@ -109,8 +116,6 @@ impl Cleaning {
             self.look_due_us = now_us.saturating_add(FULL_LOOK_US);
         }
         self.pace.earn(now_us, written_bytes);
-        let bytes = self.cleaner.next_batch_bytes();
-        self.may_append = self.pace.may_spend(self.urgency, bytes);
         if self.cleaner.is_running() {
             return self.is_busy();
         }
@@ -126,7 +131,7 @@ impl Cleaning {
         if !self.cleaner.is_running() {
             return self.look(index, context);
         }
-        match self.cleaner.step(index, self.may_append) {
+        match self.cleaner.step(index) {
             None => {}
             Some(Request::Read { slot, offset, buf }) => {
                 context.slots.begin_read(slot);
@@ -134,9 +139,9 @@ impl Cleaning {
                 let op = Op::Read { file, offset, buf };
                 context.disk.submit(Class::Cleaning, Owner::Cleaner(slot).tag(), op);
             }
+            Some(Request::Looked(bytes)) => self.pace.looked(bytes),
             Some(Request::Append(mut batch)) => {
                 self.pace.spend(batch.len());
-                self.may_append = false;
                 let id = context.values.append(ValuesOwner::Cleaner, batch.take());
                 self.cleaner.appended(id);
             }
