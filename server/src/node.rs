@@ -207,6 +207,7 @@ fn run_as(config: &NodeConfig, stop: Stop, phase: &Arc<RwLock<Phase>>) -> Result
     }
     let mut stopping = Box::pin(async {
         let asked = stop.asked().await;
+        tracing::info!("asked to stop");
         notify::tell(Stage::Stopping, "stops; a leader hands over first");
         asked
     });
@@ -246,6 +247,14 @@ struct Thread {
     running: oneshot::Sender<()>,
 }
 
+/// The log of a replica that has ended, and after it the lock of its directory. They go last: a disk that stands still keeps
+/// the thread waiting, and nobody is to wait for an answer meanwhile.
+#[derive(Default)]
+struct Directory {
+    engine: Option<Engine<AnyDisk>>,
+    lock: Option<DirLock>,
+}
+
 /// What a replica has left.
 struct Lived {
     clients: Arc<Clients>,
@@ -282,12 +291,16 @@ impl Life {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let ((ends, ended), (running, released)) = (oneshot::channel(), oneshot::channel());
         let handle = spawn("holdfast-replica", move || {
+            let mut directory = Directory::default();
             // If the main thread is gone, the process is ending.
-            ends.send(runtime.block_on(replica.run())).ok();
+            ends.send(runtime.block_on(replica.run(&mut directory))).ok();
             runtime.block_on(async {
                 yield_now().await;
                 released.await.ok();
             });
+            // The links end with it.
+            drop(runtime);
+            drop(directory);
         })?;
         Ok(Life { clients, inbox, stops, events, ended, thread: Thread { handle, running } })
     }
@@ -382,7 +395,7 @@ struct Starter {
 
 impl Starter {
     /// Opens, founds, recovers, serves. Returns when asked to stop, or with the reason why it cannot go on.
-    async fn run(mut self) -> Result<(), NodeError> {
+    async fn run(mut self, directory: &mut Directory) -> Result<(), NodeError> {
         notify::tell(Stage::Starting, "opens its log");
         let path = self.config.data.clone();
         let locked = DirLock::acquire_with(&path, &mut |wait| {
@@ -396,9 +409,9 @@ impl Starter {
                 ControlFlow::Continue(())
             }
         });
-        let _lock = match locked {
+        directory.lock = match locked {
             Err(_) if self.stops.load(Ordering::Relaxed) => return Ok(()),
-            locked => locked?,
+            locked => Some(locked?),
         };
         if let Some(warning) = medium_warning(&path) {
             tracing::warn!(path = %path.display(), "{warning}");
@@ -420,13 +433,18 @@ impl Starter {
         } else {
             tracing::info!(%report, "log open");
         }
-        Box::pin(self.serve((opened.engine, completed), (&opened.recovered, loader))).await
+        if self.stops.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        let (log, recovered) = ((opened.engine, completed), (&opened.recovered, loader));
+        Box::pin(self.serve(log, recovered, directory)).await
     }
 
     async fn serve(
         mut self,
         (mut engine, completed): (Engine<AnyDisk>, Signal),
         recovered: (&Recovered, Loader),
+        directory: &mut Directory,
     ) -> Result<(), NodeError> {
         let founder = Arc::new(Mutex::new(self.founder(&engine)?));
         let links = Links::new(
@@ -436,9 +454,7 @@ impl Starter {
             Arc::clone(&self.inbox),
             self.events.clone(),
         );
-        if !self.stops.load(Ordering::Relaxed) {
-            tokio::spawn(Arc::clone(&links).run(TcpListener::from_std(self.peers)?));
-        }
+        tokio::spawn(Arc::clone(&links).run(TcpListener::from_std(self.peers)?));
         *self.phase.write() = Phase::Founding(Arc::clone(&founder));
         // From here on clients are answered, if only with what this node waits for. The first nodes of a cluster wait for
         // each other: whoever starts one after the other would wait for ever if this were not enough.
@@ -490,7 +506,10 @@ impl Starter {
         // As a task it takes its place behind the links that have something for it.
         let turns =
             tokio::spawn(turns::drive(Box::new(replica), shared, completed, spin, self.clock));
-        turns.await.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))
+        let (result, engine) =
+            turns.await.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
+        directory.engine = Some(engine);
+        result
     }
 
     fn founder(&self, engine: &Engine<AnyDisk>) -> Result<Founder, NodeError> {

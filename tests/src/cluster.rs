@@ -278,9 +278,14 @@ impl Cluster {
         self.signal(id, Signal::CONT);
     }
 
-    /// SIGTERM, and how the node ended.
-    pub fn stop(&mut self, id: u64) -> ExitStatus {
+    /// SIGTERM.
+    pub fn ask_to_stop(&mut self, id: u64) {
         self.signal(id, Signal::TERM);
+    }
+
+    /// The same, and how the node ended.
+    pub fn stop(&mut self, id: u64) -> ExitStatus {
+        self.ask_to_stop(id);
         self.wait_for_exit(id)
     }
 

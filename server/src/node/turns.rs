@@ -8,6 +8,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use engine::Engine;
 use engine::disk::open::AnyDisk;
 use engine::disk::signal::Signal;
 use raft::Micros;
@@ -28,18 +29,18 @@ const SLOW_TURN_US: u64 = 100_000;
 /// After one such word there is no other for so long.
 const SLOW_TURN_PAUSE_US: u64 = 10_000_000;
 
-/// Gives the replica its turns until it has stopped. `completed` is the signal of its disk.
+/// Gives the replica its turns until it has stopped. `completed` is the signal of its disk. How it has ended, and its log.
 pub(super) async fn drive(
     mut replica: Box<Replica<AnyDisk, Edge>>,
     shared: Arc<Shared>,
     completed: Signal,
     spin: Spin,
     clock: Clock,
-) -> Result<(), NodeError> {
+) -> (Result<(), NodeError>, Engine<AnyDisk>) {
     let result = take_turns(&mut replica, &shared, completed, spin, clock).await;
-    // Its last words leave first: a disk that is dropped waits for what it has in flight.
+    // Its last words leave first: a large state takes a while to be dropped.
     yield_now().await;
-    result
+    (result, replica.into_engine())
 }
 
 async fn take_turns(

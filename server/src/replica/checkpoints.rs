@@ -3,6 +3,8 @@
 //! A checkpoint is one consistent view at one applied index. It starts when the log since the last one is
 //! long enough, is streamed in small turns, and never claims an index that is not durable here: the file is only begun once the view's
 //! index is.
+//!
+//! One that nobody waits for takes its time: see [`Pace`].
 
 use engine::disk::Disk;
 use engine::{CheckpointOrigin, Engine, Position, Room, ValueSlots};
@@ -13,14 +15,22 @@ use crate::bytes_reader::length_u32;
 use crate::peer_message::encode_snapshot_meta;
 use crate::state_machine::{Remains, State, ViewProgress};
 
+mod pace;
+
+use pace::Pace;
+
 /// After a checkpoint that failed, for want of space most likely: the next try would fail at once as well.
 const RETRY_US: u64 = 1_000_000;
 
-/// Bytes streamed in one turn: about a tenth of a millisecond of work.
-const TURN_BYTES_MAX: usize = 256 << 10;
+/// Bytes streamed in one turn: some tenths of a millisecond of work.
+const TURN_BYTES_MAX: usize = 128 << 10;
 
 /// Nodes of an old view that are dropped in one turn: likewise.
 const TURN_NODES_MAX: usize = 64;
+
+/// The last one before a stop is due after this part of the interval. With less log between two checkpoints, a peer that is
+/// a little behind would need a snapshot.
+const LAST_INTERVAL_PART: u64 = 16;
 
 #[derive(Debug, Default)]
 enum Phase {
@@ -52,6 +62,10 @@ pub(super) struct Checkpointer {
     wanted: bool,
     /// The disk is full, and one would help.
     pressed: bool,
+    /// The next one is the last before a stop.
+    is_next_last: bool,
+    /// That of the one under way, unless somebody waits for it.
+    pace: Option<Pace>,
     /// None is begun before, on the replica's clock.
     retry_at: Micros,
     buffer: Vec<u8>,
@@ -69,6 +83,8 @@ impl Checkpointer {
             phase,
             wanted: false,
             pressed: false,
+            is_next_last: false,
+            pace: None,
             retry_at,
             buffer,
             remains,
@@ -85,11 +101,38 @@ impl Checkpointer {
         self.pressed = pressed;
     }
 
+    /// The replica is to stop: the next one is due sooner, and none takes its time.
+    pub(super) fn want_last(&mut self) {
+        self.is_next_last = true;
+    }
+
     /// Whether a turn would do something now.
-    pub(super) fn is_busy<D: Disk>(&self, engine: &Engine<D>) -> bool {
-        let streams = matches!(self.phase, Phase::Streaming)
-            && engine.checkpoint_room(CheckpointOrigin::Local) > 0;
-        streams || !self.remains.is_empty()
+    pub(super) fn is_busy<D: Disk>(&self, engine: &Engine<D>, now: Micros) -> bool {
+        self.streamable_bytes(engine, now) > 0 || !self.remains.is_empty()
+    }
+
+    fn is_waited_for(&self) -> bool {
+        self.wanted || self.pressed || self.is_next_last
+    }
+
+    /// What may be streamed in this turn.
+    fn streamable_bytes<D: Disk>(&self, engine: &Engine<D>, now: Micros) -> usize {
+        let is_ahead = |pace: Pace| pace.is_ahead(now, engine.log_bytes_since_checkpoint());
+        let rests = || !self.is_waited_for() && self.pace.is_some_and(is_ahead);
+        if !matches!(self.phase, Phase::Streaming) || rests() {
+            return 0;
+        }
+        engine.checkpoint_room(CheckpointOrigin::Local).min(TURN_BYTES_MAX)
+    }
+
+    /// After how much log the next one is due: a checkpoint is to cost less than the replay that it spares.
+    fn due_bytes<D: Disk>(&self, engine: &Engine<D>) -> u64 {
+        let last_bytes = engine.checkpoints().first().map_or(0, |info| info.body_bytes);
+        if self.is_next_last {
+            (self.interval_bytes / LAST_INTERVAL_PART).max(last_bytes)
+        } else {
+            self.interval_bytes.max(last_bytes.saturating_mul(2))
+        }
     }
 
     /// Whether one is due by size, wanted, or pressed for.
@@ -97,11 +140,8 @@ impl Checkpointer {
         if now < self.retry_at {
             return false;
         }
-        let last_bytes = engine.checkpoints().first().map_or(0, |info| info.body_bytes);
-        let interval_bytes = self.interval_bytes.max(last_bytes.saturating_mul(2));
-        let due =
-            self.wanted || self.pressed || engine.log_bytes_since_checkpoint() >= interval_bytes;
-        due && matches!(self.phase, Phase::Idle)
+        let is_long = engine.log_bytes_since_checkpoint() >= self.due_bytes(engine);
+        (self.wanted || self.pressed || is_long) && matches!(self.phase, Phase::Idle)
     }
 
     /// Takes the view. `meta` is the state's position.
@@ -110,13 +150,19 @@ impl Checkpointer {
         engine: &mut Engine<D>,
         state: &mut State,
         meta: SnapshotMeta,
+        now: Micros,
     ) {
         assert!(matches!(self.phase, Phase::Idle));
         assert_eq!(state.applied_index(), meta.last.index.0);
-        self.wanted = false;
-        self.pressed = false;
         // Hardly anything is left: each turn drops a part.
         state.trim(u64::MAX);
+        let (log_bytes, interval_bytes) =
+            (engine.log_bytes_since_checkpoint(), self.due_bytes(engine));
+        let pace = || Pace::new(state.view_bytes_estimate(), (now, log_bytes), interval_bytes);
+        self.pace = (!self.is_waited_for()).then(pace);
+        self.wanted = false;
+        self.pressed = false;
+        self.is_next_last = false;
         state.view_begin();
         let slots = engine.value_slots(state.view_slots().to_vec());
         self.phase = Phase::Viewing(meta, slots);
@@ -158,9 +204,9 @@ impl Checkpointer {
         }
     }
 
-    /// Whether there is a view to stream.
-    pub(super) fn is_active(&self) -> bool {
-        matches!(self.phase, Phase::Viewing(..) | Phase::Streaming)
+    /// Whether [`Checkpointer::work`] needs the state now.
+    pub(super) fn is_active<D: Disk>(&self, engine: &Engine<D>, now: Micros) -> bool {
+        matches!(self.phase, Phase::Viewing(..)) || self.streamable_bytes(engine, now) > 0
     }
 
     /// One turn's worth.
@@ -171,7 +217,7 @@ impl Checkpointer {
         now: Micros,
     ) -> Streamed {
         self.open_file(engine, state, now);
-        self.stream(engine, state)
+        self.stream(engine, state, now)
     }
 
     /// Opens the file if the view's index is durable by now.
@@ -195,17 +241,22 @@ impl Checkpointer {
     }
 
     /// Streams what there is room for.
-    fn stream<D: Disk>(&mut self, engine: &mut Engine<D>, state: &mut State) -> Streamed {
-        if !matches!(self.phase, Phase::Streaming) {
-            return Streamed::Sound;
-        }
-        let room = engine.checkpoint_room(CheckpointOrigin::Local).min(TURN_BYTES_MAX);
+    fn stream<D: Disk>(
+        &mut self,
+        engine: &mut Engine<D>,
+        state: &mut State,
+        now: Micros,
+    ) -> Streamed {
+        let room = self.streamable_bytes(engine, now);
         if room == 0 {
             return Streamed::Sound;
         }
         self.buffer.clear();
         let progress = state.view_next(room, &mut self.buffer);
         engine.checkpoint_push(CheckpointOrigin::Local, &self.buffer);
+        if let Some(pace) = &mut self.pace {
+            pace.streamed(self.buffer.len());
+        }
         if progress == ViewProgress::Done {
             if !state.view_is_sound() {
                 return Streamed::Rotten;
@@ -235,27 +286,38 @@ impl Checkpointer {
 
 impl<D: Disk, O: Outbox> Replica<D, O> {
     pub(super) fn work_on_checkpoint(&mut self) {
-        if !self.is_receiving()
-            && !self.is_quarantined()
-            && (!self.is_replaying() || self.engine.room() != Room::Plenty)
-            && self.checkpointer.is_due(&self.engine, self.now)
-            && self.applied.index.0 > self.newest_checkpoint()
-            && !self.state.read().is_within_entry()
-        {
+        if self.is_checkpoint_due() {
             let membership = self.raft.membership_at(self.applied.index).cloned();
             let membership =
                 membership.expect("the log knows who were members when it was applied");
             let meta = SnapshotMeta { last: self.applied, membership };
-            self.checkpointer.begin(&mut self.engine, &mut self.state.write(), meta);
+            self.checkpointer.begin(&mut self.engine, &mut self.state.write(), meta, self.now);
             self.tally.checkpoint_begins(self.now);
         }
         self.checkpointer.sweep();
-        if self.checkpointer.is_active() {
+        if self.checkpointer.is_active(&self.engine, self.now) {
             let Replica { checkpointer, engine, state, now, .. } = self;
             if checkpointer.work(engine, &mut state.write(), *now) == Streamed::Rotten {
                 self.quarantine(Finding::Rotten);
             }
         }
+    }
+
+    /// Whether one is under way, or the last before a stop is about to begin.
+    pub(super) fn has_checkpoint_to_finish(&self) -> bool {
+        let Checkpointer { phase, is_next_last, .. } = &self.checkpointer;
+        let is_next = *is_next_last && self.is_checkpoint_due();
+        (is_next || !matches!(phase, Phase::Idle)) && !self.engine.is_stuck()
+    }
+
+    /// Whether one should begin, and can.
+    fn is_checkpoint_due(&self) -> bool {
+        !self.is_receiving()
+            && !self.is_quarantined()
+            && (!self.is_replaying() || self.engine.room() != Room::Plenty)
+            && self.checkpointer.is_due(&self.engine, self.now)
+            && self.applied.index.0 > self.newest_checkpoint()
+            && !self.state.read().is_within_entry()
     }
 
     pub(super) fn handle_checkpoint(&mut self) {

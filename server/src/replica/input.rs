@@ -325,7 +325,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             Input::Peer { .. } | Input::PeerPart { .. } if self.stop == Stop::Settling => {}
             Input::Peer { from, link, message } => self.handle_peer(from, link, message),
             Input::PeerPart { from, link } => self.raft.receives_from(from, link),
-            Input::Stop => self.handle_stop(),
+            Input::Stop => self.ask_stop(),
         }
     }
 }

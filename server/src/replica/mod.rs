@@ -287,6 +287,8 @@ pub struct Replica<D: Disk, O: Outbox> {
     events: Vec<Event>,
     outcomes: Vec<Applied>,
     stop: Stop,
+    /// A stop was asked for, and begins then at the latest.
+    stops_by: Option<Micros>,
 }
 
 impl<D: Disk, O: Outbox> Replica<D, O> {
@@ -363,6 +365,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             events: Vec::new(),
             outcomes: Vec::new(),
             stop: Stop::No,
+            stops_by: None,
             options,
         };
         let time_ms = replica.state.read().time_ms();
@@ -405,6 +408,11 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     /// The log, to look at.
     pub fn engine(&self) -> &Engine<D> {
         &self.engine
+    }
+
+    /// Ends the replica. Its log waits for what is in flight when it is dropped, which a disk can make long.
+    pub fn into_engine(self) -> Engine<D> {
+        self.engine
     }
 
     /// Reads recent values, for connections.
@@ -465,6 +473,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         for input in inputs.drain(..) {
             self.handle_input(input);
         }
+        self.maybe_stop();
         self.maybe_tick();
         self.mind_level()?;
         self.propose_entry();
@@ -498,7 +507,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             || self.portion.is_spent()
             || self.applied_bytes >= TURN_APPLY_BYTES
             || !self.is_trimmed
-            || self.checkpointer.is_busy(&self.engine)
+            || self.checkpointer.is_busy(&self.engine, self.now)
             || self.engine.is_cleaning_busy()
             || self.receiver.as_ref().is_some_and(|receiver| receiver.is_busy(&self.engine))
     }

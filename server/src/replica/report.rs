@@ -119,7 +119,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         };
         let is_loaded = !self.is_replaying() && !self.is_quarantined() && !self.is_receiving();
         vec![
-            Check::new("running", self.stop == Stop::No, || {
+            Check::new("running", self.stop == Stop::No && self.stops_by.is_none(), || {
                 "this node is shutting down".to_owned()
             }),
             Check::new("member", is_member, || {

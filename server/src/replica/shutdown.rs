@@ -1,4 +1,7 @@
 //! A clean shutdown: what was proposed is decided first, then what is queued becomes durable.
+//!
+//! Before that comes a checkpoint, if the next start would have much to replay. Meanwhile the node serves as ever: one that
+//! is there and answers nobody would be worse than one that is gone.
 
 use engine::disk::Disk;
 use protocol::Certainty;
@@ -8,13 +11,16 @@ use super::answers::shutting_down;
 use super::{Answer, Outbox, Replica};
 use crate::mutant::{self, Mutant};
 
+/// How long a stop is put off for a checkpoint: those who stop containers kill them after ten seconds.
+const CHECKPOINT_US: u64 = 5_000_000;
+
 /// How long a stopping node waits for what it has proposed.
 const DRAIN_US: u64 = 500_000;
 
 /// How far a clean shutdown is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Stop {
-    /// Nobody asked for one.
+    /// Nobody asked for one, or it waits for a checkpoint.
     No,
     /// Nothing new is taken; what was proposed may still be decided until then.
     Draining { until: Micros },
@@ -23,6 +29,33 @@ pub(super) enum Stop {
 }
 
 impl<D: Disk, O: Outbox> Replica<D, O> {
+    /// The operator wants this node to stop.
+    pub(super) fn ask_stop(&mut self) {
+        if self.stops_by.is_some() || self.stop != Stop::No {
+            return;
+        }
+        self.stops_by = Some(Micros(self.now.0 + CHECKPOINT_US));
+        self.checkpointer.want_last();
+        self.maybe_stop();
+        if self.stop == Stop::No {
+            tracing::info!("stops after a checkpoint, which shortens the next start");
+        }
+    }
+
+    /// Begins the stop that was asked for, unless a checkpoint is worth waiting for.
+    pub(super) fn maybe_stop(&mut self) {
+        let Some(by) = self.stops_by.filter(|_| self.stop == Stop::No) else { return };
+        if self.has_checkpoint_to_finish() {
+            if self.now < by {
+                return;
+            }
+            tracing::warn!(
+                "stops without its checkpoint, which takes too long; nothing is lost, and the next start replays the log"
+            );
+        }
+        self.handle_stop();
+    }
+
     pub(super) fn handle_stop(&mut self) {
         if self.stop != Stop::No {
             return;

@@ -159,6 +159,11 @@ impl Cluster {
         Cluster::with(Settings { interval_bytes: 1 << 20, ..USUAL }).into_led()
     }
 
+    /// One that takes a checkpoint after so much log; and its leader.
+    pub(crate) fn led_with_interval(interval_bytes: u64) -> (Cluster, u64) {
+        Cluster::with(Settings { interval_bytes, ..USUAL }).into_led()
+    }
+
     /// One whose followers have room for megabytes at once; and its leader.
     pub(crate) fn led_with_large_slots() -> (Cluster, u64) {
         Cluster::with(Settings { slot_bytes: 8 << 20, ..USUAL }).into_led()

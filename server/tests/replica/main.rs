@@ -1,6 +1,7 @@
 //! The loop of a replica: what its clients are told when leaderships begin and end, and when a
 //! node is asked to stop.
 
+mod checkpoints;
 mod cluster;
 mod compares;
 mod doubt;

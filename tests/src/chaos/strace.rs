@@ -19,6 +19,8 @@ pub enum Injection {
     FailingWrites,
     /// Every read fails.
     FailingReads,
+    /// No file gets another name for ten minutes.
+    StalledRenames,
 }
 
 impl Injection {
@@ -28,6 +30,7 @@ impl Injection {
             Injection::SlowWrites => ("pwritev2", "delay_enter=30000"),
             Injection::FailingWrites => ("pwritev2,fdatasync,fsync", "error=EIO"),
             Injection::FailingReads => ("pread64", "error=EIO"),
+            Injection::StalledRenames => ("/^rename", "delay_enter=600000000"),
         }
     }
 

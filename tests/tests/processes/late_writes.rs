@@ -1,9 +1,11 @@
-//! Writes that a killed node has left behind at a slow device.
+//! What a node has left behind at a slow device when it was killed or stopped.
 
 use std::time::Duration;
 
-use tests::cluster::{Cluster, POLL};
+use tests::chaos::strace::{Injection, Tracer};
+use tests::cluster::{Cluster, PATIENCE, POLL};
 use tests::small_disk::SmallDisk;
+use tokio::net::TcpStream;
 
 use super::{PROGRAM, run};
 
@@ -62,5 +64,39 @@ fn what_a_killed_node_was_writing_never_lands_on_what_the_next_one_has_acknowled
             assert!(found.item.is_some(), "new-{number} was acknowledged and is lost");
         }
         assert!(has_waited, "the next node did not wait for the write of the one before");
+    });
+}
+
+/// A node that had given its last checkpoint up waited for the disk with its port open, and who connected got no answer.
+#[test]
+#[ignore = "long: scripts/soak runs it"]
+fn stopped_node_that_waits_for_its_disk_takes_no_connections() {
+    if !Tracer::is_there() {
+        return eprintln!("skipped: there is no strace");
+    }
+    run(async {
+        let flags = [&FLAGS[..4], &["--io", "syscall", "--checkpoint-interval-bytes", "8MiB"]];
+        let mut cluster = Cluster::start(PROGRAM, 1, &flags.concat());
+        cluster.leader().await;
+        let client = cluster.client();
+        for number in 0..4 {
+            client.put(format!("{number}"), vec![1; LARGE_BYTES]).await.expect("it is taken");
+        }
+        let pid = cluster.pid(1).expect("the node runs");
+        let tracer = Tracer::attach(pid, Injection::StalledRenames).await.expect("it is a child");
+        cluster.ask_to_stop(1);
+        let closes = async {
+            while TcpStream::connect(cluster.endpoint(1)).await.is_ok() {
+                tokio::time::sleep(POLL).await;
+            }
+        };
+        tokio::time::timeout(PATIENCE, closes).await.expect("the port is closed");
+        assert!(cluster.log(1).contains("stops without its checkpoint"), "{}", cluster.log(1));
+
+        drop(tracer);
+        assert!(cluster.wait_for_exit(1).success());
+        cluster.start_node(1);
+        cluster.leader().await;
+        assert!(client.get("3").await.expect("reads go on").item.is_some());
     });
 }

@@ -1,0 +1,82 @@
+//! How fast a checkpoint is streamed that nobody waits for: so slowly that requests are not pushed aside, but ahead of the
+//! log, and within seconds, since what changes beside a view is in memory twice.
+
+use raft::Micros;
+
+/// The longest that streaming is drawn out.
+const STREAMING_US_MAX: u64 = 4_000_000;
+
+/// A small one need not take so long: 16 MB a second.
+const BYTES_PER_US_MIN: u64 = 16;
+
+/// How far a checkpoint is, and how far it may be.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Pace {
+    bytes: u64,
+    began: Micros,
+    /// How long the log was then.
+    log_bytes: u64,
+    /// After so much more of it the next one is due.
+    interval_bytes: u64,
+    streamed_bytes: u64,
+}
+
+impl Pace {
+    /// Of one that has at most so many bytes, and begins at this time and this length of the log.
+    pub(super) fn new(bytes: u64, (began, log_bytes): (Micros, u64), interval_bytes: u64) -> Pace {
+        Pace { bytes, began, log_bytes, interval_bytes, streamed_bytes: 0 }
+    }
+
+    pub(super) fn streamed(&mut self, bytes: usize) {
+        self.streamed_bytes += bytes as u64;
+    }
+
+    /// Whether it has to wait for time to pass or the log to grow.
+    pub(super) fn is_ahead(&self, now: Micros, log_bytes: u64) -> bool {
+        let share = |part: u64, whole: u64| {
+            u128::from(self.bytes) * u128::from(part) / u128::from(whole.max(1))
+        };
+        let passed_us = now.0 - self.began.0;
+        let by_time = share(passed_us, STREAMING_US_MAX).max((passed_us * BYTES_PER_US_MIN).into());
+        let by_log = share(log_bytes.saturating_sub(self.log_bytes), self.interval_bytes);
+        u128::from(self.streamed_bytes) > by_time + by_log
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const INTERVAL_BYTES: u64 = 1 << 30;
+
+    /// After how many milliseconds so many bytes are streamed, beside a log that grows so much in each.
+    fn streaming_ms(bytes: u64, log_bytes_per_ms: u64) -> u64 {
+        let mut pace = Pace::new(bytes, (Micros(7), 11), INTERVAL_BYTES);
+        let is_done = |ms: &u64| {
+            while !pace.is_ahead(Micros(7 + ms * 1000), 11 + ms * log_bytes_per_ms) {
+                pace.streamed(4 << 10);
+            }
+            pace.streamed_bytes >= bytes
+        };
+        (0..10_000).find(is_done).expect("it ends")
+    }
+
+    #[test]
+    fn large_one_takes_four_seconds_beside_a_log_that_stands_still() {
+        assert_eq!(streaming_ms(1 << 30, 0), 4_000);
+    }
+
+    #[test]
+    fn small_one_takes_less_and_the_first_piece_no_time() {
+        assert_eq!(streaming_ms(1_600_000, 0), 100);
+        assert_eq!(streaming_ms(4 << 10, 0), 0);
+    }
+
+    #[test]
+    fn it_is_done_before_the_next_is_due_however_fast_the_log_grows() {
+        for log_bytes_per_ms in [1 << 18, 1 << 20, 1 << 24] {
+            let ms = streaming_ms(200 << 20, log_bytes_per_ms);
+            assert!((1..=INTERVAL_BYTES / log_bytes_per_ms).contains(&ms), "{ms} ms");
+        }
+    }
+}
