@@ -55,6 +55,10 @@ pub struct Stage {
     #[arg(long, value_name = "S", default_value_t = 0.5)]
     pub warmup: f64,
 
+    /// Seconds of puts that a new cluster gets before its first run: until its memory and its files have stopped growing it is slower
+    #[arg(long, value_name = "S", default_value_t = 0.0)]
+    pub age: f64,
+
     /// Seconds at most that a run waits for processors and disks to fall idle after the one before
     #[arg(long, value_name = "S", default_value_t = 1.0)]
     pub settle: f64,
@@ -72,6 +76,7 @@ impl Stage {
     /// Refuses options that make no sense, before anything is started.
     pub fn check(&self) -> Result<(), Error> {
         ns("--settle", self.settle, false)?;
+        ns("--age", self.age, false)?;
         self.plan(Target::Holdfast, Vec::new(), None).map(drop)
     }
 
@@ -82,10 +87,15 @@ impl Stage {
 
     /// How figures were made, in a sentence.
     pub fn method(&self) -> String {
-        let Stage { seconds, warmup, keys, value_bytes, .. } = self;
+        let Stage { seconds, warmup, keys, value_bytes, age, .. } = self;
+        let aged = if *age > 0.0 {
+            format!(", on servers that had {age} s of puts")
+        } else {
+            String::new()
+        };
         let cores = thread::available_parallelism().map_or(1, usize::from);
         format!(
-            "Runs of {seconds} s after {warmup} s of warm-up, {keys} keys, values of {value_bytes} B; \
+            "Runs of {seconds} s after {warmup} s of warm-up, {keys} keys, values of {value_bytes} B{aged}; \
              the load goes to the leader and shares {cores} cores with the servers."
         )
     }
@@ -139,6 +149,17 @@ impl Servers {
         servers.leader()?;
         run::write_keys(servers.common.clone())?;
         Ok(servers)
+    }
+
+    /// Gives them the puts that the stage asks for.
+    fn aged(mut self, stage: &Stage) -> Result<Servers, Error> {
+        let measured_ns = ns("--age", stage.age, false)?;
+        if measured_ns > 0 {
+            let shape = Shape { connections: 16, inflight: 128 };
+            let plan = self.plan(Work { op: OpKind::Put, shape, rate: None });
+            self.run(Plan { warmup_ns: 0, measured_ns, ..plan })?;
+        }
+        Ok(self)
     }
 
     /// What they are.

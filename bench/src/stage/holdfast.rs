@@ -59,7 +59,7 @@ impl Holdfast {
             tls,
         )?;
         Ok(Holdfast {
-            servers: Servers::fill(site, recipe.describe(&version, flags), plan)?,
+            servers: Servers::fill(site, recipe.describe(&version, flags), plan)?.aged(stage)?,
             recipe,
         })
     }

@@ -92,7 +92,7 @@ impl Programs {
             Rival::Redis => self.start_redis(&mut site, clients[0])?,
         };
         let endpoints = clients.iter().map(ToString::to_string).collect();
-        Servers::fill(site, setup, stage.plan(rival.target(), endpoints, None)?)
+        Servers::fill(site, setup, stage.plan(rival.target(), endpoints, None)?)?.aged(stage)
     }
 
     fn start_etcd(&self, site: &mut Site, clients: &[SocketAddrV4]) -> Result<String, Error> {

@@ -19,13 +19,16 @@ use crate::work::{Shape, Work};
 
 pub(super) const NODES: usize = 3;
 
-/// A node that does nothing of its own accord.
+/// A node that takes no checkpoint and does not clean. Its history is as short as that of a busy one, or it alone would
+/// wait for fresh memory all the time.
 const CALM: [&str; 4] = [
     "--slot-bytes=16MiB",
     "--checkpoint-interval-bytes=64GiB",
     "--clean-below-percent=0",
-    "--history=keep",
+    "--history=1s",
 ];
+/// The same with a history to be dropped.
+const KEEPING: [&str; 4] = [CALM[0], CALM[1], CALM[2], "--history=keep"];
 /// One that takes checkpoints and cleans as often as it will.
 const BUSY: [&str; 4] = [
     "--slot-bytes=16MiB",
@@ -49,7 +52,7 @@ const EXPIRING_US: u64 = 10;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Event {
-    /// No checkpoint, no cleaning, no compaction
+    /// No checkpoint and no cleaning
     Nothing,
     /// All nodes take checkpoints and clean all the time
     Checkpoint,
@@ -68,7 +71,11 @@ pub enum Event {
 impl Event {
     /// What its cluster is started with.
     pub(super) fn flags(self) -> &'static [&'static str] {
-        if matches!(self, Event::Checkpoint | Event::Snapshot) { &BUSY } else { &CALM }
+        match self {
+            Event::Checkpoint | Event::Snapshot => &BUSY,
+            Event::Compaction => &KEEPING,
+            Event::Nothing | Event::Expiry | Event::Transfer | Event::Failover => &CALM,
+        }
     }
 
     pub(super) fn describe(self) -> String {
