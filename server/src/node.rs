@@ -433,9 +433,6 @@ impl Starter {
         } else {
             tracing::info!(%report, "log open");
         }
-        if self.stops.load(Ordering::Relaxed) {
-            return Ok(());
-        }
         let (log, recovered) = ((opened.engine, completed), (&opened.recovered, loader));
         Box::pin(self.serve(log, recovered, directory)).await
     }
@@ -454,7 +451,9 @@ impl Starter {
             Arc::clone(&self.inbox),
             self.events.clone(),
         );
-        tokio::spawn(Arc::clone(&links).run(TcpListener::from_std(self.peers)?));
+        if !self.stops.load(Ordering::Relaxed) {
+            tokio::spawn(Arc::clone(&links).run(TcpListener::from_std(self.peers)?));
+        }
         *self.phase.write() = Phase::Founding(Arc::clone(&founder));
         // From here on clients are answered, if only with what this node waits for. The first nodes of a cluster wait for
         // each other: whoever starts one after the other would wait for ever if this were not enough.
