@@ -286,6 +286,13 @@ mod revisions {
         expect_illegal(&history, "two writes have one revision");
     }
 
+    /// They were taken for one request that wrote several keys.
+    #[test]
+    fn writes_of_one_key_that_two_clients_call_at_the_same_moment_cannot_share_a_revision() {
+        let history = [at(2, put(1, 3, 9, "a")), at(2, put(2, 3, 8, "b"))];
+        expect_illegal(&history, "two writes have one revision");
+    }
+
     #[test]
     fn a_revision_that_goes_back_in_time_is_illegal_across_keys() {
         let history = [on("j", at(3, put(1, 0, 1, "a"))), at(2, put(2, 2, 3, "b"))];

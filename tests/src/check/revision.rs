@@ -46,14 +46,19 @@ pub(super) fn check<'a>(claims: &[Claim<'a>]) -> Option<Contradiction<'a>> {
 fn two_writes_at_one_revision<'a>(claims: &[Claim<'a>]) -> Option<Contradiction<'a>> {
     let mut writes: Vec<&Claim<'a>> =
         claims.iter().filter(|claim| !claim.position.is_observer).collect();
-    writes.sort_by_key(|claim| (claim.position, claim.call));
-    // What was called at the same moment is one request that wrote several keys.
-    let pair = writes.array_windows().find(|[a, b]| a.position == b.position && a.call != b.call);
+    writes.sort_by_key(|claim| (claim.position, claim.call, &claim.record.key));
+    let pair =
+        writes.array_windows().find(|[a, b]| a.position == b.position && !is_one_request(a, b));
     pair.map(|[a, b]| Contradiction {
         reason: "two writes have one revision",
         first: a.record,
         second: b.record,
     })
+}
+
+/// What was called at the same moment is taken for one request that wrote several keys, unless two clients wrote the same.
+fn is_one_request(a: &Claim<'_>, b: &Claim<'_>) -> bool {
+    a.call == b.call && (a.record.key != b.record.key || a.record.client == b.record.client)
 }
 
 /// Goes through the calls in order of time and keeps the highest position among what had returned before.
