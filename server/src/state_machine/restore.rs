@@ -374,7 +374,7 @@ impl Restorer {
             Some(Past { floor, kept_from }) => {
                 header.level > FIRST_LEVEL
                     && floor <= revision
-                    && (kept_from == floor || kept_from == floor + 1)
+                    && matches!(kept_from.checked_sub(floor), Some(0 | 1))
             }
         };
         if counters.into_iter().any(|counter| counter > COUNTER_MAX) || !is_past_sound {

@@ -155,6 +155,19 @@ fn a_header_that_states_another_length_of_the_values_is_refused() {
     assert!(matches!(refused, Some(RestoreError::LocatedBytes { stated: 0, found: 1.. })));
 }
 
+/// One was added to the floor before anybody had looked whether it is too large.
+#[test]
+fn a_header_whose_history_begins_at_the_highest_number_is_refused() {
+    const CHECKSUM: usize = 128;
+    let mut bytes = include_bytes!("../golden_state/snapshot_history.bin").to_vec();
+    let (revision, floor) = (32..40, 104..112);
+    bytes[revision].fill(0xFF);
+    bytes[floor].fill(0xFF);
+    let checksum = crc32fast::hash(&bytes[..CHECKSUM]);
+    bytes[CHECKSUM..CHECKSUM + 4].copy_from_slice(&checksum.to_le_bytes());
+    assert_eq!(try_restore([bytes.as_slice()]).err(), Some(RestoreError::Counter));
+}
+
 proptest! {
     #[test]
     fn damaged_snapshots_never_panic(
