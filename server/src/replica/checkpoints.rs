@@ -36,8 +36,8 @@ const LAST_INTERVAL_PART: u64 = 16;
 enum Phase {
     #[default]
     Idle,
-    /// The view is taken, and its values lie in these slots; its index is not durable yet.
-    Viewing(SnapshotMeta, ValueSlots),
+    /// The view is taken, its values lie in these slots, and it has at most so many bytes; its index is not durable yet.
+    Viewing(SnapshotMeta, ValueSlots, u64),
     /// The view is streamed into the file.
     Streaming,
     /// The file is complete; the engine verifies and renames it.
@@ -156,16 +156,16 @@ impl Checkpointer {
         assert_eq!(state.applied_index(), meta.last.index.0);
         // Hardly anything is left: each turn drops a part.
         state.trim(u64::MAX);
-        let (log_bytes, interval_bytes) =
-            (engine.log_bytes_since_checkpoint(), self.due_bytes(engine));
-        let pace = || Pace::new(state.view_bytes_estimate(), (now, log_bytes), interval_bytes);
-        self.pace = (!self.is_waited_for()).then(pace);
+        let bytes = state.view_bytes_estimate();
+        let began = (now, engine.log_bytes_since_checkpoint());
+        self.pace =
+            (!self.is_waited_for()).then(|| Pace::new(bytes, began, self.due_bytes(engine)));
         self.wanted = false;
         self.pressed = false;
         self.is_next_last = false;
         state.view_begin();
         let slots = engine.value_slots(state.view_slots().to_vec());
-        self.phase = Phase::Viewing(meta, slots);
+        self.phase = Phase::Viewing(meta, slots, bytes);
     }
 
     /// The state is about to be replaced by a snapshot: the view goes with it.
@@ -222,12 +222,12 @@ impl Checkpointer {
 
     /// Opens the file if the view's index is durable by now.
     fn open_file<D: Disk>(&mut self, engine: &mut Engine<D>, state: &mut State, now: Micros) {
-        let Phase::Viewing(meta, slots) = &self.phase else { return };
+        let Phase::Viewing(meta, slots, bytes) = &self.phase else { return };
         if engine.durable().0.index < meta.last.index.0 {
             return;
         }
         let at = Position { index: meta.last.index.0, term: meta.last.term.0 };
-        let (announced, slots) = (state.view_bytes_estimate(), slots.clone());
+        let (announced, slots) = (*bytes, slots.clone());
         if let Err(error) = engine.checkpoint_begin(at, CheckpointOrigin::Local, announced, slots) {
             tracing::warn!(%error, "checkpoint put off");
             self.failed(state, now);
