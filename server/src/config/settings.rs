@@ -415,23 +415,13 @@ pub const SETTINGS: &[Setting] = &[
         flag: "recent-bytes-max",
         value_name: "SIZE",
         help: "Memory for the end of the log, from which values and entries are read without the disk; it fills as the node writes, and 0 keeps only what is not durable yet [default: 32MiB]",
-        set: |draft, text| {
-            let bytes = size(text, 0..=1 << 40)?;
-            draft.config.recent_bytes_max =
-                usize::try_from(bytes).map_err(|error| error.to_string())?;
-            Ok(())
-        },
+        set: |draft, text| memory(text).map(|bytes| draft.config.recent_bytes_max = bytes),
     },
     Setting {
         flag: "cache-bytes-max",
         value_name: "SIZE",
         help: "Memory for values of up to 256 KiB that were read from the disk; 0 keeps none [default: 256MiB]",
-        set: |draft, text| {
-            let bytes = size(text, 0..=1 << 40)?;
-            draft.config.cache_bytes_max =
-                usize::try_from(bytes).map_err(|error| error.to_string())?;
-            Ok(())
-        },
+        set: |draft, text| memory(text).map(|bytes| draft.config.cache_bytes_max = bytes),
     },
     Setting {
         flag: "clean-below-percent",
@@ -493,6 +483,11 @@ fn size(text: &str, allowed: RangeInclusive<u64>) -> Result<u64, String> {
         return Ok(bytes);
     }
     Err(format!("a size from {} to {} bytes", allowed.start(), allowed.end()))
+}
+
+/// How much memory something may take.
+fn memory(text: &str) -> Result<usize, String> {
+    usize::try_from(size(text, 0..=1 << 40)?).map_err(|error| error.to_string())
 }
 
 /// Refuses what a shell, or the program that set a variable, should have taken away: with it the path is another one, and a
