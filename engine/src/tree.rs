@@ -30,7 +30,7 @@ mod range;
 mod remains;
 #[cfg(test)]
 mod tests;
-mod warm;
+pub(crate) mod warm;
 
 pub use build::{Builder, Run};
 pub use range::Range;

@@ -51,6 +51,6 @@ fn descend<V>(nodes: &mut [&Node<V>], keys: &[&[u8]], paths: &mut [Path], level:
 }
 
 /// The sum keeps the reads from being left out; nothing depends on it, so that none of them waits for another.
-pub(super) fn read(words: impl Iterator<Item = usize>) {
+pub(crate) fn read(words: impl Iterator<Item = usize>) {
     black_box(words.fold(0, usize::wrapping_add));
 }

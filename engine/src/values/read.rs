@@ -5,7 +5,6 @@
 //!
 //! Invariant: a span is read once for all values of one request that lie in it.
 
-use std::hint::black_box;
 use std::io;
 use std::sync::Arc;
 
@@ -20,6 +19,7 @@ use crate::mutant::{self, Mutant};
 use crate::segment::pins::{Pin, Pins};
 use crate::segment::recent::{Cached, SharedFrames};
 use crate::segment::slots::SlotTable;
+use crate::tree::warm;
 use crate::types::{Location, Wanted};
 use crate::values::cache::ValueCache;
 
@@ -93,11 +93,10 @@ impl Reader {
         // All are found before the first is read: only reads that are few instructions apart overlap.
         let mut found = Vec::with_capacity(wanted.len());
         found.extend(wanted.iter().filter_map(find));
-        let lines = |bytes: &&[u8]| {
-            let lines = bytes.iter().step_by(CACHE_LINE_BYTES).chain(bytes.last());
-            lines.fold(0, |sum, byte| sum ^ byte)
-        };
-        black_box(found.iter().map(lines).fold(0, |sum, byte| sum ^ byte));
+        let lines = found
+            .iter()
+            .flat_map(|bytes| bytes.iter().step_by(CACHE_LINE_BYTES).chain(bytes.last()));
+        warm::read(lines.map(|byte| usize::from(*byte)));
     }
 
     /// Keeps a value that the disk has just brought: while its read is under way a slot stays in the same life.

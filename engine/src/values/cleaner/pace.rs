@@ -105,7 +105,7 @@ impl Pace {
     }
 
     /// When the cleaner may look again although nobody writes.
-    pub(crate) fn look_due_us(&self) -> Option<u64> {
+    pub(crate) fn calm_from_us(&self) -> Option<u64> {
         self.calm_from_us
     }
 
@@ -164,7 +164,7 @@ mod tests {
         }
         pace.earn(10_999, LOOK_BYTES as u64);
         assert!(!pace.may_look(Urgency::Steady) && pace.may_look(Urgency::Full));
-        assert_eq!(pace.look_due_us(), Some(11_000));
+        assert_eq!(pace.calm_from_us(), Some(11_000));
         pace.earn(11_000, LOOK_BYTES as u64);
         assert!(pace.may_look(Urgency::Steady));
     }

@@ -91,7 +91,7 @@ impl Cleaning {
     /// When `work` may go on although nothing else happens.
     pub(crate) fn next_due_us(&self) -> Option<u64> {
         match self.cleaner.next_step().filter(|_| !self.is_busy())? {
-            Next::Look => self.pace.look_due_us(),
+            Next::Look => self.pace.calm_from_us(),
             Next::Copy(bytes) => self.pace.next_due_us(bytes),
             Next::Unpaced => None,
         }
