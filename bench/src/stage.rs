@@ -155,9 +155,7 @@ impl Servers {
     fn aged(mut self, stage: &Stage) -> Result<Servers, Error> {
         let measured_ns = ns("--age", stage.age, false)?;
         if measured_ns > 0 {
-            let shape = Shape { connections: 16, inflight: 128 };
-            let plan = self.plan(Work { op: OpKind::Put, shape, rate: None });
-            self.run(Plan { warmup_ns: 0, measured_ns, ..plan })?;
+            self.put_for(Shape { connections: 16, inflight: 128 }, measured_ns)?;
         }
         Ok(self)
     }
@@ -197,6 +195,12 @@ impl Servers {
     pub fn measure(&mut self, work: Work) -> Result<Report, Error> {
         let plan = self.plan(work);
         self.run(plan)
+    }
+
+    /// Makes a closed loop of puts for so many nanoseconds, without a warm-up.
+    pub fn put_for(&mut self, shape: Shape, measured_ns: u64) -> Result<Report, Error> {
+        let plan = self.plan(Work { op: OpKind::Put, shape, rate: None });
+        self.run(Plan { warmup_ns: 0, measured_ns, ..plan })
     }
 
     /// Makes a run, which counts only if all nodes have survived it.

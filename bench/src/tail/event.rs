@@ -11,11 +11,11 @@ use tokio::runtime::Runtime;
 
 use crate::clock::{Clock, pause};
 use crate::error::Error;
-use crate::options::{OpKind, Plan, write_name};
+use crate::options::write_name;
 use crate::rounds::Sample;
 use crate::run::runtime;
 use crate::stage::holdfast::Holdfast;
-use crate::work::{Shape, Work};
+use crate::work::Shape;
 
 pub(super) const NODES: usize = 3;
 
@@ -151,9 +151,7 @@ impl Scene {
 
     fn burst(&mut self) -> Result<(), Error> {
         let shape = Shape { connections: 4, inflight: 512 };
-        let plan = self.cluster.servers.plan(Work { op: OpKind::Put, shape, rate: None });
-        let plan = Plan { warmup_ns: 0, measured_ns: BURST_NS, ..plan };
-        Sample::of(self.cluster.servers.run(plan)).map(drop)
+        Sample::of(self.cluster.servers.put_for(shape, BURST_NS)).map(drop)
     }
 
     fn leave_laggard_behind(&mut self) -> Result<(), Error> {
