@@ -28,13 +28,21 @@ fn fill(cluster: &mut Cluster, leader: u64, count: usize) {
     }
 }
 
-/// Puts keys until the leader writes a checkpoint; how many there are then.
-fn fill_until_checkpoint(cluster: &mut Cluster, leader: u64) -> usize {
+/// A cluster whose nodes all have so many keys, and one of its followers.
+fn follower_with_keys(count: usize) -> (Cluster, u64) {
+    let (mut cluster, leader) = Cluster::led_with_interval(INTERVAL_BYTES);
+    fill(&mut cluster, leader, count);
+    check_count(&mut cluster, count);
+    (cluster, leader % 3 + 1)
+}
+
+/// Puts keys until the leader writes a checkpoint.
+fn fill_until_checkpoint(cluster: &mut Cluster, leader: u64) {
     let is_begun = |count: &usize| {
         fill(cluster, leader, *count);
         cluster.node(leader).engine().status().checkpoint_in_progress
     };
-    (20..2_000).step_by(20).find(is_begun).expect("that is twice the interval")
+    (20..2_000).step_by(20).find(is_begun).expect("that is twice the interval");
 }
 
 fn newest_checkpoint(cluster: &mut Cluster, id: u64) -> Option<u64> {
@@ -57,10 +65,7 @@ fn stop(cluster: &mut Cluster, id: u64) -> u64 {
 
 #[test]
 fn node_that_stops_leaves_its_next_start_nothing_to_replay() {
-    let (mut cluster, leader) = Cluster::led_with_interval(INTERVAL_BYTES);
-    fill(&mut cluster, leader, 200);
-    check_count(&mut cluster, 200);
-    let follower = leader % 3 + 1;
+    let (mut cluster, follower) = follower_with_keys(200);
     assert_eq!(newest_checkpoint(&mut cluster, follower), None);
     let applied = cluster.node(follower).raft().applied_index();
     stop(&mut cluster, follower);
@@ -117,10 +122,7 @@ fn node_serves_during_its_last_checkpoint_and_stops_however_much_is_written() {
 
 #[test]
 fn node_that_stops_waits_five_seconds_for_its_checkpoint_and_loses_nothing_without_it() {
-    let (mut cluster, leader) = Cluster::led_with_interval(INTERVAL_BYTES);
-    fill(&mut cluster, leader, 200);
-    check_count(&mut cluster, 200);
-    let follower = leader % 3 + 1;
+    let (mut cluster, follower) = follower_with_keys(200);
     cluster.run_until(|cluster| cluster.node(follower).engine().is_idle().then_some(()));
     cluster.disk(follower).stall(6_000_000);
     let ms = stop(&mut cluster, follower);

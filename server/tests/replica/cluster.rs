@@ -156,7 +156,7 @@ impl Cluster {
 
     /// One whose logs begin late, so that who falls behind needs a snapshot; and its leader.
     pub(crate) fn led_with_short_logs() -> (Cluster, u64) {
-        Cluster::with(Settings { interval_bytes: 1 << 20, ..USUAL }).into_led()
+        Cluster::led_with_interval(1 << 20)
     }
 
     /// One that takes a checkpoint after so much log; and its leader.
