@@ -96,6 +96,8 @@ pub struct Chronicle {
     /// Each with the moment right after it. The first are missing: those from before there was a history.
     changes: Vec<(Moment, Change)>,
     newest: u64,
+    /// The newest revision of a node whose memory has flipped. Nothing is learnt from such a node.
+    overlooked: u64,
     /// Answers of nodes that have applied what is not known here yet.
     early: Vec<Told>,
 }
@@ -132,6 +134,16 @@ impl Chronicle {
             .partition(|told| told.upto.revision <= self.newest);
         self.early = early;
         known.iter().try_for_each(|told: &Told| self.check(told))
+    }
+
+    /// A node whose state may be wrong has come up to a revision. Perhaps no other ever will.
+    pub fn overlook(&mut self, revision: u64) {
+        self.overlooked = self.overlooked.max(revision);
+    }
+
+    /// Whether a revision was applied, but only by nodes from which nothing is learnt.
+    fn is_overlooked(&self, revision: u64) -> bool {
+        self.newest < revision && revision <= self.overlooked
     }
 
     /// Whether any node has kept history yet.
@@ -181,7 +193,7 @@ impl Chronicle {
 
     /// Nobody was told what has never happened.
     pub fn end(&self) -> Result<(), String> {
-        let told = self.early.first();
+        let told = self.early.iter().find(|told| !self.is_overlooked(told.upto.revision));
         told.map_or(Ok(()), |told| {
             Err(format!("nobody has applied what a client was told: {told:?}"))
         })
@@ -194,6 +206,7 @@ impl Chronicle {
         let mut own = self.changes.iter().skip(first);
         let is_known = self.changes.first().is_some_and(|(_, first)| first.revision <= revision);
         !is_known
+            || self.is_overlooked(revision)
             || own.any(|(_, change)| {
                 change.revision == revision
                     && *change.key == *key.as_bytes()
@@ -206,5 +219,21 @@ impl fmt::Display for Told {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Told { after, upto, events, .. } = self;
         write!(f, "{} events between {after:?} and {upto:?}", events.len())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_revisions_that_no_sound_node_has_applied_are_passed_over() {
+        let key = Bytes::from_static(b"a");
+        let removal = Change { revision: 1, time_ms: 0, key, before: None, after: None };
+        let changes = vec![(Moment::from(1), removal)];
+        let mut chronicle = Chronicle { changes, newest: 2, ..Chronicle::default() };
+        chronicle.overlook(3);
+        let believed = [1, 2, 3, 4].map(|revision| chronicle.has("a", revision, None));
+        assert_eq!(believed, [true, false, true, false]);
     }
 }

@@ -883,9 +883,9 @@ impl Node {
         {
             ground.oracle.fail(|| format!("node {}: {reason}", self.id));
         }
-        if !ground.oracle.is_flipped(self.id, self.start)
-            && let Err(reason) = ground.chronicle.learn(&state)
-        {
+        if ground.oracle.is_flipped(self.id, self.start) {
+            ground.chronicle.overlook(state.revision());
+        } else if let Err(reason) = ground.chronicle.learn(&state) {
             ground.oracle.fail(|| format!("node {}: {reason}", self.id));
         }
         ground.atlas.durable(self.id, durable_seq);

@@ -128,4 +128,10 @@ pub(crate) const ALL: &[Regression] = &[
         story: "the recent frames were full to the byte beside a frame of the largest size in flight; the bound of the check \
                 had left out the block by which its buffer is aligned",
     },
+    Regression {
+        seed: 158_478_645_364_048,
+        profile: "ruin",
+        story: "the only node answered a put after its memory had flipped, and never opened its damaged log again; the check \
+                missed the put among the changes, which it does not learn from such a node",
+    },
 ];
