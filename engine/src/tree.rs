@@ -123,8 +123,8 @@ impl<V: Clone> Tree<V> {
 
     /// Removes a key and returns its value. Beside its path, a sibling of each node on it may be copied.
     pub fn remove(&mut self, key: &[u8]) -> Option<V> {
-        self.root.get(key)?;
-        let value = self.root.remove(Fences::NONE, key);
+        let path = self.root.find(key)?;
+        let value = self.root.remove(Fences::NONE, &path, 0);
         self.root.shrink();
         self.len -= 1;
         Some(value)

@@ -4,7 +4,7 @@ use super::fences::Fences;
 use super::heads::{FANOUT, Heads};
 use super::key::Key;
 use super::leaf::ITEMS_MAX;
-use super::node::{Node, WIDTH_JOINED_MAX, WIDTH_MIN, insert_tightly, touch_owners, trim};
+use super::node::{Node, Path, WIDTH_JOINED_MAX, WIDTH_MIN, insert_tightly, touch_owners, trim};
 
 /// How many siblings on either side a full leaf looks at before it is split.
 const REACH: usize = 6;
@@ -125,11 +125,12 @@ impl<V: Clone> Inner<V> {
         Some(self.split(if appended { FANOUT - 1 } else { FANOUT / 2 }, fences))
     }
 
-    /// As [`super::leaf::Leaf::remove`].
-    pub(super) fn remove(&mut self, fences: Fences<'_>, key: &[u8]) -> V {
-        let at = self.route(key);
+    /// As [`Node::remove`].
+    pub(super) fn remove(&mut self, fences: Fences<'_>, path: &Path, level: usize) -> V {
+        let at = path.at(level);
         self.counts[at] -= 1;
-        let value = self.children[at].remove(fences.of_child(&self.separators, at), key);
+        let value =
+            self.children[at].remove(fences.of_child(&self.separators, at), path, level + 1);
         if self.children[at].width() < WIDTH_MIN {
             self.widen(at, fences);
         }

@@ -98,9 +98,7 @@ impl<V> Leaf<V> {
         Some((self.separate(&mut right, fences), right))
     }
 
-    /// Requires: the key is present.
-    pub(super) fn remove(&mut self, key: &[u8]) -> V {
-        let at = self.search(key).expect("the key is present");
+    pub(super) fn remove(&mut self, at: usize) -> V {
         self.heads.remove(at);
         let item = self.items.remove(at);
         if self.items.len() + GROWTH < self.items.capacity() * 2 / 3 {

@@ -269,11 +269,11 @@ impl<V: Clone> Node<V> {
         }
     }
 
-    /// Requires: the key is present.
-    pub(super) fn remove(&mut self, fences: Fences<'_>, key: &[u8]) -> V {
+    /// Removes the item at the end of a path, of which this node is at `level`.
+    pub(super) fn remove(&mut self, fences: Fences<'_>, path: &Path, level: usize) -> V {
         match self.kind_mut() {
-            Kind::Inner(inner) => inner.remove(fences, key),
-            Kind::Leaf(leaf) => leaf.remove(key),
+            Kind::Inner(inner) => inner.remove(fences, path, level),
+            Kind::Leaf(leaf) => leaf.remove(path.at(level)),
         }
     }
 
