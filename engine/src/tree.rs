@@ -30,12 +30,12 @@ mod range;
 mod remains;
 #[cfg(test)]
 mod tests;
-pub(crate) mod warm;
+mod warm;
 
 pub use build::{Builder, Run};
 pub use range::Range;
 pub use remains::Remains;
-pub use warm::Hint;
+pub use warm::{Hint, touch};
 
 use fences::Fences;
 use leaf::Leaf;

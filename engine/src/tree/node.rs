@@ -5,7 +5,7 @@ use super::heads::FANOUT;
 use super::inner::Inner;
 use super::key::Key;
 use super::leaf::{ITEMS_MAX, Leaf};
-use super::warm::read;
+use super::warm::touch;
 use triomphe::{Arc, UniqueArc};
 
 /// A node that a removal leaves narrower than this is merged with a sibling or levelled with it.
@@ -300,7 +300,7 @@ fn shared<V>((separator, node): (Key, impl Into<Node<V>>)) -> (Key, Node<V>) {
 
 /// Reads how many own each node before all of that changes: reads overlap, while changes wait for one another.
 pub(super) fn touch_owners<V>(nodes: &[Node<V>]) {
-    read(nodes.iter().map(|node| Arc::strong_count(&node.0)));
+    touch(nodes.iter().map(|node| Arc::strong_count(&node.0)));
 }
 
 /// Inserts without the doubling of capacity that a vector would choose.

@@ -24,14 +24,14 @@ pub(super) fn warm<V>(root: &Node<V>, keys: &[&[u8]]) -> Vec<Hint> {
         let (nodes, paths) = (&mut nodes[..keys.len()], &mut paths[..keys.len()]);
         let mut level = 0;
         while descend(nodes, keys, paths, level) {
-            read(nodes.iter().map(|node| node.touch()));
+            touch(nodes.iter().map(|node| node.touch()));
             level += 1;
         }
         // The places first, then all the reads: as many as are few instructions apart go on at once.
         for ((path, node), key) in paths.iter_mut().zip(&*nodes).zip(keys) {
             path.set(level, node.leaf().guess(key));
         }
-        read(nodes.iter().zip(&*paths).map(|(node, path)| node.leaf().touch_item(path.at(level))));
+        touch(nodes.iter().zip(&*paths).map(|(node, path)| node.leaf().touch_item(path.at(level))));
         hints.extend(paths.iter().map(|path| Hint(Some(*path))));
     }
     hints
@@ -50,7 +50,9 @@ fn descend<V>(nodes: &mut [&Node<V>], keys: &[&[u8]], paths: &mut [Path], level:
     true
 }
 
+/// Reads these words, which brings their lines into the processor's cache.
+///
 /// The sum keeps the reads from being left out; nothing depends on it, so that none of them waits for another.
-pub(crate) fn read(words: impl Iterator<Item = usize>) {
+pub fn touch(words: impl Iterator<Item = usize>) {
     black_box(words.fold(0, usize::wrapping_add));
 }

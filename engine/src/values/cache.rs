@@ -6,10 +6,10 @@
 //! Invariant: what is found was read in the life of its slot that is asked for. Lives are told apart by their salts, see
 //! [`crate::segment::recent::RecentFrames::life`].
 
-use std::hash::{BuildHasherDefault, Hasher};
-use std::sync::Arc;
+use std::hash::{BuildHasher, BuildHasherDefault, Hasher};
 
-use quick_cache::sync::{Cache, DefaultLifecycle};
+use parking_lot::{MappedRwLockReadGuard, RwLock, RwLockReadGuard};
+use quick_cache::unsync::{Cache, DefaultLifecycle};
 use quick_cache::{OptionsBuilder, Weighter};
 
 use crate::mutant::{self, Mutant};
@@ -56,8 +56,7 @@ impl Hasher for Spread {
 #[derive(Clone, Debug)]
 struct Kept {
     life: u64,
-    /// Behind the count of their references: one miss of the processor's caches brings both.
-    bytes: Arc<[u8]>,
+    bytes: Box<[u8]>,
 }
 
 #[derive(Clone, Debug)]
@@ -69,49 +68,78 @@ impl Weighter<Location, Kept> for BytesHeld {
     }
 }
 
+type Shard = Cache<Location, Kept, BytesHeld, BuildHasherDefault<Spread>>;
+
+/// Key and value in the cache. Nothing is added to their shard while somebody holds this.
+pub(crate) type Lent<'a> = MappedRwLockReadGuard<'a, [u8]>;
+
 /// A cache of a number of bytes, overheads included.
 #[derive(Debug)]
 pub(crate) struct ValueCache {
-    /// None where nothing is to be kept.
-    kept: Option<Cache<Location, Kept, BytesHeld, BuildHasherDefault<Spread>>>,
+    /// A power of two of them.
+    shards: Vec<RwLock<Shard>>,
     /// Longer ones, key included, are not kept.
     kept_bytes_max: usize,
 }
 
 impl ValueCache {
     pub(crate) fn new(bytes_max: usize) -> ValueCache {
-        let shards = (bytes_max / SHARD_BYTES).max(SHARDS_MIN).next_power_of_two();
-        let options = OptionsBuilder::new()
-            .shards(shards)
-            .estimated_items_capacity(bytes_max / VALUE_BYTES_EXPECTED)
-            .weight_capacity(bytes_max as u64)
-            .build()
-            .expect("both capacities are given");
-        let (hasher, lifecycle) = (BuildHasherDefault::default(), DefaultLifecycle::default());
-        let make = || Cache::with_options(options, BytesHeld, hasher, lifecycle);
+        let count = (bytes_max / SHARD_BYTES).max(SHARDS_MIN).next_power_of_two();
+        let shard = |_| {
+            let options = OptionsBuilder::new()
+                .estimated_items_capacity(bytes_max / count / VALUE_BYTES_EXPECTED)
+                .weight_capacity((bytes_max / count) as u64)
+                .build()
+                .expect("both capacities are given");
+            let (hasher, lifecycle) = (BuildHasherDefault::default(), DefaultLifecycle::default());
+            RwLock::new(Cache::with_options(options, BytesHeld, hasher, lifecycle))
+        };
         let kept_bytes_max = KEPT_BYTES_MAX.min(bytes_max / SHARDS_MIN / 4);
-        ValueCache { kept: (bytes_max > 0).then(make), kept_bytes_max }
+        ValueCache { shards: (0..count).map(shard).collect(), kept_bytes_max }
     }
 
     /// Key and value at a location in this life of its slot.
-    pub(crate) fn get(&self, location: Location, life: u64) -> Option<Arc<[u8]>> {
-        let kept = self.kept.as_ref()?.get(&location)?;
-        (kept.life == life || mutant::is(Mutant::CacheAcrossLives)).then_some(kept.bytes)
+    pub(crate) fn get(&self, location: Location, life: u64) -> Option<Lent<'_>> {
+        let is_of_life = |kept: &&Kept| kept.life == life || mutant::is(Mutant::CacheAcrossLives);
+        RwLockReadGuard::try_map(self.shard(location).read(), |shard| {
+            shard.get(&location).filter(is_of_life).map(|kept| &*kept.bytes)
+        })
+        .ok()
+    }
+
+    /// Shows `look` what is kept at these locations, of whatever life, but for shards that are being changed. That does not
+    /// count as being wanted.
+    ///
+    /// Taking a lock waits for every read before it. So all locks are taken first, and the searches wait for memory together.
+    pub(crate) fn peek_all(&self, locations: &[Location], look: impl FnOnce(&[&[u8]])) {
+        // To wait for a writer that waits for one of these locks would be for ever.
+        let enter = |at: &Location| Some((self.shard(*at).try_read()?, *at));
+        let mut shards = Vec::with_capacity(locations.len());
+        shards.extend(locations.iter().filter_map(enter));
+        let mut found = Vec::with_capacity(locations.len());
+        let kept = shards.iter().filter_map(|(shard, at)| shard.peek(at));
+        found.extend(kept.map(|kept| &*kept.bytes));
+        look(&found);
     }
 
     /// Keeps a copy: the value may be a small part of what was read.
     pub(crate) fn put(&self, wanted: &Wanted, value: &[u8], life: u64) {
-        if let Some(kept) = &self.kept
-            && wanted.bytes() <= self.kept_bytes_max
-        {
+        if wanted.bytes() <= self.kept_bytes_max {
             let bytes = [&wanted.key, value].concat().into();
-            kept.insert(wanted.location, Kept { life, bytes });
+            self.shard(wanted.location).write().insert(wanted.location, Kept { life, bytes });
         }
     }
 
     /// What it holds, overheads included.
     pub(crate) fn held_bytes(&self) -> u64 {
-        self.kept.as_ref().map_or(0, Cache::weight)
+        self.shards.iter().map(|shard| shard.read().weight()).sum()
+    }
+
+    fn shard(&self, location: Location) -> &RwLock<Shard> {
+        // From the middle: a shard's table looks at both ends.
+        let hash = BuildHasherDefault::<Spread>::default().hash_one(location) >> 32;
+        let hash = usize::try_from(hash).expect("half of a word");
+        &self.shards[hash & (self.shards.len() - 1)]
     }
 }
 
@@ -125,7 +153,7 @@ mod tests {
     fn nothing_is_kept_without_room_nor_what_would_fill_much_of_it() {
         let none = ValueCache::new(0);
         none.put(&wanted(1), b"value", 7);
-        assert_eq!((none.get(wanted(1).location, 7), none.held_bytes()), (None, 0));
+        assert_eq!((none.get(wanted(1).location, 7).as_deref(), none.held_bytes()), (None, 0));
         let small = ValueCache::new(64 << 10);
         small.put(&Wanted { value_bytes: 2_000, ..wanted(1) }, &[1; 2_000], 7);
         assert_eq!(small.held_bytes(), 0);
@@ -143,8 +171,20 @@ mod tests {
         let cache = ValueCache::new(1 << 20);
         cache.put(&wanted(1), b"value", 7);
         assert_eq!(cache.get(wanted(1).location, 7).as_deref(), Some(&b"keyvalue"[..]));
-        assert_eq!(cache.get(wanted(1).location, 8), None);
-        assert_eq!(cache.get(wanted(2).location, 7), None);
+        assert_eq!(cache.get(wanted(1).location, 8).as_deref(), None);
+        assert_eq!(cache.get(wanted(2).location, 7).as_deref(), None);
+    }
+
+    #[test]
+    fn many_are_looked_at_together_also_of_one_shard() {
+        let cache = ValueCache::new(1 << 20);
+        cache.put(&wanted(1), b"one", 7);
+        cache.put(&wanted(3), b"three", 7);
+        let mut seen = Vec::new();
+        cache.peek_all(&[1, 2, 3, 1].map(|number| wanted(number).location), |found| {
+            seen = found.join(&b' ');
+        });
+        assert_eq!(seen, b"keyone keythree keyone");
     }
 
     #[test]

@@ -19,9 +19,9 @@ use crate::mutant::{self, Mutant};
 use crate::segment::pins::{Pin, Pins};
 use crate::segment::recent::{Cached, SharedFrames};
 use crate::segment::slots::SlotTable;
-use crate::tree::warm;
+use crate::tree::touch;
 use crate::types::{Location, Wanted};
-use crate::values::cache::ValueCache;
+use crate::values::cache::{Lent, ValueCache};
 
 /// Values that lie near each other are read together up to this size.
 const SPAN_BYTES_MAX: u64 = 256 << 10;
@@ -58,13 +58,15 @@ impl Reader {
     pub fn recent(&self, wanted: &Wanted) -> Option<Bytes> {
         let bytes = match self.look(wanted.location, wanted.bytes()) {
             Found::InFrame(cached) => cached.frame.slice(cached.start, wanted.bytes()),
-            Found::Kept(bytes) => Bytes::from_owner(bytes),
+            Found::Kept(bytes) => Bytes::copy_from_slice(&bytes),
             Found::Nothing => return None,
         };
         wanted.take_from(&bytes).ok()
     }
 
     /// The same, passed to `take` without a copy or a reference that outlives the call.
+    ///
+    /// Requires: `take` reads no other value.
     pub fn with_recent<R>(
         &self,
         location: Location,
@@ -85,18 +87,27 @@ impl Reader {
         (bytes.len() == length && own_key == key && crc(value) == checksum).then(|| take(value))
     }
 
-    /// Brings so many bytes at each location into the processor's cache, where recent frames hold them. Together they take
-    /// hardly longer than one alone.
+    /// Whether the value is in memory.
+    pub fn has(&self, wanted: &Wanted) -> bool {
+        let value = (wanted.value_bytes, wanted.checksum);
+        self.with_recent(wanted.location, &wanted.key, value, |_| ()).is_some()
+    }
+
+    /// Brings so many bytes at each location into the processor's cache, where memory holds them. Together they take hardly
+    /// longer than one alone.
     pub fn warm(&self, wanted: &[(Location, usize)]) {
         let tail = self.tail.read();
-        let find = |&(at, bytes): &(Location, usize)| tail.bytes_at(at, bytes.min(WARM_BYTES_MAX));
         // All are found before the first is read: only reads that are few instructions apart overlap.
-        let mut found = Vec::with_capacity(wanted.len());
-        found.extend(wanted.iter().filter_map(find));
-        let lines = found
-            .iter()
-            .flat_map(|bytes| bytes.iter().step_by(CACHE_LINE_BYTES).chain(bytes.last()));
-        warm::read(lines.map(|byte| usize::from(*byte)));
+        let (mut found, mut others) = (Vec::with_capacity(wanted.len()), Vec::new());
+        for &(location, bytes) in wanted {
+            match tail.bytes_at(location, bytes) {
+                Some(bytes) => found.push(bytes),
+                None => others.push(location),
+            }
+        }
+        touch_lines(&found);
+        drop(tail);
+        self.cache.peek_all(&others, touch_lines);
     }
 
     /// Keeps a value that the disk has just brought: while its read is under way a slot stays in the same life.
@@ -105,7 +116,7 @@ impl Reader {
         self.cache.put(wanted, value, life);
     }
 
-    fn look(&self, location: Location, bytes: usize) -> Found {
+    fn look(&self, location: Location, bytes: usize) -> Found<'_> {
         let tail = self.tail.read();
         if let Some(cached) = tail.at(location, bytes) {
             return Found::InFrame(cached);
@@ -121,10 +132,16 @@ impl Reader {
     }
 }
 
+fn touch_lines(values: &[&[u8]]) {
+    let starts = values.iter().map(|bytes| &bytes[..bytes.len().min(WARM_BYTES_MAX)]);
+    let lines = starts.flat_map(|bytes| bytes.iter().step_by(CACHE_LINE_BYTES).chain(bytes.last()));
+    touch(lines.map(|byte| usize::from(*byte)));
+}
+
 /// Where in memory the bytes at a location are.
-enum Found {
+enum Found<'a> {
     InFrame(Cached),
-    Kept(Arc<[u8]>),
+    Kept(Lent<'a>),
     Nothing,
 }
 

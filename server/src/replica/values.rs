@@ -141,8 +141,7 @@ impl Values {
         payload: &[u8],
     ) {
         for wanted in state.compared_later(payload) {
-            if self.compared_bytes < COMPARED_BYTES_MAX && engine.reader().recent(&wanted).is_none()
-            {
+            if self.compared_bytes < COMPARED_BYTES_MAX && !engine.reader().has(&wanted) {
                 self.compare(engine, index, wanted);
             }
         }
