@@ -254,6 +254,7 @@ impl Checkpointer {
         self.buffer.clear();
         let progress = state.view_next(room, &mut self.buffer);
         engine.checkpoint_push(CheckpointOrigin::Local, &self.buffer);
+        self.remains.extend(state.view_remains());
         if let Some(pace) = &mut self.pace {
             pace.streamed(self.buffer.len());
         }

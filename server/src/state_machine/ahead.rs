@@ -32,7 +32,7 @@ impl State {
     pub(super) fn go_on_behind(&mut self, number: u64) -> Outcome {
         // Whoever fills it may have to be a user first.
         let keys = self.store.keys.count(b"", Some(OWN_KEYS));
-        let locks = self.locks.table.len() as u64;
+        let locks = self.locks.table.len();
         if keys > 0 || locks > 0 {
             return Outcome::NotEmpty { keys, locks };
         }

@@ -8,8 +8,9 @@
 //! The scalars and the history are not looked at: only other replicas can tell that a scalar is wrong, and no entry's
 //! outcome depends on history.
 
-use std::borrow::Borrow;
 use std::mem;
+
+use engine::tree::Tree;
 
 use super::State;
 
@@ -27,29 +28,22 @@ pub enum Checked {
 /// Items of one kind that are added up anew.
 ///
 /// Invariant: `sum` is that of the items below `next` as they were when the pass came by, moved on by every change since.
-#[derive(Clone)]
-pub(super) struct Pass<K> {
-    /// The first that was not passed; none before the first step.
-    next: Option<K>,
+#[derive(Clone, Default)]
+pub(super) struct Pass {
+    /// The first that was not passed; empty before the first step.
+    next: Vec<u8>,
     sum: u128,
 }
 
-impl<K> Pass<K> {
-    pub(super) fn new() -> Pass<K> {
-        Pass { next: None, sum: 0 }
-    }
-
-    pub(super) fn next(&self) -> Option<&K> {
-        self.next.as_ref()
+impl Pass {
+    pub(super) fn next(&self) -> &[u8] {
+        &self.next
     }
 
     /// What is under this key has changed, and the sum over all items with it.
     #[inline]
-    pub(super) fn changed<Q: Ord + ?Sized>(&mut self, key: &Q, by: u128)
-    where
-        K: Borrow<Q>,
-    {
-        if self.next.as_ref().is_some_and(|next| key < next.borrow()) {
+    pub(super) fn changed(&mut self, key: &[u8], by: u128) {
+        if !self.next.is_empty() && key < self.next() {
             self.sum = self.sum.wrapping_add(by);
         }
     }
@@ -58,56 +52,59 @@ impl<K> Pass<K> {
     /// hash of one and its weight, or nothing if it is not sound by itself. `total` is the sum that changes have kept.
     ///
     /// Requires: `weight_max` is not 0.
-    pub(super) fn advance<'a, Q, I>(
+    pub(super) fn advance<'a, I>(
         &mut self,
         (total, weight_max): (u128, usize),
-        items: impl Iterator<Item = (&'a Q, I)>,
-        weigh: impl Fn(&Q, I) -> Option<(u128, usize)>,
-    ) -> Checked
-    where
-        Q: Ord + ToOwned<Owned = K> + ?Sized + 'a,
-        K: Borrow<Q>,
-    {
+        items: impl Iterator<Item = (&'a [u8], I)>,
+        weigh: impl Fn(&[u8], I) -> Option<(u128, usize)>,
+    ) -> Checked {
         let mut weight = 0;
         for (key, item) in items {
             if weight >= weight_max {
                 // A key that has rotted could lead the pass in a circle.
-                let ascends = self.next.as_ref().is_none_or(|next| next.borrow() < key);
-                self.next = Some(key.to_owned());
+                let ascends = self.next() < key;
+                key.clone_into(&mut self.next);
                 return if ascends { Checked::More } else { Checked::Rotten };
             }
             let Some((hash, more)) = weigh(key, item) else { return Checked::Rotten };
             self.sum = self.sum.wrapping_add(hash);
             weight += more;
         }
-        self.next = None;
+        self.next.clear();
         if mem::take(&mut self.sum) == total { Checked::Sound } else { Checked::Rotten }
     }
 }
 
 /// The sum of the hashes of all items of a table, kept up to date with each change, and a pass beside it.
-#[derive(Clone)]
-pub(super) struct Sum<K> {
+#[derive(Clone, Default)]
+pub(super) struct Sum {
     total: u128,
-    pub(super) pass: Pass<K>,
+    pass: Pass,
 }
 
-impl<K: Ord> Sum<K> {
-    pub(super) fn new() -> Sum<K> {
-        Sum { total: 0, pass: Pass::new() }
-    }
-
+impl Sum {
     pub(super) fn total(&self) -> u128 {
         self.total
     }
 
-    pub(super) fn add(&mut self, key: &K, hash: u128) {
+    pub(super) fn add(&mut self, key: &[u8], hash: u128) {
         self.total = self.total.wrapping_add(hash);
         self.pass.changed(key, hash);
     }
 
-    pub(super) fn subtract(&mut self, key: &K, hash: u128) {
+    pub(super) fn subtract(&mut self, key: &[u8], hash: u128) {
         self.add(key, hash.wrapping_neg());
+    }
+
+    /// Goes on with the pass over the table; `weigh` gives the hash of an item and its weight.
+    pub(super) fn check<V: Clone>(
+        &mut self,
+        table: &Tree<V>,
+        weight_max: usize,
+        weigh: impl Fn(&[u8], &V) -> (u128, usize),
+    ) -> Checked {
+        let items = table.range(self.pass.next(), None);
+        self.pass.advance((self.total, weight_max), items, |key, item| Some(weigh(key, item)))
     }
 }
 

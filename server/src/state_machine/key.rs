@@ -1,9 +1,10 @@
-//! A key or a lock's name as the tables hold it.
+//! A key or a lock's name that is held outside of an index.
 //!
-//! A short one lies inside the tree's nodes and is compared as whole words, so that a search
+//! A short one lies inside what holds it and is compared as whole words, so that a search
 //! follows no pointer and calls no function.
 
 use std::cmp::Ordering;
+use std::ops::Deref;
 
 /// Keys up to this long need no memory of their own: what 32 bytes leave beside two lengths.
 const SHORT_BYTES_MAX: usize = 30;
@@ -31,6 +32,14 @@ impl Key {
             Key::Short(length, bytes) => &bytes[..usize::from(*length)],
             Key::Long(bytes) => bytes,
         }
+    }
+}
+
+impl Deref for Key {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        self.as_slice()
     }
 }
 

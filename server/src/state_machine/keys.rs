@@ -1,19 +1,18 @@
 //! The keys as they are now, and what they come to.
 
-use super::changes::Changes;
 #[cfg(any(test, feature = "simulated"))]
 use super::check::Flip;
 use super::check::{Checked, Pass};
 use super::hash::ItemHash;
-use super::history::Gone;
 use super::item::{Item, NewValue, hash_key};
 use super::mortal::Mortal;
+use super::remains::Remains;
 use super::snapshot::records;
 use super::value::ValueRef;
 use engine::Location;
 use engine::tree::{self, Hint, Range, Tree};
 use protocol::End;
-use std::{fmt, mem};
+use std::mem;
 
 /// The key that ends the range of all keys with this prefix: the first one after them. `None` when
 /// nothing follows them.
@@ -135,45 +134,12 @@ impl Totals {
     }
 }
 
-/// What a view or a state held that has had its day. Dropping it at once may take long.
-pub struct Remains {
-    keys: tree::Remains<Item>,
-    mortal: tree::Remains<()>,
-    changes: Changes,
-    gone: tree::Remains<Item>,
-}
-
-impl fmt::Debug for Remains {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Remains")
-    }
-}
-
-impl Remains {
-    pub(super) fn of(
-        (keys, mortal): (Tree<Item>, Mortal),
-        (changes, gone): (Changes, Gone),
-    ) -> Remains {
-        let (keys, mortal) = (keys.dismantle(), mortal.dismantle());
-        Remains { keys, mortal, changes, gone: gone.dismantle() }
-    }
-
-    /// Drops at most so many nodes of each kind. Whether nothing is left.
-    pub fn work(&mut self, nodes_max: usize) -> bool {
-        let has_more = (0..nodes_max).all(|_| self.changes.drop_chunk());
-        !has_more
-            && self.gone.work(nodes_max)
-            && self.mortal.work(nodes_max)
-            && self.keys.work(nodes_max)
-    }
-}
-
 /// All keys.
 #[derive(Clone)]
 pub(super) struct Keys {
     tree: Tree<Item>,
     totals: Totals,
-    pass: Pass<Vec<u8>>,
+    pass: Pass,
     mortal: Mortal,
 }
 
@@ -197,10 +163,10 @@ impl Keys {
 
     /// Goes on with the pass over all keys; see [`super::check`].
     pub(super) fn check(&mut self, keys_max: usize) -> Checked {
-        let start = self.pass.next().cloned().unwrap_or_default();
         let weigh =
             |key: &[u8], item: &Item| item.is_sound().then(|| (item.hash(hash_key(key)), 1));
-        self.pass.advance((self.totals.hash, keys_max), self.tree.range(&start, None), weigh)
+        let items = self.tree.range(self.pass.next(), None);
+        self.pass.advance((self.totals.hash, keys_max), items, weigh)
     }
 
     /// See [`super::State::flip`].
@@ -283,8 +249,8 @@ impl Keys {
         &mut self.mortal
     }
 
-    pub(super) fn into_parts(self) -> (Tree<Item>, Mortal) {
-        (self.tree, self.mortal)
+    pub(super) fn dismantle(self) -> Remains {
+        self.mortal.dismantle().with(self.tree)
     }
 
     pub(super) fn item(&self, key: &[u8]) -> Option<&Item> {
@@ -446,7 +412,7 @@ impl KeysBuilder {
     /// The keys, and how many of them were changed since.
     pub(super) fn finish(self) -> (Keys, u64) {
         let KeysBuilder { tree, totals, mortal, recent, .. } = self;
-        (Keys { tree: tree.finish(), totals, pass: Pass::new(), mortal }, recent)
+        (Keys { tree: tree.finish(), totals, pass: Pass::default(), mortal }, recent)
     }
 }
 

@@ -22,8 +22,8 @@ use super::command::{LockNames, LockTerms, Wait};
 use super::hash::{Domain, ItemHash};
 use super::key::Key;
 use super::outcome::Outcome;
-use super::table::Table;
 use crate::mutant::{self, Mutant};
+use engine::tree::Tree;
 use protocol::LockMode;
 use smallvec::SmallVec;
 use std::collections::btree_map::Entry;
@@ -145,14 +145,14 @@ type Names = SmallVec<[Key; 1]>;
 /// Invariant: `sum` is the sum of the hashes of all locks, holders and waiters.
 #[derive(Clone)]
 pub(super) struct Locks {
-    pub(super) table: Table<Key, Lock>,
+    pub(super) table: Tree<Lock>,
     claims: BTreeMap<Claim, Places>,
     /// By when they open.
     closed: BTreeSet<(u64, Key)>,
     /// Waiters of all locks.
     pub(super) waits: usize,
     pub(super) grants: u64,
-    sum: Sum<Key>,
+    sum: Sum,
 }
 
 impl Places {
@@ -240,7 +240,7 @@ impl Lock {
 impl Locks {
     pub(super) fn new() -> Locks {
         let (claims, closed) = (BTreeMap::new(), BTreeSet::new());
-        Locks { table: Table::new(), claims, closed, waits: 0, grants: 0, sum: Sum::new() }
+        Locks { table: Tree::new(), claims, closed, waits: 0, grants: 0, sum: Sum::default() }
     }
 
     pub(super) fn sum(&self) -> u128 {
@@ -249,40 +249,38 @@ impl Locks {
 
     /// Goes on with the pass over all locks; see [`super::check`].
     pub(super) fn check(&mut self, items_max: usize) -> Checked {
-        let (start, total) = (self.sum.pass.next().cloned(), self.sum.total());
-        let weigh = |name: &Key, lock: &Lock| {
-            Some((hash_whole(name, lock), 1 + lock.holders.len() + lock.queue().waiters.len()))
-        };
-        self.sum.pass.advance((total, items_max), self.table.from(start.as_ref()), weigh)
+        self.sum.check(&self.table, items_max, |name, lock| {
+            (hash_whole(name, lock), 1 + lock.holders.len() + lock.queue().waiters.len())
+        })
     }
 
     /// See [`super::State::flip`].
     #[cfg(any(test, feature = "simulated"))]
     pub(super) fn flip(&mut self, choice: usize) -> bool {
-        let names: Vec<Key> = self.table.iter().map(|(name, _)| name.clone()).collect();
+        let names: Vec<Key> = self.table.iter().map(|(name, _)| Key::new(name)).collect();
         let Some(name) = names.get(choice % names.len().max(1)) else { return false };
         self.table.get_mut(name).expect("it was just seen").queue_mut().next_ticket ^= 1 << 40;
         true
     }
 
     pub(super) fn recompute_sum(&self) -> u128 {
-        let hash = |(name, lock): (&Key, &Lock)| hash_whole(name, lock);
+        let hash = |(name, lock): (&[u8], &Lock)| hash_whole(name, lock);
         self.table.iter().map(hash).fold(0, u128::wrapping_add)
     }
 
     pub(super) fn view(&self, name: &[u8]) -> Option<LockView> {
-        let lock = self.table.get(&Key::new(name))?;
+        let lock = self.table.get(name)?;
         let Holder { claim: Claim { session, sequence }, token, .. } = *lock.holders.first()?;
         Some(LockView { session, sequence, token, waiters: lock.queue().waiters.len() })
     }
 
     pub(super) fn is_held(&self, name: &[u8], token: u64) -> bool {
-        self.table.get(&Key::new(name)).is_some_and(|lock| lock.holder(token).is_some())
+        self.table.get(name).is_some_and(|lock| lock.holder(token).is_some())
     }
 
     pub(super) fn waiters(&self) -> impl Iterator<Item = (Claim, &[u8])> {
         self.table.iter().flat_map(|(name, lock)| {
-            lock.queue().waiters.iter().map(move |waiter| (waiter.claim, name.as_slice()))
+            lock.queue().waiters.iter().map(move |waiter| (waiter.claim, name))
         })
     }
 
@@ -308,7 +306,7 @@ impl Locks {
     ) -> Outcome {
         let mut is_free = true;
         for name in names.iter() {
-            let Some(lock) = self.table.get(&Key::new(name)) else { continue };
+            let Some(lock) = self.table.get(name) else { continue };
             if !lock.agrees_with(terms.mode) {
                 return Outcome::LimitDiffers;
             }
@@ -357,7 +355,7 @@ impl Locks {
         token: u64,
         now_ms: u64,
     ) -> Result<(u64, Vec<Grant>), NotHolder> {
-        let holder = self.table.get(&Key::new(name)).and_then(|lock| lock.holder(token));
+        let holder = self.table.get(name).and_then(|lock| lock.holder(token));
         let claim = holder.ok_or(NotHolder)?.claim;
         if session.is_some_and(|session| claim.session != session) {
             return Err(NotHolder);
@@ -431,8 +429,8 @@ impl Locks {
     /// Adds a lock that a snapshot holds.
     ///
     /// Requires: its name is absent.
-    pub(super) fn restore(&mut self, name: Key, lock: Lock) {
-        self.sum.add(&name, hash_whole(&name, &lock));
+    pub(super) fn restore(&mut self, name: &[u8], lock: Lock) {
+        self.sum.add(name, hash_whole(name, &lock));
         self.waits += lock.queue().waiters.len();
         let holders =
             lock.holders.iter().map(|holder| (holder.claim, Standing::Holds(holder.token)));
@@ -442,16 +440,16 @@ impl Locks {
             .iter()
             .map(|waiter| (waiter.claim, Standing::Waits(waiter.ticket)));
         for (claim, standing) in holders.chain(waiters) {
-            let place = (name.clone(), standing);
+            let place = (Key::new(name), standing);
             match self.claims.entry(claim) {
                 Entry::Vacant(entry) => drop(entry.insert(Places::One(place))),
                 Entry::Occupied(entry) => entry.into_mut().push(place),
             }
         }
         if lock.queue().closed_until_ms > 0 {
-            self.closed.insert((lock.queue().closed_until_ms, name.clone()));
+            self.closed.insert((lock.queue().closed_until_ms, Key::new(name)));
         }
-        self.table.insert(name, lock);
+        self.table.add(name, lock);
     }
 
     /// What became of a claim, as the first of its locks knows it: the token under which it was granted, 0 if it waits.
@@ -481,9 +479,9 @@ impl Locks {
     }
 
     /// Who waits first for a lock, if nothing is in its way, here and wherever else it waits.
-    fn next_of(&self, name: &Key) -> Option<Claim> {
+    fn next_of(&self, name: &[u8]) -> Option<Claim> {
         let Waiter { claim, terms, .. } = *self.table.get(name)?.queue().waiters.front()?;
-        let is_next = |name: &Key| {
+        let is_next = |name: &[u8]| {
             self.table.get(name).is_some_and(|lock| {
                 lock.queue().waiters.front().is_some_and(|first| first.claim == claim)
                     && lock.has_room(terms.mode)
@@ -500,18 +498,31 @@ impl Locks {
 impl Locks {
     /// Changes what a lock's own hash covers; `change` answers the hashes of what it has added besides. A lock that is not
     /// there is made, and one that nobody needs any more goes.
-    fn change(&mut self, name: &Key, change: impl FnOnce(&mut Lock) -> u128) {
+    fn change(&mut self, name: &[u8], change: impl FnOnce(&mut Lock) -> u128) {
         let own = |lock: &Lock| if lock.is_idle() { 0 } else { hash_lock(name, lock) };
-        let added = self.table.change(name.clone(), |lock| {
+        let changed = |lock: &mut Lock| {
             let before = own(lock);
-            let added = change(lock).wrapping_sub(before);
-            (added.wrapping_add(own(lock)), !lock.is_idle())
-        });
+            change(lock).wrapping_sub(before).wrapping_add(own(lock))
+        };
+        let added = if let Some(lock) = self.table.get_mut(name) {
+            let added = changed(lock);
+            if lock.is_idle() {
+                self.table.remove(name);
+            }
+            added
+        } else {
+            let mut lock = Lock::default();
+            let added = changed(&mut lock);
+            if !lock.is_idle() {
+                self.table.add(name, lock);
+            }
+            added
+        };
         self.sum.add(name, added);
     }
 
     /// Grants a lock to the first who waits for it.
-    fn promote(&mut self, name: &Key, token: u64, now_ms: u64) {
+    fn promote(&mut self, name: &[u8], token: u64, now_ms: u64) {
         self.waits -= 1;
         self.change(name, |lock| {
             let waiter = lock.queue_mut().waiters.pop_front().expect("somebody is next");
@@ -541,7 +552,7 @@ impl Locks {
     }
 
     /// Ends the grant of one lock. Whether others wait for it.
-    fn let_go(&mut self, name: &Key, token: u64, died_ms: u64) -> bool {
+    fn let_go(&mut self, name: &[u8], token: u64, died_ms: u64) -> bool {
         let (mut closed, mut is_waited_for) = (None, false);
         self.change(name, |lock| {
             let at = lock.holders.binary_search_by_key(&token, |holder| holder.token);
@@ -558,14 +569,14 @@ impl Locks {
             apart.wrapping_neg()
         });
         if let Some((before_ms, until_ms)) = closed {
-            self.closed.remove(&(before_ms, name.clone()));
-            self.closed.insert((until_ms, name.clone()));
+            self.closed.remove(&(before_ms, Key::new(name)));
+            self.closed.insert((until_ms, Key::new(name)));
         }
         is_waited_for
     }
 
     /// Takes a waiter out of one queue. Whether others wait there.
-    fn leave_queue(&mut self, name: &Key, ticket: u64) -> bool {
+    fn leave_queue(&mut self, name: &[u8], ticket: u64) -> bool {
         self.waits -= 1;
         let mut is_waited_for = false;
         self.change(name, |lock| {
@@ -580,7 +591,7 @@ impl Locks {
 }
 
 /// Answers what that adds beside the lock's own hash, of which the first holder is a part.
-fn add_holder(lock: &mut Lock, name: &Key, holder: Holder) -> u128 {
+fn add_holder(lock: &mut Lock, name: &[u8], holder: Holder) -> u128 {
     lock.holders.push(holder);
     if lock.holders.len() > 1 { hash_holder(name, holder) } else { 0 }
 }
@@ -589,7 +600,7 @@ fn add_holder(lock: &mut Lock, name: &Key, holder: Holder) -> u128 {
 pub(super) struct NotHolder;
 
 /// The hash of a lock and its first holder. What the first release did not know adds nothing where it is not used.
-fn hash_lock(name: &Key, lock: &Lock) -> u128 {
+fn hash_lock(name: &[u8], lock: &Lock) -> u128 {
     let mut words = [0, 0, 0, lock.queue().next_ticket];
     let mut later = [lock.queue().closed_until_ms, 0, 0];
     if let Some(Holder { claim, token, terms, since_ms }) = lock.holders.first() {
@@ -600,28 +611,28 @@ fn hash_lock(name: &Key, lock: &Lock) -> u128 {
 }
 
 /// That of any other holder.
-fn hash_holder(name: &Key, holder: Holder) -> u128 {
+fn hash_holder(name: &[u8], holder: Holder) -> u128 {
     let Holder { claim: Claim { session, sequence }, token, terms, since_ms } = holder;
     hash(Domain::Holder, name, [session, sequence, token], [terms.to_word(), since_ms])
 }
 
-fn hash_waiter(name: &Key, waiter: Waiter) -> u128 {
+fn hash_waiter(name: &[u8], waiter: Waiter) -> u128 {
     let Waiter { claim: Claim { session, sequence }, ticket, terms, since_ms } = waiter;
     hash(Domain::Waiter, name, [session, sequence, ticket], [terms.to_word(), since_ms])
 }
 
 fn hash<const N: usize, const M: usize>(
     domain: Domain,
-    name: &Key,
+    name: &[u8],
     words: [u64; N],
     later: [u64; M],
 ) -> u128 {
-    let hash = ItemHash::new(domain).bytes(name.as_slice()).words(words);
+    let hash = ItemHash::new(domain).bytes(name).words(words);
     if later == [0; M] { hash.finish() } else { hash.words(later).finish() }
 }
 
 /// The hash of a lock with all its claims.
-pub(super) fn hash_whole(name: &Key, lock: &Lock) -> u128 {
+pub(super) fn hash_whole(name: &[u8], lock: &Lock) -> u128 {
     let holders = lock.holders.iter().skip(1).map(|holder| hash_holder(name, *holder));
     let waiters = lock.queue().waiters.iter().map(|waiter| hash_waiter(name, *waiter));
     holders.chain(waiters).fold(hash_lock(name, lock), u128::wrapping_add)

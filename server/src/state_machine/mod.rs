@@ -32,12 +32,12 @@ mod operation;
 mod outcome;
 mod portion;
 mod readers;
+mod remains;
 mod restore;
 mod rights;
 mod session;
 mod snapshot;
 mod store;
-mod table;
 mod transaction;
 mod value;
 
@@ -58,7 +58,7 @@ pub use entry::{
 };
 pub use history::{Keep, Retained, Stamp};
 pub use item::{INLINE_BYTES_MAX, ItemRef, Loaded};
-pub use keys::{Remains, prefix_end};
+pub use keys::prefix_end;
 pub use lock::{Claim, Holder, Lock, LockView, Queue, Waiter};
 pub use operation::{
     ConditionRef, OPERATION_HEADER_BYTES, Operation, Operations, Placed, encode_operations,
@@ -66,6 +66,7 @@ pub use operation::{
 pub use outcome::{Applied, Outcome, RESOLVED, Undone};
 pub use portion::{Portion, Progress};
 pub use readers::{READER_BYTES_MAX, READERS_MAX};
+pub use remains::Remains;
 pub use restore::{Arrived, RestoreError, Restorer};
 pub use rights::{
     ADMIN_ROLE, ADMINISTRATOR, ADMINISTRATOR_NAME, Demand, Granted, NAME_BYTES_MAX, OWN_KEYS, Over,
@@ -87,7 +88,6 @@ use engine::{Location, Wanted};
 use hash::{Domain, ItemHash};
 use history::History;
 use item::{Item, NewValue};
-use key::Key;
 use keys::Doomed;
 use lock::{Grant, Locks};
 use portion::{Begun, Removal};
@@ -108,6 +108,8 @@ pub const HISTORY_LEVEL: u16 = 1;
 /// Commands of an entry whose searches are worth being made together, in an index of so many keys.
 const WARM_REQUESTS_MIN: usize = 4;
 const WARM_KEYS_MIN: u64 = 50_000;
+/// The same for sessions, each of which has a window elsewhere in memory.
+const WARM_SESSIONS_MIN: u64 = 100;
 
 /// Commands whose keys are searched together: what more of them bring would have left the nearest cache before its turn.
 const WARM_GROUP: usize = 64;
@@ -145,6 +147,17 @@ pub struct ApplyError {
     /// What is wrong with its bytes.
     #[source]
     pub source: EntryError,
+}
+
+/// Where the key and the session of a command probably are.
+#[derive(Clone, Copy)]
+struct Hints {
+    key: Hint,
+    session: Hint,
+}
+
+fn in_memory(count: u64) -> usize {
+    usize::try_from(count).expect("as many as memory holds")
 }
 
 impl Default for State {
@@ -255,14 +268,18 @@ impl State {
         out: &mut Vec<Applied>,
     ) -> Option<u32> {
         let keys = commands.iter().filter_map(|decoded| Some(decoded.command.change()?.0));
-        let mut hints = self.warm(commands.len(), keys).into_iter();
+        let mut keys = self.warm(commands.len(), keys).into_iter();
+        let mut sessions = self.warm_sessions(commands).into_iter();
         for (position, decoded) in (first..).zip(commands) {
             let Origin { session, sequence, .. } = decoded.origin;
-            let hint = decoded.command.change().and_then(|_| hints.next()).unwrap_or(Hint::NONE);
+            let hints = Hints {
+                key: decoded.command.change().and_then(|_| keys.next()).unwrap_or(Hint::NONE),
+                session: if session == 0 { None } else { sessions.next() }.unwrap_or(Hint::NONE),
+            };
             let outcome = if portion.is_spent() {
                 None
             } else {
-                self.execute(decoded, hint, source, portion)
+                self.execute(decoded, hints, source, portion)
             };
             let Some(outcome) = outcome else { return Some(position) };
             out.push(Applied { session, sequence, position, outcome });
@@ -308,6 +325,15 @@ impl State {
         self.store.keys.warm(&keys.collect::<SmallVec<[_; 64]>>())
     }
 
+    /// A hint for each command that has a session, or none at all.
+    fn warm_sessions(&self, commands: &[Decoded<'_>]) -> Vec<Hint> {
+        if commands.len() < WARM_REQUESTS_MIN || self.sessions.table.len() < WARM_SESSIONS_MIN {
+            return Vec::new();
+        }
+        let sessions = commands.iter().map(|decoded| decoded.origin.session);
+        self.sessions.warm(sessions.filter(|session| *session != 0))
+    }
+
     /// The index of the last applied entry, 0 before the first.
     pub fn applied_index(&self) -> u64 {
         self.applied_index
@@ -334,14 +360,16 @@ impl State {
 
     /// How many keys there are.
     pub fn keys(&self) -> usize {
-        usize::try_from(self.store.keys.len()).expect("as many as memory holds")
+        in_memory(self.store.keys.len())
     }
 
     /// Ends the state in steps, because a large one takes a while.
     pub fn dismantle(self) -> impl Iterator<Item = Remains> {
         let removal = self.removal.map(|removal| removal.into_store());
         let former = self.former.map(|former| *former);
-        [Some(self.store), removal, former].into_iter().flatten().map(Store::dismantle)
+        let stores = [Some(self.store), removal, former].into_iter().flatten();
+        let tables = Remains::default().with(self.sessions.table).with(self.locks.table);
+        stores.map(Store::dismantle).chain([tables])
     }
 
     /// The replicated time: the greatest leader's time of any applied entry, in milliseconds.
@@ -537,13 +565,12 @@ impl State {
         &'a self,
         start: &[u8],
     ) -> impl Iterator<Item = (&'a [u8], &'a Lock)> + use<'a> {
-        let locks = self.locks.table.from(Some(&Key::new(start)));
-        locks.map(|(name, lock)| (name.as_slice(), lock))
+        self.locks.table.range(start, None)
     }
 
     /// How many locks somebody holds, waits for or keeps closed.
     pub fn locks_count(&self) -> usize {
-        self.locks.table.len()
+        in_memory(self.locks.table.len())
     }
 
     /// How many waits for a lock there are: a claim on several locks waits for each.
@@ -563,7 +590,7 @@ impl State {
 
     /// How many sessions live.
     pub fn sessions_count(&self) -> usize {
-        self.sessions.table.len()
+        in_memory(self.sessions.table.len())
     }
 
     /// Who may do what.
@@ -588,7 +615,7 @@ impl State {
 
     /// How many acquires wait for a lock, also while nobody holds it.
     pub fn lock_waiters(&self, name: &[u8]) -> usize {
-        self.locks.table.get(&Key::new(name)).map_or(0, |lock| lock.queue().waiters.len())
+        self.locks.table.get(name).map_or(0, |lock| lock.queue().waiters.len())
     }
 
     /// The queued acquires as (session, sequence, lock name), lock after lock, each queue in order.
@@ -633,12 +660,12 @@ impl State {
     fn execute(
         &mut self,
         decoded: &Decoded<'_>,
-        hint: Hint,
+        hints: Hints,
         source: &Source<'_>,
         portion: &mut Portion,
     ) -> Option<Outcome> {
         if decoded.command.has_window() {
-            return self.execute_once(decoded, hint, source, portion);
+            return self.execute_once(decoded, hints, source, portion);
         }
         let refused = self.refused_sender(decoded).or_else(|| self.refused(decoded));
         if let Some(refused) = refused {
@@ -692,7 +719,7 @@ impl State {
     fn execute_once(
         &mut self,
         decoded: &Decoded<'_>,
-        hint: Hint,
+        hints: Hints,
         source: &Source<'_>,
         portion: &mut Portion,
     ) -> Option<Outcome> {
@@ -704,13 +731,14 @@ impl State {
         if origin.session == 0 {
             return match self.refused(decoded) {
                 Some(refused) => Some(Outcome::Forbidden(refused)),
-                None => self.perform(decoded, hint, source, portion),
+                None => self.perform(decoded, hints.key, source, portion),
             };
         }
         // The first release remembers nothing of a request.
         let is_compared = self.level > FIRST_LEVEL && !mutant::is(Mutant::SequenceNotCompared);
         let fingerprint = if is_compared { decoded.fingerprint() } else { 0 };
-        let admission = self.sessions.admit(origin, fingerprint, &mut self.withdrawn);
+        let admission =
+            self.sessions.admit((origin, hints.session), fingerprint, &mut self.withdrawn);
         self.withdraw_fallen(origin.session);
         match admission {
             Admission::Answered(Outcome::SessionUnknown) => {
@@ -723,8 +751,8 @@ impl State {
                 if let Some(refused) = self.refused(decoded) {
                     return Some(Outcome::Forbidden(refused));
                 }
-                let outcome = self.perform(decoded, hint, source, portion)?;
-                self.sessions.record(origin, Answer { outcome, fingerprint });
+                let outcome = self.perform(decoded, hints.key, source, portion)?;
+                self.sessions.record((origin, hints.session), Answer { outcome, fingerprint });
                 Some(outcome)
             }
         }

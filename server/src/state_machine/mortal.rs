@@ -3,7 +3,8 @@
 //! The keys of a session go with it. Those whose time has come go by a command of the leader: the entry that holds it
 //! says what time it is, so all members remove the same.
 
-use engine::tree::{self, Tree};
+use super::remains::Remains;
+use engine::tree::Tree;
 use protocol::End;
 
 /// Invariant: it holds the end and the key of every key that ends by itself, and nothing else.
@@ -59,7 +60,7 @@ impl Mortal {
     }
 
     /// Ends it in steps.
-    pub(super) fn dismantle(self) -> tree::Remains<()> {
-        self.0.dismantle()
+    pub(super) fn dismantle(self) -> Remains {
+        Remains::default().with(self.0)
     }
 }

@@ -424,7 +424,7 @@ impl Restorer {
     fn take_session(&mut self, record: &[u8]) -> Result<(), Problem> {
         let (id, session) = decode_session(record)?;
         let sessions = &mut self.state.sessions;
-        if sessions.table.last_key().is_some_and(|last| *last >= id) {
+        if sessions.from(id).next().is_some() {
             return Err(OUT_OF_ORDER);
         }
         if id == 0 || id > sessions.opened {
@@ -441,11 +441,11 @@ impl Restorer {
         let framing = self.header.map_or(Framing::Bare, |header| header.framing());
         let (name, lock) = locks::decode_lock(framing, record)?;
         let State { locks, sessions, .. } = &mut self.state;
-        if locks.table.last_key().is_some_and(|last| *last >= name) {
+        if locks.table.iter().next_back().is_some_and(|(last, _)| *last >= *name) {
             return Err(OUT_OF_ORDER);
         }
         locks::check_claims(&lock, locks, sessions)?;
-        locks.restore(name, lock);
+        locks.restore(&name, lock);
         Ok(())
     }
 

@@ -16,8 +16,9 @@ use super::check::{Checked, Sum};
 use super::command::{Origin, SESSION_TTL_MS_MAX, SESSION_TTL_MS_MIN, SESSION_WINDOW};
 use super::hash::{Domain, ItemHash, low_word};
 use super::outcome::Outcome;
-use super::table::Table;
 use crate::mutant::{self, Mutant};
+use engine::tree::{self, Hint, Tree};
+use smallvec::SmallVec;
 use std::collections::{BTreeMap, VecDeque};
 
 /// A session as readers see it.
@@ -132,6 +133,18 @@ enum Place {
     Above,
 }
 
+/// A session's number as its table holds it.
+#[expect(clippy::big_endian_bytes, reason = "so the order of the bytes is that of the numbers")]
+fn key_of(id: u64) -> [u8; 8] {
+    id.to_be_bytes()
+}
+
+/// The inverse of [`key_of`].
+#[expect(clippy::big_endian_bytes, reason = "as they were written")]
+pub(super) fn id_of(key: &[u8]) -> u64 {
+    u64::from_be_bytes(key.try_into().expect("sessions lie under their numbers"))
+}
+
 fn hash_lowest(id: u64, lowest: u64) -> u128 {
     ItemHash::new(Domain::Lowest).words([id, lowest]).finish()
 }
@@ -152,15 +165,15 @@ pub(super) enum Admission {
 /// the nonce of every living session that has one.
 #[derive(Clone)]
 pub(super) struct Sessions {
-    pub(super) table: Table<u64, Session>,
+    pub(super) table: Tree<Session>,
     nonces: BTreeMap<u128, u64>,
     pub(super) opened: u64,
-    sum: Sum<u64>,
+    sum: Sum,
 }
 
 impl Sessions {
     pub(super) fn new() -> Sessions {
-        Sessions { table: Table::new(), nonces: BTreeMap::new(), opened: 0, sum: Sum::new() }
+        Sessions { table: Tree::new(), nonces: BTreeMap::new(), opened: 0, sum: Sum::default() }
     }
 
     pub(super) fn sum(&self) -> u128 {
@@ -169,24 +182,22 @@ impl Sessions {
 
     /// Goes on with the pass over all sessions; see [`super::check`].
     pub(super) fn check(&mut self, items_max: usize) -> Checked {
-        let (start, total) = (self.sum.pass.next().copied(), self.sum.total());
-        let weigh = |id: &u64, session: &Session| {
-            Some((session.hash_with_window(*id), 1 + session.window.len()))
-        };
-        self.sum.pass.advance((total, items_max), self.table.from(start.as_ref()), weigh)
+        self.sum.check(&self.table, items_max, |key, session| {
+            (session.hash_with_window(id_of(key)), 1 + session.window.len())
+        })
     }
 
     /// See [`super::State::flip`].
     #[cfg(any(test, feature = "simulated"))]
     pub(super) fn flip(&mut self, choice: usize) -> bool {
-        let ids: Vec<u64> = self.table.iter().map(|(id, _)| *id).collect();
+        let ids: Vec<u64> = self.iter().map(|view| view.session).collect();
         let Some(id) = ids.get(choice % ids.len().max(1)) else { return false };
-        self.table.get_mut(id).expect("it was just seen").ttl_ms ^= 1;
+        self.table.get_mut(&key_of(*id)).expect("it was just seen").ttl_ms ^= 1;
         true
     }
 
     pub(super) fn recompute_sum(&self) -> u128 {
-        let hash = |(id, session): (&u64, &Session)| session.hash_with_window(*id);
+        let hash = |(key, session): (&[u8], &Session)| session.hash_with_window(id_of(key));
         self.table.iter().map(hash).fold(0, u128::wrapping_add)
     }
 
@@ -196,11 +207,11 @@ impl Sessions {
 
     /// Those from this number on.
     pub(super) fn from(&self, id: u64) -> impl Iterator<Item = SessionView<'_>> {
-        self.table.from(Some(&id)).map(|(id, session)| session.view(*id))
+        self.table.range(&key_of(id), None).map(|(key, session)| session.view(id_of(key)))
     }
 
     pub(super) fn view(&self, id: u64) -> Option<SessionView<'_>> {
-        self.table.get(&id).map(|session| session.view(id))
+        self.table.get(&key_of(id)).map(|session| session.view(id))
     }
 
     pub(super) fn open(&mut self, ttl_ms: u64, nonce: u128, label: &[u8], user: u64) -> Outcome {
@@ -224,38 +235,47 @@ impl Sessions {
     }
 
     fn open_again(&mut self, id: u64) -> Outcome {
-        let session = self.table.get_mut(&id).expect("a nonce leads to a living session");
-        self.sum.subtract(&id, session.hash(id));
+        let session = self.table.get_mut(&key_of(id)).expect("a nonce leads to a living session");
+        self.sum.subtract(&key_of(id), session.hash(id));
         session.generation += 1;
-        self.sum.add(&id, session.hash(id));
+        self.sum.add(&key_of(id), session.hash(id));
         let Session { generation, ttl_ms, .. } = *session;
         Outcome::SessionOpened { session: id, generation, ttl_ms }
     }
 
     /// Removes a session, saying whether it existed. Its claims on locks are the caller's to end.
     pub(super) fn end(&mut self, id: u64) -> bool {
-        let look = |session: &Session| (session.nonce, session.hash_with_window(id));
-        let Some((nonce, sum)) = self.table.remove(&id, look) else {
-            return false;
-        };
-        self.nonces.remove(&nonce);
-        self.sum.subtract(&id, sum);
+        let Some(session) = self.table.remove(&key_of(id)) else { return false };
+        self.nonces.remove(&session.nonce);
+        self.sum.subtract(&key_of(id), session.hash_with_window(id));
         true
+    }
+
+    /// Searches these sessions all at once, and then their windows. A hint for each.
+    pub(super) fn warm(&self, ids: impl Iterator<Item = u64>) -> Vec<Hint> {
+        let keys: SmallVec<[_; 64]> = ids.map(key_of).collect();
+        let keys: SmallVec<[_; 64]> = keys.iter().map(|key| &key[..]).collect();
+        let hints = self.table.warm(&keys);
+        let find = |(key, hint): (&&[u8], &Hint)| self.table.get_hinted(key, *hint);
+        let sessions: SmallVec<[_; 64]> = keys.iter().zip(&hints).filter_map(find).collect();
+        let firsts = sessions.iter().filter_map(|session| *session.window.front()?);
+        tree::touch(firsts.map(|answer| answer.fingerprint as usize));
+        hints
     }
 
     /// Looks a command up in its session's window, which it may move: then the sequences of queued
     /// acquires that fell out of it are added to `withdrawn`.
     pub(super) fn admit(
         &mut self,
-        origin: Origin,
+        (origin, hint): (Origin, Hint),
         fingerprint: u32,
         withdrawn: &mut Vec<u64>,
     ) -> Admission {
-        let Some(session) = self.table.get_mut(&origin.session) else {
+        let Some(session) = self.table.get_mut_hinted(&key_of(origin.session), hint) else {
             return Admission::Answered(Outcome::SessionUnknown);
         };
         if origin.lowest_unanswered > session.lowest {
-            self.sum.add(&origin.session, session.advance(origin, withdrawn));
+            self.sum.add(&key_of(origin.session), session.advance(origin, withdrawn));
         }
         match session.place(origin.sequence) {
             Place::Below => Admission::Answered(Outcome::SequenceStale),
@@ -276,8 +296,11 @@ impl Sessions {
     /// Records what an admitted command did.
     ///
     /// Requires: [`admit`](Sessions::admit) said to execute it.
-    pub(super) fn record(&mut self, origin: Origin, answer: Answer) {
-        let session = self.table.get_mut(&origin.session).expect("admitted, so it lives");
+    pub(super) fn record(&mut self, (origin, hint): (Origin, Hint), answer: Answer) {
+        let session = self
+            .table
+            .get_mut_hinted(&key_of(origin.session), hint)
+            .expect("admitted, so it lives");
         let Place::At(place) = session.place(origin.sequence) else {
             panic!("admitted, so its sequence lies in the window");
         };
@@ -294,14 +317,14 @@ impl Sessions {
         let before = session.window[place].replace(answer);
         assert_eq!(before, None, "a command is executed once");
         let hash = hash_answer(origin.session, origin.sequence, answer);
-        self.sum.add(&origin.session, hash);
+        self.sum.add(&key_of(origin.session), hash);
     }
 
     /// Replaces `Queued` by what became of the queued acquire.
     ///
     /// Requires: the claim stood in a queue until now, and its session lives.
     pub(super) fn resolve(&mut self, id: u64, sequence: u64, outcome: Outcome) {
-        let session = self.table.get_mut(&id).expect("a waiter's session lives");
+        let session = self.table.get_mut(&key_of(id)).expect("a waiter's session lives");
         let Place::At(place) = session.place(sequence) else {
             panic!("a waiter's sequence lies in the window");
         };
@@ -311,7 +334,7 @@ impl Sessions {
         session.window[place] = Some(resolved);
         let queued = hash_answer(id, sequence, queued);
         let resolved = hash_answer(id, sequence, resolved);
-        self.sum.add(&id, resolved.wrapping_sub(queued));
+        self.sum.add(&key_of(id), resolved.wrapping_sub(queued));
     }
 
     /// How many queued acquires the windows know of. A walk over all windows.
@@ -322,7 +345,7 @@ impl Sessions {
 
     /// Whether the session has a queued acquire of this sequence.
     pub(super) fn is_queued(&self, id: u64, sequence: u64) -> bool {
-        let Some(session) = self.table.get(&id) else {
+        let Some(session) = self.table.get(&key_of(id)) else {
             return false;
         };
         let Place::At(place) = session.place(sequence) else {
@@ -340,10 +363,10 @@ impl Sessions {
     ///
     /// Requires: its number is absent.
     pub(super) fn restore(&mut self, id: u64, session: Session) {
-        self.sum.add(&id, session.hash_with_window(id));
+        self.sum.add(&key_of(id), session.hash_with_window(id));
         if session.nonce != 0 {
             self.nonces.insert(session.nonce, id);
         }
-        self.table.insert(id, session);
+        self.table.add(&key_of(id), session);
     }
 }

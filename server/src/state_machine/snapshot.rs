@@ -1,8 +1,7 @@
 //! The bytes of a snapshot, and the view that streams them while the state goes on.
 //!
 //! A header with the scalars and the counts, then every reader, every session, every lock, every key and every change that history
-//! keeps, each kind in order. Sessions come first: almost every command changes one, and what has been streamed
-//! needs no pre-image any more. Keys and changes are streamed from views that cost nothing.
+//! keeps, each kind in order. All of them are streamed from views, which cost nothing until the state changes.
 //!
 //! There are two forms. In a checkpoint a value that lies in the log is a location, which means
 //! something on this node alone. A snapshot for others holds every value; [`Expander`] makes one of
@@ -12,17 +11,16 @@
 //! hash covers all items, and whoever stores or sends the bytes guards them in blocks.
 
 use super::State;
-use super::history::{Gone, History};
+use super::history::History;
 use super::item::{Item, hash_key};
-use super::key::Key;
-use super::keys::Remains;
 use super::lock::{Lock, hash_whole};
-use super::mortal::Mortal;
 use super::readers::Readers;
-use super::session::Session;
+use super::remains::Remains;
+use super::session::{Session, id_of};
 use crate::mutant::{self, Mutant};
 use engine::tree::Tree;
 use std::collections::BTreeSet;
+use std::mem;
 use std::ops::ControlFlow;
 
 mod changes;
@@ -43,12 +41,14 @@ pub enum ViewProgress {
     Done,
 }
 
-/// An open view. The tables keep their own pre-images; this is where the stream stands.
+/// An open view: the state as it was, and where the stream stands.
 #[derive(Clone)]
 pub(super) struct View {
     stage: Stage,
     framing: Framing,
     readers: Readers,
+    sessions: Tree<Session>,
+    locks: Tree<Lock>,
     keys: Tree<Item>,
     changes: ChangesView,
     /// The slots that hold their values.
@@ -57,7 +57,7 @@ pub(super) struct View {
     left: u128,
     /// An item is not what it says itself.
     is_rotten: bool,
-    /// The first key that was not streamed may be this one.
+    /// The first of its kind that was not streamed may be this one.
     next_key: Vec<u8>,
     /// Encoded bytes that did not fit the last piece; given from `spilled` on.
     spill: Vec<u8>,
@@ -76,7 +76,7 @@ enum Stage {
 
 impl State {
     /// Opens a view of the state at exactly the current applied index. It costs memory only for
-    /// what changes before it was streamed.
+    /// what changes while it is open.
     ///
     /// Requires: no view is open, nothing is [left to trim](State::untrimmed), and no entry [half done](State::is_within_entry).
     pub fn view_begin(&mut self) {
@@ -88,6 +88,8 @@ impl State {
             framing: header.framing(),
             stage: Stage::Header(header),
             readers: self.readers.clone(),
+            sessions: self.sessions.table.clone(),
+            locks: self.locks.table.clone(),
             keys: self.store.keys.view(),
             changes: ChangesView::of(self.store.history.as_ref()),
             slots: self.value_slots(),
@@ -97,8 +99,6 @@ impl State {
             spill: Vec::new(),
             spilled: 0,
         });
-        self.sessions.table.view_begin();
-        self.locks.table.view_begin();
     }
 
     /// The slots that hold values of the view.
@@ -114,16 +114,14 @@ impl State {
     /// Requires: a view is open, and `bytes_max` is not 0.
     pub fn view_next(&mut self, bytes_max: usize, out: &mut Vec<u8>) -> ViewProgress {
         assert!(bytes_max > 0, "a piece holds at least one byte");
-        let mut view = self.view.take().expect("view_begin comes before view_next");
+        let view = self.view.as_mut().expect("view_begin comes before view_next");
         let limit = out.len() + bytes_max;
         view.give_spill(limit, out);
         while out.len() < limit && !matches!(view.stage, Stage::Done) {
-            view.stage = self.view_step(&mut view, limit, out);
+            view.stage = view.step(limit, out);
         }
         view.keep_spill(limit, out);
-        let progress = view.progress();
-        self.view = Some(view);
-        progress
+        view.progress()
     }
 
     /// Whether what was streamed is what the state's hash stands for. A bit that has flipped in memory must not get into a
@@ -136,14 +134,22 @@ impl State {
         view.left == 0 && !view.is_rotten
     }
 
+    /// Takes the sessions and locks out of the view once they are streamed, to be dropped in steps: they are changed all the
+    /// time, and need not be copied for it any more.
+    pub fn view_remains(&mut self) -> Option<Remains> {
+        let View { stage, sessions, locks, .. } = self.view.as_mut()?;
+        let is_past = matches!(stage, Stage::Keys | Stage::Changes | Stage::Done);
+        let has_any = !sessions.is_empty() || !locks.is_empty();
+        (is_past && has_any)
+            .then(|| Remains::default().with(mem::take(sessions)).with(mem::take(locks)))
+    }
+
     /// Closes the view, streamed to its end or not. Does nothing when none is open. What the view alone held is given
     /// back, to be dropped in steps.
     pub fn view_end(&mut self) -> Option<Remains> {
-        self.sessions.table.view_end();
-        self.locks.table.view_end();
-        self.view.take().map(|view| {
-            Remains::of((view.keys, Mortal::default()), (view.changes.into_changes(), Gone::new()))
-        })
+        let View { sessions, locks, keys, changes, .. } = self.view.take()?;
+        let trees = Remains::default().with(sessions).with(locks).with(keys);
+        Some(trees.with_changes(changes.into_changes()))
     }
 
     /// How many bytes a view begun now would stream at most: exact without history. Costs a walk over sessions and locks, not over keys.
@@ -153,7 +159,7 @@ impl State {
         let readers = self.readers.iter().map(|(name, _)| records::reader_bytes(name));
         let header = self.header();
         let lock_bytes =
-            |(name, lock): (&Key, &Lock)| records::lock_bytes(header.framing(), name, lock);
+            |(name, lock): (&[u8], &Lock)| records::lock_bytes(header.framing(), name, lock);
         let locks = self.locks.table.iter().map(lock_bytes);
         let heads =
             (header.counts.sum() - header.counts.changes) * header.framing().head_bytes() as u64;
@@ -181,8 +187,8 @@ impl State {
             sessions_opened: self.sessions.opened,
             counts: Counts {
                 readers: self.readers.len() as u64,
-                sessions: self.sessions.table.len() as u64,
-                locks: self.locks.table.len() as u64,
+                sessions: self.sessions.table.len(),
+                locks: self.locks.table.len(),
                 keys: self.store.keys.len(),
                 changes: history.map_or(0, History::len),
             },
@@ -193,67 +199,57 @@ impl State {
                 .map(|history| Past { floor: history.floor(), kept_from: history.kept_from() }),
         }
     }
+}
 
+impl View {
     /// Encodes items of one kind until `out` reaches `limit` or the kind is done; says where the
     /// stream stands then.
-    fn view_step(&mut self, view: &mut View, limit: usize, out: &mut Vec<u8>) -> Stage {
-        let (stage, framing) = (view.stage, view.framing);
-        let full = |out: &Vec<u8>| {
-            if out.len() < limit { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-        };
-        let (flow, next) = match stage {
+    fn step(&mut self, limit: usize, out: &mut Vec<u8>) -> Stage {
+        let (framing, next_key) = (self.framing, &mut self.next_key);
+        let (flow, next) = match self.stage {
             Stage::Header(header) => {
                 header.encode(out);
-                for (name, revision) in view.readers.iter() {
+                for (name, revision) in self.readers.iter() {
                     let encode = |out: &mut Vec<u8>| records::encode_reader(name, revision, out);
                     framing.put(Kind::Reader, out, encode);
                 }
                 (ControlFlow::Continue(()), Stage::Sessions)
             }
             Stage::Sessions => {
-                let emit = |id: &u64, session: &Session| {
-                    view.left = view.left.wrapping_sub(session.hash_with_window(*id));
-                    let encode = |out: &mut Vec<u8>| records::encode_session(*id, session, out);
-                    framing.put(Kind::Session, out, encode);
-                    full(out)
-                };
-                (self.sessions.table.view_next(emit), Stage::Locks)
+                let flow = stream(&self.sessions, next_key, |key, session| {
+                    let id = id_of(key);
+                    self.left = self.left.wrapping_sub(session.hash_with_window(id));
+                    framing
+                        .put(Kind::Session, out, |out| records::encode_session(id, session, out));
+                    out.len() < limit
+                });
+                (flow, Stage::Locks)
             }
             Stage::Locks => {
-                let emit = |name: &Key, lock: &Lock| {
-                    view.left = view.left.wrapping_sub(hash_whole(name, lock));
+                let flow = stream(&self.locks, next_key, |name, lock| {
+                    self.left = self.left.wrapping_sub(hash_whole(name, lock));
                     let encode = |out: &mut Vec<u8>| records::encode_lock(framing, name, lock, out);
                     if !mutant::is(Mutant::SnapshotWithoutLocks) {
                         framing.put(Kind::Lock, out, encode);
                     }
-                    full(out)
-                };
-                (self.locks.table.view_next(emit), Stage::Keys)
+                    out.len() < limit
+                });
+                (flow, Stage::Keys)
             }
-            Stage::Keys => (view.stream_keys(limit, out), Stage::Changes),
-            Stage::Changes => (view.changes.stream(&view.keys, limit, out), Stage::Done),
+            Stage::Keys => {
+                let flow = stream(&self.keys, next_key, |key, item| {
+                    self.left = self.left.wrapping_sub(item.hash(hash_key(key)));
+                    self.is_rotten |= !item.is_sound();
+                    self.changes.pass_key(item);
+                    framing.put(Kind::Key, out, |out| records::encode_item(key, item, out));
+                    out.len() < limit
+                });
+                (flow, Stage::Changes)
+            }
+            Stage::Changes => (self.changes.stream(&self.keys, limit, out), Stage::Done),
             Stage::Done => (ControlFlow::Continue(()), Stage::Done),
         };
-        if flow.is_break() { stage } else { next }
-    }
-}
-
-impl View {
-    /// Encodes keys until `out` reaches `limit`; `Continue` says that none is left.
-    fn stream_keys(&mut self, limit: usize, out: &mut Vec<u8>) -> ControlFlow<()> {
-        for (key, item) in self.keys.range(&self.next_key, None) {
-            self.left = self.left.wrapping_sub(item.hash(hash_key(key)));
-            self.is_rotten |= !item.is_sound();
-            self.changes.pass_key(item);
-            self.framing.put(Kind::Key, out, |out| records::encode_item(key, item, out));
-            if out.len() >= limit {
-                self.next_key.clear();
-                self.next_key.extend_from_slice(key);
-                self.next_key.push(0);
-                return ControlFlow::Break(());
-            }
-        }
-        ControlFlow::Continue(())
+        if flow.is_break() { self.stage } else { next }
     }
 
     fn give_spill(&mut self, limit: usize, out: &mut Vec<u8>) {
@@ -283,4 +279,19 @@ impl View {
             ViewProgress::More
         }
     }
+}
+
+/// Passes the items from `next_key` on to `emit` while that has room for more, and notes where to go on. `Continue` says that
+/// none is left: the next tree is streamed from its beginning.
+fn stream<V: Clone>(
+    tree: &Tree<V>,
+    next_key: &mut Vec<u8>,
+    mut emit: impl FnMut(&[u8], &V) -> bool,
+) -> ControlFlow<()> {
+    let last = tree.range(next_key, None).find(|(key, item)| !emit(key, item));
+    next_key.clear();
+    let Some((key, _)) = last else { return ControlFlow::Continue(()) };
+    next_key.extend_from_slice(key);
+    next_key.push(0);
+    ControlFlow::Break(())
 }

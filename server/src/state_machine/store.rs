@@ -7,7 +7,8 @@
 use super::changes::Change;
 use super::history::{History, Stamp, Stamped};
 use super::item::{Item, ItemRef, NewValue};
-use super::keys::{Doomed, Keys, Remains};
+use super::keys::{Doomed, Keys};
+use super::remains::Remains;
 use super::rights::{OWN_KEYS, Rights};
 use crate::mutant::{self, Mutant};
 use engine::Location;
@@ -221,7 +222,8 @@ impl Store {
     /// Ends it in steps, because a large one takes a while.
     pub(super) fn dismantle(self) -> Remains {
         let Store { keys, history, .. } = self;
-        Remains::of(keys.into_parts(), history.map(History::into_parts).unwrap_or_default())
+        let (changes, gone) = history.map(History::into_parts).unwrap_or_default();
+        keys.dismantle().with(gone).with_changes(changes)
     }
 
     /// The value of a key's newest version lies at `to` from now on, if it lies at `from` now.

@@ -117,7 +117,7 @@ fn a_view_streamed_while_ten_thousand_commands_are_applied_shows_its_beginning()
         let expected = checkpoint(&node.state);
         node.state.view_begin();
         let mut streamed = Vec::new();
-        let mut applied = 0;
+        let (mut applied, mut released) = (0, 0);
         let mut progress = ViewProgress::More;
         while applied < 10_000 || progress == ViewProgress::More {
             clients.look_at(&node.state);
@@ -130,8 +130,10 @@ fn a_view_streamed_while_ten_thousand_commands_are_applied_shows_its_beginning()
             let before = streamed.len();
             progress = node.state.view_next(bytes_max, &mut streamed);
             assert!(streamed.len() - before <= bytes_max);
+            released += usize::from(node.state.view_remains().is_some());
         }
         assert!(streamed == expected, "seed {seed}");
+        assert_eq!(released, 1, "seed {seed}");
         node.state.view_end();
         assert_eq!(node.state.hash(), node.state.recompute_hash());
         let streamed = expand(&streamed, &node.shelf, 1_000);

@@ -190,3 +190,31 @@ fn answers_survive_a_snapshot() {
     assert_eq!(other.state.revision(), 2);
     assert_eq!(other.open(1), session);
 }
+
+/// Many sessions are searched ahead of their commands, and those that are closed meanwhile move the others.
+#[test]
+fn commands_of_many_sessions_do_in_one_entry_what_they_do_one_by_one() {
+    let commands: Vec<_> = (1..=400)
+        .map(|number| number * 7 % 400 + 1)
+        .flat_map(|session| {
+            let take = (from(session, 1), acquire(&format!("lock-{}", session % 300), Wait::Try));
+            let close = (Origin::NONE, Command::SessionClose { session: session * 3 - 1 });
+            [take.clone(), close, (from(session + 1, 2), put("k", "v")), take]
+        })
+        .collect();
+    let [together, one_by_one] = [commands.len(), 1].map(|count| {
+        let mut node = Node::new();
+        for nonce in 1..=400 {
+            node.open(nonce);
+        }
+        let applied = commands.chunks(count).flat_map(|entry| node.apply_at(1_000_000, entry));
+        let outcomes: Vec<Outcome> = applied.map(|applied| applied.outcome).collect();
+        assert_eq!(restore(&snapshot(&node)).state.recompute_hash(), node.state.hash());
+        (outcomes, node.state.hash())
+    });
+    for outcome in [Outcome::SessionUnknown, Outcome::NotAcquired, Outcome::Granted { token: 200 }]
+    {
+        assert!(together.0.contains(&outcome), "{outcome:?}");
+    }
+    assert!(together == one_by_one);
+}

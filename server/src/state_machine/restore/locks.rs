@@ -101,7 +101,7 @@ pub(super) fn check_claims(lock: &Lock, locks: &Locks, sessions: &Sessions) -> R
         if *token == 0 || *token > locks.grants {
             return Err("its token was never granted");
         }
-        if sessions.table.get(&claim.session).is_none() {
+        if sessions.view(claim.session).is_none() {
             return Err("its holder is no session");
         }
         claims.push((*claim, *token, *terms));

@@ -416,8 +416,8 @@ pub(crate) fn encode_session(id: u64, session: &Session, out: &mut Vec<u8>) {
     }
 }
 
-pub(crate) fn encode_lock(framing: Framing, name: &Key, lock: &Lock, out: &mut Vec<u8>) {
-    let (name, waiters) = (name.as_slice(), length_u32(lock.queue().waiters.len()));
+pub(crate) fn encode_lock(framing: Framing, name: &[u8], lock: &Lock, out: &mut Vec<u8>) {
+    let waiters = length_u32(lock.queue().waiters.len());
     if framing == Framing::Bare {
         return encode_lone_lock((name, waiters), lock, out);
     }
@@ -480,13 +480,13 @@ pub(crate) fn session_bytes(session: &Session) -> u64 {
     (SESSION_HEADER_BYTES + session.label.len() + user + answers) as u64
 }
 
-pub(crate) fn lock_bytes(framing: Framing, name: &Key, lock: &Lock) -> u64 {
+pub(crate) fn lock_bytes(framing: Framing, name: &[u8], lock: &Lock) -> u64 {
     let (holders, waiters) = (lock.holders.len(), lock.queue().waiters.len());
     let others = match framing {
         Framing::Bare => LONE_LOCK_HEADER_BYTES + waiters * LONE_WAITER_BYTES,
         Framing::Headed => LOCK_HEADER_BYTES + (holders + waiters) * CLAIM_BYTES,
     };
-    (others + name.as_slice().len()) as u64
+    (others + name.len()) as u64
 }
 
 /// The size of an item's record in a checkpoint, without its head.
