@@ -106,6 +106,11 @@ impl Checkpointer {
         self.is_next_last = true;
     }
 
+    /// The stop has begun: nobody waits for one any more.
+    pub(super) fn forgo_last(&mut self) {
+        self.is_next_last = false;
+    }
+
     /// Whether a turn would do something now.
     pub(super) fn is_busy<D: Disk>(&self, engine: &Engine<D>, now: Micros) -> bool {
         self.streamable_bytes(engine, now) > 0 || !self.remains.is_empty()

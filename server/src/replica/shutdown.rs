@@ -1,7 +1,7 @@
 //! A clean shutdown: what was proposed is decided first, then what is queued becomes durable.
 //!
-//! Before that comes a checkpoint, if the next start would have much to replay. Meanwhile the node serves as ever: one that
-//! is there and answers nobody would be worse than one that is gone.
+//! Before that comes a checkpoint, if the next start would have much to replay. A leader hands over first, and meanwhile the
+//! node serves as any other: one that is there and answers nobody would be worse than one that is gone.
 
 use engine::disk::Disk;
 use protocol::Certainty;
@@ -39,6 +39,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.maybe_stop();
         if self.stop == Stop::No {
             tracing::info!("stops after a checkpoint, which shortens the next start");
+            // That checkpoint goes as fast as it can, and nobody's requests are to wait behind it.
+            self.step_aside();
         }
     }
 
@@ -61,14 +63,19 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             return;
         }
         self.stop = Stop::Draining { until: Micros(self.now.0 + DRAIN_US) };
-        // Somebody else may lead at once instead of after an election timeout. What was taken before is proposed first:
-        // a leader that hands over proposes nothing.
-        self.propose_entry();
-        self.raft.transfer(None).ok();
+        self.checkpointer.forgo_last();
+        self.step_aside();
         self.refuse_watches();
         for reader in self.reads.drain() {
             self.answer_reader(reader, Answer::Error(shutting_down(Certainty::NotDone)));
         }
+    }
+
+    /// Somebody else may lead at once instead of after an election timeout.
+    fn step_aside(&mut self) {
+        // What was taken before is proposed first: a leader that hands over proposes nothing.
+        self.propose_entry();
+        self.raft.transfer(None).ok();
     }
 
     /// What was proposed before the stop is decided within milliseconds on a healthy cluster: its

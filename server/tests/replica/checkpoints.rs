@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use server::replica::{Answer, Input};
 use server::state_machine::{Command, Origin, Outcome};
+use tokio::sync::oneshot;
 
 use crate::cluster::Cluster;
 use crate::space::check_count;
@@ -107,17 +108,46 @@ fn node_that_stops_finishes_its_checkpoint_in_a_hurry() {
 
 #[test]
 fn node_serves_during_its_last_checkpoint_and_stops_however_much_is_written() {
-    let (mut cluster, leader) = Cluster::led_with_interval(INTERVAL_BYTES);
-    fill(&mut cluster, leader, 200);
-    cluster.push(leader, Input::Stop);
+    let (mut cluster, follower) = follower_with_keys(200);
+    cluster.relay();
+    cluster.push(follower, Input::Stop);
     let mut requests = Vec::new();
     let ms = time_until(&mut cluster, |cluster| {
         let put = Command::Put { key: Bytes::from_static(b"key"), value: vec![7; 100_000].into() };
-        requests.push(cluster.propose(leader, Origin::NONE, &put));
-        cluster.node(leader).is_stopped()
+        requests.push(cluster.propose(follower, Origin::NONE, &put));
+        cluster.node(follower).is_stopped()
     });
     assert!(ms < 1_000, "{ms} ms");
-    assert!(matches!(cluster.answer(leader, requests[0]), Answer::Outcome(Outcome::Put { .. })));
+    assert!(matches!(cluster.answer(follower, requests[0]), Answer::Outcome(Outcome::Put { .. })));
+}
+
+/// A leader went on leading beside a checkpoint that nothing held back, for up to five seconds, and all clients felt it.
+#[test]
+fn leader_that_stops_hands_over_before_its_last_checkpoint() {
+    let (mut cluster, leader) = Cluster::led_with_interval(INTERVAL_BYTES);
+    fill(&mut cluster, leader, 200);
+    check_count(&mut cluster, 200);
+    cluster.push(leader, Input::Stop);
+    cluster.run_until(|cluster| cluster.ready_leader().filter(|next| *next != leader));
+    assert_eq!(newest_checkpoint(&mut cluster, leader), None);
+    time_until(&mut cluster, |cluster| cluster.node(leader).is_stopped());
+    assert!(newest_checkpoint(&mut cluster, leader).is_some());
+}
+
+#[test]
+fn node_is_not_ready_during_its_last_checkpoint() {
+    let (mut cluster, leader) = Cluster::led_with_interval(INTERVAL_BYTES);
+    fill(&mut cluster, leader, 200);
+    let mut failed_checks = |inputs: Vec<Input>| {
+        let (to, mut report) = oneshot::channel();
+        cluster.push_all(leader, inputs);
+        cluster.push(leader, Input::Report(to));
+        let checks = cluster.run_until(|_| report.try_recv().ok()).checks;
+        checks.into_iter().filter_map(|check| check.problem).collect::<Vec<_>>()
+    };
+    assert_eq!(failed_checks(Vec::new()), [""; 0]);
+    assert_eq!(failed_checks(vec![Input::Stop])[0], "this node is shutting down");
+    assert_eq!(newest_checkpoint(&mut cluster, leader), None);
 }
 
 #[test]
