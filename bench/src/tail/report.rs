@@ -14,7 +14,7 @@ use crate::work::Work;
 const LEGEND: &str = "\
 - Latency counts from when an operation was due, so the longest is the longest pause that anybody saw in any round.
 - Medians of the rounds; errors and the leader's checkpoints are sums; the ratio is to the p99.9 with nothing in the same round.
-- Covered are the rounds in which the event was seen to be done within the run; only they enter the p99.9 and its ratio.";
+- Covered are the rounds in which the event was seen to be done within the run; only they enter the p99.9 and its ratio. A longer `--seconds` covers more.";
 
 /// What is drawn, at even distances on a logarithmic axis.
 const QUANTILES: [(f64, &str, Figure); 4] = [
