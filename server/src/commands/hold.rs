@@ -69,6 +69,11 @@ pub(super) trait Holding {
     /// The locks that it takes for that.
     fn locks(&self) -> Vec<Bytes>;
 
+    /// Whether nobody is to get it for a while if its holder dies or is cut off.
+    fn has_delay(&self) -> bool {
+        false
+    }
+
     /// What it is, for people, as the beginning of a sentence about one thing.
     fn title(&self) -> String;
 

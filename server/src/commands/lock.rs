@@ -125,6 +125,10 @@ impl Holding for Args {
         self.names.iter().cloned().map(bytes_of).collect()
     }
 
+    fn has_delay(&self) -> bool {
+        !self.delay.is_zero()
+    }
+
     fn title(&self) -> String {
         let names: Vec<String> = self.names.iter().map(|name| quoted(name)).collect();
         match &names[..] {

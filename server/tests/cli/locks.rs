@@ -4,6 +4,7 @@ use std::process::Stdio;
 
 use bytes::Bytes;
 use protocol::{LockMode, Origin, Request, Response, Wait};
+use rustix::process::Signal;
 
 use crate::refusals::ask;
 use crate::support::{Node, Process};
@@ -84,4 +85,19 @@ fn lock_that_is_closed_after_a_death_says_until_when() {
     node.run(&["lock", "disk", "--try", "--", "true"]).expect(4, &[closed]);
     node.run(&["lock", "a", "disk", "--try", "--", "true"]).expect(4, &[closed]);
     node.run(&["locks", "release", "disk", "--token", "1"]).expect(4, &[closed, "hint: "]);
+}
+
+/// The keeper closed the session of a killed holder in good order, so the lock was free at once in spite of `--delay`.
+#[test]
+fn lock_with_a_delay_stays_closed_after_its_holder_was_killed_but_not_after_it_has_ended() {
+    let node = Node::start();
+    node.run(&["lock", "disk", "--delay", "1h", "--", "true"]).expect(0, &[]);
+    let command = ["--", "sh", "-c", "echo runs; exec sleep 1000"];
+    let mut holder =
+        lock(&node, &[&["disk", "--ttl", "3s", "--delay", "1h"], &command[..]].concat());
+    holder.read_until(|line| line == "runs");
+    holder.signal(Signal::KILL);
+    while node.run(&["locks", "list"]).text().contains("held by session") {}
+    let closed = "error: the lock `disk` is closed until 20";
+    node.run(&["lock", "disk", "--try", "--", "true"]).expect(4, &[closed]);
 }

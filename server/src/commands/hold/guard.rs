@@ -144,8 +144,11 @@ async fn hold<H: Holding>(
     };
     let mut started = None;
     if !args.command.is_empty() {
-        let group = orders.next().await.and_then(|group| Pid::from_raw(group.parse().ok()?));
-        let Some(group) = group else {
+        let Some(order) = orders.next().await else {
+            abandon(held, holding).await;
+            return Ok(Exit::Done);
+        };
+        let Some(group) = order.parse().ok().and_then(Pid::from_raw) else {
             // The command could not be started, or is not wanted any more.
             close(held.session).await;
             return Ok(Exit::Done);
@@ -153,15 +156,15 @@ async fn hold<H: Holding>(
         started = Some(Started::new(group, &holding.variables(held.number)));
     }
     let ended = async {
-        if orders.next().await.is_none()
-            && let Some(started) = &started
-        {
+        let is_killed = orders.next().await.is_none();
+        if is_killed && let Some(started) = &started {
             // `holdfast` itself was killed. Its child has died with it, but not what that has started.
             kill(started).await;
         }
+        is_killed
     };
-    tokio::select! {
-        () = ended => {}
+    let is_killed = tokio::select! {
+        is_killed = ended => is_killed,
         reason = renewal.until_failing() => {
             let title = holding.title();
             notice(&format!("warning: {title} is lost: {reason}"));
@@ -182,15 +185,38 @@ async fn hold<H: Holding>(
                 )));
             }
             // Others need not wait for the session's end if the cluster can be told.
-            timeout(CLOSE_TIMEOUT, held.session.close()).await.ok();
+            if let Some(held) = unless_delayed(held, holding) {
+                timeout(CLOSE_TIMEOUT, held.session.close()).await.ok();
+            }
             let message = format!("{title} was lost, and the command stopped");
             return Err(Failure::new(Exit::Unavailable, message)
                 .hint("what it had begun may be half done"));
         }
+    };
+    if is_killed {
+        abandon(held, holding).await;
+    } else {
+        // That gives back all that it holds.
+        close(held.session).await;
     }
-    // That gives back all that it holds.
-    close(held.session).await;
     Ok(Exit::Done)
+}
+
+/// `holdfast` itself was killed, and nothing that it has started runs any more.
+async fn abandon<H: Holding>(held: Held<H::Grip>, holding: &H) {
+    if let Some(held) = unless_delayed(held, holding) {
+        close(held.session).await;
+    }
+}
+
+/// What a holder that has come to a bad end may give back. With a delay nothing: that follows only a session that has run out.
+fn unless_delayed<H: Holding>(held: Held<H::Grip>, holding: &H) -> Option<Held<H::Grip>> {
+    if holding.has_delay() {
+        // To drop the session is to close it.
+        mem::forget(held);
+        return None;
+    }
+    Some(held)
 }
 
 /// Tells the number of what is held once the session is certain to live on.
