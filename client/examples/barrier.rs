@@ -66,7 +66,7 @@ impl Barrier {
         let certainty = Certainty::NotDone;
         tokio::select! {
             biased;
-            // The other members no longer wait for this one.
+            // The session is lost, so the other members no longer wait for this member.
             reason = self.session.lost() => Err(Error::SessionLost { certainty, reason }),
             seen = moment => seen,
         }

@@ -41,7 +41,7 @@ where
             Some(ended) = tasks.join_next() => {
                 match ended {
                     Ok(ended) => ended?,
-                    // The partition was reassigned.
+                    // The task was aborted because its partition was reassigned.
                     Err(error) if error.is_cancelled() => {}
                     Err(error) => resume_unwind(error.into_panic()),
                 }

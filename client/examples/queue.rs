@@ -14,7 +14,7 @@ use holdfast_client::{
 /// Enqueues a job of at most 64 bytes. The operations in `needs` store any larger payload in the
 /// same transaction.
 pub async fn push(session: &Session, queue: &str, job: &str, needs: Vec<Operation>) -> Result<()> {
-    // The key ends in an increasing sequence number.
+    // The server appends an increasing sequence number to the job's key, which orders the queue.
     let job = Operation::put_sequential(Life::Endless, format!("{queue}/"), job.to_owned());
     session.transaction(needs.into_iter().chain([job])).await.map(drop)
 }

@@ -19,7 +19,8 @@ async fn main() -> holdfast_client::Result<()> {
     let reply = client.transaction(accounts).await?;
     eprintln!("both accounts opened at revision {}", reply.revision);
 
-    // A draft reads from one revision. If another client's write conflicts, the loop retries.
+    // An optimistic transaction reads from one revision. If another client's write conflicts, the
+    // loop retries.
     let mut draft = client.draft();
     loop {
         let alice = number(draft.get("example/alice").await?.as_deref());

@@ -2,7 +2,7 @@
 
 #![expect(
     clippy::wildcard_enum_match_arm,
-    reason = "an answer of any other kind, present or future, is the same fault of the server"
+    reason = "any other response, including future variants, is unexpected"
 )]
 
 use std::path::PathBuf;
@@ -81,7 +81,7 @@ impl Default for ClientOptions {
 pub struct Client {
     commands: mpsc::UnboundedSender<Command>,
     timeout: Duration,
-    /// The session that its writes belong to, if any.
+    /// The session that this client's writes belong to, if any.
     session: Option<SessionKey>,
 }
 
@@ -176,12 +176,12 @@ impl Client {
         Ok(Client::new(commands, options.timeout))
     }
 
-    /// A client of whoever carries the commands out.
+    /// Creates a client that sends its commands to the driver task behind `commands`.
     pub(crate) fn new(commands: mpsc::UnboundedSender<Command>, timeout: Duration) -> Client {
         Client { commands, timeout, session: None }
     }
 
-    /// The same client, whose writes are those of a session.
+    /// Returns a clone of this client whose writes belong to `session`.
     pub(crate) fn in_session(&self, session: SessionKey) -> Client {
         Client { session: Some(session), ..self.clone() }
     }
@@ -357,7 +357,8 @@ impl Client {
         self.open_session(ttl, label.into(), self.timeout).await
     }
 
-    /// `timeout` limits only the opening; the session's calls have the client's timeout.
+    /// Opens a session. `timeout` limits only the open request; later calls in the session use the
+    /// client's timeout.
     async fn open_session(
         &self,
         ttl: Duration,
@@ -485,13 +486,13 @@ impl Client {
         }
     }
 
-    /// Sends a request that changes something, in the session that this client writes in.
+    /// Sends a write request, in this client's session if it has one.
     pub(crate) async fn write(&self, request: Request) -> Result<Response> {
         self.call_in(self.session, request, Some(self.timeout)).await
     }
 }
 
-/// How long a lock is waited for, over all its sessions.
+/// The wait budget of one lock acquisition, which may span several sessions.
 struct Waiting {
     wait: Wait,
     began: Instant,
@@ -502,7 +503,7 @@ impl Waiting {
         Waiting { wait, began: Instant::now() }
     }
 
-    /// What the next acquire is to wait.
+    /// Returns the remaining wait for the next acquire request. A timed wait is at least 1 ms.
     fn left(&self) -> Wait {
         match self.wait {
             Wait::Millis(millis) => {
@@ -513,7 +514,8 @@ impl Waiting {
         }
     }
 
-    /// How long opening a session may take, for a client with this timeout.
+    /// Returns the timeout for opening a session: the client's `timeout`, capped by the timeout of
+    /// an acquire with the remaining wait.
     fn open_timeout(&self, timeout: Duration) -> Duration {
         acquire_timeout(self.left(), timeout).map_or(timeout, |limit| limit.min(timeout))
     }
@@ -538,7 +540,7 @@ pub(crate) fn unexpected(response: &Response) -> Error {
     Error::UnexpectedReply { problem: format!("{response:?}") }
 }
 
-/// The driver is gone, and with it every call's fate.
+/// Returns the error for a call whose driver task has exited. The call's outcome is unknown.
 pub(crate) fn closed() -> Error {
     Error::Closed { certainty: Certainty::Unknown }
 }

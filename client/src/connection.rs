@@ -45,7 +45,7 @@ use crate::Error;
 use crate::names::{self, Place};
 use crate::tls::{Tls, speak};
 
-/// How many bytes a read has room for at least.
+/// How much space the input buffer reserves for socket reads, in bytes.
 const READ_BYTES: usize = 64 * 1024;
 
 /// A response and the ID of its request.
@@ -151,8 +151,8 @@ impl Connection {
         replies: &mut Vec<Reply>,
     ) -> Poll<Result<(), Error>> {
         loop {
-            // Writing first and reading whatever the write's outcome: a server that waits for us to
-            // read must not be waited for.
+            // Read even if the write is still blocked. The server may be waiting for this client to
+            // read its responses, so waiting for the write could deadlock.
             if let Poll::Ready(Err(error)) = self.poll_send(cx) {
                 return Poll::Ready(Err(self.lost(&error)));
             }
@@ -179,7 +179,7 @@ impl Connection {
         poll_read_some(&mut self.stream, cx, &mut self.input)
     }
 
-    /// Appends every reply that has arrived whole; answers how many.
+    /// Appends every fully received response to `replies` and returns the number appended.
     fn take_replies(&mut self, replies: &mut Vec<Reply>) -> Result<usize, Error> {
         let before = replies.len();
         let cap = self.welcome.limits.reply_body_bytes_max();
@@ -202,7 +202,7 @@ impl Connection {
     }
 }
 
-/// A connection before its handshake.
+/// A connection that has not completed the handshake yet.
 struct Wire {
     stream: Stream,
     out: BytesMut,
@@ -229,8 +229,8 @@ impl Wire {
     }
 }
 
-/// Small frames leave at once, and a node that went away without a word is noticed, after a minute
-/// and a half, also by a connection on which nothing is asked.
+/// Enables `TCP_NODELAY` and TCP keepalive. Keepalive detects a dead peer after 90 s, even on an
+/// idle connection.
 pub(crate) fn prepare(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let keep_alive = TcpKeepalive::new()
@@ -252,11 +252,11 @@ pub(crate) fn poll_write_all(
             written => out.advance(written),
         }
     }
-    // In TLS the last of it may still be here.
+    // The TLS layer may still buffer the last bytes.
     Pin::new(stream).poll_flush(cx)
 }
 
-/// Reads once; the end of the stream is an error.
+/// Reads from the socket once. End of stream is an error.
 pub(crate) fn poll_read_some(
     stream: &mut Stream,
     cx: &mut Context<'_>,

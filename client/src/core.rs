@@ -54,7 +54,7 @@ impl Micros {
         Micros(self.0.saturating_add(micros))
     }
 
-    /// Microseconds from `earlier` to here; none if it is later.
+    /// Returns the microseconds elapsed since `earlier`, or 0 if `earlier` is in the future.
     fn since(self, earlier: Micros) -> u64 {
         self.0.saturating_sub(earlier.0)
     }
@@ -88,7 +88,7 @@ pub struct Call {
     pub request: Request,
     /// The call's session, if any. A call in a session takes effect exactly once.
     pub session: Option<SessionKey>,
-    /// The node that a call is sent to.
+    /// The node to send the call to.
     pub target: Target,
     /// The time at which the call times out.
     pub deadline: Micros,
@@ -160,44 +160,45 @@ pub enum Output {
     },
 }
 
-/// A call under way.
+/// A call that has been submitted and has not completed.
 #[derive(Clone, Debug)]
 struct Pending {
     request: Request,
     role: Role,
-    /// The session of a write, and its sequence once it has one.
+    /// The session of a write, and the write's sequence number once assigned.
     session: Option<(SessionKey, Option<u64>)>,
-    /// `None`: the leader.
+    /// The index of the endpoint that the call is pinned to; `None` sends it to the leader.
     endpoint: Option<usize>,
     deadline: Micros,
-    /// When it was sent last.
+    /// When the request was last sent.
     sent_at: Micros,
-    /// When an acquire is to stop waiting for its lock, once it was sent.
+    /// When an acquire stops waiting for its lock. Set on the first send, so that retries do not
+    /// extend the wait.
     wait_until: Option<Micros>,
-    /// The connection that carries it, and under which request id.
+    /// The connection and request ID of the attempt in flight, if any.
     sent_on: Option<(ConnId, u64)>,
-    /// Whether it was sent to be relayed.
+    /// Whether the last attempt asked a follower to forward the request to the leader.
     if_not_leader: IfNotLeader,
-    /// Whether an earlier attempt may have been executed.
+    /// Whether an earlier attempt of this call may have been applied.
     maybe_done: bool,
 }
 
-/// Whom a call serves.
+/// The purpose of a call, which determines how its result is handled.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Role {
-    /// A caller, who gets the outcome.
+    /// An application's call. The result is reported as [`Output::Done`].
     Caller,
-    /// Nobody any more; but it has to come to its end, so that no lock stays held.
+    /// A background call without a caller. It must still complete, so that no lock stays held.
     Orphan,
-    /// The open of a session, whose caller gets the outcome.
+    /// Opens a session. The result is reported to the caller.
     Open(SessionKey),
-    /// The close of a session, whose caller gets the outcome.
+    /// Closes a session. The result is reported to the caller.
     Close(SessionKey),
-    /// The life of a session.
+    /// Renews a session's TTL.
     KeepAlive(SessionKey),
-    /// The client itself, which asks for the other nodes.
+    /// An internal status request that discovers the other nodes' addresses.
     Survey,
-    /// The client itself, which looks for the successor of a silent leader.
+    /// An internal status request that looks for the successor of an unresponsive leader.
     Lookout,
 }
 
@@ -205,30 +206,31 @@ enum Role {
 #[derive(Clone, Debug)]
 pub struct Core {
     hello: Hello,
-    /// Who it is, and whether nobody can listen.
+    /// The credentials, and whether connections are encrypted.
     login: Option<(Login, bool)>,
     cluster_id: Option<u128>,
     jitter: Jitter,
     endpoints: Endpoints,
-    /// Whether it was given one address, and has not asked yet for the other nodes: one is enough to begin with, but not to go on
-    /// when its node is gone.
+    /// Whether the client was given only one endpoint and has yet to request the other nodes'
+    /// addresses. One endpoint is enough to connect, but not to fail over.
     knows_one: bool,
     conns: BTreeMap<ConnId, Conn>,
     pending: BTreeMap<Ticket, Pending>,
-    /// Calls that are to be sent to the leader, oldest first within their class.
+    /// Unsent calls for the leader, ordered by priority class and then by age.
     waiting: BTreeSet<(Class, Ticket)>,
-    /// Calls that are to be sent to the endpoint that they name.
+    /// Unsent calls that are pinned to a specific endpoint.
     pinned: BTreeSet<Ticket>,
     deadlines: BTreeSet<(Micros, Ticket)>,
     sessions: BTreeMap<SessionKey, Session>,
     /// The next wake-up of each open session, so that idle sessions do not slow down calls.
     session_timers: BTreeSet<(Micros, SessionKey)>,
-    /// Nothing is sent to the leader before: it was not there, or asked us to wait.
+    /// No request is sent to the leader before this time. Set when no leader was found or a node
+    /// asked the client to back off.
     leader_pause: Micros,
-    /// Answers since the last good one that sent us elsewhere, or to wait.
+    /// The number of redirects and retry-later errors since the leader's last successful response.
     leader_failures: u32,
-    /// Whether whom we take for the leader takes long to greet us: then whoever does so first is
-    /// asked.
+    /// Whether the presumed leader's handshake is slow. If so, the next node to complete a
+    /// handshake becomes the presumed leader.
     takes_first: bool,
     problems: Problems,
     /// The last rejection of the client's credentials, unless a node has accepted them since.
@@ -325,15 +327,15 @@ impl Core {
     }
 
     fn conn(&self, conn: ConnId) -> &Conn {
-        self.conns.get(&conn).expect("an endpoint's connection is known until it is dropped")
+        self.conns.get(&conn).expect("a connection stays in `conns` until it is dropped")
     }
 
     fn conn_mut(&mut self, conn: ConnId) -> &mut Conn {
-        self.conns.get_mut(&conn).expect("an endpoint's connection is known until it is dropped")
+        self.conns.get_mut(&conn).expect("a connection stays in `conns` until it is dropped")
     }
 }
 
-/// Whether a node is reached without a network.
+/// Returns whether `endpoint` is `localhost` or a loopback address.
 fn is_on_this_machine(endpoint: &str) -> bool {
     let host = endpoint.rsplit_once(':').map_or(endpoint, |(host, _)| host);
     let host = host.trim_start_matches('[').trim_end_matches(']');

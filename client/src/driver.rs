@@ -1,4 +1,5 @@
-//! Drives the [`Core`] with real sockets and real time: one task, and one per connection.
+//! Drives the [`Core`] with real sockets and the real clock. The driver runs as one task, plus one
+//! task per connection.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -26,22 +27,24 @@ use crate::names::{self, Names, Place};
 use crate::session::SessionState;
 use crate::tls::speak;
 
-/// How many inputs are taken before what they lead to is sent: one write carries them all.
+/// The maximum number of commands, and of events, in one batch. A batch's requests share one write
+/// per connection.
 const INPUTS_PER_TURN_MAX: usize = 1024;
 
-/// A socket takes no more while so much has not left: then what it takes shows what the line takes.
+/// The limit on a socket's unsent data (`TCP_NOTSENT_LOWAT`), in bytes. With this limit, write
+/// progress reflects the link's throughput instead of the kernel's buffering.
 const UNSENT_BYTES_MAX: u32 = 128 << 10;
 
-/// Where the outcome of a call goes.
+/// The channel that receives a call's result.
 pub(crate) type ReplyTo = oneshot::Sender<Result<Response, Error>>;
 
-/// What handles ask of the driver.
+/// A request from a client, session or guard handle to the driver task.
 pub(crate) enum Command {
     Call {
         request: protocol::Request,
         session: Option<SessionKey>,
         target: Target,
-        /// `None` waits for ever.
+        /// The call's timeout; `None` for no timeout.
         timeout: Option<Duration>,
         reply_to: ReplyTo,
     },
@@ -61,17 +64,17 @@ pub(crate) enum Command {
         name: Bytes,
         token: u64,
     },
-    /// A caller has stopped waiting for a lock or for events.
+    /// A caller has stopped waiting for a lock or for watch events.
     AbandonWaits,
-    /// A handle was dropped, and what it leaves behind takes more than one call.
+    /// Runs the cleanup of a dropped handle that needs more than one call.
     Finish(Pin<Box<dyn Future<Output = ()> + Send>>),
-    /// Somebody wants to know when nothing is under way.
+    /// Requests a notification once no calls or cleanup tasks are pending.
     Settle {
         reply_to: oneshot::Sender<()>,
     },
 }
 
-/// A session that was opened.
+/// The result of opening a session.
 pub(crate) struct Opened {
     pub(crate) session: SessionKey,
     pub(crate) id: u64,
@@ -79,26 +82,27 @@ pub(crate) struct Opened {
     pub(crate) state: watch::Receiver<SessionState>,
 }
 
-/// What a connection's task tells the driver.
+/// An event that a connection's task reports to the driver.
 enum Event {
     Resolved(ConnId),
     Connected(ConnId),
-    /// The other side takes or sends bytes.
+    /// Part of a frame arrived, or a blocked write made progress.
     Progressed(ConnId),
     Frames(ConnId, Vec<Frame>),
     Garbage(ConnId, FrameError),
     Disconnected(ConnId, io::Error),
-    /// The password or the token may be another one now.
+    /// The password or token was reread from its file and may have changed.
     Renewed(Login),
 }
 
-/// Whom a call's outcome goes to.
+/// The receiver of a call's result.
 enum Waiter {
     Call {
         session: Option<SessionKey>,
-        /// The lock that the call acquires, to be given back if nobody takes the outcome.
+        /// The lock that the call acquires. It is released if the caller is gone when the grant
+        /// arrives.
         lock: Option<Bytes>,
-        /// Whether it is an acquire or a watch, which must not stay pending without a caller.
+        /// Whether the call is an acquire or a watch, which must not stay pending without a caller.
         is_wait: bool,
         reply_to: ReplyTo,
     },
@@ -116,17 +120,17 @@ struct Driver {
     started: Instant,
     waiters: BTreeMap<Ticket, Waiter>,
     sessions: BTreeMap<SessionKey, watch::Sender<SessionState>>,
-    /// To the task of each connection. Dropping it ends the task.
+    /// The send queue of each connection's task. Dropping a sender stops its task.
     links: BTreeMap<ConnId, mpsc::UnboundedSender<Bytes>>,
     events_from_links: mpsc::UnboundedSender<Event>,
     names: Names,
-    /// What dropped handles have left behind.
+    /// The cleanup tasks of dropped handles.
     finishing: JoinSet<()>,
-    /// Who waits until nothing is under way.
+    /// The callers of `Client::settle`, to be notified once nothing is pending.
     settling: Vec<oneshot::Sender<()>>,
 }
 
-/// Runs until every handle is gone.
+/// Runs the driver until all handles have been dropped and their pending calls have completed.
 pub(crate) async fn run(
     core: Core,
     (tls, login): (Option<Connector>, Option<Renewed>),
@@ -158,7 +162,8 @@ pub(crate) async fn run(
             }
             _ = events.recv_many(&mut event_batch, INPUTS_PER_TURN_MAX) => {}
             Some(_) = driver.finishing.join_next() => {
-                // What it has dropped in the end comes before those who wait for all to be done.
+                // A finished cleanup task may have queued commands by dropping handles. Process
+                // them before notifying the callers of `Client::settle`.
                 while let Ok(command) = commands.try_recv() {
                     command_batch.push(command);
                 }
@@ -177,8 +182,8 @@ async fn sleep_until(wake_at: Option<Instant>) {
 }
 
 impl Driver {
-    /// Every handle is gone. What they left behind that others wait for is done first: locks are
-    /// given back, sessions are closed. It ends by the deadlines that those calls have.
+    /// Completes the pending calls after all handles have been dropped, so that locks are released
+    /// and sessions are closed. The calls' deadlines bound the wait.
     async fn finish(mut self, events: &mut mpsc::UnboundedReceiver<Event>) {
         while self.core.pending_calls() > 0 {
             let wake_at = self.wake_at();
@@ -205,7 +210,7 @@ impl Driver {
         }
         if self.core.pending_calls() == 0 && self.finishing.is_empty() {
             for reply_to in self.settling.drain(..) {
-                // Who has stopped waiting need not be told.
+                // Ignore a caller that has stopped waiting.
                 reply_to.send(()).ok();
             }
         }
@@ -219,8 +224,7 @@ impl Driver {
     fn wake_at(&self) -> Option<Instant> {
         match self.core.wake_at() {
             Micros::NEVER => None,
-            // The timer counts in milliseconds: rounded up, so that the time has come when it
-            // fires.
+            // Timers have millisecond resolution. Round up, so that the timer does not fire early.
             Micros(at) => Some(self.started + Duration::from_millis(at.div_ceil(1000))),
         }
     }
@@ -285,7 +289,7 @@ impl Driver {
         }
     }
 
-    /// Ends the acquires and watches whose callers are gone.
+    /// Abandons the acquires and watches whose callers have stopped waiting.
     fn abandon_waits(&mut self, now: Micros) {
         let given_up = |waiter: &Waiter| matches!(waiter, Waiter::Call { is_wait: true, reply_to, .. } if reply_to.is_closed());
         for (ticket, _) in self.waiters.extract_if(.., |_, waiter| given_up(waiter)) {
@@ -310,7 +314,7 @@ impl Driver {
                 self.links.remove(&conn);
             }
             Output::Send { conn, bytes } => {
-                // A link that is gone has told, or will tell, that it is disconnected.
+                // If the connection's task has exited, it reports the disconnect separately.
                 if let Some(link) = self.links.get(&conn)
                     && link.send(bytes).is_err()
                 {
@@ -347,7 +351,7 @@ impl Driver {
             Some(Waiter::Open { session, reply_to }) => {
                 let opened = result.and_then(|response| self.opened(session, &response));
                 if reply_to.send(opened).is_err() {
-                    // Nobody takes it, and its close has no caller either.
+                    // The caller has stopped waiting, so close the session in the background.
                     let deadline = deadline(now, Some(Duration::from_secs(1)));
                     let close = self.core.close_session(now, session, deadline);
                     self.waiters.insert(close, Waiter::Nobody);
@@ -374,7 +378,7 @@ fn deadline(now: Micros, timeout: Option<Duration>) -> Micros {
     })
 }
 
-/// How a node is reached.
+/// The address, TLS configuration and credentials for a connection to one node.
 struct Way {
     addr: String,
     place: Place,
@@ -382,7 +386,7 @@ struct Way {
     login: Option<Renewed>,
 }
 
-/// One connection: made, written and read until either side ends it.
+/// The task of one connection: connects, then writes and reads until either side closes it.
 async fn run_link(
     conn: ConnId,
     way: Way,
@@ -409,7 +413,7 @@ async fn run_link(
     }
 }
 
-/// Connects, unless the driver has lost interest meanwhile.
+/// Connects to a node. Returns `None` if the driver has cancelled the connection meanwhile.
 async fn connect(
     conn: ConnId,
     Way { addr, place, tls, login }: Way,
@@ -439,7 +443,7 @@ struct Link {
     stream: Stream,
     queue: mpsc::UnboundedReceiver<Bytes>,
     out: BytesMut,
-    /// Whether the socket has refused to take all of `out`.
+    /// Whether the last write left part of `out` unsent because the socket was full.
     is_full: bool,
     input: BytesMut,
 }
@@ -456,8 +460,8 @@ impl Link {
     }
 
     async fn exchange(&mut self, conn: ConnId, events: &mpsc::UnboundedSender<Event>) -> Ended {
-        // Only the driver knows the server's limits. Memory follows the bytes that have arrived, so
-        // the protocol's own limit does here.
+        // Only the core knows the server's limits. The protocol's maximum is safe here, because the
+        // buffer grows only with the bytes received.
         let cap_after = Limits::with_value_bytes_max(VALUE_BYTES_MAX).reply_body_bytes_max();
         let mut cap = HANDSHAKE_BODY_BYTES_MAX;
         loop {
@@ -490,7 +494,8 @@ impl Link {
         }
     }
 
-    /// Writes what is queued, until the socket takes some that it had refused, and reads once.
+    /// Writes the queued bytes, then reads once. Returns before reading if a blocked write has made
+    /// progress.
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Turn>> {
         loop {
             match self.queue.poll_recv(cx) {
@@ -514,7 +519,7 @@ impl Link {
 
 enum Turn {
     Received,
-    /// The other side has taken something, for which the socket had no room before.
+    /// A write that was blocked by a full socket has made progress.
     Sent,
     Closed,
 }

@@ -5,7 +5,7 @@
 
 #![expect(
     clippy::wildcard_enum_match_arm,
-    reason = "an answer of any other kind, present or future, is the same fault of the server"
+    reason = "any other response, including future variants, is unexpected"
 )]
 
 use std::collections::VecDeque;
@@ -24,7 +24,7 @@ use crate::session::Session;
 use crate::watch::Watcher;
 use crate::{Error, Result};
 
-/// What stands before an election's name in its key, so that an election overwrites no key that somebody has put.
+/// The prefix of every election's key, which keeps elections from overwriting application keys.
 const KEY_PREFIX: &[u8] = b"elections/";
 
 fn key_of(name: &[u8]) -> Bytes {
@@ -49,15 +49,15 @@ pub struct Leader {
 /// for the election's name and [`Leadership::token`]. For an external resource, pass the token and
 /// have the resource reject lower tokens.
 pub struct Leadership {
-    /// `None` once it is given up.
+    /// The election's lock and key state; `None` after resignation.
     seat: Option<Seat>,
 }
 
 struct Seat {
     lock: LockGuard,
-    /// The answer to the last change of the key, until it is there. The next change comes after it.
+    /// The pending response to the last update of the election key. The next update waits for it.
     asked: Option<oneshot::Receiver<Result<Response>>>,
-    /// The revision of the last change that was made; 0 before the first.
+    /// The revision of the last successful update of the election key; 0 before the first.
     revision: u64,
 }
 
@@ -130,7 +130,8 @@ impl Leadership {
     /// dropped or the cluster is unreachable, the resignation continues in the background.
     pub async fn resign(mut self) -> Result<()> {
         match self.seat.as_mut().expect(LEADS).change_in_time(Seat::resignation).await {
-            // The key is another one's. So is the lock, which says so.
+            // The key now belongs to another leader, so the lock was lost too. Releasing the lock
+            // reports that error.
             Err(error) if error.code() == ErrorCode::ConditionFailed => {}
             resigned => drop(resigned?),
         }
@@ -143,7 +144,7 @@ impl Leadership {
     }
 }
 
-const LEADS: &str = "only what consumes a leadership takes its seat";
+const LEADS: &str = "the lock is only taken when the `Leadership` is consumed";
 
 impl Drop for Leadership {
     fn drop(&mut self) {
@@ -152,7 +153,7 @@ impl Drop for Leadership {
         };
         let client = seat.lock.session().client().clone();
         let resign = async move {
-            // The lock is given back after the key is removed: the other way round the key could outlive it.
+            // Delete the key before the lock is released, so that the key cannot outlive the lock.
             if let Err(error) = seat.change(Seat::resignation).await {
                 tracing::debug!(%error, "leadership was already lost at resignation");
             }
@@ -164,14 +165,16 @@ impl Drop for Leadership {
 }
 
 impl Seat {
-    /// Puts the key if this is still the leader.
+    /// Returns a transaction that sets the election key, provided that this session is still the
+    /// leader.
     fn proclamation(&self, value: Bytes) -> Vec<Operation> {
         let life = Life::Session(self.lock.session().id());
         let put = Operation::put_for(life, key_of(self.lock.name()), value);
         vec![Operation::Require(self.leads()), put]
     }
 
-    /// Deletes the key if this is still the leader, or if the key still says so although somebody has freed the lock.
+    /// Returns a transaction that deletes the election key, provided that this session is still the
+    /// leader, or that the key is unchanged although the lock was revoked.
     fn resignation(&self) -> Vec<Operation> {
         let key = key_of(self.lock.name());
         let is_unchanged = Condition::unchanged(key.clone(), self.revision);
@@ -187,7 +190,7 @@ impl Seat {
         Condition::holds(self.lock.name().clone(), self.lock.token())
     }
 
-    /// The same as [`Seat::change`], for a caller who waits no longer than for any call.
+    /// Runs [`Seat::change`], but stops waiting after the client's timeout.
     async fn change_in_time(
         &mut self,
         operations: impl FnOnce(&Seat) -> Vec<Operation>,
@@ -205,12 +208,14 @@ impl Seat {
         })
     }
 
-    /// Changes the key, once it is known what came of the last change.
+    /// Updates the election key, after the previous update has completed.
     ///
-    /// The call has no deadline: one that ends while its request is under way could let that take effect after the next one.
+    /// The call has no deadline. If it timed out in flight, it could take effect after the next
+    /// update.
     async fn change(&mut self, operations: impl FnOnce(&Seat) -> Vec<Operation>) -> Result<u64> {
         if self.asked.is_some() {
-            // Its caller is gone. Whatever came of it, it comes to nothing more.
+            // The previous update's caller has stopped waiting. Only its completion matters, not
+            // its result.
             self.answer().await.ok();
         }
         let request = Request::Transaction { origin: Origin::NONE, operations: operations(self) };
@@ -218,9 +223,9 @@ impl Seat {
         self.answer().await
     }
 
-    /// Waits for the answer to the last change.
+    /// Waits for the response to the last update of the election key, and returns its revision.
     async fn answer(&mut self) -> Result<u64> {
-        let asked = self.asked.as_mut().expect("it was asked for a change");
+        let asked = self.asked.as_mut().expect("an update is pending");
         let answer = asked.await;
         self.asked = None;
         match answer.map_err(|_| closed())?? {
@@ -260,7 +265,7 @@ pub struct Observer {
     client: Client,
     key: KeyRange,
     watcher: Watcher,
-    /// What was not told yet.
+    /// Events that [`Observer::next`] has not returned yet.
     events: VecDeque<Event>,
 }
 
@@ -274,7 +279,7 @@ impl Observer {
     pub async fn next(&mut self) -> Result<Option<Leader>> {
         while self.events.is_empty() {
             match self.watcher.next().await {
-                // The election has no key when the watch begins.
+                // An empty batch means that the election had no leader when the watch began.
                 Ok(events) if events.is_empty() => return Ok(None),
                 Ok(events) => self.events.extend(events),
                 Err(error) if error.code() == ErrorCode::Compacted => {
@@ -287,7 +292,7 @@ impl Observer {
     }
 }
 
-/// A key that outlives every session is nobody's.
+/// Returns the leader that an event announces. A key that is not tied to a session has no leader.
 fn leader(event: Event) -> Option<Leader> {
     let item = event.item?;
     let End::Session(session) = item.end() else { return None };
@@ -305,11 +310,12 @@ mod tests {
     use crate::driver::ReplyTo;
     use crate::session::SessionState;
 
-    /// The next change that the cluster is asked for: the value that it puts, if it does.
+    /// Takes the next update of the election key from the queue. Returns the value that it puts
+    /// (`None` for a delete) and its reply channel.
     fn asked(commands: &mut mpsc::UnboundedReceiver<Command>) -> Option<(Option<Bytes>, ReplyTo)> {
         let Command::Call { request, timeout: None, reply_to, .. } = commands.try_recv().ok()?
         else {
-            panic!("something else than a call without a deadline");
+            panic!("expected a call without a deadline");
         };
         let Request::Transaction { mut operations, .. } = request else { panic!("{request:?}") };
         let Some(Operation::Put { value, .. }) = operations.pop() else {
@@ -322,7 +328,8 @@ mod tests {
         Response::Transaction { revision, results: Vec::new() }
     }
 
-    /// What a leader had said in vain was repeated while it said something else, and could come last.
+    /// Regression: a proclamation that had timed out was retried concurrently with a later one, and
+    /// could overwrite the newer value.
     #[tokio::test(start_paused = true)]
     async fn what_has_no_answer_in_time_comes_before_what_is_proclaimed_later() {
         let (commands, mut queue) = mpsc::unbounded_channel();
@@ -339,7 +346,7 @@ mod tests {
 
         let unsaid = leads.proclaim("second").await.unwrap_err();
         assert_eq!((unsaid.code(), unsaid.certainty()), (ErrorCode::Timeout, Certainty::NotDone));
-        assert!(asked(&mut queue).is_none(), "it waits for the first");
+        assert!(asked(&mut queue).is_none(), "the second update waits for the first");
 
         first.send(Ok(done(7))).unwrap();
         let answer = async {

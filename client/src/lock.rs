@@ -8,10 +8,11 @@ use protocol::{LockMode, Wait};
 use crate::Result;
 use crate::session::Session;
 
-/// How long after the end of a timed wait the node's reply may still arrive.
+/// How long the client waits for the node's response after a timed wait has ended.
 const REPLY_GRACE: Duration = Duration::from_secs(2);
 
-/// How long an acquire may take in all, for a client with this timeout; `None` is unlimited.
+/// Returns the total timeout of an acquire, given its `wait` and the client's `timeout`. `None`
+/// means no timeout.
 pub(crate) fn acquire_timeout(wait: Wait, timeout: Duration) -> Option<Duration> {
     match wait {
         Wait::Try => Some(timeout),
@@ -73,7 +74,9 @@ pub struct LockGuard {
 }
 
 impl LockGuard {
-    /// Requires: there is at least one name.
+    /// Creates a guard for the locks granted under `token`.
+    ///
+    /// Requires: `names` is not empty.
     pub(crate) fn new(session: Session, names: Vec<Bytes>, token: u64) -> LockGuard {
         LockGuard { session, names, token, held: true }
     }
@@ -113,7 +116,8 @@ impl LockGuard {
 
     /// Releases all locks of this guard. When this call succeeds, other clients can acquire them.
     pub async fn release(mut self) -> Result<()> {
-        // If this future is dropped, the request that is under way still comes to its end.
+        // If this future is dropped, the release still completes in the background, so `drop` must
+        // not send another.
         self.held = false;
         self.session.release(self.name().clone(), self.token).await
     }

@@ -71,13 +71,14 @@ fn finish_utf16_line(
     String::from_utf16(&units).map_err(|_| wrong_encoding())
 }
 
-/// Quotes no byte of the line, which is a secret.
+/// Returns the error for an unsupported encoding. It quotes nothing from the line, which is a
+/// secret.
 fn wrong_encoding() -> io::Error {
     let message = "its first line is neither UTF-8 nor UTF-16; save the file as UTF-8";
     io::Error::new(io::ErrorKind::InvalidData, message)
 }
 
-/// A login, and where its secret is renewed.
+/// Credentials, and the file from which their secret is reloaded.
 #[derive(Clone, Debug)]
 pub(crate) struct Renewed {
     pub(crate) login: Login,
@@ -85,10 +86,12 @@ pub(crate) struct Renewed {
 }
 
 impl Renewed {
-    /// As the file has it now; none if it cannot be read.
+    /// Returns the credentials with the file's current secret, or `None` if the file cannot be read
+    /// in time.
     pub(crate) async fn read(self) -> Option<Login> {
         let Renewed { login, file } = self;
-        // A disk that hangs must not hold up a thread that others need, nor the login that there is. A pipe has one secret only.
+        // A hung disk must neither block a runtime thread nor prevent a login with the previous
+        // secret. Only regular files are reread, because a pipe yields its secret only once.
         let secret = spawn_blocking(move || file.is_file().then(|| secret_in(&file)));
         let secret = timeout(READ_TIMEOUT, secret).await.ok()?.ok()??.ok()?;
         Some(match login {
@@ -103,7 +106,8 @@ impl Renewed {
 mod tests {
     use super::*;
 
-    /// UTF-16 was rejected with a byte-order mark, and read with its zero bytes without one.
+    /// Regression: UTF-16 was rejected if it had a byte-order mark, and was read with its zero
+    /// bytes if it had none.
     #[test]
     fn secret_is_the_same_in_every_encoding_and_the_next_line_is_not_consumed() {
         let encodings: [fn(&str) -> Vec<u8>; 3] = [
@@ -133,19 +137,20 @@ mod tests {
         }
     }
 
-    /// This is how to log in with a password that an earlier release stored with zero bytes.
+    /// A UTF-8 byte-order mark allows a login with a password that an earlier release stored with
+    /// zero bytes.
     #[test]
     fn utf8_byte_order_mark_turns_utf16_detection_off() {
         assert_eq!(secret_of(&b"\xEF\xBB\xBFa\0b\0\n\0"[..]).unwrap(), "a\0b\0");
     }
 
-    /// A trailing space made a renewed token invalid.
+    /// Regression: a trailing space made a reloaded token invalid.
     #[tokio::test]
     async fn renewed_token_is_trimmed() {
         let file = std::env::temp_dir().join(format!("holdfast-token-{}", std::process::id()));
         std::fs::write(&file, " abc \t\n").unwrap();
         let renewed = Renewed { login: Login::Token(String::new()), file };
-        // A read that times out on a loaded machine returns nothing.
+        // Retry, because a read can time out on a loaded machine.
         let mut login = None;
         for _ in 0..60 {
             login = renewed.clone().read().await;

@@ -9,7 +9,7 @@ use std::sync::OnceLock;
 /// One deliberate bug.
 #[cfg_attr(
     not(feature = "mutants"),
-    expect(unreachable_pub, reason = "only the feature makes it part of the interface")
+    expect(unreachable_pub, reason = "the type is only exported with the feature")
 )]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 #[non_exhaustive]
@@ -36,13 +36,13 @@ impl Mutant {
 #[cfg(feature = "mutants")]
 static CHOSEN: OnceLock<Mutant> = OnceLock::new();
 
-/// Whether to behave wrongly in this way.
+/// Returns whether `mutant` is enabled.
 #[cfg(feature = "mutants")]
 pub(crate) fn is(mutant: Mutant) -> bool {
     CHOSEN.get() == Some(&mutant)
 }
 
-/// Whether to behave wrongly in this way: never, without the feature `mutants`.
+/// Always returns `false`, because the `mutants` feature is disabled.
 #[cfg(not(feature = "mutants"))]
 pub(crate) const fn is(_: Mutant) -> bool {
     false

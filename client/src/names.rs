@@ -1,8 +1,8 @@
-//! Where nodes are: their names looked up, and connections made.
+//! DNS resolution and TCP connection setup.
 //!
-//! A resolver may block for half a minute when a name server is dead, and nothing can stop it. So
-//! each lookup has a thread of its own that nobody waits for longer than they like, not even a
-//! runtime that shuts down. Its answer is kept, and serves when the next lookup is slow or fails.
+//! If a DNS server is down, the resolver can block for 30 s and cannot be cancelled. Each lookup
+//! therefore runs on a detached thread, which blocks neither callers nor runtime shutdown. The last
+//! result is cached, and is used when the next lookup is slow or fails.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,37 +14,38 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-/// How long a lookup may take before an earlier answer serves.
+/// How long to wait for a lookup before falling back to the cached addresses.
 const FRESH_ANSWER_TIMEOUT: Duration = Duration::from_millis(200);
-/// How long the first address of a node is tried before the next one is tried as well.
+/// How long a connection attempt runs before the node's next address is tried in parallel.
 const HEAD_START: Duration = Duration::from_millis(250);
 
-/// Every name that was looked up.
+/// The latest DNS lookup for each `host:port` endpoint.
 #[derive(Default)]
 pub(crate) struct Names(BTreeMap<String, Lookup>);
 
-/// A lookup under way, or the last one.
+/// A DNS lookup, in progress or completed.
 #[derive(Clone)]
 pub(crate) struct Lookup(watch::Receiver<Answer>);
 
 #[derive(Default)]
 struct Answer {
-    /// What the last lookup that found anything has found.
+    /// The addresses from the last successful lookup.
     addrs: Vec<SocketAddr>,
-    /// How the lookup has ended.
+    /// The lookup's result; `None` while it is in progress.
     ended: Option<Result<(), (io::ErrorKind, String)>>,
 }
 
-/// Where a node is.
+/// A node's address, which may need DNS resolution.
 pub(crate) enum Place {
-    /// Here.
+    /// An IP address and port.
     Known(SocketAddr),
-    /// Where its name leads.
+    /// A host name, with its DNS lookup.
     Named(Lookup),
 }
 
 impl Names {
-    /// Where `addr` (`host:port`) is. A name is looked up now, unless that is under way.
+    /// Resolves `addr` (`host:port`). For a host name, starts a DNS lookup unless one is in
+    /// progress.
     pub(crate) fn place(&mut self, addr: &str) -> Place {
         if let Ok(addr) = addr.parse() {
             return Place::Known(addr);
@@ -59,12 +60,12 @@ impl Names {
         if let Some(known) = known {
             self.0.insert(addr.to_owned(), Lookup::begin(addr, known));
         }
-        Place::Named(self.0.get(addr).expect("it is there, or was just added").clone())
+        Place::Named(self.0.get(addr).expect("the lookup exists or was just inserted").clone())
     }
 }
 
 impl Lookup {
-    /// `addrs` is what was found earlier.
+    /// Starts a lookup of `addr` on a new thread. `addrs` holds the cached addresses.
     fn begin(addr: &str, addrs: Vec<SocketAddr>) -> Lookup {
         let (sender, receiver) = watch::channel(Answer { addrs, ended: None });
         let name = addr.to_owned();
@@ -82,13 +83,13 @@ impl Lookup {
         let thread = std::thread::Builder::new().name("holdfast-names".to_owned());
         let spawned = thread.spawn(move || end(name.to_socket_addrs().map(Iterator::collect)));
         if let Err(error) = spawned {
-            // Its sender is gone with it, which ends the lookup.
+            // The sender was dropped with the closure, so the lookup fails.
             tracing::warn!(%error, "cannot start a thread for DNS resolution");
         }
         Lookup(receiver)
     }
 
-    /// What the name leads to: the new answer, or an earlier one if that is slow or there is none.
+    /// Returns the lookup's addresses, or the cached addresses if the lookup is slow or fails.
     async fn addresses(mut self) -> io::Result<Vec<SocketAddr>> {
         let known = self.0.borrow().addrs.clone();
         let ended = self.0.wait_for(|answer| answer.ended.is_some());
@@ -111,17 +112,17 @@ impl Lookup {
 }
 
 impl Place {
-    /// Where `addr` is, for who asks once.
+    /// Resolves `addr` without a cache, for a single connection.
     pub(crate) fn of(addr: &str) -> Place {
         Names::default().place(addr)
     }
 
-    /// Whether a name has to be looked up.
+    /// Returns whether the address needs DNS resolution.
     pub(crate) fn is_named(&self) -> bool {
         matches!(self, Place::Named(_))
     }
 
-    /// The addresses, of which there is at least one.
+    /// Returns the node's socket addresses. The list is never empty.
     pub(crate) async fn addresses(self) -> io::Result<Vec<SocketAddr>> {
         let addrs = match self {
             Place::Known(addr) => vec![addr],
@@ -134,7 +135,8 @@ impl Place {
     }
 }
 
-/// Connects to whichever address answers first. One that never does keeps nobody from the next.
+/// Connects to the first of `addrs` that accepts. Attempts are staggered and run in parallel, so an
+/// unresponsive address does not block the others.
 pub(crate) async fn connect(addrs: Vec<SocketAddr>) -> io::Result<TcpStream> {
     let mut addrs = addrs.into_iter();
     let mut attempts = JoinSet::new();
@@ -171,7 +173,8 @@ mod tests {
         (sender, Lookup(receiver))
     }
 
-    /// The first name server was dead, and every attempt waited for it anew.
+    /// Regression: when the first DNS server was down, every connection attempt waited for it
+    /// again.
     #[tokio::test]
     async fn earlier_answer_serves_while_a_name_server_is_dead() {
         let addr: SocketAddr = "127.0.0.1:7400".parse().unwrap();
@@ -196,12 +199,12 @@ mod tests {
         let mut names = Names::default();
         let (_resolver, slow) = lookup(Vec::new());
         names.0.insert("node:7400".to_owned(), slow.clone());
-        let Place::Named(shared) = names.place("node:7400") else { panic!("it is a name") };
+        let Place::Named(shared) = names.place("node:7400") else { panic!("expected a host name") };
         assert!(shared.0.same_channel(&slow.0));
         assert!(!names.place("127.0.0.1:7400").is_named());
     }
 
-    /// `localhost` is often two addresses, of which a node listens on one.
+    /// `localhost` often resolves to two addresses, and a node listens on only one of them.
     #[tokio::test]
     async fn second_address_is_tried_when_the_first_refuses() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

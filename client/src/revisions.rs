@@ -6,7 +6,7 @@
 
 #![expect(
     clippy::wildcard_enum_match_arm,
-    reason = "an answer of any other kind, present or future, is the same fault of the server"
+    reason = "any other response, including future variants, is unexpected"
 )]
 
 use std::collections::BTreeMap;

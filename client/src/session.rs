@@ -2,7 +2,7 @@
 
 #![expect(
     clippy::wildcard_enum_match_arm,
-    reason = "an answer of any other kind, present or future, is the same fault of the server"
+    reason = "any other response, including future variants, is unexpected"
 )]
 
 use std::mem;
@@ -39,7 +39,7 @@ pub struct Session {
 
 struct Inner {
     client: Client,
-    /// The same, writing in this session.
+    /// A clone of `client` whose writes belong to this session.
     writes: Client,
     key: SessionKey,
     id: u64,
@@ -97,7 +97,7 @@ impl Session {
         &self.inner.client
     }
 
-    /// The client that writes in this session.
+    /// Returns the client whose writes belong to this session.
     pub(crate) fn writes(&self) -> &Client {
         &self.inner.writes
     }
@@ -262,7 +262,7 @@ impl Session {
         }
     }
 
-    /// Begins a call in this session that goes on as long as the session lives.
+    /// Starts a call in this session without a timeout. The call is retried until the session ends.
     pub(crate) fn start_call(
         &self,
         request: Request,
@@ -279,14 +279,14 @@ impl Session {
         }
     }
 
-    /// Withdraws the acquires whose answers nobody takes, in the background.
+    /// Tells the driver to cancel the acquires whose callers have stopped waiting.
     fn withdraw_acquires(&self) {
         if let Err(error) = self.inner.client.send(Command::AbandonWaits) {
             tracing::debug!(%error, "cannot cancel a lock acquisition; it ends with its session");
         }
     }
 
-    /// Gives a lock back in the background.
+    /// Releases a lock in the background.
     pub(crate) fn release_unwatched(&self, name: Bytes, token: u64) {
         let Inner { client, key, .. } = &*self.inner;
         if let Err(error) = client.send(Command::Release { session: *key, name, token }) {
@@ -297,8 +297,7 @@ impl Session {
 
 impl Drop for Inner {
     fn drop(&mut self) {
-        // A session that was closed or lost is not known any more, and closing it again does
-        // nothing.
+        // Closing a session that is already closed or lost has no effect.
         let close = Command::CloseSession {
             session: self.key,
             timeout: self.client.timeout(),
@@ -310,7 +309,8 @@ impl Drop for Inner {
     }
 }
 
-/// An acquire whose answer may arrive just when nobody wants it any more.
+/// A drop guard for a pending acquire. It cancels the acquire, or releases the lock if the grant
+/// raced with the cancellation.
 struct Acquire<'a> {
     session: &'a Session,
     names: Vec<Bytes>,
@@ -332,7 +332,8 @@ impl Drop for Acquire<'_> {
         self.reply.close();
         match self.reply.try_recv() {
             Ok(Ok(Response::LockGranted { token })) => {
-                let name = self.names.first().expect("nothing else is granted").clone();
+                let name =
+                    self.names.first().expect("a granted acquire names at least one lock").clone();
                 self.session.release_unwatched(name, token);
             }
             Ok(_) => {}

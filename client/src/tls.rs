@@ -52,7 +52,8 @@ impl Tls {
     }
 }
 
-/// Begins to speak on a connection to `addr`, `host:port`.
+/// Performs the TLS handshake with `addr` (`host:port`) if `tls` is set, and otherwise returns a
+/// plaintext stream.
 pub(crate) async fn speak(
     tls: Option<&Connector>,
     addr: &str,

@@ -5,7 +5,7 @@
 
 #![expect(
     clippy::wildcard_enum_match_arm,
-    reason = "an answer of any other kind, present or future, is the same fault of the server"
+    reason = "any other response, including future variants, is unexpected"
 )]
 
 use std::collections::BTreeMap;
@@ -23,7 +23,7 @@ use crate::client::{Client, GetReply, unexpected};
 use crate::session::Session;
 use crate::{Error, Result};
 
-/// The shortest and the longest pause before a draft is tried again.
+/// The initial backoff after a commit conflict. It doubles up to `PAUSE_MAX`.
 const PAUSE_MIN: Duration = Duration::from_millis(2);
 const PAUSE_MAX: Duration = Duration::from_millis(250);
 
@@ -122,8 +122,8 @@ impl Client {
         self.transaction([Operation::advance(register, token)]).await.map(drop)
     }
 
-    /// Starts an optimistic transaction. The [`Draft`] reads from one revision and buffers its
-    /// writes, and commits only if nothing that it read has changed.
+    /// Starts an optimistic transaction, which reads from one revision, buffers its writes, and
+    /// commits only if nothing that it read has changed. See [`Draft`].
     ///
     /// ```no_run
     /// # async fn example(client: holdfast_client::Client) -> holdfast_client::Result<()> {
@@ -198,14 +198,14 @@ impl Session {
 /// An optimistic transaction, created by [`Client::draft`]. All reads see one revision, and writes
 /// are buffered until the commit.
 ///
-/// After an error, start again from the first read. If a read fails or is cancelled, the draft
-/// discards its writes, and the next [commit](Draft::commit) then returns false: a retry neither
-/// builds on values that were never stored nor commits half of a change.
+/// After an error, start again from the first read. If a read fails or is cancelled, the
+/// transaction discards its writes, and the next [commit](Draft::commit) returns false. A retry
+/// therefore neither builds on values that were never stored nor commits half of a change.
 pub struct Draft {
     client: Client,
-    /// When the first attempt at the current change began.
+    /// When the first attempt of the current transaction began.
     began: Option<Instant>,
-    /// Before the next try.
+    /// The backoff after the next conflict.
     pause: Duration,
     attempt: Attempt,
 }
@@ -213,23 +213,23 @@ pub struct Draft {
 /// The reads and writes since the last commit.
 #[derive(Default)]
 struct Attempt {
-    /// The revision that is read; 0 before the first read.
+    /// The revision that all reads use; 0 before the first read.
     revision: u64,
-    /// What must not have changed.
+    /// The read set, as conditions that must still hold at the commit.
     seen: Vec<Condition>,
-    /// `None` deletes the key.
+    /// The buffered writes. A value of `None` deletes the key.
     written: BTreeMap<Bytes, Option<Bytes>>,
     /// A failed read discarded earlier reads or writes, so this attempt must not commit.
     is_incomplete: bool,
-    /// The transaction of a commit that failed. It is sent again if the very next call is a commit.
+    /// The operations of a failed commit. They are resent if the very next call is another commit.
     failed_commit: Vec<Operation>,
-    /// Whether that transaction may have been applied.
+    /// Whether the operations in `failed_commit` may have been applied.
     may_be_stored: bool,
 }
 
 impl Draft {
-    /// Reads a key's value, taking this draft's buffered writes into account. Returns `None` if the
-    /// key does not exist.
+    /// Reads a key's value, taking this transaction's buffered writes into account. Returns `None`
+    /// if the key does not exist.
     pub async fn get(&mut self, key: impl Into<Bytes>) -> Result<Option<Bytes>> {
         let key = key.into();
         if let Some(value) = self.attempt.written.get(&key) {
@@ -246,7 +246,8 @@ impl Draft {
         Ok(item.map(|item| item.value))
     }
 
-    /// Reads all keys and values in a range, taking this draft's buffered writes into account.
+    /// Reads all keys and values in a range, taking this transaction's buffered writes into
+    /// account.
     pub async fn range(&mut self, range: KeyRange) -> Result<BTreeMap<Bytes, Bytes>> {
         let scan = Scan::new(range.clone());
         let reply = self.read(|client, mut revision| async move {
@@ -285,15 +286,21 @@ impl Draft {
         self.attempt.written.insert(key.into(), None);
     }
 
-    /// Stores the writes as one change and returns true. Returns false if a key that was read has
-    /// changed, after a pause that grows with each attempt, or if an earlier error discarded part of
-    /// the change. The draft is empty afterwards, also after an error; only a commit that directly
-    /// follows a failed one sends the same transaction again. If the outcome of the failed commit
-    /// was unknown, a conflict is an error with an unknown outcome: the transaction may conflict
-    /// with its own earlier write.
+    /// Atomically applies the buffered writes and returns true.
     ///
-    /// A conflict is an error with the code [`ErrorCode::ConditionFailed`] once the client's timeout
-    /// has passed since the first attempt at the change.
+    /// Returns false, after an exponential backoff, if a key that was read has changed. Also
+    /// returns false if an earlier error discarded part of the transaction. The caller should then
+    /// start again from the first read.
+    ///
+    /// The transaction is empty afterwards, even after an error, except that a commit directly
+    /// after a failed commit resends the same operations.
+    ///
+    /// # Errors
+    ///
+    /// A conflict fails with [`ErrorCode::ConditionFailed`] once the client's timeout has elapsed
+    /// since the first attempt. If a resent commit conflicts and the earlier outcome was unknown,
+    /// the error's outcome is unknown too, because the transaction may conflict with its own
+    /// earlier write.
     pub async fn commit(&mut self) -> Result<bool> {
         let attempt = mem::take(&mut self.attempt);
         let began = self.began.take().unwrap_or_else(Instant::now);
@@ -304,10 +311,10 @@ impl Draft {
         let may_be_stored = attempt.may_be_stored && attempt.written.is_empty();
         let operations = attempt.into_operations();
         if operations.is_empty() {
-            // All that it read was there at one revision.
+            // A read-only transaction needs no commit, because all of its reads saw one revision.
             return Ok(true);
         }
-        // Set first, because the caller may drop this future.
+        // Record the commit before sending it, because the caller may drop this future.
         self.attempt.failed_commit.clone_from(&operations);
         self.attempt.may_be_stored = true;
         let is_stored = match self.client.transaction(operations).await {
@@ -325,7 +332,7 @@ impl Draft {
                 sleep(pause.mul_f64(1.0 + jitter()?)).await;
                 false
             }
-            // It is stored, and nobody knows any more what it saw.
+            // The transaction was applied; only its results are no longer available.
             Err(error) if error.certainty() == Certainty::Done => true,
             Err(error) => {
                 self.attempt.may_be_stored =
@@ -337,8 +344,8 @@ impl Draft {
         Ok(is_stored)
     }
 
-    /// Runs a read at the attempt's revision. An attempt with writes is moved out meanwhile, so a
-    /// cancelled read leaves the same state as a failed one.
+    /// Runs a read at the attempt's revision. An attempt with writes is moved out of `self` during
+    /// the read, so that a cancelled read leaves the same state as a failed one.
     async fn read<T, F>(&mut self, read: impl FnOnce(Client, u64) -> F) -> Result<T>
     where
         F: Future<Output = Result<T>>,
@@ -366,7 +373,8 @@ impl Draft {
 }
 
 impl Attempt {
-    /// The transaction that commits it; empty if there is nothing to store.
+    /// Returns the operations that commit this attempt. The list is empty if there is nothing to
+    /// write.
     fn into_operations(self) -> Vec<Operation> {
         if self.written.is_empty() {
             return self.failed_commit;
@@ -379,7 +387,7 @@ impl Attempt {
     }
 }
 
-/// Between 0 and 1.
+/// Returns a random number between 0 and 1.
 fn jitter() -> Result<f64> {
     let random = getrandom::u32();
     let random = random.map_err(|error| Error::NoRandomNumber { problem: error.to_string() })?;

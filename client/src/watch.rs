@@ -4,7 +4,7 @@
 
 #![expect(
     clippy::wildcard_enum_match_arm,
-    reason = "an answer of any other kind, present or future, is the same fault of the server"
+    reason = "any other response, including future variants, is unexpected"
 )]
 
 use std::time::Duration;
@@ -20,7 +20,7 @@ use crate::client::{Client, closed, unexpected};
 use crate::driver::Command;
 use crate::revisions::Pages;
 
-/// A node answers a watch after this time at the latest.
+/// The maximum time that a node takes to respond to a watch request.
 const WAIT_MAX: Duration = Duration::from_secs(31);
 
 impl Client {
@@ -43,7 +43,8 @@ impl Client {
     /// # }
     /// ```
     pub async fn watch(&self, watch: Watch) -> Result<Watcher> {
-        // It does not wait for a change, so that the answer comes within the time of a call.
+        // The first request does not wait for a change, so that it completes within the call
+        // timeout.
         let first = Watch { wait: false, ..watch.clone() };
         let first = Some(events(self.call(Request::Watch(first)).await?)?);
         let mut watcher = Watcher { client: self.clone(), watch, state: None, first, asked: None };
@@ -87,14 +88,14 @@ impl Client {
 /// A stream of key changes, created by [`Client::watch`] or [`Client::mirror`].
 pub struct Watcher {
     client: Client,
-    /// With the place up to which everything was told.
+    /// The watch parameters. `after` is the position up to which events have been delivered.
     watch: Watch,
-    /// Keys that are still to come before their changes.
+    /// For a mirror, the remaining pages of existing keys, which are delivered before any change.
     state: Option<Pages>,
-    /// What had happened already when the watch began, and up to where that goes.
+    /// The first response, until it is delivered: the position that it covers, and its events.
     first: Option<(Moment, Vec<Event>)>,
-    /// The answer that is waited for. It stays when nobody waits any more: a node keeps every watch that it is asked for until
-    /// there is something to tell, and takes only so many.
+    /// The pending watch request. It survives a cancelled [`Watcher::next`], because a node keeps
+    /// each watch request until it has events, and limits the number of such requests.
     asked: Option<oneshot::Receiver<Result<Response>>>,
 }
 
@@ -157,7 +158,8 @@ impl Watcher {
 
 impl Drop for Watcher {
     fn drop(&mut self) {
-        // Otherwise `Client::settle` would wait until the node answers the request.
+        // Abandon the pending request, or `Client::settle` would wait for the node to respond to
+        // it.
         if self.asked.take().is_some()
             && let Err(error) = self.client.send(Command::AbandonWaits)
         {
@@ -173,7 +175,7 @@ fn events(response: Response) -> Result<(Moment, Vec<Event>)> {
     }
 }
 
-/// A key that is there already.
+/// Converts an existing key to a put event.
 fn set(RangeItem { key, item }: RangeItem) -> Event {
     let (revision, user) = (item.mod_revision, String::new());
     Event { revision, time_ms: 0, user, key, item: Some(item), previous: None }

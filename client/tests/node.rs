@@ -1,7 +1,6 @@
-//! The client against nodes that run in this process, answer from memory, and misbehave when told
-//! to.
+//! Tests the client against in-process fake nodes, with fault injection.
 
-// As the rest of the workspace calls it.
+// Use the same crate name as the rest of the workspace.
 extern crate holdfast_client as client;
 
 mod fake;
@@ -15,7 +14,7 @@ use protocol::{Certainty, ErrorCode, Expect, Hello, Origin, Request, Response};
 
 fn client(endpoints: &[&Fake]) -> Client {
     let endpoints: Vec<String> = endpoints.iter().map(|node| node.addr()).collect();
-    Client::connect(&endpoints, ClientOptions::default()).expect("the endpoints are sound")
+    Client::connect(&endpoints, ClientOptions::default()).expect("the endpoints are valid")
 }
 
 const TTL: Duration = Duration::from_secs(10);
@@ -25,7 +24,7 @@ async fn what_was_put_is_read_changed_and_deleted() {
     let node = Fake::leader().await;
     let client = client(&[&node]);
     assert_eq!(client.put("a", "1").await.unwrap(), 2);
-    let item = client.get("a").await.unwrap().item.expect("it was put");
+    let item = client.get("a").await.unwrap().item.expect("the key exists");
     assert_eq!((item.value, item.mod_revision), (Bytes::from_static(b"1"), 2));
 
     let one = Expect::Value(Bytes::from_static(b"1"));
@@ -55,7 +54,8 @@ async fn state_is_read_as_it_was_until_it_is_compacted() {
     client.delete("a").await.unwrap();
     let newest = client.put("b", "3").await.unwrap();
 
-    let item = client.get_at(first, "a").await.unwrap().item.expect("it was there");
+    let item =
+        client.get_at(first, "a").await.unwrap().item.expect("the key existed at that revision");
     assert_eq!(item.value, Bytes::from_static(b"1"));
     assert_eq!(client.get_at(0, "a").await.unwrap().item, None);
     assert_eq!(client.count(first, KeyRange::all()).await.unwrap().count, 1);
@@ -69,9 +69,9 @@ async fn state_is_read_as_it_was_until_it_is_compacted() {
 
     assert_eq!(client.compact(newest).await.unwrap(), newest);
     let code = |error: Error| (error.code(), error.certainty());
-    let gone = client.get_at(first, "a").await.expect_err("it is compacted");
+    let gone = client.get_at(first, "a").await.expect_err("the revision is compacted");
     assert_eq!(code(gone), (ErrorCode::Compacted, Certainty::NotDone));
-    let early = client.compact(newest + 1).await.expect_err("it is not reached");
+    let early = client.compact(newest + 1).await.expect_err("the revision is in the future");
     assert_eq!(code(early), (ErrorCode::FutureRevision, Certainty::NotDone));
     assert_eq!(client.figures(&node.addr()).await.unwrap()["revision"], newest);
 }
@@ -115,7 +115,7 @@ async fn write_whose_answer_was_lost_is_unknown_without_a_session() {
     let client = client(&[&node]);
     client.put("warm", "up").await.unwrap();
     node.provoke(Mishap::ExecuteAndHangUp);
-    let error = client.put("a", "1").await.expect_err("the answer was lost");
+    let error = client.put("a", "1").await.expect_err("the response was lost");
     assert_eq!(error.certainty(), Certainty::Unknown);
     assert!(matches!(error, Error::Disconnected { .. }), "{error}");
     assert_eq!(node.executed(), 2);
@@ -128,7 +128,7 @@ async fn write_whose_answer_was_lost_is_done_once_in_a_session() {
     let client = client(&[&node]);
     let session = client.session(TTL, "test").await.unwrap();
     node.provoke(Mishap::ExecuteAndHangUp);
-    assert_eq!(session.put("a", "1").await.unwrap(), 2, "the answer of the first execution");
+    assert_eq!(session.put("a", "1").await.unwrap(), 2, "the retry returns the cached response");
     assert_eq!(node.executed(), 1);
     session.close().await.unwrap();
     assert_eq!(node.sessions(), 0);
@@ -167,7 +167,7 @@ async fn lock_passes_on_when_it_is_released() {
     node.until(|state| state.waiters == 1).await;
     let token = guard.token();
     guard.release().await.unwrap();
-    let guard = waiting.await.unwrap().unwrap().expect("it waits until it is granted");
+    let guard = waiting.await.unwrap().unwrap().expect("`Wait::Forever` does not time out");
     assert!(guard.token() > token);
 }
 
@@ -204,7 +204,7 @@ async fn guard_learns_that_its_session_is_lost() {
     assert_eq!(error.code(), ErrorCode::SessionUnknown);
     assert!(guard.lost().await.contains("no such session"));
     assert!(guard.is_lost());
-    let error = session.put("a", "1").await.expect_err("it stays lost");
+    let error = session.put("a", "1").await.expect_err("the session stays lost");
     assert_eq!(error.certainty(), Certainty::NotDone);
 }
 
@@ -238,7 +238,7 @@ async fn node_that_is_not_there_is_told_apart_from_one_that_is() {
     let client = client(&[&node]);
     let gone = Fake::leader().await;
     let addr = gone.shut_down().await;
-    let error = client.status(&addr).await.expect_err("nobody listens there");
+    let error = client.status(&addr).await.expect_err("the node is down");
     assert_eq!(error.code(), ErrorCode::Unavailable);
     assert_eq!(error.certainty(), Certainty::NotDone);
     assert!(error.to_string().contains(&addr), "{error}");
@@ -279,11 +279,11 @@ async fn connection_to_another_cluster_is_refused_with_its_code() {
     let node = Fake::leader().await;
     let hello = Hello { cluster_id: Some(12345), ..Hello::new("test") };
     let refused = Connection::connect(&node.addr(), &hello).await.map(|_| ());
-    let error = refused.expect_err("it is another cluster");
+    let error = refused.expect_err("the cluster ID differs");
     assert_eq!(error.code(), ErrorCode::WrongCluster);
 }
 
-/// An acquire ended with its session, although it had nothing to lose.
+/// Regression: a waiting acquire failed when its session expired, although it held no lock yet.
 #[tokio::test]
 async fn lock_that_is_only_waited_for_is_queued_for_again_in_another_session() {
     let node = Fake::leader().await;
@@ -298,7 +298,7 @@ async fn lock_that_is_only_waited_for_is_queued_for_again_in_another_session() {
     node.end_session(holder.id() + 1);
     node.until(|state| state.waiters == 1).await;
     guard.release().await.unwrap();
-    let guard = waiting.await.unwrap().unwrap().expect("it waits until it is granted");
+    let guard = waiting.await.unwrap().unwrap().expect("`Wait::Forever` does not time out");
     assert_eq!(guard.session().id(), holder.id() + 2);
 }
 
@@ -314,11 +314,11 @@ async fn acquire_that_was_dropped_is_withdrawn_before_the_program_ends() {
         () = node.until(|state| state.waiters == 1) => {}
     }
     client.settle().await.unwrap();
-    assert_eq!(node.sessions(), 1, "that of the holder");
+    assert_eq!(node.sessions(), 1, "only the holder's session remains");
 }
 
-/// Only whole answers were signs of life, and only a second was waited for one: half of the value was
-/// moved again and again.
+/// Regression: only complete responses counted as activity, and the timeout was 1 s, so the first
+/// half of a large value was transferred repeatedly.
 #[tokio::test]
 async fn large_value_passes_a_slow_line_in_both_directions() {
     let node = Fake::leader().await;

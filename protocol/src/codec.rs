@@ -1,7 +1,7 @@
-//! Reading and writing the primitives that bodies are made of.
+//! Encoding and decoding of the primitive types in message bodies.
 //!
-//! Integers are little-endian. A byte string is its length as `u32` and its bytes. An optional
-//! field is one byte, 0 or 1, followed by the field if it is 1.
+//! Integers are little-endian. A byte string is a `u32` length followed by the bytes. An optional
+//! field is a presence byte, 0 or 1, followed by the field if that byte is 1.
 
 #![deny(clippy::indexing_slicing)]
 
@@ -71,7 +71,7 @@ pub enum DecodeError {
     },
 }
 
-/// Takes fields off the front of a body. Byte strings are slices of it, not copies.
+/// A cursor that decodes fields from a message body. Byte strings share the body's buffer.
 pub(crate) struct Reader {
     body: Bytes,
 }
@@ -81,7 +81,7 @@ impl Reader {
         Reader { body }
     }
 
-    /// Ends the reading; bytes that are left are an error.
+    /// Finishes decoding. Trailing bytes are an error.
     pub(crate) fn finish(self) -> Result<(), DecodeError> {
         match self.body.len() {
             0 => Ok(()),
@@ -89,14 +89,14 @@ impl Reader {
         }
     }
 
-    /// Ends the reading of a message that can grow: what follows its last field are extensions, each
-    /// a tag and its bytes. Here nobody is interested in them.
+    /// Finishes decoding an extensible message, skipping any extensions after its last field. Each
+    /// extension is a tag and a byte string.
     pub(crate) fn finish_extensible(mut self) -> Result<(), DecodeError> {
         while self.extension()?.is_some() {}
         Ok(())
     }
 
-    /// The next extension, if there is one.
+    /// Reads the next extension's tag and contents. Returns `None` at the end of the body.
     pub(crate) fn extension(&mut self) -> Result<Option<(u16, Bytes)>, DecodeError> {
         if self.body.is_empty() {
             return Ok(None);
@@ -150,7 +150,7 @@ impl Reader {
         String::from_utf8(bytes.into()).map_err(|_| DecodeError::NotUtf8 { field })
     }
 
-    /// An optional field: its presence byte, then `read` if it is there.
+    /// Reads an optional field: the presence byte, then the value with `read` if it is present.
     pub(crate) fn optional<T>(
         &mut self,
         field: &'static str,
@@ -159,8 +159,8 @@ impl Reader {
         if self.bool(field)? { read(self).map(Some) } else { Ok(None) }
     }
 
-    /// A list: its count, then `read` for each item. Whatever the count says, no more room is made
-    /// for them at first than the bytes that came with it take.
+    /// Reads a list: the count, then each item with `read`. The count is untrusted, so the initial
+    /// allocation is limited to the size of the remaining body.
     pub(crate) fn list<T>(
         &mut self,
         field: &'static str,
@@ -183,27 +183,27 @@ impl Reader {
     }
 }
 
-/// Appends a byte string.
+/// Appends a length-prefixed byte string.
 ///
-/// Requires: it is shorter than 4 GiB.
+/// Requires: `bytes` is shorter than 4 GiB.
 pub(crate) fn put_bytes(out: &mut BytesMut, bytes: &[u8]) {
-    let length = u32::try_from(bytes.len()).expect("a field of a message is shorter than 4 GiB");
+    let length = u32::try_from(bytes.len()).expect("a message field is shorter than 4 GiB");
     out.reserve(size_of::<u32>() + bytes.len());
     out.put_u32_le(length);
     out.put_slice(bytes);
 }
 
-/// Appends a list: its count, then `write` for each item.
+/// Appends a list: the count, then each item with `write`.
 ///
-/// Requires: it has fewer than 2^32 items.
+/// Requires: `items` has fewer than 2^32 elements.
 pub(crate) fn put_list<T>(out: &mut BytesMut, items: &[T], write: impl Fn(&mut BytesMut, &T)) {
-    out.put_u32_le(u32::try_from(items.len()).expect("a list of a message is short"));
+    out.put_u32_le(u32::try_from(items.len()).expect("a list has fewer than 2^32 items"));
     for item in items {
         write(out, item);
     }
 }
 
-/// Appends an optional field: its presence byte, then `write` if it is there.
+/// Appends an optional field: the presence byte, then the value with `write` if it is present.
 pub(crate) fn put_optional<T>(
     out: &mut BytesMut,
     field: Option<T>,

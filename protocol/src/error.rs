@@ -163,7 +163,7 @@ impl Error {
         put_optional(out, self.retry_after_ms, BufMut::put_u32_le);
     }
 
-    /// Reads an error's body.
+    /// Decodes the body of an error frame.
     pub(crate) fn decode(body: Bytes) -> Result<Error, DecodeError> {
         let mut reader = Reader::new(body);
         let error = Error {
@@ -232,7 +232,7 @@ impl fmt::Display for Certainty {
     }
 }
 
-/// Every known code with its number and its name.
+/// Every known error code, with its wire number and its name.
 const CODES: [(ErrorCode, u16, &str); 30] = [
     (ErrorCode::BadFrame, 100, "bad_frame"),
     (ErrorCode::BadRequest, 101, "bad_request"),

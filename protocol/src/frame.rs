@@ -29,7 +29,7 @@ pub const FRAME_VERSION: u8 = 1;
 /// The size of a frame header, in bytes.
 pub const HEADER_BYTES: usize = 24;
 
-/// The flag of a request with [`IfNotLeader::Relay`]. No other has a meaning.
+/// The header flag for [`IfNotLeader::Relay`]. All other flag bits are reserved.
 const RELAY_FLAG: u8 = 1;
 
 const CHECKSUM_OFFSET: usize = 4;
@@ -156,7 +156,8 @@ pub fn peek(buf: &[u8], body_bytes_max: u32) -> Result<Option<Header>, FrameErro
     Ok(found.map(|(_, header)| header))
 }
 
-/// The checksum that a header states, and the header.
+/// Decodes and validates the header at the front of `buf`. Returns its checksum field and the
+/// header, or `None` if it is incomplete.
 fn read_header(buf: &[u8], body_bytes_max: u32) -> Result<Option<(u32, Header)>, FrameError> {
     check_start(buf)?;
     let Some(mut fields) = buf.get(CHECKSUM_OFFSET..HEADER_BYTES) else {
@@ -189,7 +190,7 @@ pub struct Passing {
     header: Header,
     stated: u32,
     hasher: crc32fast::Hasher,
-    /// Bytes of the body that are still to come.
+    /// The number of body bytes that have not arrived yet.
     left: usize,
 }
 
@@ -254,7 +255,8 @@ pub fn encode(
     finish(start, out);
 }
 
-/// The same for a request, which may be relayed.
+/// Appends one request frame to `out`, like [`encode`], with the forwarding flag from
+/// `if_not_leader`.
 pub(crate) fn encode_request(
     kind: u8,
     if_not_leader: IfNotLeader,
@@ -264,13 +266,15 @@ pub(crate) fn encode_request(
 ) {
     let start = begin(kind, request_id, out);
     if if_not_leader == IfNotLeader::Relay {
-        *out.get_mut(start + FLAGS_OFFSET).expect("`begin` appended a whole header") = RELAY_FLAG;
+        *out.get_mut(start + FLAGS_OFFSET).expect("`begin` appended a complete header") =
+            RELAY_FLAG;
     }
     write_body(out);
     finish(start, out);
 }
 
-/// Appends a header whose length and checksum [`finish`] fills in; answers where it begins.
+/// Appends a header and returns its offset in `out`. [`finish`] fills in the length and the
+/// checksum.
 pub(crate) fn begin(kind: u8, request_id: u64, out: &mut BytesMut) -> usize {
     let start = out.len();
     out.reserve(2 * HEADER_BYTES);
@@ -284,32 +288,32 @@ pub(crate) fn begin(kind: u8, request_id: u64, out: &mut BytesMut) -> usize {
     start
 }
 
-/// Completes the frame that [`begin`] started at `start` and that reaches to the end of `out`.
+/// Fills in the length and checksum of the frame that extends from `start` to the end of `out`.
 pub(crate) fn finish(start: usize, out: &mut BytesMut) {
     let frame = out.get_mut(start..).expect("`begin` appended the header at `start`");
     let (header, body) =
-        frame.split_at_mut_checked(HEADER_BYTES).expect("`begin` appended a whole header");
+        frame.split_at_mut_checked(HEADER_BYTES).expect("`begin` appended a complete header");
     let length = u32::try_from(body.len()).expect("a body is shorter than 4 GiB");
     put_at(header, CHECKED_OFFSET, length);
-    let checksum = checksum(frame.get(CHECKED_OFFSET..).expect("the frame has a whole header"));
+    let checksum = checksum(frame.get(CHECKED_OFFSET..).expect("the frame has a complete header"));
     put_at(frame, CHECKSUM_OFFSET, checksum);
 }
 
 fn put_at(frame: &mut [u8], offset: usize, value: u32) {
     frame
         .get_mut(offset..offset + size_of::<u32>())
-        .expect("the offset lies within a header")
+        .expect("the offset is within the header")
         .copy_from_slice(&value.to_le_bytes());
 }
 
-/// The checksum of a frame of which `checked` is everything after the checksum.
+/// Computes a frame's checksum. `checked` is all of the frame after the checksum field.
 fn checksum(checked: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new_with_initial(START_CHECKSUM);
     hasher.update(checked);
     hasher.finalize()
 }
 
-/// Looks at as much of the first four bytes as has arrived.
+/// Validates the magic and the frame version, as far as those four bytes have arrived.
 fn check_start(buf: &[u8]) -> Result<(), FrameError> {
     let arrived = buf.get(..CHECKSUM_OFFSET.min(buf.len())).unwrap_or_default();
     if START.starts_with(arrived) {
@@ -323,8 +327,8 @@ fn check_start(buf: &[u8]) -> Result<(), FrameError> {
     }
 }
 
-/// CRC-32/IEEE of [`START`], bit by bit, at compile time: the checksum of every frame starts from
-/// here.
+/// Computes the CRC-32/IEEE of [`START`] at compile time. It is the initial state of every frame's
+/// checksum.
 const fn crc32_of_start() -> u32 {
     let bytes = u32::from_le_bytes(START);
     let mut crc = !bytes;

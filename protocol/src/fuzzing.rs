@@ -20,7 +20,8 @@ pub fn frame_decode(data: &[u8]) {
     read_body_without_frame(data);
 }
 
-/// The first byte as the type, the rest as the body: bodies are reached without a right checksum.
+/// Wraps `data` in a valid frame, using its first byte as the type, so that the fuzzer reaches the
+/// body decoders without finding a checksum.
 fn read_body_without_frame(data: &[u8]) {
     let Some((kind, body)) = data.split_first() else {
         return;
@@ -28,7 +29,7 @@ fn read_body_without_frame(data: &[u8]) {
     let mut wire = BytesMut::new();
     frame::encode(*kind, 1, &mut wire, |out| out.extend_from_slice(body));
     let frame = frame::decode(&mut wire, u32::MAX);
-    read_as_everything(&frame.expect("we wrote the frame").expect("we wrote it whole"));
+    read_as_everything(&frame.expect("the frame was just encoded").expect("the frame is complete"));
 }
 
 fn read_as_everything(frame: &Frame) {
@@ -47,19 +48,20 @@ fn read_as_everything(frame: &Frame) {
         round_trip(frame, |id, out| request.encode_into(id, out));
     }
     if let Ok(response) = Response::decode(kind, frame.body.clone()) {
-        // A page that no server would write is read, but cannot be written.
+        // An oversized page can be decoded, but encoding it would panic.
         if frame.body.len() <= crate::RANGE_PAGE_BYTES_MAX {
             round_trip(frame, |id, out| response.encode_into(id, out));
         }
     }
 }
 
-/// What was decoded encodes to the bytes that it came from: there is one way to write a message.
-/// Extensions, which are not kept, may follow.
+/// Asserts that a decoded message encodes to its original bytes, since the encoding is canonical.
+/// The original may end in extensions, which decoding discards.
 fn round_trip(frame: &Frame, encode: impl FnOnce(u64, &mut BytesMut)) {
     let mut again = BytesMut::new();
     encode(frame.header.request_id, &mut again);
     let written = again.get(frame::HEADER_BYTES..).expect("a frame has a header");
-    let rest = frame.body.strip_prefix(written).expect("the body begins with what was read");
+    let rest =
+        frame.body.strip_prefix(written).expect("the body starts with the re-encoded message");
     assert!(rest.is_empty() || kind::can_grow(frame.header.kind));
 }

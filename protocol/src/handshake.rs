@@ -97,7 +97,7 @@ impl Hello {
         Ok(hello)
     }
 
-    /// Reads the fields, and leaves the extensions.
+    /// Reads the hello's fixed fields, leaving any extensions in `reader`.
     pub(crate) fn read(reader: &mut Reader) -> Result<Hello, DecodeError> {
         let hello = Hello {
             version_min: reader.u16("version_min")?,

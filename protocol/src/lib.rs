@@ -21,7 +21,7 @@
 //! request.encode_into(7, &mut wire);
 //!
 //! let cap = Limits::default().request_body_bytes_max();
-//! let frame = frame::decode(&mut wire, cap)?.expect("the frame is whole");
+//! let frame = frame::decode(&mut wire, cap)?.expect("the frame is complete");
 //! assert_eq!(frame.header.request_id, 7);
 //! assert_eq!(Request::decode(frame.header.kind, frame.body)?, request);
 //! # Ok::<(), Box<dyn std::error::Error>>(())

@@ -30,7 +30,7 @@ pub enum End {
     Time(u64),
 }
 
-/// Set in the word of a time.
+/// The bit that marks an encoded expiry as a time instead of a session ID.
 const TIME: u64 = 1 << 63;
 
 impl End {

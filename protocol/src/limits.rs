@@ -107,7 +107,7 @@ impl Limits {
 
     /// Returns the maximum size of a request body after the handshake, in bytes.
     pub fn request_body_bytes_max(&self) -> u32 {
-        // A range has two keys.
+        // Allow for two keys, because a range has a start and an end.
         self.value_bytes_max
             .saturating_add(self.key_bytes_max.saturating_mul(2))
             .saturating_add(to_u32(FRAME_SLACK_BYTES))
@@ -115,16 +115,16 @@ impl Limits {
 
     /// Returns the maximum size of a response body after the handshake, in bytes.
     pub fn reply_body_bytes_max(&self) -> u32 {
-        // An event may have two values, what a key holds and what it held before. Per item of a page
-        // its counters come on top of what the page counts; see `RangeReply`.
+        // An event can carry two values: the current one and the previous one. A full page needs
+        // slack for the response's fixed fields; see `RangeReply`.
         let event = self.request_body_bytes_max().saturating_add(self.value_bytes_max);
         event.max(to_u32(RANGE_PAGE_BYTES_MAX + FRAME_SLACK_BYTES))
     }
 }
 
-/// For the constants above, all of which fit.
+/// Converts one of this module's limits, all of which fit in a `u32`.
 fn to_u32(bytes: usize) -> u32 {
-    u32::try_from(bytes).expect("the limits of this file fit 32 bits")
+    u32::try_from(bytes).expect("the limits fit in a `u32`")
 }
 
 const _: () = assert!(VALUE_BYTES_MAX_DEFAULT <= VALUE_BYTES_MAX);

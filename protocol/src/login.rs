@@ -10,7 +10,7 @@ use crate::codec::{DecodeError, Reader, put_bytes};
 use crate::handshake::Hello;
 use crate::{frame, kind};
 
-/// The tags of the extensions.
+/// The tag of the hello extension that carries a user name and password.
 const PASSWORD: u16 = 1;
 const TOKEN: u16 = 2;
 

@@ -56,7 +56,7 @@ pub struct MemberStatus {
     /// The member's peer address, as `host:port`; empty if it is set only in the nodes'
     /// configuration.
     pub peer_addr: String,
-    /// A member's role in the cluster configuration.
+    /// The member's role in the cluster configuration.
     pub role: MemberRole,
     /// Whether the member may have lost acknowledged data, and so cannot vote until it has caught
     /// up.

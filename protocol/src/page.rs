@@ -11,16 +11,17 @@ use crate::response::{Item, ItemRef};
 use crate::watch::{Event, Moment};
 use crate::{frame, kind};
 
-/// Bytes of an item besides its value.
+/// The encoded size of an item, excluding its value, in bytes.
 const ITEM_BYTES_MIN: usize = 4 * 8 + 4;
-/// Bytes of an item of a range besides its key and value.
+/// The encoded size of a range item, excluding its key and value, in bytes.
 const RANGE_ITEM_BYTES_MIN: usize = 4 + ITEM_BYTES_MIN;
-/// Bytes of a change that deleted the key.
+/// The encoded size of a history change without an item (a delete), in bytes.
 const CHANGE_BYTES_MIN: usize = 8 + 1;
-/// Bytes of an event besides its key and its items.
+/// The encoded size of an event, excluding its key, user and items, in bytes.
 const EVENT_BYTES_MIN: usize = 2 * 8 + 2 * 4 + 2;
 
-/// The end of a reply's body: *more* and a list, which takes items until the page is full.
+/// Writes the end of a paginated response: the `more` flag and a list that accepts items until the
+/// page is full.
 struct Page<'a> {
     out: &'a mut BytesMut,
     frame_start: usize,
@@ -29,7 +30,8 @@ struct Page<'a> {
 }
 
 impl<'a> Page<'a> {
-    /// The fields before are in `out`, in a frame that begins at `frame_start`.
+    /// Starts the list. `out` already holds the preceding fields of the frame that begins at
+    /// `frame_start`.
     fn begin(frame_start: usize, out: &'a mut BytesMut) -> Page<'a> {
         out.put_u8(0); // more
         out.put_u32_le(0); // count

@@ -79,8 +79,8 @@ impl KeyRange {
     }
 }
 
-/// The first key after all that begin with `prefix`: its last byte below 255 plus one, and nothing
-/// after it.
+/// Returns the smallest key above all keys that start with `prefix`: the prefix up to its last byte
+/// below 255, with that byte incremented. Returns `None` if there is no such byte.
 fn successor_of_prefix(prefix: &[u8]) -> Option<Bytes> {
     let last = prefix.iter().rposition(|byte| *byte < u8::MAX)?;
     let mut end = BytesMut::from(prefix.get(..=last)?);

@@ -30,7 +30,7 @@ pub struct Origin {
     pub lowest_unanswered: u64,
 }
 
-/// The consistency level of the read.
+/// The consistency level of a read.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub enum Consistency {
     /// The read sees every write acknowledged before it was sent.
@@ -915,7 +915,8 @@ fn check_value(bytes: usize, limits: &Limits) -> Result<(), Error> {
     check_length("a value (plus any expected value)", bytes, limits.value_bytes_max)
 }
 
-/// The start of a next page is one byte longer than the key before it.
+/// Validates the range of a read. Its bounds may exceed the key size limit by one byte, because the
+/// next page starts at the last key plus a zero byte.
 pub(crate) fn check_read_range(range: &KeyRange, limits: &Limits) -> Result<(), Error> {
     check_range(range, limits.key_bytes_max.saturating_add(1))
 }

@@ -374,7 +374,7 @@ impl Response {
         }
     }
 
-    /// Everything but pages, which have their own writers.
+    /// Encodes the response's body. Range, history and event pages have separate encoders.
     fn encode_body(&self, out: &mut BytesMut) {
         match self {
             Response::Pong

@@ -131,7 +131,7 @@ impl Filter {
             && is_within(mod_revision, self.mod_revision_min, self.mod_revision_max)
     }
 
-    /// Refuses bounds that no key can be within.
+    /// Rejects a filter whose minimum exceeds its maximum.
     pub(crate) fn validate(&self) -> Result<(), Error> {
         for (field, min, max) in [
             ("create_revision", self.create_revision_min, self.create_revision_max),

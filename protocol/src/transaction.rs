@@ -16,7 +16,8 @@ use crate::request::{check_key, check_length, check_range, check_read_range, req
 use crate::response::{Item, RangeItem};
 use crate::scan::Scan;
 
-/// What each operation counts besides its keys and values, in bytes.
+/// The fixed size that each operation counts towards the transaction size limit, in addition to its
+/// keys and values, in bytes.
 const OPERATION_BYTES: usize = 48;
 
 const TOO_DEEP: DecodeError = DecodeError::TooDeep { max: TRANSACTION_BRANCHES_MAX };
@@ -533,7 +534,7 @@ impl Operation {
         }
     }
 
-    /// Reads a list of operations that lies within so many others.
+    /// Reads a list of operations that is nested in `depth` `If` operations.
     pub(crate) fn read_list(
         reader: &mut Reader,
         depth: u32,
@@ -572,7 +573,7 @@ impl Operation {
     }
 }
 
-/// Holds a transaction against the limits.
+/// Validates a transaction's operations and checks its totals against the limits.
 pub(crate) fn validate(operations: &[Operation], limits: &Limits) -> Result<(), Error> {
     operations.iter().try_for_each(|operation| operation.validate(limits))?;
     let Tally { branches, operations, ordered, bytes } = Tally::of(operations);
@@ -696,7 +697,7 @@ impl OperationResult {
         }
     }
 
-    /// Reads a list of results that lies within so many others.
+    /// Reads a list of results that is nested in `depth` `If` results.
     pub(crate) fn read_list(
         reader: &mut Reader,
         depth: u32,
@@ -748,7 +749,7 @@ mod tests {
         assert!(error.message.contains("1048576"), "{error}");
     }
 
-    /// A few kilobytes of brackets could take a megabyte of the stack.
+    /// Regression: a few kilobytes of nested `If` operations could use a megabyte of stack.
     #[test]
     fn transaction_that_is_nested_too_deep_is_no_message() {
         let decode = |operations| {

@@ -1,4 +1,4 @@
-//! The side that connects.
+//! The client side of TLS connections.
 
 use std::io;
 use std::path::Path;
@@ -13,24 +13,26 @@ use crate::material::Sources;
 use crate::stream::Stream;
 use crate::verify::Role;
 
-/// Makes connections to those whose certificate an authority has signed.
+/// Opens TLS connections to servers whose certificates are signed by a trusted CA.
 #[derive(Clone, Debug)]
 pub struct Connector(Credentials);
 
 impl Connector {
-    /// `ca` holds the authorities, `identity` is what is shown if the other side asks for it.
+    /// Creates a connector that trusts the CA certificates in `ca`, and presents `identity` if the
+    /// server requests a client certificate.
     pub fn new(ca: &Path, identity: Option<&IdentityFiles>) -> Result<Connector, FileError> {
         let (ca, identity) = (Some(ca.to_owned()), identity.cloned());
         let sources = Sources { identity, ca, role: Role::Client, allows_invalid: false };
         Credentials::from_sources(sources).map(Connector)
     }
 
-    /// A connector that shares credentials, and their reloads, with a port.
+    /// Creates a connector that shares `credentials`, including their reloads, with a port.
     pub fn with_credentials(credentials: &Credentials) -> Connector {
         Connector(credentials.clone())
     }
 
-    /// Speaks TLS on a connection to `host`, a name or an address, for which the certificate must be.
+    /// Performs the TLS handshake on `stream`. The server's certificate must be valid for `host`, a
+    /// DNS name or an IP address.
     pub async fn connect(&self, host: &str, stream: TcpStream) -> io::Result<Stream> {
         let name = ServerName::try_from(host.to_owned())
             .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;

@@ -1,10 +1,10 @@
-//! The few fields of a certificate that rustls does not expose.
+//! Parses the few certificate fields that rustls does not expose.
 //!
-//! They are used to explain and to monitor a chain, never to authenticate the other side.
+//! The fields are used to diagnose and monitor a chain, never for authentication.
 
 const VERSION_TAG: u8 = 0xa0;
 
-/// The DER contents of fields of a certificate, without tag and length.
+/// The DER contents of selected certificate fields, without their tags and lengths.
 #[derive(Clone, Copy)]
 pub(crate) struct Fields<'a> {
     pub(crate) signature_algorithm: &'a [u8],
@@ -13,7 +13,7 @@ pub(crate) struct Fields<'a> {
 }
 
 impl<'a> Fields<'a> {
-    /// `None` if the certificate is malformed.
+    /// Parses a DER certificate. Returns `None` if it is malformed.
     pub(crate) fn of(mut certificate: &'a [u8]) -> Option<Fields<'a>> {
         let mut signed = take(&mut certificate)?;
         let mut fields = take(&mut signed)?;
@@ -28,7 +28,7 @@ impl<'a> Fields<'a> {
     }
 }
 
-/// Consumes one element and returns its contents.
+/// Consumes one DER element and returns its contents.
 fn take<'a>(input: &mut &'a [u8]) -> Option<&'a [u8]> {
     let [_tag, first, rest @ ..] = *input else { return None };
     let (length, rest) = match usize::from(*first) {

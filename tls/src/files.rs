@@ -9,7 +9,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use crate::pem::{Document, Section};
 use crate::problem::describe;
 
-/// The authorities of a whole operating system take a quarter of a megabyte.
+/// The size limit of a PEM file. An operating system's full CA bundle is about 250 kB.
 const FILE_BYTES_MAX: u64 = 4 << 20;
 
 const OLD_VERSION: &str = "the certificate is not X.509 version 3; `openssl x509 -req` creates version 3 if you pass \
@@ -20,13 +20,13 @@ const DAMAGED: &str = "a malformed certificate: its base64 text or its END line 
 const CRL_IGNORED: &str = "the certificate revocation list (CRL) is ignored: revocation is not supported, \
                            so a certificate is accepted until it expires or its CA is removed";
 
-/// A file that does not hold what it should.
+/// A certificate or key file that is unreadable or invalid.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{}: {problem}", path.display())]
 pub struct FileError {
-    /// The file.
+    /// The file's path.
     pub path: PathBuf,
-    /// What is wrong, and what would be right.
+    /// A description of the problem and, where possible, its remedy.
     pub problem: String,
 }
 
@@ -41,12 +41,12 @@ pub enum Severity {
     OutOfDate,
 }
 
-/// A problem with a file that could be loaded.
+/// A problem in a file that was nevertheless loaded.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Problem {
-    /// How serious it is.
+    /// The problem's severity.
     pub severity: Severity,
-    /// The file and the description.
+    /// The affected file and a description of the problem.
     pub error: FileError,
 }
 
@@ -56,17 +56,18 @@ impl Problem {
     }
 }
 
-/// What one side shows of itself.
+/// The paths of a certificate and its private key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct IdentityFiles {
-    /// Its certificate, followed by those that stand between it and its authority.
+    /// The certificate file: the leaf certificate, followed by any intermediate certificates.
     pub cert: PathBuf,
-    /// The private key of the certificate.
+    /// The file with the certificate's private key.
     pub key: PathBuf,
 }
 
 impl IdentityFiles {
-    /// Why the two are of no use together.
+    /// Converts rustls's rejection of this certificate and key into an error that names the faulty
+    /// file.
     pub(crate) fn refused(&self, error: &rustls::Error) -> FileError {
         if let rustls::Error::InconsistentKeys(_) = error {
             let problem = format!(
@@ -79,7 +80,7 @@ impl IdentityFiles {
             let problem = "unsupported private key: use RSA with at least 2048 bits, ECDSA with P-256, P-384 or P-521, or Ed25519";
             return wrong(&self.key, problem);
         }
-        // rustls has no variant for it, and passes on the name that its parser has.
+        // rustls has no variant for this error, so match the name that its parser reports.
         if error.to_string().contains("UnsupportedCertVersion") {
             return wrong(&self.cert, OLD_VERSION);
         }
@@ -92,7 +93,8 @@ impl IdentityFiles {
 pub struct Bundle {
     /// The certificates, in file order. A bundle that was read has at least one.
     pub certificates: Vec<CertificateDer<'static>>,
-    /// The parts of the file that are not used, although their author expects them to be.
+    /// The parts of the file that were skipped, although the operator probably expects them to take
+    /// effect.
     pub ignored: Vec<Problem>,
 }
 
@@ -139,12 +141,12 @@ impl Bundle {
     }
 }
 
-/// The certificates of a file, of which there is at least one.
+/// Reads the certificates in a PEM file. Fails if there are none.
 pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, FileError> {
     Bundle::read(path).map(|bundle| bundle.certificates)
 }
 
-/// The first private key of a PEM file, in PKCS#8, PKCS#1 or SEC1 format.
+/// Reads the first private key in a PEM file, in PKCS#8, PKCS#1 or SEC1 format.
 pub fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, FileError> {
     let pem = read(path)?;
     Document::parse(&pem).sections.iter().find_map(Section::decode).ok_or_else(|| {

@@ -1,7 +1,6 @@
 //! Credentials that are reloaded when their files change.
 //!
-//! A reload never makes things worse: it is rejected if the new files have an error that the files
-//! in use did not have.
+//! A reload is rejected if the new files have an error that the files in use did not have.
 
 use std::fmt;
 use std::fs;
@@ -31,19 +30,20 @@ struct Shared {
 
 struct State {
     material: Arc<Material>,
-    /// The state of the files when `material` was loaded.
+    /// The files' metadata when `material` was loaded.
     loaded: Vec<Option<Stamp>>,
-    /// The state of the files at the last rejected reload, which has been logged.
+    /// The files' metadata at the last rejected reload, so that each rejection is logged only once.
     rejected: Vec<Option<Stamp>>,
     polled: Instant,
 }
 
-/// Changes when a file, or a link on the way to it, is replaced or written.
+/// A file's device, inode, modification time (seconds and nanoseconds) and size. It changes when
+/// the file is written or replaced, or when a symlink in its path is retargeted.
 type Stamp = (u64, u64, i64, i64, u64);
 
 impl Credentials {
     /// Loads and verifies the files. Fails only if they cannot be used at all; the caller decides
-    /// what to do about [`Credentials::problems`].
+    /// how to handle [`Credentials::problems`].
     ///
     /// With `allows_invalid`, a reload accepts a certificate that fails verification, unless it has
     /// expired or is not valid yet.
@@ -64,22 +64,24 @@ impl Credentials {
         Ok(Credentials(Arc::new(Shared { sources, state: Mutex::new(state) })))
     }
 
-    /// The problems that verification found when the files in use were loaded.
+    /// Returns the problems that verification found when the current files were loaded.
     pub fn problems(&self) -> Vec<Problem> {
         self.0.material().problems.clone()
     }
 
-    /// The certificate file.
+    /// Returns the path of the certificate file, if there is one.
     pub fn file(&self) -> Option<&Path> {
         self.0.sources.identity.as_ref().map(|files| files.cert.as_path())
     }
 
-    /// The certificate in use, followed by the intermediate certificates that it depends on.
+    /// Returns the current certificate, followed by the intermediate certificates that it depends
+    /// on.
     pub fn in_use(&self) -> Vec<CertificateDer<'static>> {
         self.0.material().path.clone()
     }
 
-    /// Reloads the files if they have changed. Every handshake does this too.
+    /// Reloads the files if they have changed, checking at most once per second. Every handshake
+    /// also calls this.
     pub async fn refresh(&self) {
         let is_due = {
             let mut state = self.0.state();
@@ -91,7 +93,7 @@ impl Credentials {
             is_due
         };
         if is_due {
-            // A disk that hangs must not block a runtime thread.
+            // A hung disk must not block a runtime thread.
             let shared = Arc::clone(&self.0);
             tokio::task::spawn_blocking(move || shared.reload()).await.ok();
         }

@@ -1,4 +1,4 @@
-//! One consistent reading of a certificate, its key and a CA file.
+//! A consistent snapshot of a certificate, its key and a CA file.
 //!
 //! Each file is read once, so the bytes that are verified are the bytes that are served.
 
@@ -18,12 +18,12 @@ use crate::problem::describe;
 use crate::verify::{Chain, Role};
 use crate::{VERSIONS, provider};
 
-/// Whether a port asks for a client certificate.
+/// Whether a port requests a client certificate.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ClientAuth {
-    /// It does not ask.
+    /// The port does not request a client certificate.
     Off,
-    /// A client may omit the certificate; one that it presents must be valid.
+    /// A client may omit its certificate, but a presented certificate must be valid.
     Optional,
     /// Every client must present a valid certificate.
     Required,
@@ -41,7 +41,7 @@ pub(crate) struct Sources {
     pub(crate) allows_invalid: bool,
 }
 
-/// The loaded files, and the rustls configurations made from them.
+/// The loaded files, and the rustls configurations built from them.
 pub(crate) struct Material {
     identity: Option<Arc<CertifiedKey>>,
     roots: Arc<RootCertStore>,
@@ -49,7 +49,7 @@ pub(crate) struct Material {
     pub(crate) path: Vec<CertificateDer<'static>>,
     pub(crate) problems: Vec<Problem>,
     client: OnceLock<Arc<ClientConfig>>,
-    /// Indexed by [`ClientAuth`].
+    /// The lazily built server configurations, indexed by [`ClientAuth`].
     servers: [OnceLock<Arc<ServerConfig>>; 4],
 }
 

@@ -1,4 +1,5 @@
-//! Nodes among themselves: each is a server to some and a client to others, with one certificate.
+//! Certificate verification between peers. Each node uses one certificate as both server and
+//! client.
 
 use std::sync::Arc;
 
@@ -11,14 +12,15 @@ use rustls::{DigitallySignedStruct, DistinguishedName, Error, RootCertStore, Sig
 
 use crate::provider;
 
-/// Whether a certificate is for a host, a name or an address.
+/// Returns whether a certificate is valid for `host`, a DNS name or an IP address.
 pub fn is_for(certificate: &CertificateDer<'_>, host: &str) -> bool {
     let parsed = ParsedCertificate::try_from(certificate);
     let (Ok(certificate), Ok(name)) = (parsed, ServerName::try_from(host)) else { return false };
     verify_server_name(&certificate, &name).is_ok()
 }
 
-/// Takes a certificate from a peer that is for servers only: many authorities sign no others.
+/// A client certificate verifier that also accepts server-only certificates, because many CAs issue
+/// no others.
 #[derive(Debug)]
 pub(crate) struct PeerVerifier {
     clients: Arc<dyn ClientCertVerifier>,

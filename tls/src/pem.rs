@@ -1,27 +1,27 @@
-//! Splits a PEM file into sections, and accounts for every certificate in it.
+//! Splits a PEM file into sections, and reports certificate fragments outside any section.
 //!
-//! Bundles are made by concatenation and by templates, so a section may be indented, follow a
-//! byte-order mark, or start on the line on which the previous section ends.
+//! Bundles are built by concatenation and from templates, so a section may be indented, follow a
+//! byte-order mark, or start on the line where the previous section ends.
 
 use rustls::pki_types::pem::PemObject;
 
 const BEGIN: &str = "-----BEGIN ";
 const DASHES: &str = "-----";
-/// `BEGIN` as UTF-16 of either byte order.
+/// The word `BEGIN` encoded as UTF-16, in either byte order.
 const BEGIN_UTF16: &str = "B\0E\0G\0I\0N";
 
 /// One `-----BEGIN LABEL-----` block.
 pub(crate) struct Section {
     /// The line of the `BEGIN` marker, counted from 1.
     pub(crate) line: usize,
-    /// Whether the marker is the first thing on its line.
+    /// Whether the `BEGIN` marker is at the start of its line.
     pub(crate) starts_line: bool,
     pub(crate) label: String,
-    /// `None` if the matching `END` marker is missing.
+    /// The section's base64 text; `None` if the matching `END` marker is missing.
     body: Option<String>,
 }
 
-/// The sections of a file.
+/// A parsed PEM file.
 #[derive(Default)]
 pub(crate) struct Document {
     pub(crate) sections: Vec<Section>,
@@ -30,7 +30,7 @@ pub(crate) struct Document {
 }
 
 impl Section {
-    /// Decodes the section. `None` if it is damaged or holds another type of object.
+    /// Decodes the section. Returns `None` if it is malformed or holds another type of object.
     pub(crate) fn decode<T: PemObject>(&self) -> Option<T> {
         let (label, body) = (&self.label, self.body.as_ref()?);
         let text = format!("{BEGIN}{label}{DASHES}\n{body}\n-----END {label}{DASHES}\n");

@@ -1,4 +1,4 @@
-//! The side that is connected to.
+//! The server side of TLS connections.
 
 use std::io;
 use std::path::PathBuf;
@@ -12,42 +12,43 @@ use crate::material::{ClientAuth, Sources};
 use crate::stream::Stream;
 use crate::verify::Role;
 
-/// Every connection in TLS begins with these bytes, and no frame of ours does: as the length of a peer's first one they
-/// would be too much.
+/// The first bytes of a TLS handshake record. No plaintext holdfast connection starts with them:
+/// read as the length of a peer's first frame, they would exceed the limit.
 const HANDSHAKE: [u8; 3] = [0x16, 3, 3];
 
-/// Who may connect to a port.
+/// A port's client certificate policy.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Callers {
-    /// Anyone: who they are is asked later.
+    /// No client certificate is requested. Clients may authenticate after the handshake.
     Anyone,
-    /// Anyone, and a certificate that is shown must be from an authority of this file.
+    /// A client certificate is optional. If presented, it must be signed by a CA in this file.
     Clients(PathBuf),
-    /// Whoever has a certificate from an authority of this file.
+    /// A client certificate signed by a CA in this file is required.
     Certified(PathBuf),
-    /// The same for what has a certificate as a server: the other nodes.
+    /// A certificate signed by a CA in this file is required, and server-only certificates are
+    /// accepted. For connections from peers.
     Peers(PathBuf),
 }
 
-/// What a port takes.
+/// The TLS configuration of a listening port. The default accepts only plaintext connections.
 #[derive(Clone, Debug, Default)]
 pub struct Port {
     tls: Option<(Credentials, ClientAuth)>,
-    /// Whether it takes connections without TLS beside those with it.
+    /// Whether the port accepts plaintext connections as well as TLS.
     takes_both: bool,
 }
 
-/// How a connection has arrived.
+/// The result of accepting a connection.
 #[derive(Debug)]
 pub enum Arrival {
-    /// As it should.
+    /// The connection was accepted, with or without TLS.
     Taken(Stream),
-    /// Without TLS, where that is wanted.
+    /// The connection is plaintext, but the port requires TLS.
     Bare(TcpStream),
 }
 
 impl Port {
-    /// One that takes TLS, and with `takes_both` also connections without it.
+    /// Creates a TLS port. With `takes_both`, it also accepts plaintext connections.
     pub fn new(
         identity: &IdentityFiles,
         callers: &Callers,
@@ -64,12 +65,13 @@ impl Port {
         Ok(Port::with_credentials(&Credentials::from_sources(sources)?, auth, takes_both))
     }
 
-    /// A port that shares credentials, and their reloads, with other ports.
+    /// Creates a TLS port that shares `credentials`, including their reloads, with other ports.
     pub fn with_credentials(credentials: &Credentials, auth: ClientAuth, takes_both: bool) -> Port {
         Port { tls: Some((credentials.clone(), auth)), takes_both }
     }
 
-    /// Takes a connection; ends when its two sides know each other as far as the port asks for it.
+    /// Accepts a connection. For a TLS connection, completes the handshake and any client
+    /// certificate verification.
     pub async fn accept(&self, stream: TcpStream) -> io::Result<Arrival> {
         let Some((credentials, auth)) = &self.tls else {
             return Ok(Arrival::Taken(Stream::Plain(stream)));
@@ -89,7 +91,8 @@ impl Port {
     }
 }
 
-/// Judges by the first bytes, of which some may still be on their way.
+/// Returns whether `first` is consistent with the start of a TLS handshake. It may hold fewer than
+/// three bytes.
 fn is_tls(first: &[u8]) -> bool {
     let [record, major, minor] = HANDSHAKE;
     match first {

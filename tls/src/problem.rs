@@ -1,8 +1,8 @@
-//! What is wrong when two sides do not trust each other, for people.
+//! Human-readable descriptions of TLS handshake and certificate errors.
 
 #![expect(
     clippy::wildcard_enum_match_arm,
-    reason = "rustls may learn of more errors, and tells of them in its own words"
+    reason = "rustls may add error variants, which use its own descriptions"
 )]
 
 use std::io;
@@ -16,8 +16,8 @@ pub(crate) const WEAK_SIGNATURE: &str =
 const CA_AS_LEAF: &str = "is a CA certificate (CA:TRUE), which cannot identify a node or a client; \
                           `openssl req -x509` needs `-addext basicConstraints=critical,CA:FALSE`";
 
-/// Why a connection will fail again each time: the other side is not who is wanted, or does not take this one. `None` is
-/// any other error, such as a connection that broke.
+/// Describes a permanent TLS failure, such as a certificate that either side rejected. Returns
+/// `None` for any other error, such as a broken connection.
 pub fn refusal(error: &io::Error) -> Option<String> {
     let error = error.get_ref()?.downcast_ref::<Error>()?;
     Some(match error {
@@ -58,7 +58,7 @@ pub(crate) fn describe(error: &Error) -> String {
 
 fn describe_certificate(why: &CertificateError) -> String {
     match why {
-        // A bad signature comes from another CA with the same name.
+        // A bad signature means that the issuer is a different CA with the same name.
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
             "is not signed by a trusted CA".to_owned()
         }
@@ -99,7 +99,7 @@ fn describe_certificate(why: &CertificateError) -> String {
     }
 }
 
-/// The host names and IP addresses among the names of a name mismatch error.
+/// Extracts the host names and IP addresses from the names listed in a name mismatch error.
 pub(crate) fn hosts(presented: &[String]) -> Vec<&str> {
     let hosts = presented.iter().filter_map(|name| {
         name.strip_prefix("DnsName(").or_else(|| name.strip_prefix("IpAddress("))
@@ -119,7 +119,7 @@ fn words(name: &str) -> String {
     words
 }
 
-/// How long it is from one time to another, for people.
+/// Formats the time between `from` and `to` in days, or in minutes if it is less than a day.
 fn span(from: UnixTime, to: UnixTime) -> String {
     let seconds = to.as_secs().saturating_sub(from.as_secs());
     match seconds / 86_400 {

@@ -1,4 +1,4 @@
-//! A connection, plain or not.
+//! A TCP stream with or without TLS.
 
 use std::io::{self, IoSlice};
 #[cfg(unix)]
@@ -11,17 +11,17 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsStream;
 
-/// A connection that carries bytes as they are, or in TLS. What was written has left only after a flush.
+/// A plaintext or TLS connection. Written data is only guaranteed to be sent after a flush.
 #[derive(Debug)]
 pub enum Stream {
-    /// As they are.
+    /// A plaintext connection.
     Plain(TcpStream),
-    /// In TLS.
+    /// A TLS connection.
     Tls(Box<TlsStream<TcpStream>>),
 }
 
 impl Stream {
-    /// The socket below.
+    /// Returns the underlying TCP socket.
     pub fn socket(&self) -> &TcpStream {
         match self {
             Stream::Plain(stream) => stream,
@@ -29,7 +29,8 @@ impl Stream {
         }
     }
 
-    /// Has the runtime of the calling thread watch the socket from now on. After an error the former one goes on doing so.
+    /// Registers the socket with the calling thread's runtime. After an error, the socket stays
+    /// registered with its previous runtime.
     #[cfg(unix)]
     pub fn move_here(&mut self) -> io::Result<()> {
         let socket = match self {
@@ -40,7 +41,7 @@ impl Stream {
         Ok(())
     }
 
-    /// What the other side has shown of itself, and was checked.
+    /// Returns the remote side's verified certificate, if it presented one.
     pub fn certificate(&self) -> Option<&CertificateDer<'static>> {
         match self {
             Stream::Plain(_) => None,

@@ -1,7 +1,8 @@
-//! Verifies a local certificate with the verifier that the other side runs in a handshake.
+//! Verifies a local certificate with the verifier that the remote side runs in a handshake.
 //!
-//! The other side's trust store is not known. Peers are assumed to use the same CA file as this
-//! node. Clients may trust any CA, so for them only defects that no choice of CA cures are errors.
+//! The remote trust store is unknown. Peers are assumed to use the same CA file as this node.
+//! Clients may trust any CA, so only defects that are independent of the CA count as errors for
+//! them.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -19,17 +20,18 @@ use crate::provider;
 
 type Certificate = CertificateDer<'static>;
 
-/// What a certificate is used for, which decides how it is verified.
+/// The purpose of a certificate, which determines how it is verified.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Role {
-    /// A client presents it to nodes.
+    /// A client certificate, presented to nodes.
     Client,
-    /// A node presents it to clients, which may trust a CA that the node does not know.
+    /// A node's certificate for clients, which may trust a CA that the node does not know.
     Server {
-        /// The host that the node advertises. A mismatch is a warning: clients may use another name.
+        /// The host that the node advertises. A mismatch is a warning: clients may use another
+        /// name.
         host: Option<String>,
     },
-    /// A node presents it to its peers.
+    /// A node's certificate for its peers.
     Peer {
         /// The host at which peers reach the node, if it is known.
         host: Option<String>,
@@ -67,14 +69,15 @@ impl<'a> Chain<'a> {
         self.path
     }
 
-    /// Everything that the other side of a handshake would object to.
+    /// Returns the problems for which the remote side of a handshake would reject this chain.
     pub(crate) fn problems(&self, role: &Role, file: &Path, ca: Option<&Path>) -> Vec<Problem> {
         let problems = [self.trust_problem(role, ca), self.name_problem(role)];
         let problems = problems.into_iter().flatten();
         problems.map(|(severity, text)| Problem::new(severity, file, text)).collect()
     }
 
-    /// An intermediate certificate with this subject, preferably one that is currently valid.
+    /// Finds an intermediate certificate whose subject is `name`, preferring one that is currently
+    /// valid.
     fn issuer_named(&self, name: &[u8]) -> Option<&'a Certificate> {
         let candidates = self.all.iter().filter(|certificate| {
             let fields = Fields::of(certificate);
@@ -94,7 +97,7 @@ impl<'a> Chain<'a> {
                 if is_out_of_date(error) { Severity::OutOfDate } else { Severity::Invalid };
             Some((severity, format!("{subject} {}", describe(error))))
         };
-        // The verifier above checks for server usage, which a client certificate does not need.
+        // `verify` checks for server usage, which a client certificate does not need.
         let applies = |error: &Error| *role != Role::Client || !is_wrong_usage(error);
         if let Some(error) = defect(&self.path[..1]).filter(applies) {
             return failure("the certificate", &error);
@@ -104,7 +107,8 @@ impl<'a> Chain<'a> {
             let error = issuer.find_map(|issuer| defect(std::slice::from_ref(issuer)));
             return failure(CHAIN, &error.filter(is_out_of_date)?);
         }
-        // Clients may trust an issuer further up directly, so defects there prove nothing.
+        // Check only the leaf and its issuer. Clients may trust that issuer directly, so defects
+        // higher in the chain may not matter.
         let needed = &self.path[..self.path.len().min(2)];
         if let Some(error) = defect(needed) {
             return failure(CHAIN, &error);
@@ -200,12 +204,14 @@ fn verify(chain: &[Certificate], roots: &RootCertStore) -> Result<(), Error> {
     )
 }
 
-/// An error that does not depend on the trust store. The verifier looks for those first.
+/// Returns the chain's verification error if it does not depend on the trust store. The verifier
+/// reports such errors first.
 fn defect(chain: &[Certificate]) -> Option<Error> {
     verify(chain, &RootCertStore::empty()).err().filter(|error| !is_untrusted(error))
 }
 
-/// The verifier only looks at a signature once it has found a trusted issuer.
+/// Returns whether the certificate's signature algorithm is supported. The verifier checks this
+/// only after it has found a trusted issuer.
 fn has_supported_signature(certificate: &Certificate) -> bool {
     let algorithms = provider().signature_verification_algorithms.all;
     Fields::of(certificate).is_none_or(|fields| {
@@ -213,10 +219,11 @@ fn has_supported_signature(certificate: &Certificate) -> bool {
     })
 }
 
-/// The host names and IP addresses of a certificate, which rustls lists in a mismatch error.
+/// Returns a certificate's host names and IP addresses, by provoking a name mismatch error that
+/// lists them.
 fn host_names(certificate: &Certificate) -> Vec<String> {
     let parsed = ParsedCertificate::try_from(certificate);
-    let unmatched = ServerName::try_from("unmatched").expect("it is a valid name");
+    let unmatched = ServerName::try_from("unmatched").expect("the server name is valid");
     match parsed.and_then(|certificate| verify_server_name(&certificate, &unmatched)) {
         Ok(()) => vec![unmatched.to_str().into_owned()],
         Err(Error::InvalidCertificate(CertificateError::NotValidForNameContext {
@@ -227,7 +234,8 @@ fn host_names(certificate: &Certificate) -> Vec<String> {
     }
 }
 
-/// A CA with the issuer's name but another key yields a signature error.
+/// Returns whether `error` means that no trusted CA signed the certificate. A CA with the issuer's
+/// name but a different key causes a signature error.
 fn is_untrusted(error: &Error) -> bool {
     matches!(
         error,

@@ -1,6 +1,7 @@
-//! Who lets whom in, over real connections, and what the other side is told.
+//! Tests of TLS handshakes over real connections: authentication, error messages and certificate
+//! reloads.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
+#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::fs;
 use std::io;
@@ -17,7 +18,7 @@ use tls::{
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-/// An authority, and a directory for what it signs.
+/// A test CA, and a directory for the certificates that it issues.
 struct Authority {
     dir: TempDir,
     issuer: Issuer<'static, KeyPair>,
@@ -41,7 +42,8 @@ impl Authority {
         let mut params = CertificateParams::new(vec![host.to_owned()]).unwrap();
         change(&mut params);
         let cert = params.signed_by(&key, &self.issuer).unwrap();
-        // The next one has two files more: no certificate takes the place of another.
+        // Name the files after the directory's entry count, so that no certificate overwrites
+        // another.
         let number = fs::read_dir(self.dir.path()).unwrap().count();
         let path = |end: &str| self.dir.path().join(format!("{number}.{end}"));
         let files = IdentityFiles { cert: path("crt"), key: path("key") };
@@ -51,7 +53,8 @@ impl Authority {
     }
 }
 
-/// What a call comes to: the word `hello` there and back, or why not.
+/// Connects to `port` and exchanges the word `hello`. Returns the server's stream, or the reason
+/// for the failure.
 async fn call(port: &Port, connector: Option<&Connector>) -> Result<Stream, String> {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -110,7 +113,7 @@ async fn two_that_trust_one_authority_know_each_other() {
     let shown = stream.certificate().unwrap();
     assert!(is_for(shown, "somebody") && !is_for(shown, "localhost"));
     let nobody = call(&port, Some(&connector(&ours.ca(), None))).await.unwrap();
-    assert!(nobody.certificate().is_none(), "who that is can be asked later");
+    assert!(nobody.certificate().is_none(), "the client may authenticate later");
 }
 
 #[tokio::test]
@@ -142,7 +145,7 @@ async fn each_reason_not_to_trust_is_told_in_words() {
     }
 }
 
-/// Most authorities sign for servers alone, and a node is a client of the others.
+/// Most CAs issue only server certificates, but a node also connects to its peers as a client.
 #[tokio::test]
 async fn certificate_for_servers_is_enough_for_a_peer_and_not_for_a_client() {
     let ours = Authority::new();
@@ -194,24 +197,24 @@ fn wrong_file_is_named_with_what_is_wrong() {
         let error = Port::new(&identity, &Callers::Anyone, false).unwrap_err().to_string();
         assert!(error.contains(says), "{error}");
     }
-    // As some editors save it.
+    // Some editors save files with a byte-order mark.
     let marked = [b"\xef\xbb\xbf".as_slice(), &fs::read(&one.cert).unwrap()].concat();
     fs::write(&one.cert, marked).unwrap();
     Port::new(&one, &Callers::Anyone, false).unwrap();
 }
 
-/// Certificates that are renewed every few weeks must not cost a restart.
+/// Certificates may be renewed every few weeks, so a renewal must not require a restart.
 #[tokio::test]
 async fn replaced_certificate_is_shown_to_those_who_come_after() {
     let (ours, next) = (Authority::new(), Authority::new());
     let (old, new) = (ours.sign("localhost", |_| {}), next.sign("localhost", |_| {}));
     let port = port(&old, &Callers::Anyone);
     call(&port, Some(&connector(&ours.ca(), None))).await.unwrap();
-    fs::write(&old.key, "half a key").unwrap();
+    fs::write(&old.key, "truncated key").unwrap();
     tokio::time::pause();
     tokio::time::advance(std::time::Duration::from_secs(2)).await;
     tokio::time::resume();
-    call(&port, Some(&connector(&ours.ca(), None))).await.expect("the old ones stay in use");
+    call(&port, Some(&connector(&ours.ca(), None))).await.expect("the old files stay in use");
     fs::copy(&new.cert, &old.cert).unwrap();
     fs::copy(&new.key, &old.key).unwrap();
     tokio::time::pause();
@@ -220,7 +223,7 @@ async fn replaced_certificate_is_shown_to_those_who_come_after() {
     call(&port, Some(&connector(&next.ca(), None))).await.unwrap();
 }
 
-/// A certificate that had ended was taken for the new one, and from then on nobody got in.
+/// Regression: a reload accepted an expired certificate, after which no client could connect.
 #[tokio::test]
 async fn certificate_that_holds_is_not_given_up_for_one_that_does_not() {
     let ours = Authority::new();
@@ -239,7 +242,8 @@ async fn certificate_that_holds_is_not_given_up_for_one_that_does_not() {
     }
 }
 
-/// Only the first certificate of the new file was looked at, and the one that had signed it had ended.
+/// Regression: a reload checked only the leaf certificate, and accepted a chain with an expired
+/// intermediate.
 #[tokio::test]
 async fn certificate_that_holds_is_not_given_up_for_a_chain_that_does_not() {
     let ours = Authority::new();
@@ -261,7 +265,8 @@ async fn certificate_that_holds_is_not_given_up_for_a_chain_that_does_not() {
     call(&port, Some(&caller)).await.unwrap();
 }
 
-/// What a plain `openssl x509 -req` makes was refused with `Other(OtherError(UnsupportedCertVersion))`.
+/// Regression: the output of a plain `openssl x509 -req` was rejected with the cryptic error
+/// `Other(OtherError(UnsupportedCertVersion))`.
 #[test]
 fn certificate_of_version_1_is_refused_with_a_remedy() {
     const VERSION_1: &str = "\
@@ -281,7 +286,7 @@ tVowAiAQ1TkhPohejgE954hhBBZSeJFBSL2khSJCiVI7F1InfQ==
     assert!(error.contains("-extfile"), "{error}");
 }
 
-/// A renewal that every client or peer rejects replaced a certificate that worked.
+/// Regression: a reload replaced a working certificate with one that every client or peer rejects.
 #[tokio::test(start_paused = true)]
 async fn reload_rejects_new_errors_unless_they_are_allowed() {
     let (ours, theirs) = (Authority::new(), Authority::new());

@@ -1,18 +1,18 @@
-//! How long to wait before the next attempt: doubling, with jitter from a seeded generator.
+//! Exponential backoff with jitter from a seeded random number generator.
 
 use super::Micros;
 
-/// The shortest wait before another attempt, in microseconds.
+/// The backoff after the first failure, before jitter, in microseconds.
 const WAIT_US_MIN: u64 = 10_000;
-/// The longest wait before a node that could not be reached is tried again, in microseconds.
+/// The maximum backoff before reconnecting to an unreachable node, in microseconds.
 pub(super) const RECONNECT_US_MAX: u64 = 500_000;
-/// The longest wait before the nodes are asked again who leads, in microseconds. Well below an
-/// election timeout, so that a new leader does not wait for its clients.
+/// The maximum backoff between attempts to find the leader, in microseconds. It is well below the
+/// election timeout, so that clients find a new leader promptly.
 pub(super) const LEADER_SEARCH_US_MAX: u64 = 80_000;
-/// Doublings after which the longest wait is reached for certain.
+/// The number of doublings after which every backoff has reached its maximum.
 const DOUBLINGS_MAX: u32 = 8;
 
-/// `SplitMix64`: small, seeded, good enough for jitter.
+/// A seeded `SplitMix64` random number generator, which is good enough for jitter.
 #[derive(Clone, Debug)]
 pub(super) struct Jitter {
     state: u64,
@@ -35,10 +35,10 @@ impl Jitter {
         u128::from(self.next()) << 64 | u128::from(self.next())
     }
 
-    /// When to try again after `failures` failures in a row: between half of the wait and all of
-    /// it.
+    /// Returns the time of the next attempt after `failures` consecutive failures. The delay is 50%
+    /// to 100% of the exponential backoff.
     ///
-    /// Requires: `wait_us_max` is at least two microseconds.
+    /// Requires: `wait_us_max` is at least 2.
     pub(super) fn retry_at(&mut self, now: Micros, failures: u32, wait_us_max: u64) -> Micros {
         let doublings = failures.saturating_sub(1).min(DOUBLINGS_MAX);
         let wait = (WAIT_US_MIN << doublings).min(wait_us_max);

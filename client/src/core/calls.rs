@@ -1,4 +1,4 @@
-//! The life of a call: submitted, sent, perhaps sent again, ended once.
+//! The lifecycle of a call: it is submitted, sent, possibly retried, and completed exactly once.
 
 use bytes::Bytes;
 use protocol::{
@@ -81,9 +81,9 @@ impl Core {
         ticket
     }
 
-    /// Puts a call where it waits to be sent.
+    /// Adds a call to the send queue for the leader or for its pinned endpoint.
     fn wait(&mut self, ticket: Ticket) {
-        let pending = self.pending.get(&ticket).expect("only pending calls wait");
+        let pending = self.pending.get(&ticket).expect("only pending calls are queued");
         if pending.endpoint.is_some() {
             self.pinned.insert(ticket);
         } else {
@@ -98,22 +98,22 @@ impl Core {
         self.pinned.remove(&ticket);
     }
 
-    /// A call that cannot even be started.
+    /// Fails a call with `error` without queueing it, and returns its ticket.
     fn reject(&mut self, error: Error) -> Ticket {
         let ticket = Ticket(self.name());
         self.outputs.push_back(Output::Done { ticket, result: Err(error) });
         ticket
     }
 
-    /// Sends a waiting call on a connection that is ready and has room, unless its session holds it
-    /// back or the node would not take it.
+    /// Sends a queued call on a connection that is ready and has capacity. The call is not sent if
+    /// its session holds it back, and fails if the node's version or limits do not allow it.
     pub(super) fn send_call(&mut self, now: Micros, conn: ConnId, ticket: Ticket) {
         self.stop_waiting(ticket);
         if let Err(NotNow) = self.fill_in_origin(ticket) {
             return;
         }
         let id = self.name();
-        let link = self.conns.get_mut(&conn).expect("the caller looked it up");
+        let link = self.conns.get_mut(&conn).expect("the caller checked that the entry exists");
         let pending = self.pending.get_mut(&ticket).expect("a waiting call is pending");
         if let Err(refusal) = link.check(&pending.request) {
             let error = pending.judge(refusal);
@@ -133,7 +133,8 @@ impl Core {
         self.dirty.insert(conn);
     }
 
-    /// Gives a call of a session its sequence, if it has none yet, and says what is unanswered now.
+    /// Fills in the origin of a call in a session: its sequence number, assigned on the first
+    /// attempt, and the session's lowest unanswered sequence number.
     fn fill_in_origin(&mut self, ticket: Ticket) -> Result<(), NotNow> {
         let pending = self.pending.get_mut(&ticket).expect("a waiting call is pending");
         let Some((key, sequence)) = pending.session else {
@@ -143,7 +144,7 @@ impl Core {
             Some(sequence) if !mutant::is(Mutant::RepeatedUnderNewSequence) => sequence,
             _ => self.take_sequence(ticket, key)?,
         };
-        let session = self.sessions.get(&key).expect("its calls end with it");
+        let session = self.sessions.get(&key).expect("a session outlives its pending calls");
         let pending = self.pending.get_mut(&ticket).expect("a waiting call is pending");
         pending.session = Some((key, Some(sequence)));
         if let Some(origin) = pending.request.origin_mut() {
@@ -152,7 +153,8 @@ impl Core {
         Ok(())
     }
 
-    /// A sequence for a call; or the call is held back until its session has one, or is ended.
+    /// Assigns the session's next sequence number to a call. If none is available, holds the call
+    /// back or fails it.
     fn take_sequence(&mut self, ticket: Ticket, key: SessionKey) -> Result<u64, NotNow> {
         let Some(session) = self.sessions.get_mut(&key) else {
             self.finish_closed(ticket);
@@ -165,7 +167,7 @@ impl Core {
             Phase::Opening | Phase::Open => {
                 session.held_back.insert((share, ticket));
                 let is_release = matches!(pending.request, Request::LockRelease { .. });
-                // A lock must not stay held because nobody could be told that it is free.
+                // Never reject a release: its lock would stay held.
                 if !is_release && self.is_behind_acquire(key) {
                     self.refuse_behind_acquire(ticket);
                 }
@@ -181,15 +183,16 @@ impl Core {
         self.finish(ticket, Err(Error::SessionLost { certainty, reason }));
     }
 
-    /// Whether the window of a session waits for an acquire that waits for its lock.
+    /// Returns whether the session's oldest unanswered request is a blocking acquire, which keeps
+    /// the session's window from advancing.
     fn is_behind_acquire(&self, key: SessionKey) -> bool {
         let oldest = self.sessions.get(&key).and_then(Session::oldest_unanswered);
         let pending = oldest.and_then(|oldest| self.pending.get(&oldest));
         pending.is_some_and(|pending| pending.class() == Class::Acquire)
     }
 
-    /// A full window moves on when its oldest request is answered. If that is an acquire, it may
-    /// take for ever: better say so than wait for it.
+    /// Fails a call whose session window is full behind a blocking acquire. The window advances
+    /// only when its oldest request completes, and an acquire can wait indefinitely.
     fn refuse_behind_acquire(&mut self, ticket: Ticket) {
         let message = "this session cannot send more requests until its waiting lock acquisition \
                        completes; use a dedicated session to wait for locks";
@@ -197,9 +200,10 @@ impl Core {
         self.finish(ticket, Err(Error::Refused(refusal)));
     }
 
-    /// Lets as many calls of a session go on as it has room for.
+    /// Requeues as many of a session's held-back calls as fit in its window.
     pub(super) fn release_held_back(&mut self, key: SessionKey) {
-        // Behind an acquire there is no room for long: they go on to be refused.
+        // Behind a blocking acquire the window may not advance for a long time. Requeue all
+        // held-back calls, so that those that do not fit are rejected.
         let is_behind_acquire = self.is_behind_acquire(key);
         let Some(session) = self.sessions.get_mut(&key) else {
             return;
@@ -216,8 +220,8 @@ impl Core {
         }
     }
 
-    /// The connection that carried a call is gone, or the answer says that it may have been done.
-    /// Answers what to tell the caller if the call is not one to be sent again.
+    /// Handles an attempt with an unknown outcome, for example after a lost connection. Retries the
+    /// call if it is idempotent and not pinned to an endpoint; otherwise fails it with `error`.
     pub(super) fn retry_or(&mut self, ticket: Ticket, error: impl FnOnce() -> Error) {
         let Some(pending) = self.pending.get_mut(&ticket) else {
             return;
@@ -233,7 +237,8 @@ impl Core {
         self.finish(ticket, Err(error));
     }
 
-    /// The call was not done: it is sent again whatever it is.
+    /// Requeues a call whose last attempt is known not to have been applied. This is safe for any
+    /// request.
     pub(super) fn send_again(&mut self, ticket: Ticket) {
         if let Some(pending) = self.pending.get_mut(&ticket) {
             pending.sent_on = None;
@@ -241,7 +246,7 @@ impl Core {
         }
     }
 
-    /// Ends the calls whose deadline has come.
+    /// Fails the calls whose deadline has passed.
     pub(super) fn expire_calls(&mut self, now: Micros) {
         while let Some((deadline, ticket)) = self.deadlines.first().copied()
             && deadline <= now
@@ -250,7 +255,8 @@ impl Core {
             let Some(pending) = self.pending.get(&ticket) else { continue };
             let is_connected = self.conns.values().any(|conn| conn.phase == ConnPhase::Ready);
             let error = match &self.login_rejection {
-                // The other nodes were unreachable. A timeout would hide the cause.
+                // A node rejected the credentials and the other nodes were unreachable. Report the
+                // rejection, because a timeout would hide the cause.
                 Some(rejection) if !is_connected && pending.endpoint.is_none() => {
                     pending.judge(rejection.clone())
                 }
@@ -267,7 +273,7 @@ impl Core {
         }
     }
 
-    /// Ends a call, and tells whom it served.
+    /// Completes a call and handles its result according to the call's role.
     pub(super) fn finish(&mut self, ticket: Ticket, result: Result<Response, Error>) {
         let Some(pending) = self.remove(ticket) else {
             return;
@@ -299,16 +305,17 @@ impl Core {
         Some(pending)
     }
 
-    /// Takes the caller from a lock request that may have been done, and lets it go on: an acquire
-    /// until it is withdrawn or undone, a release until it is done. Answers false for every other
-    /// call.
+    /// Detaches a lock request from its caller and keeps it running in the background: an acquire
+    /// that may have been applied until it is withdrawn or undone, and a release in a session until
+    /// it succeeds. Returns `false` for any other call.
     fn make_orphan(&mut self, ticket: Ticket) -> bool {
         let Some(pending) = self.pending.get_mut(&ticket) else {
             return false;
         };
         let may_be_held = pending.sent_on.is_some() || pending.maybe_done;
         let is_release = matches!(pending.request, Request::LockRelease { .. });
-        // A lock that is revoked, in nobody's name, must not be freed when nobody waits for that any more.
+        // A release without a session is a forced revocation. It must not take effect after its
+        // caller has stopped waiting.
         let must_end = is_release && pending.session.is_some()
             || pending.request.acquire().is_some() && may_be_held;
         if must_end && pending.role == Role::Caller {
@@ -320,9 +327,11 @@ impl Core {
         must_end
     }
 
-    /// Lets an acquire that nobody waits for leave its queue: it is sent again, to wait no longer.
+    /// Removes an abandoned acquire from the lock's wait queue by resending it with
+    /// `Wait::NO_LONGER`.
     fn withdraw(&mut self, ticket: Ticket) {
-        let pending = self.pending.get_mut(&ticket).expect("the caller looked it up");
+        let pending =
+            self.pending.get_mut(&ticket).expect("the caller checked that the entry exists");
         let Some(wait) = pending.request.wait_mut() else { return };
         if *wait == Wait::Try {
             return;
@@ -337,7 +346,7 @@ impl Core {
         self.wait(ticket);
     }
 
-    /// A call that served nobody has ended. A lock that it acquired is given back.
+    /// Handles the result of an orphaned call: releases the lock if the call acquired one.
     fn bury(&mut self, orphan: &Pending, result: &Result<Response, Error>) {
         if let (Some((name, _)), Ok(Response::LockGranted { token })) =
             (orphan.request.acquire(), result)
@@ -361,11 +370,11 @@ impl Core {
     }
 }
 
-/// The call is held back by its session, or was ended.
+/// The call cannot be sent: its session holds it back, or it has just been failed.
 struct NotNow;
 
 impl Pending {
-    /// Among what it is sent.
+    /// Returns the call's priority class.
     fn class(&self) -> Class {
         if let Some((_, wait)) = self.request.acquire() {
             match (wait, self.role) {
@@ -382,7 +391,7 @@ impl Pending {
         }
     }
 
-    /// Of its session's window.
+    /// Returns how much of its session's window the call may use.
     fn share(&self) -> Share {
         let gives_back = if let Request::Transaction { operations, .. } = &self.request {
             !operations.iter().any(Operation::stores)
@@ -392,7 +401,8 @@ impl Pending {
         if gives_back { Share::Whole } else { Share::Unreserved }
     }
 
-    /// A wait goes on where it was when the acquire is sent again.
+    /// Updates a timed acquire's wait to the time remaining, so that a retry does not restart the
+    /// wait.
     fn count_wait(&mut self, now: Micros) {
         if let Some(Wait::Millis(millis)) = self.request.wait_mut() {
             let until = now.plus(millis.saturating_mul(1000));
@@ -401,7 +411,8 @@ impl Pending {
         }
     }
 
-    /// Whether it may have changed something when nobody has said so. That says nothing about repeating it.
+    /// Returns whether the request can change state, so that a lost response leaves its outcome
+    /// unknown. This is independent of whether the request is safe to retry.
     pub(super) fn changes_state(&self) -> bool {
         match &self.request {
             Request::Ping
@@ -437,14 +448,14 @@ impl Pending {
         }
     }
 
-    /// What is certain of a call that is given up now.
+    /// Returns the certainty to report if the call fails now, without a response.
     pub(super) fn certainty_if_given_up(&self) -> Certainty {
         let may_be_done = self.changes_state() && (self.maybe_done || self.sent_on.is_some());
         if may_be_done { Certainty::Unknown } else { Certainty::NotDone }
     }
 
-    /// A final refusal as the caller is to see it. What an earlier attempt may have done, a later
-    /// refusal does not undo, unless the refusal was itself found in the log.
+    /// Converts a final rejection into the caller's error. If an earlier attempt may have been
+    /// applied, the outcome stays unknown, unless the rejection comes from the replicated log.
     pub(super) fn judge(&self, refusal: Refusal) -> Error {
         let out_of_the_log = matches!(
             refusal.code,

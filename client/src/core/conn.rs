@@ -1,4 +1,4 @@
-//! One connection as the core sees it: its phase, what was sent, when it was last heard.
+//! The core's state for one connection: its phase, in-flight requests and liveness timers.
 
 use std::collections::BTreeMap;
 
@@ -7,50 +7,53 @@ use protocol::{Error as Refusal, ErrorCode, IfNotLeader, Limits, PROTOCOL_VERSIO
 
 use super::{Micros, Ticket};
 
-/// How long the name of a node may take to be resolved, in microseconds: a resolver asks several
-/// servers, each for some seconds.
+/// The DNS resolution timeout, in microseconds. A resolver may query several servers, for a few
+/// seconds each.
 const RESOLVING_US_MAX: u64 = 30_000_000;
-/// After so long without a welcome other nodes are tried as well.
+/// How long the client waits for a handshake before it also tries other nodes, in microseconds.
 pub(super) const LATE_US: u64 = 1_000_000;
-/// The same for a node that has not answered before, and while another one is there to be asked: sessions are not to end by
-/// the wait.
+/// Replaces `LATE_US` if the node has failed before or another node is connected. The shorter wait
+/// keeps sessions from expiring.
 pub(super) const LATE_BESIDE_US: u64 = 200_000;
-/// After how long a silence, with requests waiting, the node is asked for a sign of life.
+/// How long a node may be silent with requests in flight before the client pings it, in
+/// microseconds.
 const PING_AFTER_US: u64 = 400_000;
 /// While a connection carries only watches, each ping doubles the ping interval up to this
 /// limit. It bounds both the time to notice a silent node and the ping rate of an idle client.
 const WATCH_PING_AFTER_US_MAX: u64 = 1_500_000;
-/// How long the node may take for a sign of life, besides what the line needs.
+/// The minimum ping timeout, excluding the estimated transfer time of in-flight requests, in
+/// microseconds.
 const PONG_US_MAX: u64 = 600_000;
-/// After how long a silence, with an answer due, other nodes are asked whether they lead: with the default election timeout
-/// none does earlier.
+/// How long a node may be silent with a response due before the client probes the other nodes for a
+/// new leader, in microseconds. With the default election timeout, no new leader is elected sooner.
 const LOOK_AROUND_AFTER_US: u64 = 250_000;
-/// They are asked again whenever the silence has grown by this part.
+/// Leader probes are repeated whenever the silence has grown by one part in this many.
 const LOOK_AROUND_PARTS: u64 = 10;
-/// After how long without use a connection to a node that does not lead is closed.
+/// The idle timeout of a connection to a follower, in microseconds.
 const IDLE_US_MAX: u64 = 10_000_000;
 
-/// How long a node relays what is for the leader until it is asked again who that is.
+/// How long the client lets a follower forward its requests before it asks for the leader again, in
+/// microseconds.
 const RELAYING_US: u64 = 5_000_000;
-/// From this protocol version on nodes do so.
+/// The first protocol version in which followers forward requests to the leader.
 const RELAYING_VERSION: u16 = 3;
 
-/// How many of the requests and bytes that the server takes from a connection other calls leave to
-/// keep-alives and pings: behind acquires that wait for their locks they would wait as long, the
-/// connection would be given up, and the sessions with it.
+/// The part of the server's per-connection limits (requests here, bytes below) that is reserved for
+/// keep-alives and pings. Without the reserve they could queue behind blocking acquires, and the
+/// connection and its sessions would time out.
 const RESERVED_REQUESTS: usize = 8;
 const RESERVED_BYTES: usize = 64 << 10;
 
-/// What may lie unseen in the buffers between the client and the node, in bytes. A sign of life
-/// comes behind it.
+/// The assumed maximum of data in network buffers between the client and a node, in bytes. A ping
+/// queues behind this data.
 const BUFFERED_BYTES_MAX: u64 = 256 << 10;
 
-/// What a node's line is taken for, as earlier connections have shown it.
+/// The estimated latency and bandwidth of the link to a node, based on earlier connections.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Line {
-    /// How long a connection may take to be made, and then to shake hands, in microseconds.
+    /// The timeout for connecting, and again for the handshake, in microseconds.
     greeting_us_max: u64,
-    /// How fast it is at least.
+    /// A conservative estimate of the link's bandwidth.
     bytes_per_second: u64,
 }
 
@@ -67,15 +70,15 @@ impl Line {
         }
     }
 
-    /// A greeting took so long.
+    /// Adjusts the handshake timeout after a handshake that took `took_us`.
     fn greeted(&mut self, took_us: u64) {
         let twice = took_us.saturating_mul(2);
         self.greeting_us_max = twice.clamp(Line::GREETING_US_MIN, Line::GREETING_US_MAX);
     }
 
-    /// A request of so many bytes was answered after so long.
+    /// Updates the bandwidth estimate after a request of `bytes` bytes completed in `took_us`.
     fn answered(&mut self, bytes: u64, took_us: u64) {
-        // Small ones say nothing of the line's width.
+        // Small requests do not measure bandwidth.
         if bytes >= BUFFERED_BYTES_MAX / 4 {
             let rate = bytes.saturating_mul(1_000_000) / took_us.max(1) / 2;
             self.bytes_per_second =
@@ -83,7 +86,8 @@ impl Line {
         }
     }
 
-    /// A connection was given up in silence: the next one gets more time for the same.
+    /// Relaxes the estimate after a connection timed out in `phase`, so that the next connection
+    /// gets more time in that phase.
     fn gave_up(&mut self, phase: Phase) {
         if phase == Phase::Ready {
             let rate = self.bytes_per_second / 2;
@@ -94,27 +98,27 @@ impl Line {
         }
     }
 
-    /// How long what was sent may be on its way, in microseconds.
+    /// Returns how long `bytes` of sent data may take to reach the node, in microseconds.
     fn transit_us(self, bytes: usize) -> u64 {
         (bytes as u64).min(BUFFERED_BYTES_MAX) * 1_000_000 / self.bytes_per_second
     }
 }
 
-/// Where a connection is in its life. It only moves down this list.
+/// The lifecycle phase of a connection. A connection never goes back from `Greeting` or `Ready`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Phase {
-    /// The node's name is being resolved.
+    /// DNS resolution is in progress.
     Resolving,
-    /// The connection is being made.
+    /// The connection is being established.
     Connecting,
-    /// Our hello was sent.
+    /// The client has sent its hello and awaits the welcome.
     Greeting,
-    /// Requests may be sent.
+    /// The handshake is complete, and requests may be sent.
     Ready,
 }
 
 impl Phase {
-    /// What is missing while the node takes long.
+    /// Describes a stall in this phase, for error messages.
     pub(super) fn awaited(self) -> &'static str {
         match self {
             Phase::Resolving => "DNS resolution has not completed",
@@ -124,7 +128,7 @@ impl Phase {
     }
 }
 
-/// A request on its way.
+/// A request in flight.
 #[derive(Clone, Copy, Debug)]
 struct Sent {
     what: SentWhat,
@@ -135,13 +139,13 @@ struct Sent {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum SentWhat {
     Request(Ticket, Class),
-    /// Sent again since: an error says nothing of it.
+    /// An attempt that has since been resent. An error response to it is ignored.
     Superseded(Ticket, Class),
     Ping,
 }
 
 impl SentWhat {
-    /// Of a request.
+    /// Returns the request's priority class, or `None` for a ping.
     fn class(self) -> Option<Class> {
         match self {
             SentWhat::Request(_, class) | SentWhat::Superseded(_, class) => Some(class),
@@ -149,22 +153,22 @@ impl SentWhat {
         }
     }
 
-    /// Whether its answer may take for ever.
+    /// Returns whether the response may be delayed indefinitely.
     fn may_wait(self) -> bool {
         matches!(self.class(), Some(Class::Acquire | Class::Watch))
     }
 }
 
-/// What wants to be sent, in the order in which it is.
+/// The priority class of a request. Classes are sent in declaration order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Class {
-    /// What keeps sessions alive, or gives back what others wait for.
+    /// Keep-alives, and requests that release what other clients may be waiting for.
     Urgent,
-    /// Everything else that is answered soon.
+    /// All other requests that complete promptly.
     Ordinary,
-    /// An acquire, which may wait for ever.
+    /// A blocking lock acquisition, which may wait indefinitely.
     Acquire,
-    /// A watch, which may wait for long.
+    /// A long-polling watch.
     Watch,
 }
 
@@ -173,14 +177,16 @@ impl Class {
         [Class::Urgent, Class::Ordinary, Class::Acquire, Class::Watch];
 }
 
-/// Invariants: `sent_bytes` is the sum over `sent`, `waiting` the number of those in it whose answer may take for ever, `watches`
-/// that of the watches among them.
+/// The state of one connection.
+///
+/// Invariants: `sent_bytes` is the total size of the requests in `sent`, `waiting` is the number of
+/// blocking acquires and watches in `sent`, and `watches` is the number of watches in `sent`.
 #[derive(Clone, Debug)]
 pub(super) struct Conn {
     pub(super) endpoint: usize,
     pub(super) phase: Phase,
     pub(super) node: u64,
-    /// The protocol version that is spoken on it.
+    /// The negotiated protocol version.
     pub(super) version: u16,
     pub(super) limits: Limits,
     pub(super) out: BytesMut,
@@ -189,27 +195,27 @@ pub(super) struct Conn {
     waiting: usize,
     watches: usize,
     line: Line,
-    /// When the node takes long to greet us.
+    /// When the connection counts as slow if its handshake has not completed.
     late_at: Micros,
     phase_began_at: Micros,
-    /// Whether others are tried meanwhile.
+    /// Whether the handshake is slow, so that other nodes are tried in parallel.
     is_late: bool,
-    /// When the phase began, or when there was a sign of life last, or something was sent while
-    /// nothing waited.
+    /// The start of the current silence: the latest of the phase change, the node's last activity,
+    /// and a send on an idle connection.
     quiet_since: Micros,
-    /// The same, but what may wait for ever counts as nothing.
+    /// Like `quiet_since`, but a connection with only blocking acquires and watches counts as idle.
     owes_since: Micros,
-    /// When other nodes were last asked whether they lead.
+    /// When the other nodes were last probed for a new leader.
     looked_around_at: Micros,
-    /// Since when a sign of life is overdue.
+    /// When the current ping timeout started, if it is running.
     pinged_at: Option<Micros>,
-    /// Whether a ping has no answer yet: it may be behind what was sent before it.
+    /// Whether a ping is unanswered. It may be queued behind earlier requests.
     has_ping: bool,
     /// The ping interval while only watches are unanswered. Every request resets it.
     watch_ping_after_us: u64,
     /// How long the handshake took.
     greeting_us: u64,
-    /// The node relays what is for the leader until then.
+    /// Until this time, requests on this connection ask the node to forward them to the leader.
     relays_until: Micros,
 }
 
@@ -241,7 +247,8 @@ impl Conn {
         }
     }
 
-    /// Lets the node relay what is for the leader from now on. Answers false if it does not do that, or does so already.
+    /// Starts asking the node to forward requests to the leader. Returns `false` if the node does
+    /// not support forwarding or is already forwarding.
     pub(super) fn begin_relaying(&mut self, now: Micros) -> bool {
         let begins = self.version >= RELAYING_VERSION && now >= self.relays_until;
         if begins {
@@ -250,12 +257,12 @@ impl Conn {
         begins
     }
 
-    /// What the node is to do with a request for the leader if it is not that.
+    /// Returns whether the node should forward or reject a request if it is not the leader.
     pub(super) fn if_not_leader(&self, now: Micros) -> IfNotLeader {
         if now < self.relays_until { IfNotLeader::Relay } else { IfNotLeader::Refuse }
     }
 
-    /// The next phase begins.
+    /// Moves the connection to `phase` and restarts its timers.
     pub(super) fn enter(&mut self, phase: Phase, now: Micros) {
         if phase == Phase::Ready {
             self.greeting_us = now.since(self.phase_began_at);
@@ -266,17 +273,18 @@ impl Conn {
         self.quiet_since = now;
     }
 
-    /// Whether nothing waits for an answer.
+    /// Returns whether no request is in flight.
     pub(super) fn is_idle(&self) -> bool {
         self.sent.is_empty()
     }
 
-    /// What the requests without an answer were.
+    /// Consumes the connection and returns its unanswered requests.
     pub(super) fn into_sent(self) -> impl Iterator<Item = SentWhat> {
         self.sent.into_values().map(|sent| sent.what)
     }
 
-    /// What the line is taken for from here on; if the node was given up in silence, that counts.
+    /// Returns the link estimate for the next connection to this node, relaxed if this connection
+    /// timed out.
     pub(super) fn line(&self, end: End) -> Line {
         let mut line = self.line;
         if end == End::Silence {
@@ -285,14 +293,15 @@ impl Conn {
         line
     }
 
-    /// Whether the server's limits leave room for another request of this class.
+    /// Returns whether the server's in-flight limits allow another request of `class`.
     pub(super) fn has_room(&self, class: Class) -> bool {
         let requests_max = self.limits.inflight_requests_max as usize;
         let bytes_max = self.limits.inflight_bytes_max as usize;
         let (requests, bytes) = match class {
-            // The last place is for a ping.
+            // Reserve the last request slot for a ping.
             Class::Urgent => (1, 0),
-            // What waits would fill the window, and nothing that ends the waiting could be sent.
+            // Limit blocking requests to half of the window. If they filled it, the requests that
+            // unblock them could not be sent.
             Class::Acquire | Class::Watch if self.waiting >= requests_max / 2 => return false,
             Class::Ordinary | Class::Acquire | Class::Watch => (RESERVED_REQUESTS, RESERVED_BYTES),
         };
@@ -300,7 +309,7 @@ impl Conn {
             || self.sent.len() + requests < requests_max && self.sent_bytes + bytes < bytes_max
     }
 
-    /// Whether the node takes a request: it speaks a version that has it, and its limits allow it.
+    /// Checks that the node's protocol version and limits allow `request`.
     pub(super) fn check(&self, request: &Request) -> Result<(), Refusal> {
         let (speaks, since) = (self.version, request.since());
         if speaks < since {
@@ -314,7 +323,7 @@ impl Conn {
         request.validate(&self.limits)
     }
 
-    /// The request `id` was appended to `out`.
+    /// Records that the request `id` was appended to `out`.
     pub(super) fn note_sent(&mut self, now: Micros, id: u64, what: SentWhat, bytes: usize) {
         if self.sent.is_empty() {
             self.quiet_since = now;
@@ -334,7 +343,7 @@ impl Conn {
         self.sent_bytes += bytes;
     }
 
-    /// The other side lives: something arrived, or what waited to be sent moves on.
+    /// Records activity by the node: data arrived, or a blocked write made progress.
     pub(super) fn heard(&mut self, now: Micros) {
         self.quiet_since = now;
         self.owes_since = now;
@@ -345,7 +354,8 @@ impl Conn {
         self.sent.len() > self.waiting
     }
 
-    /// From when on the node has been silent for so long that another one may lead.
+    /// Returns the time at which the node will have been silent long enough for another node to
+    /// have become the leader.
     pub(super) fn suspected_at(&self) -> Micros {
         if self.owes_answer() {
             self.owes_since.plus(LOOK_AROUND_AFTER_US.max(self.greeting_us.saturating_mul(2)))
@@ -354,7 +364,7 @@ impl Conn {
         }
     }
 
-    /// When other nodes are to be asked whether they lead.
+    /// Returns when to next probe the other nodes for a new leader.
     pub(super) fn look_around_at(&self) -> Micros {
         let silent_us = self.looked_around_at.since(self.owes_since);
         self.suspected_at().max(self.looked_around_at.plus(silent_us / LOOK_AROUND_PARTS))
@@ -364,13 +374,13 @@ impl Conn {
         self.looked_around_at = now;
     }
 
-    /// Everything that waits for a reply: none will come.
+    /// Removes and returns all in-flight requests, when no more responses will arrive.
     pub(super) fn take_unanswered(&mut self, now: Micros) -> Vec<SentWhat> {
         let ids: Vec<u64> = self.sent.keys().copied().collect();
         ids.into_iter().filter_map(|id| self.take_sent(now, id)).collect()
     }
 
-    /// The reply to the request `id` arrived; answers what it was.
+    /// Removes and returns the in-flight request `id` when its response arrives.
     pub(super) fn take_sent(&mut self, now: Micros, id: u64) -> Option<SentWhat> {
         let sent = self.sent.remove(&id)?;
         self.sent_bytes -= sent.bytes;
@@ -381,7 +391,7 @@ impl Conn {
         Some(sent.what)
     }
 
-    /// The request `id` is sent again.
+    /// Marks the in-flight request `id` as superseded by a resend.
     pub(super) fn supersede(&mut self, id: u64) {
         if let Some(sent) = self.sent.get_mut(&id)
             && let SentWhat::Request(ticket, class) = sent.what
@@ -390,13 +400,14 @@ impl Conn {
         }
     }
 
-    /// A sign of life is overdue. Answers whether it still has to be asked for.
+    /// Starts the ping timeout. Returns whether a ping must be sent, which is the case unless one
+    /// is already in flight.
     pub(super) fn expect_pong(&mut self, now: Micros) -> bool {
         self.pinged_at = Some(now);
         !self.has_ping
     }
 
-    /// What time asks for.
+    /// Returns the action that the connection's timers require at `now`.
     pub(super) fn due(&mut self, now: Micros) -> Due {
         if now < self.wake_at() {
             return Due::Nothing;
@@ -415,7 +426,7 @@ impl Conn {
         }
     }
 
-    /// The earliest time at which [`Conn::due`] answers something.
+    /// Returns the earliest time at which [`Conn::due`] returns an action.
     pub(super) fn wake_at(&self) -> Micros {
         match (self.phase, self.pinged_at) {
             (Phase::Ready, None) if self.sent.is_empty() => self.quiet_since.plus(IDLE_US_MAX),
@@ -431,7 +442,7 @@ impl Conn {
         }
     }
 
-    /// When the node has taken too long.
+    /// Returns the time at which the connection times out in its current phase.
     fn give_up_at(&self) -> Micros {
         match self.phase {
             Phase::Resolving => self.quiet_since.plus(RESOLVING_US_MAX),
@@ -444,32 +455,32 @@ impl Conn {
         }
     }
 
-    /// An idle connection that is to be kept is looked at again later.
+    /// Restarts the idle timer of a connection that should stay open.
     pub(super) fn keep(&mut self, now: Micros) {
         self.quiet_since = now;
     }
 }
 
-/// What a connection needs.
+/// The action that a connection's timers require.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Due {
-    /// Nothing.
+    /// No timer has expired.
     Nothing,
-    /// A sign of life is to be asked for.
+    /// Ping the node.
     Ping,
-    /// It takes longer than most do to be made: others are to be tried meanwhile.
+    /// The connection is slow to establish: try other nodes in parallel.
     Late,
-    /// Nothing was sent for long.
+    /// The idle timeout has expired.
     Idle,
-    /// The node takes too long.
+    /// The node has timed out: close the connection.
     GiveUp,
 }
 
-/// How a connection ended.
+/// The reason that a connection was closed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum End {
-    /// The node gave no sign of life.
+    /// The node did not respond in time.
     Silence,
-    /// Anything else.
+    /// Any reason other than a timeout.
     Other,
 }

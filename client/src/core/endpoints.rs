@@ -1,4 +1,4 @@
-//! The nodes that the client knows, and which of them it takes for the leader.
+//! The known nodes, and which of them the client presumes to be the leader.
 
 use protocol::Error as Refusal;
 
@@ -6,38 +6,43 @@ use super::backoff::Jitter;
 use super::conn::Line;
 use super::{ConnId, Micros};
 
-/// How many nodes are remembered. Hints beyond that are not followed.
+/// The maximum number of known endpoints. Leader hints to further addresses are ignored.
 const ENDPOINTS_MAX: usize = 64;
-/// How long the others may take to replace a leader that has failed, in microseconds.
+/// How long the cluster is expected to need to replace a failed leader, in microseconds.
 const FAILOVER_US: u64 = 2_000_000;
 
-/// One node's address and how it fared.
+/// One node's address and connection history.
 #[derive(Clone, Debug)]
 pub(super) struct Endpoint {
     pub(super) addr: String,
     pub(super) conn: Option<ConnId>,
-    /// Failures since the last good connection.
+    /// The number of connection failures since the last successful handshake.
     pub(super) failures: u32,
-    /// No connection is tried before.
+    /// The earliest time for the next connection attempt.
     pub(super) retry_at: Micros,
-    /// Whether it takes long to greet us.
+    /// Whether the current connection attempt is slow to complete its handshake.
     pub(super) is_late: bool,
-    /// When its last good connection ended.
+    /// When the last established connection to this node closed.
     pub(super) served_until: Option<Micros>,
-    /// Its last word, if that was that it will never take this client.
+    /// The node's permanent rejection of this client, if the last connection attempt ended in one.
     pub(super) refusal: Option<Refusal>,
     pub(super) line: Line,
 }
 
 impl Endpoint {
-    /// Whether the node does not answer us, and not because it has just failed: then another one leads soon.
+    /// Returns whether the node is unreachable from this client. A node that was connected within
+    /// the last `FAILOVER_US` does not count: it has probably just failed, and a new leader will be
+    /// elected soon.
     pub(super) fn is_out_of_reach(&self, now: Micros) -> bool {
         let has_just_served = self.served_until.is_some_and(|until| now < until.plus(FAILOVER_US));
         (self.failures > 0 || self.is_late) && !has_just_served
     }
 }
 
-/// Invariants: it is never empty; `leader` is one of them; an address is there once.
+/// The list of known endpoints.
+///
+/// Invariants: `all` is never empty and has no duplicate addresses; `leader` is an index into
+/// `all`.
 #[derive(Clone, Debug)]
 pub(super) struct Endpoints {
     all: Vec<Endpoint>,
@@ -45,6 +50,8 @@ pub(super) struct Endpoints {
 }
 
 impl Endpoints {
+    /// Creates the list with a random endpoint as the presumed leader.
+    ///
     /// Requires: `addrs` is not empty.
     pub(super) fn new(addrs: &[String], jitter: &mut Jitter) -> Endpoints {
         let mut endpoints = Endpoints { all: Vec::new(), leader: 0 };
@@ -53,13 +60,16 @@ impl Endpoints {
         }
         let count = endpoints.all.len();
         assert!(count > 0);
-        // Many clients start at once after an outage: they should not all ask the same node.
-        let start = jitter.next() % u64::try_from(count).expect("a count of addresses fits");
-        endpoints.leader = usize::try_from(start).expect("it is below a count");
+        // Start at a random node, so that clients that restart together after an outage spread
+        // their load.
+        let start =
+            jitter.next() % u64::try_from(count).expect("the endpoint count fits in a `u64`");
+        endpoints.leader = usize::try_from(start).expect("the index is below the endpoint count");
         endpoints
     }
 
-    /// The node at `addr`, remembered if there is room.
+    /// Returns the index of the endpoint `addr`, adding it if necessary. Returns `None` if the list
+    /// is full.
     pub(super) fn learn(&mut self, addr: &str) -> Option<usize> {
         if let Some(known) = self.all.iter().position(|endpoint| endpoint.addr == addr) {
             return Some(known);
@@ -80,12 +90,12 @@ impl Endpoints {
         Some(self.all.len() - 1)
     }
 
-    /// The node that is taken for the leader.
+    /// Returns the index of the presumed leader.
     pub(super) fn leader(&self) -> usize {
         self.leader
     }
 
-    /// All but that one.
+    /// Returns the indexes of all endpoints except the presumed leader.
     pub(super) fn others(&self) -> impl Iterator<Item = usize> + use<> {
         let leader = self.leader;
         (0..self.all.len()).filter(move |other| *other != leader)
@@ -96,8 +106,9 @@ impl Endpoints {
         self.leader = endpoint;
     }
 
-    /// Takes another node for the leader: the next one that may be tried now, or else the one that
-    /// may be tried soonest; one that takes long to greet us only if all others do. With one node only, the same again.
+    /// Picks the next presumed leader: the next node whose backoff has expired, or else the node
+    /// whose backoff expires first. A node with a slow handshake is picked only if all nodes are
+    /// slow. With a single endpoint, nothing changes.
     pub(super) fn rotate(&mut self, now: Micros) {
         let count = self.all.len();
         let others = (1..=count).map(|step| (self.leader + step) % count);
@@ -109,14 +120,15 @@ impl Endpoints {
     }
 
     pub(super) fn get(&self, endpoint: usize) -> &Endpoint {
-        self.all.get(endpoint).expect("endpoints are never forgotten")
+        self.all.get(endpoint).expect("endpoints are never removed")
     }
 
     pub(super) fn get_mut(&mut self, endpoint: usize) -> &mut Endpoint {
-        self.all.get_mut(endpoint).expect("endpoints are never forgotten")
+        self.all.get_mut(endpoint).expect("endpoints are never removed")
     }
 
-    /// Whether no node takes this client. If so, they are asked anew from here on.
+    /// Returns whether every node has permanently rejected this client. If so, clears the
+    /// rejections, so that later calls try the nodes again.
     pub(super) fn take_refusals(&mut self) -> bool {
         let refused = self.all.iter().all(|endpoint| endpoint.refusal.is_some());
         if refused {

@@ -1,4 +1,4 @@
-//! Connections: whom to connect to, who leads, what to send where.
+//! Connection management, leader discovery and request routing.
 
 use protocol::{Certainty, Error as Refusal, ErrorCode, Frame, FrameError, LeaderHint};
 
@@ -8,8 +8,8 @@ use super::endpoints::Endpoint;
 use super::{ConnId, Core, Micros, Output, Ticket, is_on_this_machine};
 use crate::Error;
 
-/// How many hints in a row are followed at once. After that the nodes seem to disagree, and time
-/// must pass.
+/// How many consecutive leader hints the client follows without a delay. More hints suggest that
+/// the nodes disagree, so the client backs off.
 const HINTS_AT_ONCE_MAX: u32 = 3;
 
 impl Core {
@@ -73,7 +73,7 @@ impl Core {
         self.send_waiting(now);
     }
 
-    /// Sends what can be sent, and orders the connections that are missing.
+    /// Sends as many queued calls as possible, and opens the connections that they need.
     pub(super) fn send_waiting(&mut self, now: Micros) {
         if self.leader_pause <= now {
             self.leader_pause = Micros(0);
@@ -89,7 +89,7 @@ impl Core {
         while let Some(ticket) = self.pinned.range(after..).next().copied() {
             after = Ticket(ticket.0 + 1);
             let endpoint = self.pending.get(&ticket).and_then(|pending| pending.endpoint);
-            let endpoint = endpoint.expect("a pinned call names its endpoint");
+            let endpoint = endpoint.expect("a pinned call has an endpoint");
             if let Some(conn) = self.room_at(now, endpoint, Class::Ordinary) {
                 self.send_call(now, conn, ticket);
             }
@@ -101,7 +101,8 @@ impl Core {
         self.waiting.range(of_class).next().map(|(_, ticket)| *ticket)
     }
 
-    /// The connection to an endpoint if it takes another request now. A missing one is ordered.
+    /// Returns the connection to `endpoint` if it can take a request of `class` now. Starts
+    /// connecting if there is no connection and the backoff has expired.
     fn room_at(&mut self, now: Micros, endpoint: usize, class: Class) -> Option<ConnId> {
         let Endpoint { conn, retry_at, .. } = *self.endpoints.get(endpoint);
         if let Some(conn) = conn {
@@ -126,27 +127,28 @@ impl Core {
         self.outputs.push_back(Output::Connect { conn, addr });
     }
 
-    /// A node that takes requests, if there is one.
+    /// Returns an endpoint whose connection has completed the handshake, if any.
     fn greeted_by(&self) -> Option<usize> {
         let mut conns = self.conns.values();
         conns.find(|conn| conn.phase == Phase::Ready).map(|conn| conn.endpoint)
     }
 
-    /// Closes a connection from our side.
+    /// Tells the driver to close a connection, and handles it as failed.
     pub(super) fn close_conn(&mut self, now: Micros, conn: ConnId, why: &str) {
         self.outputs.push_back(Output::Close { conn });
         self.drop_conn(now, conn, End::Other, why);
     }
 
-    /// Closes a connection whose other side gives no sign of life.
+    /// Closes a connection that has timed out.
     fn give_up(&mut self, now: Micros, conn: ConnId) {
         self.outputs.push_back(Output::Close { conn });
         self.drop_conn(now, conn, End::Silence, self.conn(conn).phase.awaited());
     }
 
-    /// Forgets a connection: what it carried is sent again where that is allowed.
+    /// Removes a failed connection, starts the endpoint's backoff, and retries the in-flight calls
+    /// where that is safe.
     fn drop_conn(&mut self, now: Micros, conn: ConnId, end: End, why: &str) {
-        let link = self.conns.remove(&conn).expect("the caller looked it up");
+        let link = self.conns.remove(&conn).expect("the caller checked that the entry exists");
         self.dirty.remove(&conn);
         let failed = link.endpoint;
         let endpoint = self.endpoints.get_mut(failed);
@@ -182,7 +184,7 @@ impl Core {
         self.retry_or(ticket, || Error::Disconnected { certainty, problem: problem.to_owned() });
     }
 
-    /// Ends the calls that only this endpoint could have answered.
+    /// Fails the queued calls that are pinned to `endpoint`.
     pub(super) fn fail_waiting_for(&mut self, endpoint: usize, error: &Error) {
         let pinned = self.pinned.iter().copied();
         let doomed: Vec<Ticket> = pinned
@@ -211,7 +213,7 @@ impl Core {
         }
     }
 
-    /// A slow node is waited for, while others are tried.
+    /// Marks a connection attempt as slow. It stays open while the client tries other nodes.
     fn note_late(&mut self, now: Micros, conn: ConnId) {
         let link = self.conn(conn);
         let (endpoint, problem) = (link.endpoint, link.phase.awaited());
@@ -237,9 +239,9 @@ impl Core {
         self.dirty.insert(conn);
     }
 
-    /// Closes a connection that nobody uses. Not a failure of the node.
+    /// Closes an idle connection. This does not count as a failure of the node.
     fn retire_conn(&mut self, conn: ConnId) {
-        let link = self.conns.remove(&conn).expect("the caller looked it up");
+        let link = self.conns.remove(&conn).expect("the caller checked that the entry exists");
         assert!(link.is_idle());
         self.dirty.remove(&conn);
         let endpoint = self.endpoints.get_mut(link.endpoint);
@@ -248,7 +250,8 @@ impl Core {
         self.outputs.push_back(Output::Close { conn });
     }
 
-    /// The node at the other end of `conn` says that it does not lead.
+    /// Handles a report from the node on `conn` that it is not the leader: follows the hint, starts
+    /// forwarding through that node, or tries the next node.
     pub(super) fn not_leader(&mut self, now: Micros, conn: ConnId, hint: Option<&LeaderHint>) {
         let Some(endpoint) = self.leader_endpoint_of(now, conn) else {
             return;
@@ -256,7 +259,8 @@ impl Core {
         self.leader_failures += 1;
         let hinted = hint.and_then(|hint| self.endpoints.learn(&hint.addr));
         if let Some(leader) = hinted
-            // One address may stand for all nodes.
+            // The hint can name the endpoint itself if one address, such as a load balancer's,
+            // serves all nodes.
             && (leader == endpoint || self.endpoints.get(leader).is_out_of_reach(now))
             && self.conn_mut(conn).begin_relaying(now)
         {
@@ -276,7 +280,8 @@ impl Core {
         }
     }
 
-    /// Another node relays what is for the leader: when that is asked next who leads, it is known whether the leader answers.
+    /// Connects to the leader while a follower forwards requests, so that the client knows whether
+    /// the leader is reachable when the forwarding period ends.
     fn look_for(&mut self, now: Micros, leader: usize) {
         let Endpoint { conn, retry_at, .. } = *self.endpoints.get(leader);
         if conn.is_none() && retry_at <= now {
@@ -284,7 +289,7 @@ impl Core {
         }
     }
 
-    /// The node at the other end of `conn` cannot do it now; perhaps another one can.
+    /// Handles a temporary failure of the node on `conn`: backs off and tries another node.
     pub(super) fn leader_unavailable(&mut self, now: Micros, conn: ConnId, after_ms: Option<u32>) {
         if self.leader_endpoint_of(now, conn).is_some() {
             self.leader_failures += 1;
@@ -293,7 +298,7 @@ impl Core {
         }
     }
 
-    /// The leader wants us to be slower.
+    /// Backs off after the leader reported that it is overloaded.
     pub(super) fn leader_busy(&mut self, now: Micros, conn: ConnId, after_ms: Option<u32>) {
         if self.leader_endpoint_of(now, conn).is_some() {
             self.leader_failures += 1;
@@ -301,7 +306,8 @@ impl Core {
         }
     }
 
-    /// The node at the other end of `conn` answered as a leader does.
+    /// Resets the leader backoff after a successful response on `conn`, if that is the presumed
+    /// leader's connection.
     pub(super) fn leader_answered(&mut self, conn: ConnId) {
         let endpoint = self.conn(conn).endpoint;
         if endpoint == self.endpoints.leader() {
@@ -310,15 +316,17 @@ impl Core {
         }
     }
 
-    /// The endpoint of `conn` if it is still the one we take for the leader. Of many answers that
-    /// say the same, one is acted upon: after it the leader is another, or a pause has begun.
+    /// Returns the endpoint of `conn` if it is still the presumed leader and no backoff is active.
+    /// Only the first of several identical errors therefore has an effect: it changes the presumed
+    /// leader or starts a backoff.
     fn leader_endpoint_of(&self, now: Micros, conn: ConnId) -> Option<usize> {
         let endpoint = self.conns.get(&conn)?.endpoint;
         (endpoint == self.endpoints.leader() && now >= self.leader_pause).then_some(endpoint)
     }
 
     fn pause_leader(&mut self, now: Micros, after_ms: Option<u32>) {
-        // With others to ask, each is asked once before time has to pass.
+        // With several endpoints, the backoff doubles only on every second failure, so that other
+        // nodes are tried before the delay grows.
         let rounds = if self.endpoints.has_alternatives() {
             self.leader_failures.div_ceil(2)
         } else {
@@ -329,18 +337,21 @@ impl Core {
         self.leader_pause = pause.max(asked);
     }
 
-    /// When a call that waits for the leader can be sent at the earliest, as far as time decides.
+    /// Returns the earliest time at which the backoff timers allow a queued call to be sent to the
+    /// leader.
     pub(super) fn leader_wake_at(&self) -> Micros {
         let leader = self.endpoints.get(self.endpoints.leader());
         match leader.conn {
-            // What it waits for then is the other side, or the connection's own deadline.
+            // The calls are waiting for the node or for the connection's timeout, so no extra timer
+            // is needed.
             Some(_) if self.leader_pause == Micros(0) => Micros::NEVER,
             Some(_) => self.leader_pause,
             None => self.leader_pause.max(leader.retry_at),
         }
     }
 
-    /// The same for calls that wait for the endpoint that they name.
+    /// Returns the earliest time at which the client may reconnect for a call that is pinned to an
+    /// endpoint.
     pub(super) fn pinned_wake_at(&self) -> Micros {
         let pending = self.pinned.iter().filter_map(|ticket| self.pending.get(ticket));
         let endpoints = pending.filter_map(|pending| pending.endpoint);

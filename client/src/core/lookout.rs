@@ -1,15 +1,19 @@
-//! A leader whose machine vanishes breaks no connection, and is replaced long before its silence proves anything. So while it
-//! owes an answer and says nothing, the other nodes are asked whether one of them leads.
+//! Probes for a new leader while the current leader is unresponsive.
+//!
+//! If the leader's machine fails, its connections do not close, and the cluster elects a successor
+//! long before they time out. While a response from the leader is overdue, the client therefore
+//! asks the other nodes whether one of them is the leader.
 
 use protocol::{NodeStatus, Request};
 
 use super::{ConnId, Core, Micros, Pending, Role};
 
-/// How long a node may take to say whether it leads, in microseconds.
+/// The timeout of a leader probe, in microseconds.
 const LOOKOUT_US: u64 = 1_000_000;
 
 impl Core {
-    /// The connection to the leader, if another node could take its place.
+    /// Returns the connection to the presumed leader, if the client knows other nodes that could
+    /// replace it.
     fn watched_conn(&self) -> Option<ConnId> {
         let conn = self.endpoints.get(self.endpoints.leader()).conn;
         conn.filter(|_| self.endpoints.has_alternatives())
@@ -19,7 +23,7 @@ impl Core {
         self.watched_conn().map_or(Micros::NEVER, |conn| self.conn(conn).look_around_at())
     }
 
-    /// Asks each of the others that has answered the last question, if it is time.
+    /// If a probe is due, sends one to every other node that has no probe pending.
     pub(super) fn tick_lookout(&mut self, now: Micros) {
         let Some(conn) = self.watched_conn().filter(|_| self.lookout_wake_at() <= now) else {
             return;
@@ -32,8 +36,9 @@ impl Core {
         }
     }
 
-    /// The node at the other end of `conn` has said how it stands. Only its word about itself counts: whom it follows may be
-    /// long out of date.
+    /// Switches to the node on `conn` if its status shows that it has replaced the unresponsive
+    /// leader. Only the node's own role counts, because a follower's view of the leader may be
+    /// stale.
     pub(super) fn heed_status(&mut self, now: Micros, conn: ConnId, status: &NodeStatus) {
         let Some(silent) = self.watched_conn() else { return };
         let link = self.conn(silent);
@@ -42,7 +47,8 @@ impl Core {
             return;
         }
         self.endpoints.set_leader(self.conn(conn).endpoint);
-        // What cannot be sent again keeps its chance of an answer: the node may only be slow.
+        // Keep the old connection if it carries a call that cannot be retried: the node may only be
+        // slow, and may still respond.
         let needs_it = |pending: &Pending| {
             pending.sent_on.is_some_and(|(on, _)| on == silent)
                 && (pending.endpoint.is_some() || !pending.request.is_idempotent())

@@ -1,25 +1,26 @@
-//! What stands in the way, by node: what a call is told that got no answer in time.
+//! Tracks the last error from each node, for the message of a timeout error.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// The last problem of each node since the leader last answered. One of them alone could be that of the node that knows
-/// least.
+/// Each node's last error since the leader last responded. Keeping only the latest error could
+/// report the least informative node.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Problems(BTreeMap<String, String>);
 
 impl Problems {
-    /// The node at `addr` could not do it.
+    /// Records an error from the node at `addr`.
     pub(super) fn note(&mut self, addr: &str, problem: &str) {
         self.0.insert(addr.to_owned(), problem.to_owned());
     }
 
-    /// The node at `addr` says that another one leads: worth telling only if it has had no problem.
+    /// Records a redirect from the node at `addr`, unless an error or redirect is already recorded
+    /// for that node.
     pub(super) fn note_direction(&mut self, addr: &str, direction: &str) {
         self.0.entry(addr.to_owned()).or_insert_with(|| direction.to_owned());
     }
 
-    /// The cluster serves.
+    /// Clears the recorded errors, once the leader responds again.
     pub(super) fn clear(&mut self) {
         self.0.clear();
     }

@@ -1,4 +1,4 @@
-//! What arrives: the welcome, and the answers.
+//! Handles received frames: the handshake's welcome and responses to requests.
 
 use protocol::{
     Certainty, Error as Refusal, ErrorCode, Frame, IfNotLeader, Request, Response, Welcome,
@@ -8,11 +8,11 @@ use super::conn::{Phase, SentWhat};
 use super::{ConnId, Core, Micros, Pending, Role, Ticket};
 use crate::Error;
 
-/// How long a node may take to say who the others are, in microseconds.
+/// The timeout of the status request that discovers the other nodes, in microseconds.
 const SURVEY_US: u64 = 5_000_000;
 
 impl Core {
-    /// The first frame of a connection arrived.
+    /// Handles the first frame of a connection: the welcome or a rejection.
     pub(super) fn greeted(&mut self, now: Micros, conn: ConnId, frame: Frame) {
         let welcome = match Welcome::decode(frame.header.kind, frame.body) {
             Ok(Ok(welcome)) => welcome,
@@ -49,7 +49,8 @@ impl Core {
         }
     }
 
-    /// The node will never take this client. When no known node does, nobody waits any longer.
+    /// Handles a node's permanent rejection of this client. If every known node has rejected it,
+    /// fails all calls that are queued for the leader.
     pub(super) fn refused_for_good(&mut self, now: Micros, conn: ConnId, refusal: Refusal) {
         let endpoint = self.conn(conn).endpoint;
         let why = refusal.message.clone();
@@ -60,7 +61,7 @@ impl Core {
         self.endpoints.get_mut(endpoint).refusal = Some(refusal.clone());
         if self.endpoints.take_refusals() {
             for (_, ticket) in self.waiting.clone() {
-                // The end of one call may be the end of others.
+                // Completing one call can complete others, so this call may already be gone.
                 if let Some(pending) = self.pending.get(&ticket) {
                     let error = pending.judge(refusal.clone());
                     self.finish(ticket, Err(error));
@@ -69,7 +70,7 @@ impl Core {
         }
     }
 
-    /// A frame arrived after the handshake.
+    /// Handles a frame that arrives after the handshake.
     pub(super) fn replied(&mut self, now: Micros, conn: ConnId, frame: Frame) {
         let request_id = frame.header.request_id;
         let response = match Response::decode(frame.header.kind, frame.body) {
@@ -99,7 +100,8 @@ impl Core {
         }
     }
 
-    /// The node has answered everything that it took on this connection.
+    /// Requeues all in-flight calls of a connection. The node has responded to every request that
+    /// it accepted, so these calls were not applied.
     fn send_unanswered_again(&mut self, now: Micros, conn: ConnId) {
         for sent in self.conn_mut(conn).take_unanswered(now) {
             if let SentWhat::Request(ticket, _) = sent {
@@ -108,7 +110,7 @@ impl Core {
         }
     }
 
-    /// A request was answered. Its call may have ended before.
+    /// Handles the response to a call. The call may already have timed out or been abandoned.
     fn answered(&mut self, now: Micros, conn: ConnId, ticket: Ticket, response: Response) {
         if let Response::Error(refusal) = response {
             return self.refused(now, conn, ticket, refusal);
@@ -124,7 +126,8 @@ impl Core {
         self.finish(ticket, Ok(response));
     }
 
-    /// If nobody has told, or the node does not know yet where the others are reached, the next answer is the next chance.
+    /// Adds the peer addresses from a discovery response. If the request failed, or the node does
+    /// not know its peers' addresses yet, discovery is repeated after the next successful response.
     pub(super) fn finish_survey(&mut self, result: Result<Response, Error>) {
         let Ok(Response::Status(status)) = result else {
             self.knows_one = true;
@@ -137,7 +140,8 @@ impl Core {
         }
     }
 
-    /// A request was refused: where else, when again, or what to tell.
+    /// Handles an error response: retries the call, on another node or later, or reports the error
+    /// to the caller.
     fn refused(&mut self, now: Micros, conn: ConnId, ticket: Ticket, refusal: Refusal) {
         let elsewhere = self.is_relayed_since(now, conn, ticket, &refusal)
             || self.take_direction(now, conn, &refusal);
@@ -163,7 +167,8 @@ impl Core {
         }
     }
 
-    /// Whether a node that relays by now says that it does not lead to a request from before that.
+    /// Returns whether `refusal` is a `NotLeader` error for a request that was sent before the
+    /// client started forwarding through this node.
     fn is_relayed_since(
         &self,
         now: Micros,
@@ -177,8 +182,8 @@ impl Core {
         relays && !is_new && refusal.code == ErrorCode::NotLeader
     }
 
-    /// What a refusal says about the leader; answers whether the request may be tried elsewhere or
-    /// later.
+    /// Updates the presumed leader and the backoff from an error response. Returns whether the
+    /// request may be retried on another node or later.
     fn take_direction(&mut self, now: Micros, conn: ConnId, refusal: &Refusal) -> bool {
         match (refusal.code, &refusal.leader) {
             (ErrorCode::TooManyRequests, _) => {
@@ -204,18 +209,19 @@ impl Core {
     }
 }
 
-/// Whether an error about a connection as a whole says that what has no answer was not done: that of a node that stops.
+/// Returns whether a connection-level error announces a graceful shutdown, which guarantees that
+/// unanswered requests were not applied.
 fn is_farewell(error: &Refusal) -> bool {
     (error.code, error.certainty) == (ErrorCode::ShuttingDown, Certainty::NotDone)
 }
 
-/// Whether a code means that trying again is of no use.
+/// Returns whether `code` is a permanent error, so that a retry is pointless.
 fn is_final(code: ErrorCode) -> bool {
     let elsewhere = is_elsewhere(code) || code == ErrorCode::NotLeader;
     !elsewhere && code != ErrorCode::TooManyRequests
 }
 
-/// Whether a code means that this node cannot do it now, but another one may.
+/// Returns whether `code` is a temporary failure of one node, so that another node may succeed.
 fn is_elsewhere(code: ErrorCode) -> bool {
     matches!(
         code,

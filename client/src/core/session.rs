@@ -1,4 +1,4 @@
-//! One session as its client sees it: its life, its sequences.
+//! The client-side state of one session: its TTL and its window of sequence numbers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,49 +6,54 @@ use protocol::{Origin, SESSION_WINDOW};
 
 use super::{Micros, Ticket};
 
-/// How often within its time to live a session is kept alive.
+/// The number of keep-alives sent per TTL.
 const KEEP_ALIVES_PER_TTL: u64 = 3;
 
-/// How many places of the window are kept for what gives back: behind an acquire that waits the
-/// window does not move on, and others wait for what this session holds.
+/// The number of sequence numbers in a session's window that are reserved for lock releases and
+/// transactions that store nothing. The window does not advance behind a blocking acquire, while
+/// other clients may be waiting for what this session holds.
 pub(super) const RESERVED_SEQUENCES: u64 = 64;
 
 /// How much of its session's window a call may use.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Share {
-    /// All of it, because it gives back.
+    /// The whole window, including the reserve. For calls that only release resources.
     Whole,
-    /// What is not reserved.
+    /// The window without the reserved sequence numbers.
     Unreserved,
 }
 
-/// Where a session is in its life. It only moves down this list.
+/// The lifecycle phase of a session. Phases only advance, in declaration order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Phase {
-    /// The server has not answered the open.
+    /// The server has not responded to the open request yet.
     Opening,
-    /// It lives.
+    /// The session is active.
     Open,
-    /// A close is under way.
+    /// A close request is pending.
     Closing,
-    /// It ended, or must be taken to have ended.
+    /// The session was closed, has expired, or must be assumed to have expired.
     Lost,
 }
 
-/// Invariant: `unanswered` holds exactly the sequences that may be sent again, all below
-/// `next_sequence`, each with the call that has it.
+/// The state of one session.
+///
+/// Invariant: `unanswered` maps exactly the sequence numbers that may still be resent to their
+/// calls. All of them are below `next_sequence`.
 #[derive(Clone, Debug)]
 pub(super) struct Session {
     pub(super) phase: Phase,
     pub(super) id: u64,
     pub(super) ttl_us: u64,
-    /// When the session must be taken to have ended, by the sending time of what renewed it last.
+    /// When the session must be assumed to have expired: one TTL after its last acknowledged
+    /// renewal was sent.
     pub(super) alive_until: Micros,
-    /// When the session is in jeopardy if no keep-alive is answered; `None` while it is.
+    /// When the session enters jeopardy unless a keep-alive is acknowledged; `None` while it is in
+    /// jeopardy.
     safe_until: Option<Micros>,
     pub(super) keep_alive_at: Micros,
     pub(super) keep_alive: Option<Ticket>,
-    /// The time of its entry in the core's session timers.
+    /// The time of this session's entry in `Core::session_timers`.
     pub(super) timer_at: Micros,
     /// Requests that wait for the session to open or for room in its window.
     pub(super) held_back: BTreeSet<(Share, Ticket)>,
@@ -73,7 +78,7 @@ impl Session {
         }
     }
 
-    /// The session was opened by a request that was sent at `sent_at`.
+    /// Marks the session as opened by a request that was sent at `sent_at`.
     pub(super) fn opened(&mut self, id: u64, ttl_ms: u64, sent_at: Micros) {
         assert_eq!(self.phase, Phase::Opening);
         self.phase = Phase::Open;
@@ -81,8 +86,9 @@ impl Session {
         self.renewed(ttl_ms, sent_at);
     }
 
-    /// The server renewed the session for a request that was sent at `sent_at`. Counting from then
-    /// is safe: the server cannot have counted from an earlier moment. Answers whether it was in jeopardy.
+    /// Records a renewal by a request that was sent at `sent_at`. Measuring the TTL from that time
+    /// is safe, because the server cannot have started its timer earlier. Returns whether the
+    /// session was in jeopardy.
     pub(super) fn renewed(&mut self, ttl_ms: u64, sent_at: Micros) -> bool {
         self.ttl_us = ttl_ms.saturating_mul(1000);
         self.alive_until = sent_at.plus(self.ttl_us);
@@ -90,17 +96,17 @@ impl Session {
         self.safe_until.replace(sent_at.plus(self.ttl_us / 3 * 2)).is_none()
     }
 
-    /// Time has passed. Answers whether the session is in jeopardy from now on.
+    /// Returns `true` once when the session enters jeopardy, at or before `now`.
     pub(super) fn falls_into_jeopardy(&mut self, now: Micros) -> bool {
         self.safe_until.take_if(|until| *until <= now).is_some()
     }
 
-    /// Whether the next keep-alive is to be sent.
+    /// Returns whether a keep-alive is due and none is pending.
     pub(super) fn is_keep_alive_due(&self, now: Micros) -> bool {
         self.keep_alive.is_none() && self.keep_alive_at <= now
     }
 
-    /// The earliest time at which something must be done about the session.
+    /// Returns when the session's next timer expires: keep-alive, jeopardy or expiry.
     pub(super) fn wake_at(&self) -> Micros {
         let changes_at = self.safe_until.unwrap_or(self.alive_until);
         match (self.phase, self.keep_alive) {
@@ -111,20 +117,20 @@ impl Session {
         }
     }
 
-    /// How many new sequences lie within this share of the window.
+    /// Returns how many sequence numbers are still available in `share` of the window.
     pub(super) fn room(&self, share: Share) -> u64 {
         let used = self.next_sequence - self.lowest_unanswered(self.next_sequence);
         let room = SESSION_WINDOW.checked_sub(used);
-        let room = room.expect("no sequence beyond the window is ever taken");
+        let room = room.expect("sequence numbers never exceed the window");
         match share {
             Share::Whole => room,
             Share::Unreserved => room.saturating_sub(RESERVED_SEQUENCES),
         }
     }
 
-    /// The next sequence, for `ticket`. From here on it counts as unanswered.
+    /// Assigns the next sequence number to `ticket` and marks it as unanswered.
     ///
-    /// Requires: there is [`Session::room`].
+    /// Requires: [`Session::room`] is not 0.
     pub(super) fn take_sequence(&mut self, ticket: Ticket) -> u64 {
         assert!(self.room(Share::Whole) > 0);
         let sequence = self.next_sequence;
@@ -133,18 +139,18 @@ impl Session {
         sequence
     }
 
-    /// The sequence will not be sent again.
+    /// Marks `sequence` as complete: it will never be resent.
     pub(super) fn settle(&mut self, sequence: u64) {
         self.unanswered.remove(&sequence);
     }
 
-    /// What a request with this sequence says of its origin if it is sent now.
+    /// Returns the origin to send now in the request with this sequence number.
     pub(super) fn origin(&self, sequence: u64) -> Origin {
         let lowest_unanswered = self.lowest_unanswered(sequence);
         Origin { session: self.id, sequence, lowest_unanswered }
     }
 
-    /// The call whose answer the window waits for.
+    /// Returns the oldest unanswered call, which must complete before the window can advance.
     pub(super) fn oldest_unanswered(&self) -> Option<Ticket> {
         self.unanswered.first_key_value().map(|(_, ticket)| *ticket)
     }

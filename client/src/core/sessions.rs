@@ -1,4 +1,4 @@
-//! Sessions: opened, kept alive, closed, lost.
+//! Opens, renews and closes sessions, and handles their loss.
 
 use bytes::Bytes;
 use protocol::{Certainty, ErrorCode, Request, Response};
@@ -7,7 +7,8 @@ use super::session::{Phase, Session};
 use super::{Core, Micros, Output, Role, SessionKey, Ticket};
 use crate::Error;
 
-/// How soon a keep-alive that failed for another reason than the session's end is repeated.
+/// The delay before retrying a keep-alive that failed for a reason other than session expiry, in
+/// microseconds.
 const KEEP_ALIVE_RETRY_US: u64 = 200_000;
 
 impl Core {
@@ -55,7 +56,7 @@ impl Core {
         let mut due: Vec<SessionKey> = due.map(|(_, key)| *key).collect();
         due.sort_unstable();
         for key in due {
-            let session = self.sessions.get_mut(&key).expect("it was just found");
+            let session = self.sessions.get_mut(&key).expect("a session with a timer exists");
             if session.alive_until <= now {
                 self.lose_session(key, "no keep-alive was acknowledged within its TTL");
                 continue;
@@ -67,15 +68,17 @@ impl Core {
                 let keep_alive = Request::SessionKeepAlive { session: session.id };
                 let role = Role::KeepAlive(key);
                 let ticket = self.enqueue(keep_alive, role, None, None, Micros::NEVER);
-                self.sessions.get_mut(&key).expect("it was just found").keep_alive = Some(ticket);
+                self.sessions.get_mut(&key).expect("a session with a timer exists").keep_alive =
+                    Some(ticket);
             }
             self.update_timer(key);
         }
     }
 
-    /// Must follow every change of a session that can move its [`Session::wake_at`].
+    /// Reschedules a session's timer. Call it after every change that can affect
+    /// [`Session::wake_at`].
     fn update_timer(&mut self, key: SessionKey) {
-        let session = self.sessions.get_mut(&key).expect("the caller has just changed it");
+        let session = self.sessions.get_mut(&key).expect("the caller has just updated the session");
         self.session_timers.remove(&(session.timer_at, key));
         session.timer_at = session.wake_at();
         self.session_timers.insert((session.timer_at, key));
@@ -107,7 +110,8 @@ impl Core {
             self.outputs.push_back(Output::SessionOpened { session: key, id, ttl_ms });
             self.release_held_back(key);
         } else {
-            // It was given up meanwhile. Nobody will use it, so it need not live out its time.
+            // The caller abandoned the session while it was being opened. Close it instead of
+            // waiting for its TTL to elapse.
             let close = Request::SessionClose { session: id };
             let deadline = sent_at.plus(ttl_ms.saturating_mul(1000));
             self.enqueue(close, Role::Orphan, None, None, deadline);
@@ -133,7 +137,8 @@ impl Core {
             Err(error) if error.code() == ErrorCode::SessionUnknown => {
                 return self.lose_session(key, &error.to_string());
             }
-            // One that was never sent has no time of its own.
+            // A keep-alive that was never sent has no `sent_at`, so fall back to the time it was
+            // due.
             Ok(_) | Err(_) => {
                 let tried_at = session.keep_alive_at.max(sent_at);
                 session.keep_alive_at = tried_at.plus(KEEP_ALIVE_RETRY_US);
@@ -142,8 +147,8 @@ impl Core {
         self.update_timer(key);
     }
 
-    /// The session has ended for this client, once and for all: says so, and ends what belongs to
-    /// it.
+    /// Marks a session as permanently lost, reports the loss, and fails the session's pending
+    /// calls.
     pub(super) fn lose_session(&mut self, key: SessionKey, reason: &str) {
         let Some(session) = self.sessions.remove(&key) else {
             return;

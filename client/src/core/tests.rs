@@ -1,4 +1,4 @@
-//! Scenarios: a core, a hand-moved clock, and nodes that answer what the scenario says.
+//! Scenario tests of the core, with a manual clock and scripted nodes.
 
 use std::borrow::Borrow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,7 +26,7 @@ mod watches;
 const CLUSTER: u128 = 77;
 const MS: u64 = 1_000;
 
-/// A request as a node received it.
+/// A request that a scripted node has received.
 #[derive(Clone, Debug)]
 struct Arrived {
     id: u64,
@@ -37,15 +37,15 @@ struct Arrived {
 struct World {
     core: Core,
     now: Micros,
-    /// Open or opening connections, by address.
+    /// The open or opening connections, by node address.
     links: BTreeMap<String, ConnId>,
     arrived: BTreeMap<ConnId, Vec<Arrived>>,
     done: BTreeMap<Ticket, Result<Response, Error>>,
     lost: Vec<SessionKey>,
-    /// What was told of sessions that live.
+    /// The `SessionInJeopardy` and `SessionSafe` outputs so far.
     told: Vec<Output>,
     connects: Vec<String>,
-    /// The protocol version that nodes speak.
+    /// The protocol version that the scripted nodes announce.
     version: u16,
 }
 
@@ -54,7 +54,7 @@ impl World {
         let endpoints: Vec<String> = endpoints.iter().map(|addr| (*addr).to_owned()).collect();
         let mut core = Core::new(Hello::new("test"), &endpoints, 1).unwrap();
         core.endpoints.set_leader(0);
-        // Who else is there is a matter of its own test.
+        // Disable node discovery, which has its own test.
         core.knows_one = false;
         World {
             core,
@@ -69,7 +69,7 @@ impl World {
         }
     }
 
-    /// One node that leads, connected.
+    /// Creates a client that is connected to a single leader.
     fn with_leader() -> World {
         let mut world = World::new(&["a:1"]);
         let ping = world.call(Request::Ping, 5_000 * MS);
@@ -79,7 +79,7 @@ impl World {
         world
     }
 
-    /// The same with an open session of ten seconds.
+    /// Creates a client that is connected to a single leader and has a session with a 10 s TTL.
     fn with_session() -> (World, SessionKey) {
         let mut world = World::with_leader();
         let deadline = world.now.plus(5_000 * MS);
@@ -107,7 +107,7 @@ impl World {
         ticket
     }
 
-    /// Does what the core orders.
+    /// Processes all pending outputs of the core.
     fn settle(&mut self) {
         while let Some(output) = self.core.poll_output() {
             match output {
@@ -118,7 +118,7 @@ impl World {
                 Output::Close { conn } => self.links.retain(|_, open| *open != conn),
                 Output::Send { conn, bytes } => self.receive(conn, bytes),
                 Output::Done { ticket, result } => {
-                    assert!(self.done.insert(ticket, result).is_none(), "one outcome per call");
+                    assert!(self.done.insert(ticket, result).is_none(), "one result per call");
                 }
                 Output::SessionOpened { .. } => {}
                 Output::SessionInJeopardy { .. } | Output::SessionSafe { .. } => {
@@ -140,7 +140,7 @@ impl World {
                 self.arrived.entry(conn).or_default().push(arrived);
             }
         }
-        assert!(bytes.is_empty(), "only whole frames are sent");
+        assert!(bytes.is_empty(), "only complete frames are sent");
     }
 
     fn link(&self, addr: &str) -> ConnId {
@@ -157,7 +157,7 @@ impl World {
         self.greet(addr, node, leader);
     }
 
-    /// Answers the hello.
+    /// Responds to the client's hello with a welcome.
     fn greet(&mut self, addr: &str, node: u64, leader: Option<(u64, &str)>) {
         let leader = leader.map(|(node, addr)| LeaderHint { node, addr: addr.to_owned() });
         let (version, limits) = (self.version, Limits::default());
@@ -167,15 +167,15 @@ impl World {
         self.deliver(addr, wire);
     }
 
-    /// Where the core connects to next.
+    /// Advances the clock until the core has a connection, and returns that connection's address.
     fn next_link(&mut self) -> String {
         while self.links.is_empty() {
             self.advance(MS);
         }
-        self.links.keys().next().cloned().expect("there is one")
+        self.links.keys().next().cloned().expect("a connection exists")
     }
 
-    /// Answers the hello with an error.
+    /// Accepts the connection and responds to the client's hello with an error.
     fn refuse(&mut self, addr: &str, code: ErrorCode) {
         self.accept(addr);
         let mut wire = BytesMut::new();
@@ -190,14 +190,14 @@ impl World {
         self.settle();
     }
 
-    /// The oldest request that `addr` has not answered.
+    /// Removes and returns the oldest unanswered request at the node `addr`.
     fn take(&mut self, addr: &str) -> Arrived {
         let conn = self.link(addr);
         let arrived = self.arrived.get_mut(&conn).filter(|arrived| !arrived.is_empty());
         arrived.unwrap_or_else(|| panic!("{addr} has no request to answer")).remove(0)
     }
 
-    /// The requests that `addr` has not answered.
+    /// Returns the unanswered requests at the node `addr`.
     fn arrived_at(&self, addr: &str) -> Vec<Arrived> {
         self.arrived.get(&self.link(addr)).cloned().unwrap_or_default()
     }
@@ -225,7 +225,7 @@ impl World {
         self.settle();
     }
 
-    /// Moves the clock on, never past a moment at which the core wants to be woken.
+    /// Advances the clock by `micros`, ticking the core at every wake-up time on the way.
     fn advance(&mut self, micros: u64) {
         let until = self.now.plus(micros);
         let mut turns = 0;
@@ -355,9 +355,9 @@ fn many_refusals_at_once_lengthen_the_pause_once() {
     for _ in 0..50 {
         world.answer("a:1", refusal(ErrorCode::Unavailable, Certainty::NotDone));
     }
-    assert!(!world.has_request("a:1"), "time has to pass first");
+    assert!(!world.has_request("a:1"), "the client backs off");
     world.advance(10 * MS);
-    assert!(world.has_request("a:1"), "the first pause is short");
+    assert!(world.has_request("a:1"), "the first backoff is short");
 }
 
 #[test]
@@ -419,14 +419,14 @@ fn unreachable_cluster_ends_in_a_timeout_that_says_why() {
         }
         world.advance(10 * MS);
     }
-    let error = world.result(ticket).expect_err("nobody answered");
+    let error = world.result(ticket).expect_err("no node responded");
     assert_eq!(error.certainty(), Certainty::NotDone);
     assert!(error.to_string().contains("a:1: connection reset"), "{error}");
     assert!((4..60).contains(&world.connects.len()), "{} attempts", world.connects.len());
 }
 
-/// All nodes had lost an entry and one after the other led in vain. What a caller was told in the end was that another node
-/// leads, or that no leader is known: the last word of whoever was asked last.
+/// Regression: all nodes had a corrupt entry and failed as leader in turn. The timeout error showed
+/// only the last response, a redirect or "no leader", and hid the corruption.
 #[test]
 fn timeout_tells_the_last_problem_of_every_node_and_a_direction_hides_none() {
     let mut world = World::new(&["a:1", "b:1"]);
@@ -448,7 +448,7 @@ fn timeout_tells_the_last_problem_of_every_node_and_a_direction_hides_none() {
         world.advance(10 * MS);
     }
     assert!(answers > 6, "{answers}");
-    let error = world.result(ticket).expect_err("nobody could serve").to_string();
+    let error = world.result(ticket).expect_err("no node could serve the request").to_string();
     assert!(error.contains("a:1: entries from 2 on are damaged; b:1: entries from 2"), "{error}");
 }
 
@@ -487,7 +487,8 @@ fn write_that_was_certainly_not_done_is_repeated_without_a_session() {
     }
 }
 
-/// The node read no more when the put came: its client was told that it may or may not be done.
+/// Regression: a put that arrived after a stopping node had finished reading was reported as
+/// unknown, although it was not applied.
 #[test]
 fn write_that_a_node_had_not_answered_when_it_took_its_leave_is_repeated() {
     let mut world = World::with_leader();
@@ -533,8 +534,8 @@ fn write_that_timed_out_on_its_way_is_unknown_and_its_late_answer_is_ignored() {
     assert!(world.done.is_empty());
 }
 
-/// The removal of a member was told as not done, and was. Its operator counted on three voters, stopped one, and the cluster
-/// stood still.
+/// Regression: a member removal that timed out was reported as not done, but had been applied. The
+/// operator assumed three voters and stopped one, and the cluster lost its quorum.
 #[test]
 fn change_of_members_that_timed_out_on_its_way_is_unknown() {
     let mut world = World::with_leader();
@@ -549,7 +550,7 @@ fn final_refusal_is_told_at_once() {
     let mut world = World::with_leader();
     let ticket = world.call(put(), 5_000 * MS);
     world.answer("a:1", refusal(ErrorCode::ResourceExhausted, Certainty::NotDone));
-    let error = world.result(ticket).expect_err("it was refused");
+    let error = world.result(ticket).expect_err("the request was rejected");
     assert_eq!(error.code(), ErrorCode::ResourceExhausted);
     assert_eq!(error.certainty(), Certainty::NotDone);
 }
@@ -560,7 +561,7 @@ fn oversized_value_is_refused_before_it_is_sent() {
     let value = Bytes::from(vec![0; protocol::VALUE_BYTES_MAX_DEFAULT + 1]);
     let key = Bytes::from_static(b"k");
     let ticket = world.call(Request::Put { origin: Origin::NONE, key, value }, 5_000 * MS);
-    let error = world.result(ticket).expect_err("it is too large");
+    let error = world.result(ticket).expect_err("the value is too large");
     assert_eq!(error.code(), ErrorCode::TooLarge);
     assert!(!world.has_request("a:1"));
 }
@@ -575,7 +576,7 @@ fn silent_node_is_pinged_then_given_up_and_the_read_goes_elsewhere() {
     assert_eq!(world.take("a:1").request, Request::Ping);
     world.advance(400 * MS);
     world.welcome("b:1", 2, None);
-    // It does not say whether it leads, so the silence alone decides.
+    // Node 2 does not answer the leader probe, so only the ping timeout triggers the failover.
     assert_eq!(world.take("b:1").request, Request::Status);
     world.advance(200 * MS);
     assert!(!world.links.contains_key("a:1"));
@@ -612,15 +613,15 @@ fn node_of_another_cluster_is_not_believed() {
     assert_eq!(error.certainty(), Certainty::NotDone);
 }
 
-/// A refusal that no retry cures was retried until the deadline, and told as a timeout.
+/// Regression: a permanent rejection was retried until the deadline and reported as a timeout.
 #[test]
 fn call_ends_with_the_refusal_when_every_node_refuses_the_client_for_good() {
     let mut world = World::new(&["a:1", "b:1"]);
     let call = world.call(put(), 5_000 * MS);
     world.refuse("a:1", ErrorCode::UnsupportedVersion);
-    assert!(!world.done.contains_key(&call), "the other node may be another release");
+    assert!(!world.done.contains_key(&call), "the other node may run another release");
     world.refuse("b:1", ErrorCode::UnsupportedVersion);
-    let error = world.result(call).expect_err("nobody took the client");
+    let error = world.result(call).expect_err("every node rejected the client");
     assert_eq!(error.code(), ErrorCode::UnsupportedVersion);
     assert_eq!(error.certainty(), Certainty::NotDone);
     assert!(error.to_string().starts_with("b:1: no "), "{error}");
@@ -635,7 +636,7 @@ fn call_ends_with_the_refusal_when_every_node_refuses_the_client_for_good() {
     assert_eq!(world.result(later), Ok(PUT_DONE), "the node may have been replaced");
 }
 
-/// A revoked token ended in a timeout unless every node had rejected it.
+/// Regression: a revoked token was reported as a timeout unless every node had rejected it.
 #[test]
 fn rejected_login_is_reported_although_a_node_is_down() {
     let mut world = World::new(&["a:1", "b:1"]);
@@ -678,7 +679,7 @@ fn call_to_one_endpoint_ends_with_its_refusal() {
     let call = Call { target, ..Call::to_leader(Request::Status, world.now.plus(5_000 * MS)) };
     let ticket = world.submit(call);
     world.refuse("z:9", ErrorCode::WrongCluster);
-    let error = world.result(ticket).expect_err("it was refused");
+    let error = world.result(ticket).expect_err("the request was rejected");
     assert_eq!(error.code(), ErrorCode::WrongCluster);
 }
 
@@ -696,14 +697,14 @@ fn call_to_one_endpoint_is_tried_once() {
     let call = Call { target, ..Call::to_leader(Request::Status, world.now.plus(5_000 * MS)) };
     let ticket = world.submit(call);
     world.break_link("z:9");
-    let error = world.result(ticket).expect_err("it cannot be reached");
+    let error = world.result(ticket).expect_err("the node is unreachable");
     assert_eq!(error.certainty(), Certainty::NotDone);
     assert!(error.to_string().contains("z:9"), "{error}");
-    assert_eq!(world.core.endpoints.leader(), 0, "the leader is still the leader");
+    assert_eq!(world.core.endpoints.leader(), 0, "the presumed leader is unchanged");
 }
 
-/// It had to wait a moment before it was tried, and nothing woke the core when that was over: it sat there until its
-/// deadline.
+/// Regression: no timer woke the core when a pinned call's reconnect backoff expired, so the call
+/// waited until its deadline.
 #[test]
 fn call_to_an_endpoint_that_could_not_be_reached_is_tried_when_that_may_be_tried_again() {
     let mut world = World::with_leader();
@@ -726,14 +727,14 @@ fn in_flight_limit_of_the_server_is_kept() {
     let limit = Limits::default().inflight_requests_max;
     let tickets: Vec<Ticket> = (0..limit + 10).map(|_| world.call(get(), 5_000 * MS)).collect();
     let sent = limit as usize - 8;
-    assert_eq!(world.arrived_at("a:1").len(), sent, "some places are for pings and keep-alives");
+    assert_eq!(world.arrived_at("a:1").len(), sent, "slots are reserved for pings and keep-alives");
     world.answer("a:1", Response::Get { revision: 1, item: None });
     assert_eq!(world.arrived_at("a:1").len(), sent, "one answered, one sent");
     assert!(world.result(tickets[0]).is_ok());
 }
 
-/// Acquires that wait for their locks filled all places of a connection. The server read no further:
-/// the ping had no answer, the connection was given up, and the sessions were not kept alive.
+/// Regression: blocking acquires filled a connection's in-flight limit, and the server stopped
+/// reading. Pings then timed out, the connection was closed, and the sessions expired.
 #[test]
 fn acquires_that_wait_leave_places_for_pings_and_keep_alives() {
     let (mut world, first) = World::with_session();
@@ -914,7 +915,7 @@ fn session_is_lost_a_ttl_after_the_sending_of_the_last_answered_keep_alive() {
     let (mut world, session) = World::with_session();
     world.advance(4_000 * MS);
     let sent_at = Micros(world.now.0 - 4_000 * MS + 10_000 * MS / 3);
-    // The answer takes three seconds: they count against the life that it grants.
+    // The response to the keep-alive is delayed. The delay counts against the renewed TTL.
     let keep_alive = world.take("a:1");
     world.advance(300 * MS);
     while world.has_request("a:1") {
@@ -943,8 +944,8 @@ fn calls_of_a_lost_session_end_with_what_is_certain_of_them() {
     assert_eq!(world.certainty(late), Certainty::NotDone);
 }
 
-/// A server that opened session 0, which no request can name: each keep-alive was refused before it was sent, and due again at
-/// once.
+/// Regression: a server returned the invalid session ID 0. Each keep-alive failed validation and
+/// was immediately due again, so the core spun.
 #[test]
 fn keep_alive_that_cannot_be_sent_is_not_repeated_without_pause() {
     let mut world = World::with_leader();
@@ -980,7 +981,7 @@ fn close_ends_the_session_once() {
     assert_eq!(world.result(ticket), Ok(closed));
     assert_eq!(world.lost, [session]);
     world.advance(60_000 * MS);
-    assert!(!world.has_request("a:1"), "nothing is kept alive");
+    assert!(!world.has_request("a:1"), "no keep-alive is sent");
 }
 
 #[test]
@@ -1016,7 +1017,7 @@ fn lock_that_nobody_waits_for_any_more_is_given_back_when_it_is_granted() {
     world.take("a:1");
     world.core.abandon(world.now, ticket);
     world.settle();
-    // The lock was quicker than the withdrawal.
+    // The grant arrives before the server processes the withdrawal.
     world.answer("a:1", Response::LockGranted { token: 12 });
     let release = world.answer("a:1", Response::LockReleased);
     assert!(matches!(release, Request::LockRelease { token: 12, .. }), "{release:?}");
@@ -1061,9 +1062,9 @@ fn idle_connection_to_a_node_that_does_not_lead_is_closed() {
     assert_eq!(world.links.keys().collect::<Vec<_>>(), ["a:1"]);
 }
 
-/// A write's history as seen from the nodes, for any schedule: without a session it arrives at most
-/// once after an outcome that was not "not done"; with a session every arrival has the same
-/// sequence; and every call gets exactly one outcome.
+/// Property tests of retries under arbitrary schedules. A write without a session is never resent
+/// once it may have been applied. All attempts of a write in a session have the same sequence
+/// number. Every call gets exactly one result.
 mod any_schedule {
     use proptest::prelude::*;
 
@@ -1096,7 +1097,8 @@ mod any_schedule {
         ]
     }
 
-    /// Whether the node may have executed what it answered so.
+    /// Returns whether a node may have applied a request that it handled with `step`. `None` means
+    /// that the connection broke before the response.
     fn may_have_executed(step: Option<Step>) -> bool {
         matches!(step, None | Some(Step::Answer | Step::Refuse(_, Certainty::Unknown)))
     }

@@ -1,5 +1,6 @@
 //! The conformance driver of the Rust client. `clients/conformance/README.md` describes the line
-//! protocol. A malformed request is a mistake in a scenario, so it panics and is reported as a crash.
+//! protocol. A malformed request is a mistake in a scenario, so it panics and is reported as a
+//! crash.
 
 #![expect(clippy::print_stdout, reason = "replies go to standard output")]
 
@@ -93,11 +94,13 @@ impl Driver {
         Ok(result)
     }
 
-    /// A Rust program closes a client by dropping its futures and handles, and then settling.
+    /// Closes a client as a Rust application does: drops its futures and handles, then calls
+    /// `Client::settle`.
     async fn close(&self, client: &Client, closed: &watch::Sender<bool>) -> Result<()> {
         closed.send_replace(true);
         closed.closed().await;
-        // The other clients were not closed, or have lost their handles already.
+        // This removes only this client's handles: other clients are still open or were already
+        // removed.
         self.handles.lock().await.retain(|_, handle| !*handle.closed.borrow());
         client.settle().await
     }

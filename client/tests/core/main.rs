@@ -1,7 +1,9 @@
-//! The client's core among servers that say anything: the corpus of the fuzz target `client_core` on a stable compiler.
-#![expect(clippy::unwrap_used, reason = "a test that meets an error has failed")]
+//! Replays the corpus of the `client_core` fuzz target on a stable compiler, to test the core
+//! against arbitrary server responses.
+#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 
-// As the rest of the workspace calls it, and the fuzz target, which shares the module.
+// Use the crate name that the workspace and the fuzz target use, because the fuzz target shares a
+// module with this test.
 extern crate holdfast_client as client;
 
 mod public_names;

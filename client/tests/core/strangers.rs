@@ -1,5 +1,7 @@
-//! Servers that say anything, at any time: the client may come to nothing, but every call gets its one outcome, what is
-//! sent are whole requests, and time goes on.
+//! Fuzzes the core with servers that send arbitrary bytes at arbitrary times.
+//!
+//! Calls may fail, but every call must get exactly one result, only complete requests may be sent,
+//! and the core must not spin.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,12 +9,14 @@ use bytes::{Bytes, BytesMut};
 use client::core::{Call, ConnId, Core, Micros, Output, SessionKey, Target, Ticket};
 use protocol::{Expect, Hello, KeyRange, Limits, Origin, Request, Wait, frame};
 
-/// Longer inputs say nothing that shorter ones do not.
+/// The input size limit. Longer inputs add no coverage.
 const BYTES_MAX: usize = 4_096;
-/// A core that wants to be woken more often than this before time has passed spins.
+/// The maximum number of consecutive wake-ups without the clock advancing. More mean that the core
+/// is spinning.
 const WAKES_MAX: usize = 1_000;
 
-/// The input is a list of records: what happens, the length of what follows, and as much of that as there is.
+/// Runs one fuzz input: a list of records, each with an action byte, a length byte, and up to that
+/// many bytes of data.
 pub(crate) fn client_core(data: &[u8]) {
     let mut records = &data[..data.len().min(BYTES_MAX)];
     let mut world = World::new();
@@ -24,13 +28,13 @@ pub(crate) fn client_core(data: &[u8]) {
     world.finish();
 }
 
-/// A connection as its server sees it.
+/// The server side of a connection.
 #[derive(Default)]
 struct Link {
     is_up: bool,
-    /// What the client has not taken for a frame yet.
+    /// Bytes from the server that the client has not decoded yet.
     to_client: BytesMut,
-    /// Requests without an answer.
+    /// The IDs of the unanswered requests.
     asked: Vec<u64>,
 }
 
@@ -39,7 +43,7 @@ struct World {
     now: Micros,
     links: BTreeMap<ConnId, Link>,
     calls: Vec<Ticket>,
-    /// Those that have no outcome yet, and opens and closes of sessions.
+    /// The calls, including session opens and closes, that have no result yet.
     waiting: BTreeSet<Ticket>,
     sessions: Vec<SessionKey>,
     in_jeopardy: BTreeSet<SessionKey>,
@@ -72,13 +76,14 @@ impl World {
             5 => self.connect(first),
             6 => self.disconnect(first),
             7 => self.hear(first, rest),
-            // Replies have the top bit set: their first byte chooses the request, or none.
+            // Any other action is a response, whose frame type has the top bit set. The first data
+            // byte selects the request that it answers, if any.
             kind => self.answer(kind | 128, first, rest),
         }
         self.settle();
     }
 
-    /// Time goes on, and the core is woken whenever it wants to be.
+    /// Advances the clock by `us` microseconds, ticking the core at every wake-up time on the way.
     fn pass(&mut self, us: u64) {
         let until = self.now.plus(us);
         let mut wakes = 0;
@@ -166,7 +171,7 @@ impl World {
         self.hear(choice >> 4, &wire);
     }
 
-    /// Bytes arrive, as a driver takes them.
+    /// Delivers bytes to the core, decoding frames as a driver would.
     fn hear(&mut self, choice: u8, bytes: &[u8]) {
         let Some(conn) = self.link(choice).filter(|conn| self.links[conn].is_up) else { return };
         self.links.get_mut(&conn).unwrap().to_client.extend_from_slice(bytes);
@@ -180,7 +185,7 @@ impl World {
         }
     }
 
-    /// Does what the core orders.
+    /// Processes all pending outputs of the core and checks their invariants.
     fn settle(&mut self) {
         while let Some(output) = self.core.poll_output() {
             match output {
@@ -190,7 +195,7 @@ impl World {
                 Output::Close { conn } => assert!(self.links.remove(&conn).is_some()),
                 Output::Send { conn, bytes } => self.take_requests(conn, &bytes),
                 Output::Done { ticket, .. } => {
-                    assert!(self.waiting.remove(&ticket), "{ticket:?} has an outcome too many");
+                    assert!(self.waiting.remove(&ticket), "{ticket:?} completed twice");
                 }
                 Output::SessionOpened { session, .. } => assert!(!self.lost.contains(&session)),
                 Output::SessionInJeopardy { session } => {
@@ -216,10 +221,10 @@ impl World {
             }
             link.asked.push(id);
         }
-        assert!(bytes.is_empty(), "only whole frames are sent");
+        assert!(bytes.is_empty(), "only complete frames are sent");
     }
 
-    /// Nobody answers any more: what has a deadline ends by it.
+    /// Stops responding, and checks that every call completes by its deadline.
     fn finish(&mut self) {
         self.pass(60_000_000);
         assert!(self.waiting.is_empty(), "{:?} have no outcome", self.waiting);

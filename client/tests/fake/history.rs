@@ -1,11 +1,11 @@
-//! What a node remembers of its keys.
+//! The key history of a fake node.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use protocol::{Error, ErrorCode, Item, KeyChange, Order, RangeItem, Request, Response};
 
-/// Every change since the oldest revision that can be read.
+/// The changes to all keys, and the compaction revision.
 #[derive(Default)]
 pub(crate) struct History {
     changes: Vec<(Bytes, KeyChange)>,
@@ -17,8 +17,8 @@ impl History {
         self.changes.push((key, KeyChange { revision, item }));
     }
 
-    /// Answers what is asked about a revision, while `newest` is the newest.
-    #[expect(clippy::wildcard_enum_match_arm, reason = "the caller passes on nothing else")]
+    /// Executes a request that refers to a revision. `newest` is the store's current revision.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the caller passes only revision requests")]
     pub(crate) fn answer(&mut self, request: Request, newest: u64) -> Result<Response, Error> {
         match request {
             Request::GetAt { revision, key, .. } => {
@@ -86,7 +86,7 @@ impl History {
     }
 }
 
-/// Leaves at most `limit` items (0: all). Answers whether there were more.
+/// Truncates `items` to `limit` (0 for no limit), and returns whether any were removed.
 fn truncate<T>(items: &mut Vec<T>, limit: u32) -> bool {
     let more = limit > 0 && items.len() > limit as usize;
     if more {

@@ -1,11 +1,12 @@
-//! A slow line on loopback.
+//! A bandwidth-limited TCP proxy on the loopback interface.
 
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-/// Where a line to `target` begins that carries so many bytes a second each way.
+/// Starts a proxy to `target` that carries `bytes_per_second` in each direction, and returns its
+/// address.
 pub(crate) async fn slow(target: &str, bytes_per_second: u32) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap().to_string();

@@ -1,6 +1,6 @@
-//! A node that keeps everything in memory and answers at once.
+//! A fake node that keeps its state in memory and responds immediately.
 
-#![expect(clippy::unwrap_used, reason = "what goes wrong here fails the test")]
+#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -21,12 +21,12 @@ pub(crate) mod line;
 
 const CLUSTER: u128 = 7;
 
-/// What a node is to do wrong, once.
+/// A fault that a fake node injects once.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Mishap {
-    /// It executes the next write, and hangs up instead of answering.
+    /// The node applies the next write, then closes the connection without responding.
     ExecuteAndHangUp,
-    /// It greets the next client with bytes that are no frame.
+    /// The node responds to the next hello with bytes that are not a frame.
     GreetWithGarbage,
 }
 
@@ -54,7 +54,7 @@ pub(crate) struct State {
     keys: BTreeMap<Bytes, Item>,
     history: history::History,
     next_session: u64,
-    /// Per session the answers by sequence.
+    /// The cached responses of each session, by sequence number.
     pub(crate) sessions: BTreeMap<u64, BTreeMap<u64, Response>>,
     nonces: BTreeMap<u128, u64>,
     locks: BTreeMap<Bytes, Lock>,
@@ -118,7 +118,7 @@ impl Fake {
         self.shared.state().mishap = Some(mishap);
     }
 
-    /// How many writes took effect.
+    /// Returns the number of writes that were applied.
     pub(crate) fn executed(&self) -> u64 {
         self.shared.state().executed
     }
@@ -135,7 +135,7 @@ impl Fake {
         self.shared.state().sessions.clear();
     }
 
-    /// Ends one session, and takes it out of every queue.
+    /// Expires one session and removes it from all lock queues.
     pub(crate) fn end_session(&self, session: u64) {
         let mut state = self.shared.state();
         state.sessions.remove(&session);
@@ -149,7 +149,7 @@ impl Fake {
         state.waiters -= left;
     }
 
-    /// Waits until the state is so.
+    /// Waits until the node's state satisfies `condition`.
     pub(crate) async fn until(&self, condition: impl Fn(&State) -> bool) {
         let mut changed = self.shared.changed.subscribe();
         while !condition(&self.shared.state()) {
@@ -284,7 +284,7 @@ fn refusal(code: ErrorCode, message: &str) -> Response {
 }
 
 impl State {
-    /// Executes a request, or answers what its first execution answered.
+    /// Executes a request, or returns the cached response if the request is a retry in a session.
     fn once(
         &mut self,
         id: u64,

@@ -1,7 +1,5 @@
-//! Replays the corpus of the fuzz target `frame_decode` on a stable compiler.
-//!
-//! `HOLDFAST_REWRITE_GOLDEN=1` writes one seed for every sample message, beside what fuzzing has
-//! found.
+//! Replays the corpus of the `frame_decode` fuzz target on a stable compiler.
+//! \n`HOLDFAST_REWRITE_GOLDEN=1` adds one seed per sample message to the corpus.
 
 use std::path::PathBuf;
 use std::{env, fs};

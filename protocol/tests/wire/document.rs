@@ -1,4 +1,4 @@
-//! `docs/reference/protocol.md` says what the code does: its examples, its tables, its limits.
+//! Checks that the examples, tables and limits in `docs/reference/protocol.md` match the code.
 
 use std::fs;
 use std::path::PathBuf;
@@ -12,7 +12,7 @@ fn document() -> String {
     fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
-/// The bytes of a line of hex, up to its comment.
+/// Parses a line of hex bytes, ignoring a trailing `#` comment.
 fn hex_line(line: &str) -> Vec<u8> {
     let hex = line.split('#').next().unwrap_or_default();
     hex.split_whitespace()
@@ -49,7 +49,7 @@ fn error_table_of_the_document_has_every_code_in_order() {
     }
 }
 
-/// Every kind of frame, with its name in the document.
+/// Every frame type, with its name in the protocol reference.
 pub(crate) const KINDS: [(u8, &str); 60] = [
     (kind::HELLO, "Hello"),
     (kind::PING, "Ping"),
@@ -128,7 +128,10 @@ fn kind_tables_of_the_document_name_every_kind() {
 fn version_table_of_the_document_names_the_requests_that_a_version_brought() {
     let document = document();
     let newest = format!("| {PROTOCOL_VERSION} | 1 | ");
-    let row = document.lines().find_map(|line| line.strip_prefix(&newest)).expect("its row");
+    let row = document
+        .lines()
+        .find_map(|line| line.strip_prefix(&newest))
+        .expect("the version has a row");
     let brought: Vec<&str> = row.split([' ', ',']).collect();
     for (name, message) in samples::all() {
         let samples::Message::Request(request) = message else { continue };

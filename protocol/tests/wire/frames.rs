@@ -1,4 +1,4 @@
-//! Frames: what is accepted, what is refused and when.
+//! Tests of framing: which frames are accepted, and how early invalid ones are rejected.
 
 use crate::samples;
 use bytes::{BufMut, Bytes, BytesMut};
@@ -23,7 +23,7 @@ fn frame_is_not_decoded_before_its_last_byte_has_arrived() {
     for arrived in 0..whole.len() {
         assert_eq!(decode(&whole[..arrived], CAP), Ok(None), "{arrived} bytes");
     }
-    let frame = decode(&whole, CAP).unwrap().expect("it is whole");
+    let frame = decode(&whole, CAP).unwrap().expect("the frame is complete");
     assert_eq!(frame.body, &b"some body"[..]);
     assert_eq!(frame.header.request_id, 7);
 }
@@ -103,8 +103,8 @@ fn any_flipped_bit_is_noticed_in_every_message() {
             let mut wire = whole.clone();
             wire[bit / 8] ^= 1 << (bit % 8);
             let decoded = frame::decode(&mut wire, CAP);
-            // A length that grew makes the decoder wait for bytes that never come, or exceeds the
-            // cap.
+            // A flip that increases the length makes the decoder wait for more bytes, or exceeds
+            // the size limit.
             let waits = (64..96).contains(&bit) && decoded == Ok(None);
             assert!(waits || decoded.is_err(), "{name}: bit {bit} gave {decoded:?}");
         }
@@ -118,7 +118,7 @@ fn bits_without_a_meaning_are_refused_even_with_a_right_checksum() {
         wire[offset] = bits;
         let checksum = crc32fast::hash(&[&wire[..4], &wire[8..]].concat());
         wire[4..8].copy_from_slice(&checksum.to_le_bytes());
-        let error = frame::decode(&mut wire, CAP).expect_err("the bits have no meaning");
+        let error = frame::decode(&mut wire, CAP).expect_err("the bits are reserved");
         assert!(matches!(error, FrameError::ReservedBits { .. }), "{error}");
     }
 }
@@ -168,7 +168,8 @@ fn largest_allowed_requests_fit_their_cap_and_one_byte_more_is_too_large() {
     assert_eq!(error.code, protocol::ErrorCode::TooLarge);
 }
 
-/// A value a little over the limit ended the connection, and with it everything that was under way.
+/// Regression: a value slightly over the size limit closed the connection and failed all requests
+/// in flight.
 #[test]
 fn frame_that_is_not_taken_passes_by_and_the_next_one_is_found() {
     let frames = [some_frame(), some_frame()].concat();
@@ -182,10 +183,10 @@ fn frame_that_is_not_taken_passes_by_and_the_next_one_is_found() {
             if let Some(passing) = passing.as_mut().filter(|_| !passed) {
                 assert_eq!(passing.header().request_id, 7);
                 passed = passing.pass(&mut buf).unwrap();
-                assert!(passed || buf.is_empty(), "nothing of it is kept");
+                assert!(passed || buf.is_empty(), "the skipped body is not buffered");
             }
         }
-        let next = frame::decode(&mut buf, CAP).unwrap().expect("it follows");
+        let next = frame::decode(&mut buf, CAP).unwrap().expect("the next frame is complete");
         assert_eq!(next.body, &b"some body"[..]);
     }
 }
@@ -194,6 +195,7 @@ fn frame_that_is_not_taken_passes_by_and_the_next_one_is_found() {
 fn damage_in_a_frame_that_passes_by_is_found() {
     let mut wire = some_frame();
     *wire.last_mut().unwrap() ^= 1;
-    let mut passing = frame::Passing::begin(&mut wire, CAP).unwrap().expect("its header is there");
+    let mut passing =
+        frame::Passing::begin(&mut wire, CAP).unwrap().expect("the header is complete");
     assert!(matches!(passing.pass(&mut wire), Err(FrameError::BadChecksum { .. })));
 }

@@ -1,7 +1,6 @@
-//! The bytes on the wire do not change: one file of golden bytes for every message.
-//!
-//! `HOLDFAST_REWRITE_GOLDEN=1 cargo test -p holdfast-protocol --test wire golden` rewrites the files; the change
-//! is then reviewed, and goes together with one of `docs/reference/protocol.md`.
+//! Checks that the wire format is stable, with one golden file per message.
+//! \n`HOLDFAST_REWRITE_GOLDEN=1 cargo test -p holdfast-protocol --test wire golden` rewrites the
+//! files. Review the change, and update `docs/reference/protocol.md` in the same commit.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;

@@ -1,6 +1,6 @@
-//! What is on the wire: its bytes, what is refused, and that the document says the same.
+//! Tests of the wire format: golden bytes, validation, and agreement with the protocol reference.
 
-// As the rest of the workspace calls it.
+// Use the same crate name as the rest of the workspace.
 extern crate holdfast_protocol as protocol;
 
 mod corpus;

@@ -1,4 +1,4 @@
-//! Bodies: what goes in comes out, and nothing else is taken for a message.
+//! Tests of message bodies: round trips, and rejection of invalid messages.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use proptest::collection::vec;
@@ -252,7 +252,7 @@ proptest! {
     fn any_request_survives_the_wire(request in request(), id in any::<u64>()) {
         let mut wire = BytesMut::new();
         request.encode_into(id, &mut wire);
-        let frame = frame::decode(&mut wire, u32::MAX).unwrap().expect("it is whole");
+        let frame = frame::decode(&mut wire, u32::MAX).unwrap().expect("the frame is complete");
         prop_assert!(wire.is_empty());
         prop_assert_eq!(frame.header.request_id, id);
         prop_assert_eq!(Request::decode(frame.header.kind, frame.body), Ok(request));
@@ -262,7 +262,7 @@ proptest! {
     fn any_response_survives_the_wire(response in response(), id in any::<u64>()) {
         let mut wire = BytesMut::new();
         response.encode_into(id, &mut wire);
-        let frame = frame::decode(&mut wire, u32::MAX).unwrap().expect("it is whole");
+        let frame = frame::decode(&mut wire, u32::MAX).unwrap().expect("the frame is complete");
         prop_assert!(wire.is_empty());
         prop_assert_eq!(frame.header.request_id, id);
         prop_assert_eq!(Response::decode(frame.header.kind, frame.body), Ok(response));
@@ -273,7 +273,7 @@ proptest! {
         fuzzing::frame_decode(&data);
     }
 
-    /// A right frame around a damaged body: what a faulty client sends.
+    /// Simulates a faulty client, which sends a corrupt body in a valid frame.
     #[test]
     fn any_damage_to_a_body_is_read_without_a_panic(
         sample in any::<prop::sample::Index>(),
@@ -316,7 +316,8 @@ fn body_that_ends_early_or_goes_on_is_not_a_message() {
     }
 }
 
-/// One more field was refused by both sides, so that neither could ever say anything new.
+/// Regression: both sides rejected unknown trailing fields, so the handshake could never be
+/// extended.
 #[test]
 fn unknown_extensions_of_hello_welcome_and_error_are_ignored() {
     let mut extensions = BytesMut::new();
@@ -362,7 +363,7 @@ fn request_and_reply_are_not_taken_for_each_other() {
     assert_eq!(
         Request::decode(kind::HELLO, Bytes::new()),
         Err(DecodeError::UnknownKind { kind: kind::HELLO }),
-        "a second hello is no request"
+        "a second hello is not a request"
     );
 }
 
@@ -414,7 +415,7 @@ fn every_error_code_keeps_its_number_and_its_name() {
 }
 
 fn refused(request: &Request) -> ErrorCode {
-    let error = request.validate(&Limits::default()).expect_err("it breaks a rule");
+    let error = request.validate(&Limits::default()).expect_err("the request is invalid");
     assert_eq!(error.certainty, Certainty::NotDone);
     error.code
 }
@@ -444,7 +445,7 @@ fn lock_requests_need_a_session() {
     let acquire =
         Request::LockAcquire { origin: Origin::NONE, name: name.clone(), wait: Wait::Try };
     assert_eq!(refused(&acquire), ErrorCode::BadRequest);
-    // Whoever knows the token can free the lock.
+    // A release needs no session: any client that knows the token can revoke the lock.
     let release = Request::LockRelease { origin: Origin::NONE, name, token: 1 };
     assert_eq!(release.validate(&Limits::default()), Ok(()));
 }
@@ -551,7 +552,7 @@ fn revisions_that_cannot_be_are_refused_by_the_name_of_their_field() {
         (filtered(changed), "mod_revision_min"),
         (Request::Compact { revision: 0 }, "revision"),
     ] {
-        let error = request.validate(&Limits::default()).expect_err("it breaks a rule");
+        let error = request.validate(&Limits::default()).expect_err("the request is invalid");
         assert_eq!(error.code, ErrorCode::BadRequest);
         assert!(error.message.contains(field), "{error}");
     }

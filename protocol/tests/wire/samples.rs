@@ -1,5 +1,4 @@
-//! One message of every kind, and of every shape that a kind has, each under the name of its golden
-//! file.
+//! A sample of every message type and variant, each named after its golden file.
 
 use bytes::{Bytes, BytesMut};
 use protocol::{
@@ -10,7 +9,7 @@ use protocol::{
     RangeItem, ReaderPlace, Relation, Request, Response, Role, Scan, Wait, Watch, Welcome,
 };
 
-/// A message of any direction.
+/// A message in either direction.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Message {
     Hello(Hello),
@@ -19,7 +18,7 @@ pub(crate) enum Message {
     Response(Response),
 }
 
-/// The request id of every sample.
+/// The request ID of every sample.
 pub(crate) const REQUEST_ID: u64 = 0x0102_0304_0506_0708;
 
 impl Message {
@@ -34,7 +33,7 @@ impl Message {
         out
     }
 
-    /// Reads a body as a message of the same direction as `self`.
+    /// Decodes a body with the decoder for `self`'s message category.
     pub(crate) fn decode_like(
         &self,
         kind: u8,
@@ -143,7 +142,7 @@ fn on_values() -> Vec<Operation> {
     vec![Operation::Require(all_done)]
 }
 
-/// One operation and one condition of every other kind.
+/// Returns one operation and one condition of every type that `on_values` does not cover.
 fn operations() -> Vec<Operation> {
     let jobs = || KeyRange::prefix("jobs/");
     let every = |property, relation, number| Condition::every(jobs(), property, relation, number);
@@ -372,7 +371,7 @@ fn lock_status() -> LockStatus {
     }
 }
 
-/// One result of every kind.
+/// Returns one operation result of every type.
 fn results() -> Vec<OperationResult> {
     let items = vec![RangeItem { key: bytes("city"), item: item("Bonn") }];
     let read = OperationResult::Read { items, more: false };

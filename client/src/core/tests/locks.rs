@@ -1,8 +1,8 @@
-//! Acquires that wait: they keep nobody from the lock, and end when nobody waits for them.
+//! Tests that blocking acquires never block a release, and are withdrawn when abandoned.
 
 use super::*;
 
-/// A release waited in the client behind the very acquires that waited for it.
+/// Regression: a release was queued in the client behind the acquires that were waiting for it.
 #[test]
 fn acquires_that_wait_leave_places_for_the_release_that_they_wait_for() {
     let (mut world, session) = World::with_session();
@@ -31,8 +31,9 @@ fn acquires_that_wait_leave_places_for_the_release_that_they_wait_for() {
     assert_eq!(others, 2, "the release and the put are sent");
 }
 
-/// A session that waited for one lock, and had written a lot meanwhile, could not give back another one: the release was refused
-/// as the writes were, and nobody heard of it.
+/// Regression: a session that was waiting for one lock and had filled its window with writes could
+/// not release another lock. The release was rejected like the writes, and the error was not
+/// reported.
 #[test]
 fn what_gives_back_is_sent_when_writes_are_refused_behind_a_waiting_acquire() {
     let (mut world, session) = World::with_session();
@@ -42,7 +43,7 @@ fn what_gives_back_is_sent_when_writes_are_refused_behind_a_waiting_acquire() {
     }
     let waiting = world.take("a:1");
     let sent = world.arrived_at("a:1").len();
-    assert_eq!(sent as u64, SESSION_WINDOW - RESERVED_SEQUENCES - 1, "the others are refused");
+    assert_eq!(sent as u64, SESSION_WINDOW - RESERVED_SEQUENCES - 1, "the other puts are rejected");
 
     let operations = vec![protocol::Operation::delete("chief")];
     let resign = Request::Transaction { origin: Origin::NONE, operations };
@@ -59,7 +60,7 @@ fn what_gives_back_is_sent_when_writes_are_refused_behind_a_waiting_acquire() {
     assert_eq!(
         given_back(&world),
         RESERVED_SEQUENCES + 1,
-        "the last release has waited for its place"
+        "the last release waited for room in the window"
     );
 }
 
@@ -81,7 +82,7 @@ fn acquire_that_nobody_waits_for_is_withdrawn() {
     assert!(world.done.is_empty());
 }
 
-/// After a change of leaders an acquire waited its whole time again.
+/// Regression: after a leader change, a timed acquire restarted its full wait.
 #[test]
 fn wait_for_a_lock_goes_on_where_it_was_when_the_acquire_is_sent_again() {
     let (mut world, session) = World::with_session();

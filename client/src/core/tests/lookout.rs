@@ -1,4 +1,4 @@
-//! A leader that falls silent, and breaks no connection.
+//! Tests of failover from a leader that stops responding while its connection stays open.
 
 use protocol::Role;
 
@@ -10,7 +10,7 @@ fn status(node: u64, role: Role) -> Response {
     Response::Status(status)
 }
 
-/// Node 1 has not answered this request for so long that node 2, which follows it, is asked.
+/// Sends `request` to node 1, which stays silent until the client probes the follower, node 2.
 fn unanswered(request: Request) -> (World, Ticket) {
     let mut world = World::new(&["a:1", "b:1"]);
     let ticket = world.call(request, 5_000 * MS);
@@ -22,7 +22,8 @@ fn unanswered(request: Request) -> (World, Ticket) {
     (world, ticket)
 }
 
-/// The cluster had a new leader after 300 ms, and its clients waited a second for the old one.
+/// Regression: the cluster elected a new leader after 300 ms, but clients waited 1 s for the old
+/// leader.
 #[test]
 fn what_can_be_repeated_goes_to_the_successor_as_soon_as_there_is_one() {
     let (mut world, _) = unanswered(get());

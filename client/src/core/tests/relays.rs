@@ -1,15 +1,15 @@
-//! Clients that do not reach the leader, and the nodes that relay what they ask of it.
+//! Tests of request forwarding by followers, for clients that cannot reach the leader.
 
 use super::*;
 
-/// What the next request of a node is to be done with if it does not lead.
+/// Responds to the next request at the node `addr`, and returns that request's forwarding flag.
 fn next_is(world: &mut World, addr: &str, response: &Response) -> IfNotLeader {
     let Arrived { id, if_not_leader, .. } = world.take(addr);
     world.answer_to(addr, id, response);
     if_not_leader
 }
 
-/// A client that reaches one node, which names a leader that refuses its connections.
+/// Creates a client that can reach only a follower, because the leader refuses its connections.
 fn before_a_wall() -> World {
     let mut world = World::new(&["a:1"]);
     let ticket = world.call(put(), 5_000 * MS);
@@ -29,7 +29,8 @@ fn node_relays_for_a_client_that_does_not_reach_the_leader() {
     assert_eq!(world.result(ticket), Ok(PUT_DONE));
 }
 
-/// Of many requests under way only the first was relayed at once; the others found the leader "elsewhere", where nobody is.
+/// Regression: of several in-flight requests, only the first was forwarded immediately. The others
+/// followed the hint to the unreachable leader.
 #[test]
 fn requests_that_are_refused_together_are_relayed_together() {
     let mut world = World::new(&["a:1"]);
@@ -45,7 +46,7 @@ fn requests_that_are_refused_together_are_relayed_together() {
     }
 }
 
-/// All nodes name the address of the balancer before them.
+/// All nodes are behind a load balancer and advertise its address.
 #[test]
 fn node_relays_for_a_client_whose_only_address_stands_for_all_nodes() {
     let mut world = World::new(&["balancer:1"]);
@@ -80,7 +81,7 @@ fn leader_is_asked_itself_soon_after_it_can_be_reached() {
     assert!(world.has_request("b:1"));
 }
 
-/// Its address leads nowhere: no connection is made, and none refused.
+/// The leader's address drops packets: connections are neither accepted nor refused.
 #[test]
 fn leader_that_does_not_answer_at_all_is_waited_for_once() {
     let mut world = World::new(&["a:1"]);
@@ -96,7 +97,8 @@ fn leader_that_does_not_answer_at_all_is_waited_for_once() {
     assert_eq!(next_is(&mut world, "a:1", &PUT_DONE), IfNotLeader::Relay);
 }
 
-/// A new leader was waited for a second, and the session of a client that could not reach that either ended meanwhile.
+/// Regression: the client waited 1 s for a new leader that was also unreachable, and its session
+/// expired meanwhile.
 #[test]
 fn node_that_relays_goes_on_while_the_next_leader_is_looked_for() {
     let mut world = before_a_wall();
@@ -109,7 +111,8 @@ fn node_that_relays_goes_on_while_the_next_leader_is_looked_for() {
     assert_eq!(world.result(ticket), Ok(PUT_DONE));
 }
 
-/// It had just woken and had not heard its leader yet. Its client went to wait for the leader, whose address swallows connections.
+/// Regression: a follower that had just resumed rejected one forwarded request, because it had not
+/// heard from the leader yet. The client then waited for the leader, whose address drops packets.
 #[test]
 fn node_that_cannot_relay_once_is_asked_again_soon() {
     let mut world = World::new(&["a:1"]);
@@ -124,7 +127,8 @@ fn node_that_cannot_relay_once_is_asked_again_soon() {
     assert_eq!(world.result(ticket), Ok(PUT_DONE));
 }
 
-/// The others do not know yet that it is gone: what they had it do would have an unknown outcome.
+/// The followers do not know yet that the leader has failed, so a forwarded write would have an
+/// unknown outcome.
 #[test]
 fn leader_that_has_just_failed_is_not_asked_through_others() {
     let mut world = World::new(&["a:1", "b:1"]);

@@ -1,4 +1,4 @@
-//! Reads of old revisions: from nodes that know them, and from the next leader the same.
+//! Tests of reads at past revisions: protocol version checks, and paging across a leader change.
 
 use protocol::{Item, KeyRange, RangeItem, Scan};
 
@@ -27,7 +27,7 @@ fn request_that_the_node_is_too_old_for_is_not_sent() {
         assert!(message.contains("version 2") && message.contains("version 3"), "{message}");
     }
     let got = Response::Get { revision: 2, item: None };
-    assert_eq!(world.answer("a:1", got.clone()), get(), "it is the only request that was sent");
+    assert_eq!(world.answer("a:1", got.clone()), get(), "only the get was sent");
     assert_eq!(world.result(known), Ok(got));
 }
 

@@ -1,11 +1,12 @@
-//! How sure a session is, as its holder hears it.
+//! Tests of the session states that the core reports: safe, in jeopardy and lost.
 
 use super::*;
 
 const TTL: u64 = 10_000 * MS;
 const ALIVE: Response = Response::SessionAlive { ttl_ms: 10_000 };
 
-/// Lets time pass in which the node answers pings, but no keep-alive.
+/// Advances the clock while the node answers pings but not keep-alives. Returns the request IDs of
+/// the unanswered keep-alives.
 fn pass_unheard(world: &mut World, micros: u64) -> Vec<u64> {
     let until = world.now.plus(micros);
     let mut unheard = Vec::new();
@@ -34,7 +35,7 @@ fn session_is_in_jeopardy_two_thirds_of_its_ttl_after_the_last_answered_keep_ali
     assert!(world.lost.is_empty());
     pass_unheard(&mut world, 2 * MS);
     assert_eq!(world.lost, [session]);
-    assert_eq!(world.told.len(), 1, "what is lost is not told of again");
+    assert_eq!(world.told.len(), 1, "a lost session reports no further state");
 }
 
 #[test]
@@ -56,7 +57,7 @@ fn closed_session_is_neither_in_jeopardy_nor_safe() {
     assert_eq!((world.told.len(), world.lost.len()), (0, 1));
 }
 
-/// Every turn looked at every session, so each held lock slowed down all calls.
+/// Regression: every tick visited every session, so each held lock slowed down all calls.
 #[test]
 #[expect(clippy::disallowed_methods, reason = "compares the processor time of two turns")]
 fn idle_sessions_do_not_slow_down_a_turn() {

@@ -1,20 +1,21 @@
-//! Slow lines, far nodes, names that take long: what moves is waited for, and nothing else is.
+//! Tests of slow links, high latency and slow DNS: the client waits for as long as there is
+//! progress, and otherwise times out.
 
 use super::*;
 
-/// Of a size that takes long on a slow line.
+/// Returns a put of 1 MiB, which takes a long time on a slow link.
 fn large_put() -> Request {
     let value = Bytes::from(vec![7; 1 << 20]);
     Request::Put { origin: Origin::NONE, key: Bytes::from_static(b"k"), value }
 }
 
-/// Moves the clock on to the given time after the start, in milliseconds.
+/// Advances the clock to `ms` milliseconds after `start`.
 fn until(world: &mut World, start: Micros, ms: u64) {
     world.advance(start.plus(ms * MS).since(world.now));
 }
 
-/// Only whole frames were signs of life: a megabyte over four megabits a second was given up after one
-/// second, and begun anew, for ever.
+/// Regression: only complete frames counted as activity. A 1 MB response on a 4 Mbit/s link timed
+/// out after 1 s and was retried indefinitely.
 #[test]
 fn answer_that_arrives_byte_by_byte_is_waited_for() {
     let mut world = World::with_leader();
@@ -30,7 +31,7 @@ fn answer_that_arrives_byte_by_byte_is_waited_for() {
     assert_eq!(world.connects, ["a:1"]);
 }
 
-/// A put outside of a session ended as unknown after little more than a second.
+/// Regression: a large put without a session failed with an unknown outcome after just over 1 s.
 #[test]
 fn large_request_is_waited_for_while_it_leaves_and_while_its_last_bytes_are_on_their_way() {
     let mut world = World::with_leader();
@@ -57,7 +58,7 @@ fn dead_node_is_given_up_within_seconds_whatever_was_sent_to_it() {
     }
 }
 
-/// Without any report of progress the next attempt gets more time than the one before.
+/// Even without progress reports, each retry gets a longer timeout than the previous attempt.
 #[test]
 fn line_that_was_too_slow_for_a_large_request_gets_more_time_at_the_next_attempt() {
     let (mut world, session) = World::with_session();
@@ -75,7 +76,7 @@ fn line_that_was_too_slow_for_a_large_request_gets_more_time_at_the_next_attempt
     assert!(lasted[1] > lasted[0] + 1_000 * MS, "{lasted:?}");
 }
 
-/// Where a round trip takes more than half a second, every command failed.
+/// Regression: every request failed if the round-trip time exceeded 500 ms.
 #[test]
 fn far_node_is_reached_and_its_pongs_are_waited_for() {
     let mut world = World::new(&["a:1"]);
@@ -105,7 +106,8 @@ fn others_are_tried_while_one_node_takes_long_and_the_first_to_greet_is_asked() 
     assert_eq!(world.result(ticket), Ok(PUT_DONE));
 }
 
-/// The time that a dead name server costs counted as the node's, and every attempt began anew.
+/// Regression: time spent waiting for a dead DNS server counted against the connection timeout, and
+/// every retry restarted the lookup.
 #[test]
 fn name_that_takes_long_to_be_resolved_has_its_own_time() {
     let mut world = World::new(&["node:1"]);
@@ -127,7 +129,7 @@ fn deadline_ends_a_call_whose_name_is_never_resolved() {
     let ticket = world.call(put(), 5_000 * MS);
     world.core.resolving(world.now, world.link("node:1"));
     world.advance(5_000 * MS);
-    let error = world.result(ticket).expect_err("nobody was found");
+    let error = world.result(ticket).expect_err("the name was never resolved");
     assert_eq!((error.code(), error.certainty()), (ErrorCode::Timeout, Certainty::NotDone));
     assert!(error.to_string().contains("node:1: DNS resolution has not completed"), "{error}");
 }

@@ -1,10 +1,10 @@
-//! A client that was given one address.
+//! Tests of node discovery by a client that was given a single endpoint.
 
 use protocol::{DiskStatus, NodeStatus, PeerState, PeerStatus, Role};
 
 use super::*;
 
-/// What a node tells that has these peers.
+/// Returns the status response of a leader whose peers have these addresses.
 pub(super) fn status(peers: &[&str]) -> Response {
     let peer = |(node, addr): (u64, &&str)| PeerStatus {
         node,
@@ -35,7 +35,8 @@ pub(super) fn status(peers: &[&str]) -> Response {
     }))
 }
 
-/// It had asked nobody but the one node that it was given, also when that was gone.
+/// Regression: a client with a single endpoint never tried another node, even after that node had
+/// failed.
 #[test]
 fn client_that_was_given_one_address_asks_until_it_knows_the_others_and_goes_on_with_them() {
     let mut world = World::new(&["a:1"]);
@@ -51,14 +52,14 @@ fn client_that_was_given_one_address_asks_until_it_knows_the_others_and_goes_on_
     world.break_link("a:1");
 
     use_node(&mut world);
-    // A node that has just started knows how many there are, and not yet where.
+    // A node that has just started knows its peers, but not yet their addresses.
     assert_eq!(world.answer("a:1", status(&["", ""])), Request::Status);
     world.call(Request::Ping, 60_000 * MS);
     world.answer("a:1", Response::Pong);
     assert_eq!(world.answer("a:1", status(&["", "b:1"])), Request::Status);
     world.call(Request::Ping, 60_000 * MS);
     world.answer("a:1", Response::Pong);
-    assert!(!world.has_request("a:1"), "once is enough");
+    assert!(!world.has_request("a:1"), "discovery is not repeated");
     world.break_link("a:1");
     world.call(put(), 60_000 * MS);
     assert_eq!(world.next_link(), "b:1");

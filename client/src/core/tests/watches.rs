@@ -1,4 +1,4 @@
-//! Connections that carry only watches.
+//! Tests of the ping interval on connections that carry only watches.
 
 use protocol::{KeyRange, Watch};
 
@@ -8,7 +8,7 @@ fn watch() -> Request {
     Request::Watch(Watch::new(KeyRange::key("k")))
 }
 
-/// A client of two nodes, with this many watches waiting at the first.
+/// Creates a client of a two-node cluster, with `watches` watches pending on the first node.
 fn watching(watches: usize) -> World {
     let mut world = World::new(&["a:1", "b:1"]);
     for _ in 0..watches {
@@ -21,7 +21,7 @@ fn watching(watches: usize) -> World {
     world
 }
 
-/// Answers every ping for this long, and counts them.
+/// Answers every ping for `millis` milliseconds, and returns the number of pings.
 fn answer_pings(world: &mut World, millis: u64) -> usize {
     let mut pings = 0;
     for _ in 0..millis / 10 {
@@ -49,7 +49,8 @@ fn assert_moves_to_the_other_node_within(world: &mut World, millis: u64) {
     }
 }
 
-/// The first ping was sent after 5 s of silence, even in the middle of a stream of events.
+/// Regression: the first ping was sent after 5 s of silence, even in the middle of a stream of
+/// events.
 #[test]
 fn active_watch_notices_a_silent_node_as_fast_as_other_calls() {
     let mut world = watching(1);
@@ -59,7 +60,7 @@ fn active_watch_notices_a_silent_node_as_fast_as_other_calls() {
     assert_moves_to_the_other_node_within(&mut world, 1_010);
 }
 
-/// An idle watch took up to 5.6 s to leave a silent node.
+/// Regression: an idle watch took up to 5.6 s to fail over from a silent node.
 #[test]
 fn idle_watch_notices_a_silent_node_within_about_two_seconds() {
     for idle_ms in (10_000..11_500).step_by(100) {
