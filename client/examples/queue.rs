@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_client::{
-    Client, ClientOptions, Condition, ErrorCode, KeyRange, Life, Operation, Result, Session,
+    Client, ClientOptions, Condition, ErrorCode, KeyRange, Lifetime, Operation, Result, Session,
     Watcher,
 };
 
@@ -15,7 +15,7 @@ use holdfast_client::{
 /// same transaction.
 pub async fn push(session: &Session, queue: &str, job: &str, needs: Vec<Operation>) -> Result<()> {
     // The server appends an increasing sequence number to the job's key, which orders the queue.
-    let job = Operation::put_sequential(Life::Endless, format!("{queue}/"), job.to_owned());
+    let job = Operation::put_sequential(Lifetime::Endless, format!("{queue}/"), job.to_owned());
     session.transaction(needs.into_iter().chain([job])).await.map(drop)
 }
 
@@ -55,7 +55,7 @@ impl Worker {
                 let take = [
                     Operation::Require(Condition::exists(key.clone())),
                     Operation::Require(Condition::absent(mark(&key))),
-                    Operation::put_for(Life::Session(session.id()), mark(&key), ""),
+                    Operation::put_for(Lifetime::Session(session.id()), mark(&key), ""),
                 ];
                 match session.transaction(take).await {
                     Ok(reply) => {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_client::{
-    Client, ClientOptions, Error, ErrorCode, EventKind, Expect, KeyRange, Life, Operation,
+    Client, ClientOptions, Error, ErrorCode, EventKind, Expect, KeyRange, Lifetime, Operation,
     OperationResult, Order, Result, Scan, Session, Watch, protocol,
 };
 
@@ -24,7 +24,7 @@ pub struct Lock {
 pub async fn acquire(session: &Session, name: &str) -> Result<Lock> {
     let directory = format!("{name}/");
     // create(directory, "", EPHEMERAL | SEQUENTIAL)
-    let life = Life::Session(session.id());
+    let life = Lifetime::Session(session.id());
     let create = Operation::put_sequential(life, directory.clone(), "");
     let reply = session.transaction([create]).await?;
     let [OperationResult::Created(key)] = &reply.results[..] else {

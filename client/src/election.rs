@@ -12,7 +12,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use protocol::{
-    Certainty, Condition, End, ErrorCode, Event, KeyRange, Life, Operation, Origin, Request,
+    Certainty, Condition, ErrorCode, Event, Expiry, KeyRange, Lifetime, Operation, Origin, Request,
     Response, Wait,
 };
 use tokio::sync::oneshot;
@@ -168,7 +168,7 @@ impl Seat {
     /// Returns a transaction that sets the election key, provided that this session is still the
     /// leader.
     fn proclamation(&self, value: Bytes) -> Vec<Operation> {
-        let life = Life::Session(self.lock.session().id());
+        let life = Lifetime::Session(self.lock.session().id());
         let put = Operation::put_for(life, key_of(self.lock.name()), value);
         vec![Operation::Require(self.leads()), put]
     }
@@ -295,7 +295,7 @@ impl Observer {
 /// Returns the leader that an event announces. A key that is not tied to a session has no leader.
 fn leader(event: Event) -> Option<Leader> {
     let item = event.item?;
-    let End::Session(session) = item.end() else { return None };
+    let Expiry::Session(session) = item.end() else { return None };
     Some(Leader { value: item.value, session, revision: event.revision })
 }
 

@@ -85,15 +85,26 @@ pub use mutant::Mutant;
 /// The wire protocol types, as sent and received on a [`Connection`].
 pub use protocol;
 pub use protocol::{
-    Certainty, Condition, Consistency, End, ErrorCode, Event, EventKind, Expect, Filter, Item,
-    KeyChange, KeyRange, Life, LockClaimant, LockMode, LockStatus, Login, MemberChange, MemberRole,
-    MemberStatus, Members, Moment, NodeStatus, Operation, OperationResult, Order, Property,
-    RangeItem, ReaderPlace, Relation, Scan, Wait, Watch,
+    Certainty, ChangePosition, Condition, Consistency, ConsumerOffset, ErrorCode, Event, EventKind,
+    Expect, Expiry, Filter, Item, KeyChange, KeyRange, Lifetime, LockClaimant, LockMode,
+    LockStatus, Login, MemberChange, MemberRole, MemberStatus, Members, NodeStatus, Operation,
+    OperationResult, Order, Property, RangeItem, Relation, Scan, Wait, Watch,
 };
 pub use revisions::{CountReply, HistoryPage, Pages};
 pub use session::{Session, SessionState};
-pub use transaction::{Draft, TransactionReply};
+pub use transaction::{OptimisticTxn, TransactionReply};
 pub use watch::Watcher;
+
+/// The former name of [`ChangePosition`], kept for compatibility.
+pub use protocol::ChangePosition as Moment;
+/// The former name of [`ConsumerOffset`], kept for compatibility.
+pub use protocol::ConsumerOffset as ReaderPlace;
+/// The former name of [`Expiry`], kept for compatibility.
+pub use protocol::Expiry as End;
+/// The former name of [`Lifetime`], kept for compatibility.
+pub use protocol::Lifetime as Life;
+/// The former name of [`OptimisticTxn`], kept for compatibility.
+pub use transaction::OptimisticTxn as Draft;
 
 /// Compiles the README's example as a doctest.
 #[cfg(doctest)]

@@ -14,8 +14,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use protocol::{
-    Certainty, Condition, ErrorCode, KeyRange, Life, Operation, OperationResult, Origin, Property,
-    RangeItem, Relation, Request, Response, Scan,
+    Certainty, Condition, ErrorCode, KeyRange, Lifetime, Operation, OperationResult, Origin,
+    Property, RangeItem, Relation, Request, Response, Scan,
 };
 use tokio::time::{Instant, sleep};
 
@@ -123,7 +123,7 @@ impl Client {
     }
 
     /// Starts an optimistic transaction, which reads from one revision, buffers its writes, and
-    /// commits only if nothing that it read has changed. See [`Draft`].
+    /// commits only if nothing that it read has changed. See [`OptimisticTxn`].
     ///
     /// ```no_run
     /// # async fn example(client: holdfast_client::Client) -> holdfast_client::Result<()> {
@@ -137,8 +137,13 @@ impl Client {
     /// }
     /// # Ok(()) }
     /// ```
-    pub fn draft(&self) -> Draft {
-        Draft { client: self.clone(), began: None, pause: PAUSE_MIN, attempt: Attempt::default() }
+    pub fn draft(&self) -> OptimisticTxn {
+        OptimisticTxn {
+            client: self.clone(),
+            began: None,
+            pause: PAUSE_MIN,
+            attempt: Attempt::default(),
+        }
     }
 }
 
@@ -178,7 +183,7 @@ impl Session {
         key: impl Into<Bytes>,
         value: impl Into<Bytes>,
     ) -> Result<u64> {
-        let put = Operation::put_for(Life::Session(self.id()), key, value);
+        let put = Operation::put_for(Lifetime::Session(self.id()), key, value);
         Ok(self.transaction([put]).await?.revision)
     }
 
@@ -190,7 +195,7 @@ impl Session {
 
     /// Starts an optimistic transaction whose commit takes effect exactly once. See
     /// [`Client::draft`].
-    pub fn draft(&self) -> Draft {
+    pub fn draft(&self) -> OptimisticTxn {
         self.writes().draft()
     }
 }
@@ -199,9 +204,9 @@ impl Session {
 /// are buffered until the commit.
 ///
 /// After an error, start again from the first read. If a read fails or is cancelled, the
-/// transaction discards its writes, and the next [commit](Draft::commit) returns false. A retry
+/// transaction discards its writes, and the next [commit](Self::commit) returns false. A retry
 /// therefore neither builds on values that were never stored nor commits half of a change.
-pub struct Draft {
+pub struct OptimisticTxn {
     client: Client,
     /// When the first attempt of the current transaction began.
     began: Option<Instant>,
@@ -227,7 +232,7 @@ struct Attempt {
     may_be_stored: bool,
 }
 
-impl Draft {
+impl OptimisticTxn {
     /// Reads a key's value, taking this transaction's buffered writes into account. Returns `None`
     /// if the key does not exist.
     pub async fn get(&mut self, key: impl Into<Bytes>) -> Result<Option<Bytes>> {

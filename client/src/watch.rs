@@ -11,7 +11,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use protocol::{
-    Consistency, Event, KeyRange, Moment, RangeItem, ReaderPlace, Request, Response, Scan, Watch,
+    ChangePosition, Consistency, ConsumerOffset, Event, KeyRange, RangeItem, Request, Response,
+    Scan, Watch,
 };
 use tokio::sync::oneshot;
 
@@ -60,15 +61,20 @@ impl Client {
     /// The cursor delays the compaction of unread changes until they outnumber the keys in the
     /// store. `reader` is 1 to 255 bytes long. Revision 0 deletes the cursor. This call is
     /// idempotent.
-    pub async fn keep_place(&self, reader: impl Into<Bytes>, revision: u64) -> Result<()> {
+    pub async fn commit_offset(&self, reader: impl Into<Bytes>, revision: u64) -> Result<()> {
         match self.call(Request::KeepPlace { reader: reader.into(), revision }).await? {
             Response::PlaceKept => Ok(()),
             other => Err(unexpected(&other)),
         }
     }
 
-    /// Lists the reader cursors stored with [`Client::keep_place`].
-    pub async fn readers(&self) -> Result<Vec<ReaderPlace>> {
+    /// The former name of [`Client::commit_offset`], kept for compatibility.
+    pub async fn keep_place(&self, reader: impl Into<Bytes>, revision: u64) -> Result<()> {
+        self.commit_offset(reader, revision).await
+    }
+
+    /// Lists the reader cursors stored with [`Client::commit_offset`].
+    pub async fn readers(&self) -> Result<Vec<ConsumerOffset>> {
         let consistency = Consistency::Linearizable;
         match self.call(Request::Readers { consistency }).await? {
             Response::Readers { readers, .. } => Ok(readers),
@@ -93,7 +99,7 @@ pub struct Watcher {
     /// For a mirror, the remaining pages of existing keys, which are delivered before any change.
     state: Option<Pages>,
     /// The first response, until it is delivered: the position that it covers, and its events.
-    first: Option<(Moment, Vec<Event>)>,
+    first: Option<(ChangePosition, Vec<Event>)>,
     /// The pending watch request. It survives a cancelled [`Watcher::next`], because a node keeps
     /// each watch request until it has events, and limits the number of such requests.
     asked: Option<oneshot::Receiver<Result<Response>>>,
@@ -136,7 +142,7 @@ impl Watcher {
     /// Returns the position up to which all events have been delivered. A new watch, on any client,
     /// can resume [after](Watch::after) it. Returns `None` until a [mirror](Client::mirror) has
     /// delivered all existing keys.
-    pub fn upto(&self) -> Option<Moment> {
+    pub fn upto(&self) -> Option<ChangePosition> {
         self.watch.after.filter(|_| self.state.is_none())
     }
 
@@ -168,7 +174,7 @@ impl Drop for Watcher {
     }
 }
 
-fn events(response: Response) -> Result<(Moment, Vec<Event>)> {
+fn events(response: Response) -> Result<(ChangePosition, Vec<Event>)> {
     match response {
         Response::Events { upto, events, .. } => Ok((upto, events)),
         other => Err(unexpected(&other)),

@@ -330,3 +330,12 @@ async fn large_value_passes_a_slow_line_in_both_directions() {
     assert_eq!(client.get("large").await.unwrap().item.map(|item| item.value), Some(value));
     assert_eq!((node.executed(), node.connections()), (1, 1));
 }
+
+#[tokio::test]
+async fn keep_place_is_an_alias_of_commit_offset() {
+    let node = Fake::leader().await;
+    let client = client(&[&node]);
+    let error = client.commit_offset("indexer", 1).await.expect_err("the fake has no change feed");
+    assert_eq!(error.code(), ErrorCode::UpgradePending);
+    assert_eq!(client.keep_place("indexer", 1).await, Err(error));
+}

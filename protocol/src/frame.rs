@@ -186,7 +186,7 @@ fn read_header(buf: &[u8], body_bytes_max: u32) -> Result<Option<(u32, Header)>,
 
 /// Skips a rejected frame without buffering its body, so that the next frame can be decoded.
 #[derive(Clone, Debug)]
-pub struct Passing {
+pub struct SkippedFrame {
     header: Header,
     stated: u32,
     hasher: crc32fast::Hasher,
@@ -194,10 +194,16 @@ pub struct Passing {
     left: usize,
 }
 
-impl Passing {
+/// The former name of [`SkippedFrame`], kept for compatibility.
+pub use self::SkippedFrame as Passing;
+
+impl SkippedFrame {
     /// Removes a frame header from the front of `buf`. Returns `Ok(None)` if the header is
     /// incomplete.
-    pub fn begin(buf: &mut BytesMut, body_bytes_max: u32) -> Result<Option<Passing>, FrameError> {
+    pub fn begin(
+        buf: &mut BytesMut,
+        body_bytes_max: u32,
+    ) -> Result<Option<SkippedFrame>, FrameError> {
         let Some((stated, header)) = read_header(buf, body_bytes_max)? else {
             return Ok(None);
         };
@@ -205,7 +211,7 @@ impl Passing {
         let bytes = buf.split_to(HEADER_BYTES);
         hasher.update(bytes.get(CHECKED_OFFSET..).unwrap_or_default());
         let left = usize::try_from(header.body_bytes).unwrap_or(usize::MAX);
-        Ok(Some(Passing { header, stated, hasher, left }))
+        Ok(Some(SkippedFrame { header, stated, hasher, left }))
     }
 
     /// The frame's header.

@@ -35,7 +35,7 @@ pub mod frame;
 pub mod fuzzing;
 mod handshake;
 pub mod kind;
-mod life;
+mod lifetime;
 mod limits;
 mod lock;
 mod login;
@@ -53,7 +53,7 @@ pub use codec::DecodeError;
 pub use error::{Certainty, Error, ErrorCode, LeaderHint};
 pub use frame::{Frame, FrameError, Header, IfNotLeader};
 pub use handshake::{Hello, Welcome};
-pub use life::{End, Life};
+pub use lifetime::{Expiry, Lifetime};
 pub use limits::{
     FRAME_SLACK_BYTES, HANDSHAKE_BODY_BYTES_MAX, KEY_BYTES_MAX, KEY_TTL_MS_MAX, KEY_TTL_MS_MIN,
     LABEL_BYTES_MAX, Limits, PASSED_BODY_BYTES_MAX, RANGE_PAGE_BYTES_MAX, SEQUENTIAL_DIGITS,
@@ -74,13 +74,24 @@ pub use request::{
     Consistency, Expect, Origin, Request, Wait, encode_get_request, encode_put_request,
 };
 pub use response::{
-    Figure, Item, ItemRef, KeyChange, LockHolder, RangeItem, ReaderPlace, Response,
+    ConsumerOffset, Item, ItemRef, KeyChange, LockHolder, RangeItem, Response, Stat,
     encode_get_reply,
 };
 pub use scan::{Filter, Order, Scan};
 pub use status::{DiskStatus, NodeStatus, PeerState, PeerStatus, Role};
 pub use transaction::{Condition, Operation, OperationResult, Property, Relation, Tally};
-pub use watch::{Event, EventKind, Moment, Watch};
+pub use watch::{ChangePosition, Event, EventKind, Watch};
+
+/// The former name of [`Expiry`], kept for compatibility.
+pub use lifetime::Expiry as End;
+/// The former name of [`Lifetime`], kept for compatibility.
+pub use lifetime::Lifetime as Life;
+/// The former name of [`ConsumerOffset`], kept for compatibility.
+pub use response::ConsumerOffset as ReaderPlace;
+/// The former name of [`Stat`], kept for compatibility.
+pub use response::Stat as Figure;
+/// The former name of [`ChangePosition`], kept for compatibility.
+pub use watch::ChangePosition as Moment;
 
 /// The newest protocol version that this crate supports. The handshake negotiates the version.
 pub const PROTOCOL_VERSION: u16 = 3;

@@ -8,7 +8,7 @@ use bytes::{BufMut, BytesMut};
 use crate::codec::{put_bytes, put_optional};
 use crate::limits::RANGE_PAGE_BYTES_MAX;
 use crate::response::{Item, ItemRef};
-use crate::watch::{Event, Moment};
+use crate::watch::{ChangePosition, Event};
 use crate::{frame, kind};
 
 /// The encoded size of an item, excluding its value, in bytes.
@@ -214,7 +214,7 @@ pub struct EventsReply<'a>(Page<'a>);
 
 impl<'a> EventsReply<'a> {
     /// Starts the response to `request_id`, which covers all events up to `upto`.
-    pub fn begin(request_id: u64, upto: Moment, out: &'a mut BytesMut) -> EventsReply<'a> {
+    pub fn begin(request_id: u64, upto: ChangePosition, out: &'a mut BytesMut) -> EventsReply<'a> {
         let frame_start = frame::begin(kind::EVENTS, request_id, out);
         upto.encode_body(out);
         EventsReply(Page::begin(frame_start, out))

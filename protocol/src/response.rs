@@ -6,13 +6,13 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::codec::{DecodeError, Reader, put_bytes, put_list, put_optional};
 use crate::error::Error;
-use crate::life::End;
+use crate::lifetime::Expiry;
 use crate::lock::LockStatus;
 use crate::members::Members;
 use crate::page::{EventsReply, HistoryReply, RangeReply};
 use crate::status::NodeStatus;
 use crate::transaction::OperationResult;
-use crate::watch::{Event, Moment};
+use crate::watch::{ChangePosition, Event};
 use crate::{frame, kind};
 
 /// A key's value and metadata.
@@ -67,7 +67,7 @@ pub struct KeyChange {
 
 /// One metric of a node.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub struct Figure {
+pub struct Stat {
     /// The metric's name, including its unit. Clients should ignore unknown names.
     pub name: String,
     /// The metric's value.
@@ -85,7 +85,7 @@ pub struct LockHolder {
 
 /// A named reader's cursor in the change feed.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub struct ReaderPlace {
+pub struct ConsumerOffset {
     /// The reader's name.
     pub name: Bytes,
     /// The revision up to which the reader has processed all changes.
@@ -111,7 +111,7 @@ pub enum Response {
         node: u64,
     },
     /// The node's metrics.
-    Figures(Vec<Figure>),
+    Figures(Vec<Stat>),
     /// The key was set.
     Put {
         /// The revision of the write.
@@ -188,7 +188,7 @@ pub enum Response {
     Events {
         /// The position up to which all matching events have been delivered. The next watch request
         /// resumes after it.
-        upto: Moment,
+        upto: ChangePosition,
         /// The events, in revision order.
         events: Vec<Event>,
         /// Whether more events are already available.
@@ -201,7 +201,7 @@ pub enum Response {
         /// The store revision at which the read was served.
         revision: u64,
         /// All cursors, sorted by reader name.
-        readers: Vec<ReaderPlace>,
+        readers: Vec<ConsumerOffset>,
     },
     /// A session was opened.
     SessionOpened {
@@ -256,8 +256,8 @@ pub enum Response {
 
 impl Item {
     /// Returns when the key expires: never, with a session, or at a time.
-    pub fn end(&self) -> End {
-        End::from_word(self.session)
+    pub fn end(&self) -> Expiry {
+        Expiry::from_word(self.session)
     }
 
     /// Returns a borrowed view of the item.
@@ -471,7 +471,7 @@ impl Response {
             kind::CHANGING_MEMBERS => Ok(Response::ChangingMembers),
             kind::TRANSFERRING => Ok(Response::Transferring { node: reader.u64("node")? }),
             kind::FIGURE_LIST => Ok(Response::Figures(reader.list("figure count", |reader| {
-                Ok(Figure { name: reader.text("figure name")?, value: reader.u64("figure")? })
+                Ok(Stat { name: reader.text("figure name")?, value: reader.u64("figure")? })
             })?)),
             kind::PUT_DONE => Ok(Response::Put { revision: reader.u64("revision")? }),
             kind::DELETED => Ok(Response::Deleted {
@@ -502,7 +502,7 @@ impl Response {
                 revision: reader.u64("revision")?,
                 readers: reader.list("count", |reader| {
                     let (name, revision) = (reader.bytes("reader")?, reader.u64("revision")?);
-                    Ok(ReaderPlace { name, revision })
+                    Ok(ConsumerOffset { name, revision })
                 })?,
             }),
             kind::RANGE_PAGE | kind::HISTORY_PAGE | kind::EVENTS => {
@@ -522,7 +522,7 @@ impl Response {
 
     fn read_page(kind: u8, reader: &mut Reader) -> Result<Response, DecodeError> {
         if kind == kind::EVENTS {
-            let upto = Moment::read(reader)?;
+            let upto = ChangePosition::read(reader)?;
             let more = reader.bool("more")?;
             let events = reader.list("count", Event::read)?;
             return Ok(Response::Events { upto, events, more });

@@ -6,7 +6,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::codec::{DecodeError, Reader, put_bytes, put_list, put_optional};
 use crate::error::{Error, ErrorCode};
-use crate::life::Life;
+use crate::lifetime::Lifetime;
 use crate::limits::{
     Limits, SEQUENTIAL_DIGITS, SEQUENTIAL_VALUE_BYTES_MAX, TRANSACTION_BRANCHES_MAX,
     TRANSACTION_OPERATIONS_MAX, TRANSACTION_ORDERED_MAX,
@@ -45,7 +45,7 @@ pub enum Operation {
         /// The value.
         value: Bytes,
         /// The key's lifetime, starting from this write.
-        life: Life,
+        life: Lifetime,
     },
     /// Deletes the keys in a range. Use [`KeyRange::key`] for a single key.
     Delete(KeyRange),
@@ -66,7 +66,7 @@ pub enum Operation {
         /// The value; at most [`SEQUENTIAL_VALUE_BYTES_MAX`] bytes.
         value: Bytes,
         /// The key's lifetime, starting from this write.
-        life: Life,
+        life: Lifetime,
     },
     /// Advances a fencing register to `token`, or aborts the transaction if the register holds a
     /// higher token. The register is a key that stores a number as decimal text.
@@ -405,11 +405,11 @@ impl Operation {
 
     /// Sets a key's value.
     pub fn put(key: impl Into<Bytes>, value: impl Into<Bytes>) -> Operation {
-        Operation::put_for(Life::Endless, key, value)
+        Operation::put_for(Lifetime::Endless, key, value)
     }
 
     /// Sets a key's value with a lifetime: permanent, a TTL or a session.
-    pub fn put_for(life: Life, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Operation {
+    pub fn put_for(life: Lifetime, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Operation {
         Operation::Put { key: key.into(), value: value.into(), life }
     }
 
@@ -426,7 +426,7 @@ impl Operation {
     /// Creates a key that consists of `prefix` and an increasing number. See
     /// [`Operation::PutSequential`].
     pub fn put_sequential(
-        life: Life,
+        life: Lifetime,
         prefix: impl Into<Bytes>,
         value: impl Into<Bytes>,
     ) -> Operation {
@@ -554,7 +554,7 @@ impl Operation {
             2 => Ok(Operation::Put {
                 key: reader.bytes("key")?,
                 value: reader.bytes("value")?,
-                life: Life::from_word(reader.u64("life")?),
+                life: Lifetime::from_word(reader.u64("life")?),
             }),
             3 => KeyRange::read(reader).map(Operation::Delete),
             4 => {
@@ -565,7 +565,7 @@ impl Operation {
             6 => Ok(Operation::PutSequential {
                 prefix: reader.bytes("prefix")?,
                 value: reader.bytes("value")?,
-                life: Life::from_word(reader.u64("life")?),
+                life: Lifetime::from_word(reader.u64("life")?),
             }),
             7 => Ok(Operation::Advance { key: reader.bytes("key")?, token: reader.u64("token")? }),
             value => Err(DecodeError::BadField { field: "operation", value: value.into() }),

@@ -10,16 +10,16 @@ use crate::response::Item;
 
 /// A position in the change history: after a revision, and possibly partway through the next one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
-pub struct Moment {
+pub struct ChangePosition {
     /// The last revision that is completely before this position.
     pub revision: u64,
     /// The number of changes of the next revision that are also before this position.
     pub changes: u64,
 }
 
-impl From<u64> for Moment {
-    fn from(revision: u64) -> Moment {
-        Moment { revision, changes: 0 }
+impl From<u64> for ChangePosition {
+    fn from(revision: u64) -> ChangePosition {
+        ChangePosition { revision, changes: 0 }
     }
 }
 
@@ -51,7 +51,7 @@ pub struct Watch {
     /// The key range.
     pub range: KeyRange,
     /// The position after which to start; `None` starts at the current revision.
-    pub after: Option<Moment>,
+    pub after: Option<ChangePosition>,
     /// The kinds of events that the watch delivers.
     pub kind: EventKind,
     /// Whether events include the key's previous value.
@@ -92,7 +92,7 @@ impl Watch {
     pub(crate) fn read(reader: &mut Reader) -> Result<Watch, DecodeError> {
         Ok(Watch {
             range: KeyRange::read(reader)?,
-            after: reader.optional("after", Moment::read)?,
+            after: reader.optional("after", ChangePosition::read)?,
             kind: EventKind::read(reader)?,
             previous: reader.bool("previous")?,
             keys_only: reader.bool("keys_only")?,
@@ -101,14 +101,14 @@ impl Watch {
     }
 }
 
-impl Moment {
+impl ChangePosition {
     pub(crate) fn encode_body(self, out: &mut BytesMut) {
         out.put_u64_le(self.revision);
         out.put_u64_le(self.changes);
     }
 
-    pub(crate) fn read(reader: &mut Reader) -> Result<Moment, DecodeError> {
-        Ok(Moment { revision: reader.u64("revision")?, changes: reader.u64("changes")? })
+    pub(crate) fn read(reader: &mut Reader) -> Result<ChangePosition, DecodeError> {
+        Ok(ChangePosition { revision: reader.u64("revision")?, changes: reader.u64("changes")? })
     }
 }
 

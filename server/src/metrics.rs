@@ -5,7 +5,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use protocol::Figure;
+use protocol::Stat;
 
 use crate::replica::latency_figures;
 
@@ -40,8 +40,8 @@ impl Tallies {
     }
 
     /// What clients are told by name.
-    pub(crate) fn figures(&self) -> Vec<Figure> {
-        let memory = Figure { name: "memory_bytes".to_owned(), value: resident_bytes() };
+    pub(crate) fn figures(&self) -> Vec<Stat> {
+        let memory = Stat { name: "memory_bytes".to_owned(), value: resident_bytes() };
         let mut figures = vec![memory];
         for class in Class::ALL {
             figures.extend(latency_figures(class.name(), &self.requests.latencies(class)));

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use engine::Reader;
 use engine::tree::Hint;
 use protocol::{
-    Error, ErrorCode, HistoryReply, Item, ItemRef, KeyChange, KeyRange, LockHolder, Moment,
-    RangeItem, RangeReply, ReaderPlace, Response, Scan, Watch,
+    ChangePosition, ConsumerOffset, Error, ErrorCode, HistoryReply, Item, ItemRef, KeyChange,
+    KeyRange, LockHolder, RangeItem, RangeReply, Response, Scan, Watch,
 };
 
 use crate::bytes_reader::length_u32;
@@ -288,7 +288,8 @@ impl View<'_> {
     }
 
     fn answer_readers(&self) -> Response {
-        let place = |(name, revision)| ReaderPlace { name: Bytes::copy_from_slice(name), revision };
+        let place =
+            |(name, revision)| ConsumerOffset { name: Bytes::copy_from_slice(name), revision };
         let readers = self.state.readers().map(place).collect();
         Response::Readers { revision: self.state.revision(), readers }
     }
@@ -317,7 +318,7 @@ enum Walked {
 /// Shows the keys that a scan asks for until one is not taken. `cost` is what looks have cost so far that share a bound.
 fn walk(
     state: &State,
-    (scan, at): (&Scan, Moment),
+    (scan, at): (&Scan, ChangePosition),
     cost: &mut usize,
     mut take: impl FnMut(&[u8], StoredItem<'_>) -> bool,
 ) -> Walked {

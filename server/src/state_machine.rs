@@ -93,7 +93,7 @@ use item::{Item, NewValue};
 use keys::Doomed;
 use lock::{Grant, Locks};
 use portion::{Begun, Removal};
-use protocol::{End, Moment};
+use protocol::{ChangePosition, Expiry};
 use readers::Readers;
 use session::{Admission, Answer, Sessions};
 use smallvec::SmallVec;
@@ -462,7 +462,7 @@ impl State {
         &'a self,
         range: (&[u8], Option<&[u8]>),
         order: Order,
-        at: Moment,
+        at: ChangePosition,
     ) -> impl Iterator<Item = Seen<'a>> + use<'a> {
         self.store.scan_at(range, order, at)
     }
@@ -470,7 +470,7 @@ impl State {
     /// What became of which key after a moment, in order. An error if not all of that is kept.
     pub fn changes_after(
         &self,
-        after: Moment,
+        after: ChangePosition,
     ) -> Result<impl Iterator<Item = ChangeRef<'_>>, RevisionError> {
         Ok(self.store.changes_after(after)?.map(Change::to_ref))
     }
@@ -1012,7 +1012,7 @@ pub struct Source<'a> {
 impl<'a> Source<'a> {
     fn new_value<'v>(&self, key_offset: usize, bytes: &'v [u8], checksum: u32) -> NewValue<'v> {
         let place = self.place.plus(key_offset);
-        NewValue { bytes, checksum, place, end: Some(End::Never) }
+        NewValue { bytes, checksum, place, end: Some(Expiry::Never) }
     }
 
     /// The value behind its key at `location`.

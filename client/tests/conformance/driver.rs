@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_client::{
-    Certainty, Client, ClientOptions, Condition, Draft, Error, Expect, Item, KeyRange, LockGuard,
-    LockOptions, Operation, OperationResult, RangeItem, Result, Scan, Session, SessionState, Tls,
-    Wait, Watch, Watcher,
+    Certainty, Client, ClientOptions, Condition, Error, Expect, Item, KeyRange, LockGuard,
+    LockOptions, Operation, OperationResult, OptimisticTxn, RangeItem, Result, Scan, Session,
+    SessionState, Tls, Wait, Watch, Watcher,
 };
 use serde_json::{Value, json};
 use tokio::sync::{Mutex, mpsc, watch};
@@ -21,7 +21,7 @@ use tokio::sync::{Mutex, mpsc, watch};
 enum Object {
     Client(Client),
     Session(Session),
-    Draft(Arc<Mutex<Draft>>),
+    OptimisticTxn(Arc<Mutex<OptimisticTxn>>),
     Lock(Arc<Mutex<Option<LockGuard>>>),
     Watcher(Arc<Mutex<Watcher>>),
 }
@@ -118,7 +118,9 @@ async fn call(object: Object, operation: &str, request: &Value) -> Result<Outcom
     let result = match (object, operation) {
         (Object::Client(client), _) => return on_client(&client, operation, request).await,
         (Object::Session(session), _) => return on_session(session, operation, request).await,
-        (Object::Draft(draft), _) => on_draft(&mut *draft.lock().await, operation, request).await?,
+        (Object::OptimisticTxn(draft), _) => {
+            on_draft(&mut *draft.lock().await, operation, request).await?
+        }
         (Object::Lock(lock), "state") => {
             state_json(lock.lock().await.as_ref().expect("the lock is held").session())
         }
@@ -185,7 +187,7 @@ async fn on_client(client: &Client, operation: &str, request: &Value) -> Result<
             let session = client.session(ttl.expect("a session has a TTL"), "").await?;
             return Ok(created(Object::Session(session)));
         }
-        "draft" => return Ok(created(Object::Draft(shared(client.draft())))),
+        "draft" => return Ok(created(Object::OptimisticTxn(shared(client.draft())))),
         "watch" => {
             let after = request["after"].as_u64().map(Into::into);
             let watcher = client.watch(Watch { after, ..Watch::new(keys(request)) }).await?;
@@ -219,13 +221,13 @@ async fn on_session(session: Session, operation: &str, request: &Value) -> Resul
             let (names, options, wait) = claim(request);
             return Ok(granted(session.lock_with(names, options, wait).await?));
         }
-        "draft" => return Ok(created(Object::Draft(shared(session.draft())))),
+        "draft" => return Ok(created(Object::OptimisticTxn(shared(session.draft())))),
         _ => panic!("unknown operation {operation}"),
     };
     Ok((result, None))
 }
 
-async fn on_draft(draft: &mut Draft, operation: &str, request: &Value) -> Result<Value> {
+async fn on_draft(draft: &mut OptimisticTxn, operation: &str, request: &Value) -> Result<Value> {
     let field = |name: &str| bytes(&request[name]);
     Ok(match operation {
         "get" => draft.get(field("key")).await?.map_or(Value::Null, |value| text_json(&value)),

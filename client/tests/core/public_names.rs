@@ -5,17 +5,36 @@
 
 mod crate_root {
     use holdfast_client::{
-        Certainty, Client, ClientOptions, CompareAndSetReply, Condition, Connection, Consistency,
-        CountReply, DeleteReply, Draft, End, Error, ErrorCode, Event, EventKind, Expect, Filter,
-        GetReply, HistoryPage, Item, KeyChange, KeyRange, Leader, Leadership, Life, LockClaimant,
-        LockGuard, LockMode, LockOptions, LockReply, LockStatus, LocksPage, Login, MemberChange,
-        MemberRole, MemberStatus, Members, Moment, Mutant, NodeStatus, Observer, Operation,
-        OperationResult, Order, Pages, Property, RangeItem, RangePage, ReaderPlace, Relation,
-        Reply, Result, Scan, Session, SessionState, Tls, TransactionReply, Wait, Watch, Watcher,
-        protocol, secret_in, secret_of,
+        Certainty, ChangePosition, Client, ClientOptions, CompareAndSetReply, Condition,
+        Connection, Consistency, ConsumerOffset, CountReply, DeleteReply, Draft, End, Error,
+        ErrorCode, Event, EventKind, Expect, Expiry, Filter, GetReply, HistoryPage, Item,
+        KeyChange, KeyRange, Leader, Leadership, Life, Lifetime, LockClaimant, LockGuard, LockMode,
+        LockOptions, LockReply, LockStatus, LocksPage, Login, MemberChange, MemberRole,
+        MemberStatus, Members, Moment, Mutant, NodeStatus, Observer, Operation, OperationResult,
+        OptimisticTxn, Order, Pages, Property, RangeItem, RangePage, ReaderPlace, Relation, Reply,
+        Result, Scan, Session, SessionState, Tls, TransactionReply, Wait, Watch, Watcher, protocol,
+        secret_in, secret_of,
     };
 }
 
 mod core_module {
     use holdfast_client::core::{Call, ConnId, Core, Micros, Output, SessionKey, Target, Ticket};
+}
+
+mod former_names {
+    use holdfast_client::{
+        ChangePosition, Client, ConsumerOffset, Draft, End, Expiry, Life, Lifetime, Moment,
+        OptimisticTxn, ReaderPlace,
+    };
+
+    #[test]
+    fn name_the_same_types() {
+        assert_eq!(Life::Millis(7), Lifetime::Millis(7));
+        assert_eq!(End::Never, Expiry::Never);
+        assert_eq!(Moment { revision: 3, changes: 0 }, ChangePosition::from(3));
+        let place = ReaderPlace { name: "indexer".into(), revision: 3 };
+        assert_eq!(place, ConsumerOffset { name: "indexer".into(), revision: 3 });
+        let _: fn(&Client) -> Draft = Client::draft;
+        let _: fn(&Client) -> OptimisticTxn = Client::draft;
+    }
 }

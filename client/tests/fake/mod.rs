@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::{Bytes, BytesMut};
 use protocol::{
-    DiskStatus, Error, ErrorCode, Expect, Figure, HANDSHAKE_BODY_BYTES_MAX, Hello, Item,
-    LeaderHint, Limits, LockHolder, NodeStatus, Origin, RangeReply, Request, Response, Role, Wait,
+    DiskStatus, Error, ErrorCode, Expect, HANDSHAKE_BODY_BYTES_MAX, Hello, Item, LeaderHint,
+    Limits, LockHolder, NodeStatus, Origin, RangeReply, Request, Response, Role, Stat, Wait,
     Welcome, frame,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -370,7 +370,7 @@ impl State {
                 Some(Response::JumpedAhead { revision: self.revision })
             }
             Request::Figures => {
-                let revision = Figure { name: "revision".to_owned(), value: self.revision };
+                let revision = Stat { name: "revision".to_owned(), value: self.revision };
                 Some(Response::Figures(vec![revision]))
             }
             about_a_revision @ (Request::Compact { .. }

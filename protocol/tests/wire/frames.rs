@@ -178,7 +178,7 @@ fn frame_that_is_not_taken_passes_by_and_the_next_one_is_found() {
         for bytes in frames.chunks(piece) {
             buf.put_slice(bytes);
             if passing.is_none() {
-                passing = frame::Passing::begin(&mut buf, CAP).unwrap();
+                passing = frame::SkippedFrame::begin(&mut buf, CAP).unwrap();
             }
             if let Some(passing) = passing.as_mut().filter(|_| !passed) {
                 assert_eq!(passing.header().request_id, 7);
@@ -196,6 +196,6 @@ fn damage_in_a_frame_that_passes_by_is_found() {
     let mut wire = some_frame();
     *wire.last_mut().unwrap() ^= 1;
     let mut passing =
-        frame::Passing::begin(&mut wire, CAP).unwrap().expect("the header is complete");
+        frame::SkippedFrame::begin(&mut wire, CAP).unwrap().expect("the header is complete");
     assert!(matches!(passing.pass(&mut wire), Err(FrameError::BadChecksum { .. })));
 }

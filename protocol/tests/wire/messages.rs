@@ -5,10 +5,10 @@ use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::*;
 use protocol::{
-    Certainty, Consistency, DecodeError, Error, ErrorCode, Event, EventKind, Expect, Figure,
-    Filter, Hello, Item, KeyChange, KeyRange, LABEL_BYTES_MAX, LeaderHint, Limits, LockClaimant,
-    LockHolder, LockMode, LockStatus, Moment, Order, Origin, RangeItem, ReaderPlace, Request,
-    Response, SESSION_TTL_MS_MAX, Scan, Wait, Watch, frame, fuzzing, kind,
+    Certainty, ChangePosition, Consistency, ConsumerOffset, DecodeError, Error, ErrorCode, Event,
+    EventKind, Expect, Filter, Hello, Item, KeyChange, KeyRange, LABEL_BYTES_MAX, LeaderHint,
+    Limits, LockClaimant, LockHolder, LockMode, LockStatus, Order, Origin, RangeItem, Request,
+    Response, SESSION_TTL_MS_MAX, Scan, Stat, Wait, Watch, frame, fuzzing, kind,
 };
 
 use crate::samples;
@@ -71,8 +71,8 @@ fn scan() -> impl Strategy<Value = Scan> {
     )
 }
 
-fn moment() -> impl Strategy<Value = Moment> {
-    any::<[u64; 2]>().prop_map(|[revision, changes]| Moment { revision, changes })
+fn moment() -> impl Strategy<Value = ChangePosition> {
+    any::<[u64; 2]>().prop_map(|[revision, changes]| ChangePosition { revision, changes })
 }
 
 fn watch() -> impl Strategy<Value = Watch> {
@@ -203,8 +203,9 @@ fn response() -> impl Strategy<Value = Response> {
             previous,
         },
     );
-    let place = (bytes(), any::<u64>()).prop_map(|(name, revision)| ReaderPlace { name, revision });
-    let figure = (any::<String>(), any::<u64>()).prop_map(|(name, value)| Figure { name, value });
+    let place =
+        (bytes(), any::<u64>()).prop_map(|(name, revision)| ConsumerOffset { name, revision });
+    let figure = (any::<String>(), any::<u64>()).prop_map(|(name, value)| Stat { name, value });
     let holder = any::<[u64; 2]>().prop_map(|[session, token]| LockHolder { session, token });
     prop_oneof![
         any::<u64>().prop_map(|revision| Response::Put { revision }),

@@ -2,11 +2,12 @@
 
 use bytes::{Bytes, BytesMut};
 use protocol::{
-    Certainty, Condition, Consistency, DiskStatus, Error, ErrorCode, Event, EventKind, Expect,
-    Figure, Filter, Hello, Item, KeyChange, KeyRange, LeaderHint, Life, Limits, LockClaimant,
-    LockHolder, LockMode, LockStatus, MemberChange, MemberRole, MemberStatus, Members, Moment,
-    NodeStatus, Operation, OperationResult, Order, Origin, PeerState, PeerStatus, Property,
-    RangeItem, ReaderPlace, Relation, Request, Response, Role, Scan, Wait, Watch, Welcome,
+    Certainty, ChangePosition, Condition, Consistency, ConsumerOffset, DiskStatus, Error,
+    ErrorCode, Event, EventKind, Expect, Filter, Hello, Item, KeyChange, KeyRange, LeaderHint,
+    Lifetime, Limits, LockClaimant, LockHolder, LockMode, LockStatus, MemberChange, MemberRole,
+    MemberStatus, Members, NodeStatus, Operation, OperationResult, Order, Origin, PeerState,
+    PeerStatus, Property, RangeItem, Relation, Request, Response, Role, Scan, Stat, Wait, Watch,
+    Welcome,
 };
 
 /// A message in either direction.
@@ -153,7 +154,7 @@ fn operations() -> Vec<Operation> {
         every(Property::ModRevision, Relation::NotEqual, 9),
     ];
     let (then, otherwise) = (
-        vec![Operation::put_for(Life::Session(5), "city", "Berlin")],
+        vec![Operation::put_for(Lifetime::Session(5), "city", "Berlin")],
         vec![Operation::get("city")],
     );
     vec![
@@ -161,7 +162,7 @@ fn operations() -> Vec<Operation> {
         Operation::If { conditions, then, otherwise },
         Operation::Delete(jobs()),
         Operation::add("count", -2),
-        Operation::put_sequential(Life::Session(5), "queue/", "job"),
+        Operation::put_sequential(Lifetime::Session(5), "queue/", "job"),
         Operation::advance("register", 41),
     ]
 }
@@ -202,7 +203,7 @@ fn about_versions() -> Vec<(&'static str, Request)> {
         ..Scan::new(KeyRange::prefix("jobs/"))
     };
     let watch = Watch {
-        after: Some(Moment { revision: 9, changes: 2 }),
+        after: Some(ChangePosition { revision: 9, changes: 2 }),
         kind: EventKind::Deleted,
         previous: true,
         keys_only: true,
@@ -299,10 +300,10 @@ fn replies() -> Vec<(&'static str, Response)> {
         let (time_ms, user, key) = (1_700_000_000_000, "ada".to_owned(), bytes("city"));
         Event { revision, time_ms, user, key, item, previous }
     };
-    let place = ReaderPlace { name: bytes("index"), revision: 9 };
+    let place = ConsumerOffset { name: bytes("index"), revision: 9 };
     let events = vec![event(9, Some(item("Bonn")), None), event(11, None, Some(item("Bonn")))];
     let history = |changes, more| Response::History { revision: 12, compacted: 4, changes, more };
-    let figure = |name: &str, value| Figure { name: name.to_owned(), value };
+    let figure = |name: &str, value| Stat { name: name.to_owned(), value };
     let figures = vec![figure("history_revision", 4), figure("history_ms", 90_000)];
     let opened = Response::SessionOpened { session: 5, generation: 6, ttl_ms: 10_000 };
     let refused = Error::not_done(ErrorCode::TooManyRequests, "slow down").with_retry_after_ms(100);
@@ -330,10 +331,10 @@ fn replies() -> Vec<(&'static str, Response)> {
         ("history_page_empty", history(Vec::new(), false)),
         ("place_kept", Response::PlaceKept),
         ("reader_list", Response::Readers { revision: 12, readers: vec![place] }),
-        ("events", Response::Events { upto: Moment::from(11), events, more: true }),
+        ("events", Response::Events { upto: ChangePosition::from(11), events, more: true }),
         (
             "events_none",
-            Response::Events { upto: Moment::from(12), events: Vec::new(), more: false },
+            Response::Events { upto: ChangePosition::from(12), events: Vec::new(), more: false },
         ),
         ("session_opened", opened),
         ("session_alive", Response::SessionAlive { ttl_ms: 10_000 }),

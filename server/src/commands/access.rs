@@ -9,7 +9,7 @@ pub mod user;
 use std::io::Write;
 
 use bytes::Bytes;
-use client::{Client, Condition, End, ErrorCode, KeyRange, Operation, RangeItem};
+use client::{Client, Condition, ErrorCode, Expiry, KeyRange, Operation, RangeItem};
 use serde_json::Value;
 
 pub(super) use self::admins::ReservedKeys;
@@ -93,7 +93,7 @@ impl Records {
     fn tokens_of(&self, name: &str) -> Vec<Token> {
         let tokens = self.0.iter().filter_map(|RangeItem { key, item }| {
             let Some(Record::Token { hash, user }) = Record::of(key) else { return None };
-            let ends_ms = if let End::Time(ms) = item.end() { Some(ms) } else { None };
+            let ends_ms = if let Expiry::Time(ms) = item.end() { Some(ms) } else { None };
             (user == name).then(|| Token { id: token_id(hash), ends_ms, key: key.clone() })
         });
         tokens.collect()

@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 
 use bytes::Bytes;
-use protocol::{End, Item, KeyRange, Request, Response, Scan};
+use protocol::{Expiry, Item, KeyRange, Request, Response, Scan};
 use serde_json::{Map, Value};
 
 use super::connect::{
@@ -146,9 +146,9 @@ pub fn item_json(key: &[u8], item: &Item, values: Values) -> Map<String, Value> 
         object.insert(name.to_owned(), Value::from(number));
     }
     match item.end() {
-        End::Never => {}
-        End::Session(session) => drop(object.insert("session".to_owned(), session.into())),
-        End::Time(ms) => drop(object.insert("expires_ms".to_owned(), ms.into())),
+        Expiry::Never => {}
+        Expiry::Session(session) => drop(object.insert("session".to_owned(), session.into())),
+        Expiry::Time(ms) => drop(object.insert("expires_ms".to_owned(), ms.into())),
     }
     object
 }

@@ -6,7 +6,7 @@ use std::io::Read;
 use bytes::Bytes;
 use client::{Client, CompareAndSetReply, Error, TransactionReply};
 use protocol::{
-    Condition, ErrorCode, Expect, KEY_TTL_MS_MAX, KEY_TTL_MS_MIN, KeyRange, Life, Operation,
+    Condition, ErrorCode, Expect, KEY_TTL_MS_MAX, KEY_TTL_MS_MIN, KeyRange, Lifetime, Operation,
     OperationResult, Scan, VALUE_BYTES_MAX,
 };
 use serde_json::json;
@@ -52,11 +52,11 @@ pub struct Args {
     /// Expire the key after this TTL (1s to 3650d), or slightly later. Each put restarts the TTL,
     /// and a put without --ttl removes it
     #[arg(long, value_name = "TIME", value_parser = ttl_arg, conflicts_with = "session")]
-    ttl: Option<Life>,
+    ttl: Option<Lifetime>,
     /// Attach the key to session N, so that it is deleted when the session closes or expires (an
     /// ephemeral key). A put without --session detaches it
     #[arg(long, value_name = "N", value_parser = session_arg)]
-    session: Option<Life>,
+    session: Option<Lifetime>,
     #[command(flatten)]
     condition: OnlyIf,
     #[command(flatten)]
@@ -102,12 +102,12 @@ pub fn run(args: Args) -> Result<Exit, Failure> {
     })
 }
 
-fn ttl_arg(text: &str) -> Result<Life, String> {
-    duration_within(text, KEY_TTL_MS_MIN..=KEY_TTL_MS_MAX, "1s to 3650d").map(Life::from)
+fn ttl_arg(text: &str) -> Result<Lifetime, String> {
+    duration_within(text, KEY_TTL_MS_MIN..=KEY_TTL_MS_MAX, "1s to 3650d").map(Lifetime::from)
 }
 
-fn session_arg(text: &str) -> Result<Life, String> {
-    let session = text.parse().ok().filter(|session| *session > 0).map(Life::Session);
+fn session_arg(text: &str) -> Result<Lifetime, String> {
+    let session = text.parse().ok().filter(|session| *session > 0).map(Lifetime::Session);
     session.ok_or_else(|| "expected a session ID, as printed by `holdfast session`".to_owned())
 }
 
@@ -120,12 +120,12 @@ async fn put(
     cluster: &Cluster,
     key: Bytes,
     value: Bytes,
-    life: Life,
+    life: Lifetime,
     format: Format,
 ) -> Result<Exit, Failure> {
     let revision = match life {
-        Life::Endless => cluster.client.put(key, value).await?,
-        Life::Session(_) | Life::Millis(_) => {
+        Lifetime::Endless => cluster.client.put(key, value).await?,
+        Lifetime::Session(_) | Lifetime::Millis(_) => {
             let put = Operation::put_for(life, key, value);
             let put = cluster.client.transaction([put]).await;
             put.map_err(|error| not_put(error, life))?.revision
@@ -139,12 +139,14 @@ async fn put_if(
     cluster: &Cluster,
     key: Bytes,
     expect: Expect,
-    (value, life): (Bytes, Life),
+    (value, life): (Bytes, Lifetime),
     format: Format,
 ) -> Result<Exit, Failure> {
     let reply = match life {
-        Life::Endless => cluster.client.compare_and_set(key.clone(), expect, Some(value)).await?,
-        Life::Session(_) | Life::Millis(_) => {
+        Lifetime::Endless => {
+            cluster.client.compare_and_set(key.clone(), expect, Some(value)).await?
+        }
+        Lifetime::Session(_) | Lifetime::Millis(_) => {
             let put = put_for_if(&cluster.client, &key, expect, (value, life)).await;
             put.map_err(|error| not_put(error, life))?
         }
@@ -164,7 +166,7 @@ async fn put_for_if(
     client: &Client,
     key: &Bytes,
     expect: Expect,
-    (value, life): (Bytes, Life),
+    (value, life): (Bytes, Lifetime),
 ) -> client::Result<CompareAndSetReply> {
     let condition = match expect {
         Expect::Absent => Condition::absent(key.clone()),
@@ -189,15 +191,15 @@ async fn put_for_if(
 }
 
 /// The put itself requires nothing but that its session lives.
-fn not_put(error: Error, life: Life) -> Failure {
+fn not_put(error: Error, life: Lifetime) -> Failure {
     match life {
-        Life::Session(session) if error.code() == ErrorCode::ConditionFailed => {
+        Lifetime::Session(session) if error.code() == ErrorCode::ConditionFailed => {
             let message =
                 format!("nothing was set: session {session} is closed, expired or unknown");
             Failure::new(Exit::NotFound, message)
                 .hint("`holdfast session` opens a session and prints its ID")
         }
-        Life::Session(_) | Life::Endless | Life::Millis(_) => error.into(),
+        Lifetime::Session(_) | Lifetime::Endless | Lifetime::Millis(_) => error.into(),
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use protocol::{Figure, NodeStatus};
+use protocol::{NodeStatus, Stat};
 use serde_json::Value;
 
 use super::connect::{ConnectArgs, block_on};
@@ -111,7 +111,7 @@ pub(super) async fn everything(connect: &ConnectArgs) -> Result<Value, Failure> 
 /// What `-o json` has of one node: of itself, which knows no better than this how the leader sees it.
 pub(crate) fn json_of_node(
     (id, address): (u64, &str),
-    said: Result<(NodeStatus, Vec<Figure>), String>,
+    said: Result<(NodeStatus, Vec<Stat>), String>,
 ) -> Value {
     let (status, figures) = match said {
         Ok((status, figures)) => (Ok(status), figures),

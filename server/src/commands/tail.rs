@@ -129,7 +129,7 @@ async fn forget(client: &Client, reader: Bytes) -> Result<Exit, Failure> {
         let message = format!("reader `{}` does not exist", shown(&reader));
         return Err(Failure::new(Exit::NotFound, message));
     }
-    client.keep_place(reader, 0).await?;
+    client.commit_offset(reader, 0).await?;
     Ok(Exit::Done)
 }
 
@@ -375,7 +375,7 @@ impl Place {
         if let Some(reader) = &self.reader
             && self.kept != self.revision
         {
-            self.client.keep_place(reader.clone(), self.revision).await?;
+            self.client.commit_offset(reader.clone(), self.revision).await?;
             self.kept = self.revision;
         }
         Ok(())

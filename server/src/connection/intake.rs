@@ -30,7 +30,7 @@ pub(super) struct Intake {
 /// A request that is refused when the last of it has passed.
 #[derive(Debug)]
 struct Refusing {
-    frame: frame::Passing,
+    frame: frame::SkippedFrame,
     error: Error,
 }
 
@@ -97,7 +97,7 @@ impl Intake {
             let Some(error) = self.refusal(header, limits, share) else {
                 return self.take(header, cap);
             };
-            let begun = frame::Passing::begin(&mut self.buffer, u32::MAX)?;
+            let begun = frame::SkippedFrame::begin(&mut self.buffer, u32::MAX)?;
             self.passing = begun.map(|frame| Refusing { frame, error });
         }
         self.pass()

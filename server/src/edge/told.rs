@@ -41,14 +41,15 @@ impl Told {
 
 #[cfg(test)]
 mod tests {
-    use protocol::{KeyRange, Moment};
+    use protocol::{ChangePosition, KeyRange};
 
     use super::*;
 
     #[test]
     fn answer_is_given_again_to_who_asks_the_same_and_waits() {
         let told = Told::default();
-        let answer = Response::Events { upto: Moment::from(7), more: false, events: Vec::new() };
+        let answer =
+            Response::Events { upto: ChangePosition::from(7), more: false, events: Vec::new() };
         let watch = |revision| Watch::after(KeyRange::key("a"), revision);
         let at_once = Watch { wait: false, ..watch(5) };
         for asked in [watch(5), at_once.clone(), Watch { after: None, ..watch(5) }] {

@@ -5,7 +5,7 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use protocol::{Event, EventsReply, Moment, Response, Watch};
+use protocol::{ChangePosition, Event, EventsReply, Response, Watch};
 
 use super::{LOOK_COST_MAX, Looked, Page, Query, View};
 use crate::mutant::{self, Mutant};
@@ -16,13 +16,13 @@ struct Gathered {
     events: Vec<Event>,
     page: Page,
     /// Where it has stopped before the end.
-    stopped_at: Option<Moment>,
+    stopped_at: Option<ChangePosition>,
 }
 
 /// The changes after a moment, up to the newest revision.
 fn changes_after(
     state: &State,
-    after: Moment,
+    after: ChangePosition,
 ) -> Result<impl Iterator<Item = ChangeRef<'_>>, RevisionError> {
     let newest = state.revision();
     Ok(state.changes_after(after)?.take_while(move |change| change.revision <= newest))
@@ -66,12 +66,12 @@ pub(super) fn lengths(state: &State, watch: &Watch) -> impl Iterator<Item = usiz
 
 impl View<'_> {
     pub(super) fn answer_watch(&self, watch: &Watch) -> Result<Looked, RevisionError> {
-        let newest = Moment::from(self.state.revision());
+        let newest = ChangePosition::from(self.state.revision());
         let after = watch.after.unwrap_or(newest);
         let Gathered { events, page, stopped_at } = self.gather(watch, after)?;
         let (upto, more) = match stopped_at {
             Some(moment) if mutant::is(Mutant::RestOfRevisionSkipped) => {
-                (Moment::from(moment.revision + u64::from(moment.changes > 0)), true)
+                (ChangePosition::from(moment.revision + u64::from(moment.changes > 0)), true)
             }
             Some(moment) => (moment, true),
             None => (newest.max(after), false),
@@ -91,13 +91,13 @@ impl View<'_> {
     }
 
     /// What there is to tell. The look stops between two revisions, unless one has too many changes for a page or for a look.
-    fn gather(&self, watch: &Watch, after: Moment) -> Result<Gathered, RevisionError> {
+    fn gather(&self, watch: &Watch, after: ChangePosition) -> Result<Gathered, RevisionError> {
         let (mut events, mut page, mut at) = (Vec::new(), Page::of(0), after);
         // What was gathered when the present revision began, and where that was.
         let (mut whole, mut whole_items, mut begin) = (0, 0, after);
         for (looked_at, change) in (0..).zip(changes_after(self.state, after)?) {
             if change.revision > at.revision + 1 {
-                at = Moment::from(change.revision - 1);
+                at = ChangePosition::from(change.revision - 1);
                 (whole, whole_items, begin) = (events.len(), page.items(), at);
             }
             let is_wanted = is_wanted(watch, &change);

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use protocol::{
-    Certainty, Error, ErrorCode, Moment, Operation, OperationResult, RangeItem, RangeReply,
+    Certainty, ChangePosition, Error, ErrorCode, Operation, OperationResult, RangeItem, RangeReply,
     Response, SEQUENTIAL_DIGITS, Scan, Tally,
 };
 
@@ -101,7 +101,7 @@ impl View<'_> {
             return Ok((told.collect(), Page::of(0)));
         }
         let own = transcript.revision;
-        let before = Moment::from(own - 1);
+        let before = ChangePosition::from(own - 1);
         let changes =
             if transcript.changed { Some(self.state.changes_after(before)?) } else { None };
         let changes = changes.into_iter().flatten().take_while(|change| change.revision == own);
@@ -177,9 +177,9 @@ impl<'v, I: Iterator<Item = ChangeRef<'v>>> Teller<'v, I> {
     fn read(&mut self, scan: &Scan) -> Result<OperationResult, RevisionError> {
         let (view, revision) = (self.view, self.transcript.revision);
         let at = if self.changes.peek().is_none() {
-            Moment::from(revision)
+            ChangePosition::from(revision)
         } else {
-            Moment { revision: revision - 1, changes: self.passed }
+            ChangePosition { revision: revision - 1, changes: self.passed }
         };
         view.state.readable(at.revision)?;
         self.page.limit(scan.limit);

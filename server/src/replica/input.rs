@@ -6,7 +6,8 @@ use bytes::Bytes;
 use engine::disk::Disk;
 use engine::{Pin, ReadError, Wanted};
 use protocol::{
-    Certainty, IfNotLeader, KeyRange, LeaderHint, MemberChange, Moment, NodeStatus, Response, Watch,
+    Certainty, ChangePosition, IfNotLeader, KeyRange, LeaderHint, MemberChange, NodeStatus,
+    Response, Watch,
 };
 use raft::{Lane, Link, LogIndex, Micros, NodeId};
 use tokio::sync::oneshot;
@@ -67,7 +68,7 @@ pub enum Input {
         /// Which keys, and the position that the client knows.
         watch: Box<Watch>,
         /// The keys have not changed between the client's position and this one.
-        after: Moment,
+        after: ChangePosition,
     },
     /// A session's owner is alive.
     KeepAlive {
@@ -215,18 +216,18 @@ pub enum Answer {
     /// There may be something to tell to a client that waits for changes.
     ReadOn {
         /// Nothing up to there concerns it.
-        after: Moment,
+        after: ChangePosition,
     },
     /// A client has waited for a change for long enough.
     Waited {
         /// Nothing up to there concerns it.
-        after: Moment,
+        after: ChangePosition,
     },
     /// A watch must advance its position now, because the node stops serving it or compaction
     /// approaches the position.
     Progress {
         /// The watched keys have not changed up to this moment.
-        upto: Moment,
+        upto: ChangePosition,
     },
     /// The session lives, for this long after the request was sent.
     Alive {

@@ -1,7 +1,7 @@
 //! What a node tells its operator about itself, in one piece: what metrics and health checks are made of.
 
 use engine::disk::Disk;
-use protocol::{Figure, NodeStatus};
+use protocol::{NodeStatus, Stat};
 use raft::{Micros, NodeId, RoleKind};
 use tokio::sync::oneshot;
 
@@ -16,7 +16,7 @@ pub struct Report {
     /// What `status` shows.
     pub status: NodeStatus,
     /// Counters by name, as clients get them.
-    pub figures: Vec<Figure>,
+    pub figures: Vec<Stat>,
     /// The log and the disk.
     pub engine: engine::Status,
     /// What the replica has counted.

@@ -2,7 +2,7 @@
 
 use engine::Latencies;
 use engine::disk::Disk;
-use protocol::{DiskStatus, Figure, NodeStatus, PeerState, PeerStatus, Role};
+use protocol::{DiskStatus, NodeStatus, PeerState, PeerStatus, Role, Stat};
 use raft::RoleKind;
 
 use super::{Outbox, Replica};
@@ -38,7 +38,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     }
 
     /// Counters by name: what status has no field for.
-    pub(super) fn figures(&self) -> Vec<Figure> {
+    pub(super) fn figures(&self) -> Vec<Stat> {
         let (retained, token) = {
             let state = self.state.read();
             (state.retained(), state.grants())
@@ -55,7 +55,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             .chain([("fencing_token", token), ("watches", self.watches.len() as u64)])
             .chain([("clock_ms", self.wall_ms)])
             .chain(self.self_check.figures());
-        let figures = figures.map(|(name, value)| Figure { name: name.to_owned(), value });
+        let figures = figures.map(|(name, value)| Stat { name: name.to_owned(), value });
         figures.chain(latency_figures("disk", &self.engine.status().writes)).collect()
     }
 
@@ -80,9 +80,9 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
 }
 
 /// The counts of latencies under names of their own, those that are not 0.
-pub(crate) fn latency_figures(name: &str, latencies: &Latencies) -> impl Iterator<Item = Figure> {
+pub(crate) fn latency_figures(name: &str, latencies: &Latencies) -> impl Iterator<Item = Stat> {
     let counts = latencies.counts().iter().enumerate().filter(|(_, count)| **count > 0);
-    counts.map(move |(bucket, count)| Figure { name: latency_figure(name, bucket), value: *count })
+    counts.map(move |(bucket, count)| Stat { name: latency_figure(name, bucket), value: *count })
 }
 
 /// The name of one of them: up to how many microseconds it counts.

@@ -11,7 +11,7 @@
 //! client's position. Otherwise the client could not resume on another connection.
 
 use engine::disk::Disk;
-use protocol::{Certainty, Error, EventKind, KeyRange, Moment, Watch};
+use protocol::{Certainty, ChangePosition, Error, EventKind, KeyRange, Watch};
 use raft::Micros;
 
 use super::answers::{leadership_lost, shutting_down};
@@ -42,20 +42,20 @@ struct Waiter {
     reply_to: ReplyTo,
     kind: EventKind,
     /// The position from which the client would resume.
-    position: Moment,
+    position: ChangePosition,
     /// The watched keys have not changed between `position` and this moment.
-    after: Moment,
+    after: ChangePosition,
     until: Micros,
 }
 
 impl Waiter {
     /// The position that the client could have, given that all changes up to `passed` were matched.
-    fn progress(&self, passed: Moment) -> Moment {
+    fn progress(&self, passed: ChangePosition) -> ChangePosition {
         self.after.max(passed.revision.into())
     }
 
     /// Ends the wait with its progress if there is any. The client's next request gets the error.
-    fn interrupt(&self, passed: Moment, error: Error) -> Answer {
+    fn interrupt(&self, passed: ChangePosition, error: Error) -> Answer {
         let upto = self.progress(passed);
         if upto > self.position { Answer::Progress { upto } } else { Answer::Error(error) }
     }
@@ -66,7 +66,7 @@ impl Waiter {
 pub(super) struct Watches {
     waiters: Ranges<Waiter>,
     /// Every change up to here has been held against all waiters.
-    passed: Moment,
+    passed: ChangePosition,
     /// There are more changes.
     is_behind: bool,
     pauses_until: Micros,
@@ -127,25 +127,30 @@ impl Watches {
             };
             let known = concerned.len();
             self.waiters.take_of(change.key, is_new, &mut concerned);
-            let before = Moment::from(change.revision - 1);
+            let before = ChangePosition::from(change.revision - 1);
             concerned[known..]
                 .iter_mut()
                 .for_each(|waiter| waiter.after = waiter.after.max(before));
             if change.revision > self.passed.revision + 1 {
-                self.passed = Moment::from(change.revision - 1);
+                self.passed = ChangePosition::from(change.revision - 1);
             }
             self.passed.changes += 1;
         }
         self.is_behind = changes.next().is_some();
         if !self.is_behind {
-            self.passed = Moment::from(newest);
+            self.passed = ChangePosition::from(newest);
         }
         concerned
     }
 }
 
 impl<D: Disk, O: Outbox> Replica<D, O> {
-    pub(super) fn wait_for_change(&mut self, reply_to: ReplyTo, watch: &Watch, after: Moment) {
+    pub(super) fn wait_for_change(
+        &mut self,
+        reply_to: ReplyTo,
+        watch: &Watch,
+        after: ChangePosition,
+    ) {
         let (kind, until) = (watch.kind, Micros(self.now.0 + WAIT_US));
         let waiter =
             Waiter { reply_to, kind, position: watch.after.unwrap_or(after), after, until };
@@ -162,7 +167,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.out.answer(reply_to, answer);
     }
 
-    fn is_compacted(&self, after: Moment) -> bool {
+    fn is_compacted(&self, after: ChangePosition) -> bool {
         matches!(self.state.read().changes_after(after), Err(RevisionError::Compacted { .. }))
     }
 

@@ -17,7 +17,7 @@ use super::keys::SlotBytes;
 use super::snapshot::records;
 use crate::mutant::{self, Mutant};
 use engine::tree::{Range, Tree};
-use protocol::Moment;
+use protocol::ChangePosition;
 use std::collections::VecDeque;
 
 #[derive(Clone)]
@@ -316,7 +316,7 @@ impl History {
         &'a self,
         key: &[u8],
         newest: Option<&'a Item>,
-        at: Moment,
+        at: ChangePosition,
     ) -> (Option<&'a Item>, usize) {
         let (version, looked_at) = self.version_at(key, newest, at);
         (version.filter(|item| !item.is_absent()), looked_at)
@@ -327,7 +327,7 @@ impl History {
         &'a self,
         key: &[u8],
         newest: Option<&'a Item>,
-        at: Moment,
+        at: ChangePosition,
     ) -> (Option<&'a Item>, usize) {
         let revision = at.revision + u64::from(mutant::is(Mutant::PastTooNew));
         let end = self.changes.first_of(revision + 1) + at.changes;

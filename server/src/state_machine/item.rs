@@ -8,7 +8,7 @@ use super::value::{Digest, Stored, ValueRef};
 use crate::mutant::{self, Mutant};
 use bytes::Bytes;
 use engine::{Location, Wanted, value_footprint};
-use protocol::End;
+use protocol::Expiry;
 use std::collections::BTreeMap;
 
 /// Values up to this long lie in the index: they need no more memory than their location would, all told.
@@ -33,7 +33,7 @@ pub struct ItemRef<'a> {
     /// How often it was set since it was created; 1 for a fresh one.
     pub version: u64,
     /// What ends it if nobody deletes it.
-    pub end: End,
+    pub end: Expiry,
 }
 
 impl ItemRef<'_> {
@@ -83,7 +83,7 @@ pub(super) struct Item {
     pub(super) create_revision: u64,
     pub(super) mod_revision: u64,
     pub(super) writes: Writes,
-    /// See [`End::to_word`].
+    /// See [`Expiry::to_word`].
     pub(super) end: u64,
 }
 
@@ -97,7 +97,7 @@ pub(super) struct NewValue<'a> {
     pub(super) checksum: u32,
     pub(super) place: Location,
     /// What ends the key from now on; none: what would have ended it before.
-    pub(super) end: Option<End>,
+    pub(super) end: Option<Expiry>,
 }
 
 impl Item {
@@ -130,7 +130,7 @@ impl Item {
             create_revision: before.map_or(revision, |item| item.create_revision),
             mod_revision: revision,
             writes: Writes::new(before.map_or(1, |item| item.writes.version() + 1), place),
-            end: value.end.map_or_else(|| before.map_or(0, |item| item.end), End::to_word),
+            end: value.end.map_or_else(|| before.map_or(0, |item| item.end), Expiry::to_word),
         }
     }
 
@@ -146,7 +146,7 @@ impl Item {
             create_revision: self.create_revision,
             mod_revision: self.mod_revision,
             version: self.writes.version(),
-            end: End::from_word(self.end),
+            end: Expiry::from_word(self.end),
         }
     }
 

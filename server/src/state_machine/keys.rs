@@ -11,7 +11,7 @@ use super::snapshot::records;
 use super::value::ValueRef;
 use engine::Location;
 use engine::tree::{self, Hint, Range, Tree};
-use protocol::End;
+use protocol::Expiry;
 use std::mem;
 
 /// The key that ends the range of all keys with this prefix: the first one after them. `None` when
@@ -29,18 +29,18 @@ pub(super) enum Doomed<'a> {
     /// From a key to before another one; `None` for no end.
     Range(&'a [u8], Option<&'a [u8]>),
     /// Those that end from one end to another.
-    Mortal(End, End),
+    Mortal(Expiry, Expiry),
 }
 
 impl Doomed<'_> {
     /// The keys that end with a session.
     pub(super) fn of_session(session: u64) -> Self {
-        Doomed::Mortal(End::Session(session), End::Session(session))
+        Doomed::Mortal(Expiry::Session(session), Expiry::Session(session))
     }
 
     /// The keys whose time has come.
     pub(super) fn due(now_ms: u64) -> Self {
-        Doomed::Mortal(End::Time(0), End::Time(now_ms))
+        Doomed::Mortal(Expiry::Time(0), Expiry::Time(now_ms))
     }
 }
 
@@ -282,12 +282,12 @@ impl Keys {
     }
 
     /// The first of them, each with what is to end it.
-    pub(super) fn doomed(&self, doomed: Doomed<'_>, keys_max: u64) -> Vec<(End, Box<[u8]>)> {
+    pub(super) fn doomed(&self, doomed: Doomed<'_>, keys_max: u64) -> Vec<(Expiry, Box<[u8]>)> {
         let keys_max = usize::try_from(keys_max).unwrap_or(usize::MAX);
         match doomed {
             Doomed::Range(start, end) => {
                 let keys = self.range(start, end).take(keys_max);
-                keys.map(|(key, item)| (End::from_word(item.end), key.into())).collect()
+                keys.map(|(key, item)| (Expiry::from_word(item.end), key.into())).collect()
             }
             Doomed::Mortal(first, last) => {
                 let keys = self.mortal.range(first, last).take(keys_max);

@@ -5,7 +5,7 @@
 
 use super::remains::Remains;
 use engine::tree::Tree;
-use protocol::End;
+use protocol::Expiry;
 
 /// Invariant: it holds the end and the key of every key that ends by itself, and nothing else.
 #[derive(Clone, Default)]
@@ -19,13 +19,13 @@ fn place(end: u64, key: &[u8]) -> Vec<u8> {
 
 /// The inverse of [`place`].
 #[expect(clippy::big_endian_bytes, reason = "as they were written")]
-fn end_and_key(place: &[u8]) -> (End, &[u8]) {
+fn end_and_key(place: &[u8]) -> (Expiry, &[u8]) {
     let (end, key) = place.split_first_chunk().expect("an end comes before each key");
-    (End::from_word(u64::from_be_bytes(*end)), key)
+    (Expiry::from_word(u64::from_be_bytes(*end)), key)
 }
 
 /// The places of all that ends from one end to another.
-fn reach(first: End, last: End) -> (Vec<u8>, Option<Vec<u8>>) {
+fn reach(first: Expiry, last: Expiry) -> (Vec<u8>, Option<Vec<u8>>) {
     let after = last.to_word().checked_add(1);
     (place(first.to_word(), &[]), after.map(|after| place(after, &[])))
 }
@@ -42,20 +42,24 @@ impl Mortal {
     }
 
     /// Those that end from one end to another, each with its own.
-    pub(super) fn range(&self, first: End, last: End) -> impl Iterator<Item = (End, &[u8])> {
+    pub(super) fn range(
+        &self,
+        first: Expiry,
+        last: Expiry,
+    ) -> impl Iterator<Item = (Expiry, &[u8])> {
         let (start, end) = reach(first, last);
         self.0.range(&start, end.as_deref()).map(|(place, ())| end_and_key(place))
     }
 
-    pub(super) fn count(&self, first: End, last: End) -> u64 {
+    pub(super) fn count(&self, first: Expiry, last: Expiry) -> u64 {
         let (start, end) = reach(first, last);
         self.0.count(&start, end.as_deref())
     }
 
     /// When the first key ends that ends at a time.
     pub(super) fn first_time(&self) -> Option<u64> {
-        let (first, last) = (End::Time(0), End::from_word(u64::MAX));
-        let (End::Time(ms), _) = self.range(first, last).next()? else { return None };
+        let (first, last) = (Expiry::Time(0), Expiry::from_word(u64::MAX));
+        let (Expiry::Time(ms), _) = self.range(first, last).next()? else { return None };
         Some(ms)
     }
 

@@ -12,7 +12,8 @@ use super::item::INLINE_BYTES_MAX;
 use crate::bytes_reader::length_u32;
 use bytes::{BufMut, Bytes, BytesMut};
 use protocol::{
-    Condition, KeyRange, Life, Property, Relation, SEQUENTIAL_DIGITS, SEQUENTIAL_VALUE_BYTES_MAX,
+    Condition, KeyRange, Lifetime, Property, Relation, SEQUENTIAL_DIGITS,
+    SEQUENTIAL_VALUE_BYTES_MAX,
 };
 
 /// The size of an operation before its key.
@@ -73,7 +74,7 @@ pub enum Operation<'a> {
         /// Its new value.
         value: &'a [u8],
         /// How long it lives from now on.
-        life: Life,
+        life: Lifetime,
         /// See above.
         number: u32,
     },
@@ -100,7 +101,7 @@ pub enum Operation<'a> {
         /// Its value, which lies in the index: the log does not hold it behind its key.
         value: &'a [u8],
         /// How long it lives.
-        life: Life,
+        life: Lifetime,
         /// See above.
         number: u32,
     },
@@ -463,11 +464,13 @@ impl Header {
                 condition: self.to_condition(key, value, rest)?,
                 number: number()?,
             },
-            PUT => Operation::Put { key, value, life: Life::from_word(first), number: number()? },
+            PUT => {
+                Operation::Put { key, value, life: Lifetime::from_word(first), number: number()? }
+            }
             DELETE => Operation::Delete { start: key, end: self.end(value) },
             ADD => Operation::Add { key, amount: first.cast_signed(), number: number()? },
             PUT_SEQUENTIAL => {
-                let life = Life::from_word(first);
+                let life = Lifetime::from_word(first);
                 Operation::PutSequential { prefix: key, value, life, number: number()? }
             }
             ADVANCE => Operation::Advance { key, token: first, number: number()? },

@@ -18,7 +18,7 @@ use super::snapshot::records::{
 };
 use super::{FIRST_LEVEL, State};
 use engine::{Location, ValueBatch};
-use protocol::End;
+use protocol::Expiry;
 
 mod arrived;
 mod decoders;
@@ -271,9 +271,9 @@ impl Restorer {
             count => return Err(RestoreError::Queued { count }),
         }
         let (mortal, sessions) = (self.state.store.keys.mortal(), &self.state.sessions);
-        let owned = mortal.range(End::Session(1), End::Session(u64::MAX >> 1));
+        let owned = mortal.range(Expiry::Session(1), Expiry::Session(u64::MAX >> 1));
         for (end, _) in owned {
-            if let End::Session(session) = end
+            if let Expiry::Session(session) = end
                 && sessions.view(session).is_none()
             {
                 return Err(RestoreError::Orphans { session });

@@ -13,7 +13,7 @@ use super::rights::{OWN_KEYS, Rights};
 use crate::mutant::{self, Mutant};
 use engine::Location;
 use engine::tree::Hint;
-use protocol::Moment;
+use protocol::ChangePosition;
 use std::sync::{Arc, OnceLock};
 use std::{iter, mem};
 
@@ -136,7 +136,7 @@ impl Store {
     /// What became of which key after a moment, in order.
     pub(super) fn changes_after(
         &self,
-        after: Moment,
+        after: ChangePosition,
     ) -> Result<impl Iterator<Item = &Change>, RevisionError> {
         let revision = after.revision.saturating_add(1);
         let history = self.history.as_ref().ok_or(RevisionError::NoHistory)?;
@@ -195,7 +195,7 @@ impl Store {
         &'a self,
         (start, end): (&[u8], Option<&[u8]>),
         order: Order,
-        at: Moment,
+        at: ChangePosition,
     ) -> Box<dyn Iterator<Item = Seen<'a>> + 'a> {
         let newest = self.keys.range(start, end);
         let history = self.history.as_ref().filter(|_| at.revision < self.revision);

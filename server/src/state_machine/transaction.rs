@@ -20,7 +20,7 @@ use super::{Source, State};
 use crate::mutant::{self, Mutant};
 use engine::tree::Hint;
 use protocol::{
-    Condition, Life, Property, Relation, SEQUENTIAL_DIGITS, TRANSACTION_KEYS_MAX,
+    Condition, Lifetime, Property, Relation, SEQUENTIAL_DIGITS, TRANSACTION_KEYS_MAX,
     TRANSACTION_RANGE_VALUES_MAX,
 };
 
@@ -253,9 +253,9 @@ impl Run<'_> {
         placed: &Placed<'_>,
         key: &[u8],
         value: &[u8],
-        (life, number): (Life, u32),
+        (life, number): (Lifetime, u32),
     ) -> Result<(), Failed> {
-        if let Life::Session(session) = life
+        if let Lifetime::Session(session) = life
             && self.sessions.view(session).is_none()
         {
             return Err(Failed { number, why: Undone::SessionUnknown });

@@ -6,8 +6,8 @@ use std::process::Stdio;
 
 use bytes::{Bytes, BytesMut};
 use protocol::{
-    Condition, Consistency, ErrorCode, Filter, Hello, KeyRange, Life, Operation, Origin, Request,
-    Response, Scan, frame,
+    Condition, Consistency, ErrorCode, Filter, Hello, KeyRange, Lifetime, Operation, Origin,
+    Request, Response, Scan, frame,
 };
 
 use crate::support::{Node, Process, run_with_input};
@@ -149,7 +149,7 @@ fn each_refusal_has_its_code_and_names_the_limit() {
 fn lives_that_cannot_be_are_refused() {
     let node = node_with_history();
     let put_for = |life| transaction(vec![Operation::put_for(life, "k", "v")]);
-    let (too_short, ended) = (put_for(Life::Millis(999)), put_for(Life::Session(77)));
+    let (too_short, ended) = (put_for(Lifetime::Millis(999)), put_for(Lifetime::Session(77)));
     let rows: [Row<'_>; 3] = [
         (
             &["txn"],

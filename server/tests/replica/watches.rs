@@ -1,7 +1,7 @@
 //! Clients that wait for a change, and the pages that they read when there is one.
 
 use bytes::{Bytes, BytesMut};
-use protocol::{Certainty, Event, KeyRange, Moment, Response, Watch};
+use protocol::{Certainty, ChangePosition, Event, KeyRange, Response, Watch};
 use server::connection::Frames;
 use server::queries::{Looked, Query, View};
 use server::replica::{Answer, Input};
@@ -42,14 +42,14 @@ fn delete_all(prefix: &'static str) -> Command {
     Command::DeleteRange { start, end }
 }
 
-fn wait(cluster: &mut Cluster, id: u64, prefix: &'static str, after: Moment) -> u64 {
+fn wait(cluster: &mut Cluster, id: u64, prefix: &'static str, after: ChangePosition) -> u64 {
     let (reply_to, watch) = (cluster.reply_to(), Box::new(Watch::new(KeyRange::prefix(prefix))));
     cluster.push(id, Input::Watch { reply_to, watch, after });
     reply_to.request
 }
 
 /// What a client is told that reads on: up to where, and what.
-fn page(cluster: &mut Cluster, id: u64, watch: &Watch) -> (Moment, Vec<Event>) {
+fn page(cluster: &mut Cluster, id: u64, watch: &Watch) -> (ChangePosition, Vec<Event>) {
     let replica = cluster.node(id);
     let (state, reader) = (replica.state(), replica.reader());
     let (state, mut query) = (state.read(), Query::Watch(watch.clone()));
@@ -87,8 +87,8 @@ fn change_that_is_more_than_a_page_comes_in_several_and_begins_one() {
         watch.after = Some(upto);
         pages.push((upto, events));
     }
-    let ends: Vec<Moment> = pages.iter().map(|(upto, _)| *upto).collect();
-    let within = Moment { revision: between, changes: 20 };
+    let ends: Vec<ChangePosition> = pages.iter().map(|(upto, _)| *upto).collect();
+    let within = ChangePosition { revision: between, changes: 20 };
     assert_eq!(ends, [between.into(), within, last.into()]);
     let told: Vec<Event> = pages.into_iter().flat_map(|(_, events)| events).collect();
     assert_eq!(told.len(), 32);
@@ -140,7 +140,7 @@ fn change_between_the_look_and_the_wait_is_told() {
 fn who_was_told_a_part_of_a_change_is_told_the_rest_of_it() {
     let (mut cluster, leader) = led();
     let before = run(&mut cluster, leader, (0..5).map(|key| put(format!("a/{key}"), 1)));
-    let told = Moment { revision: before, changes: 3 };
+    let told = ChangePosition { revision: before, changes: 3 };
     let waits = wait(&mut cluster, leader, "a/", told);
     run(&mut cluster, leader, [delete_all("a/")]);
     let Answer::ReadOn { after } = cluster.answer(leader, waits) else { panic!("it happened") };

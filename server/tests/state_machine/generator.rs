@@ -1,7 +1,7 @@
 //! Random commands from a seed, over few keys, sessions and locks, so that they meet.
 
 use bytes::{Bytes, BytesMut};
-use protocol::{Condition, KeyRange, Life, LockMode, Operation, Property, Relation};
+use protocol::{Condition, KeyRange, Lifetime, LockMode, Operation, Property, Relation};
 use server::state_machine::{
     Command, EntryBuilder, Expect, HISTORY_LEVEL, LockTerms, Origin, State, Wait, encode_command,
     encode_lock_names, encode_operations,
@@ -295,10 +295,10 @@ impl Clients {
         }
     }
 
-    fn life(&mut self) -> Life {
+    fn life(&mut self) -> Lifetime {
         match self.random.below(4) {
-            0 => Life::Millis(self.random.below(40)),
-            _ => Life::Session(1 + self.random.below(self.spread.sessions)),
+            0 => Lifetime::Millis(self.random.below(40)),
+            _ => Lifetime::Session(1 + self.random.below(self.spread.sessions)),
         }
     }
 

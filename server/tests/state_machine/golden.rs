@@ -4,7 +4,7 @@
 use crate::harness::*;
 use crate::transactions::transaction;
 use bytes::Bytes;
-use protocol::{Condition, KeyRange, Life, LockMode, Operation, Property, Relation};
+use protocol::{Condition, KeyRange, Lifetime, LockMode, Operation, Property, Relation};
 use server::state_machine::{
     Command, ENTRY_HEADER_BYTES, Expect, HISTORY_LEVEL, LockTerms, Origin, Wait, encode_lock_names,
 };
@@ -143,7 +143,10 @@ fn an_entry_of_every_operation_of_a_transaction_keeps_its_bytes() {
             number(Property::ModRevision, Relation::NotEqual, 7),
             Condition::every(KeyRange::from("x"), Property::Version, Relation::Equal, 0),
         ],
-        then: vec![Operation::put_for(Life::Millis(60_000), "key", "other"), Operation::get("key")],
+        then: vec![
+            Operation::put_for(Lifetime::Millis(60_000), "key", "other"),
+            Operation::get("key"),
+        ],
         otherwise: vec![Operation::add("count", -1)],
     };
     let operations = [
@@ -151,7 +154,7 @@ fn an_entry_of_every_operation_of_a_transaction_keeps_its_bytes() {
         Operation::Require(Condition::holds("lock", 5)),
         Operation::delete("key"),
         Operation::Delete(KeyRange::from("x")),
-        Operation::put_sequential(Life::Session(7), "queue/", "job"),
+        Operation::put_sequential(Lifetime::Session(7), "queue/", "job"),
         Operation::advance("register", 5),
     ];
     let transaction = transaction(&operations);

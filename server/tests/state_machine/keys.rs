@@ -1,7 +1,7 @@
 //! Keys, revisions and ranges.
 
 use crate::harness::*;
-use protocol::End;
+use protocol::Expiry;
 use server::state_machine::{Command, Expect, ItemRef, Origin, Outcome, ValueRef};
 
 fn none(node: &mut Node, command: Command) -> Outcome {
@@ -35,7 +35,7 @@ fn a_key_knows_when_it_was_created_and_changed_and_how_often() {
         create_revision: 2,
         mod_revision: 8,
         version: 4,
-        end: End::Never,
+        end: Expiry::Never,
     };
     assert_eq!(item, expected);
     none(&mut node, delete("k"));

@@ -4,7 +4,7 @@
 use crate::model_locks::{Grants, ModelLocks};
 use crate::portions::Step;
 use bytes::Bytes;
-use protocol::{Condition, End, Property};
+use protocol::{Condition, Expiry, Property};
 use server::state_machine::{
     Applied, Command, ConditionRef, Expect, Operation, Operations, Origin, Outcome, Placed,
     RESOLVED, SESSION_TTL_MS_MAX, SESSION_TTL_MS_MIN, SESSION_WINDOW, Undone,
@@ -17,7 +17,7 @@ pub(crate) struct ModelItem {
     pub(crate) create_revision: u64,
     pub(crate) mod_revision: u64,
     pub(crate) version: u64,
-    pub(crate) end: End,
+    pub(crate) end: Expiry,
 }
 
 #[derive(Clone)]
@@ -149,7 +149,8 @@ impl Model {
             }
             Command::Expire => {
                 let time_ms = self.time_ms;
-                let is_due = |item: &ModelItem| matches!(item.end, End::Time(ms) if ms <= time_ms);
+                let is_due =
+                    |item: &ModelItem| matches!(item.end, Expiry::Time(ms) if ms <= time_ms);
                 let due = self.keys.iter().filter(|(_, item)| is_due(item));
                 let due: BTreeSet<_> = due.map(|(key, _)| key.clone()).collect();
                 let deleted = self.delete(|key| due.contains(key));
@@ -285,7 +286,7 @@ impl Model {
 
     /// Sets a key by the next revision.
     fn set(&mut self, key: &Bytes, value: &Bytes) {
-        self.change(key, value).end = End::Never;
+        self.change(key, value).end = Expiry::Never;
     }
 
     /// Leaves the key the end that it has.
@@ -296,7 +297,7 @@ impl Model {
             create_revision: revision,
             mod_revision: 0,
             version: 0,
-            end: End::Never,
+            end: Expiry::Never,
         };
         let item = self.keys.entry(key.clone()).or_insert(fresh);
         item.value = value.clone();
@@ -402,7 +403,7 @@ impl Model {
                 }
                 Operation::Put { key, value, life, number } => {
                     let end = life.end(self.time_ms);
-                    if let End::Session(session) = end
+                    if let Expiry::Session(session) = end
                         && self.session_mut(session).is_none()
                     {
                         return Err((number, Undone::SessionUnknown));
@@ -431,7 +432,7 @@ impl Model {
                     if self.keys.contains_key(&name) {
                         return Err((number, Undone::KeyExists));
                     }
-                    if let End::Session(session) = end
+                    if let Expiry::Session(session) = end
                         && self.session_mut(session).is_none()
                     {
                         return Err((number, Undone::SessionUnknown));
@@ -496,7 +497,7 @@ impl Model {
         if self.sessions.len() == before {
             return closed(id, false);
         }
-        let owned = |item: &ModelItem| item.end == End::Session(id);
+        let owned = |item: &ModelItem| item.end == Expiry::Session(id);
         let owned: Vec<_> = self.keys.iter().filter(|(_, item)| owned(item)).collect();
         let owned: Vec<_> = owned.into_iter().map(|(key, _)| key.clone()).collect();
         self.delete(|key| owned.contains(key));

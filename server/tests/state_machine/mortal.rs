@@ -1,7 +1,7 @@
 //! Keys that end by themselves.
 
 use crate::harness::*;
-use protocol::{Condition, End, Life, Operation};
+use protocol::{Condition, Expiry, Lifetime, Operation};
 use server::state_machine::{
     Command, Origin, Outcome, Portion, RestoreError, Restorer, Undone, encode_operations,
 };
@@ -17,7 +17,7 @@ fn keys_of_a_session_end_with_it_by_one_revision_and_others_stay() {
     let mut node = Node::new();
     node.raise(1);
     let session = node.open(1);
-    let own = |key: &'static str| Operation::put_for(Life::Session(session), key, "here");
+    let own = |key: &'static str| Operation::put_for(Lifetime::Session(session), key, "here");
     run(&mut node, &[own("a"), own("b"), own("c"), own("d"), Operation::put("e", "")]);
     run(&mut node, &[Operation::put("b", "mine"), Operation::delete("c"), Operation::put("c", "")]);
     run(&mut node, &[Operation::put("n", "1"), own("n"), Operation::add("a", 0)]);
@@ -37,25 +37,25 @@ fn each_put_begins_the_time_anew_and_a_count_does_not() {
     let mut node = Node::new();
     node.raise(1);
     let end = |node: &Node| node.state.get(b"k").map(|item| item.end);
-    let counter = || Operation::put_for(Life::Millis(5), "k", "1");
+    let counter = || Operation::put_for(Lifetime::Millis(5), "k", "1");
     run(&mut node, &[counter()]);
     let first = node.state.time_ms() + 5;
     run(&mut node, &[Operation::add("k", 1)]);
-    assert_eq!(end(&node), Some(End::Time(first)));
+    assert_eq!(end(&node), Some(Expiry::Time(first)));
     let condition = Condition::absent("k");
     run(&mut node, &[counter(), Operation::Require(condition)]);
-    assert_eq!((end(&node), node.state.first_end_ms()), (Some(End::Time(first)), Some(first)));
+    assert_eq!((end(&node), node.state.first_end_ms()), (Some(Expiry::Time(first)), Some(first)));
     run(&mut node, &[counter()]);
-    assert_eq!(end(&node), Some(End::Time(first + 3)));
+    assert_eq!(end(&node), Some(Expiry::Time(first + 3)));
     node.outcome(Origin::NONE, put("k", "3"));
-    assert_eq!((end(&node), node.state.first_end_ms()), (Some(End::Never), None));
+    assert_eq!((end(&node), node.state.first_end_ms()), (Some(Expiry::Never), None));
 }
 
 #[test]
 fn all_keys_whose_time_has_come_go_by_one_revision() {
     let mut node = Node::new();
     node.raise(1);
-    let lasting = |key: &'static str, ms| Operation::put_for(Life::Millis(ms), key, "");
+    let lasting = |key: &'static str, ms| Operation::put_for(Lifetime::Millis(ms), key, "");
     run(&mut node, &[lasting("a", 1), lasting("b", 9), lasting("c", 0), Operation::put("d", "")]);
     let expire = |now_ms| entry(now_ms, &[(Origin::NONE, Command::Expire)]);
     let (now_ms, one) = (node.state.time_ms(), Portion::of(1));
@@ -73,7 +73,7 @@ fn all_keys_whose_time_has_come_go_by_one_revision() {
 fn highest_number_is_no_session() {
     let mut node = Node::new();
     node.raise(1);
-    run(&mut node, &[Operation::put_for(Life::Millis(9), "k", "")]);
+    run(&mut node, &[Operation::put_for(Lifetime::Millis(9), "k", "")]);
     for session in [u64::MAX, 1 << 63] {
         let closed = Outcome::SessionClosed { session, existed: false };
         assert_eq!(node.outcome(Origin::NONE, Command::SessionClose { session }), closed);
@@ -89,7 +89,7 @@ fn snapshot_with_keys_of_a_session_that_it_lacks_is_refused() {
     let mut node = Node::new();
     node.raise(1);
     let session = node.open(1);
-    run(&mut node, &[Operation::put_for(Life::Session(session), "k", "")]);
+    run(&mut node, &[Operation::put_for(Lifetime::Session(session), "k", "")]);
     let mut bytes = checkpoint(&node.state);
     let life_and_key = [&session.to_le_bytes()[..], b"k"].concat();
     let at = bytes.windows(life_and_key.len()).position(|some| some == life_and_key).unwrap();

@@ -1,7 +1,7 @@
 //! Rights when commands are applied: every command against every kind of sender, with and without each right that it needs.
 
 use bytes::{Bytes, BytesMut};
-use protocol::{Condition, KeyRange, Life, Operation, Relation};
+use protocol::{Condition, KeyRange, Lifetime, Operation, Relation};
 use server::state_machine::{
     ADMIN_ROLE, ADMINISTRATOR, CREDENTIAL_LEVEL, Command, Credential, EntryBuilder, EntryError,
     Expect, HISTORY_LEVEL, LockTerms, Origin, Outcome, Over, Record, Refused, Right, Verb, Verbs,
@@ -156,8 +156,8 @@ fn conditions() -> Vec<(Condition, Vec<Need>)> {
 fn operations() -> Vec<(Operation, Vec<Need>)> {
     let mut operations = vec![
         (Operation::put("a", "2"), vec![(WRITE, KEYS, "a")]),
-        (Operation::put_for(Life::Millis(5), "a", "2"), vec![(WRITE, KEYS, "a")]),
-        (Operation::put_sequential(Life::Endless, "q/", "2"), vec![(WRITE, KEYS, "q/")]),
+        (Operation::put_for(Lifetime::Millis(5), "a", "2"), vec![(WRITE, KEYS, "a")]),
+        (Operation::put_sequential(Lifetime::Endless, "q/", "2"), vec![(WRITE, KEYS, "q/")]),
         (Operation::Delete(one("a")), vec![(WRITE, KEYS, "a")]),
         (Operation::add("a", 1), vec![(WRITE, KEYS, "a"), (READ, KEYS, "a")]),
         (Operation::advance("a", 9), vec![(WRITE, KEYS, "a")]),
@@ -294,7 +294,7 @@ fn session_is_its_users_alone_also_behind_a_snapshot() {
         let ahead = Origin { session, sequence: 5_000, lowest_unanswered: 5_000 };
         assert!(is_forbidden(run(node, other, ahead, &put("a", "2"))));
         assert!(is_forbidden(run(node, other, Origin::NONE, &close)));
-        let tied = transaction(&[Operation::put_for(Life::Session(session), "a", "2")]);
+        let tied = transaction(&[Operation::put_for(Lifetime::Session(session), "a", "2")]);
         assert!(is_forbidden(run(node, other, Origin::NONE, &tied)), "it would end with it");
         assert!(!is_forbidden(run(node, user, Origin::NONE, &tied)));
         let done = run(node, user, from(session, 1), &put("a", "2"));

@@ -3,8 +3,8 @@
 use crate::harness::*;
 use bytes::Bytes;
 use protocol::{
-    Condition, KeyRange, Life, Moment, Operation, Property, Relation, TRANSACTION_KEYS_MAX,
-    TRANSACTION_RANGE_VALUES_BYTES_MAX, TRANSACTION_RANGE_VALUES_MAX,
+    ChangePosition, Condition, KeyRange, Lifetime, Operation, Property, Relation,
+    TRANSACTION_KEYS_MAX, TRANSACTION_RANGE_VALUES_BYTES_MAX, TRANSACTION_RANGE_VALUES_MAX,
 };
 use server::state_machine::{
     Command, EntryError, EntryReader, HISTORY_LEVEL, Order, Origin, Outcome, Portion, Progress,
@@ -280,7 +280,7 @@ fn state_between_two_changes_of_a_revision_can_be_read() {
     run(&mut node, &operations);
     node.outcome(Origin::NONE, put("a", "5"));
     let seen = |changes| {
-        let at = Moment { revision: 2, changes };
+        let at = ChangePosition { revision: 2, changes };
         let keys = node.state.scan_at((b"", None), Order::Ascending, at);
         let text = |bytes: Bytes| String::from_utf8(bytes.to_vec()).unwrap();
         let keys = keys.filter_map(|seen| {
@@ -318,7 +318,7 @@ fn key_that_a_transaction_sets_many_times_survives_a_snapshot() {
 #[test]
 fn keys_with_a_number_sort_as_they_were_made() {
     let mut node = node();
-    let make = |value: &'static str| Operation::put_sequential(Life::Endless, "queue/", value);
+    let make = |value: &'static str| Operation::put_sequential(Lifetime::Endless, "queue/", value);
     for value in ["first", "second"] {
         run(&mut node, &[make(value)]);
         run(&mut node, &[Operation::put("other", "")]);

@@ -6,7 +6,7 @@ use crate::harness::{Node, checkpoint, restore, snapshot, trim};
 use crate::model::{Model, ModelItem};
 use crate::portions;
 use bytes::Bytes;
-use protocol::End;
+use protocol::Expiry;
 use server::state_machine::{
     Applied, Checked, Claim, FIRST_LEVEL, ItemRef, Order, Restorer, RevisionError, ViewProgress,
 };
@@ -116,8 +116,8 @@ fn assert_same(node: &Node, model: &Model) {
     });
     assert!(keys.iter().map(|(key, item)| (key, item)).eq(&model.keys));
     let times = model.keys.values().filter_map(|item| match item.end {
-        End::Time(ms) => Some(ms),
-        End::Never | End::Session(_) => None,
+        Expiry::Time(ms) => Some(ms),
+        Expiry::Never | Expiry::Session(_) => None,
     });
     let openings = model.locks.closed.values().copied();
     assert_eq!(state.first_end_ms(), times.chain(openings).min());

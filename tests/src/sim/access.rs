@@ -11,7 +11,7 @@
 
 use client::core::{Call, Micros};
 use protocol::{
-    Condition, Error, ErrorCode, KeyRange, Life, Login, Operation, Origin, Request, Response,
+    Condition, Error, ErrorCode, KeyRange, Lifetime, Login, Operation, Origin, Request, Response,
 };
 use server::login::{Caller, Proof, token_hash};
 use server::state_machine::{ADMIN_ROLE, Over, Record, Right, State, Verb, Verbs};
@@ -195,7 +195,7 @@ fn step(number: u64) -> Vec<Operation> {
         ]);
     }
     if number.is_multiple_of(2) {
-        let life = Life::Millis(TOKEN_TTL_MS);
+        let life = Lifetime::Millis(TOKEN_TTL_MS);
         operations.push(Operation::put(Record::User(USER).to_key(), password(number)));
         operations.push(Operation::put_for(life, token_key(&token(number)), ""));
         let previous = number.checked_sub(2);

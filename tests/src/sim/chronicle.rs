@@ -5,7 +5,7 @@
 use std::fmt;
 
 use bytes::Bytes;
-use protocol::{Event, Item, Moment, Watch};
+use protocol::{ChangePosition, Event, Item, Watch};
 use server::state_machine::{ItemRef, OWN_KEYS, RevisionError, State};
 
 use super::values::expand;
@@ -83,9 +83,9 @@ pub struct Told {
     /// What it had asked, and from where on.
     pub watch: Watch,
     /// Where that was.
-    pub after: Moment,
+    pub after: ChangePosition,
     /// Up to where it was told everything.
-    pub upto: Moment,
+    pub upto: ChangePosition,
     /// All of that.
     pub events: Vec<Event>,
 }
@@ -94,7 +94,7 @@ pub struct Told {
 #[derive(Debug, Default)]
 pub struct Chronicle {
     /// Each with the moment right after it. The first are missing: those from before there was a history.
-    changes: Vec<(Moment, Change)>,
+    changes: Vec<(ChangePosition, Change)>,
     newest: u64,
     /// The newest revision of a node whose memory has flipped. Nothing is learnt from such a node.
     overlooked: u64,
@@ -114,7 +114,7 @@ impl Chronicle {
             Some(RevisionError::NoHistory) => return Ok(()),
             Some(error) => return Err(format!("nobody has seen what became of keys: {error}")),
         };
-        let mut at = Moment::default();
+        let mut at = ChangePosition::default();
         for change in state.changes_after((first - 1).into()).map_err(|error| error.to_string())? {
             let before = change.revision - 1;
             at = if at.revision == before { at } else { before.into() };
@@ -166,14 +166,18 @@ impl Chronicle {
     }
 
     /// What a watch has to tell after a moment.
-    fn wanted(&self, watch: &Watch, after: Moment) -> impl Iterator<Item = (Moment, Change)> {
+    fn wanted(
+        &self,
+        watch: &Watch,
+        after: ChangePosition,
+    ) -> impl Iterator<Item = (ChangePosition, Change)> {
         let first = self.changes.partition_point(|(at, _)| *at <= after);
         let later = self.changes.iter().skip(first);
         later.filter_map(|(at, change)| Some((*at, change.wanted_by(watch)?)))
     }
 
     /// Whether there is something to tell to who was told everything up to a moment.
-    pub fn has_more(&self, watch: &Watch, after: Moment) -> bool {
+    pub fn has_more(&self, watch: &Watch, after: ChangePosition) -> bool {
         self.wanted(watch, after).next().is_some()
     }
 
@@ -235,7 +239,7 @@ mod tests {
     fn only_revisions_that_no_sound_node_has_applied_are_passed_over() {
         let key = Bytes::from_static(b"a");
         let removal = Change { revision: 1, time_ms: 0, key, before: None, after: None };
-        let changes = vec![(Moment::from(1), removal)];
+        let changes = vec![(ChangePosition::from(1), removal)];
         let mut chronicle = Chronicle { changes, newest: 2, ..Chronicle::default() };
         chronicle.overlook(3);
         let believed = [1, 2, 3, 4].map(|revision| chronicle.has("a", revision, None));

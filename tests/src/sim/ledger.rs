@@ -11,9 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use client::Error;
 use protocol::{
-    Certainty, Condition, Consistency, ErrorCode, KeyChange, KeyRange, LockStatus, Operation,
-    OperationResult, Order, Origin, RangeItem, ReaderPlace, Relation, Request, Response, Scan,
-    Wait,
+    Certainty, Condition, Consistency, ConsumerOffset, ErrorCode, KeyChange, KeyRange, LockStatus,
+    Operation, OperationResult, Order, Origin, RangeItem, Relation, Request, Response, Scan, Wait,
 };
 
 use super::random::Random;
@@ -306,7 +305,7 @@ impl Ledger {
     }
 
     /// Each is where it was put, and none is missing that was kept all the while.
-    fn are_readers(&self, readers: &[ReaderPlace], kept: &BTreeSet<Bytes>) -> bool {
+    fn are_readers(&self, readers: &[ConsumerOffset], kept: &BTreeSet<Bytes>) -> bool {
         readers.is_sorted_by(|a, b| a.name < b.name)
             && readers.iter().all(|it| self.places.get(&it.name) == Some(&it.revision))
             && kept.intersection(&self.kept).all(|name| readers.iter().any(|it| it.name == *name))

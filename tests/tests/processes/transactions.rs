@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use client::{
-    Client, Condition, ErrorCode, KeyRange, Life, Operation, OperationResult, Relation, Scan,
+    Client, Condition, ErrorCode, KeyRange, Lifetime, Operation, OperationResult, Relation, Scan,
 };
 use tests::cluster::Cluster;
 
@@ -141,7 +141,7 @@ fn what_a_transaction_may_not_do_is_refused_with_a_code_and_the_reason() {
         });
         let past = Scan { revision: 1, ..Scan::new(KeyRange::all()) };
         let many: Vec<_> = (0..20_000).map(|_| Operation::put("key", vec![7; 20])).collect();
-        let made = |value: Vec<u8>| Operation::put_sequential(Life::Endless, "jobs/", value);
+        let made = |value: Vec<u8>| Operation::put_sequential(Lifetime::Endless, "jobs/", value);
         let require = |condition| vec![Operation::Require(condition)];
         for (operations, code, reason) in [
             (require(Condition::exists("none")), ErrorCode::ConditionFailed, "operation 0"),

@@ -4,7 +4,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use client::{Condition, ErrorCode, KeyRange, Life, Operation, Property, Relation};
+use client::{Condition, ErrorCode, KeyRange, Lifetime, Operation, Property, Relation};
 use serde_json::{Value, json};
 
 use super::admins::{LastAdminArgs, Removal};
@@ -315,7 +315,7 @@ fn token(named: &Named, ttl: Option<Duration>) -> Result<Exit, Failure> {
     let hash = token_hash(&token);
     let record = Record::Token { hash, user: &named.name };
     let ttl_ms = ttl.map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX));
-    let life = ttl_ms.map_or(Life::Endless, Life::Millis);
+    let life = ttl_ms.map_or(Lifetime::Endless, Lifetime::Millis);
     let done = of_user(named, [Operation::put_for(life, record.to_key(), "")])?;
     match named.output.format {
         Format::Plain => Output::stdout().line(&token)?,

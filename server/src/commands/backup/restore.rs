@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{Seek, SeekFrom, Write};
 use std::time::Duration;
 
-use client::{Client, Condition, Error, Expect, Life, Operation, Session};
+use client::{Client, Condition, Error, Expect, Lifetime, Operation, Session};
 use protocol::{ErrorCode, KEY_TTL_MS_MAX, KEY_TTL_MS_MIN};
 use serde_json::json;
 use tokio::sync::mpsc;
@@ -317,9 +317,9 @@ fn users_note(mut keys: ReservedKeys, restored: &[Record]) -> String {
 }
 
 /// One whose time is over goes a moment later.
-fn life_until(expires_ms: u64) -> Life {
+fn life_until(expires_ms: u64) -> Lifetime {
     let left_ms = expires_ms.saturating_sub(Clock::start().wall_ms());
-    Life::Millis(left_ms.clamp(KEY_TTL_MS_MIN, KEY_TTL_MS_MAX))
+    Lifetime::Millis(left_ms.clamp(KEY_TTL_MS_MIN, KEY_TTL_MS_MAX))
 }
 
 fn cut_off(done: Totals, failure: Failure) -> Failure {

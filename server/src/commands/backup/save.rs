@@ -9,7 +9,7 @@ use std::future::pending;
 use std::io::{self, Write};
 
 use bytes::Bytes;
-use client::{Client, End, Error, KeyRange, RangeItem, RangePage, Scan};
+use client::{Client, Error, Expiry, KeyRange, RangeItem, RangePage, Scan};
 use protocol::{ErrorCode, Request, Response};
 
 use super::format::{Header, Record, Totals, Writer};
@@ -131,10 +131,10 @@ async fn save(client: &Client, target: &mut Target) -> Result<(Header, Totals, u
 fn push(writer: &mut Writer<&mut Target>, items: Vec<RangeItem>) -> io::Result<()> {
     for RangeItem { key, item } in items {
         let expires_ms = match item.end() {
-            End::Never => 0,
-            End::Time(ms) => ms,
+            Expiry::Never => 0,
+            Expiry::Time(ms) => ms,
             // It ends with its session, and that with its cluster.
-            End::Session(_) => continue,
+            Expiry::Session(_) => continue,
         };
         writer.push(&Record { key, value: item.value, expires_ms })?;
     }

@@ -4,7 +4,7 @@
 //! `jq` takes it.
 
 use bytes::Bytes;
-use protocol::{Condition, Filter, KeyRange, Life, Operation, Order, Property, Relation, Scan};
+use protocol::{Condition, Filter, KeyRange, Lifetime, Operation, Order, Property, Relation, Scan};
 
 use self::place::{Fields, Place};
 use super::super::outcome::Failure;
@@ -58,16 +58,16 @@ fn operation(place: &Place<'_>) -> Result<Operation> {
 }
 
 /// What is set, to what, and for how long; the first stands in the field of this name.
-fn put(place: &Place<'_>, key: &'static str) -> Result<(Bytes, Bytes, Life)> {
+fn put(place: &Place<'_>, key: &'static str) -> Result<(Bytes, Bytes, Lifetime)> {
     let mut fields = place.fields()?;
     let key = fields.take_key(key)?.ok_or_else(|| fields.lacking())?;
     let (value, form) = fields.take_bytes("value").ok_or_else(|| fields.lacking())?;
     let life = if let Some(ttl) = fields.take("ttl_ms") {
-        Life::Millis(ttl.number()?)
+        Lifetime::Millis(ttl.number()?)
     } else if let Some(session) = fields.take("session") {
-        Life::Session(session.number()?)
+        Lifetime::Session(session.number()?)
     } else {
-        Life::Endless
+        Lifetime::Endless
     };
     fields.end()?;
     Ok((key, value.bytes(form)?, life))
@@ -221,8 +221,8 @@ mod tests {
                 otherwise: vec![],
             },
             Operation::put(&b"\0\xff"[..], "ü"),
-            Operation::put_for(Life::Millis(60_000), "t", ""),
-            Operation::put_for(Life::Session(7), "s", ""),
+            Operation::put_for(Lifetime::Millis(60_000), "t", ""),
+            Operation::put_for(Lifetime::Session(7), "s", ""),
             Operation::add("n", -3),
             Operation::Delete(KeyRange::all()),
             Operation::Read(scan),

@@ -1,6 +1,6 @@
 //! What a transaction in the log does, for `holdfast wal dump`.
 
-use protocol::{Condition, Life};
+use protocol::{Condition, Lifetime};
 use serde_json::{Map, Value};
 
 use crate::commands::output::insert_bytes;
@@ -64,11 +64,11 @@ fn asks(condition: &ConditionRef<'_>) -> String {
 }
 
 /// How long a key lives; `None` for ever.
-fn lasts(life: Life) -> Option<String> {
+fn lasts(life: Lifetime) -> Option<String> {
     match life {
-        Life::Endless => None,
-        Life::Session(session) => Some(format!("until session {session} ends")),
-        Life::Millis(ms) => Some(format!("for {ms} ms")),
+        Lifetime::Endless => None,
+        Lifetime::Session(session) => Some(format!("until session {session} ends")),
+        Lifetime::Millis(ms) => Some(format!("for {ms} ms")),
     }
 }
 

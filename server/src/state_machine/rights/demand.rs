@@ -4,7 +4,7 @@ use std::fmt;
 
 use crate::state_machine::command::{CommandRef, LockNames};
 use crate::state_machine::operation::{Operation, Operations};
-use protocol::{Condition, Life};
+use protocol::{Condition, Lifetime};
 
 /// What may be done.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -137,7 +137,7 @@ impl<'a> CommandRef<'a> {
             else {
                 return None;
             };
-            if let Life::Session(session) = life { Some(session) } else { None }
+            if let Lifetime::Session(session) = life { Some(session) } else { None }
         })
     }
 

@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use client::core::{Call, Micros, Target};
-use protocol::{Condition, Consistency, KeyRange, Life, LockMode, Operation, Origin, Request};
+use protocol::{Condition, Consistency, KeyRange, Lifetime, LockMode, Operation, Origin, Request};
 use raft::NodeId;
 
 use super::worker::{Session, Waiting, What};
@@ -269,7 +269,7 @@ impl Client {
         }
         let mut asked =
             vec![book.ask(worker.id, worker.seq, (read.to_owned(), Op::Get), kind, now_us)];
-        let life = if is_mortal { worker.life(ttl_ms) } else { Life::Endless };
+        let life = if is_mortal { worker.life(ttl_ms) } else { Lifetime::Endless };
         for key in (0..self.plan.keys).map(key_of).filter(|key| key != read).take(3) {
             let client = worker.id * 1_000 + asked.len() as u64;
             let value = name_of(client, worker.seq, bytes);

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use client::Error;
 use client::core::{SessionKey, Ticket};
 use protocol::{
-    Certainty, ErrorCode, Expect, Item, Life, LockMode, OperationResult, Origin, Request, Response,
-    Wait,
+    Certainty, ErrorCode, Expect, Item, Lifetime, LockMode, OperationResult, Origin, Request,
+    Response, Wait,
 };
 
 use super::asking::{NUMBERED, key_of};
@@ -153,11 +153,11 @@ impl Worker {
     }
 
     /// How long a key lives that ends by itself: with the session, or if there is none for this time.
-    pub(super) fn life(&self, ttl_ms: u64) -> Life {
+    pub(super) fn life(&self, ttl_ms: u64) -> Lifetime {
         match self.session {
-            Session::Open(_, id) => Life::Session(id),
+            Session::Open(_, id) => Lifetime::Session(id),
             Session::None | Session::Wanted | Session::Opening(_) | Session::Closing => {
-                Life::Millis(ttl_ms)
+                Lifetime::Millis(ttl_ms)
             }
         }
     }

@@ -6,7 +6,7 @@ use std::fs;
 use std::process::Command;
 
 use client::{
-    Client, ClientOptions, Consistency, End, ErrorCode, KeyRange, Login, RangeItem, Scan, Wait,
+    Client, ClientOptions, Consistency, ErrorCode, Expiry, KeyRange, Login, RangeItem, Scan, Wait,
 };
 use protocol::{Request, Response};
 use serde::Deserialize;
@@ -66,7 +66,7 @@ fn data_directories_of_9c3d1a1_open_with_all_their_contents() {
             assert!(past == contents.keys_then, "history of {endpoint}");
         }
         let ephemeral = root.get("ephemeral").await.unwrap().item.unwrap();
-        assert!(matches!(ephemeral.end(), End::Session(_)));
+        assert!(matches!(ephemeral.end(), Expiry::Session(_)));
         contents.check_users(&cluster).await;
         contents.check_next_fencing_token(&root).await;
     });
@@ -174,7 +174,7 @@ async fn keys(client: &Client, endpoint: &str, revision: u64) -> Vec<Key> {
 
 fn describe(RangeItem { key, item }: &RangeItem) -> Key {
     #[expect(clippy::cast_precision_loss, reason = "milliseconds since 1970 are below 2^53")]
-    let expiry = if let End::Time(ms) = item.end() { Some(ms as f64 / 1e3) } else { None };
+    let expiry = if let Expiry::Time(ms) = item.end() { Some(ms as f64 / 1e3) } else { None };
     let digest = sha256(&item.value)[..16].to_owned();
     (hex(key), digest, item.create_revision, item.mod_revision, item.version, expiry)
 }

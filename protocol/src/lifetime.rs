@@ -8,7 +8,7 @@ use crate::request::require;
 
 /// The lifetime that a put gives to a key.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
-pub enum Life {
+pub enum Lifetime {
     /// The key never expires.
     #[default]
     Endless,
@@ -20,7 +20,7 @@ pub enum Life {
 
 /// When a stored key expires.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
-pub enum End {
+pub enum Expiry {
     /// The key never expires.
     #[default]
     Never,
@@ -33,40 +33,40 @@ pub enum End {
 /// The bit that marks an encoded expiry as a time instead of a session ID.
 const TIME: u64 = 1 << 63;
 
-impl End {
+impl Expiry {
     /// Encodes the expiry as the order-preserving integer used in messages and in storage.
     pub fn to_word(self) -> u64 {
         match self {
-            End::Never => 0,
-            End::Session(session) => session,
-            End::Time(ms) => ms | TIME,
+            Expiry::Never => 0,
+            Expiry::Session(session) => session,
+            Expiry::Time(ms) => ms | TIME,
         }
     }
 
-    /// The inverse of [`End::to_word`].
-    pub fn from_word(word: u64) -> End {
+    /// The inverse of [`Expiry::to_word`].
+    pub fn from_word(word: u64) -> Expiry {
         match word {
-            0 => End::Never,
-            session @ 1..TIME => End::Session(session),
-            TIME.. => End::Time(word ^ TIME),
+            0 => Expiry::Never,
+            session @ 1..TIME => Expiry::Session(session),
+            TIME.. => Expiry::Time(word ^ TIME),
         }
     }
 }
 
 /// Converts a TTL. An oversized duration saturates, so validation still rejects it.
-impl From<Duration> for Life {
-    fn from(ttl: Duration) -> Life {
-        Life::Millis(u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX).min(TIME - 1))
+impl From<Duration> for Lifetime {
+    fn from(ttl: Duration) -> Lifetime {
+        Lifetime::Millis(u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX).min(TIME - 1))
     }
 }
 
-impl Life {
+impl Lifetime {
     /// Returns the expiry of a key written at `now_ms`, in milliseconds since the Unix epoch.
-    pub fn end(self, now_ms: u64) -> End {
+    pub fn end(self, now_ms: u64) -> Expiry {
         match self {
-            Life::Endless => End::Never,
-            Life::Session(session) => End::Session(session),
-            Life::Millis(ms) => End::Time(now_ms.saturating_add(ms)),
+            Lifetime::Endless => Expiry::Never,
+            Lifetime::Session(session) => Expiry::Session(session),
+            Lifetime::Millis(ms) => Expiry::Time(now_ms.saturating_add(ms)),
         }
     }
 
@@ -75,24 +75,28 @@ impl Life {
         self.end(0).to_word()
     }
 
-    /// The inverse of [`Life::to_word`].
-    pub fn from_word(word: u64) -> Life {
-        match End::from_word(word) {
-            End::Never => Life::Endless,
-            End::Session(session) => Life::Session(session),
-            End::Time(ms) => Life::Millis(ms),
+    /// The inverse of [`Lifetime::to_word`].
+    pub fn from_word(word: u64) -> Lifetime {
+        match Expiry::from_word(word) {
+            Expiry::Never => Lifetime::Endless,
+            Expiry::Session(session) => Lifetime::Session(session),
+            Expiry::Time(ms) => Lifetime::Millis(ms),
         }
     }
 
     pub(crate) fn validate(self) -> Result<(), Error> {
         match self {
-            Life::Endless => Ok(()),
-            Life::Session(session) => require((1..TIME).contains(&session), || {
+            Lifetime::Endless => Ok(()),
+            Lifetime::Session(session) => require((1..TIME).contains(&session), || {
                 format!("invalid session ID {session} for an ephemeral key")
             }),
-            Life::Millis(ms) => require((KEY_TTL_MS_MIN..=KEY_TTL_MS_MAX).contains(&ms), || {
-                format!("a key's TTL must be {KEY_TTL_MS_MIN} to {KEY_TTL_MS_MAX} ms, not {ms} ms")
-            }),
+            Lifetime::Millis(ms) => {
+                require((KEY_TTL_MS_MIN..=KEY_TTL_MS_MAX).contains(&ms), || {
+                    format!(
+                        "a key's TTL must be {KEY_TTL_MS_MIN} to {KEY_TTL_MS_MAX} ms, not {ms} ms"
+                    )
+                })
+            }
         }
     }
 }
@@ -104,10 +108,10 @@ mod tests {
     #[test]
     fn each_word_is_one_end_and_one_life() {
         for word in [0, 1, TIME - 1, TIME, TIME + 60_000, u64::MAX] {
-            assert_eq!(End::from_word(word).to_word(), word);
-            assert_eq!(Life::from_word(word).to_word(), word);
+            assert_eq!(Expiry::from_word(word).to_word(), word);
+            assert_eq!(Lifetime::from_word(word).to_word(), word);
         }
-        assert_eq!(Life::Millis(7).end(1_000), End::Time(1_007));
-        assert!(End::Session(u64::MAX >> 1) < End::Time(0));
+        assert_eq!(Lifetime::Millis(7).end(1_000), Expiry::Time(1_007));
+        assert!(Expiry::Session(u64::MAX >> 1) < Expiry::Time(0));
     }
 }
