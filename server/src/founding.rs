@@ -1,15 +1,18 @@
-//! Who belongs to the cluster, as a pure rule over what nodes say in their hellos.
+//! Cluster bootstrap and peer admission, decided without I/O from the hello messages that nodes
+//! exchange.
 //!
-//! A node without a charter collects the (id, incarnation) of every listed peer. When all have answered
-//! without one, too, the sorted list is the founding membership. A peer that has a charter answers with it,
-//! and whoever finds itself among the members adopts it. A node that is started to join founds nothing: it waits
-//! until a membership names it.
+//! A node that is not yet a member collects the (ID, incarnation) of every configured peer. Once
+//! all peers have replied that they are not members either, the sorted list becomes the initial
+//! membership. A peer that is already a member replies with its membership, and a node that finds
+//! itself in that membership adopts it. A node started with `--join` never bootstraps a cluster: it
+//! waits until a membership includes it.
 //!
-//! Between members the newer of their two memberships judges both. Who is not in it under this incarnation has been
-//! removed, or has lost its disk and must not vote again (P26); unless it was admitted after that membership, of which
-//! the other has not heard yet. That is safe although it lets a node speak that the other one does not know under its id,
-//! or takes for the one that had it before: whoever was let in is in doubt at first, and its word counts for nobody until
-//! a barrier of its leader has reached it (docs/internals/raft.md, section 9).
+//! Two members are both checked against the newer of their two memberships. A node that is absent
+//! from it under its current incarnation was removed or lost its disk, and must not vote again
+//! (P26). The exception is a node that was admitted after that membership. The exception is safe
+//! even if the peer does not know the new node or confuses it with the previous holder of its ID: a
+//! newly admitted node starts in recovery, and counts toward no quorum until it receives a barrier
+//! entry from its leader (docs/internals/raft.md, section 9).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,75 +25,76 @@ use crate::peer_message::Hello;
 use crate::replica::Nodes;
 use crate::roster::{Card, Roster};
 
-/// More nodes than these are not remembered as waiting.
+/// Maximum number of nodes that are tracked as waiting to join.
 const JOINING_MAX: usize = 32;
 
-/// What a hello led to.
+/// The outcome of a peer's hello.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Heard {
-    /// Both are members of the same cluster: messages may flow.
+    /// Both nodes are members of the same cluster and may exchange messages.
     Linked,
-    /// At least one of the two is no member yet: close the link and try again later.
+    /// At least one of the two nodes is not a member yet. Close the link and retry later.
     Later,
-    /// This node now is a member; its charter must be made durable, then call [`Founder::chartered`].
+    /// This node has become a member. Persist the record, then call [`Founder::chartered`].
     Found(Charter),
 }
 
-/// Whom a member looks for, beside those that it dials anyway.
+/// Which nodes a member dials in addition to the members with a larger ID.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Search {
-    /// It follows a leader.
+    /// No other nodes, because this node follows a leader.
     Nobody,
-    /// It leads: it must feed members that have forgotten how to find it.
+    /// All members, because a leader must also reach members that have lost its address.
     Members,
-    /// It has been led by nobody for a while: who the members are may have changed without it.
+    /// All known nodes, because this node has had no leader for a while and may have missed a
+    /// membership change.
     Everybody,
 }
 
-/// Why two nodes cannot talk.
+/// Why a peer handshake is rejected.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 #[non_exhaustive]
 pub enum Refusal {
-    /// The caller dialled a wrong address.
+    /// The caller dialed the wrong address.
     #[error("expected node {wanted} at this address, but found node {here}; check --peers")]
     WrongAddress {
-        /// Whom the caller wanted.
+        /// The node that the caller expected.
         wanted: NodeId,
-        /// Who is there.
+        /// The node at this address.
         here: NodeId,
     },
-    /// The caller has this node's own id.
+    /// The caller has the same ID as this node.
     #[error("duplicate node ID {id}; give each node a unique --id")]
     Namesake {
-        /// The id.
+        /// The duplicate ID.
         id: NodeId,
     },
-    /// The caller is not listed.
+    /// The caller is neither a member nor a configured peer.
     #[error(
         "node {id} is not a member of the cluster of node {here}; check --peers on both, or start it with --join"
     )]
     NotListed {
-        /// The caller.
+        /// The calling node.
         id: NodeId,
-        /// Who refuses.
+        /// The rejecting node.
         here: NodeId,
     },
-    /// Two clusters.
+    /// The two nodes belong to different clusters.
     #[error(
         "node {id} belongs to cluster {theirs}, but node {here} belongs to cluster {ours}: one of \
          them has another cluster's data directory or a wrong --peers"
     )]
     WrongCluster {
-        /// The other node.
+        /// The remote node.
         id: NodeId,
-        /// Its cluster.
+        /// The remote node's cluster.
         theirs: ClusterId,
-        /// Who refuses.
+        /// The rejecting node.
         here: NodeId,
-        /// Its cluster.
+        /// The rejecting node's cluster.
         ours: ClusterId,
     },
-    /// A member came back with an empty disk, or another node has its place now. Fatal for this one.
+    /// A member restarted with an empty data directory, or was replaced. Fatal for that member.
     #[error(
         "node {id} is a member with a different data directory: its directory was wiped or \
          replaced, so it must not vote again; start it with --join and run `holdfast member \
@@ -100,22 +104,22 @@ pub enum Refusal {
         /// The wiped member.
         id: NodeId,
     },
-    /// It is no member any more. Fatal for it.
+    /// A node was removed from the cluster. Fatal for that node.
     #[error(
         "node {id} has been removed from the cluster; to add it again, start it with --join and \
          an empty --data, and run `holdfast member add {id}`"
     )]
     Removed {
-        /// Who was removed.
+        /// The removed node.
         id: NodeId,
     },
-    /// The cluster of a peer does not include this node. Fatal for this node.
+    /// A peer's cluster was bootstrapped without this node. Fatal for this node.
     #[error(
         "the cluster of node {peer} was bootstrapped without node {id}; check --peers, or start \
          node {id} with --join and run `holdfast member add {id}`"
     )]
     FoundedWithoutUs {
-        /// The founded peer.
+        /// The peer that is a member of that cluster.
         peer: NodeId,
         /// This node.
         id: NodeId,
@@ -123,7 +127,7 @@ pub enum Refusal {
 }
 
 impl Refusal {
-    /// Whether this node, as opposed to the link, cannot go on.
+    /// Whether `node` must exit, as opposed to only closing the link.
     pub fn is_fatal_for(&self, node: NodeId) -> bool {
         match self {
             Refusal::Wiped { id }
@@ -137,51 +141,52 @@ impl Refusal {
     }
 }
 
-/// What a member tells of its cluster in a hello.
+/// A member's view of its cluster, as sent in a hello.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Known {
-    /// The cluster.
+    /// The initial membership, which identifies the cluster.
     pub founding: Founding,
-    /// The entry whose membership let the speaker in; 0 for founders.
+    /// Index of the membership entry that admitted the sender; 0 for initial members.
     pub admitted: LogIndex,
-    /// The entry of the newest committed membership that the speaker knows of.
+    /// Index of the newest committed membership entry that the sender knows.
     pub index: LogIndex,
-    /// Its members.
+    /// The members as of `index`.
     pub roster: Roster,
 }
 
-/// How a node takes part, from its configuration.
+/// The local node's identity and peer configuration.
 #[derive(Clone, Debug)]
 pub struct Part {
-    /// This node.
+    /// This node's ID and incarnation.
     pub me: Member,
-    /// Where the other nodes reach it.
+    /// The peer address that this node advertises.
     pub address: String,
-    /// The nodes of the configuration and their addresses.
+    /// The configured peers and their addresses.
     pub listed: BTreeMap<NodeId, String>,
-    /// Whether it waits to be let in instead of founding a cluster.
+    /// Whether this node joins an existing cluster instead of bootstrapping one.
     pub joins: bool,
 }
 
-/// What a node knows of who belongs to its cluster.
+/// Bootstraps the cluster, and decides which peers this node dials and accepts.
 #[derive(Clone, Debug)]
 pub struct Founder {
     part: Part,
-    /// Listed peers that have no charter either.
+    /// Incarnations of the configured peers that are not members yet either.
     heard: BTreeMap<NodeId, u128>,
     known: Option<Known>,
-    /// What this node's log says of the members, committed or not: where to find whoever knows.
+    /// The newest membership in this node's log, committed or not. Supplies peer addresses.
     in_force: Roster,
-    /// By whom this node has heard that it is a member: its log tells of none before it is fed.
+    /// The view of the peer that reported this node's admission. Needed because a new member's log
+    /// is empty until the leader replicates to it.
     told: Option<Known>,
-    /// Where this node has reached others last.
+    /// The address at which each peer was last reached.
     reached: BTreeMap<NodeId, String>,
-    /// Who waits to be let in.
+    /// Nodes that are waiting to join.
     joining: BTreeMap<NodeId, Card>,
 }
 
 impl Founder {
-    /// `charter` is what was already durable here.
+    /// Creates the gate. `charter` is the persisted membership record, if this node has one.
     pub fn new(part: Part, charter: Option<&Charter>) -> Founder {
         let mut founder = Founder {
             part,
@@ -198,39 +203,38 @@ impl Founder {
         founder
     }
 
-    /// This node.
+    /// This node's ID and incarnation.
     pub fn me(&self) -> Member {
         self.part.me
     }
 
-    /// What this node knows as a member.
+    /// This node's view of the cluster, or `None` if it is not a member yet.
     pub fn known(&self) -> Option<&Known> {
         self.known.as_ref()
     }
 
-    /// The listed peers that have not answered yet.
+    /// The configured peers that have not replied yet.
     pub fn missing(&self) -> Vec<NodeId> {
         self.others().map(|(id, _)| *id).filter(|id| !self.heard.contains_key(id)).collect()
     }
 
-    /// Whether it waits to be let in.
+    /// Whether this node is still waiting to be added to a cluster.
     pub fn joins(&self) -> bool {
         self.part.joins && self.known.is_none()
     }
 
-    /// A node that was heard and waits to be let in.
+    /// The record of node `id`, if it has connected and is waiting to join.
     pub fn joining(&self, id: NodeId) -> Option<&Card> {
         self.joining.get(&id)
     }
 
-    /// Where a member is reached: where it was last, or else as the first of [`Founder::addresses`]
-    /// says.
+    /// The most likely address of a member: the first of [`Founder::addresses`].
     pub fn address(&self, id: NodeId) -> Option<&str> {
         self.known_addresses(id).next()
     }
 
-    /// Where a member may be reached, the most likely place first. Where its membership has it
-    /// comes before where the configuration does: whoever has moved may stand in the latter alone.
+    /// All known addresses of a member, in order: where it was last reached, its address in the
+    /// membership, and its configured address. A member that has moved may have only the last.
     pub fn addresses(&self, id: NodeId) -> Vec<String> {
         let mut addresses: Vec<String> = Vec::new();
         for address in self.known_addresses(id) {
@@ -251,20 +255,20 @@ impl Founder {
         let known = self.known.as_ref().map(|known| &known.roster);
         let cards =
             [Some(&self.in_force), known].into_iter().flatten().filter_map(|of| of.card(id));
-        // The founders' own cards have none.
+        // Initial members have an empty address in the membership.
         let mut addresses = cards.map(|card| card.address.as_str()).filter(|at| !at.is_empty());
         addresses.next()
     }
 
-    /// A member was reached at `address`. Returns where its membership has it, if that is elsewhere
-    /// and news.
+    /// Records that a member was reached at `address`. If the membership has a different address,
+    /// returns that address the first time.
     pub fn reached(&mut self, id: NodeId, address: &str) -> Option<String> {
         let before = self.reached.insert(id, address.to_owned());
         let elsewhere = self.address_of_member(id).filter(|of_member| *of_member != address)?;
         (before.as_deref() != Some(address)).then(|| elsewhere.to_owned())
     }
 
-    /// Where everybody is reached, and who waits to be let in.
+    /// The addresses of all known nodes, and the nodes that are waiting to join.
     pub fn nodes(&self) -> Nodes {
         let known = self.known.iter().flat_map(|known| known.roster.cards());
         let ids = known.map(|card| card.member.id).chain(self.part.listed.keys().copied());
@@ -274,9 +278,11 @@ impl Founder {
         Nodes { addresses, joining: self.joining.values().cloned().collect() }
     }
 
-    /// Whom this node dials. Of two members the one with the smaller id does. Who waits to be let in dials everybody it has
-    /// heard of, since nobody knows of it. Whoever a member looks for, and `is_linked` with already, is left alone: two that
-    /// dialled each other would replace each other's links for ever.
+    /// The nodes that this node dials.
+    ///
+    /// Of two members, the one with the smaller ID dials. A joining node dials every node it knows,
+    /// since none of them knows it. `search` adds nodes with smaller IDs unless they are already
+    /// linked: two nodes that dialed each other would replace each other's links forever.
     pub fn dials(&self, search: Search, is_linked: impl Fn(NodeId) -> bool) -> Vec<NodeId> {
         let me = self.part.me.id;
         let asks_all = search == Search::Everybody || self.joins();
@@ -290,7 +296,7 @@ impl Founder {
         all.into_iter().filter(is_ours).collect()
     }
 
-    /// The founding membership that needs nobody else: a cluster of one.
+    /// Returns the membership record for a single-node cluster, if no peers are configured.
     pub fn alone(&self) -> Option<Charter> {
         if self.known.is_some() || self.part.joins || self.others().next().is_some() {
             return None;
@@ -298,7 +304,8 @@ impl Founder {
         self.complete()
     }
 
-    /// The charter is durable; from now on it is told to others.
+    /// Records that the membership record is durable. From now on, hellos announce this node as a
+    /// member.
     pub fn chartered(&mut self, charter: &Charter) {
         let (founding, admitted) = (charter.founding.clone(), charter.admitted);
         let roster = Roster::of_founders(&founding);
@@ -309,25 +316,25 @@ impl Founder {
         }
     }
 
-    /// What this node's log says: `in_force` is its newest membership, `roster` the newest that is known to
-    /// be committed, from the entry at `index`.
+    /// Updates the view from this node's log. `roster` is the newest committed membership, from the
+    /// entry at `index`; `in_force` is the newest membership, committed or not.
     pub fn members(&mut self, index: LogIndex, roster: &Roster, in_force: Roster) {
         self.in_force = in_force;
         self.learn(index, roster);
     }
 
-    /// A membership was committed. One that is older than the known one says nothing.
+    /// Adopts a committed membership, unless a newer one is already known.
     fn learn(&mut self, index: LogIndex, roster: &Roster) {
         let known = self.known.as_mut().filter(|known| known.index <= index);
         if let Some(known) = known {
             let is_news = index > known.index;
             (known.index, known.roster) = (index, roster.clone());
-            // One that waits although another one has its id calls again.
+            // A waiting node that only shares a member's ID is dropped too; it will dial again.
             self.joining.retain(|id, _| !is_news || known.roster.card(*id).is_none());
         }
     }
 
-    /// What this node says to `to` first.
+    /// Builds the hello that this node sends to `to`.
     pub fn hello(&self, to: NodeId, advertise: &str) -> Hello {
         Hello {
             from: self.part.me,
@@ -339,7 +346,7 @@ impl Founder {
         }
     }
 
-    /// Judges the hello of a peer.
+    /// Validates a peer's hello and updates the view of the cluster.
     pub fn hear(&mut self, hello: &Hello) -> Result<Heard, Refusal> {
         let here = self.part.me.id;
         if hello.to != here {
@@ -353,7 +360,8 @@ impl Founder {
                 judge((ours, self.part.me), (theirs, hello.from))?;
                 self.learn(theirs.index, &theirs.roster);
                 if self.part.listed.get(&hello.from.id) == Some(&hello.address) {
-                    self.reached.insert(hello.from.id, hello.address.clone()); // Both say so.
+                    // Configuration and peer agree on the address.
+                    self.reached.insert(hello.from.id, hello.address.clone());
                 }
                 Ok(Heard::Linked)
             }
@@ -362,7 +370,7 @@ impl Founder {
                 self.keep_waiting(hello, standing)
             }
             (None, Some(theirs)) => {
-                // Its leader may be none of those that were listed.
+                // The cluster's leader may not be among the configured peers.
                 self.in_force = theirs.roster.clone();
                 let heard = self.adopt(theirs, hello.from);
                 if matches!(heard, Ok(Heard::Found(_))) {
@@ -375,7 +383,8 @@ impl Founder {
         }
     }
 
-    /// Of a node without a charter: a founder that has not heard of the founding, or one that is to be let in.
+    /// Handles the hello of a non-member: an initial member that has not learned of the bootstrap
+    /// yet, or a node that wants to join.
     fn keep_waiting(
         &mut self,
         hello: &Hello,
@@ -383,7 +392,7 @@ impl Founder {
     ) -> Result<Heard, Refusal> {
         let Member { id, .. } = hello.from;
         match standing {
-            Ok(()) => Ok(Heard::Later), // It learns of it from our hello.
+            Ok(()) => Ok(Heard::Later), // Our hello tells the peer that it is a member.
             Err(_) if hello.joins => {
                 if self.joining.len() >= JOINING_MAX && !self.joining.contains_key(&id) {
                     return Ok(Heard::Later);
@@ -420,7 +429,8 @@ impl Founder {
         if !self.part.listed.contains_key(&peer.id) {
             return Err(Refusal::NotListed { id: peer.id, here: self.part.me.id });
         }
-        // The last word counts: an unfounded peer may have been wiped and started anew.
+        // Keep the latest incarnation: a peer may be wiped and restarted before the bootstrap
+        // completes.
         self.heard.insert(peer.id, peer.incarnation);
         Ok(self.complete().map_or(Heard::Later, Heard::Found))
     }
@@ -440,14 +450,15 @@ impl Founder {
     }
 }
 
-/// What a node doubts that was let in: whoever has not heard of that may take it for the one that had its id before,
-/// and count on what that one had promised.
+/// The recovery ID of a newly admitted node. The node starts in recovery because peers that have
+/// not seen its admission may confuse it with the previous holder of its ID, and rely on that
+/// node's votes and acknowledgements.
 fn doubt_of(me: Member) -> DoubtId {
     let half = u64::try_from(me.incarnation >> 64).expect("half of it");
     DoubtId(half | 1)
 }
 
-/// Two members: the newer of their memberships judges both.
+/// Checks two members against the newer of their two memberships.
 fn judge((ours, me): (&Known, Member), (theirs, peer): (&Known, Member)) -> Result<(), Refusal> {
     if ours.founding != theirs.founding {
         return Err(Refusal::WrongCluster {
@@ -462,7 +473,7 @@ fn judge((ours, me): (&Known, Member), (theirs, peer): (&Known, Member)) -> Resu
     standing(newest, me, Some(ours.admitted))
 }
 
-/// Whether a node is a member, according to `known`, or has been `admitted` later than that.
+/// Checks that `member` is in the membership of `known`, or was `admitted` after it.
 fn standing(known: &Known, member: Member, admitted: Option<LogIndex>) -> Result<(), Refusal> {
     let is_news = admitted.is_some_and(|admitted| admitted > known.index);
     match known.roster.card(member.id) {
@@ -514,7 +525,7 @@ mod tests {
         charter
     }
 
-    /// Three members that have heard of each other.
+    /// Returns three nodes that have bootstrapped a cluster.
     fn cluster() -> [Founder; 3] {
         let mut all = [founder(1), founder(2), founder(3)];
         let fresh = all.clone();
@@ -612,14 +623,14 @@ mod tests {
         assert!(charter.doubt.is_some());
         four.chartered(&charter);
         assert_eq!(hear(&mut a, &four), Ok(Heard::Linked));
-        // The others may not have heard of it yet, and it may not have applied anything.
+        // Other members may not know of the admission yet, and the new node may have applied
+        // nothing.
         assert_eq!(hear(&mut b, &four), Ok(Heard::Linked));
         assert_eq!(hear(&mut four, &b), Ok(Heard::Linked));
     }
 
-    /// A member had been added, which wrote down where everybody was. Then all nodes moved, and
-    /// were started with their new `--peers`: nobody believed that, and there was no leader any
-    /// more.
+    /// Regression: adding a member stored all addresses in the membership. After all nodes moved,
+    /// they ignored their new `--peers` and could not elect a leader.
     #[test]
     fn configured_address_is_tried_beside_that_of_the_membership() {
         let [mut a, two, _] = cluster();
@@ -634,27 +645,28 @@ mod tests {
         assert_eq!(a.nodes().addresses[&NodeId(2)], "n2:1");
         assert_eq!(a.reached(NodeId(3), "n3:1"), None);
         assert_eq!(a.reached(NodeId(2), "old:1"), None);
-        // What a node says of itself is believed if the configuration says the same.
+        // A peer's advertised address is trusted if it matches the configuration.
         assert_eq!(hear(&mut b, &two), Ok(Heard::Linked));
         assert_eq!(b.address(NodeId(2)), Some("n2:1"));
     }
 
-    /// The leader had a larger id than a node that was let in, so it did not call; and the node, whose log was empty, knew the
-    /// founders alone. One link to another such node was enough for it never to be fed.
+    /// Regression: a new node with an empty log knew only the initial members, and its leader had a
+    /// larger ID, so neither dialed the other and the node never caught up.
     #[test]
     fn node_that_was_let_in_calls_members_of_whom_its_log_does_not_tell_yet() {
         let [mut a, b, _] = cluster();
         a.members(LogIndex(9), &Roster::default().with(card(4)).with(card(5)), Roster::default());
         let mut four = joiner(member(4));
         let Ok(Heard::Found(charter)) = hear(&mut four, &a) else { panic!("it is named") };
-        // Others call while the charter becomes durable: one that has not heard of it yet, and one of another cluster.
+        // While the record is being persisted, two nodes dial: a member that has not seen the
+        // admission, and a member of another cluster.
         let mut foreign = Founder::new(part(member(7), [7], false), None);
         foreign.chartered(&foreign.alone().unwrap());
         for other in [b, foreign] {
             assert_eq!(hear(&mut four, &other), Ok(Heard::Later));
         }
         four.chartered(&charter);
-        // An empty log tells of the founders, and not where they are.
+        // An empty log yields the initial members without their addresses.
         let founders = Roster::of_founders(&charter.founding);
         four.members(
             LogIndex(0),
@@ -677,9 +689,9 @@ mod tests {
         assert_eq!(hear(&mut b, &c), Ok(Heard::Linked));
     }
 
-    /// Founder 3 was started anew when 4 and 5 had taken the places of 1 and 2: it called nobody, and the others call no
-    /// smaller ids. Or two that were removed had only each other. Or node 1 was let in, started anew before it was fed, and
-    /// did not know any more who had told it: its leader had to call.
+    /// Regression: members stayed disconnected when neither side dialed. For example, node 3
+    /// restarted after nodes 4 and 5 had replaced 1 and 2; two removed nodes were linked only to
+    /// each other; or a new node 1 restarted before it had received any entries.
     #[test]
     fn member_that_follows_nobody_calls_everybody_it_has_heard_of() {
         let [mut a, _, c] = cluster();
@@ -691,7 +703,7 @@ mod tests {
             |id| Card { member: member(id), address: format!("n{id}:1"), becomes_voter: false };
         a.members(LogIndex(9), &Roster::default().with(card_of(4)), Roster::default());
         assert_eq!(a.dials(Search::Everybody, is_two), [NodeId(2), NodeId(3), NodeId(4)]);
-        // A leader has no business with those that its configuration lists and that are gone.
+        // A leader does not dial configured nodes that are no longer members.
         let mut five = joiner(member(5));
         let roster = Roster::default().with(card_of(5)).with(card_of(4));
         let known = Known { roster, ..a.known().unwrap().clone() };
@@ -709,8 +721,8 @@ mod tests {
         assert_eq!(hear(&mut a, &namesake), Err(Refusal::Namesake { id: NodeId(1) }));
     }
 
-    /// Node 1 had founded a cluster of one and was replaced. Its successor had an empty log, took the founding membership
-    /// for the newest, and elected itself.
+    /// Regression: node 1 bootstrapped a single-node cluster and was replaced. Its replacement had
+    /// an empty log, used the initial membership, and elected itself.
     #[test]
     fn successor_of_a_founder_doubts_what_that_one_had_promised() {
         let mut a = founder(2);
@@ -721,12 +733,12 @@ mod tests {
         a.members(LogIndex(9), &a.known().unwrap().roster.with(card), Roster::default());
         let Ok(Heard::Found(charter)) = hear(&mut fresh, &a) else { panic!("it is named") };
         assert_eq!(charter.doubt, Some(DoubtId(7)));
-        // One that founded with the others has promised nothing yet.
+        // An initial member has no earlier votes or acknowledgements, so it needs no recovery.
         let Ok(Heard::Found(charter)) = hear(&mut founder(3), &a) else { panic!("it is named") };
         assert_eq!(charter.doubt, None);
     }
 
-    /// A node that was let in without a vote was said to wait still, as if another one had its id.
+    /// Regression: an added learner was still listed as waiting, as if another node had its ID.
     #[test]
     fn learner_that_was_let_in_does_not_wait_any_more() {
         let [mut a, ..] = cluster();

@@ -1,5 +1,5 @@
-//! Who is who: a node is a label and the random incarnation of its data directory; a cluster is the
-//! sorted list of its founders.
+//! Node and cluster identity. A node is identified by its ID and the random incarnation of its data
+//! directory; a cluster by the sorted list of its initial members.
 
 use std::fmt;
 
@@ -8,30 +8,30 @@ use raft::{DoubtId, LogIndex, Membership, NodeId};
 use crate::bytes_reader::{Malformed, Reader, length_u32};
 use crate::roster::Roster;
 
-/// One data directory under its label. A wiped node comes back with another incarnation.
+/// A node ID together with one data directory. A wiped node gets a new incarnation.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Member {
-    /// The operator's label, never 0.
+    /// The ID that the operator assigned; never 0.
     pub id: NodeId,
-    /// Random, written durably at the first start.
+    /// A random number, persisted at the first start.
     pub incarnation: u128,
 }
 
-/// The identity of a cluster: a hash of its founding membership.
+/// The identity of a cluster: a hash of its initial membership.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct ClusterId(pub u128);
 
-/// The first membership of a cluster, the same bytes on every node.
+/// The initial membership of a cluster. Its encoding is identical on every node.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Founding {
     members: Vec<Member>,
 }
 
 impl Founding {
-    /// Founders beyond this are refused: a vote needs a majority of them.
+    /// Maximum number of initial members.
     pub const MEMBERS_COUNT_MAX: usize = 9;
 
-    /// The founding membership of these members, in any order.
+    /// Creates an initial membership from members in any order.
     pub fn new(mut members: Vec<Member>) -> Result<Founding, Malformed> {
         members.sort_unstable();
         let unique = members.windows(2).all(|pair| pair[0].id != pair[1].id);
@@ -42,24 +42,24 @@ impl Founding {
         Ok(Founding { members })
     }
 
-    /// Its members, by label.
+    /// The initial members, sorted by ID.
     pub fn members(&self) -> &[Member] {
         &self.members
     }
 
-    /// The incarnation under which `id` belongs to the cluster.
+    /// The incarnation of the initial member `id`.
     pub fn incarnation_of(&self, id: NodeId) -> Option<u128> {
         self.members.iter().find(|member| member.id == id).map(|member| member.incarnation)
     }
 
-    /// The membership that every log of the cluster begins with.
+    /// The Raft membership that every log of the cluster starts with.
     pub fn membership(&self) -> Membership {
         let voters = self.members.iter().map(|member| member.id);
         let context = Roster::of_founders(self).encode();
         Membership { context, ..Membership::of_voters(voters) }
     }
 
-    /// The cluster's identity: FNV-1a, 128 bits, over the encoded membership.
+    /// The cluster ID: the 128-bit FNV-1a hash of the encoded membership.
     pub fn cluster_id(&self) -> ClusterId {
         const OFFSET: u128 = 0x6c62_272e_07bb_0142_62b8_2175_6295_c58d;
         const PRIME: u128 = 0x0000_0000_0100_0000_0000_0000_0000_013b;
@@ -96,31 +96,34 @@ impl Founding {
     }
 }
 
-/// What makes a node a member. Written durably before it speaks to the others as one, and opaque to the log
-/// beside which it lies, in `META`.
+/// The record that makes a node a member. It is persisted in the engine's `META` file, which treats
+/// it as opaque, before the node acts as a member.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Charter {
-    /// The cluster.
+    /// The initial membership, which identifies the cluster.
     pub founding: Founding,
-    /// The entry whose membership let this node in; 0 for founders.
+    /// Index of the membership entry that admitted this node; 0 for initial members.
     pub admitted: LogIndex,
-    /// Set while this node may have lost what it had promised to the others.
+    /// Set while this node is recovering: it may have lost votes or acknowledged entries.
     pub doubt: Option<DoubtId>,
-    /// Whether the directory began with a release that has TLS. Then it does without only when that is asked for.
+    /// Whether the data directory was created by a release with TLS support. If so, running without
+    /// TLS must be requested explicitly.
     pub is_guarded: bool,
 }
 
 impl Charter {
-    /// Stand where an older release has the number of founders, which is below them.
+    /// Older releases stored the number of initial members in place of the version. Versions are
+    /// larger than any such count.
     const VERSION: u32 = 3 << 16;
     const UNGUARDED_VERSION: u32 = 2 << 16;
 
-    /// That of a founder.
+    /// The record of an initial member.
     pub fn of_founder(founding: Founding) -> Charter {
         Charter { founding, admitted: LogIndex(0), doubt: None, is_guarded: true }
     }
 
-    /// Version u32, admitted u64, doubt u64 (0 for none), the founding membership.
+    /// Encodes version (u32), admission index (u64), recovery ID (u64, 0 for none) and the initial
+    /// membership.
     pub fn encode(&self) -> Vec<u8> {
         let version = if self.is_guarded { Self::VERSION } else { Self::UNGUARDED_VERSION };
         let mut out = version.to_le_bytes().to_vec();
@@ -207,7 +210,7 @@ mod tests {
         assert!(Charter::decode(&older).unwrap_err().to_string().contains("a different version"));
     }
 
-    /// The format is that of docs/internals/state-format.md.
+    /// Golden bytes for the format in docs/internals/state-format.md.
     #[test]
     fn charter_has_these_bytes() {
         let founding = Founding::new(vec![member(3, 0x0102)]).unwrap();
@@ -217,12 +220,12 @@ mod tests {
         expected.extend([1, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0, 2, 1]);
         expected.extend([0; 14]);
         assert_eq!(charter.encode(), expected);
-        // As every release before that has written it.
+        // Releases without TLS wrote version 2.
         expected[2] = 2;
         assert_eq!(Charter { is_guarded: false, ..charter }.encode(), expected);
     }
 
-    /// Such bytes were read as if they had been sorted, so that there were many ways to write one cluster.
+    /// Regression: the decoder accepted unsorted members, so one cluster had many encodings.
     #[test]
     fn founders_out_of_order_are_refused() {
         let mut bytes = 2_u32.to_le_bytes().to_vec();

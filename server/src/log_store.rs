@@ -1,4 +1,5 @@
-//! From the consensus core's writes to the log's appends, and back.
+//! Converts between the Raft core's types and the storage engine's: writes to appends, and
+//! recovered entries to Raft state.
 
 use engine::format::TERM_UNKNOWN;
 use engine::{Append, Entry, HardState, Position};
@@ -9,21 +10,22 @@ use thiserror::Error;
 
 use crate::peer_message::{kind_code, kind_of};
 
-/// An open must hand up entries of this kind ([`engine::Options::marked_kind`]): they say who votes.
+/// The stored kind of membership entries. Pass it as [`engine::Options::marked_kind`] so that
+/// recovery returns them.
 pub const MEMBERSHIP_KIND: u8 = 3;
 
-/// A stored entry cannot be one of ours.
+/// A stored entry has a kind that this release does not know.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 #[error("stored entry {index} has the unknown kind {kind}; was it written by a newer version?")]
 pub struct UnknownKind {
-    /// The entry.
+    /// Index of the entry.
     pub index: u64,
-    /// What is stored.
+    /// The stored kind code.
     pub kind: u8,
 }
 
-/// The append that makes a write durable. Truncation needs no word of its own: an entry at or below the last
-/// index replaces it and everything above.
+/// Converts a Raft write to an engine append. Truncation is implicit: an entry at or below the last
+/// index replaces that entry and all later ones.
 pub fn append_of(write: Write) -> Append {
     if let (Some(from), Some(first)) = (write.truncate_from, write.batches.first()) {
         assert_eq!(first.first(), from);
@@ -44,7 +46,7 @@ fn entries_of(batch: &Batch) -> impl Iterator<Item = Entry> {
     batch.entries().map(move |(index, payload)| Entry { index: index.0, term, kind, payload })
 }
 
-/// The batches that hold entries read back from the log.
+/// Converts entries read from the log to Raft batches.
 pub fn batches_of(entries: Vec<Entry>) -> Result<Vec<Batch>, UnknownKind> {
     entries
         .into_iter()
@@ -56,41 +58,41 @@ pub fn batches_of(entries: Vec<Entry>) -> Result<Vec<Batch>, UnknownKind> {
         .collect()
 }
 
-/// The log's name for an entry.
+/// Converts a Raft log ID to an engine position.
 pub fn position_of(id: LogId) -> Position {
     Position { index: id.index.0, term: id.term.0 }
 }
 
-/// The core's name for an entry.
+/// Converts an engine position to a Raft log ID.
 pub fn log_id_of(position: Position) -> LogId {
     LogId { term: Term(position.term), index: LogIndex(position.index) }
 }
 
-/// What an open found is not the state of a member.
+/// The recovered log is not valid Raft state.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 #[non_exhaustive]
 pub enum StoredError {
-    /// An entry that says who the members are does not.
+    /// A membership entry cannot be decoded.
     #[error(
         "stored entry {index} contains no valid membership; was it written by a newer version?"
     )]
     Membership {
-        /// The entry.
+        /// Index of the entry.
         index: u64,
     },
-    /// Entries are damaged in a way that leaves open which they were.
+    /// The terms of corrupt entries cannot be inferred.
     #[error(
         "entries {first} to {last} are corrupt and span a term change, so their terms are unknown"
     )]
     UnknownTerms {
-        /// The first of them.
+        /// Index of the first corrupt entry.
         first: u64,
-        /// The last of them.
+        /// Index of the last corrupt entry.
         last: u64,
     },
 }
 
-/// What the core needs to start from what recovery found.
+/// Builds the Raft core's initial state from the recovered log.
 pub fn stored_of(
     recovered: &engine::Recovered,
     snapshot: SnapshotMeta,
@@ -119,8 +121,8 @@ pub fn stored_of(
     })
 }
 
-/// The runs of terms, where the terms of damaged entries follow from those around them: terms never fall along
-/// a log, so what lies between two entries of one term has that term.
+/// Returns each term with its first index. Terms never decrease along a log, so corrupt entries
+/// between two entries of one term have that term too.
 fn known_terms(recovered: &engine::Recovered) -> Result<Vec<(Term, LogIndex)>, StoredError> {
     let mut known: Vec<(Term, LogIndex)> = Vec::new();
     let mut before = recovered.log_start.term;

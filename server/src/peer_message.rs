@@ -1,15 +1,16 @@
-//! What nodes send each other, and its bytes.
+//! The peer protocol: messages between nodes and their encoding.
 //!
-//! A frame is a 16-byte header (body length u32, CRC-32 u32 over the rest of the header and the body,
-//! kind u8, version u8, the sender's versions as two u8 in a hello, zeros) and a body. Entry bodies are never copied into it: a frame is a list of shared
-//! parts that one vectored write sends.
+//! A frame has a 16-byte header and a body. The header holds the body length (u32), a CRC-32 of the
+//! rest of the header and the body (u32), the kind (u8), the version (u8), in a hello the sender's
+//! version range (two u8), and zero padding. Entry payloads are never copied: a frame is a list of
+//! shared buffers that one vectored write sends.
 //!
-//! A keep-alive is a frame without a body. It says nothing, so [`decode`] passes over it; a side
-//! that has sent nothing for [`KEEP_ALIVE_AFTER`] sends one, and a link that is silent for longer is
-//! dead.
+//! A keep-alive is a frame without a body, which [`decode`] skips. A node sends one after
+//! [`KEEP_ALIVE_AFTER`] without other traffic, so a link that stays silent for longer is dead.
 //!
-//! A link begins with a hello each way, which names the [`Versions`] that its sender speaks. Hello and refusal have one
-//! layout for ever, so that any two releases can say why they cannot talk; what else they tell each other comes later.
+//! A link starts with a hello in each direction, which lists the [`Versions`] that its sender
+//! supports. The layouts of hello and refusal never change, so that any two releases can report why
+//! they are incompatible.
 
 use std::fmt;
 use std::time::Duration;
@@ -31,37 +32,37 @@ mod relay;
 
 pub use relay::{Relay, Relayed};
 
-/// The version that frames have here.
+/// The protocol version that this release writes in frames.
 pub const PEER_VERSION: u8 = Versions::SPOKEN.newest;
-/// The one that hellos and refusals have for ever.
+/// The fixed version of hello and refusal frames.
 const GREETING_VERSION: u8 = 5;
-/// The largest body that is read before the handshake is done.
+/// Maximum body size before the handshake completes.
 pub const HELLO_BYTES_MAX: usize = 32 << 10;
-/// The largest body that is read afterwards: one entry of the largest size and its header.
+/// Maximum body size after the handshake: the largest entry plus its header.
 pub const BODY_BYTES_MAX: usize = 20 << 20;
-/// After how long a silence of its own a side says that it is there.
+/// Idle time after which a node sends a keep-alive.
 pub const KEEP_ALIVE_AFTER: Duration = Duration::from_secs(1);
 
 const HEADER_BYTES: usize = 16;
-/// Frames up to this long are copied out of the buffer that they came in.
+/// Frames up to this size are copied out of the receive buffer.
 pub const COPIED_BYTES_MAX: usize = 128 << 10;
-/// Bodies beyond this many parts are refused, as no correct peer sends so many batches.
+/// Maximum number of batches in a frame. A correct peer never sends more.
 const BATCHES_COUNT_MAX: usize = 65_536;
 
-/// Versions of the peer protocol, from one to another.
+/// An inclusive range of peer protocol versions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Versions {
-    /// The first.
+    /// The oldest version in the range.
     pub oldest: u8,
-    /// The last.
+    /// The newest version in the range.
     pub newest: u8,
 }
 
 impl Versions {
-    /// Those that this build speaks.
+    /// The versions that this build supports.
     pub const SPOKEN: Versions = Versions { oldest: 5, newest: 5 };
 
-    /// The version of a link between a node that speaks these and one that speaks the `others`: the newest of both.
+    /// The newest version that both ranges contain, which a link then uses.
     pub fn common(self, others: Versions) -> Option<u8> {
         let newest = self.newest.min(others.newest);
         (newest >= self.oldest.max(others.oldest)).then_some(newest)
@@ -78,164 +79,167 @@ impl fmt::Display for Versions {
 /// One message between two nodes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum PeerMessage {
-    /// Opens a link, both ways.
+    /// Opens a link. Both nodes send one.
     Hello(Hello),
-    /// Closes a link and says why.
+    /// Rejects a link.
     Refused {
-        /// For the operator.
+        /// The reason, for the operator.
         reason: String,
     },
-    /// Of the consensus core.
+    /// A Raft message.
     Raft(Message),
-    /// Asks for the next bytes of an offered snapshot.
+    /// Requests the next chunk of an offered snapshot.
     SnapshotPull {
-        /// Which transfer.
+        /// The transfer's ID.
         send: SendId,
-        /// The first wanted byte.
+        /// Byte offset of the requested chunk.
         offset: u64,
     },
-    /// Bytes of a snapshot, in answer to a pull.
+    /// A chunk of a snapshot, in response to `SnapshotPull`.
     SnapshotChunk {
-        /// Which transfer.
+        /// The transfer's ID.
         send: SendId,
-        /// Where they belong.
+        /// Byte offset of the chunk in the snapshot.
         offset: u64,
-        /// How many bytes the whole snapshot has.
+        /// Size of the whole snapshot, in bytes.
         total: u64,
-        /// The bytes.
+        /// The chunk's data.
         bytes: Bytes,
     },
-    /// The transfer cannot go on; wait for another offer.
+    /// The sender aborted the snapshot transfer. The receiver waits for another offer.
     SnapshotGone {
-        /// Which transfer.
+        /// The transfer's ID.
         send: SendId,
     },
-    /// Asks for a value that the sender cannot read any more.
+    /// Requests a value that is unreadable on the sender's disk.
     ValuePull {
-        /// The sender's number for this question.
+        /// The request ID, chosen by the sender.
         id: u64,
-        /// Whose value.
+        /// The value's key.
         key: Bytes,
-        /// The revision that has set it.
+        /// The revision that wrote the value.
         revision: u64,
     },
-    /// The answer: the value, if the key has this one here and it can be read.
+    /// The response to `ValuePull`.
     Value {
-        /// The number of the question.
+        /// The request ID.
         id: u64,
-        /// The value.
+        /// The value, or `None` if the sender does not have it or cannot read it.
         value: Option<Bytes>,
     },
-    /// The value cannot be given yet: the state here has not come so far, or others are being served.
+    /// Asks to retry a `ValuePull`: the sender has not applied the revision yet, or is busy.
     ValueLater {
-        /// The number of the question.
+        /// The request ID.
         id: u64,
     },
-    /// Asks for entries that are damaged in the sender's log.
+    /// Requests entries that are corrupt in the sender's log.
     EntriesPull {
-        /// The sender's number for this question.
+        /// The request ID, chosen by the sender.
         id: u64,
-        /// Their term, all of them have the same.
+        /// The term of all requested entries.
         term: Term,
-        /// The first index.
+        /// Index of the first requested entry.
         first: LogIndex,
-        /// The last index.
+        /// Index of the last requested entry.
         last: LogIndex,
     },
-    /// The answer: as many of them, from the first on, as the log here holds with that term.
+    /// The response to `EntriesPull`.
     Entries {
-        /// The number of the question.
+        /// The request ID.
         id: u64,
-        /// The entries.
+        /// The longest prefix of the requested entries that the sender holds with the requested
+        /// term.
         batches: Vec<Batch>,
     },
-    /// Feature levels. A node that has not said any supports the first one alone.
+    /// Announces feature levels. A node that never sends this supports only the first level.
     Levels {
-        /// That of the sender's state.
+        /// The feature level of the sender's state.
         state: u16,
-        /// The highest that the sender supports.
+        /// The highest feature level that the sender supports.
         supported: u16,
     },
-    /// The hash of the sender's state after an entry. The leader names one, all members answer all others.
+    /// The sender's state hash after an entry. The leader picks the entry, and every member then
+    /// sends its hash to all others.
     StateHash {
-        /// The entry; 0 takes back what the sender has said before.
+        /// Index of the entry. Index 0 retracts all hashes that the sender has sent.
         index: LogIndex,
-        /// The hash.
+        /// The state hash.
         hash: u128,
     },
-    /// Has the leader do what a client of the sender asks. Sent to nodes alone that support the level of history.
+    /// Forwards a client request to the leader. Sent only to nodes that support the history feature
+    /// level.
     Relay {
-        /// The sender's number for this request.
+        /// The request ID, chosen by the sender.
         id: u64,
-        /// The request.
+        /// The forwarded request.
         relay: Relay,
     },
-    /// The answer.
+    /// The leader's response to a forwarded request.
     Relayed {
-        /// The number of the request.
+        /// The request ID.
         id: u64,
-        /// The answer.
+        /// The response.
         relayed: Relayed,
     },
 }
 
-/// Who calls, and what it knows of the cluster.
+/// The handshake message: the sender's identity and its view of the cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Hello {
-    /// Who speaks.
+    /// The sender.
     pub from: Member,
-    /// Whom it means to speak to.
+    /// The node that the sender expects to reach.
     pub to: NodeId,
-    /// Where its clients reach it.
+    /// The sender's client address.
     pub advertise: String,
-    /// Where the other nodes reach it.
+    /// The sender's peer address.
     pub address: String,
-    /// Whether it waits to be let into a cluster.
+    /// Whether the sender is waiting to join a cluster.
     pub joins: bool,
-    /// What it knows of the cluster, once it is a member.
+    /// The sender's view of the cluster, if it is a member.
     pub known: Option<Known>,
 }
 
-/// A frame cannot be read; the link must be closed.
+/// A frame cannot be decoded. The link must be closed.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 #[non_exhaustive]
 pub enum PeerFrameError {
     /// The announced length is above the limit.
     #[error("a peer frame of {bytes} bytes is above the limit of {bytes_max}")]
     TooLarge {
-        /// What the header says.
+        /// The body length in the header.
         bytes: usize,
-        /// The limit in this state of the link.
+        /// The limit that currently applies to the link.
         bytes_max: usize,
     },
-    /// Only one of the two has certificates.
+    /// The peer uses TLS, but this node does not.
     #[error(
         "the peer uses TLS, but this node does not: start this node with --tls-cert, --tls-key \
          and --tls-ca"
     )]
     Tls,
-    /// The bytes were changed on the way, or this is not a peer.
+    /// The frame was corrupted in transit, or the sender is not a holdfast peer.
     #[error("a peer frame has a wrong checksum; is this the peer port of a holdfast node?")]
     Checksum,
-    /// The other side speaks other versions.
+    /// The two nodes have no protocol version in common.
     #[error(
         "the peer supports peer protocol version {theirs}, but this node supports {}: {APART}",
         Versions::SPOKEN
     )]
     Version {
-        /// Those that it speaks.
+        /// The versions that the peer supports.
         theirs: Versions,
     },
-    /// A field does not say what it should.
+    /// A field is malformed.
     #[error(transparent)]
     Malformed(#[from] Malformed),
 }
 
-/// What becomes of two that speak no common version.
+/// Advice for the operator when two nodes have no protocol version in common.
 const APART: &str =
     "these releases are incompatible; stop all nodes, then start them all with the same release";
 
-/// An encoded frame as parts that are written one after the other.
+/// An encoded frame, as buffers to write in order.
 pub type Parts = Vec<Bytes>;
 
 /// Encodes a message.
@@ -246,8 +250,8 @@ pub fn encode(message: &PeerMessage) -> Parts {
     encode_frame(kind as u8, &body, tail)
 }
 
-/// Tells a caller that speaks `theirs` why it is refused, in a frame that releases from before the `GREETING_VERSION`
-/// can read, too.
+/// Encodes the refusal for a peer that supports only the versions `theirs`. Releases older than
+/// `GREETING_VERSION` can decode it too.
 pub fn encode_refusal(theirs: Versions) -> Parts {
     let ours = Versions::SPOKEN;
     let reason = format!(
@@ -259,7 +263,7 @@ pub fn encode_refusal(theirs: Versions) -> Parts {
     encode_frame_as([FrameKind::Refused as u8, version, 0, 0], &body, Vec::new())
 }
 
-/// The frame that says that its sender is there.
+/// Encodes a keep-alive frame.
 pub fn keep_alive() -> Parts {
     encode_frame(FrameKind::KeepAlive as u8, &[], Vec::new())
 }
@@ -270,7 +274,7 @@ pub(crate) fn encode_frame(kind: u8, body: &[u8], tail: Vec<Bytes>) -> Parts {
     encode_frame_as([kind, version_of(kind), speaks[0], speaks[1]], body, tail)
 }
 
-/// The version that frames of this kind name on a link of [`PEER_VERSION`].
+/// The version that frames of this kind carry on a link of [`PEER_VERSION`].
 fn version_of(kind: u8) -> u8 {
     let is_greeting = kind == FrameKind::Hello as u8 || kind == FrameKind::Refused as u8;
     if is_greeting { GREETING_VERSION } else { PEER_VERSION }
@@ -296,8 +300,8 @@ fn encode_frame_as(says: [u8; 4], body: &[u8], mut tail: Vec<Bytes>) -> Parts {
     parts
 }
 
-/// Takes the first message off `buf`, or says that more bytes are needed. Keep-alives before it are
-/// dropped.
+/// Removes the first message from `buf`, skipping keep-alives. Returns `None` if more bytes are
+/// needed.
 pub fn decode(buf: &mut BytesMut, bytes_max: usize) -> Result<Option<PeerMessage>, PeerFrameError> {
     while let Some((kind, body)) = decode_frame(buf, bytes_max)? {
         if kind != FrameKind::KeepAlive as u8 {
@@ -310,7 +314,7 @@ pub fn decode(buf: &mut BytesMut, bytes_max: usize) -> Result<Option<PeerMessage
     Ok(None)
 }
 
-/// The kind and the body of the first whole frame.
+/// Removes the first complete frame from `buf`, and returns its kind and body.
 fn decode_frame(
     buf: &mut BytesMut,
     bytes_max: usize,
@@ -322,7 +326,7 @@ fn decode_frame(
     let (kind, version) = (reader.u8("header")?, reader.u8("header")?);
     let (oldest, newest) = (reader.u8("header")?, reader.u8("header")?);
     if bytes > bytes_max {
-        // So begins every TLS connection.
+        // These bytes start a TLS handshake.
         if header.starts_with(&[0x16, 3]) {
             return Err(PeerFrameError::Tls);
         }
@@ -349,8 +353,8 @@ fn decode_frame(
     Ok(Some((kind, frame.slice(HEADER_BYTES..))))
 }
 
-/// The first bytes of `buf`. Entries are kept for long, and what is kept of a buffer keeps all of it: so a frame that
-/// fills little of one is copied.
+/// Splits `bytes` bytes off `buf`. Small frames are copied, because entries are retained for a long
+/// time and a slice would keep the whole receive buffer alive.
 fn take(buf: &mut BytesMut, bytes: usize) -> Bytes {
     let frame = buf.split_to(bytes);
     if bytes <= COPIED_BYTES_MAX { Bytes::copy_from_slice(&frame) } else { frame.freeze() }
@@ -552,7 +556,7 @@ fn encode_raft(message: &Message, body: &mut Vec<u8>, tail: &mut Vec<Bytes>) -> 
     }
 }
 
-/// Appends their number and heads; the bodies follow everything else.
+/// Appends the batch count and the batch headers to `body`, and the payloads to `tail`.
 fn encode_batches(batches: &[Batch], body: &mut Vec<u8>, tail: &mut Vec<Bytes>) {
     body.extend_from_slice(&length_u32(batches.len()).to_le_bytes());
     for batch in batches {
@@ -572,7 +576,7 @@ fn encode_batch(batch: &Batch, body: &mut Vec<u8>) {
     }
 }
 
-/// Appends last (term, index) and the membership: length u32, then its bytes.
+/// Appends the last entry's term and index, then the membership with a u32 length prefix.
 pub(crate) fn encode_snapshot_meta(meta: &SnapshotMeta, body: &mut Vec<u8>) {
     put_log_id(body, meta.last);
     let membership = meta.membership.encode();
@@ -667,7 +671,7 @@ fn decode_small(kind: u8, reader: &mut Reader<'_>) -> Result<PeerMessage, Malfor
     decode_raft(kind, reader).map(PeerMessage::Raft)
 }
 
-/// A length and so many bytes.
+/// Reads a byte string with a u32 length prefix.
 fn decode_bytes(reader: &mut Reader<'_>) -> Result<Bytes, Malformed> {
     const WHAT: &str = "value";
     let bytes = reader.u32(WHAT)? as usize;
@@ -789,7 +793,7 @@ fn decode_append(frame: &Bytes) -> Result<PeerMessage, Malformed> {
     Ok(PeerMessage::Raft(Message::Append { term, prev, commit, batches }))
 }
 
-/// The batches at the end of a frame, which `reader` has read up to them.
+/// Decodes the batches that end `frame`. `reader` is positioned at their start.
 fn decode_batches(frame: &Bytes, mut reader: Reader<'_>) -> Result<Vec<Batch>, Malformed> {
     const WHAT: &str = "entries";
     let count = reader.u32(WHAT)? as usize;
@@ -842,7 +846,7 @@ fn decode_chunk(frame: &Bytes) -> Result<PeerMessage, Malformed> {
     Ok(PeerMessage::SnapshotChunk { send, offset, total, bytes })
 }
 
-/// The number under which an entry's kind is stored and sent.
+/// The code under which an entry kind is stored and sent.
 pub(crate) fn kind_code(kind: Kind) -> u8 {
     match kind {
         Kind::Normal => 1,
@@ -852,7 +856,7 @@ pub(crate) fn kind_code(kind: Kind) -> u8 {
     }
 }
 
-/// The kind that a stored or received number stands for.
+/// The entry kind for a stored or received code.
 pub(crate) fn kind_of(code: u8) -> Option<Kind> {
     match code {
         1 => Some(Kind::Normal),
@@ -871,7 +875,7 @@ fn put_u64(out: &mut Vec<u8>, value: u64) {
     out.extend_from_slice(&value.to_le_bytes());
 }
 
-/// Appends last index u64, credit u32, doubt u64 (0 for none).
+/// Appends last index (u64), credit (u32) and recovery ID (u64, 0 for none).
 fn put_report(out: &mut Vec<u8>, report: &PeerReport) {
     put_u64(out, report.last_index.0);
     out.extend_from_slice(&report.credit_bytes.to_le_bytes());
@@ -884,7 +888,7 @@ fn put_log_id(out: &mut Vec<u8>, id: LogId) {
 }
 
 fn put_string(out: &mut Vec<u8>, text: &str) {
-    // Cut at a character border: an operator's message may be long, a frame's field may not.
+    // Truncate at a character boundary, since the length must fit in a u16.
     let mut end = text.len().min(usize::from(u16::MAX));
     while !text.is_char_boundary(end) {
         end -= 1;
@@ -912,7 +916,7 @@ mod tests {
         LogId { term: Term(term), index: LogIndex(index) }
     }
 
-    /// One of every kind.
+    /// Returns at least one message of every kind.
     fn samples() -> Vec<PeerMessage> {
         let member = |id| Member { id: NodeId(id), incarnation: u128::from(id) << 100 | 7 };
         let founding = Founding::new(vec![member(1), member(2)]).unwrap();
@@ -1021,7 +1025,8 @@ mod tests {
         }
     }
 
-    /// A sound checksum does not make sound fields: every cut of a body is refused, none panics.
+    /// A valid checksum does not imply valid fields: every truncated body is rejected without a
+    /// panic.
     #[test]
     fn cut_bodies_with_sound_checksums_are_refused() {
         for message in samples() {
@@ -1033,7 +1038,7 @@ mod tests {
                 let crc = crc32fast::hash(&cut[8..]);
                 cut[4..8].copy_from_slice(&crc.to_le_bytes());
                 let decoded = decode(&mut cut, BODY_BYTES_MAX);
-                // What ends with any bytes may end earlier.
+                // Messages that end with an unsized byte string stay valid when truncated.
                 let is_open = matches!(
                     message,
                     PeerMessage::SnapshotChunk { .. }
@@ -1057,8 +1062,8 @@ mod tests {
         assert!(wire.is_empty());
     }
 
-    /// Each entry that a follower kept for its peers held the 256 KiB that it was read into: a single client's puts
-    /// filled gigabytes, and clearing the memory for them took half of the processor.
+    /// Regression: each entry that a follower retained kept its 256 KiB receive buffer alive. One
+    /// client's puts used gigabytes, and zeroing that memory took half of the CPU.
     #[test]
     fn a_short_message_that_is_kept_does_not_keep_the_buffer_it_came_in() {
         let message = |bytes| PeerMessage::SnapshotChunk {
@@ -1085,7 +1090,7 @@ mod tests {
         assert!(matches!(decode(&mut wire, 4096), Err(PeerFrameError::Malformed(_))));
     }
 
-    /// Ids begin at 1, and whatever took one from the hello relied on that: such a peer ended its reader.
+    /// Regression: node IDs start at 1, and a hello with ID 0 crashed the link's reader.
     #[test]
     fn hello_of_node_0_is_refused() {
         let hello = samples().into_iter().find(|message| matches!(message, PeerMessage::Hello(_)));
@@ -1103,7 +1108,7 @@ mod tests {
         assert!(matches!(refused, Err(PeerFrameError::TooLarge { .. })));
     }
 
-    /// The same frame with another byte in its header.
+    /// Returns the frame with one header byte replaced and the checksum corrected.
     fn with(wire: &BytesMut, at: usize, byte: u8) -> BytesMut {
         let mut wire = wire.clone();
         wire[at] = byte;
@@ -1130,7 +1135,7 @@ mod tests {
         assert!(refused.to_string().contains("supports peer protocol version 6 to 8"), "{refused}");
     }
 
-    /// A release that speaks this version and the next one.
+    /// The peer supports the current version and the next one.
     #[test]
     fn hello_of_a_neighbouring_release_is_heard() {
         let hello = hello();
@@ -1151,7 +1156,8 @@ mod tests {
         assert_eq!(common((5, 5), (9, 0)), None);
     }
 
-    /// A release whose frames say version 4 reads no other: it is told in that.
+    /// A release with version 4 decodes only version 4 frames, so its refusal must use that
+    /// version.
     #[test]
     fn refusal_of_an_older_release_has_its_version() {
         for (version, expected) in [(4, 4), (5, 5), (9, 5)] {

@@ -1,10 +1,14 @@
-//! The replica: one consensus core, one log, one state, driven by one thread.
+//! The replica: a single-threaded event loop that joins the Raft core, the log and the state
+//! machine.
 //!
-//! A turn takes what has arrived, lets time pass, and carries out what the core asks for. It never waits and reads
-//! no clock, so that the simulator drives the same code, byte for byte. The order within a turn follows
-//! from three rules: what the disk finished comes first, as it unlocks acknowledgements and commits; time comes after messages, so that a
-//! pause of the process does not look like a silent leader; whatever was committed is applied, and visible to every
-//! connection, before a reply leaves.
+//! One iteration of the loop is a *turn*. A turn handles the inputs that have arrived, advances
+//! time, and executes the Raft core's output. It never blocks and reads no clock, so the simulator
+//! drives exactly the production code.
+//!
+//! Three rules fix the order within a turn:
+//! - Disk completions come first, because they unblock acknowledgements and commits.
+//! - Ticks come after messages, so that a process pause does not look like a silent leader.
+//! - Committed entries are applied, and visible to every connection, before their replies are sent.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -91,100 +95,101 @@ use values::Values;
 use waiters::{Waiter, Waiters};
 use watches::Watches;
 
-/// A turn applies about so many bytes of entries: heartbeats wait for its end, and in a replay the next entries are read
-/// meanwhile.
+/// Approximate limit on the entry bytes applied per turn. Heartbeats wait for the end of a turn,
+/// and during replay the next entries are read between turns.
 const TURN_APPLY_BYTES: u64 = 1 << 20;
 
-/// Deletes remove about so many keys in one turn: some milliseconds of work.
+/// Approximate limit on the keys deleted per turn: a few milliseconds of work.
 const TURN_KEYS: u64 = 4_096;
 
-/// What the loop is built with.
+/// The configuration of a replica.
 #[derive(Clone, Debug)]
 pub struct ReplicaOptions {
-    /// The consensus core's limits and ticks.
+    /// The Raft core's limits and timing.
     pub raft: raft::Config,
     /// Log bytes between two checkpoints.
     pub checkpoint_interval_bytes: u64,
-    /// How much history a leader keeps; without limits all of it, as long as there is room.
+    /// History retention limits. With `None`, the leader keeps all history while there is disk
+    /// space.
     pub history: Option<HistoryLimits>,
-    /// Where this node's clients reach it.
+    /// The client address that this node advertises.
     pub advertise: String,
-    /// The cluster, for status.
+    /// The cluster ID, reported in status.
     pub cluster_id: ClusterId,
-    /// For the core's election timeouts.
+    /// Seed for the Raft core's election timeouts.
     pub seed: u64,
 }
 
-/// The replica cannot go on. Nothing that was not acknowledged before will be.
+/// A fatal replica error. No further request is acknowledged after it.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum ReplicaError {
-    /// The log or the disk.
+    /// The storage engine failed.
     #[error(transparent)]
     Engine(#[from] EngineError),
-    /// The log does not say who its members are.
+    /// A membership in the log cannot be decoded.
     #[error("invalid membership at entry {index}: {source}")]
     Members {
-        /// The last entry that was looked at.
+        /// The log index at which the membership was read.
         index: LogIndex,
-        /// Why.
+        /// The decoding error.
         source: Malformed,
     },
-    /// The other members may write what this release does not understand.
+    /// The cluster's feature level is higher than this release supports.
     #[error(
         "the cluster has feature level {level}, and this release supports levels up to {supported}: start this node with the release that the other members run"
     )]
     Level {
-        /// The cluster's.
+        /// The cluster's feature level.
         level: u16,
-        /// The highest that this release knows.
+        /// The highest level that this release supports.
         supported: u16,
     },
-    /// What is stored does not fit together.
+    /// The stored Raft state is inconsistent.
     #[error("the stored Raft state is inconsistent: {0}")]
     Recover(#[from] RecoverError),
-    /// Likewise.
+    /// The recovered log cannot be converted to Raft state.
     #[error(transparent)]
     Stored(#[from] StoredError),
-    /// A committed entry does not decode.
+    /// A committed entry cannot be decoded.
     #[error("committed entry {index} cannot be applied: {source}")]
     Apply {
-        /// The entry.
+        /// Index of the entry.
         index: LogIndex,
-        /// Why.
+        /// The state machine's error.
         source: ApplyError,
     },
-    /// A value that an entry compares is lost.
+    /// A value that an entry compares is unreadable on every member.
     #[error(
         "cannot apply entry {index}: it compares a value that this node cannot read and no other \
          member still has: {source}; if the other members are healthy, run `holdfast member \
          rebuild` to rebuild this node from them"
     )]
     Value {
-        /// The entry.
+        /// Index of the entry.
         index: u64,
-        /// Why.
+        /// The local read error.
         source: engine::ReadError,
     },
-    /// The state is wrong, and another replica is to load it anew.
+    /// The in-memory state is corrupt. The caller should start a new replica, which reloads it.
     #[error("this node's in-memory state failed verification: {finding}")]
     Quarantined {
-        /// How that was found.
+        /// How the corruption was detected.
         finding: Finding,
-        /// For the next replica.
+        /// The reload history to pass to the next replica.
         renewals: Renewals,
     },
-    /// The state differs from the others', also after it was loaded anew.
+    /// The state differs from the majority's, even after a reload.
     #[error(
         "at entry {index} this node's state differs from that of a majority of the members, even \
          after reloading from its checkpoint and log; run `holdfast member rebuild` to rebuild \
          this node from its peers"
     )]
     Minority {
-        /// The entry.
+        /// The index at which the state hashes were compared.
         index: LogIndex,
     },
-    /// The states of all nodes differ, also after they were loaded anew.
+    /// No majority agrees on the state, even after a reload.
     #[error(
         "at entry {index} no majority of the members agrees on the state, even after all have \
          reloaded it, so the correct state is unknown: stop all nodes and keep their data \
@@ -192,28 +197,28 @@ pub enum ReplicaError {
          data is correct"
     )]
     Split {
-        /// The entry.
+        /// The index at which the state hashes were compared.
         index: LogIndex,
     },
     /// A stored entry cannot be read back.
     #[error("cannot read a stored entry: {0}")]
     Read(String),
-    /// A stored entry is of no known kind.
+    /// A stored entry has an unknown kind.
     #[error(transparent)]
     Kind(#[from] UnknownKind),
     /// The checkpoint cannot be read.
     #[error("checkpoint at index {index}: {reason}")]
     Checkpoint {
-        /// Its index.
+        /// The checkpoint's log index.
         index: u64,
-        /// Why.
+        /// Why the checkpoint cannot be read.
         reason: String,
     },
 }
 
-/// One node's replica. See the module's head.
+/// One node's replica. The module documentation describes its event loop.
 pub struct Replica<D: Disk, O: Outbox> {
-    /// Dropped first: no read is answered without a ticket once the log is closed.
+    /// Dropped first, so that no read bypasses the replica after the log is closed.
     alone: Alone,
     options: ReplicaOptions,
     raft: Raft,
@@ -222,59 +227,61 @@ pub struct Replica<D: Disk, O: Outbox> {
     out: O,
     /// The last applied entry.
     applied: LogId,
-    /// What the log held when it was opened: until it is applied, this node only catches up.
+    /// The last log index at startup. The node is replaying until it has applied this index.
     replay_upto: LogIndex,
-    /// The same for connections; see [`Replica::known_from`].
+    /// `replay_upto`, published to connections; see [`Replica::known_from`].
     known_from: Arc<AtomicU64>,
-    /// The same for rights; see [`Replica::rights_changes`].
+    /// Incremented when permissions change; see [`Replica::rights_changes`].
     rights_changes: Arc<AtomicU64>,
-    /// How often those of this state had changed when that was told last.
+    /// The state's permissions version that was last published to connections.
     rights_told: u64,
     authentication: AuthenticationAudit,
-    /// The last turn has applied some of that.
+    /// Whether the last turn made progress on the replay.
     has_replayed: bool,
-    /// Committed and not applied yet: their place in the log or a value that they compare is not known.
+    /// Committed entries that wait for their log location, a compared value, or the next turn's
+    /// budget.
     committed: VecDeque<Batch>,
-    /// What may be applied in this turn, and in any.
+    /// The apply budget left in this turn. Each turn starts with `turn_portion`.
     portion: Portion,
     turn_portion: Portion,
-    /// Of the entries that this turn has applied.
+    /// Entry bytes applied in this turn.
     applied_bytes: u64,
     values: Values,
     rescues: Rescues,
     mender: Mender,
-    /// When a leader that cannot apply an entry may hand over (again).
+    /// Earliest time at which a leader that cannot apply an entry may transfer leadership again.
     hands_over_from: Micros,
     repairs: Repairs,
-    /// Requests for entries that peers need and this node cannot read.
+    /// Raft loads of entries that a peer needs and this node cannot read.
     unreadable: Vec<LoadId>,
-    /// What makes this node a member, as it is stored.
+    /// This node's membership record, as persisted.
     charter: Charter,
-    /// There was no space to write down that its doubt is over: when to try again.
+    /// Retry time after the disk was too full to record the end of recovery.
     doubts_until: Option<Micros>,
     catching_up: Option<CatchingUp>,
     levels: Levels,
     self_check: SelfCheck,
     tally: Tally,
     way: Way,
-    /// When a leader looks again how much history there is.
+    /// When the leader next checks the history retention limits.
     history_due: Micros,
-    /// When the leader looks again whether the time of keys has come.
+    /// When the leader next checks for expired keys.
     expiry_due: Micros,
     scans: Scans,
-    /// Nothing is left of changes that nobody can read any more.
+    /// Whether all compacted changes have been freed.
     is_trimmed: bool,
     next_tick: Micros,
     now: Micros,
-    /// When what this turn takes had arrived at the latest: it may have waited for the end of the turn before.
+    /// The arrival time assumed for this turn's inputs, which may have queued during the previous
+    /// turn.
     arrived: Micros,
     has_waited: bool,
-    /// What entries carry, see [`ReplicatedTime`].
+    /// The timestamp for new entries; see [`ReplicatedTime`].
     wall_ms: u64,
     time: ReplicatedTime,
     entry: EntryBuilder,
     entry_waiters: Vec<Option<Waiter>>,
-    /// Whose clients have asked for some of its commands, by their position.
+    /// The forwarded commands in the open entry, with their positions.
     entry_askers: Vec<(u32, Asker)>,
     waiters: Waiters,
     relays: Relays,
@@ -285,23 +292,24 @@ pub struct Replica<D: Disk, O: Outbox> {
     checkpointer: Checkpointer,
     senders: Senders,
     receiver: Option<Receiver>,
-    /// How long what has been received waits for somebody who sends the rest; from the next tick on if it is not set.
+    /// When a partial snapshot without a sender is discarded. If unset, the next tick sets it.
     cut_off_until: Option<Micros>,
-    /// Until there may be room for a snapshot again.
+    /// Backoff after a snapshot install ran out of space.
     patience: Patience,
     space: Space,
-    /// How far the disk was at the last tick.
+    /// The disk's progress counter at the last tick.
     disk_done: u64,
     ready: Ready,
     events: Vec<Event>,
     outcomes: Vec<Applied>,
     stop: Stop,
-    /// A stop was asked for, and begins then at the latest.
+    /// The latest time at which a requested shutdown begins.
     stops_by: Option<Micros>,
 }
 
 impl<D: Disk, O: Outbox> Replica<D, O> {
-    /// Goes on from what an open found; `loader` was its sink.
+    /// Creates a replica from a recovered log. `loader` must be the checkpoint sink that was passed
+    /// to the engine's open.
     pub fn new(
         options: ReplicaOptions,
         mut engine: Engine<D>,
@@ -388,53 +396,57 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         Arc::clone(&self.state)
     }
 
-    /// The cluster's time as this node knows it, in milliseconds since 1970.
+    /// This node's estimate of the cluster time, in milliseconds since the Unix epoch.
     pub fn time_ms(&self) -> Arc<AtomicU64> {
         self.time.shown()
     }
 
-    /// From which entry on the state says what there is not. Before it has applied that, this node does not know which
-    /// entries of its own log are committed, or has not heard of any: it holds what was committed, and perhaps more was.
+    /// The applied index from which absence in the state is meaningful. Before that index the node
+    /// is still replaying its log, or has received no entries, so its state may lack committed
+    /// data.
     pub fn known_from(&self) -> Arc<AtomicU64> {
         Arc::clone(&self.known_from)
     }
 
-    /// Whether the state may be read without asking this replica first.
+    /// Whether this node is the sole voter, so that connections may read the state without a read
+    /// round.
     pub fn is_alone(&self) -> Arc<AtomicBool> {
         self.alone.shown()
     }
 
-    /// Grows whenever somebody's rights may have changed.
+    /// A counter that is incremented whenever permissions may have changed.
     pub fn rights_changes(&self) -> Arc<AtomicU64> {
         Arc::clone(&self.rights_changes)
     }
 
-    /// The consensus core, to look at.
+    /// The Raft core, for inspection.
     pub fn raft(&self) -> &Raft {
         &self.raft
     }
 
-    /// The log, to look at.
+    /// The storage engine, for inspection.
     pub fn engine(&self) -> &Engine<D> {
         &self.engine
     }
 
-    /// Ends the replica. Its log waits for what is in flight when it is dropped, which a disk can make long.
+    /// Consumes the replica and returns its engine. Dropping the engine waits for in-flight I/O,
+    /// which can take long on a slow disk.
     pub fn into_engine(self) -> Engine<D> {
         self.engine
     }
 
-    /// Reads recent values, for connections.
+    /// Returns a reader of recently written values, for connections.
     pub fn reader(&self) -> engine::Reader {
         self.engine.reader()
     }
 
-    /// Where the loop sends.
+    /// The outbox to which the replica sends messages and replies.
     pub fn outbox(&mut self) -> &mut O {
         &mut self.out
     }
 
-    /// Nothing has arrived. Until when the caller may wait for an input or for the disk, if at all.
+    /// Called when no input is pending. Returns the time until which the caller may wait for input
+    /// or disk completions, or `None` if a turn is due now.
     pub fn rest(&mut self, now: Micros) -> Option<Micros> {
         self.engine.poll();
         self.has_waited = true;
@@ -451,32 +463,33 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         due.map_or(self.next_tick, |due| due.min(self.next_tick))
     }
 
-    /// Whether it still hears its peers. In the end a stopping replica does not, whatever its role was.
+    /// Whether the replica still handles peer messages. It stops doing so in the last phase of a
+    /// shutdown.
     pub fn takes_part(&self) -> bool {
         self.stop != Stop::Settling
     }
 
-    /// Whether everything is durable and nothing is queued, or what is queued has no place on a full disk: a stopping
-    /// replica may end.
+    /// Whether shutdown is complete: all queued writes are durable, or are stuck on a full disk.
     pub fn is_stopped(&self) -> bool {
         let is_settled = self.engine.is_idle() || self.engine.is_stuck();
         self.stop == Stop::Settling && is_settled && !self.values.has_fetches()
     }
 
-    /// One turn at time `now`, with everything that has arrived. `wall_ms` is what the machine says.
+    /// Runs one iteration of the event loop at monotonic time `now`, draining `inputs`. `wall_ms`
+    /// is the machine's wall clock.
     pub fn turn(
         &mut self,
         now: Micros,
         wall_ms: u64,
         inputs: &mut Vec<Input>,
     ) -> Result<(), ReplicaError> {
-        // Whoever waited did so with an empty inbox.
+        // If the loop slept, the inbox was empty, so these inputs have only just arrived.
         self.arrived = if std::mem::take(&mut self.has_waited) { now } else { self.now };
         self.now = now;
         self.wall_ms = self.time.at(now, wall_ms);
         self.portion = self.turn_portion;
         self.applied_bytes = 0;
-        // The inputs had arrived before the clock was read: a lease may answer the reads among them.
+        // The inputs arrived before the clock was read, so a lease may serve the reads among them.
         self.raft.set_now(now);
         self.handle_engine_events()?;
         for input in inputs.drain(..) {
@@ -498,14 +511,14 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.engine.turn(self.now.0, &mut self.events)?;
         let before = self.applied.index;
         if self.is_replaying() {
-            // After the turn of the log: the next entries are read while these are applied.
+            // Apply after the engine's turn, so that it reads the next entries in the meantime.
             self.apply_committed()?;
         }
         self.has_replayed = self.applied.index > before;
         Ok(())
     }
 
-    /// Whether entries that the log held when it was opened are still to be applied.
+    /// Whether entries that were in the log at startup remain to be applied.
     fn is_replaying(&self) -> bool {
         self.applied.index < self.replay_upto
     }

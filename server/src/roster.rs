@@ -1,7 +1,7 @@
-//! Who the members are, beyond their ids: the context that travels with each membership of the log.
+//! The member table, which is stored as the context of each Raft membership.
 //!
-//! The consensus core counts ids. Everybody else must know which data directory stands behind an id,
-//! where its peer port is reached, and what is planned with it.
+//! The Raft core knows only node IDs. The table adds each member's incarnation, its peer address,
+//! and whether it is due for promotion.
 
 use bytes::Bytes;
 use raft::{Membership, NodeId};
@@ -9,28 +9,28 @@ use raft::{Membership, NodeId};
 use crate::bytes_reader::{Malformed, Reader, length_u32};
 use crate::identity::{Founding, Member};
 
-/// Longer addresses are refused: a roster travels in every hello.
+/// Maximum length of a peer address. Every hello carries the member table.
 pub const ADDRESS_BYTES_MAX: usize = 255;
 
-/// What is known of one member.
+/// One member's entry in the member table.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Card {
-    /// Its id and the incarnation of its data directory.
+    /// The member's ID and the incarnation of its data directory.
     pub member: Member,
-    /// Where the other nodes connect. Empty for founders, whom `--peers` names.
+    /// The member's peer address. Empty for initial members, whose address comes from `--peers`.
     pub address: String,
-    /// A learner that becomes a voter as soon as it has caught up.
+    /// Whether the member is a learner that is promoted once it has caught up.
     pub becomes_voter: bool,
 }
 
-/// The members of one membership, by id.
+/// The members of one membership, sorted by ID.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Roster {
     cards: Vec<Card>,
 }
 
 impl Roster {
-    /// That of a cluster which nobody has joined yet.
+    /// The table of a cluster's initial membership.
     pub fn of_founders(founding: &Founding) -> Roster {
         let card = |member: &Member| Card {
             member: *member,
@@ -40,22 +40,22 @@ impl Roster {
         Roster { cards: founding.members().iter().map(card).collect() }
     }
 
-    /// That of a membership of this cluster's log.
+    /// Decodes the table from the context of a Raft membership.
     pub fn of(membership: &Membership) -> Result<Roster, Malformed> {
         Roster::decode(&mut Reader::new(&membership.context))
     }
 
-    /// All of them.
+    /// All members, sorted by ID.
     pub fn cards(&self) -> &[Card] {
         &self.cards
     }
 
-    /// That of one member.
+    /// The member with this ID.
     pub fn card(&self, id: NodeId) -> Option<&Card> {
         self.cards.iter().find(|card| card.member.id == id)
     }
 
-    /// The same with this card instead of the one under its id, if there is one.
+    /// Returns a copy with `card` added, replacing any member with the same ID.
     #[must_use]
     pub fn with(&self, card: Card) -> Roster {
         let mut roster = self.without(card.member.id);
@@ -64,22 +64,22 @@ impl Roster {
         roster
     }
 
-    /// The same without a member.
+    /// Returns a copy without the member `id`.
     #[must_use]
     pub fn without(&self, id: NodeId) -> Roster {
         let others = self.cards.iter().filter(|card| card.member.id != id);
         Roster { cards: others.cloned().collect() }
     }
 
-    /// Its bytes, as a context: count u32, then for each member id u64, incarnation u128, whether it becomes a
-    /// voter u8, length of the address u16, address.
+    /// Encodes the table as a membership context: the count (u32), then for each member the ID
+    /// (u64), incarnation (u128), promotion flag (u8), address length (u16) and address.
     pub fn encode(&self) -> Bytes {
         let mut out = Vec::new();
         self.encode_into(&mut out);
         Bytes::from(out)
     }
 
-    /// As [`Roster::encode`], behind what is there.
+    /// Like [`Roster::encode`], but appends to `out`.
     pub fn encode_into(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&length_u32(self.cards.len()).to_le_bytes());
         for Card { member, address, becomes_voter } in &self.cards {
@@ -148,7 +148,7 @@ mod tests {
         }
     }
 
-    /// The format is that of docs/internals/state-format.md.
+    /// Golden bytes for the format in docs/internals/state-format.md.
     #[test]
     fn roster_has_these_bytes() {
         let member = Member { id: NodeId(4), incarnation: 0x0102 };

@@ -1,4 +1,4 @@
-//! What a client asks of the leader through another node, and what the leader answers that node.
+//! Client requests that a node forwards to the leader, and the leader's responses.
 
 use bytes::{Bytes, BytesMut};
 use protocol::frame::HEADER_BYTES;
@@ -20,69 +20,70 @@ const ALIVE: u8 = 1;
 const REFUSED: u8 = 2;
 const MEMBERS: u8 = 3;
 
-/// What a client asks.
+/// A client request that is forwarded to the leader.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Relay {
-    /// This command, as entries hold it.
+    /// Proposes a command.
     Command {
-        /// Whether it needs room.
+        /// Whether the command needs disk space.
         room: Room,
-        /// For how long an acquire may wait, in milliseconds; 0 for everything else.
+        /// How long a lock acquire may wait, in milliseconds; 0 for other commands.
         wait_ms: u64,
-        /// The command.
+        /// The command, encoded as in a log entry.
         command: Bytes,
     },
-    /// That its session lives on.
+    /// Renews a session.
     KeepAlive {
-        /// The session.
+        /// The session ID.
         session: u64,
     },
-    /// That the leader retains a revision, which the client reads page by page. There is no
-    /// response. Sent only to a leader that supports feature level 2.
+    /// Asks the leader to retain a revision that a client is paging through. There is no response.
+    /// Sent only to a leader that supports feature level 2.
     Scan {
-        /// The revision.
+        /// The revision to retain.
         revision: u64,
     },
-    /// The member list with each member's replication lag. Sent only to a leader that supports
-    /// feature level 2.
+    /// Requests the member list with each member's replication lag. Sent only to a leader that
+    /// supports feature level 2.
     Members,
 }
 
-/// What the leader answers.
+/// The leader's response to a forwarded request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Relayed {
-    /// The command is in the leader's log. What becomes of it shows when the entry is applied.
+    /// The command is in the leader's log. The forwarding node learns the outcome by applying the
+    /// entry.
     Placed {
-        /// The entry.
+        /// The entry that holds the command.
         entry: LogId,
-        /// The number of the command within it.
+        /// The command's position within the entry.
         position: u32,
     },
-    /// The session lives, for this long after the request was sent.
+    /// The session was renewed.
     Alive {
-        /// Its time to live in milliseconds.
+        /// The session's TTL in milliseconds, counted from when the request was sent.
         ttl_ms: u64,
     },
     /// The member list, encoded as in the client protocol.
     Members(Box<Members>),
-    /// It was certainly not done.
+    /// The request was rejected and definitely not executed.
     Refused {
-        /// Why, for programs.
+        /// The error code.
         code: ErrorCode,
-        /// When to try again, in milliseconds from now; 0 if nobody can tell.
+        /// Suggested retry delay in milliseconds; 0 if unknown.
         retry_after_ms: u32,
-        /// Why, for people.
+        /// The human-readable error message.
         message: String,
     },
 }
 
 impl Relay {
-    /// How long its command is; 0 if it has none.
+    /// The size of the forwarded command; 0 for other requests.
     pub fn command_bytes(&self) -> usize {
         if let Relay::Command { command, .. } = self { command.len() } else { 0 }
     }
 
-    /// Appends its bytes, the command in a part of its own.
+    /// Appends the request to `body`, and its command, uncopied, to `tail`.
     pub(super) fn encode_into(&self, body: &mut Vec<u8>, tail: &mut Vec<Bytes>) {
         match self {
             Relay::Command { room, wait_ms, command } => {
@@ -108,7 +109,7 @@ impl Relay {
         }
     }
 
-    /// Reads what is left of `frame`, which `reader` has read up to there.
+    /// Decodes the rest of `frame`, starting at the position of `reader`.
     pub(super) fn decode(frame: &Bytes, mut reader: Reader<'_>) -> Result<Relay, Malformed> {
         const WHAT: &str = "relayed request";
         let (kind, number) = (reader.u8(WHAT)?, reader.u64(WHAT)?);

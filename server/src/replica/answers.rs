@@ -1,4 +1,5 @@
-//! Tells clients what became of their commands, or why this node cannot say or do what they ask.
+//! Replies to clients with the outcomes of their commands, and builds the errors for failed
+//! requests.
 
 use engine::disk::Disk;
 use protocol::{Certainty, ErrorCode, LeaderHint};
@@ -10,8 +11,8 @@ use super::{AcquireWait, Answer, Outbox, Replica};
 use crate::mutant::{self, Mutant};
 use crate::state_machine::{Applied, CommandRef, EntryReader, Outcome, RESOLVED};
 
-/// The holders are not told that somebody else has freed their locks: so the leader's log says it. `revoked` has the positions
-/// of the commands, in order, and the sessions.
+/// Logs forced lock releases, since their holders are not notified. `revoked` lists the position of
+/// each such command, in order, and the holder's session.
 fn log_revocations(payload: &[u8], revoked: &[(u32, u64)]) {
     let Ok(entry) = EntryReader::open(payload) else { return };
     let mut revoked = revoked.iter().peekable();
@@ -31,7 +32,8 @@ fn log_revocations(payload: &[u8], revoked: &[(u32, u64)]) {
 }
 
 impl<D: Disk, O: Outbox> Replica<D, O> {
-    /// Answers everyone whose command the entry held, and everyone whom it brought a lock.
+    /// Replies to the clients of the commands in an applied entry, and to the clients whose queued
+    /// acquires it resolved.
     pub(super) fn settle(&mut self, id: LogId, payload: &[u8]) {
         let Decided { applied: mut waiters, replaced } = self.waiters.committed(id);
         for reply_to in replaced {
@@ -49,7 +51,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             let waiter = waiters.get_mut(applied.position as usize).and_then(Option::take);
             self.settle_one(id, applied, waiter);
         }
-        // A leader has named a place that its entry does not have.
+        // Any waiter left was given a position that the entry does not have.
         for reply_to in waiters.into_iter().flatten().filter_map(|waiter| waiter.reply_to) {
             self.out.answer(reply_to, Answer::Error(not_heard_of()));
         }
@@ -62,7 +64,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     fn settle_one(&mut self, entry: LogId, applied: Applied, waiter: Option<Waiter>) {
         let (session, sequence) = (applied.session, applied.sequence);
         if applied.position == RESOLVED {
-            // Nobody has asked for this here, but for the acquire before.
+            // This outcome resolves an earlier, queued acquire. It is not a command of this entry.
             self.tally.commands -= 1;
             self.deadlines.wait_ended(session, sequence);
             if let Some(reply_to) = self.waiters.unqueue(session, sequence)
@@ -75,7 +77,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.settle_waiter(entry, applied, waiter.unwrap_or(Waiter { reply_to: None, wait: None }));
     }
 
-    /// Tells a client what its command came to in this entry, or lets it wait on.
+    /// Replies to a client with its command's outcome, or keeps it waiting if its acquire was
+    /// queued.
     pub(super) fn settle_waiter(&mut self, entry: LogId, applied: Applied, waiter: Waiter) {
         let Applied { session, sequence, outcome, .. } = applied;
         let Waiter { reply_to, wait } = waiter;
@@ -86,11 +89,12 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             }
             return;
         }
-        // Whoever waited for this acquire before has sent it again, perhaps to another node.
+        // A client that already waits for this acquire has retried it, perhaps on another node.
         if let Some(replaced) = self.waiters.unqueue(session, sequence) {
             self.out.answer(replaced, Answer::Error(sent_again()));
         }
-        // The leader that has proposed it counts its time: when that leads no more, the next one must be asked.
+        // The leader that proposed the acquire times its wait. If that leader is gone, the client
+        // must retry with the next one.
         let is_led = entry.term == self.raft.term() && self.raft.leader().is_some();
         if let Some(reply_to) = reply_to {
             if !is_led {

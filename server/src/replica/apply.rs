@@ -1,7 +1,8 @@
-//! Applies committed entries to the state, each once the values that it compares are here.
+//! Applies committed entries to the state, each once the values that it compares are loaded.
 //!
-//! One that removes many keys takes several turns, so that messages, ticks and reads come in between. Nothing that stands
-//! for a whole entry is done of a part: no answer, no hash, no checkpoint, no word to the core.
+//! An entry that deletes many keys takes several turns, so that messages, ticks and reads are not
+//! delayed. A partly applied entry has no external effect: no reply, state hash, checkpoint or
+//! report to the Raft core.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -12,13 +13,12 @@ use raft::{Batch, Kind, LogId, LogIndex, Micros, RoleKind};
 use super::{Outbox, Replica, ReplicaError, Stop, TURN_APPLY_BYTES};
 use crate::state_machine::{Portion, Progress, Source, State, time_of};
 
-/// How long a leader that cannot apply an entry waits for the value that it lacks, until it hands over; and until it
-/// tries that again.
+/// How long a leader waits for a missing compared value before it transfers leadership.
 const LACKS_VALUE_US: u64 = 1_000_000;
 const HANDS_OVER_US: u64 = 5_000_000;
 
 impl<D: Disk, O: Outbox> Replica<D, O> {
-    /// Asks for the values that new entries compare.
+    /// Starts reading the values that newly appended entries compare.
     pub(super) fn prefetch(&mut self, batches: &[Batch]) {
         let state = Arc::clone(&self.state);
         let state = state.read();
@@ -29,15 +29,15 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         }
     }
 
-    /// Lets each turn remove about so many keys, for tests.
+    /// Sets the approximate number of keys deleted per turn, for tests.
     ///
-    /// Requires: it has not had a turn yet.
+    /// Must be called before the first turn.
     pub fn remove_in_portions_of(&mut self, keys: u64) {
         self.turn_portion = Portion::of(keys);
     }
 
-    /// Applies what is committed, up to the first entry that has no place in the log yet or compares a value that is
-    /// still read, and up to the end of this turn's bytes or of its portion.
+    /// Applies committed entries until the turn's budget is spent, or an entry has no log location
+    /// yet, or a compared value is still being read.
     pub(super) fn apply_committed(&mut self) -> Result<(), ReplicaError> {
         if self.committed.is_empty() || self.is_quarantined() {
             return Ok(());
@@ -87,7 +87,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.authentication.update(state.rights().has_users(), revision);
     }
 
-    /// Whether all of it could be applied.
+    /// Returns whether the entry was applied completely.
     fn apply_entry(
         &mut self,
         state: &mut State,
@@ -121,7 +121,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         Ok(true)
     }
 
-    /// A leader that waits for a value to apply an entry answers nobody; another one may have it.
+    /// Transfers leadership if applying is blocked on a missing value. A blocked leader serves no
+    /// client, and another member may have the value.
     pub(super) fn mind_lack(&mut self) {
         let Some(since) = self.rescues.needs_since() else { return };
         let waits = !self.committed.is_empty() && self.now.0 >= since.0 + LACKS_VALUE_US;

@@ -1,10 +1,10 @@
-//! When a checkpoint of the state is due, and how it is written beside applying.
+//! Decides when to checkpoint the state, and writes checkpoints while entries are being applied.
 //!
-//! A checkpoint is one consistent view at one applied index. It starts when the log since the last one is
-//! long enough, is streamed in small turns, and never claims an index that is not durable here: the file is only begun once the view's
-//! index is.
+//! A checkpoint is a consistent view at one applied index. It starts when enough log has
+//! accumulated, and is streamed in small steps. It never covers an index that is not locally
+//! durable: the file is opened only once the view's index is durable.
 //!
-//! One that nobody waits for takes its time: see [`Pace`].
+//! A checkpoint that is not urgent is rate-limited; see [`Pace`].
 
 use engine::disk::Disk;
 use engine::{CheckpointOrigin, Engine, Position, Room, ValueSlots};
@@ -19,38 +19,40 @@ mod pace;
 
 use pace::Pace;
 
-/// After a checkpoint that failed, for want of space most likely: the next try would fail at once as well.
+/// Backoff after a failed checkpoint. The usual cause is a full disk, so an immediate retry would
+/// fail too.
 const RETRY_US: u64 = 1_000_000;
 
-/// Bytes streamed in one turn: some tenths of a millisecond of work.
+/// Bytes streamed per turn: a few tenths of a millisecond of work.
 const TURN_BYTES_MAX: usize = 128 << 10;
 
-/// Nodes of an old view that are dropped in one turn: likewise.
+/// Tree nodes of a closed view that are freed per turn: a few tenths of a millisecond of work.
 const TURN_NODES_MAX: usize = 64;
 
-/// The last one before a stop is due after this part of the interval. With less log between two checkpoints, a peer that is
-/// a little behind would need a snapshot.
+/// The checkpoint before shutdown is due after the interval divided by this. With less log between
+/// two checkpoints, a slightly lagging peer would need a snapshot.
 const LAST_INTERVAL_PART: u64 = 16;
 
 #[derive(Debug, Default)]
 enum Phase {
     #[default]
     Idle,
-    /// The view is taken, its values lie in these slots, and it has at most so many bytes; its index is not durable yet.
+    /// The view is open, but its index is not durable yet. Holds the view's position, the slots of
+    /// its values, and an upper bound on its size in bytes.
     Viewing(SnapshotMeta, ValueSlots, u64),
-    /// The view is streamed into the file.
+    /// The view is being streamed into the file.
     Streaming,
     /// The file is complete; the engine verifies and renames it.
     Finishing,
 }
 
-/// What a state was found to be while it was streamed.
+/// The result of verifying the state while streaming it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[must_use]
 pub(super) enum Streamed {
-    /// As it should be, so far.
+    /// No corruption was found so far.
     Sound,
-    /// Not what its hash stands for: the file must not be finished.
+    /// The state does not match its hash. The file must not be finished.
     Rotten,
 }
 
@@ -60,21 +62,22 @@ pub(super) struct Checkpointer {
     interval_bytes: u64,
     phase: Phase,
     wanted: bool,
-    /// The disk is full, and one would help.
+    /// Whether a checkpoint is needed to free disk space.
     pressed: bool,
-    /// The next one is the last before a stop.
+    /// Whether the next checkpoint is the last one before shutdown.
     is_next_last: bool,
-    /// That of the one under way, unless somebody waits for it.
+    /// The rate limiter of the running checkpoint; `None` if the checkpoint is urgent.
     pace: Option<Pace>,
-    /// None is begun before, on the replica's clock.
+    /// No checkpoint starts before this monotonic time.
     retry_at: Micros,
     buffer: Vec<u8>,
-    /// What views and former states alone held, to be dropped in steps.
+    /// Trees of closed views and replaced states, which are freed in steps.
     remains: Vec<Remains>,
 }
 
 impl Checkpointer {
-    /// One at least every `interval_bytes` of log, or twice its own size if that is more.
+    /// Checkpoints every `interval_bytes` of log, or after twice the last checkpoint's size if that
+    /// is larger.
     pub(super) fn new(interval_bytes: u64) -> Checkpointer {
         let (phase, retry_at) = (Phase::Idle, Micros(0));
         let (buffer, remains) = (Vec::new(), Vec::new());
@@ -91,27 +94,27 @@ impl Checkpointer {
         }
     }
 
-    /// Take one soon, whatever the interval says.
+    /// Requests a checkpoint soon, regardless of the interval.
     pub(super) fn want(&mut self) {
         self.wanted = true;
     }
 
-    /// Whether the disk is full and one would help, from now on.
+    /// Sets whether a checkpoint is needed to free disk space.
     pub(super) fn press(&mut self, pressed: bool) {
         self.pressed = pressed;
     }
 
-    /// The replica is to stop: the next one is due sooner, and none takes its time.
+    /// Prepares for shutdown: the next checkpoint is due sooner, and none is rate-limited.
     pub(super) fn want_last(&mut self) {
         self.is_next_last = true;
     }
 
-    /// The stop has begun: nobody waits for one any more.
+    /// Withdraws the request for a last checkpoint, because shutdown has begun.
     pub(super) fn forgo_last(&mut self) {
         self.is_next_last = false;
     }
 
-    /// Whether a turn would do something now.
+    /// Whether the checkpointer has work to do now.
     pub(super) fn is_busy<D: Disk>(&self, engine: &Engine<D>, now: Micros) -> bool {
         self.streamable_bytes(engine, now) > 0 || !self.remains.is_empty()
     }
@@ -120,7 +123,7 @@ impl Checkpointer {
         self.wanted || self.pressed || self.is_next_last
     }
 
-    /// What may be streamed in this turn.
+    /// The number of bytes that may be streamed in this turn.
     fn streamable_bytes<D: Disk>(&self, engine: &Engine<D>, now: Micros) -> usize {
         let is_ahead = |pace: Pace| pace.is_ahead(now, engine.log_bytes_since_checkpoint());
         let rests = || !self.is_waited_for() && self.pace.is_some_and(is_ahead);
@@ -130,7 +133,8 @@ impl Checkpointer {
         engine.checkpoint_room(CheckpointOrigin::Local).min(TURN_BYTES_MAX)
     }
 
-    /// After how much log the next one is due: a checkpoint is to cost less than the replay that it spares.
+    /// The log size at which the next checkpoint is due. A checkpoint should cost less than the
+    /// replay that it saves.
     fn due_bytes<D: Disk>(&self, engine: &Engine<D>) -> u64 {
         let last_bytes = engine.checkpoints().first().map_or(0, |info| info.body_bytes);
         if self.is_next_last {
@@ -140,7 +144,7 @@ impl Checkpointer {
         }
     }
 
-    /// Whether one is due by size, wanted, or pressed for.
+    /// Whether a checkpoint is due by log size, on request, or to free space.
     pub(super) fn is_due<D: Disk>(&self, engine: &Engine<D>, now: Micros) -> bool {
         if now < self.retry_at {
             return false;
@@ -149,7 +153,7 @@ impl Checkpointer {
         (self.wanted || self.pressed || is_long) && matches!(self.phase, Phase::Idle)
     }
 
-    /// Takes the view. `meta` is the state's position.
+    /// Starts a checkpoint by opening a view of the state. `meta` is the state's position.
     pub(super) fn begin<D: Disk>(
         &mut self,
         engine: &mut Engine<D>,
@@ -159,7 +163,7 @@ impl Checkpointer {
     ) {
         assert!(matches!(self.phase, Phase::Idle));
         assert_eq!(state.applied_index(), meta.last.index.0);
-        // Hardly anything is left: each turn drops a part.
+        // This is cheap, because every turn already trims part of the compacted history.
         state.trim(u64::MAX);
         let bytes = state.view_bytes_estimate();
         let began = (now, engine.log_bytes_since_checkpoint());
@@ -173,7 +177,7 @@ impl Checkpointer {
         self.phase = Phase::Viewing(meta, slots, bytes);
     }
 
-    /// The state is about to be replaced by a snapshot: the view goes with it.
+    /// Aborts the running checkpoint, because the state is about to be replaced or quarantined.
     pub(super) fn cancel<D: Disk>(&mut self, engine: &mut Engine<D>, state: &mut State) {
         match std::mem::take(&mut self.phase) {
             Phase::Idle => {}
@@ -190,17 +194,17 @@ impl Checkpointer {
         self.remains.extend(state.view_end());
     }
 
-    /// A state that another has taken the place of.
+    /// Schedules a replaced state to be freed in steps.
     pub(super) fn bury(&mut self, state: State) {
         self.remains.extend(state.dismantle());
     }
 
-    /// What a large delete has left behind.
+    /// Schedules the tree nodes left by a large delete to be freed in steps.
     pub(super) fn bury_remains(&mut self, remains: Option<Remains>) {
         self.remains.extend(remains);
     }
 
-    /// Drops a few nodes of what is left of views.
+    /// Frees a few of the tree nodes that are scheduled to be dropped.
     pub(super) fn sweep(&mut self) {
         if let Some(remains) = self.remains.last_mut()
             && remains.work(TURN_NODES_MAX)
@@ -214,7 +218,7 @@ impl Checkpointer {
         matches!(self.phase, Phase::Viewing(..)) || self.streamable_bytes(engine, now) > 0
     }
 
-    /// One turn's worth.
+    /// Does one turn's share of the running checkpoint.
     pub(super) fn work<D: Disk>(
         &mut self,
         engine: &mut Engine<D>,
@@ -225,7 +229,7 @@ impl Checkpointer {
         self.stream(engine, state, now)
     }
 
-    /// Opens the file if the view's index is durable by now.
+    /// Opens the checkpoint file once the view's index is durable.
     fn open_file<D: Disk>(&mut self, engine: &mut Engine<D>, state: &mut State, now: Micros) {
         let Phase::Viewing(meta, slots, bytes) = &self.phase else { return };
         if engine.durable().0.index < meta.last.index.0 {
@@ -245,7 +249,7 @@ impl Checkpointer {
         self.phase = Phase::Streaming;
     }
 
-    /// Streams what there is room for.
+    /// Streams as many bytes as the engine and the rate limiter allow.
     fn stream<D: Disk>(
         &mut self,
         engine: &mut Engine<D>,
@@ -275,12 +279,12 @@ impl Checkpointer {
         Streamed::Sound
     }
 
-    /// It is durable.
+    /// Records that the checkpoint is durable.
     pub(super) fn done(&mut self) {
         self.phase = Phase::Idle;
     }
 
-    /// The engine gave it up.
+    /// Records that the checkpoint failed, and starts the backoff.
     pub(super) fn failed(&mut self, state: &mut State, now: Micros) {
         self.retry_at = Micros(now.0 + RETRY_US);
         if matches!(self.phase, Phase::Viewing(..) | Phase::Streaming) {
@@ -309,14 +313,14 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         }
     }
 
-    /// Whether one is under way, or the last before a stop is about to begin.
+    /// Whether a checkpoint is running, or the last one before shutdown is about to start.
     pub(super) fn has_checkpoint_to_finish(&self) -> bool {
         let Checkpointer { phase, is_next_last, .. } = &self.checkpointer;
         let is_next = *is_next_last && self.is_checkpoint_due();
         (is_next || !matches!(phase, Phase::Idle)) && !self.engine.is_stuck()
     }
 
-    /// Whether one should begin, and can.
+    /// Whether a checkpoint is due and nothing prevents it.
     fn is_checkpoint_due(&self) -> bool {
         !self.is_receiving()
             && !self.is_quarantined()
@@ -341,7 +345,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     }
 }
 
-/// The body of a checkpoint starts with the position and the membership: length u32, then those bytes.
+/// Appends the header of a checkpoint body: a u32 length, then the position and the membership.
 pub(super) fn encode_head(meta: &SnapshotMeta, out: &mut Vec<u8>) {
     let mut encoded = Vec::new();
     encode_snapshot_meta(meta, &mut encoded);

@@ -1,4 +1,4 @@
-//! The state as the engine's cleaner sees it.
+//! Adapts the state to the engine's garbage collector.
 
 use engine::disk::Disk;
 use engine::tree::Hint;
@@ -9,12 +9,12 @@ use super::{Outbox, Replica};
 use crate::peer_message::kind_of;
 use crate::state_machine::{EntryReader, INLINE_BYTES_MAX, NewItem, State};
 
-/// A state whose values may move, for [`engine::Engine::clean`].
+/// Lets [`engine::Engine::clean`] find and relocate the live values of a state.
 #[expect(missing_debug_implementations, reason = "a state is too long to be shown")]
 pub struct Cleanable<'a>(pub &'a mut State);
 
 impl ValueIndex for Cleanable<'_> {
-    /// Old revisions' values stay where they are: their slot is free when they have gone.
+    /// Values of old revisions are not moved: their slot is freed once they are compacted.
     fn live_bytes(&self, slot: u32) -> u64 {
         self.0.live_bytes(slot)
     }
@@ -23,7 +23,7 @@ impl ValueIndex for Cleanable<'_> {
         if kind_of(kind) != Some(Kind::Normal) {
             return;
         }
-        // An entry that was applied once decodes again.
+        // The entry was applied, so it is known to decode.
         let Ok(entry) = EntryReader::open(payload) else { return };
         for item in entry.commands().flat_map(|decoded| decoded.new_items()) {
             let NewItem { key, value, value_checksum: checksum, key_offset: start } = item;
@@ -51,7 +51,7 @@ impl ValueIndex for Cleanable<'_> {
 }
 
 impl<D: Disk, O: Outbox> Replica<D, O> {
-    /// Lets the cleaner go on, if it has something to do.
+    /// Runs a step of the garbage collector, if it has work.
     pub(super) fn clean(&mut self) {
         if !self.is_replaying() && self.engine.cleans(self.now.0) {
             self.engine.clean(&mut Cleanable(&mut self.state.write()));
@@ -67,7 +67,7 @@ mod tests {
     use crate::peer_message::kind_code;
     use crate::state_machine::{CommandRef, EntryBuilder, Loaded, Origin, encode_command_ref};
 
-    /// From 50,000 keys on, their searches are made together.
+    /// With 50,000 keys or more, the index lookups are batched.
     #[test]
     fn of_the_values_of_an_entry_in_a_large_index_those_are_live_that_nothing_has_replaced() {
         let (mut state, mut entries) = (State::new(), Vec::new());

@@ -1,4 +1,4 @@
-//! Handles what the engine reports: finished writes and reads, checkpoints, room and damage.
+//! Handles engine events: completed writes and reads, checkpoints, disk space and corruption.
 
 use engine::disk::Disk;
 use engine::{CheckpointError, CheckpointOrigin, Entry, Event, ReadError, Rot};
@@ -52,7 +52,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             Event::CheckpointFailed { origin: CheckpointOrigin::Part, .. } => {
                 self.handle_part(false);
             }
-            // Whoever aborted it has moved on.
+            // The code that aborted the checkpoint has already cleaned up.
             Event::CheckpointFailed { error: CheckpointError::Aborted, .. } => {}
             Event::CheckpointFailed { origin: CheckpointOrigin::Installed, error } => {
                 let reason = error.to_string();
@@ -123,8 +123,9 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         Ok(())
     }
 
-    /// A snapshot that ends before the damage helps nobody past it: the peer waits for one that reaches further. It need not
-    /// reach the end of the log, which may wait for this very peer to be committed.
+    /// Fails each unreadable load once a checkpoint covers its first entry, so that the peer gets a
+    /// snapshot that reaches past the corruption. The checkpoint need not reach the end of the log,
+    /// whose commit may depend on that peer.
     pub(super) fn mind_unreadable(&mut self) {
         let newest = LogIndex(self.newest_checkpoint());
         let Replica { unreadable, raft, .. } = self;
@@ -140,8 +141,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         }
     }
 
-    /// Tells the core whether the disk gets on: a large write takes several frames, and may wait
-    /// for a new slot.
+    /// Tells the Raft core whether the disk is making progress. A large write spans several frames
+    /// and may wait for a new slot, which must not count as a stall.
     pub(super) fn mind_disk(&mut self) {
         let status = self.engine.status();
         let done = status.durable_seq + status.prewrite_bytes;

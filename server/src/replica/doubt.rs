@@ -1,8 +1,8 @@
-//! The doubt that a node begins with if it was let in or rebuilt, or comes to when its leader knows
-//! it to hold more than it does.
+//! Persists the start and end of recovery, during which a node does not count toward quorums.
 //!
-//! The charter says what it doubts, and the core knows when it holds what ends that. A node counts no sooner than its
-//! charter says nothing of it any more: whoever counts it relies on it after a crash, too.
+//! A node starts recovery when it is added or rebuilt, or when its leader reports that it has lost
+//! acknowledged entries. The Raft core decides when recovery may end. The end is persisted before
+//! the node counts again, because peers rely on it across crashes.
 
 use engine::EngineError;
 use engine::disk::Disk;
@@ -11,11 +11,12 @@ use raft::Micros;
 use super::{Outbox, Replica, ReplicaError};
 use crate::identity::Charter;
 
-/// How long a node doubts on if there was no space to write that it does not.
+/// Retry delay after the disk was too full to record the end of recovery.
 const RETRY_US: u64 = 1_000_000;
 
 impl<D: Disk, O: Outbox> Replica<D, O> {
-    /// Keeps the charter in step with the core. Must come before the log is given anything more.
+    /// Persists changes of the Raft core's recovery state. Must run before anything more is
+    /// appended to the log.
     pub(super) fn mind_doubt(&mut self) -> Result<(), ReplicaError> {
         self.maybe_begin_doubt()?;
         self.maybe_end_doubt()
@@ -32,7 +33,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
              another process is running on a copy"
         );
         let charter = Charter { doubt, ..self.charter.clone() };
-        // Without space for it the node stops: it would catch up, forget its doubt at the next start, and vote.
+        // A full disk is fatal here. Otherwise the node would catch up, restart without its
+        // recovery state, and vote.
         self.engine.set_application_meta(charter.encode())?;
         self.charter = charter;
         Ok(())
@@ -43,7 +45,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             return Ok(());
         }
         let charter = Charter { doubt: None, ..self.charter.clone() };
-        // Once in the life of such a node, and too small to wait for.
+        // This write blocks, but it is small and happens once per recovery.
         match self.engine.set_application_meta(charter.encode()) {
             Err(EngineError::NoSpace) => {
                 if self.doubts_until.is_none() {

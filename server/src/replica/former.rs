@@ -1,40 +1,41 @@
-//! Where values lie that entries have compared, for peers that have not come so far.
+//! Remembers the locations of compared values after they are overwritten, for lagging peers.
 //!
-//! A peer that cannot read a value which an entry compares asks for it by key and revision. By then this node may have
-//! applied that entry, and the key holds what the entry has put there. The old value is on the disk all the same: the
-//! older kept checkpoint states its slot, or the log since then holds it. So its place is noted until that checkpoint
-//! holds the entry, too.
+//! A peer that cannot read a value that an entry compares requests it by key and revision. This
+//! node may already have applied that entry and overwritten the key. The old value is still on
+//! disk, because the older retained checkpoint or the log after it references its slot. Its
+//! location is therefore kept until that checkpoint covers the entry too.
 //!
-//! Invariant: the slot of a place that is noted has not been used anew.
+//! Invariant: the slot of a recorded location has not been reused.
 
 use std::collections::VecDeque;
 
 use engine::{Location, Wanted};
 
-/// So many are noted, 5 MiB of them; the oldest go first.
+/// Maximum number of recorded locations (5 MiB). The oldest are evicted first.
 const COUNT_MAX: usize = 1 << 17;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Place {
-    /// The entry that compared the value.
+    /// Index of the entry that compared the value.
     index: u64,
-    /// The revision that had set it.
+    /// The revision that wrote the value.
     revision: u64,
     location: Location,
-    /// One revision may set several keys.
+    /// Distinguishes keys that the same revision wrote.
     key_checksum: u32,
     value_bytes: u32,
     checksum: u32,
 }
 
-/// See the module. Ascending by entry.
+/// The locations of compared values, ordered by entry index.
 #[derive(Debug, Default)]
 pub(super) struct Former {
     places: VecDeque<Place>,
 }
 
 impl Former {
-    /// The entry at `index` compares the value that `revision` has set, and is being applied.
+    /// Records that the entry at `index`, which is being applied, compares the value written at
+    /// `revision`.
     pub(super) fn note(&mut self, index: u64, revision: u64, wanted: &Wanted) {
         if self.places.len() == COUNT_MAX {
             self.places.pop_front();
@@ -51,7 +52,7 @@ impl Former {
         });
     }
 
-    /// How to read the value that `revision` gave to the key, if an entry has compared it.
+    /// Returns the read request for the value of `key` at `revision`, if an entry compared it.
     pub(super) fn find(&self, key: &[u8], revision: u64) -> Option<Wanted> {
         let key_checksum = crc32fast::hash(key);
         let is_it =
@@ -62,7 +63,8 @@ impl Former {
         Some(Wanted { location, key, value_bytes, checksum })
     }
 
-    /// Every kept checkpoint holds what the entries up to this one did: the slots may go.
+    /// Forgets the values compared by entries up to `index`. Every retained checkpoint covers those
+    /// entries, so the slots may be reused.
     pub(super) fn forget_upto(&mut self, index: u64) {
         let kept_from = self.places.partition_point(|place| place.index <= index);
         self.places.drain(..kept_from);

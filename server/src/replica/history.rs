@@ -1,7 +1,7 @@
-//! How much of the past is kept.
+//! History retention.
 //!
-//! The leader decides by a command how far back revisions can be read. What lies before that is dropped here in steps, each
-//! node at its own pace, before the next checkpoint is taken.
+//! The leader proposes a command that sets the oldest readable revision. Each node then frees the
+//! older changes in steps, and finishes before its next checkpoint.
 
 use std::sync::Arc;
 
@@ -12,22 +12,22 @@ use super::{Outbox, Replica, Stop};
 use crate::peer_message::{PeerMessage, Relay};
 use crate::state_machine::{CREDENTIAL_LEVEL, Command, Keep};
 
-/// How often the leader looks.
+/// How often the leader checks the retention limits.
 const LOOK_US: u64 = 1_000_000;
 
-/// Changes that are dropped in one turn at least: a few hundredths of a millisecond of work.
+/// Minimum number of changes freed per turn: a few hundredths of a millisecond of work.
 const TURN_CHANGES: u64 = 512;
-/// And this part of what is left, so that dropping keeps up with whoever writes.
+/// Each turn also frees at least the backlog divided by this, to keep up with writers.
 const TURN_PART: u64 = 16;
 
-/// How much of the past is kept at most.
+/// Limits on the history that is retained.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct HistoryLimits {
-    /// For how long, in milliseconds.
+    /// Maximum age of a change, in milliseconds.
     pub age_ms: u64,
-    /// How many changes.
+    /// Maximum number of changes.
     pub changes: u64,
-    /// How many bytes of values that nothing but old revisions has.
+    /// Maximum bytes of values that only old revisions reference.
     pub value_bytes: u64,
 }
 
@@ -49,7 +49,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         }
     }
 
-    /// Lets a leader compact what is older or more than it should be.
+    /// On the leader, proposes a compaction of the history that exceeds the limits.
     pub(super) fn mind_history(&mut self) {
         if !self.raft.is_leader_ready() || self.stop != Stop::No {
             self.scans.listen_anew(self.now);
@@ -74,7 +74,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         let state = Arc::clone(&self.state);
         let state = state.read();
         let keep = if !has_room {
-            // What can be written comes before what was.
+            // Accepting new writes takes priority over retaining history.
             Keep { since_ms: u64::MAX, changes: 0, value_bytes: 0 }
         } else if is_short {
             let half = state.retained().map_or(0, |retained| retained.changes / 2);
@@ -93,7 +93,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         }
     }
 
-    /// Drops some of what no revision has that can be read.
+    /// Frees some of the compacted changes.
     pub(super) fn trim_history(&mut self) {
         let left = self.state.read().untrimmed();
         self.is_trimmed = left == 0;

@@ -1,4 +1,4 @@
-//! What goes into the loop and what comes out of it.
+//! The inputs and outputs of the replica's event loop.
 
 use std::collections::BTreeMap;
 
@@ -21,197 +21,198 @@ use crate::peer_message::PeerMessage;
 use crate::roster::{Card, Roster};
 use crate::state_machine::Outcome;
 
-/// One client connection of this node's run.
+/// Identifies a client connection within one run of this node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct ClientId(pub u64);
 
-/// Where an answer goes.
+/// The destination of a reply.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct ReplyTo {
-    /// The connection.
+    /// The client connection.
     pub client: ClientId,
-    /// The request's number on that connection, or whatever the connection made of it.
+    /// The request ID that the connection assigned.
     pub request: u64,
-    /// When it had arrived, on the replica's clock, which sets that; 0 for what nobody measures.
+    /// The request's arrival time, set by the replica; 0 if its latency is not measured.
     pub since: Micros,
 }
 
 impl ReplyTo {
-    /// To this request.
+    /// Creates the destination for the reply to `request`.
     pub fn new(client: ClientId, request: u64) -> ReplyTo {
         ReplyTo { client, request, since: Micros(0) }
     }
 
-    /// The same, arrived then.
+    /// Returns a copy with the arrival time set.
     pub(super) fn arrived(self, since: Micros) -> ReplyTo {
         ReplyTo { since, ..self }
     }
 }
 
-/// What the loop is told.
+/// An input to the replica.
 #[derive(Debug)]
 pub enum Input {
-    /// A client's command, encoded and checked.
+    /// A client's command, already encoded and validated.
     Propose(Proposal),
     /// A linearizable read: answered with [`Answer::ReadNow`] once this node may serve it.
     Read(ReplyTo),
-    /// A client reads the state as it was at this revision, and may go on to do so.
+    /// A client is paging through an old revision, which must not be compacted yet.
     Scan {
-        /// The revision.
+        /// The revision being read.
         revision: u64,
     },
     /// A client waits for a change of these keys: answered with [`Answer::ReadOn`],
     /// [`Answer::Waited`] or [`Answer::Progress`].
     Watch {
-        /// Where the answer goes.
+        /// The destination of the reply.
         reply_to: ReplyTo,
         /// Which keys, and the position that the client knows.
         watch: Box<Watch>,
         /// The keys have not changed between the client's position and this one.
         after: ChangePosition,
     },
-    /// A session's owner is alive.
+    /// Renews a session.
     KeepAlive {
-        /// Where the answer goes.
+        /// The destination of the reply.
         reply_to: ReplyTo,
         /// What to do if another node leads.
         if_not_leader: IfNotLeader,
-        /// Which session.
+        /// The session ID.
         session: u64,
     },
-    /// Values that a confirmed read found in the state and not in memory.
+    /// Reads values from disk for a read that found only their locations in the state.
     Fetch {
-        /// Where the answer goes.
+        /// The destination of the reply.
         reply_to: ReplyTo,
-        /// Which values.
+        /// The values to read.
         wanted: Vec<Wanted>,
-        /// Older than the look at the state that found their locations.
+        /// Keeps the values' slots from being reused. Must be taken before the locations are looked
+        /// up.
         pin: Pin,
     },
-    /// What is this node doing?
+    /// Requests this node's status.
     Status(ReplyTo),
-    /// What does it count?
+    /// Requests this node's statistics.
     Figures(ReplyTo),
-    /// How is this node, and everything that it counts?
+    /// Requests the full report for metrics and health checks.
     Report(ReportTo),
     /// Which keys are watched here, and by how many?
     Watches(oneshot::Sender<Vec<(KeyRange, usize)>>),
-    /// About the members; for the leader.
+    /// A request to list or change the members. Only the leader serves it.
     Members {
-        /// Where the answer goes.
+        /// The destination of the reply.
         reply_to: ReplyTo,
-        /// What is wanted.
+        /// The request.
         ask: MembersAsk,
-        /// What the links know.
+        /// The peer addresses and joining nodes that the transport knows.
         nodes: Nodes,
     },
-    /// A link to a peer is up; both are founded members of one cluster.
+    /// A link to another member of the cluster was established.
     PeerUp {
-        /// The peer.
+        /// The peer's ID.
         peer: NodeId,
-        /// Of its data directory.
+        /// The incarnation of the peer's data directory.
         incarnation: u128,
-        /// What it said of the cluster.
+        /// The cluster view from the peer's hello.
         known: Option<Known>,
-        /// The link.
+        /// The new link.
         link: Link,
-        /// Where the peer's clients reach it.
+        /// The peer's client address.
         advertise: String,
     },
-    /// The link is gone; what was sent over it may be lost.
+    /// A link was closed. Messages sent over it may be lost.
     PeerLost {
-        /// The peer.
+        /// The peer's ID.
         peer: NodeId,
-        /// The link.
+        /// The closed link.
         link: Link,
     },
-    /// A message of a peer.
+    /// A message from a peer.
     Peer {
-        /// Its sender.
+        /// The sender.
         from: NodeId,
-        /// The link it came over.
+        /// The link that delivered the message.
         link: Link,
         /// The message.
         message: PeerMessage,
     },
-    /// A message of a peer is coming in, and takes long.
+    /// Part of a large message has arrived, which shows that its sender is alive.
     PeerPart {
-        /// Its sender.
+        /// The sender.
         from: NodeId,
-        /// The link it comes over.
+        /// The link that is delivering the message.
         link: Link,
     },
-    /// Answer nobody new, make durable what is queued, end.
+    /// Starts a clean shutdown: reject new requests, make queued writes durable, and stop.
     Stop,
 }
 
-/// What an operator asks about the members.
+/// An operator's request about the membership.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum MembersAsk {
-    /// Who they are.
+    /// Lists the members.
     List,
-    /// Like `List`, but a node that is not the leader relays the request.
+    /// Like `List`, but a node that is not the leader forwards the request.
     ListViaLeader,
-    /// Another membership.
+    /// Changes the membership.
     Change(MemberChange),
-    /// Another leader.
+    /// Transfers leadership, to the given node if there is one.
     Transfer(Option<u64>),
 }
 
-/// What the links of a node know of others.
+/// What the peer transport knows about other nodes.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Nodes {
-    /// Where the peer port of each is reached.
+    /// The peer address of each node.
     pub addresses: BTreeMap<NodeId, String>,
-    /// Who waits to be let in.
+    /// The nodes that are waiting to join.
     pub joining: Vec<Card>,
 }
 
-/// A command on its way into an entry.
+/// A command to append to the log.
 #[derive(Debug)]
 pub struct Proposal {
-    /// Where the outcome goes.
+    /// The destination of the reply.
     pub reply_to: ReplyTo,
     /// What to do if another node leads.
     pub if_not_leader: IfNotLeader,
-    /// The command, as `state_machine::encode_command` made it.
+    /// The command, encoded by `encode_command`.
     pub command: Bytes,
-    /// Whether it needs room.
+    /// Whether the command needs disk space.
     pub room: Room,
-    /// For an acquire that may wait.
+    /// Set for a lock acquire that may wait.
     pub wait: Option<AcquireWait>,
     /// The feature level that the state must have.
     pub level: u16,
 }
 
-/// Whether a command adds to what is stored: those are refused first when the disk fills up.
+/// Whether a command adds data. Such commands are rejected first when the disk fills up.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Room {
-    /// It stores bytes.
+    /// The command stores data.
     Needs,
-    /// It frees, releases or ends something.
+    /// The command only deletes data, releases a lock or closes a session.
     Frees,
 }
 
-/// How long an acquire may stay in the queue.
+/// How long a lock acquire may stay in the lock's queue.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AcquireWait {
-    /// The waiter: its session,
+    /// The session that acquires the lock.
     pub session: u64,
-    /// and the sequence of its request.
+    /// The request's sequence number within the session.
     pub sequence: u64,
-    /// The lock.
+    /// The lock's name.
     pub name: Bytes,
-    /// For how long; `None` is for ever.
+    /// The timeout in milliseconds; `None` waits forever.
     pub wait_ms: Option<u64>,
 }
 
-/// What the loop answers.
+/// A reply from the replica to a connection.
 #[derive(Debug)]
 pub enum Answer {
     /// The command was applied.
     Outcome(Outcome),
-    /// The state of this node may be read for this request, from now on.
+    /// The connection may now serve this linearizable read from the local state.
     ReadNow,
     /// There may be something to tell to a client that waits for changes.
     ReadOn {
@@ -229,45 +230,46 @@ pub enum Answer {
         /// The watched keys have not changed up to this moment.
         upto: ChangePosition,
     },
-    /// The session lives, for this long after the request was sent.
+    /// The session was renewed.
     Alive {
-        /// Its time to live in milliseconds.
+        /// The session's TTL in milliseconds, counted from when the request was sent.
         ttl_ms: u64,
     },
-    /// The values of a fetch, in its order.
+    /// The fetched values, in request order.
     Values(Vec<Result<Bytes, ReadError>>),
-    /// The answer that follows comes late, and this is why.
+    /// The latency breakdown of a slow request. The actual reply follows.
     Took(Took),
-    /// What this node is doing.
+    /// This node's status.
     Status(Box<NodeStatus>),
-    /// What the client is told, as it is.
+    /// A response to pass to the client unchanged.
     Reply(Box<Response>),
-    /// It did not work.
+    /// The request failed.
     Error(protocol::Error),
 }
 
-/// Where the loop sends. Nothing here blocks; a peer's or client's queue is bounded by its window.
+/// The replica's output side. No method blocks; each peer's and client's queue is bounded by its
+/// window.
 pub trait Outbox {
-    /// Queues a message for a peer; dropped if `link` is gone.
+    /// Queues a message for a peer. The message is dropped if `link` is closed.
     fn send(&mut self, to: NodeId, link: Link, lane: Lane, message: PeerMessage);
-    /// Ends a link over which the peer broke the protocol.
+    /// Closes a link, for example because the peer violated the protocol.
     fn close(&mut self, peer: NodeId, link: Link);
-    /// Queues an answer; dropped if the client is gone.
+    /// Queues a reply. The reply is dropped if the client has disconnected.
     fn answer(&mut self, to: ReplyTo, answer: Answer);
-    /// Whether answers to a client may still reach it.
+    /// Whether the client is still connected.
     fn is_there(&self, _client: ClientId) -> bool {
         true
     }
-    /// Answers that come later than so many microseconds after their requests are accounted for; see [`Answer::Took`].
+    /// The latency, in microseconds, from which a reply is preceded by [`Answer::Took`].
     fn slow_us(&self) -> u64 {
         u64::MAX
     }
-    /// The known leader changed, or where its clients reach it.
+    /// Reports that the known leader or its client address changed.
     fn leader(&mut self, leader: Option<LeaderHint>);
-    /// Who belongs to the cluster: by the newest membership that is applied, of the entry at `index`, and by the
-    /// newest of the log.
+    /// Reports the members. `roster` is the newest applied membership, as of `index`; `in_force` is
+    /// the newest one in the log.
     fn members(&mut self, index: LogIndex, roster: &Roster, in_force: Roster);
-    /// Wakes whoever something was queued for.
+    /// Wakes the peers and clients for which output was queued.
     fn flush(&mut self);
 }
 
@@ -290,7 +292,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             Input::Fetch { reply_to, wanted, pin } => {
                 let reply_to = reply_to.arrived(self.arrived);
                 self.values.read(&mut self.engine, Purpose::Fetch(reply_to), wanted);
-                // What is read from here on keeps its slots itself.
+                // The engine's read now keeps the slots from being reused.
                 drop(pin);
             }
             Input::KeepAlive { reply_to, if_not_leader, session } => {
@@ -308,7 +310,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                 let figures = Response::Figures(self.figures());
                 self.out.answer(reply_to, Answer::Reply(Box::new(figures)));
             }
-            // Whoever has asked may not wait any more.
+            // The requester may have stopped waiting.
             Input::Report(to) => drop(to.send(Box::new(self.report()))),
             Input::Watches(to) => drop(to.send(self.watches.ranges())),
             Input::Members { reply_to, ask, nodes } => {
@@ -327,7 +329,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                 self.raft.peer_lost(peer, link);
                 self.relays_lost(peer, link);
             }
-            // A leader under load would keep this node's log from ever coming to rest.
+            // Ignore peers, or a busy leader would keep this node's log from ever becoming idle.
             Input::Peer { .. } | Input::PeerPart { .. } if self.stop == Stop::Settling => {}
             Input::Peer { from, link, message } => self.handle_peer(from, link, message),
             Input::PeerPart { from, link } => self.raft.receives_from(from, link),

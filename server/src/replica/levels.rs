@@ -1,8 +1,9 @@
-//! The feature level: nothing is written that some member does not understand.
+//! Feature levels, which ensure that no entry is written that some member cannot apply.
 //!
-//! Every node tells its peers the highest level that it supports; one that says nothing supports the first. When every
-//! member supports a higher one than the state has, the leader raises the state's by an entry of the log. Until then each
-//! node can go back to the release before; from then on a node that supports less stops.
+//! Every node announces the highest level that it supports; a node that announces none supports the
+//! first. When all members support a level above the state's, the leader raises the level with a
+//! log entry. Until then, any node can be rolled back to the previous release. Afterwards, a node
+//! that supports only lower levels exits.
 
 use std::collections::BTreeMap;
 
@@ -14,20 +15,21 @@ use crate::mutant::{self, Mutant};
 use crate::peer_message::PeerMessage;
 use crate::state_machine::{FIRST_LEVEL, SUPPORTED_LEVEL, encode_raise};
 
-/// Also what a raise that got lost waits for. A raise that is repeated changes nothing.
+/// Interval between attempts to raise the level. Raising is idempotent, so a lost proposal is
+/// simply repeated.
 const LOOKS_AGAIN_AFTER_US: u64 = 1_000_000;
 
-/// What this node knows of levels.
+/// The feature levels of this node and its peers.
 #[derive(Debug)]
 pub(super) struct Levels {
     supported: u16,
-    /// The highest of any peer's state.
+    /// The highest level that any peer has reported for its state.
     heard: u16,
-    /// What peers support, by what they said over these links.
+    /// The level that each peer supports, and the link over which it announced that level.
     peers: BTreeMap<NodeId, (Link, u16)>,
-    /// That of the state when it was last looked at.
+    /// The state's level as of the last check.
     pub(super) reached: u16,
-    /// When this node looks again whether it can be raised.
+    /// When the leader next checks whether the level can be raised.
     next_look: Micros,
 }
 
@@ -50,21 +52,21 @@ impl Levels {
         self.next_look = Micros(0);
     }
 
-    /// Whether the peer has said over this link that it supports this level.
+    /// Whether the peer announced support for `level` over this link.
     pub(super) fn supports(&self, peer: NodeId, link: Link, level: u16) -> bool {
         self.peers.get(&peer).is_some_and(|known| known.0 == link && known.1 >= level)
     }
 }
 
 impl<D: Disk, O: Outbox> Replica<D, O> {
-    /// Makes this the replica of a release that supports levels up to this one, for tests of upgrades.
+    /// Limits the supported feature level, to simulate an older release in upgrade tests.
     ///
-    /// Requires: it has not had a turn yet.
+    /// Must be called before the first turn.
     pub fn support_levels_upto(&mut self, level: u16) {
         self.levels.supported = level;
     }
 
-    /// A peer has been linked.
+    /// Announces this node's feature levels over a new link.
     pub(super) fn tell_levels(&mut self, peer: NodeId, link: Link) {
         let (state, supported) = (self.state.read().level(), self.levels.supported);
         if supported > FIRST_LEVEL {
@@ -72,7 +74,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         }
     }
 
-    /// Ends a node that is too old for its cluster, and lets a leader raise the level.
+    /// Fails if this release is too old for the cluster. On the leader, raises the level when
+    /// possible.
     pub(super) fn mind_level(&mut self) -> Result<(), ReplicaError> {
         let state = self.state.read().level();
         let (level, supported) = (state.max(self.levels.heard), self.levels.supported);
@@ -101,7 +104,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         Ok(())
     }
 
-    /// The highest level that every member supports: of those that are not linked nothing is known.
+    /// The highest level that every member supports. A disconnected member counts as supporting
+    /// only the first.
     fn common_level(&self) -> u16 {
         let supported = |id: NodeId| match self.levels.peers.get(&id) {
             _ if id == self.raft.id() => self.levels.supported,

@@ -1,7 +1,7 @@
-//! Who belongs to the cluster: what the log says, and how an operator changes it.
+//! Cluster membership: publishes applied memberships and executes operators' changes.
 //!
-//! A node is let in as a learner. Once it has caught up it gets its vote without being asked for: that is when a
-//! change of voters costs nobody anything.
+//! A node joins as a learner. It is promoted to voter automatically once it has caught up, so that
+//! the change does not stall commits.
 
 use engine::disk::Disk;
 use protocol::{ErrorCode, MemberChange, MemberRole, MemberStatus, Members, Response};
@@ -15,22 +15,22 @@ use super::{Answer, Outbox, Replica, ReplicaError, ReplyTo};
 use crate::mutant::{self, Mutant};
 use crate::roster::{Card, Roster};
 
-/// A learner has caught up when it has received so many times in a row, each within an election timeout, what was
-/// committed when it had received that of the time before (thesis, section 4.2.1).
+/// A learner has caught up after this many consecutive rounds that each took at most an election
+/// timeout. A round replicates what was committed at its start (Raft thesis, section 4.2.1).
 const QUICK_ROUNDS: u32 = 5;
 
-/// How far a learner is that is to vote.
+/// The catch-up progress of a learner that is to be promoted.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CatchingUp {
     node: NodeId,
-    /// What it must hold before an election timeout is over.
+    /// The index that the learner must reach within an election timeout.
     target: LogIndex,
     begun: Micros,
     quick_rounds: u32,
 }
 
 impl<D: Disk, O: Outbox> Replica<D, O> {
-    /// A membership was applied: tells the links, and stops this node if it is no member any more.
+    /// Publishes the applied membership to the transport, and stops this node if it was removed.
     pub(super) fn handle_members(&mut self) -> Result<(), ReplicaError> {
         let index = self.applied.index;
         let applied = self.raft.membership_at(index).unwrap_or(self.raft.membership());
@@ -46,8 +46,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         Ok(())
     }
 
-    /// A member that was replaced under its id may live on for a while. What it says must not count for the one that has
-    /// its place.
+    /// Closes the links to replaced members. A replaced process may keep running, and its messages
+    /// must not count for its successor with the same ID.
     pub(super) fn part_from_namesakes(&mut self) {
         let roster = Roster::of(self.raft.membership()).unwrap_or_default();
         for (peer, link) in self.peers.namesakes(&roster, self.raft.membership_index()) {
@@ -56,8 +56,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         }
     }
 
-    /// A node that was removed learns of it from the log, unless it was away, or its leader has changed meanwhile: then
-    /// nobody feeds it any more. The hello of its next link tells it.
+    /// Closes the links to removed members. A node that missed its removal in the log receives no
+    /// more entries, and learns of the removal from its next handshake.
     pub(super) fn part_from_removed(&mut self) {
         let index = self.applied.index;
         let Some(applied) = self.raft.membership_at(index) else { return };
@@ -96,7 +96,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     }
 
     fn hand_over(&mut self, node: Option<u64>) -> Result<Response, protocol::Error> {
-        // The target may have been elected while its client was asking again and again.
+        // The target may have been elected while the client was retrying.
         let NodeId(own) = self.raft.id();
         if node == Some(own) && self.raft.transfer_target().is_none() {
             return Ok(Response::Transferring { node: own });
@@ -118,7 +118,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                 Ok(Response::Transferring { node: target })
             }
             Err(error) => {
-                // All else may pass, and clients wait for that: a voter that has just started is not heard yet.
+                // Other errors are transient and clients retry them; for example, a voter that has
+                // just started is not responding yet.
                 let is_refused =
                     matches!(error, TransferError::NotEligible { .. } | TransferError::Alone);
                 let code = if is_refused { ErrorCode::BadRequest } else { ErrorCode::Unavailable };
@@ -149,8 +150,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         })
     }
 
-    /// A change that the voters after it cannot complete would leave the cluster without a leader, for good.
-    /// This node and `known` count as reachable.
+    /// Checks that the voters of `next` can form a quorum; otherwise the change would leave the
+    /// cluster permanently without a leader. This node and `known` count as reachable.
     fn check_reachable(&self, next: &Membership, known: NodeId) -> Result<(), String> {
         let Voters { ids, quorums } = &next.voters;
         let is_in_doubt =
@@ -172,7 +173,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         ))
     }
 
-    /// Gives learners that are to vote their votes, one at a time, when they have caught up.
+    /// Promotes joining learners to voters, one at a time, once they have caught up.
     pub(super) fn promote_learners(&mut self) {
         let membership = self.raft.membership();
         let has_room = membership.voters.ids.len() < VOTERS_MAX;
@@ -197,8 +198,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         let round = round.or_else(|| next_of(&joining, self.catching_up).map(fresh));
         self.catching_up = round;
         let Some(CatchingUp { node, target, quick_rounds, .. }) = round else { return };
-        // One in doubt must have the barrier first that ends it: if its word were needed to commit that, it would doubt for
-        // ever.
+        // A recovering learner must first receive the barrier that ends its recovery. If committing
+        // the barrier needed its vote, it would never recover.
         let minds = !mutant::is(Mutant::DoubtfulPromoted);
         let peer = self.raft.peers().find(|peer| peer.id == node && !(minds && peer.is_in_doubt));
         if peer.is_none_or(|peer| peer.match_index < target) {
@@ -226,7 +227,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
 
     pub(super) fn members(&self, nodes: &Nodes) -> Members {
         let membership = self.raft.membership();
-        // With those that were just removed: that one of them had waited before says nothing.
+        // Include members that were just removed, so that their old join requests are not listed as
+        // waiting.
         let roster = Roster::of(membership).unwrap_or_default();
         let me = self.raft.id();
         let own = protocol::PeerStatus {
@@ -278,7 +280,7 @@ fn role_of(membership: &Membership, roster: &Roster, id: NodeId) -> MemberRole {
     }
 }
 
-/// The members of a membership. Its context may list some that it has just removed.
+/// The member table of a membership, without the removed nodes that its context may still list.
 pub(super) fn roster_of(membership: &Membership, index: LogIndex) -> Result<Roster, ReplicaError> {
     let roster =
         Roster::of(membership).map_err(|source| ReplicaError::Members { index, source })?;
@@ -287,33 +289,36 @@ pub(super) fn roster_of(membership: &Membership, index: LogIndex) -> Result<Rost
     Ok(gone.into_iter().fold(roster, |roster, id| roster.without(id)))
 }
 
-/// Who waits to be let in, without those of the members in `roster` that have not heard of it yet.
+/// The nodes that are waiting to join, except those that are already members and do not know it
+/// yet.
 fn waiting<'a>(roster: &'a Roster, nodes: &'a Nodes) -> impl Iterator<Item = &'a Card> {
     let is_member =
         |card: &Card| roster.card(card.member.id).is_some_and(|of| of.member == card.member);
     nodes.joining.iter().filter(move |card| !is_member(card))
 }
 
-/// The learners that are to vote, by id.
+/// The learners that are to be promoted, in ID order.
 fn joining<'a>(membership: &'a Membership, roster: &'a Roster) -> impl Iterator<Item = NodeId> {
     let becomes_voter = |id: &NodeId| roster.card(*id).is_some_and(|card| card.becomes_voter);
     membership.learners.iter().copied().filter(becomes_voter)
 }
 
-/// Who is looked at after `last`, whose time is over: one that takes long, or has no room, must not hold up the others.
+/// Picks the next learner after `last`, round-robin, so that a slow or full learner does not block
+/// the others.
 fn next_of(joining: &[NodeId], last: Option<CatchingUp>) -> Option<NodeId> {
     let last = last.map_or(NodeId(0), |round| round.node);
     joining.iter().find(|node| **node > last).or(joining.first()).copied()
 }
 
-/// What the membership must become; `None` if it is so already, and otherwise why it cannot.
+/// Returns the membership after `change`, `None` if the change is already in effect, or the reason
+/// why it is invalid.
 fn next_membership(
     current: &Membership,
     roster: &Roster,
     change: MemberChange,
     nodes: &Nodes,
 ) -> Result<Option<Membership>, String> {
-    // Whoever joins later must find everybody, where they are now.
+    // Store the current addresses, so that nodes that join later can reach every member.
     let addressed = roster.cards().iter().map(|card| {
         let known = nodes.addresses.get(&card.member.id);
         Card { address: known.unwrap_or(&card.address).clone(), ..card.clone() }
@@ -373,7 +378,7 @@ fn promote(
     Ok(Some(Membership { context, ..current.clone() }))
 }
 
-/// Whoever is let in to vote must get its vote one day.
+/// Checks that another voter fits, counting the learners that are already due for promotion.
 fn check_room_for_vote(current: &Membership, roster: &Roster) -> Result<(), String> {
     if current.voters.ids.len() + joining(current, roster).count() < VOTERS_MAX {
         return Ok(());
@@ -384,7 +389,7 @@ fn check_room_for_vote(current: &Membership, roster: &Roster) -> Result<(), Stri
     ))
 }
 
-/// The learner votes. Another number of voters decides by majority.
+/// Returns the membership with the learner promoted. Quorums are reset to a majority.
 fn with_vote(current: &Membership, roster: &Roster, card: Card) -> Membership {
     let node = card.member.id;
     let voters = current.voters.ids.iter().copied().chain([node]);
@@ -400,7 +405,7 @@ fn remove(current: &Membership, node: NodeId) -> Result<Option<Membership>, Stri
     if !current.contains(node) {
         return Ok(None);
     }
-    // Its card stays until it is gone: in a joint membership it still votes.
+    // Keep the node in the member table: it still votes in the joint membership.
     let learners = current.learners.iter().copied().filter(|id| *id != node).collect();
     if !current.voters.ids.contains(&node) {
         return Ok(Some(Membership { learners, ..current.clone() }));
@@ -504,7 +509,7 @@ mod tests {
         assert!(last.contains("only voter"));
     }
 
-    /// The tenth was let in, and every leader ended when it had caught up.
+    /// Regression: a tenth voter was admitted, and every leader crashed when it had caught up.
     #[test]
     fn nobody_is_let_in_to_vote_when_there_are_as_many_voters_as_can_be() {
         let of = |voters| {
@@ -519,7 +524,7 @@ mod tests {
         let promote = MemberChange::Promote { node: 10 };
         assert!(next(&with_learner, promote, &[]).unwrap_err().contains("remove one first"));
 
-        // Who is about to vote counts.
+        // Pending promotions count toward the limit.
         let waiting = [member(10, 1), member(11, 1)];
         let next_to_full = next(&of(most - 1), add, &waiting).unwrap().unwrap();
         let eleventh = MemberChange::Add { node: 11, votes: true };

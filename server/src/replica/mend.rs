@@ -1,8 +1,9 @@
-//! Values that this node's disk has lost and a peer has given back are written anew.
+//! Rewrites values that were corrupt on the local disk and were fetched from a peer.
 //!
-//! They go into segments of values, and the state hears where they are when they are durable there; as with the cleaner,
-//! only a value that is still where it was lost is moved. Where the scrubber has found damage, what is live in that slot
-//! is read, so that what is lost there comes back before anybody asks for it.
+//! The values go into value segments, and the state is updated once they are durable. As in garbage
+//! collection, a value is relocated only if the state still points to its old location. When the
+//! scrubber reports a corrupt slot, all live values in that slot are read, so that lost values are
+//! repaired before a client needs them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,37 +15,37 @@ use super::values::Purpose;
 use super::{Outbox, Replica};
 use crate::state_machine::State;
 
-/// Keys that are looked at in one tick.
+/// Keys scanned per tick.
 const LOOK_COUNT: usize = 10_000;
 
-/// Values that are read at a time, and about how many bytes of them.
+/// Maximum number of values in one read.
 const READ_COUNT: usize = 256;
 const READ_BYTES: u64 = 1 << 20;
 
-/// A value on its way to another place.
+/// A value that is being rewritten.
 #[derive(Debug)]
 struct Moving {
     wanted: Wanted,
-    /// From the start of its batch.
+    /// The value's byte offset in its batch.
     start: usize,
 }
 
-/// See the module.
+/// Finds and rewrites corrupt values.
 #[derive(Debug, Default)]
 pub(super) struct Mender {
-    /// By the engine's name for their batch.
+    /// The values being rewritten, by the engine's batch ID.
     moving: BTreeMap<u64, Moving>,
     places: BTreeSet<Location>,
-    /// Slots in which the scrubber has found damage since this pass over the keys began.
+    /// Slots that the scrubber has reported since the current key scan began.
     found: BTreeSet<u32>,
-    /// Those that this pass looks for, and from which key on it goes on.
+    /// The slots whose values the current key scan looks for.
     looked_for: BTreeSet<u32>,
     next_key: Vec<u8>,
     is_reading: bool,
 }
 
 impl Mender {
-    /// A peer has given back what this node had lost.
+    /// Rewrites a value that was fetched from a peer.
     pub(super) fn write<D: Disk>(
         &mut self,
         engine: &mut Engine<D>,
@@ -65,12 +66,12 @@ impl Mender {
         self.moving.insert(id, Moving { wanted, start });
     }
 
-    /// Whether this is one of its batches.
+    /// Whether the engine's batch `id` holds a value that is being repaired.
     pub(super) fn writes(&self, id: u64) -> bool {
         self.moving.contains_key(&id)
     }
 
-    /// A batch is durable.
+    /// Points the state to a rewritten value once its batch is durable.
     pub(super) fn placed<D: Disk>(
         &mut self,
         engine: &mut Engine<D>,
@@ -84,18 +85,18 @@ impl Mender {
         engine.values_mended(id);
     }
 
-    /// The scrubber has found damage in this slot.
+    /// Records that the scrubber found corruption in `slot`.
     pub(super) fn found(&mut self, slot: u32) {
         self.found.insert(slot);
     }
 
-    /// Whether there is something to look for.
+    /// Whether corrupt slots remain to be scanned and no read is in flight.
     pub(super) fn is_looking(&self) -> bool {
         let has_slots = !self.found.is_empty() || !self.looked_for.is_empty();
         has_slots && !self.is_reading
     }
 
-    /// The next values to be read of damaged slots.
+    /// Continues the key scan, and returns the next values to read from corrupt slots.
     pub(super) fn look(&mut self, state: &State) -> Vec<Wanted> {
         let mut wanted = Vec::new();
         if self.looked_for.is_empty() {
@@ -124,7 +125,7 @@ impl Mender {
         wanted
     }
 
-    /// What was read has arrived, from wherever: whether all of it.
+    /// Records that the scan's read has completed. `lost` values were unreadable on every node.
     pub(super) fn looked(&mut self, lost: usize) {
         self.is_reading = false;
         if lost > 0 {
@@ -137,7 +138,7 @@ impl Mender {
 }
 
 impl<D: Disk, O: Outbox> Replica<D, O> {
-    /// Reads on in slots in which the scrubber has found damage.
+    /// Reads the next live values in slots that the scrubber reported as corrupt.
     pub(super) fn look_for_lost(&mut self) {
         if self.is_replaying() || !self.mender.is_looking() {
             return;

@@ -1,7 +1,8 @@
-//! Which peers owe answers, and over which link.
+//! Tracks unanswered repair requests per peer and link.
 //!
-//! Answers queue in front of each other. So a peer whose answer takes long is asked for nothing more over that link until it
-//! has come, and for the same thing never twice: whoever is asked answers, or the link ends.
+//! Responses queue behind each other on a link. A peer with an overdue response therefore gets no
+//! further request on that link, and never gets the same request twice. This is safe because a peer
+//! either responds or the link closes.
 
 use std::collections::BTreeMap;
 
@@ -9,18 +10,18 @@ use raft::{Link, Micros, NodeId};
 
 use crate::mutant::{self, Mutant};
 
-/// How long a peer may take to answer before others are asked.
+/// How long a peer may take to respond before another peer is asked.
 pub(super) const ANSWER_US: u64 = 1_000_000;
 
-/// See the module.
+/// The requests that peers have not answered yet.
 #[derive(Debug, Default)]
 pub(super) struct Owed {
-    /// By peer and the number of the question: the link, and since when the answer is late.
+    /// Maps (peer, request ID) to the link and the time at which the response is overdue.
     answers: BTreeMap<(NodeId, u64), (Link, Micros)>,
 }
 
 impl Owed {
-    /// Whether the peer may be asked question `id` over its link.
+    /// Whether request `id` may be sent to the peer over this link.
     pub(super) fn is_free(&self, (peer, link): (NodeId, Link), id: u64, now: Micros) -> bool {
         let mut owed = self.answers.range((peer, 0)..=(peer, u64::MAX));
         let holds_up = owed.any(|((_, asked), (over, late_from))| {
@@ -29,13 +30,13 @@ impl Owed {
         !holds_up || mutant::is(Mutant::AskedWhileOwed)
     }
 
-    /// The peer is asked. What it owed over an earlier link will not come.
+    /// Records a sent request, and forgets the peer's requests on earlier links.
     pub(super) fn asked(&mut self, (peer, link): (NodeId, Link), id: u64, now: Micros) {
         self.answers.retain(|(of, _), (over, _)| *of != peer || *over == link);
         self.answers.insert((peer, id), (link, Micros(now.0 + ANSWER_US)));
     }
 
-    /// The peer has answered; whether it owed that.
+    /// Records a response. Returns whether the request was outstanding.
     pub(super) fn answered(&mut self, peer: NodeId, id: u64) -> bool {
         self.answers.remove(&(peer, id)).is_some()
     }

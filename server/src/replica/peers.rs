@@ -1,4 +1,4 @@
-//! Which peers are linked, where their clients reach them, and who handles each of their messages.
+//! Tracks the links to peers and their client addresses, and dispatches peer messages.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -14,18 +14,18 @@ use crate::mutant::{self, Mutant};
 use crate::peer_message::PeerMessage;
 use crate::roster::Roster;
 
-/// How long a node that was removed may take to hear of it from the log.
+/// How long a removed node is given to learn of its removal from the log.
 const HEARS_OF_REMOVAL_US: u64 = 1_000_000;
 
 #[derive(Debug)]
 struct Peer {
     link: Option<Link>,
     incarnation: u128,
-    /// The entry that let it in; 0 for founders.
+    /// Index of the entry that admitted the peer; 0 for initial members.
     admitted: LogIndex,
-    /// The members as of an entry, as it said when it was linked.
+    /// The membership and its index, from the peer's hello.
     members: Option<(LogIndex, Roster)>,
-    /// Since when it is known to be no member any more.
+    /// When the peer was first seen to be removed.
     removed: Option<Micros>,
     advertise: String,
 }
@@ -51,15 +51,16 @@ impl Peers {
         self.seen.insert(id, Peer { link, incarnation, admitted, members, removed, advertise });
     }
 
-    /// Whether one has told of other members, as of some entry, than this node's log says for the same one. What was committed
-    /// stays true when the link is gone; what the log does not reach back to says nothing.
+    /// Whether a peer reported a different membership for some index than this node's log has.
+    /// Reports are of committed memberships, so they stay valid after a link closes. Indexes that
+    /// the log no longer covers are ignored.
     pub(super) fn know_others(&self, members_at: impl Fn(LogIndex) -> Option<Roster>) -> bool {
         let mut known = self.seen.values().filter_map(|peer| peer.members.as_ref());
         known.any(|(index, theirs)| members_at(*index).is_some_and(|ours| ours != *theirs))
     }
 
-    /// The links to nodes whose id stands for another data directory by the membership of the entry at `index`. A
-    /// node that was let in later is not known to it.
+    /// The links to nodes whose incarnation differs from that in `roster`, the membership at
+    /// `index`. Nodes admitted after `index` are skipped.
     pub(super) fn namesakes(&self, roster: &Roster, index: LogIndex) -> Vec<(NodeId, Link)> {
         let linked = self.seen.iter().filter_map(|(id, peer)| Some((*id, peer.link?, peer)));
         let is_another = |id, peer: &Peer| {
@@ -72,8 +73,8 @@ impl Peers {
         others.map(|(id, link, _)| (id, link)).collect()
     }
 
-    /// The links to nodes that have not been members for a while by `membership`, which is that of the entry at
-    /// `index`. A node that was let in later is not known to it.
+    /// The links to nodes that have been absent for a while from `membership`, the membership at
+    /// `index`. Nodes admitted after `index` are skipped.
     pub(super) fn removed(
         &mut self,
         membership: &Membership,
@@ -102,7 +103,7 @@ impl Peers {
         }
     }
 
-    /// Those that are linked now.
+    /// The peers that are currently connected.
     pub(super) fn linked(&self) -> VecDeque<NodeId> {
         let linked = self.seen.iter().filter(|(_, peer)| peer.link.is_some());
         linked.map(|(id, _)| *id).collect()
@@ -112,7 +113,7 @@ impl Peers {
         self.seen.get(&peer)?.link
     }
 
-    /// Empty if it has never been linked.
+    /// The peer's client address; empty if the peer has never connected.
     pub(super) fn advertise(&self, peer: NodeId) -> &str {
         self.seen.get(&peer).map_or("", |seen| &seen.advertise)
     }
@@ -157,7 +158,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                 repairs.lend(engine, out, (from, link, id), (term, first, last));
             }
             PeerMessage::Entries { id, batches } => {
-                // Over a slow link it comes when somebody else has been asked already, and is as good.
+                // A late response over a slow link is still valid, even if another peer has been
+                // asked since.
                 self.repairs.answered(from, id, &batches);
                 self.raft.repair(&batches);
             }
@@ -189,7 +191,8 @@ mod tests {
         Member { id: NodeId(id), incarnation }
     }
 
-    /// What a peer says that was let in by one entry and knows the members of another one.
+    /// The view of a peer that was admitted at index `admitted` and knows the membership at
+    /// `index`.
     fn known(admitted: u64, index: u64, members: &[Member]) -> Known {
         let founding = Founding::new(vec![member(1, 10)]).unwrap();
         let (admitted, index) = (LogIndex(admitted), LogIndex(index));
@@ -201,7 +204,8 @@ mod tests {
         members.iter().fold(Roster::default(), |roster, member| roster.with(card(*member)))
     }
 
-    /// A node could not read the entry that had made five members of three, and elected itself with two votes.
+    /// Regression: a node could not read the entry that grew the cluster from three members to
+    /// five, and elected itself with two votes.
     #[test]
     fn peer_that_knows_other_members_as_of_the_same_entry_is_seen() {
         let (three, five) = ([1, 2, 3], [1, 2, 3, 4, 5]);
@@ -218,7 +222,8 @@ mod tests {
         }
     }
 
-    /// The old node 2 was slow to learn that it had been replaced, and what it acknowledged counted for the new one.
+    /// Regression: a replaced node 2 kept running, and its acknowledgements counted for the new
+    /// node 2.
     #[test]
     fn link_to_a_replaced_member_is_not_one_to_its_successor() {
         let mut peers = Peers::default();
@@ -230,8 +235,8 @@ mod tests {
         assert_eq!(peers.namesakes(&roster, index), [(NodeId(2), Link(5))]);
     }
 
-    /// Node 3 had been replaced and led. Whoever joined then, or had been away, knew the old node 3 from its log, took
-    /// the new one for that, and closed the only link over which it could have learnt better: again and again.
+    /// Regression: a replaced node 3 became leader. Lagging nodes knew only the old node 3, and
+    /// kept closing the one link over which they could have caught up.
     #[test]
     fn successor_that_the_log_does_not_know_yet_keeps_its_link() {
         let mut peers = Peers::default();
@@ -241,7 +246,7 @@ mod tests {
         assert_eq!(peers.namesakes(&old, LogIndex(7)), [(NodeId(3), Link(5))]);
     }
 
-    /// Node 3 was away while it was removed, or the leader changed before it knew: it took itself for a member for ever.
+    /// Regression: a node that missed its removal considered itself a member forever.
     #[test]
     fn link_to_a_removed_member_ends_when_it_has_had_time_to_hear_of_it() {
         let mut peers = Peers::default();

@@ -1,4 +1,4 @@
-//! Joins the commands of a turn into one entry and proposes it.
+//! Batches the commands of a turn into one entry and proposes it.
 
 use std::borrow::Cow;
 
@@ -14,7 +14,7 @@ use crate::bytes_reader::length_u32;
 use crate::peer_message::Relayed;
 use crate::state_machine::{CREDENTIAL_LEVEL, Command, Origin, encode_command, strip_credential};
 
-/// A finished entry holds about this many bytes of commands; more go into the next one.
+/// An entry is proposed once it holds this many bytes. Further commands start a new entry.
 const ENTRY_BYTES_TARGET: usize = 256 << 10;
 
 impl<D: Disk, O: Outbox> Replica<D, O> {
@@ -31,7 +31,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         }
     }
 
-    /// Puts a command that is not refused into an entry. A peer that has asked for it is told its place.
+    /// Adds an admitted command to the open entry. A peer that forwarded the command is told its
+    /// position when the entry is proposed.
     pub(super) fn take_command(
         &mut self,
         command: &[u8],
@@ -53,7 +54,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         }
     }
 
-    /// Why a command of so many bytes is not taken, if it is not.
+    /// Returns the error with which a command of `bytes` bytes must be rejected, if any.
     pub(super) fn refusal(&self, bytes: usize, room: Room, level: u16) -> Option<protocol::Error> {
         if self.stop != Stop::No {
             return Some(shutting_down(Certainty::NotDone));
@@ -74,7 +75,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.lack_of_room(bytes, room)
     }
 
-    /// A command of the leader's own clockwork.
+    /// Adds a command that the leader itself issues, such as an expiry or a compaction.
     pub(super) fn push_own(&mut self, command: &Command) {
         let mut encoded = BytesMut::new();
         encode_command(Origin::NONE, command, &mut encoded);

@@ -1,4 +1,4 @@
-//! Linearizable reads: many share one round of the leader's heartbeats.
+//! Linearizable reads. All reads of a turn share one heartbeat round of the leader.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,28 +12,29 @@ use super::{Answer, Asker, Outbox, Replica, ReplyTo};
 use crate::mutant::{self, Mutant};
 use crate::peer_message::Relayed;
 
-/// How long the reads of a follower wait for entries from a leader that it hears.
+/// How long a confirmed read on a follower waits for entries while the leader is reachable.
 const ENTRIES_US: u64 = 2_000_000;
 
-/// Who asked, and for what.
+/// A request that needs a read round.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Reader {
-    /// A connection that will look at the state itself.
+    /// A read that the connection serves from the state itself.
     State(ReplyTo),
-    /// A session's owner: the round proves that this node still leads (DESIGN: sessions).
+    /// A session keep-alive. The round proves that this node is still the leader.
     KeepAlive(ReplyTo, u64),
-    /// Likewise, at another node.
+    /// A session keep-alive that another node forwarded.
     Relayed(Asker, u64),
 }
 
-/// Reads on their way.
+/// The reads that are waiting for confirmation or for entries to be applied.
 #[derive(Debug, Default)]
 pub(super) struct Reads {
-    /// Arrived in this turn: they share the next token.
+    /// Reads that arrived in this turn. They share the next token.
     open: Vec<Reader>,
     next_token: u64,
     asked: BTreeMap<ReadToken, Vec<Reader>>,
-    /// Confirmed, by index and time; served when the index is applied.
+    /// Confirmed reads, by read index and confirmation time. They are served once that index is
+    /// applied.
     indexed: BTreeMap<(LogIndex, Micros), Vec<Reader>>,
     failed: Vec<(Reader, ReadError)>,
 }
@@ -51,7 +52,7 @@ impl Reads {
         self.open.push(Reader::Relayed(asker, session));
     }
 
-    /// Gives everything that arrived one token, and `ask`s the core with it.
+    /// Assigns one token to all new reads, and passes it to the Raft core through `ask`.
     pub(super) fn ask(&mut self, ask: impl FnOnce(ReadToken) -> Result<(), ReadError>) {
         if self.open.is_empty() {
             return;
@@ -67,7 +68,7 @@ impl Reads {
         }
     }
 
-    /// The core's answer to one token.
+    /// Records the Raft core's result for one token.
     pub(super) fn indexed(&mut self, ready: ReadReady, now: Micros) {
         let Some(readers) = self.asked.remove(&ready.token) else { return };
         match ready.outcome {
@@ -76,7 +77,8 @@ impl Reads {
         }
     }
 
-    /// Those that may be served now that `applied` is visible, and when they were confirmed.
+    /// Removes the reads whose index is at most `applied`, and returns them with their confirmation
+    /// times.
     pub(super) fn served(&mut self, applied: LogIndex) -> Vec<(Reader, Micros)> {
         let mut served = Vec::new();
         while let Some(first) = self.indexed.first_entry() {
@@ -89,19 +91,20 @@ impl Reads {
         served
     }
 
-    /// Reads that were confirmed `upto` then and still wait for entries do so for too long: somebody else may have them.
+    /// Fails the reads that were confirmed at or before `upto` and still wait for entries. Another
+    /// node may be able to serve them.
     pub(super) fn give_up_waiting(&mut self, upto: Micros) {
         let late = self.indexed.extract_if(.., |(_, since), _| *since <= upto);
         let error = ReadError::NotLeader { leader: None };
         self.failed.extend(late.flat_map(|(_, readers)| readers).map(|reader| (reader, error)));
     }
 
-    /// Those that must ask another node.
+    /// Removes and returns the failed reads.
     pub(super) fn failed(&mut self) -> Vec<(Reader, ReadError)> {
         std::mem::take(&mut self.failed)
     }
 
-    /// Everyone, because this node ends.
+    /// Removes and returns all reads, for shutdown.
     pub(super) fn drain(&mut self) -> Vec<Reader> {
         let asked = std::mem::take(&mut self.asked).into_values().flatten();
         let indexed = std::mem::take(&mut self.indexed).into_values().flatten();
@@ -111,8 +114,9 @@ impl Reads {
     }
 }
 
-/// Whether connections may answer reads without a ticket: nobody else has a vote, so nobody can have committed what the state
-/// lacks. It ends before another member could, and with the replica.
+/// Whether connections may serve reads without a read round. This is safe while no other member
+/// votes, because nothing can be committed without this node. The flag is cleared before another
+/// member can vote, and when the replica is dropped.
 #[derive(Debug, Default)]
 pub(super) struct Alone(Arc<AtomicBool>);
 
@@ -135,10 +139,11 @@ impl Drop for Alone {
 }
 
 impl<D: Disk, O: Outbox> Replica<D, O> {
-    /// Requires: no other member has heard yet that it has a vote, if it got one in this turn.
+    /// Updates the sole-voter flag. Must run before a member that was promoted in this turn is told
+    /// so.
     pub(super) fn mind_alone(&mut self) {
         let is_sole_voter = self.raft.membership().is_sole_voter(self.raft.id());
-        // With an entry of its own term it has applied all that was committed before.
+        // After applying an entry of its own term, a leader has applied all earlier commits.
         let knows_all = self.raft.is_leader_ready() && self.applied.term == self.raft.term();
         let is_alone = is_sole_voter && knows_all;
         if is_alone || !mutant::is(Mutant::AloneForEver) {
@@ -198,7 +203,8 @@ mod tests {
     use super::*;
     use crate::replica::ClientId;
 
-    /// A follower was cut off when its leader had named the index already: whoever read there waited until the link was back.
+    /// Regression: a follower was partitioned after it had received the read index, and its reads
+    /// hung until the link was back.
     #[test]
     fn confirmed_reads_do_not_wait_for_entries_that_nobody_sends() {
         let mut reads = Reads::default();

@@ -1,4 +1,4 @@
-//! Carries out what the core asks for: its `Ready`, and the events in it.
+//! Executes the Raft core's output: its `Ready` and the events in it.
 
 use std::sync::atomic::Ordering;
 
@@ -14,7 +14,8 @@ use crate::peer_message::PeerMessage;
 impl<D: Disk, O: Outbox> Replica<D, O> {
     pub(super) fn carry_out(&mut self) -> Result<(), ReplicaError> {
         if !self.is_replaying() {
-            // What has waited for a value, or for its place in the log: the core hands out no more before.
+            // First apply entries that waited for a value or a log location. The core hands out no
+            // more until they are applied.
             self.apply_committed()?;
         }
         loop {

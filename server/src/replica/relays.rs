@@ -1,12 +1,12 @@
-//! Requests that only a leader can answer, at any other node: this node has its leader do them, and its peers have it do theirs
-//! when it leads.
+//! Forwards requests from followers to the leader, and serves forwarded requests on the leader.
 //!
-//! A command travels as it is, and only its place in the log comes back. Its client is answered when this node has applied that
-//! entry, with the outcome that this node has found, and so reads its own writes here. The place may come after that:
-//! while a command has none, the outcomes of new entries are kept.
+//! A command is forwarded unchanged, and the leader returns only its position in the log. The
+//! follower replies once it has applied that entry, with the outcome that it computed itself, so
+//! the client reads its own writes there. The position may arrive after the entry was applied, so
+//! outcomes are retained while any command lacks a position.
 //!
-//! Nothing is sent twice. Of a request whose leader is gone, or takes too long, nobody here knows what became of it; its
-//! client asks again if it may.
+//! Nothing is sent twice. If the leader is lost or too slow, the outcome is unknown, and the client
+//! decides whether to retry.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
@@ -26,41 +26,40 @@ use crate::state_machine::{
     open_command, strip_credential,
 };
 
-/// How long a request waits for its leader's answer, and then until this node knows its entry to be committed, while that node
-/// leads.
+/// Timeout for the leader's response and the entry's commit, while that leader remains the leader.
 const PATIENCE_US: u64 = 5_000_000;
-/// The same when another one leads, or nobody: what is under way may still come.
+/// The shorter timeout after that leader is lost. A response that is in flight may still arrive.
 const LOST_PATIENCE_US: u64 = 1_000_000;
-/// What may be on its way to the leader at once: its answers to entries come behind it.
+/// Limit on forwarded bytes in flight, because append responses queue behind them.
 const ASKED_BYTES_MAX: usize = 16 << 20;
 const ASKED_MAX: usize = 65_536;
-/// So many outcomes are kept.
+/// Maximum number of retained outcomes.
 const OUTCOMES_MAX: usize = 65_536;
-/// When a client may try again that has found too much under way.
+/// The retry delay suggested to a client when too many requests are in flight.
 const RETRY_AFTER_MS: u32 = 20;
 
-/// A request of a peer's client.
+/// Identifies a request that a peer forwarded.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Asker {
     pub(super) peer: NodeId,
     pub(super) link: Link,
-    /// The peer's number for it.
+    /// The request ID that the peer chose.
     pub(super) id: u64,
 }
 
-/// A request on its way to the leader.
+/// A forwarded request that the leader has not answered yet.
 #[derive(Debug)]
 struct Asked {
-    /// Nobody any more, if it has waited for too long: the request is on its way still.
+    /// `None` after a timeout. The request still counts as in flight.
     reply_to: Option<ReplyTo>,
     leader: NodeId,
     link: Link,
     since: Micros,
-    /// Of its command; 0 for everything else.
+    /// The size of the command; 0 for other requests.
     bytes: usize,
 }
 
-/// An entry that holds commands of this node's clients.
+/// An entry that holds commands that this node forwarded.
 #[derive(Debug)]
 struct Awaited {
     entry: LogId,
@@ -68,31 +67,32 @@ struct Awaited {
     since: Micros,
 }
 
-/// What the leader does for this node's clients.
+/// The requests that this node has forwarded to the leader.
 #[derive(Debug, Default)]
 pub(super) struct Relays {
     last_id: u64,
     asked: BTreeMap<u64, Asked>,
     asked_bytes: usize,
-    /// In the order in which the leader has named them.
+    /// Entries with forwarded commands, in the order in which the leader reported them.
     awaited: VecDeque<Awaited>,
-    /// What the last entries came to; without a gap, and only while a command is asked for.
+    /// The outcomes of the most recent entries, without gaps. Kept only while a forwarded command
+    /// lacks a position.
     outcomes: VecDeque<(LogId, Vec<Applied>)>,
     outcomes_count: usize,
 }
 
-/// What became of a command whose entry was applied before its place was known.
+/// The result of a command whose entry was applied before its position was known.
 #[derive(Debug)]
 enum Past {
     Applied(Applied),
-    /// Another entry has its index.
+    /// A different entry was committed at that index.
     Replaced,
-    /// Nobody knows any more.
+    /// The outcome is no longer retained.
     Forgotten,
 }
 
 impl Relays {
-    /// Whether the leader still owes an answer.
+    /// Whether a client is waiting for a response from the leader.
     pub(super) fn has_asked(&self) -> bool {
         self.asked.values().any(|asked| asked.reply_to.is_some())
     }
@@ -109,7 +109,7 @@ impl Relays {
         self.last_id
     }
 
-    /// The request has an answer, or gets none.
+    /// Removes a request that was answered or can no longer be answered.
     fn take(&mut self, id: u64) -> Option<Asked> {
         let asked = self.asked.remove(&id)?;
         self.asked_bytes -= asked.bytes;
@@ -125,19 +125,19 @@ impl Relays {
         over.into_iter().filter_map(|id| self.take(id)?.reply_to).collect()
     }
 
-    /// Everyone who has waited for too long. Their requests take room until the leader has them: a slow link would only get more
-    /// to carry.
+    /// Returns the clients whose requests timed out. The requests still count toward the limits, so
+    /// that a slow link is not loaded further.
     fn late(&mut self, is_late: impl Fn(&Asked) -> bool) -> Vec<ReplyTo> {
         let late = self.asked.values_mut().filter(|asked| is_late(asked));
         late.filter_map(|asked| asked.reply_to.take()).collect()
     }
 
-    /// Everyone whose request has no answer, because this node ends.
+    /// Removes all requests and returns their clients, for shutdown.
     pub(super) fn drain(&mut self) -> Vec<ReplyTo> {
         self.take_if(|_| true)
     }
 
-    /// Keeps what an entry came to, for commands whose place is still to come.
+    /// Retains an entry's outcomes, for forwarded commands whose position is not known yet.
     pub(super) fn applied(&mut self, entry: LogId, outcomes: &[Applied]) {
         if self.asked_bytes == 0 {
             return;
@@ -151,7 +151,7 @@ impl Relays {
         }
     }
 
-    /// Entries were passed over, or nobody asks for their outcomes.
+    /// Discards the retained outcomes, because entries were skipped or no request needs them.
     pub(super) fn forget_outcomes(&mut self) {
         self.outcomes.clear();
         self.outcomes_count = 0;
@@ -173,7 +173,7 @@ impl Relays {
         if applied.outcome != Outcome::Queued {
             return Past::Applied(*applied);
         }
-        // An acquire that was queued may have left its queue since then, or was sent again.
+        // A queued acquire may have been resolved or retried since, so use its latest outcome.
         let is_it = |later: &&Applied| {
             (later.session, later.sequence) == (applied.session, applied.sequence)
         };
@@ -182,27 +182,27 @@ impl Relays {
     }
 
     fn placed(&mut self, awaited: Awaited) {
-        // Commands of one entry are named one after the other.
+        // The leader reports the commands of one entry consecutively.
         if self.awaited.back().is_none_or(|last| last.entry != awaited.entry) {
             self.awaited.push_back(awaited);
         }
     }
 }
 
-/// How long a request may wait that was made of `asked`, when `leads` is the leader.
+/// The timeout, in microseconds, of a request that was sent to `asked`, given the current leader.
 fn patience(asked: NodeId, leads: Option<NodeId>) -> u64 {
     if leads == Some(asked) { PATIENCE_US } else { LOST_PATIENCE_US }
 }
 
 impl<D: Disk, O: Outbox> Replica<D, O> {
-    /// Whether a request is the leader's, and this node may have it done there.
+    /// Whether this node should forward the request to the leader.
     pub(super) fn may_relay(&self, if_not_leader: protocol::IfNotLeader) -> bool {
         if_not_leader == protocol::IfNotLeader::Relay
             && self.stop == Stop::No
             && self.raft.role() != RoleKind::Leader
     }
 
-    /// Has the leader take a command of this node's client.
+    /// Forwards a client's command to the leader.
     pub(super) fn relay_command(&mut self, proposal: Proposal) {
         let Proposal { reply_to, mut command, room, wait, level, .. } = proposal;
         // A leader of an older release would reject a command with a credential as malformed.
@@ -215,7 +215,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.relay(reply_to, level, Relay::Command { room, wait_ms, command });
     }
 
-    /// Has the leader hear that a session's owner is alive.
+    /// Forwards a session keep-alive to the leader.
     pub(super) fn relay_keep_alive(&mut self, reply_to: ReplyTo, session: u64) {
         if mutant::is(Mutant::KeptAliveByFollower)
             && let Some(session) = self.state.read().session(session)
@@ -231,7 +231,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.relay(reply_to, CREDENTIAL_LEVEL, Relay::Members);
     }
 
-    /// `level` is that of releases that know what is asked.
+    /// Sends a request to the leader, which must support feature level `level`.
     fn relay(&mut self, reply_to: ReplyTo, level: u16, relay: Relay) {
         let bytes = relay.command_bytes();
         let (leader, link) = match self.reached_leader(level) {
@@ -246,19 +246,19 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         };
         let since = self.now;
         let id = self.relays.ask(Asked { reply_to: Some(reply_to), leader, link, since, bytes });
-        // A session must not end behind the commands of others.
+        // Keep-alives must not queue behind commands, or sessions could expire.
         let lane = if bytes == 0 { Lane::Urgent } else { Lane::Bulk };
         self.out.send(leader, link, lane, PeerMessage::Relay { id, relay });
     }
 
-    /// The leader, if this node can ask it for something of this level.
+    /// Returns the leader and its link, if the leader is connected and supports `level`.
     fn reached_leader(&self, level: u16) -> Result<(NodeId, Link), protocol::Error> {
         let leader = self.raft.leader().ok_or_else(|| self.not_leader())?;
         if self.peers.link(leader).is_none() {
             let message = format!("the leader, node {leader}, is unreachable from this node");
             return Err(protocol::Error::not_done(ErrorCode::Unavailable, message));
         }
-        // An older release would take the request for garbage.
+        // An older release would reject the request as malformed.
         self.leader_supporting(level.max(HISTORY_LEVEL)).ok_or_else(|| self.not_leader())
     }
 
@@ -269,7 +269,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.levels.supports(leader, link, level).then_some((leader, link))
     }
 
-    /// The leader has answered.
+    /// Handles the leader's response to a forwarded request.
     pub(super) fn handle_relayed(&mut self, from: NodeId, id: u64, relayed: Relayed) {
         let Some(Asked { leader, .. }) = self.relays.asked.get(&id) else { return };
         if *leader != from {
@@ -282,7 +282,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                 self.answer_relayed(id, Answer::Reply(Box::new(Response::Members(members))));
             }
             Relayed::Refused { code, retry_after_ms, message } => {
-                // That the other node stops, or leads no more, says nothing of this one.
+                // These codes describe the remote node, and the client would attribute them to this
+                // one.
                 let is_its_own = matches!(code, ErrorCode::NotLeader | ErrorCode::ShuttingDown);
                 let code = if is_its_own { ErrorCode::Unavailable } else { code };
                 let mut error = protocol::Error::not_done(code, format!("node {from}: {message}"));
@@ -298,7 +299,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         }
     }
 
-    /// The entry that holds a command is known: its outcome is what this node finds when it applies it, or has found.
+    /// Handles the log position of a forwarded command. The client gets the outcome that this node
+    /// computes, or has computed, for that position.
     fn handle_place(&mut self, id: u64, entry: LogId, position: u32) {
         let past = self.relays.past(entry, position);
         let Some(Asked { reply_to: Some(reply_to), leader, since, .. }) = self.relays.take(id)
@@ -318,7 +320,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         }
     }
 
-    /// A link is gone, and with it what was asked or answered over it.
+    /// Fails the forwarded requests of a closed link with an unknown outcome.
     pub(super) fn relays_lost(&mut self, peer: NodeId, link: Link) {
         let is_over = |asked: &Asked| (asked.leader, asked.link) == (peer, link);
         for reply_to in self.relays.take_if(is_over) {
@@ -326,7 +328,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         }
     }
 
-    /// Tells clients that have waited for too long.
+    /// Fails the forwarded requests that have timed out.
     pub(super) fn mind_relays(&mut self) {
         let (now, leads) = (self.now.0, self.raft.leader());
         let (committed, applied) = (self.raft.commit_index(), self.applied.index);
@@ -334,7 +336,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         let is_over = |since: Micros, leader| now >= since.0 + patience(leader, leads);
         let mut late = self.relays.late(|asked| is_over(asked.since, asked.leader));
         self.relays.awaited.retain(|Awaited { entry, leader, since }| {
-            // What is in this node's log already waits as long as its leader does: a long delete holds up what comes behind it.
+            // An entry in the local log does not time out while its leader remains, because a large
+            // delete can delay the entries after it.
             let known = if leads == Some(*leader) { committed.max(last) } else { committed };
             let is_late = entry.index > known && is_over(*since, *leader);
             if is_late {
@@ -347,7 +350,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         }
     }
 
-    /// A peer has a client that asks this of the leader.
+    /// Handles a request that a peer forwarded to this node.
     pub(super) fn handle_relay(&mut self, asker: Asker, relay: Relay) {
         let (room, wait_ms, command) = match relay {
             Relay::Command { room, wait_ms, command } => (room, wait_ms, command),

@@ -1,7 +1,7 @@
-//! Entries of this node's log that are damaged, and come back from the peers.
+//! Repairs corrupt entries of the local log from peers, and serves such requests for peers.
 //!
-//! One run of entries of one term is asked for at a time, from one peer after the other. Index and term name an entry for
-//! good, so it does not matter what role either node has, nor whether the entry is committed.
+//! One run of entries of a single term is requested at a time, from each peer in turn. Index and
+//! term identify an entry permanently, so neither the nodes' roles nor the commit index matter.
 
 use std::collections::BTreeMap;
 
@@ -16,44 +16,44 @@ use super::{Outbox, Replica};
 use crate::log_store::batches_of;
 use crate::peer_message::PeerMessage;
 
-/// How long to wait before the next peer is asked for what one does not have.
+/// Delay before the next peer is asked, after a peer did not have the entries.
 const PAUSE_US: u64 = 100_000;
 
-/// Bytes of entries in one answer, unless a single one is larger.
+/// Maximum bytes of entries in one response, unless a single entry is larger.
 const ANSWER_BYTES_MAX: usize = 1 << 20;
 
-/// Answers that are read for peers at a time.
+/// Maximum number of concurrent reads for peers.
 const LENT_MAX: usize = 4;
 
-/// Reads for peers have names of their own: the consensus core counts its own from 1.
+/// Marks the IDs of reads for peers, to distinguish them from the Raft core's, which count from 1.
 const LENT_READS: u64 = 1 << 63;
 
-/// Entries of one term, by first and last index.
+/// A run of entries of one term: the term, and the first and last index.
 pub(super) type Run = (Term, LogIndex, LogIndex);
 
-/// The newest question.
+/// The most recent repair request.
 #[derive(Debug)]
 struct Asked {
-    /// Its number, until it is answered.
+    /// The request ID; `None` once the request is answered.
     id: Option<u64>,
     peer: NodeId,
-    /// The next one is asked then.
+    /// When the next request may be sent.
     until: Micros,
 }
 
-/// What is asked for, and what others have asked for.
+/// The entry requests that this node has sent, and those that it is serving.
 #[derive(Debug, Default)]
 pub(super) struct Repairs {
     asked: Option<Asked>,
     owed: Owed,
     last_number: u64,
-    /// Whether whoever answered last had nothing.
+    /// Whether the last response was empty.
     is_refused: bool,
     lent: BTreeMap<u64, (NodeId, Link, u64, Run)>,
 }
 
 impl Repairs {
-    /// Asks for the first of `faulty`: the next peer, if the last one takes too long.
+    /// Requests the first run in `faulty`, from the next peer if the previous one timed out.
     pub(super) fn tick(
         &mut self,
         faulty: &[Run],
@@ -66,7 +66,7 @@ impl Repairs {
         out.send(peer, link, Lane::Bulk, PeerMessage::EntriesPull { id, term, first, last });
     }
 
-    /// The number of the next question, and who gets it over which link, if it is time.
+    /// Picks the ID, peer and link for the next request, if one is due.
     fn ask(&mut self, peers: &Peers, now: Micros) -> Option<(u64, NodeId, Link)> {
         if self.asked.as_ref().is_some_and(|asked| now < asked.until) {
             return None;
@@ -82,13 +82,13 @@ impl Repairs {
         Some((id, peer, link))
     }
 
-    /// A peer has answered. If that was to the question that is open, another may be asked.
+    /// Records a peer's response. A response to the current request allows the next request.
     pub(super) fn answered(&mut self, from: NodeId, id: u64, batches: &[Batch]) {
         self.owed.answered(from, id);
         self.is_refused = batches.is_empty();
         let is_open = |asked: &&mut Asked| (asked.id, asked.peer) == (Some(id), from);
         let Some(asked) = self.asked.as_mut().filter(is_open) else { return };
-        // Whoever has something is asked on at once, the next one after a while.
+        // Ask a peer that had entries again immediately. Otherwise ask the next peer after a delay.
         *asked = if batches.is_empty() {
             Asked { id: None, peer: from, until: Micros(asked.until.0 - ANSWER_US + PAUSE_US) }
         } else {
@@ -96,12 +96,12 @@ impl Repairs {
         };
     }
 
-    /// Whether the peer that answered last had nothing.
+    /// Whether the last response was empty.
     pub(super) fn is_refused(&self) -> bool {
         self.is_refused
     }
 
-    /// A peer asks for entries. Answers at once if it can have none.
+    /// Serves a peer's request for entries. Responds immediately if there are none to read.
     pub(super) fn lend<D: Disk>(
         &mut self,
         engine: &mut Engine<D>,
@@ -121,7 +121,7 @@ impl Repairs {
         engine.read_entries(read, first.0, last.0, ANSWER_BYTES_MAX);
     }
 
-    /// Entries have been read; whether that was for a peer, which is answered then.
+    /// If the completed read was for a peer, responds to that peer and returns `true`.
     pub(super) fn take_read(
         &mut self,
         read: u64,
@@ -137,7 +137,7 @@ impl Repairs {
 }
 
 impl<D: Disk, O: Outbox> Replica<D, O> {
-    /// One of the entries that this log cannot read may say who the members are.
+    /// Stops this node from campaigning if one of its corrupt entries may be a membership change.
     pub(super) fn mind_members(&mut self) {
         let Replica { raft, peers, .. } = self;
         let members_at = |index| roster_of(raft.membership_at(index)?, index).ok();
@@ -157,8 +157,8 @@ mod tests {
     use super::*;
     use crate::identity::Member;
 
-    /// Each further copy of an answer that held nothing moved the next question forward, until a time before all time was
-    /// to be computed, and the node ended.
+    /// Regression: each duplicate of an empty response moved the next request earlier, until the
+    /// time underflowed and the node crashed.
     #[test]
     fn answer_that_comes_again_is_not_taken_again() {
         let (from, until) = (NodeId(2), Micros(ANSWER_US));
@@ -169,7 +169,8 @@ mod tests {
         assert_eq!(repairs.asked.map(|asked| asked.until), Some(Micros(PAUSE_US)));
     }
 
-    /// Over links that took longer than a second for an answer, a further one was asked for each second, and they queued.
+    /// Regression: on links with more than a second of latency, a new request was queued every
+    /// second.
     #[test]
     fn link_over_which_an_answer_is_owed_carries_no_further_question() {
         let (mut repairs, mut peers) = (Repairs::default(), Peers::default());

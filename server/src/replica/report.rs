@@ -1,4 +1,4 @@
-//! What a node tells its operator about itself, in one piece: what metrics and health checks are made of.
+//! The report from which metrics and health checks are derived.
 
 use engine::disk::Disk;
 use protocol::{NodeStatus, Stat};
@@ -7,63 +7,63 @@ use tokio::sync::oneshot;
 
 use super::{Outbox, Replica, Stop};
 
-/// Where a report goes; whoever has asked may have gone.
+/// The destination of a report. The receiver may already be dropped.
 pub type ReportTo = oneshot::Sender<Box<Report>>;
 
-/// A replica at one moment.
+/// The status and counters of a replica at one point in time.
 #[derive(Debug)]
 pub struct Report {
-    /// What `status` shows.
+    /// The status that `holdfast status` shows.
     pub status: NodeStatus,
-    /// Counters by name, as clients get them.
+    /// Named statistics, as sent to clients.
     pub figures: Vec<Stat>,
-    /// The log and the disk.
+    /// The storage engine's status.
     pub engine: engine::Status,
-    /// What the replica has counted.
+    /// The replica's counters.
     pub tally: Tally,
-    /// How long ago the last checkpoint of this process became durable; without one, how long ago the replica began.
+    /// Time since this process last completed a checkpoint, or since the replica started.
     pub checkpoint_age: Micros,
     /// The size of the newest checkpoint, in bytes.
     pub checkpoint_bytes: u64,
-    /// What the files of the log and the checkpoints take, in bytes.
+    /// Disk space used by the log and the checkpoints, in bytes.
     pub used_bytes: u64,
-    /// Whether new data is refused for want of space, here or at a majority.
+    /// Whether new data is rejected because the disk is full on this node or on a majority.
     pub refuses_data: bool,
-    /// Waits for locks.
+    /// The number of queued lock acquires.
     pub lock_waiters: u64,
-    /// What a node must be to serve, in the order in which it comes about.
+    /// The readiness checks, in the order in which a starting node passes them.
     pub checks: Vec<Check>,
 }
 
-/// Whether a node is something that it must be to serve.
+/// The result of one readiness check.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Check {
-    /// What, in a word.
+    /// The check's one-word name.
     pub name: &'static str,
-    /// Why it is not; none if it is.
+    /// Why the check failed; `None` if it passed.
     pub problem: Option<String>,
 }
 
 impl Check {
-    /// `problem` is looked for where it does not hold.
+    /// Creates a result. `problem` is called only if `holds` is false.
     pub fn new(name: &'static str, holds: bool, problem: impl FnOnce() -> String) -> Check {
         Check { name, problem: (!holds).then(problem) }
     }
 }
 
-/// What a replica counts in passing.
+/// Counters that a replica maintains for metrics.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Tally {
-    /// Commands of the entries that were applied.
+    /// The number of commands applied.
     pub commands: u64,
-    /// How often another node led than the one before.
+    /// The number of times that a different node became leader.
     pub leader_changes: u64,
     last_leader: Option<NodeId>,
-    /// Checkpoints of this node's own state that became durable.
+    /// The number of local checkpoints that became durable.
     pub checkpoints: u64,
-    /// Those that did not.
+    /// The number of local checkpoints that failed.
     pub checkpoints_failed: u64,
-    /// How long the last one took.
+    /// The duration of the last checkpoint.
     pub checkpoint_took: Micros,
     checkpoint_begun: Micros,
     checkpoint_done: Micros,
@@ -108,7 +108,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         }
     }
 
-    /// What a node must be to answer linearizable requests.
+    /// Runs the checks that a node must pass to serve linearizable requests.
     fn checks(&self) -> Vec<Check> {
         let is_member = self.raft.membership().members().contains(&self.raft.id());
         let leads = self.raft.role() == RoleKind::Leader;
@@ -128,7 +128,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             }),
             Check::new("leader", is_led, || self.why_nobody_leads()),
             if is_loaded {
-                // A replaced or rebuilt node counts towards no quorum until its doubt has ended.
+                // A replaced or rebuilt node counts toward no quorum until its recovery has ended.
                 Check::new("state", self.raft.doubt().is_none(), || {
                     "this node is catching up after it was added, replaced or rebuilt, and cannot vote yet".to_owned()
                 })

@@ -1,15 +1,15 @@
-//! Values that cannot be read here and are asked for from the peers.
+//! Fetches locally unreadable values from peers.
 //!
-//! A value is asked for by its key and the revision that has set it: so whatever the peer has applied by now, it answers with
-//! this value or with none. If it takes long others are asked, and whoever answers first has given it: a large value on a
-//! slow link comes late, and is as good. When no peer is left to ask, or a client has waited too long, the error stands,
-//! and with it that of the whole read.
+//! A value is requested by its key and the revision that wrote it, so a peer returns that exact
+//! value or none, whatever it has applied since. If a peer is slow, others are asked too and the
+//! first response wins. The read fails when no peer is left or a client has waited too long.
 //!
-//! What an entry compares is needed, so its read ends with an error only when every other member has said that it cannot
-//! give the value. Until then whoever cannot yet, or is away, is waited for.
+//! A value that an entry compares is required for progress. Its read fails only after every other
+//! member has refused; until then, lagging and disconnected members are waited for.
 //!
-//! Invariants: a value that is taken has the length and the checksum that this node's state has for its key, and was set
-//! by the same revision; a key that has been set anew since the read is not asked for.
+//! Invariants:
+//! - An accepted value has the length, checksum and revision that the local state records.
+//! - A value that the state no longer references is not requested.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -25,16 +25,16 @@ use super::{Outbox, Replica};
 use crate::peer_message::PeerMessage;
 use crate::state_machine::{ItemRef, State, ValueRef};
 
-/// How long a client or a snapshot waits for all that is missing of a read.
+/// How long a client or a snapshot waits for all missing values of a read.
 const READ_US: u64 = 5_000_000;
 
-/// After nobody could be asked, until that is tried again.
+/// Retry delay when no peer could be asked.
 const PAUSE_US: u64 = 100_000;
 
-/// Reads that peers are asked for at a time, beside those that are needed.
+/// Maximum number of concurrent fetches. Compared values are exempt.
 const OPEN_MAX: usize = 64;
 
-/// A read that has ended.
+/// A completed disk read of values.
 #[derive(Debug)]
 pub(super) struct Read {
     pub(super) purpose: Purpose,
@@ -42,56 +42,57 @@ pub(super) struct Read {
     pub(super) results: Vec<Result<Bytes, ReadError>>,
 }
 
-/// What a peer has answered.
+/// A peer's response to a value request.
 #[derive(Debug)]
 pub(super) enum Given {
     Value(Bytes),
-    /// It cannot give the value.
+    /// The peer cannot supply the value.
     Refusal,
-    /// It cannot yet.
+    /// The peer cannot supply the value yet.
     Later,
 }
 
-/// One of which something is missing.
+/// A read with missing values that are being fetched from peers.
 #[derive(Debug)]
 struct Rescue {
     read: Read,
-    /// Which of its values is asked for.
+    /// Index, within the read, of the value being fetched.
     at: usize,
-    /// Whom to ask next, this time round.
+    /// The peers that remain to be asked in this round.
     left: VecDeque<NodeId>,
-    /// Who has said that it cannot give the value.
+    /// The peers that cannot supply the value.
     refused: BTreeSet<NodeId>,
-    /// Somebody else is asked then.
+    /// When the next peer is asked.
     until: Micros,
     since: Micros,
 }
 
-/// What asking needs.
+/// What a fetch borrows from the replica.
 pub(super) struct Means<'a, O> {
     pub(super) state: &'a State,
-    /// Who may have a value, linked or not.
+    /// All other members, connected or not.
     pub(super) others: &'a [NodeId],
     pub(super) peers: &'a Peers,
     pub(super) out: &'a mut O,
     pub(super) now: Micros,
 }
 
-/// The questions that are open.
+/// The value fetches in progress.
 #[derive(Debug, Default)]
 pub(super) struct Rescues {
-    /// The number of the newest one. Each value has one of its own, whoever is asked for it.
+    /// The most recent request ID. A value keeps its ID across all peers that are asked.
     last_number: u64,
     open: BTreeMap<u64, Rescue>,
     owed: Owed,
-    /// What was brought last: it is named once.
+    /// The location of the last fetched value, so that it is logged only once.
     named: Option<Location>,
-    /// What was brought and may be written anew.
+    /// Fetched values that should be rewritten locally.
     brought: Vec<(Wanted, Bytes)>,
 }
 
 impl Rescues {
-    /// Asks for what is missing of a read, and gives it back when nothing is, or nobody can be asked.
+    /// Starts fetching the missing values of a read. Returns the read if none is missing or no peer
+    /// can be asked.
     pub(super) fn begin<O: Outbox>(
         &mut self,
         read: Read,
@@ -103,7 +104,8 @@ impl Rescues {
         self.turn_to(0, read, means.now, means)
     }
 
-    /// A peer has answered question `id`, in time or not. Gives the read back when it is complete or nobody is left to ask.
+    /// Handles a peer's response to request `id`, even a late one. Returns the read if it is
+    /// complete or no peer is left.
     pub(super) fn answered<O: Outbox>(
         &mut self,
         (from, id): (NodeId, u64),
@@ -137,36 +139,37 @@ impl Rescues {
         self.ask(id, Rescue { read, at, left, refused, until, since }, means)
     }
 
-    /// Goes on to others where an answer takes too long; what ends with that.
+    /// Asks the next peer for each overdue fetch. Returns the reads that fail.
     pub(super) fn tick<O: Outbox>(&mut self, means: &mut Means<'_, O>) -> Vec<Read> {
         let due = self.open.extract_if(.., |_, rescue| rescue.until <= means.now);
         let due: Vec<(u64, Rescue)> = due.collect();
         let ask_on = |(id, mut rescue): (u64, Rescue)| {
             if rescue.left.is_empty() {
-                rescue.left = means.peers.linked(); // Others may be there by now.
+                rescue.left = means.peers.linked(); // More peers may be connected by now.
             }
             self.ask(id, rescue, means)
         };
         due.into_iter().filter_map(ask_on).collect()
     }
 
-    /// What peers have given since the last call, but for what is compared: that is about to be replaced.
+    /// Returns the values fetched since the last call. Compared values are omitted, because they
+    /// are about to be overwritten.
     pub(super) fn take_brought(&mut self) -> Vec<(Wanted, Bytes)> {
         std::mem::take(&mut self.brought)
     }
 
-    /// Since when a value is asked for without which this node cannot go on.
+    /// The start time of the oldest fetch that blocks applying.
     pub(super) fn needs_since(&self) -> Option<Micros> {
         let needed = self.open.values().filter(|rescue| rescue.read.purpose.is_needed());
         needed.map(|rescue| rescue.since).min()
     }
 
-    /// Nobody is asked any more.
+    /// Abandons all fetches and returns their reads.
     pub(super) fn give_up(&mut self) -> Vec<Read> {
         std::mem::take(&mut self.open).into_values().map(|rescue| rescue.read).collect()
     }
 
-    /// Asks for the first value that is missing, from this one on.
+    /// Requests the first missing value at or after index `at`.
     fn turn_to<O: Outbox>(
         &mut self,
         at: usize,
@@ -183,7 +186,7 @@ impl Rescues {
         self.ask(self.last_number, rescue, means)
     }
 
-    /// Asks the next peer that may have the value and can be asked, if there is one.
+    /// Asks the next available peer that may have the value. Returns the read if the fetch fails.
     fn ask<O: Outbox>(
         &mut self,
         id: u64,
@@ -202,7 +205,7 @@ impl Rescues {
             means.peers.linked().iter().any(is_left)
         };
         let Some(revision) = revision.filter(|_| may_come) else {
-            // Without this value the others are of use to the mender alone.
+            // Only a repair can use the remaining values without this one.
             let Rescue { read, at, .. } = rescue;
             return if is_mend { self.turn_to(at + 1, read, means.now, means) } else { Some(read) };
         };
@@ -224,7 +227,7 @@ impl Rescues {
 }
 
 impl<D: Disk, O: Outbox> Replica<D, O> {
-    /// Lets values be asked for from the peers, and delivers the reads that this completes.
+    /// Runs an operation on the value fetches, and delivers the reads that it completes.
     pub(super) fn rescue<R: IntoIterator<Item = Read>>(
         &mut self,
         ask: impl FnOnce(&mut Rescues, &mut Means<'_, O>) -> R,
@@ -241,10 +244,10 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     }
 }
 
-/// Versions of a key among which a value is looked for.
+/// Maximum number of versions of a key that are searched for a value.
 const VERSIONS_MAX: usize = 1_000;
 
-/// Which revision has set the value, if that is one of the last of its key.
+/// The revision that wrote the value, if it is among the key's recent versions.
 fn revision_of(state: &State, wanted: &Wanted) -> Option<u64> {
     let mut versions = state.versions(&wanted.key, 0).take(VERSIONS_MAX);
     let lies_there = |item: &ItemRef<'_>| item.value == ValueRef::At(wanted.location);
@@ -266,7 +269,7 @@ mod tests {
     const LINK: Link = Link(3);
     const KEYS: [&[u8]; 3] = [b"a", b"b", b"c"];
 
-    /// Whom the questions went to, their numbers, and the revisions that were asked for.
+    /// Records the peer, request ID and revision of each value request.
     #[derive(Default)]
     struct Asked(Vec<(u64, u64, u64)>);
 
@@ -319,7 +322,7 @@ mod tests {
             world
         }
 
-        /// Puts value `number` in the entry of that index, which sets revision `number` + 1.
+        /// Puts value `number` at log index `number`, which creates revision `number + 1`.
         fn put(&mut self, number: u8, key: &[u8]) {
             let (mut builder, mut encoded) = (EntryBuilder::new(), BytesMut::new());
             builder.begin(1);
@@ -332,7 +335,7 @@ mod tests {
             self.state.apply(number.into(), &payload, place, &loaded, &mut outcomes).unwrap();
         }
 
-        /// Of the three values the first and the last are missing.
+        /// Starts a fetch for a read of three values, of which the first and the last are missing.
         fn begin(&mut self) -> Option<Read> {
             self.begin_for(Purpose::Fetch(ReplyTo::new(ClientId(1), 1)))
         }
@@ -384,7 +387,8 @@ mod tests {
         assert!(world.answer(2, Some(value(1))).is_none(), "it is too late");
     }
 
-    /// It might have the same length and checksum, and would be given out as what the read had found.
+    /// The new value could have the same length and checksum, and would be mistaken for the old
+    /// one.
     #[test]
     fn a_value_that_was_set_anew_is_not_asked_for() {
         let mut world = World::new(&[2]);
@@ -411,8 +415,8 @@ mod tests {
         assert_eq!(found(&ended[0]), [None, Some(value(2)), None]);
     }
 
-    /// After a second the question had a new number, and the answer to the old one was dropped: it never came in time, and each
-    /// second brought the slow link another one to carry.
+    /// Regression: each retry used a new request ID, so a slow response was always dropped and
+    /// every retry loaded the link further.
     #[test]
     fn value_that_is_long_on_the_line_is_asked_for_once_and_taken_when_it_comes() {
         for purpose in [Purpose::Compare(Location::new(1, 4096)), Purpose::Mend] {
@@ -429,7 +433,7 @@ mod tests {
         }
     }
 
-    /// Whoever had said nothing was never asked again.
+    /// Regression: a peer that could not supply the value yet was never asked again.
     #[test]
     fn peer_that_cannot_give_the_value_yet_is_asked_again() {
         let mut world = World::new(&[2]);
@@ -442,7 +446,8 @@ mod tests {
         assert_eq!(world.asked.0, [(2, 1, 2); 2]);
     }
 
-    /// The node ended because one peer had not got the value, and the other one was being started anew.
+    /// Regression: the node exited because one peer lacked the value while the other was
+    /// restarting.
     #[test]
     fn value_that_is_needed_is_asked_for_until_every_other_member_has_refused() {
         let mut world = World::new(&[2]);
@@ -460,7 +465,8 @@ mod tests {
         assert!(world.answer(3, None).is_some());
     }
 
-    /// A frame that was lost held both: the first one was on no disk any more.
+    /// Regression: a corrupt frame held two values, and the loss of the first on all nodes
+    /// prevented repair of the second.
     #[test]
     fn value_that_is_lost_everywhere_keeps_the_mender_from_no_other() {
         let mut world = World::new(&[2]);

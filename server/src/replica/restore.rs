@@ -1,4 +1,4 @@
-//! Reads a checkpoint's or snapshot's body back: its head, then the state.
+//! Decodes the body of a checkpoint or snapshot: a header, then the state.
 
 use std::sync::mpsc::{Receiver, SyncSender};
 use std::thread::JoinHandle;
@@ -11,36 +11,36 @@ use crate::bytes_reader::{Malformed, Reader};
 use crate::peer_message::decode_snapshot_meta;
 use crate::state_machine::{Arrived, RestoreError, Restorer, State};
 
-/// The position, and the largest membership.
+/// Maximum header size: the position plus the largest membership.
 const HEAD_BYTES_MAX: usize = raft::CONTEXT_BYTES_MAX + 1024;
 
-/// The body is not a state.
+/// A checkpoint or snapshot body cannot be decoded.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum BodyError {
-    /// Its head does not say what it should.
+    /// The header is malformed.
     #[error(transparent)]
     Head(#[from] Malformed),
-    /// The state does not.
+    /// The state is malformed.
     #[error(transparent)]
     State(#[from] RestoreError),
-    /// It ends too early.
+    /// The body ends inside the header.
     #[error("the state is truncated after {bytes} bytes, inside its header")]
     Short {
-        /// How many bytes there were.
+        /// The number of bytes received.
         bytes: usize,
     },
-    /// The file says one position, its content another.
+    /// The index in the body differs from the expected index.
     #[error("the state was captured at index {found}, but its file specifies index {wanted}")]
     OtherPosition {
-        /// What the content says.
+        /// The index in the body.
         found: u64,
-        /// What the file says.
+        /// The index that the file or the snapshot offer specifies.
         wanted: u64,
     },
 }
 
-/// Collects the pieces of a body.
+/// An incremental decoder for a checkpoint or snapshot body.
 pub struct BodyReader {
     head: Vec<u8>,
     meta: Option<SnapshotMeta>,
@@ -48,12 +48,12 @@ pub struct BodyReader {
 }
 
 impl BodyReader {
-    /// Nothing yet.
+    /// Creates a decoder for a local checkpoint.
     pub fn new() -> BodyReader {
         BodyReader { head: Vec::new(), meta: None, restorer: Restorer::new() }
     }
 
-    /// Nothing yet, of a peer's snapshot; see [`Restorer::of_peer`].
+    /// Creates a decoder for a peer's snapshot; see [`Restorer::of_peer`].
     pub fn of_peer(batch_bytes_max: usize) -> BodyReader {
         BodyReader { restorer: Restorer::of_peer(batch_bytes_max), ..BodyReader::new() }
     }
@@ -83,12 +83,12 @@ impl BodyReader {
         self.restorer.resumes(is_resuming);
     }
 
-    /// Where the state was taken, once that has been read.
+    /// The state's log position and membership, once the header is decoded.
     pub fn meta(&self) -> Option<&SnapshotMeta> {
         self.meta.as_ref()
     }
 
-    /// The next piece, of any size.
+    /// Decodes the next bytes of the body, which may be split anywhere.
     pub fn push(&mut self, bytes: &[u8]) -> Result<(), BodyError> {
         if self.meta.is_some() {
             return Ok(self.restorer.push(bytes)?);
@@ -110,7 +110,8 @@ impl BodyReader {
         Ok(self.restorer.push(&rest)?)
     }
 
-    /// The state and where it was taken; `index` is what the file or the offer says.
+    /// Returns the state and its position. `index` is the index that the file or the offer
+    /// specifies.
     pub fn finish(self, index: u64) -> Result<(SnapshotMeta, State), BodyError> {
         let meta = self.meta.ok_or(BodyError::Short { bytes: self.head.len() })?;
         let state = self.restorer.finish()?;
@@ -123,12 +124,12 @@ impl BodyReader {
     }
 }
 
-/// Makes a state of the checkpoint that an open finds, beside that open where threads are to be had.
+/// Decodes the checkpoint at startup, concurrently with log recovery if it may use threads.
 pub struct Loader {
-    /// None starts no thread.
+    /// The number of key-decoding threads; `None` to decode on the calling thread.
     threads: Option<usize>,
     index: u64,
-    /// The piece that is being filled.
+    /// Bytes buffered for the decoder.
     piece: Vec<u8>,
     reading: Reading,
 }
@@ -139,26 +140,26 @@ enum Reading {
     Worker { pieces: SyncSender<Vec<u8>>, thread: JoinHandle<Result<BodyReader, BodyError>> },
 }
 
-/// Bytes that are handed to the worker at a time.
+/// Bytes passed to the worker thread at a time.
 const PIECE_BYTES: usize = 1 << 20;
-/// So many may wait for it. The open reads the log while these are decoded, which takes about as long. Nothing is
-/// cached yet that would need their memory.
+/// Maximum number of buffers queued for the worker. The queue lets log recovery run during
+/// decoding, which takes about as long. The caches are still empty, so the memory is available.
 const PIECES_MAX: usize = 128;
 
 impl Loader {
-    /// One that reads on a thread of its own, and decodes keys on so many more.
+    /// Creates a loader with one reader thread, and `threads` more that decode keys.
     pub fn on_threads(threads: usize) -> Loader {
         Loader { threads: Some(threads), ..Loader::inline() }
     }
 
-    /// One that starts no thread.
+    /// Creates a loader that starts no thread.
     pub fn inline() -> Loader {
         Loader { threads: None, index: 0, piece: Vec::new(), reading: Reading::Nothing }
     }
 
-    /// The state that was loaded, and where it was taken.
+    /// Returns the loaded state and its position.
     ///
-    /// Requires: an open with this as its sink has found the checkpoint at `index`.
+    /// The engine must have streamed the checkpoint at `index` into this loader.
     pub fn finish(mut self, index: u64) -> Result<(SnapshotMeta, State), BodyError> {
         assert_eq!(self.index, index, "the open has found another checkpoint");
         self.hand_over();
@@ -185,7 +186,7 @@ impl Loader {
                     *result = body.push(&piece);
                 }
             }
-            // A worker that has met an error is gone; `finish` reports it.
+            // The send fails if the worker stopped on an error, which `finish` reports.
             Reading::Worker { pieces, .. } => drop(pieces.send(piece)),
         }
     }

@@ -1,31 +1,31 @@
-//! Which old revisions clients are reading, page by page.
+//! Tracks the old revisions that clients are paging through.
 //!
-//! All pages of a scan show one state, however long it takes, and so does a backup. The leader does not compact what one of
-//! them still needs. Nobody says when a scan ends: it is over when it has not asked for a page for a while.
+//! All pages of a scan or a backup show one revision, so the leader must not compact it. Clients do
+//! not report the end of a scan: a scan expires when it requests no page for a while.
 
 use raft::Micros;
 
-/// A scan that does not ask for its next page is remembered for so long at least, and for twice as long at most.
+/// An idle scan is remembered for at least this long, and at most twice this long.
 const PATIENCE_US: u64 = 60_000_000;
-/// Within this time after it has begun to lead, a leader hears of those that were under way before.
+/// How long a new leader waits to hear of scans that started before its election.
 const NEXT_PAGE_US: u64 = 5_000_000;
 
-/// The oldest revisions that were read of late.
+/// The oldest revisions that were read recently.
 #[derive(Debug, Default)]
 pub(super) struct Scans {
-    /// Since the last turn of the clock,
+    /// The oldest revision read in the current period.
     lately: Option<u64>,
-    /// and in the time before.
+    /// The oldest revision read in the previous period.
     before: Option<u64>,
     turns_at: Micros,
     /// The oldest revision that was read since the last report to the leader.
     unreported: Option<u64>,
-    /// Until then clients have asked another node.
+    /// The last time at which this node was not the leader.
     listens_from: Micros,
 }
 
 impl Scans {
-    /// A page of this revision is asked for.
+    /// Records that a page of `revision` was requested.
     pub(super) fn note(&mut self, revision: u64) {
         for oldest in [&mut self.lately, &mut self.unreported] {
             *oldest = Some(oldest.map_or(revision, |oldest| oldest.min(revision)));
@@ -37,17 +37,18 @@ impl Scans {
         self.unreported.take()
     }
 
-    /// This node does not lead: it hears of nobody.
+    /// Records that this node is not the leader, and so is not told of other nodes' scans.
     pub(super) fn listen_anew(&mut self, now: Micros) {
         self.listens_from = now;
     }
 
-    /// Whether everyone who reads has had time to say so.
+    /// Whether this node has led for long enough to have heard of every active scan.
     pub(super) fn are_known(&self, now: Micros) -> bool {
         now.0 >= self.listens_from.0 + NEXT_PAGE_US
     }
 
-    /// The oldest revision that is being read. To be asked often.
+    /// The oldest revision that is being read. Must be called regularly, because it also expires
+    /// scans.
     pub(super) fn oldest(&mut self, now: Micros) -> Option<u64> {
         if now >= self.turns_at {
             self.turns_at = Micros(now.0 + PATIENCE_US);

@@ -1,16 +1,17 @@
-//! Whether this node's state is what the log makes of it.
+//! Verifies that the in-memory state is what the log produces.
 //!
-//! - The items of the state are added up anew, some with each tick ([`State::check`](crate::state_machine::State::check)).
-//! - Replicas compare the hashes of their states. Once a second the leader names an entry and says what its hash was there;
-//!   every member that hears that says its own to all others, and holds them against each other.
+//! - Each tick rehashes some items of the state
+//!   ([`State::check`](crate::state_machine::State::check)).
+//! - Replicas compare state hashes. Once a second the leader sends its hash at some entry. Every
+//!   member then sends its own hash at that entry to all others, and compares the hashes.
 //!
-//! A node that is wrong by its own pass, or by a majority of the voters that agree on another hash, is quarantined: nothing
-//! is read from its state, no entry is applied to it, no checkpoint is taken of it. A leader hands over. Then the replica
-//! ends, and its process builds another one, as after a crash: from the newest checkpoint and the log, which are right. They
-//! are the only way in which a state comes about, and lose nothing that was promised.
+//! A node is quarantined if its own pass fails or a majority of the voters agrees on another hash.
+//! A quarantined state is not read, changed or checkpointed, and a leader transfers leadership. The
+//! replica then stops, and the process starts a new one from the newest checkpoint and the log, as
+//! after a crash. No acknowledged write is lost.
 //!
-//! Where no majority agrees, nobody can tell who is right: all load their states anew. Who differs from the others after
-//! that as well stops for good, and leaves the choice to the operator.
+//! If no majority agrees, all nodes reload their states. A node that still differs afterwards exits
+//! and leaves the decision to the operator.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -24,31 +25,32 @@ use crate::mutant::{self, Mutant};
 use crate::peer_message::PeerMessage;
 use crate::state_machine::{Checked, HISTORY_LEVEL, State};
 
-/// Items that are looked at with each tick at least: some hundredths of a millisecond of work.
+/// Minimum number of items verified per tick: a few hundredths of a millisecond of work.
 const TICK_ITEMS_MIN: usize = 256;
-/// And this part of all of them, so that a pass ends whatever is added meanwhile.
+/// Each tick also verifies at least the key count divided by this, so that a pass ends even if the
+/// state grows.
 const TICK_PART: usize = 50_000;
 
-/// The hash is noted at each entry whose index is a multiple of this.
+/// The state hash is recorded at every index that is a multiple of this.
 const NOTE_ENTRIES: u64 = 64;
-/// So many notes are kept: the entry that the leader names may lie that far behind.
+/// Maximum number of recorded hashes. Bounds how old the entry that the leader picks may be.
 const NOTES_MAX: usize = 256;
 
-/// How often the leader names an entry.
+/// How often the leader starts a hash comparison.
 const ROUND_US: u64 = 1_000_000;
-/// Who has not said its hash by then is not waited for.
+/// How long a comparison waits for a member's hash.
 const SILENT_US: u64 = 5_000_000;
-/// So many entries are kept that were named: a follower may be behind.
+/// Maximum number of open comparisons. A lagging follower may have several.
 const ROUNDS_MAX: usize = 64;
 
-/// Why a state is wrong.
+/// Why a state failed verification.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Finding {
-    /// Its items do not come to its own hash: memory has failed, or the code.
+    /// The state's items do not match its hash, because of a memory fault or a bug.
     Rotten,
-    /// At this entry a majority of the voters had another hash, all of them the same.
+    /// At this index, a majority of the voters agreed on a different hash.
     Minority(LogIndex),
-    /// At this entry no majority of the voters had the same hash.
+    /// At this index, no majority of the voters agreed on a hash.
     Split(LogIndex),
 }
 
@@ -66,32 +68,33 @@ impl fmt::Display for Finding {
     }
 }
 
-/// What a process knows from the replicas that it has had before.
+/// The history of state reloads, which a process carries from one replica to the next.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Renewals {
-    /// How often it has loaded its state anew.
+    /// The number of state reloads.
     pub count: u64,
-    /// The last time that was because others had another state, and no majority has agreed since.
+    /// Whether the last reload was caused by a hash mismatch, and no majority has confirmed the
+    /// state since.
     pub is_disputed: bool,
 }
 
-/// What replicas have said of one entry.
+/// The hashes that members have reported for one index.
 #[derive(Debug)]
 struct Round {
     since: Micros,
     hashes: BTreeMap<NodeId, u128>,
 }
 
-/// What they come to.
+/// The result of a hash comparison.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Verdict {
-    /// Too few have spoken.
+    /// Too few members have reported a hash.
     Open,
     /// A majority has this node's hash.
     Agreed,
-    /// A majority has another one.
+    /// A majority has a different hash.
     Minority,
-    /// There is no majority.
+    /// No majority agrees on a hash.
     Split,
 }
 
@@ -105,10 +108,10 @@ impl Round {
             *groups.entry(*hash).or_default() += 1;
         }
         let spoken = groups.values().sum();
-        // Who is silent for too long does not count.
+        // After the timeout, voters that have not reported are excluded.
         let count = if waits { voters.len() } else { spoken };
         match groups.iter().max_by_key(|(_, same)| **same) {
-            // One alone is not another opinion.
+            // A single hash cannot be compared.
             _ if spoken < 2 => Verdict::Open,
             Some((hash, same)) if 2 * same > count && hash == own => Verdict::Agreed,
             Some((_, same)) if 2 * same > count => Verdict::Minority,
@@ -118,25 +121,25 @@ impl Round {
     }
 }
 
-/// What this node knows of states.
+/// The progress of state verification, and the hashes that members have reported.
 #[derive(Debug, Default)]
 pub(super) struct SelfCheck {
-    /// The hash of the state after some of the last entries.
+    /// The state hashes at recent indexes.
     notes: VecDeque<(LogIndex, u128)>,
-    /// The last entry that this node has named as a leader.
+    /// The last index for which this node, as leader, started a comparison.
     named: LogIndex,
     next_round: Micros,
-    /// The entry that a leader has named, while this node has not said its hash.
+    /// The index that the leader picked, until this node has reported its hash for it.
     asked: Option<LogIndex>,
     rounds: BTreeMap<LogIndex, Round>,
-    /// Whole passes over the items.
+    /// The number of completed passes over the state.
     passes: u64,
     found: Option<Finding>,
     renewals: Renewals,
 }
 
 impl SelfCheck {
-    /// The state stands at this entry.
+    /// Records the state hash after the entry at `index`, if one is due.
     pub(super) fn applied(&mut self, index: LogIndex, state: &State) {
         if !index.0.is_multiple_of(NOTE_ENTRIES) {
             return;
@@ -160,28 +163,29 @@ impl SelfCheck {
         }
     }
 
-    /// The entry whose hash this node owes, once it can say it.
+    /// Returns the index and hash that this node must report, once it has applied that index.
     fn owed(&mut self, applied: LogIndex) -> Option<(LogIndex, u128)> {
         let index = self.asked.take_if(|asked| *asked <= applied)?;
-        // One that lies too far behind, or was passed over with a snapshot, was not noted.
+        // No hash is recorded for an index that is too old or that a snapshot skipped.
         Some((index, self.note(index)?))
     }
 
-    /// Passes and renewals, by the names that they have in status.
+    /// The numbers of passes and reloads, under their names in status output.
     pub(super) fn figures(&self) -> [(&'static str, u64); 2] {
         [("state_passes", self.passes), ("state_renewals", self.renewals.count)]
     }
 }
 
 impl<D: Disk, O: Outbox> Replica<D, O> {
-    /// Tells a new replica what its process has had to do with those before it.
+    /// Passes the process's history of state reloads to a new replica.
     pub fn resume(&mut self, renewals: Renewals) {
         self.self_check.renewals = renewals;
     }
 
-    /// Why it has ended, if that was not asked for: [`ReplicaError::Quarantined`] if another replica is to take its place.
+    /// Returns an error if the replica stopped because its state failed verification.
+    /// [`ReplicaError::Quarantined`] means that the caller should start a new replica.
     ///
-    /// Requires: it [is stopped](Replica::is_stopped).
+    /// The replica must be [stopped](Replica::is_stopped).
     pub fn ended(&self) -> Result<(), ReplicaError> {
         let Renewals { count, is_disputed } = self.self_check.renewals;
         match self.self_check.found {
@@ -196,12 +200,12 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         }
     }
 
-    /// Whether its state is known to be wrong.
+    /// Whether the state has failed verification.
     pub(super) fn is_quarantined(&self) -> bool {
         self.self_check.found.is_some()
     }
 
-    /// Looks at some items, and says and compares what is due.
+    /// Verifies some items, and sends and compares the hashes that are due.
     pub(super) fn check_state(&mut self) {
         if self.is_quarantined() || self.stop != Stop::No {
             return;
@@ -223,7 +227,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.judge();
     }
 
-    /// A leader names the last entry that was noted.
+    /// On the leader, starts a comparison at the newest recorded hash.
     fn name_entry(&mut self) {
         if self.now < self.self_check.next_round || !self.raft.is_leader_ready() {
             return;
@@ -252,7 +256,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         }
     }
 
-    /// A peer says what the hash of its state was at an entry, or that all it has said was wrong.
+    /// Handles a peer's state hash. Index 0 retracts all of the peer's hashes.
     pub(super) fn hear_hash(&mut self, from: NodeId, index: LogIndex, hash: u128) {
         if index == LogIndex(0) {
             for round in self.self_check.rounds.values_mut() {
@@ -262,12 +266,12 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         }
         self.self_check.hear(index, from, hash, self.now);
         if self.raft.leader() == Some(from) {
-            // One that this node has not come to yet is answered first.
+            // An earlier request that this node cannot answer yet takes priority.
             self.self_check.asked.get_or_insert(index);
         }
     }
 
-    /// Holds the hashes against each other, those of the newest entry first.
+    /// Compares the reported hashes, newest index first.
     fn judge(&mut self) {
         let (me, now, membership) = (self.raft.id(), self.now, self.raft.membership());
         let verdicts = self.self_check.rounds.iter().rev().map(|(index, round)| {
@@ -286,7 +290,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         }
     }
 
-    /// Nothing is read from this state any more, and nothing made of it; this replica ends as soon as somebody else leads.
+    /// Stops all use of the state, and shuts the replica down once leadership is transferred.
     pub(super) fn quarantine(&mut self, finding: Finding) {
         if self.is_quarantined() || mutant::is(Mutant::WrongStateKept) {
             return;
@@ -297,7 +301,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         );
         self.self_check.found = Some(finding);
         if finding == Finding::Rotten {
-            // Else where too few are left for a majority, somebody would doubt its own state.
+            // Retract this node's hashes. Otherwise a healthy peer without a majority would reload
+            // its own state.
             self.say_hash(LogIndex(0), 0);
         }
         let state = Arc::clone(&self.state);
@@ -305,7 +310,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         state.quarantine();
         self.checkpointer.cancel(&mut self.engine, &mut state);
         drop(state);
-        // They are of that state, too.
+        // The retained outcomes were computed from the corrupt state.
         self.relays.forget_outcomes();
         self.handle_stop();
     }

@@ -1,9 +1,8 @@
-//! When sessions end and queued acquires give up: the leader's clockwork.
+//! The leader's timers for session expiry and lock acquire timeouts.
 //!
-//! Deadlines live here, not in the replicated state; each acts only through a committed command that names
-//! exactly whom it means (P42). They count a clock of their own that never advances by more than
-//! [`STEP_US_MAX`] a tick, so a pause of the process shifts every deadline by its length
-//! instead of ending every session at once.
+//! Deadlines are not replicated. Each takes effect only through a committed command that names its
+//! exact target (P42). Deadlines use a private clock that advances by at most [`STEP_US_MAX`] per
+//! tick, so a process pause delays them instead of expiring every session.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,16 +15,17 @@ use super::{Answer, Outbox, Replica};
 use crate::mutant::{self, Mutant};
 use crate::state_machine::{Command, Outcome};
 
-/// The most that one tick may take from a session's time to live.
+/// The most that one tick advances the deadline clock.
 const STEP_US_MAX: u64 = 100_000;
 
-/// A command that was proposed and not applied after this long is proposed again: the log may have been full.
+/// An expiry that is not applied within this time is proposed again, since the log may have been
+/// full.
 const RETRY_US: u64 = 1_000_000;
 
-/// How often the leader looks for keys whose time has come.
+/// How often the leader checks for expired keys.
 const EXPIRY_US: u64 = 100_000;
 
-/// Sessions that end with one tick at most: the others wait for the next.
+/// Maximum number of sessions expired per tick.
 const TICK_ENDED_MAX: usize = 1_000;
 
 #[derive(Clone, Copy, Debug)]
@@ -35,44 +35,45 @@ struct Lifetime {
     deadline_us: u64,
 }
 
-/// All deadlines of a leader; empty on everyone else.
+/// The deadlines of sessions and queued acquires. Empty on followers.
 #[derive(Debug, Default)]
 pub(super) struct Deadlines {
     clock_us: u64,
     last_tick: Option<Micros>,
     sessions: BTreeMap<u64, Lifetime>,
     due_sessions: BTreeSet<(u64, u64)>,
-    /// Sessions whose expiry is proposed and not yet applied: they are not kept alive any more.
+    /// Sessions whose expiry is proposed but not applied. They can no longer be renewed.
     expiring: BTreeSet<u64>,
     waits: BTreeMap<(u64, u64), (u64, Bytes)>,
     due_waits: BTreeSet<(u64, u64, u64)>,
 }
 
 impl Deadlines {
-    /// This leadership is over.
+    /// Discards all deadlines, when leadership ends.
     pub(super) fn clear(&mut self) {
         *self = Deadlines::default();
     }
 
-    /// The leadership has begun: the state holds these sessions, by (id, generation, time to live
-    /// in milliseconds). Acquires that wait were queued by this leadership already.
+    /// Gives each session its full TTL, when leadership begins. `sessions` yields (ID, generation,
+    /// TTL in milliseconds). Existing acquire deadlines were set in this term and are kept.
     pub(super) fn begin(&mut self, sessions: impl Iterator<Item = (u64, u64, u64)>) {
         for (session, generation, ttl_ms) in sessions {
             self.open(self.clock_us, (session, generation, ttl_ms));
         }
     }
 
-    /// Whether a session still lives on what this leadership gave it when it began: its owner has not been heard since.
+    /// Whether some session has sent no keep-alive since this node became leader.
     pub(super) fn has_unheard(&self) -> bool {
         self.sessions.values().any(|lifetime| lifetime.deadline_us == lifetime.full_us)
     }
 
-    /// The session has its full time from now on.
+    /// Starts the TTL of a newly opened session.
     pub(super) fn opened(&mut self, now: Micros, session: (u64, u64, u64)) {
         self.open(self.clock_at(now), session);
     }
 
-    /// The clock stands between two ticks. Whoever was heard since the last one was not heard before.
+    /// The deadline clock at `now`. Includes the time since the last tick, so that a keep-alive is
+    /// never dated before it arrived.
     fn clock_at(&self, now: Micros) -> u64 {
         let gap = self.last_tick.map_or(0, |last| now.0.saturating_sub(last.0));
         self.clock_us + gap.min(STEP_US_MAX)
@@ -86,7 +87,7 @@ impl Deadlines {
         self.due_sessions.insert((deadline_us, session));
     }
 
-    /// The session is gone, by a close or by an expiry.
+    /// Forgets a session that was closed or has expired.
     pub(super) fn ended(&mut self, session: u64) {
         self.expiring.remove(&session);
         if let Some(lifetime) = self.sessions.remove(&session) {
@@ -94,7 +95,7 @@ impl Deadlines {
         }
     }
 
-    /// The owner was heard. Returns the time to live in milliseconds, or nothing if the session is unknown or about to end.
+    /// Renews a session. Returns its TTL in milliseconds, or `None` if it is unknown or expiring.
     pub(super) fn keep_alive(&mut self, now: Micros, session: u64) -> Option<u64> {
         let clock_us = self.clock_at(now);
         if self.expiring.contains(&session) && !mutant::is(Mutant::KeptAliveWhileExpiring) {
@@ -110,7 +111,7 @@ impl Deadlines {
         Some(lifetime.full_us / 1000)
     }
 
-    /// The acquire is in a queue and gives up after `wait_ms`.
+    /// Starts the timeout of a queued acquire.
     pub(super) fn wait(&mut self, session: u64, sequence: u64, name: Bytes, wait_ms: u64) {
         self.wait_ended(session, sequence);
         let deadline_us = self.clock_us.saturating_add(wait_ms.saturating_mul(1000));
@@ -118,14 +119,14 @@ impl Deadlines {
         self.due_waits.insert((deadline_us, session, sequence));
     }
 
-    /// The acquire is not in a queue any more.
+    /// Cancels the timeout of an acquire that has left its queue.
     pub(super) fn wait_ended(&mut self, session: u64, sequence: u64) {
         if let Some((deadline_us, _)) = self.waits.remove(&(session, sequence)) {
             self.due_waits.remove(&(deadline_us, session, sequence));
         }
     }
 
-    /// Time passes; what is due now is proposed.
+    /// Advances the clock, and calls `propose` for each deadline that is due.
     pub(super) fn tick(&mut self, now: Micros, mut propose: impl FnMut(Command)) {
         self.clock_us = self.clock_at(now);
         self.last_tick = Some(now);
@@ -156,7 +157,7 @@ impl Deadlines {
 }
 
 impl<D: Disk, O: Outbox> Replica<D, O> {
-    /// Removes the keys whose time has come, if there are any.
+    /// Returns the command that removes expired keys, if any key has expired.
     pub(super) fn expiry(&mut self) -> Option<Command> {
         if self.now < self.expiry_due {
             return None;
@@ -167,7 +168,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         state.first_end_ms().filter(|ms| *ms <= now_ms).map(|_| Command::Expire)
     }
 
-    /// Deadlines are the leader's; a new one takes them from the state when it is ready.
+    /// Tracks opened and closed sessions on the leader. A new leader loads the sessions from the
+    /// state once it is ready.
     pub(super) fn note_session(&mut self, outcome: &Outcome) {
         if !self.raft.is_leader_ready() {
             return;
@@ -180,8 +182,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         }
     }
 
-    /// The round of a keep-alive may complete in the very turn in which this leadership ends. Only
-    /// a leader knows deadlines; what it does not know then says nothing about the session.
+    /// Renews a session after its read round. Leadership may end in the turn in which the round
+    /// completes; the deadlines are gone then, so the session must not be reported as unknown.
     pub(super) fn keep_alive(&mut self, session: u64) -> Answer {
         if !self.raft.is_leader_ready() {
             return Answer::Error(self.not_leader());
@@ -196,7 +198,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     }
 }
 
-/// Takes the first element that is due, if any.
+/// Removes and returns the first element, if it is due.
 fn pop_due<T: Ord>(set: &mut BTreeSet<T>, now_us: u64, due_us: impl Fn(&T) -> u64) -> Option<T> {
     set.first().is_some_and(|first| due_us(first) <= now_us).then(|| set.pop_first()).flatten()
 }
@@ -246,7 +248,8 @@ mod tests {
         assert_eq!(run(&mut deadlines, 1_900_000, 2_000_000), [1]);
     }
 
-    /// The deadline was counted from the tick before, and the lock passed on a moment before its holder gave it up.
+    /// Regression: the deadline was counted from the previous tick, so a lock was reassigned just
+    /// before its holder's TTL ended.
     #[test]
     fn session_whose_owner_is_heard_between_two_ticks_lives_from_then_on() {
         let mut deadlines = Deadlines::default();
@@ -257,7 +260,7 @@ mod tests {
         assert_eq!(run(&mut deadlines, 1_910_000, 2_000_000), [1]);
     }
 
-    /// Its owner would be told that it lives, and the next moment it would be gone.
+    /// Otherwise the owner would be told that the session is alive just before it expires.
     #[test]
     fn session_whose_end_is_under_way_is_not_kept_alive() {
         let mut deadlines = Deadlines::default();
@@ -266,7 +269,8 @@ mod tests {
         assert_eq!(deadlines.keep_alive(Micros(1_100_000), 7), None);
     }
 
-    /// A leader that was stopped for longer than every time to live must not end every session when it wakes.
+    /// A leader that was paused for longer than every TTL must not expire all sessions when it
+    /// resumes.
     #[test]
     fn pause_of_the_process_shifts_deadlines_instead_of_passing_them() {
         let mut deadlines = Deadlines::default();
@@ -277,8 +281,8 @@ mod tests {
         assert_eq!(run(&mut deadlines, 60_400_000, 60_500_000), [1]);
     }
 
-    /// A new leader does not know when the owner was heard last. Ended by what another leader had left of it, a session could
-    /// end before its owner was promised, and its lock had two holders.
+    /// A new leader does not know when a session was last renewed. With less than the full TTL, a
+    /// session could expire early and a lock could have two holders.
     #[test]
     fn new_leader_gives_every_session_its_full_time() {
         let mut deadlines = Deadlines::default();

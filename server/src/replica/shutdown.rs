@@ -1,7 +1,8 @@
-//! A clean shutdown: what was proposed is decided first, then what is queued becomes durable.
+//! Clean shutdown: first wait for pending proposals, then make queued writes durable.
 //!
-//! Before that comes a checkpoint, if the next start would have much to replay. A leader hands over first, and meanwhile the
-//! node serves as any other: one that is there and answers nobody would be worse than one that is gone.
+//! If the next start would replay a long log, a checkpoint is written first. A leader transfers
+//! leadership before that checkpoint, and the node keeps serving during it, because an unresponsive
+//! node is worse for clients than an absent one.
 
 use engine::disk::Disk;
 use protocol::Certainty;
@@ -11,25 +12,25 @@ use super::answers::shutting_down;
 use super::{Answer, Outbox, Replica};
 use crate::mutant::{self, Mutant};
 
-/// How long a stop is put off for a checkpoint: those who stop containers kill them after ten seconds.
+/// How long shutdown may wait for a checkpoint. Container runtimes kill a process after 10 seconds.
 const CHECKPOINT_US: u64 = 5_000_000;
 
-/// How long a stopping node waits for what it has proposed.
+/// How long shutdown waits for pending proposals.
 const DRAIN_US: u64 = 500_000;
 
-/// How far a clean shutdown is.
+/// The phase of a clean shutdown.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Stop {
-    /// Nobody asked for one, or it waits for a checkpoint.
+    /// No shutdown was requested, or it is waiting for a checkpoint.
     No,
-    /// Nothing new is taken; what was proposed may still be decided until then.
+    /// New requests are rejected. Pending proposals may complete before `until`.
     Draining { until: Micros },
-    /// Everybody is answered and no peer is heard any more: what is queued becomes durable.
+    /// All clients have been answered and peers are ignored. Queued writes are becoming durable.
     Settling,
 }
 
 impl<D: Disk, O: Outbox> Replica<D, O> {
-    /// The operator wants this node to stop.
+    /// Handles the operator's request to shut down.
     pub(super) fn ask_stop(&mut self) {
         if self.stops_by.is_some() || self.stop != Stop::No {
             return;
@@ -39,12 +40,12 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.maybe_stop();
         if self.stop == Stop::No {
             tracing::info!("writing a checkpoint before shutdown to speed up the next start");
-            // That checkpoint goes as fast as it can, and nobody's requests are to wait behind it.
+            // The last checkpoint is not rate-limited, and would delay every client of a leader.
             self.step_aside();
         }
     }
 
-    /// Begins the stop that was asked for, unless a checkpoint is worth waiting for.
+    /// Begins a requested shutdown, unless it should wait for a checkpoint.
     pub(super) fn maybe_stop(&mut self) {
         let Some(by) = self.stops_by.filter(|_| self.stop == Stop::No) else { return };
         if self.has_checkpoint_to_finish() {
@@ -72,32 +73,33 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         }
     }
 
-    /// Somebody else may lead at once instead of after an election timeout.
+    /// Transfers leadership, so that the cluster need not wait for an election timeout.
     fn step_aside(&mut self) {
-        // What was taken before is proposed first: a leader that hands over proposes nothing.
+        // Propose the open entry first, because a leader rejects proposals during a transfer.
         self.propose_entry();
         self.raft.transfer(None).ok();
     }
 
-    /// What was proposed before the stop is decided within milliseconds on a healthy cluster: its
-    /// clients are told, and only the rest ends as unknown.
+    /// Ends the drain phase once no proposal is pending or the timeout has passed. A healthy
+    /// cluster decides proposals within milliseconds; any that remain fail with an unknown outcome.
     pub(super) fn maybe_settle(&mut self) {
         let Stop::Draining { until } = self.stop else { return };
         let is_handing_over = self.raft.transfer_target().is_some();
-        // Nothing is applied to a state that is wrong.
+        // A quarantined state applies nothing, so its proposals cannot complete.
         let has_pending = self.waiters.has_pending() && !self.is_quarantined();
         let has_pending = has_pending || self.relays.has_asked();
         if (has_pending || is_handing_over) && self.now < until {
             return;
         }
         self.stop = Stop::Settling;
-        // Peers are not heard any more.
+        // Peer responses are ignored from now on.
         for read in self.rescues.give_up() {
             self.deliver(read);
         }
         let is_mutant = mutant::is(Mutant::StopToldNotDone);
         let certainty = if is_mutant { Certainty::NotDone } else { Certainty::Unknown };
-        // Acquires in a queue are among them, unless another leader has them: what nobody answers counts as not done.
+        // Queued acquires need a reply too, because an unanswered request would count as not
+        // executed.
         let queued = self.waiters.lost_queued();
         let asked = self.relays.drain();
         for reply_to in self.waiters.lost(LogIndex(0)).into_iter().chain(queued).chain(asked) {

@@ -1,12 +1,13 @@
-//! Snapshots to and from peers, pulled chunk by chunk by the receiver.
+//! Snapshot transfer between peers. The receiver pulls the snapshot chunk by chunk.
 //!
-//! A sender pins its newest checkpoint until the core ends the attempt, and puts the values in place of their locations as
-//! it goes. A receiver puts the values into its own log, makes a state of the rest, and writes that as a checkpoint of its
-//! own; nothing old is touched before that file is durable and verified (P18). One for which there is no room is given
-//! up, with everything that it has written, and received anew after a while (P17).
+//! The sender pins its newest checkpoint until the Raft core ends the attempt, and replaces value
+//! locations with the values as it streams. The receiver writes the values to its own disk,
+//! rebuilds the state, and writes it as a checkpoint. No old data is touched before that file is
+//! durable and verified (P18). If the disk fills up, the receiver discards everything it has
+//! written and retries after a backoff (P17).
 //!
-//! A transfer that is cut off goes on where it was: the sender keeps its checkpoint for a while, the receiver what it has,
-//! also over a restart.
+//! An interrupted transfer resumes at its offset: the sender keeps the checkpoint pinned for a
+//! while, and the receiver keeps what it has received, even across a restart.
 
 use engine::disk::Disk;
 use raft::{SnapshotMeta, SnapshotOrder};
@@ -24,10 +25,10 @@ pub(super) use patience::Patience;
 pub(super) use receiver::{Attempt, Progress, Receiver, lack_of_room};
 pub(super) use sender::{Means, Senders};
 
-/// How long either side of a transfer that was cut off waits for the other.
+/// How long each side of an interrupted transfer waits for it to resume.
 pub(super) const CUT_OFF_US_MAX: u64 = 60_000_000;
 
-/// Bytes asked for and sent at a time, or one value that is larger.
+/// The size of a chunk, unless a single value is larger.
 const CHUNK_BYTES: usize = 1 << 20;
 
 impl<D: Disk, O: Outbox> Replica<D, O> {

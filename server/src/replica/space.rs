@@ -1,19 +1,19 @@
-//! What a node does while there is no room: on its own disk, or on those of a majority.
+//! Behavior when disk space is low, on this node or on a majority.
 //!
 //! ```text
-//! the room of       refused by the leader                          granted by a follower   done by both
-//! Plenty            nothing                                        half a slot at a time
-//! Low               what stores bytes: ResourceExhausted           a little                checkpoints that free slots
-//! Full              all of clients; what frees: TooManyRequests    nothing                 a checkpoint
+//! space    the leader rejects                         a follower grants       both write
+//! Plenty   nothing                                    half a slot at a time
+//! Low      commands that add data: ResourceExhausted  a small credit          checkpoints that free slots
+//! Full     the other commands too: TooManyRequests    no credit               a checkpoint
 //! ```
 //!
-//! A follower does not know what an entry does before it is committed, so what it grants is what tells the leader that
-//! there is no room: the leader refuses for a majority what it would refuse for itself, because entries that a majority
-//! cannot take would keep those that free space from ever getting there.
+//! A follower does not know what an entry does before it is committed, so it signals low space
+//! through its credit. The leader treats a majority's low space like its own, because entries that
+//! a majority cannot store would block the entries that free space.
 //!
-//! A slot is free two checkpoints after the last value in it has gone, and a checkpoint needs an applied entry that
-//! the last one did not hold. When nobody may write, nobody makes one: so the leader then proposes an empty entry each
-//! second.
+//! A slot is freed two checkpoints after its last value is deleted, and each checkpoint needs a
+//! newly applied entry. While clients cannot write, the leader therefore proposes an empty entry
+//! every second.
 
 use engine::Engine;
 use engine::disk::Disk;
@@ -23,45 +23,46 @@ use raft::Micros;
 use super::{Outbox, Replica, Room, Stop};
 use crate::state_machine::State;
 
-/// The most that a node with room grants its leader to send ahead.
+/// The largest replication credit that a node grants its leader.
 const CREDIT_BYTES_MAX: u32 = 32 << 20;
 
-/// What a node without room grants: entries that free space must get through.
+/// The credit of a node that is low on space. Entries that free space must still get through.
 const CREDIT_LOW_BYTES: u32 = 64 << 10;
 
-/// What a full node grants that needs nothing but one more entry for the checkpoint that frees slots.
+/// The credit of a full node that needs one more entry for the checkpoint that frees slots.
 const CREDIT_NEXT_BYTES: u32 = 4 << 10;
 
-/// An empty entry follows the last one after this time.
+/// Idle time after which the leader proposes an empty entry.
 const EMPTY_AFTER_US: u64 = 1_000_000;
 
-/// When a client may ask again whether there has been a checkpoint.
+/// The retry delay suggested to a client whose write waits for a checkpoint.
 const RETRY_AFTER_MS: u32 = 50;
 
-/// What the loop remembers about space.
+/// Disk space accounting.
 #[derive(Debug, Default)]
 pub(super) struct Space {
-    /// Bytes of commands that were taken in this turn, and that the log does not know of yet.
+    /// Bytes of commands that were admitted in this turn but not yet passed to the engine.
     taken_bytes: u64,
-    /// When the last command was taken, or the last empty entry proposed.
+    /// When the last command was admitted or the last empty entry proposed.
     last_entry: Micros,
-    /// The checkpoint's size was last looked at when there was so much log since the one before.
+    /// The log size, in quarter slots since the last checkpoint, at which the checkpoint size was
+    /// last estimated.
     sized_at: Option<u64>,
 }
 
 impl Space {
-    /// A command goes into an entry.
+    /// Accounts for an admitted command.
     pub(super) fn take(&mut self, bytes: usize, now: Micros) {
         self.taken_bytes += bytes as u64;
         self.last_entry = now;
     }
 
-    /// What was taken is in the log's hands, or was refused.
+    /// Records that all admitted commands were passed to the engine or rejected.
     pub(super) fn handed_over(&mut self) {
         self.taken_bytes = 0;
     }
 
-    /// Tells the log now and then what a checkpoint of the state would take: once for every quarter of a slot.
+    /// Updates the engine's estimate of the next checkpoint's size, once per quarter slot of log.
     fn expect_checkpoint<D: Disk>(&mut self, engine: &mut Engine<D>, state: &State) {
         let part = engine.log_bytes_since_checkpoint() / (engine.meta().slot_bytes / 4);
         if self.sized_at != Some(part) {
@@ -72,7 +73,7 @@ impl Space {
 }
 
 impl<D: Disk, O: Outbox> Replica<D, O> {
-    /// The room of this node or, where a majority has less, of that.
+    /// The space level of this node or of a majority, whichever is worse.
     pub(super) fn room(&self) -> engine::Room {
         let own = self.engine.room();
         let majority = match self.raft.quorum_credit_bytes() {
@@ -87,7 +88,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         }
     }
 
-    /// Why there is no room for a command of so many bytes, if there is none.
+    /// Returns the error for a command of `bytes` bytes if there is no space for it.
     pub(super) fn lack_of_room(&self, bytes: usize, needs: Room) -> Option<protocol::Error> {
         let room = self.room();
         if needs == Room::Needs && room != engine::Room::Plenty {
@@ -107,7 +108,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         None
     }
 
-    /// The room has changed.
+    /// Handles a change of the local space level.
     pub(super) fn handle_room(&mut self, room: engine::Room) {
         match room {
             engine::Room::Low => {
@@ -121,7 +122,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.mind_space();
     }
 
-    /// Looks at what space asks for; once a tick.
+    /// Updates checkpoint pressure and replication credit. Runs every tick.
     pub(super) fn mind_space(&mut self) {
         self.space.expect_checkpoint(&mut self.engine, &self.state.read());
         let is_moved = self.applied.index.0 > self.newest_checkpoint();
@@ -135,15 +136,16 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         }
     }
 
-    /// Whether slots are wanted, and two checkpoints would give back one or more. While there is room, they must give back
-    /// more than they take to write.
+    /// Whether slots are scarce and two checkpoints would free at least one. Unless space is low,
+    /// the checkpoints must also free more than they write.
     fn would_free(&self) -> bool {
         if !self.engine.is_short_of_slots() {
             return false;
         }
         let state = self.state.read();
         let has_room = self.engine.room() == engine::Room::Plenty;
-        // Without room the leader gives up all history: what only that has holds no slot for long.
+        // When space is low, the leader compacts all history, so superseded values will not hold
+        // their slots for long.
         let superseded_bytes = |slot| if has_room { state.superseded_bytes(slot) } else { 0 };
         let live_bytes = |slot| state.live_bytes(slot) + superseded_bytes(slot);
         let bytes = self.engine.freeable_bytes(self.applied.index.0, &live_bytes);
@@ -164,7 +166,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         }
     }
 
-    /// An empty entry, if none of any kind came for a while and this node leads, and means to go on doing so.
+    /// Proposes an empty entry if the log has been idle and this node is a leader that is not
+    /// shutting down.
     fn maybe_propose_empty(&mut self) {
         let is_due = self.now.0 >= self.space.last_entry.0 + EMPTY_AFTER_US;
         if is_due && self.stop == Stop::No && self.raft.propose_noop().is_ok() {

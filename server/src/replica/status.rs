@@ -1,4 +1,4 @@
-//! What a node says about itself.
+//! The node's status and statistics.
 
 use engine::Latencies;
 use engine::disk::Disk;
@@ -8,7 +8,7 @@ use raft::RoleKind;
 use super::{Outbox, Replica};
 
 impl<D: Disk, O: Outbox> Replica<D, O> {
-    /// A snapshot of counters; `connections` is left for the edge, which knows them.
+    /// Returns the node's status. `connections` is 0; the network layer fills it in.
     pub fn node_status(&self) -> NodeStatus {
         let disk = self.engine.status();
         let state = self.state.read();
@@ -37,7 +37,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         }
     }
 
-    /// Counters by name: what status has no field for.
+    /// Named statistics that `NodeStatus` has no field for.
     pub(super) fn figures(&self) -> Vec<Stat> {
         let (retained, token) = {
             let state = self.state.read();
@@ -79,13 +79,13 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     }
 }
 
-/// The counts of latencies under names of their own, those that are not 0.
+/// Converts the non-empty buckets of a latency histogram to named statistics.
 pub(crate) fn latency_figures(name: &str, latencies: &Latencies) -> impl Iterator<Item = Stat> {
     let counts = latencies.counts().iter().enumerate().filter(|(_, count)| **count > 0);
     counts.map(move |(bucket, count)| Stat { name: latency_figure(name, bucket), value: *count })
 }
 
-/// The name of one of them: up to how many microseconds it counts.
+/// The name of a histogram bucket, which includes its upper bound in microseconds.
 pub(crate) fn latency_figure(name: &str, bucket: usize) -> String {
     Latencies::end_us(bucket).map_or_else(|| format!("{name}_more"), |us| format!("{name}_{us}us"))
 }

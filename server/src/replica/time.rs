@@ -49,7 +49,7 @@ impl ReplicatedTime {
         }
     }
 
-    /// This node leads from `now` on, and continues from the last applied entry.
+    /// Records that this node leads from `now` on. The time continues from the last applied entry.
     pub(super) fn begin_leading(&mut self, now: Micros) {
         let since = if mutant::is(Mutant::UptimeAddedToTime) { Micros(0) } else { now };
         (self.base_ms, self.base_at, self.is_leading) = (self.applied_ms, Some(since), true);
@@ -94,7 +94,8 @@ mod tests {
         Micros(seconds * 1_000_000)
     }
 
-    /// A leader whose clock was a day behind its predecessor's stopped the cluster time for a day.
+    /// Regression: a leader whose clock was a day behind its predecessor's stopped the cluster time
+    /// for a day.
     #[test]
     fn time_goes_on_where_the_clock_of_an_earlier_leader_was_ahead() {
         let mut time = ReplicatedTime::default();
@@ -108,7 +109,8 @@ mod tests {
         assert_eq!(time.at(at(5), 99_000), 99_000);
     }
 
-    /// After a state reload, the node added its uptime to the cluster time, and keys expired early.
+    /// Regression: after a state reload, the node added its uptime to the cluster time, and keys
+    /// expired early.
     #[test]
     fn reloaded_state_does_not_add_the_uptime() {
         let mut time = ReplicatedTime::restored(50_000);
@@ -118,7 +120,8 @@ mod tests {
         assert_eq!(time.at(at(3_602), 53_000), 53_000);
     }
 
-    /// A follower whose monotonic clock ran fast added the accumulated drift when it was elected.
+    /// Regression: a follower whose monotonic clock ran fast added the accumulated drift when it
+    /// was elected.
     #[test]
     fn new_leader_continues_from_the_last_entry() {
         let mut time = ReplicatedTime::default();

@@ -1,7 +1,7 @@
-//! Where the time of a slow request went.
+//! Latency breakdown of slow requests.
 //!
-//! Each turn notes up to which entry it has proposed, found durable and found committed: a few numbers a turn, whatever it does.
-//! They are looked at only when an answer comes late.
+//! Each turn records the last index that was proposed, durable and committed, so the cost per turn
+//! is constant. The records are read only for a slow reply.
 
 use std::collections::VecDeque;
 
@@ -10,23 +10,24 @@ use raft::{LogIndex, Micros};
 
 use super::{Answer, Outbox, Replica, ReplyTo};
 
-/// More turns than that are not remembered: a node that is so far behind has told of it before.
+/// Maximum number of records per stage. A node that lags further has already reported slow
+/// requests.
 const TURNS_MAX: usize = 4_096;
 
-/// Where the time of a request went, in microseconds.
+/// The latency of a request by stage, in microseconds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Took {
-    /// Until its turn came.
+    /// Time until the event loop proposed the request.
     pub turn: u64,
-    /// Until it was durable here, as long as it waited for that.
+    /// Time spent waiting for the local disk.
     pub disk: u64,
-    /// Until a majority had it, or had confirmed who leads.
+    /// Time until a quorum stored the entry or confirmed the leader.
     pub peers: u64,
-    /// Until its effect, or what it reads, was in the state.
+    /// Time until the state had applied the entry or reached the read index.
     pub applying: u64,
 }
 
-/// When entries had come so far, by the last of them.
+/// The times at which entries reached one stage, keyed by the last index of each group.
 #[derive(Debug, Default)]
 struct Reached(VecDeque<(LogIndex, Micros)>);
 
@@ -56,7 +57,7 @@ impl Reached {
     }
 }
 
-/// The way of the entries that are not applied yet.
+/// When each unapplied entry was proposed, became durable and was committed.
 #[derive(Debug, Default)]
 pub(super) struct Way {
     proposed: Reached,
@@ -77,19 +78,20 @@ impl Way {
         self.committed.note(last, now);
     }
 
-    /// Nobody asks for these any more.
+    /// Forgets the times of applied entries.
     pub(super) fn applied(&mut self, upto: LogIndex) {
         for reached in [&mut self.proposed, &mut self.durable, &mut self.committed] {
             reached.forget(upto);
         }
     }
 
-    /// Of a command in this entry that had arrived then and is applied now.
+    /// The breakdown for a command in the entry at `index` that arrived at `since` and is applied
+    /// `now`.
     fn took(&self, index: LogIndex, since: Micros, now: Micros) -> Took {
         let committed = self.committed.when(index).unwrap_or(now);
-        // Another node may have proposed it: what that took counts as the peers' part.
+        // If another node proposed the entry, that time is attributed to the peers.
         let proposed = self.proposed.when(index).unwrap_or(since);
-        // Where the others were faster, nobody waited for this disk.
+        // If a quorum committed the entry first, the request did not wait for the local disk.
         let durable = self.durable.when(index).filter(|at| *at <= committed).unwrap_or(proposed);
         let between = |from: Micros, to: Micros| to.0.saturating_sub(from.0);
         Took {
@@ -102,7 +104,7 @@ impl Way {
 }
 
 impl<D: Disk, O: Outbox> Replica<D, O> {
-    /// Tells where the time of a command went, if its answer comes late.
+    /// Sends the latency breakdown of a command, if its reply is slow.
     pub(super) fn account_command(&mut self, reply_to: ReplyTo, index: LogIndex) {
         if self.is_late(reply_to) {
             let took = self.way.took(index, reply_to.since, self.now);
@@ -110,7 +112,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         }
     }
 
-    /// The same of reads that were confirmed then.
+    /// Sends the latency breakdown of a read that was confirmed at `confirmed`, if its reply is
+    /// slow.
     pub(super) fn account_read(&mut self, reply_to: ReplyTo, confirmed: Micros) {
         if self.is_late(reply_to) {
             let peers = confirmed.0.saturating_sub(reply_to.since.0);
@@ -139,7 +142,7 @@ mod tests {
         way.durable(LogIndex(5), Micros(800));
         let took = |index| way.took(LogIndex(index), Micros(100), Micros(1_000));
         assert_eq!(took(4), Took { turn: 100, disk: 100, peers: 400, applying: 300 });
-        // A majority had it before this disk.
+        // A quorum stored this entry before the local disk did.
         assert_eq!(took(5), Took { turn: 100, disk: 0, peers: 500, applying: 300 });
         way.applied(LogIndex(5));
         assert!(

@@ -1,9 +1,9 @@
-//! Values that do not lie in the state: those that an entry compares with, those that clients read, those of snapshots.
+//! Reads values from disk: for compares in entries, for clients, and for snapshots.
 //!
-//! The outcome of an entry may depend on value bytes, through a compare. Those of single keys are asked for when the entry is
-//! appended, so that they are here when it is committed, and an entry is not applied before all are. A value that cannot be read
-//! here is waited for until a peer gives it (`rescue`); one that no member has any more ends this node: it must not
-//! decide what the others decide otherwise.
+//! The outcome of an entry can depend on a value through a compare. Values of single keys are
+//! prefetched when the entry is appended, and the entry is applied only once all of them are
+//! loaded. An unreadable value is fetched from a peer. If no member has it, this node exits rather
+//! than risk a different outcome than its peers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,34 +19,34 @@ use super::{Answer, Outbox, Replica, ReplyTo, Stop};
 use crate::peer_message::PeerMessage;
 use crate::state_machine::{ItemRef, Loaded, State};
 
-/// Values that are read for peers at a time; whoever asks for more is told to ask later.
+/// Maximum number of concurrent value reads for peers. Further requests are told to retry.
 const LENT_MAX: usize = 16;
 
-/// A client that reads several values of together so many bytes goes over a range.
+/// A client read of several values with at least this many bytes in total counts as a range scan.
 const SCAN_BYTES_MIN: usize = 64 << 10;
 
-/// Values that are kept for the compares of entries that are not applied yet; beyond it an entry asks for its own when it is
-/// its turn (P39).
+/// Memory limit for prefetched compare values. Beyond it, an entry loads its values when it is
+/// applied (P39).
 const COMPARED_BYTES_MAX: u64 = 32 << 20;
 
-/// Who waits for values.
+/// Why values are being read.
 #[derive(Debug)]
 pub(super) enum Purpose {
-    /// Entries that compare it.
+    /// Entries compare the value at this location.
     Compare(Location),
-    /// A connection.
+    /// A client reads the values.
     Fetch(ReplyTo),
-    /// A snapshot on its way out.
+    /// An outgoing snapshot includes the values.
     Snapshot(SendId),
-    /// Nobody: what lies in a damaged slot is looked through.
+    /// The values are in a corrupt slot and are being checked for repair.
     Mend,
-    /// A peer that cannot read it: with its own number for it.
+    /// A peer cannot read the value. Holds the peer, its link and its request ID.
     Peer(NodeId, Link, u64),
 }
 
 impl Purpose {
-    /// What clients read they read again, mostly, but for long ranges: keeping those costs more than it brings. What is
-    /// compared is about to be replaced.
+    /// The cache policy for a read. Client reads tend to repeat and are cached, except for large
+    /// ranges. Compared values are about to be overwritten.
     fn reading(&self, wanted: &[Wanted]) -> Reading {
         let bytes: usize = wanted.iter().map(|wanted| wanted.value_bytes as usize).sum();
         match self {
@@ -59,12 +59,12 @@ impl Purpose {
         }
     }
 
-    /// Whether peers are asked for what cannot be read.
+    /// Whether unreadable values are fetched from peers.
     fn is_rescued(&self) -> bool {
         !matches!(self, Purpose::Peer(..))
     }
 
-    /// Whether nothing else will do than the value: this node cannot go on without it.
+    /// Whether this node cannot make progress without the value.
     pub(super) fn is_needed(&self) -> bool {
         matches!(self, Purpose::Compare(_))
     }
@@ -74,31 +74,32 @@ impl Purpose {
 #[derive(Debug)]
 struct Compared {
     wanted: Wanted,
-    /// None while it is read. An error counts only for an entry that is applied: others may never be.
+    /// `None` while the read is in flight. An error matters only if the entry is applied, which may
+    /// never happen.
     value: Option<Result<Bytes, ReadError>>,
-    /// The last entry that was seen to compare it.
+    /// Index of the last entry known to compare the value.
     index: u64,
 }
 
-/// Whether these bytes are, by length and checksum, the value that was asked for.
+/// Whether `value` has the length and checksum of the requested value.
 pub(super) fn is_wanted(wanted: &Wanted, value: &[u8]) -> bool {
     wanted.value_bytes as usize == value.len() && wanted.checksum == crc32fast::hash(value)
 }
 
-/// Reads of values under way, and what they have brought for compares.
+/// The value reads in flight, and the values loaded for compares.
 #[derive(Debug, Default)]
 pub(super) struct Values {
-    /// For whom, and what, where peers may be asked for it.
+    /// The purpose of each read and, if peers may be asked, the requested values.
     reads: BTreeMap<u64, (Purpose, Vec<Wanted>)>,
     next: u64,
     compared: BTreeMap<Location, Compared>,
-    /// What those take, or more.
+    /// An upper bound on the bytes held in `compared`.
     compared_bytes: u64,
     former: Former,
 }
 
 impl Values {
-    /// Reads values for whom it may concern.
+    /// Starts a read of values.
     pub(super) fn read<D: Disk>(
         &mut self,
         engine: &mut Engine<D>,
@@ -112,7 +113,7 @@ impl Values {
         engine.read_values(self.next, wanted, reading);
     }
 
-    /// A read has ended.
+    /// Completes the read `id`, and returns it with its results.
     pub(super) fn ended(
         &mut self,
         id: u64,
@@ -127,12 +128,12 @@ impl Values {
         self.reads.values().filter(|(purpose, _)| matches!(purpose, Purpose::Peer(..))).count()
     }
 
-    /// Whether clients wait for values.
+    /// Whether a client is waiting for values.
     pub(super) fn has_fetches(&self) -> bool {
         self.reads.values().any(|(purpose, _)| matches!(purpose, Purpose::Fetch(_)))
     }
 
-    /// The entry at `index` has been appended: asks for what it compares, as far as that is known by now.
+    /// Starts reading the values that the newly appended entry at `index` is expected to compare.
     pub(super) fn prefetch<D: Disk>(
         &mut self,
         engine: &mut Engine<D>,
@@ -147,7 +148,8 @@ impl Values {
         }
     }
 
-    /// What the entry at `index` compares, if it is all here. Otherwise the rest has been asked for.
+    /// Returns the values that the entry at `index` compares. If some are not loaded yet, starts
+    /// reading them and returns `None`.
     pub(super) fn loaded<D: Disk>(
         &mut self,
         engine: &mut Engine<D>,
@@ -172,7 +174,7 @@ impl Values {
         if !is_complete {
             return Ok(None);
         }
-        // What is applied in portions was noted with the first.
+        // An entry that takes several turns records its values only in the first.
         let is_begun = state.is_within_entry();
         for wanted in all.iter().filter(|_| !is_begun) {
             let revision = state.get(&wanted.key).map_or(0, |item| item.mod_revision);
@@ -181,8 +183,8 @@ impl Values {
         Ok(Some(loaded))
     }
 
-    /// How to read the value that this revision gave to the key, for a peer: also after an entry that compares it was
-    /// applied here.
+    /// Returns the read request for the value of `key` at `revision`, even if an entry has since
+    /// compared and overwritten it.
     pub(super) fn of_revision(&self, state: &State, key: &[u8], revision: u64) -> Option<Wanted> {
         let is_it = |item: &ItemRef<'_>| item.mod_revision == revision;
         let past = || state.versions(key, revision + 1).next().and_then(|(_, item)| item);
@@ -190,12 +192,13 @@ impl Values {
         item.and_then(|item| item.wanted(key)).or_else(|| self.former.find(key, revision))
     }
 
-    /// Every kept checkpoint holds what the entries up to this one did.
+    /// Records that every retained checkpoint covers the entries up to `index`.
     pub(super) fn kept_from(&mut self, index: u64) {
         self.former.forget_upto(index);
     }
 
-    /// The value if it has been read; asks for it if nobody has.
+    /// Returns a compared value if it is loaded. Otherwise starts reading it, unless a read is in
+    /// flight.
     fn compare<D: Disk>(
         &mut self,
         engine: &mut Engine<D>,
@@ -216,8 +219,8 @@ impl Values {
         None
     }
 
-    /// The disk has brought a value that entries compare. One whose place was taken by another meanwhile is dropped:
-    /// the later request brings its own.
+    /// Stores a loaded compare value. The value is dropped if its location has been reused since;
+    /// the newer request has its own read.
     pub(super) fn compare_arrived(&mut self, location: Location, value: Result<Bytes, ReadError>) {
         let is_it = |compared: &Compared| {
             compared.value.is_none()
@@ -230,7 +233,7 @@ impl Values {
         }
     }
 
-    /// Entries up to this one are applied.
+    /// Releases the values compared by entries up to `index`.
     pub(super) fn applied(&mut self, index: u64) {
         if !self.compared.is_empty() {
             self.compared.retain(|_, compared| compared.index > index || compared.value.is_none());
@@ -260,7 +263,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             }
             Purpose::Compare(location) => {
                 let value = results.pop().expect("each value to compare is read alone");
-                // Without peers there is nobody left to say that a value is lost: the next start applies the entry.
+                // During shutdown no peer can confirm that the value is lost, so leave the entry to
+                // the next start.
                 if value.is_ok() || self.stop != Stop::Settling {
                     self.values.compare_arrived(location, value);
                 }
@@ -273,7 +277,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         }
     }
 
-    /// A peer cannot read the value of this key that this revision has set.
+    /// Serves a peer's request for the value of `key` at `revision`.
     pub(super) fn lend_value(
         &mut self,
         (peer, link, id): (NodeId, Link, u64),
@@ -284,7 +288,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         let state = state.read();
         let is_behind = revision > state.revision() || state.is_quarantined();
         if is_behind || self.values.lent() >= LENT_MAX {
-            // That is no refusal.
+            // The peer will retry.
             return self.out.send(peer, link, Lane::Bulk, PeerMessage::ValueLater { id });
         }
         let purpose = Purpose::Peer(peer, link, id);
@@ -314,7 +318,8 @@ mod tests {
         builder.finish()
     }
 
-    /// A node that waited for a value which only an absent member had kept, for each entry that came meanwhile, what that compares.
+    /// Regression: while a node waited for a missing value, it prefetched values for all later
+    /// entries without limit.
     #[test]
     fn values_for_entries_that_wait_take_no_more_than_a_stated_amount_of_memory() {
         let disk = SimDisk::new(1, SimFaults::none());

@@ -1,7 +1,8 @@
-//! Who waits for the outcome of which command.
+//! Tracks the clients that wait for the outcomes of commands.
 //!
-//! Every proposal ends in exactly one answer (P38): its outcome, "certainly not" when another leader's entry took its index, or
-//! "unknown" when this leadership ended first. What the leader has proposed for a client of this node waits here likewise.
+//! Every proposal gets exactly one reply (P38): its outcome, "not executed" if another leader's
+//! entry took its index, or "unknown" if leadership was lost first. Commands that this node
+//! forwarded to the leader are tracked here too.
 
 use std::collections::BTreeMap;
 
@@ -10,41 +11,42 @@ use raft::{LogId, LogIndex, Term};
 use super::input::{AcquireWait, ReplyTo};
 use crate::mutant::{self, Mutant};
 
-/// One command's client, by its position in the entry.
+/// The client of one command.
 #[derive(Debug)]
 pub(super) struct Waiter {
-    /// Nobody here, if it is a client of another node.
+    /// `None` if the client is connected to another node.
     pub(super) reply_to: Option<ReplyTo>,
     pub(super) wait: Option<AcquireWait>,
 }
 
-/// The clients of an index that is decided.
+/// The clients that waited for a log index that is now committed.
 #[derive(Debug, Default)]
 pub(super) struct Decided {
-    /// Their entry is the committed one. `None` for commands that nobody waits for.
+    /// The waiters of the committed entry, by position. `None` for commands without a waiter.
     pub(super) applied: Vec<Option<Waiter>>,
-    /// Another entry is: theirs certainly did not happen.
+    /// Clients whose entry was replaced, so that their commands were definitely not executed.
     pub(super) replaced: Vec<ReplyTo>,
 }
 
-/// Everyone who waits for a command.
+/// All clients that wait for the outcome of a command.
 #[derive(Debug, Default)]
 pub(super) struct Waiters {
-    /// By entry, as far as one is known. A leader may have proposed another one where this node waits for an older one.
+    /// The waiters of each entry. The key includes the term, because different leaders may propose
+    /// entries at the same index.
     pending: BTreeMap<(LogIndex, Term), Vec<Option<Waiter>>>,
     /// Acquires that were applied and are in a lock's queue, by (session, sequence).
     queued: BTreeMap<(u64, u64), ReplyTo>,
 }
 
 impl Waiters {
-    /// This node has proposed the entry.
+    /// Registers the waiters of an entry that this node proposed.
     pub(super) fn proposed(&mut self, id: LogId, waiters: Vec<Option<Waiter>>) {
         self.pending.insert((id.index, id.term), waiters);
     }
 
-    /// Another node has proposed a command of this one's client.
+    /// Registers the waiter of a forwarded command.
     ///
-    /// Requires: `position` is one that an entry can have.
+    /// The caller must have checked that `position` is possible in an entry.
     pub(super) fn placed(&mut self, id: LogId, position: u32, waiter: Waiter) {
         let waiters = self.pending.entry((id.index, id.term)).or_default();
         let at = position as usize;
@@ -52,7 +54,7 @@ impl Waiters {
         waiters[at] = Some(waiter);
     }
 
-    /// The entry `id` is committed and about to be applied.
+    /// Removes the waiters up to the committed entry `id`.
     pub(super) fn committed(&mut self, id: LogId) -> Decided {
         let mut decided = Decided::default();
         while let Some(first) = self.pending.first_entry()
@@ -68,49 +70,50 @@ impl Waiters {
         decided
     }
 
-    /// The acquire is in a queue; `reply_to` gets its end.
+    /// Registers the client of a queued acquire.
     ///
-    /// Requires: nobody else waits for that.
+    /// The acquire must not have a waiting client already.
     pub(super) fn queue(&mut self, session: u64, sequence: u64, reply_to: ReplyTo) {
         let earlier = self.queued.insert((session, sequence), reply_to);
         assert!(earlier.is_none(), "who has sent it before is told first");
     }
 
-    /// Whether a command of a client is proposed and not decided.
+    /// Whether any proposed entry has not been decided.
     pub(super) fn has_pending(&self) -> bool {
         !self.pending.is_empty()
     }
 
-    /// The queued acquire has ended; who waits for it?
+    /// Removes and returns the client of a queued acquire.
     pub(super) fn unqueue(&mut self, session: u64, sequence: u64) -> Option<ReplyTo> {
         self.queued.remove(&(session, sequence))
     }
 
-    /// This leadership is over: everyone whose command is not known to be committed.
+    /// Removes the clients of the entries from `first` on, whose commit is unknown after leadership
+    /// was lost.
     pub(super) fn lost(&mut self, first: LogIndex) -> Vec<ReplyTo> {
         let lost = self.pending.split_off(&(first, Term(0)));
         lost.into_values().flat_map(clients).collect()
     }
 
-    /// A snapshot has taken the place of every entry up to this one: everyone who waited for one of them.
+    /// Removes the clients of the entries up to `last`, which a snapshot has replaced.
     pub(super) fn passed(&mut self, last: LogIndex) -> Vec<ReplyTo> {
         let later = self.pending.split_off(&(last.next(), Term(0)));
         let passed = std::mem::replace(&mut self.pending, later).into_values().flat_map(clients);
         passed.filter(|_| !mutant::is(Mutant::PassedNotTold)).collect()
     }
 
-    /// Nobody waits for this entry any more: everyone who did.
+    /// Removes the clients of an entry after a timeout.
     pub(super) fn given_up(&mut self, id: LogId) -> Vec<ReplyTo> {
         self.pending.remove(&(id.index, id.term)).into_iter().flat_map(clients).collect()
     }
 
-    /// This leadership is over: everyone who is in a lock's queue must ask the next leader.
+    /// Removes the clients of all queued acquires, which must retry with the next leader.
     pub(super) fn lost_queued(&mut self) -> Vec<ReplyTo> {
         std::mem::take(&mut self.queued).into_values().collect()
     }
 }
 
-/// The clients of this node among those who wait for an entry.
+/// The local clients among an entry's waiters.
 fn clients(waiters: Vec<Option<Waiter>>) -> impl Iterator<Item = ReplyTo> {
     waiters.into_iter().flatten().filter_map(|waiter| waiter.reply_to)
 }
@@ -128,14 +131,16 @@ mod tests {
         Waiter { reply_to: Some(ReplyTo::new(ClientId(1), request)), wait: None }
     }
 
-    /// Who is told the outcome of the entry that is committed now, and who that it is another one.
+    /// Commits `id`. Returns the requests that get its outcome, and the requests whose entry was
+    /// replaced.
     fn decided(waiters: &mut Waiters, id: LogId) -> (Vec<u64>, Vec<u64>) {
         let Decided { applied, replaced } = waiters.committed(id);
         let requests = |clients: Vec<ReplyTo>| clients.iter().map(|to| to.request).collect();
         (requests(clients(applied).collect()), requests(replaced))
     }
 
-    /// A node that fell behind as a leader and was sent a snapshot never answered those who waited for what that held.
+    /// Regression: a former leader that installed a snapshot never replied to clients whose entries
+    /// the snapshot covered.
     #[test]
     fn whoever_waits_for_what_a_snapshot_holds_is_told() {
         let mut waiters = Waiters::default();
@@ -160,7 +165,7 @@ mod tests {
         assert_eq!(decided(&mut waiters, id(3, 7)), (vec![], vec![]));
     }
 
-    /// A node that had asked the last leader for its clients leads itself, and its log ends before what that had proposed.
+    /// A node forwarded commands to the previous leader, then became leader with a shorter log.
     #[test]
     fn entry_of_this_node_and_one_that_it_waits_for_may_have_one_index() {
         let mut waiters = Waiters::default();

@@ -1,4 +1,4 @@
-//! When checkpoints are taken, and how fast: beside requests, and when a node stops.
+//! Checkpoint timing and speed, under load and at shutdown.
 
 use bytes::Bytes;
 use server::replica::{Answer, Input};
@@ -10,10 +10,10 @@ use crate::space::check_count;
 
 const INTERVAL_BYTES: u64 = 4 << 20;
 
-/// Keys so long make a checkpoint about twice as long as the log.
+/// With keys of this size, a checkpoint is about twice as large as the log.
 const KEY_BYTES: usize = 4_000;
 
-/// Puts long keys, twenty at a time, until so many are there.
+/// Puts long keys in batches of 20 until there are `count` keys.
 fn fill(cluster: &mut Cluster, leader: u64, count: usize) {
     let first = cluster.node(leader).state().read().keys();
     for first in (first..count).step_by(20) {
@@ -29,7 +29,7 @@ fn fill(cluster: &mut Cluster, leader: u64, count: usize) {
     }
 }
 
-/// A cluster whose nodes all have so many keys, and one of its followers.
+/// Returns a cluster with `count` keys on every node, and one of its followers.
 fn follower_with_keys(count: usize) -> (Cluster, u64) {
     let (mut cluster, leader) = Cluster::led_with_interval(INTERVAL_BYTES);
     fill(&mut cluster, leader, count);
@@ -50,7 +50,7 @@ fn newest_checkpoint(cluster: &mut Cluster, id: u64) -> Option<u64> {
     cluster.node(id).engine().checkpoints().first().map(|info| info.at.index)
 }
 
-/// How many milliseconds pass until it is so.
+/// Runs until the condition holds, and returns the elapsed milliseconds.
 fn time_until(cluster: &mut Cluster, mut is_so: impl FnMut(&mut Cluster) -> bool) -> u64 {
     let mut ms = 0;
     cluster.run_until(|cluster| {
@@ -75,7 +75,7 @@ fn node_that_stops_leaves_its_next_start_nothing_to_replay() {
     assert_eq!(cluster.node(follower).state().read().keys(), 200);
 }
 
-/// Two checkpoints in a row would leave no log for a peer that is a little behind.
+/// Two checkpoints in quick succession would leave no log for a slightly lagging peer.
 #[test]
 fn node_that_stops_takes_no_checkpoint_for_little_log() {
     let (mut cluster, leader) = Cluster::led_with_interval(INTERVAL_BYTES);
@@ -96,7 +96,8 @@ fn checkpoint_that_nobody_waits_for_takes_its_time_and_lets_the_node_rest() {
     assert!((300..1_000).contains(&ms) && rests > ms / 2, "{rests} rests in {ms} ms");
 }
 
-/// A stop gave up the checkpoint under way, and the next start replayed all the log of an interval.
+/// Regression: shutdown aborted the running checkpoint, so the next start replayed a whole interval
+/// of log.
 #[test]
 fn node_that_stops_finishes_its_checkpoint_in_a_hurry() {
     let (mut cluster, leader) = Cluster::led_with_interval(INTERVAL_BYTES);
@@ -121,7 +122,8 @@ fn node_serves_during_its_last_checkpoint_and_stops_however_much_is_written() {
     assert!(matches!(cluster.answer(follower, requests[0]), Answer::Outcome(Outcome::Put { .. })));
 }
 
-/// A leader went on leading beside a checkpoint that nothing held back, for up to five seconds, and all clients felt it.
+/// Regression: a stopping leader kept leading for up to five seconds during an unthrottled
+/// checkpoint, which slowed all clients.
 #[test]
 fn leader_that_stops_hands_over_before_its_last_checkpoint() {
     let (mut cluster, leader) = Cluster::led_with_interval(INTERVAL_BYTES);

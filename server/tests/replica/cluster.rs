@@ -1,5 +1,5 @@
-//! Three replicas on simulated disks, in one thread: what one sends is there at the other's next
-//! turn, unless the test has cut it off. A step is a millisecond.
+//! A test cluster of three replicas on simulated disks, in one thread. A step is one millisecond.
+//! Messages arrive in the receiver's next turn, unless the test partitions a node.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -20,15 +20,15 @@ use server::state_machine::{Command, Origin, Outcome, Wait, encode_command};
 
 const STEP_US: u64 = 1_000;
 
-/// What a node has sent and not yet handed on.
+/// An outbox that records a node's output.
 #[derive(Default)]
 pub(crate) struct Sent {
     messages: Vec<(NodeId, PeerMessage)>,
     answers: BTreeMap<u64, Answer>,
-    /// Where the time of late answers went.
+    /// The latency breakdowns of slow replies, by request.
     took: BTreeMap<u64, Took>,
     closed: Vec<NodeId>,
-    /// From where on bytes of snapshots were asked for.
+    /// The offsets of the snapshot chunks that this node requested.
     pulls: Vec<u64>,
     /// How many snapshots were offered.
     offers: usize,
@@ -40,17 +40,17 @@ impl Sent {
         self.pulls.iter().filter(|offset| **offset == 0).count()
     }
 
-    /// From where on bytes of snapshots were asked for, in order.
+    /// The offsets of the snapshot chunks that this node requested, in order.
     pub(crate) fn pulls(&self) -> &[u64] {
         &self.pulls
     }
 
-    /// Whether a request has an answer that nobody has looked at.
+    /// Whether a reply to the request is waiting to be collected.
     pub(crate) fn has_answered(&self, request: u64) -> bool {
         self.answers.contains_key(&request)
     }
 
-    /// Where the time of a request went, if it was late.
+    /// The latency breakdown of a request, if it was slow.
     pub(crate) fn took(&self, request: u64) -> Option<Took> {
         self.took.get(&request).copied()
     }
@@ -60,7 +60,7 @@ impl Sent {
         self.offers
     }
 
-    /// What was sent and not yet handed on.
+    /// The messages that were sent but not yet delivered.
     pub(crate) fn messages(&self) -> &[(NodeId, PeerMessage)] {
         &self.messages
     }
@@ -111,14 +111,14 @@ struct Member {
     replica: Node,
     inbox: Vec<Input>,
     is_cut_off: bool,
-    /// How often it was connected: two nodes share a new link when either is connected anew.
+    /// The node's connection generation. Two nodes get a new link when either reconnects.
     connected: u64,
 }
 
-/// What nodes start with.
+/// The settings with which nodes start.
 #[derive(Clone, Copy)]
 struct Settings {
-    /// Log between two checkpoints.
+    /// Log bytes between two checkpoints.
     interval_bytes: u64,
     slot_bytes: u64,
     scrub_bytes_per_second: u64,
@@ -138,12 +138,12 @@ pub(crate) struct Cluster {
     settings: Settings,
     now_us: u64,
     last_request: u64,
-    /// What clients say of nodes that do not lead.
+    /// What requests ask a follower to do: reject or forward.
     if_not_leader: IfNotLeader,
 }
 
 impl Cluster {
-    /// Three nodes that know of each other and have no leader yet.
+    /// Creates three connected nodes without a leader.
     pub(crate) fn new() -> Cluster {
         Cluster::with(USUAL)
     }
@@ -155,22 +155,23 @@ impl Cluster {
         Cluster { members, settings, now_us: 0, last_request: 0, if_not_leader }
     }
 
-    /// A cluster whose leader may serve; and that leader.
+    /// Returns a cluster and its leader, once the leader is ready.
     pub(crate) fn led() -> (Cluster, u64) {
         Cluster::new().into_led()
     }
 
-    /// One whose logs begin late, so that who falls behind needs a snapshot; and its leader.
+    /// Returns a cluster that purges its log early, so that a lagging node needs a snapshot, and
+    /// its leader.
     pub(crate) fn led_with_short_logs() -> (Cluster, u64) {
         Cluster::led_with_interval(1 << 20)
     }
 
-    /// One that takes a checkpoint after so much log; and its leader.
+    /// Returns a cluster with this checkpoint interval, and its leader.
     pub(crate) fn led_with_interval(interval_bytes: u64) -> (Cluster, u64) {
         Cluster::with(Settings { interval_bytes, ..USUAL }).into_led()
     }
 
-    /// One whose followers have room for megabytes at once; and its leader.
+    /// Returns a cluster whose followers grant megabytes of credit, and its leader.
     pub(crate) fn led_with_large_slots() -> (Cluster, u64) {
         Cluster::with(Settings { slot_bytes: 8 << 20, ..USUAL }).into_led()
     }
@@ -180,7 +181,7 @@ impl Cluster {
         Cluster::with(Settings { history: Some(history), ..USUAL }).into_led()
     }
 
-    /// Clients have nodes relay from now on.
+    /// Makes later requests allow forwarding to the leader.
     pub(crate) fn relay(&mut self) {
         self.if_not_leader = IfNotLeader::Relay;
     }
@@ -204,12 +205,12 @@ impl Cluster {
         connected.find(|(_, member)| member.replica.raft().is_leader_ready()).map(|(id, _)| *id)
     }
 
-    /// Nothing reaches the node and nothing leaves it from now on.
+    /// Partitions a node from the others.
     pub(crate) fn cut_off(&mut self, id: u64) {
         self.member(id).is_cut_off = true;
     }
 
-    /// It is connected again, and both ends know that what was sent meanwhile is lost.
+    /// Ends a node's partition. Both sides see their old link close and a new one open.
     pub(crate) fn reconnect(&mut self, id: u64) {
         let others = (1..=3).filter(|peer| *peer != id);
         let before = others.map(|peer| (peer, self.link(id, peer))).collect::<Vec<_>>();
@@ -230,12 +231,12 @@ impl Cluster {
         Link(self.member(a).connected.max(self.member(b).connected))
     }
 
-    /// Nodes that start from now on read their files through for damage at once.
+    /// Enables fast scrubbing on nodes that start from now on.
     pub(crate) fn scrub(&mut self) {
         self.settings.scrub_bytes_per_second = 16 << 20;
     }
 
-    /// The power of a node fails and comes back: what was not durable is gone.
+    /// Simulates a power failure and a restart. Data that was not durable is lost.
     pub(crate) fn restart(&mut self, id: u64) {
         let settings = self.settings;
         let member = self.member(id);
@@ -246,7 +247,8 @@ impl Cluster {
         self.reconnect(id);
     }
 
-    /// A replica that has ended because its state is wrong is followed by another one, as in a process. Why it has ended.
+    /// Replaces a quarantined replica with a new one, as the process does. Returns why it was
+    /// quarantined.
     pub(crate) fn renew(&mut self, id: u64) -> Finding {
         let ended = self.node(id).ended().expect_err("it has ended by itself");
         let ReplicaError::Quarantined { finding, renewals } = ended else { panic!("{ended}") };
@@ -255,7 +257,7 @@ impl Cluster {
         finding
     }
 
-    /// A node gets an empty disk and begins anew as `member rebuild` lets it: it doubts what it has promised.
+    /// Restarts a node in recovery with an empty disk, as `member rebuild` does.
     pub(crate) fn rebuild(&mut self, id: u64) {
         let disk = SimDisk::new(id, SimFaults::none());
         let doubt = Some(DoubtId(7));
@@ -274,12 +276,12 @@ impl Cluster {
         self.member(id).inbox.extend(inputs);
     }
 
-    /// What waits for the node's next turn.
+    /// The inputs queued for the node's next turn.
     pub(crate) fn waiting(&mut self, id: u64) -> &[Input] {
         &self.member(id).inbox
     }
 
-    /// Takes messages back that wait for the node's next turn.
+    /// Removes and returns the matching messages from the node's inbox.
     pub(crate) fn hold_back(&mut self, id: u64, is_held: fn(&PeerMessage) -> bool) -> Vec<Input> {
         let is_held =
             |input: &mut Input| matches!(input, Input::Peer { message, .. } if is_held(message));
@@ -291,17 +293,17 @@ impl Cluster {
         ReplyTo::new(ClientId(1), self.last_request)
     }
 
-    /// Whether the node would take another turn at once.
+    /// Whether the node's next turn is due immediately.
     pub(crate) fn is_busy(&mut self, id: u64) -> bool {
         self.member(id).replica.next_due() <= Micros(self.now_us)
     }
 
-    /// Hands a command to a node and returns the request's number.
+    /// Submits a command to a node and returns the request ID.
     pub(crate) fn propose(&mut self, id: u64, origin: Origin, command: &Command) -> u64 {
         self.propose_waiting(id, origin, command, (Room::Needs, None))
     }
 
-    /// The same for one that stores nothing.
+    /// Submits a command that needs no disk space, and returns the request ID.
     pub(crate) fn propose_freeing(&mut self, id: u64, command: &Command) -> u64 {
         self.propose_waiting(id, Origin::NONE, command, (Room::Frees, None))
     }
@@ -310,7 +312,7 @@ impl Cluster {
         &self.member(id).disk
     }
 
-    /// An acquire that gives up after `wait_ms`.
+    /// Submits a lock acquire that times out after `wait_ms`.
     pub(crate) fn acquire(&mut self, id: u64, origin: Origin, wait_ms: u64) -> u64 {
         let name = Bytes::from_static(b"lock");
         let command = Command::acquire(name.clone(), Wait::Queue);
@@ -337,13 +339,13 @@ impl Cluster {
         reply_to.request
     }
 
-    /// Puts a key and returns the request's number.
+    /// Puts a key and returns the request ID.
     pub(crate) fn put(&mut self, id: u64) -> u64 {
         let (key, value) = (Bytes::from_static(b"key"), Bytes::from_static(b"value"));
         self.propose(id, Origin::NONE, &Command::Put { key, value })
     }
 
-    /// Opens a session that lives for a minute.
+    /// Opens a session with a TTL of one minute.
     pub(crate) fn open_session(&mut self, leader: u64, nonce: u128) -> u64 {
         let command = Command::SessionOpen { ttl_ms: 60_000, nonce, label: Bytes::new() };
         let request = self.propose(leader, Origin::NONE, &command);
@@ -354,7 +356,7 @@ impl Cluster {
         session
     }
 
-    /// Asks a node for a change of the members, or for another leader, and returns the request's number.
+    /// Submits a membership request and returns the request ID.
     pub(crate) fn ask(&mut self, id: u64, ask: MembersAsk) -> u64 {
         let (reply_to, nodes) = (self.reply_to(), Nodes::default());
         self.push(id, Input::Members { reply_to, ask, nodes });
@@ -366,7 +368,7 @@ impl Cluster {
         self.run_until(|cluster| cluster.node(id).outbox().answers.remove(&request))
     }
 
-    /// Steps until `look` finds something; for ten seconds at most.
+    /// Steps until `look` returns a value. Panics after ten simulated seconds.
     pub(crate) fn run_until<T>(&mut self, mut look: impl FnMut(&mut Cluster) -> Option<T>) -> T {
         for _ in 0..10_000 {
             if let Some(found) = look(self) {
@@ -377,12 +379,12 @@ impl Cluster {
         panic!("nothing within ten seconds");
     }
 
-    /// A millisecond passes: every node takes a turn, then what they sent is delivered.
+    /// Advances one millisecond: every node runs a turn, then messages are delivered.
     pub(crate) fn step(&mut self) {
         self.try_step().expect("no fault is injected");
     }
 
-    /// The same where a disk may fail: nothing is delivered then.
+    /// Like `step`, but returns a replica's error. No messages are delivered after an error.
     pub(crate) fn try_step(&mut self) -> Result<(), ReplicaError> {
         self.now_us += STEP_US;
         for member in self.members.values_mut() {

@@ -1,4 +1,4 @@
-//! Entries that compare values which this node's disk does not give back.
+//! Entries that compare values that are corrupt on the local disk.
 
 use bytes::Bytes;
 use server::replica::Answer;
@@ -8,12 +8,13 @@ use crate::cluster::Cluster;
 use crate::rot::rot;
 use crate::space::put;
 
-/// A value that lies in the log, of which there is no other copy on a disk.
+/// A value that is too large to inline, so that each disk holds exactly one copy.
 pub(crate) fn value(name: &str) -> Bytes {
     Bytes::from(format!("{name}{}", "-of-which-each-node-has-one-copy".repeat(3)))
 }
 
-/// A cluster whose nodes hold these values in a checkpoint and nowhere in memory; and its leader.
+/// Returns a cluster whose nodes have these values only on disk, before their checkpoints, and its
+/// leader.
 pub(crate) fn stored(names: &[&'static str]) -> (Cluster, u64) {
     let (mut cluster, leader) = Cluster::led_with_short_logs();
     for name in names {
@@ -33,7 +34,7 @@ pub(crate) fn stored(names: &[&'static str]) -> (Cluster, u64) {
     (cluster, leader)
 }
 
-/// Replaces the value if it is what it was. Returns the request's number.
+/// Submits a compare-and-set on the original value, and returns the request ID.
 fn swap(cluster: &mut Cluster, leader: u64, name: &'static str) -> u64 {
     let (key, expect) = (Bytes::from_static(name.as_bytes()), Expect::Value(value(name)));
     let value = Some(Bytes::from_static(b"replaced"));
@@ -49,7 +50,7 @@ fn check_swapped(cluster: &mut Cluster, leader: u64, requests: impl IntoIterator
     }
 }
 
-/// Everybody has applied everything, to the same state.
+/// Waits until all nodes have applied every entry, and asserts that their states are equal.
 pub(crate) fn check_equal(cluster: &mut Cluster) {
     let leader = cluster.run_until(Cluster::ready_leader);
     let index = cluster.node(leader).raft().commit_index().0;
@@ -64,8 +65,8 @@ pub(crate) fn check_equal(cluster: &mut Cluster) {
     assert!(hashes.iter().all(|hash| *hash == hashes[0]), "{hashes:x?}");
 }
 
-/// One value had rotted on one node, another one on another: both ended, and again at each start, though each value was
-/// whole on two disks.
+/// Regression: two nodes each had a different corrupt value and exited at every start, although
+/// each value was intact on two disks.
 #[test]
 fn values_that_rotted_on_different_nodes_are_compared_with_what_the_peers_have() {
     let (mut cluster, leader) = stored(&["a", "b"]);
@@ -88,7 +89,7 @@ fn two_values_that_one_entry_compares_are_brought_both() {
     check_equal(&mut cluster);
 }
 
-/// By the time that it asks, the key holds something else everywhere.
+/// By the time the lagging node requests the value, its peers have overwritten the key.
 #[test]
 fn node_that_was_away_gets_the_value_that_an_entry_compares_after_the_others_have_applied_it() {
     let (mut cluster, leader) = stored(&["a"]);
@@ -102,7 +103,8 @@ fn node_that_was_away_gets_the_value_that_an_entry_compares_after_the_others_hav
     check_equal(&mut cluster);
 }
 
-/// The node is alone at its start, and the entry is in its log: it waits until it hears the others, who have applied it.
+/// The restarted node replays the entry before it is connected, and must wait for peers that have
+/// already applied it.
 #[test]
 fn value_that_a_replay_needs_is_waited_for() {
     let (mut cluster, leader) = stored(&["a"]);
@@ -115,7 +117,7 @@ fn value_that_a_replay_needs_is_waited_for() {
     check_equal(&mut cluster);
 }
 
-/// A leader that waits for a value serves nobody: the one that has it takes over.
+/// A leader that waits for a value serves no client, so it must transfer leadership.
 #[test]
 fn leader_that_lacks_a_value_hands_over_while_who_could_give_it_is_away() {
     let (mut cluster, leader) = stored(&["a"]);
@@ -129,7 +131,7 @@ fn leader_that_lacks_a_value_hands_over_while_who_could_give_it_is_away() {
     check_equal(&mut cluster);
 }
 
-/// It must neither go on nor wait for ever.
+/// The node must neither skip the entry nor wait forever.
 #[test]
 fn node_ends_when_every_member_has_said_that_the_value_is_lost() {
     let (mut cluster, leader) = stored(&["a"]);
@@ -140,7 +142,8 @@ fn node_ends_when_every_member_has_said_that_the_value_is_lost() {
     assert!(message.contains("no other member still has"), "{message}");
 }
 
-/// Its answer would come from nobody: the stop went wrong, and the next start as well.
+/// Regression: a stopping node ignores peers, so the pending fetch made both the shutdown and the
+/// next start fail.
 #[test]
 fn node_that_waits_for_a_value_stops_when_it_is_asked_to() {
     let (mut cluster, leader) = stored(&["a"]);

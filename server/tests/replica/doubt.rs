@@ -1,4 +1,5 @@
-//! Nodes that have lost what they had promised, and do not count until a leader has reached them.
+//! Recovering nodes, which may have lost acknowledged entries and count toward no quorum until a
+//! leader has caught them up.
 
 use std::io::ErrorKind;
 
@@ -16,7 +17,8 @@ fn remove(cluster: &mut Cluster, leader: u64, node: u64) -> Answer {
     cluster.answer(leader, request)
 }
 
-/// It was counted among those that can go on, so the cluster could be left without anybody who elects a leader.
+/// Regression: a recovering node counted as reachable, so a removal could leave the cluster unable
+/// to elect a leader.
 #[test]
 fn member_is_not_removed_while_one_of_those_left_is_in_doubt() {
     let (mut cluster, leader) = Cluster::led();
@@ -36,13 +38,14 @@ fn member_is_not_removed_while_one_of_those_left_is_in_doubt() {
     assert!(matches!(remove(&mut cluster, leader, other), Answer::Reply(_)));
 }
 
-/// A cluster with a node that was rebuilt and whose disk fails when it writes that its doubt is over.
+/// Returns a cluster with a rebuilt node whose disk failed while it recorded the end of its
+/// recovery.
 fn with_end_of_doubt_cut_short() -> (Cluster, u64) {
     let attempt = |renames| {
         let (mut cluster, leader) = Cluster::led();
         let rebuilt = leader % 3 + 1;
         cluster.rebuild(rebuilt);
-        // The others are those of its first slots.
+        // Earlier renames belong to the node's first slots.
         cluster.disk(rebuilt).fail_after(OpKind::Rename, renames, ErrorKind::PermissionDenied);
         let error = (0..1_000).find_map(|_| cluster.try_step().err())?;
         error.to_string().contains("META").then_some((cluster, rebuilt))
@@ -50,7 +53,7 @@ fn with_end_of_doubt_cut_short() -> (Cluster, u64) {
     (0..20).find_map(attempt).expect("the end of the doubt is written")
 }
 
-/// A leader that counts this node must be able to rely on it after a crash, too.
+/// A leader that counts this node must be able to rely on it after a crash too.
 #[test]
 fn node_counts_no_sooner_than_the_end_of_its_doubt_is_durable() {
     let (mut cluster, rebuilt) = with_end_of_doubt_cut_short();
@@ -63,7 +66,8 @@ fn node_counts_no_sooner_than_the_end_of_its_doubt_is_durable() {
     assert!(cluster.node(rebuilt).raft().doubt().is_none());
 }
 
-/// The write that says so failed for want of space, and the process ended with it, at each start anew.
+/// Regression: recording the end of recovery failed on a full disk, and the process exited at every
+/// start.
 #[test]
 fn node_on_a_full_disk_doubts_on_until_there_is_space_to_write_that_it_does_not() {
     let (mut cluster, leader) = Cluster::led();
@@ -81,7 +85,8 @@ fn node_on_a_full_disk_doubts_on_until_there_is_space_to_write_that_it_does_not(
     assert!(cluster.node(rebuilt).raft().doubt().is_none());
 }
 
-/// It went on without having written that it had lost something, caught up, forgot its doubt at the next start, and voted.
+/// Regression: the node continued without recording that it had lost entries, caught up, restarted,
+/// and voted.
 #[test]
 fn node_without_space_to_write_that_it_doubts_stops() {
     let (mut cluster, leader) = Cluster::led();

@@ -1,4 +1,4 @@
-//! What a leader refuses because some member may be too old for it.
+//! Commands that a leader rejects because a member's release may be too old.
 
 use bytes::{Bytes, BytesMut};
 use protocol::{ErrorCode, IfNotLeader};
@@ -8,7 +8,7 @@ use server::state_machine::{Command, HISTORY_LEVEL, Origin, Outcome, encode_comm
 
 use crate::cluster::Cluster;
 
-/// Proposes what needs the level of history.
+/// Proposes a command that needs the history feature level.
 fn propose(cluster: &mut Cluster, leader: u64) -> Answer {
     let mut command = BytesMut::new();
     let place = Command::KeepPlace { reader: Bytes::from_static(b"reader"), revision: 1 };
@@ -29,8 +29,8 @@ fn propose(cluster: &mut Cluster, leader: u64) -> Answer {
     cluster.answer(leader, reply_to.request)
 }
 
-/// After the power had failed everywhere the new leader had not applied its log yet, and took the others for an older release:
-/// `holdfast tail --as` and transactions ended with that, for good.
+/// Regression: after a cluster-wide power failure, a new leader that was still replaying reported a
+/// pending upgrade, which `holdfast tail --as` and transactions treat as a permanent error.
 #[test]
 fn leader_that_has_just_started_takes_nobody_for_too_old() {
     let (mut cluster, leader) = Cluster::led();

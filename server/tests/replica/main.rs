@@ -1,5 +1,4 @@
-//! The loop of a replica: what its clients are told when leaderships begin and end, and when a
-//! node is asked to stop.
+//! Tests of the replica's event loop. This file covers replies during leader changes and shutdown.
 
 mod checkpoints;
 mod cluster;
@@ -29,7 +28,7 @@ use server::replica::{Answer, Input, MembersAsk, Nodes, Took};
 use server::roster::Card;
 use server::state_machine::{Command, Origin, Outcome, Wait};
 
-/// A cluster with a leader, one session that holds the lock, and another one, which is returned.
+/// Returns a cluster in which one session holds the lock, its leader, and a second session.
 fn with_held_lock() -> (Cluster, u64, u64) {
     let (mut cluster, leader) = Cluster::led();
     let holder = cluster.open_session(leader, 1);
@@ -44,8 +43,8 @@ fn origin(session: u64) -> Origin {
     Origin { session, sequence: 1, lowest_unanswered: 1 }
 }
 
-/// The log of a follower comes to rest only when nothing is appended for some milliseconds: under
-/// a leader with steady work a node that was asked to stop went on for as long as the work did.
+/// Regression: a follower's log becomes idle only after some milliseconds without appends, so under
+/// steady load the follower never finished shutting down.
 #[test]
 fn follower_stops_although_its_leader_has_steady_work() {
     let (mut cluster, leader) = Cluster::led();
@@ -60,7 +59,8 @@ fn follower_stops_although_its_leader_has_steady_work() {
     assert!(steps < 100, "{steps} milliseconds");
 }
 
-/// A stop answered every proposal with "unknown", though most of them committed a moment later.
+/// Regression: shutdown failed all pending proposals as unknown, although most committed a moment
+/// later.
 #[test]
 fn stopping_leader_tells_the_outcome_of_what_it_has_proposed() {
     let (mut cluster, leader) = Cluster::led();
@@ -100,7 +100,7 @@ fn late_answer_comes_with_where_its_time_went() {
     assert!(peers > 600_000 && turn + disk + applying < 50_000, "{:?}", sent.took(late));
 }
 
-/// They answer heartbeats, so it still leads when the time for its stop is over.
+/// The followers still answer heartbeats, so the node is still leader when the drain times out.
 #[test]
 fn stopping_leader_whose_followers_cannot_write_ends_with_an_unknown_outcome() {
     let (mut cluster, leader) = Cluster::led();
@@ -113,8 +113,8 @@ fn stopping_leader_whose_followers_cannot_write_ends_with_an_unknown_outcome() {
     assert_eq!((error.code, error.certainty), (ErrorCode::ShuttingDown, Certainty::Unknown));
 }
 
-/// A client that lost its leader sends its acquire to the next one at once, before that has
-/// committed the first entry of its term. The limit of such a wait was forgotten when it had.
+/// Regression: a client may retry its acquire on a new leader before that leader has committed an
+/// entry of its term. The acquire's timeout was lost when the leader became ready.
 #[test]
 fn acquire_that_came_before_the_leader_was_ready_gives_up_when_its_wait_is_over() {
     let (mut cluster, old, waiter) = with_held_lock();
@@ -129,9 +129,9 @@ fn acquire_that_came_before_the_leader_was_ready_gives_up_when_its_wait_is_over(
     assert!(matches!(answer, Answer::Outcome(Outcome::NotAcquired)), "{answer:?}");
 }
 
-/// The read round of a keep-alive can complete in the very turn in which its leader learns of a
-/// newer term. The leader had dropped all deadlines by then and called the session unknown, and
-/// its owner gave up locks that it still held.
+/// Regression: a keep-alive's read round completed in the turn in which the leader stepped down.
+/// The leader had dropped its deadlines and reported the session as unknown, so the owner abandoned
+/// locks that it still held.
 #[test]
 fn keep_alive_is_not_refused_as_unknown_by_a_leader_that_just_stepped_down() {
     let (mut cluster, leader) = Cluster::led();
@@ -169,7 +169,7 @@ fn retried_acquire_takes_the_answer_and_the_first_try_is_told_so() {
     assert!(matches!(answer, Answer::Outcome(Outcome::NotAcquired)), "{answer:?}");
 }
 
-/// A follower that acknowledges what was never sent to it.
+/// A follower acknowledges entries that were never sent to it.
 #[test]
 fn link_of_a_peer_that_breaks_the_protocol_is_closed() {
     let (mut cluster, leader) = Cluster::led();
@@ -185,7 +185,7 @@ fn link_of_a_peer_that_breaks_the_protocol_is_closed() {
     assert_eq!(cluster.node(leader).outbox().closed(), [from]);
 }
 
-/// It asks its leader, and waits until it has applied what was committed when the read came.
+/// The follower gets the read index from its leader, and waits until it has applied that index.
 #[test]
 fn follower_serves_a_linearizable_read() {
     let (mut cluster, leader) = Cluster::led();
@@ -207,8 +207,8 @@ fn mutants_of_a_stop_are_caught() {
     );
 }
 
-/// A node that had been let in and did not know it yet was listed among those that wait although another one has their
-/// id, and its operator took it out again.
+/// Regression: a node that had been added but did not know it yet was listed as waiting, so its
+/// operator replaced it.
 #[test]
 fn member_is_not_said_to_wait_for_its_own_place() {
     let (mut cluster, leader) = Cluster::led();
@@ -226,12 +226,13 @@ fn member_is_not_said_to_wait_for_its_own_place() {
     }
 }
 
-/// Whoever is alone need not ask anybody before a read. Others may lead, or another process may use the directory, when that is over.
+/// A sole voter needs no read round. The flag must be cleared when the replica stops, because
+/// another process may then use the directory.
 #[test]
 fn node_answers_reads_by_itself_only_while_nobody_else_has_a_vote() {
     let (mut cluster, leader) = Cluster::led();
     for node in (1..=3).filter(|id| *id != leader) {
-        // One change after the other.
+        // Retry until the previous membership change has completed.
         loop {
             let (reply_to, change) = (cluster.reply_to(), MemberChange::Remove { node });
             let (ask, nodes) = (MembersAsk::Change(change), Nodes::default());
@@ -264,8 +265,8 @@ fn put_is_applied_on_every_node() {
     });
 }
 
-/// An overloaded leader with a quarter of a core applied all that was committed in one turn. Its heartbeats waited for the end of
-/// that, and the others elected another one every few seconds.
+/// Regression: an overloaded leader applied all committed entries in one turn. Its heartbeats were
+/// delayed, which caused an election every few seconds.
 #[test]
 fn much_that_is_committed_at_once_is_applied_in_several_turns() {
     let (mut cluster, leader) = Cluster::led_with_large_slots();

@@ -1,4 +1,4 @@
-//! Values that a disk has lost come back from the peers, and are written anew.
+//! Corrupt values are fetched from peers and rewritten.
 
 use bytes::Bytes;
 use engine::Location;
@@ -9,14 +9,14 @@ use crate::compares::{check_equal, stored, value};
 use crate::rot::rot;
 use crate::space::put;
 
-/// Where a node says that the value of a key lies.
+/// The location of a key's value on a node.
 fn place(cluster: &mut Cluster, id: u64, key: &[u8]) -> Location {
     let state = cluster.node(id).state();
     let state = state.read();
     state.get(key).and_then(|item| item.wanted(key)).expect("it lies in the log").location
 }
 
-/// A follower is away until the leader's log has gone on without it, and needs a snapshot then. Returns it.
+/// Partitions a follower until it needs a snapshot, and returns its ID.
 fn leave_behind(cluster: &mut Cluster, leader: u64) -> u64 {
     let away = leader % 3 + 1;
     cluster.cut_off(away);
@@ -30,14 +30,15 @@ fn leave_behind(cluster: &mut Cluster, leader: u64) -> u64 {
     unreachable!("the log is purged at some time")
 }
 
-/// The leader gave the snapshot up, the follower asked for it again at once, and so on: 400 times in half a minute.
+/// Regression: the leader aborted the snapshot and the follower requested it again immediately, 400
+/// times in 30 seconds.
 #[test]
 fn snapshot_is_sent_with_a_value_that_the_leader_gets_from_another_node() {
     let (mut cluster, leader) = stored(&["a"]);
     let away = leave_behind(&mut cluster, leader);
     let before = place(&mut cluster, leader, b"a");
     rot(&mut cluster, leader, &value("a"));
-    // What was offered to nobody does not count.
+    // Ignore the offers made during the partition.
     let offers = cluster.node(leader).outbox().offers();
     cluster.reconnect(away);
     check_equal(&mut cluster);
@@ -57,7 +58,7 @@ fn snapshot_that_nobody_can_complete_is_tried_ever_less_and_sent_when_it_does_wi
     let key = Bytes::from_static(b"a");
     let request = cluster.propose(leader, Origin::NONE, &Command::Delete { key });
     cluster.answer(leader, request);
-    // Old revisions have it until they are given up.
+    // Old revisions reference the value until they are compacted.
     let revision = cluster.node(leader).state().read().revision() + 1;
     let request =
         cluster.propose(leader, Origin::NONE, &Command::Compact { revision, by_leader: true });
@@ -65,7 +66,7 @@ fn snapshot_that_nobody_can_complete_is_tried_ever_less_and_sent_when_it_does_wi
     check_equal(&mut cluster);
 }
 
-/// Nobody reads the value: it would be lost with the next disk that fails.
+/// No client reads the value, so without repair it would be lost when the next disk fails.
 #[test]
 fn value_in_whose_slot_the_scrubber_finds_damage_is_written_anew() {
     let (mut cluster, leader) = stored(&["a", "b"]);
@@ -74,7 +75,7 @@ fn value_in_whose_slot_the_scrubber_finds_damage_is_written_anew() {
     for name in ["a", "b"] {
         rot(&mut cluster, follower, &value(name));
     }
-    // Peers give back what they have, however old it is.
+    // Peers supply a current value even if its revision was compacted.
     let revision = cluster.node(leader).state().read().revision() + 1;
     let compact = Command::Compact { revision, by_leader: true };
     let request = cluster.propose(leader, Origin::NONE, &compact);

@@ -1,5 +1,5 @@
-//! Payloads that rot in the logs of all three nodes, other entries on each: whatever one of them still has is served by
-//! all, and nobody does anything about it.
+//! Corrupt entry payloads on all three nodes. As long as one node has each entry, all nodes serve
+//! it without operator action.
 
 use std::collections::BTreeMap;
 use std::ops::{ControlFlow, Range};
@@ -16,7 +16,7 @@ use crate::cluster::Cluster;
 const KEYS: u64 = 40;
 const VALUE_BYTES: usize = 300;
 
-/// A small generator with a seed of its own for each case.
+/// A small random number generator, seeded per case.
 struct Random(u64);
 
 impl Random {
@@ -28,11 +28,11 @@ impl Random {
     }
 }
 
-/// A cluster at rest whose disks can be put back to what they hold now.
+/// An idle cluster whose disks can be restored to their current contents.
 struct Ground {
     cluster: Cluster,
     images: BTreeMap<u64, SimImage>,
-    /// For each node the file and the place of the payload of each entry that has one, by index.
+    /// For each node and entry index, the file and byte range of the entry's payload.
     payloads: BTreeMap<u64, BTreeMap<u64, (String, Range<u64>)>>,
 }
 
@@ -73,7 +73,8 @@ impl Ground {
         Ground { cluster, images, payloads }
     }
 
-    /// Flips bits in payloads: each entry loses its copy on two nodes at most. Returns how many entries are hit.
+    /// Flips bits in payloads, on at most two nodes per entry. Returns the number of corrupted
+    /// copies.
     fn damage(&mut self, random: &mut Random) -> usize {
         let entries: Vec<u64> = self.payloads[&1].keys().copied().collect();
         let Ground { cluster, images, payloads } = self;
@@ -81,7 +82,7 @@ impl Ground {
             cluster.disk(*id).kill();
             cluster.disk(*id).restore(image);
         }
-        // At first one each, in neighbours; then wherever it comes.
+        // First corrupt three adjacent entries, one per node; then random entries.
         let first = random.below(entries.len() as u64 - 2);
         let mut hits: Vec<(u64, u64)> = (1..=3).map(|id| (id, first + id - 1)).collect();
         for _ in 0..random.below(entries.len() as u64) {
@@ -101,7 +102,7 @@ impl Ground {
         hits.len()
     }
 
-    /// All nodes start, one of them leads, and each gives every value.
+    /// Restarts all nodes, and asserts that they elect a leader and each serve every value.
     fn check(&mut self, what: &str) {
         (1..=3).for_each(|id| self.cluster.restart(id));
         let leader = self.cluster.run_until(Cluster::ready_leader);
@@ -161,8 +162,8 @@ fn damage_everywhere(led: fn() -> (Cluster, u64), seeds: Range<u64>) {
     assert!(hits as u64 > 5 * (seeds.end - seeds.start), "{hits}");
 }
 
-/// One flipped bit a node, each in another entry of one frame, took the cluster down for good: the whole frame counted as
-/// damaged on every node.
+/// Regression: one flipped bit per node, in different entries of one frame, marked the whole frame
+/// corrupt everywhere and took the cluster down permanently.
 #[test]
 fn damage_in_other_entries_of_the_same_frames_on_all_nodes_takes_nothing_from_anybody() {
     damage_everywhere(Cluster::led, 0..30);

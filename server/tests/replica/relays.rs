@@ -1,4 +1,4 @@
-//! Clients of a node that does not lead: what it has its leader do, and what they are told when something comes between.
+//! Requests that a follower forwards to the leader, and their replies after failures.
 
 use bytes::Bytes;
 use protocol::{Certainty, ErrorCode, IfNotLeader};
@@ -10,7 +10,7 @@ use server::state_machine::{Command, Outcome};
 use crate::cluster::Cluster;
 use crate::{origin, with_held_lock};
 
-/// A cluster whose nodes know what the others support; its leader, and another node.
+/// Returns a cluster with forwarding enabled, its leader, and a follower.
 fn relaying() -> (Cluster, u64, u64) {
     let (mut cluster, leader) = Cluster::led();
     cluster.relay();
@@ -26,12 +26,13 @@ fn certainty(answer: &Answer) -> (ErrorCode, Certainty) {
     (error.code, error.certainty)
 }
 
-/// How many wait for the lock, as far as a node knows.
+/// The length of the lock's queue in a node's state.
 fn waiters(cluster: &mut Cluster, id: u64) -> Option<usize> {
     cluster.node(id).state().read().lock(b"lock").map(|lock| lock.waiters)
 }
 
-/// Runs until the node knows the place of what it has had its leader do, and has nothing of the entry itself.
+/// Runs until the node is about to receive the position of its forwarded command, and withholds the
+/// entry itself.
 fn place_alone(cluster: &mut Cluster, id: u64) {
     loop {
         let places = cluster.hold_back(id, is_relayed);
@@ -61,7 +62,8 @@ fn client_of_a_follower_is_answered_when_that_has_applied_its_write() {
     assert_eq!(cluster.node(leader).state().read().revision(), revision);
 }
 
-/// The leader answers once a turn, and a small cluster has committed and applied by then.
+/// The leader responds once per turn, and a small cluster may apply the entry before the response
+/// arrives.
 #[test]
 fn outcome_is_found_when_the_place_comes_after_the_entry_was_applied() {
     let (mut cluster, _, follower) = relaying();
@@ -110,7 +112,8 @@ fn link_that_breaks_before_the_place_is_known_leaves_the_outcome_unknown() {
     assert_eq!(certainty(&cluster.answer(follower, request)), UNKNOWN);
 }
 
-/// The leader had it in its log when it was cut off, and the next one has another entry there.
+/// The old leader appends the command and is partitioned. The next leader commits a different entry
+/// at that index.
 #[test]
 fn command_whose_entry_is_replaced_was_not_done() {
     let (mut cluster, leader, follower) = relaying();
@@ -134,7 +137,7 @@ fn leader_that_stops_refuses_and_its_followers_do_not_pass_for_stopping() {
     assert_eq!(certainty(&cluster.answer(follower, request)), NOT_DONE);
 }
 
-/// It may have been done, and this node will not know for long.
+/// The command may have been executed, but this node will not learn the outcome soon.
 #[test]
 fn client_of_a_follower_that_is_far_behind_does_not_wait_for_ever() {
     let (mut cluster, leader, follower) = relaying();
@@ -143,7 +146,7 @@ fn client_of_a_follower_that_is_far_behind_does_not_wait_for_ever() {
     while !cluster.node(follower).outbox().has_answered(request) {
         cluster.step();
         steps += 1;
-        // Heartbeats come, entries do not.
+        // Deliver heartbeats but no entries.
         cluster.hold_back(follower, |message| {
             matches!(message, PeerMessage::Raft(raft::Message::Append { .. }))
         });
@@ -172,7 +175,8 @@ fn snapshot_that_holds_the_entry_leaves_the_outcome_unknown() {
     assert_eq!(certainty(&cluster.answer(follower, request)).1, Certainty::Unknown);
 }
 
-/// The lock was granted by an entry that this node never had: its client held it, and waited for it for ever.
+/// Regression: a snapshot skipped the entry that granted the lock, so the client waited forever for
+/// a lock that it held.
 #[test]
 fn snapshot_that_passes_over_a_grant_has_its_client_ask_again() {
     let (mut cluster, leader) = Cluster::led_with_short_logs();
@@ -191,7 +195,7 @@ fn snapshot_that_passes_over_a_grant_has_its_client_ask_again() {
         let done = cluster.propose(leader, server::state_machine::Origin::NONE, command);
         while !cluster.node(leader).outbox().has_answered(done) {
             cluster.step();
-            // Heartbeats come, entries do not.
+            // Deliver heartbeats but no entries.
             cluster.hold_back(follower, |message| {
                 matches!(message, PeerMessage::Raft(raft::Message::Append { .. }))
             });
@@ -211,7 +215,7 @@ fn acquire_waits_at_a_follower_for_as_long_as_it_says() {
     assert!(matches!(answer, Answer::Outcome(Outcome::NotAcquired)), "{answer:?}");
 }
 
-/// The time of its wait was counted by a leader that is gone.
+/// The acquire's timeout was tracked by the lost leader.
 #[test]
 fn acquire_that_waits_at_a_follower_is_sent_to_the_next_leader_by_its_client() {
     let (mut cluster, leader, waiter) = with_held_lock();
@@ -255,7 +259,7 @@ fn keep_alive_through_a_follower_costs_no_entry() {
     assert_eq!(cluster.node(leader).raft().last_index(), last);
 }
 
-/// It would take the request for garbage, and close the link.
+/// An older leader would reject the request as malformed and close the link.
 #[test]
 fn leader_of_an_older_release_is_asked_for_nothing() {
     let mut cluster = Cluster::new();
@@ -279,7 +283,7 @@ fn command_that_is_none_closes_the_link_of_the_peer_that_relays_it() {
     assert_eq!(cluster.node(leader).outbox().closed(), [from]);
 }
 
-/// A node that has asked the last leader for its clients leads itself now.
+/// The reported position has an older term than the entry that is committed at its index.
 #[test]
 fn place_in_an_entry_of_another_term_is_not_taken_for_its_own() {
     let (mut cluster, leader, follower) = relaying();

@@ -1,9 +1,9 @@
-//! A snapshot whose transfer is cut off halfway goes on from there.
+//! An interrupted snapshot transfer resumes at its offset.
 
 use crate::cluster::Cluster;
 use crate::space::{check_count, put, with_follower_behind};
 
-/// Runs until the follower has asked for bytes beyond these.
+/// Runs until the follower has requested a chunk beyond offset `bytes`.
 fn receive(cluster: &mut Cluster, follower: u64, bytes: u64) {
     cluster.run_until(|cluster| {
         let pulls = cluster.node(follower).outbox().pulls();
@@ -28,7 +28,7 @@ fn follower_whose_power_fails_halfway_through_a_snapshot_goes_on_from_there() {
     let (mut cluster, leader, follower, keys) = with_follower_behind();
     cluster.reconnect(follower);
     receive(&mut cluster, follower, 8 << 20);
-    // The others go on meanwhile, and have newer checkpoints.
+    // Meanwhile the other nodes write newer checkpoints.
     cluster.cut_off(follower);
     (0..100).for_each(|number| assert!(put(&mut cluster, leader, number)));
     cluster.restart(follower);
@@ -36,7 +36,7 @@ fn follower_whose_power_fails_halfway_through_a_snapshot_goes_on_from_there() {
     let first = cluster.node(follower).outbox().pulls()[0];
     assert!(first > 6 << 20, "8 MiB had arrived, and it goes on from {first}");
     check_level(&mut cluster, (leader, follower), keys);
-    // It finds all of it again, and nothing of the parts is left.
+    // After a restart the follower has all data, and no partial download remains.
     cluster.restart(follower);
     check_level(&mut cluster, (leader, follower), keys);
     assert!(cluster.node(follower).outbox().pulls().is_empty());

@@ -1,4 +1,4 @@
-//! Disks that do not give back what they hold.
+//! Replication from a leader whose log is corrupt.
 
 use bytes::Bytes;
 use server::replica::Answer;
@@ -7,7 +7,7 @@ use server::state_machine::{Command, Origin, Outcome};
 use crate::cluster::Cluster;
 use crate::space::{check_count, put};
 
-/// Flips a bit of the only place where the log of a node holds `bytes`.
+/// Flips a bit in the single copy of `bytes` in a node's log.
 pub(crate) fn rot(cluster: &mut Cluster, id: u64, bytes: &[u8]) {
     let disk = cluster.disk(id);
     let found = disk.files().into_iter().filter(|file| file.starts_with("seg")).find_map(|file| {
@@ -19,8 +19,8 @@ pub(crate) fn rot(cluster: &mut Cluster, id: u64, bytes: &[u8]) {
     disk.flip_bit(&file, at as u64 * 8);
 }
 
-/// A value is written while a follower is away, everybody else starts anew, so that nobody has it in memory, and it rots
-/// on the disk of whoever leads then. The follower needs it. Returns that leader and the follower.
+/// Writes a value while a follower is partitioned, restarts the other nodes to empty their caches,
+/// and corrupts the value on the new leader. Returns the cluster, that leader and the follower.
 fn rotted((mut cluster, leader): (Cluster, u64), keys: u64) -> (Cluster, u64, u64) {
     let away = leader % 3 + 1;
     (0..keys).for_each(|number| assert!(put(&mut cluster, leader, number)));
@@ -39,7 +39,7 @@ fn rotted((mut cluster, leader): (Cluster, u64), keys: u64) -> (Cluster, u64, u6
     (cluster, leader, away)
 }
 
-/// The follower comes back, and has everything in the end.
+/// Reconnects the follower and waits until it has caught up.
 fn feed_past_rot(led: (Cluster, u64), keys: u64) -> (Cluster, u64) {
     let (mut cluster, leader, away) = rotted(led, keys);
     cluster.reconnect(away);
@@ -47,22 +47,23 @@ fn feed_past_rot(led: (Cluster, u64), keys: u64) -> (Cluster, u64) {
     (cluster, leader)
 }
 
-/// The leader ended itself: it could not read what a follower had missed, and held that for its own end.
+/// Regression: the leader exited when it could not read entries that a follower had missed.
 #[test]
 fn leader_whose_log_has_rotted_feeds_a_follower_that_was_away_by_a_snapshot() {
     let (mut cluster, leader) = feed_past_rot(Cluster::led(), 10);
     assert_eq!(cluster.node(leader).outbox().offers(), 1);
 }
 
-/// It offered the checkpoint that it had, which the follower had no use for, read the same damage again, and so on.
+/// Regression: the leader repeatedly offered a checkpoint that ended before the corruption and did
+/// not help the follower.
 #[test]
 fn leader_does_not_offer_a_snapshot_that_ends_before_the_damage() {
     let (mut cluster, leader) = feed_past_rot(Cluster::led_with_short_logs(), 30);
     assert_eq!(cluster.node(leader).outbox().offers(), 1);
 }
 
-/// The snapshot was to reach the end of the log, which this very follower had to acknowledge first: two of three nodes
-/// were there and served nothing.
+/// Regression: the snapshot had to reach the end of the log, which could not commit without this
+/// follower, so two live nodes served nothing.
 #[test]
 fn follower_without_which_nothing_commits_is_fed_past_the_rot() {
     let (mut cluster, leader, away) = rotted(Cluster::led(), 10);

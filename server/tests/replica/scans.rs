@@ -6,7 +6,7 @@ use server::state_machine::{CREDENTIAL_LEVEL, Command, Origin};
 
 use crate::cluster::Cluster;
 
-/// A backup through a follower failed, because only the follower knew of its revision.
+/// Regression: a backup through a follower failed, because only the follower knew of its revision.
 #[test]
 fn leader_retains_the_revision_that_a_follower_serves() {
     let history = HistoryLimits { changes: 2, ..HistoryLimits::default() };

@@ -1,4 +1,5 @@
-//! A node whose state is wrong finds that, stops using it, and loads it anew; the others do not follow it.
+//! A node detects a corrupt in-memory state, stops using it and reloads it. Other nodes are
+//! unaffected.
 
 use bytes::Bytes;
 use raft::LogIndex;
@@ -7,10 +8,10 @@ use server::state_machine::{Command, Flip, Origin, Outcome, Wait};
 
 use crate::cluster::Cluster;
 
-/// Ticks of a pass over so few items, and of a leader that hands over: in milliseconds.
+/// Milliseconds allowed for one verification pass over a small state plus a leadership transfer.
 const PASS_MS: usize = 600;
 
-/// A leader and its state: some keys and a lock.
+/// Returns a cluster with some keys and a lock, and its leader.
 fn filled() -> (Cluster, u64) {
     let (mut cluster, leader) = Cluster::led_with_short_logs();
     put(&mut cluster, leader, 100);
@@ -22,7 +23,7 @@ fn filled() -> (Cluster, u64) {
     (cluster, leader)
 }
 
-/// Each is an entry of its own.
+/// Puts `keys` keys, each in a separate entry.
 fn put(cluster: &mut Cluster, leader: u64, keys: u64) {
     for key in 0..keys {
         let key = Bytes::from(format!("{key:03}"));
@@ -32,12 +33,12 @@ fn put(cluster: &mut Cluster, leader: u64, keys: u64) {
     }
 }
 
-/// As soon as the node has something that can flip.
+/// Flips a bit in the node's state, as soon as the state has an item of that kind.
 fn flip(cluster: &mut Cluster, id: u64, flip: Flip) {
     cluster.run_until(|cluster| cluster.node(id).state().write().flip(flip, 5).then_some(()));
 }
 
-/// Runs until the replica has ended. How long that took, in milliseconds.
+/// Runs until the replica has stopped, and returns the elapsed milliseconds.
 fn ended(cluster: &mut Cluster, id: u64) -> usize {
     let mut steps = 0;
     cluster.run_until(|cluster| {
@@ -47,7 +48,7 @@ fn ended(cluster: &mut Cluster, id: u64) -> usize {
     steps
 }
 
-/// All nodes have applied everything, and hold the same state.
+/// Waits until all nodes have applied every entry and hold the same state.
 fn assert_same_states(cluster: &mut Cluster) {
     cluster.run_until(|cluster| {
         let looks = [1, 2, 3].map(|id| {
@@ -78,7 +79,8 @@ fn flipped_bit_is_found_within_one_pass_and_mended() {
     }
 }
 
-/// A node whose state no pass finds wrong, because its sum says the same, is told by the others.
+/// Corruption that is consistent with the node's own hash is detected by comparing hashes with
+/// peers.
 #[test]
 fn node_that_a_majority_contradicts_loads_its_state_anew() {
     for is_leader in [false, true] {
@@ -94,7 +96,7 @@ fn node_that_a_majority_contradicts_loads_its_state_anew() {
     }
 }
 
-/// Its checkpoint or its log would give it the same wrong state for ever.
+/// A node whose checkpoint or log is wrong would otherwise reload the same state forever.
 #[test]
 fn node_that_is_contradicted_again_stops_and_says_what_to_do() {
     let (mut cluster, leader) = filled();

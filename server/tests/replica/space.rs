@@ -1,4 +1,5 @@
-//! Disks that are full: of all nodes, of the leader, of a majority that follows, of one that needs a snapshot.
+//! Full disks: on all nodes, on the leader, on a majority of followers, and on a node that needs a
+//! snapshot.
 
 use std::io::Write;
 use std::sync::{Arc, LazyLock};
@@ -17,7 +18,7 @@ fn key(number: u64) -> Bytes {
     Bytes::from(format!("key-{number:08}"))
 }
 
-/// Puts one key; whether there was room.
+/// Puts one key. Returns whether there was space for it.
 pub(crate) fn put(cluster: &mut Cluster, leader: u64, number: u64) -> bool {
     let value = Bytes::from(vec![number.to_le_bytes()[0]; VALUE_BYTES]);
     loop {
@@ -36,7 +37,7 @@ pub(crate) fn put(cluster: &mut Cluster, leader: u64, number: u64) -> bool {
     }
 }
 
-/// Deletes keys, all in one entry if there is room for it: so little log asks for no checkpoint by itself.
+/// Deletes keys, in one entry if possible. That is too little log to trigger a regular checkpoint.
 fn delete(cluster: &mut Cluster, leader: u64, mut numbers: Vec<u64>) {
     while !numbers.is_empty() {
         let propose = |number| {
@@ -56,7 +57,8 @@ fn delete(cluster: &mut Cluster, leader: u64, mut numbers: Vec<u64>) {
     }
 }
 
-/// Puts keys from `first` on, as soon as the first one is taken and until one is refused; how many.
+/// Waits until key `first` is accepted, then puts keys until one is rejected. Returns the number
+/// stored.
 fn fill(cluster: &mut Cluster, leader: u64, first: u64) -> u64 {
     (0..100).find(|_| put(cluster, leader, first)).expect("a leader hears of room within a second");
     let refused = (1..10_000).find(|number| !put(cluster, leader, first + number));
@@ -78,7 +80,7 @@ pub(crate) fn check_count(cluster: &mut Cluster, count: usize) {
 enum Half {
     /// Whole slots become empty.
     Older,
-    /// Every slot becomes half empty: nothing is free before the cleaner has been there.
+    /// Every slot becomes half empty, so only garbage collection can free slots.
     EveryOther,
 }
 
@@ -95,10 +97,10 @@ impl Half {
     }
 }
 
-/// Slots that are free again in the end: two more than a node with room makes ahead.
+/// The number of slots that must become free: two more than a node normally preallocates.
 const SLOTS_AGAIN: usize = 8;
 
-/// Fills up, deletes half of the keys, and fills up again, a few times.
+/// Repeatedly fills the disks, deletes half of the keys, and checks that writes resume.
 fn fill_and_resume(half: Half, full: impl Fn(u64, u64) -> bool) {
     let (mut cluster, leader) = Cluster::led();
     cluster.run_until(|cluster| {
@@ -117,7 +119,7 @@ fn fill_and_resume(half: Half, full: impl Fn(u64, u64) -> bool) {
         let (gone, kept) = half.split(&keys);
         delete(&mut cluster, leader, gone);
         keys = kept;
-        // Nothing else is done about it: no put, no delete.
+        // Space must be freed without further client writes.
         cluster.run_until(|cluster| {
             let has_room = |id| {
                 let status = cluster.node(id).engine().status();
@@ -136,8 +138,8 @@ fn cluster_whose_disks_are_full_serves_again_when_half_its_keys_are_deleted() {
     fill_and_resume(Half::Older, |_, _| true);
 }
 
-/// No slot was empty, and slots that the log still needed were no victims: nothing asked for the checkpoints that would
-/// have made them some.
+/// Regression: no slot was empty, and garbage collection skipped slots that the log still needed,
+/// but nothing requested the checkpoints that would release them.
 #[test]
 fn cluster_whose_disks_are_full_serves_again_when_every_other_key_is_deleted() {
     fill_and_resume(Half::EveryOther, |_, _| true);
@@ -149,7 +151,8 @@ fn leader_whose_disk_alone_is_full_refuses_and_serves_again() {
     fill_and_resume(Half::EveryOther, |id, leader| id == leader);
 }
 
-/// A leader with room took what a majority had none for. No delete could get through behind it.
+/// Regression: a leader with free space accepted writes that a majority could not store, which
+/// blocked all later deletes.
 #[test]
 fn leader_with_room_refuses_what_a_majority_has_none_for() {
     fill_and_resume(Half::Older, |id, leader| id != leader);
@@ -163,13 +166,13 @@ fn deletes_that_free_nothing_go_on_on_a_full_disk() {
         cluster.disk(id).set_capacity(Some(24 << 20));
     }
     let end = fill(&mut cluster, leader, 0);
-    // Each takes a frame of its own: six slots of them.
+    // Each delete takes a separate frame, six slots in total.
     (0..1_500).for_each(|number| delete(&mut cluster, leader, vec![end + number]));
     assert!(!put(&mut cluster, leader, end), "nothing has been freed");
     check_count(&mut cluster, usize::try_from(end).unwrap());
 }
 
-/// Begins a transfer of the leadership to a node that is cut off, so that it takes its time and fails.
+/// Starts a leadership transfer to a partitioned node, so that the transfer times out.
 fn hand_over_in_vain(cluster: &mut Cluster, leader: u64, target: u64) {
     cluster.cut_off(target);
     let request = cluster.ask(leader, MembersAsk::Transfer(Some(target)));
@@ -177,7 +180,8 @@ fn hand_over_in_vain(cluster: &mut Cluster, leader: u64, target: u64) {
     assert!(matches!(answer, Answer::Reply(_)), "{answer:?}");
 }
 
-/// Its bytes were counted as if they had still to be written, and with nothing to write nothing ended that.
+/// Regression: the bytes of rejected commands stayed accounted as pending writes, and only a write
+/// would have reset the count.
 #[test]
 fn what_was_refused_during_a_transfer_takes_no_room_from_what_comes_after() {
     let (mut cluster, leader) = Cluster::led();
@@ -199,7 +203,7 @@ fn what_was_refused_during_a_transfer_takes_no_room_from_what_comes_after() {
     assert!(matches!(answer, Answer::Outcome(Outcome::Put { .. })), "{answer:?}");
 }
 
-/// It proposes an empty entry each second, which a leader that hands over must not.
+/// A full leader proposes an empty entry every second, but must not do so during a transfer.
 #[test]
 fn leader_without_room_can_hand_over() {
     let (mut cluster, leader) = Cluster::led();
@@ -217,7 +221,7 @@ fn leader_without_room_can_hand_over() {
     check_count(&mut cluster, usize::try_from(keys).unwrap());
 }
 
-/// What was logged.
+/// Captured log output.
 #[derive(Clone, Default)]
 struct Logged(Arc<Mutex<Vec<u8>>>);
 
@@ -232,12 +236,13 @@ impl Write for Logged {
     }
 }
 
-/// While there is one subscriber alone, a line that another thread logs first, where there is none, is off for good and for all.
+/// Keeps a second subscriber alive. With only one, `tracing` permanently disables a call site that
+/// is first hit on a thread without a subscriber.
 static SECOND: LazyLock<tracing::Dispatch> =
     LazyLock::new(|| tracing::Dispatch::new(tracing::subscriber::NoSubscriber::new()));
 
 impl Logged {
-    /// Warnings of this thread, from now on until the guard goes.
+    /// Captures this thread's warnings until the guard is dropped.
     fn warnings() -> (Logged, tracing::subscriber::DefaultGuard) {
         LazyLock::force(&SECOND);
         let (logged, level) = (Logged::default(), tracing::Level::WARN);
@@ -253,8 +258,8 @@ impl Logged {
     }
 }
 
-/// A cluster one of whose followers was cut off when it had ten keys; the leader, the follower, and how many keys there
-/// are by now, for which the follower needs a snapshot.
+/// Partitions a follower at ten keys and writes until it needs a snapshot. Returns the cluster, the
+/// leader, the follower and the key count.
 pub(crate) fn with_follower_behind() -> (Cluster, u64, u64, u64) {
     let (mut cluster, leader) = Cluster::led_with_short_logs();
     let follower = leader % 3 + 1;
@@ -273,7 +278,8 @@ pub(crate) fn with_follower_behind() -> (Cluster, u64, u64, u64) {
     (cluster, leader, follower, 300)
 }
 
-/// Its values waited for a slot for ever, and it took no checkpoint, so that nothing was freed either.
+/// Regression: the snapshot's values waited forever for a slot, and blocked the checkpoints that
+/// would have freed one.
 #[test]
 fn follower_without_room_for_a_snapshot_gives_it_up_and_installs_it_when_there_is_room() {
     let (logged, _guard) = Logged::warnings();
@@ -286,7 +292,7 @@ fn follower_without_room_for_a_snapshot_gives_it_up_and_installs_it_when_there_i
     let begun = cluster.node(follower).outbox().installs_begun();
     assert!((2..=4).contains(&begun), "begun {begun} times in five seconds");
     assert_eq!(logged.count("no disk space for a"), 1);
-    // Nothing of what it had is gone, and nothing of what it tried is left.
+    // The old state is intact, and the failed attempts have left nothing behind.
     assert_eq!(cluster.node(follower).state().read().keys(), 10);
     cluster.run_until(|cluster| {
         let after = cluster.node(follower).engine().status();
@@ -300,8 +306,8 @@ fn follower_without_room_for_a_snapshot_gives_it_up_and_installs_it_when_there_i
     assert_eq!(logged.count("no disk space for a"), 1);
 }
 
-/// One attempt after another filled slots that came back only with checkpoints, and a node that needs a snapshot has
-/// nothing to take one of.
+/// Regression: each failed attempt filled slots that only a checkpoint could free, and a node that
+/// needs a snapshot takes none.
 #[test]
 fn attempts_that_found_no_room_take_none_from_the_one_that_does() {
     let (mut cluster, _, follower, keys) = with_follower_behind();
@@ -310,7 +316,7 @@ fn attempts_that_found_no_room_take_none_from_the_one_that_does() {
     cluster.reconnect(follower);
     cluster
         .run_until(|cluster| (cluster.node(follower).outbox().installs_begun() == 3).then_some(()));
-    // 300 values of 40 kB are 12 slots, and four more are kept in reserve.
+    // 300 values of 40 kB need 12 slots, and four more are reserved.
     cluster.disk(follower).set_capacity(Some(used + (12 << 20)));
     check_count(&mut cluster, usize::try_from(keys).unwrap());
 }

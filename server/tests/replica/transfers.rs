@@ -1,4 +1,4 @@
-//! What an operator is told who asks a leader to hand over.
+//! Responses to leadership transfer requests.
 
 use protocol::{ErrorCode, Response};
 use server::replica::{Answer, MembersAsk};

@@ -1,28 +1,32 @@
-//! How fast a checkpoint is streamed that nobody waits for: so slowly that requests are not pushed aside, but ahead of the
-//! log, and within seconds, since what changes beside a view is in memory twice.
+//! Rate limit for checkpoints that are not urgent.
+//!
+//! Streaming is slow enough not to delay requests, but finishes before the next checkpoint is due.
+//! It also finishes within seconds, because data that changes while a view is open is held in
+//! memory twice.
 
 use raft::Micros;
 
-/// The longest that streaming is drawn out.
+/// The longest time over which streaming is spread.
 const STREAMING_US_MAX: u64 = 4_000_000;
 
-/// A small one need not take so long: 16 MB a second.
+/// The minimum rate, 16 MB/s, so that small checkpoints finish sooner.
 const BYTES_PER_US_MIN: u64 = 16;
 
-/// How far a checkpoint is, and how far it may be.
+/// Compares the bytes that a checkpoint has streamed with its allowance.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Pace {
     bytes: u64,
     began: Micros,
-    /// How long the log was then.
+    /// The log size when the checkpoint began.
     log_bytes: u64,
-    /// After so much more of it the next one is due.
+    /// The log growth after which the next checkpoint is due.
     interval_bytes: u64,
     streamed_bytes: u64,
 }
 
 impl Pace {
-    /// Of one that has at most so many bytes, and begins at this time and this length of the log.
+    /// Creates the limiter for a checkpoint of at most `bytes` bytes, given the time and log size
+    /// at its start.
     pub(super) fn new(bytes: u64, (began, log_bytes): (Micros, u64), interval_bytes: u64) -> Pace {
         Pace { bytes, began, log_bytes, interval_bytes, streamed_bytes: 0 }
     }
@@ -31,7 +35,7 @@ impl Pace {
         self.streamed_bytes += bytes as u64;
     }
 
-    /// Whether it has to wait for time to pass or the log to grow.
+    /// Whether streaming must pause until time passes or the log grows.
     pub(super) fn is_ahead(&self, now: Micros, log_bytes: u64) -> bool {
         let share = |part: u64, whole: u64| {
             u128::from(self.bytes) * u128::from(part) / u128::from(whole.max(1))
@@ -49,7 +53,7 @@ mod tests {
 
     const INTERVAL_BYTES: u64 = 1 << 30;
 
-    /// After how many milliseconds so many bytes are streamed, beside a log that grows so much in each.
+    /// Returns the milliseconds needed to stream `bytes` while the log grows at the given rate.
     fn streaming_ms(bytes: u64, log_bytes_per_ms: u64) -> u64 {
         let mut pace = Pace::new(bytes, (Micros(7), 11), INTERVAL_BYTES);
         let is_done = |ms: &u64| {

@@ -1,6 +1,6 @@
-//! A snapshot that this node needs: from the core's order to the state that takes the place of the old one.
+//! Installs a snapshot, from the Raft core's order to the replacement of the state.
 //!
-//! Of a transfer whose sender is gone, this node keeps what it has for a while, also over a restart.
+//! If the sender disappears, the received part is kept for a while, even across a restart.
 
 use std::sync::Arc;
 
@@ -14,18 +14,18 @@ use crate::replica::answers::leadership_lost;
 use crate::replica::{Answer, Outbox, Replica, ReplicaError};
 
 impl<D: Disk, O: Outbox> Replica<D, O> {
-    /// Whether somebody sends a snapshot.
+    /// Whether a peer is currently sending a snapshot to this node.
     pub(in crate::replica) fn is_receiving(&self) -> bool {
         self.receiver.as_ref().is_some_and(|receiver| receiver.attempt.is_some())
     }
 
-    /// The receiver of what this peer sends under this name.
+    /// Returns the receiver if it belongs to this sender and transfer ID.
     fn receiver_from(&mut self, (from, send): (NodeId, SendId)) -> Option<&mut Receiver> {
         let is_it = |attempt: Attempt| (attempt.from, attempt.send) == (from, send);
         self.receiver.as_mut().filter(|receiver| receiver.attempt.is_some_and(is_it))
     }
 
-    /// The core wants this snapshot.
+    /// Starts or resumes receiving the snapshot that the Raft core has accepted.
     pub(in crate::replica) fn install(&mut self, attempt: Attempt, meta: SnapshotMeta) {
         if !self.patience.is_over(self.now) {
             return self.raft.snapshot_received(attempt.id, false);
@@ -65,7 +65,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         }
     }
 
-    /// The core does not wait for it any more: its sender is gone, or the log has caught up.
+    /// Ends an install that the Raft core no longer needs, because the sender is gone or the log
+    /// has caught up.
     pub(in crate::replica) fn stop_installing(&mut self, id: InstallId) {
         let Some(receiver) = &mut self.receiver else { return };
         if receiver.attempt.is_none_or(|attempt| attempt.id != id) {
@@ -78,7 +79,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         }
     }
 
-    /// Gives up what nobody goes on with, and what is of no use any more.
+    /// Discards a partial snapshot that was not resumed in time, is obsolete, or occupies a full
+    /// disk.
     pub(in crate::replica) fn mind_cut_off(&mut self) {
         let Some(Receiver { attempt: None, meta, .. }) = &self.receiver else { return };
         let fresh = Micros(self.now.0 + CUT_OFF_US_MAX);
@@ -135,14 +137,14 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         }
     }
 
-    /// A part for the next start has ended.
+    /// Handles the completion or failure of a resume file.
     pub(in crate::replica) fn handle_part(&mut self, is_durable: bool) {
         if let Some(receiver) = &mut self.receiver {
             receiver.part_ended(is_durable);
         }
     }
 
-    /// The received file is durable and verified: from here on it is this node's state.
+    /// Replaces the state with the received snapshot, whose checkpoint is now durable and verified.
     pub(in crate::replica) fn handle_installed(&mut self, at: LogId) -> Result<(), ReplicaError> {
         let Some(receiver) = self.receiver.take_if(|receiver| receiver.meta.last == at) else {
             return Ok(());
@@ -163,10 +165,11 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             self.time.note(self.now, state.time_ms());
             self.engine.forget_places_upto(meta.last.index.0);
             self.values.applied(meta.last.index.0);
-            // Their entries are passed over: what became of them is in the state, for their sessions to ask.
+            // The snapshot skips entries, so their outcomes are unknown here. Sessions can retry to
+            // learn them.
             self.relays.forget_outcomes();
             let passed = self.waiters.passed(meta.last.index);
-            // A lock may have been granted in one of them to whoever is in its queue.
+            // A skipped entry may have granted a lock to a queued acquire.
             for reply_to in passed.into_iter().chain(self.waiters.lost_queued()) {
                 self.out.answer(reply_to, Answer::Error(leadership_lost()));
             }
@@ -175,7 +178,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         drop(state);
         self.values.kept_from(self.applied.index.0);
         self.raft.snapshot_received(id, true);
-        // What was kept for others is older than this log now.
+        // Checkpoints pinned for interrupted transfers are now older than this node's log.
         self.senders.forget(&mut self.engine);
         self.handle_members()
     }

@@ -1,42 +1,43 @@
-//! Keeps what arrives of a snapshot for the next start, in parts: a process that ends halfway goes on from the last of them.
+//! Persists the progress of a snapshot download in part files, so that a restart can resume it.
 //!
-//! The parts hold keys and where their values lie; the values were written once, when they arrived. They only save time:
-//! where one cannot be written, no more are, and the snapshot arrives all the same.
+//! The parts hold keys and value locations; the values are written once, on arrival. Parts are only
+//! an optimization: after a failed part no more are written, and the download continues.
 
 use engine::disk::Disk;
 use engine::{CheckpointOrigin, Engine, Position};
 
 use crate::state_machine::Arrived;
 
-/// A part holds at least half a slot of the snapshot, and this share of what has arrived before it: so there are few.
+/// A part covers at least half a slot, and at least the bytes before it divided by this, so that
+/// there are few parts.
 const PART_SHARE: u64 = 16;
 
 #[derive(Debug)]
 enum Phase {
     Waiting,
-    /// The engine has taken so many of these bytes.
+    /// A part is being written. Holds its bytes, and how many the engine has accepted.
     Writing(Vec<u8>, usize),
-    /// It verifies the part.
+    /// The engine is verifying the part.
     Ending,
-    /// There was an error.
+    /// A part failed, so no more are written.
     Off,
 }
 
-/// See the module.
+/// Writes the part files of a snapshot download.
 #[derive(Debug)]
 pub(super) struct Keeper {
-    /// Parts reach up to this byte of the snapshot.
+    /// The snapshot offset that the parts cover.
     kept: u64,
     phase: Phase,
 }
 
 impl Keeper {
-    /// The parts that are there reach up to `kept`.
+    /// Creates a writer whose existing parts cover the snapshot up to offset `kept`.
     pub(super) fn new(kept: u64) -> Keeper {
         Keeper { kept, phase: Phase::Waiting }
     }
 
-    /// Goes on as far as the disk lets it.
+    /// Starts a part if one is due, and writes as much of it as the engine accepts.
     pub(super) fn advance<D: Disk>(
         &mut self,
         engine: &mut Engine<D>,
@@ -66,19 +67,19 @@ impl Keeper {
         self.phase = if begun.is_ok() { Phase::Writing(bytes, 0) } else { Phase::Off };
     }
 
-    /// A part has ended, and is there or not.
+    /// Records that the current part became durable or failed.
     pub(super) fn ended(&mut self, is_durable: bool) {
         if matches!(self.phase, Phase::Ending | Phase::Writing(..)) {
             self.phase = if is_durable { Phase::Waiting } else { Phase::Off };
         }
     }
 
-    /// Whether it wants to know what arrives.
+    /// Whether parts are still being written.
     pub(super) fn is_on(&self) -> bool {
         !matches!(self.phase, Phase::Off)
     }
 
-    /// Whether a turn would do something now.
+    /// Whether part data can be written now.
     pub(super) fn is_busy<D: Disk>(&self, engine: &Engine<D>) -> bool {
         matches!(self.phase, Phase::Writing(..))
             && engine.checkpoint_room(CheckpointOrigin::Part) > 0

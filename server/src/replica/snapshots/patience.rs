@@ -1,25 +1,25 @@
-//! When a snapshot may be received again that there was no room for.
+//! Exponential backoff between snapshot attempts.
 //!
-//! Its sender offers it anew within a heartbeat, and each attempt writes until the disk is full. So an attempt that found
-//! no room is followed by a pause that grows from one to the next, and what is offered meanwhile is refused unheard.
+//! The sender offers a snapshot again within a heartbeat, and each attempt writes until the disk is
+//! full. After such a failure, offers are therefore rejected for a growing delay.
 
 use raft::Micros;
 
-/// After the first attempt, and the longest.
+/// The delay after the first failure.
 const PAUSE_US_MIN: u64 = 1_000_000;
 const PAUSE_US_MAX: u64 = 30_000_000;
 
-/// The pause between two attempts.
+/// The backoff between two snapshot attempts.
 #[derive(Debug, Default)]
 pub(in super::super) struct Patience {
     until: Micros,
-    /// The last one; 0 if none came before.
+    /// The previous delay; 0 if there was none.
     pause_us: u64,
 }
 
 impl Patience {
-    /// Whether an attempt may begin. One that comes late has nothing to do with those before it; how long an attempt
-    /// takes does not count.
+    /// Whether an attempt may start. The backoff resets if no attempt starts for a long time; the
+    /// duration of an attempt does not count.
     pub(in super::super) fn is_over(&mut self, now: Micros) -> bool {
         if now.0 >= self.until.0 + PAUSE_US_MAX {
             self.pause_us = 0;
@@ -27,7 +27,8 @@ impl Patience {
         now >= self.until
     }
 
-    /// An attempt has found no room. Returns whether that is news.
+    /// Starts the delay after a failed attempt. Returns whether this is the first failure in a
+    /// series.
     pub(in super::super) fn begin(&mut self, now: Micros) -> bool {
         let is_news = self.pause_us == 0;
         self.pause_us = (self.pause_us * 2).clamp(PAUSE_US_MIN, PAUSE_US_MAX);
@@ -35,7 +36,7 @@ impl Patience {
         is_news
     }
 
-    /// One was installed.
+    /// Resets the backoff after a successful install.
     pub(in super::super) fn end(&mut self) {
         *self = Patience::default();
     }
@@ -45,8 +46,8 @@ impl Patience {
 mod tests {
     use super::*;
 
-    /// An attempt that begins so long after the last pause, takes so long, and finds no room: the pause after it, and
-    /// whether that is news.
+    /// Simulates a failed attempt that starts `after_us` after the backoff and takes `takes_us`.
+    /// Returns the next delay, and whether it was the first failure.
     fn attempt(patience: &mut Patience, after_us: u64, takes_us: u64) -> (u64, bool) {
         let now = Micros(patience.until.0 + after_us);
         assert!(patience.is_over(now));

@@ -1,10 +1,12 @@
-//! A snapshot on its way in: chunks into a state, values into segments of values, the state into a checkpoint.
+//! Receives a snapshot: decodes chunks into a state, writes values to value segments, and writes
+//! the state as a checkpoint.
 //!
 //! Invariants:
-//! - The state is put together when every value is durable, so its checkpoint never names a slot that does not hold what
-//!   it says.
-//! - While nobody sends, it does nothing but keep what it has.
-//! - It never waits for space: while it is there, this node takes none of the checkpoints that free some.
+//! - The state is assembled only after every value is durable, so its checkpoint never references
+//!   missing data.
+//! - Without a sender, the receiver only persists what it already has.
+//! - The receiver never waits for disk space, because it blocks the local checkpoints that would
+//!   free some.
 
 use std::collections::VecDeque;
 
@@ -19,47 +21,47 @@ use super::CHUNK_BYTES;
 use super::keeper::Keeper;
 use crate::state_machine::{State, ViewProgress};
 
-/// Batches of values that may wait for their place before no further chunk is asked for.
+/// No chunk is requested while more than this many value batches wait to become durable.
 const BATCHES_MAX: usize = 4;
 
-/// Bytes of the checkpoint that are written in one turn.
+/// Bytes of the checkpoint that are written per turn.
 const TURN_BYTES_MAX: usize = 256 << 10;
 
 /// What a receiver needs next.
 #[derive(Debug, PartialEq, Eq)]
 pub(in super::super) enum Progress {
-    /// Nothing until something arrives or the disk has room.
+    /// Wait for a chunk or for the disk.
     Wait,
-    /// The next chunk, from this offset on.
+    /// Request the chunk at this offset.
     Pull(u64),
-    /// The disk has no room for it now.
+    /// The disk is too full for the snapshot.
     NoRoom(String),
     /// The attempt cannot succeed.
     Failed(String),
 }
 
 enum Phase {
-    /// Chunks arrive; whether one has been asked for.
+    /// Chunks are arriving. `is_asked` is set while a chunk request is outstanding.
     Receiving {
         is_asked: bool,
     },
-    /// All have; their last values are not durable yet.
+    /// All chunks have arrived, but the last values are not durable yet.
     Placing,
-    /// The state is whole; an earlier attempt is still being taken back.
+    /// The state is complete, but the engine is still aborting an earlier attempt's checkpoint.
     Beginning(State, ValueSlots),
-    /// It is written into the checkpoint.
+    /// The state is being written to the checkpoint.
     Writing(State),
-    /// The engine verifies the checkpoint and gives it its name.
+    /// The engine is verifying and renaming the checkpoint.
     Finishing(State),
     Over,
 }
 
-/// Why the disk takes nothing of a snapshot now, if it does not.
+/// Returns the reason if the disk is too full to receive a snapshot.
 pub(in super::super) fn lack_of_room<D: Disk>(engine: &Engine<D>) -> Option<String> {
     (engine.room() == Room::Full).then(|| "the disk is full".to_owned())
 }
 
-/// Who sends a snapshot, and under which names.
+/// The sender of a snapshot, and the local and remote IDs of the transfer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in super::super) struct Attempt {
     pub(in super::super) id: InstallId,
@@ -67,23 +69,23 @@ pub(in super::super) struct Attempt {
     pub(in super::super) send: SendId,
 }
 
-/// A snapshot on its way in.
+/// An incoming snapshot.
 pub(in super::super) struct Receiver {
     pub(in super::super) meta: SnapshotMeta,
-    /// None while nobody sends.
+    /// The current transfer; `None` while no peer is sending.
     pub(in super::super) attempt: Option<Attempt>,
     offset: u64,
     total: Option<u64>,
     value_bytes_max: usize,
     body: BodyReader,
-    /// Batches of values that the engine has not placed yet, by its names.
+    /// The engine's IDs of the value batches that are not durable yet.
     batches: VecDeque<u64>,
     keeper: Keeper,
     phase: Phase,
 }
 
 impl Receiver {
-    /// `value_bytes_max` is the longest record that this node's log takes.
+    /// Creates a receiver. `value_bytes_max` is the largest record that the local log accepts.
     pub(in super::super) fn new(meta: SnapshotMeta, value_bytes_max: usize) -> Receiver {
         Receiver {
             meta,
@@ -98,7 +100,7 @@ impl Receiver {
         }
     }
 
-    /// What a process before this one had received. Blocks.
+    /// Restores a partial download from the part files of an earlier run. Blocks on disk I/O.
     pub(in super::super) fn of_parts<D: Disk>(
         engine: &mut Engine<D>,
         value_bytes_max: usize,
@@ -127,7 +129,7 @@ impl Receiver {
         Some(Receiver { offset, body, keeper, ..Receiver::new(meta, value_bytes_max) })
     }
 
-    /// Somebody sends it now, from where it was left.
+    /// Resumes the download for a new attempt.
     pub(in super::super) fn resume<D: Disk>(&mut self, engine: &mut Engine<D>) -> Progress {
         if let Phase::Receiving { is_asked } = &mut self.phase {
             *is_asked = false;
@@ -135,22 +137,22 @@ impl Receiver {
         self.advance(engine)
     }
 
-    /// How much has arrived.
+    /// The number of bytes received.
     pub(in super::super) fn offset(&self) -> u64 {
         self.offset
     }
 
-    /// Whether it can wait for somebody who sends the rest.
+    /// Whether the download can be kept for another sender to resume.
     pub(in super::super) fn can_wait(&self) -> bool {
         matches!(self.phase, Phase::Receiving { .. } | Phase::Placing)
     }
 
-    /// A part for the next start has ended.
+    /// Records that a part file became durable or failed.
     pub(in super::super) fn part_ended(&mut self, is_durable: bool) {
         self.keeper.ended(is_durable);
     }
 
-    /// Writes down what has arrived, for the next start.
+    /// Persists the download's progress, for a restart.
     pub(in super::super) fn keep<D: Disk>(&mut self, engine: &mut Engine<D>) {
         if !self.can_wait() {
             return;
@@ -164,14 +166,14 @@ impl Receiver {
         }
     }
 
-    /// A chunk has arrived.
+    /// Handles a received chunk.
     pub(in super::super) fn chunk<D: Disk>(
         &mut self,
         engine: &mut Engine<D>,
         (offset, total, bytes): (u64, u64, Bytes),
     ) -> Progress {
         if offset != self.offset || !matches!(self.phase, Phase::Receiving { is_asked: true }) {
-            return Progress::Wait; // a repeated answer to a pull
+            return Progress::Wait; // Ignore a duplicate response.
         }
         let end = offset.saturating_add(bytes.len() as u64);
         if bytes.is_empty() || end > total || self.total.is_some_and(|known| known != total) {
@@ -198,7 +200,7 @@ impl Receiver {
         self.advance(engine)
     }
 
-    /// The engine has placed a batch; not one of ours if an earlier attempt left it.
+    /// Records that a value batch is durable. Batches of earlier attempts are ignored.
     pub(in super::super) fn placed(&mut self, id: u64, location: Location) {
         if self.batches.front() == Some(&id) {
             self.batches.pop_front();
@@ -206,7 +208,7 @@ impl Receiver {
         }
     }
 
-    /// Goes on as far as the disk lets it.
+    /// Advances the install as far as the disk allows.
     pub(in super::super) fn advance<D: Disk>(&mut self, engine: &mut Engine<D>) -> Progress {
         self.keep(engine);
         if self.attempt.is_none() {
@@ -280,7 +282,7 @@ impl Receiver {
             }
             engine.checkpoint_push(origin, &bytes);
             engine.checkpoint_finish(origin);
-            // The view and the state share every node: this drops none.
+            // This is cheap: the view shares all of its tree nodes with the state.
             state.view_end();
             self.phase = Phase::Finishing(state);
             return Progress::Wait;
@@ -290,7 +292,7 @@ impl Receiver {
         Progress::Wait
     }
 
-    /// Whether a turn would do something now.
+    /// Whether the receiver has work to do now.
     pub(in super::super) fn is_busy<D: Disk>(&self, engine: &Engine<D>) -> bool {
         let is_keeping = self.keeper.is_busy(engine);
         match &self.phase {
@@ -300,12 +302,12 @@ impl Receiver {
             }
             Phase::Placing => self.batches.is_empty() || is_keeping,
             Phase::Writing(_) => engine.checkpoint_room(CheckpointOrigin::Installed) > 0,
-            // What the engine ends wakes the loop.
+            // These phases wait for an engine event, which wakes the loop.
             Phase::Beginning(..) | Phase::Finishing(_) | Phase::Over => false,
         }
     }
 
-    /// Drops the files, as far as there are any, and the values.
+    /// Discards the files and values written so far.
     pub(in super::super) fn abort<D: Disk>(&self, engine: &mut Engine<D>) {
         if matches!(self.phase, Phase::Writing(_) | Phase::Finishing(_)) {
             engine.checkpoint_abort(CheckpointOrigin::Installed);
@@ -314,9 +316,9 @@ impl Receiver {
         engine.values_dropped();
     }
 
-    /// The file is durable: the position and the state it holds.
+    /// Returns the snapshot's position and state.
     ///
-    /// Requires: the engine reported this install as durable.
+    /// The engine must have reported the checkpoint as durable.
     pub(in super::super) fn finish(self) -> (SnapshotMeta, State) {
         let Phase::Finishing(state) = self.phase else {
             unreachable!("the checkpoint is finished before it is durable")

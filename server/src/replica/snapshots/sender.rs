@@ -1,10 +1,11 @@
-//! Snapshots on their way out. Each pull is answered when the checkpoint's bytes and then the values have been read.
+//! Sends snapshots. To answer a chunk request, the sender reads checkpoint bytes and then the
+//! values that they reference.
 //!
-//! A checkpoint of which something can be read neither here nor on a peer is not sent again at once: a newer one may do
-//! without it, and else a peer may have it after a while.
+//! If part of a checkpoint is unreadable both here and on peers, the checkpoint is retried only
+//! after a backoff. A newer checkpoint may not need the lost data, or a peer may supply it later.
 //!
-//! Invariant: at most one read is under way for an attempt, and it holds no more than one chunk and one piece of the
-//! checkpoint.
+//! Invariant: an attempt has at most one read in flight, and buffers at most one chunk and one read
+//! of the checkpoint.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -20,10 +21,10 @@ use super::{CHUNK_BYTES, CUT_OFF_US_MAX, Patience};
 use crate::peer_message::PeerMessage;
 use crate::state_machine::{Expander, Piece};
 
-/// The reads of checkpoint bytes that are under way carry this bit, apart from the core's loads.
+/// Marks the IDs of checkpoint reads, to distinguish them from the Raft core's loads.
 const READ_ID_BIT: u64 = 1 << 63;
 
-/// Values in one chunk: each may cost a read of blocks of its own.
+/// Maximum number of values in one chunk. Each may need a separate disk read.
 const CHUNK_VALUES_MAX: usize = 1_024;
 
 #[derive(Debug)]
@@ -32,23 +33,23 @@ struct Sending {
     link: Link,
     info: CheckpointInfo,
     stream: Stream,
-    /// The chunk that was asked for and not given.
+    /// Whether a requested chunk has not been sent yet.
     wanted: bool,
     is_reading: bool,
-    /// Something of it could not be read: nothing more is given.
+    /// Set after a read failed. No more chunks are sent.
     is_over: bool,
-    /// The last chunk and its offset: it may be asked for again.
+    /// The last chunk and its offset, in case the receiver requests it again.
     last: Option<(u64, Bytes)>,
 }
 
-/// Where the snapshot stands.
+/// The progress of an outgoing snapshot.
 #[derive(Debug, Default)]
 struct Stream {
     /// Bytes of the checkpoint that were read.
     read: u64,
-    /// Bytes of the snapshot that were given, or had been before this attempt.
+    /// Bytes of the snapshot that were sent, including those of earlier attempts.
     given: u64,
-    /// Bytes of the snapshot at the front that the receiver has already.
+    /// Bytes that remain to be skipped because the receiver already has them.
     had: u64,
     expander: Expander,
     pieces: VecDeque<Piece>,
@@ -57,23 +58,24 @@ struct Stream {
     chunk: Vec<Piece>,
 }
 
-/// Snapshots on their way out.
+/// All outgoing snapshots.
 #[derive(Debug, Default)]
 pub(in super::super) struct Senders {
     sending: BTreeMap<u64, Sending>,
-    /// Ordered while there was no checkpoint, or none that can be read.
+    /// Send orders that wait for a readable checkpoint.
     waiting: Vec<(SendId, NodeId, Link)>,
-    /// The newest checkpoint that could not be read whole, and until when none up to it is sent.
+    /// Index of the newest unreadable checkpoint. No checkpoint up to it is sent during the
+    /// backoff.
     spoiled: u64,
     patience: Patience,
     now: Micros,
     reads: BTreeMap<u64, SendId>,
     next_read: u64,
-    /// Checkpoints of attempts that were cut off, and how long each is kept for its peer.
+    /// For each peer with an interrupted transfer, the pinned checkpoint and when the pin expires.
     cut_off: BTreeMap<NodeId, (u64, Micros)>,
 }
 
-/// What a sender works with.
+/// What a sender borrows from the replica.
 pub(in super::super) struct Means<'a, D: Disk, O: Outbox> {
     pub(in super::super) engine: &'a mut Engine<D>,
     pub(in super::super) values: &'a mut Values,
@@ -81,8 +83,8 @@ pub(in super::super) struct Means<'a, D: Disk, O: Outbox> {
 }
 
 impl Senders {
-    /// Pins a checkpoint for the attempt: the one of which the peer has a part, else the newest. Without one that may be
-    /// sent, returns nothing and remembers the order.
+    /// Pins a checkpoint for the attempt: the one that the peer has partly received, or else the
+    /// newest. If none can be sent, queues the order and returns `None`.
     pub(in super::super) fn begin<D: Disk>(
         &mut self,
         engine: &mut Engine<D>,
@@ -115,12 +117,13 @@ impl Senders {
         Some(info)
     }
 
-    /// The orders that waited for a checkpoint.
+    /// Removes and returns the orders that wait for a checkpoint.
     pub(in super::super) fn take_waiting(&mut self) -> Vec<(SendId, NodeId, Link)> {
         std::mem::take(&mut self.waiting)
     }
 
-    /// The attempt is over. If its link was, too, its checkpoint is kept for a while: the receiver has a part of it.
+    /// Ends an attempt. If its link was lost, the checkpoint stays pinned for a while so that the
+    /// receiver can resume.
     pub(in super::super) fn end<D: Disk>(
         &mut self,
         engine: &mut Engine<D>,
@@ -139,12 +142,13 @@ impl Senders {
         }
     }
 
-    /// Whether an order waits and the newest checkpoint may be tried again.
+    /// Whether an order is waiting and the backoff for an unreadable checkpoint has ended.
     pub(in super::super) fn may_try_again(&mut self) -> bool {
         self.spoiled > 0 && !self.waiting.is_empty() && self.patience.is_over(self.now)
     }
 
-    /// Gives checkpoints up whose receivers have not come back; all of them if the disk is full.
+    /// Unpins the checkpoints of transfers that were not resumed in time, or of all interrupted
+    /// transfers if disk space is low.
     pub(in super::super) fn tick<D: Disk>(&mut self, engine: &mut Engine<D>, now: Micros) {
         self.now = now;
         if engine.room() != Room::Plenty {
@@ -156,15 +160,15 @@ impl Senders {
         }
     }
 
-    /// Keeps no checkpoint any more for receivers that may come back.
+    /// Unpins the checkpoints of all interrupted transfers.
     pub(in super::super) fn forget<D: Disk>(&mut self, engine: &mut Engine<D>) {
         for (index, _) in std::mem::take(&mut self.cut_off).into_values() {
             engine.unpin_checkpoint(index);
         }
     }
 
-    /// The receiver wants the bytes from `offset` on: the next ones, the last ones once more, or at first those after what
-    /// it has. Returns whether it can have them.
+    /// Handles a request for the chunk at `offset`: the next chunk, the previous one again, or a
+    /// resume offset at the start. Returns whether the request can be served.
     pub(in super::super) fn pull<D: Disk, O: Outbox>(
         &mut self,
         means: &mut Means<'_, D, O>,
@@ -194,7 +198,7 @@ impl Senders {
         true
     }
 
-    /// The engine has read bytes of a checkpoint.
+    /// Handles a completed read of checkpoint bytes.
     pub(in super::super) fn body_arrived<D: Disk, O: Outbox>(
         &mut self,
         means: &mut Means<'_, D, O>,
@@ -212,7 +216,7 @@ impl Senders {
         }
     }
 
-    /// The engine has read the values of the next chunk.
+    /// Handles a completed read of the next chunk's values.
     pub(in super::super) fn values_arrived<O: Outbox>(
         &mut self,
         send: SendId,
@@ -234,7 +238,7 @@ impl Senders {
         self.patience.begin(self.now);
     }
 
-    /// Reads what the next chunk lacks, or gives it.
+    /// Starts the next read for the requested chunk, or sends the chunk if it is complete.
     fn advance<D: Disk, O: Outbox>(&mut self, means: &mut Means<'_, D, O>, send: SendId) {
         let Some(sending) = self.sending.get_mut(&send.0) else { return };
         if !sending.wanted || sending.is_reading {
@@ -285,7 +289,7 @@ impl Sending {
 }
 
 impl Stream {
-    /// Takes the next bytes of the checkpoint. The first ones hold its head, which is passed on as it is.
+    /// Consumes the next bytes of the checkpoint. The header at its start is passed on unchanged.
     fn take(&mut self, bytes: &[u8]) -> Result<(), &'static str> {
         let mut state = bytes;
         if self.read == 0 {
@@ -304,7 +308,7 @@ impl Stream {
         self.pass_over()
     }
 
-    /// Drops what the receiver has already. That ends between two records.
+    /// Skips the bytes that the receiver already has. A resume offset lies between two records.
     fn pass_over(&mut self) -> Result<(), &'static str> {
         while self.had > 0
             && let Some(piece) = self.pieces.pop_front()
@@ -328,7 +332,7 @@ impl Stream {
         Ok(())
     }
 
-    /// Moves pieces into the next chunk until it is large enough; the values that it lacks.
+    /// Moves pieces into the next chunk until it is full. Returns the values that must be read.
     fn take_chunk(&mut self) -> Vec<Wanted> {
         let (mut bytes, mut wanted) = (0, Vec::new());
         while bytes < CHUNK_BYTES
