@@ -454,7 +454,7 @@ impl Founder {
 /// not seen its admission may confuse it with the previous holder of its ID, and rely on that
 /// node's votes and acknowledgements.
 fn doubt_of(me: Member) -> DoubtId {
-    let half = u64::try_from(me.incarnation >> 64).expect("half of it");
+    let half = u64::try_from(me.incarnation >> 64).expect("the upper half of a u128 fits in a u64");
     DoubtId(half | 1)
 }
 
@@ -520,7 +520,7 @@ mod tests {
 
     fn found(founder: &mut Founder, others: &[&Founder]) -> Charter {
         let last = others.iter().map(|other| hear(founder, other).unwrap()).last();
-        let Some(Heard::Found(charter)) = last else { panic!("not founded: {last:?}") };
+        let Some(Heard::Found(charter)) = last else { panic!("not bootstrapped: {last:?}") };
         founder.chartered(&charter);
         charter
     }
@@ -618,7 +618,9 @@ mod tests {
             (a.dials(Search::Nobody, nobody), a.address(NodeId(4))),
             (vec![NodeId(2), NodeId(3), NodeId(4)], Some("n4:1"))
         );
-        let Ok(Heard::Found(charter)) = hear(&mut four, &a) else { panic!("it is named") };
+        let Ok(Heard::Found(charter)) = hear(&mut four, &a) else {
+            panic!("the node should be admitted")
+        };
         assert_eq!(charter.admitted, LogIndex(9));
         assert!(charter.doubt.is_some());
         four.chartered(&charter);
@@ -657,7 +659,9 @@ mod tests {
         let [mut a, b, _] = cluster();
         a.members(LogIndex(9), &Roster::default().with(card(4)).with(card(5)), Roster::default());
         let mut four = joiner(member(4));
-        let Ok(Heard::Found(charter)) = hear(&mut four, &a) else { panic!("it is named") };
+        let Ok(Heard::Found(charter)) = hear(&mut four, &a) else {
+            panic!("the node should be admitted")
+        };
         // While the record is being persisted, two nodes dial: a member that has not seen the
         // admission, and a member of another cluster.
         let mut foreign = Founder::new(part(member(7), [7], false), None);
@@ -731,10 +735,14 @@ mod tests {
         assert_eq!(hear(&mut a, &fresh), Ok(Heard::Later));
         let card = a.joining(NodeId(1)).unwrap().clone();
         a.members(LogIndex(9), &a.known().unwrap().roster.with(card), Roster::default());
-        let Ok(Heard::Found(charter)) = hear(&mut fresh, &a) else { panic!("it is named") };
+        let Ok(Heard::Found(charter)) = hear(&mut fresh, &a) else {
+            panic!("the node should be admitted")
+        };
         assert_eq!(charter.doubt, Some(DoubtId(7)));
         // An initial member has no earlier votes or acknowledgements, so it needs no recovery.
-        let Ok(Heard::Found(charter)) = hear(&mut founder(3), &a) else { panic!("it is named") };
+        let Ok(Heard::Found(charter)) = hear(&mut founder(3), &a) else {
+            panic!("the node should be admitted")
+        };
         assert_eq!(charter.doubt, None);
     }
 

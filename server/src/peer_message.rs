@@ -1094,7 +1094,9 @@ mod tests {
     #[test]
     fn hello_of_node_0_is_refused() {
         let hello = samples().into_iter().find(|message| matches!(message, PeerMessage::Hello(_)));
-        let Some(PeerMessage::Hello(mut hello)) = hello else { panic!("there is one of each") };
+        let Some(PeerMessage::Hello(mut hello)) = hello else {
+            panic!("the samples include a hello")
+        };
         hello.from.id = NodeId(0);
         let refused = decode(&mut joined(&PeerMessage::Hello(hello)), HELLO_BYTES_MAX);
         assert!(matches!(refused, Err(PeerFrameError::Malformed(_))), "{refused:?}");
@@ -1119,7 +1121,7 @@ mod tests {
 
     fn hello() -> PeerMessage {
         let is_hello = |message: &PeerMessage| matches!(message, PeerMessage::Hello(_));
-        samples().into_iter().find(is_hello).expect("there is one of each")
+        samples().into_iter().find(is_hello).expect("the samples include a hello")
     }
 
     #[test]

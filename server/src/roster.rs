@@ -87,7 +87,7 @@ impl Roster {
             out.extend_from_slice(&member.id.0.to_le_bytes());
             out.extend_from_slice(&member.incarnation.to_le_bytes());
             out.push(u8::from(*becomes_voter));
-            let length = u16::try_from(address.len()).expect("just checked");
+            let length = u16::try_from(address.len()).expect("the address length is checked above");
             out.extend_from_slice(&length.to_le_bytes());
             out.extend_from_slice(address.as_bytes());
         }

@@ -298,8 +298,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     pub(super) fn work_on_checkpoint(&mut self) {
         if self.is_checkpoint_due() {
             let membership = self.raft.membership_at(self.applied.index).cloned();
-            let membership =
-                membership.expect("the log knows who were members when it was applied");
+            let membership = membership.expect("the log has the membership of the applied index");
             let meta = SnapshotMeta { last: self.applied, membership };
             self.checkpointer.begin(&mut self.engine, &mut self.state.write(), meta, self.now);
             self.tally.checkpoint_begins(self.now);

@@ -10,7 +10,7 @@ use crate::peer_message::kind_of;
 use crate::state_machine::{EntryReader, INLINE_BYTES_MAX, NewItem, State};
 
 /// Lets [`engine::Engine::clean`] find and relocate the live values of a state.
-#[expect(missing_debug_implementations, reason = "a state is too long to be shown")]
+#[expect(missing_debug_implementations, reason = "a state is too large to print")]
 pub struct Cleanable<'a>(pub &'a mut State);
 
 impl ValueIndex for Cleanable<'_> {

@@ -209,7 +209,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         if quick_rounds + 1 < QUICK_ROUNDS {
             return;
         }
-        let card = roster.card(node).expect("who joins has a card");
+        let card = roster.card(node).expect("a joining learner is in the member table");
         let next = with_vote(membership, &roster, card.clone());
         // With a commit quorum below a majority, a leader may run with fewer voters than the new
         // membership needs. The promotion would then stop all commits, so it waits.
@@ -489,7 +489,7 @@ mod tests {
         let current = founded();
         let add = MemberChange::Add { node: 2, votes: true };
         assert_eq!(next(&current, add, &[]), Ok(None));
-        assert_eq!(next(&current, add, &[member(2, 1)]), Ok(None), "it has not heard of it yet");
+        assert_eq!(next(&current, add, &[member(2, 1)]), Ok(None), "a stale join request");
         assert_eq!(next(&current, MemberChange::Promote { node: 2 }, &[]), Ok(None));
         assert_eq!(next(&current, MemberChange::Remove { node: 9 }, &[]), Ok(None));
         assert_eq!(next(&current, MemberChange::Quorum { election: 0 }, &[]), Ok(None));

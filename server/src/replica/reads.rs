@@ -193,7 +193,9 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                 self.answer_asker(asker, Relayed::Alive { ttl_ms });
             }
             (Reader::Relayed(asker, _), Answer::Error(error)) => self.refuse_asker(asker, error),
-            (Reader::Relayed(..), answer) => unreachable!("a keep-alive is answered {answer:?}"),
+            (Reader::Relayed(..), answer) => {
+                unreachable!("invalid reply to a keep-alive: {answer:?}")
+            }
         }
     }
 }
@@ -217,11 +219,11 @@ mod tests {
         assert_eq!(reads.served(LogIndex(10)).len(), 1);
         reads.give_up_waiting(Micros(2));
         let request = |(reader, _)| {
-            let Reader::State(reply_to) = reader else { panic!("nobody else reads: {reader:?}") };
+            let Reader::State(reply_to) = reader else { panic!("unexpected reader: {reader:?}") };
             reply_to.request
         };
         let failed: Vec<u64> = reads.failed().into_iter().map(request).collect();
         assert_eq!(failed, [2]);
-        assert_eq!(reads.served(LogIndex(30)).len(), 1, "each is answered once");
+        assert_eq!(reads.served(LogIndex(30)).len(), 1, "each read gets one reply");
     }
 }

@@ -393,7 +393,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     }
 
     pub(super) fn refuse_asker(&mut self, asker: Asker, error: protocol::Error) {
-        assert_eq!(error.certainty, Certainty::NotDone, "a peer takes a refusal for certain");
+        assert_eq!(error.certainty, Certainty::NotDone, "peers treat a rejection as not executed");
         let protocol::Error { code, message, retry_after_ms, .. } = error;
         let retry_after_ms = retry_after_ms.unwrap_or(0);
         self.answer_asker(asker, Relayed::Refused { code, retry_after_ms, message });

@@ -380,11 +380,11 @@ mod tests {
     fn another_value_and_an_answer_that_nobody_asked_for_are_not_taken() {
         let mut world = World::new(&[2]);
         world.begin();
-        assert!(world.answer(4, Some(value(1))).is_none(), "it was not asked");
-        assert_eq!(world.asked.0.len(), 1, "the answer is still waited for");
+        assert!(world.answer(4, Some(value(1))).is_none(), "node 4 was not asked");
+        assert_eq!(world.asked.0.len(), 1, "the request is still outstanding");
         let read = world.answer(2, Some(value(2))).unwrap();
         assert_eq!(found(&read), [None, Some(value(2)), None]);
-        assert!(world.answer(2, Some(value(1))).is_none(), "it is too late");
+        assert!(world.answer(2, Some(value(1))).is_none(), "the fetch has ended");
     }
 
     /// The new value could have the same length and checksum, and would be mistaken for the old
@@ -428,7 +428,7 @@ mod tests {
             }
             assert_eq!(world.asked.0, [(2, 1, 2), (3, 1, 2)]);
             assert!(world.answer(2, Some(value(1))).is_none());
-            assert_eq!(world.asked.0[2..], [(2, 2, 4)], "node 3 still owes an answer");
+            assert_eq!(world.asked.0[2..], [(2, 2, 4)], "node 3 has an outstanding request");
             assert_eq!(found(&world.answer(2, Some(value(3))).unwrap()).len(), 3);
         }
     }
@@ -457,7 +457,7 @@ mod tests {
             world.now.0 += READ_US;
             assert!(world.act(Rescues::tick).is_empty());
         }
-        assert_eq!(world.asked.0.len(), 1, "who has refused is not asked again");
+        assert_eq!(world.asked.0.len(), 1, "a peer that refused is not asked again");
         let member = Member { id: NodeId(3), incarnation: 1 };
         world.peers.up(member, None, LINK, String::new());
         world.now.0 += PAUSE_US;

@@ -161,10 +161,10 @@ impl Loader {
     ///
     /// The engine must have streamed the checkpoint at `index` into this loader.
     pub fn finish(mut self, index: u64) -> Result<(SnapshotMeta, State), BodyError> {
-        assert_eq!(self.index, index, "the open has found another checkpoint");
+        assert_eq!(self.index, index, "the engine loaded a different checkpoint");
         self.hand_over();
         let body = match self.reading {
-            Reading::Nothing => unreachable!("a checkpoint was begun"),
+            Reading::Nothing => unreachable!("the engine has started the checkpoint"),
             Reading::Inline(body, result) => {
                 result?;
                 *body

@@ -73,7 +73,7 @@ mod tests {
             assert_eq!(scans.oldest(at(part)), Some(7));
         }
         scans.note(9);
-        assert_eq!(scans.oldest(at(9)), Some(7), "it may be slow");
+        assert_eq!(scans.oldest(at(9)), Some(7), "a slow scan is still remembered");
         assert_eq!(scans.oldest(at(12)), Some(9));
         assert_eq!(scans.oldest(at(14)), None);
     }

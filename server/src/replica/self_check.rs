@@ -350,6 +350,6 @@ mod tests {
         // The third may still tell, unless it does not for too long.
         assert_eq!(verdict(3, &[(1, 7), (2, 8)], true), Verdict::Open);
         assert_eq!(verdict(3, &[(1, 7), (2, 8)], false), Verdict::Split);
-        assert_eq!(verdict(3, &[(1, 7)], false), Verdict::Open, "alone is not another opinion");
+        assert_eq!(verdict(3, &[(1, 7)], false), Verdict::Open, "one hash decides nothing");
     }
 }

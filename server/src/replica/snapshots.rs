@@ -39,7 +39,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                     Some(info) => {
                         let last = log_id_of(info.at);
                         let membership = self.raft.membership_at(last.index).cloned();
-                        let membership = membership.expect("the log knows who were members then");
+                        let membership =
+                            membership.expect("the log has the checkpoint's membership");
                         self.raft.snapshot_offered(id, SnapshotMeta { last, membership });
                     }
                     None => self.checkpointer.want(),

@@ -127,7 +127,11 @@ mod tests {
         let mut time = ReplicatedTime::default();
         time.note(at(0), 1_000);
         time.note(at(120), 101_000);
-        assert_eq!(time.at(at(121), 0), 101_000, "it has not applied its predecessor's log yet");
+        assert_eq!(
+            time.at(at(121), 0),
+            101_000,
+            "the previous leader's entries are not applied yet"
+        );
         time.begin_leading(at(121));
         assert_eq!(time.at(at(122), 0), 102_000);
     }

@@ -339,6 +339,6 @@ mod tests {
         }
         assert_eq!(values.reads.len(), 32);
         values.applied(40);
-        assert_eq!(values.compared_bytes, 32 << 20, "they are still being read");
+        assert_eq!(values.compared_bytes, 32 << 20, "the reads are still in flight");
     }
 }

@@ -75,7 +75,7 @@ impl Waiters {
     /// The acquire must not have a waiting client already.
     pub(super) fn queue(&mut self, session: u64, sequence: u64, reply_to: ReplyTo) {
         let earlier = self.queued.insert((session, sequence), reply_to);
-        assert!(earlier.is_none(), "who has sent it before is told first");
+        assert!(earlier.is_none(), "the previous waiter must be answered first");
     }
 
     /// Whether any proposed entry has not been decided.

@@ -43,7 +43,7 @@ fn fill_until_checkpoint(cluster: &mut Cluster, leader: u64) {
         fill(cluster, leader, *count);
         cluster.node(leader).engine().status().checkpoint_in_progress
     };
-    (20..2_000).step_by(20).find(is_begun).expect("that is twice the interval");
+    (20..2_000).step_by(20).find(is_begun).expect("a checkpoint starts within two intervals");
 }
 
 fn newest_checkpoint(cluster: &mut Cluster, id: u64) -> Option<u64> {

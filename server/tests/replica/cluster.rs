@@ -217,7 +217,7 @@ impl Cluster {
         let connected = self.members.values().map(|member| member.connected).max();
         let member = self.member(id);
         member.is_cut_off = false;
-        member.connected = connected.expect("there are three") + 1;
+        member.connected = connected.expect("the cluster has nodes") + 1;
         for (peer, lost) in before {
             let link = self.link(id, peer);
             for (at, other) in [(id, peer), (peer, id)] {
@@ -250,7 +250,7 @@ impl Cluster {
     /// Replaces a quarantined replica with a new one, as the process does. Returns why it was
     /// quarantined.
     pub(crate) fn renew(&mut self, id: u64) -> Finding {
-        let ended = self.node(id).ended().expect_err("it has ended by itself");
+        let ended = self.node(id).ended().expect_err("the replica is quarantined");
         let ReplicaError::Quarantined { finding, renewals } = ended else { panic!("{ended}") };
         self.restart(id);
         self.node(id).resume(renewals);
@@ -420,7 +420,7 @@ fn up(peer: u64, link: Link) -> Input {
 
 fn founding() -> Founding {
     let founder = |id| identity::Member { id: NodeId(id), incarnation: u128::from(id) };
-    Founding::new((1..=3).map(founder).collect()).expect("three founders")
+    Founding::new((1..=3).map(founder).collect()).expect("valid initial members")
 }
 
 fn open(id: u64, disk: &SimDisk, settings: Settings) -> (Opened<SimHandle>, Loader) {
@@ -435,7 +435,7 @@ fn open(id: u64, disk: &SimDisk, settings: Settings) -> (Opened<SimHandle>, Load
     let identity = Identity { node: id, incarnation: u128::from(id), log_id: u128::from(id) };
     let (handle, path, mut loader) = (disk.handle(), Path::new("simulated"), Loader::inline());
     let opened = engine::open_with(handle, path, options, identity, &mut loader);
-    (opened.expect("a sound disk opens"), loader)
+    (opened.expect("an intact disk opens"), loader)
 }
 
 fn start(id: u64, disk: SimDisk, settings: Settings) -> Member {
@@ -451,11 +451,11 @@ fn start(id: u64, disk: SimDisk, settings: Settings) -> Member {
     let stored = &engine.meta().application;
     let charter = match stored.as_slice() {
         [] => Charter::of_founder(founding()),
-        stored => Charter::decode(stored).expect("it was encoded here"),
+        stored => Charter::decode(stored).expect("the stored record is valid"),
     };
     let replica = Replica::new(options, engine, (&recovered, loader), &charter, Sent::default());
     let peers = (1..=3).filter(|peer| *peer != id);
     let ups = peers.map(|peer| up(peer, Link(1)));
-    let replica = replica.expect("a sound log recovers");
+    let replica = replica.expect("an intact log recovers");
     Member { disk, replica, inbox: ups.collect(), is_cut_off: false, connected: 1 }
 }

@@ -138,7 +138,7 @@ fn node_ends_when_every_member_has_said_that_the_value_is_lost() {
     (1..=3).for_each(|id| rot(&mut cluster, id, &value("a")));
     swap(&mut cluster, leader, "a");
     let ended = (0..5_000).find_map(|_| cluster.try_step().err());
-    let message = ended.expect("nobody has the value").to_string();
+    let message = ended.expect("a node exits").to_string();
     assert!(message.contains("no other member still has"), "{message}");
 }
 

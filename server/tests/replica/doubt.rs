@@ -28,7 +28,9 @@ fn member_is_not_removed_while_one_of_those_left_is_in_doubt() {
         let mut peers = cluster.node(leader).raft().peers();
         peers.any(|peer| peer.id == NodeId(rebuilt) && peer.is_in_doubt).then_some(())
     });
-    let Answer::Error(error) = remove(&mut cluster, leader, other) else { panic!("it goes") };
+    let Answer::Error(error) = remove(&mut cluster, leader, other) else {
+        panic!("the removal was accepted")
+    };
     assert_eq!((error.code, error.certainty), (ErrorCode::BadRequest, Certainty::NotDone));
     let names_it = error.message.contains(&format!("node {rebuilt} is unreachable or cannot vote"));
     assert!(names_it, "{}", error.message);
@@ -50,7 +52,7 @@ fn with_end_of_doubt_cut_short() -> (Cluster, u64) {
         let error = (0..1_000).find_map(|_| cluster.try_step().err())?;
         error.to_string().contains("META").then_some((cluster, rebuilt))
     };
-    (0..20).find_map(attempt).expect("the end of the doubt is written")
+    (0..20).find_map(attempt).expect("one of the renames records the end of recovery")
 }
 
 /// A leader that counts this node must be able to rely on it after a crash too.

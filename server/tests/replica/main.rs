@@ -68,7 +68,9 @@ fn stopping_leader_tells_the_outcome_of_what_it_has_proposed() {
     cluster.push(leader, Input::Stop);
     let after = cluster.put(leader);
     assert!(matches!(cluster.answer(leader, before), Answer::Outcome(Outcome::Put { .. })));
-    let Answer::Error(error) = cluster.answer(leader, after) else { panic!("it was taken") };
+    let Answer::Error(error) = cluster.answer(leader, after) else {
+        panic!("the put was accepted")
+    };
     assert_eq!((error.code, error.certainty), (ErrorCode::ShuttingDown, Certainty::NotDone));
     cluster.run_until(|cluster| cluster.node(leader).is_stopped().then_some(()));
 }
@@ -79,7 +81,7 @@ fn stopping_leader_without_a_majority_ends_with_an_unknown_outcome() {
     cluster.cut_off(leader);
     let request = cluster.put(leader);
     cluster.push(leader, Input::Stop);
-    let Answer::Error(error) = cluster.answer(leader, request) else { panic!("it committed") };
+    let Answer::Error(error) = cluster.answer(leader, request) else { panic!("the put committed") };
     assert_eq!(error.certainty, Certainty::Unknown);
     cluster.run_until(|cluster| cluster.node(leader).is_stopped().then_some(()));
 }
@@ -96,7 +98,7 @@ fn late_answer_comes_with_where_its_time_went() {
     assert!(matches!(cluster.answer(leader, late), Answer::Outcome(Outcome::Put { .. })));
     let sent = cluster.node(leader).outbox();
     assert_eq!(sent.took(prompt), None);
-    let Took { turn, disk, peers, applying } = sent.took(late).expect("it took long");
+    let Took { turn, disk, peers, applying } = sent.took(late).expect("the request was slow");
     assert!(peers > 600_000 && turn + disk + applying < 50_000, "{:?}", sent.took(late));
 }
 
@@ -109,7 +111,7 @@ fn stopping_leader_whose_followers_cannot_write_ends_with_an_unknown_outcome() {
     }
     let request = cluster.put(leader);
     cluster.push(leader, Input::Stop);
-    let Answer::Error(error) = cluster.answer(leader, request) else { panic!("it committed") };
+    let Answer::Error(error) = cluster.answer(leader, request) else { panic!("the put committed") };
     assert_eq!((error.code, error.certainty), (ErrorCode::ShuttingDown, Certainty::Unknown));
 }
 
@@ -148,7 +150,7 @@ fn keep_alive_is_not_refused_as_unknown_by_a_leader_that_just_stepped_down() {
     let (from, message) = (NodeId(leader % 3 + 1), PeerMessage::Raft(newer));
     cluster.push(leader, Input::Peer { from, link: Link(1), message });
     let Answer::Error(error) = cluster.answer(leader, reply_to.request) else {
-        panic!("a leader that stepped down says nothing of sessions");
+        panic!("a former leader must not renew a session");
     };
     assert_ne!(error.code, ErrorCode::SessionUnknown);
 }
@@ -163,7 +165,9 @@ fn retried_acquire_takes_the_answer_and_the_first_try_is_told_so() {
     let (mut cluster, leader, waiter) = with_held_lock();
     let first = cluster.acquire(leader, origin(waiter), 100);
     let second = cluster.acquire(leader, origin(waiter), 100);
-    let Answer::Error(error) = cluster.answer(leader, first) else { panic!("it went on") };
+    let Answer::Error(error) = cluster.answer(leader, first) else {
+        panic!("the first acquire did not fail")
+    };
     assert_eq!(error.certainty, Certainty::Unknown);
     let answer = cluster.answer(leader, second);
     assert!(matches!(answer, Answer::Outcome(Outcome::NotAcquired)), "{answer:?}");
@@ -219,7 +223,7 @@ fn member_is_not_said_to_wait_for_its_own_place() {
         let (reply_to, ask) = (cluster.reply_to(), MembersAsk::List);
         cluster.push(leader, Input::Members { reply_to, ask, nodes });
         let Answer::Reply(reply) = cluster.answer(leader, reply_to.request) else {
-            panic!("it leads")
+            panic!("the leader did not list the members")
         };
         let Response::Members(members) = *reply else { panic!("{reply:?}") };
         assert_eq!(members.waiting, waiting);
@@ -286,7 +290,7 @@ fn much_that_is_committed_at_once_is_applied_in_several_turns() {
     assert_eq!(revision(&mut cluster), before);
     cluster.push_all(leader, held);
     cluster.step();
-    assert_eq!(revision(&mut cluster), before + 16, "a megabyte of them");
+    assert_eq!(revision(&mut cluster), before + 16, "one turn applies 1 MiB");
     assert!(cluster.is_busy(leader));
     cluster.step();
     assert_eq!(revision(&mut cluster), before + 24);

@@ -41,7 +41,7 @@ fn key(number: u64) -> Bytes {
 }
 
 fn value(number: u64) -> Bytes {
-    Bytes::from(vec![u8::try_from(number).expect("there are few"); VALUE_BYTES])
+    Bytes::from(vec![u8::try_from(number).expect("the number is small"); VALUE_BYTES])
 }
 
 impl Ground {
@@ -92,7 +92,7 @@ impl Ground {
             }
         }
         for (id, entry) in &hits {
-            let index = entries[usize::try_from(*entry).expect("there are few")];
+            let index = entries[usize::try_from(*entry).expect("the number is small")];
             let (file, place) = &payloads[id][&index];
             for _ in 0..=random.below(3) {
                 let bit = place.start * 8 + random.below((place.end - place.start) * 8);
@@ -117,8 +117,8 @@ impl Ground {
             let (pin, state) = (node.reader().pin(), node.state());
             let wanted = (0..KEYS).map(|number| {
                 let state = state.read();
-                let item = state.get(&key(number)).expect("it was put");
-                item.wanted(&key(number)).expect("it is too long for the index")
+                let item = state.get(&key(number)).expect("the key exists");
+                item.wanted(&key(number)).expect("the value is not inline")
             });
             let fetch = Input::Fetch { reply_to, wanted: wanted.collect(), pin };
             self.cluster.push(id, fetch);
@@ -148,7 +148,7 @@ fn payloads_on(disk: &SimDisk) -> BTreeMap<u64, (String, Range<u64>)> {
         }
         ControlFlow::Continue(())
     });
-    shown.expect("the disk is sound");
+    shown.expect("the disk is intact");
     payloads
 }
 

@@ -54,7 +54,7 @@ fn client_of_a_follower_is_answered_when_that_has_applied_its_write() {
     let revision = cluster.run_until(|cluster| {
         let revision = cluster.node(follower).state().read().revision();
         let is_answered = cluster.node(follower).outbox().has_answered(request);
-        assert!(!is_answered || revision > 1, "its next read would not see it");
+        assert!(!is_answered || revision > 1, "the reply came before the write was applied");
         is_answered.then_some(revision)
     });
     let answer = cluster.answer(follower, request);
@@ -93,7 +93,8 @@ fn acquire_that_got_its_lock_before_its_place_was_known_is_told_so() {
         }
     };
     until(&mut cluster, 1);
-    let holder = cluster.node(leader).state().read().lock(b"lock").expect("it is held").session;
+    let holder =
+        cluster.node(leader).state().read().lock(b"lock").expect("the lock is held").session;
     cluster.propose_freeing(leader, &Command::SessionClose { session: holder });
     until(&mut cluster, 0);
     cluster.push_all(follower, held);
@@ -153,7 +154,7 @@ fn client_of_a_follower_that_is_far_behind_does_not_wait_for_ever() {
     }
     assert_eq!(certainty(&cluster.answer(follower, request)), UNKNOWN);
     assert!((4_900..5_200).contains(&steps), "{steps} milliseconds");
-    assert!(cluster.node(leader).state().read().revision() > 1, "it was done");
+    assert!(cluster.node(leader).state().read().revision() > 1, "the put was executed");
 }
 
 #[test]
@@ -268,7 +269,9 @@ fn leader_of_an_older_release_is_asked_for_nothing() {
     cluster.relay();
     let follower = leader % 3 + 1;
     let request = cluster.put(follower);
-    let Answer::Error(error) = cluster.answer(follower, request) else { panic!("it was done") };
+    let Answer::Error(error) = cluster.answer(follower, request) else {
+        panic!("the put was executed")
+    };
     assert_eq!(error.leader.map(|leader| leader.node), Some(leader));
 }
 
@@ -302,6 +305,8 @@ fn place_in_an_entry_of_another_term_is_not_taken_for_its_own() {
     }
     cluster.push_all(follower, places);
     assert_eq!(cluster.node(leader).raft().role(), RoleKind::Leader);
-    let Answer::Error(error) = cluster.answer(follower, request) else { panic!("it was done") };
+    let Answer::Error(error) = cluster.answer(follower, request) else {
+        panic!("the put was executed")
+    };
     assert_eq!(error.certainty, Certainty::NotDone);
 }

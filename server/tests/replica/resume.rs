@@ -12,7 +12,7 @@ fn receive(cluster: &mut Cluster, follower: u64, bytes: u64) {
 }
 
 fn check_level(cluster: &mut Cluster, (leader, follower): (u64, u64), keys: u64) {
-    check_count(cluster, usize::try_from(keys).expect("they are few"));
+    check_count(cluster, usize::try_from(keys).expect("the number is small"));
     cluster.run_until(|cluster| {
         let hashes = [leader, follower].map(|id| {
             let state = cluster.node(id).state();

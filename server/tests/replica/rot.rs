@@ -15,7 +15,7 @@ pub(crate) fn rot(cluster: &mut Cluster, id: u64, bytes: &[u8]) {
         let at = content.windows(bytes.len()).position(|window| window == bytes)?;
         Some((file, at))
     });
-    let (file, at) = found.expect("it has been written");
+    let (file, at) = found.expect("the bytes are in the log");
     disk.flip_bit(&file, at as u64 * 8);
 }
 
@@ -24,7 +24,7 @@ pub(crate) fn rot(cluster: &mut Cluster, id: u64, bytes: &[u8]) {
 fn rotted((mut cluster, leader): (Cluster, u64), keys: u64) -> (Cluster, u64, u64) {
     let away = leader % 3 + 1;
     (0..keys).for_each(|number| assert!(put(&mut cluster, leader, number)));
-    check_count(&mut cluster, usize::try_from(keys).expect("there are few"));
+    check_count(&mut cluster, usize::try_from(keys).expect("the number is small"));
     cluster.cut_off(away);
     let marker = b"a value that rots while the node runs";
     let (key, value) = (Bytes::from_static(b"marked"), Bytes::from_static(marker));
@@ -43,7 +43,7 @@ fn rotted((mut cluster, leader): (Cluster, u64), keys: u64) -> (Cluster, u64, u6
 fn feed_past_rot(led: (Cluster, u64), keys: u64) -> (Cluster, u64) {
     let (mut cluster, leader, away) = rotted(led, keys);
     cluster.reconnect(away);
-    check_count(&mut cluster, usize::try_from(keys).expect("there are few") + 2);
+    check_count(&mut cluster, usize::try_from(keys).expect("the number is small") + 2);
     (cluster, leader)
 }
 

@@ -72,7 +72,7 @@ fn flipped_bit_is_found_within_one_pass_and_mended() {
             assert!(cluster.node(id).state().read().is_quarantined());
             assert_eq!(cluster.renew(id), Finding::Rotten);
             let leader = cluster.run_until(Cluster::ready_leader);
-            assert!(!is_leader || leader != id, "a leader whose state is wrong hands over");
+            assert!(!is_leader || leader != id, "a quarantined leader transfers leadership");
             put(&mut cluster, leader, 10);
             assert_same_states(&mut cluster);
         }

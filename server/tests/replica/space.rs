@@ -60,7 +60,9 @@ fn delete(cluster: &mut Cluster, leader: u64, mut numbers: Vec<u64>) {
 /// Waits until key `first` is accepted, then puts keys until one is rejected. Returns the number
 /// stored.
 fn fill(cluster: &mut Cluster, leader: u64, first: u64) -> u64 {
-    (0..100).find(|_| put(cluster, leader, first)).expect("a leader hears of room within a second");
+    (0..100)
+        .find(|_| put(cluster, leader, first))
+        .expect("the leader learns of free space within a second");
     let refused = (1..10_000).find(|number| !put(cluster, leader, first + number));
     refused.expect("some put is refused")
 }
@@ -129,7 +131,7 @@ fn fill_and_resume(half: Half, full: impl Fn(u64, u64) -> bool) {
             (1..=3).all(has_room).then_some(())
         });
         check_count(&mut cluster, keys.len());
-        assert_eq!(cluster.ready_leader(), Some(leader), "nobody lost the leadership for it");
+        assert_eq!(cluster.ready_leader(), Some(leader), "the leader is unchanged");
     }
 }
 
@@ -193,7 +195,9 @@ fn what_was_refused_during_a_transfer_takes_no_room_from_what_comes_after() {
     };
     let refused: Vec<u64> = (0..300).map(|number| propose(&mut cluster, number)).collect();
     for request in refused {
-        let Answer::Error(error) = cluster.answer(leader, request) else { panic!("it is taken") };
+        let Answer::Error(error) = cluster.answer(leader, request) else {
+            panic!("the put was accepted")
+        };
         assert_eq!(error.certainty, Certainty::NotDone);
     }
     cluster
@@ -300,7 +304,7 @@ fn follower_without_room_for_a_snapshot_gives_it_up_and_installs_it_when_there_i
     });
     let after = cluster.node(follower).engine().status();
     assert_eq!((after.last, after.slots), (before.last, before.slots));
-    assert!(put(&mut cluster, leader, keys), "the others do not mind");
+    assert!(put(&mut cluster, leader, keys), "the other nodes still accept writes");
     cluster.disk(follower).set_capacity(None);
     check_count(&mut cluster, usize::try_from(keys + 1).unwrap());
     assert_eq!(logged.count("no disk space for a"), 1);

@@ -62,7 +62,7 @@ mod tests {
             }
             pace.streamed_bytes >= bytes
         };
-        (0..10_000).find(is_done).expect("it ends")
+        (0..10_000).find(is_done).expect("streaming finishes")
     }
 
     #[test]

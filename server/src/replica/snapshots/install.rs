@@ -150,7 +150,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             return Ok(());
         };
         let Some(Attempt { id, .. }) = receiver.attempt else {
-            unreachable!("a checkpoint is written for an attempt, and aborted with it")
+            unreachable!("an install's checkpoint is aborted when its attempt ends")
         };
         self.engine.drop_parts();
         let (meta, new_state) = receiver.finish();

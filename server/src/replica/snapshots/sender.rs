@@ -323,7 +323,7 @@ impl Stream {
             match piece {
                 _ if passed == length => {}
                 Piece::Bytes(mut bytes) => {
-                    let at = usize::try_from(passed).expect("it lies within these bytes");
+                    let at = usize::try_from(passed).expect("the offset is within the piece");
                     self.pieces.push_front(Piece::Bytes(bytes.split_off(at)));
                 }
                 Piece::Value(_) => return Err("the receiver's resume offset is inside a value"),
