@@ -8,10 +8,10 @@ use std::path::Path;
 use std::process::Command;
 use std::{env, fs};
 
-/// Digits of a commit id that are printed.
+/// Number of leading digits of the commit id that `--version` prints.
 const DIGITS: usize = 12;
 
-/// What the binary is built from, relative to this package.
+/// The source paths of the binary, relative to this package.
 const SOURCES: [&str; 10] = [
     "build.rs",
     "Cargo.toml",
@@ -70,7 +70,8 @@ fn label(commit: &str, is_dirty: bool) -> String {
     if is_dirty { format!("{short}-dirty") } else { short.to_owned() }
 }
 
-/// Reruns this script when the path changes. Cargo would rerun it on every build for a missing path.
+/// Reruns this script when the path changes. Cargo would rerun it on every build for a missing
+/// path.
 fn watch(path: &str) {
     if Path::new(path).exists() {
         println!("cargo::rerun-if-changed={path}");

@@ -1,7 +1,7 @@
-//! The command line: what there is, and how it ends.
+//! Defines the `holdfast` command line, dispatches to the commands, and sets the exit code.
 //!
-//! Results go to stdout and nothing else does; errors go to stderr as `error: …`, with `hint: …`
-//! where there is something to do. The exit codes are those of [`Exit`].
+//! Only results go to stdout. Errors go to stderr as `error: …`, followed by `hint: …` if the user
+//! can act on them. [`Exit`] defines the exit codes.
 
 use std::io::Write;
 use std::process::ExitCode;
@@ -104,7 +104,7 @@ pub fn version() -> &'static str {
     &VERSION
 }
 
-/// Runs the command line of this process.
+/// Parses the arguments of this process, runs the command, and returns the exit code.
 pub fn main() -> ExitCode {
     let mut root = groups::with_grouped_help(Cli::command());
     let words = settle_leading_options(std::env::args_os().collect(), &root);
@@ -158,11 +158,12 @@ impl Command {
     }
 }
 
-/// Help and version go to stdout and are no error; everything else goes to stderr and is.
+/// Prints a clap error and returns the exit code. Help and version text go to stdout and count as
+/// success; usage errors go to stderr.
 fn usage(error: &clap::Error) -> ExitCode {
-    // A reader that went away, as in `holdfast --help | head -1`, wants no more.
+    // Ignore a closed pipe, as in `holdfast --help | head -1`.
     error.print().ok();
-    // `wal` tells of damage with the code that bad usage has elsewhere.
+    // `wal` uses exit code 2 to report corruption, so its usage errors exit with 64.
     let is_wal = std::env::args_os().nth(1).is_some_and(|command| command == "wal");
     match (error.use_stderr(), is_wal) {
         (false, _) => Exit::Done.into(),
@@ -172,7 +173,7 @@ fn usage(error: &clap::Error) -> ExitCode {
 }
 
 fn report(failure: &Failure) -> ExitCode {
-    // Nowhere is left to say that stderr is closed.
+    // A failed write to stderr cannot be reported anywhere.
     write!(std::io::stderr().lock(), "{failure}").ok();
     failure.exit.into()
 }

@@ -1,4 +1,4 @@
-//! One command of `holdfast` per file, and what they share.
+//! The `holdfast` subcommands, one per module, and the helpers that they share.
 
 pub mod access;
 pub mod backup;

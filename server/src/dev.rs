@@ -1,7 +1,7 @@
-//! A cluster of real processes on this machine, for trying things out.
+//! Runs a development cluster of real server processes on this machine.
 //!
-//! The nodes are started once and watched; nothing is restarted. However this process ends, they end
-//! with it.
+//! The nodes are started once and monitored, but never restarted. They exit when this process
+//! exits, even if it is killed.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -24,23 +24,24 @@ mod plan;
 mod samples;
 mod watch;
 
-/// How long a cluster may take until it serves.
+/// How long to wait for the cluster to accept writes.
 const READY_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// What kind of cluster.
+/// The configuration of a development cluster.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// How many nodes; `None` is 3, or as many as the directory has. At most 9.
+    /// The number of nodes, at most 9. `None` means the size of the existing cluster in `dir`, or
+    /// 3.
     pub nodes: Option<usize>,
-    /// Where data and logs are kept; `None` is a temporary directory.
+    /// The directory for data and logs. `None` means a temporary directory.
     pub dir: Option<PathBuf>,
-    /// The first port for clients; at most 65,506.
+    /// The client port of the first node, at most 65,506.
     pub base_port: u16,
-    /// How the logs are written.
+    /// The I/O backend of the nodes.
     pub io: IoBackend,
 }
 
-/// Runs a cluster until a signal asks to stop, or no node is left.
+/// Runs a cluster until a termination signal arrives or all nodes have exited.
 pub async fn run(options: Options) -> Result<Exit, Failure> {
     let mut signals = Signals::catch()?;
     for warning in unknown_variables(std::env::vars_os()) {
@@ -72,7 +73,7 @@ async fn supervise(plan: &Plan, home: &Home, nodes: &mut Nodes) -> Result<Exit, 
     }
 }
 
-/// Waits until the cluster serves; a node that ends before that ends it all.
+/// Waits until the cluster accepts writes. Fails if any node exits before then.
 async fn until_ready(
     watch: &mut LeaderWatch,
     home: &Home,
@@ -105,7 +106,7 @@ fn not_ready(watch: &LeaderWatch, nodes: &Nodes) -> String {
     format!("the cluster is not ready after {seconds} s: {}\n{}", watch.problem(), nodes.tails())
 }
 
-/// Reports nodes that end while it waits; fails when none is left.
+/// Waits for a new leader, and reports nodes that exit in the meantime. Fails when no node is left.
 async fn until_leader_changes(
     watch: &mut LeaderWatch,
     nodes: &mut Nodes,

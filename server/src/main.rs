@@ -1,4 +1,4 @@
-//! The `holdfast` binary: a server and its command line.
+//! The `holdfast` binary, which contains both the server and the command-line client.
 
 #![forbid(unsafe_code)]
 
@@ -6,8 +6,8 @@ use std::process::ExitCode;
 
 use mimalloc::MiMalloc;
 
-/// The index's small, long-lived nodes lie between buffers of a megabyte that come and go: the system's allocator
-/// leaves half as much again unused between them.
+/// The index's small, long-lived nodes are interleaved with short-lived 1 MiB buffers. With the
+/// system allocator, the resulting fragmentation adds about 50 % to the memory use.
 #[global_allocator]
 static ALLOCATOR: MiMalloc = MiMalloc;
 

@@ -66,7 +66,8 @@ fn source(path: &Path) -> String {
     text.split("mod tests {").next().unwrap().to_owned()
 }
 
-/// clap does not know the variables: the commands read and set them by name.
+/// Searches the source for each environment variable. The commands read and set the variables by
+/// name, so clap does not know them.
 #[test]
 fn every_variable_of_0_1_1_is_still_used() {
     let source = source(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"));

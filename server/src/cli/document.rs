@@ -1,4 +1,5 @@
-//! What operators are told to type is taken by the command line, and what they look for is said by the code.
+//! Checks the operator documentation against the code: every documented command must parse, and
+//! every quoted message must exist in the source.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -26,7 +27,7 @@ const PAGES: [&str; 7] = [
     "reference/cli.md",
 ];
 
-/// The lines of the blocks that are for a shell, without their remarks.
+/// Returns the lines of all `sh` code blocks, with comments removed.
 fn shell_lines(text: &str) -> Vec<String> {
     let text = text.replace("\\\n", "");
     let blocks = text.split("```sh\n").skip(1).map(|block| block.split("```").next().unwrap());
@@ -34,14 +35,15 @@ fn shell_lines(text: &str) -> Vec<String> {
     lines.filter(|line| !line.is_empty()).map(str::to_owned).collect()
 }
 
-/// What stands between backticks within a line, without blocks.
+/// Returns the inline code spans of a Markdown page, skipping fenced blocks.
 fn spans(text: &str) -> Vec<String> {
     let outside = text.split("```").step_by(2).collect::<String>();
     let spans = outside.lines().flat_map(|line| line.split('`').skip(1).step_by(2));
     spans.map(str::to_owned).collect()
 }
 
-/// The commands of ours in a line: pipes and what a container runs have them, too.
+/// Extracts the `holdfast` invocations from a shell line, including those in pipelines and after
+/// `kubectl exec` or `docker exec`.
 fn own_commands(line: &str) -> Vec<Vec<String>> {
     let parts = line.split(['|', ';', '&']).map(|part| part.split_whitespace().collect::<Vec<_>>());
     let own = parts.filter_map(|words| {
@@ -53,13 +55,14 @@ fn own_commands(line: &str) -> Vec<Vec<String>> {
 }
 
 fn refusal(words: &[String]) -> Option<clap::Error> {
-    // A number in place of what a reader puts in.
+    // Substitute a number for each placeholder that the reader would fill in.
     let is_open = |word: &str| matches!(word, "ID" | "N" | "…");
     let words = words.iter().map(|word| if is_open(word) { "1" } else { word });
     Cli::try_parse_from(words).err().filter(|error| error.kind() != ErrorKind::DisplayHelp)
 }
 
-/// In a sentence a command or a flag may be named without what it needs.
+/// Whether parsing failed only because an argument or value is missing. Prose may mention a command
+/// or flag without its arguments.
 fn is_incomplete(words: &[String], error: &clap::Error) -> bool {
     let kinds = [
         ErrorKind::MissingRequiredArgument,
@@ -106,7 +109,7 @@ fn every_flag_of_the_pages_for_operators_exists() {
     }
     let mut flags = BTreeSet::new();
     collect(&Cli::command(), &mut flags);
-    // Of other programs.
+    // This flag belongs to another program.
     flags.insert("no-healthcheck".to_owned());
     for name in PAGES {
         for span in spans(&page(name)) {
@@ -133,7 +136,8 @@ fn every_file_that_operators_are_told_to_use_is_there() {
     assert!(count > 5, "only {count} files were found");
 }
 
-/// All that the programs say, as far as it stands in one piece in their source.
+/// Concatenates the source of the server and the clients, so that tests can search it for message
+/// text.
 fn sources() -> String {
     fn read(dir: &Path, text: &mut String) {
         for entry in fs::read_dir(dir).unwrap().flatten().map(|entry| entry.path()) {
@@ -156,7 +160,7 @@ fn sources() -> String {
     for dir in dirs {
         read(&root().join(dir), &mut text);
     }
-    // A long text goes on behind a backslash.
+    // Join string literals that continue on the next line after a backslash.
     let mut joined = String::new();
     for part in text.split("\\\n") {
         joined.push_str(if joined.is_empty() { part } else { part.trim_start() });
@@ -176,7 +180,7 @@ fn every_message_of_the_page_for_trouble_is_said_somewhere() {
         let parts: Vec<&str> = message.split('…').filter(|part| part.trim().len() > 1).collect();
         assert!(parts.iter().any(|part| part.len() >= 10), "too short to be found: {message}");
         for part in parts {
-            assert!(sources.contains(part), "nobody says `{part}`: {message}");
+            assert!(sources.contains(part), "`{part}` is not in the source: {message}");
         }
     }
     assert!(count > 50, "only {count} messages were found");

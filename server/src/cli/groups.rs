@@ -57,7 +57,7 @@ mod tests {
         assert_eq!(grouped, visible);
     }
 
-    /// clap does not wrap the text of a template.
+    /// clap does not wrap template text, so the grouped command list must fit as written.
     #[test]
     fn grouped_help_fits_100_columns() {
         let help = with_grouped_help(Cli::command()).render_long_help().to_string();

@@ -16,7 +16,7 @@ const END: &str = "<!-- end of commands -->\n";
 
 /// Options that many commands take, and that the manual lists only once.
 struct Shared {
-    /// Stands for the options in a usage line.
+    /// The text that replaces these options in a usage line, such as `[CONNECTION]`.
     placeholder: &'static str,
     options: Command,
 }

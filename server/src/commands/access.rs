@@ -1,4 +1,5 @@
-//! What `user`, `role` and `can-i` share: the cluster's own keys, as people ask for them.
+//! Shared code of `user`, `role` and `can-i`: reads and describes the reserved keys that store
+//! users, roles and tokens.
 
 mod admins;
 pub mod can_i;
@@ -22,14 +23,14 @@ const ADMINS: &str = "\
 reading users and roles requires the `admin` or `backup` permission; `holdfast can-i` checks your \
 permissions";
 
-/// All of the cluster's own keys.
+/// All reserved keys of the cluster, with their values.
 struct Records(Vec<RangeItem>);
 
-/// A token as people see it: only whoever has it knows what it is.
+/// The metadata of an authentication token. The cluster stores only a hash of the token itself.
 struct Token {
-    /// A part of its hash.
+    /// The public id: a prefix of the token's hash.
     id: String,
-    /// When it ends by itself, in milliseconds since 1970.
+    /// The expiry time, in milliseconds since the Unix epoch.
     ends_ms: Option<u64>,
     key: Bytes,
 }
@@ -58,7 +59,7 @@ impl Records {
             .filter_map(|record| if let Record::User(name) = record { Some(name) } else { None })
     }
 
-    /// Whether everybody may still do everything.
+    /// Whether authentication is disabled, so that every client has full access.
     fn is_open(&self) -> bool {
         let is_prepared = self.iter().any(|record| record == Record::Preparation);
         let has_admin = self.users().any(|user| self.roles_of(user).contains(&ADMIN_ROLE));
@@ -73,7 +74,7 @@ impl Records {
         members.collect()
     }
 
-    /// Those that there are, `admin` always.
+    /// The names of all roles. The built-in role `admin` is always included.
     fn roles(&self) -> Vec<&str> {
         let named = self.iter().filter_map(|record| {
             let Record::Role(name) = record else { return None };
@@ -99,7 +100,9 @@ impl Records {
         tokens.collect()
     }
 
-    /// What goes with a user: a token that was made while the user was removed would be that of a namesake.
+    /// The keys of a user, its role memberships and its tokens. `user add` deletes them too: a
+    /// token created concurrently with an earlier removal would otherwise be valid for a new user
+    /// of the same name.
     fn keys_of_user(&self, name: &str) -> Vec<Bytes> {
         self.keys_of(|record| match record {
             Record::User(user) | Record::Member { user, .. } | Record::Token { user, .. } => {
@@ -109,7 +112,7 @@ impl Records {
         })
     }
 
-    /// The keys of records that a removal takes along.
+    /// The keys of the records that match a predicate.
     fn keys_of(&self, is_wanted: impl Fn(&Record<'_>) -> bool) -> Vec<Bytes> {
         let wanted =
             self.0.iter().filter(|item| Record::of(&item.key).is_some_and(|it| is_wanted(&it)));
@@ -135,7 +138,7 @@ fn warn(text: &str) {
     writeln!(std::io::stderr().lock(), "warning: {text}").ok();
 }
 
-/// Refuses what nobody can be called.
+/// Rejects an invalid user or role name.
 fn check_name(what: &str, name: &str) -> Result<(), Failure> {
     if is_name(name) {
         return Ok(());
@@ -144,7 +147,8 @@ fn check_name(what: &str, name: &str) -> Result<(), Failure> {
         .hint("a name has 1 to 255 bytes and no whitespace"))
 }
 
-/// Carries out changes if a record is there, or is not.
+/// Applies `changes` in one transaction, on condition that `record` exists or is absent, as
+/// specified.
 async fn change(
     client: &Client,
     record: Record<'_>,
@@ -158,7 +162,8 @@ async fn change(
     Ok(())
 }
 
-/// Says what it means that a condition did not hold.
+/// Turns a failed transaction condition into an error about a concurrent change. Other failures
+/// pass through.
 fn changed_meanwhile(failure: Failure) -> Failure {
     if failure.exit != Exit::ConditionFalse {
         return failure;

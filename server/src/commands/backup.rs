@@ -1,4 +1,4 @@
-//! `holdfast backup`: all keys of a cluster in one file, and back.
+//! `holdfast backup`: saves all keys of a cluster to one file, and verifies or restores that file.
 
 use std::fs::File;
 use std::io;
@@ -38,7 +38,8 @@ Examples:
 
 Exit codes: 1 if the backup is corrupt, 4 if the cluster to restore into is not empty.";
 
-/// What else a failure of the cluster may take while a backup is under way: a new leader is waited for.
+/// How long a backup or restore keeps retrying after a cluster failure, for example during a leader
+/// election.
 const PATIENCE: Duration = Duration::from_mins(1);
 
 /// Save, verify and restore backups
@@ -62,7 +63,7 @@ enum Action {
 #[cfg(any(test, feature = "simulated"))]
 pub use self::format::fuzzing::backup_decode;
 
-/// Runs the command.
+/// Runs `holdfast backup`.
 pub fn run(args: &Args) -> Result<Exit, Failure> {
     match &args.action {
         Action::Save(args) => save::run(args),
@@ -71,15 +72,15 @@ pub fn run(args: &Args) -> Result<Exit, Failure> {
     }
 }
 
-/// Where a backup is read.
+/// An open backup file, or stdin.
 struct Source {
     file: File,
-    /// For messages.
+    /// The name of the source in error messages.
     name: String,
 }
 
 impl Source {
-    /// `-` is stdin.
+    /// Opens the backup at `path`, or stdin if `path` is `-`.
     fn open(path: &Path) -> Result<Source, Failure> {
         let (name, opened) = if path == Path::new("-") {
             ("stdin".to_owned(), io::stdin().as_fd().try_clone_to_owned().map(File::from))
@@ -92,7 +93,7 @@ impl Source {
         }
     }
 
-    /// Reads it from where it is.
+    /// Returns a reader that starts at the file's current offset.
     fn reader(&self) -> Result<Reader<File>, Failure> {
         let file = self.file.try_clone().map_err(BackupError::from);
         file.and_then(Reader::open).map_err(|error| self.failure(&error))
@@ -116,7 +117,7 @@ impl Source {
     }
 }
 
-/// What is in a backup, for programs.
+/// Summarizes a backup as JSON.
 fn object(header: &Header, totals: Totals) -> Value {
     json!({
         "cluster": format!("{:032x}", header.cluster),
@@ -128,7 +129,8 @@ fn object(header: &Header, totals: Totals) -> Value {
     })
 }
 
-/// Keys as people count them, who do not see those for users and roles.
+/// Formats a key count. Reserved keys are counted separately, because users do not see them in
+/// listings.
 fn counted(keys: u64, own_keys: u64) -> String {
     match own_keys {
         0 => format!("{keys} keys"),

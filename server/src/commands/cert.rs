@@ -1,4 +1,4 @@
-//! `holdfast cert`: an authority of one's own, and what it signs.
+//! `holdfast cert`: creates a CA, and issues and inspects certificates.
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -105,14 +105,14 @@ struct Issue {
     place: Place,
 }
 
-/// Runs the command.
+/// Runs `holdfast cert`.
 pub fn run(args: Args) -> Result<Exit, Failure> {
     let (files, output) = match args.command {
         Command::Ca { days, place } => {
             (issue::authority(days)?.write(&place.dir, "ca", place.force)?, place.output)
         }
         Command::Node { hosts, issue } => {
-            let name = hosts.first().expect("one is required").clone();
+            let name = hosts.first().expect("clap requires a host").clone();
             (sign(&Kind::Node(hosts), &name, &issue)?, issue.place.output)
         }
         Command::User { name, issue } => {

@@ -1,4 +1,4 @@
-//! `holdfast compact`: give up old revisions.
+//! `holdfast compact`: discards the MVCC history before a revision.
 
 use serde_json::json;
 
@@ -29,7 +29,7 @@ pub struct Args {
     output: OutputArgs,
 }
 
-/// Runs the command.
+/// Runs `holdfast compact`.
 pub fn run(args: &Args) -> Result<Exit, Failure> {
     let compacting = async { Ok(args.connect.cluster()?.client.compact(args.revision).await?) };
     let revision = block_on(compacting)?;

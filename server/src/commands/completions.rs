@@ -1,4 +1,4 @@
-//! `holdfast completions`: what a shell needs to complete this command line.
+//! `holdfast completions`: generates shell completion scripts.
 
 use clap::ValueEnum;
 
@@ -30,7 +30,7 @@ enum Shell {
     Fish,
 }
 
-/// Runs the command for the command line that `root` defines.
+/// Prints the completion script for the command line that `root` defines.
 pub fn run(args: &Args, root: &clap::Command) -> Result<Exit, Failure> {
     let shell = match args.shell {
         Shell::Bash => clap_complete::Shell::Bash,
@@ -43,11 +43,12 @@ pub fn run(args: &Args, root: &clap::Command) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
-/// A command without what is hidden, which shells would offer otherwise.
+/// Copies `command` without its hidden flags and subcommands, which shells would otherwise offer.
 fn shown(command: &clap::Command) -> clap::Command {
     let flags = command.get_arguments().filter(|flag| !flag.is_hide_set()).cloned();
     let commands = command.get_subcommands().filter(|command| !command.is_hide_set());
-    // The names of this process's commands are wanted until it ends.
+    // clap needs a `'static` name. The leak is harmless, because the process exits right
+    // afterwards.
     let name: &'static str = command.get_name().to_owned().leak();
     clap::Command::new(name)
         .about(command.get_about().cloned().unwrap_or_default())

@@ -1,4 +1,4 @@
-//! `holdfast config`: the settings of a node, looked at without starting it.
+//! `holdfast config`: validates or prints a node's configuration without starting the node.
 
 use std::fmt::Display;
 use std::io::{ErrorKind, Write};
@@ -55,7 +55,7 @@ struct ActionArgs {
     output: OutputArgs,
 }
 
-/// Runs the command.
+/// Runs `holdfast config`.
 pub fn run(args: &Args) -> Result<Exit, Failure> {
     let (Action::Check(action) | Action::Print(action)) = &args.action;
     let loaded = action.settings.load()?;
@@ -98,7 +98,8 @@ fn check(config: &NodeConfig) -> Result<Vec<String>, Failure> {
     Ok(warnings)
 }
 
-/// Whether the settings may be right for the machine that they are meant for.
+/// Whether a startup error may be specific to this machine, so that the configuration could still
+/// be valid on its target machine.
 fn may_work_elsewhere(error: &NodeError) -> bool {
     matches!(error, NodeError::Resolve { .. })
         || matches!(error, NodeError::Listen { source, .. } if source.kind() != ErrorKind::AddrInUse)
@@ -109,7 +110,8 @@ fn warn(warning: impl Display) {
     writeln!(std::io::stderr().lock(), "warning: {warning}").ok();
 }
 
-/// Enough to see that it is the right file.
+/// Summarizes a valid configuration, so that the operator can confirm that the right file was
+/// checked.
 fn summary(config: &NodeConfig, warnings: &[String], format: Format) -> String {
     let (node, nodes) = (config.id, config.peers.len().max(1));
     let data = config.data.to_string_lossy();

@@ -1,4 +1,4 @@
-//! How client commands reach the cluster.
+//! Connection flags, argument parsers and the async runtime that all client commands share.
 
 use std::ffi::OsString;
 use std::future::Future;
@@ -35,7 +35,7 @@ const CONTEXT_HELP: &str = "Use this cluster from contexts.toml. Flags override 
 
 const EMPTY_ARGUMENT: &str = "must not be empty; is a variable not set?";
 
-/// The flags of every client command.
+/// The connection flags of every client command.
 #[derive(Clone, Debug, clap::Args)]
 pub struct ConnectArgs {
     #[arg(long, value_name = "ADDR,…", help = ENDPOINTS_HELP)]
@@ -75,22 +75,22 @@ pub struct ConnectArgs {
     target: Arc<OnceLock<Result<Target, Failure>>>,
 }
 
-/// Where a command's cluster is.
+/// A client together with the endpoints that the user configured.
 #[derive(Clone)]
 pub struct Cluster {
-    /// The client.
+    /// The client for the cluster.
     pub client: Client,
-    /// The nodes that were named.
+    /// The configured endpoints, which may be a subset of the members.
     pub endpoints: Vec<String>,
 }
 
 impl ConnectArgs {
-    /// A client of the cluster; must be called within a runtime. Nothing is sent yet.
+    /// Creates a client without sending anything. Must be called within a Tokio runtime.
     pub fn cluster(&self) -> Result<Cluster, Failure> {
         self.target()?.connect(self.timeout)
     }
 
-    /// Whether the command line itself says where the cluster is.
+    /// Whether `--endpoints` was passed on the command line.
     pub fn names_endpoints(&self) -> bool {
         self.endpoints.is_some()
     }
@@ -105,7 +105,8 @@ impl ConnectArgs {
 }
 
 impl Cluster {
-    /// Sends a read to the leader, or to whichever named node answers first when it may be stale.
+    /// Sends a read. A linearizable read goes to the leader; a stale read tries the configured
+    /// endpoints in order until one succeeds.
     pub async fn read(
         &self,
         consistency: Consistency,
@@ -118,7 +119,7 @@ impl Cluster {
         for endpoint in &self.endpoints {
             match self.client.call_endpoint(endpoint, request.clone()).await {
                 Ok(response) => return Ok(response),
-                // A node that is too old says more than one that is silent.
+                // Keep a "needs upgrade" error, which is more informative than a connection error.
                 Err(error) if !needs_upgrade(&last) => last = error,
                 Err(_) => {}
             }
@@ -127,12 +128,13 @@ impl Cluster {
     }
 }
 
-/// Whether a node is too old for a request, and may know an older one that does.
+/// Whether the node or cluster is too old for the request. The caller may fall back to an older
+/// request type.
 pub fn needs_upgrade(error: &Error) -> bool {
     matches!(error.code(), ErrorCode::UnsupportedVersion | ErrorCode::UpgradePending)
 }
 
-/// The flag of commands that read the state as it was.
+/// The `--revision` flag of commands that can read at a past revision.
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub struct RevisionArgs {
     /// Read at revision R [default: the current revision]
@@ -141,13 +143,13 @@ pub struct RevisionArgs {
 }
 
 impl RevisionArgs {
-    /// The revision as requests have it: 0 is the newest.
+    /// The revision to put in a request; 0 means the current revision.
     pub fn revision(self) -> u64 {
         self.revision.unwrap_or(0)
     }
 }
 
-/// A revision, for clap.
+/// Parses a positive revision number, for clap.
 pub fn revision_arg(text: &str) -> Result<u64, String> {
     let revision = text.parse().ok().filter(|revision| *revision > 0);
     revision.ok_or_else(|| {
@@ -157,7 +159,7 @@ pub fn revision_arg(text: &str) -> Result<u64, String> {
     })
 }
 
-/// The flag of commands that read.
+/// The `--stale` flag of read commands.
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub struct FreshnessArgs {
     /// Allow a stale read from the first reachable node; needs no quorum, but may be out of date
@@ -166,18 +168,19 @@ pub struct FreshnessArgs {
 }
 
 impl FreshnessArgs {
-    /// How fresh the read is.
+    /// The read consistency that the flag selects.
     pub fn consistency(self) -> Consistency {
         if self.stale { Consistency::Stale } else { Consistency::Linearizable }
     }
 }
 
-/// A time with its unit, for clap.
+/// Parses a duration with a unit, such as `5s`, for clap.
 pub fn duration_arg(text: &str) -> Result<Duration, String> {
     parse_duration(text).map_err(|allowed| format!("expected {allowed}"))
 }
 
-/// The same within limits in milliseconds, which `named` tells.
+/// Parses a duration that must lie within `limits_ms`. `named` describes the range in the error
+/// message.
 pub fn duration_within(
     text: &str,
     limits_ms: RangeInclusive<u64>,
@@ -192,7 +195,8 @@ pub fn duration_within(
     }
 }
 
-/// The parser of keys and names. An empty one exists nowhere: it comes from a variable that is not set.
+/// The clap parser for keys and names. It rejects an empty argument, which is never valid and
+/// usually comes from an unset shell variable.
 pub fn word_parser() -> impl TypedValueParser<Value = OsString> {
     OsStringValueParser::new().try_map(
         |word| {
@@ -206,12 +210,12 @@ pub fn non_empty_arg(text: &str) -> Result<String, &'static str> {
     if text.is_empty() { Err(EMPTY_ARGUMENT) } else { Ok(text.to_owned()) }
 }
 
-/// The bytes of an argument, whatever they are.
+/// Converts an argument to its raw bytes, which need not be UTF-8.
 pub fn bytes_of(argument: OsString) -> Bytes {
     Bytes::from(argument.into_vec())
 }
 
-/// Bytes for a person: text as it is, on one line, and what is no text escaped.
+/// Formats bytes for display on one line, escaping control characters and invalid UTF-8.
 pub fn shown(bytes: &[u8]) -> String {
     let mut text = String::new();
     for chunk in bytes.utf8_chunks() {
@@ -228,9 +232,10 @@ pub fn shown(bytes: &[u8]) -> String {
     text
 }
 
-/// Runs a command's future to its end.
+/// Runs a command's future to completion.
 ///
-/// On this thread: child processes are bound to the thread that starts them.
+/// The runtime uses the current thread, because a child's parent-death signal is tied to the thread
+/// that spawned it.
 pub fn block_on<T>(future: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime
@@ -238,7 +243,7 @@ pub fn block_on<T>(future: impl Future<Output = Result<T, Failure>>) -> Result<T
     runtime.block_on(future)
 }
 
-/// The failure of an answer that does not belong to the question.
+/// The failure for a response whose type does not match the request.
 pub fn unexpected(response: &Response) -> Failure {
     Failure::from(Error::UnexpectedReply { problem: format!("{response:?}") })
 }

@@ -1,4 +1,4 @@
-//! `holdfast count`: how many keys there are.
+//! `holdfast count`: counts the keys in a range.
 
 use protocol::{Request, Response};
 use serde_json::json;
@@ -34,7 +34,7 @@ pub struct Args {
     output: OutputArgs,
 }
 
-/// Runs the command.
+/// Runs `holdfast count`.
 pub fn run(args: &Args) -> Result<Exit, Failure> {
     let range = args.keys.range("holdfast count")?;
     let (consistency, revision) = (args.freshness.consistency(), args.revision.revision());

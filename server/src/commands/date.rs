@@ -1,9 +1,9 @@
-//! Dates for people.
+//! Date formatting for command output.
 
 const SECONDS_PER_DAY: u64 = 86_400;
 const DAYS_PER_ERA: u64 = 146_097;
 
-/// Milliseconds since 1970 as `2026-12-21 01:48:17 UTC`.
+/// Formats milliseconds since the Unix epoch as `2026-12-21 01:48:17 UTC`.
 pub(super) fn utc(ms: u64) -> String {
     let seconds = ms / 1_000;
     let (year, month, day) = civil(seconds / SECONDS_PER_DAY);

@@ -1,4 +1,4 @@
-//! `holdfast debug`: what those need who look for a fault.
+//! `holdfast debug`: collects diagnostics for a bug report.
 
 use std::path::PathBuf;
 
@@ -51,7 +51,7 @@ struct BundleArgs {
     connect: ConnectArgs,
 }
 
-/// Runs the command.
+/// Runs `holdfast debug`.
 pub fn run(args: &Args) -> Result<Exit, Failure> {
     match &args.action {
         Action::Bundle(args) => bundle::run(args),

@@ -46,7 +46,7 @@ pub struct Args {
     output: OutputArgs,
 }
 
-/// Runs the command.
+/// Runs `holdfast del`.
 pub fn run(args: Args) -> Result<Exit, Failure> {
     if args.range.has_bare_prefix() {
         let prefix = args.key.map_or_else(|| "P".to_owned(), |key| shell::word(key.display()));

@@ -1,4 +1,4 @@
-//! `holdfast dev`: a real cluster on this machine.
+//! `holdfast dev`: runs a local cluster for development.
 
 use std::path::PathBuf;
 
@@ -46,7 +46,7 @@ fn io_arg(text: &str) -> Result<IoBackend, String> {
     text.parse().map_err(|allowed| format!("expected {allowed}"))
 }
 
-/// Runs the command.
+/// Runs `holdfast dev`.
 pub fn run(args: Args) -> Result<Exit, Failure> {
     let Args { nodes, dir, base_port, io } = args;
     block_on(dev::run(dev::Options { nodes: nodes.map(usize::from), dir, base_port, io }))

@@ -1,4 +1,4 @@
-//! `holdfast doctor`: whether a node can run well here.
+//! `holdfast doctor`: checks whether this machine is suitable for running a node.
 
 use super::connect::{ConnectArgs, block_on};
 use super::outcome::{Exit, Failure};
@@ -52,7 +52,7 @@ pub struct Args {
     output: OutputArgs,
 }
 
-/// Runs the command.
+/// Runs `holdfast doctor`.
 pub fn run(args: &Args) -> Result<Exit, Failure> {
     let findings = match args.settings.read() {
         Ok(loaded) => examine(&loaded, &args.connect)?,
@@ -66,7 +66,7 @@ pub fn run(args: &Args) -> Result<Exit, Failure> {
     Ok(if finding::worst(&findings) == Grade::Bad { Exit::Failed } else { Exit::Done })
 }
 
-/// Every check, the disk first.
+/// Runs every check, starting with the disk.
 pub(super) fn examine(loaded: &Loaded, connect: &ConnectArgs) -> Result<Vec<Finding>, Failure> {
     let config = &loaded.config;
     let mut findings = machine::disk(config);
@@ -87,7 +87,8 @@ pub(super) fn examine(loaded: &Loaded, connect: &ConnectArgs) -> Result<Vec<Find
     Ok(findings)
 }
 
-/// The checks of `serve` and `config check`, and how long the certificates remain valid.
+/// Runs the validation of `serve` and `config check`, and reports how long the certificates remain
+/// valid.
 fn validation(config: &NodeConfig) -> Vec<Finding> {
     let report = preflight::check(config);
     let mut findings: Vec<Finding> = report.issues.iter().map(of_issue).collect();
@@ -133,7 +134,7 @@ fn expiry(ports: &Ports) -> Vec<Finding> {
     findings
 }
 
-/// Without settings nobody knows where to look.
+/// Reports configuration errors as findings. No other check can run without a valid configuration.
 fn refused(mistakes: &Mistakes) -> Vec<Finding> {
     let advice = "`holdfast serve --help` lists all settings";
     mistakes.0.iter().map(|mistake| Finding::bad("settings", mistake.to_string(), advice)).collect()

@@ -1,4 +1,4 @@
-//! `holdfast elect`: one of many leads, and everybody sees who.
+//! `holdfast elect`: campaigns in a leader election, or observes its leader.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
@@ -61,7 +61,7 @@ pub struct Args {
     hold: HoldArgs,
 }
 
-/// Runs the command.
+/// Runs `holdfast elect`.
 pub fn run(args: &Args) -> Result<Exit, Failure> {
     if !args.observe {
         return hold::run(args, args.wait, &args.hold);

@@ -1,4 +1,4 @@
-//! What becomes of keys, for people and for programs.
+//! Formats watch events as text and JSON, and keeps a watch running across outages.
 
 use std::io::Write;
 use std::time::Duration;
@@ -12,13 +12,13 @@ use super::get::{Values, item_json};
 use super::outcome::{Exit, Failure};
 use super::output::insert_bytes;
 
-/// How long a command waits after the cluster could not be reached, before it asks again.
+/// Delay before a retry while the cluster is unavailable.
 const PAUSE: Duration = Duration::from_secs(1);
 
 const MISSED_HINT: &str = "resynchronize from the current state: run `holdfast watch --now`, or \
     run `holdfast range -o json` and resume after the revision that it reports";
 
-/// What a revision has made of a key.
+/// Names the net effect of a revision on a key: `created`, `set` or `deleted`.
 pub fn verb(revision: u64, item: Option<&Item>) -> &'static str {
     match item {
         None => "deleted",
@@ -27,13 +27,14 @@ pub fn verb(revision: u64, item: Option<&Item>) -> &'static str {
     }
 }
 
-/// What one change was. A revision can have several of a key, of which only the first creates it.
+/// Names the effect of one event. A revision can change a key several times, and only the first
+/// change creates the key.
 fn verb_of(event: &Event) -> &'static str {
     let item = event.item.as_ref();
     if item.is_some_and(|item| item.version > 1) { "set" } else { verb(event.revision, item) }
 }
 
-/// A line without its end: the revision, what happened, the key, the value.
+/// Formats an event as tab-separated revision, change type, key and value, without a newline.
 pub fn line(event: &Event, values: Values) -> String {
     let verb = verb_of(event);
     let mut line = format!("{}\t{verb}\t{}", event.revision, shown(&event.key));
@@ -44,7 +45,7 @@ pub fn line(event: &Event, values: Values) -> String {
     line
 }
 
-/// What happened to the key, without saying when.
+/// Converts an event to a JSON object without its revision, time and user.
 pub fn change(event: &Event, values: Values) -> Map<String, Value> {
     let mut object = Map::new();
     insert_bytes(&mut object, "key", &event.key);
@@ -61,7 +62,7 @@ pub fn change(event: &Event, values: Values) -> Map<String, Value> {
     object
 }
 
-/// The same with its revision and time.
+/// Converts an event to a JSON object that includes its revision, time and user.
 pub fn object(event: &Event, values: Values) -> Value {
     let mut object = change(event, values);
     object.insert("revision".to_owned(), Value::from(event.revision));
@@ -74,31 +75,31 @@ pub fn object(event: &Event, values: Values) -> Value {
     Value::from(object)
 }
 
-/// Follows keys for as long as it takes: a cluster that cannot be reached for a while is waited for.
+/// A watch that keeps retrying while the cluster is unavailable.
 pub struct Follower {
     watcher: Watcher,
-    /// Events of a revision, or keys of a first state, of which more are to come.
+    /// Buffered events of a revision or initial snapshot that has not fully arrived yet.
     begun: Vec<Event>,
-    /// Whether the cluster has answered.
+    /// Whether the cluster has responded at least once.
     is_begun: bool,
-    /// Whether its last answer was that the login has ended.
+    /// Whether the last response reported that the login is no longer valid.
     is_logged_out: bool,
 }
 
 impl Follower {
-    /// Begins where the watch says. Fails if the cluster cannot be reached.
+    /// Starts a watch at the position that `watch` specifies. Fails if the cluster is unreachable.
     pub async fn watch(client: &Client, watch: Watch) -> Result<Follower, Failure> {
         let watcher = client.watch(watch).await.map_err(failure_of)?;
         Ok(Follower { watcher, begun: Vec::new(), is_begun: true, is_logged_out: false })
     }
 
-    /// Begins with the keys as they are.
+    /// Starts a watch whose first events are a snapshot of the keys in `range`.
     pub fn mirror(client: &Client, range: KeyRange) -> Follower {
         let watcher = client.mirror(range);
         Follower { watcher, begun: Vec::new(), is_begun: false, is_logged_out: false }
     }
 
-    /// The next events.
+    /// Waits for the next batch of events.
     pub async fn next(&mut self) -> Result<Vec<Event>, Failure> {
         loop {
             match self.watcher.next().await {
@@ -107,7 +108,8 @@ impl Follower {
                     return Ok(events);
                 }
                 Err(error) if !self.is_begun => return Err(failure_of(error)),
-                // The next connection logs in with what the file of the password or the token holds by now.
+                // Retry once: the next connection logs in with the current contents of the password
+                // or token file.
                 Err(error) if error.code() == ErrorCode::Unauthenticated && !self.is_logged_out => {
                     self.is_logged_out = true;
                 }
@@ -116,8 +118,9 @@ impl Follower {
         }
     }
 
-    /// The next revisions, each with all its events; or the keys as they are, as one, even if there are none. None if a watch
-    /// that does not wait has told everything.
+    /// Returns the next complete revisions, each with all its events. The initial snapshot counts
+    /// as one revision, even if it is empty. The result is empty once a non-waiting watch has
+    /// caught up.
     pub async fn next_whole(&mut self) -> Result<Vec<Vec<Event>>, Failure> {
         loop {
             let is_state = self.watcher.upto().is_none();
@@ -140,24 +143,26 @@ impl Follower {
         }
     }
 
-    /// The revision up to which everything was told.
+    /// The revision up to which all events have been received.
     pub fn revision(&self) -> u64 {
         self.watcher.upto().map_or(0, |upto| upto.revision)
     }
 }
 
-/// Waits for a moment if the cluster could only not be reached; any other failure lasts.
+/// Warns and pauses before a retry if the cluster is unavailable. Returns any other failure, which
+/// a retry would not fix.
 pub async fn outlast(failure: Failure) -> Result<(), Failure> {
     if failure.exit != Exit::Unavailable {
         return Err(failure);
     }
-    // Nobody is left to tell if stderr is closed.
+    // A failed write to stderr cannot be reported anywhere.
     writeln!(std::io::stderr(), "warning: {}; still waiting", failure.message).ok();
     tokio::time::sleep(PAUSE).await;
     Ok(())
 }
 
-/// Of a watch. Who has missed something gets it nowhere, and would be refused again and again.
+/// Converts a watch error to a failure. Compacted events are gone for good and every retry would
+/// fail, so the hint explains how to resynchronize.
 fn failure_of(error: Error) -> Failure {
     let is_missed = error.code() == ErrorCode::Compacted;
     let failure = Failure::from(error);
@@ -190,7 +195,8 @@ mod tests {
         assert_eq!(set, "9\tset\ta\\tb\ttwo\\nlines");
     }
 
-    /// A transaction put a new key twice, and the key was said to be created twice.
+    /// Regression test: when a transaction put a new key twice, both events were reported as
+    /// `created`.
     #[test]
     fn second_put_in_the_revision_that_creates_a_key_sets_it() {
         let second = event(Some(Item { version: 2, ..item(9) }), None);

@@ -1,8 +1,8 @@
-//! Processes that must not outlive the one that started them.
+//! Starts child processes that must not outlive their parent.
 //!
-//! The kernel ends a process with its parent if the process itself asked for that. A node of `dev` asks
-//! by a hidden flag; a foreign command is started through a hidden command of ours, which asks and then
-//! becomes it.
+//! The kernel kills a process when its parent exits only if the process itself has set a
+//! parent-death signal. A `dev` node sets the signal when it gets a hidden flag. An external
+//! command is started through a hidden subcommand, which sets the signal and then calls `exec`.
 
 use std::ffi::{CStr, OsString};
 use std::io;
@@ -18,21 +18,22 @@ use super::outcome::{Exit, Failure};
 use super::signals::exit_of;
 use super::terminal::Terminal;
 
-/// The name of the hidden command.
+/// The name of the hidden subcommand that runs an external command.
 pub const NAME: &str = "__exec";
 
-/// How `ps` shows this program.
+/// The process name that `ps` shows.
 const PROCESS_NAME: &CStr = c"holdfast";
 
-/// The file that this process runs, also when its path leads to another one or to none by now, as after an upgrade.
+/// The executable of this process. The link stays valid even if an upgrade has replaced or removed
+/// the file.
 const OWN_FILE: &str = "/proc/self/exe";
 
-/// The hidden flags.
+/// Hidden flag that puts the command in the terminal's foreground.
 const TERMINAL_FLAG: &str = "--take-terminal";
 const INTERRUPTED_FLAG: &str = "--interrupted";
 const PARENT_FLAG: &str = "--die-with-parent";
 
-/// Whose end is also this process's end.
+/// The hidden flag that ties the lifetime of this process to its parent.
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub struct ParentArgs {
     /// The PID of the parent process
@@ -41,7 +42,8 @@ pub struct ParentArgs {
 }
 
 impl ParentArgs {
-    /// If a parent is named: asks the kernel to kill this process when it ends; fails if it has already.
+    /// If the flag was given, asks the kernel to kill this process when the parent exits. Fails if
+    /// the parent has already exited.
     pub fn die_with_parent(self) -> Result<(), Failure> {
         let Some(parent) = self.parent else { return Ok(()) };
         show_name(PROCESS_NAME);
@@ -50,7 +52,7 @@ impl ParentArgs {
                 "cannot set the parent-death signal for process {parent}: {error}"
             ))
         })?;
-        // It may have ended before the kernel knew.
+        // The parent may have exited before the signal was set.
         if getppid().map(Pid::as_raw_nonzero).is_some_and(|pid| pid.get() == parent) {
             return Ok(());
         }
@@ -73,7 +75,7 @@ pub struct Args {
     command: Vec<OsString>,
 }
 
-/// This program, to be given arguments.
+/// Returns a `Command` that runs this executable, without arguments.
 pub fn own_program() -> Result<Command, Failure> {
     if let Err(error) = std::fs::metadata(OWN_FILE) {
         let message = format!("cannot start a holdfast subprocess: {OWN_FILE}: {error}");
@@ -84,29 +86,32 @@ pub fn own_program() -> Result<Command, Failure> {
     Ok(command)
 }
 
-/// Gives this process a name for `ps` and `pkill`: the kernel has taken that of `OWN_FILE`.
+/// Sets the process name for `ps` and `pkill`. A process started through `OWN_FILE` would otherwise
+/// be named `exe`.
 pub fn show_name(name: &CStr) {
-    // Nothing but the name depends on it.
+    // Ignore errors: the name is only cosmetic.
     set_name(name).ok();
 }
 
-/// The hidden flag and its value: for processes that end with this one.
+/// The arguments that make a child `holdfast` process die with this process.
 ///
-/// The kernel watches the thread that starts the process, so that has to be one that stays.
+/// The kernel tracks the thread that spawns the child, so that thread must live as long as the
+/// child should.
 pub fn parent_flag() -> [String; 2] {
     [PARENT_FLAG.to_owned(), std::process::id().to_string()]
 }
 
-/// Where a foreign command begins.
+/// Whether an external command starts in the terminal's foreground.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Place {
-    /// In the background, or where there is no terminal.
+    /// In the background, or without a terminal.
     Background,
-    /// In the foreground of the terminal, with its process group.
+    /// The command's process group becomes the terminal's foreground group.
     Foreground,
 }
 
-/// What starts a foreign command that ends with this process.
+/// Builds a `Command` that runs an external program, which the kernel kills when this process
+/// exits.
 pub fn command(foreign: &[OsString], place: Place) -> Result<Command, Failure> {
     let mut command = own_program()?;
     command.arg(NAME).args(parent_flag());
@@ -117,7 +122,7 @@ pub fn command(foreign: &[OsString], place: Place) -> Result<Command, Failure> {
     Ok(command)
 }
 
-/// How a command ends whose foreign command has ended so.
+/// Converts the exit status of an external command to the exit code of this process.
 pub fn exit_after(status: io::Result<ExitStatus>) -> Result<Exit, Failure> {
     let status =
         status.map_err(|error| Failure::failed(format!("cannot wait for the command: {error}")))?;
@@ -128,22 +133,26 @@ pub fn exit_after(status: io::Result<ExitStatus>) -> Result<Exit, Failure> {
     Ok(Exit::Of(u8::try_from(code).unwrap_or(u8::MAX)))
 }
 
-/// Ends this process by SIGINT, although it has caught that so far; returns only if that does not work.
+/// Terminates this process with SIGINT, by re-executing it to drop the signal handler. Returns only
+/// on failure.
 ///
-/// A shell ends its loop or script only if ctrl-C has ended what it ran, not if that has returned 130.
+/// A shell aborts a loop or script only if SIGINT killed the child, not if the child exited with
+/// code 130.
 pub fn end_interrupted() -> Result<(), Failure> {
     let error = own_program()?.args([NAME, INTERRUPTED_FLAG]).exec();
     Err(Failure::failed(format!("cannot terminate with SIGINT: {error}")))
 }
 
-/// Becomes the command; returns only if that does not work, with the codes that shells use.
+/// Replaces this process with the external command. Returns only on failure, with the exit codes
+/// that shells use (126 and 127).
 pub fn run(args: &Args) -> Result<Exit, Failure> {
     if args.interrupted {
         kill_process(getpid(), Signal::INT).ok();
         return Ok(exit_of(Signal::INT.as_raw()));
     }
     args.parent.die_with_parent()?;
-    // Before the command begins: it may look at once whether it is in the foreground.
+    // Take the terminal before the `exec`: the command may check immediately whether it is in the
+    // foreground.
     if let Some(terminal) = Terminal::open().filter(|_| args.take_terminal) {
         terminal.take();
     }

@@ -1,4 +1,4 @@
-//! `holdfast get`: read a key.
+//! `holdfast get`: reads a key.
 
 use std::ffi::OsString;
 
@@ -56,7 +56,7 @@ pub struct Args {
     output: ListOutputArgs,
 }
 
-/// Runs the command.
+/// Runs `holdfast get`.
 pub fn run(args: Args) -> Result<Exit, Failure> {
     let (consistency, revision) = (args.freshness.consistency(), args.revision.revision());
     if let Some(prefix) = args.prefix.resolve(args.key.as_ref(), "holdfast range")? {
@@ -103,17 +103,17 @@ fn write(key: &Bytes, revision: u64, item: &Item, format: ListFormat) -> Result<
     Ok(())
 }
 
-/// Whether an item's value is part of its JSON.
+/// Whether the output includes the values of keys.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Values {
-    /// It is.
+    /// Include values.
     Shown,
-    /// It is not, as it was not asked for.
+    /// Omit values, because the user asked only for keys.
     Left,
 }
 
 impl Values {
-    /// Of tables whose rows are [`item_row`]s.
+    /// The column headings for rows built by [`item_row`].
     pub fn headings(self) -> &'static [&'static str] {
         match self {
             Values::Shown => &["KEY", "REVISION", "VERSION", "VALUE"],
@@ -122,7 +122,7 @@ impl Values {
     }
 }
 
-/// A key and its item as a row of a table.
+/// Formats a key and its item as a table row.
 pub fn item_row(key: &[u8], item: &Item, values: Values) -> Vec<String> {
     let mut row = vec![cell(key), item.mod_revision.to_string(), item.version.to_string()];
     if values == Values::Shown {
@@ -131,7 +131,7 @@ pub fn item_row(key: &[u8], item: &Item, values: Values) -> Vec<String> {
     row
 }
 
-/// A key and its item as a JSON object.
+/// Converts a key and its item to a JSON object.
 pub fn item_json(key: &[u8], item: &Item, values: Values) -> Map<String, Value> {
     let mut object = Map::new();
     insert_bytes(&mut object, "key", key);

@@ -1,4 +1,4 @@
-//! `holdfast history`: what a key was.
+//! `holdfast history`: shows the retained revisions of a key.
 
 use std::ffi::OsString;
 
@@ -49,7 +49,7 @@ pub struct Args {
     output: ListOutputArgs,
 }
 
-/// Runs the command.
+/// Runs `holdfast history`.
 pub fn run(args: Args) -> Result<Exit, Failure> {
     let mut pages = Pages {
         key: bytes_of(args.key),
@@ -107,23 +107,24 @@ fn object(key: &[u8], change: &KeyChange) -> Map<String, Value> {
     object
 }
 
-/// A history on its way, page by page.
+/// A cursor that reads a key's history page by page, newest first.
 struct Pages {
     key: Bytes,
     consistency: Consistency,
-    /// The revision of the last change that was read; 0 before the first.
+    /// The revision of the last change read, or 0 before the first page.
     before: u64,
-    /// How many changes may still be read.
+    /// The number of changes that `--limit` still allows.
     left: u64,
-    /// What the last page saw, and the oldest revision that could be read then.
+    /// The store revision at which the last page was read. `compacted` is the oldest revision that
+    /// was readable then.
     revision: u64,
     compacted: u64,
-    /// Whether there are older changes.
+    /// Whether older changes remain.
     more: bool,
 }
 
 impl Pages {
-    /// The next page; `None` when everything wanted has been read.
+    /// Reads the next page. Returns `None` at the end of the history or when the limit is reached.
     async fn next(&mut self, cluster: &Cluster) -> Result<Option<Vec<KeyChange>>, Failure> {
         if !self.more || self.left == 0 {
             return Ok(None);

@@ -1,4 +1,7 @@
-//! What a session holds, such as a lock, for as long as a command runs or until somebody ends this process.
+//! Shared code of `lock`, `elect` and `session`: holds a resource in a session while a child
+//! command runs, or until this process is signaled.
+//!
+//! A separate supervisor process, shown as `session-keeper`, owns the session.
 
 use std::ffi::{OsStr, OsString};
 use std::io::Write;
@@ -26,22 +29,24 @@ mod process;
 mod renewal;
 mod started;
 
-/// Where the command finds the fencing token.
+/// The environment variable that passes the fencing token to the child command.
 const FENCE_VARIABLE: &str = "HOLDFAST_FENCE";
 
-/// The number of the session.
+/// The environment variable that passes the session id to the child command.
 pub(super) const SESSION_VARIABLE: &str = "HOLDFAST_SESSION";
 
-/// Those of them that differ each time. What runs while something is held is known by them.
+/// The variables whose values are unique to one run. They identify the descendants of the child
+/// command.
 const NUMBER_VARIABLES: [&str; 2] = [FENCE_VARIABLE, SESSION_VARIABLE];
 
-/// Why nothing is held any more without a command.
+/// The reason reported when a resource held without a command is released because stdout was
+/// closed.
 const UNREAD: &str = "the reader closed stdout";
 
-/// The hidden flag of the process that has the session.
+/// The hidden flag that runs this program as the supervisor process.
 const KEEPER_FLAG: &str = "--keeper";
 
-/// Signals that end what does not care for them. They are meant for the command.
+/// Signals that terminate a process by default. They are caught and forwarded to the child command.
 const ENDING: [Signal; 7] = [
     Signal::INT,
     Signal::TERM,
@@ -52,38 +57,39 @@ const ENDING: [Signal; 7] = [
     Signal::ALARM,
 ];
 
-/// What the command finds in its environment.
+/// Environment variables for the child command.
 pub(super) type Variables = Vec<(&'static str, OsString)>;
 
-/// What can be held in a session.
+/// A resource that a session can hold, such as a lock or a leadership.
 pub(super) trait Holding {
-    /// It is held as long as this is there, and the session lives.
+    /// A guard that keeps the resource held until it is dropped or the session ends.
     type Grip;
 
-    /// Takes it, waiting so long; `None` when others had it. Answers a number that stands for it and was never used before.
+    /// Acquires the resource, waiting as `wait` specifies. Returns a unique number (a fencing token
+    /// or session id) and the guard, or `None` if the resource was not available in time.
     async fn take(
         &self,
         session: &Session,
         wait: Wait,
     ) -> client::Result<Option<(u64, Self::Grip)>>;
 
-    /// The locks that it takes for that.
+    /// The names of the locks behind this resource.
     fn locks(&self) -> Vec<Bytes>;
 
-    /// Whether nobody is to get it for a while if its holder dies or is cut off.
+    /// Whether a lock delay keeps the resource closed after its holder crashes or is disconnected.
     fn has_delay(&self) -> bool {
         false
     }
 
-    /// What it is, for people, as the beginning of a sentence about one thing.
+    /// Names the resource in messages, as a singular noun phrase.
     fn title(&self) -> String;
 
-    /// What comes of its loss.
+    /// Describes the consequence of losing the resource, for a hint.
     fn loss(&self) -> &'static str {
         "another client may acquire it soon"
     }
 
-    /// What people see who look at the session.
+    /// The session label, which lock listings show.
     fn label(&self) -> String;
 
     /// The JSON field for the number that [`Holding::take`] returns.
@@ -91,7 +97,8 @@ pub(super) trait Holding {
         "token"
     }
 
-    /// What the command is told of it: of locks the token, the first name, and all names, a line each.
+    /// The environment for the child command. By default: the fencing token, the first lock name,
+    /// and all lock names, one per line.
     fn variables(&self, number: u64) -> Variables {
         let names = self.locks().into_iter().map(|name| OsString::from_vec(name.into()));
         let names: Vec<OsString> = names.collect();
@@ -103,7 +110,7 @@ pub(super) trait Holding {
     }
 }
 
-/// The flags of every command that holds something.
+/// The flags that `lock`, `elect` and `session` share.
 #[derive(Debug, clap::Args)]
 pub(super) struct HoldArgs {
     /// Session TTL, 1s to 24h: the session expires if the cluster receives no keep-alive for this
@@ -122,7 +129,7 @@ pub(super) struct HoldArgs {
     command: Vec<OsString>,
 }
 
-/// How long others are waited for.
+/// The flags that limit how long to wait for a lock.
 #[derive(Clone, Copy, Default, Debug, clap::Args)]
 pub(super) struct WaitArgs {
     /// Maximum time to wait for the lock [default: no limit]
@@ -147,7 +154,7 @@ fn wait_arg(text: &str) -> Result<Duration, String> {
 }
 
 impl WaitArgs {
-    /// How long to wait if it has been waited before.
+    /// The remaining wait after `waited` has already elapsed.
     fn after(self, waited: Duration) -> Wait {
         match self.wait {
             _ if self.try_once => Wait::Try,
@@ -160,7 +167,8 @@ impl WaitArgs {
     }
 }
 
-/// Runs the command while `holding` is held; without one holds it until a signal comes, or nobody reads stdout any more.
+/// Runs the child command while `holding` is held. Without a command, holds the resource until a
+/// signal arrives or the reader closes stdout.
 pub(super) fn run(
     holding: &impl Holding,
     wait: WaitArgs,
@@ -173,7 +181,8 @@ pub(super) fn run(
         return Err(Failure::usage("no command after `--`; is a variable not set?")
             .hint("omit `--` to run without a command until ctrl-C or SIGTERM"));
     }
-    // The keeper has neither the standard input nor the terminal, so this process reads the secret.
+    // The supervisor has neither the standard input nor the terminal, so this process reads the
+    // secret.
     let target = args.connect.target()?;
     block_on(hold_and_run(holding, args, target))
 }
@@ -210,17 +219,20 @@ async fn hold_and_run(
     };
     keeper.guard(job.group()).await;
     let exit = job.wait(&mut signals, keeper.gone()).await?;
-    // The keeper has stopped the command if the session was lost, and has said so.
+    // If the session was lost, the supervisor has already stopped the command and reported the
+    // loss.
     let problem = keeper.end().await;
     if problem.is_none() && job.was_interrupted() {
-        // The ctrl-C was meant for all that was in the foreground with this process, such as a script.
+        // Only the command's group received the ctrl-C. Forward it to this process group, which may
+        // include a calling script.
         kill_current_process_group(Signal::INT).ok();
         exec::end_interrupted()?;
     }
     Ok(problem.unwrap_or(exit))
 }
 
-/// Holds it for the person or the script that reads its number.
+/// Prints the token or session id, and holds the resource until a signal arrives, the session is
+/// lost or stdout is closed.
 async fn hold_for_reader(
     holding: &impl Holding,
     number: u64,
@@ -241,19 +253,19 @@ async fn hold_for_reader(
     tokio::select! {
         _ = signals.next() => {}
         () = keeper.gone() => {}
-        // Else it would be held for a script that has ended, for ever.
+        // Otherwise the resource would be held forever for a script that has exited.
         () = reader_gone() => notice(&format!("releasing {title}: {UNREAD}")),
     }
     Ok(keeper.end().await.unwrap_or(Exit::Done))
 }
 
-/// Says something to the person that does not end the command.
+/// Prints a non-fatal message to stderr.
 pub(super) fn notice(text: &str) {
-    // Nowhere is left to say that stderr is closed.
+    // A failed write to stderr cannot be reported anywhere.
     writeln!(std::io::stderr().lock(), "{text}").ok();
 }
 
-/// As much of a label as a session can have.
+/// Truncates a session label to the protocol's limit, at a character boundary.
 fn cut(label: &str) -> String {
     label[..label.floor_char_boundary(LABEL_BYTES_MAX)].to_owned()
 }

@@ -1,4 +1,4 @@
-//! `holdfast lock`: hold locks, for a command or for whoever asks.
+//! `holdfast lock`: holds locks while a command runs, or until this process is signaled.
 
 use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
@@ -89,7 +89,7 @@ fn delay_arg(text: &str) -> Result<Duration, String> {
     duration_within(text, 0..=u64::from(LOCK_DELAY_MS_MAX), "0s to 1h")
 }
 
-/// Runs the command.
+/// Runs `holdfast lock`.
 pub fn run(args: &Args) -> Result<Exit, Failure> {
     args.check_names()?;
     hold::run(args, args.wait, &args.hold)

@@ -1,14 +1,14 @@
-//! What a command says while it waits for the directory of a node.
+//! Progress messages for commands that wait for the lock on a data directory.
 
 use std::io::Write;
 use std::ops::ControlFlow;
 
 use engine::LockWait;
 
-/// Tells a person what is waited for: at first often, then ever less.
+/// Reports the wait on stderr, at exponentially growing intervals.
 pub(super) fn say(wait: &LockWait<'_>) -> ControlFlow<()> {
     if wait.seconds.is_power_of_two() {
-        // Nowhere is left to say that stderr is closed.
+        // A failed write to stderr cannot be reported anywhere.
         writeln!(std::io::stderr().lock(), "{wait}").ok();
     }
     ControlFlow::Continue(())

@@ -1,4 +1,4 @@
-//! `holdfast locks`: who holds locks and who waits for them, and how one is freed whose holder is stuck.
+//! `holdfast locks`: shows the holders and waiters of locks, and force-releases a stuck lock.
 
 use std::ffi::OsString;
 
@@ -100,7 +100,7 @@ struct ReleaseArgs {
     token: u64,
 }
 
-/// Runs the command.
+/// Runs `holdfast locks`.
 pub fn run(args: Args) -> Result<Exit, Failure> {
     match args.command {
         Command::List(args) => list(args),
@@ -130,7 +130,7 @@ fn list(args: ListArgs) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
-/// Does something with a lock that somebody holds or waits for.
+/// Looks up the named lock and passes it to `show`. Fails if the lock has no holders or waiters.
 fn with(
     args: LockArgs,
     show: impl AsyncFnOnce(&Client, LockStatus, Format) -> Result<(), Failure>,
@@ -177,7 +177,7 @@ fn release(ReleaseArgs { lock, token }: ReleaseArgs) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
-/// The lock, if somebody holds it or waits for it.
+/// Looks up a lock. Returns `None` if it is not in use.
 async fn find(client: &Client, name: &Bytes) -> Result<Option<LockStatus>, Failure> {
     Ok(client.locks(KeyRange::key(name.clone()), 1).await?.locks.pop())
 }
@@ -187,8 +187,8 @@ fn not_there(name: &[u8]) -> Failure {
     Failure::new(Exit::NotFound, message)
 }
 
-/// Explains a failed acquire whose cause is not a holder: one of the locks is closed after its
-/// holder died, or none is held and one has a queue.
+/// Explains a failed acquire whose cause is not a holder: either a lock delay has closed one of the
+/// locks, or no lock is held but one has waiters.
 pub(super) async fn blocked_without_holder(client: &Client, names: Vec<Bytes>) -> Option<Failure> {
     let mut locks = Vec::new();
     for name in names {
@@ -208,7 +208,7 @@ pub(super) async fn blocked_without_holder(client: &Client, names: Vec<Bytes>) -
     Some(Failure::new(Exit::ConditionFalse, message).hint(hint))
 }
 
-/// Requires: it is closed.
+/// Describes the lock delay of a lock, which must be closed.
 fn how_closed(lock: &LockStatus) -> String {
     format!("the lock `{}` is {}", shown(&lock.name), claims::closed(lock))
 }
@@ -230,12 +230,12 @@ fn not_held(lock: Option<&LockStatus>, name: &[u8], token: u64) -> Failure {
     ))
 }
 
-/// Locks on their way, page by page.
+/// A cursor that reads the locks in a range page by page.
 struct Pages {
     client: Client,
-    /// What has not been read; `None` at the end.
+    /// The range that remains to be read, or `None` at the end.
     rest: Option<KeyRange>,
-    /// The cluster's clock when the last page was read.
+    /// The cluster time at which the last page was read.
     now_ms: u64,
 }
 
@@ -244,7 +244,7 @@ impl Pages {
         Pages { client, rest: Some(range), now_ms: 0 }
     }
 
-    /// The next page; `None` when everything has been read.
+    /// Reads the next page, or returns `None` at the end of the range.
     async fn next(&mut self) -> Result<Option<Vec<LockStatus>>, Failure> {
         let Some(range) = self.rest.take() else { return Ok(None) };
         let LocksPage { now_ms, locks, more } = self.client.locks(range.clone(), 0).await?;

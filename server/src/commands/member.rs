@@ -1,4 +1,4 @@
-//! `holdfast member`: who belongs to the cluster, and how that changes.
+//! `holdfast member`: lists and changes the cluster membership.
 
 use std::future::Future;
 use std::time::Duration;
@@ -62,16 +62,18 @@ Examples:
   holdfast member rebuild --yes DIR             rebuild a corrupt node from its peers
   holdfast member force-new-cluster --yes DIR   recover from permanent quorum loss";
 
-/// How often a wait looks whether the change is done.
+/// Interval between checks whether a membership change has completed.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
-/// A node that waits to be let in calls again within half a second.
+/// How long to wait for a joining node to contact the leader. Such a node retries at least every
+/// 500 ms.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A leader that has not handed over by then has given it up.
+/// Delay before a leadership transfer is requested again. By then the leader has aborted an
+/// unfinished transfer.
 const TRANSFER_AGAIN: Duration = Duration::from_secs(1);
 
-/// A leader that has not changed by then stays.
+/// Total time allowed for a leadership transfer, including retries.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Manage cluster membership, and recover from quorum loss
@@ -199,7 +201,7 @@ struct QuorumArgs {
     output: OutputArgs,
 }
 
-/// Runs the command.
+/// Runs `holdfast member`.
 pub fn run(args: Args) -> Result<Exit, Failure> {
     match args.command {
         Command::List(args) => list(&args),
@@ -221,7 +223,8 @@ pub fn run(args: Args) -> Result<Exit, Failure> {
         }
         Command::Remove(NodeArgs { node, connect, output }) => {
             with(&connect, output, |client| async move {
-                // The cluster takes the removal of a stranger as done; for a person it is a typing error.
+                // The cluster treats the removal of a non-member as a success, but on the command
+                // line it is probably a typo.
                 check_member(&client, node).await?;
                 remove(&client, node).await
             })
@@ -243,7 +246,7 @@ pub fn run(args: Args) -> Result<Exit, Failure> {
     }
 }
 
-/// Does something at the cluster and says what has come of it.
+/// Connects to the cluster, runs `work`, and prints the resulting report.
 fn with<F: Future<Output = Result<Report, Failure>>>(
     connect: &ConnectArgs,
     output: OutputArgs,
@@ -262,7 +265,7 @@ fn list(args: &ListArgs) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
-/// The members as `list` has them in JSON.
+/// Returns the member list as `member list -o json` prints it.
 pub(super) async fn everything(connect: &ConnectArgs) -> Result<Value, Failure> {
     Ok(table::json(&connect.cluster()?.client.members().await?))
 }
@@ -321,8 +324,9 @@ async fn remove(client: &Client, node: u64) -> Result<Report, Failure> {
     })
 }
 
-/// A node with a new id is let in first, so that there are never fewer voters; without a vote where there are as many as can
-/// be. Where the id is the same that is not possible: its old vote must be gone before the new one counts.
+/// Replaces a member. A node with a new id is added first, so that the number of voters never
+/// drops; it joins as a learner if the voter limit is reached. A node that reuses the id is added
+/// last, because the old vote must be gone before the new one counts.
 async fn replace(
     client: &Client,
     old: u64,
@@ -354,7 +358,8 @@ async fn replace(
             json: json!({ "node": new, "replaced": old }),
         });
     }
-    // Not before the new one is there: else a typing error would cost a healthy member.
+    // Remove the old member only once its replacement is waiting. Otherwise a typo could remove a
+    // healthy member.
     let begun = Instant::now();
     let is_there = |members: &Members| members.waiting.contains(&old);
     let members = wait(client, |members| is_there(members) || begun.elapsed() > CALL_TIMEOUT);
@@ -383,7 +388,8 @@ fn not_a_member(node: u64) -> Failure {
         .hint("`holdfast member list` shows the members")
 }
 
-/// The leader gives a transfer up after an election timeout, which a slow disk may take: then it is asked once more.
+/// Transfers leadership, with retries. The leader aborts a transfer after one election timeout,
+/// which a slow disk can exceed.
 async fn transfer(client: &Client, node: Option<u64>, force: ForceArgs) -> Result<Report, Failure> {
     if let Some(node) = node
         && check_member(client, node).await?.leader == node
@@ -421,7 +427,7 @@ fn member(members: &Members, node: u64) -> Option<&MemberStatus> {
     members.members.iter().find(|member| member.peer.node == node)
 }
 
-/// Looks at the members until they are as wanted.
+/// Polls the member list until `is_done` accepts it.
 async fn wait(
     client: &Client,
     mut is_done: impl FnMut(&Members) -> bool,

@@ -1,4 +1,4 @@
-//! How a command ends.
+//! Exit codes and user-facing errors of the commands.
 
 use std::fmt;
 use std::process::ExitCode;
@@ -9,24 +9,24 @@ use protocol::{Certainty, ErrorCode};
 /// The exit codes that scripts rely on.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Exit {
-    /// 0: it is done.
+    /// 0: success.
     Done,
-    /// 1: it failed.
+    /// 1: general failure.
     Failed,
-    /// 2: it was not asked for in a way that can be understood.
+    /// 2: invalid usage.
     Usage,
-    /// 3: there is no such thing.
+    /// 3: the key, lock, user or other object was not found.
     NotFound,
-    /// 4: the condition was false, or the lock was taken.
+    /// 4: the condition was false, or the lock was not acquired.
     ConditionFalse,
-    /// 5: the cluster cannot be reached, has no leader, or did not answer in time.
+    /// 5: the cluster is unreachable, has no leader, or timed out.
     Unavailable,
-    /// Whatever the command that ran under a lock said.
+    /// An explicit exit code, such as that of a child command.
     Of(u8),
 }
 
 impl Exit {
-    /// The code that the process ends with.
+    /// The numeric exit code of the process.
     pub fn code(self) -> u8 {
         match self {
             Exit::Done => 0,
@@ -46,42 +46,42 @@ impl From<Exit> for ExitCode {
     }
 }
 
-/// Why a command was not done, for the person who gave it.
+/// A command's error, as reported to the user.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Failure {
-    /// The code to end with.
+    /// The exit code of the process.
     pub exit: Exit,
-    /// What happened.
+    /// A description of what failed.
     pub message: String,
-    /// What to do about it.
+    /// Advice on what the user can do next.
     pub hint: Option<String>,
-    /// Why the cluster has refused, if it has.
+    /// The protocol error code, if the failure came from a request to the cluster.
     pub code: Option<ErrorCode>,
 }
 
 impl Failure {
-    /// A failure without a hint.
+    /// Creates a failure without a hint.
     pub fn new(exit: Exit, message: impl Into<String>) -> Failure {
         Failure { exit, message: message.into(), hint: None, code: None }
     }
 
-    /// Bad usage.
+    /// Creates a usage error (exit code 2).
     pub fn usage(message: impl Into<String>) -> Failure {
         Failure::new(Exit::Usage, message)
     }
 
-    /// It failed.
+    /// Creates a general failure (exit code 1).
     pub fn failed(message: impl Into<String>) -> Failure {
         Failure::new(Exit::Failed, message)
     }
 
-    /// The same with a hint.
+    /// Sets the hint.
     #[must_use]
     pub fn hint(self, hint: impl Into<String>) -> Failure {
         Failure { hint: Some(hint.into()), ..self }
     }
 
-    /// The same with this hint if that is why the cluster has refused.
+    /// Sets the hint only if the failure has the error code `code`.
     #[must_use]
     pub fn hint_if(self, code: ErrorCode, hint: impl Into<String>) -> Failure {
         if self.code == Some(code) { self.hint(hint) } else { self }
@@ -106,7 +106,7 @@ impl From<Error> for Failure {
     }
 }
 
-/// What to do for somebody whom a node does not let in.
+/// The hint for an authentication failure.
 pub const WHO_ASKS: &str = "authenticate with --user and --password-file, or with --token-file; \
     for TLS, pass the cluster's CA certificate with --cacert and a client certificate with \
     --cert and --key; `holdfast cert show FILE` inspects a certificate";
@@ -134,7 +134,7 @@ fn exit_of(error: &Error) -> Exit {
 
 #[expect(
     clippy::wildcard_enum_match_arm,
-    reason = "about most codes, present or future, there is nothing to do that the message does not say"
+    reason = "most error codes, present or future, need no hint"
 )]
 fn hint_of(error: &Error) -> Option<&'static str> {
     if error.certainty() == Certainty::Unknown {

@@ -1,4 +1,4 @@
-//! Results on stdout, for people and for programs.
+//! Writes command results to stdout as plain text, JSON or a table.
 
 use std::borrow::Cow;
 use std::ffi::OsStr;
@@ -17,7 +17,7 @@ use super::connect::shown;
 use super::outcome::Failure;
 use super::table::Table;
 
-/// How a result is written.
+/// The output format of a single result.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, ValueEnum)]
 pub enum Format {
     /// Plain text
@@ -27,7 +27,7 @@ pub enum Format {
     Json,
 }
 
-/// How a list is written.
+/// The output format of a list.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, ValueEnum)]
 pub enum ListFormat {
     /// Plain text
@@ -39,7 +39,7 @@ pub enum ListFormat {
     Table,
 }
 
-/// The flag of every command that has a result.
+/// The `--output` flag of commands that print a single result.
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub struct OutputArgs {
     /// Output format
@@ -48,7 +48,7 @@ pub struct OutputArgs {
     pub format: Format,
 }
 
-/// The same of every command that has a list.
+/// The `--output` flag of commands that print a list.
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub struct ListOutputArgs {
     /// Output format
@@ -56,7 +56,7 @@ pub struct ListOutputArgs {
     pub format: ListFormat,
 }
 
-/// Tells those who want a table that there is none here.
+/// Parses a [`Format`], with a specific error for `table`, which only list commands support.
 #[derive(Clone, Debug)]
 struct FormatParser;
 
@@ -81,16 +81,16 @@ impl TypedValueParser for FormatParser {
     }
 }
 
-/// Where results go. A reader that has gone away is no error: it wants no more.
+/// The writer for command results. A closed pipe is not an error: it only ends the output.
 #[derive(Debug)]
 pub struct Output<W = std::io::StdoutLock<'static>> {
     to: W,
-    /// Whether anybody still reads.
+    /// Whether the reader still has the pipe open.
     open: bool,
 }
 
 impl Output {
-    /// Standard output.
+    /// Creates an output that holds the lock on stdout.
     pub fn stdout() -> Output {
         Output::new(std::io::stdout().lock())
     }
@@ -101,7 +101,7 @@ impl<W: Write> Output<W> {
         Output { to, open: true }
     }
 
-    /// Writes and makes visible at once; answers whether there is still a reader.
+    /// Writes and flushes `bytes`. Returns `false` once the reader has closed the pipe.
     pub fn write(&mut self, bytes: &[u8]) -> Result<bool, Failure> {
         if !self.open {
             return Ok(false);
@@ -114,12 +114,12 @@ impl<W: Write> Output<W> {
         Ok(self.open)
     }
 
-    /// The same with a line end.
+    /// Writes `text` and a newline. Returns `false` once the reader has closed the pipe.
     pub fn line(&mut self, text: &str) -> Result<bool, Failure> {
         self.write(format!("{text}\n").as_bytes())
     }
 
-    /// One JSON value on one line.
+    /// Writes a JSON value on one line. Returns `false` once the reader has closed the pipe.
     pub fn json(&mut self, value: &Value) -> Result<bool, Failure> {
         self.line(&json_text(value))
     }
@@ -135,12 +135,13 @@ pub enum Escaping {
 }
 
 impl Escaping {
-    /// Escapes if stdout is a terminal.
+    /// Chooses escaping if stdout is a terminal.
     pub fn for_stdout() -> Escaping {
         if std::io::stdout().is_terminal() { Escaping::Terminal } else { Escaping::Off }
     }
 
-    /// A key or a value that shares its line with others. Escaped as by `history` and `watch`.
+    /// Formats a key or value that shares its line with other fields, using the escapes of
+    /// `history` and `watch`.
     pub fn field(self, bytes: &[u8]) -> Cow<'_, [u8]> {
         match self {
             Escaping::Off => bytes.into(),
@@ -148,7 +149,7 @@ impl Escaping {
         }
     }
 
-    /// A value that is the whole output. Line ends, tabs and backslashes are never escaped.
+    /// Formats a value that is the whole output. Newlines, tabs and backslashes are never escaped.
     pub fn text(self, bytes: &[u8]) -> Cow<'_, [u8]> {
         if self == Escaping::Off {
             return bytes.into();
@@ -168,8 +169,8 @@ impl Escaping {
     }
 }
 
-/// Serializes a value. For a terminal it also escapes the control characters that JSON allows in
-/// strings: U+009B starts a control sequence there.
+/// Serializes a JSON value. For a terminal it also escapes the control characters that JSON allows
+/// in strings, because U+009B starts a control sequence there.
 pub fn json_text(value: &Value) -> String {
     let text = value.to_string();
     if !text.contains(char::is_control) || Escaping::for_stdout() == Escaping::Off {
@@ -181,9 +182,10 @@ pub fn json_text(value: &Value) -> String {
     text.chars().map(escape).collect()
 }
 
-/// Returns when nobody reads stdout any more. Where that cannot be seen, as of a file, it never does.
+/// Completes when the reader closes stdout. Never completes if that cannot be detected, as when
+/// stdout is a file.
 pub async fn reader_gone() {
-    // It is only looked at, and blocks whoever writes to it as before.
+    // The descriptor is only polled, so it stays in blocking mode for writers.
     let pipe = dup(rustix::stdio::stdout()).map_err(Into::into);
     if let Ok(pipe) = pipe.and_then(Sender::from_owned_fd_unchecked)
         && pipe.ready(Interest::ERROR).await.is_ok()
@@ -193,7 +195,7 @@ pub async fn reader_gone() {
     pending::<()>().await;
 }
 
-/// How many bytes lie in the pipe to whoever reads stdout. None if it is something else.
+/// The number of unread bytes in the stdout pipe, or 0 if stdout is not a pipe.
 pub fn unread_bytes() -> u64 {
     let stdout = rustix::stdio::stdout();
     let is_pipe =
@@ -201,24 +203,26 @@ pub fn unread_bytes() -> u64 {
     if is_pipe { ioctl_fionread(stdout).unwrap_or(0) } else { 0 }
 }
 
-/// A list that is written as its pages arrive: a line for each item, or one JSON object for all.
+/// Streams a list page by page: one line per item, or a single JSON object for the whole list.
 #[derive(Debug)]
 pub struct Listing {
     output: Output,
     format: ListFormat,
     table: Table,
-    /// What stands before the next item's JSON.
+    /// The text that precedes the next item in JSON output.
     separator: String,
 }
 
 impl Listing {
-    /// On standard output; `name` is the field of the object that has the items, `headings` are those of the table.
+    /// Creates a listing on stdout. `name` is the JSON field that holds the items, and `headings`
+    /// are the table's column headings.
     pub fn stdout(format: ListFormat, name: &str, headings: &[&str]) -> Listing {
         let (output, table) = (Output::stdout(), Table::new(headings));
         Listing { output, format, table, separator: format!("{{\"{name}\":[") }
     }
 
-    /// Writes a page, each item by `line`, as the `object` or as the `row`; answers whether there is still a reader.
+    /// Writes a page of items with `line`, `object` or `row`, depending on the format. Returns
+    /// `false` once the reader has closed the pipe.
     pub fn write<T>(
         &mut self,
         items: &[T],
@@ -246,7 +250,8 @@ impl Listing {
         self.output.write(&bytes)
     }
 
-    /// Ends the object, with the fields of `rest` after its items.
+    /// Closes the JSON object, adding the fields of `rest` after the items. Does nothing in other
+    /// formats.
     pub fn finish(mut self, rest: &Value) -> Result<(), Failure> {
         if self.format == ListFormat::Json {
             let begin = if self.separator == "," { "" } else { &self.separator };
@@ -257,7 +262,8 @@ impl Listing {
     }
 }
 
-/// Adds bytes as a field: `name` with a string if they are UTF-8, else `name_hex` with their hex digits.
+/// Inserts `bytes` as the string field `name` if they are UTF-8, and otherwise hex-encoded as
+/// `name_hex`.
 pub fn insert_bytes(object: &mut Map<String, Value>, name: &str, bytes: &[u8]) {
     match std::str::from_utf8(bytes) {
         Ok(text) => object.insert(name.to_owned(), Value::from(text)),

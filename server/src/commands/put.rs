@@ -1,4 +1,4 @@
-//! `holdfast put`: set a key, always or on a condition.
+//! `holdfast put`: sets a key, unconditionally or as a compare-and-swap.
 
 use std::ffi::OsString;
 use std::io::Read;
@@ -87,7 +87,7 @@ impl OnlyIf {
     }
 }
 
-/// Runs the command.
+/// Runs `holdfast put`.
 pub fn run(args: Args) -> Result<Exit, Failure> {
     let key = bytes_of(args.key);
     let is_stdin = args.value == "-" && !is_behind_dashes(std::env::args_os());
@@ -111,7 +111,7 @@ fn session_arg(text: &str) -> Result<Lifetime, String> {
     session.ok_or_else(|| "expected a session ID, as printed by `holdfast session`".to_owned())
 }
 
-/// Whether the last word of a command line stands behind `--`.
+/// Whether the last argument comes after `--`.
 fn is_behind_dashes(mut words: impl Iterator<Item = OsString>) -> bool {
     words.any(|word| word == "--") && words.next().is_some()
 }
@@ -190,7 +190,8 @@ async fn put_for_if(
     Ok(CompareAndSetReply { revision, swapped: *swapped, mod_revision })
 }
 
-/// The put itself requires nothing but that its session lives.
+/// Converts the error of a put. The only condition that can fail is that the key's session is
+/// alive.
 fn not_put(error: Error, life: Lifetime) -> Failure {
     match life {
         Lifetime::Session(session) if error.code() == ErrorCode::ConditionFailed => {
@@ -223,7 +224,7 @@ fn condition_false(key: &[u8], mod_revision: u64) -> Failure {
 
 fn from_stdin() -> Result<Bytes, Failure> {
     let mut value = Vec::new();
-    let limit = u64::try_from(VALUE_BYTES_MAX).expect("8 MiB fit") + 1;
+    let limit = u64::try_from(VALUE_BYTES_MAX).expect("8 MiB fits in a `u64`") + 1;
     std::io::stdin()
         .lock()
         .take(limit)

@@ -1,4 +1,4 @@
-//! `holdfast range`: read keys in order.
+//! `holdfast range`: lists the keys of a range in order.
 
 use std::ffi::OsString;
 use std::io::Write;
@@ -35,7 +35,7 @@ Examples:
   holdfast range user/ -o table             print a table with revisions and versions
   holdfast range user/ -o json              {\"items\":[…],\"more\":false,\"revision\":7}";
 
-/// What reads all.
+/// The command that lists all keys, quoted in hints.
 const EVERY_KEY: &str = "holdfast range";
 
 /// List a range of keys in order
@@ -63,7 +63,7 @@ pub struct Args {
     output: ListOutputArgs,
 }
 
-/// What says which keys, for commands that only read.
+/// The arguments that select keys for read-only commands.
 #[derive(Clone, Debug, clap::Args)]
 pub struct KeysArgs {
     /// The key prefix [default: all keys]
@@ -77,14 +77,15 @@ pub struct KeysArgs {
 }
 
 impl KeysArgs {
-    /// The keys; all if nothing is said. `every_key` is how to ask for that.
+    /// The selected range, or all keys by default. `every_key` is the command that hints suggest
+    /// for selecting all keys.
     pub fn range(&self, every_key: &str) -> Result<KeyRange, Failure> {
         refuse_empty("PREFIX", self.beginning.as_ref(), every_key)?;
         self.range.range(self.beginning.as_ref(), KeyRange::prefix, every_key)
     }
 }
 
-/// The flags that say which keys.
+/// The `--prefix`, `--from` and `--to` flags, which select a key range.
 #[derive(Clone, Debug, clap::Args)]
 pub struct RangeArgs {
     #[command(flatten)]
@@ -98,11 +99,11 @@ pub struct RangeArgs {
 }
 
 impl RangeArgs {
-    /// The keys that the flags and the `positional` argument select; all keys if there is neither.
-    /// `alone` gives the range of a positional argument without `--prefix`.
+    /// The keys that the flags and the `positional` argument select, or all keys if there is
+    /// neither. `alone` gives the range of a positional argument without `--prefix`.
     ///
-    /// An empty word is rejected: it comes from an unset variable, and would select every key.
-    /// `every_key` is the command that does so on purpose.
+    /// An empty argument is rejected: it usually comes from an unset shell variable, and would
+    /// select every key. `every_key` is the command that selects all keys on purpose.
     pub fn range(
         &self,
         positional: Option<&OsString>,
@@ -128,7 +129,7 @@ impl RangeArgs {
     }
 }
 
-/// `--prefix P`, or etcdctl's order: `P --prefix`.
+/// The prefix flag, accepted as `--prefix P` or in etcdctl's order, `P --prefix`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct PrefixArgs {
     /// Select by the prefix P; `P --prefix` is equivalent
@@ -138,8 +139,9 @@ pub struct PrefixArgs {
 }
 
 impl PrefixArgs {
-    /// The value of `--prefix`, or the `positional` argument if the flag has none. `None` without
-    /// the flag. `every_key` is the command that selects everything.
+    /// Returns the value of `--prefix`, or the `positional` argument if the flag has no value.
+    /// Returns `None` without the flag. `every_key` is the command that hints suggest for selecting
+    /// everything.
     pub fn resolve(
         &self,
         positional: Option<&OsString>,
@@ -173,7 +175,7 @@ fn refuse_empty(name: &str, word: Option<&OsString>, every_key: &str) -> Result<
         .hint(format!("to select everything, run `{every_key}`")))
 }
 
-/// Runs the command.
+/// Runs `holdfast range`.
 pub fn run(args: &Args) -> Result<Exit, Failure> {
     let scan = Scan {
         consistency: args.freshness.consistency(),
@@ -185,7 +187,7 @@ pub fn run(args: &Args) -> Result<Exit, Failure> {
     list(scan, args.limit.unwrap_or(u64::MAX), &args.connect, args.output.format)
 }
 
-/// Writes at most `limit` keys of a scan.
+/// Prints at most `limit` keys of a scan.
 pub fn list(
     scan: Scan,
     limit: u64,
@@ -219,22 +221,23 @@ pub fn list(
     Ok(Exit::Done)
 }
 
-/// A range on its way, page by page.
+/// A cursor that reads a key range page by page.
 struct Pages {
-    /// What has not been read; `None` at the end of the range.
+    /// The scan for the remaining keys, or `None` at the end of the range.
     rest: Option<Scan>,
-    /// How many keys may still be read.
+    /// The number of keys that `--limit` still allows.
     left: u64,
-    /// The revision that the last page saw.
+    /// The revision at which the last page was read.
     revision: u64,
-    /// Whether the user has named the revision.
+    /// Whether the user passed `--revision`.
     is_fixed: bool,
-    /// Whether each page is as the keys are then: that of the first is not kept.
+    /// Whether each page is read at the latest revision, because the first page's revision is no
+    /// longer available.
     each_alone: bool,
 }
 
 impl Pages {
-    /// The next page; `None` when everything wanted has been read.
+    /// Reads the next page. Returns `None` at the end of the range or when the limit is reached.
     async fn next(&mut self, cluster: &Cluster) -> Result<Option<Vec<RangeItem>>, Failure> {
         let Some(rest) = self.rest.clone().filter(|_| self.left > 0) else { return Ok(None) };
         let scan = Scan { limit: u32::try_from(self.left).unwrap_or(0), ..rest };
@@ -258,7 +261,7 @@ impl Pages {
             return Err(error);
         }
         if !self.each_alone && scan.revision != 0 {
-            // Nobody is left to tell if stderr is closed.
+            // A failed write to stderr cannot be reported anywhere.
             let note = "warning: the revision of the first page is no longer available; reading \
                 the remaining keys at the latest revision";
             writeln!(std::io::stderr(), "{note}").ok();
@@ -275,7 +278,7 @@ impl Pages {
     }
 }
 
-/// Whether nodes have given the revision up, or keep none yet.
+/// Whether the revision was compacted, or the cluster is too old to retain history.
 fn is_not_kept(error: &Error) -> bool {
     matches!(error.code(), ErrorCode::Compacted | ErrorCode::UpgradePending)
 }

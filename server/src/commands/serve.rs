@@ -1,4 +1,4 @@
-//! `holdfast serve`: one node.
+//! `holdfast serve`: runs one node.
 
 use std::error::Error;
 use std::io::{self, ErrorKind, IsTerminal};
@@ -55,13 +55,14 @@ pub struct Args {
     parent: ParentArgs,
 }
 
-/// Runs the command.
+/// Runs `holdfast serve`.
 pub fn run(args: &Args) -> Result<Exit, Failure> {
     let loaded = args.settings.load();
     let format = loaded.as_ref().map_or(LogFormat::Text, |loaded| loaded.config.log_format);
     let log = LogOutput::to_stderr(format).map_err(|error| cannot_log(&error))?;
     let ended = loaded.and_then(|loaded| serve(args, &loaded, &log));
-    // Said here, behind the log's last lines, as whoever writes to stderr himself waits for its reader.
+    // Send the error through the log writer, after the last log lines. A direct write to stderr
+    // could block on a stalled reader.
     let (exit, last_words) = match ended {
         Ok(()) => (Exit::Done, String::new()),
         Err(failure) => (failure.exit, failure.to_string()),
@@ -105,7 +106,8 @@ pub(super) fn issue_failure(issue: &Issue) -> Failure {
     Failure::usage(&issue.message).hint(&issue.hint)
 }
 
-/// Fails with all of `failures`, if there are any, and the exit code for invalid settings.
+/// Combines `failures` into one error with the exit code for invalid settings. Succeeds if there
+/// are none.
 pub(super) fn refuse(failures: impl Iterator<Item = Failure>) -> Result<(), Failure> {
     let joined = failures.reduce(|before, next| Failure {
         message: format!("{}error: {}", &before.to_string()["error: ".len()..], next.message),
@@ -114,11 +116,8 @@ pub(super) fn refuse(failures: impl Iterator<Item = Failure>) -> Result<(), Fail
     joined.map_or(Ok(()), |failure| Err(Failure { exit: Exit::Usage, ..failure }))
 }
 
-/// Describes an error of a node, with a hint.
-#[expect(
-    clippy::wildcard_enum_match_arm,
-    reason = "about most errors there is nothing to do that the message does not say"
-)]
+/// Converts a node error to a failure, adding a hint where one helps.
+#[expect(clippy::wildcard_enum_match_arm, reason = "most errors need no hint")]
 pub(super) fn failure(error: &NodeError) -> Failure {
     match error {
         _ if is_read_only(error) => Failure::failed(error.to_string()).hint(
@@ -156,7 +155,7 @@ pub(super) fn failure(error: &NodeError) -> Failure {
                    `holdfast member replace`"),
         NodeError::CutOff { path } => Failure::failed(error.to_string())
             .hint(format!("no data is lost: run `holdfast member force-new-cluster --yes {}` again", shell::word(path.display()))),
-        // What the log held cannot be told any more; the other members have it.
+        // The local log cannot be recovered, but the other members have its contents.
         NodeError::Open(
             OpenError::Damaged { .. }
             | OpenError::SlotMissing { .. }
@@ -194,7 +193,7 @@ fn start_logging(output: &LogOutput, format: LogFormat) -> Result<(), Failure> {
     let lines = tracing_subscriber::fmt()
         .with_env_filter(log_output::filter().map_err(Failure::usage)?)
         .with_writer(output.clone())
-        // They would be told on stderr itself.
+        // `tracing` would write its internal errors directly to stderr, bypassing the log writer.
         .log_internal_errors(false);
     let started = match format {
         LogFormat::Text => lines.with_ansi(std::io::stderr().is_terminal()).try_init(),
@@ -210,7 +209,8 @@ mod tests {
 
     use super::*;
 
-    /// Under the systemd unit, another data directory failed every second without an explanation.
+    /// Regression test: with a data directory outside the systemd unit's sandbox, the node failed
+    /// on every restart without an explanation.
     #[test]
     fn read_only_file_system_gets_a_hint_about_the_systemd_sandbox() {
         for (code, has_hint) in [(Errno::ROFS, true), (Errno::ACCESS, false)] {

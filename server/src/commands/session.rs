@@ -1,4 +1,4 @@
-//! `holdfast session`: a session for keys that end with it.
+//! `holdfast session`: keeps a session alive for ephemeral keys.
 
 use bytes::Bytes;
 use client::Session;
@@ -45,7 +45,7 @@ fn label_arg(text: &str) -> Result<String, String> {
     Ok(text.to_owned())
 }
 
-/// Runs the command.
+/// Runs `holdfast session`.
 pub fn run(args: &Args) -> Result<Exit, Failure> {
     hold::run(args, WaitArgs::default(), &args.hold)
 }

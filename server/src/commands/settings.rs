@@ -1,4 +1,4 @@
-//! The settings of a node on a command line: for `serve`, and for what looks at them without a node.
+//! The node settings as command-line flags, shared by `serve`, `config`, `doctor` and `debug`.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -8,7 +8,7 @@ use clap::{Arg, ArgMatches};
 use super::outcome::Failure;
 use crate::config::{Loaded, Mistakes, SETTINGS};
 
-/// Where the settings of a node stand.
+/// The `--config` flag and one flag for each node setting.
 #[derive(Debug, clap::Args)]
 pub struct ConfigArgs {
     #[arg(long, value_name = "FILE", help = "TOML configuration file [env: HOLDFAST_CONFIG]")]
@@ -18,12 +18,14 @@ pub struct ConfigArgs {
 }
 
 impl ConfigArgs {
-    /// Puts them together with those of the environment; fails with everything that is wrong.
+    /// Merges the configuration file, the environment and the flags. Fails with a usage error that
+    /// lists every problem.
     pub fn load(&self) -> Result<Loaded, Failure> {
         self.read().map_err(|mistakes| usage(&mistakes))
     }
 
-    /// The same for whoever has his own words for mistakes.
+    /// Like [`ConfigArgs::load`], but returns the raw errors for callers that format them
+    /// differently.
     pub fn read(&self) -> Result<Loaded, Mistakes> {
         let env = |name: &str| std::env::var_os(name);
         let file = self.config.clone().or_else(|| config_file_of(env("HOLDFAST_CONFIG")));
@@ -35,7 +37,7 @@ fn config_file_of(variable: Option<OsString>) -> Option<PathBuf> {
     variable.filter(|path| !path.is_empty()).map(PathBuf::from)
 }
 
-/// Each mistake has a line that begins as that of any error does.
+/// Formats configuration errors as a usage failure with one `error:` line each.
 fn usage(mistakes: &Mistakes) -> Failure {
     Failure::usage(mistakes.to_string().replace('\n', "\nerror: "))
         .hint("`holdfast serve --help` lists all settings")

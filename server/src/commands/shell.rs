@@ -1,8 +1,9 @@
-//! Words as a shell takes them, for commands that are printed to be pasted.
+//! Shell quoting for commands that are printed for the user to paste.
 
 use std::fmt::Display;
 
-/// The word, in quotes if it needs them: a path with a space would name two others.
+/// Quotes `text` as one shell word if necessary. An unquoted path with a space would be split into
+/// two paths.
 pub fn word(text: impl Display) -> String {
     let text = text.to_string();
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "_-./:=@%+,".contains(c);
@@ -18,7 +19,8 @@ mod tests {
 
     use super::*;
 
-    /// `rm -r data 1/before-rebuild-1` was printed, and pasted it removed a directory `data`.
+    /// Regression test: the unquoted hint `rm -r data 1/before-rebuild-1` removed the directory
+    /// `data` when pasted.
     #[test]
     fn a_shell_takes_every_word_for_what_it_was() {
         assert_eq!(word("/var/lib/holdfast-1"), "/var/lib/holdfast-1");

@@ -1,4 +1,4 @@
-//! Signals that a command answers instead of dying of them.
+//! Signal handling for commands that clean up before they exit.
 
 use std::future::poll_fn;
 use std::task::Poll;
@@ -8,18 +8,19 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use super::outcome::{Exit, Failure};
 
-/// Signals that are caught from the making of this on.
+/// A set of signals that are caught from the creation of this value onward.
 #[derive(Debug)]
 pub struct Signals(Vec<(Signal, tokio::signal::unix::Signal)>);
 
 impl Signals {
-    /// SIGINT, SIGTERM and SIGHUP, which ask a command to end. Must be called within a runtime.
+    /// Catches SIGINT, SIGTERM and SIGHUP. Must be called within a Tokio runtime.
     pub fn catch() -> Result<Signals, Failure> {
         Signals::catch_all(&[Signal::INT, Signal::TERM, Signal::HUP])
     }
 
-    /// These signals, without those that were ignored when this process began: `nohup` and a shell's `&` have
-    /// seen to that, and what this process starts is to ignore them as well. Must be called within a runtime.
+    /// Catches `signals`, except those that were ignored when this process started. `nohup` and a
+    /// shell's `&` ignore signals on purpose, and child processes should inherit that. Must be
+    /// called within a Tokio runtime.
     pub fn catch_all(signals: &[Signal]) -> Result<Signals, Failure> {
         let heeded = signals.iter().filter(|signal| !is_ignored(**signal));
         let caught =
@@ -30,7 +31,7 @@ impl Signals {
             .map_err(|error| Failure::failed(format!("cannot catch signals: {error}")))
     }
 
-    /// The next one.
+    /// Waits for the next caught signal.
     pub async fn next(&mut self) -> Signal {
         poll_fn(|context| {
             let mut caught = self.0.iter_mut();
@@ -44,12 +45,12 @@ impl Signals {
     }
 }
 
-/// How a command ends that a signal has ended.
+/// The conventional exit code after a signal: 128 plus the signal number.
 pub fn exit_of(signal: i32) -> Exit {
     Exit::Of(u8::try_from(128 + signal).unwrap_or(u8::MAX))
 }
 
-/// Whether this process ignores the signal; what cannot be found out is not ignored.
+/// Whether this process ignores `signal`. Returns `false` if `/proc` is unreadable.
 pub fn is_ignored(signal: Signal) -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     ignored_in(&status) & bit(signal) != 0

@@ -1,4 +1,4 @@
-//! `holdfast status`: how every node is, and whether the cluster serves.
+//! `holdfast status`: shows the state of every node, and checks readiness.
 
 use std::time::Duration;
 
@@ -48,7 +48,7 @@ Examples:
 const NODE_READY_HELP: &str =
     "Check the readiness of the node with this metrics port [env: HOLDFAST_METRICS_LISTEN]";
 
-/// A node that has not answered by then counts as unreachable.
+/// A node that does not respond within this time counts as unreachable.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Show the status and replication lag of each node
@@ -67,7 +67,7 @@ pub struct Args {
     output: ListOutputArgs,
 }
 
-/// Runs the command.
+/// Runs `holdfast status`.
 pub fn run(args: &Args) -> Result<Exit, Failure> {
     if args.ready {
         return block_on(ready::wait(&args.connect));
@@ -89,12 +89,12 @@ pub fn run(args: &Args) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
-/// Fails if no node answers.
+/// Fails unless at least one node responded.
 pub(crate) fn somebody(nodes: &[Node]) -> Result<(), Failure> {
     if nodes.iter().any(|node| node.status.is_ok()) { Ok(()) } else { Err(nobody(nodes)) }
 }
 
-/// All nodes as `-o json` has them, with every figure that they tell.
+/// Returns all nodes as `status -o json` prints them, with all their statistics added.
 pub(super) async fn everything(connect: &ConnectArgs) -> Result<Value, Failure> {
     let cluster = connect.cluster()?;
     let client = cluster.client.with_timeout(connect.timeout.min(ANSWER_TIMEOUT));
@@ -108,7 +108,8 @@ pub(super) async fn everything(connect: &ConnectArgs) -> Result<Value, Failure> 
     Ok(nodes.iter().map(object).collect())
 }
 
-/// What `-o json` has of one node: of itself, which knows no better than this how the leader sees it.
+/// Builds the `status -o json` object from a node's own status. The lag is null, because only the
+/// leader knows it.
 pub(crate) fn json_of_node(
     (id, address): (u64, &str),
     said: Result<(NodeStatus, Vec<Stat>), String>,

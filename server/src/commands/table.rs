@@ -1,29 +1,29 @@
-//! Tables for people: columns below their headings, as wide as a terminal shows what is in them.
+//! Text tables whose columns are aligned by their display width in a terminal.
 
 use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 
 use super::connect::shown;
 
-/// A key or a value takes no more of a line.
+/// The maximum display width of a key or value cell.
 const CELL_WIDTH_MAX: usize = 60;
 
-/// Rows below headings.
+/// A table that can be printed incrementally.
 #[derive(Debug)]
 pub struct Table {
-    /// Until they are written.
+    /// The column headings, or `None` once they have been printed.
     headings: Option<Vec<String>>,
     widths: Vec<usize>,
 }
 
 impl Table {
-    /// One without rows.
+    /// Creates an empty table with the given column headings.
     pub fn new(headings: &[&str]) -> Table {
         let headings: Vec<String> = headings.iter().map(|&heading| heading.to_owned()).collect();
         Table { widths: vec![0; headings.len()], headings: Some(headings) }
     }
 
-    /// The lines of the next rows, the first time below the headings. Of a list that comes in pages each is as wide as those
-    /// before it or wider.
+    /// Renders the next rows, preceded by the headings on the first call. Columns can grow from
+    /// page to page, but never shrink.
     pub fn lines(&mut self, mut rows: Vec<Vec<String>>) -> String {
         if rows.is_empty() {
             return String::new();
@@ -48,7 +48,7 @@ impl Table {
     }
 }
 
-/// Bytes as a cell: as [`shown`], and cut where that is long.
+/// Formats bytes as a table cell: escaped by [`shown`], and truncated if too wide.
 pub fn cell(bytes: &[u8]) -> String {
     let mut text = shown(bytes);
     if text.width() <= CELL_WIDTH_MAX {

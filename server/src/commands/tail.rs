@@ -1,4 +1,4 @@
-//! `holdfast tail`: every change of every key, for programs that carry them elsewhere.
+//! `holdfast tail`: streams the change feed of the whole cluster, for change data capture.
 
 use std::collections::VecDeque;
 use std::ffi::OsString;
@@ -22,19 +22,20 @@ use super::outcome::{Exit, Failure};
 use super::output::{Output, OutputArgs, insert_bytes, json_text, reader_gone, unread_bytes};
 use super::signals::{Signals, exit_of};
 
-/// How often the place of a reader is kept.
+/// Interval at which a named reader's position is committed to the cluster.
 const KEEP_EVERY: Duration = Duration::from_secs(1);
 
-/// How often a pipe is looked at that is to become empty: the kernel does not tell.
+/// Interval for polling whether the stdout pipe is empty. The kernel has no notification for that.
 const DRAINED_LOOK_EVERY: Duration = Duration::from_millis(10);
 
 /// After a signal, `tail` stops waiting for a reader that reads nothing for this long.
 const READER_STALL_MAX: Duration = Duration::from_secs(5);
 
-/// A pipe that has room takes so much at once, without making the writer wait: `PIPE_BUF`.
+/// `PIPE_BUF`: a writable pipe accepts this many bytes without blocking.
 const PIECE_BYTES: usize = 4096;
 
-/// For how long room in stdout is waited for before signals and the place have their turn.
+/// How long to wait for stdout to become writable before handling signals and committing the
+/// position.
 const ROOM_WAIT: Timespec = Timespec { tv_sec: 0, tv_nsec: 50_000_000 };
 
 const LONG_ABOUT: &str = "\
@@ -99,7 +100,7 @@ pub struct Args {
     output: OutputArgs,
 }
 
-/// Runs the command.
+/// Runs `holdfast tail`.
 pub fn run(args: &Args) -> Result<Exit, Failure> {
     block_on(async {
         let client = args.connect.cluster()?.client;
@@ -138,17 +139,18 @@ async fn place_of(client: &Client, reader: &Bytes) -> Result<Option<u64>, Failur
     Ok(readers.into_iter().find(|place| place.name == *reader).map(|place| place.revision))
 }
 
-/// Asks with a watch, which needs no permission beyond those of `tail` itself.
+/// Fetches the current revision with a watch, which needs no permission beyond those of `tail`
+/// itself.
 async fn newest_revision(client: &Client) -> Result<u64, Failure> {
     let now = Watch { wait: false, ..Watch::new(KeyRange::all()) };
     Ok(Follower::watch(client, now).await?.revision())
 }
 
-/// Changes on their way to stdout.
+/// The state of a running `tail`, which copies changes from a watch to stdout.
 struct Tail {
     follower: Follower,
     output: Output,
-    /// Revisions that may still be written.
+    /// The number of revisions that `--limit` still allows.
     left: u64,
     /// The last revision to write: with `--no-wait`, the newest one at the start.
     last: u64,
@@ -161,19 +163,19 @@ struct Tail {
 struct Line {
     revision: u64,
     bytes: Vec<u8>,
-    /// How many of the bytes are written.
+    /// The number of bytes already written to stdout.
     written: usize,
 }
 
-/// What is seen to whenever something is waited for.
+/// The background work of `tail` during every wait: handling signals and committing the position.
 struct Duties {
     signals: Signals,
     keeps: Interval,
 }
 
-/// Why no more is written, although there may be more.
+/// The reason why `tail` stops before the end of the feed.
 enum Stop {
-    /// A signal has asked for it, or nobody reads.
+    /// A signal arrived, or the consumer closed stdout.
     Asked(Exit),
     Failed(Failure),
 }
@@ -184,17 +186,18 @@ impl From<Failure> for Stop {
     }
 }
 
-/// Up to where everything has arrived.
+/// Tracks the revision up to which the consumer has read the output, and commits it to the cluster.
 struct Place {
     client: Client,
-    /// Who wants it to be kept, if anybody does.
+    /// The reader name from `--as`. Without a name, nothing is committed.
     reader: Option<Bytes>,
     revision: u64,
-    /// What the cluster knows of it.
+    /// The revision last committed to the cluster.
     kept: u64,
-    /// Bytes that were written.
+    /// The total number of bytes written to stdout.
     written: u64,
-    /// What the place becomes when so many of them have arrived.
+    /// Pairs of output offset and revision: once the consumer has read up to the offset, the
+    /// position advances to the revision.
     under_way: VecDeque<(u64, u64)>,
 }
 
@@ -213,7 +216,7 @@ impl Tail {
             ..Watch::new(KeyRange::all())
         };
         let follower = Follower::watch(&client, watch).await?;
-        // A reader that is new has its place from here on.
+        // A new reader's position starts at the revision where the watch starts.
         let (revision, kept) = (follower.revision(), known.unwrap_or(0));
         if let (Some(reader), None) = (&reader, after) {
             let (reader, first) = (shown(reader), revision + 1);
@@ -263,7 +266,7 @@ impl Tail {
         self.drain(duties).await
     }
 
-    /// Whether there is more to write.
+    /// Writes one line per revision. Returns whether `tail` should continue.
     async fn write(&mut self, revisions: &[Vec<Event>], duties: &mut Duties) -> Result<bool, Stop> {
         for events in revisions {
             let revision = events.first().map_or(0, |event| event.revision);
@@ -310,7 +313,8 @@ impl Tail {
         Ok(())
     }
 
-    /// Drains after a signal or an error, until a further signal comes or the reader stalls.
+    /// Drains the pipe after a signal or an error, until another signal arrives or the consumer
+    /// stalls.
     async fn drain_after_stop(&mut self, duties: &mut Duties) {
         self.line.take_if(|line| line.written == 0);
         if unread_bytes() > 0 {
@@ -331,7 +335,7 @@ impl Tail {
 }
 
 impl Duties {
-    /// Waits for something, while the place is kept and signals are heeded.
+    /// Awaits a future while handling signals and periodically committing the position.
     async fn during<T>(
         &mut self,
         awaited: impl Future<Output = T>,
@@ -346,18 +350,18 @@ impl Duties {
                 outcome = &mut awaited => return Ok(outcome),
             }
             match place.keep().await {
-                // The next second is as good.
+                // The next tick retries the commit.
                 Err(failure) if failure.exit == Exit::Unavailable => {}
                 kept => kept?,
             }
-            // However long that took, the rest has a second now.
+            // Restart the interval, so that a slow commit cannot starve the awaited future.
             self.keeps.reset();
         }
     }
 }
 
 impl Place {
-    /// With the bytes so far everything up to the revision is written.
+    /// Records that the bytes written so far contain all changes up to `revision`.
     fn wrote(&mut self, revision: u64) {
         self.under_way.push_back((self.written, revision));
     }
@@ -382,7 +386,8 @@ impl Place {
     }
 }
 
-/// Whether stdout takes a piece, now or in a moment. What is wrong with it is left for the write to find.
+/// Waits briefly for stdout to become writable. Also returns `true` on an error, which the
+/// following write then reports.
 fn has_room() -> bool {
     let stdout = rustix::stdio::stdout();
     let ready = poll(&mut [PollFd::new(&stdout, PollFlags::OUT)], Some(&ROOM_WAIT));

@@ -1,7 +1,7 @@
-//! Whose turn it is at the terminal.
+//! Controls which process group is in the terminal's foreground.
 //!
-//! A terminal has one process group in its foreground: it may read, and it gets ctrl-C and ctrl-Z. The
-//! others are stopped when they try to read, or to give the terminal to somebody.
+//! Only the foreground group may read from the terminal, and only that group receives ctrl-C and
+//! ctrl-Z. A background group is stopped when it tries to read, or to change the foreground group.
 
 use std::fs::File;
 use std::os::fd::AsFd;
@@ -12,12 +12,12 @@ use rustix::fs::{FileType, fstat};
 use rustix::process::Pid;
 use rustix::termios::{tcgetpgrp, tcsetpgrp};
 
-/// The terminal that controls this process.
+/// The controlling terminal of this process.
 #[derive(Debug)]
 pub struct Terminal(File);
 
 impl Terminal {
-    /// `None` if there is none, as for a service.
+    /// Opens the controlling terminal. Returns `None` if there is none, as in a system service.
     pub fn open() -> Option<Terminal> {
         File::open("/dev/tty").ok().map(Terminal)
     }
@@ -34,20 +34,21 @@ impl Terminal {
         }
     }
 
-    /// Puts a process group in the foreground, also from the background.
+    /// Puts `group` in the foreground. Also works while this process is in the background.
     pub fn give_to(&self, group: Pid) {
-        // A group that has ended, or a terminal that was closed, needs nothing more.
+        // Ignore errors: the group may have exited, or the terminal may have been closed.
         without(Signal::SIGTTOU, || tcsetpgrp(&self.0, group).ok());
     }
 }
 
-/// `None` if the group is not seen from here: in a container, its leader may be a process outside.
+/// The process group of this process. `None` in a container if the group's leader is outside the
+/// PID namespace.
 fn own_group() -> Option<Pid> {
     Pid::from_raw(getpgrp().as_raw())
 }
 
-/// Whether this process reads from a command beside it or writes to one, which may want to read from the
-/// terminal, as in `… | less`.
+/// Whether stdin or stdout is a pipe. Another command in the pipeline may need the terminal, as in
+/// `… | less`.
 pub fn in_pipeline() -> bool {
     is_pipe(std::io::stdin()) || is_pipe(std::io::stdout())
 }
@@ -56,11 +57,11 @@ fn is_pipe(file: impl AsFd) -> bool {
     fstat(file).is_ok_and(|status| FileType::from_raw_mode(status.st_mode) == FileType::Fifo)
 }
 
-/// Does something while this thread does not take the signal.
+/// Runs `work` with `signal` blocked on this thread.
 pub fn without<T>(signal: Signal, work: impl FnOnce() -> T) -> T {
     let before = SigSet::from_iter([signal]).thread_swap_mask(SigmaskHow::SIG_BLOCK);
     let result = work();
-    // What was allowed before is allowed again.
+    // Restore the previous signal mask.
     before.and_then(|before| before.thread_set_mask()).ok();
     result
 }

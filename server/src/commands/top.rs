@@ -1,4 +1,4 @@
-//! `holdfast top`: what every node does at the moment, again each second.
+//! `holdfast top`: shows the throughput and latency of every node, refreshed each second.
 
 use std::future::pending;
 use std::time::Duration;
@@ -36,7 +36,7 @@ Examples:
   holdfast top -o json                     print one JSON array of nodes per second
   holdfast top --endpoints 10.0.0.1:7400   discover the other nodes from this one";
 
-/// What is shown was done in this time.
+/// The refresh interval, over which rates are measured.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Show live throughput, p99 latency and replication lag
@@ -52,10 +52,10 @@ pub struct Args {
     output: OutputArgs,
 }
 
-/// Runs the command.
+/// Runs `holdfast top`.
 pub fn run(args: &Args) -> Result<Exit, Failure> {
     block_on(async {
-        // Before signals are caught, so that ctrl-C ends a password prompt.
+        // Resolve the credentials before catching signals, so that ctrl-C aborts a password prompt.
         let cluster = args.connect.cluster()?;
         let mut signals = Signals::catch()?;
         let is_live = !args.once && args.output.format == Format::Plain;
@@ -75,7 +75,8 @@ pub fn run(args: &Args) -> Result<Exit, Failure> {
     })
 }
 
-/// Looks again and again; returns after one time, or when nobody reads any more.
+/// Samples the nodes and prints their rates in a loop. Returns after one round with `--once`, or
+/// when stdout is closed.
 async fn watch(
     args: &Args,
     cluster: &Cluster,

@@ -1,4 +1,4 @@
-//! `holdfast txn`: many reads and writes as one change.
+//! `holdfast txn`: runs several reads and writes as one atomic transaction.
 
 use std::fs::File;
 use std::io::{self, IsTerminal, Read, Write};
@@ -74,7 +74,7 @@ pub struct Args {
     output: OutputArgs,
 }
 
-/// Runs the command.
+/// Runs `holdfast txn`.
 pub fn run(args: &Args) -> Result<Exit, Failure> {
     let operations =
         if args.file.is_none() && io::stdin().is_terminal() { ask()? } else { read(args)? };
@@ -86,12 +86,12 @@ pub fn run(args: &Args) -> Result<Exit, Failure> {
     report::write(&operations, &reply, args.output.format)
 }
 
-/// From somebody at a terminal.
+/// Prompts for the three blocks of a transaction at the terminal.
 fn ask() -> Result<Vec<Operation>, Failure> {
     let lines = io::stdin().lines().map(|line| line.map_err(|error| unreadable("stdin", &error)));
     let mut script = Script { name: "stdin", lines, number: 0 };
     let operation = script.read(|what| {
-        // Nobody is left to ask if stderr is closed.
+        // A failed write to stderr cannot be reported anywhere.
         writeln!(io::stderr(), "{what}").ok();
     })?;
     Ok(vec![operation])
@@ -125,10 +125,10 @@ fn unreadable(name: &str, error: &io::Error) -> Failure {
     Failure::failed(format!("cannot read {name}: {error}"))
 }
 
-/// How much of what stands somewhere is shown.
+/// The maximum number of input characters that a parse error quotes.
 const SHOWN_CHARS: usize = 60;
 
-/// What stands somewhere is not what would fit.
+/// Builds a parse error that gives the location, the input found there, and what was expected.
 fn expected(place: &str, found: &str, fits: &str) -> Failure {
     let found = match found.char_indices().nth(SHOWN_CHARS) {
         Some((end, _)) => format!("{}…`", &found[..end]),

@@ -1,4 +1,4 @@
-//! `holdfast wal`: what a data directory holds, without a server and without changing it.
+//! `holdfast wal`: inspects the data directory of a stopped node without modifying it.
 
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
@@ -56,7 +56,7 @@ enum Action {
     Dump(dump::Args),
 }
 
-/// What both have in common.
+/// The arguments that `wal verify` and `wal dump` share.
 #[derive(Debug, clap::Args)]
 struct CommonArgs {
     /// The data directory of a stopped node
@@ -66,7 +66,7 @@ struct CommonArgs {
     output: OutputArgs,
 }
 
-/// Runs the command.
+/// Runs `holdfast wal`.
 pub fn run(args: Args) -> Result<Exit, Failure> {
     match args.action {
         Action::Verify(args) => verify::run(&args),
@@ -74,7 +74,7 @@ pub fn run(args: Args) -> Result<Exit, Failure> {
     }
 }
 
-/// How a directory is. Scripts rely on the codes.
+/// The condition of a data directory. Scripts rely on the corresponding exit codes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum State {
     Sound,
@@ -96,7 +96,7 @@ impl State {
 
     #[expect(
         clippy::wildcard_enum_match_arm,
-        reason = "whatever else an open refuses a directory for is damage"
+        reason = "every other open error indicates corruption"
     )]
     fn of_error(error: &OpenError) -> State {
         match error {
@@ -128,7 +128,7 @@ impl State {
     }
 }
 
-/// What a segment is called in JSON; in capitals for people.
+/// The name of a segment kind in JSON. Plain output prints it in upper case.
 fn kind_name(kind: SegmentKind) -> &'static str {
     match kind {
         SegmentKind::Log => "log",
@@ -136,19 +136,20 @@ fn kind_name(kind: SegmentKind) -> &'static str {
     }
 }
 
-/// A hole whose entries later frames hold is as good as sound.
+/// Whether a hole still matters. A hole is harmless once later frames contain its entries.
 fn is_unrepaired((_, fate): &(Hole, HoleFate)) -> bool {
     *fate != HoleFate::Repaired
 }
 
-/// What `verify` finds, for a report. Waits for nobody.
+/// Returns the result of `wal verify` as JSON, for a debug bundle. Fails immediately if the
+/// directory is locked.
 pub(super) fn inspect(dir: &Path) -> Result<Value, Failure> {
     let looked = Looked::open_with(dir, &mut |_| ControlFlow::Break(()))?;
     let found = looked.verify()?;
     Ok(verify::object(&found, State::of(&found)))
 }
 
-/// A directory that nobody opens while this is there.
+/// A data directory that is locked for inspection, so that no node can open it meanwhile.
 struct Looked<'a> {
     dir: &'a Path,
     _lock: LookLock,
@@ -172,12 +173,12 @@ impl<'a> Looked<'a> {
         Ok(Looked { dir, _lock: lock })
     }
 
-    /// A disk on it; `on_read` is told of the bytes of each read.
+    /// Opens a read-only disk on the directory. `on_read` is called with the size of each read.
     fn disk(&self, on_read: impl FnMut(u64) + 'static) -> Result<OfflineDisk, Failure> {
         OfflineDisk::open(self.dir, on_read).map_err(|error| cannot_open(self.dir, &error))
     }
 
-    /// Shows on the terminal how far reading has come.
+    /// Verifies the directory, with a progress bar on the terminal.
     fn verify(&self) -> Result<Result<Inspection, OpenError>, Failure> {
         let bar =
             ProgressBar::new(bytes_in(&self.dir.join("seg")) + bytes_in(&self.dir.join("ckpt")));
@@ -203,7 +204,7 @@ fn unreadable(error: &OpenError) -> Failure {
     Failure::new(Exit::Of(66), error.to_string())
 }
 
-/// The size of all files in a directory; what cannot be told counts as nothing.
+/// The total size of the files in a directory. Unreadable entries count as zero.
 fn bytes_in(dir: &Path) -> u64 {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     entries.filter_map(|entry| entry.metadata().ok()).map(|metadata| metadata.len()).sum()

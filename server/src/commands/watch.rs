@@ -1,4 +1,4 @@
-//! `holdfast watch`: follow what becomes of keys.
+//! `holdfast watch`: prints changes to keys, or runs a command for each revision.
 
 use std::ffi::OsString;
 use std::pin::pin;
@@ -21,7 +21,7 @@ use super::range::RangeArgs;
 use super::signals::{Signals, exit_of};
 use super::terminal::Terminal;
 
-/// Where the command finds the revision.
+/// The environment variable that passes the revision to the child command.
 const REVISION_VARIABLE: &str = "HOLDFAST_REVISION";
 
 const LONG_ABOUT: &str = "\
@@ -87,7 +87,7 @@ pub struct Args {
     command: Vec<OsString>,
 }
 
-/// Which changes are wanted.
+/// The kind of change that `--only` selects.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
 enum Only {
     /// Keys that were created or updated
@@ -96,15 +96,15 @@ enum Only {
     Deleted,
 }
 
-/// How a run of the command has ended.
+/// How one run of the child command ended.
 enum Ended {
-    /// By itself.
+    /// The command exited, and this process received no signal.
     With(Exit),
-    /// After a signal that asks this process to end.
+    /// The command exited after this process received a termination signal.
     After(Signal),
 }
 
-/// Runs the command.
+/// Runs `holdfast watch`.
 pub fn run(args: &Args) -> Result<Exit, Failure> {
     let range = args.range.range(args.key.as_ref(), KeyRange::key, "holdfast watch")?;
     block_on(async {
@@ -179,7 +179,8 @@ impl Args {
                 if left == 0 {
                     break;
                 }
-                // One that has come since the last run is for no new command.
+                // Check for a signal that arrived since the last run, so that no further command
+                // starts.
                 tokio::select! {
                     biased;
                     signal = signals.next() => return end_by(signal),
@@ -212,7 +213,7 @@ impl Args {
         Ok(Exit::Done)
     }
 
-    /// Runs the command for one revision, and passes signals on to it.
+    /// Runs the child command for one revision, and forwards signals to it.
     async fn run_for(
         &self,
         revision: u64,
@@ -225,7 +226,8 @@ impl Args {
         let terminal = Terminal::open();
         let mut command = Command::from(exec::command(&self.command, Place::Background)?);
         command.env(REVISION_VARIABLE, revision.to_string()).stdin(Stdio::piped());
-        // Signals are to reach what it starts, too. At a terminal it stays in our group, where it can ask for a password.
+        // Use a new process group, so that signals also reach the command's descendants. At a
+        // terminal the command stays in this group, so that it can prompt for a password.
         if terminal.is_none() {
             command.process_group(0);
         }
@@ -233,7 +235,7 @@ impl Args {
         let pid = process.id().and_then(|pid| Pid::from_raw(i32::try_from(pid).ok()?));
         let pid = pid.expect("a child has a PID until it is reaped");
         let mut stdin = process.stdin.take().expect("stdin is piped");
-        // Whether the command reads what happened is its own affair.
+        // Ignore write errors: the command need not read its stdin.
         let mut write = pin!(async move {
             stdin.write_all(lines.concat().as_bytes()).await.ok();
         });
@@ -254,17 +256,19 @@ impl Args {
     }
 }
 
-/// Sends a signal to the command, which needs none if it has ended meanwhile.
+/// Forwards a signal to the child command. Errors are ignored, because the command may have exited
+/// already.
 fn pass_on(signal: Signal, command: Pid, terminal: Option<&Terminal>) {
     match terminal {
         None => kill_process_group(command, signal).ok(),
-        // Ctrl-C has reached it already.
+        // The terminal has already delivered ctrl-C to the command.
         Some(terminal) if signal == Signal::INT && terminal.is_ours() => None,
         Some(_) => kill_process(command, signal).ok(),
     };
 }
 
-/// Ends as a signal has asked.
+/// Exits in the conventional way for `signal`: killed by SIGINT, or with code 128 plus the signal
+/// number.
 fn end_by(signal: Signal) -> Result<Exit, Failure> {
     if signal == Signal::INT {
         exec::end_interrupted()?;

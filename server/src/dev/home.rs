@@ -1,4 +1,5 @@
-//! The directory of a cluster: `node-1/`, `node-2/`, … with data, `node-1.log`, … with what they say.
+//! The directory of a development cluster: data in `node-1/`, `node-2/`, …, and logs in
+//! `node-1.log`, ….
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,18 +9,18 @@ use tempfile::TempDir;
 use crate::commands::outcome::Failure;
 use crate::config::NODES_MAX;
 
-/// How many nodes there are when nobody says.
+/// The default number of nodes.
 const NODES_DEFAULT: usize = 3;
 
-/// Where a cluster lives.
+/// The directory that holds the data and logs of all nodes.
 pub(super) struct Home {
     path: PathBuf,
-    /// Removed when this is dropped.
+    /// Set for a temporary directory, which is removed on drop.
     temporary: Option<TempDir>,
 }
 
 impl Home {
-    /// The given directory, made if it is not there; or a temporary one.
+    /// Opens `dir`, creating it if necessary. Without `dir`, creates a temporary directory.
     pub(super) fn open(dir: Option<PathBuf>) -> Result<Home, Failure> {
         let Some(dir) = dir else { return Home::temporary() };
         let failed = |error| Failure::failed(format!("--dir {}: {error}", dir.display()));
@@ -36,7 +37,8 @@ impl Home {
         Ok(Home { path: dir.path().to_owned(), temporary: Some(dir) })
     }
 
-    /// How many nodes the cluster has: as it was founded, or as wanted.
+    /// The size of the existing cluster in this directory, or `wanted` for a new one. Fails if the
+    /// two conflict.
     pub(super) fn nodes_count(&self, wanted: Option<usize>) -> Result<usize, Failure> {
         let founded = (1..=NODES_MAX).take_while(|id| self.data(*id).is_dir()).count();
         if founded == 0 {
@@ -58,12 +60,12 @@ impl Home {
         self.path.join(format!("node-{id}"))
     }
 
-    /// Whether a node has run there before.
+    /// Whether the node's data directory has already been initialized.
     pub(super) fn has_data(&self, id: usize) -> bool {
         self.data(id).join(engine::format::META_PATH).exists()
     }
 
-    /// The file with what a node says.
+    /// The path of a node's log file.
     pub(super) fn log(&self, id: usize) -> PathBuf {
         self.path.join(format!("node-{id}.log"))
     }
@@ -76,7 +78,7 @@ impl Home {
         self.temporary.is_some()
     }
 
-    /// Removes it if it is temporary. No node may run any more.
+    /// Removes the directory if it is temporary. All nodes must have exited.
     pub(super) fn remove(self) -> Result<(), Failure> {
         let failed =
             |error| Failure::failed(format!("cannot remove {}: {error}", self.path.display()));

@@ -1,4 +1,4 @@
-//! The processes of a cluster.
+//! Starts, monitors and stops the node processes of a development cluster.
 
 use std::fs::{File, OpenOptions};
 use std::future::{Future, poll_fn};
@@ -18,43 +18,45 @@ use super::plan::Plan;
 use crate::commands::exec;
 use crate::commands::outcome::Failure;
 
-/// How long all nodes together may take to stop.
+/// The total time that the nodes get for a graceful shutdown.
 const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The size of the log's files: an empty node has seven of them, and a temporary directory may lie in memory.
+/// The log file size. It is small, because an empty node has seven such files and a temporary
+/// directory may be in memory.
 const SLOT_BYTES: &str = "8MiB";
 
-/// How much of the end of a log is shown: this many bytes at most, and of them this many lines.
+/// Error reports show at most this many bytes, and `TAIL_LINES` lines, from the end of a node's
+/// log.
 const TAIL_BYTES: u64 = 4096;
 const TAIL_LINES: usize = 10;
 
-/// All processes; those that are dropped are killed.
+/// All node processes. Dropping this value kills them.
 pub(super) struct Nodes(Vec<Node>);
 
 struct Node {
     id: usize,
     log: PathBuf,
-    /// Where in its log this run begins.
+    /// The offset in the log file at which the output of this run starts.
     log_start: u64,
-    /// `None` once its end has been seen.
+    /// The node's process, or `None` once it has been reaped.
     process: Option<Child>,
 }
 
-/// The end of a node.
+/// The report of a node's exit.
 pub(super) struct Ended {
-    /// Which, how, and what it said last.
+    /// The node id, the exit status and the last log lines.
     pub(super) text: String,
-    /// How many still run.
+    /// The number of nodes that are still running.
     pub(super) left: usize,
 }
 
 impl Nodes {
-    /// Starts all.
+    /// Starts every node of the plan.
     pub(super) fn start(plan: &Plan, home: &Home) -> Result<Nodes, Failure> {
         plan.ids().map(|id| Node::start(id, plan, home)).collect::<Result<_, _>>().map(Nodes)
     }
 
-    /// Which process each node is.
+    /// Lists the PID of each running node, as text.
     pub(super) fn processes(&self) -> String {
         let process = |node: &Node| Some((node.id, node.process.as_ref()?.id()?));
         let processes = self.0.iter().filter_map(process);
@@ -63,7 +65,7 @@ impl Nodes {
         named.join(", ")
     }
 
-    /// Waits until one ends.
+    /// Waits for the next node to exit.
     pub(super) async fn next_end(&mut self) -> Ended {
         let (index, status) = poll_fn(|context| self.poll_end(context)).await;
         let node = &mut self.0[index];
@@ -83,13 +85,13 @@ impl Nodes {
         Poll::Pending
     }
 
-    /// What all said last.
+    /// The last log lines of every node.
     pub(super) fn tails(&self) -> String {
         let tail = |node: &Node| format!("last log lines of node {}:\n{}", node.id, node.tail());
         self.0.iter().map(tail).collect::<Vec<String>>().join("\n")
     }
 
-    /// Asks all to stop, waits for them, and kills those that take too long.
+    /// Sends SIGTERM to all nodes and waits for them. Kills any that exceed `STOP_TIMEOUT`.
     pub(super) async fn stop(mut self) {
         for node in &self.0 {
             node.ask_to_stop();
@@ -125,18 +127,20 @@ impl Node {
             .args(["--io", &plan.io.to_string()])
             .args(exec::parent_flag())
             .env_remove("HOLDFAST_CONFIG")
-            // All would listen there.
+            // Otherwise all nodes would try to bind the same metrics address.
             .env_remove("HOLDFAST_METRICS_LISTEN")
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(said)
-            // So that a terminal's ctrl-C reaches this process alone, which then stops all.
+            // Use a separate process group, so that ctrl-C reaches only `dev`, which then stops the
+            // nodes.
             .process_group(0)
             .kill_on_drop(true);
         if !is_set("HOLDFAST_CHECKPOINT_INTERVAL_BYTES") {
             command.args(["--checkpoint-interval-bytes", "256MiB"]);
         }
-        // A directory keeps the size that it has, and longer values need larger files than these.
+        // An existing data directory keeps its file size, and a custom value size limit may need
+        // larger files.
         let others = ["HOLDFAST_SLOT_BYTES", "HOLDFAST_VALUE_BYTES_MAX"];
         if !home.has_data(id) && !others.into_iter().any(is_set) {
             command.args(["--slot-bytes", SLOT_BYTES]);
@@ -147,13 +151,13 @@ impl Node {
     fn ask_to_stop(&self) {
         let id = self.process.as_ref().and_then(Child::id);
         let pid = id.and_then(|id| Pid::from_raw(i32::try_from(id).ok()?));
-        // One that has just ended needs no signal.
+        // Ignore errors: the node may have just exited.
         pid.and_then(|pid| kill_process(pid, Signal::TERM).ok());
     }
 
     async fn kill(&mut self) {
         if let Some(process) = &mut self.process {
-            // It has ended by itself if this fails.
+            // An error means that the process has already exited.
             process.kill().await.ok();
         }
     }
@@ -164,12 +168,12 @@ impl Node {
     }
 }
 
-/// Whether the nodes get a setting from the environment; empty counts as not set.
+/// Whether the nodes inherit a setting from the environment. An empty variable counts as unset.
 fn is_set(variable: &str) -> bool {
     std::env::var_os(variable).is_some_and(|value| !value.is_empty())
 }
 
-/// The last lines of a file that lie behind `start`, indented.
+/// The last lines of a file after offset `start`, indented.
 fn tail_of(path: &Path, start: u64) -> io::Result<String> {
     let mut file = File::open(path)?;
     let bytes = file.metadata()?.len();

@@ -1,4 +1,4 @@
-//! Who listens where.
+//! Assigns ports to the nodes of a development cluster.
 
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, TcpListener};
@@ -7,12 +7,12 @@ use super::Options;
 use crate::commands::outcome::{Exit, Failure};
 use crate::config::IoBackend;
 
-/// The ports for peers begin this far above those for clients.
+/// The offset of a node's peer port from its client port.
 const PEERS_ABOVE: u16 = 10;
-/// And those for operators.
+/// The offset of a node's admin port from its client port.
 const ADMIN_ABOVE: u16 = 20;
 
-/// A cluster on paper.
+/// The size, ports and I/O backend of the cluster to start.
 #[derive(Clone, Debug)]
 pub(super) struct Plan {
     nodes: usize,
@@ -25,39 +25,39 @@ impl Plan {
         Plan { nodes, base_port: options.base_port, io: options.io }
     }
 
-    /// The ids of its nodes.
+    /// The ids of all nodes, starting at 1.
     pub(super) fn ids(&self) -> impl Iterator<Item = usize> + use<> {
         1..=self.nodes
     }
 
-    /// Where clients reach a node.
+    /// A node's client address.
     pub(super) fn client_address(&self, id: usize) -> String {
         address(self.client_port(id))
     }
 
-    /// Where clients reach all nodes, by id.
+    /// The client addresses of all nodes, in id order.
     pub(super) fn client_addresses(&self) -> Vec<String> {
         self.ids().map(|id| self.client_address(id)).collect()
     }
 
-    /// Where peers reach a node.
+    /// A node's peer address.
     pub(super) fn peer_address(&self, id: usize) -> String {
         address(self.peer_port(id))
     }
 
-    /// Where operators ask a node how it is.
+    /// A node's admin HTTP address.
     pub(super) fn admin_address(&self, id: usize) -> String {
         address(self.client_port(id) + ADMIN_ABOVE)
     }
 
-    /// Where peers reach all nodes, as `serve --peers` takes it.
+    /// The peer addresses of all nodes, in the format of `serve --peers`.
     pub(super) fn peers(&self) -> String {
         let peers: Vec<String> =
             self.ids().map(|id| format!("{id}={}", self.peer_address(id))).collect();
         peers.join(",")
     }
 
-    /// Finds ports in use before anything is started.
+    /// Checks that all ports are free, before any node is started.
     pub(super) fn check_ports(&self) -> Result<(), Failure> {
         for id in self.ids() {
             check_port(self.client_port(id), &format!("the client port of node {id}"))?;

@@ -1,4 +1,4 @@
-//! What a newcomer reads.
+//! The getting-started text that `holdfast dev` prints.
 
 use std::env;
 use std::io::Write;
@@ -9,7 +9,7 @@ use super::nodes::Nodes;
 use super::plan::Plan;
 use crate::commands::shell;
 
-/// Commands to try, and where things are.
+/// Returns example commands, and the locations of the console, the data and the logs.
 pub(super) fn text(plan: &Plan, home: &Home, nodes: &Nodes) -> String {
     let holdfast = shell::word(program());
     let endpoints = plan.client_addresses().join(",");
@@ -40,13 +40,14 @@ To test failover, kill a node: {}.
     )
 }
 
-/// Says something that is not a result.
+/// Prints a diagnostic message to stderr.
 pub(super) fn notice(text: &str) {
-    // Nowhere is left to say that stderr is closed.
+    // A failed write to stderr cannot be reported anywhere.
     writeln!(std::io::stderr().lock(), "{text}").ok();
 }
 
-/// This program as the person would call it from here.
+/// The command that invokes this executable from the current directory: its name if it is on
+/// `PATH`, and otherwise its path.
 fn program() -> String {
     let Ok(path) = env::current_exe() else { return "holdfast".to_owned() };
     let found_by_name = env::var_os("PATH").is_some_and(|dirs| finds(&dirs, &path));

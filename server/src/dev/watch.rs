@@ -1,4 +1,4 @@
-//! Who leads, and since when it serves.
+//! Polls the nodes of a development cluster for readiness and leader changes.
 
 use std::fmt;
 use std::time::Duration;
@@ -8,19 +8,20 @@ use client::{Client, CompareAndSetReply, Error, ErrorCode, Expect, NodeStatus};
 use protocol::Role;
 use tokio::time::{Interval, MissedTickBehavior, interval};
 
-/// How often the nodes are asked.
+/// Interval between status polls.
 const ASK_EVERY: Duration = Duration::from_millis(100);
 
-/// A node on the same machine that does not answer within this is not there.
+/// A local node that does not respond within this time counts as down.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Offered to see whether a write would be taken; never written.
+/// The key of the test write, whose condition ensures that the key is never set.
 const PROBE_KEY: &str = "holdfast/dev/probe";
 
-/// So often in a row there may be no room: a node that has just begun still makes its log's files.
+/// How many consecutive disk-full errors are tolerated. A node that has just started rejects writes
+/// while it still creates its log files.
 const FULL_ROUNDS_MAX: usize = 50;
 
-/// Who leads, and in which term.
+/// A leader and its term.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Leader {
     term: u64,
@@ -34,7 +35,7 @@ impl fmt::Display for Leader {
     }
 }
 
-/// Asks the nodes of a cluster who leads.
+/// Polls the nodes of a cluster to find the leader.
 pub(super) struct LeaderWatch {
     client: Client,
     addresses: Vec<String>,
@@ -55,9 +56,9 @@ impl LeaderWatch {
         }
     }
 
-    /// Waits until every node answers, one of them leads, and a majority would take a write.
+    /// Waits until every node responds, a leader exists, and a test write commits.
     ///
-    /// Errors: there is no room for one.
+    /// Fails if the cluster keeps rejecting the write for lack of disk space.
     pub(super) async fn ready(&mut self) -> Result<Leader, Error> {
         let mut full_rounds = 0;
         loop {
@@ -80,13 +81,14 @@ impl LeaderWatch {
         }
     }
 
-    /// A write whose condition is never true: it takes the way of every write, and changes nothing.
+    /// Sends a write whose condition is never true. It takes the full write path but changes
+    /// nothing.
     async fn probe(&self) -> Result<CompareAndSetReply, Error> {
         let (never, value) = (Expect::Revision(u64::MAX), Bytes::from_static(b"ready"));
         self.client.compare_and_set(PROBE_KEY, never, Some(value)).await
     }
 
-    /// Waits until another node leads, or the same in a later term.
+    /// Waits for a leader whose term is higher than that of `known`.
     pub(super) async fn change_from(&mut self, known: &Leader) -> Leader {
         loop {
             self.rounds.tick().await;
@@ -97,12 +99,12 @@ impl LeaderWatch {
         }
     }
 
-    /// What stood in the way last.
+    /// The most recent reason why the cluster was not ready.
     pub(super) fn problem(&self) -> &str {
         &self.problem
     }
 
-    /// Asks every node once; answers the leader of the highest term.
+    /// Polls every node once, and returns the leader with the highest term.
     async fn round(&mut self, wanted: Wanted) -> Option<Leader> {
         let mut leader = None;
         for address in &self.addresses {
@@ -123,7 +125,7 @@ impl LeaderWatch {
     }
 }
 
-/// Whose answers a round needs.
+/// Which nodes must respond for a polling round to succeed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Wanted {
     All,

@@ -1,4 +1,4 @@
-//! Users, roles and tokens as people use them.
+//! Tests of the `user`, `role` and `can-i` commands, and of logging in.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -17,14 +17,15 @@ mod admins;
 mod contexts;
 mod secrets;
 
-/// A cluster of one with users, and their passwords in files.
+/// A single-node cluster with users, and a directory for their password files.
 struct Secured {
     node: Node,
     secrets: TempDir,
 }
 
 impl Secured {
-    /// Everybody may do everything until `root` is there.
+    /// Starts a node, writes `app/a`, and enables authentication by adding the administrator
+    /// `root`.
     fn start() -> Secured {
         let secured = Secured { node: Node::start(), secrets: tempfile::tempdir().unwrap() };
         secured.node.run(&["put", "app/a", "1"]).expect(0, &[]);
@@ -41,11 +42,11 @@ impl Secured {
         path
     }
 
-    /// Runs a command as a user.
+    /// Runs a command as `user`, with the password from that user's file.
     fn run_as(&self, user: &str, arguments: &[&str]) -> Run {
         let password = self.secrets.path().join(user);
         let login = ["--user", user, "--password-file", password.to_str().unwrap()];
-        // Before the command: `put -- KEY VALUE` takes no more options.
+        // The login flags go first, because `put -- KEY VALUE` accepts no options at the end.
         self.node.run(&[&login[..], arguments].concat())
     }
 
@@ -54,7 +55,7 @@ impl Secured {
         self.wrapped("bash", &["-c", script])
     }
 
-    /// Another program with the environment of a client.
+    /// Builds a command that runs another program with a client's environment.
     fn wrapped(&self, program: &str, arguments: &[&str]) -> Command {
         let client = self.node.client(&[]);
         let mut command = Command::new(program);
@@ -123,7 +124,7 @@ fn from_the_first_user_on_each_may_do_what_its_roles_say() {
     assert_eq!(root(&["user", "list"]).expect(0, &[]).text(), "root admin\n");
 }
 
-/// One refusal alone: of several in a row the log may leave some out.
+/// Triggers only one denial, because the log may suppress some of a rapid series.
 #[test]
 fn refusal_stands_in_the_audit_log_with_its_user() {
     let dir = tempfile::tempdir().unwrap();
@@ -147,7 +148,8 @@ fn refusal_stands_in_the_audit_log_with_its_user() {
     assert!(log.lines().any(|line| parts.iter().all(|part| line.contains(part))), "{log}");
 }
 
-/// No program could have a login before there was a user, and from the first one on all others were cut off.
+/// Regression test: the first user enabled authentication, so no application could get its login in
+/// advance and all were disconnected.
 #[test]
 fn users_and_their_programs_are_prepared_before_rights_hold() {
     let cluster = Secured { node: Node::start(), secrets: tempfile::tempdir().unwrap() };
@@ -172,7 +174,8 @@ fn users_and_their_programs_are_prepared_before_rights_hold() {
     watch.read_until(|line| line.ends_with('3'));
 }
 
-/// A job with a lock was stopped when its password was changed, although the new one stood in its file.
+/// Regression test: a password change stopped a job that held a lock, although its password file
+/// had the new password.
 #[test]
 fn running_command_goes_on_with_the_password_that_its_file_has_by_now() {
     let secured = Secured::start();
@@ -190,7 +193,7 @@ fn running_command_goes_on_with_the_password_that_its_file_has_by_now() {
     let set = ["user", "password", "job", "--new-password-file", next.to_str().unwrap()];
     secured.run_as("root", &set).expect(0, &[]);
     std::fs::copy(next, &file).unwrap();
-    // A session that nobody keeps alive ends earlier.
+    // Wait longer than the TTL, so that the session would expire without keep-alives.
     let wait = ["lock", "job", "--wait", "4s", "--", "true"];
     secured.run_as("root", &wait).expect(4, &[]);
     holder.0.stdin.take().unwrap().write_all(b"go\n").unwrap();
@@ -200,7 +203,8 @@ fn running_command_goes_on_with_the_password_that_its_file_has_by_now() {
     watch.read_until(|line| line.ends_with("after"));
 }
 
-/// It counted as a hello without a login, and its client was told to log in.
+/// Regression test: a malformed login was treated as a hello without a login, so the client was
+/// told to log in.
 #[test]
 fn login_that_cannot_be_read_is_told_from_none() {
     let node = Node::start();
@@ -227,7 +231,7 @@ fn token_is_its_user_until_it_ends_with_it() {
     let file = secured.secret("token", token.text().trim());
     let get = ["get", "app/a", "--token-file", file.to_str().unwrap()];
     secured.node.run(&get).expect(0, &[]);
-    // What a command line says is not mixed with what lies around.
+    // A login on the command line takes precedence over the environment.
     run(secured.node.client(&get).env("HOLDFAST_USER", "nobody")).expect(0, &[]);
     let show = || secured.run_as("root", &["user", "show", "app"]).text().to_owned();
     let shown = show();
@@ -244,7 +248,7 @@ fn token_is_its_user_until_it_ends_with_it() {
     secured.node.run(&get).expect(1, &["the token is unknown, expired or revoked"]);
 }
 
-/// A watch that has begun waits for half a minute, and the right to it may go in the meantime.
+/// A watch request waits for up to 30 s, and the permission can be revoked during that time.
 #[test]
 fn watch_ends_with_the_right_to_it() {
     let secured = Secured::start();
@@ -273,10 +277,10 @@ fn wrong_passwords_are_counted_and_mistakes_are_named() {
         secured.run_as("root", &["get", "app/a", "--timeout", "900ms"])
     };
     (0..4).for_each(|number| drop(guess(number).expect(1, &["wrong user or password"])));
-    // Each further one has a longer pause behind it.
+    // Each further wrong password causes a longer lockout.
     let paused = (4..24).map(guess).find(|run| run.code != Some(1));
-    paused.expect("a pause").expect(5, &["too many wrong passwords for root"]);
-    // Whoever has logged in before is not kept out by those who guess.
+    paused.expect("a lockout").expect(5, &["too many wrong passwords for root"]);
+    // The lockout does not affect a password that has already been used successfully.
     std::fs::write(&right, kept).unwrap();
     secured.run_as("root", &["get", "app/a"]).expect(0, &[]);
     let root = |arguments: &[&str]| secured.run_as("root", arguments);
@@ -297,7 +301,8 @@ fn wrong_passwords_are_counted_and_mistakes_are_named() {
     // In a new session there is no terminal to prompt at, even if the tests run in one.
     run(&mut secured.shell("setsid --wait $H get app/a --user root"))
         .expect(2, &["--password-file"]);
-    // It said that the nodes could not be reached.
+    // With an unauthenticated client, `status` must blame the credentials and not report
+    // unreachable nodes.
     secured
         .node
         .run(&["status"])
@@ -306,7 +311,7 @@ fn wrong_passwords_are_counted_and_mistakes_are_named() {
     root(&add).expect(0, &["role raeder does not exist yet"]);
 }
 
-/// Backups were whole but for who might use what they held.
+/// Regression test: backups contained all keys, but not the users and roles.
 #[test]
 fn users_and_roles_come_back_with_a_backup() {
     let (secured, fresh) = (Secured::start(), Node::start());
@@ -332,7 +337,8 @@ fn users_and_roles_come_back_with_a_backup() {
     restored.run_as("root", &["put", "app/a", "2"]).expect(0, &[]);
 }
 
-/// It could neither be given back nor taken by anybody else until the session ended.
+/// Regression test: after the permission was revoked, the lock could not be released until its
+/// session ended.
 #[test]
 fn lock_is_given_back_although_the_right_to_take_it_has_gone() {
     let secured = Secured::start();
@@ -351,7 +357,8 @@ fn lock_is_given_back_although_the_right_to_take_it_has_gone() {
     root(&["lock", "job", "--timeout", "1s", "--", "true"]).expect(0, &[]);
 }
 
-/// A password was set to what it had been, and a program that ran on could do nothing more, and lost its session.
+/// Regression test: after its password was set again, a running client could no longer send
+/// requests and lost its session.
 #[test]
 fn program_logs_in_anew_when_its_login_has_ended() {
     let secured = Secured::start();
@@ -372,7 +379,7 @@ fn program_logs_in_anew_when_its_login_has_ended() {
     });
 }
 
-/// `role grant team read,write --prefix "$UNSET"` granted all keys.
+/// Regression test: `role grant team read,write --prefix "$UNSET"` granted all keys.
 #[test]
 fn empty_argument_never_selects_all_keys_or_locks() {
     let commands = [&["role", "grant", "r"][..], &["role", "revoke", "r"], &["can-i"]];
@@ -400,7 +407,7 @@ fn empty_argument_never_selects_all_keys_or_locks() {
     }
 }
 
-/// `role grant r read --from m --all` ignored `--from` and granted all keys.
+/// Regression test: `role grant r read --from m --all` ignored `--from` and granted all keys.
 #[test]
 fn from_is_never_ignored() {
     for names in [&["--all"][..], &["--prefix", "a"], &["--name", "a"]] {
@@ -418,7 +425,8 @@ fn range_without_from_starts_at_the_first_key() {
     node.run(&["role", "grant", "r", "backup", "--to", "m"]).expect(2, &["without --name"]);
 }
 
-/// The note listed only the backup's administrators, although the cluster's own remain.
+/// Regression test: the note listed only the backup's administrators, although the cluster's own
+/// remain.
 #[test]
 fn restore_reports_the_administrators_of_the_merged_users() {
     let secured = Secured::start();

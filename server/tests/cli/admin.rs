@@ -1,4 +1,4 @@
-//! What operators and probes ask a node over HTTP.
+//! Tests of a node's HTTP endpoints: health checks, metrics, status and the console.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -12,28 +12,28 @@ mod compatibility;
 mod overview;
 mod readiness;
 
-/// A node with both ports, and where they are.
+/// Starts a node, and returns it with its admin address and its metrics address.
 fn watched() -> (Node, String, String) {
     let port = free_ports(2);
     let [admin, metrics] = [port, port + 1].map(|port| format!("127.0.0.1:{port}"));
     let flags = ["--admin-listen", &admin, "--metrics-listen", &metrics];
-    // It is wanted for as long as the tests run: the node may start again.
+    // Leak the flags, because the node keeps them for restarts.
     let flags: Vec<&str> = flags.into_iter().map(|flag| &*flag.to_owned().leak()).collect();
     (Node::start_with(flags.leak()), admin, metrics)
 }
 
-/// The status and the text at a path.
+/// Sends a GET request, and returns the status code and the body.
 fn get(address: &str, path: &str) -> (u16, String) {
     get_as(address, path, "")
 }
 
-/// The same with another header.
+/// Sends a GET request with an extra header, and returns the status code and the body.
 fn get_as(address: &str, path: &str, header: &str) -> (u16, String) {
     let mut stream = TcpStream::connect(address).unwrap();
     write!(stream, "GET {path} HTTP/1.1\r\nHost: {address}\r\n{header}\r\n").unwrap();
     let mut answer = String::new();
     stream.read_to_string(&mut answer).unwrap();
-    let (head, text) = answer.split_once("\r\n\r\n").expect("a head and a text");
+    let (head, text) = answer.split_once("\r\n\r\n").expect("headers and a body");
     let status = head.split(' ').nth(1).expect("a status");
     (status.parse().unwrap(), text.to_owned())
 }
@@ -64,7 +64,8 @@ fn node_that_serves_says_so_and_what_it_has_done() {
     assert_eq!(get(&metrics, "/status").0, 404);
 }
 
-/// The alert had a fixed threshold of 7 days, so it fired permanently for short-lived certificates.
+/// Regression test: the alert had a fixed threshold of 7 days, so it fired permanently for
+/// short-lived certificates.
 #[test]
 fn certificate_renewal_time_scales_with_the_lifetime() {
     const DAY: u64 = 86_400;
@@ -97,7 +98,8 @@ fn certificate_renewal_time_scales_with_the_lifetime() {
 #[test]
 fn status_over_http_is_what_the_command_prints() {
     let (node, admin, _) = watched();
-    // A new cluster begins its history a moment after it serves, and both tell of it from then on.
+    // A new cluster starts retaining history shortly after it becomes ready. Wait for that, so that
+    // both outputs have the history fields.
     while !get(&admin, "/status").1.contains("history_revision") {}
     let (status, text) = get(&admin, "/status");
     assert_eq!(status, 200);
@@ -110,7 +112,7 @@ fn status_over_http_is_what_the_command_prints() {
     }
 }
 
-/// What the console is told, and the status.
+/// Requests a console API path, and returns the status code and the JSON body.
 fn look(address: &str, path: &str, login: &str) -> (u16, Value) {
     let (status, text) = get_as(address, &format!("/console/{path}"), login);
     (status, serde_json::from_str(&text).expect(&text))
@@ -129,14 +131,14 @@ fn console_shows_keys_locks_sessions_and_watches() {
     });
     let mut holder = node.client(&["lock", "a/lock"]);
     let mut holder = holder.stdout(Stdio::piped()).spawn().unwrap();
-    // It prints its token when it has the lock, and ends when nobody reads any more.
+    // `lock` prints its token once it holds the lock, and exits when stdout is closed.
     holder.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
 
     let (_, first) = look(&admin, "keys?prefix=a%2F", "");
     assert_eq!((first["items"].as_array().unwrap().len(), &first["more"]), (100, &true.into()));
     let (_, rest) = look(&admin, "keys?prefix=a/&after=a/099", "");
     assert_eq!((&rest["items"][0]["key"], &rest["more"]), (&"a/100".into(), &false.into()));
-    // Not in memory: its value comes from the disk.
+    // This value is too long to be kept in memory, so it is read from disk.
     let (_, item) = look(&admin, "key?key=a/100", "");
     assert_eq!((&item["value"], &item["value_bytes"]), (&"v".repeat(100).into(), &100.into()));
     assert_eq!(look(&admin, "key?key=none", ""), (200, Value::Null));
@@ -164,7 +166,7 @@ fn console_shows_what_its_reader_may_see() {
     root(&["user", "add", "app", "--role", "app", "--new-password-file", password]);
     root(&["role", "grant", "app", "read", "--prefix", "app/"]);
 
-    // `root:pass` and `app:pass`.
+    // Basic authentication for `root:pass` and `app:pass`.
     let (root, app) =
         ("Authorization: Basic cm9vdDpwYXNz\r\n", "Authorization: Basic YXBwOnBhc3M=\r\n");
     let status = |path, login| look(&admin, path, login).0;

@@ -1,4 +1,4 @@
-//! Backups, against a cluster of one.
+//! Tests of `holdfast backup` against a single-node cluster.
 
 use std::fs;
 use std::io::Read;
@@ -11,7 +11,7 @@ use tempfile::TempDir;
 
 use crate::support::{Node, dead_endpoint, holdfast, run, run_with_input};
 
-/// What `backup save` made of `city`, `empty` and `ff 00`; also a golden file.
+/// The golden backup file, which contains the keys `city`, `empty` and `ff 00`.
 const GOLDEN: &[u8] = include_bytes!("../golden_backup/backup.hfb");
 
 fn path(dir: &TempDir, name: &str) -> String {
@@ -24,7 +24,7 @@ fn file(dir: &TempDir, name: &str, bytes: &[u8]) -> String {
     path
 }
 
-/// What lies in a directory, so that nothing is left over.
+/// The sorted file names in a directory, for detecting leftover files.
 fn names(dir: &Path) -> Vec<String> {
     let entries = fs::read_dir(dir).unwrap();
     let mut names: Vec<String> =
@@ -42,9 +42,9 @@ fn backups_are_saved_verified_and_restored_through_files_and_streams() {
     let saved = node.run(&["backup", "save", &backup]).expect(0, &[]);
     assert_eq!(saved.text(), "saved 2 keys at revision 3\n");
     let mode = fs::metadata(&backup).unwrap().permissions().mode();
-    assert_eq!(mode & 0o777, 0o600, "it holds what the data directory does");
+    assert_eq!(mode & 0o777, 0o600, "a backup is as sensitive as the data directory");
 
-    // It is not replaced unless that is asked for, and a link stays one.
+    // An existing file is replaced only with `--force`, and a symlink stays a symlink.
     let link = path(&dir, "link");
     symlink(&backup, &link).unwrap();
     node.run(&["put", "town", "Ulm"]).expect(0, &[]);
@@ -72,7 +72,7 @@ fn backups_are_saved_verified_and_restored_through_files_and_streams() {
     assert!(revision > Some(1 << 40), "{revision:?}");
     node.run(&["get", "town", "--revision", "4"]).expect(1, &["compacted"]);
 
-    // A stream that ends in the middle leaves what the next restore names, with the way out.
+    // A truncated stream leaves a partial restore, and the error explains how to start over.
     node.run(&["del", "--all"]).expect(0, &[]);
     let cut = restore(&stream[..stream.len() - 1]);
     cut.expect(1, &["after about 3 keys", "truncated", "hint: ", "`holdfast del --all`"]);
@@ -129,7 +129,7 @@ fn backups_that_cannot_be_written_leave_nothing_and_say_where() {
     assert!(names(dir.path()).is_empty());
     node.run(&["backup", "save", "/dev/null"]).expect(0, &[]);
 
-    // More than a pipe holds, and a reader that goes away.
+    // The backup exceeds the pipe's capacity, and the reader closes the pipe early.
     let value = vec![b'x'; 512 << 10];
     run_with_input(&mut node.client(&["put", "long", "-"]), &value).expect(0, &[]);
     let mut save = node.client(&["backup", "save", "-"]);

@@ -1,4 +1,4 @@
-//! `holdfast debug bundle`: what it has, and what it must never have.
+//! Tests of what `holdfast debug bundle` includes, and what it must never include.
 
 use std::fs;
 use std::process::Stdio;
@@ -7,7 +7,7 @@ use rustix::process::Signal;
 
 use crate::support::{Node, Process, holdfast, run};
 
-/// Stands wherever something is that is nobody's business.
+/// A marker placed in all private data. It must never appear in a bundle.
 const MARKER: &str = "Zwiebelkuchen";
 
 fn bundle(node: &Node, settings: &str) -> Vec<u8> {

@@ -1,4 +1,4 @@
-//! `holdfast config`: what is said of a node's settings, and how files are saved that hold them.
+//! Tests of `holdfast config`: its messages, and configuration files in various encodings.
 
 use std::fs;
 
@@ -25,7 +25,7 @@ fn check_names_every_mistake_of_a_file_and_ends_with_2() {
     }
 }
 
-/// As editors, shells and Windows save it.
+/// Covers byte-order marks, CRLF line endings and UTF-16, as editors and Windows shells write them.
 #[test]
 fn file_that_print_writes_is_taken_however_it_is_saved() {
     let dir = tempfile::tempdir().unwrap();
@@ -81,14 +81,15 @@ fn check_and_print_support_json_output() {
     }
 }
 
-/// A node said so only when it was started.
+/// Regression test: missing certificate files were reported only when the node started.
 #[test]
 fn certificates_are_part_of_what_is_checked() {
     let files = ["--tls-cert", "no.crt", "--tls-key", "no.key", "--tls-ca", "ca.crt"];
     run(holdfast(&["config", "check"]).args(files)).expect(2, &["no.crt"]);
 }
 
-/// It was sound for `check`, and then no other node let it in.
+/// Regression test: `config check` accepted a certificate for another host name, which all peers
+/// then rejected.
 #[test]
 fn certificate_for_another_place_than_peers_has_is_a_mistake() {
     let dir = tempfile::tempdir().unwrap();
@@ -110,7 +111,7 @@ fn certificate_for_another_place_than_peers_has_is_a_mistake() {
     cert(&["show", "ca.crt"]);
 }
 
-/// `config check` and `doctor` passed settings that `serve` refused.
+/// Regression test: `config check` and `doctor` passed settings that `serve` rejected.
 #[test]
 fn check_and_doctor_refuse_what_serve_refuses() {
     let dir = tempfile::tempdir().unwrap();
@@ -126,7 +127,7 @@ fn check_and_doctor_refuse_what_serve_refuses() {
         let [serve, check, doctor] =
             [&["serve"][..], &["config", "check"], &["doctor"]].map(|name| {
                 let mut command = holdfast(name);
-                // `doctor` cannot write there, which spares the disk measurement.
+                // `doctor` cannot write to this directory, which skips the slow disk measurement.
                 command.args(["--data", "/proc/holdfast", "--peer-listen", &peers]).args(flags);
                 run(command.env("HOLDFAST_LOG", filter).current_dir(&dir))
             });

@@ -1,4 +1,4 @@
-//! A whole cluster from one command.
+//! Tests of `holdfast dev`.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -8,12 +8,12 @@ use server::clock::Clock;
 
 use crate::support::{Process, Run, free_ports, holdfast, run};
 
-/// A base port for three nodes: the ports of their peers begin ten above, those of operators twenty.
+/// A base port for three nodes, with room for the peer ports (+10) and admin ports (+20).
 fn base_port() -> u16 {
     free_ports(23)
 }
 
-/// The binary, told to ignore SIGHUP as `nohup` tells it.
+/// Builds a `holdfast` command that starts with SIGHUP ignored, as under `nohup`.
 fn under_nohup(arguments: &[&str]) -> Command {
     let direct = holdfast(arguments);
     let mut command = Command::new("sh");
@@ -53,21 +53,21 @@ impl Cluster {
         run(holdfast(arguments).args(["--endpoints", &self.endpoints, "--timeout", "30s"]))
     }
 
-    /// Stops it as ctrl-C does.
+    /// Stops the cluster with SIGINT, as ctrl-C does.
     fn stop(mut self) {
         self.process.signal(Signal::INT);
         assert!(self.process.wait().success());
     }
 }
 
-/// The node of a line `leader: node N at ADDR, term T`.
+/// Parses the node id and address from a line `leader: node N at ADDR, term T`.
 fn leader_of(line: &str) -> (u64, String) {
     let mut words = line.split([' ', ',']);
     let id = words.nth(2).unwrap().parse().unwrap();
     (id, words.nth(1).unwrap().to_owned())
 }
 
-/// The process that runs `serve --id N` on a directory below `dir`.
+/// Finds the process of the node whose data directory is `dir/node-ID`.
 fn process_of(dir: &Path, id: u64) -> Pid {
     let data = dir.canonicalize().unwrap().join(format!("node-{id}"));
     let wanted = data.to_str().unwrap().to_owned();
@@ -98,7 +98,7 @@ fn cluster_serves_at_every_endpoint_shows_its_leader_and_survives_its_loss() {
         status.json().as_array().unwrap().iter().map(|it| it["role"].clone()).collect();
     assert_eq!(roles.len(), 3, "one endpoint is enough to find all: {roles:?}");
 
-    // Its terminal closes.
+    // Simulate a closed terminal. The signal is ignored, as under `nohup`.
     cluster.process.signal(Signal::HUP);
     let (old, address) = leader_of(&leader);
     kill_process(process_of(dir.path(), old), Signal::KILL).unwrap();
@@ -115,7 +115,8 @@ fn cluster_serves_at_every_endpoint_shows_its_leader_and_survives_its_loss() {
     cluster.stop();
 }
 
-/// `backup save` waited for a minute, and a watch from a revision on for 36 seconds, whatever `--timeout` said.
+/// Regression test: without a quorum, `backup save` waited for 60 s and `watch --revision` for 36
+/// s, regardless of `--timeout`.
 #[test]
 fn commands_that_wait_out_an_outage_do_not_begin_in_one() {
     let dir = tempfile::tempdir().unwrap();
@@ -146,7 +147,7 @@ fn same_directory_is_the_same_cluster() {
     let cluster = Cluster::start(&flags);
     cluster.run(&["put", "kept", "yes"]).expect(0, &[]);
     cluster.stop();
-    // Other ports, the same members.
+    // Restart the same members on different ports.
     let cluster = Cluster::start(&flags);
     assert_eq!(cluster.run(&["get", "kept"]).expect(0, &[]).text(), "yes\n");
     cluster.stop();
@@ -161,7 +162,7 @@ fn temporary_directory_is_gone_after_the_end() {
     let mut process = Process::spawn(dev.stdout(Stdio::piped()));
     process.read_until(|line| line.starts_with("ready "));
     assert_eq!(std::fs::read_dir(parent.path()).unwrap().count(), 1);
-    // A temporary directory may lie in memory.
+    // The data must stay small, because a temporary directory may be in memory.
     let bytes = bytes_below(parent.path());
     assert!(bytes < 400 << 20, "three empty nodes take {bytes} bytes");
     process.signal(Signal::TERM);
@@ -169,13 +170,13 @@ fn temporary_directory_is_gone_after_the_end() {
     assert_eq!(std::fs::read_dir(parent.path()).unwrap().count(), 0);
 }
 
-/// Of all files.
+/// The total size of all files under `path`.
 fn bytes_below(path: &Path) -> u64 {
     let entries = std::fs::read_dir(path).unwrap().map(Result::unwrap);
     let bytes = entries.map(|entry| match entry.metadata() {
         Ok(metadata) if metadata.is_dir() => bytes_below(&entry.path()),
         Ok(metadata) => metadata.len(),
-        // It was temporary.
+        // A temporary file was removed in the meantime.
         Err(_) => 0,
     });
     bytes.sum()
@@ -189,7 +190,7 @@ fn nodes_die_with_dev() {
     cluster.process.signal(Signal::KILL);
     cluster.process.wait();
     for node in nodes {
-        // Whoever adopts it may take its time to bury it.
+        // The orphaned node may not be reaped for a while, so a zombie counts as exited.
         while is_running(node) {}
     }
 }

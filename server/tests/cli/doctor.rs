@@ -1,4 +1,4 @@
-//! `holdfast doctor`, also beside a node that runs.
+//! Tests of `holdfast doctor`, including next to a running node.
 
 use std::fs;
 use std::path::Path;
@@ -7,7 +7,8 @@ use serde_json::Value;
 
 use crate::support::{Node, holdfast, run};
 
-/// What lies in a data directory. The files of the log are below that, and the node itself makes more of them.
+/// The top-level entries of a data directory. Subdirectories are not listed, because the running
+/// node creates files in them.
 fn names(dir: &Path) -> Vec<String> {
     let entries = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().file_name());
     let mut names: Vec<String> = entries.map(|name| name.into_string().unwrap()).collect();

@@ -1,4 +1,4 @@
-//! Elections, against a cluster of one.
+//! Tests of `holdfast elect` against a single-node cluster.
 
 use std::process::Stdio;
 
@@ -32,7 +32,8 @@ fn candidates_lead_one_after_the_other_and_observers_see_who() {
     node.run(&["get", "elections/main"]).expect(3, &[]);
 }
 
-/// Only people were told, on stderr, that nobody leads any more.
+/// Regression test: the loss of the leader was reported only on stderr, where scripts did not see
+/// it.
 #[test]
 fn scripts_see_as_json_who_leads_and_that_nobody_does() {
     let node = Node::start();
@@ -46,7 +47,8 @@ fn scripts_see_as_json_who_leads_and_that_nobody_does() {
     assert_eq!(observer.read_until(|_| true), "null");
 }
 
-/// The lock of a leader that could not say who it is was held for the rest of its time to live.
+/// Regression test: when the leader's value was rejected, the election lock stayed held until the
+/// session expired.
 #[test]
 fn lead_whose_value_is_refused_is_given_back_at_once() {
     let node = Node::start_with(&["--value-bytes-max", "1KiB"]);

@@ -1,10 +1,10 @@
-//! Keys as they were, against a cluster of one.
+//! Tests of reads at past revisions, `history` and `compact` against a single-node cluster.
 
 use serde_json::json;
 
 use crate::support::Node;
 
-/// Sets `city` at revisions 2 and 3, deletes it at 4, and sets `town` at 5.
+/// Starts a node that sets `city` at revisions 2 and 3, deletes it at 4, and sets `town` at 5.
 pub(crate) fn node_with_history() -> Node {
     let node = Node::start();
     for arguments in [

@@ -1,4 +1,4 @@
-//! `-o json` on the commands that change members, users, roles and certificates.
+//! Tests of `-o json` on the commands that change members, users, roles and certificates.
 
 use std::path::Path;
 

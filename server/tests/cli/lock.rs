@@ -1,4 +1,4 @@
-//! Commands under locks, against a cluster of one.
+//! Tests of `holdfast lock` against a single-node cluster.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -14,12 +14,12 @@ use crate::support::{Node, Process, run_with_input};
 
 mod terminal;
 
-/// A command that says that it runs and then goes on until it is stopped.
+/// A command that prints `runs` and its fencing token, and then sleeps until it is stopped.
 const LASTING: [&str; 3] = ["sh", "-c", "echo runs $HOLDFAST_FENCE; exec sleep 600"];
 
 fn hold(node: &Node, flags: &[&str], command: &[&str]) -> Process {
     let mut lock = node.client(&["lock", "job"]);
-    // Out of the foreground of a terminal in which these tests may run.
+    // Keep the process out of the foreground of any terminal that the tests run in.
     lock.process_group(0).args(flags).arg("--").args(command);
     Process::spawn(lock.stdout(Stdio::piped()).stderr(Stdio::piped()))
 }
@@ -94,8 +94,8 @@ fn without_a_command_the_loss_of_the_lock_is_told() {
     assert!(stderr.contains("error: the lock `job` was lost\nhint: "), "{stderr}");
 }
 
-/// `holdfast lock job | { read token; … }` never ended, and what a script that had died left behind renewed its lock for ever, or
-/// took it later.
+/// Regression test: `holdfast lock job | { read token; … }` never exited, so the `lock` of a dead
+/// script renewed its lock forever, or acquired it later.
 #[test]
 fn without_a_command_the_lock_is_given_back_when_nobody_reads_from_the_pipe_any_more() {
     let node = Node::start();
@@ -116,7 +116,7 @@ fn without_a_command_the_lock_is_given_back_when_nobody_reads_from_the_pipe_any_
         let stderr = process.read_stderr();
         assert!(stderr.contains(told), "{stderr}");
     }
-    // The example of the help.
+    // Run the example from the help text.
     let mut script = Command::new("sh");
     script.args(["-c", "$H lock job --try | { read token && echo has $token; }"]);
     script.env("H", env!("CARGO_BIN_EXE_holdfast")).env("HOLDFAST_ENDPOINTS", &node.endpoint);
@@ -124,7 +124,8 @@ fn without_a_command_the_lock_is_given_back_when_nobody_reads_from_the_pipe_any_
     assert!(script.text().starts_with("has "), "{script:?}");
 }
 
-/// `holdfast lock job ./job.sh` took two locks, and only said that it held them.
+/// Regression test: `holdfast lock job ./job.sh` acquired two locks, without pointing out the
+/// missing `--`.
 #[test]
 fn forgotten_dashes_before_the_command_are_told() {
     let node = Node::start();
@@ -137,7 +138,8 @@ fn forgotten_dashes_before_the_command_are_told() {
     assert!(stderr.contains("no command was given after `--`"), "{stderr}");
 }
 
-/// Nothing was said, and `pkill -9 holdfast` killed the keeper with the command that it watches over.
+/// Regression test: `pkill -9 holdfast` also killed the supervisor that should stop the command,
+/// and nothing was reported.
 #[test]
 fn keeper_has_another_name_and_its_end_is_told_and_ends_the_command() {
     let node = Node::start();
@@ -148,7 +150,7 @@ fn keeper_has_another_name_and_its_end_is_told_and_ends_the_command() {
     let keeper = children.split_whitespace().find(|child| {
         std::fs::read_to_string(format!("/proc/{child}/comm")).unwrap() == "session-keeper\n"
     });
-    let keeper = Pid::from_raw(keeper.expect("a keeper").parse().unwrap()).unwrap();
+    let keeper = Pid::from_raw(keeper.expect("a supervisor process").parse().unwrap()).unwrap();
     kill_process(keeper, Signal::KILL).unwrap();
     wait_for_end_of_all(holder.0.stdout.take().unwrap());
     assert_eq!(holder.wait().code(), Some(5));
@@ -211,7 +213,7 @@ fn signal_while_waiting_gives_up_the_place_in_the_queue() {
     let mut holder = hold(&node, &[], &LASTING);
     holder.read_until(|line| line.starts_with("runs"));
     let mut waiter = hold(&node, &[], &LASTING);
-    // Two sessions are open once it waits, or is about to.
+    // The second session exists once the waiter is queued, or is about to be.
     while node.run(&["status", "-o", "json"]).json()[0]["sessions"] != 2 {}
     waiter.signal(Signal::INT);
     assert_eq!(waiter.wait().code(), Some(130));
@@ -220,23 +222,24 @@ fn signal_while_waiting_gives_up_the_place_in_the_queue() {
     node.run(&["lock", "job", "--try", "--", "true"]).expect(0, &[]);
 }
 
-/// A command that has spread: over a process that lost its parent, and one in a process group of its own. All of them
-/// hold the pipe open that is at `$PIPE`.
+/// A script with descendants that are hard to find: an orphan, and a process in its own process
+/// group. All of them keep the FIFO at `$PIPE` open.
 const SPREAD: &str = "exec 3<>$PIPE; (sleep 600 &); timeout 600 sleep 600 & echo runs; wait";
 
-/// The path of a new pipe.
+/// Creates a FIFO in `dir` and returns its path.
 fn pipe(dir: &Path) -> String {
     let path = dir.join("pipe").to_str().unwrap().to_owned();
     assert!(Command::new("mkfifo").arg(&path).status().unwrap().success());
     path
 }
 
-/// Returns when the last process that can write to the file has ended.
+/// Blocks until every process that has the pipe open for writing has exited.
 fn wait_for_end_of_all(mut file: impl Read) {
     std::io::copy(&mut file, &mut std::io::sink()).unwrap();
 }
 
-/// The shell that led the command died, and what it had started went on beside the next holder.
+/// Regression test: only the command's shell died, and its descendants ran concurrently with the
+/// next holder.
 #[test]
 fn everything_that_a_command_has_started_dies_with_a_killed_lock_and_the_next_one_is_served_at_once()
  {
@@ -251,8 +254,8 @@ fn everything_that_a_command_has_started_dies_with_a_killed_lock_and_the_next_on
     node.run(&["lock", "job", "--wait", "60s", "--", "true"]).expect(0, &[]);
 }
 
-/// Where the leader of the session is outside the container, as after it was entered, the keeper failed instead of stopping
-/// the command.
+/// Regression test: when the Unix session leader was outside the container, as after `docker exec`,
+/// the supervisor failed instead of stopping the command.
 #[test]
 fn command_dies_with_a_killed_lock_in_a_container_that_was_entered() {
     let node = Node::start();
@@ -267,10 +270,11 @@ fn command_dies_with_a_killed_lock_in_a_container_that_was_entered() {
         container.env("SPREAD", SPREAD).env("PIPE", &pipe).status().unwrap().success()
     };
     if !works_in_container("true") {
-        eprintln!("no container can be made here");
+        eprintln!("skipped: cannot create a PID namespace");
         return;
     }
-    // The shell is the first process there: with the first one, all others would end.
+    // The shell must be PID 1 in the container, because killing PID 1 would kill all other
+    // processes.
     assert!(works_in_container(
         r#"mkfifo "$PIPE.out"
         "$H" lock job --ttl 24h -- sh -c "$SPREAD" >"$PIPE.out" &
@@ -282,7 +286,7 @@ fn command_dies_with_a_killed_lock_in_a_container_that_was_entered() {
     ));
 }
 
-/// At a terminal only the shell that led the command was stopped.
+/// Regression test: at a terminal, only the command's shell was stopped, and not its descendants.
 #[test]
 fn everything_that_a_command_has_started_is_stopped_at_a_terminal_when_the_lock_is_lost() {
     let node = Node::start();
@@ -300,42 +304,43 @@ fn everything_that_a_command_has_started_is_stopped_at_a_terminal_when_the_lock_
 #[test]
 fn command_at_a_terminal_is_stopped_continued_and_ended_by_keys_as_any_other() {
     let node = Node::start();
-    // It waits by reading: while a shell starts another program, it may miss a ctrl-C.
+    // The job blocks in the builtin `read`, because a shell can miss a ctrl-C while it starts
+    // another program.
     let job = "echo runs; read line; echo \"has read $line\"; read line";
     let mut terminal = Terminal::start(&node, job);
     terminal.type_keys("$H lock job -- sh -c \"$JOB\"\n");
     terminal.until("runs");
     terminal.type_keys(CTRL_Z);
     terminal.until("Stopped");
-    // It is still held.
+    // The lock stays held while the job is suspended.
     terminal.expect("$H lock job --try -- true", 4);
     terminal.type_keys("fg\n");
     terminal.until("$H lock job");
     terminal.type_keys("a line\n");
     terminal.until("has read a line");
     terminal.type_keys(CTRL_C);
-    // What is typed before the prompt is back is thrown away with the interrupted line.
+    // Wait for the prompt: earlier input is discarded with the interrupted line.
     terminal.until("$ ");
     terminal.expect_code(130);
-    // A loop ends with what ctrl-C has ended in it.
+    // Ctrl-C also aborts a shell loop around `holdfast lock`.
     terminal.type_keys(
         "for i in 1 2; do $H lock job -- sh -c 'echo ru\"\"ns $0; read line' $i; done\n",
     );
     terminal.until("runs 1");
     terminal.type_keys(CTRL_C);
-    // What is typed before the prompt is back is thrown away with the interrupted line.
+    // Wait for the prompt: earlier input is discarded with the interrupted line.
     terminal.until("$ ");
     terminal.expect_code(130);
     terminal.expect("$H lock job --try -- true", 0);
 }
 
-/// `… | less` reads its keys from the terminal, so that must not be taken away from it.
+/// `… | less` reads keys from the terminal, so `lock` must not take the terminal away from it.
 #[test]
 fn command_in_a_pipeline_leaves_the_terminal_to_its_neighbour_until_it_reads_from_it() {
     let node = Node::start();
     let job = "echo runs >&2; read line < /dev/tty; echo \"first $line\"";
     let mut terminal = Terminal::start(&node, job);
-    // Typed so that its echo does not look like its output.
+    // The empty quotes keep the terminal's echo of this line from matching its output.
     let neighbour = "read line; echo a\"\"sks; read key < /dev/tty; echo \"$line then $key\"";
     terminal.type_keys(&format!("$H lock job -- sh -c \"$JOB\" | sh -c '{neighbour}'\n"));
     terminal.until("runs");
@@ -345,7 +350,7 @@ fn command_in_a_pipeline_leaves_the_terminal_to_its_neighbour_until_it_reads_fro
     terminal.until("first one then two");
 }
 
-/// A hangup reached a command that had been started with `nohup`.
+/// Regression test: SIGHUP killed a command that had been started under `nohup`.
 #[test]
 fn signals_that_were_ignored_at_the_start_stay_ignored() {
     let node = Node::start();
@@ -362,7 +367,8 @@ fn signals_that_were_ignored_at_the_start_stay_ignored() {
     assert_eq!(holder.wait().code(), Some(0));
 }
 
-/// A holder without a cluster heard of it when its session was over, and had 5 s more beside the next holder.
+/// Regression test: a disconnected holder noticed only when its session had expired, and then ran
+/// concurrently with the next holder for 5 s.
 #[test]
 #[ignore = "long: scripts/soak runs it"]
 #[expect(clippy::disallowed_methods, reason = "a session lives in real time")]
@@ -375,7 +381,7 @@ fn command_is_told_and_has_ended_before_the_session_is_over() {
     let begun = Instant::now();
     holder.read_until(|line| line == "told");
     wait_for_end_of_all(holder.0.stdout.take().unwrap());
-    // A busy machine may need some time for what takes none.
+    // Allow some slack beyond the 6 s TTL for a busy machine.
     assert!(begun.elapsed() < Duration::from_secs(8), "{:?}", begun.elapsed());
     assert_eq!(holder.wait().code(), Some(5));
     let stderr = holder.read_stderr();
@@ -384,7 +390,7 @@ fn command_is_told_and_has_ended_before_the_session_is_over() {
     }
 }
 
-/// It gave up once the cluster had been away for as long as a session lives.
+/// Regression test: a waiter gave up once the cluster had been down for one session TTL.
 #[test]
 fn one_that_waits_queues_again_when_the_cluster_is_back() {
     let mut node = Node::start();
@@ -401,7 +407,8 @@ fn one_that_waits_queues_again_when_the_cluster_is_back() {
     assert_eq!(waiter.wait().code(), Some(0));
 }
 
-/// While `lock` waited, an upgrade replaced the binary: "cannot start the command".
+/// Regression test: if an upgrade replaced the binary while `lock` waited, it failed with "cannot
+/// start the command".
 #[test]
 fn command_runs_although_the_binary_was_replaced_meanwhile() {
     let node = Node::start();

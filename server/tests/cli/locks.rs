@@ -1,4 +1,4 @@
-//! Looking at locks, and freeing them, against a cluster of one.
+//! Tests of `holdfast locks` against a single-node cluster.
 
 use std::process::Stdio;
 
@@ -9,12 +9,12 @@ use rustix::process::Signal;
 use crate::refusals::ask;
 use crate::support::{Node, Process};
 
-/// Holds locks without a command, or waits for them.
+/// Starts `holdfast lock` with the given arguments in the background.
 fn lock(node: &Node, names: &[&str]) -> Process {
     Process::spawn(node.client(&["lock"]).args(names).stdout(Stdio::piped()))
 }
 
-/// Looks at a lock until that shows this.
+/// Polls `locks why` until its output contains `part`, and returns the output.
 fn why_until(node: &Node, name: &str, part: &str) -> String {
     loop {
         let shown = node.run(&["locks", "why", name]);
@@ -53,14 +53,15 @@ fn holders_waiters_and_what_a_set_lacks_are_told() {
     let why = node.run(&["locks", "why", "a", "-o", "json"]).expect(0, &[]).json();
     assert_eq!(why["waiters"][0]["also_waits_for"][0]["lock"], "b");
 
-    // Nobody has `a` any more, and still it is not free.
+    // After this release `a` has no holder, but the waiting set still blocks it.
     node.run(&["locks", "release", "a", "--token", &token_a]).expect(0, &[]);
     let free = node.run(&["locks", "list", "--prefix", "a"]).expect(0, &[]);
     assert!(free.text().contains("not held"), "{free:?}");
     node.run(&["lock", "a", "--try", "--", "true"]).expect(4, &["holdfast locks why"]);
     node.run(&["locks", "release", "b", "--token", &token_b, "-o", "json"]).expect(0, &[]);
     let token_both = both.read_until(|_| true);
-    // The first holder was not told, and what it gives back is not the next one's.
+    // The old token no longer releases the lock, and the old holder's exit does not affect the new
+    // grant.
     node.run(&["locks", "release", "a", "--token", &token_a]).expect(4, &[&token_both]);
     drop(a);
     node.run(&["lock", "b", "--try", "--", "true"]).expect(4, &[]);
@@ -70,13 +71,15 @@ fn holders_waiters_and_what_a_set_lacks_are_told() {
 fn lock_that_is_closed_after_a_death_says_until_when() {
     let node = Node::start();
     let open = Request::SessionOpen { nonce: 1, ttl_ms: 1_000, label: Bytes::from_static(b"x") };
-    let Response::SessionOpened { session, .. } = ask(&node, &open) else { panic!("it is opened") };
+    let Response::SessionOpened { session, .. } = ask(&node, &open) else { panic!("open failed") };
     let origin = Origin { session, sequence: 1, lowest_unanswered: 1 };
     let names = vec![Bytes::from_static(b"disk")];
     let (mode, delay_ms, wait) = (LockMode::Exclusive, 3_600_000, Wait::Try);
     let claim = Request::LockClaim { origin, names, mode, delay_ms, wait };
-    let Response::LockGranted { .. } = ask(&node, &claim) else { panic!("it is free") };
-    // Nobody keeps the session alive.
+    let Response::LockGranted { .. } = ask(&node, &claim) else {
+        panic!("the lock was not granted")
+    };
+    // The session gets no keep-alives, so it expires.
     let why = why_until(&node, "disk", "closed until 20");
     assert!(why.contains("lock delay after a holder failed"), "{why}");
     let list = node.run(&["locks", "list"]).expect(0, &[]);
@@ -87,7 +90,8 @@ fn lock_that_is_closed_after_a_death_says_until_when() {
     node.run(&["locks", "release", "disk", "--token", "1"]).expect(4, &[closed, "hint: "]);
 }
 
-/// The keeper closed the session of a killed holder in good order, so the lock was free at once in spite of `--delay`.
+/// Regression test: the supervisor closed the session of a killed holder, which released the lock
+/// immediately despite `--delay`.
 #[test]
 fn lock_with_a_delay_stays_closed_after_its_holder_was_killed_but_not_after_it_has_ended() {
     let node = Node::start();
@@ -102,7 +106,7 @@ fn lock_with_a_delay_stays_closed_after_its_holder_was_killed_but_not_after_it_h
     node.run(&["lock", "disk", "--try", "--", "true"]).expect(4, &[closed]);
 }
 
-/// `--try` reported a free lock with a queue as "held by another session".
+/// Regression test: `--try` reported a free lock with a queue as "held by another session".
 #[test]
 fn try_on_a_free_lock_with_a_queue_does_not_claim_that_it_is_held() {
     let node = Node::start();

@@ -1,4 +1,4 @@
-//! Three nodes that are started one by one, each with its own flags.
+//! A three-node test cluster whose nodes are started individually, each with its own flags.
 
 use std::process::Stdio;
 
@@ -6,14 +6,14 @@ use tempfile::TempDir;
 
 use crate::support::{Process, Run, free_port, holdfast, run};
 
-/// One of them.
+/// The id, client address and data directory of one node.
 pub(crate) struct Machine {
     id: usize,
     clients: String,
     pub(crate) data: TempDir,
 }
 
-/// Where three nodes run that found a cluster.
+/// The addresses and data directories of the three initial members.
 pub(crate) struct Machines {
     pub(crate) machines: Vec<Machine>,
     peers: String,
@@ -36,7 +36,7 @@ impl Machines {
         Process::spawn(command.env("HOLDFAST_LOG", "warn").stderr(Stdio::null()))
     }
 
-    /// The binary as a client that knows this node alone.
+    /// Runs a client command with only the node at `index` as its endpoint.
     pub(crate) fn run(&self, index: usize, arguments: &[&str]) -> Run {
         run(holdfast(arguments).env("HOLDFAST_ENDPOINTS", &self.machines[index].clients))
     }

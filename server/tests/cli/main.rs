@@ -1,6 +1,6 @@
-//! The `holdfast` binary from outside: what it prints, and how it ends.
+//! Black-box tests of the `holdfast` binary: its output and its exit codes.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
+#![expect(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
 mod access;
 mod admin;

@@ -1,4 +1,4 @@
-//! Keys, ranges and status against a cluster of one.
+//! Tests of the key, range and status commands against a single-node cluster.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -152,7 +152,10 @@ fn status_shows_the_node_and_what_is_unreachable() {
         (&one["role"], &one["node"], &one["leader"]),
         (&json!("leader"), &json!(1), &json!(1))
     );
-    assert!(one["durable"].as_u64() >= one["commit"].as_u64(), "a cluster of one: {one}");
+    assert!(
+        one["durable"].as_u64() >= one["commit"].as_u64(),
+        "a single node commits only durable entries: {one}"
+    );
     assert_eq!((&other["reachable"], &other["address"]), (&json!(false), &json!(dead)));
 }
 

@@ -1,4 +1,4 @@
-//! `holdfast member rebuild` and `member trust`: what becomes of a node that is told what to think of its own data.
+//! Tests of the `member` commands that modify a stopped node's data directory.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
@@ -10,7 +10,8 @@ use rustix::process::{Signal, geteuid};
 
 use crate::support::{Node, holdfast, run};
 
-/// The only node of its cluster was rebuilt and trusted, led with an empty log, and said of every key that there was none.
+/// Regression test: after `rebuild` and `force-vote`, the only node of a cluster became leader with
+/// an empty log and reported every key as missing.
 #[test]
 fn node_that_was_rebuilt_and_is_trusted_serves_no_empty_store() {
     let mut node = Node::start();
@@ -29,14 +30,14 @@ fn node_that_was_rebuilt_and_is_trusted_serves_no_empty_store() {
     );
     node.start_in_vain();
     let is_up = (0..1_000).any(|_| node.run(&["status"]).code == Some(0));
-    assert!(is_up, "it answers for itself");
+    assert!(is_up, "the node should report its status");
     node.run(&["get", "city", "--timeout", "1s"]).expect(5, &["no leader is known"]);
 }
 
 /// The user and group of a node that does not run as root.
 const OWNER: u32 = 4242;
 
-/// A directory and everything below it.
+/// The paths of a directory and of everything in it, recursively.
 fn tree(path: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(path).into_iter().flatten();
     entries.flat_map(|entry| tree(&entry.unwrap().path())).chain([path.to_owned()]).collect()
@@ -54,7 +55,8 @@ fn node_of_another_user() -> Option<Node> {
     Some(node)
 }
 
-/// Run as root, the offline commands left files of root, and the node could not start.
+/// Regression test: run as root, the offline commands left root-owned files, and the node could not
+/// start.
 #[test]
 fn offline_commands_run_as_root_leave_every_file_to_the_owner() {
     let Some(node) = node_of_another_user() else { return };
@@ -85,7 +87,8 @@ fn offline_commands_run_as_root_leave_every_file_to_the_owner() {
     assert_eq!(meta_owner(&["--as-current-user"]), 0);
 }
 
-/// A user with write access to another user's directory replaced `META` with a private file.
+/// Regression test: a user with write access to another user's directory replaced `META` with a
+/// private file.
 #[test]
 fn offline_commands_reject_a_user_that_is_neither_the_owner_nor_root() {
     let Some(node) = node_of_another_user() else { return };

@@ -1,4 +1,5 @@
-//! What is refused, and what people are told: of revisions and transactions the command line and the node itself say the same.
+//! Tests that invalid requests are rejected, and that the command line and the server report the
+//! same limits.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -12,7 +13,7 @@ use protocol::{
 
 use crate::support::{Node, Process, run_with_input};
 
-/// Asks a node as a client does that checks nothing itself.
+/// Sends a raw request to a node, bypassing all client-side validation.
 pub(crate) fn ask(node: &Node, request: &Request) -> Response {
     let mut bytes = BytesMut::new();
     Hello::new("careless").encode_into(1, &mut bytes);
@@ -32,7 +33,7 @@ pub(crate) fn ask(node: &Node, request: &Request) -> Response {
     }
 }
 
-/// `city` is changed by revisions 2, 3 and 4; those below 3 are given up.
+/// Starts a node on which revisions 2, 3 and 4 change `city`, and revisions below 3 are compacted.
 fn node_with_history() -> Node {
     let node = Node::start();
     for name in ["Bonn", "Berlin", "Rome"] {
@@ -56,7 +57,8 @@ fn nested(ifs: u32) -> Vec<Operation> {
     })
 }
 
-/// What is said on the command line, with which stdin, and how that ends; the request, its code, and what both name.
+/// A test case: the arguments, stdin and exit code of a command; the equivalent raw request and its
+/// error code; and text that both errors contain.
 type Row<'a> = (&'a [&'a str], &'a str, i32, Request, ErrorCode, &'a str);
 
 #[test]
@@ -172,7 +174,7 @@ fn lives_that_cannot_be_are_refused() {
     refuses_all(&node, &rows);
 }
 
-/// What is said on the command line, how that ends, and what it names.
+/// A test case: the arguments of a command, its exit code, and text that its error contains.
 type LockRow<'a> = (&'a [&'a str], i32, &'a [&'a str]);
 
 #[test]
@@ -205,19 +207,19 @@ fn locks_and_sessions_that_cannot_be_are_refused_with_what_to_do() {
     assert_eq!(node.run(&["range"]).expect(0, &[]).text(), "");
 }
 
-/// By the command line and by a node, and nothing was done.
+/// Checks that both the command line and the server reject each case, and that no key changes.
 fn refuses_all(node: &Node, rows: &[Row<'_>]) {
     for (arguments, input, exit, request, code, limit) in rows {
         run_with_input(&mut node.client(arguments), input.as_bytes())
             .expect(*exit, &["error: ", limit]);
-        let Response::Error(error) = ask(node, request) else { panic!("{request:?} was done") };
+        let Response::Error(error) = ask(node, request) else { panic!("{request:?} succeeded") };
         assert_eq!(error.code, *code, "{error}");
         assert!(error.message.contains(limit), "{error}");
     }
     assert_eq!(node.run(&["range"]).expect(0, &[]).text(), "city\tRome\n");
 }
 
-/// As in etcd, and in the first release: whoever pages through a range comes to its end so.
+/// Matches etcd and the first release. Clients that paginate rely on an inverted range being empty.
 #[test]
 fn range_that_ends_before_it_begins_has_no_keys() {
     let node = node_with_history();
@@ -229,7 +231,7 @@ fn range_that_ends_before_it_begins_has_no_keys() {
     let Response::Range { items, more: false, .. } =
         ask(&node, &Request::Scan(Scan::new(inverted)))
     else {
-        panic!("it is a page")
+        panic!("expected a final page")
     };
     assert_eq!(items, []);
     let history = Request::History {
@@ -239,7 +241,7 @@ fn range_that_ends_before_it_begins_has_no_keys() {
         limit: 0,
     };
     let Response::History { changes, more: false, .. } = ask(&node, &history) else {
-        panic!("it is a page")
+        panic!("expected a final page")
     };
     assert_eq!(changes, []);
 }

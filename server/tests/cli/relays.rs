@@ -1,4 +1,5 @@
-//! Who knows a single node gets everything done there, whoever leads.
+//! Tests that a client can do everything through any single node, which forwards requests to the
+//! leader.
 
 use std::net::TcpListener;
 use std::thread;
@@ -6,7 +7,8 @@ use std::thread;
 use crate::machines::Machines;
 use crate::support::Process;
 
-/// An address that nodes name to clients, and that hangs up on them.
+/// Returns an address that closes every connection. The nodes advertise it, so that clients cannot
+/// follow redirects.
 fn wall() -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();

@@ -1,4 +1,4 @@
-//! What scripts do, against a cluster of one.
+//! Tests of typical shell script usage against a single-node cluster.
 
 use std::process::Command;
 
@@ -13,7 +13,8 @@ fn raw_bytes_come_back_as_they_went_in() {
     }
 }
 
-/// The value `-` of the first line took the others for its value.
+/// Regression test: the value `-` on the first line made `put` consume the remaining lines as its
+/// value.
 #[test]
 fn loop_over_lines_can_put_any_word() {
     let node = Node::start();
@@ -60,7 +61,7 @@ fn members_and_status_call_the_same_thing_by_the_same_name() {
     }
 }
 
-/// `get app/ --prefix`, as etcdctl takes it, failed with "a value is required".
+/// Regression test: `get app/ --prefix`, in etcdctl's order, failed with "a value is required".
 #[test]
 fn prefix_may_follow_its_value_except_for_del() {
     let node = Node::start();
@@ -80,7 +81,7 @@ fn prefix_may_follow_its_value_except_for_del() {
     assert_eq!(text("watch app/ --now --limit 1 --prefix -- wc -l"), "2\n");
 }
 
-/// A stored value could clear the screen of the operator who listed it.
+/// Regression test: a stored value could clear the screen of the operator who listed it.
 #[test]
 fn control_sequences_are_escaped_on_a_terminal_only() {
     let node = Node::start();
@@ -111,7 +112,8 @@ fn control_sequences_are_escaped_on_a_terminal_only() {
     assert_eq!(node.run(&["range", "--limit", "1"]).text(), format!("k\t{value}\n"));
 }
 
-/// `add` rejected a value from `echo`, which looks like a number, without naming the reason.
+/// Regression test: `add` rejected a value from `echo`, which looks like a number, without naming
+/// the reason.
 #[test]
 fn add_to_a_value_with_a_trailing_newline_names_the_newline() {
     let node = Node::start();

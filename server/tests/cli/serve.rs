@@ -1,4 +1,4 @@
-//! A node as a process: its log, its signals, what it is told at the start.
+//! Tests of `holdfast serve` as a process: logging, signals and startup.
 
 use std::io::{ErrorKind, PipeReader, PipeWriter, Read, Write, pipe};
 use std::process::{Command, Stdio};
@@ -12,7 +12,7 @@ use crate::support::{Process, free_port, holdfast, run};
 
 mod sources;
 
-/// A node of a cluster of one.
+/// A running single-node cluster.
 struct Served {
     process: Process,
     endpoint: String,
@@ -20,7 +20,7 @@ struct Served {
 }
 
 impl Served {
-    /// Returns when it serves.
+    /// Starts a node and waits until it accepts writes.
     fn start(stderr: impl Into<Stdio>, change: impl FnOnce(&mut Command)) -> Served {
         let data = tempfile::tempdir().unwrap();
         let endpoint = format!("127.0.0.1:{}", free_port());
@@ -39,14 +39,14 @@ impl Served {
         run(&mut holdfast(&put)).expect(0, &[]);
     }
 
-    /// Stops it cleanly.
+    /// Stops the node with SIGTERM and checks that it exits successfully.
     fn stop(mut self) {
         self.process.signal(Signal::TERM);
         assert_eq!(self.process.wait().code(), Some(0));
     }
 }
 
-/// A pipe that takes nothing more until somebody reads.
+/// Creates a full pipe, so that any further write blocks until the pipe is read.
 fn full_pipe() -> (PipeReader, PipeWriter) {
     let (reader, mut writer) = pipe().unwrap();
     ioctl_fionbio(&writer, true).unwrap();
@@ -56,7 +56,8 @@ fn full_pipe() -> (PipeReader, PipeWriter) {
     (reader, writer)
 }
 
-/// The first line that found no room stopped the replica: no heartbeats, no votes, no answers.
+/// Regression test: a log write to a full pipe blocked the replica thread, which stopped
+/// heartbeats, votes and responses.
 #[test]
 fn node_whose_log_nobody_reads_serves_and_stops() {
     let (_reader, writer) = full_pipe();
@@ -64,7 +65,8 @@ fn node_whose_log_nobody_reads_serves_and_stops() {
     node.stop();
 }
 
-/// SIGHUP, as `systemctl reload` and log rotation send it, ended a node at once and without a word.
+/// Regression test: SIGHUP, which `systemctl reload` and log rotation send, killed the node
+/// silently.
 #[test]
 fn signals_that_ask_for_a_reload_are_told_in_the_log_and_end_nothing() {
     let (mut reader, writer) = pipe().unwrap();
@@ -77,7 +79,7 @@ fn signals_that_ask_for_a_reload_are_told_in_the_log_and_end_nothing() {
     node.stop();
 }
 
-/// What a node logs, up to the end of the next line that has this.
+/// Reads a node's log until a line contains `part`, and returns that line.
 fn read_until(log: &mut PipeReader, part: &str) -> String {
     let mut line = Vec::new();
     loop {
@@ -113,7 +115,8 @@ fn lock_that_was_released_by_somebody_else_is_on_record() {
     node.stop();
 }
 
-/// The first line was a dump of a Rust struct, and no line said which addresses were bound.
+/// Regression test: the first log line was a dump of a Rust struct, and no line named the bound
+/// addresses.
 #[test]
 fn log_starts_with_the_settings_as_fields_and_names_each_bound_address() {
     let (mut reader, writer) = pipe().unwrap();
@@ -131,7 +134,8 @@ fn log_starts_with_the_settings_as_fields_and_names_each_bound_address() {
     node.stop();
 }
 
-/// Every line had the priority `info` in the journal, so `journalctl -p warning` showed nothing.
+/// Regression test: every line had the priority `info` in the journal, so `journalctl -p warning`
+/// showed nothing.
 #[test]
 fn lines_have_a_priority_only_if_stderr_is_the_journal() {
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
@@ -154,7 +158,7 @@ fn lines_have_a_priority_only_if_stderr_is_the_journal() {
     assert_eq!(prefixes(&[], false), "");
 }
 
-/// `serve` rejected the three-node example of its own help, which had no TLS.
+/// Regression test: `serve` rejected the three-node example of its own help, which had no TLS.
 #[test]
 fn examples_of_the_help_pass_validation() {
     let dir = tempfile::tempdir().unwrap();

@@ -1,4 +1,4 @@
-//! A node as a service: what systemd hears of it, and the package that brings it.
+//! Tests of the systemd notifications and the Debian package.
 
 use std::fs;
 use std::os::unix::net::UnixDatagram;
@@ -9,7 +9,7 @@ use rustix::process::Signal;
 
 use crate::support::{Process, free_port, free_ports, holdfast, run};
 
-/// What systemd hears next.
+/// Receives the next `sd_notify` message.
 fn heard(manager: &UnixDatagram) -> String {
     let mut bytes = [0; 1024];
     let length = manager.recv(&mut bytes).unwrap();
@@ -48,7 +48,8 @@ fn service_manager_hears_that_a_node_serves_and_that_it_stops() {
     assert!(node.wait().success());
 }
 
-/// Whoever starts one machine after the other waited for the first one until its start had timed out.
+/// Regression test: when machines were started one after another, systemd timed out waiting for the
+/// first node.
 #[test]
 fn first_node_of_a_new_cluster_has_started_before_the_others_are_there() {
     let dir = tempfile::tempdir().unwrap();
@@ -64,11 +65,11 @@ fn first_node_of_a_new_cluster_has_started_before_the_others_are_there() {
     assert!(node.wait().success());
 }
 
-/// The package is made of files from all over the repository, any of which may move.
+/// The package collects files from across the repository, so moving any of them can break it.
 #[test]
 fn package_for_debian_is_built_of_what_is_there() {
     if Command::new("dpkg-deb").arg("--version").output().is_err() {
-        return; // Another distribution: nobody builds it here.
+        return; // Not a Debian-based system.
     }
     let target = tempfile::tempdir().unwrap();
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scripts/deb");

@@ -1,4 +1,4 @@
-//! Keys that end with a session, against a cluster of one.
+//! Tests of `holdfast session` and ephemeral keys against a single-node cluster.
 
 use std::process::Stdio;
 
@@ -31,7 +31,8 @@ fn session_without_a_command_lives_until_a_signal() {
     session.signal(Signal::TERM);
     assert_eq!(session.wait().code(), Some(0));
     node.run(&["get", "up"]).expect(3, &[]);
-    // Not 4, which tells a loop with --if-absent that somebody else has the key.
+    // The exit code is not 4, which a loop with `--if-absent` would take to mean that the key
+    // exists.
     node.run(&put).expect(3, &["is closed, expired or unknown"]);
     node.run(&[&put[..], &["--if-absent"]].concat()).expect(3, &["is closed, expired or unknown"]);
 }

@@ -1,4 +1,4 @@
-//! Running the binary, and servers to run it against.
+//! Helpers that run the `holdfast` binary and start test servers.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener};
@@ -14,8 +14,8 @@ use socket2::{Domain, Socket, Type};
 use tempfile::TempDir;
 use tokio::signal::unix::SignalKind;
 
-/// The binary, with nothing of this environment that could change what it does. Its nodes are patient:
-/// on a machine that is busy with other tests a leader must not lose its office in between.
+/// Builds a `holdfast` command without any inherited `HOLDFAST_*` variables. The election timeout
+/// is long, so that a leader keeps its role on a machine that is busy with other tests.
 pub(crate) fn holdfast(arguments: &[&str]) -> Command {
     heed_signals();
     let mut command = Command::new(env!("CARGO_BIN_EXE_holdfast"));
@@ -29,16 +29,16 @@ pub(crate) fn holdfast(arguments: &[&str]) -> Command {
     command
 }
 
-/// Where a command goes that should have been refused before it goes anywhere: not to the default endpoint, at which somebody
-/// may have a cluster.
+/// An endpoint that accepts connections but never responds. It keeps test commands away from the
+/// default endpoint, where a developer may run a real cluster.
 fn nobody() -> String {
     static SILENT: OnceLock<TcpListener> = OnceLock::new();
     let silent = SILENT.get_or_init(|| TcpListener::bind("127.0.0.1:0").unwrap());
     silent.local_addr().unwrap().to_string()
 }
 
-/// A process ignores what it ignored when it began, and `nohup` or `&` may have begun these tests. What this process
-/// catches is heeded by those that it starts.
+/// Installs handlers for signals that this process inherited as ignored, as under `nohup` or `&`.
+/// Child processes inherit an ignored signal, but get the default action for a handled one.
 fn heed_signals() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
@@ -52,7 +52,7 @@ fn heed_signals() {
     });
 }
 
-/// What a run came to.
+/// The exit code and output of a finished command.
 #[derive(Debug)]
 pub(crate) struct Run {
     pub(crate) code: Option<i32>,
@@ -94,16 +94,17 @@ pub(crate) fn run(command: &mut Command) -> Run {
     command.output().unwrap().into()
 }
 
-/// Runs with something on stdin.
+/// Runs a command with `input` on stdin.
 pub(crate) fn run_with_input(command: &mut Command, input: &[u8]) -> Run {
     let piped = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = piped.spawn().unwrap();
-    // The binary may end without reading everything.
+    // The binary may exit without reading all of its input.
     child.stdin.take().unwrap().write_all(input).ok();
     child.wait_with_output().unwrap().into()
 }
 
-/// Where nobody listens, for as long as the tests run: the port is taken.
+/// An endpoint that refuses connections. Its port stays bound without listening while the tests
+/// run.
 pub(crate) fn dead_endpoint() -> String {
     static TAKEN: OnceLock<Socket> = OnceLock::new();
     let taken = TAKEN.get_or_init(|| {
@@ -114,19 +115,20 @@ pub(crate) fn dead_endpoint() -> String {
     taken.local_addr().unwrap().as_socket().unwrap().to_string()
 }
 
-/// A port on which nobody listens.
+/// Returns an unused TCP port.
 pub(crate) fn free_port() -> u16 {
     free_ports(1)
 }
 
-/// The first of `count` ports in a row on which nobody listens. They are not among those that the kernel gives to whoever
-/// connects, and no other process of tests takes them: each has its own thousand, whose first port it holds.
+/// Returns the first of `count` consecutive unused ports. The ports lie below the kernel's
+/// ephemeral range. Each test process reserves its own block of 1,000 ports by binding the first
+/// one.
 pub(crate) fn free_ports(count: u16) -> u16 {
     static OWN: OnceLock<(TcpListener, AtomicU16)> = OnceLock::new();
     let (held, next) = OWN.get_or_init(|| {
         let mut thousands = (10_000..32_000).step_by(1_000);
         let held = thousands.find_map(|first| TcpListener::bind(("127.0.0.1", first)).ok());
-        (held.expect("a thousand ports are free"), AtomicU16::new(0))
+        (held.expect("a block of 1,000 ports is free"), AtomicU16::new(0))
     });
     let own = held.local_addr().unwrap().port() + 1;
     loop {
@@ -137,14 +139,15 @@ pub(crate) fn free_ports(count: u16) -> u16 {
     }
 }
 
-/// One test with processes at a time: they would take the processor from each other, and one that waits would fail by chance.
+/// Serializes the tests that spawn processes. Run concurrently, they would compete for the CPU and
+/// time out at random.
 static ALONE: ReentrantMutex<()> = ReentrantMutex::new(());
 
-/// A process that is killed when the test is over.
+/// A child process that is killed on drop.
 #[expect(dead_code, reason = "the lock is held, not read")]
 pub(crate) struct Process(pub(crate) Child, Alone);
 
-/// Held for as long as the process is there.
+/// The guard of the lock that serializes tests, held for the lifetime of a child process.
 type Alone = ReentrantMutexGuard<'static, ()>;
 
 impl Process {
@@ -161,7 +164,7 @@ impl Process {
         self.0.wait().unwrap()
     }
 
-    /// All of stderr, which must be piped, once it has ended.
+    /// Reads stderr, which must be piped, until the process closes it.
     pub(crate) fn read_stderr(&mut self) -> String {
         let mut text = String::new();
         self.0.stderr.as_mut().expect("stderr is piped").read_to_string(&mut text).unwrap();
@@ -171,7 +174,7 @@ impl Process {
     /// Reads stdout, which must be piped, up to a line that `wanted` accepts.
     pub(crate) fn read_until(&mut self, wanted: impl Fn(&str) -> bool) -> String {
         let stdout = self.0.stdout.as_mut().expect("stdout is piped");
-        // Byte by byte, so that nothing after the line is lost.
+        // Read byte by byte, so that no output after the line is lost in a buffer.
         let mut lines = BufReader::with_capacity(1, stdout).lines();
         if let Some(line) = lines.find_map(|line| line.ok().filter(|line| wanted(line))) {
             return line;
@@ -183,13 +186,13 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // It may have ended already.
+        // Ignore errors: the process may have exited already.
         self.0.kill().ok();
         self.0.wait().ok();
     }
 }
 
-/// A cluster of one.
+/// A single-node cluster for tests.
 pub(crate) struct Node {
     pub(crate) process: Process,
     pub(crate) endpoint: String,
@@ -198,12 +201,12 @@ pub(crate) struct Node {
 }
 
 impl Node {
-    /// Returns when it serves.
+    /// Starts a node and waits until it serves requests.
     pub(crate) fn start() -> Node {
         Node::start_with(&[])
     }
 
-    /// The same with further flags for `serve`.
+    /// Starts a node with extra `serve` flags, and waits until it serves requests.
     pub(crate) fn start_with(flags: &'static [&'static str]) -> Node {
         let data = tempfile::tempdir().unwrap();
         let endpoint = format!("127.0.0.1:{}", free_port());
@@ -211,19 +214,19 @@ impl Node {
         Node { process, endpoint, data, flags }
     }
 
-    /// Stops it cleanly and starts it again on the same directory.
+    /// Stops the node gracefully and restarts it on the same directory.
     pub(crate) fn restart(&mut self) {
         self.process.signal(Signal::TERM);
         assert!(self.process.wait().success());
         self.start_again();
     }
 
-    /// Starts it again, where it was reached before.
+    /// Restarts a stopped node with the same directory and endpoint.
     pub(crate) fn start_again(&mut self) {
         self.process = start_in(&self.data, &self.endpoint, self.flags);
     }
 
-    /// A node that is not going to serve.
+    /// Restarts a stopped node without waiting until it serves requests.
     pub(crate) fn start_in_vain(&mut self) {
         self.process = spawn_in(&self.data, &self.endpoint, self.flags);
     }
@@ -232,7 +235,7 @@ impl Node {
         self.data.path()
     }
 
-    /// The binary as this node's client.
+    /// Builds a `holdfast` command that connects to this node.
     pub(crate) fn client(&self, arguments: &[&str]) -> Command {
         let mut command = holdfast(arguments);
         command.env("HOLDFAST_ENDPOINTS", &self.endpoint);

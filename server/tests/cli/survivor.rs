@@ -1,4 +1,5 @@
-//! Two of three nodes are lost for good: the last one goes on alone, and others join it.
+//! Tests recovery from quorum loss: the last of three nodes forms a new cluster, and another node
+//! joins it.
 
 use rustix::process::Signal;
 
@@ -27,7 +28,7 @@ fn last_of_three_nodes_becomes_a_cluster_that_others_join() {
         .expect(1, &["would abandon the cluster", "--yes"]);
     run(&mut holdfast(&["member", "force-new-cluster", "--yes", dir])).expect(0, &[]);
 
-    // With the settings that it had.
+    // Restart the survivor with its original settings.
     let _survivor = machines.start(0, &[]);
     assert_eq!(
         machines.run(0, &["get", "kept", "--timeout", "60s"]).expect(0, &[]).text(),
@@ -37,10 +38,10 @@ fn last_of_three_nodes_becomes_a_cluster_that_others_join() {
 
     machines.machines[1].data = tempfile::tempdir().unwrap();
     let _joined = machines.start(1, &["--join"]);
-    // Refused until node 2 has called.
+    // `member add` is rejected until node 2 has contacted the leader.
     let add = |_| machines.run(0, &["member", "add", "2", "--timeout", "60s"]);
     let added = (0..1000).map(add).find(|added| added.code != Some(1));
-    added.expect("it calls within half a second").expect(0, &[]);
+    added.expect("node 2 contacts the leader within 500 ms").expect(0, &[]);
     assert_eq!(
         machines.run(1, &["get", "kept", "--timeout", "60s"]).expect(0, &[]).text(),
         "yes\n"

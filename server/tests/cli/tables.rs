@@ -1,4 +1,4 @@
-//! Lists as tables.
+//! Tests of `-o table`.
 
 use crate::support::{Node, holdfast, run};
 

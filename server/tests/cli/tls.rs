@@ -1,4 +1,4 @@
-//! A cluster with certificates: who gets in, who is told what is missing, and how one is switched to it.
+//! Tests of clusters with TLS: client authentication, error messages, and a rolling switch to TLS.
 
 use std::path::Path;
 
@@ -13,7 +13,7 @@ use crate::support::{Process, Run, free_port, free_ports, holdfast, run};
 
 mod verification;
 
-/// An authority with certificates for a node and a user.
+/// A directory with a CA and certificates for one node and one user.
 struct Certificates(TempDir);
 
 impl Certificates {
@@ -115,7 +115,7 @@ fn node_that_others_could_reach_does_not_start_without_tls() {
     };
     let open = format!("0.0.0.0:{}", free_port());
     serve(&["--listen", &open]).expect(2, &["reachable from other machines", "--insecure"]);
-    assert!(!data.path().join("META").exists(), "nothing has begun");
+    assert!(!data.path().join("META").exists(), "the data directory is untouched");
     let files = Certificates::new();
     let [cert, certificate, key, private, ..] = files.of_node();
     serve(&[&cert, &certificate, &key, &private]).expect(2, &["missing --tls-ca:"]);

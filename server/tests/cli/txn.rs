@@ -1,15 +1,16 @@
-//! `holdfast txn` against a cluster of one.
+//! Tests of `holdfast txn` against a single-node cluster.
 
 use serde_json::{Value, json};
 
 use crate::support::{Node, Run, holdfast, run_with_input};
 
-/// A node that takes transactions, with `city` at revision 2.
+/// Starts a node that accepts transactions, with `city` set at revision 2.
 fn ready() -> Node {
     let node = Node::start();
-    // Members agree on what is new after they have begun to serve.
+    // The cluster enables transactions by raising its feature level shortly after it starts
+    // serving.
     let is_ready = (0..1_000).any(|_| txn(&node, &[], b"{\"if\": []}").code == Some(0));
-    assert!(is_ready, "it takes transactions");
+    assert!(is_ready, "the node should accept transactions");
     node.run(&["put", "city", "Bonn"]).expect(0, &[]);
     node
 }
@@ -29,7 +30,7 @@ fn script_does_what_its_compares_say_and_tells_which_that_was() {
     assert_eq!((other.text(), &other.stderr[..]), ("FAILURE\n\ncity\tKöln am Rhein\n\n", ""));
 }
 
-/// Scripts come from editors and shells of other systems, too.
+/// Scripts may come from other systems, with CRLF line endings, byte-order marks or UTF-16.
 #[test]
 fn script_is_the_same_however_it_was_saved() {
     let node = ready();
@@ -73,7 +74,7 @@ fn json_goes_in_as_it_comes_out() {
 
     let refused = txn(&node, &[], input.as_bytes());
     refused.expect(4, &["error: ", "operation 0", "condition_failed"]);
-    assert_eq!(node.run(&["get", "count"]).text(), "7\n", "nothing was done");
+    assert_eq!(node.run(&["get", "count"]).text(), "7\n", "the transaction changed nothing");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! What needs no cluster: help, bad usage, clusters that are not there.
+//! Tests that need no cluster: help, invalid usage and unreachable endpoints.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener};
@@ -63,7 +63,7 @@ fn shells_complete_what_is_shown_and_nothing_else() {
     run(&mut holdfast(&["completions", "tcsh"])).expect(2, &["error: ", "bash, zsh, fish"]);
 }
 
-/// Two releases that could not form a cluster together printed the same version.
+/// Regression test: two releases that could not form a cluster together printed the same version.
 #[test]
 fn version_names_the_release_and_the_feature_level() {
     let version = run(&mut holdfast(&["--version"])).expect(0, &[]);
@@ -93,7 +93,8 @@ fn missing_arguments_are_bad_usage() {
     run(&mut holdfast(&["lock"])).expect(2, &["<NAME>"]);
     run(&mut holdfast(&["locks", "release", "name"])).expect(2, &["--token"]);
     run(&mut holdfast(&["elect", "name"])).expect(2, &["<VALUE>"]);
-    // A command that is in a variable which is not set: nobody wants to hold the lock until ctrl-C.
+    // An unset command variable leaves a bare `--`. Holding the lock until ctrl-C is not what the
+    // user meant.
     run(&mut holdfast(&["lock", "name", "--"])).expect(2, &["no command after `--`", "hint: "]);
 }
 
@@ -120,7 +121,7 @@ fn contradicting_flags_are_bad_usage() {
     }
 }
 
-/// `del --from "$UNSET"` deleted every key.
+/// Regression test: `del --from "$UNSET"` deleted every key.
 #[test]
 fn empty_word_never_stands_for_every_key() {
     for flags in
@@ -257,14 +258,16 @@ fn cluster_that_is_not_there_is_unavailable_with_a_hint() {
     }
 }
 
-/// A client of another release was refused again and again, and told that nobody answered in time.
+/// Regression test: a client with an unsupported protocol version kept retrying, and then reported
+/// a timeout.
 #[test]
 fn node_of_another_release_is_a_failure_at_once() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let endpoint = listener.local_addr().unwrap().to_string();
     let node = std::thread::spawn(move || {
         let (mut stream, _) = listener.accept().unwrap();
-        // All of the hello: a socket that is closed with unread bytes loses what it has sent.
+        // Read the whole hello: closing a socket with unread data resets the connection and
+        // discards the reply.
         stream.read_exact(&mut [0; 24]).unwrap();
         let mut output = BytesMut::new();
         let message = "the client speaks protocol versions 1 to 1, this server 9";

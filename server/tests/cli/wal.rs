@@ -1,4 +1,4 @@
-//! `holdfast wal` on directories that a node has left behind.
+//! Tests of `holdfast wal` on the data directories of stopped nodes.
 
 use std::fs::{self, File};
 use std::io::{Read, Seek, SeekFrom, Write};
@@ -17,7 +17,7 @@ fn wal(arguments: &[&str], dir: &Path) -> Run {
     run(holdfast(&["wal"]).args(arguments).arg(dir))
 }
 
-/// A stopped node with three keys.
+/// Returns a stopped node with three keys.
 fn stopped() -> Node {
     let mut node = Node::start();
     for key in ["one", "two", "three"] {
@@ -41,7 +41,7 @@ fn flip_byte(path: &Path, at: u64) {
     file.write_all(&[byte[0] ^ 1]).unwrap();
 }
 
-/// Where the frames of a dump begin.
+/// The offsets of all frames, according to `wal dump`.
 fn frames(node: &Node) -> Vec<u64> {
     let dumped = wal(&["dump", "-o", "json"], node.directory());
     let lines = dumped.text().lines().map(|line| serde_json::from_str(line).unwrap());
@@ -83,7 +83,7 @@ fn damage_in_a_promised_frame_is_told_with_its_place() {
     wal(&["dump"], node.directory()).expect(2, &[]);
 }
 
-/// The log of a stopped node, opened without it, by whoever takes damaged entries over.
+/// Opens a stopped node's log directly, in the mode that hands corrupt entries to the caller.
 fn open_log(node: &Node, seed: u64) -> Opened<AnyDisk> {
     let (disk, _) = open_disk(node.directory(), Backend::Syscall).unwrap();
     let slot_bytes = fs::metadata(slot(node)).unwrap().len();
@@ -93,7 +93,7 @@ fn open_log(node: &Node, seed: u64) -> Opened<AnyDisk> {
     engine::open(disk, node.directory(), options, identity).unwrap()
 }
 
-/// Turns until an event is what is wanted.
+/// Drives the engine until `wanted` accepts an event.
 fn wait_for<T>(engine: &mut Engine<AnyDisk>, mut wanted: impl FnMut(Event) -> Option<T>) -> T {
     let mut events = Vec::new();
     loop {
@@ -116,7 +116,7 @@ fn damage_that_has_been_repaired_is_told_and_is_sound() {
     });
     engine.close();
 
-    // A payload that is stored as it is.
+    // Corrupt a value, which the log stores verbatim.
     let file = fs::read(slot(&node)).unwrap();
     let at = file.windows(10).position(|window| window == b"some value").unwrap();
     flip_byte(&slot(&node), at as u64);
@@ -145,7 +145,8 @@ fn damage_that_has_been_repaired_is_told_and_is_sound() {
     assert!(dumped.text().contains(&format!("repair {}", faulty.after)), "{dumped:?}");
 }
 
-/// Values that lie in no entry, in two frames, and a checkpoint that needs them; gives their slot.
+/// Writes two frames to a value segment, and a checkpoint that references that segment. Returns the
+/// segment's slot.
 fn write_values(engine: &mut Engine<AnyDisk>, at: Position) -> u32 {
     let mut placed = || {
         let mut batch = ValueBatch::default();
@@ -198,7 +199,7 @@ fn segments_of_values_are_told_from_those_of_the_log_and_come_after_them() {
         "{text:?}"
     );
 
-    // The second frame promises the first.
+    // Corrupt the first frame, which the second frame records as durable.
     flip_byte(&node.directory().join(format!("seg/{values:08x}.seg")), 4_096 + 200);
     let found = wal(&["verify", "-o", "json"], node.directory()).expect(2, &[]).json();
     assert_eq!(

@@ -1,4 +1,4 @@
-//! Following what becomes of keys, against a cluster of one.
+//! Tests of `holdfast watch` and `holdfast tail` against a single-node cluster.
 
 use std::io::{BufRead, BufReader, Read};
 use std::process::Stdio;
@@ -39,7 +39,7 @@ fn watch_tells_changes_of_the_past_and_those_that_come() {
     assert_eq!(deleted["previous"]["value"], "Berlin");
 }
 
-/// Somebody had mistyped the revision, and saw nothing for half a minute.
+/// Regression test: a watch from a mistyped future revision printed nothing for 30 s.
 #[test]
 fn watch_that_begins_with_a_revision_to_come_is_refused_at_once() {
     let node = node_with_history();
@@ -49,7 +49,7 @@ fn watch_that_begins_with_a_revision_to_come_is_refused_at_once() {
     assert!(begun.now().0 < 20_000_000, "{:?}", begun.now());
 }
 
-/// Each revision once, in order, and again from where it has failed.
+/// The command runs once per revision, in order, and the error says where to resume.
 #[test]
 fn command_runs_for_each_revision_until_it_fails() {
     let node = node_with_history();
@@ -97,7 +97,7 @@ fn tail_goes_on_where_its_reader_has_stopped() {
     assert_eq!(tail.wait().code(), Some(143));
     assert_eq!(revisions(&node, &["--as", "index", "--no-wait"]), [0; 0]);
 
-    // Also one that names where it begins, and finds nothing new there.
+    // The position is also saved if `--from` is given and there are no new changes.
     assert_eq!(revisions(&node, &["--from", "7", "--as", "late", "--no-wait"]), [0; 0]);
     node.run(&["put", "city", "Oslo"]).expect(0, &[]);
     assert_eq!(revisions(&node, &["--as", "late", "--no-wait"]), [7]);
@@ -116,7 +116,8 @@ fn tail_prints_the_same_lines_with_json_output() {
     assert_eq!(revisions(&node, &["--from", "1", "--no-wait", "-o", "json"]), [2, 3, 4, 5]);
 }
 
-/// Its place moved on with what was written. A program that had crashed with most of it still in the pipe never saw that.
+/// Regression test: the position advanced with the written output, so a consumer that crashed never
+/// saw the lines that were still in the pipe.
 #[test]
 fn tail_goes_on_with_what_was_left_in_the_pipe_by_a_reader_that_has_gone() {
     let node = node_with_history();
@@ -128,7 +129,8 @@ fn tail_goes_on_with_what_was_left_in_the_pipe_by_a_reader_that_has_gone() {
     assert_eq!(revisions(&node, &["--as", "index", "--no-wait"]), [3, 4, 5]);
 }
 
-/// `holdfast watch KEY | head -1` went on until the key had changed a second time.
+/// Regression test: `holdfast watch KEY | head -1` kept running until the key changed a second
+/// time.
 #[test]
 fn watch_ends_when_nobody_reads_it_any_more() {
     let node = node_with_history();
@@ -139,7 +141,8 @@ fn watch_ends_when_nobody_reads_it_any_more() {
     assert!(watch.wait().success());
 }
 
-/// It stood in a write to a pipe that was full: its place was not kept, and SIGTERM did not end it.
+/// Regression test: while blocked on a full pipe, `tail` neither saved its position nor exited on
+/// SIGTERM.
 #[test]
 fn tail_keeps_its_place_and_heeds_signals_while_its_pipe_is_full() {
     let node = node_with_history();
@@ -149,7 +152,7 @@ fn tail_keeps_its_place_and_heeds_signals_while_its_pipe_is_full() {
     tail.read_until(|line| line.contains("town"));
     let begun = Clock::start();
     while !node.run(&["tail", "--readers"]).text().contains(r#""revision":5"#) {
-        assert!(begun.now().0 < 120_000_000, "the place is not kept");
+        assert!(begun.now().0 < 120_000_000, "the position was not saved");
     }
     terminate(&mut tail);
     tail.signal(Signal::TERM);
@@ -158,7 +161,8 @@ fn tail_keeps_its_place_and_heeds_signals_while_its_pipe_is_full() {
     assert_eq!(revisions(&node, &["--as", "slow", "--no-wait"]), [6]);
 }
 
-/// With --no-wait or --limit all that was written counted as read, also if the program behind the pipe then failed.
+/// Regression test: with `--no-wait` or `--limit`, all written output counted as read, even if the
+/// consumer then failed.
 #[test]
 fn tail_that_ends_by_itself_does_not_count_what_nobody_has_read() {
     let node = node_with_history();
@@ -172,7 +176,8 @@ fn tail_that_ends_by_itself_does_not_count_what_nobody_has_read() {
     }
 }
 
-/// A restored cluster knows no readers, and one of them went on from the present without a word.
+/// Regression test: a restored cluster has no readers, and a known reader silently restarted at the
+/// current revision.
 #[test]
 fn tail_says_that_its_reader_is_new_and_where_it_begins() {
     let node = node_with_history();
@@ -182,14 +187,16 @@ fn tail_says_that_its_reader_is_new_and_where_it_begins() {
     assert!(!again.stderr.contains("is new"), "{again:?}");
 }
 
-/// The hint named the revision of the newest key, and who followed it was told of that key alone.
+/// Regression test: the hint named the revision of the newest key, so a restart from it delivered
+/// only that key.
 #[test]
 fn command_that_fails_for_the_keys_as_they_are_is_told_to_begin_with_them_again() {
     let node = node_with_history();
     node.run(&["watch", "--now", "--", "sh", "-c", "exit 3"]).expect(3, &["hint: `--now`"]);
 }
 
-/// The last key was deleted while nobody watched, and what had been made of the keys stayed as it was.
+/// Regression test: after the last key was deleted, `--now` did not run the command, so its derived
+/// state stayed stale.
 #[test]
 fn command_runs_at_once_also_where_there_are_no_keys() {
     let node = node_with_history();
@@ -198,7 +205,8 @@ fn command_runs_at_once_also_where_there_are_no_keys() {
     assert_eq!(node.run(&arguments).expect(0, &[]).text(), "at 5\n");
 }
 
-/// SIGTERM ended `watch` at once, and the kernel killed the command in the middle of its work.
+/// Regression test: SIGTERM ended `watch` immediately, and the kernel killed the command in the
+/// middle of its work.
 #[test]
 fn command_gets_the_signal_that_ends_its_watch_and_is_waited_for() {
     let node = node_with_history();
@@ -211,7 +219,8 @@ fn command_gets_the_signal_that_ends_its_watch_and_is_waited_for() {
     assert_eq!(watch.wait().code(), Some(143));
 }
 
-/// The command got the newest revision among the remaining keys, at which a deleted key still existed.
+/// Regression test: the command got the newest revision among the remaining keys, at which a
+/// deleted key still existed.
 #[test]
 fn command_for_the_initial_state_gets_the_revision_of_the_read() {
     let node = node_with_history();
@@ -244,7 +253,8 @@ fn rest_of_stdout(process: &mut Process) -> String {
     std::io::read_to_string(process.0.stdout.take().unwrap()).unwrap()
 }
 
-/// `--no-wait` ended only on an empty reply, so writers could keep it running for ever.
+/// Regression test: `--no-wait` ended only on an empty reply, so writers could keep it running
+/// forever.
 #[test]
 fn tail_without_waiting_ends_at_the_revision_that_was_newest_at_its_start() {
     let node = node_with_history();
@@ -255,7 +265,8 @@ fn tail_without_waiting_ends_at_the_revision_that_was_newest_at_its_start() {
     assert_eq!(revisions(&node, &["--as", "slow", "--no-wait"]), [7]);
 }
 
-/// After SIGTERM `tail` saved its position at once, and the next run repeated the lines in the pipe.
+/// Regression test: after SIGTERM, `tail` saved its position immediately, and the next run repeated
+/// the lines in the pipe.
 #[test]
 fn tail_finishes_its_line_and_waits_for_its_reader_after_a_signal() {
     let node = node_with_history();

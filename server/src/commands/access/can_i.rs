@@ -1,4 +1,5 @@
-//! `holdfast can-i`: whether the cluster would let this be done. It asks for it in a way that changes nothing.
+//! `holdfast can-i`: checks a permission by sending a request that needs the permission but changes
+//! nothing.
 
 use client::{Client, Error, ErrorCode, KeyRange, Operation, Scan, Watch};
 use protocol::{Consistency, LockMode, Origin, Request, Wait};
@@ -38,7 +39,7 @@ pub struct Args {
     output: OutputArgs,
 }
 
-/// Runs the command.
+/// Runs `holdfast can-i`.
 pub fn run(args: &Args) -> Result<Exit, Failure> {
     let (start, end) = args.names.range_of(&[args.verb.verb()])?;
     if args.names.locks && args.verb.verb() == Verb::Write && !args.names.is_one() {
@@ -57,7 +58,8 @@ pub fn run(args: &Args) -> Result<Exit, Failure> {
         };
         match asked {
             Err(error) if error.code() == ErrorCode::PermissionDenied => Ok(false),
-            // Whoever may does not get further than that either.
+            // The lock probe names a nonexistent session, so this error means that the permission
+            // check passed.
             Err(error) if error.code() == ErrorCode::SessionUnknown => Ok(true),
             Err(error) => Err(error.into()),
             Ok(()) => Ok(true),
@@ -75,7 +77,8 @@ async fn of_keys(client: &Client, verb: VerbArg, range: KeyRange) -> Result<(), 
     let first = |range| Scan { limit: 1, keys_only: true, ..Scan::new(range) };
     let request = match verb {
         VerbArg::Read => Request::Scan(first(range)),
-        // Without conditions the other list is carried out. The right to this one is needed all the same.
+        // With no conditions, the empty `then` branch runs. The server still checks the permissions
+        // for the delete in `otherwise`.
         VerbArg::Write => {
             let (conditions, then) = (Vec::new(), Vec::new());
             let otherwise = vec![Operation::Delete(range)];
@@ -85,7 +88,7 @@ async fn of_keys(client: &Client, verb: VerbArg, range: KeyRange) -> Result<(), 
         VerbArg::Watch => Request::Watch(Watch { wait: false, ..Watch::new(range) }),
         VerbArg::Tail => Request::Readers { consistency },
         VerbArg::Backup => Request::Scan(first(KeyRange::from(OWN_KEYS))),
-        // All revisions from the first one on may be read anyway.
+        // Compacting to revision 1 discards nothing.
         VerbArg::Admin => Request::Compact { revision: 1 },
     };
     client.call(request).await.map(|_| ())
@@ -93,7 +96,7 @@ async fn of_keys(client: &Client, verb: VerbArg, range: KeyRange) -> Result<(), 
 
 async fn of_locks(client: &Client, verb: VerbArg, range: KeyRange) -> Result<(), Error> {
     let request = if let VerbArg::Write = verb {
-        // There is no such session.
+        // This session does not exist, so the claim cannot acquire the lock.
         let origin = Origin { session: u64::MAX >> 1, sequence: 1, lowest_unanswered: 1 };
         let (names, wait) = (vec![range.start], Wait::Try);
         Request::LockClaim { origin, names, mode: LockMode::Exclusive, delay_ms: 0, wait }

@@ -1,4 +1,4 @@
-//! `holdfast role`: what those may do who have it.
+//! `holdfast role`: manages roles and their permissions.
 
 use std::io::Write;
 
@@ -123,7 +123,7 @@ impl VerbArg {
     }
 }
 
-/// Which keys or locks.
+/// The flags that select the keys or locks to which a permission applies.
 #[derive(Debug, clap::Args)]
 pub(super) struct NamesArgs {
     /// Select one key or lock
@@ -148,16 +148,17 @@ pub(super) struct NamesArgs {
     pub(super) locks: bool,
 }
 
-/// From where to where; `None` for no end.
+/// An inclusive start and an exclusive end. An end of `None` is unbounded.
 type Range = (Vec<u8>, Option<Vec<u8>>);
 
 impl NamesArgs {
-    /// Whether it is a single name.
+    /// Whether `--name` selects a single key or lock.
     pub(super) fn is_one(&self) -> bool {
         self.one.is_some()
     }
 
-    /// What these verbs are for. Some are about the cluster, and have no names.
+    /// The range to which `verbs` apply. Cluster-wide verbs accept no selection and get the
+    /// unbounded range.
     pub(super) fn range_of(&self, verbs: &[Verb]) -> Result<Range, Failure> {
         let Some(whole) = verbs.iter().find(|verb| !verb.has_names()) else { return self.range() };
         let is_named = self.one.is_some() || self.prefix.is_some() || self.to.is_some();
@@ -174,7 +175,7 @@ impl NamesArgs {
         Ok((Vec::new(), None))
     }
 
-    /// From where to where.
+    /// Validates the selection flags and converts them to a range.
     pub(super) fn range(&self) -> Result<Range, Failure> {
         self.reject_empty()?;
         let bytes = |text: &String| text.clone().into_bytes();
@@ -204,7 +205,8 @@ impl NamesArgs {
         Ok(range)
     }
 
-    /// An empty argument usually comes from an unset shell variable, and could select every name.
+    /// Rejects empty flag values. An empty argument usually comes from an unset shell variable, and
+    /// could select every name.
     fn reject_empty(&self) -> Result<(), Failure> {
         let all = format!("use --all for all {}", if self.locks { "locks" } else { "keys" });
         let from_start = format!("omit --from to start at the first name, or {all}");
@@ -224,7 +226,7 @@ impl NamesArgs {
     }
 }
 
-/// Runs the command.
+/// Runs `holdfast role`.
 pub fn run(args: Args) -> Result<Exit, Failure> {
     match args.command {
         Command::Grant(change) => grant(&change),
@@ -255,7 +257,7 @@ fn grant(
         Ok(Exit::Done)
     })?;
     if [&names.one, &names.prefix].into_iter().flatten().any(|name| name.contains('*')) {
-        // Nowhere is left to say that stderr is closed.
+        // A failed write to stderr cannot be reported anywhere.
         writeln!(
             std::io::stderr().lock(),
             "note: * is a literal character, not a wildcard; use --prefix app/ to select \
@@ -266,7 +268,7 @@ fn grant(
     confirm(*output, &json!({ "role": name, "verbs": verb_names(verbs), "granted": true }))
 }
 
-/// Takes the verbs out of every right over the same names.
+/// Removes the verbs from each of the role's grants that covers exactly the selected range.
 fn revoke(
     Change { named: Named { name, connect, output }, verbs, names }: &Change,
     last_admin: LastAdminArgs,

@@ -80,7 +80,8 @@ fn duplicate(stream: impl AsFd) -> io::Result<File> {
 }
 
 fn prompt(question: &str, input: &File, mut output: &File) -> io::Result<String> {
-    // Turning echo off discards pending input, and a program answers as soon as it sees the prompt.
+    // Turn echo off before prompting: the switch discards pending input, and a program may reply as
+    // soon as it sees the prompt.
     let echo_off = EchoOff::begin(input)?;
     output.write_all(format!("{question}: ").as_bytes())?;
     let mut line = String::new();
@@ -90,7 +91,7 @@ fn prompt(question: &str, input: &File, mut output: &File) -> io::Result<String>
     read.map(|_| line)
 }
 
-/// Restores the terminal's settings when it is dropped.
+/// A guard that turns terminal echo off, and restores the terminal's settings on drop.
 struct EchoOff<'a> {
     terminal: &'a File,
     before: Termios,
@@ -108,7 +109,7 @@ impl<'a> EchoOff<'a> {
 
 impl Drop for EchoOff<'_> {
     fn drop(&mut self) {
-        // The terminal may be gone.
+        // Ignore errors, because the terminal may have been closed.
         tcsetattr(self.terminal, OptionalActions::Now, &self.before).ok();
     }
 }

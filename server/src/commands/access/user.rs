@@ -1,4 +1,4 @@
-//! `holdfast user`: who may use the cluster.
+//! `holdfast user`: manages users, passwords and tokens.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -160,7 +160,8 @@ impl PasswordArgs {
             }
             first
         };
-        // UTF-16 without a byte-order mark is detected only if it starts with a Latin-1 character.
+        // Control characters suggest a UTF-16 file. Without a byte-order mark, this check detects
+        // UTF-16 only if the text starts with a Latin-1 character.
         if password.contains(char::is_control) {
             warn("the new password contains control characters; check its encoding");
         }
@@ -169,7 +170,7 @@ impl PasswordArgs {
     }
 }
 
-/// Runs the command.
+/// Runs `holdfast user`.
 pub fn run(args: Args) -> Result<Exit, Failure> {
     match args.command {
         Command::Add { named, role, password, no_password } => {
@@ -242,7 +243,8 @@ fn add(
     })
 }
 
-/// Without somebody who can add others rights would lock everybody out, so they hold from the first administrator on.
+/// Returns the operations that keep authentication disabled until the first administrator is added,
+/// and enable it then. Enforcing permissions without an administrator would lock out all users.
 fn hold_rights(is_open: bool, is_admin: bool, records: &Records) -> Vec<Operation> {
     let key = Record::Preparation.to_key();
     if !is_open {
@@ -251,7 +253,7 @@ fn hold_rights(is_open: bool, is_admin: bool, records: &Records) -> Vec<Operatio
     if is_admin {
         return vec![Operation::delete(key)];
     }
-    // Somebody else may be adding the first administrator.
+    // Another client may be adding the first administrator concurrently.
     if records.users().next().is_some() {
         return vec![Operation::Require(Condition::exists(key))];
     }
@@ -261,11 +263,12 @@ fn hold_rights(is_open: bool, is_admin: bool, records: &Records) -> Vec<Operatio
 }
 
 fn note(text: &str) {
-    // Nowhere is left to say that stderr is closed.
+    // A failed write to stderr cannot be reported anywhere.
     writeln!(std::io::stderr().lock(), "note: {text}").ok();
 }
 
-/// A role may be given before it allows something, and may be misspelt.
+/// Prints a note if `role` does not exist. Granting a role before creating it is allowed, but the
+/// name may be misspelled.
 fn note_missing(records: &Records, role: &str) {
     if !records.roles().contains(&role) {
         note(&format!(
@@ -274,7 +277,7 @@ fn note_missing(records: &Records, role: &str) {
     }
 }
 
-/// Changes something of a user that is there.
+/// Applies `changes` in one transaction that fails if the user does not exist.
 fn of_user(
     Named { name, connect, .. }: &Named,
     changes: impl IntoIterator<Item = Operation>,
@@ -328,7 +331,8 @@ fn token(named: &Named, ttl: Option<Duration>) -> Result<Exit, Failure> {
 
 /// Revokes the token that `given` identifies. Messages show only ids, never a token itself.
 fn revoke_token(Named { name, connect, output }: &Named, given: &str) -> Result<Exit, Failure> {
-    // If both come from standard input, the login's secret is the first line.
+    // Read the login secret first. If it and the token to revoke both come from standard input, the
+    // login secret is the first line.
     connect.target()?;
     let given = match given {
         secret::STDIN => secret::token_from_file(Path::new(given))?,

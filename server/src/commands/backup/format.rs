@@ -1,7 +1,8 @@
-//! The bytes of a backup: a header, blocks of keys in their order, an end. `docs/internals/backup-format.md` has the tables.
+//! The backup file format: a header, blocks of records in key order, and a trailer.
+//! `docs/internals/backup-format.md` specifies the layout.
 //!
-//! A reader takes nothing for granted: every part has a checksum, and the end says how much there was. It takes memory for
-//! one block at a time, and no more than has arrived.
+//! The reader treats the file as untrusted: every part has a checksum, and the trailer records the
+//! totals. It holds one block in memory at a time, and allocates only as data arrives.
 #![deny(clippy::indexing_slicing)]
 
 use std::io::{self, Read, Write};
@@ -10,15 +11,15 @@ use bytes::{Buf, BufMut, Bytes};
 use protocol::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 
 const MAGIC: [u8; 8] = *b"hfbackup";
-/// The version that is written, and the only one that is read.
+/// The format version that this release writes, and the only one that it reads.
 const VERSION: u32 = 1;
 const HEADER_BYTES: usize = 56;
-/// Of a block: the length of its records, their number, and the checksum.
+/// Size of a block header: the length of the records, the record count and the checksum.
 const HEAD_BYTES: usize = 12;
 const CHECKSUM_BYTES: usize = 4;
-/// Of a record: the lengths of its key and value, and when it ends.
+/// Size of a record header: the key length, the value length and the expiry time.
 const RECORD_HEAD_BYTES: usize = 14;
-/// A block is as long as this, or has one record.
+/// Size limit of a block. Only a block with a single record may exceed it.
 const BLOCK_BYTES: usize = 1 << 20;
 const BLOCK_BYTES_MAX: usize = RECORD_HEAD_BYTES + KEY_BYTES_MAX + VALUE_BYTES_MAX;
 const END_BYTES: usize = 16;
@@ -26,25 +27,25 @@ const END_BYTES: usize = 16;
 const _: () = assert!(BLOCK_BYTES <= BLOCK_BYTES_MAX && END_BYTES <= BLOCK_BYTES);
 const _: () = assert!(KEY_BYTES_MAX <= u16::MAX as usize);
 
-/// Where a backup comes from.
+/// The backup header, which identifies the source cluster and revision.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Header {
-    /// The id of the cluster.
+    /// The id of the source cluster.
     pub(super) cluster: u128,
-    /// The revision whose state it is.
+    /// The revision at which the backup was taken.
     pub(super) revision: u64,
-    /// The greatest fencing token that had been granted.
+    /// The highest fencing token that the cluster had granted.
     pub(super) token: u64,
-    /// When it was begun, in milliseconds since 1970.
+    /// When the backup started, in milliseconds since the Unix epoch.
     pub(super) made_ms: u64,
 }
 
-/// What a backup comes to.
+/// The key and byte counts of a backup.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct Totals {
-    /// How many keys.
+    /// The number of keys.
     pub(super) keys: u64,
-    /// How many bytes their names and values have.
+    /// The total size of all keys and values.
     pub(super) bytes: u64,
 }
 
@@ -55,23 +56,23 @@ impl Totals {
     }
 }
 
-/// A key that outlives its cluster.
+/// One key and its value in a backup.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Record {
     pub(super) key: Bytes,
     pub(super) value: Bytes,
-    /// When it ends by itself, in milliseconds since 1970; 0: never.
+    /// The expiry time in milliseconds since the Unix epoch, or 0 if the key has no TTL.
     pub(super) expires_ms: u64,
 }
 
 impl Record {
-    /// Of its key and value.
+    /// The combined size of the key and the value.
     pub(super) fn bytes(&self) -> usize {
         self.key.len() + self.value.len()
     }
 }
 
-/// Why bytes are not a backup that can be restored.
+/// An error from reading or validating a backup.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum BackupError {
     #[error("not a holdfast backup")]
@@ -86,10 +87,10 @@ pub(super) enum BackupError {
     Read(#[from] io::Error),
 }
 
-/// Writes a backup.
+/// Encodes records in the backup format.
 pub(super) struct Writer<W> {
     to: W,
-    /// The records of the next block.
+    /// The encoded records of the block being built.
     records: Vec<u8>,
     count: u32,
     totals: Totals,
@@ -109,12 +110,13 @@ impl<W: Write> Writer<W> {
         Ok(Writer { to, records: Vec::new(), count: 0, totals: Totals::default() })
     }
 
-    /// What was pushed so far.
+    /// The totals of the records pushed so far.
     pub(super) fn totals(&self) -> Totals {
         self.totals
     }
 
-    /// Requires: the key comes after the last one, and both are within the protocol's limits.
+    /// Appends a record. Keys must be pushed in ascending order, and the key and value must be
+    /// within the protocol's size limits.
     pub(super) fn push(&mut self, record: &Record) -> io::Result<()> {
         let Record { key, value, expires_ms } = record;
         if self.records.len() + RECORD_HEAD_BYTES + record.bytes() > BLOCK_BYTES {
@@ -130,7 +132,7 @@ impl<W: Write> Writer<W> {
         Ok(())
     }
 
-    /// Says how much there was.
+    /// Writes the last block and the trailer, and returns the totals.
     pub(super) fn finish(mut self) -> io::Result<Totals> {
         self.write_block()?;
         self.records.put_u64_le(self.totals.keys);
@@ -167,7 +169,7 @@ fn checksum(head: &[u8], records: &[u8]) -> u32 {
 /// Reads a backup, block by block.
 pub(super) struct Reader<R> {
     from: R,
-    /// How much was read.
+    /// The number of bytes read so far.
     at: u64,
     header: Header,
     totals: Totals,
@@ -187,7 +189,8 @@ impl<R: Read> Reader<R> {
         &self.header
     }
 
-    /// The next keys, at least one; none when all have been read and there is nothing wrong.
+    /// Returns the records of the next block, which is never empty, or `None` after validating the
+    /// trailer.
     pub(super) fn next(&mut self) -> Result<Option<Vec<Record>>, BackupError> {
         let at = self.at;
         let damaged = |problem| BackupError::Damaged { at, problem };
@@ -209,7 +212,8 @@ impl<R: Read> Reader<R> {
         records.map(Some).ok_or_else(|| damaged("has malformed or unsorted records"))
     }
 
-    /// Reads what is left.
+    /// Reads and validates the remaining blocks, passing the running totals to `each` after every
+    /// block.
     pub(super) fn read_all(&mut self, mut each: impl FnMut(Totals)) -> Result<Totals, BackupError> {
         while self.next()?.is_some() {
             each(self.totals);
@@ -243,7 +247,8 @@ impl<R: Read> Reader<R> {
         })
     }
 
-    /// `None` unless `bytes` are exactly `count` records whose keys go on in ascending order.
+    /// Decodes a block. Returns `None` unless `bytes` holds exactly `count` records whose keys
+    /// continue in ascending order.
     fn decode(&mut self, count: u32, mut bytes: Bytes) -> Option<Vec<Record>> {
         let mut records = Vec::new();
         for _ in 0..count {
@@ -265,7 +270,7 @@ impl<R: Read> Reader<R> {
         bytes.is_empty().then_some(records)
     }
 
-    /// `at` is where it begins.
+    /// Validates the trailer, which starts at file offset `at`, and checks that no data follows it.
     fn check_end(&mut self, at: u64, mut stated: &[u8]) -> Result<(), BackupError> {
         let damaged = |problem| Err(BackupError::Damaged { at, problem });
         let (Ok(keys), Ok(bytes)) = (stated.try_get_u64_le(), stated.try_get_u64_le()) else {
@@ -285,7 +290,8 @@ impl<R: Read> Reader<R> {
         if taken.len() < bytes { Err(BackupError::Cut { bytes: self.at }) } else { Ok(taken) }
     }
 
-    /// Fewer only at the end of the file. Takes memory as bytes arrive.
+    /// Reads up to `bytes` bytes, returning fewer only at the end of the file. The buffer grows as
+    /// data arrives, so a corrupt length cannot cause a large allocation.
     fn take_some(&mut self, bytes: usize) -> Result<Vec<u8>, BackupError> {
         let mut taken = Vec::new();
         self.from.by_ref().take(bytes as u64).read_to_end(&mut taken)?;
@@ -297,5 +303,5 @@ impl<R: Read> Reader<R> {
 #[cfg(any(test, feature = "simulated"))]
 pub(super) mod fuzzing;
 #[cfg(test)]
-#[expect(clippy::indexing_slicing, reason = "a test that is out of bounds fails, as it should")]
+#[expect(clippy::indexing_slicing, reason = "an out-of-bounds index fails the test")]
 mod tests;

@@ -1,4 +1,4 @@
-//! How far a backup is.
+//! Progress reporting for the backup commands.
 
 use std::time::Duration;
 
@@ -6,11 +6,11 @@ use indicatif::{ProgressBar, ProgressStyle};
 
 use super::format::Totals;
 
-/// A line on stderr that tells; nothing where that is no terminal.
+/// A progress line on stderr. It is hidden if stderr is not a terminal.
 pub(super) struct Progress {
-    /// What happens to the keys.
+    /// The action to report, such as `saved` or `restored`.
     verb: &'static str,
-    /// How many there are, as far as known.
+    /// The total number of keys, if known.
     keys: Option<u64>,
     bar: ProgressBar,
 }
@@ -19,7 +19,7 @@ impl Progress {
     pub(super) fn new(verb: &'static str, keys: Option<u64>) -> Progress {
         let style = ProgressStyle::with_template("{spinner} {msg} [{elapsed}]");
         let bar = ProgressBar::new_spinner();
-        bar.set_style(style.expect("a sound template"));
+        bar.set_style(style.expect("the template is valid"));
         bar.enable_steady_tick(Duration::from_millis(100));
         Progress { verb, keys, bar }
     }

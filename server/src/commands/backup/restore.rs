@@ -1,4 +1,4 @@
-//! `holdfast backup restore`.
+//! `holdfast backup restore`: loads a backup into an empty cluster.
 
 use std::fs::File;
 use std::io::{Seek, SeekFrom, Write};
@@ -21,16 +21,17 @@ use crate::commands::outcome::{Exit, Failure};
 use crate::commands::output::{Format, Output, OutputArgs};
 use crate::state_machine::{OWN_KEYS, Record as OwnKey, ahead_of};
 
-/// Of requests on their way: a session may have twice as many.
+/// Maximum number of puts in flight. A session allows twice this number.
 const REQUESTS_MAX: usize = 512;
 const REQUESTS_BYTES_MAX: usize = 8 << 20;
-/// Blocks that are read ahead.
+/// Number of blocks that the reader thread may buffer.
 const BLOCKS_AHEAD: usize = 2;
 
-/// Rights, roles and tokens in one request: the smallest that a cluster can be told to take has room for them.
+/// Number of grant, role and token keys per transaction. This count fits the smallest request size
+/// limit that a cluster can have.
 const OWN_KEYS_AT_ONCE: usize = 10;
 
-/// Before a cluster that has just begun is asked again.
+/// Delay between retries while a new cluster is still forming.
 const PAUSE: Duration = Duration::from_millis(100);
 
 const LEFT_OVER: &str =
@@ -61,7 +62,8 @@ pub(super) fn run(args: &Args) -> Result<Exit, Failure> {
         let revision = go_on_behind(reader.header(), &client).await?;
         let mut keys = None;
         if let Some(start) = start {
-            // A file is read twice, so that no key comes out of one that is damaged.
+            // Verify a regular file in a first pass, so that no key is restored from a corrupt
+            // backup.
             let progress = Progress::new("checked", None);
             keys = Some(reader.read_all(|done| progress.show(done)).map_err(failure)?.keys);
             (&source.file).seek(SeekFrom::Start(start)).map_err(|error| failure(error.into()))?;
@@ -75,7 +77,7 @@ pub(super) fn run(args: &Args) -> Result<Exit, Failure> {
     })?;
     let Restored { totals, own_keys, users_note, revision } = restored;
     if let Some(note) = users_note {
-        // Nowhere is left to say that stderr is closed.
+        // A failed write to stderr cannot be reported anywhere.
         writeln!(std::io::stderr().lock(), "note: {note}").ok();
     }
     let mut output = Output::stdout();
@@ -90,21 +92,22 @@ pub(super) fn run(args: &Args) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
-/// Where a file begins, which may be redirected and partly read; a stream can be read only once.
+/// Returns the current offset of a regular file, or `None` for a stream, which can be read only
+/// once. Redirected stdin may start at a nonzero offset.
 fn start_of(mut file: &File) -> Result<Option<u64>, BackupError> {
     let is_file = file.metadata()?.is_file();
     Ok(if is_file { Some(file.stream_position()?) } else { None })
 }
 
-/// Lets revisions and tokens go on behind all that the other cluster can have given out after the backup. Answers
-/// the revision.
+/// Advances the revision and the fencing token past any value that the source cluster may have
+/// issued after the backup. Returns the new revision.
 async fn go_on_behind(header: &Header, client: &Client) -> Result<u64, Failure> {
     let number = ahead_of(header.revision.max(header.token), Clock::start().wall_ms() / 1_000);
     let begun = Instant::now();
     let error = loop {
         match client.jump_ahead(number).await {
             Ok(revision) => return Ok(revision),
-            // The members of a cluster that has just begun have not all met.
+            // A new cluster rejects the request until all its members have connected.
             Err(error) if is_young(&error) && begun.elapsed() < client.timeout() => {
                 sleep(PAUSE).await;
             }
@@ -136,7 +139,8 @@ async fn put_all(
         let block = match block {
             Ok(block) => block,
             Err(error) => {
-                // What has come before it is put, so that the next restore finds the cluster as this one has said.
+                // Wait for the puts in flight, so that the cluster's contents match the progress
+                // that the error reports.
                 puts.settle().await?;
                 return Err(source.failure(&error));
             }
@@ -154,7 +158,8 @@ async fn put_all(
     puts.put_own(own).await
 }
 
-/// Reads on a thread of its own: a slow stream must not keep the session from being kept alive.
+/// Reads blocks on a separate thread, so that a slow input stream cannot block the session's
+/// keep-alives.
 fn read_ahead(mut reader: Reader<File>) -> mpsc::Receiver<Result<Vec<Record>, BackupError>> {
     let (blocks, ahead) = mpsc::channel(BLOCKS_AHEAD);
     std::thread::spawn(move || {
@@ -168,18 +173,19 @@ fn read_ahead(mut reader: Reader<File>) -> mpsc::Receiver<Result<Vec<Record>, Ba
     ahead
 }
 
-/// Keys on their way into the cluster. In a session each is put once, also if the leader changes.
+/// Writes restored keys to the cluster through a bounded pipeline. The session makes each put
+/// exactly-once, even across a leader change.
 struct Puts {
     session: Session,
     under_way: JoinSet<Result<Put, Failure>>,
     bytes: usize,
     done: Totals,
     own_keys: u64,
-    /// Whether users and roles are left out.
+    /// Whether to skip users, roles and tokens (`--without-users`).
     leaves_own: bool,
     /// Describes the cluster's users once those of the backup are restored.
     users_note: Option<String>,
-    /// The store's, as far as known.
+    /// The highest revision seen in a response.
     revision: u64,
 }
 
@@ -190,7 +196,7 @@ struct Put {
 
 struct Restored {
     totals: Totals,
-    /// Those among them that are for users and roles.
+    /// How many of the restored keys are reserved keys for users and roles.
     own_keys: u64,
     users_note: Option<String>,
     revision: u64,
@@ -245,17 +251,19 @@ impl Puts {
         Ok(())
     }
 
-    /// Users and roles, which come last and together: from the first user on, whoever is none may do nothing more. Users that the
-    /// cluster has already stay, those of the same name with what the backup says.
+    /// Restores the reserved keys. All user records go last, in one transaction, because the first
+    /// user can enable authentication and lock this client out. Existing users remain, but the
+    /// backup overwrites users of the same name.
     async fn put_own(&mut self, records: Vec<Record>) -> Result<(), Failure> {
         self.own_keys = records.len() as u64;
         if records.is_empty() {
             return Ok(());
         }
-        // Read first: the restore may enable authentication or replace this client's password.
+        // Read the existing users first: the restore may enable authentication or replace this
+        // client's password.
         let existing = ReservedKeys::read(self.session.client()).await?;
         self.users_note = Some(users_note(existing, &records));
-        // They come behind all others.
+        // User records sort after all other reserved keys.
         let users = records.partition_point(|record| !record.key.starts_with(&OwnKey::users()));
         let (others, users) = records.split_at(users);
         for records in others.chunks(OWN_KEYS_AT_ONCE).chain([users]) {
@@ -285,7 +293,7 @@ impl Puts {
         Ok(())
     }
 
-    /// Waits for what is on its way.
+    /// Waits for all puts in flight.
     async fn settle(&mut self) -> Result<(), Failure> {
         while !self.under_way.is_empty() {
             self.take_answer().await?;
@@ -294,7 +302,7 @@ impl Puts {
     }
 
     async fn finish(self) -> Restored {
-        // All keys are there; without an answer the session ends by itself.
+        // All keys are restored. If the close fails, the session simply expires.
         self.session.close().await.ok();
         let Puts { done: totals, own_keys, users_note, revision, .. } = self;
         Restored { totals, own_keys, users_note, revision }
@@ -316,7 +324,7 @@ fn users_note(mut keys: ReservedKeys, restored: &[Record]) -> String {
     }
 }
 
-/// One whose time is over goes a moment later.
+/// Converts an expiry time to a TTL. A key that has already expired gets the minimum TTL.
 fn life_until(expires_ms: u64) -> Lifetime {
     let left_ms = expires_ms.saturating_sub(Clock::start().wall_ms());
     Lifetime::Millis(left_ms.clamp(KEY_TTL_MS_MIN, KEY_TTL_MS_MAX))

@@ -1,8 +1,8 @@
-//! `holdfast backup save`.
+//! `holdfast backup save`: writes all keys at one revision to a file or stream.
 
 #![expect(
     clippy::wildcard_enum_match_arm,
-    reason = "an answer of any other kind, present or future, is the same fault of the server"
+    reason = "any other response type, present or future, is a server bug"
 )]
 
 use std::future::pending;
@@ -47,7 +47,8 @@ pub(super) fn run(args: &Args) -> Result<Exit, Failure> {
     let mut target = Target::open(&args.file.file, args.force)?;
     let is_file = target.is_file();
     let saved = block_on(async {
-        // What is left of a file must be removed. A stream has nothing left, and may keep this process from looking.
+        // Catch signals only when writing a file, so that the temporary file is removed. A stream
+        // needs no cleanup, and a blocked write to it would delay signal handling.
         let mut signals = if is_file { Some(Signals::catch()?) } else { None };
         let signal = async {
             match &mut signals {
@@ -80,14 +81,15 @@ pub(super) fn run(args: &Args) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
-/// Answers with how many keys are for users and roles.
+/// Writes the backup. Returns its header, its totals and the number of reserved keys.
 async fn save(client: &Client, target: &mut Target) -> Result<(Header, Totals, u64), Failure> {
     let status = match client.call(Request::Status).await? {
         Response::Status(status) => *status,
         other => return Err(unexpected(&other)),
     };
     let token = greatest_token(client).await?;
-    // Counted by a majority: whether there is one shows before an outage is waited out.
+    // The count is a linearizable read, so it fails early without a quorum, before the longer
+    // timeout applies.
     let keys = client.count(0, KeyRange::all()).await.map_err(Failure::from);
     let keys = keys.map_err(|it| it.hint_if(ErrorCode::PermissionDenied, NEEDS))?.count;
     let patient = client.with_timeout(client.timeout().max(PATIENCE));
@@ -107,7 +109,8 @@ async fn save(client: &Client, target: &mut Target) -> Result<(Header, Totals, u
         page = pages.next().await.map_err(|error| stopped(revision, error))?;
     }
     let keys = writer.totals().keys;
-    // Users and roles: keys as others, behind them, which not everybody may read.
+    // Users and roles are stored in reserved keys, which sort after all other keys and need a
+    // permission to read.
     let own = Scan { revision, ..Scan::new(KeyRange::from(OWN_KEYS)) };
     let mut pages = patient.pages(own);
     loop {
@@ -115,11 +118,11 @@ async fn save(client: &Client, target: &mut Target) -> Result<(Header, Totals, u
             Ok(Some(page)) => push(&mut writer, page.items).map_err(&cannot_write)?,
             Ok(None) => break,
             Err(error) if error.code() == ErrorCode::PermissionDenied => {
-                // Nowhere is left to say that stderr is closed.
+                // A failed write to stderr cannot be reported anywhere.
                 writeln!(io::stderr().lock(), "{LEFT_OUT}").ok();
                 break;
             }
-            // There are none before that.
+            // A cluster that is too old for this request has no users or roles.
             Err(error) if needs_upgrade(&error) => break,
             Err(error) => return Err(stopped(revision, error)),
         }
@@ -133,7 +136,7 @@ fn push(writer: &mut Writer<&mut Target>, items: Vec<RangeItem>) -> io::Result<(
         let expires_ms = match item.end() {
             Expiry::Never => 0,
             Expiry::Time(ms) => ms,
-            // It ends with its session, and that with its cluster.
+            // Skip ephemeral keys: their sessions do not outlive the cluster.
             Expiry::Session(_) => continue,
         };
         writer.push(&Record { key, value: item.value, expires_ms })?;

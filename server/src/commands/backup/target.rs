@@ -1,4 +1,4 @@
-//! Where a backup is written: a file that is there when it is whole, or a stream.
+//! The destination of a backup: a file that appears atomically once it is complete, or a stream.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, IsTerminal, Write};
@@ -9,24 +9,25 @@ use tempfile::{Builder, NamedTempFile};
 
 use crate::commands::outcome::Failure;
 
-/// What is written under another name until it is whole.
+/// File name prefix of a backup that is still being written.
 const TEMPORARY: &str = ".holdfast-backup-";
 
 pub(super) struct Target {
     to: To,
-    /// For messages.
+    /// The name of the destination in error messages.
     name: String,
 }
 
 enum To {
-    /// Stdout, or a device or pipe with a name.
+    /// Stdout, a device or a named pipe.
     Stream(File),
-    /// A new file, or one that takes the place of an old one.
+    /// A temporary file that is renamed to `path` on commit, possibly replacing an existing file.
     File { temporary: NamedTempFile, path: PathBuf, replaces: bool },
 }
 
 impl Target {
-    /// `-` is stdout. A file that exists is replaced only by `force`.
+    /// Opens the destination at `path`, or stdout if `path` is `-`. An existing file is an error
+    /// unless `force` is set.
     pub(super) fn open(path: &Path, force: bool) -> Result<Target, Failure> {
         if path == Path::new("-") {
             if io::stdout().is_terminal() {
@@ -46,7 +47,7 @@ impl Target {
                 return Err(Failure::failed(format!("{name} already exists"))
                     .hint("--force replaces it once the new backup is complete"));
             }
-            // A link stays one.
+            // Resolve symlinks, so that the rename replaces the target and keeps the link.
             Ok(found) if found.is_file() => fs::canonicalize(path).and_then(|path| new(path, true)),
             Ok(_) => File::options().write(true).open(path).map(To::Stream),
             Err(error) if error.kind() == ErrorKind::NotFound => new(path.to_owned(), false),
@@ -56,18 +57,19 @@ impl Target {
         Ok(Target { to, name })
     }
 
-    /// Whether something is left over if this process is killed.
+    /// Whether the backup goes to a temporary file, which would be left behind if this process were
+    /// killed.
     pub(super) fn is_file(&self) -> bool {
         matches!(self.to, To::File { .. })
     }
 
-    /// What to say if a write fails.
+    /// Returns a function that converts a write error to a failure naming this destination.
     pub(super) fn failure(&self) -> impl Fn(io::Error) -> Failure + use<> {
         let name = self.name.clone();
         move |error| cannot_write(&name, &error)
     }
 
-    /// Makes it durable, and a file visible.
+    /// Syncs the backup and, for a file, renames it into place.
     pub(super) fn commit(self) -> Result<(), Failure> {
         let name = self.name;
         let committed = match self.to {
@@ -91,7 +93,7 @@ impl Write for Target {
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        // Nothing is held back.
+        // Writes are not buffered.
         Ok(())
     }
 }
@@ -101,7 +103,7 @@ fn new(path: PathBuf, replaces: bool) -> io::Result<To> {
     Ok(To::File { temporary, path, replaces })
 }
 
-/// A rename is durable when the directory is.
+/// Syncs the file, renames it, and syncs the directory to make the rename durable.
 fn rename(temporary: NamedTempFile, path: &Path, replaces: bool) -> io::Result<()> {
     temporary.as_file().sync_all()?;
     if replaces {

@@ -1,4 +1,4 @@
-//! `holdfast backup verify`.
+//! `holdfast backup verify`: checks a backup for corruption and prints a summary.
 
 use super::progress::Progress;
 use super::{FileArgs, Source, object};

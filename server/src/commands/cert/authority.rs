@@ -1,4 +1,4 @@
-//! The CA that signs: which certificate of `ca.crt` it is, and whether it can sign.
+//! Loads the signing CA from `ca.crt` and `ca.key`, validates it, and signs certificates.
 
 use std::path::Path;
 
@@ -14,7 +14,7 @@ use crate::commands::outcome::Failure;
 const SEQUENCE: u8 = 0x30;
 const BIT_STRING: u8 = 0x03;
 
-/// A CA certificate and the key that signs in its name.
+/// A CA certificate and its private key.
 pub(super) struct Authority {
     pub(super) certificate: CertificateDer<'static>,
     key: KeyPair,
@@ -25,8 +25,8 @@ impl Authority {
         Authority { certificate, key }
     }
 
-    /// Reads `ca.crt` and `ca.key`. Of several certificates, as during a CA rotation, it takes the
-    /// one that belongs to the key.
+    /// Reads `ca.crt` and `ca.key`. If `ca.crt` holds several certificates, as during a CA
+    /// rotation, the one that matches the key is used.
     pub(super) fn read(dir: &Path) -> Result<Authority, Failure> {
         let unreadable = |error: FileError| {
             Failure::failed(error.to_string()).hint(
@@ -55,13 +55,13 @@ impl Authority {
         Ok(Authority::new(certificate, key))
     }
 
-    /// When the CA certificate expires, in seconds since 1970.
+    /// When the CA certificate expires, in seconds since the Unix epoch.
     pub(super) fn ends(&self) -> i64 {
         validity(&self.parsed()).1
     }
 
-    /// Why clients would reject everything that this CA signs. rustls ignores the dates and the
-    /// extensions of a trusted certificate, but OpenSSL does not.
+    /// Returns the reason, if any, why clients would reject every certificate that this CA signs.
+    /// rustls ignores the dates and the extensions of a trusted certificate, but OpenSSL does not.
     pub(super) fn defect(&self) -> Option<&'static str> {
         let (certificate, now) = (self.parsed(), Clock::start().wall_s());
         let (begins, ends) = validity(&certificate);
@@ -84,8 +84,8 @@ impl Authority {
     /// Signs a certificate for `key`.
     ///
     /// Verifiers compare the issuer with the CA's subject byte by byte, and rcgen cannot represent
-    /// a name with a repeated attribute such as `DC=com, DC=example`. So rcgen writes a draft, whose
-    /// issuer is replaced before it is signed again.
+    /// a name with a repeated attribute such as `DC=com, DC=example`. So rcgen writes a draft,
+    /// whose issuer is replaced before it is signed again.
     pub(super) fn sign(
         &self,
         params: &CertificateParams,
@@ -111,7 +111,7 @@ impl Authority {
     }
 
     fn parsed(&self) -> X509Certificate<'_> {
-        parse(&self.certificate).expect("it was parsed when it was read")
+        parse(&self.certificate).expect("the certificate was validated when it was read")
     }
 }
 
@@ -133,7 +133,7 @@ fn has_key(certificate: &X509Certificate<'_>, key: &KeyPair) -> bool {
     *certificate.public_key().subject_public_key.data == *key.der_bytes()
 }
 
-/// The contents of the first element of well-formed DER, and what follows the element.
+/// Splits well-formed DER into the contents of its first element and the bytes after that element.
 fn split_element(der: &[u8]) -> (&[u8], &[u8]) {
     let (first, rest) = (usize::from(der[1]), &der[2..]);
     if first < 0x80 {
@@ -151,7 +151,11 @@ fn element(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
     let length = match digits[..] {
         [short @ ..0x80] => vec![short],
         [] => vec![0],
-        _ => [&[0x80 | u8::try_from(digits.len()).expect("at most 8")], &digits[..]].concat(),
+        _ => [
+            &[0x80 | u8::try_from(digits.len()).expect("a length has at most 8 bytes")],
+            &digits[..],
+        ]
+        .concat(),
     };
     [vec![tag], length, contents].concat()
 }

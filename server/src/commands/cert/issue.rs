@@ -1,4 +1,4 @@
-//! Keys, certificates, and the files that hold them.
+//! Generates private keys and certificates, and writes them to files.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write};
@@ -17,17 +17,17 @@ use crate::certificates::USER_SCHEME;
 use crate::clock::Clock;
 use crate::commands::outcome::Failure;
 
-/// Clocks differ: what is signed now holds on a machine that is behind.
+/// How far a new certificate is backdated, so that it is valid on a machine whose clock is behind.
 const SLACK: Duration = Duration::from_hours(1);
 const DAY: Duration = Duration::from_hours(24);
-/// Everybody on a machine finds the node there by these.
+/// Loopback names that are added to node certificates, so that local clients can connect.
 const OWN_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
-/// For whom a certificate is.
+/// The subject of a certificate.
 pub(super) enum Kind {
-    /// A node, at these names and addresses.
+    /// A node with these host names and IP addresses.
     Node(Vec<String>),
-    /// Somebody who uses the cluster.
+    /// A client that authenticates as this user.
     User(String),
 }
 
@@ -35,17 +35,17 @@ pub(super) enum Kind {
 pub(super) struct Issued {
     cert: String,
     key: String,
-    /// Why the certificate fails verification.
+    /// The reason why the certificate fails verification, if it does.
     pub(super) defect: Option<String>,
 }
 
-/// Where they were written.
+/// The paths of a certificate and its private key.
 pub(super) struct Files {
     pub(super) cert: PathBuf,
     pub(super) key: PathBuf,
 }
 
-/// Makes an authority.
+/// Creates a self-signed CA certificate and its key.
 pub(super) fn authority(days: u32) -> Result<Issued, Failure> {
     let key = KeyPair::generate().map_err(failed)?;
     let mut params = params(days, "holdfast authority")?;
@@ -58,13 +58,13 @@ pub(super) fn authority(days: u32) -> Result<Issued, Failure> {
     trial.defect.map_or(Ok(issued), |defect| Err(Failure::failed(defect)))
 }
 
-/// Makes a key and a certificate, and verifies the certificate as a handshake would.
+/// Generates a key and a certificate, and verifies the certificate as a TLS handshake would.
 pub(super) fn sign(ca: &Authority, kind: &Kind, days: u32) -> Result<Issued, Failure> {
     let issued = sign_with(ca, kind, days, &OWN_HOSTS)?;
     if issued.defect.is_none() {
         return Ok(issued);
     }
-    // The CA's name constraints may forbid only the names that are added by default.
+    // Retry without the loopback names, which the CA's name constraints may forbid.
     let plain = sign_with(ca, kind, days, &[])?;
     Ok(if plain.defect.is_none() { plain } else { issued })
 }
@@ -137,13 +137,13 @@ fn not_a_name(name: &str) -> Failure {
     )
 }
 
-#[expect(clippy::needless_pass_by_value, reason = "as `map_err` hands it on")]
+#[expect(clippy::needless_pass_by_value, reason = "`map_err` passes the error by value")]
 fn failed(error: rcgen::Error) -> Failure {
     Failure::failed(format!("cannot create the certificate: {error}"))
 }
 
 impl Issued {
-    /// Writes `NAME.crt` and `NAME.key`, the key for its owner alone.
+    /// Writes `NAME.crt` and `NAME.key`. Only the owner can read the key file.
     pub(super) fn write(&self, dir: &Path, name: &str, force: bool) -> Result<Files, Failure> {
         let is_sound =
             |letter: char| !letter.is_control() && !letter.is_whitespace() && letter != '/';
@@ -172,7 +172,8 @@ impl Issued {
     }
 }
 
-/// A new file, so that what was there leaves neither its access rights nor a reader with half of each.
+/// Replaces `path` with a newly created file, so that the old permissions do not carry over and an
+/// open reader never sees a mix of old and new contents.
 fn replace(path: &Path, text: &str, mode: u32) -> io::Result<()> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -208,7 +209,7 @@ mod tests {
         assert!(ca.is_authority && !node.is_authority && !user.is_authority);
         assert_eq!(node.names, ["db1.example.com", "10.0.0.1", "localhost", "127.0.0.1", "::1"]);
         assert_eq!(user.names, ["holdfast:admin"]);
-        assert_eq!(node.ends, ca.ends, "it would be refused from then on");
+        assert_eq!(node.ends, ca.ends, "a certificate must not outlive its CA");
         assert!(user.ends < ca.ends);
     }
 

@@ -1,4 +1,4 @@
-//! Clusters by name: a file says where each is, and with which certificates it is reached.
+//! Named contexts: `contexts.toml` stores the endpoints and credentials of each cluster.
 
 use std::collections::BTreeMap;
 use std::env::home_dir;
@@ -11,11 +11,11 @@ use crate::commands::outcome::Failure;
 use crate::config::syntax;
 use crate::text;
 
-/// What a context can say, under the names of the flags.
+/// The valid keys of a context, named after the corresponding flags.
 const KEYS: [&str; 7] =
     ["endpoints", "cacert", "cert", "key", "user", "password_file", "token_file"];
 
-/// One of them.
+/// The connection settings of one named cluster.
 #[derive(Debug, Default)]
 pub(super) struct Context {
     name: String,
@@ -24,7 +24,7 @@ pub(super) struct Context {
 }
 
 impl Context {
-    /// The context of this name in the user's file.
+    /// Loads the context `name` from the user's contexts file.
     pub(super) fn named(name: &str) -> Result<Context, Failure> {
         let Some(path) = file(|variable| std::env::var_os(variable)) else {
             return Err(Failure::usage(format!(
@@ -87,7 +87,7 @@ impl Context {
     }
 }
 
-/// Parses the file. An error names its line.
+/// Parses the contexts file as TOML. Errors include the line number.
 fn parse(text: &str) -> Result<Table, String> {
     // TOML does not accept a bare carriage return as a line ending.
     let text = if text.contains('\n') { text.to_owned() } else { text.replace('\r', "\n") };
@@ -98,7 +98,7 @@ fn parse(text: &str) -> Result<Table, String> {
     })
 }
 
-/// Converts a value to the text that its flag takes.
+/// Converts a TOML value to the text that the corresponding flag takes.
 fn text_of(key: &str, value: &Value) -> Result<String, &'static str> {
     let text = match value.as_array() {
         Some(items) if key == "endpoints" => {
@@ -115,7 +115,8 @@ fn text_of(key: &str, value: &Value) -> Result<String, &'static str> {
     }
 }
 
-/// Where the contexts are.
+/// The path of the contexts file: `HOLDFAST_CONTEXTS`, or `holdfast/contexts.toml` in the user's
+/// configuration directory.
 fn file(variable: impl Fn(&str) -> Option<OsString>) -> Option<PathBuf> {
     let path = |name| variable(name).filter(|path| !path.is_empty()).map(PathBuf::from);
     path("HOLDFAST_CONTEXTS").or_else(|| {

@@ -1,10 +1,10 @@
-//! Connection options that stand before the command: `holdfast --endpoints … get k`.
+//! Supports connection options before the subcommand, as in `holdfast --endpoints … get k`.
 
 use std::ffi::{OsStr, OsString};
 
 use clap::Command;
 
-/// Those that every client command takes. Each has a value.
+/// The connection options that every client command accepts. Each takes a value.
 const OPTIONS: [&str; 8] = [
     "--endpoints",
     "--cacert",
@@ -16,7 +16,7 @@ const OPTIONS: [&str; 8] = [
     "--context",
 ];
 
-/// Moves them behind the name of the command, where they are known.
+/// Moves leading connection options after the subcommand name, where clap expects them.
 pub fn settle_leading_options(words: Vec<OsString>, commands: &Command) -> Vec<OsString> {
     let mut words = words.into_iter().peekable();
     let program = words.next();
@@ -37,7 +37,8 @@ pub fn settle_leading_options(words: Vec<OsString>, commands: &Command) -> Vec<O
     settled
 }
 
-/// Whether a word is one of them, and has its value with it.
+/// Returns `None` unless `word` is a connection option, and otherwise whether it includes its value
+/// (`--name=value`).
 fn connection_option(word: &OsStr) -> Option<bool> {
     let word = word.to_str()?;
     let (name, has_value) = word.split_once('=').map_or((word, false), |(name, _)| (name, true));

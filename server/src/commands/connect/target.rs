@@ -34,8 +34,8 @@ const TOKEN_VARIABLE: &str = "HOLDFAST_TOKEN_FILE";
 
 /// The endpoints of a cluster and the credentials for it, with the secret already read.
 ///
-/// It is serialized for the session keeper. Paths are `OsString`s, since serde rejects a `PathBuf`
-/// that is not UTF-8.
+/// A target is serialized for the session supervisor process. Paths are `OsString`s, since serde
+/// rejects a `PathBuf` that is not UTF-8.
 #[derive(Debug, Serialize, Deserialize)]
 pub(in crate::commands) struct Target {
     endpoints: Vec<String>,
@@ -74,17 +74,18 @@ impl Target {
         Ok(Target {
             endpoints: endpoints(flags, &context)?,
             tls: tls(flags, &context)?,
-            // Last, so that no other mistake is reported after the prompt.
+            // Resolve the credentials last, so that all other errors are reported before the
+            // password prompt.
             credentials: credentials(flags, &context)?,
         })
     }
 
-    /// Creates a client; must be called within a runtime. Nothing is sent yet.
+    /// Creates a client without sending anything. Must be called within a Tokio runtime.
     pub(in crate::commands) fn connect(&self, timeout: Duration) -> Result<Cluster, Failure> {
         self.connect_as("holdfast", timeout)
     }
 
-    /// Creates a client that sends this name in its hello.
+    /// Creates a client that identifies itself as `name` in the handshake.
     pub(in crate::commands) fn connect_as(
         &self,
         name: &str,
@@ -189,7 +190,8 @@ fn credentials(flags: &ConnectArgs, context: &Context) -> Result<Option<Credenti
     Ok(Some(Credentials { user, secret, file }))
 }
 
-/// The user and the token file are alternatives, so they count as one setting.
+/// Resolves the login identity. The user and the token file are alternatives, so they count as one
+/// setting.
 fn identity(flags: &ConnectArgs, context: &Context) -> Result<Option<Identity>, Failure> {
     if let Some(identity) = Identity::of(flags.user.clone(), flags.token_file.clone()) {
         return Ok(Some(identity));

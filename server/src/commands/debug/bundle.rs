@@ -1,7 +1,7 @@
-//! `holdfast debug bundle`.
+//! `holdfast debug bundle`: writes a diagnostics archive.
 //!
-//! Each part is made of what it may hold, never of everything less what it may not. So settings that cannot be read are not
-//! quoted, and files are counted and not named.
+//! Each part is built from data that is known to be safe to share, not by redacting a full dump. An
+//! invalid configuration is therefore not quoted, and data files are counted but not named.
 
 use std::fs::{self, OpenOptions};
 use std::io::{ErrorKind, Write};
@@ -23,7 +23,7 @@ use crate::config::Loaded;
 /// The directory that the files unpack into.
 const DIRECTORY: &str = "holdfast-report";
 
-/// Words in the name of a setting whose value is nobody's business.
+/// A setting whose name contains one of these words is left out of the archive.
 const SECRETS: [&str; 3] = ["password", "secret", "token"];
 
 /// Replaces an error in the connection settings, which may quote a line of the contexts file.
@@ -57,10 +57,11 @@ pub(super) fn run(args: &BundleArgs) -> Result<Exit, Failure> {
 
 type File = (&'static str, String);
 
-/// What can be said of the node on this machine.
+/// Collects the configuration, the `doctor` report and the data directory summary of the local
+/// node.
 fn node(args: &BundleArgs) -> Vec<File> {
     let Ok(loaded) = args.settings.read() else {
-        // What is wrong is told with what stands there, and that may be anything.
+        // Configuration errors quote the offending text, which may contain a secret.
         let text = "# The configuration is invalid; `holdfast config check` lists the errors.\n";
         return vec![("settings.toml", text.to_owned())];
     };
@@ -87,7 +88,7 @@ fn settings(loaded: &Loaded) -> String {
     shown.join("\n") + "\n"
 }
 
-/// Files by their kind, and what a look at them finds.
+/// Counts the log and checkpoint files, and adds the result of verifying the data directory.
 fn data(dir: &Path) -> Value {
     let files = |part: &str| {
         let entries = fs::read_dir(dir.join(part)).into_iter().flatten().flatten();
@@ -107,7 +108,8 @@ fn data(dir: &Path) -> Value {
     found
 }
 
-/// What the cluster says; an error is a part of the answer.
+/// Collects the status and the member list of the cluster. A failure is recorded in place of the
+/// result.
 fn cluster(connect: &ConnectArgs) -> Vec<File> {
     let told = |result: Result<Value, Failure>| {
         let value = result.unwrap_or_else(|failure| match connect.target() {
@@ -120,13 +122,13 @@ fn cluster(connect: &ConnectArgs) -> Vec<File> {
     let members = block_on(member::everything(connect));
     if let Err(Failure { message, .. }) = &members {
         let warning = "warning: cannot get the member list, so the archive omits it";
-        // Nowhere is left to say that stderr is closed.
+        // A failed write to stderr cannot be reported anywhere.
         writeln!(std::io::stderr().lock(), "{warning}: {message}").ok();
     }
     vec![("status.json", told(status)), ("members.json", told(members))]
 }
 
-/// Never over another file.
+/// Writes the archive to a new file, or to stdout for `-`. Never overwrites an existing file.
 fn write(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
     if path == Path::new("-") {
         return Output::stdout().write(bytes).map(drop);

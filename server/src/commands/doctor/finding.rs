@@ -1,14 +1,14 @@
-//! What a check has found, for people and for programs.
+//! The results of `doctor` checks, rendered as text or JSON.
 
 use serde_json::{Map, Value, json};
 
-/// How much it matters.
+/// The severity of a finding.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(in crate::commands) enum Grade {
     Ok,
-    /// A node runs, and not as well as it could.
+    /// A node can run, but not as well as it could.
     Warning,
-    /// A node does not run, or loses what it should keep.
+    /// A node cannot run, or may lose data.
     Bad,
 }
 
@@ -28,9 +28,9 @@ pub(in crate::commands) struct Finding {
     pub(super) check: &'static str,
     pub(super) grade: Grade,
     pub(super) text: String,
-    /// What to do about it.
+    /// The recommended action.
     pub(super) advice: Option<String>,
-    /// What was measured, for programs.
+    /// Measured values, included in the JSON output.
     pub(super) figures: Map<String, Value>,
 }
 
@@ -65,7 +65,7 @@ impl Finding {
     fn line(&self) -> String {
         let parts: Vec<&str> =
             [&self.text].into_iter().chain(&self.advice).map(|it| &**it).collect();
-        // Each check has one line, whatever a system has said.
+        // Keep each finding on one line, even if a system error message spans several.
         let text = parts.join("; ").replace('\n', " ");
         format!("{:<8} {:<10} {text}\n", self.grade.name(), self.check)
     }
@@ -84,17 +84,17 @@ impl Finding {
     }
 }
 
-/// The worst of all.
+/// The highest severity among the findings.
 pub(in crate::commands) fn worst(findings: &[Finding]) -> Grade {
     findings.iter().map(|finding| finding.grade).max().unwrap_or(Grade::Ok)
 }
 
-/// A line each.
+/// Renders the findings as text, one per line.
 pub(in crate::commands) fn text(findings: &[Finding]) -> String {
     findings.iter().map(Finding::line).collect()
 }
 
-/// One object for all.
+/// Renders all findings as one JSON object.
 pub(in crate::commands) fn json(findings: &[Finding]) -> Value {
     let checks: Vec<Value> = findings.iter().map(Finding::object).collect();
     json!({ "state": worst(findings).name(), "checks": checks })

@@ -1,4 +1,4 @@
-//! What the machine and its kernel allow: how writes go to the disk, files, memory, space, the clock.
+//! Checks of the local machine: disk writes, resource limits, free space and clock synchronization.
 
 use std::fs;
 use std::path::Path;
@@ -17,18 +17,18 @@ use super::writes::{Measured, existing, measure};
 use crate::config::NodeConfig;
 use crate::descriptors::connections_allowed;
 
-/// A median beyond this is that of a disk with a head, or of a network.
+/// A median write latency at or above this value suggests a spinning disk or network storage.
 const SLOW_US: u64 = 10_000;
 
-/// io_uring needed this much of it for its queues, before Linux 5.12.
+/// The locked memory that the `io_uring` queues need before Linux 5.12.
 const MEMLOCK_BYTES_MIN: u64 = 8 << 20;
 
-/// The log is kept over two checkpoints, and so lies there up to four times the interval between them.
+/// The log is retained across two checkpoints, so it can grow to four checkpoint intervals.
 const INTERVALS: u64 = 4;
 
 const CLOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Whether what is durable stays, and how long each write takes.
+/// Checks that the file system is durable, and measures the write latency.
 pub(super) fn disk(config: &NodeConfig) -> Vec<Finding> {
     let dir = existing(&config.data);
     let mut findings = vec![file_system(&dir)];
@@ -64,7 +64,8 @@ fn file_system(dir: &Path) -> Finding {
     Finding::ok("medium", text)
 }
 
-/// Reports go to others: of a network's file system they must not tell who has mounted it, and how he got in.
+/// Describes a mount without user names or credentials, which network file systems show in their
+/// source and options. Reports are shared with other people.
 fn described(mount: &Mount) -> String {
     let is_told = |option: &&str| match option.split_once('=') {
         None => true,
@@ -119,7 +120,8 @@ fn ring(config: &NodeConfig, measured: &Measured) -> Finding {
     Finding::warning("io_uring", format!("unavailable: {why}; Linux {kernel}"), advice)
 }
 
-/// The limits of this process. A service has its own.
+/// Checks the resource limits of this process. A node that runs as a service may have different
+/// limits.
 pub(super) fn limits(config: &NodeConfig) -> Vec<Finding> {
     let wanted = config.connections_max;
     let files = match connections_allowed(wanted) {
@@ -149,7 +151,8 @@ pub(super) fn limits(config: &NodeConfig) -> Vec<Finding> {
     vec![files, memlock]
 }
 
-/// What is free, and what is taken already, against what the settings come to.
+/// Compares the free space, plus the space that the node already uses, with what the configuration
+/// needs.
 pub(super) fn space(config: &NodeConfig) -> Finding {
     let dir = existing(&config.data);
     let free = match statvfs(&dir) {
@@ -194,13 +197,13 @@ fn mib(bytes: u64) -> String {
     format!("{} MiB", bytes >> 20)
 }
 
-/// The size of all files in a directory; what cannot be told counts as nothing.
+/// The total size of the files in a directory. Unreadable entries count as zero.
 fn bytes_in(dir: &Path) -> u64 {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     entries.filter_map(|entry| entry.metadata().ok()).map(|metadata| metadata.len()).sum()
 }
 
-/// Whether something keeps the clock right.
+/// Checks whether the system clock is synchronized.
 pub(super) async fn clock() -> Finding {
     let mut command = Command::new("timedatectl");
     command.args(["show", "--property=NTPSynchronized", "--value"]);

@@ -6,11 +6,12 @@ use std::path::Path;
 use super::finding::Finding;
 use crate::config::NodeConfig;
 
-/// What a node needs besides its configurable buffers and its keys: the 768 MiB of the manual's
-/// sizing guide, less the default sizes of the two caches.
+/// The memory that a node needs besides its configurable buffers and its keys: the 768 MiB of the
+/// manual's sizing guide, less the default sizes of the two caches.
 const BASE_BYTES: u64 = 480 << 20;
 
-/// Checks the limit of this process. A service has its own.
+/// Checks the cgroup memory limit of this process. A node that runs as a service may have a
+/// different limit.
 pub(super) fn memory(config: &NodeConfig) -> Finding {
     let cgroups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     judge(config, limit(&cgroups, Path::new("/sys/fs/cgroup")))

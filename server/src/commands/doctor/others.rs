@@ -1,6 +1,6 @@
-//! The other nodes: whether their names have addresses, whether somebody listens there, how far the clocks differ.
+//! Checks of the other nodes: name resolution, reachability and clock skew.
 //!
-//! Only those are asked that the settings or the command line name.
+//! Only the nodes named in the configuration or on the command line are contacted.
 
 use std::io;
 use std::net::{TcpStream, ToSocketAddrs};
@@ -14,10 +14,11 @@ use crate::config::NodeConfig;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Keys with a time to live and closed locks go by the leader's clock, in seconds at best.
+/// The largest clock skew that passes without a warning. Key TTLs and lock delays follow the
+/// leader's clock, and need about one second of precision.
 const DIFFERENCE_MS_MAX: u64 = 1_000;
 
-/// Each node of `--peers` but this one, all at once.
+/// Checks all other nodes of `--peers` concurrently.
 pub(super) fn peers(config: &NodeConfig) -> Vec<Finding> {
     let others: Vec<(&u64, &String)> =
         config.peers.iter().filter(|(id, _)| **id != config.id).collect();
@@ -25,7 +26,7 @@ pub(super) fn peers(config: &NodeConfig) -> Vec<Finding> {
         let asking =
             others.into_iter().map(|(id, address)| scope.spawn(move || peer(*id, address)));
         let asking: Vec<_> = asking.collect();
-        asking.into_iter().map(|it| it.join().expect("looking at a peer does not panic")).collect()
+        asking.into_iter().map(|it| it.join().expect("a peer check does not panic")).collect()
     })
 }
 
@@ -52,7 +53,7 @@ fn peer(id: u64, address: &str) -> Finding {
     Finding::warning("peer", text, "start that node, or allow this machine in its firewall")
 }
 
-/// Each endpoint of the command line.
+/// Compares the clock of each configured endpoint with the local clock.
 pub(super) async fn clocks(cluster: &Cluster) -> Vec<Finding> {
     let mut findings = Vec::new();
     for endpoint in &cluster.endpoints {
@@ -73,7 +74,8 @@ pub(super) async fn clocks(cluster: &Cluster) -> Vec<Finding> {
     findings
 }
 
-/// The node has looked at its clock at some time between the question and the answer.
+/// Reports a lower bound on the clock skew: the node read its clock at some point during the
+/// request's round trip.
 fn difference(endpoint: &str, clock_ms: Option<u64>, asked_ms: u64, took_ms: u64) -> Finding {
     let Some(clock_ms) = clock_ms else {
         return Finding::ok(

@@ -1,4 +1,5 @@
-//! Who listens on a node's ports, as the kernel lists it: nothing is sent, and no port is taken.
+//! Checks which processes listen on the node's ports. It only reads `/proc`, and neither connects
+//! to a port nor binds one.
 
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
@@ -7,20 +8,21 @@ use std::path::PathBuf;
 use super::finding::Finding;
 use crate::config::NodeConfig;
 
-/// The state of a socket that listens, in `/proc/net/tcp`.
+/// The state code of a listening socket in `/proc/net/tcp`.
 const LISTENS: &str = "0A";
 
-/// How this program is called in the list of processes.
+/// The process name of a holdfast node in `/proc/PID/comm`.
 const OWN_NAME: &str = "holdfast";
 
-/// A socket that listens.
+/// A listening TCP socket.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Listener {
     address: SocketAddr,
     inode: String,
 }
 
-/// Every port of a node. The startup checks report a name that does not resolve.
+/// Checks each listen address of the node. Host names that do not resolve are skipped, because the
+/// startup checks report them.
 pub(super) fn ports(config: &NodeConfig) -> Vec<Finding> {
     let table = |name: &str| fs::read_to_string(format!("/proc/net/{name}")).unwrap_or_default();
     let listeners = [parse(&table("tcp")), parse(&table("tcp6"))].concat();
@@ -59,7 +61,7 @@ fn overlap(one: SocketAddr, other: SocketAddr) -> bool {
     one.port() == other.port() && (one.ip() == other.ip() || any(one) || any(other))
 }
 
-/// Reads `/proc/net/tcp` or `tcp6`.
+/// Parses the listening sockets from the contents of `/proc/net/tcp` or `tcp6`.
 fn parse(table: &str) -> Vec<Listener> {
     let listener = |line: &str| {
         let fields: Vec<&str> = line.split_ascii_whitespace().collect();
@@ -70,7 +72,8 @@ fn parse(table: &str) -> Vec<Listener> {
     table.lines().skip(1).filter_map(listener).collect()
 }
 
-/// `0100007F:1CE8` is 127.0.0.1:7400: words of 32 bits as this machine has them in memory.
+/// Parses a kernel socket address. The host consists of 32-bit words in little-endian order:
+/// `0100007F:1CE8` is 127.0.0.1:7400.
 fn parse_address(text: &str) -> Option<SocketAddr> {
     let (host, port) = text.split_once(':')?;
     let words = host.as_bytes().chunks(8).map(|word| {
@@ -85,7 +88,7 @@ fn parse_address(text: &str) -> Option<SocketAddr> {
     Some(SocketAddr::new(ip, u16::from_str_radix(port, 16).ok()?))
 }
 
-/// The process that has a socket open, if this user may see that.
+/// The id and name of the process that owns a socket, if the current user may inspect that process.
 fn holder(inode: &str) -> Option<(u32, String)> {
     let link = PathBuf::from(format!("socket:[{inode}]"));
     let ids = fs::read_dir("/proc").ok()?.flatten();

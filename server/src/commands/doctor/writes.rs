@@ -1,4 +1,4 @@
-//! How long a durable write takes: real ones, made as the log makes its own, in a file that nothing else knows of.
+//! Measures durable write latency by writing to a temporary file in the same way as the log does.
 
 use std::fs::{self, File};
 use std::io;
@@ -12,36 +12,37 @@ use raft::Micros;
 
 use crate::clock::Clock;
 
-/// The least that the log writes at once.
+/// The size of the smallest log write.
 const BLOCK_BYTES: usize = 4096;
 const WRITES: usize = 400;
 
-/// A disk that is so slow has shown it by then.
+/// Time limit of the measurement. A disk that reaches it has already proved slow.
 const TIME_MAX: Micros = Micros(3_000_000);
 
-/// Names of directories that are only there while something is measured.
+/// Name prefix of the temporary directories that hold the test file.
 const PREFIX: &str = "doctor-";
 const FILE: &str = "writes";
 
-/// What was measured.
+/// The result of a write latency measurement.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Measured {
-    /// `uring` or `syscall`.
+    /// The I/O backend that was used: `uring` or `syscall`.
     pub(super) backend: &'static str,
-    /// Whether the page cache is bypassed.
+    /// Whether the writes bypassed the page cache.
     pub(super) direct: bool,
-    /// Why it is not io_uring, if that was wanted.
+    /// Why `io_uring` was unavailable, if it was requested.
     pub(super) fallback: Option<String>,
     pub(super) p50_us: u64,
     pub(super) p99_us: u64,
     pub(super) count: usize,
 }
 
-/// Writes into a directory of its own below `dir`, which it removes again.
+/// Measures write latency in a temporary subdirectory of `dir`, and removes the subdirectory
+/// afterwards.
 pub(super) fn measure(dir: &Path, backend: Backend) -> io::Result<Measured> {
     remove_left_over(dir);
     let own = tempfile::Builder::new().prefix(PREFIX).tempdir_in(dir)?;
-    // Another one that measures at the same time takes it for left over otherwise.
+    // Lock the directory, so that a concurrent `doctor` does not remove it as a leftover.
     let lock = File::open(own.path())?;
     lock.lock()?;
     let (disk, fallback) = open_disk(own.path(), backend).map_err(io::Error::other)?;
@@ -62,7 +63,8 @@ struct Device {
 }
 
 impl Device {
-    /// In microseconds. The place of each write has been written before, as in the log's files.
+    /// Returns the latency of each durable write in microseconds. The file is written in full
+    /// first, because the log also overwrites preallocated files.
     fn time_writes(&mut self) -> io::Result<Vec<u64>> {
         let opened = self.run(Op::Open { path: FILE.to_owned(), mode: OpenMode::CreateNew })?;
         let Done::Opened { file, .. } = opened else {
@@ -90,7 +92,7 @@ impl Device {
         Ok(times)
     }
 
-    /// One operation from its beginning to its end.
+    /// Submits one disk operation and waits for it to complete.
     fn run(&mut self, op: Op) -> io::Result<Done> {
         self.next += 1;
         self.disk.submit(Class::Commit, Tag(self.next), op);
@@ -105,19 +107,20 @@ impl Device {
     }
 }
 
-/// One that was killed has left its file. Nothing but that file is removed.
+/// Removes the test files, and their directories, that killed `doctor` runs left behind. No other
+/// file is removed.
 fn remove_left_over(dir: &Path) {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     let ours = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(PREFIX));
     for path in ours.map(|entry| entry.path()) {
         if File::open(&path).is_ok_and(|dir| dir.try_lock().is_ok()) {
-            // Whatever cannot be removed harms nobody.
+            // Ignore errors: a leftover file is harmless.
             fs::remove_file(path.join(FILE)).and_then(|()| fs::remove_dir(&path)).ok();
         }
     }
 }
 
-/// The directory itself, or the nearest one above it that exists.
+/// Returns `dir` if it exists, and otherwise its nearest existing ancestor.
 pub(super) fn existing(dir: &Path) -> PathBuf {
     let whole = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned());
     let found = whole.ancestors().find(|path| path.is_dir());

@@ -1,7 +1,8 @@
-//! The command that runs while something is held: a job of its own, as a shell would make one.
+//! Runs the child command as a job, with the job control that a shell would provide.
 //!
-//! It leads a process group, which is in the foreground of the terminal if this process was. What a
-//! shell does to this process is done to the group as well, and the other way round: ctrl-Z stops both.
+//! The child leads its own process group, which gets the terminal's foreground if this process had
+//! it. Job control signals are mirrored in both directions, so ctrl-Z stops both the child and this
+//! process.
 
 use std::ffi::OsString;
 use std::future::Future;
@@ -29,18 +30,19 @@ pub(super) struct Job {
     group: Pid,
     started: Started,
     terminal: Option<Terminal>,
-    /// Whether its group was put in the foreground in our place.
+    /// Whether this process has handed the terminal's foreground to the child's group.
     has_terminal: bool,
-    /// Whether ctrl-C has ended it.
+    /// Whether ctrl-C killed the child.
     was_interrupted: bool,
-    /// Signals that do not end a process, and that a terminal sends to its foreground.
+    /// The non-fatal terminal and job control signals that this process receives.
     signals: Signals,
-    /// That a child has ended or was stopped.
+    /// SIGCHLD, which reports that the child has exited or stopped.
     changes: tokio::signal::unix::Signal,
 }
 
 impl Job {
-    /// Starts it with these variables in its environment. It dies with this process.
+    /// Starts `command` with `variables` added to its environment. The kernel kills the child when
+    /// this process exits.
     pub(super) fn start(command: &[OsString], variables: &Variables) -> Result<Job, Failure> {
         let failed = |error| Failure::failed(format!("cannot start the command: {error}"));
         let signals =
@@ -69,12 +71,13 @@ impl Job {
         })
     }
 
-    /// Its process group.
+    /// The child's process group.
     pub(super) fn group(&self) -> Pid {
         self.group
     }
 
-    /// Waits for its end and passes signals on; kills it when `unguarded` answers.
+    /// Waits for the child to exit, and forwards signals to it. Kills the child and its descendants
+    /// if `unguarded` completes.
     pub(super) async fn wait(
         &mut self,
         signals: &mut Signals,
@@ -87,7 +90,7 @@ impl Job {
                 status = self.process.wait() => break status,
                 signal = signals.next() => self.signal(signal),
                 signal = self.signals.next() => match signal {
-                    // A neighbour in a pipeline wants to read from the terminal.
+                    // Another process in the same pipeline wants to read from the terminal.
                     Signal::TTIN if self.has_terminal => self.take_terminal_back(),
                     _ => self.signal(signal),
                 },
@@ -106,19 +109,20 @@ impl Job {
         exec::exit_after(status)
     }
 
-    /// Whether it was ended by ctrl-C at its terminal.
+    /// Whether ctrl-C at the terminal killed the child.
     pub(super) fn was_interrupted(&self) -> bool {
         self.was_interrupted
     }
 
     fn signal(&self, signal: Signal) {
-        // What has ended meanwhile needs no signal.
+        // Ignore errors: the group may have exited already.
         kill_process_group(self.group, signal).ok();
     }
 
-    /// If the command was stopped: stops this process as well, for its shell to say so and to show a prompt.
+    /// If the child was stopped, stops this process too, so that the shell reports a stopped job
+    /// and shows its prompt.
     ///
-    /// The SIGCONT that ends this is caught and passed on.
+    /// The SIGCONT that resumes this process is caught and forwarded to the child.
     fn follow_stop(&mut self) {
         let options = WaitIdOptions::STOPPED | WaitIdOptions::NOHANG;
         let stopped = waitid(WaitId::Pid(self.group), options).ok().flatten();
@@ -132,11 +136,11 @@ impl Job {
             return;
         }
         if !self.has_terminal && signal == Signal::STOP.as_raw() {
-            // Somebody has stopped the command alone, and will continue it alone.
+            // SIGSTOP was sent only to the child, so its sender will also resume the child.
             return;
         }
         if !is_job_of_a_shell() {
-            // Nobody could continue this process.
+            // Without a job control shell, nothing would resume this process.
             if self.has_terminal {
                 self.signal(Signal::CONT);
             }
@@ -145,8 +149,8 @@ impl Job {
         if self.has_terminal {
             terminal.take();
         }
-        // The terminal would have stopped all of our group, such as a script around this command.
-        // SIGCONT takes back what was blocked.
+        // Stop this whole process group, including a calling script, as the terminal would have.
+        // SIGCONT discards the SIGTSTP that is pending for this process.
         without(Blocked::SIGTSTP, || {
             kill_current_process_group(Signal::TSTP)
                 .and_then(|()| kill_process(getpid(), Signal::STOP))
@@ -162,13 +166,15 @@ impl Job {
         self.has_terminal = false;
         if let Some(terminal) = &self.terminal {
             terminal.take();
-            // Whoever in our group has tried to read from it meanwhile was stopped.
+            // Resume any process of this group that was stopped for reading from the terminal in
+            // the meantime.
             kill_current_process_group(Signal::CONT).ok();
         }
     }
 }
 
-/// Whether there is somebody who may continue this process: above its process group, in the same session.
+/// Whether a shell can resume this process: the nearest ancestor outside the process group must be
+/// in the same Unix session.
 fn is_job_of_a_shell() -> bool {
     let Some(own) = Process::of(getpid().as_raw_pid()) else { return false };
     let mut above = Process::of(own.parent);

@@ -1,8 +1,10 @@
-//! The keeper: has the session, and stops what runs under it before anybody else can have what it holds.
+//! The supervisor process: owns the session, and stops the child command before another client can
+//! acquire the resource.
 //!
-//! It writes the number of what it holds to stdout once it has that. It reads three lines from
-//! stdin: the endpoints and credentials as JSON, the process group of the command, and an empty
-//! line when the command has ended. If stdin closes earlier, `holdfast lock` itself was killed.
+//! Once it has acquired the resource, the supervisor writes the token or session id to stdout. It
+//! reads three lines from stdin: the endpoints and credentials as JSON, the process group of the
+//! command, and an empty line when the command has exited. If stdin closes earlier, the parent
+//! `holdfast` process was killed.
 
 use std::mem;
 use std::os::fd::AsFd;
@@ -27,13 +29,14 @@ use crate::commands::outcome::{Exit, Failure};
 use crate::commands::output::Output;
 use crate::commands::signals::Signals;
 
-/// How often it is looked whether a command has stopped.
+/// Interval between checks whether the command has exited.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
-/// How long the end of what was killed is waited for once the session is lost. What hangs in the kernel ends when it is back.
+/// How long to wait for killed processes after the session is lost. A process that is blocked in
+/// the kernel dies only when its system call returns.
 const KILL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long the cluster is tried once more after the session was lost.
+/// Timeout of the final attempt to close a lost session.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub(super) fn run(
@@ -42,10 +45,12 @@ pub(super) fn run(
     args: &HoldArgs,
 ) -> Result<Exit, Failure> {
     exec::show_name(PROCESS_NAME);
-    // Else a terminal may stop this process, which is in the background, when it has something to say.
+    // The supervisor is a background process, so a terminal could stop it with SIGTTOU when it
+    // writes a message.
     SigSet::from_iter([Blocked::SIGTTOU]).thread_block().ok();
     block_on(async {
-        // Its life is that of the process that started it, which tells by the pipe when to end.
+        // Ignore termination signals. The parent process tells the supervisor through the pipe when
+        // to exit.
         let _caught = Signals::catch_all(&ENDING)?;
         let stdin = std::io::stdin().as_fd().try_clone_to_owned().and_then(Receiver::from_owned_fd);
         let stdin = stdin.map_err(|error| {
@@ -65,27 +70,27 @@ pub(super) fn run(
     })
 }
 
-/// What is held, under which number, and how.
+/// An acquired resource, with its session and its token or session id.
 struct Held<G> {
     session: Session,
     number: u64,
-    /// It gives back what is held when it is dropped, unless the session has ended before.
+    /// Releases the resource on drop, unless the session has already ended.
     _grip: G,
 }
 
-/// What the process says that has started this one.
+/// The lines that the parent process sends to the supervisor's stdin.
 struct Orders(Lines<BufReader<Receiver>>);
 
 impl Orders {
-    /// `None` when it has ended.
+    /// Reads the next line. Returns `None` once the parent has closed the pipe or exited.
     async fn next(&mut self) -> Option<String> {
         self.0.next_line().await.ok().flatten()
     }
 }
 
-/// Waits until it has what it is to hold; `None` if nobody wants that any more.
+/// Opens a session and waits for the resource. Returns `None` if the parent cancels or exits first.
 ///
-/// A session that is lost while it waits is followed by another, which queues again.
+/// If the session is lost while waiting, a new session rejoins the queue.
 async fn take<H: Holding>(
     client: &Client,
     holding: &H,
@@ -127,7 +132,8 @@ async fn take<H: Holding>(
                 ));
             }
             Err(error) => {
-                // It may have been granted all the same.
+                // The lock may have been granted despite the error, so close the session to release
+                // it.
                 close(session).await;
                 return Err(error.into());
             }
@@ -135,7 +141,8 @@ async fn take<H: Holding>(
     }
 }
 
-/// Holds it until nobody needs it any more, or until the command has to end with it.
+/// Holds the resource until the parent releases it. If the session is about to expire, stops the
+/// command first.
 async fn hold<H: Holding>(
     held: Held<H::Grip>,
     holding: &H,
@@ -156,7 +163,7 @@ async fn hold<H: Holding>(
             return Ok(Exit::Done);
         };
         let Some(group) = order.parse().ok().and_then(Pid::from_raw) else {
-            // The command could not be started, or is not wanted any more.
+            // The parent failed to start the command, or canceled it.
             close(held.session).await;
             return Ok(Exit::Done);
         };
@@ -165,7 +172,8 @@ async fn hold<H: Holding>(
     let ended = async {
         let is_killed = orders.next().await.is_none();
         if is_killed && let Some(started) = &started {
-            // `holdfast` itself was killed. Its child has died with it, but not what that has started.
+            // The parent `holdfast` process was killed. Its child died with it, but the child's
+            // descendants did not.
             kill(started).await;
         }
         is_killed
@@ -176,13 +184,14 @@ async fn hold<H: Holding>(
             let title = holding.title();
             notice(&format!("warning: {title} is lost: {reason}"));
             let Some(started) = &started else {
-                // Whoever relies on it has until the end of the session to stop.
+                // Without a command, the caller has until the session expires to stop its work.
                 return Err(Failure::new(Exit::Unavailable, format!("{title} was lost"))
                     .hint(format!("{}: stop any work that depends on it", holding.loss())));
             };
             stop(started, renewal.left_to_stop()).await;
             if started.is_running() {
-                // To drop the session is to close it, and others would work beside what still runs.
+                // Dropping the session would close it, and the next holder would run concurrently
+                // with the surviving processes.
                 mem::forget(held);
                 let message =
                     format!("{title} was lost, and the command's processes did not exit after \
@@ -193,7 +202,7 @@ async fn hold<H: Holding>(
                     args.ttl.as_secs_f32()
                 )));
             }
-            // Others need not wait for the session's end if the cluster can be told.
+            // Try to close the session, so that waiters need not wait for it to expire.
             if let Some(held) = unless_delayed(held, holding) {
                 timeout(CLOSE_TIMEOUT, held.session.close()).await.ok();
             }
@@ -205,41 +214,42 @@ async fn hold<H: Holding>(
     if is_killed {
         abandon(held, holding).await;
     } else {
-        // That gives back all that it holds.
+        // Closing the session releases everything that it holds.
         close(held.session).await;
     }
     Ok(Exit::Done)
 }
 
-/// `holdfast` itself was killed, and nothing that it has started runs any more.
+/// Cleans up after the parent process was killed and all of the command's processes have exited.
 async fn abandon<H: Holding>(held: Held<H::Grip>, holding: &H) {
     if let Some(held) = unless_delayed(held, holding) {
         close(held.session).await;
     }
 }
 
-/// What a holder that has come to a bad end may give back. With a delay nothing: that follows only a session that has run out.
+/// Returns `held` if a failed holder may close its session. With a lock delay the session is leaked
+/// instead, because only expiry triggers the delay.
 fn unless_delayed<H: Holding>(held: Held<H::Grip>, holding: &H) -> Option<Held<H::Grip>> {
     if holding.has_delay() {
-        // To drop the session is to close it.
+        // Dropping the session would close it.
         mem::forget(held);
         return None;
     }
     Some(held)
 }
 
-/// Tells the number of what is held once the session is certain to live on.
+/// Renews the session, and then sends the token or session id to the parent.
 async fn announce<G>(held: &Held<G>) -> Result<Renewal, Failure> {
     let renewal = Renewal::start(&held.session).await?;
     Output::stdout().line(&held.number.to_string())?;
     Ok(renewal)
 }
 
-/// Asks the command to end, and ends it when `left` has passed.
+/// Sends SIGTERM to the command's processes, and SIGKILL once `left` has elapsed.
 async fn stop(started: &Started, left: Duration) {
     if !left.is_zero() {
         started.signal(Signal::TERM);
-        // What ctrl-Z has stopped can only end when it goes on.
+        // A process stopped by ctrl-Z handles SIGTERM only after it resumes.
         started.signal(Signal::CONT);
         let ended = async {
             while started.is_running() {
@@ -251,7 +261,8 @@ async fn stop(started: &Started, left: Duration) {
     timeout(KILL_TIMEOUT, kill(started)).await.ok();
 }
 
-/// Ends what runs. Once is not enough: what makes a process group of its own at that moment is missed.
+/// Sends SIGKILL until no process remains. A single round can miss a process that is just creating
+/// its own process group.
 async fn kill(started: &Started) {
     while started.is_running() {
         started.signal(Signal::KILL);
@@ -279,7 +290,7 @@ async fn not_taken(
     })
 }
 
-/// Ends the session; if that does not work, the servers do it when its time has passed.
+/// Closes the session. If that fails, the cluster expires the session after its TTL.
 async fn close(session: Session) {
     let ttl = session.ttl();
     if let Err(error) = session.close().await {

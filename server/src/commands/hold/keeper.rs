@@ -1,6 +1,7 @@
-//! The process beside this one that has the session.
+//! The parent's handle to the supervisor process, which owns the session.
 //!
-//! It goes on when ctrl-Z stops this process, and when somebody kills it: then it ends what was started meanwhile.
+//! The supervisor keeps running when ctrl-Z stops the parent. If the parent is killed, the
+//! supervisor kills the command's processes.
 
 use std::ffi::{CStr, OsStr};
 use std::os::unix::ffi::OsStrExt;
@@ -15,7 +16,8 @@ use crate::commands::connect::Target;
 use crate::commands::exec;
 use crate::commands::outcome::{Exit, Failure};
 
-/// Its name for `ps`. `pkill -9 holdfast` must not end it with this process: nobody would end the command.
+/// The supervisor's process name. It does not contain `holdfast`, so that the supervisor survives
+/// `pkill -9 holdfast` and can still kill the command.
 pub(super) const PROCESS_NAME: &CStr = c"session-keeper";
 
 pub(super) struct Keeper {
@@ -25,8 +27,8 @@ pub(super) struct Keeper {
 }
 
 impl Keeper {
-    /// Starts the keeper with the arguments of this process. The target contains the secret, so it
-    /// goes through the pipe: other processes can read arguments and the environment.
+    /// Starts the supervisor with the arguments of this process. The target contains the secret, so
+    /// it goes through the pipe: other processes can read arguments and the environment.
     pub(super) async fn start(target: &Target) -> Result<Keeper, Failure> {
         let mut command = Command::from(exec::own_program()?);
         let mut arguments: Vec<_> = std::env::args_os().skip(1).collect();
@@ -37,38 +39,41 @@ impl Keeper {
             .args(arguments)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
-            // A terminal's signals are not for it.
+            // Use a separate process group, so that terminal signals do not reach the supervisor.
             .process_group(0);
-        // Under another lock, it must live until what that lock ends has ended.
+        // With nested locks, the outer supervisor must not kill this supervisor, which has to
+        // outlive the command.
         for variable in NUMBER_VARIABLES {
             command.env_remove(variable);
         }
         let failed = |error| Failure::failed(format!("cannot start the session keeper: {error}"));
         let mut process = command.spawn().map_err(failed)?;
-        let orders = process.stdin.take().expect("it is piped");
-        let news = BufReader::new(process.stdout.take().expect("it is piped")).lines();
+        let orders = process.stdin.take().expect("stdin is piped");
+        let news = BufReader::new(process.stdout.take().expect("stdout is piped")).lines();
         let mut keeper = Keeper { process, orders, news };
         keeper.tell(&serde_json::to_string(target).expect("a target consists of strings")).await;
         Ok(keeper)
     }
 
-    /// Waits until it has what it is to hold; answers the number of that, or `None` if the keeper has ended instead and has
-    /// said why.
+    /// Waits until the supervisor has acquired the resource, and returns the token or session id.
+    /// Returns `None` if the supervisor reported an error and exited.
     pub(super) async fn number(&mut self) -> Option<u64> {
         self.news.next_line().await.ok()??.parse().ok()
     }
 
-    /// Gives the command's process group into its care.
+    /// Tells the supervisor which process group to stop if the session is lost.
     pub(super) async fn guard(&mut self, group: Pid) {
         self.tell(&group.as_raw_pid().to_string()).await;
     }
 
-    /// Waits until it has ended, which it does not do by itself while it holds something.
+    /// Waits for the supervisor to exit, which it does not do on its own while it still holds the
+    /// resource.
     pub(super) async fn gone(&mut self) {
         while let Ok(Some(_)) = self.news.next_line().await {}
     }
 
-    /// Has all given back, or its place in the queue given up; answers what has gone wrong, which was told.
+    /// Tells the supervisor to release the resource or leave the wait queue, and waits for it to
+    /// exit. Returns the exit code of a failure, which has already been reported.
     pub(super) async fn end(mut self) -> Option<Exit> {
         self.tell("").await;
         drop(self.orders);
@@ -88,7 +93,7 @@ impl Keeper {
     }
 
     async fn tell(&mut self, order: &str) {
-        // One that has ended is noticed where its end is waited for.
+        // Ignore errors: the callers detect a dead supervisor when they wait for it.
         self.orders.write_all(format!("{order}\n").as_bytes()).await.ok();
     }
 }

@@ -1,9 +1,9 @@
-//! Other processes of this machine.
+//! Reads the state of local processes from `/proc`.
 
-/// What `/proc/PID/stat` says of one.
+/// The fields of `/proc/PID/stat` that job control needs.
 #[derive(PartialEq, Eq, Debug)]
 pub(super) struct Process {
-    /// It has ended, and its parent has not asked how.
+    /// Whether the process has exited but has not been reaped.
     pub(super) has_ended: bool,
     pub(super) parent: i32,
     pub(super) group: i32,
@@ -16,7 +16,7 @@ impl Process {
     }
 
     fn parse(stat: &[u8]) -> Option<Process> {
-        // The name stands in parentheses, and may hold any bytes.
+        // The process name is in parentheses and may contain any bytes, including `)`.
         let name_end = stat.iter().rposition(|byte| *byte == b')')?;
         let mut fields = std::str::from_utf8(&stat[name_end + 1..]).ok()?.split_ascii_whitespace();
         let has_ended = matches!(fields.next()?, "Z" | "X");

@@ -1,8 +1,8 @@
-//! How long a session certainly lives.
+//! Tracks the time until which a session is guaranteed to be alive.
 //!
-//! The client keeps its sessions alive and says when one is lost; then a lock of it may already have another
-//! holder. What runs under it has to be stopped before that, so this renews the session as well, and
-//! remembers until when the last answer lasts.
+//! The client library keeps sessions alive and reports a lost session, but by then its locks may
+//! already have new holders. The child command must be stopped earlier, so this module sends its
+//! own keep-alives and remembers the deadline that the last response guarantees.
 
 use std::time::Duration;
 
@@ -13,13 +13,15 @@ use tokio::time::sleep;
 
 use crate::clock::Clock;
 
-/// How often within its time to live a session is renewed.
+/// Number of keep-alives per session TTL.
 const RENEWALS_PER_TTL: u32 = 6;
 
-/// The part of the time to live that is kept for stopping the command.
+/// The command receives SIGTERM when the remaining session lifetime falls to the TTL divided by
+/// this value.
 const STOP_PART: u32 = 3;
 
-/// The part of it that is kept for the kernel to carry out SIGKILL.
+/// The command receives SIGKILL when the remaining session lifetime falls to the TTL divided by
+/// this value.
 const KILL_PART: u32 = 20;
 
 pub(super) struct Renewal {
@@ -27,12 +29,14 @@ pub(super) struct Renewal {
     session: u64,
     ttl: Duration,
     clock: Clock,
-    /// Counted from before the sending of the last renewal that was answered.
+    /// The earliest time at which the session can expire: the send time of the last acknowledged
+    /// keep-alive plus the TTL.
     alive_until: Micros,
 }
 
 impl Renewal {
-    /// Renews for the first time: the lock may have been waited for until the session was nearly over.
+    /// Sends the first keep-alive. The wait for the lock may have lasted until the session had
+    /// almost expired.
     pub(super) async fn start(session: &Session) -> Result<Renewal, Error> {
         let mut renewal = Renewal {
             client: session.client().clone(),
@@ -45,7 +49,8 @@ impl Renewal {
         Ok(renewal)
     }
 
-    /// Renews until that has failed for so long that what runs under the lock has to be stopped; answers why.
+    /// Sends keep-alives until they have failed for so long that the command must be stopped.
+    /// Returns the reason.
     pub(super) async fn until_failing(&mut self) -> String {
         let mut problem = "no keep-alive was acknowledged in time".to_owned();
         loop {
@@ -69,7 +74,7 @@ impl Renewal {
         }
     }
 
-    /// How long the command may go on at most.
+    /// The time that the command may still run before it must be killed.
     pub(super) fn left_to_stop(&self) -> Duration {
         self.left().saturating_sub(self.ttl / KILL_PART)
     }

@@ -1,8 +1,9 @@
-//! What a command has started: all that has to end when its session is lost.
+//! Finds the processes of the child command, all of which must be stopped when the session is lost.
 //!
-//! Most of it is in the command's process group. `timeout`, and shells with job control, make groups of their
-//! own, whose processes are known by the variables that the command was started with. What has begun a
-//! session of its own is a service that was started on purpose, and is left alone.
+//! Most of them are in the command's process group. `timeout` and shells with job control create
+//! their own groups, whose processes are identified by the environment variables that the command
+//! was given. A process that has called `setsid` is assumed to be a deliberately started daemon,
+//! and is left running.
 
 use std::collections::BTreeSet;
 use std::os::unix::ffi::OsStrExt;
@@ -15,33 +16,34 @@ use super::process::Process;
 
 pub(super) struct Started {
     group: Pid,
-    /// Lines of the environment, as `/proc` shows them.
+    /// The `NAME=value` entries that identify the command's descendants in `/proc/PID/environ`.
     marks: Vec<Vec<u8>>,
 }
 
 impl Started {
-    /// By the command that leads `group` and was started with these variables.
+    /// Tracks the command that leads `group` and was started with `variables`.
     pub(super) fn new(group: Pid, variables: &Variables) -> Started {
         let marks = variables.iter();
         let marks = marks.map(|(name, value)| [name.as_bytes(), b"=", value.as_bytes()].concat());
         Started { group, marks: marks.collect() }
     }
 
-    /// Whether anything of it still runs.
+    /// Whether any of the command's processes is still running.
     pub(super) fn is_running(&self) -> bool {
         !self.groups().is_empty()
     }
 
     pub(super) fn signal(&self, signal: Signal) {
         for group in self.groups() {
-            // What has ended meanwhile needs no signal.
+            // Ignore errors: the group may have exited already.
             Pid::from_raw(group).and_then(|group| kill_process_group(group, signal).ok());
         }
     }
 
-    /// The process groups in which something still runs.
+    /// The process groups that contain a running process of the command.
     fn groups(&self) -> BTreeSet<i32> {
-        // 0 if the leader of the session is outside the container; `/proc` says the same.
+        // The Unix session id is 0 if the session leader is outside the container; `/proc` reports
+        // 0 too.
         let session = getsid(None).map_or(0, Id::as_raw);
         let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
         let processes = entries.filter_map(|entry| {
@@ -54,13 +56,14 @@ impl Started {
                 process.group == self.group.as_raw_pid() || self.is_marked(*pid)
             })
             .map(|(_, process)| process.group)
-            // To signal group 1 is to signal everybody.
+            // Signaling group 1 means `kill(-1)`, which would signal every process.
             .filter(|group| *group > 1)
             .collect()
     }
 
     fn is_marked(&self, pid: i32) -> bool {
-        // A process of another user is not told about, and could not be signalled.
+        // The environment of another user's process is unreadable, and that process could not be
+        // signaled anyway.
         let environment = std::fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
         self.marks.iter().all(|mark| environment.split(|byte| *byte == 0).any(|line| line == mark))
     }

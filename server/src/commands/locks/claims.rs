@@ -1,4 +1,4 @@
-//! Those who hold a lock or wait for it, in words and as JSON.
+//! Formats the holders and waiters of a lock as text and JSON.
 
 use protocol::{LockClaimant, LockMode, LockStatus};
 use serde_json::{Map, Value, json};
@@ -16,7 +16,7 @@ pub(super) fn waiters(lock: &LockStatus) -> impl Iterator<Item = &LockClaimant> 
     lock.claims.iter().filter(|claim| claim.token == 0)
 }
 
-/// A lock on one line: its name, a tab, and how it is.
+/// Summarizes a lock on one line: its name, a tab, and its state.
 pub(super) fn summary(lock: &LockStatus) -> String {
     let how = match holders(lock).next() {
         Some(first) if lock.holders > 1 => {
@@ -33,14 +33,12 @@ pub(super) fn summary(lock: &LockStatus) -> String {
     format!("{}\t{how}{waiting}", shown(&lock.name))
 }
 
-/// Why nobody gets a lock whose holder has died.
-///
-/// Requires: it is closed.
+/// Describes the lock delay that follows the failure of a holder. The lock must be closed.
 pub(super) fn closed(lock: &LockStatus) -> String {
     format!("closed until {}: lock delay after a holder failed", utc(lock.closed_until_ms))
 }
 
-/// Whose a claim is, since when, and what it is.
+/// Describes a claim: its session, start time, fencing token and mode.
 pub(super) fn words(claim: &LockClaimant) -> String {
     let since = match claim.since_ms {
         0 => String::new(),
@@ -58,18 +56,18 @@ pub(super) fn words(claim: &LockClaimant) -> String {
     who(claim) + &since + &token + &mode
 }
 
-/// Whose a claim is.
+/// Names the session that owns a claim.
 pub(super) fn who(claim: &LockClaimant) -> String {
     format!("session {} ({})", claim.session, shown(&claim.label))
 }
 
-/// A last line for those that are not named, if there are such.
+/// Returns an `and N more` line if only `named` of `count` claims are listed.
 pub(super) fn more(count: u32, named: usize) -> Option<String> {
     let left = (count as usize).saturating_sub(named);
     (left > 0).then(|| format!("and {left} more"))
 }
 
-/// As cells of a table; nobody is named where nobody holds it.
+/// Formats a lock as a table row. The holder and token cells are empty if the lock is not held.
 pub(super) fn row(lock: &LockStatus) -> Vec<String> {
     let holder = holders(lock).next();
     let (who, token) = holder.map_or_else(Default::default, |it| (who(it), it.token.to_string()));

@@ -1,4 +1,5 @@
-//! `holdfast locks why`: who has a lock, who comes next, and what those wait for besides.
+//! `holdfast locks why`: shows a lock's holders, its waiters, and the other locks that block those
+//! waiters.
 
 use std::collections::BTreeMap;
 
@@ -14,13 +15,13 @@ use crate::commands::hold::notice;
 use crate::commands::outcome::Failure;
 use crate::commands::output::{Format, Output, insert_bytes};
 
-/// Another lock that a claim waits for, and why it does not get that one.
+/// Another lock that a waiter needs, and the reason why it is unavailable.
 struct Obstacle {
     lock: Bytes,
     because: String,
 }
 
-/// By the session and sequence of the claims that wait.
+/// The obstacles of each waiting claim, keyed by session and sequence number.
 type Obstacles = BTreeMap<(u64, u64), Vec<Obstacle>>;
 
 pub(super) async fn explain(
@@ -37,8 +38,8 @@ pub(super) async fn explain(
     Ok(())
 }
 
-/// What those who wait for the lock wait for besides, as far as that can be read. A claim names none of its other locks: all
-/// are looked through for it.
+/// Finds the other locks that block the waiters of `lock`, on a best-effort basis. A claim does not
+/// list its other locks, so this scans all locks.
 async fn obstacles_elsewhere(client: &Client, lock: &LockStatus) -> Obstacles {
     let mut obstacles: Obstacles = waiters(lock).map(|claim| (id(claim), Vec::new())).collect();
     if obstacles.is_empty() {
@@ -72,7 +73,8 @@ fn id(claim: &LockClaimant) -> (u64, u64) {
     (claim.session, claim.sequence)
 }
 
-/// What keeps a claim that waits from getting the lock, if it is this lock.
+/// The reason why `lock` cannot be granted to the waiting `claim`, or `None` if this lock does not
+/// block the claim.
 fn obstacle(lock: &LockStatus, claim: &LockClaimant) -> Option<String> {
     if lock.closed_until_ms > 0 {
         return Some(closed(lock));
@@ -148,7 +150,7 @@ mod tests {
         LockStatus { name: Bytes::from_static(b"l"), closed_until_ms: 0, holders, waiters, claims }
     }
 
-    /// It said nothing at all when one of the other locks could not be read.
+    /// Regression test: the command printed nothing when one of the other locks could not be read.
     #[test]
     fn what_is_known_is_told_although_the_other_locks_cannot_be_read() {
         let silent = TcpListener::bind("127.0.0.1:0").unwrap();

@@ -1,8 +1,9 @@
-//! Whether the others have what the directory of a stopped node holds: asked before that is given up.
+//! Checks that another node has a complete copy of the data before a stopped node's data is
+//! discarded.
 //!
-//! A leader has everything that is committed. What the scrubbers have found damaged may be sound nowhere else but here, so
-//! there should be a node that has everything and of which nothing is known to be damaged. That is a sign and no proof: a
-//! scrubber tells what it has found since its node has started.
+//! The leader has every committed entry. Data that is corrupt on the peers may be intact only on
+//! the stopped node, so at least one peer should be up to date and report no corruption. This is
+//! evidence, not proof: a scrubber reports only what it has found since its node started.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,23 +13,25 @@ use tokio::time::{Instant, sleep};
 
 use crate::commands::connect::Cluster;
 
-/// How often the others are asked.
+/// Interval between status polls of the other nodes.
 const ASK_EVERY: Duration = Duration::from_millis(200);
 
-/// What the others say.
+/// Whether another node is known to have a complete, intact copy of the data.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Verdict {
-    /// This node has everything, soundly.
+    /// The node with this id has all committed data and reports no corruption.
     Safe(u64),
-    /// Nobody has answered.
+    /// No other node of the cluster responded.
     Nobody,
-    /// Nobody leads, so nobody is known to have everything.
+    /// There is no leader, so no node is known to have all committed data.
     NoLeader,
-    /// These nodes, the leader among them, have found damage in their own files, and no other one has everything.
+    /// These nodes, including the leader, report corruption, and no other node has all committed
+    /// data.
     Damaged(Vec<u64>),
 }
 
-/// Asks the named nodes and those that they name, until one has everything or the time is over.
+/// Polls the endpoints and their peers until one has a complete, intact copy or the deadline
+/// passes.
 pub(super) async fn ask(cluster: &Cluster, own: u64, cluster_id: u128, until: Instant) -> Verdict {
     loop {
         let statuses = statuses(cluster).await;
@@ -40,8 +43,8 @@ pub(super) async fn ask(cluster: &Cluster, own: u64, cluster_id: u128, until: In
     }
 }
 
-/// What every node says that can be found. The leader is asked before the others: what it had committed by then a node
-/// that is not behind has applied when it is asked.
+/// Fetches the status of every reachable node. The leader goes first, so that a caught-up follower
+/// has applied the leader's reported commit index when its turn comes.
 async fn statuses(cluster: &Cluster) -> Vec<NodeStatus> {
     let mut nodes = find(cluster).await;
     nodes.sort_by_key(|(_, role)| *role != Role::Leader);
@@ -52,7 +55,8 @@ async fn statuses(cluster: &Cluster) -> Vec<NodeStatus> {
     statuses
 }
 
-/// The addresses that are named and those that their nodes name, as far as somebody answers there.
+/// Discovers the reachable nodes by following the leader and peer addresses from the configured
+/// endpoints.
 async fn find(cluster: &Cluster) -> Vec<(String, Role)> {
     let mut next: BTreeSet<String> = cluster.endpoints.iter().cloned().collect();
     let (mut asked, mut found) = (BTreeSet::new(), Vec::new());
@@ -77,7 +81,7 @@ fn judge(statuses: &[NodeStatus], own: u64, cluster_id: u128) -> Verdict {
     }
     let leaders = others.iter().filter(|status| status.role == Role::Leader);
     let Some(leader) = leaders.max_by_key(|status| status.term) else { return Verdict::NoLeader };
-    // The leader's log has it also before it is applied.
+    // The leader's log has every committed entry, even if the leader has not applied them all.
     let has_all = |status: &&&NodeStatus| {
         status.node == leader.node || status.applied_index >= leader.commit_index
     };
@@ -95,7 +99,8 @@ mod tests {
 
     use super::*;
 
-    /// Node 3 is asked for; nodes 1 and 2 are the others.
+    /// Builds a node status. In these tests node 3 is being rebuilt, and nodes 1 and 2 are its
+    /// peers.
     fn status(node: u64, role: Role, applied_index: u64, damaged: u64) -> NodeStatus {
         NodeStatus {
             node,
@@ -134,7 +139,7 @@ mod tests {
         assert_eq!(verdict(&[leader(2), follower(90, 1)]), Verdict::Damaged(vec![1, 2]));
     }
 
-    /// Its own answer, should it run after all, and those of another cluster say nothing.
+    /// A response from the rebuilt node itself, or from another cluster, does not count.
     #[test]
     fn without_an_answer_or_a_leader_nobody_is_known_to_have_everything() {
         assert_eq!(verdict(&[]), Verdict::Nobody);

@@ -1,4 +1,4 @@
-//! What is decided about a member while it does not run.
+//! `member rebuild` and `member force-vote`, which modify the data directory of a stopped node.
 
 use std::fmt::Display;
 use std::io::{ErrorKind, Write};
@@ -107,7 +107,8 @@ pub(super) fn rebuild(args: &RebuildArgs) -> Result<Exit, Failure> {
     change(&args.dir, &lock, |meta, charter| {
         meta.log_id = log_id;
         charter.doubt = Some(DoubtId(doubt));
-        // The cluster has run: whatever becomes of the doubt, an empty log must not lead it.
+        // The cluster already has history, so this node must never lead with an empty log, even
+        // after `force-vote`.
         charter.admitted = charter.admitted.max(LogIndex(1));
     })?;
     let kept = kept.map(|kept| kept.display().to_string());
@@ -123,7 +124,8 @@ pub(super) fn rebuild(args: &RebuildArgs) -> Result<Exit, Failure> {
     Report { plain, json: json!({ "node": meta.node, "old_log": kept }) }.print(args.output)
 }
 
-/// Where the old log is kept, if there is one and there is room for it.
+/// Moves the old log to a backup directory and returns its path. Returns `None` if there is no log,
+/// or if `--force` allows discarding it for lack of space.
 fn set_aside(args: &RebuildArgs) -> Result<Option<PathBuf>, Failure> {
     let dir = args.dir.display();
     let failed = |error| Failure::failed(format!("cannot move the old log in {dir}: {error}"));
@@ -145,7 +147,7 @@ fn set_aside(args: &RebuildArgs) -> Result<Option<PathBuf>, Failure> {
     ))
 }
 
-/// Says so if no other node is known to have everything.
+/// Warns unless another node is known to have a complete, intact copy of the data.
 fn warn_of_others(args: &RebuildArgs, node: u64, cluster_id: u128) -> Result<(), Failure> {
     let until = Instant::now() + args.connect.timeout;
     let verdict = block_on(async {
@@ -167,7 +169,7 @@ fn warn_of_others(args: &RebuildArgs, node: u64, cluster_id: u128) -> Result<(),
             )
         }
     };
-    // Nowhere is left to say that stderr is closed.
+    // A failed write to stderr cannot be reported anywhere.
     writeln!(std::io::stderr().lock(), "warning: {why}").ok();
     Ok(())
 }
@@ -187,7 +189,7 @@ pub(super) fn trust(args: &TrustArgs) -> Result<Exit, Failure> {
     Report { plain: done.to_owned(), json: json!({ "changed": was_in_doubt }) }.print(args.output)
 }
 
-/// What `META` says of the member. Changes nothing.
+/// Reads `META` and the membership record in it, without modifying the directory.
 fn look(dir: &Path) -> Result<(Meta, Charter), Failure> {
     let _lock = LookLock::acquire_with(dir, &mut lock_wait::say)
         .map_err(|error| Failure::failed(error.to_string()))?;
@@ -218,7 +220,7 @@ fn lock(dir: &Path) -> Result<DirLock, Failure> {
         .map_err(|error| Failure::failed(error.to_string()))
 }
 
-/// Changes what `META` says of the member, all at once.
+/// Atomically updates `META` and the membership record in it.
 fn change(
     dir: &Path,
     _lock: &DirLock,

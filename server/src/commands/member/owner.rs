@@ -28,9 +28,10 @@ struct Owner {
 }
 
 impl OwnerArgs {
-    /// Switches root to the owner of the data directory, and rejects any other foreign user.
+    /// Switches to the owner of the data directory when running as root. Fails for any other user
+    /// who is not the owner.
     ///
-    /// Applies to the calling thread and to the threads that it starts afterwards.
+    /// The switch applies to the calling thread and to the threads that it starts afterwards.
     pub(super) fn act_as_owner(self, dir: &Path) -> Result<(), Failure> {
         if self.as_current_user {
             return Ok(());
@@ -58,8 +59,9 @@ impl OwnerArgs {
 }
 
 impl Owner {
-    /// The owner of `META`: a volume's top directory often belongs to root and is writable for the
-    /// node's group. If root owns `META`, the owner of the directory.
+    /// Returns the owner of `META`, or of the directory if root owns `META`. `META` takes
+    /// precedence, because a volume's top directory often belongs to root and is writable for the
+    /// node's group.
     fn of(dir: &Path) -> io::Result<Owner> {
         let meta = fs::metadata(dir.join("META"))?;
         let file = if meta.uid() == 0 { fs::metadata(dir)? } else { meta };
@@ -67,7 +69,8 @@ impl Owner {
     }
 
     /// Sets the effective ids, which new files get. Root's capabilities are kept, because the owner
-    /// may be unable to traverse the path, as with systemd's `DynamicUser=` or a container's volume.
+    /// may be unable to traverse the path, as with systemd's `DynamicUser=` or a container's
+    /// volume.
     fn assume(self) -> io::Result<()> {
         let held = capabilities(None)?;
         set_thread_res_gid(None, self.gid, None)?;

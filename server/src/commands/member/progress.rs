@@ -1,4 +1,4 @@
-//! How far a node is that receives the log.
+//! Shows the replication progress of a node that is joining or being promoted.
 
 use std::time::Duration;
 
@@ -9,10 +9,11 @@ use tokio::time::Instant;
 
 use crate::commands::hold::notice;
 
-/// A node that was just added connects well within this time.
+/// How long a node may stay disconnected before a warning. A newly added node connects well within
+/// this time.
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(2);
 
-/// A line on stderr that tells; nothing where that is no terminal.
+/// A progress line on stderr. It is hidden if stderr is not a terminal.
 pub(super) struct Progress {
     node: u64,
     bar: ProgressBar,
@@ -24,7 +25,7 @@ impl Progress {
     pub(super) fn new(node: u64) -> Progress {
         let style = ProgressStyle::with_template("{spinner} {msg} [{elapsed}]");
         let bar = ProgressBar::new_spinner();
-        bar.set_style(style.expect("a sound template"));
+        bar.set_style(style.expect("the template is valid"));
         bar.enable_steady_tick(Duration::from_millis(100));
         Progress { node, bar, warn_at: Some(Instant::now() + UNREACHABLE_AFTER) }
     }
@@ -48,7 +49,8 @@ impl Progress {
         self.warn_if_unreachable(member);
     }
 
-    /// Also warns where stderr is no terminal: a script would otherwise wait in silence.
+    /// Warns once if the node stays disconnected. The warning also appears without a terminal, so
+    /// that a script does not wait silently.
     fn warn_if_unreachable(&mut self, member: Option<&MemberStatus>) {
         let (node, now) = (self.node, Instant::now());
         if member.is_none_or(|member| member.peer.connected) {

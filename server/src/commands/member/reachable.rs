@@ -16,7 +16,7 @@ use crate::commands::outcome::Failure;
 /// How long a voter that has just started is given to connect to the leader.
 const CONNECT_GRACE: Duration = Duration::from_secs(1);
 
-/// The override of the checks.
+/// The `--force` flag that skips the reachability check.
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub(super) struct ForceArgs {
     /// Proceed even if too few voters are reachable to elect a leader or to commit afterwards
@@ -24,7 +24,8 @@ pub(super) struct ForceArgs {
     force: bool,
 }
 
-/// The override for the commands that add a voter. The leader repeats their check.
+/// The `--force` flag of commands that add a voter. The leader still enforces the reachability
+/// check itself.
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub(super) struct ForceVoteArgs {
     /// Submit the change even if too few voters are reachable; the leader still postpones the
@@ -33,14 +34,14 @@ pub(super) struct ForceVoteArgs {
     force: bool,
 }
 
-/// A change that needs a number of reachable voters.
+/// A change that requires enough reachable voters.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Change {
     /// Sets the election quorum; 0 is a majority.
     Quorum(u8),
-    /// Makes this node a voter.
+    /// Promotes the given node to a voter.
     Vote(u64),
-    /// Transfers leadership to this node, or to any voter.
+    /// Transfers leadership to the given node, or to any voter if `None`.
     Transfer(Option<u64>),
 }
 
@@ -81,8 +82,8 @@ impl ForceVoteArgs {
     }
 }
 
-/// Describes the missing voters. `None` also for a change that the leader will reject as invalid,
-/// or that changes nothing.
+/// Describes the unreachable voters if too few would remain after `change`. Also returns `None` for
+/// a change that the leader will reject as invalid, or that changes nothing.
 fn shortfall(members: &Members, change: Change) -> Option<String> {
     let voters: Vec<&MemberStatus> =
         members.members.iter().filter(|member| member.role == MemberRole::Voter).collect();
@@ -145,7 +146,8 @@ mod tests {
 
     use super::*;
 
-    /// Node 1 leads `voters` voters, of which the first `up` are connected.
+    /// Builds a member list with `voters` voters, of which the first `up` are connected. Node 1 is
+    /// the leader.
     fn cluster(voters: u8, up: u8, election: u8) -> Members {
         let status = |node: u8| MemberStatus {
             peer: PeerStatus {
@@ -171,7 +173,7 @@ mod tests {
         }
     }
 
-    /// Only `member remove` checked which voters were reachable.
+    /// Regression test: only `member remove` used to check which voters were reachable.
     #[test]
     fn change_is_rejected_exactly_when_the_reachable_voters_could_not_elect() {
         for (voters, up, election, change, is_rejected) in [

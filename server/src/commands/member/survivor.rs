@@ -1,4 +1,5 @@
-//! `holdfast member force-new-cluster`: a cluster of one from what the last member has.
+//! `holdfast member force-new-cluster`: creates a single-node cluster from the data of a surviving
+//! member.
 
 use std::path::PathBuf;
 

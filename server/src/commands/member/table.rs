@@ -1,4 +1,4 @@
-//! The members for people and for programs.
+//! Renders the member list as a table or as JSON.
 
 use client::{MemberRole, MemberStatus, Members};
 use protocol::PeerState;
@@ -16,7 +16,7 @@ pub(super) fn table(members: &Members) -> String {
     let quorums =
         format!("election quorum: {election_quorum}, commit quorum: {commit_quorum}{change}\n");
     let waiting = members.waiting.iter().map(|node| {
-        // With an id that is taken it stands for a member that has lost its disk.
+        // A joining node that reuses a member's id replaces that member, which has lost its disk.
         let is_taken = members.members.iter().any(|member| member.peer.node == *node);
         let how = if is_taken { "replace" } else { "add" };
         format!("node {node} is waiting to join; run: holdfast member {how} {node}\n")
@@ -69,7 +69,7 @@ pub(super) fn json(members: &Members) -> Value {
             "peer_address": member.peer_addr,
             "match": member.peer.match_index,
             "lag": member.peer.lag_entries,
-            // The same four under the names that they had first.
+            // Older names of the four fields above, kept for compatibility.
             "addr": member.peer.addr,
             "peer_addr": member.peer_addr,
             "match_index": member.peer.match_index,

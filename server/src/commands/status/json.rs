@@ -1,4 +1,4 @@
-//! Nodes as JSON for programs.
+//! Renders node status as JSON.
 
 use protocol::{NodeStatus, PeerState, PeerStatus};
 use serde_json::{Value, json};
@@ -6,11 +6,12 @@ use serde_json::{Value, json};
 use super::survey::Node;
 use super::table::role_name;
 
-/// Those that nodes count and that an object shows under the same names.
+/// The node statistics that are copied into the JSON object under their own names.
 const FIGURES: [&str; 5] =
     ["history_revision", "history_ms", "history_changes", "state_passes", "state_renewals"];
 
-/// One node as an object; `reachable` says which fields there are.
+/// Converts one node to a JSON object. The `reachable` field determines which other fields are
+/// present.
 pub(super) fn node(node: &Node) -> Value {
     let mut object = match &node.status {
         Ok(status) => answered(status),

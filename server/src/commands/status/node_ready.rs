@@ -19,7 +19,7 @@ const PATH: &str = "/readyz?exclude=disk";
 
 const RESPONSE_BYTES_MAX: u64 = 16 << 10;
 
-/// Asks the node once. `address` defaults to the variable that configures the metrics port.
+/// Sends one readiness request to the node. `address` defaults to `HOLDFAST_METRICS_LISTEN`.
 pub(super) async fn probe(address: Option<&str>, limit: Duration) -> Result<Exit, Failure> {
     let variable = || std::env::var(VARIABLE).ok().filter(|value| !value.is_empty());
     let address = address.map(str::to_owned).or_else(variable).ok_or_else(|| {

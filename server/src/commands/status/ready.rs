@@ -1,8 +1,8 @@
-//! `holdfast status --ready`: whether the cluster can commit writes.
+//! `holdfast status --ready`: checks whether the cluster can commit writes.
 //!
 //! The test write opens a session and closes it again. Opening a session needs no permission and
-//! changes no key, but it is committed like any other write, and refused when the disks are full.
-//! A client that is no user cannot open a session, and tries again as a [`probe`].
+//! changes no key, but it is committed like any other write, and rejected when the disks are full.
+//! An unauthenticated client cannot open a session, so it retries as a [`probe`].
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ const SESSION_LABEL: &str = "holdfast status --ready";
 /// The pause between attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// An attempt that times out with less time than this says nothing new about the cluster.
+/// If an attempt had less time than this, its timeout does not override an earlier disk-full error.
 const ATTEMPT_MIN: Duration = Duration::from_secs(2);
 
 /// Waits until the cluster commits a write, for at most `--timeout`.
@@ -59,7 +59,7 @@ pub(super) async fn wait(connect: &ConnectArgs) -> Result<Exit, Failure> {
 async fn write(client: &Client, deadline: Instant) -> Result<(), Error> {
     let ttl = Duration::from_millis(SESSION_TTL_MS_MIN);
     let session = client.session(ttl, SESSION_LABEL).await?;
-    // The write has been committed. A session that cannot be closed expires.
+    // The test write is already committed. If the close fails, the session simply expires.
     timeout_at(deadline, session.close()).await.ok();
     Ok(())
 }

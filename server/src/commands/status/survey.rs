@@ -1,4 +1,4 @@
-//! Asking all nodes, and those that they know.
+//! Discovers the nodes of a cluster and collects their status.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,32 +6,32 @@ use client::{Client, Error};
 use protocol::{ErrorCode, NodeStatus, PeerState, PeerStatus, Role};
 use tokio::task::JoinSet;
 
-/// One node, or an address where none answered.
+/// The status of one node, or an address at which no node responded.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Node {
-    /// Its id, if it or another node told.
+    /// The node id, if the node itself or a peer reported it.
     pub(crate) id: Option<u64>,
-    /// Where clients reach it.
+    /// The node's client address.
     pub(crate) address: String,
-    /// What it says, or why it says nothing.
+    /// The node's status, or the reason why the request failed.
     pub(crate) status: Result<NodeStatus, Silence>,
-    /// What it counts and measures, by name; nothing if it is too old to say.
+    /// The node's statistics by name. Empty if the node is too old to report them.
     pub(crate) figures: BTreeMap<String, u64>,
-    /// How the leader sees it; `None` for the leader itself, and without one.
+    /// The leader's view of this node. `None` for the leader itself, and if there is no leader.
     pub(crate) seen: Option<PeerStatus>,
 }
 
-/// Why a node does not say how it is.
+/// The reason why a node did not report its status.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Silence {
-    /// In a sentence.
+    /// The error message.
     pub(crate) why: String,
-    /// Whether it is there, and does not let this client in.
+    /// Whether the node is reachable but rejected this client's credentials or permissions.
     pub(crate) is_refusal: bool,
 }
 
 impl Silence {
-    /// For a table, in place of its role.
+    /// The text that tables show in the role column.
     pub(crate) fn word(&self) -> &'static str {
         if self.is_refusal { "no access" } else { "unreachable" }
     }
@@ -47,7 +47,7 @@ impl From<Error> for Silence {
     fn from(error: Error) -> Silence {
         let is_refusal =
             matches!(error.code(), ErrorCode::Unauthenticated | ErrorCode::PermissionDenied);
-        // A question needs no word on whether it took effect.
+        // A status request has no side effects, so omit the remark on whether it was applied.
         let why = if let Error::Disconnected { problem, .. } = error {
             problem
         } else {
@@ -57,8 +57,8 @@ impl From<Error> for Silence {
     }
 }
 
-/// Asks the nodes at `endpoints`, then the nodes that they name, until there are no new ones.
-/// Answers them by id, the unknown last.
+/// Queries the nodes at `endpoints`, and then every node that they report, until no new address
+/// appears. The result is sorted by id, with unknown ids last.
 pub(crate) async fn survey(client: &Client, endpoints: &[String]) -> Vec<Node> {
     let mut asked = BTreeSet::new();
     let mut answers = Vec::new();
@@ -102,7 +102,7 @@ fn named(answers: &[Answer]) -> impl Iterator<Item = String> {
     statuses(answers).flat_map(|status| {
         let leader = status.leader.iter().map(|leader| &leader.addr);
         let peers = status.peers.iter().map(|peer| &peer.addr);
-        // A peer that has not been heard of since the start has no address yet.
+        // A peer that has not connected since the node started has no known address yet.
         leader.chain(peers).filter(|address| !address.is_empty()).cloned()
     })
 }
@@ -127,7 +127,7 @@ fn assemble(mut answers: Vec<Answer>) -> Vec<Node> {
             let (figures, seen) = (BTreeMap::new(), as_seen(id, leader.as_ref()));
             Node { id, address, status, figures, seen }
         })
-        // One node may be reached at several addresses.
+        // Keep one entry for a node that is reachable at several addresses.
         .filter(|node| node.status.is_err() || seen.insert(node.id))
         .collect();
     nodes.extend(unheard(leader.as_ref(), &nodes));
@@ -135,7 +135,7 @@ fn assemble(mut answers: Vec<Answer>) -> Vec<Node> {
     nodes
 }
 
-/// Which node is at an address, as the others say.
+/// Maps client addresses to node ids, as reported by the nodes' peers.
 fn addresses_of(answers: &[Answer]) -> Vec<(String, u64)> {
     let peers = statuses(answers).flat_map(|status| &status.peers);
     peers.map(|peer| (peer.addr.clone(), peer.node)).collect()
@@ -145,7 +145,7 @@ fn as_seen(id: Option<u64>, leader: Option<&NodeStatus>) -> Option<PeerStatus> {
     leader?.peers.iter().find(|peer| Some(peer.node) == id).cloned()
 }
 
-/// The members of which nobody knows where clients reach them.
+/// Creates entries for the members whose client address no node knows.
 fn unheard(leader: Option<&NodeStatus>, nodes: &[Node]) -> Vec<Node> {
     let known: BTreeSet<u64> = nodes.iter().filter_map(|node| node.id).collect();
     let peers = leader.into_iter().flat_map(|leader| &leader.peers);
@@ -164,7 +164,8 @@ fn unheard(leader: Option<&NodeStatus>, nodes: &[Node]) -> Vec<Node> {
 }
 
 impl Node {
-    /// How many entries it lacks, as the leader sees it, and what is special about that.
+    /// The replication lag in entries as the leader reports it, with a remark if replication is not
+    /// running normally.
     pub(crate) fn lag(&self) -> Option<(u64, Option<&'static str>)> {
         let seen = self.seen.as_ref()?;
         let remark = match seen.state {
@@ -216,7 +217,8 @@ pub(crate) mod tests {
         }
     }
 
-    /// Node 1 leads, node 2 is three entries behind and reached twice, node 3 is down.
+    /// Responses in which node 1 is the leader, node 2 lags by three entries and has two addresses,
+    /// and node 3 is down.
     pub(in super::super) fn answers() -> Vec<Answer> {
         let down = PeerStatus { connected: false, ..peer(3, "c:1", 9) };
         let leader = status(1, Role::Leader, vec![peer(2, "b:1", 3), down]);
@@ -229,7 +231,7 @@ pub(crate) mod tests {
         ]
     }
 
-    /// Node 2 is of an older release.
+    /// A sample survey in which node 2 runs an older release and reports no statistics.
     pub(crate) fn nodes() -> Vec<Node> {
         let mut nodes = assemble(answers());
         let figures = [("history_revision", 12), ("history_ms", 150_000), ("history_changes", 60)];

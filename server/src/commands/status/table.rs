@@ -1,4 +1,4 @@
-//! Nodes as a table for people.
+//! Renders node status as a table.
 
 use protocol::{NodeStatus, Role};
 
@@ -10,7 +10,7 @@ const COLUMNS: [&str; 11] = [
     "DISK", "LAG",
 ];
 
-/// One line for each node below a line of headings; how far back history goes, and why nodes did not answer, follow.
+/// Renders one row per node, followed by the retained history and the errors of unreachable nodes.
 pub(super) fn table(nodes: &[Node]) -> String {
     let mut text = Table::new(&COLUMNS).lines(nodes.iter().map(row).collect());
     if let Some(history) = nodes.iter().find_map(history) {
@@ -25,7 +25,7 @@ pub(super) fn table(nodes: &[Node]) -> String {
     if text.ends_with('\n') { text } else { text + "\n" }
 }
 
-/// How far back a node can read. All keep the same.
+/// Describes how much history a node retains. All nodes retain the same revisions.
 fn history(node: &Node) -> Option<String> {
     let revision = node.figures.get("history_revision")?;
     let age = match node.figures.get("history_ms")? / 1000 {
@@ -35,7 +35,7 @@ fn history(node: &Node) -> Option<String> {
     Some(format!("history: {age} retained, oldest readable revision {revision}"))
 }
 
-/// The name of a role.
+/// The display name of a Raft role.
 pub(crate) fn role_name(role: Role) -> &'static str {
     match role {
         Role::Follower => "follower",

@@ -1,4 +1,4 @@
-//! What nodes have done between two looks at them.
+//! Computes request rates and latency percentiles from two samples of the nodes' statistics.
 
 use std::collections::BTreeMap;
 
@@ -9,22 +9,23 @@ use tokio::time::Instant;
 use crate::commands::status::{Node, role_name};
 use crate::replica::latency_figure;
 
-/// All nodes at one moment.
+/// The status of all nodes at one instant.
 pub(super) struct Look {
     pub(super) at: Instant,
     pub(super) nodes: Vec<Node>,
 }
 
-/// What a node has done of one kind.
+/// The throughput and latency of one kind of operation on one node.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub(super) struct Rate {
     pub(super) per_second: f64,
-    /// What half of them, and 99 of 100, took at most, in microseconds; none if there were none, or they took more than is measured.
+    /// The median latency in microseconds. Like `p99_us`, it is `None` if there were no operations
+    /// or the latency exceeds the histogram's range.
     pub(super) p50_us: Option<u64>,
     pub(super) p99_us: Option<u64>,
 }
 
-/// What a node does.
+/// The rates of one node, by kind of operation.
 #[derive(Clone, PartialEq, Debug)]
 pub(super) struct Rates {
     pub(super) node: Node,
@@ -37,7 +38,7 @@ pub(super) struct Rates {
 type Figures = BTreeMap<String, u64>;
 
 impl Look {
-    /// By node, in the order in which they are here.
+    /// Computes each node's rates since the sample `before`, in the node order of this sample.
     pub(super) fn since(&self, before: &Look) -> Vec<Rates> {
         let seconds = self.at.duration_since(before.at).as_secs_f64();
         let rates = |node: &Node| {
@@ -64,7 +65,8 @@ impl Rate {
         };
         let mut counts_now = counts(now);
         let counts_before = before.map(counts).unwrap_or_default();
-        // A node that was started anew counts from the beginning.
+        // If any counter has decreased, the node has restarted, and its counters are used as they
+        // are.
         if counts_before.iter().zip(&counts_now).all(|(before, now)| before <= now) {
             counts_now.iter_mut().zip(&counts_before).for_each(|(now, before)| *now -= before);
         }
@@ -77,7 +79,7 @@ impl Rate {
             });
             bucket.filter(|_| total > 0).and_then(Latencies::end_us)
         };
-        #[expect(clippy::cast_precision_loss, reason = "nobody reads so many digits")]
+        #[expect(clippy::cast_precision_loss, reason = "the rate is only displayed")]
         let per_second = total as f64 / seconds;
         Rate { per_second, p50_us: quantile(50), p99_us: quantile(99) }
     }
@@ -88,7 +90,7 @@ impl Rate {
 }
 
 impl Rates {
-    /// For programs.
+    /// Converts the rates to the object that `top -o json` prints.
     pub(super) fn json(&self) -> Value {
         let Rates { node, reads, writes, locks, disk } = self;
         let status = node.status.as_ref();
@@ -128,7 +130,8 @@ mod tests {
         assert_eq!(none, Rate { per_second: 0.0, p50_us: None, p99_us: None });
     }
 
-    /// It would have shown some eighteen trillion requests a second.
+    /// Regression test: after a restart the counter difference wrapped around, and showed an absurd
+    /// request rate.
     #[test]
     fn node_that_was_started_anew_counts_from_the_beginning() {
         let (before, now) = (figures(&[(0, 500)]), figures(&[(1, 4)]));

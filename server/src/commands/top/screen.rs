@@ -1,6 +1,7 @@
-//! A terminal that shows one thing at a time, and is as it was when that is over.
+//! A full-screen terminal display that restores the terminal when it is dropped.
 //!
-//! It needs nothing but the sequences that every terminal knows, and no color: so it can be read on a light and on a dark ground.
+//! It uses only universally supported escape sequences and no color, so it is readable on light and
+//! dark backgrounds.
 
 use std::fs::{File, OpenOptions};
 use std::future::pending;
@@ -16,18 +17,18 @@ use rustix::termios::{
 use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe::Receiver;
 
-/// Another page, so that what was there before comes back, and no cursor.
+/// Switches to the alternate screen, which preserves the previous contents, and hides the cursor.
 const ENTER: &str = "\x1b[?1049h\x1b[?25l";
 const LEAVE: &str = "\x1b[?25h\x1b[?1049l";
-/// Back to the first line; each line is written over the one before.
+/// Moves the cursor to the top left corner, so that each refresh overwrites the previous one.
 const HOME: &str = "\x1b[H";
 const REST_OF_LINE: &str = "\x1b[K\r\n";
 const REST_OF_PAGE: &str = "\x1b[J";
 
-/// As many columns and lines as there are where nobody says.
+/// The columns and rows to assume if the terminal does not report its size.
 const SIZE_DEFAULT: (usize, usize) = (80, 24);
 
-/// The terminal, as it was.
+/// The terminal and its original settings.
 struct Saved {
     terminal: File,
     before: Termios,
@@ -35,20 +36,21 @@ struct Saved {
 
 impl Saved {
     fn restore(&self) {
-        // One that was closed needs nothing more.
+        // Ignore errors: a closed terminal needs no restoring.
         (&self.terminal).write_all(LEAVE.as_bytes()).ok();
         tcsetattr(&self.terminal, OptionalActions::Now, &self.before).ok();
     }
 }
 
-/// See the module's head.
+/// A guard that keeps the terminal in full-screen mode.
 pub(super) struct Screen(Arc<Saved>);
 
-/// What is typed.
+/// Keyboard input from the terminal.
 pub(super) struct Keys(Option<Receiver>);
 
 impl Screen {
-    /// None if stdout is no terminal, or somebody else has it.
+    /// Enters full-screen mode. Returns `None` if stdout is not a terminal or the terminal cannot
+    /// be configured.
     pub(super) fn enter() -> Option<Screen> {
         if !isatty(rustix::stdio::stdout()) {
             return None;
@@ -56,12 +58,14 @@ impl Screen {
         let terminal = OpenOptions::new().read(true).write(true).open("/dev/tty").ok()?;
         let before = tcgetattr(&terminal).ok()?;
         let mut now = before.clone();
-        // Keys come at once and are not shown. Ctrl-C goes on to be a signal, ctrl-Z would leave the terminal like this.
+        // Deliver keys immediately and without echo. Ctrl-C still sends its signal. Ctrl-Z is
+        // disabled, because it would leave the terminal in this mode.
         now.local_modes -= LocalModes::ICANON | LocalModes::ECHO;
         now.special_codes[SpecialCodeIndex::VSUSP] = 0;
         tcsetattr(&terminal, OptionalActions::Now, &now).ok()?;
         let saved = Arc::new(Saved { terminal, before });
-        // A release ends at once where it panics: nothing is dropped then.
+        // Release builds abort on panic without running destructors, so restore the terminal in the
+        // panic hook.
         let (panicking, tell) = (Arc::clone(&saved), std::panic::take_hook());
         std::panic::set_hook(Box::new(move |panic| {
             panicking.restore();
@@ -71,20 +75,20 @@ impl Screen {
         Some(Screen(saved))
     }
 
-    /// What is typed from now on.
+    /// Starts reading keyboard input.
     pub(super) fn keys() -> Keys {
         let nonblocking = i32::try_from(OFlags::NONBLOCK.bits()).unwrap_or(0);
         let open = OpenOptions::new().read(true).custom_flags(nonblocking).open("/dev/tty");
-        // It is no pipe, and is read like one.
+        // The terminal is not a pipe, but Tokio can read it like one.
         Keys(open.and_then(Receiver::from_file_unchecked).ok())
     }
 
-    /// Shows as much of this as there is room for.
+    /// Redraws the screen with as much of `text` as fits.
     pub(super) fn show(&mut self, text: &str) {
         let size = tcgetwinsize(&self.0.terminal).ok().filter(|size| size.ws_col > 0);
         let size = size.map(|size| (usize::from(size.ws_col), usize::from(size.ws_row)));
         let page = page(text, size.unwrap_or(SIZE_DEFAULT));
-        // A terminal that was closed ends this process by a signal.
+        // Ignore errors: if the terminal is closed, SIGHUP ends this process.
         (&self.0.terminal).write_all(page.as_bytes()).ok();
     }
 }
@@ -96,7 +100,7 @@ impl Drop for Screen {
 }
 
 impl Keys {
-    /// Returns when somebody wants to leave.
+    /// Completes when the user presses `q`.
     pub(super) async fn quit(self) {
         let Some(mut terminal) = self.0 else { return pending().await };
         let mut keys = [0; 64];
@@ -109,7 +113,8 @@ impl Keys {
     }
 }
 
-/// The lines that fit, over whatever is there. What is shown has one column for each letter.
+/// Builds the output that overwrites the screen with the lines that fit. Assumes one column per
+/// character.
 fn page(text: &str, (columns, rows): (usize, usize)) -> String {
     let mut page = HOME.to_owned();
     for line in text.lines().take(rows.saturating_sub(1)) {

@@ -1,4 +1,4 @@
-//! What nodes do as tables of at most 80 columns.
+//! Renders the output of `top` as tables of at most 80 columns.
 
 use std::fmt::Write;
 
@@ -12,7 +12,8 @@ const WORK: [&str; 9] =
     ["NODE", "ROLE", "READS/S", "WRITES/S", "LOCKS/S", "DISK/S", "LAG", "CLIENTS", "MEMORY"];
 const SPEED: [&str; 5] = ["NODE", "READ P50/P99", "WRITE P50/P99", "LOCK P50/P99", "DISK P50/P99"];
 
-/// The cluster on a line, what the nodes do, how fast they are, and why some do not answer.
+/// Renders a cluster summary, a throughput table, a latency table, and the errors of unreachable
+/// nodes.
 pub(super) fn text(nodes: &[Rates]) -> String {
     let mut text = summary(nodes);
     text += "\n";
@@ -22,7 +23,7 @@ pub(super) fn text(nodes: &[Rates]) -> String {
     for Rates { node, .. } in nodes {
         if let Err(silence) = &node.status {
             let id = node.id.map_or_else(String::new, |id| format!("node {id}: "));
-            write!(text, "\n{id}{}\n", silence.why).expect("a string takes everything");
+            write!(text, "\n{id}{}\n", silence.why).expect("writing to a string cannot fail");
         }
     }
     text
@@ -33,7 +34,7 @@ fn summary(nodes: &[Rates]) -> String {
         nodes.iter().filter_map(|it| it.node.status.as_ref().ok()).collect();
     let leader = said.iter().filter(|status| status.role == Role::Leader).max_by_key(|it| it.term);
     let led = leader.map_or("no leader".to_owned(), |it| format!("leader: node {}", it.node));
-    // Who is furthest knows best.
+    // Take the counts from the node that has applied the most entries.
     let Some(status) = said.iter().max_by_key(|status| status.applied_index) else { return led };
     let NodeStatus { keys, sessions, locks, .. } = status;
     format!(
@@ -85,7 +86,8 @@ fn speed(rates: &Rates) -> Vec<String> {
     vec![id(rates), cell(&rates.reads), cell(&rates.writes), cell(&rates.locks), cell(&rates.disk)]
 }
 
-/// As short as it is exact: where it lies between two ends of buckets is not known anyway.
+/// Formats a latency compactly. More digits would be meaningless, because only the histogram bucket
+/// is known.
 fn time(us: Option<u64>) -> String {
     match us {
         None => ">8s".to_owned(),

@@ -1,7 +1,7 @@
-//! Transactions in JSON, with everything that operations have.
+//! Parses transactions from JSON, which supports every kind of operation.
 //!
-//! Fields are called as in the output of `-o json`, and so is `_hex` for bytes that are no text. Problems name their place as
-//! `jq` takes it.
+//! Field names match the output of `-o json`, including the `_hex` suffix for binary data. Errors
+//! give their location as a `jq` path.
 
 use bytes::Bytes;
 use protocol::{Condition, Filter, KeyRange, Lifetime, Operation, Order, Property, Relation, Scan};
@@ -14,7 +14,7 @@ mod unique;
 
 type Result<T> = std::result::Result<T, Failure>;
 
-/// The operations of a text; `name` says in messages where it is from.
+/// Parses the operations in `text`. `name` identifies the input in error messages.
 pub(super) fn operations(name: &str, text: &str) -> Result<Vec<Operation>> {
     let value = unique::parse(text).map_err(|error| Failure::usage(format!("{name}: {error}")))?;
     let all = Place::top(name, &value);
@@ -57,7 +57,8 @@ fn operation(place: &Place<'_>) -> Result<Operation> {
     Ok(operation)
 }
 
-/// What is set, to what, and for how long; the first stands in the field of this name.
+/// Parses the key, value and lifetime of a put. `key` is the name of the field that holds the key
+/// or prefix.
 fn put(place: &Place<'_>, key: &'static str) -> Result<(Bytes, Bytes, Lifetime)> {
     let mut fields = place.fields()?;
     let key = fields.take_key(key)?.ok_or_else(|| fields.lacking())?;
@@ -116,7 +117,7 @@ fn scan(place: &Place<'_>) -> Result<Scan> {
     Ok(scan)
 }
 
-/// One key, or the keys of a range, as the flags of `range` and `del` name them.
+/// Parses a key or a key range, whose fields are named like the flags of `range` and `del`.
 fn range(fields: &mut Fields<'_>) -> Result<KeyRange> {
     if let Some(key) = fields.take_key("key")? {
         return Ok(KeyRange::key(key));
@@ -163,7 +164,7 @@ fn compare(fields: &mut Fields<'_>, range: KeyRange) -> Result<Condition> {
     })
 }
 
-/// `7` is equal to 7, `{"<": 7}` is less.
+/// Parses a comparison and its operand: `7` means equal to 7, and `{"<": 7}` means less than 7.
 fn relation<'a>(place: &Place<'a>) -> Result<(Relation, Place<'a>)> {
     if !place.value.is_object() {
         return Ok((Relation::Equal, place.clone()));

@@ -1,38 +1,39 @@
-//! The words of a line, with quotes and escapes as etcdctl takes them, which are those of Go.
+//! Splits a line of a transaction script into words, with the quoting and escapes of etcdctl (those
+//! of Go).
 
 use std::str::FromStr;
 
 use super::super::connect::shown;
 
-/// Marks that word processors make of quotes.
+/// Typographic quotes, which word processors substitute for straight quotes.
 const CURLY: [char; 5] = ['“', '”', '„', '‘', '’'];
 
-/// What may stand behind a backslash.
+/// Describes the valid backslash escapes in error messages.
 const ESCAPES: &str = r#"an escape such as \\, \", \n, \t, \xff or \u00fc"#;
 
-/// What stands somewhere, and what would fit there.
+/// A syntax error: its column, the input found there, and what was expected.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Problem {
-    /// In characters, counted from 1.
+    /// The column in characters, starting at 1.
     pub(super) column: usize,
     pub(super) found: String,
     pub(super) fits: String,
 }
 
-/// A line, read from left to right.
+/// A cursor over one line of input.
 #[derive(Clone, Debug)]
 pub(super) struct Line<'a> {
-    /// What has not been read. Spaces are skipped with what stands before them.
+    /// The unread input. Whitespace is skipped together with the token that precedes it.
     rest: &'a str,
-    /// Where that begins.
+    /// The column at which `rest` starts.
     column: usize,
 }
 
-/// A word of a line.
+/// One word of a line, with its position.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Word {
     column: usize,
-    /// Without its quotes.
+    /// The contents of the word, with quotes removed and escapes resolved.
     pub(super) bytes: Vec<u8>,
 }
 
@@ -47,23 +48,24 @@ impl<'a> Line<'a> {
         self.rest.is_empty()
     }
 
-    /// The problem of what stands here.
+    /// Builds a syntax error at the current position.
     pub(super) fn expected(&self, fits: &str) -> Problem {
         let found = if self.is_at_end() {
             "the end of the line".to_owned()
         } else {
-            // As it stands there, but for what would disturb a terminal.
+            // Quote the input verbatim, except for control characters, which could disturb a
+            // terminal.
             format!("`{}`", self.rest.replace(char::is_control, "\u{fffd}"))
         };
         Problem { column: self.column, found, fits: fits.to_owned() }
     }
 
-    /// Refuses a line that goes on.
+    /// Fails unless the whole line has been consumed.
     pub(super) fn end(&self) -> Result<(), Problem> {
         if self.is_at_end() { Ok(()) } else { Err(self.expected("the end of the line")) }
     }
 
-    /// Takes all letters that are wanted, and the spaces after them.
+    /// Consumes the characters that match the predicate, and any whitespace after them.
     pub(super) fn take_while(&mut self, is_wanted: impl Fn(char) -> bool) -> &'a str {
         let end = self.rest.find(|letter| !is_wanted(letter)).unwrap_or(self.rest.len());
         let taken = self.skip(end);
@@ -80,9 +82,10 @@ impl<'a> Line<'a> {
         Ok(())
     }
 
-    /// The next word if it is an option, which has no quotes; what stands behind its `=` is the word after it.
+    /// Consumes the next word if it is an unquoted option. A value after `=` becomes the following
+    /// word.
     pub(super) fn option(&mut self) -> Option<Word> {
-        // A dash alone is a word.
+        // A lone dash is an ordinary word.
         self.rest.strip_prefix('-')?.chars().next().filter(|letter| !letter.is_whitespace())?;
         let column = self.column;
         let bytes = self.take_while(|letter| letter != '=' && !letter.is_whitespace()).into();
@@ -92,7 +95,7 @@ impl<'a> Line<'a> {
         Some(Word { column, bytes })
     }
 
-    /// The next word, with or without quotes; `None` at the end of the line.
+    /// Consumes the next word, quoted or unquoted. Returns `None` at the end of the line.
     pub(super) fn word(&mut self) -> Result<Option<Word>, Problem> {
         let Some(first) = self.rest.chars().next() else { return Ok(None) };
         if CURLY.contains(&first) {
@@ -111,7 +114,7 @@ impl<'a> Line<'a> {
         Ok(Some(word))
     }
 
-    /// The same in a compare, where a backquote is a quote, too.
+    /// Consumes the operand of a compare: a word, which may also be quoted with backquotes.
     pub(super) fn operand(&mut self) -> Result<Option<Word>, Problem> {
         if self.rest.starts_with('`') { self.quoted().map(Some) } else { self.word() }
     }
@@ -122,7 +125,7 @@ impl<'a> Line<'a> {
         Ok(word)
     }
 
-    /// Between `"` a backslash escapes, between others it is one.
+    /// Consumes a quoted string. A backslash starts an escape only inside double quotes.
     fn between_quotes(&mut self) -> Result<Word, Problem> {
         let (column, open) = (self.column, self.clone());
         let quote = self.letter().filter(|letter| matches!(letter, '"' | '\'' | '`'));
@@ -141,7 +144,7 @@ impl<'a> Line<'a> {
         }
     }
 
-    /// What a backslash has begun; `None` if that is nothing.
+    /// Decodes the escape sequence after a backslash into `bytes`. Returns `None` if it is invalid.
     fn escaped(&mut self, bytes: &mut Vec<u8>) -> Option<()> {
         let byte = match self.letter()? {
             'a' => 7,
@@ -165,7 +168,7 @@ impl<'a> Line<'a> {
         Some(())
     }
 
-    /// A number of exactly so many digits.
+    /// Consumes a number of exactly `digits` digits.
     fn number(&mut self, digits: usize, radix: u32) -> Option<u32> {
         (0..digits).try_fold(0, |number, _| Some(number * radix + self.letter()?.to_digit(radix)?))
     }
@@ -193,12 +196,12 @@ fn push(letter: char, bytes: &mut Vec<u8>) {
 }
 
 impl Word {
-    /// What an option or its argument says; nothing if that is no text.
+    /// The word as text, or an empty string if it is not UTF-8.
     pub(super) fn text(&self) -> &str {
         std::str::from_utf8(&self.bytes).unwrap_or_default()
     }
 
-    /// The problem of this word.
+    /// Builds a syntax error at this word.
     pub(super) fn expected(&self, fits: &str) -> Problem {
         let found = match &self.bytes[..] {
             [] => "an empty string".to_owned(),
@@ -207,7 +210,8 @@ impl Word {
         Problem { column: self.column, found, fits: fits.to_owned() }
     }
 
-    /// An empty word comes from a variable that is not set, and would be every key.
+    /// Returns the word as a key. An empty key is rejected: it usually comes from an unset
+    /// variable, and could select every key.
     pub(super) fn key(&self) -> Result<Vec<u8>, Problem> {
         if self.bytes.is_empty() {
             return Err(self.expected("a key of at least one byte (is a variable not set?)"));

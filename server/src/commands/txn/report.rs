@@ -1,4 +1,4 @@
-//! What a transaction did, for people and for programs.
+//! Prints the results of a transaction as text or JSON.
 
 use std::io::Write;
 
@@ -10,7 +10,7 @@ use super::super::get::{Values, item_json};
 use super::super::outcome::{Exit, Failure};
 use super::super::output::{Escaping, Format, Output, insert_bytes};
 
-/// Writes what each operation did, and says how the command ends.
+/// Prints the result of each operation, and returns the exit code.
 pub(super) fn write(
     operations: &[Operation],
     reply: &TransactionReply,
@@ -34,8 +34,8 @@ pub(super) fn write(
     Ok(if results.iter().any(failed) { Exit::ConditionFalse } else { Exit::Done })
 }
 
-/// The lines of each operation, as the command of its name writes them. An empty line is to stand between them: a `get` that
-/// finds nothing has none.
+/// Appends each operation's output to `parts`, formatted like the command of the same name. The
+/// caller separates the parts with empty lines, because a `get` that finds nothing prints no line.
 fn tell(
     operations: &[Operation],
     results: &[OperationResult],
@@ -45,7 +45,7 @@ fn tell(
     let escaping = Escaping::for_stdout();
     for pair in operations.iter().zip(results) {
         let part = match pair {
-            // What is required held, or there would be no results.
+            // A `require` prints nothing: if it had failed, there would be no results.
             (Operation::Require(_), _) => continue,
             (Operation::If { then, otherwise, .. }, OperationResult::If { held, results }) => {
                 let (word, chosen) =
@@ -56,7 +56,7 @@ fn tell(
             }
             (Operation::Read(scan), OperationResult::Read { items, more }) => {
                 if *more && items.len() as u64 != u64::from(scan.limit) {
-                    // Nobody is left to tell if stderr is closed.
+                    // A failed write to stderr cannot be reported anywhere.
                     let warning = "warning: the result of a get exceeds the response size limit \
                         and was truncated";
                     writeln!(std::io::stderr(), "{warning}").ok();
@@ -80,7 +80,7 @@ fn tell(
     Ok(())
 }
 
-/// The same for programs: an object for each operation.
+/// Converts the results to a JSON array with one object per operation.
 fn objects(operations: &[Operation], results: &[OperationResult]) -> Result<Value, Failure> {
     let object = |pair: (&Operation, &OperationResult)| match pair {
         (
@@ -119,7 +119,7 @@ fn line(RangeItem { key, item }: &RangeItem, values: Values, escaping: Escaping)
     }
 }
 
-/// A result that does not belong to its operation.
+/// The failure for a result whose type does not match its operation.
 fn unexpected(result: &OperationResult) -> Failure {
     Failure::from(Error::UnexpectedReply { problem: format!("{result:?}") })
 }

@@ -1,7 +1,8 @@
-//! The three blocks of `etcdctl txn`: compares, the requests if all of them hold, and the others.
+//! Parses the three blocks of `etcdctl txn`: compares, success requests and failure requests.
 //!
-//! An empty line ends each block, and two in a row leave one empty. Words are read as etcdctl 3.4 and 3.5 read them, but
-//! what those pass over in silence is an error here: words too many, a quote that nobody closes, lines after the last block.
+//! An empty line ends each block, and two in a row leave a block empty. Words are parsed as in
+//! etcdctl 3.4 and 3.5, but input that etcdctl silently ignores is an error here: extra words, an
+//! unclosed quote, and lines after the last block.
 
 use protocol::{Condition, KeyRange, Operation, Order, Property, Relation, Scan};
 
@@ -9,7 +10,7 @@ use super::super::outcome::Failure;
 use super::expected;
 use super::line::{Line, Problem, Word};
 
-/// What stands above each block at a terminal.
+/// The prompt for each block in interactive mode.
 const BLOCKS: [&str; 3] =
     ["compares:", "success requests (get, put, del):", "failure requests (get, put, del):"];
 
@@ -17,17 +18,18 @@ const COMPARES: &str =
     "value, version, create or mod, as in mod(\"key\") > \"0\" (an empty line ends the compares)";
 const REQUESTS: &str = "put, get or del";
 
-/// A transaction, line by line.
+/// A parser that reads a transaction script line by line.
 pub(super) struct Script<'a, L> {
-    /// For messages.
+    /// The name of the input in error messages.
     pub(super) name: &'a str,
     pub(super) lines: L,
-    /// Of the line that was read last, counted from 1.
+    /// The number of the last line read, starting at 1.
     pub(super) number: usize,
 }
 
 impl<L: Iterator<Item = Result<String, Failure>>> Script<'_, L> {
-    /// Reads no further than to the end of the third block. `ask` is given what comes next.
+    /// Parses the three blocks without reading past the third. `ask` is called with the prompt
+    /// before each block.
     pub(super) fn read(&mut self, mut ask: impl FnMut(&str)) -> Result<Operation, Failure> {
         let [compares, success, failure] = BLOCKS;
         ask(compares);
@@ -48,7 +50,7 @@ impl<L: Iterator<Item = Result<String, Failure>>> Script<'_, L> {
         Ok(Operation::If { conditions, then, otherwise })
     }
 
-    /// Refuses whatever follows the third block.
+    /// Fails if any input follows the third block.
     pub(super) fn end(&mut self) -> Result<(), Failure> {
         let rest = self.block(|line| {
             Err(line.expected("nothing after the third block (each empty line ends a block)"))
@@ -78,7 +80,7 @@ impl<L: Iterator<Item = Result<String, Failure>>> Script<'_, L> {
     }
 }
 
-/// `mod("key") > "0"`
+/// Parses a compare, such as `mod("key") > "0"`.
 fn compare(line: &mut Line<'_>) -> Result<Condition, Problem> {
     let unknown = line.expected(COMPARES);
     let property = match line.take_while(|letter| letter.is_ascii_alphabetic()) {
@@ -103,7 +105,7 @@ fn compare(line: &mut Line<'_>) -> Result<Condition, Problem> {
     })
 }
 
-/// `put key value`, `get key` or `del key`, with options.
+/// Parses a request: `put key value`, `get key` or `del key`, with options.
 fn request(line: &mut Line<'_>) -> Result<Operation, Problem> {
     let unknown = line.expected(REQUESTS);
     match line.take_while(|letter| !letter.is_whitespace()) {
@@ -170,7 +172,8 @@ fn delete(line: &mut Line<'_>) -> Result<KeyRange, Problem> {
     reach.range(line, &words)
 }
 
-/// The words that are no options; `option` is given those that are, and the line after them. Behind `--` there are none.
+/// Returns the positional words of a request, and passes each option to `option` with the rest of
+/// the line. `--` ends the options.
 fn words(
     line: &mut Line<'_>,
     mut option: impl FnMut(&Word, &mut Line<'_>) -> Result<(), Problem>,
@@ -192,25 +195,25 @@ fn words(
     }
 }
 
-/// What follows an option.
+/// Consumes the value of an option.
 fn argument(line: &mut Line<'_>, fits: &str) -> Result<Word, Problem> {
     let nothing = line.expected(fits);
     line.word()?.ok_or(nothing)
 }
 
-/// The problem of a request with too few or too many words.
+/// Builds the syntax error for a request with too few or too many arguments.
 fn wrong_count(line: &Line<'_>, words: &[Word], most: usize, fits: &str) -> Problem {
     words.get(most).map_or_else(|| line.expected(fits), |word| word.expected(fits))
 }
 
-/// Which keys the words of a request are.
+/// How the arguments of a request select keys.
 #[derive(Clone, Copy)]
 enum Reach {
-    /// One key, or the first one and the one that ends the range.
+    /// A single key, or a start key and an exclusive end key.
     Words,
-    /// All that begin with the word.
+    /// All keys with the argument as a prefix.
     Prefix,
-    /// From the word on.
+    /// All keys from the argument onward.
     FromKey,
 }
 
@@ -224,11 +227,11 @@ impl Reach {
             return Err(wrong_count(line, words, most, fits));
         }
         let mut keys = words.iter().map(Word::key).collect::<Result<Vec<_>, _>>()?.into_iter();
-        let first = keys.next().expect("there is at least one");
+        let first = keys.next().expect("the request has at least one key");
         Ok(match (self, keys.next()) {
             (Reach::Prefix, _) => KeyRange::prefix(first),
             (Reach::Words, None) => KeyRange::key(first),
-            // As etcd writes that there is no end.
+            // etcd uses a single zero byte for an unbounded range end.
             (Reach::Words, Some(end)) if end == b"\0" => KeyRange::from(first),
             (Reach::Words, Some(end)) => KeyRange::between(first, end),
             (Reach::FromKey, _) => KeyRange::from(first),
@@ -248,18 +251,20 @@ mod tests {
     }
 
     fn one_compare(line: &str) -> Result<Condition, String> {
-        let Operation::If { conditions, .. } = read(line)? else { unreachable!("it is an if") };
+        let Operation::If { conditions, .. } = read(line)? else {
+            unreachable!("a script parses to an `If`")
+        };
         Ok(conditions.into_iter().next().expect("one compare"))
     }
 
     fn one_request(line: &str) -> Result<Operation, String> {
         let Operation::If { then, .. } = read(&format!("\n{line}"))? else {
-            unreachable!("it is an if")
+            unreachable!("a script parses to an `If`")
         };
         Ok(then.into_iter().next().expect("one request"))
     }
 
-    /// The example of etcdctl's manual.
+    /// Uses the example from etcdctl's manual.
     #[test]
     fn blocks_end_with_an_empty_line_and_the_last_one_with_the_input() {
         let text = "mod(\"key1\") > \"0\"\n\nput key1 \"overwrote-key1\"\n\nput key1 \"created-key1\"\nput key2 \"some extra key\"";
@@ -285,12 +290,13 @@ mod tests {
     fn two_empty_lines_leave_a_block_empty() {
         let Ok(Operation::If { then, otherwise, .. }) = read("ver(\"k\") = \"0\"\n\n\nget k\n")
         else {
-            panic!("it can be read")
+            panic!("the script should parse")
         };
         assert_eq!((then, otherwise), (vec![], vec![Operation::get("k")]));
     }
 
-    /// Two empty lines above the requests, and the answer was SUCCESS, though nothing had been done.
+    /// Regression test: two empty lines before the requests put them in the failure block, so the
+    /// command printed SUCCESS without doing anything.
     #[test]
     fn requests_that_can_never_be_carried_out_are_refused() {
         assert!(read("\n\nput k v").unwrap_err().contains("success block is empty"));

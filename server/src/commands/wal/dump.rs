@@ -1,4 +1,4 @@
-//! `holdfast wal dump`.
+//! `holdfast wal dump`: prints the checkpoints, segments, frames and records of a data directory.
 
 use std::ops::ControlFlow;
 
@@ -22,7 +22,7 @@ pub(super) struct Args {
     commands: bool,
 }
 
-/// Lines are written this many bytes at a time.
+/// Output is flushed once this many bytes are buffered.
 const WRITE_BYTES: usize = 64 << 10;
 
 pub(super) fn run(args: &Args) -> Result<Exit, Failure> {
@@ -35,7 +35,7 @@ pub(super) fn run(args: &Args) -> Result<Exit, Failure> {
         output: Output::stdout(),
         result: Ok(true),
     };
-    // The lines are the progress.
+    // No progress bar is needed, because the output itself shows progress.
     let disk = looked.disk(|_| {})?;
     let dumped = engine::dump(disk, dir, &mut |dumped| lines.show(&dumped));
     lines.flush();
@@ -49,13 +49,13 @@ pub(super) fn run(args: &Args) -> Result<Exit, Failure> {
     }
 }
 
-/// What is printed, a line each.
+/// Formats and buffers the dump, one line per item.
 struct Lines {
     format: Format,
     commands: bool,
     waiting: String,
     output: Output,
-    /// Whether somebody still reads.
+    /// The result of the last write; `Ok(false)` means that the reader closed stdout.
     result: Result<bool, Failure>,
 }
 
@@ -116,7 +116,7 @@ impl Lines {
     }
 }
 
-/// What a command is called, what it is about, and how long the value is that it brings.
+/// A summary of a logged command: its name, its key, and the size of its value.
 struct Named<'a> {
     name: &'static str,
     key: &'a [u8],

@@ -1,4 +1,4 @@
-//! What a transaction in the log does, for `holdfast wal dump`.
+//! Formats the operations of a logged transaction for `holdfast wal dump`.
 
 use protocol::{Condition, Lifetime};
 use serde_json::{Map, Value};
@@ -6,12 +6,12 @@ use serde_json::{Map, Value};
 use crate::commands::output::insert_bytes;
 use crate::state_machine::{ConditionRef, Operation, Operations, Placed};
 
-/// An operation in words; values by their length.
+/// A summary of an operation. Values are shown only by their length.
 struct Named<'a> {
     name: &'static str,
     key: &'a [u8],
     value_bytes: Option<usize>,
-    /// What else there is to say.
+    /// Extra information, such as a condition, a TTL or a range end.
     detail: Option<String>,
 }
 
@@ -63,7 +63,7 @@ fn asks(condition: &ConditionRef<'_>) -> String {
     }
 }
 
-/// How long a key lives; `None` for ever.
+/// Describes a key's lifetime, or returns `None` if the key never expires.
 fn lasts(life: Lifetime) -> Option<String> {
     match life {
         Lifetime::Endless => None,
@@ -72,7 +72,7 @@ fn lasts(life: Lifetime) -> Option<String> {
     }
 }
 
-/// How far a range goes; `None` if it is one key.
+/// Describes the end of a range, or returns `None` for a single key.
 fn reach(start: &[u8], end: Option<&[u8]>) -> Option<String> {
     match end {
         Some(end) if end.split_last() == Some((&0, start)) => None,
@@ -81,7 +81,7 @@ fn reach(start: &[u8], end: Option<&[u8]>) -> Option<String> {
     }
 }
 
-/// The lists of an `if` that are not empty.
+/// The non-empty condition, `then` and `else` lists of an `if`. Other operations have none.
 fn lists<'a>(operation: &Operation<'a>) -> impl Iterator<Item = (&'static str, Operations<'a>)> {
     let lists = match *operation {
         Operation::If { conditions, then, otherwise } => {
@@ -98,7 +98,8 @@ fn lists<'a>(operation: &Operation<'a>) -> impl Iterator<Item = (&'static str, O
     lists.into_iter().filter(|(_, list)| !list.as_bytes().is_empty())
 }
 
-/// Appends a line for each operation, those of an `if` with their lists behind it. `base` is where the entry begins.
+/// Appends a line for each operation, with the lists of an `if` indented below it. `base` is the
+/// file offset of the entry.
 pub(super) fn lines(operations: Operations<'_>, base: u64, depth: usize, out: &mut Vec<String>) {
     for Placed { operation, key_offset, .. } in operations.iter() {
         let Named { name, key, value_bytes, detail } = Named::of(&operation);
@@ -114,7 +115,7 @@ pub(super) fn lines(operations: Operations<'_>, base: u64, depth: usize, out: &m
     }
 }
 
-/// The same for programs.
+/// Converts the operations to a JSON array. `base` is the file offset of the entry.
 pub(super) fn objects(operations: Operations<'_>, base: u64) -> Value {
     let object = |placed: Placed<'_>| {
         let Named { name, key, value_bytes, detail } = Named::of(&placed.operation);

@@ -1,4 +1,4 @@
-//! `holdfast wal verify`.
+//! `holdfast wal verify`: checks the log and the checkpoints of a stopped node for corruption.
 
 use std::fmt::Write;
 
@@ -12,7 +12,8 @@ use super::super::outcome::{Exit, Failure};
 use super::super::output::{Format, Output};
 use super::{CommonArgs, Looked, State, kind_name};
 
-/// Only with peers can a start mend anything, and only it knows of them.
+/// The advice for a corrupt log. Repair needs peers, and only a running node knows whether it has
+/// any.
 const START_FIRST: &str = "\
 if the node has peers, start it first: it repairs corrupt data from them where possible; if it \
 does not start, run `holdfast member rebuild`";
@@ -51,7 +52,7 @@ fn text(found: &Result<Inspection, OpenError>, state: State) -> String {
 }
 
 fn put(text: &mut String, line: std::fmt::Arguments<'_>) {
-    writeln!(text, "{line}").expect("a string takes everything");
+    writeln!(text, "{line}").expect("writing to a string cannot fail");
 }
 
 fn describe(found: &Inspection, text: &mut String) {
@@ -157,7 +158,8 @@ fn inspection(found: &Inspection) -> Value {
     })
 }
 
-/// Damage in a segment of this kind; none where its header does not tell.
+/// Converts a corruption finding to JSON. `kind` is `None` if the segment header does not identify
+/// the kind of segment.
 fn rot_object(damage: &Damage, kind: Option<SegmentKind>) -> Value {
     let mut object = damage_object(damage);
     object["kind"] = kind.map(kind_name).into();

@@ -1,4 +1,4 @@
-//! Removing the last administrator.
+//! Tests of the protection against removing the last administrator.
 
 use std::process::Stdio;
 
@@ -9,7 +9,7 @@ use crate::support::{Node, Process, free_port, holdfast, run};
 
 const OVERRIDE: &str = "--allow-no-admin";
 
-/// Removing the only user disabled authentication, with exit code 0 and no output.
+/// Regression test: removing the only user disabled authentication, with exit code 0 and no output.
 #[test]
 fn removing_the_last_user_needs_a_flag_and_warns() {
     let secured = Secured::start();
@@ -21,7 +21,8 @@ fn removing_the_last_user_needs_a_flag_and_warns() {
     secured.node.run(&["get", "app/a"]).expect(0, &[]);
 }
 
-/// Only the role `admin` counted, and `role revoke` and `role remove` checked nothing.
+/// Regression test: only the role `admin` counted, and `role revoke` and `role remove` checked
+/// nothing.
 #[test]
 fn every_way_to_remove_the_last_administrator_needs_the_flag() {
     let secured = Secured { node: Node::start(), secrets: tempfile::tempdir().unwrap() };
@@ -52,7 +53,7 @@ fn every_way_to_remove_the_last_administrator_needs_the_flag() {
     secured.node.run(&["get", "a"]).expect(1, &["unauthenticated"]);
 }
 
-/// The node's log had no record that the cluster had been opened to everyone.
+/// Regression test: the node's log had no record that authentication had been disabled.
 #[test]
 fn audit_log_records_when_authentication_is_enabled_and_disabled() {
     let directory = tempfile::tempdir().unwrap();

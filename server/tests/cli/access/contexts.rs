@@ -1,11 +1,12 @@
-//! Contexts, and how they combine with flags and environment variables.
+//! Tests of contexts, and of how they combine with flags and environment variables.
 
 use std::fs;
 
 use super::Secured;
 use crate::support::{Node, dead_endpoint, holdfast, run};
 
-/// `del --all --context test` deleted the keys of the cluster in `HOLDFAST_ENDPOINTS`.
+/// Regression test: `del --all --context test` deleted the keys of the cluster in
+/// `HOLDFAST_ENDPOINTS`.
 #[test]
 fn context_that_conflicts_with_the_endpoints_variable_is_rejected() {
     let (node, dir) = (Node::start(), tempfile::tempdir().unwrap());
@@ -28,7 +29,8 @@ fn context_that_conflicts_with_the_endpoints_variable_is_rejected() {
         .expect(0, &[]);
 }
 
-/// Certificates and logins from the environment silently replaced those of the context.
+/// Regression test: certificates and logins from the environment silently replaced those of the
+/// context.
 #[test]
 fn credentials_that_conflict_with_the_context_are_rejected() {
     let dir = tempfile::tempdir().unwrap();
@@ -63,7 +65,8 @@ fn variables_supply_what_the_context_omits() {
     assert_eq!(run(&mut secured.shell(script)).expect(0, &[]).text(), "1\n1\n1\nlocked\n");
 }
 
-/// A missing quote was reported as "invalid float, expected nothing", without a line number.
+/// Regression test: a missing quote was reported as "invalid float, expected nothing", without a
+/// line number.
 #[test]
 fn syntax_error_in_the_contexts_file_names_its_line() {
     let dir = tempfile::tempdir().unwrap();

@@ -1,4 +1,4 @@
-//! Passwords and tokens from pipes, terminals and files in other encodings.
+//! Tests of reading passwords and tokens from pipes, terminals and files in other encodings.
 
 use std::fs;
 use std::io::{BufReader, Read, Write};
@@ -11,7 +11,8 @@ use crate::support::{Process, run};
 
 const PASSWORD: &str = "correct horse";
 
-/// The session keeper and each further connection read the secret again, from a drained pipe.
+/// Regression test: the supervisor process and each further connection read the secret again, from
+/// a drained pipe.
 #[test]
 fn secret_from_a_pipe_is_read_once() {
     let secured = Secured::start();
@@ -32,7 +33,8 @@ fn secret_from_a_pipe_is_read_once() {
     let bundle = output(bundle);
     assert!(bundle.contains("\"role\": \"leader\"") && !bundle.contains("\"error\""), "{bundle}");
 
-    // The children of `holdfast lock` are the keeper and the command.
+    // Dump the arguments and environment of both children of `holdfast lock`: the supervisor and
+    // the command.
     let visible = output(
         r#"$H lock job --user root --password-file - <root -- sh -c '
             for status in $(grep -ls "^PPid:.$PPID$" /proc/[0-9]*/status); do
@@ -42,7 +44,8 @@ fn secret_from_a_pipe_is_read_once() {
     assert!(visible.contains("--keeper") && !visible.contains(PASSWORD), "{visible}");
 }
 
-/// `lock` and `txn <file` found no terminal to prompt at, and `user grant` prompted twice.
+/// Regression test: `lock` and `txn <file` found no terminal to prompt at, and `user grant`
+/// prompted twice.
 #[test]
 fn password_is_asked_for_once_at_the_terminal() {
     let secured = Secured::start();
@@ -72,7 +75,8 @@ fn password_is_asked_for_once_at_the_terminal() {
     }
 }
 
-/// A space after a token made it invalid, and UTF-16 was rejected or stored with its zero bytes.
+/// Regression test: a space after a token made it invalid, and UTF-16 was rejected or stored with
+/// its zero bytes.
 #[test]
 fn secret_files_may_be_utf16_and_tokens_are_trimmed() {
     let secured = Secured::start();

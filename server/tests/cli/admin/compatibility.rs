@@ -75,7 +75,7 @@ impl Names {
     }
 }
 
-/// The metrics of a node with TLS, which alone exports the expiry of its certificate.
+/// The metrics of a node with TLS. Only such a node exports the expiry of its certificate.
 fn tls_metrics() -> String {
     let dir = tempfile::tempdir().unwrap();
     for kind in [&["authority"][..], &["node", "n"]] {
@@ -121,7 +121,7 @@ fn every_metric_path_check_alert_and_json_field_of_0_1_1_still_exists() {
         client.env("HOLDFAST_ENDPOINTS", status["address"].as_str().unwrap());
         Process::spawn(client.stdout(Stdio::piped()).stderr(Stdio::null()))
     };
-    // One holds the lock, and the other waits for it.
+    // One process holds the lock, and the other waits for it.
     let _locks = [spawn(&["lock", "l"]), spawn(&["lock", "l"])];
     let _watch = spawn(&["watch", "--prefix", "w"]);
 

@@ -1,4 +1,4 @@
-//! The data behind the console's overview page: plots and members.
+//! Tests of the data behind the console's overview page: plots and members.
 
 use serde_json::{Value, json};
 
@@ -46,7 +46,7 @@ impl Cluster {
     }
 }
 
-/// The plots started empty, because only the browser kept samples.
+/// Regression test: the plots started empty, because only the browser kept samples.
 #[test]
 fn history_has_requests_from_before_the_console_was_opened() {
     let (node, admin, metrics) = watched();
@@ -62,7 +62,7 @@ fn history_has_requests_from_before_the_console_was_opened() {
     assert_eq!(get(&metrics, "/console/members").0, 404);
 }
 
-/// The console showed no role for followers, and showed lag only on the leader.
+/// Regression test: the console showed no role for followers, and showed lag only on the leader.
 #[test]
 fn members_have_a_role_and_a_lag_while_there_is_a_leader() {
     let mut cluster = Cluster::start();

@@ -68,7 +68,7 @@ impl Probed {
     }
 }
 
-/// The test write needed read and write permission on a key.
+/// Regression test: the test write of `status --ready` needed read and write permission on a key.
 #[test]
 fn cluster_is_ready_for_a_user_without_permissions() {
     let node = Node::start();
@@ -87,7 +87,8 @@ fn cluster_is_ready_for_a_user_without_permissions() {
     node.run(&["status", "--ready"]).expect(1, &["unauthenticated"]);
 }
 
-/// A probe with the node's certificate failed with "there is no user" after the first administrator.
+/// Regression test: a probe with the node's certificate failed with "there is no user" once an
+/// administrator existed.
 #[test]
 fn node_certificate_can_probe_the_cluster_and_do_nothing_else() {
     let dir = tempfile::tempdir().unwrap();
@@ -129,11 +130,12 @@ fn node_certificate_can_probe_the_cluster_and_do_nothing_else() {
     run_as("n", 0, "1s", &["status", "--ready"]).expect(5, &["the cluster is not ready"]);
 }
 
-/// Full disks took every pod out of the Service, and the probe reported "no answer in time".
+/// Regression test: full disks took every pod out of the Kubernetes Service, and the probe reported
+/// only a timeout.
 #[test]
 fn full_disk_leaves_the_node_ready_and_is_named_by_status_ready() {
     let node = Probed::start(&[&SMALL_DISK[..], &["--peer-listen", &address()]].concat());
-    // Checkpoints may free a slot after the first refusal.
+    // Retry, because a checkpoint may free a log file after the first rejected write.
     wait_until("the disk stays full", || {
         node.fill_disk();
         let cluster = node.run(&["status", "--ready", "--timeout", "500ms"]);
@@ -145,7 +147,8 @@ fn full_disk_leaves_the_node_ready_and_is_named_by_status_ready() {
     });
 }
 
-/// A follower that heard its leader was ready however far it lagged, so a rollout went on.
+/// Regression test: a follower in contact with its leader was ready regardless of its lag, so a
+/// rolling upgrade continued too early.
 #[test]
 fn lagging_follower_is_not_ready() {
     let peers = format!("1={},2={},3={}", address(), address(), address());
@@ -165,7 +168,8 @@ fn lagging_follower_is_not_ready() {
     wait_until("the leader is ready", || get(&leader.metrics, PROBE).0 == 200);
 }
 
-/// The health check of the image needed an identity once the cluster had an administrator.
+/// Regression test: the container's health check needed credentials once the cluster had an
+/// administrator.
 #[test]
 fn node_ready_needs_no_login_and_takes_its_address_from_the_environment() {
     let (node, _, metrics) = watched();
@@ -182,7 +186,8 @@ fn node_ready_needs_no_login_and_takes_its_address_from_the_environment() {
     check("").expect(2, &["HOLDFAST_METRICS_LISTEN"]);
 }
 
-/// About half of the probes that closed their sending side after the request got no response.
+/// Regression test: about half of the probes that closed their sending side after the request got
+/// no response.
 #[test]
 fn probe_that_half_closes_its_connection_gets_a_response() {
     let (_node, admin, metrics) = watched();

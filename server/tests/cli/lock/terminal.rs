@@ -1,4 +1,4 @@
-//! A shell at a terminal, and somebody who types.
+//! A test harness that types into an interactive shell on a pseudoterminal.
 
 use std::io::{Read, Write};
 use std::process::{Command, Stdio};
@@ -9,15 +9,15 @@ pub(crate) const CTRL_C: &str = "\x03";
 pub(crate) const CTRL_Z: &str = "\x1a";
 
 pub(crate) struct Terminal {
-    /// It gives the shell a terminal and copies between that and its own input and output.
+    /// The `script` process, which connects the shell's pseudoterminal to its own stdin and stdout.
     script: Process,
-    /// What was shown and not yet looked at.
+    /// Terminal output that has not been matched yet.
     shown: Vec<u8>,
 }
 
 impl Terminal {
-    /// An interactive shell that knows the binary as `$H` and a script as `$JOB`: the terminal repeats what is typed, which
-    /// must not look like output.
+    /// Starts an interactive shell with the binary in `$H` and `job` in `$JOB`. The job is passed
+    /// in a variable, because the echo of typed text could be mistaken for its output.
     pub(crate) fn start(node: &Node, job: &str) -> Terminal {
         let mut script = Command::new("script");
         let shell = "PS1='$ ' exec bash --norc --noprofile -i";
@@ -35,7 +35,7 @@ impl Terminal {
         self.script.0.stdin.as_mut().unwrap().write_all(keys.as_bytes()).unwrap();
     }
 
-    /// Reads up to the end of the next `text`.
+    /// Reads terminal output through the next occurrence of `text`.
     pub(crate) fn until(&mut self, text: &str) {
         loop {
             let at = self.shown.windows(text.len()).position(|part| part == text.as_bytes());
@@ -60,7 +60,7 @@ impl Terminal {
         self.expect_code(code);
     }
 
-    /// Waits for the prompt and checks how the last command ended.
+    /// Waits for the prompt and checks the exit code of the last command.
     pub(crate) fn expect_code(&mut self, code: i32) {
         self.type_keys("echo ended=$?.\n");
         self.until(&format!("ended={code}."));

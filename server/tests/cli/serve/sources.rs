@@ -86,7 +86,8 @@ fn assert_none(calls: &[Call], offends: impl Fn(&Call) -> bool, advice: &str) {
     assert!(places.is_empty(), "{advice}:\n{}", places.join("\n"));
 }
 
-/// A field named `level` made the JSON log write that key twice, so `jq .level` printed a number.
+/// Regression test: a field named `level` made the JSON log write that key twice, so `jq .level`
+/// printed a number.
 #[test]
 fn no_log_field_is_named_like_a_key_of_the_json_format() {
     let is_reserved = |argument: &String| {
@@ -97,7 +98,7 @@ fn no_log_field_is_named_like_a_key_of_the_json_format() {
     assert_none(&calls, |call| call.arguments.iter().any(is_reserved), "rename the field");
 }
 
-/// The first line of the log was a dump of a Rust struct.
+/// Regression test: the first line of the log was a dump of a Rust struct.
 #[test]
 fn no_log_line_or_error_uses_debug_formatting() {
     let is_debug = |argument: &String| {

@@ -1,4 +1,5 @@
-//! `serve`, `config check`, `doctor`, reloads and `cert` verify certificates as a handshake does.
+//! Tests that `serve`, `config check`, `doctor`, reloads and `cert` verify certificates as a
+//! handshake does.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -50,7 +51,7 @@ fn expire(params: &mut CertificateParams) {
     params.not_after = date_time_ymd(2020, 1, 1);
 }
 
-/// Relabels the signature as ECDSA with SHA-224, which rustls supports as little as SHA-1.
+/// Relabels the signature as ECDSA with SHA-224, which rustls rejects just like SHA-1.
 fn weakly_signed(signed: Signed) -> Signed {
     let body: String = signed.pem.lines().filter(|line| !line.starts_with('-')).collect();
     let mut der = Base64::decode_vec(&body).unwrap();
@@ -96,7 +97,7 @@ impl Site {
         run(holdfast(arguments).current_dir(&self.dir))
     }
 
-    /// A command that takes the settings of the node.
+    /// Builds a command with the node's settings as flags.
     fn command(&self, arguments: &[&str]) -> Command {
         let [clients, peers, metrics] = &self.addresses;
         let mut command = holdfast(arguments);
@@ -143,7 +144,7 @@ fn log_until(node: &mut Process, part: &str) -> String {
     log
 }
 
-/// `config check` called certificates sound that made every handshake fail.
+/// Regression test: `config check` accepted certificates that made every handshake fail.
 #[test]
 fn certificate_that_no_client_accepts_fails_check_and_first_start_alike() {
     let site = Site::new();
@@ -176,12 +177,12 @@ fn certificate_that_no_client_accepts_fails_check_and_first_start_alike() {
     refused("CA:FALSE");
 }
 
-/// `doctor` only looked at dates, and passed a wrong key and a missing CA file.
+/// Regression test: `doctor` checked only dates, and passed a wrong key and a missing CA file.
 #[test]
 fn doctor_reports_what_check_reports() {
     let site = Site::new();
     let bad = |why: &str| {
-        // It cannot write there, which spares the disk measurement.
+        // `doctor` cannot write to this directory, which skips the slow disk measurement.
         let report = run(site.command(&["doctor"]).args(["--data", "/proc/holdfast"]));
         let mut lines = report.text().lines().filter(|line| line.contains(" certificate "));
         assert!(lines.all(|line| line.starts_with("bad ")), "{}", report.text());
@@ -198,7 +199,7 @@ fn doctor_reports_what_check_reports() {
 #[test]
 fn certificate_from_another_ca_is_an_error_only_for_peers() {
     let site = Site::new();
-    // The second has the name of the trusted CA, as all CAs of `holdfast cert` do.
+    // The second CA has the same name as the trusted CA, as all CAs from `holdfast cert` do.
     for name in ["public", "root"] {
         let public = ca(name, None, |_| {});
         site.install("public", &public, &[]);
@@ -210,7 +211,8 @@ fn certificate_from_another_ca_is_an_error_only_for_peers() {
     }
 }
 
-/// A leftover expired certificate in the file failed `config check`, although handshakes succeeded.
+/// Regression test: a leftover expired certificate in the file failed `config check`, although
+/// handshakes succeeded.
 #[test]
 fn expired_certificate_that_the_chain_does_not_need_is_ignored() {
     let site = Site::new();
@@ -224,7 +226,8 @@ fn expired_certificate_that_the_chain_does_not_need_is_ignored() {
     }
 }
 
-/// A self-signed CA:TRUE certificate works with OpenSSL clients, so an upgrade must not stop its node.
+/// A self-signed CA:TRUE certificate works with OpenSSL clients, so an upgrade must not stop its
+/// node.
 #[test]
 fn node_with_data_starts_despite_an_invalid_certificate() {
     let site = Site::new();
@@ -236,7 +239,8 @@ fn node_with_data_starts_despite_an_invalid_certificate() {
     site.check(&["--tls-allow-invalid", "--id", "2"]).expect(2, &["belongs to node 1"]);
 }
 
-/// After a rejected renewal the metric showed the expiry of the file, which silenced the alert.
+/// Regression test: after a rejected renewal the metric showed the expiry of the file, which
+/// silenced the alert.
 #[test]
 fn expiry_metric_follows_the_certificates_in_use() {
     let site = Site::new();
@@ -253,7 +257,7 @@ fn expiry_metric_follows_the_certificates_in_use() {
     site.await_expiry(3003);
 }
 
-/// A certificate that followed another one on the same line was dropped silently.
+/// Regression test: a certificate that followed another one on the same line was dropped silently.
 #[test]
 fn every_certificate_of_a_bundle_is_used_or_reported_with_its_line() {
     let site = Site::new();
@@ -280,8 +284,8 @@ fn every_certificate_of_a_bundle_is_used_or_reported_with_its_line() {
     }
 }
 
-/// `cert node` dropped repeated attributes of the CA's name, always signed in the name of the first
-/// certificate of a bundle, and rejected a key from `openssl ecparam -genkey`.
+/// Regression test: `cert node` dropped repeated attributes of the CA's name, always signed in the
+/// name of the first certificate of a bundle, and rejected a key from `openssl ecparam -genkey`.
 #[test]
 fn cert_issues_valid_certificates_with_any_usable_ca() {
     let site = Site::new();
@@ -304,7 +308,7 @@ fn cert_issues_valid_certificates_with_any_usable_ca() {
     }
 }
 
-/// `cert` reported success for certificates that no handshake accepts.
+/// Regression test: `cert` reported success for certificates that no handshake accepts.
 #[test]
 fn cert_writes_nothing_that_fails_verification() {
     let site = Site::new();

@@ -1,10 +1,11 @@
-//! What the fuzz target `backup_decode` runs.
+//! The body of the `backup_decode` fuzz target.
 
 use super::{
     BackupError, CHECKSUM_BYTES, HEAD_BYTES, HEADER_BYTES, Header, Reader, Record, Writer, checksum,
 };
 
-/// Any bytes as a backup: keys that can be written again, or an error. If the first byte is odd, the checksums are made to fit.
+/// Decodes arbitrary bytes as a backup, and checks that an accepted backup survives a round trip.
+/// If the first byte is odd, the checksums are fixed up first.
 pub fn backup_decode(data: &[u8]) {
     let Some((first, backup)) = data.split_first() else { return };
     let mut backup = backup.to_vec();
@@ -13,12 +14,12 @@ pub fn backup_decode(data: &[u8]) {
     }
     let Ok((header, records)) = read(&backup) else { return };
     let mut again = Vec::new();
-    let mut writer = Writer::begin(&mut again, &header).expect("memory takes everything");
+    let mut writer = Writer::begin(&mut again, &header).expect("writing to a `Vec` cannot fail");
     for record in &records {
-        writer.push(record).expect("memory takes everything");
+        writer.push(record).expect("writing to a `Vec` cannot fail");
     }
-    writer.finish().expect("memory takes everything");
-    assert_eq!(read(&again).expect("it was written just now"), (header, records));
+    writer.finish().expect("writing to a `Vec` cannot fail");
+    assert_eq!(read(&again).expect("a freshly written backup is valid"), (header, records));
 }
 
 pub(super) fn read(bytes: &[u8]) -> Result<(Header, Vec<Record>), BackupError> {
@@ -30,7 +31,7 @@ pub(super) fn read(bytes: &[u8]) -> Result<(Header, Vec<Record>), BackupError> {
     Ok((*reader.header(), all))
 }
 
-/// Sets every checksum to what it should be, as far as there are whole parts.
+/// Recomputes the checksums of the header and of every complete block.
 pub(super) fn seal(backup: &mut [u8]) {
     let Some((header, mut rest)) = backup.split_at_mut_checked(HEADER_BYTES) else { return };
     let (fields, stated) = header.split_at_mut(HEADER_BYTES - CHECKSUM_BYTES);

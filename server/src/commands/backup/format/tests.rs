@@ -29,9 +29,9 @@ fn backup(records: &[Record]) -> Vec<u8> {
     bytes
 }
 
-/// Everything that says where it is refused.
+/// The error message from reading an invalid backup.
 fn refusal(bytes: &[u8]) -> String {
-    read(bytes).expect_err("it is not sound").to_string()
+    read(bytes).expect_err("the backup is invalid").to_string()
 }
 
 #[test]
@@ -53,7 +53,7 @@ fn backups_are_read_as_they_were_written_whatever_their_blocks() {
     }
 }
 
-/// `HOLDFAST_REWRITE_GOLDEN=1` writes the file anew; the difference is then to be looked at.
+/// `HOLDFAST_REWRITE_GOLDEN=1` regenerates the golden file. Review the diff afterwards.
 #[test]
 fn backups_keep_their_bytes() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden_backup/backup.hfb");
@@ -88,7 +88,8 @@ fn every_flipped_bit_is_noticed() {
         let mut flipped = bytes.clone();
         flipped[bit / 8] ^= 1 << (bit % 8);
         let refused = refusal(&flipped);
-        // The length of a block may reach beyond the end.
+        // A flipped bit in a block length can point past the end of the file, which looks like
+        // truncation.
         let is_named = ["not a holdfast backup", "corrupt: the block at byte", "truncated"];
         assert!(is_named.iter().any(|named| refused.contains(named)), "{bit}: {refused}");
     }
@@ -126,7 +127,7 @@ fn another_format_is_refused_by_its_number() {
     );
 }
 
-/// A length of 4 GiB must not take 4 GiB.
+/// A corrupt length of 4 GiB must not allocate 4 GiB.
 #[test]
 fn lengths_beyond_the_limit_are_refused_before_anything_is_read() {
     let bytes = backup(&[]);

@@ -1,23 +1,23 @@
-//! The log that a rebuilt node gives up stays beside the new one until somebody removes it: what the others have lost
-//! without having noticed may be sound here alone.
+//! Preserves the old log of a rebuilt node until the operator deletes it. That log may hold the
+//! only intact copy of data whose corruption the peers have not detected yet.
 
 use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-/// What holds the log of a node, below its data directory.
+/// The subdirectories of the data directory that hold the log and the checkpoints.
 const PARTS: [&str; 2] = ["seg", "ckpt"];
 
-/// The log of a node that is to be given up.
+/// The log that a rebuild is about to replace.
 pub(super) struct OldLog<'a> {
     dir: &'a Path,
-    /// What it takes of the disk.
+    /// The disk space that the log's files occupy.
     pub(super) bytes: u64,
 }
 
 impl OldLog<'_> {
-    /// Nothing where there is no file of a log.
+    /// Measures the log in `dir`. Returns `None` if there are no log or checkpoint files.
     pub(super) fn of(dir: &Path) -> io::Result<Option<OldLog<'_>>> {
         let (mut files, mut bytes) = (0, 0);
         for part in PARTS.map(|part| dir.join(part)) {
@@ -32,16 +32,17 @@ impl OldLog<'_> {
         Ok((files > 0).then_some(OldLog { dir, bytes }))
     }
 
-    /// Whether its file system has room for another one of its size.
+    /// Whether the file system has enough free space for a second log of the same size.
     pub(super) fn may_stay(&self) -> io::Result<bool> {
         let stat = rustix::fs::statvfs(self.dir)?;
         Ok(stat.f_bavail.saturating_mul(stat.f_frsize) >= self.bytes)
     }
 
-    /// Moves it into a new directory below its own, with a copy of `META`: the data of a node, whole. Where that is cut
-    /// off, the node does not start, and the same can be done again.
+    /// Moves the log into a new subdirectory together with a copy of `META`, which makes that
+    /// subdirectory a complete data directory. If the move is interrupted, the node refuses to
+    /// start and the command can be run again.
     ///
-    /// Requires: the data directory is locked.
+    /// The caller must hold the lock on the data directory.
     #[expect(clippy::disallowed_methods, reason = "both directories are synced after the renames")]
     pub(super) fn set_aside(&self) -> io::Result<PathBuf> {
         let aside = make_next(self.dir)?;
@@ -76,7 +77,7 @@ fn make_next(dir: &Path) -> io::Result<PathBuf> {
 mod tests {
     use super::*;
 
-    /// Another node that has noticed no damage of its own may have some all the same.
+    /// Every old log is kept, because a peer that reports no corruption may still have some.
     #[test]
     fn every_log_that_is_given_up_stays_whole_in_a_directory_of_its_own() {
         let dir = tempfile::tempdir().unwrap();

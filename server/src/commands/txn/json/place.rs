@@ -1,4 +1,4 @@
-//! A value of some JSON with its place, for messages.
+//! Typed access to JSON values, with the path of each value for error messages.
 
 use std::str::FromStr;
 
@@ -9,40 +9,40 @@ use super::super::expected;
 use super::Result;
 use crate::commands::outcome::Failure;
 
-/// A value, and where it stands.
+/// A JSON value and its location in the input.
 #[derive(Clone, Debug)]
 pub(super) struct Place<'a> {
-    /// Where all of it is from.
+    /// The name of the input, such as a file name or `stdin`.
     name: &'a str,
-    /// As `jq` takes it; empty for all of it.
+    /// The value's `jq` path, which is empty for the root.
     path: String,
     pub(super) value: &'a Value,
 }
 
-/// The fields of an object. Each is taken once, and none may be left.
+/// The fields of a JSON object. Each field is consumed once, and leftover fields are an error.
 pub(super) struct Fields<'a> {
     place: Place<'a>,
     object: &'a Map<String, Value>,
-    /// What could have been there.
+    /// The field names looked up so far, which errors list as alternatives.
     known: Vec<&'static str>,
     taken: Vec<String>,
 }
 
-/// How a field holds bytes.
+/// How a JSON string encodes bytes.
 #[derive(Clone, Copy)]
 pub(super) enum Form {
     Text,
-    /// In a field whose name ends in `_hex`.
+    /// Hex digits, used in fields whose name ends in `_hex`.
     Hex,
 }
 
 impl<'a> Place<'a> {
-    /// All of it; `name` says where it is from.
+    /// Wraps the root value of the input called `name`.
     pub(super) fn top(name: &'a str, value: &'a Value) -> Place<'a> {
         Place { name, path: String::new(), value }
     }
 
-    /// The failure of this value.
+    /// Builds a parse error at this value that states what was expected instead.
     pub(super) fn expected(&self, fits: &str) -> Failure {
         let place = format!("{}: {}", self.name, self.path_or_dot());
         expected(&place, &format!("`{}`", self.value), fits)
@@ -74,7 +74,7 @@ impl<'a> Place<'a> {
         self.value.as_bool().ok_or_else(|| self.expected("true or false"))
     }
 
-    /// A number without a fraction.
+    /// Parses the value as an integer of type `T`.
     pub(super) fn number<T: FromStr>(&self) -> Result<T> {
         let number = self.value.as_number().and_then(|number| number.to_string().parse().ok());
         number.ok_or_else(|| self.expected("an integer within the range of this field"))
@@ -109,18 +109,19 @@ impl<'a> Fields<'a> {
         Some(Place { name: self.place.name, path, value })
     }
 
-    /// The same for a field that must be there.
+    /// Consumes a required field.
     pub(super) fn wanted(&mut self, name: &'static str) -> Result<Place<'a>> {
         self.take(name).ok_or_else(|| self.lacking())
     }
 
-    /// A field that has bytes, under either name.
+    /// Consumes a binary field, stored as text under `name` or as hex under `name_hex`.
     pub(super) fn take_bytes(&mut self, name: &'static str) -> Option<(Place<'a>, Form)> {
         let text = self.take(name).map(|place| (place, Form::Text));
         text.or_else(|| self.find(format!("{name}_hex")).map(|place| (place, Form::Hex)))
     }
 
-    /// An empty one comes from a variable that is not set, and would be every key.
+    /// Consumes a key field. An empty key is rejected: it usually comes from an unset variable, and
+    /// could select every key.
     pub(super) fn take_key(&mut self, name: &'static str) -> Result<Option<Bytes>> {
         let Some((place, form)) = self.take_bytes(name) else { return Ok(None) };
         let key = place.bytes(form)?;
@@ -130,7 +131,7 @@ impl<'a> Fields<'a> {
         Ok(Some(key))
     }
 
-    /// The failure of an object that has none of the fields that were looked for last.
+    /// Builds the error for an object that has none of the expected fields.
     pub(super) fn lacking(&self) -> Failure {
         let is_absent =
             |name: &&&str| !self.taken.iter().any(|taken| taken.trim_end_matches("_hex") == **name);
@@ -143,7 +144,7 @@ impl<'a> Fields<'a> {
         self.place.expected(&format!("a field {names}"))
     }
 
-    /// Refuses fields that nobody has taken.
+    /// Fails if any field has not been consumed.
     pub(super) fn end(mut self) -> Result<()> {
         let left = self.object.keys().find(|name| !self.taken.contains(name)).cloned();
         let Some(place) = left.and_then(|name| self.find(name)) else { return Ok(()) };

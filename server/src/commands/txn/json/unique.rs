@@ -1,13 +1,13 @@
-//! JSON whose objects have each field once.
-//!
-//! `serde_json` takes the last of two fields of one name. Of two puts in one object, the first would be lost without a word.
+//! A JSON parser that rejects duplicate fields.
+//! \n`serde_json` keeps only the last of two fields with the same name, which would silently drop
+//! the first of two puts in one object.
 
 use std::fmt;
 
 use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
 
-/// The value of a text.
+/// Parses `text` as JSON, and fails on a duplicate field.
 pub(super) fn parse(text: &str) -> serde_json::Result<Value> {
     serde_json::from_str(text).map(|Unique(value)| value)
 }
