@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use crate::core::{Core, SessionKey, Target};
 use crate::driver::{self, Command, Opened};
 use crate::lock::{LockGuard, LockOptions, acquire_timeout};
-use crate::login::Renewed;
+use crate::login::ReloadableLogin;
 use crate::session::Session;
 use crate::tls::Tls;
 use crate::{Error, Result};
@@ -166,13 +166,13 @@ impl Client {
         let seed = options.seed.map_or_else(random_seed, Ok)?;
         let mut core = Core::new(hello, endpoints, seed)?;
         let login = options.login.clone().zip(options.login_file);
-        let renewed = login.map(|(login, file)| Renewed { login, file });
+        let reloadable = login.map(|(login, file)| ReloadableLogin { login, file });
         if let Some(login) = options.login {
             core.log_in(login, options.tls.is_some());
         }
         let tls = options.tls.as_ref().map(Tls::connector).transpose()?;
         let (commands, queue) = mpsc::unbounded_channel();
-        tokio::spawn(driver::run(core, (tls, renewed), queue));
+        tokio::spawn(driver::run(core, (tls, reloadable), queue));
         Ok(Client::new(commands, options.timeout))
     }
 
@@ -407,17 +407,17 @@ impl Client {
         label: impl Into<Bytes>,
     ) -> Result<Option<LockGuard>> {
         let names = names.into_iter().map(Into::into).collect::<Vec<Bytes>>();
-        let (label, waiting) = (label.into(), Waiting::begin(wait));
-        let open = || self.open_session(ttl, label.clone(), waiting.open_timeout(self.timeout));
+        let (label, budget) = (label.into(), WaitBudget::begin(wait));
+        let open = || self.open_session(ttl, label.clone(), budget.open_timeout(self.timeout));
         let mut session = open().await?;
         loop {
-            match session.lock_with(names.clone(), options, waiting.left()).await {
-                Err(error) if is_session_lost(&error) && !waiting.is_over() => {}
+            match session.lock_with(names.clone(), options, budget.remaining()).await {
+                Err(error) if is_session_lost(&error) && !budget.is_over() => {}
                 ended => return ended,
             }
             session = loop {
                 match open().await {
-                    Err(Error::Timeout { .. }) if !waiting.is_over() => {}
+                    Err(Error::Timeout { .. }) if !budget.is_over() => {}
                     opened => break opened?,
                 }
             };
@@ -493,18 +493,18 @@ impl Client {
 }
 
 /// The wait budget of one lock acquisition, which may span several sessions.
-struct Waiting {
+struct WaitBudget {
     wait: Wait,
     began: Instant,
 }
 
-impl Waiting {
-    fn begin(wait: Wait) -> Waiting {
-        Waiting { wait, began: Instant::now() }
+impl WaitBudget {
+    fn begin(wait: Wait) -> WaitBudget {
+        WaitBudget { wait, began: Instant::now() }
     }
 
     /// Returns the remaining wait for the next acquire request. A timed wait is at least 1 ms.
-    fn left(&self) -> Wait {
+    fn remaining(&self) -> Wait {
         match self.wait {
             Wait::Millis(millis) => {
                 let waited = u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX);
@@ -517,11 +517,11 @@ impl Waiting {
     /// Returns the timeout for opening a session: the client's `timeout`, capped by the timeout of
     /// an acquire with the remaining wait.
     fn open_timeout(&self, timeout: Duration) -> Duration {
-        acquire_timeout(self.left(), timeout).map_or(timeout, |limit| limit.min(timeout))
+        acquire_timeout(self.remaining(), timeout).map_or(timeout, |limit| limit.min(timeout))
     }
 
     fn is_over(&self) -> bool {
-        matches!(self.left(), Wait::Try | Wait::Millis(1))
+        matches!(self.remaining(), Wait::Try | Wait::Millis(1))
     }
 }
 

@@ -42,8 +42,8 @@ use tokio::io::{AsyncReadExt, AsyncWrite};
 use tokio::net::TcpStream;
 
 use crate::Error;
-use crate::names::{self, Place};
-use crate::tls::{Tls, speak};
+use crate::resolver::{self, NodeAddr};
+use crate::tls::{Tls, wrap_stream};
 
 /// How much space the input buffer reserves for socket reads, in bytes.
 const READ_BYTES: usize = 64 * 1024;
@@ -84,17 +84,18 @@ impl Connection {
         tls: Option<&Tls>,
     ) -> Result<Connection, Error> {
         let tls = tls.map(Tls::connector).transpose()?;
-        let addrs = Place::of(addr).addresses().await.map_err(|error| unreachable(addr, &error))?;
-        let stream = names::connect(addrs).await.map_err(|error| unreachable(addr, &error))?;
-        prepare(&stream).map_err(|error| unreachable(addr, &error))?;
-        let spoken = speak(tls.as_ref(), addr, stream).await;
-        let stream = spoken.map_err(|error| unreachable(addr, &error))?;
-        let mut wire = Wire { stream, out: BytesMut::new(), input: BytesMut::new() };
+        let addrs =
+            NodeAddr::of(addr).addresses().await.map_err(|error| unreachable(addr, &error))?;
+        let stream = resolver::connect(addrs).await.map_err(|error| unreachable(addr, &error))?;
+        configure_socket(&stream).map_err(|error| unreachable(addr, &error))?;
+        let wrapped = wrap_stream(tls.as_ref(), addr, stream).await;
+        let stream = wrapped.map_err(|error| unreachable(addr, &error))?;
+        let mut wire = Handshake { stream, out: BytesMut::new(), input: BytesMut::new() };
         hello.encode_into(1, &mut wire.out);
         let reply = wire.first_frame().await.map_err(|error| unreachable(addr, &error))?;
         let welcome = Welcome::decode(reply.header.kind, reply.body)
             .map_err(|error| Error::UnexpectedReply { problem: format!("{addr}: {error}") })??;
-        let Wire { stream, out, input } = wire;
+        let Handshake { stream, out, input } = wire;
         let addr = addr.to_owned();
         Ok(Connection { stream, addr, welcome, out, input, next_request_id: 2 })
     }
@@ -203,13 +204,13 @@ impl Connection {
 }
 
 /// A connection that has not completed the handshake yet.
-struct Wire {
+struct Handshake {
     stream: Stream,
     out: BytesMut,
     input: BytesMut,
 }
 
-impl Wire {
+impl Handshake {
     async fn first_frame(&mut self) -> io::Result<Frame> {
         loop {
             if let Some(frame) = frame::decode(&mut self.input, HANDSHAKE_BODY_BYTES_MAX)
@@ -231,7 +232,7 @@ impl Wire {
 
 /// Enables `TCP_NODELAY` and TCP keepalive. Keepalive detects a dead peer after 90 s, even on an
 /// idle connection.
-pub(crate) fn prepare(stream: &TcpStream) -> io::Result<()> {
+pub(crate) fn configure_socket(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let keep_alive = TcpKeepalive::new()
         .with_time(Duration::from_mins(1))

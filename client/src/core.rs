@@ -20,9 +20,9 @@ mod backoff;
 mod calls;
 mod conn;
 mod endpoints;
+mod last_errors;
 mod leader;
-mod lookout;
-mod problems;
+mod leader_probe;
 mod replies;
 mod session;
 mod sessions;
@@ -36,7 +36,7 @@ use protocol::{Hello, IfNotLeader, Login, Request, Response};
 use self::backoff::Jitter;
 use self::conn::{Class, Conn};
 use self::endpoints::Endpoints;
-use self::problems::Problems;
+use self::last_errors::LastErrors;
 use self::session::Session;
 use crate::Error;
 
@@ -197,9 +197,9 @@ enum Role {
     /// Renews a session's TTL.
     KeepAlive(SessionKey),
     /// An internal status request that discovers the other nodes' addresses.
-    Survey,
+    Discovery,
     /// An internal status request that looks for the successor of an unresponsive leader.
-    Lookout,
+    LeaderProbe,
 }
 
 /// The client's state machine, without I/O. See the [module documentation](self).
@@ -213,7 +213,7 @@ pub struct Core {
     endpoints: Endpoints,
     /// Whether the client was given only one endpoint and has yet to request the other nodes'
     /// addresses. One endpoint is enough to connect, but not to fail over.
-    knows_one: bool,
+    needs_discovery: bool,
     conns: BTreeMap<ConnId, Conn>,
     pending: BTreeMap<Ticket, Pending>,
     /// Unsent calls for the leader, ordered by priority class and then by age.
@@ -226,18 +226,18 @@ pub struct Core {
     session_timers: BTreeSet<(Micros, SessionKey)>,
     /// No request is sent to the leader before this time. Set when no leader was found or a node
     /// asked the client to back off.
-    leader_pause: Micros,
+    leader_retry_at: Micros,
     /// The number of redirects and retry-later errors since the leader's last successful response.
     leader_failures: u32,
     /// Whether the presumed leader's handshake is slow. If so, the next node to complete a
     /// handshake becomes the presumed leader.
-    takes_first: bool,
-    problems: Problems,
+    adopts_next_ready: bool,
+    last_errors: LastErrors,
     /// The last rejection of the client's credentials, unless a node has accepted them since.
     login_rejection: Option<protocol::Error>,
     outputs: VecDeque<Output>,
     dirty: BTreeSet<ConnId>,
-    next_name: u64,
+    next_id: u64,
 }
 
 impl Core {
@@ -259,7 +259,7 @@ impl Core {
             hello,
             login: None,
             jitter,
-            knows_one: !endpoints.has_alternatives(),
+            needs_discovery: !endpoints.has_alternatives(),
             endpoints,
             conns: BTreeMap::new(),
             pending: BTreeMap::new(),
@@ -268,14 +268,14 @@ impl Core {
             deadlines: BTreeSet::new(),
             sessions: BTreeMap::new(),
             session_timers: BTreeSet::new(),
-            leader_pause: Micros(0),
+            leader_retry_at: Micros(0),
             leader_failures: 0,
-            takes_first: false,
-            problems: Problems::default(),
+            adopts_next_ready: false,
+            last_errors: LastErrors::default(),
             login_rejection: None,
             outputs: VecDeque::new(),
             dirty: BTreeSet::new(),
-            next_name: 1,
+            next_id: 1,
         })
     }
 
@@ -302,7 +302,7 @@ impl Core {
         let conns = self.conns.values().map(Conn::wake_at);
         let sessions = self.session_timers.first().map(|(at, _)| *at);
         let earliest = conns.chain(sessions).fold(deadline, Micros::min);
-        let earliest = earliest.min(self.pinned_wake_at()).min(self.lookout_wake_at());
+        let earliest = earliest.min(self.pinned_wake_at()).min(self.probe_wake_at());
         if self.waiting.is_empty() { earliest } else { earliest.min(self.leader_wake_at()) }
     }
 
@@ -311,7 +311,7 @@ impl Core {
         self.expire_calls(now);
         self.tick_sessions(now);
         self.tick_conns(now);
-        self.tick_lookout(now);
+        self.tick_leader_probe(now);
         self.send_waiting(now);
     }
 
@@ -320,10 +320,10 @@ impl Core {
         self.pending.len()
     }
 
-    fn name(&mut self) -> u64 {
-        let name = self.next_name;
-        self.next_name += 1;
-        name
+    fn take_id(&mut self) -> u64 {
+        let id = self.next_id;
+        self.next_id += 1;
+        id
     }
 
     fn conn(&self, conn: ConnId) -> &Conn {
@@ -336,7 +336,7 @@ impl Core {
 }
 
 /// Returns whether `endpoint` is `localhost` or a loopback address.
-fn is_on_this_machine(endpoint: &str) -> bool {
+fn is_loopback_endpoint(endpoint: &str) -> bool {
     let host = endpoint.rsplit_once(':').map_or(endpoint, |(host, _)| host);
     let host = host.trim_start_matches('[').trim_end_matches(']');
     host.eq_ignore_ascii_case("localhost")

@@ -20,12 +20,12 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::Error;
-use crate::connection::{poll_read_some, poll_write_all, prepare};
+use crate::connection::{configure_socket, poll_read_some, poll_write_all};
 use crate::core::{Call, ConnId, Core, Micros, Output, SessionKey, Target, Ticket};
-use crate::login::Renewed;
-use crate::names::{self, Names, Place};
+use crate::login::ReloadableLogin;
+use crate::resolver::{self, NodeAddr, Resolver};
 use crate::session::SessionState;
-use crate::tls::speak;
+use crate::tls::wrap_stream;
 
 /// The maximum number of commands, and of events, in one batch. A batch's requests share one write
 /// per connection.
@@ -67,7 +67,7 @@ pub(crate) enum Command {
     /// A caller has stopped waiting for a lock or for watch events.
     AbandonWaits,
     /// Runs the cleanup of a dropped handle that needs more than one call.
-    Finish(Pin<Box<dyn Future<Output = ()> + Send>>),
+    Cleanup(Pin<Box<dyn Future<Output = ()> + Send>>),
     /// Requests a notification once no calls or cleanup tasks are pending.
     Settle {
         reply_to: oneshot::Sender<()>,
@@ -92,7 +92,7 @@ enum Event {
     Garbage(ConnId, FrameError),
     Disconnected(ConnId, io::Error),
     /// The password or token was reread from its file and may have changed.
-    Renewed(Login),
+    LoginReloaded(Login),
 }
 
 /// The receiver of a call's result.
@@ -110,22 +110,22 @@ enum Waiter {
         session: SessionKey,
         reply_to: oneshot::Sender<Result<Opened, Error>>,
     },
-    Nobody,
+    Detached,
 }
 
 struct Driver {
     core: Core,
     tls: Option<Connector>,
-    login: Option<Renewed>,
+    login: Option<ReloadableLogin>,
     started: Instant,
     waiters: BTreeMap<Ticket, Waiter>,
     sessions: BTreeMap<SessionKey, watch::Sender<SessionState>>,
     /// The send queue of each connection's task. Dropping a sender stops its task.
     links: BTreeMap<ConnId, mpsc::UnboundedSender<Bytes>>,
     events_from_links: mpsc::UnboundedSender<Event>,
-    names: Names,
+    resolver: Resolver,
     /// The cleanup tasks of dropped handles.
-    finishing: JoinSet<()>,
+    cleanup_tasks: JoinSet<()>,
     /// The callers of `Client::settle`, to be notified once nothing is pending.
     settling: Vec<oneshot::Sender<()>>,
 }
@@ -133,7 +133,7 @@ struct Driver {
 /// Runs the driver until all handles have been dropped and their pending calls have completed.
 pub(crate) async fn run(
     core: Core,
-    (tls, login): (Option<Connector>, Option<Renewed>),
+    (tls, login): (Option<Connector>, Option<ReloadableLogin>),
     mut commands: mpsc::UnboundedReceiver<Command>,
 ) {
     let (events_from_links, mut events) = mpsc::unbounded_channel();
@@ -146,8 +146,8 @@ pub(crate) async fn run(
         sessions: BTreeMap::new(),
         links: BTreeMap::new(),
         events_from_links,
-        names: Names::default(),
-        finishing: JoinSet::new(),
+        resolver: Resolver::default(),
+        cleanup_tasks: JoinSet::new(),
         settling: Vec::new(),
     };
     let mut command_batch = Vec::new();
@@ -161,7 +161,7 @@ pub(crate) async fn run(
                 }
             }
             _ = events.recv_many(&mut event_batch, INPUTS_PER_TURN_MAX) => {}
-            Some(_) = driver.finishing.join_next() => {
+            Some(_) = driver.cleanup_tasks.join_next() => {
                 // A finished cleanup task may have queued commands by dropping handles. Process
                 // them before notifying the callers of `Client::settle`.
                 while let Ok(command) = commands.try_recv() {
@@ -199,16 +199,16 @@ impl Driver {
     fn turn(&mut self, commands: &mut Vec<Command>, events: &mut Vec<Event>) {
         let now = self.now();
         for event in events.drain(..) {
-            self.take_event(now, event);
+            self.handle_event(now, event);
         }
         for command in commands.drain(..) {
-            self.take_command(now, command);
+            self.handle_command(now, command);
         }
         self.core.tick(now);
         while let Some(output) = self.core.poll_output() {
-            self.act(now, output);
+            self.handle_output(now, output);
         }
-        if self.core.pending_calls() == 0 && self.finishing.is_empty() {
+        if self.core.pending_calls() == 0 && self.cleanup_tasks.is_empty() {
             for reply_to in self.settling.drain(..) {
                 // Ignore a caller that has stopped waiting.
                 reply_to.send(()).ok();
@@ -229,7 +229,7 @@ impl Driver {
         }
     }
 
-    fn take_event(&mut self, now: Micros, event: Event) {
+    fn handle_event(&mut self, now: Micros, event: Event) {
         match event {
             Event::Resolved(conn) => self.core.resolved(now, conn),
             Event::Connected(conn) => self.core.connected(now, conn),
@@ -240,7 +240,7 @@ impl Driver {
                 }
             }
             Event::Garbage(conn, error) => self.core.received_garbage(now, conn, &error),
-            Event::Renewed(login) => self.core.log_in(login, self.tls.is_some()),
+            Event::LoginReloaded(login) => self.core.log_in(login, self.tls.is_some()),
             Event::Disconnected(conn, error) => {
                 self.links.remove(&conn);
                 match ::tls::refusal(&error) {
@@ -251,7 +251,7 @@ impl Driver {
         }
     }
 
-    fn take_command(&mut self, now: Micros, command: Command) {
+    fn handle_command(&mut self, now: Micros, command: Command) {
         match command {
             Command::Call { request, session, target, timeout, reply_to } => {
                 let lock = request.acquire().map(|(name, _)| name.clone());
@@ -270,7 +270,7 @@ impl Driver {
             Command::CloseSession { session, timeout, reply_to } => {
                 let deadline = deadline(now, Some(timeout));
                 let ticket = self.core.close_session(now, session, deadline);
-                let waiter = reply_to.map_or(Waiter::Nobody, |reply_to| Waiter::Call {
+                let waiter = reply_to.map_or(Waiter::Detached, |reply_to| Waiter::Call {
                     session: None,
                     lock: None,
                     is_wait: false,
@@ -282,8 +282,8 @@ impl Driver {
                 self.core.release_unwatched(now, session, name, token);
             }
             Command::AbandonWaits => self.abandon_waits(now),
-            Command::Finish(rest) => {
-                self.finishing.spawn(rest);
+            Command::Cleanup(rest) => {
+                self.cleanup_tasks.spawn(rest);
             }
             Command::Settle { reply_to } => self.settling.push(reply_to),
         }
@@ -291,24 +291,24 @@ impl Driver {
 
     /// Abandons the acquires and watches whose callers have stopped waiting.
     fn abandon_waits(&mut self, now: Micros) {
-        let given_up = |waiter: &Waiter| matches!(waiter, Waiter::Call { is_wait: true, reply_to, .. } if reply_to.is_closed());
-        for (ticket, _) in self.waiters.extract_if(.., |_, waiter| given_up(waiter)) {
+        let is_abandoned = |waiter: &Waiter| matches!(waiter, Waiter::Call { is_wait: true, reply_to, .. } if reply_to.is_closed());
+        for (ticket, _) in self.waiters.extract_if(.., |_, waiter| is_abandoned(waiter)) {
             self.core.abandon(now, ticket);
         }
     }
 
-    fn act(&mut self, now: Micros, output: Output) {
+    fn handle_output(&mut self, now: Micros, output: Output) {
         match output {
             Output::Connect { conn, addr } => {
                 let (outgoing, queue) = mpsc::unbounded_channel();
                 self.links.insert(conn, outgoing);
-                let place = self.names.place(&addr);
-                if place.is_named() {
+                let node_addr = self.resolver.resolve(&addr);
+                if node_addr.needs_lookup() {
                     self.core.resolving(now, conn);
                 }
                 let (tls, login) = (self.tls.clone(), self.login.clone());
-                let way = Way { addr, place, tls, login };
-                tokio::spawn(run_link(conn, way, queue, self.events_from_links.clone()));
+                let params = ConnectParams { addr, node_addr, tls, login };
+                tokio::spawn(run_link(conn, params, queue, self.events_from_links.clone()));
             }
             Output::Close { conn } => {
                 self.links.remove(&conn);
@@ -323,18 +323,20 @@ impl Driver {
             }
             Output::Done { ticket, result } => self.deliver(now, ticket, result),
             Output::SessionOpened { .. } => {}
-            Output::SessionInJeopardy { session } => self.tell(session, SessionState::Jeopardy),
-            Output::SessionSafe { session } => self.tell(session, SessionState::Safe),
+            Output::SessionInJeopardy { session } => {
+                self.set_session_state(session, SessionState::Jeopardy)
+            }
+            Output::SessionSafe { session } => self.set_session_state(session, SessionState::Safe),
             Output::SessionLost { session, reason } => {
-                self.tell(session, SessionState::Lost { reason });
+                self.set_session_state(session, SessionState::Lost { reason });
                 self.sessions.remove(&session);
             }
         }
     }
 
-    fn tell(&self, session: SessionKey, state: SessionState) {
-        if let Some(told) = self.sessions.get(&session) {
-            told.send_replace(state);
+    fn set_session_state(&self, session: SessionKey, state: SessionState) {
+        if let Some(sender) = self.sessions.get(&session) {
+            sender.send_replace(state);
         }
     }
 
@@ -354,10 +356,10 @@ impl Driver {
                     // The caller has stopped waiting, so close the session in the background.
                     let deadline = deadline(now, Some(Duration::from_secs(1)));
                     let close = self.core.close_session(now, session, deadline);
-                    self.waiters.insert(close, Waiter::Nobody);
+                    self.waiters.insert(close, Waiter::Detached);
                 }
             }
-            Some(Waiter::Nobody) | None => {}
+            Some(Waiter::Detached) | None => {}
         }
     }
 
@@ -379,21 +381,21 @@ fn deadline(now: Micros, timeout: Option<Duration>) -> Micros {
 }
 
 /// The address, TLS configuration and credentials for a connection to one node.
-struct Way {
+struct ConnectParams {
     addr: String,
-    place: Place,
+    node_addr: NodeAddr,
     tls: Option<Connector>,
-    login: Option<Renewed>,
+    login: Option<ReloadableLogin>,
 }
 
 /// The task of one connection: connects, then writes and reads until either side closes it.
 async fn run_link(
     conn: ConnId,
-    way: Way,
+    params: ConnectParams,
     queue: mpsc::UnboundedReceiver<Bytes>,
     events: mpsc::UnboundedSender<Event>,
 ) {
-    let last = match connect(conn, way, &queue, &events).await {
+    let last = match connect(conn, params, &queue, &events).await {
         Ok(None) => return,
         Ok(Some(stream)) => {
             if events.send(Event::Connected(conn)).is_err() {
@@ -401,9 +403,9 @@ async fn run_link(
             }
             let mut link = Link::new(stream, queue);
             match link.exchange(conn, &events).await {
-                Ended::ByUs => return,
-                Ended::Garbage(error) => Event::Garbage(conn, error),
-                Ended::Broken(error) => Event::Disconnected(conn, error),
+                LinkExit::ClosedLocally => return,
+                LinkExit::Garbage(error) => Event::Garbage(conn, error),
+                LinkExit::Broken(error) => Event::Disconnected(conn, error),
             }
         }
         Err(error) => Event::Disconnected(conn, error),
@@ -416,23 +418,23 @@ async fn run_link(
 /// Connects to a node. Returns `None` if the driver has cancelled the connection meanwhile.
 async fn connect(
     conn: ConnId,
-    Way { addr, place, tls, login }: Way,
+    ConnectParams { addr, node_addr, tls, login }: ConnectParams,
     queue: &mpsc::UnboundedReceiver<Bytes>,
     events: &mpsc::UnboundedSender<Event>,
 ) -> io::Result<Option<Stream>> {
-    let is_named = place.is_named();
-    let addrs = place.addresses().await?;
-    if queue.is_closed() || is_named && events.send(Event::Resolved(conn)).is_err() {
+    let needs_lookup = node_addr.needs_lookup();
+    let addrs = node_addr.addresses().await?;
+    if queue.is_closed() || needs_lookup && events.send(Event::Resolved(conn)).is_err() {
         return Ok(None);
     }
-    let stream = names::connect(addrs).await?;
-    prepare(&stream)?;
+    let stream = resolver::connect(addrs).await?;
+    configure_socket(&stream)?;
     #[cfg(target_os = "linux")]
     SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX)?;
-    let stream = speak(tls.as_ref(), &addr, stream).await?;
+    let stream = wrap_stream(tls.as_ref(), &addr, stream).await?;
     if let Some(login) = login
         && let Some(login) = login.read().await
-        && events.send(Event::Renewed(login)).is_err()
+        && events.send(Event::LoginReloaded(login)).is_err()
     {
         return Ok(None);
     }
@@ -448,8 +450,8 @@ struct Link {
     input: BytesMut,
 }
 
-enum Ended {
-    ByUs,
+enum LinkExit {
+    ClosedLocally,
     Garbage(FrameError),
     Broken(io::Error),
 }
@@ -459,20 +461,20 @@ impl Link {
         Link { stream, queue, out: BytesMut::new(), is_full: false, input: BytesMut::new() }
     }
 
-    async fn exchange(&mut self, conn: ConnId, events: &mpsc::UnboundedSender<Event>) -> Ended {
+    async fn exchange(&mut self, conn: ConnId, events: &mpsc::UnboundedSender<Event>) -> LinkExit {
         // Only the core knows the server's limits. The protocol's maximum is safe here, because the
         // buffer grows only with the bytes received.
         let cap_after = Limits::with_value_bytes_max(VALUE_BYTES_MAX).reply_body_bytes_max();
         let mut cap = HANDSHAKE_BODY_BYTES_MAX;
         loop {
             match poll_fn(|cx| self.poll(cx)).await {
-                Ok(Turn::Received) => {}
-                Ok(Turn::Sent) if events.send(Event::Progressed(conn)).is_ok() => continue,
-                Ok(Turn::Sent | Turn::Closed) => return Ended::ByUs,
-                Err(error) => return Ended::Broken(error),
+                Ok(LinkProgress::Received) => {}
+                Ok(LinkProgress::Sent) if events.send(Event::Progressed(conn)).is_ok() => continue,
+                Ok(LinkProgress::Sent | LinkProgress::Closed) => return LinkExit::ClosedLocally,
+                Err(error) => return LinkExit::Broken(error),
             }
             let mut frames = Vec::new();
-            let verdict = loop {
+            let frame_error = loop {
                 match frame::decode(&mut self.input, cap) {
                     Ok(Some(frame)) => frames.push(frame),
                     Ok(None) => break None,
@@ -486,21 +488,21 @@ impl Link {
                 Event::Frames(conn, frames)
             };
             if events.send(event).is_err() {
-                return Ended::ByUs;
+                return LinkExit::ClosedLocally;
             }
-            if let Some(error) = verdict {
-                return Ended::Garbage(error);
+            if let Some(error) = frame_error {
+                return LinkExit::Garbage(error);
             }
         }
     }
 
     /// Writes the queued bytes, then reads once. Returns before reading if a blocked write has made
     /// progress.
-    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Turn>> {
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<LinkProgress>> {
         loop {
             match self.queue.poll_recv(cx) {
                 Poll::Ready(Some(bytes)) => self.out.extend_from_slice(&bytes),
-                Poll::Ready(None) => return Poll::Ready(Ok(Turn::Closed)),
+                Poll::Ready(None) => return Poll::Ready(Ok(LinkProgress::Closed)),
                 Poll::Pending => break,
             }
         }
@@ -510,14 +512,14 @@ impl Link {
         }
         let was_full = std::mem::replace(&mut self.is_full, !self.out.is_empty());
         if was_full && self.out.len() < unsent {
-            return Poll::Ready(Ok(Turn::Sent));
+            return Poll::Ready(Ok(LinkProgress::Sent));
         }
         poll_read_some(&mut self.stream, cx, &mut self.input)
-            .map(|received| received.map(|()| Turn::Received))
+            .map(|received| received.map(|()| LinkProgress::Received))
     }
 }
 
-enum Turn {
+enum LinkProgress {
     Received,
     /// A write that was blocked by a full socket has made progress.
     Sent,

@@ -50,13 +50,13 @@ pub struct Leader {
 /// have the resource reject lower tokens.
 pub struct Leadership {
     /// The election's lock and key state; `None` after resignation.
-    seat: Option<Seat>,
+    tenure: Option<Tenure>,
 }
 
-struct Seat {
+struct Tenure {
     lock: LockGuard,
     /// The pending response to the last update of the election key. The next update waits for it.
-    asked: Option<oneshot::Receiver<Result<Response>>>,
+    pending: Option<oneshot::Receiver<Result<Response>>>,
     /// The revision of the last successful update of the election key; 0 before the first.
     revision: u64,
 }
@@ -91,7 +91,8 @@ impl Session {
         let Some(lock) = self.lock(name, wait).await? else {
             return Ok(None);
         };
-        let mut leadership = Leadership { seat: Some(Seat { lock, asked: None, revision: 0 }) };
+        let mut leadership =
+            Leadership { tenure: Some(Tenure { lock, pending: None, revision: 0 }) };
         leadership.proclaim(value).await?;
         Ok(Some(leadership))
     }
@@ -101,7 +102,7 @@ impl Leadership {
     /// Returns the fencing token, which is greater than that of every earlier leader of any
     /// election.
     pub fn token(&self) -> u64 {
-        self.seat().lock.token()
+        self.tenure().lock.token()
     }
 
     /// Waits until the session, and therefore the leadership, is lost, and returns the reason. The
@@ -110,7 +111,7 @@ impl Leadership {
     /// This does not detect [`Client::revoke_lock`]. After a revocation, [`Leadership::proclaim`]
     /// and other requests that require the token fail.
     pub async fn lost(&self) -> String {
-        self.seat().lock.lost().await
+        self.tenure().lock.lost().await
     }
 
     /// Publishes a new value to the election's observers, and returns the revision of the write.
@@ -120,7 +121,11 @@ impl Leadership {
     /// value of a later call.
     pub async fn proclaim(&mut self, value: impl Into<Bytes>) -> Result<u64> {
         let value = value.into();
-        self.seat.as_mut().expect(LEADS).change_in_time(|seat| seat.proclamation(value)).await
+        self.tenure
+            .as_mut()
+            .expect(HAS_TENURE)
+            .update_with_timeout(|tenure| tenure.proclamation(value))
+            .await
     }
 
     /// Resigns, so that the next candidate becomes the leader. When this call succeeds, the
@@ -129,42 +134,43 @@ impl Leadership {
     /// Fails with [`ErrorCode::NotHolder`] if the election's lock was revoked. If the future is
     /// dropped or the cluster is unreachable, the resignation continues in the background.
     pub async fn resign(mut self) -> Result<()> {
-        match self.seat.as_mut().expect(LEADS).change_in_time(Seat::resignation).await {
+        match self.tenure.as_mut().expect(HAS_TENURE).update_with_timeout(Tenure::resignation).await
+        {
             // The key now belongs to another leader, so the lock was lost too. Releasing the lock
             // reports that error.
             Err(error) if error.code() == ErrorCode::ConditionFailed => {}
             resigned => drop(resigned?),
         }
-        let seat = self.seat.take().expect(LEADS);
-        seat.lock.release().await
+        let tenure = self.tenure.take().expect(HAS_TENURE);
+        tenure.lock.release().await
     }
 
-    fn seat(&self) -> &Seat {
-        self.seat.as_ref().expect(LEADS)
+    fn tenure(&self) -> &Tenure {
+        self.tenure.as_ref().expect(HAS_TENURE)
     }
 }
 
-const LEADS: &str = "the lock is only taken when the `Leadership` is consumed";
+const HAS_TENURE: &str = "the lock is only taken when the `Leadership` is consumed";
 
 impl Drop for Leadership {
     fn drop(&mut self) {
-        let Some(mut seat) = self.seat.take().filter(|seat| !seat.lock.is_lost()) else {
+        let Some(mut tenure) = self.tenure.take().filter(|tenure| !tenure.lock.is_lost()) else {
             return;
         };
-        let client = seat.lock.session().client().clone();
+        let client = tenure.lock.session().client().clone();
         let resign = async move {
             // Delete the key before the lock is released, so that the key cannot outlive the lock.
-            if let Err(error) = seat.change(Seat::resignation).await {
+            if let Err(error) = tenure.update(Tenure::resignation).await {
                 tracing::debug!(%error, "leadership was already lost at resignation");
             }
         };
-        if let Err(error) = client.send(Command::Finish(Box::pin(resign))) {
+        if let Err(error) = client.send(Command::Cleanup(Box::pin(resign))) {
             tracing::debug!(%error, "cannot resign; the leadership expires with its session");
         }
     }
 }
 
-impl Seat {
+impl Tenure {
     /// Returns a transaction that sets the election key, provided that this session is still the
     /// leader.
     fn proclamation(&self, value: Bytes) -> Vec<Operation> {
@@ -190,19 +196,19 @@ impl Seat {
         Condition::holds(self.lock.name().clone(), self.lock.token())
     }
 
-    /// Runs [`Seat::change`], but stops waiting after the client's timeout.
-    async fn change_in_time(
+    /// Runs [`Tenure::update`], but stops waiting after the client's timeout.
+    async fn update_with_timeout(
         &mut self,
-        operations: impl FnOnce(&Seat) -> Vec<Operation>,
+        operations: impl FnOnce(&Tenure) -> Vec<Operation>,
     ) -> Result<u64> {
         let timeout = self.lock.session().client().timeout();
         let mut certainty = Certainty::NotDone;
-        let change = self.change(|seat| {
+        let update = self.update(|tenure| {
             certainty = Certainty::Unknown;
-            operations(seat)
+            operations(tenure)
         });
-        let answer = tokio::time::timeout(timeout, change).await;
-        answer.unwrap_or_else(|_| {
+        let response = tokio::time::timeout(timeout, update).await;
+        response.unwrap_or_else(|_| {
             let problem = "the last update of the election key is still in flight".to_owned();
             Err(Error::Timeout { certainty, problem })
         })
@@ -212,23 +218,23 @@ impl Seat {
     ///
     /// The call has no deadline. If it timed out in flight, it could take effect after the next
     /// update.
-    async fn change(&mut self, operations: impl FnOnce(&Seat) -> Vec<Operation>) -> Result<u64> {
-        if self.asked.is_some() {
+    async fn update(&mut self, operations: impl FnOnce(&Tenure) -> Vec<Operation>) -> Result<u64> {
+        if self.pending.is_some() {
             // The previous update's caller has stopped waiting. Only its completion matters, not
             // its result.
-            self.answer().await.ok();
+            self.finish_update().await.ok();
         }
         let request = Request::Transaction { origin: Origin::NONE, operations: operations(self) };
-        self.asked = Some(self.lock.session().start_call(request)?);
-        self.answer().await
+        self.pending = Some(self.lock.session().start_call(request)?);
+        self.finish_update().await
     }
 
     /// Waits for the response to the last update of the election key, and returns its revision.
-    async fn answer(&mut self) -> Result<u64> {
-        let asked = self.asked.as_mut().expect("an update is pending");
-        let answer = asked.await;
-        self.asked = None;
-        match answer.map_err(|_| closed())?? {
+    async fn finish_update(&mut self) -> Result<u64> {
+        let pending = self.pending.as_mut().expect("an update is pending");
+        let response = pending.await;
+        self.pending = None;
+        match response.map_err(|_| closed())?? {
             Response::Transaction { revision, .. } => {
                 self.revision = revision;
                 Ok(revision)
@@ -312,7 +318,9 @@ mod tests {
 
     /// Takes the next update of the election key from the queue. Returns the value that it puts
     /// (`None` for a delete) and its reply channel.
-    fn asked(commands: &mut mpsc::UnboundedReceiver<Command>) -> Option<(Option<Bytes>, ReplyTo)> {
+    fn next_update(
+        commands: &mut mpsc::UnboundedReceiver<Command>,
+    ) -> Option<(Option<Bytes>, ReplyTo)> {
         let Command::Call { request, timeout: None, reply_to, .. } = commands.try_recv().ok()?
         else {
             panic!("expected a call without a deadline");
@@ -331,30 +339,30 @@ mod tests {
     /// Regression: a proclamation that had timed out was retried concurrently with a later one, and
     /// could overwrite the newer value.
     #[tokio::test(start_paused = true)]
-    async fn what_has_no_answer_in_time_comes_before_what_is_proclaimed_later() {
+    async fn timed_out_proclamation_completes_before_next_one() {
         let (commands, mut queue) = mpsc::unbounded_channel();
         let client = Client::new(commands, Duration::from_secs(5));
         let (_state, state) = watch::channel(SessionState::Safe);
         let session = Session::new(client, SessionKey(1), 9, Duration::from_secs(10), state);
         let lock = LockGuard::new(session, vec![Bytes::from_static(b"chief")], 41);
-        let mut leads = Leadership { seat: Some(Seat { lock, asked: None, revision: 0 }) };
+        let mut leads = Leadership { tenure: Some(Tenure { lock, pending: None, revision: 0 }) };
 
         let late = leads.proclaim("first").await.unwrap_err();
         assert_eq!((late.code(), late.certainty()), (ErrorCode::Timeout, Certainty::Unknown));
-        let (value, first) = asked(&mut queue).unwrap();
+        let (value, first) = next_update(&mut queue).unwrap();
         assert_eq!(value.as_deref(), Some(&b"first"[..]));
 
-        let unsaid = leads.proclaim("second").await.unwrap_err();
-        assert_eq!((unsaid.code(), unsaid.certainty()), (ErrorCode::Timeout, Certainty::NotDone));
-        assert!(asked(&mut queue).is_none(), "the second update waits for the first");
+        let unsent = leads.proclaim("second").await.unwrap_err();
+        assert_eq!((unsent.code(), unsent.certainty()), (ErrorCode::Timeout, Certainty::NotDone));
+        assert!(next_update(&mut queue).is_none(), "the second update waits for the first");
 
         first.send(Ok(done(7))).unwrap();
-        let answer = async {
-            let (value, third) = asked(&mut queue).unwrap();
+        let response = async {
+            let (value, third) = next_update(&mut queue).unwrap();
             assert_eq!(value.as_deref(), Some(&b"third"[..]));
             third.send(Ok(done(8))).unwrap();
         };
-        let (revision, ()) = tokio::join!(leads.proclaim("third"), answer);
+        let (revision, ()) = tokio::join!(leads.proclaim("third"), response);
         assert_eq!(revision, Ok(8));
     }
 }

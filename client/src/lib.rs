@@ -63,7 +63,7 @@ mod error;
 mod lock;
 mod login;
 mod mutant;
-mod names;
+mod resolver;
 mod revisions;
 mod session;
 mod tls;

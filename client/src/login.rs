@@ -80,16 +80,16 @@ fn wrong_encoding() -> io::Error {
 
 /// Credentials, and the file from which their secret is reloaded.
 #[derive(Clone, Debug)]
-pub(crate) struct Renewed {
+pub(crate) struct ReloadableLogin {
     pub(crate) login: Login,
     pub(crate) file: PathBuf,
 }
 
-impl Renewed {
+impl ReloadableLogin {
     /// Returns the credentials with the file's current secret, or `None` if the file cannot be read
     /// in time.
     pub(crate) async fn read(self) -> Option<Login> {
-        let Renewed { login, file } = self;
+        let ReloadableLogin { login, file } = self;
         // A hung disk must neither block a runtime thread nor prevent a login with the previous
         // secret. Only regular files are reread, because a pipe yields its secret only once.
         let secret = spawn_blocking(move || file.is_file().then(|| secret_in(&file)));
@@ -146,19 +146,19 @@ mod tests {
 
     /// Regression: a trailing space made a reloaded token invalid.
     #[tokio::test]
-    async fn renewed_token_is_trimmed() {
+    async fn reloaded_token_is_trimmed() {
         let file = std::env::temp_dir().join(format!("holdfast-token-{}", std::process::id()));
         std::fs::write(&file, " abc \t\n").unwrap();
-        let renewed = Renewed { login: Login::Token(String::new()), file };
+        let reloadable = ReloadableLogin { login: Login::Token(String::new()), file };
         // Retry, because a read can time out on a loaded machine.
         let mut login = None;
         for _ in 0..60 {
-            login = renewed.clone().read().await;
+            login = reloadable.clone().read().await;
             if login.is_some() {
                 break;
             }
         }
-        std::fs::remove_file(renewed.file).unwrap();
+        std::fs::remove_file(reloadable.file).unwrap();
         assert!(matches!(login, Some(Login::Token(token)) if token == "abc"));
     }
 }

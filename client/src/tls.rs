@@ -54,7 +54,7 @@ impl Tls {
 
 /// Performs the TLS handshake with `addr` (`host:port`) if `tls` is set, and otherwise returns a
 /// plaintext stream.
-pub(crate) async fn speak(
+pub(crate) async fn wrap_stream(
     tls: Option<&Connector>,
     addr: &str,
     stream: TcpStream,

@@ -23,9 +23,9 @@ use crate::client::{Client, GetReply, unexpected};
 use crate::session::Session;
 use crate::{Error, Result};
 
-/// The initial backoff after a commit conflict. It doubles up to `PAUSE_MAX`.
-const PAUSE_MIN: Duration = Duration::from_millis(2);
-const PAUSE_MAX: Duration = Duration::from_millis(250);
+/// The initial backoff after a commit conflict. It doubles up to `BACKOFF_MAX`.
+const BACKOFF_MIN: Duration = Duration::from_millis(2);
+const BACKOFF_MAX: Duration = Duration::from_millis(250);
 
 /// The result of a transaction.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -141,7 +141,7 @@ impl Client {
         OptimisticTxn {
             client: self.clone(),
             began: None,
-            pause: PAUSE_MIN,
+            backoff: BACKOFF_MIN,
             attempt: Attempt::default(),
         }
     }
@@ -211,7 +211,7 @@ pub struct OptimisticTxn {
     /// When the first attempt of the current transaction began.
     began: Option<Instant>,
     /// The backoff after the next conflict.
-    pause: Duration,
+    backoff: Duration,
     attempt: Attempt,
 }
 
@@ -221,9 +221,9 @@ struct Attempt {
     /// The revision that all reads use; 0 before the first read.
     revision: u64,
     /// The read set, as conditions that must still hold at the commit.
-    seen: Vec<Condition>,
+    read_set: Vec<Condition>,
     /// The buffered writes. A value of `None` deletes the key.
-    written: BTreeMap<Bytes, Option<Bytes>>,
+    write_set: BTreeMap<Bytes, Option<Bytes>>,
     /// A failed read discarded earlier reads or writes, so this attempt must not commit.
     is_incomplete: bool,
     /// The operations of a failed commit. They are resent if the very next call is another commit.
@@ -237,7 +237,7 @@ impl OptimisticTxn {
     /// if the key does not exist.
     pub async fn get(&mut self, key: impl Into<Bytes>) -> Result<Option<Bytes>> {
         let key = key.into();
-        if let Some(value) = self.attempt.written.get(&key) {
+        if let Some(value) = self.attempt.write_set.get(&key) {
             return Ok(value.clone());
         }
         let reply = self.read(|client, revision| {
@@ -247,7 +247,7 @@ impl OptimisticTxn {
         let GetReply { revision, item } = reply.await?;
         self.attempt.revision = revision;
         let mod_revision = item.as_ref().map_or(0, |item| item.mod_revision);
-        self.attempt.seen.push(Condition::unchanged(key, mod_revision));
+        self.attempt.read_set.push(Condition::unchanged(key, mod_revision));
         Ok(item.map(|item| item.value))
     }
 
@@ -267,28 +267,28 @@ impl OptimisticTxn {
         let (attempt, mut items) = (&mut self.attempt, BTreeMap::new());
         attempt.revision = revision;
         for RangeItem { key, item } in found {
-            attempt.seen.push(Condition::unchanged(key.clone(), item.mod_revision));
+            attempt.read_set.push(Condition::unchanged(key.clone(), item.mod_revision));
             items.insert(key, item.value);
         }
-        for (key, value) in attempt.written.iter().filter(|(key, _)| range.contains(key)) {
+        for (key, value) in attempt.write_set.iter().filter(|(key, _)| range.contains(key)) {
             match value {
                 Some(value) => items.insert(key.clone(), value.clone()),
                 None => items.remove(key),
             };
         }
         let next = revision + 1;
-        attempt.seen.push(Condition::every(range, Property::ModRevision, Relation::Less, next));
+        attempt.read_set.push(Condition::every(range, Property::ModRevision, Relation::Less, next));
         Ok(items)
     }
 
     /// Buffers a put until the commit.
     pub fn put(&mut self, key: impl Into<Bytes>, value: impl Into<Bytes>) {
-        self.attempt.written.insert(key.into(), Some(value.into()));
+        self.attempt.write_set.insert(key.into(), Some(value.into()));
     }
 
     /// Buffers a delete until the commit. A missing key is not an error.
     pub fn delete(&mut self, key: impl Into<Bytes>) {
-        self.attempt.written.insert(key.into(), None);
+        self.attempt.write_set.insert(key.into(), None);
     }
 
     /// Atomically applies the buffered writes and returns true.
@@ -309,11 +309,11 @@ impl OptimisticTxn {
     pub async fn commit(&mut self) -> Result<bool> {
         let attempt = mem::take(&mut self.attempt);
         let began = self.began.take().unwrap_or_else(Instant::now);
-        let pause = mem::replace(&mut self.pause, PAUSE_MIN);
+        let backoff = mem::replace(&mut self.backoff, BACKOFF_MIN);
         if attempt.is_incomplete {
             return Ok(false);
         }
-        let may_be_stored = attempt.may_be_stored && attempt.written.is_empty();
+        let may_be_stored = attempt.may_be_stored && attempt.write_set.is_empty();
         let operations = attempt.into_operations();
         if operations.is_empty() {
             // A read-only transaction needs no commit, because all of its reads saw one revision.
@@ -331,10 +331,10 @@ impl OptimisticTxn {
             Err(error)
                 if error.code() == ErrorCode::ConditionFailed
                     && error.certainty() == Certainty::NotDone
-                    && began.elapsed() + pause <= self.client.timeout() =>
+                    && began.elapsed() + backoff <= self.client.timeout() =>
             {
-                (self.began, self.pause) = (Some(began), PAUSE_MAX.min(pause * 2));
-                sleep(pause.mul_f64(1.0 + jitter()?)).await;
+                (self.began, self.backoff) = (Some(began), BACKOFF_MAX.min(backoff * 2));
+                sleep(backoff.mul_f64(1.0 + jitter()?)).await;
                 false
             }
             // The transaction was applied; only its results are no longer available.
@@ -358,7 +358,7 @@ impl OptimisticTxn {
         self.began.get_or_insert_with(Instant::now);
         let attempt = Attempt { failed_commit: Vec::new(), ..mem::take(&mut self.attempt) };
         let revision = attempt.revision;
-        let kept = if attempt.written.is_empty() {
+        let kept = if attempt.write_set.is_empty() {
             self.attempt = attempt;
             None
         } else {
@@ -381,14 +381,14 @@ impl Attempt {
     /// Returns the operations that commit this attempt. The list is empty if there is nothing to
     /// write.
     fn into_operations(self) -> Vec<Operation> {
-        if self.written.is_empty() {
+        if self.write_set.is_empty() {
             return self.failed_commit;
         }
-        let written = self.written.into_iter().map(|(key, value)| match value {
+        let write_set = self.write_set.into_iter().map(|(key, value)| match value {
             Some(value) => Operation::put(key, value),
             None => Operation::delete(key),
         });
-        self.seen.into_iter().map(Operation::Require).chain(written).collect()
+        self.read_set.into_iter().map(Operation::Require).chain(write_set).collect()
     }
 }
 

@@ -48,7 +48,8 @@ impl Client {
         // timeout.
         let first = Watch { wait: false, ..watch.clone() };
         let first = Some(events(self.call(Request::Watch(first)).await?)?);
-        let mut watcher = Watcher { client: self.clone(), watch, state: None, first, asked: None };
+        let mut watcher =
+            Watcher { client: self.clone(), watch, initial_pages: None, first, pending: None };
         if let Some((upto, _)) = watcher.first.take_if(|(_, events)| events.is_empty()) {
             watcher.watch.after = Some(upto);
         }
@@ -85,9 +86,9 @@ impl Client {
     /// Returns a watcher that first yields every existing key in `range` as a put event, then all
     /// later changes, without gaps or duplicates.
     pub fn mirror(&self, range: KeyRange) -> Watcher {
-        let state = Some(self.pages(Scan::new(range.clone())));
+        let initial_pages = Some(self.pages(Scan::new(range.clone())));
         let watch = Watch::new(range);
-        Watcher { client: self.clone(), watch, state, first: None, asked: None }
+        Watcher { client: self.clone(), watch, initial_pages, first: None, pending: None }
     }
 }
 
@@ -97,12 +98,12 @@ pub struct Watcher {
     /// The watch parameters. `after` is the position up to which events have been delivered.
     watch: Watch,
     /// For a mirror, the remaining pages of existing keys, which are delivered before any change.
-    state: Option<Pages>,
+    initial_pages: Option<Pages>,
     /// The first response, until it is delivered: the position that it covers, and its events.
     first: Option<(ChangePosition, Vec<Event>)>,
     /// The pending watch request. It survives a cancelled [`Watcher::next`], because a node keeps
     /// each watch request until it has events, and limits the number of such requests.
-    asked: Option<oneshot::Receiver<Result<Response>>>,
+    pending: Option<oneshot::Receiver<Result<Response>>>,
 }
 
 impl Watcher {
@@ -118,21 +119,21 @@ impl Watcher {
     /// Fails if the cluster stays unreachable for the client's timeout, or with
     /// [`Compacted`](crate::ErrorCode::Compacted) if the next events have been compacted.
     pub async fn next(&mut self) -> Result<Vec<Event>> {
-        if let Some(pages) = &mut self.state
+        if let Some(pages) = &mut self.initial_pages
             && let Some(page) = pages.next().await?
         {
             self.watch.after = Some(page.revision.into());
             if !page.more {
-                self.state = None;
+                self.initial_pages = None;
             }
-            return Ok(page.items.into_iter().map(set).collect());
+            return Ok(page.items.into_iter().map(put_event).collect());
         }
         if let Some((upto, events)) = self.first.take() {
             self.watch.after = Some(upto);
             return Ok(events);
         }
         loop {
-            let events = self.ask().await?;
+            let events = self.request_events().await?;
             if !events.is_empty() || !self.watch.wait {
                 return Ok(events);
             }
@@ -143,19 +144,19 @@ impl Watcher {
     /// can resume [after](Watch::after) it. Returns `None` until a [mirror](Client::mirror) has
     /// delivered all existing keys.
     pub fn upto(&self) -> Option<ChangePosition> {
-        self.watch.after.filter(|_| self.state.is_none())
+        self.watch.after.filter(|_| self.initial_pages.is_none())
     }
 
-    async fn ask(&mut self) -> Result<Vec<Event>> {
-        let reply = if let Some(reply) = &mut self.asked {
+    async fn request_events(&mut self) -> Result<Vec<Event>> {
+        let reply = if let Some(reply) = &mut self.pending {
             reply
         } else {
             let timeout = self.client.timeout() + WAIT_MAX;
             let request = Request::Watch(self.watch.clone());
-            self.asked.insert(self.client.start_call(None, request, Some(timeout))?)
+            self.pending.insert(self.client.start_call(None, request, Some(timeout))?)
         };
         let response = reply.await.map_err(|_| closed());
-        self.asked = None;
+        self.pending = None;
         let (upto, events) = events(response??)?;
         self.watch.after = Some(upto);
         Ok(events)
@@ -166,7 +167,7 @@ impl Drop for Watcher {
     fn drop(&mut self) {
         // Abandon the pending request, or `Client::settle` would wait for the node to respond to
         // it.
-        if self.asked.take().is_some()
+        if self.pending.take().is_some()
             && let Err(error) = self.client.send(Command::AbandonWaits)
         {
             tracing::debug!(%error, "a watcher outlived its client");
@@ -182,7 +183,7 @@ fn events(response: Response) -> Result<(ChangePosition, Vec<Event>)> {
 }
 
 /// Converts an existing key to a put event.
-fn set(RangeItem { key, item }: RangeItem) -> Event {
+fn put_event(RangeItem { key, item }: RangeItem) -> Event {
     let (revision, user) = (item.mod_revision, String::new());
     Event { revision, time_ms: 0, user, key, item: Some(item), previous: None }
 }

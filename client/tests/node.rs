@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use client::{Client, ClientOptions, Connection, Error, KeyRange, Order, Scan, Wait};
-use fake::{Fake, Mishap, line};
+use fake::{Fake, Fault, proxy};
 use protocol::{Certainty, ErrorCode, Expect, Hello, Origin, Request, Response};
 
 fn client(endpoints: &[&Fake]) -> Client {
@@ -20,7 +20,7 @@ fn client(endpoints: &[&Fake]) -> Client {
 const TTL: Duration = Duration::from_secs(10);
 
 #[tokio::test]
-async fn what_was_put_is_read_changed_and_deleted() {
+async fn keys_can_be_put_read_swapped_and_deleted() {
     let node = Fake::leader().await;
     let client = client(&[&node]);
     assert_eq!(client.put("a", "1").await.unwrap(), 2);
@@ -46,7 +46,7 @@ async fn what_was_put_is_read_changed_and_deleted() {
 }
 
 #[tokio::test]
-async fn state_is_read_as_it_was_until_it_is_compacted() {
+async fn past_revisions_are_readable_until_compacted() {
     let node = Fake::leader().await;
     let client = client(&[&node]);
     let first = client.put("a", "1").await.unwrap();
@@ -77,7 +77,7 @@ async fn state_is_read_as_it_was_until_it_is_compacted() {
 }
 
 #[tokio::test]
-async fn pages_of_a_scan_see_the_state_of_the_first_in_either_order() {
+async fn scan_pages_share_one_revision_in_either_order() {
     let node = Fake::leader().await;
     let client = client(&[&node]);
     for key in ["a", "b", "c"] {
@@ -99,7 +99,7 @@ async fn pages_of_a_scan_see_the_state_of_the_first_in_either_order() {
 }
 
 #[tokio::test]
-async fn leader_is_found_from_a_follower_alone() {
+async fn leader_is_discovered_through_follower() {
     let leader = Fake::leader().await;
     let follower = Fake::follower_of(&leader).await;
     let client = client(&[&follower]);
@@ -110,11 +110,11 @@ async fn leader_is_found_from_a_follower_alone() {
 }
 
 #[tokio::test]
-async fn write_whose_answer_was_lost_is_unknown_without_a_session() {
+async fn sessionless_write_with_lost_response_is_unknown() {
     let node = Fake::leader().await;
     let client = client(&[&node]);
     client.put("warm", "up").await.unwrap();
-    node.provoke(Mishap::ExecuteAndHangUp);
+    node.inject(Fault::ApplyAndDisconnect);
     let error = client.put("a", "1").await.expect_err("the response was lost");
     assert_eq!(error.certainty(), Certainty::Unknown);
     assert!(matches!(error, Error::Disconnected { .. }), "{error}");
@@ -123,11 +123,11 @@ async fn write_whose_answer_was_lost_is_unknown_without_a_session() {
 }
 
 #[tokio::test]
-async fn write_whose_answer_was_lost_is_done_once_in_a_session() {
+async fn session_write_with_lost_response_is_applied_once() {
     let node = Fake::leader().await;
     let client = client(&[&node]);
     let session = client.session(TTL, "test").await.unwrap();
-    node.provoke(Mishap::ExecuteAndHangUp);
+    node.inject(Fault::ApplyAndDisconnect);
     assert_eq!(session.put("a", "1").await.unwrap(), 2, "the retry returns the cached response");
     assert_eq!(node.executed(), 1);
     session.close().await.unwrap();
@@ -150,7 +150,7 @@ async fn calls_of_many_tasks_share_one_connection() {
 }
 
 #[tokio::test]
-async fn lock_passes_on_when_it_is_released() {
+async fn released_lock_is_granted_to_next_waiter() {
     let node = Fake::leader().await;
     let client = client(&[&node]);
     let first = client.session(TTL, "first").await.unwrap();
@@ -172,7 +172,7 @@ async fn lock_passes_on_when_it_is_released() {
 }
 
 #[tokio::test]
-async fn dropped_guard_gives_the_lock_back_and_dropped_acquire_leaves_the_queue() {
+async fn dropped_guard_releases_lock_and_dropped_acquire_leaves_queue() {
     let node = Fake::leader().await;
     let client = client(&[&node]);
     let first = client.session(TTL, "first").await.unwrap();
@@ -222,10 +222,10 @@ async fn dropped_session_is_closed_even_when_it_was_the_last_handle() {
 }
 
 #[tokio::test]
-async fn garbage_from_a_node_ends_the_connection_and_not_the_call() {
+async fn invalid_frame_closes_connection_and_call_is_retried() {
     let good = Fake::leader().await;
     let bad = Fake::follower_of(&good).await;
-    bad.provoke(Mishap::GreetWithGarbage);
+    bad.inject(Fault::GarbageHandshake);
     let client = client(&[&bad]);
     client.put("a", "1").await.unwrap();
     assert_eq!(good.executed(), 1);
@@ -233,7 +233,7 @@ async fn garbage_from_a_node_ends_the_connection_and_not_the_call() {
 }
 
 #[tokio::test]
-async fn node_that_is_not_there_is_told_apart_from_one_that_is() {
+async fn unreachable_node_fails_only_its_own_calls() {
     let node = Fake::leader().await;
     let client = client(&[&node]);
     let gone = Fake::leader().await;
@@ -265,17 +265,17 @@ async fn connection_matches_many_replies_to_their_requests() {
 }
 
 #[tokio::test]
-async fn connection_that_breaks_leaves_its_requests_unknown() {
+async fn broken_connection_leaves_requests_unknown() {
     let node = Fake::leader().await;
     let mut connection = Connection::connect(&node.addr(), &Hello::new("test")).await.unwrap();
-    node.provoke(Mishap::ExecuteAndHangUp);
+    node.inject(Fault::ApplyAndDisconnect);
     connection.submit_put(Origin::NONE, b"k", b"v");
     let error = connection.exchange(&mut Vec::new()).await.expect_err("the node hung up");
     assert_eq!(error.certainty(), Certainty::Unknown);
 }
 
 #[tokio::test]
-async fn connection_to_another_cluster_is_refused_with_its_code() {
+async fn connection_to_another_cluster_fails_with_wrong_cluster() {
     let node = Fake::leader().await;
     let hello = Hello { cluster_id: Some(12345), ..Hello::new("test") };
     let refused = Connection::connect(&node.addr(), &hello).await.map(|_| ());
@@ -285,7 +285,7 @@ async fn connection_to_another_cluster_is_refused_with_its_code() {
 
 /// Regression: a waiting acquire failed when its session expired, although it held no lock yet.
 #[tokio::test]
-async fn lock_that_is_only_waited_for_is_queued_for_again_in_another_session() {
+async fn waiting_acquire_rejoins_queue_in_new_session() {
     let node = Fake::leader().await;
     let client = client(&[&node]);
     let holder = client.session(TTL, "holder").await.unwrap();
@@ -303,7 +303,7 @@ async fn lock_that_is_only_waited_for_is_queued_for_again_in_another_session() {
 }
 
 #[tokio::test]
-async fn acquire_that_was_dropped_is_withdrawn_before_the_program_ends() {
+async fn settle_waits_for_withdrawal_of_dropped_acquire() {
     let node = Fake::leader().await;
     let client = client(&[&node]);
     let holder = client.session(TTL, "holder").await.unwrap();
@@ -320,10 +320,10 @@ async fn acquire_that_was_dropped_is_withdrawn_before_the_program_ends() {
 /// Regression: only complete responses counted as activity, and the timeout was 1 s, so the first
 /// half of a large value was transferred repeatedly.
 #[tokio::test]
-async fn large_value_passes_a_slow_line_in_both_directions() {
+async fn large_value_crosses_slow_link_in_both_directions() {
     let node = Fake::leader().await;
-    let line = line::slow(&node.addr(), 600_000).await;
-    let client = Client::connect(&[line], ClientOptions::default()).unwrap();
+    let proxy = proxy::slow(&node.addr(), 600_000).await;
+    let client = Client::connect(&[proxy], ClientOptions::default()).unwrap();
     let client = client.with_timeout(Duration::from_secs(30));
     let value = Bytes::from(vec![7; 1_000_000]);
     client.put("large", value.clone()).await.unwrap();

@@ -3,9 +3,9 @@
 
 #![no_main]
 
-#[path = "../../client/tests/core/strangers.rs"]
-mod strangers;
+#[path = "../../client/tests/core/fuzzing.rs"]
+mod fuzzing;
 
 use libfuzzer_sys::fuzz_target;
 
-fuzz_target!(|data: &[u8]| strangers::client_core(data));
+fuzz_target!(|data: &[u8]| fuzzing::client_core(data));

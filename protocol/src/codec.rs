@@ -105,27 +105,27 @@ impl Reader {
     }
 
     pub(crate) fn u8(&mut self, field: &'static str) -> Result<u8, DecodeError> {
-        self.want(field, size_of::<u8>())?;
+        self.ensure_remaining(field, size_of::<u8>())?;
         Ok(self.body.get_u8())
     }
 
     pub(crate) fn u16(&mut self, field: &'static str) -> Result<u16, DecodeError> {
-        self.want(field, size_of::<u16>())?;
+        self.ensure_remaining(field, size_of::<u16>())?;
         Ok(self.body.get_u16_le())
     }
 
     pub(crate) fn u32(&mut self, field: &'static str) -> Result<u32, DecodeError> {
-        self.want(field, size_of::<u32>())?;
+        self.ensure_remaining(field, size_of::<u32>())?;
         Ok(self.body.get_u32_le())
     }
 
     pub(crate) fn u64(&mut self, field: &'static str) -> Result<u64, DecodeError> {
-        self.want(field, size_of::<u64>())?;
+        self.ensure_remaining(field, size_of::<u64>())?;
         Ok(self.body.get_u64_le())
     }
 
     pub(crate) fn u128(&mut self, field: &'static str) -> Result<u128, DecodeError> {
-        self.want(field, size_of::<u128>())?;
+        self.ensure_remaining(field, size_of::<u128>())?;
         Ok(self.body.get_u128_le())
     }
 
@@ -141,7 +141,7 @@ impl Reader {
         let length = self.u32(field)?;
         let length = usize::try_from(length)
             .map_err(|_| DecodeError::BadField { field, value: u64::from(length) })?;
-        self.want(field, length)?;
+        self.ensure_remaining(field, length)?;
         Ok(self.body.split_to(length))
     }
 
@@ -174,7 +174,7 @@ impl Reader {
         Ok(items)
     }
 
-    fn want(&self, field: &'static str, wanted: usize) -> Result<(), DecodeError> {
+    fn ensure_remaining(&self, field: &'static str, wanted: usize) -> Result<(), DecodeError> {
         let left = self.body.len();
         if left < wanted {
             return Err(DecodeError::Truncated { field, wanted, left });

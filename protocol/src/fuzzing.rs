@@ -14,25 +14,27 @@ pub fn frame_decode(data: &[u8]) {
         let mut buf = BytesMut::from(data);
         while let Ok(Some(frame)) = frame::decode(&mut buf, cap) {
             assert!(frame.body.len() <= cap as usize);
-            read_as_everything(&frame);
+            decode_as_every_type(&frame);
         }
     }
-    read_body_without_frame(data);
+    decode_unframed_body(data);
 }
 
 /// Wraps `data` in a valid frame, using its first byte as the type, so that the fuzzer reaches the
 /// body decoders without finding a checksum.
-fn read_body_without_frame(data: &[u8]) {
+fn decode_unframed_body(data: &[u8]) {
     let Some((kind, body)) = data.split_first() else {
         return;
     };
     let mut wire = BytesMut::new();
     frame::encode(*kind, 1, &mut wire, |out| out.extend_from_slice(body));
     let frame = frame::decode(&mut wire, u32::MAX);
-    read_as_everything(&frame.expect("the frame was just encoded").expect("the frame is complete"));
+    decode_as_every_type(
+        &frame.expect("the frame was just encoded").expect("the frame is complete"),
+    );
 }
 
-fn read_as_everything(frame: &Frame) {
+fn decode_as_every_type(frame: &Frame) {
     let kind = frame.header.kind;
     if let Ok(hello) = Hello::decode(kind, frame.body.clone()) {
         round_trip(frame, |id, out| hello.encode_into(id, out));
@@ -43,8 +45,8 @@ fn read_as_everything(frame: &Frame) {
         Err(_) => {}
     }
     if let Ok(request) = Request::decode(kind, frame.body.clone()) {
-        let verdict = request.validate(&Limits::default());
-        assert!(verdict.is_ok() || verdict.is_err_and(|error| !error.message.is_empty()));
+        let result = request.validate(&Limits::default());
+        assert!(result.is_ok() || result.is_err_and(|error| !error.message.is_empty()));
         round_trip(frame, |id, out| request.encode_into(id, out));
     }
     if let Ok(response) = Response::decode(kind, frame.body.clone()) {

@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_word_is_one_end_and_one_life() {
+    fn expiry_and_lifetime_round_trip_through_words() {
         for word in [0, 1, TIME - 1, TIME, TIME + 60_000, u64::MAX] {
             assert_eq!(Expiry::from_word(word).to_word(), word);
             assert_eq!(Lifetime::from_word(word).to_word(), word);

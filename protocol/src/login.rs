@@ -66,7 +66,7 @@ impl Login {
         let mut login = None;
         while let Some((tag, extension)) = reader.extension()? {
             let mut reader = Reader::new(extension);
-            let said = match tag {
+            let decoded = match tag {
                 PASSWORD => {
                     let user = reader.text("user")?;
                     Login::Password { user, password: reader.text("password")? }
@@ -75,7 +75,7 @@ impl Login {
                 _ => continue,
             };
             reader.finish()?;
-            login = Some(said);
+            login = Some(decoded);
         }
         Ok(login)
     }
@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn login_comes_with_the_hello_and_older_readers_pass_it_by() {
+    fn login_extension_round_trips_and_older_decoders_skip_it() {
         let hello = Hello::new("test");
         let (user, password) = ("alice".to_owned(), "sésame".to_owned());
         for login in [Login::Password { user, password }, Login::Token("abc".to_owned())] {

@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn prefix_range_holds_what_begins_with_it_and_nothing_else() {
+    fn prefix_range_contains_only_keys_with_prefix() {
         let range = KeyRange::prefix("ab");
         for inside in [&b"ab"[..], b"ab\0", b"abz", b"ab\xff\xff"] {
             assert!(range.contains(inside), "{inside:?}");

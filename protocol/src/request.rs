@@ -693,7 +693,7 @@ impl Request {
             | kind::HISTORY
             | kind::WATCH
             | kind::KEEP_PLACE
-            | kind::READERS => Request::read_about_versions(kind, reader),
+            | kind::READERS => Request::read_mvcc_request(kind, reader),
             kind::SESSION_OPEN
             | kind::SESSION_KEEP_ALIVE
             | kind::SESSION_CLOSE
@@ -706,7 +706,7 @@ impl Request {
         }
     }
 
-    fn read_about_versions(kind: u8, reader: &mut Reader) -> Result<Request, DecodeError> {
+    fn read_mvcc_request(kind: u8, reader: &mut Reader) -> Result<Request, DecodeError> {
         match kind {
             kind::FIGURES => Ok(Request::Figures),
             kind::COMPACT => Ok(Request::Compact { revision: reader.u64("revision")? }),

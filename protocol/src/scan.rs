@@ -166,7 +166,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn filter_without_bounds_takes_every_key_and_bounds_are_inclusive() {
+    fn default_filter_matches_all_and_bounds_are_inclusive() {
         assert!(Filter::default().contains(1, u64::MAX));
         let filter = Filter { create_revision_max: 5, mod_revision_min: 7, ..Filter::default() };
         assert!(filter.contains(5, 7));
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn next_page_goes_on_in_the_same_order_and_state() {
+    fn next_page_keeps_order_and_revision() {
         let scan = Scan::new(KeyRange::between("a", "f"));
         let next = scan.after_page(9, b"c");
         assert_eq!((next.revision, next.range), (9, KeyRange::between(&b"c\0"[..], "f")));

@@ -739,7 +739,7 @@ mod tests {
     }
 
     #[test]
-    fn ten_thousand_operations_fit_the_usual_limit_and_one_that_is_too_large_is_named() {
+    fn default_limit_fits_ten_thousand_puts_and_error_states_limit() {
         let put = |number: usize| Operation::put(format!("user/{number:018}"), vec![7; 24]);
         let operations: Vec<_> = (0..10_000).map(put).collect();
         assert_eq!(validate(&operations, &Limits::default()), Ok(()));
@@ -751,7 +751,7 @@ mod tests {
 
     /// Regression: a few kilobytes of nested `If` operations could use a megabyte of stack.
     #[test]
-    fn transaction_that_is_nested_too_deep_is_no_message() {
+    fn too_deeply_nested_transaction_fails_to_decode() {
         let decode = |operations| {
             let request = Request::Transaction { origin: crate::Origin::NONE, operations };
             let mut wire = BytesMut::new();

@@ -7,8 +7,8 @@ use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsConnector, TlsStream};
 
+use crate::credentials::Credentials;
 use crate::files::{FileError, IdentityFiles};
-use crate::fresh::Credentials;
 use crate::material::Sources;
 use crate::stream::Stream;
 use crate::verify::Role;

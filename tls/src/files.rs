@@ -15,7 +15,7 @@ const FILE_BYTES_MAX: u64 = 4 << 20;
 const OLD_VERSION: &str = "the certificate is not X.509 version 3; `openssl x509 -req` creates version 3 if you pass \
                            `-extfile FILE` with a line such as `subjectAltName=DNS:HOST`";
 
-const DAMAGED: &str = "a malformed certificate: its base64 text or its END line is incomplete";
+const MALFORMED: &str = "a malformed certificate: its base64 text or its END line is incomplete";
 
 const CRL_IGNORED: &str = "the certificate revocation list (CRL) is ignored: revocation is not supported, \
                            so a certificate is accepted until it expires or its CA is removed";
@@ -52,7 +52,7 @@ pub struct Problem {
 
 impl Problem {
     pub(crate) fn new(severity: Severity, path: &Path, problem: impl Into<String>) -> Problem {
-        Problem { severity, error: wrong(path, problem) }
+        Problem { severity, error: file_error(path, problem) }
     }
 }
 
@@ -68,23 +68,23 @@ pub struct IdentityFiles {
 impl IdentityFiles {
     /// Converts rustls's rejection of this certificate and key into an error that names the faulty
     /// file.
-    pub(crate) fn refused(&self, error: &rustls::Error) -> FileError {
+    pub(crate) fn to_file_error(&self, error: &rustls::Error) -> FileError {
         if let rustls::Error::InconsistentKeys(_) = error {
             let problem = format!(
                 "the private key does not match the certificate in {}",
                 self.cert.display()
             );
-            return wrong(&self.key, problem);
+            return file_error(&self.key, problem);
         }
         if let rustls::Error::General(_) = error {
             let problem = "unsupported private key: use RSA with at least 2048 bits, ECDSA with P-256, P-384 or P-521, or Ed25519";
-            return wrong(&self.key, problem);
+            return file_error(&self.key, problem);
         }
         // rustls has no variant for this error, so match the name that its parser reports.
         if error.to_string().contains("UnsupportedCertVersion") {
-            return wrong(&self.cert, OLD_VERSION);
+            return file_error(&self.cert, OLD_VERSION);
         }
-        wrong(&self.cert, format!("the certificate {}", describe(error)))
+        file_error(&self.cert, format!("the certificate {}", describe(error)))
     }
 }
 
@@ -112,9 +112,9 @@ impl Bundle {
             match (section.label.as_str(), section.decode()) {
                 (_, Some(certificate)) => bundle.certificates.push(certificate),
                 ("CERTIFICATE", None) if section.starts_line => {
-                    return Err(wrong(path, format!("line {line}: {DAMAGED}")));
+                    return Err(file_error(path, format!("line {line}: {MALFORMED}")));
                 }
-                ("CERTIFICATE", None) => bundle.ignored.push(skipped(line, DAMAGED)),
+                ("CERTIFICATE", None) => bundle.ignored.push(skipped(line, MALFORMED)),
                 (label @ ("TRUSTED CERTIFICATE" | "X509 CERTIFICATE" | "PKCS7"), None) => {
                     let what = format!(
                         "a `{label}` section; convert it to `BEGIN CERTIFICATE` with openssl"
@@ -132,12 +132,12 @@ impl Bundle {
             return Ok(bundle);
         }
         if sections.iter().any(|section| section.label.ends_with("PRIVATE KEY")) {
-            return Err(wrong(path, "expected a certificate, but found a private key"));
+            return Err(file_error(path, "expected a certificate, but found a private key"));
         }
         let none =
             "no certificate found; expected a PEM file with the line `-----BEGIN CERTIFICATE-----`";
         let skipped = bundle.ignored.into_iter().find(|it| it.severity != Severity::Warning);
-        Err(skipped.map_or_else(|| wrong(path, none), |problem| problem.error))
+        Err(skipped.map_or_else(|| file_error(path, none), |problem| problem.error))
     }
 }
 
@@ -158,21 +158,24 @@ pub fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, FileError> {
         } else {
             "no private key found; expected a PEM file with the line `-----BEGIN PRIVATE KEY-----`"
         };
-        wrong(path, problem)
+        file_error(path, problem)
     })
 }
 
-pub(crate) fn wrong(path: &Path, problem: impl Into<String>) -> FileError {
+pub(crate) fn file_error(path: &Path, problem: impl Into<String>) -> FileError {
     FileError { path: path.to_owned(), problem: problem.into() }
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, FileError> {
     let mut bytes = Vec::new();
-    let file = File::open(path).map_err(|error| wrong(path, error.to_string()))?;
+    let file = File::open(path).map_err(|error| file_error(path, error.to_string()))?;
     let read = file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes);
-    read.map_err(|error| wrong(path, error.to_string()))?;
+    read.map_err(|error| file_error(path, error.to_string()))?;
     if bytes.len() as u64 > FILE_BYTES_MAX {
-        return Err(wrong(path, format!("the file exceeds the limit of {FILE_BYTES_MAX} bytes")));
+        return Err(file_error(
+            path,
+            format!("the file exceeds the limit of {FILE_BYTES_MAX} bytes"),
+        ));
     }
     Ok(bytes)
 }

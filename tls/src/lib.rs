@@ -9,9 +9,9 @@
 #![forbid(unsafe_code)]
 
 mod connector;
+mod credentials;
 mod der;
 mod files;
-mod fresh;
 mod material;
 mod peers;
 mod pem;
@@ -27,8 +27,8 @@ use rustls::crypto::CryptoProvider;
 pub use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 pub use connector::Connector;
+pub use credentials::Credentials;
 pub use files::{Bundle, FileError, IdentityFiles, Problem, Severity, certificates, private_key};
-pub use fresh::Credentials;
 pub use material::ClientAuth;
 pub use peers::is_for;
 pub use port::{Arrival, Callers, Port};

@@ -12,7 +12,7 @@ use rustls::server::{NoClientAuth, NoServerSessionStorage, WebPkiClientVerifier}
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 
-use crate::files::{Bundle, FileError, IdentityFiles, Problem, private_key, wrong};
+use crate::files::{Bundle, FileError, IdentityFiles, Problem, file_error, private_key};
 use crate::peers::PeerVerifier;
 use crate::problem::describe;
 use crate::verify::{Chain, Role};
@@ -66,7 +66,7 @@ impl Sources {
             let Bundle { certificates, ignored } = Bundle::read(&files.cert)?;
             problems.extend(ignored);
             let key = CertifiedKey::from_der(certificates, private_key(&files.key)?, &provider());
-            identity = Some(Arc::new(key.map_err(|error| files.refused(&error))?));
+            identity = Some(Arc::new(key.map_err(|error| files.to_file_error(&error))?));
         }
         let mut roots = RootCertStore::empty();
         if let Some(ca) = &self.ca {
@@ -74,7 +74,7 @@ impl Sources {
             problems.extend(ignored);
             for (certificate, number) in certificates.into_iter().zip(1..) {
                 let invalid =
-                    |error| wrong(ca, format!("certificate {number} {}", describe(&error)));
+                    |error| file_error(ca, format!("certificate {number} {}", describe(&error)));
                 roots.add(certificate).map_err(invalid)?;
             }
         }

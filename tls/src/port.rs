@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsStream};
 
+use crate::credentials::Credentials;
 use crate::files::{FileError, IdentityFiles};
-use crate::fresh::Credentials;
 use crate::material::{ClientAuth, Sources};
 use crate::stream::Stream;
 use crate::verify::Role;
@@ -35,7 +35,7 @@ pub enum Callers {
 pub struct Port {
     tls: Option<(Credentials, ClientAuth)>,
     /// Whether the port accepts plaintext connections as well as TLS.
-    takes_both: bool,
+    allows_plaintext: bool,
 }
 
 /// The result of accepting a connection.
@@ -48,11 +48,11 @@ pub enum Arrival {
 }
 
 impl Port {
-    /// Creates a TLS port. With `takes_both`, it also accepts plaintext connections.
+    /// Creates a TLS port. With `allows_plaintext`, it also accepts plaintext connections.
     pub fn new(
         identity: &IdentityFiles,
         callers: &Callers,
-        takes_both: bool,
+        allows_plaintext: bool,
     ) -> Result<Port, FileError> {
         let (auth, ca) = match callers {
             Callers::Anyone => (ClientAuth::Off, None),
@@ -62,12 +62,16 @@ impl Port {
         };
         let (identity, role) = (Some(identity.clone()), Role::Server { host: None });
         let sources = Sources { identity, ca, role, allows_invalid: false };
-        Ok(Port::with_credentials(&Credentials::from_sources(sources)?, auth, takes_both))
+        Ok(Port::with_credentials(&Credentials::from_sources(sources)?, auth, allows_plaintext))
     }
 
     /// Creates a TLS port that shares `credentials`, including their reloads, with other ports.
-    pub fn with_credentials(credentials: &Credentials, auth: ClientAuth, takes_both: bool) -> Port {
-        Port { tls: Some((credentials.clone(), auth)), takes_both }
+    pub fn with_credentials(
+        credentials: &Credentials,
+        auth: ClientAuth,
+        allows_plaintext: bool,
+    ) -> Port {
+        Port { tls: Some((credentials.clone(), auth)), allows_plaintext }
     }
 
     /// Accepts a connection. For a TLS connection, completes the handshake and any client
@@ -79,7 +83,7 @@ impl Port {
         let mut first = [0; HANDSHAKE.len()];
         let seen = stream.peek(&mut first).await?;
         if !is_tls(&first[..seen]) {
-            return Ok(if self.takes_both {
+            return Ok(if self.allows_plaintext {
                 Arrival::Taken(Stream::Plain(stream))
             } else {
                 Arrival::Bare(stream)

@@ -27,7 +27,7 @@ pub fn refusal(error: &io::Error) -> Option<String> {
         Error::AlertReceived(AlertDescription::CertificateRequired) => {
             "the server requires a client certificate, but none was presented".to_owned()
         }
-        Error::AlertReceived(alert) if is_of_certificate(*alert) => {
+        Error::AlertReceived(alert) if is_certificate_alert(*alert) => {
             let why = match alert {
                 AlertDescription::CertificateExpired => {
                     "it has expired or is not valid yet, according to the remote clock"
@@ -63,10 +63,10 @@ fn describe_certificate(why: &CertificateError) -> String {
             "is not signed by a trusted CA".to_owned()
         }
         CertificateError::ExpiredContext { time, not_after } => {
-            format!("expired {} ago", span(*not_after, *time))
+            format!("expired {} ago", format_span(*not_after, *time))
         }
         CertificateError::NotValidYetContext { time, not_before } => {
-            format!("only becomes valid in {}; check the clock", span(*time, *not_before))
+            format!("only becomes valid in {}; check the clock", format_span(*time, *not_before))
         }
         CertificateError::Expired => "expires before it becomes valid".to_owned(),
         CertificateError::NotValidForNameContext { expected, presented } => {
@@ -120,7 +120,7 @@ fn words(name: &str) -> String {
 }
 
 /// Formats the time between `from` and `to` in days, or in minutes if it is less than a day.
-fn span(from: UnixTime, to: UnixTime) -> String {
+fn format_span(from: UnixTime, to: UnixTime) -> String {
     let seconds = to.as_secs().saturating_sub(from.as_secs());
     match seconds / 86_400 {
         0 => format!("{} minutes", seconds / 60),
@@ -128,7 +128,7 @@ fn span(from: UnixTime, to: UnixTime) -> String {
     }
 }
 
-fn is_of_certificate(alert: AlertDescription) -> bool {
+fn is_certificate_alert(alert: AlertDescription) -> bool {
     matches!(
         alert,
         AlertDescription::BadCertificate

@@ -163,7 +163,8 @@ pub fn verify_issued_server(
     ca: &Certificate,
     hosts: &[String],
 ) -> Result<(), String> {
-    verify(std::slice::from_ref(certificate), &trusting(ca)?).map_err(|error| describe(&error))?;
+    verify(std::slice::from_ref(certificate), &root_store(ca)?)
+        .map_err(|error| describe(&error))?;
     let Some(host) = hosts.iter().find(|host| !is_for(certificate, &host.replace('*', "a"))) else {
         return Ok(());
     };
@@ -179,13 +180,14 @@ pub fn verify_issued_server(
 ///
 /// The error is a phrase that follows "the certificate".
 pub fn verify_issued_client(certificate: &Certificate, ca: &Certificate) -> Result<(), String> {
-    let builder = WebPkiClientVerifier::builder_with_provider(Arc::new(trusting(ca)?), provider());
+    let builder =
+        WebPkiClientVerifier::builder_with_provider(Arc::new(root_store(ca)?), provider());
     let verifier = builder.build().expect("there is one root");
     let result = verifier.verify_client_cert(certificate, &[], UnixTime::now());
     result.map(drop).map_err(|error| describe(&error))
 }
 
-fn trusting(ca: &Certificate) -> Result<RootCertStore, String> {
+fn root_store(ca: &Certificate) -> Result<RootCertStore, String> {
     let mut roots = RootCertStore::empty();
     roots.add(ca.clone()).map_err(|error| format!("has a CA that {}", describe(&error)))?;
     Ok(roots)

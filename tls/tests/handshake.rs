@@ -19,18 +19,18 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
 /// A test CA, and a directory for the certificates that it issues.
-struct Authority {
+struct TestCa {
     dir: TempDir,
     issuer: Issuer<'static, KeyPair>,
 }
 
-impl Authority {
-    fn new() -> Authority {
+impl TestCa {
+    fn new() -> TestCa {
         let (dir, key) = (tempfile::tempdir().unwrap(), KeyPair::generate().unwrap());
         let mut params = CertificateParams::new(Vec::new()).unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         fs::write(dir.path().join("ca"), params.self_signed(&key).unwrap().pem()).unwrap();
-        Authority { dir, issuer: Issuer::new(params, key) }
+        TestCa { dir, issuer: Issuer::new(params, key) }
     }
 
     fn ca(&self) -> PathBuf {
@@ -105,25 +105,25 @@ fn connector(ca: &Path, identity: Option<&IdentityFiles>) -> Connector {
 }
 
 #[tokio::test]
-async fn two_that_trust_one_authority_know_each_other() {
-    let ours = Authority::new();
+async fn mutual_tls_succeeds_with_shared_ca() {
+    let ours = TestCa::new();
     let (node, user) = (ours.sign("localhost", |_| {}), ours.sign("somebody", |_| {}));
     let port = port(&node, &Callers::Clients(ours.ca()));
     let stream = call(&port, Some(&connector(&ours.ca(), Some(&user)))).await.unwrap();
-    let shown = stream.certificate().unwrap();
-    assert!(is_for(shown, "somebody") && !is_for(shown, "localhost"));
-    let nobody = call(&port, Some(&connector(&ours.ca(), None))).await.unwrap();
-    assert!(nobody.certificate().is_none(), "the client may authenticate later");
+    let presented = stream.certificate().unwrap();
+    assert!(is_for(presented, "somebody") && !is_for(presented, "localhost"));
+    let anonymous = call(&port, Some(&connector(&ours.ca(), None))).await.unwrap();
+    assert!(anonymous.certificate().is_none(), "the client may authenticate later");
 }
 
 #[tokio::test]
-async fn each_reason_not_to_trust_is_told_in_words() {
-    let (ours, theirs) = (Authority::new(), Authority::new());
+async fn verification_failures_have_readable_messages() {
+    let (ours, theirs) = (TestCa::new(), TestCa::new());
     let node = ours.sign("localhost", |_| {});
     let old = |params: &mut CertificateParams| params.not_after = date_time_ymd(2020, 1, 1);
     let new = |params: &mut CertificateParams| params.not_before = date_time_ymd(4000, 1, 1);
     let trusting = connector(&ours.ca(), None);
-    for (server, says) in [
+    for (server, expected) in [
         (theirs.sign("localhost", |_| {}), "remote certificate is not signed by a trusted CA"),
         (ours.sign("elsewhere", |_| {}), "for elsewhere, not for localhost"),
         (ours.sign("localhost", old), "the remote certificate expired"),
@@ -131,24 +131,24 @@ async fn each_reason_not_to_trust_is_told_in_words() {
         (ours.sign("localhost", new), "check the clock"),
     ] {
         let why = call(&port(&server, &Callers::Anyone), Some(&trusting)).await.unwrap_err();
-        assert!(why.contains(says), "{why}");
+        assert!(why.contains(expected), "{why}");
     }
     let peers = port(&node, &Callers::Peers(ours.ca()));
-    for (client, says) in [
+    for (client, expected) in [
         (None, "requires a client certificate"),
         (Some(theirs.sign("a", |_| {})), "not signed by a CA that the remote side trusts"),
         (Some(ours.sign("a", old)), "it has expired or is not valid yet"),
     ] {
         let connector = connector(&ours.ca(), client.as_ref());
         let why = call(&peers, Some(&connector)).await.unwrap_err();
-        assert!(why.contains(says), "{why}");
+        assert!(why.contains(expected), "{why}");
     }
 }
 
 /// Most CAs issue only server certificates, but a node also connects to its peers as a client.
 #[tokio::test]
-async fn certificate_for_servers_is_enough_for_a_peer_and_not_for_a_client() {
-    let ours = Authority::new();
+async fn server_only_certificate_is_accepted_from_peer_but_not_client() {
+    let ours = TestCa::new();
     let for_servers = |params: &mut CertificateParams| {
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     };
@@ -160,8 +160,8 @@ async fn certificate_for_servers_is_enough_for_a_peer_and_not_for_a_client() {
 }
 
 #[tokio::test]
-async fn port_takes_what_it_is_to_take() {
-    let ours = Authority::new();
+async fn port_accepts_only_configured_transports() {
+    let ours = TestCa::new();
     let node = ours.sign("localhost", |_| {});
     let speaking = connector(&ours.ca(), None);
     let strict = port(&node, &Callers::Anyone);
@@ -176,8 +176,8 @@ async fn port_takes_what_it_is_to_take() {
 }
 
 #[test]
-fn wrong_file_is_named_with_what_is_wrong() {
-    let ours = Authority::new();
+fn file_error_names_file_and_problem() {
+    let ours = TestCa::new();
     let [one, other] = [ours.sign("a", |_| {}), ours.sign("bbb", |_| {})];
     let dir = ours.dir.path();
     let locked = dir.join("locked");
@@ -185,7 +185,7 @@ fn wrong_file_is_named_with_what_is_wrong() {
     fs::write(&locked, text).unwrap();
     let empty = dir.join("empty");
     fs::write(&empty, "").unwrap();
-    for (cert, key, says) in [
+    for (cert, key, expected) in [
         (&dir.join("none"), &one.key, "none: No such file"),
         (&one.key, &one.key, "key: expected a certificate, but found a private key"),
         (&one.cert, &one.cert, "crt: expected a private key, but found a certificate"),
@@ -195,7 +195,7 @@ fn wrong_file_is_named_with_what_is_wrong() {
     ] {
         let identity = IdentityFiles { cert: cert.clone(), key: key.clone() };
         let error = Port::new(&identity, &Callers::Anyone, false).unwrap_err().to_string();
-        assert!(error.contains(says), "{error}");
+        assert!(error.contains(expected), "{error}");
     }
     // Some editors save files with a byte-order mark.
     let marked = [b"\xef\xbb\xbf".as_slice(), &fs::read(&one.cert).unwrap()].concat();
@@ -205,8 +205,8 @@ fn wrong_file_is_named_with_what_is_wrong() {
 
 /// Certificates may be renewed every few weeks, so a renewal must not require a restart.
 #[tokio::test]
-async fn replaced_certificate_is_shown_to_those_who_come_after() {
-    let (ours, next) = (Authority::new(), Authority::new());
+async fn new_connections_use_reloaded_certificate() {
+    let (ours, next) = (TestCa::new(), TestCa::new());
     let (old, new) = (ours.sign("localhost", |_| {}), next.sign("localhost", |_| {}));
     let port = port(&old, &Callers::Anyone);
     call(&port, Some(&connector(&ours.ca(), None))).await.unwrap();
@@ -225,8 +225,8 @@ async fn replaced_certificate_is_shown_to_those_who_come_after() {
 
 /// Regression: a reload accepted an expired certificate, after which no client could connect.
 #[tokio::test]
-async fn certificate_that_holds_is_not_given_up_for_one_that_does_not() {
-    let ours = Authority::new();
+async fn reload_rejects_out_of_date_certificate() {
+    let ours = TestCa::new();
     let node = ours.sign("localhost", |_| {});
     let (port, caller) = (port(&node, &Callers::Anyone), connector(&ours.ca(), None));
     call(&port, Some(&caller)).await.unwrap();
@@ -245,8 +245,8 @@ async fn certificate_that_holds_is_not_given_up_for_one_that_does_not() {
 /// Regression: a reload checked only the leaf certificate, and accepted a chain with an expired
 /// intermediate.
 #[tokio::test]
-async fn certificate_that_holds_is_not_given_up_for_a_chain_that_does_not() {
-    let ours = Authority::new();
+async fn reload_rejects_expired_intermediate() {
+    let ours = TestCa::new();
     let node = ours.sign("localhost", |_| {});
     let (port, caller) = (port(&node, &Callers::Anyone), connector(&ours.ca(), None));
     let key = KeyPair::generate().unwrap();
@@ -255,7 +255,7 @@ async fn certificate_that_holds_is_not_given_up_for_a_chain_that_does_not() {
     params.distinguished_name.push(rcgen::DnType::CommonName, "intermediate");
     params.not_after = date_time_ymd(2020, 1, 1);
     let ended = params.signed_by(&key, &ours.issuer).unwrap().pem();
-    let between = Authority { dir: tempfile::tempdir().unwrap(), issuer: Issuer::new(params, key) };
+    let between = TestCa { dir: tempfile::tempdir().unwrap(), issuer: Issuer::new(params, key) };
     let next = between.sign("localhost", |_| {});
     fs::write(&node.cert, [fs::read_to_string(&next.cert).unwrap(), ended].concat()).unwrap();
     fs::copy(&next.key, &node.key).unwrap();
@@ -268,7 +268,7 @@ async fn certificate_that_holds_is_not_given_up_for_a_chain_that_does_not() {
 /// Regression: the output of a plain `openssl x509 -req` was rejected with the cryptic error
 /// `Other(OtherError(UnsupportedCertVersion))`.
 #[test]
-fn certificate_of_version_1_is_refused_with_a_remedy() {
+fn version_1_certificate_is_rejected_with_remedy() {
     const VERSION_1: &str = "\
 -----BEGIN CERTIFICATE-----
 MIIBETCBuQIUb/TkuZM6GOD1+DZuEVQDdXpTUekwCgYIKoZIzj0EAwIwDDEKMAgG
@@ -279,7 +279,7 @@ MAoGCCqGSM49BAMCA0cAMEQCIH6anfMon9SL0PJhwZtQA4gZDK89afpKWG9giv8R
 tVowAiAQ1TkhPohejgE954hhBBZSeJFBSL2khSJCiVI7F1InfQ==
 -----END CERTIFICATE-----
 ";
-    let ours = Authority::new();
+    let ours = TestCa::new();
     let node = ours.sign("localhost", |_| {});
     fs::write(&node.cert, VERSION_1).unwrap();
     let error = Port::new(&node, &Callers::Anyone, false).unwrap_err().to_string();
@@ -289,7 +289,7 @@ tVowAiAQ1TkhPohejgE954hhBBZSeJFBSL2khSJCiVI7F1InfQ==
 /// Regression: a reload replaced a working certificate with one that every client or peer rejects.
 #[tokio::test(start_paused = true)]
 async fn reload_rejects_new_errors_unless_they_are_allowed() {
-    let (ours, theirs) = (Authority::new(), Authority::new());
+    let (ours, theirs) = (TestCa::new(), TestCa::new());
     let is_reloaded = async |old: &IdentityFiles, new: &IdentityFiles, role: &Role, allows| {
         let files = ours.sign("slot", |_| {});
         let install = |from: &IdentityFiles, padding: &str| {

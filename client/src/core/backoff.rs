@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn waits_grow_with_failures_and_stay_within_their_bounds() {
+    fn backoff_grows_and_stays_within_bounds() {
         let mut jitter = Jitter::new(7);
         for failures in 1..40 {
             let wait = jitter.retry_at(Micros(0), failures, RECONNECT_US_MAX).0;
@@ -61,7 +61,7 @@ mod tests {
     }
 
     #[test]
-    fn same_seed_gives_the_same_waits() {
+    fn same_seed_gives_same_backoff() {
         let waits = |seed| {
             let mut jitter = Jitter::new(seed);
             (1..10)

@@ -5,8 +5,8 @@ use protocol::{
     Certainty, Error as Refusal, ErrorCode, IfNotLeader, Operation, Request, Response, Wait,
 };
 
-use super::conn::{Class, Phase as ConnPhase, SentWhat};
-use super::session::{Phase, Session, Share};
+use super::conn::{Class, Phase as ConnPhase, SentKind};
+use super::session::{Phase, Session, WindowShare};
 use super::{Call, ConnId, Core, Micros, Output, Pending, Role, SessionKey, Target, Ticket};
 use crate::Error;
 use crate::mutant::{self, Mutant};
@@ -44,8 +44,8 @@ impl Core {
                 | Role::Orphan
                 | Role::Close(_)
                 | Role::KeepAlive(_)
-                | Role::Survey
-                | Role::Lookout,
+                | Role::Discovery
+                | Role::LeaderProbe,
             )
             | None => {}
         }
@@ -60,7 +60,7 @@ impl Core {
         endpoint: Option<usize>,
         deadline: Micros,
     ) -> Ticket {
-        let ticket = Ticket(self.name());
+        let ticket = Ticket(self.take_id());
         let pending = Pending {
             request,
             role,
@@ -74,7 +74,7 @@ impl Core {
             maybe_done: false,
         };
         self.pending.insert(ticket, pending);
-        self.wait(ticket);
+        self.queue(ticket);
         if deadline < Micros::NEVER {
             self.deadlines.insert((deadline, ticket));
         }
@@ -82,7 +82,7 @@ impl Core {
     }
 
     /// Adds a call to the send queue for the leader or for its pinned endpoint.
-    fn wait(&mut self, ticket: Ticket) {
+    fn queue(&mut self, ticket: Ticket) {
         let pending = self.pending.get(&ticket).expect("only pending calls are queued");
         if pending.endpoint.is_some() {
             self.pinned.insert(ticket);
@@ -91,7 +91,7 @@ impl Core {
         }
     }
 
-    fn stop_waiting(&mut self, ticket: Ticket) {
+    fn dequeue(&mut self, ticket: Ticket) {
         for class in Class::ALL {
             self.waiting.remove(&(class, ticket));
         }
@@ -100,7 +100,7 @@ impl Core {
 
     /// Fails a call with `error` without queueing it, and returns its ticket.
     fn reject(&mut self, error: Error) -> Ticket {
-        let ticket = Ticket(self.name());
+        let ticket = Ticket(self.take_id());
         self.outputs.push_back(Output::Done { ticket, result: Err(error) });
         ticket
     }
@@ -108,18 +108,18 @@ impl Core {
     /// Sends a queued call on a connection that is ready and has capacity. The call is not sent if
     /// its session holds it back, and fails if the node's version or limits do not allow it.
     pub(super) fn send_call(&mut self, now: Micros, conn: ConnId, ticket: Ticket) {
-        self.stop_waiting(ticket);
-        if let Err(NotNow) = self.fill_in_origin(ticket) {
+        self.dequeue(ticket);
+        if let Err(NotSent) = self.fill_in_origin(ticket) {
             return;
         }
-        let id = self.name();
+        let id = self.take_id();
         let link = self.conns.get_mut(&conn).expect("the caller checked that the entry exists");
         let pending = self.pending.get_mut(&ticket).expect("a waiting call is pending");
         if let Err(refusal) = link.check(&pending.request) {
-            let error = pending.judge(refusal);
+            let error = pending.final_error(refusal);
             return self.finish(ticket, Err(error));
         }
-        pending.count_wait(now);
+        pending.update_remaining_wait(now);
         pending.sent_on = Some((conn, id));
         pending.sent_at = now;
         pending.if_not_leader = match pending.endpoint {
@@ -129,13 +129,13 @@ impl Core {
         let before = link.out.len();
         pending.request.encode_for(pending.if_not_leader, id, &mut link.out);
         let bytes = link.out.len() - before;
-        link.note_sent(now, id, SentWhat::Request(ticket, pending.class()), bytes);
+        link.record_sent(now, id, SentKind::Request(ticket, pending.class()), bytes);
         self.dirty.insert(conn);
     }
 
     /// Fills in the origin of a call in a session: its sequence number, assigned on the first
     /// attempt, and the session's lowest unanswered sequence number.
-    fn fill_in_origin(&mut self, ticket: Ticket) -> Result<(), NotNow> {
+    fn fill_in_origin(&mut self, ticket: Ticket) -> Result<(), NotSent> {
         let pending = self.pending.get_mut(&ticket).expect("a waiting call is pending");
         let Some((key, sequence)) = pending.session else {
             return Ok(());
@@ -155,10 +155,10 @@ impl Core {
 
     /// Assigns the session's next sequence number to a call. If none is available, holds the call
     /// back or fails it.
-    fn take_sequence(&mut self, ticket: Ticket, key: SessionKey) -> Result<u64, NotNow> {
+    fn take_sequence(&mut self, ticket: Ticket, key: SessionKey) -> Result<u64, NotSent> {
         let Some(session) = self.sessions.get_mut(&key) else {
             self.finish_closed(ticket);
-            return Err(NotNow);
+            return Err(NotSent);
         };
         let pending = self.pending.get(&ticket).expect("a waiting call is pending");
         let share = pending.share();
@@ -169,12 +169,12 @@ impl Core {
                 let is_release = matches!(pending.request, Request::LockRelease { .. });
                 // Never reject a release: its lock would stay held.
                 if !is_release && self.is_behind_acquire(key) {
-                    self.refuse_behind_acquire(ticket);
+                    self.reject_behind_acquire(ticket);
                 }
             }
             Phase::Closing | Phase::Lost => self.finish_closed(ticket),
         }
-        Err(NotNow)
+        Err(NotSent)
     }
 
     fn finish_closed(&mut self, ticket: Ticket) {
@@ -193,7 +193,7 @@ impl Core {
 
     /// Fails a call whose session window is full behind a blocking acquire. The window advances
     /// only when its oldest request completes, and an acquire can wait indefinitely.
-    fn refuse_behind_acquire(&mut self, ticket: Ticket) {
+    fn reject_behind_acquire(&mut self, ticket: Ticket) {
         let message = "this session cannot send more requests until its waiting lock acquisition \
                        completes; use a dedicated session to wait for locks";
         let refusal = Refusal::not_done(ErrorCode::SequenceTooFar, message);
@@ -222,7 +222,7 @@ impl Core {
 
     /// Handles an attempt with an unknown outcome, for example after a lost connection. Retries the
     /// call if it is idempotent and not pinned to an endpoint; otherwise fails it with `error`.
-    pub(super) fn retry_or(&mut self, ticket: Ticket, error: impl FnOnce() -> Error) {
+    pub(super) fn retry_or_fail(&mut self, ticket: Ticket, error: impl FnOnce() -> Error) {
         let Some(pending) = self.pending.get_mut(&ticket) else {
             return;
         };
@@ -231,7 +231,7 @@ impl Core {
             pending.request.is_idempotent() || mutant::is(Mutant::RepeatedWithoutSession);
         if may_repeat && pending.endpoint.is_none() {
             pending.maybe_done |= pending.changes_state();
-            return self.wait(ticket);
+            return self.queue(ticket);
         }
         let error = error();
         self.finish(ticket, Err(error));
@@ -239,10 +239,10 @@ impl Core {
 
     /// Requeues a call whose last attempt is known not to have been applied. This is safe for any
     /// request.
-    pub(super) fn send_again(&mut self, ticket: Ticket) {
+    pub(super) fn requeue(&mut self, ticket: Ticket) {
         if let Some(pending) = self.pending.get_mut(&ticket) {
             pending.sent_on = None;
-            self.wait(ticket);
+            self.queue(ticket);
         }
     }
 
@@ -258,11 +258,11 @@ impl Core {
                 // A node rejected the credentials and the other nodes were unreachable. Report the
                 // rejection, because a timeout would hide the cause.
                 Some(rejection) if !is_connected && pending.endpoint.is_none() => {
-                    pending.judge(rejection.clone())
+                    pending.final_error(rejection.clone())
                 }
                 _ => Error::Timeout {
-                    certainty: pending.certainty_if_given_up(),
-                    problem: self.problems.to_string(),
+                    certainty: pending.certainty_without_response(),
+                    problem: self.last_errors.to_string(),
                 },
             };
             if self.make_orphan(ticket) {
@@ -280,26 +280,26 @@ impl Core {
         };
         match pending.role {
             Role::Caller => self.outputs.push_back(Output::Done { ticket, result }),
-            Role::Orphan => self.bury(&pending, &result),
+            Role::Orphan => self.finish_orphan(&pending, &result),
             Role::Open(session) => self.finish_open(ticket, session, pending.sent_at, result),
             Role::Close(session) => {
                 self.outputs.push_back(Output::Done { ticket, result });
                 self.lose_session(session, "it was closed");
             }
             Role::KeepAlive(session) => self.finish_keep_alive(session, pending.sent_at, result),
-            Role::Survey => self.finish_survey(result),
-            Role::Lookout => {}
+            Role::Discovery => self.finish_discovery(result),
+            Role::LeaderProbe => {}
         }
     }
 
     fn remove(&mut self, ticket: Ticket) -> Option<Pending> {
         let pending = self.pending.remove(&ticket)?;
-        self.stop_waiting(ticket);
+        self.dequeue(ticket);
         self.deadlines.remove(&(pending.deadline, ticket));
         if let Some((key, Some(sequence))) = pending.session
             && let Some(session) = self.sessions.get_mut(&key)
         {
-            session.settle(sequence);
+            session.complete(sequence);
             self.release_held_back(key);
         }
         Some(pending)
@@ -316,15 +316,15 @@ impl Core {
         let is_release = matches!(pending.request, Request::LockRelease { .. });
         // A release without a session is a forced revocation. It must not take effect after its
         // caller has stopped waiting.
-        let must_end = is_release && pending.session.is_some()
+        let must_complete = is_release && pending.session.is_some()
             || pending.request.acquire().is_some() && may_be_held;
-        if must_end && pending.role == Role::Caller {
+        if must_complete && pending.role == Role::Caller {
             self.deadlines.remove(&(pending.deadline, ticket));
             pending.deadline = Micros::NEVER;
             pending.role = Role::Orphan;
             self.withdraw(ticket);
         }
-        must_end
+        must_complete
     }
 
     /// Removes an abandoned acquire from the lock's wait queue by resending it with
@@ -342,12 +342,12 @@ impl Core {
             pending.maybe_done = true;
             self.conn_mut(conn).supersede(id);
         }
-        self.stop_waiting(ticket);
-        self.wait(ticket);
+        self.dequeue(ticket);
+        self.queue(ticket);
     }
 
     /// Handles the result of an orphaned call: releases the lock if the call acquired one.
-    fn bury(&mut self, orphan: &Pending, result: &Result<Response, Error>) {
+    fn finish_orphan(&mut self, orphan: &Pending, result: &Result<Response, Error>) {
         if let (Some((name, _)), Ok(Response::LockGranted { token })) =
             (orphan.request.acquire(), result)
             && let Some((session, _)) = orphan.session
@@ -371,7 +371,7 @@ impl Core {
 }
 
 /// The call cannot be sent: its session holds it back, or it has just been failed.
-struct NotNow;
+struct NotSent;
 
 impl Pending {
     /// Returns the call's priority class.
@@ -392,18 +392,18 @@ impl Pending {
     }
 
     /// Returns how much of its session's window the call may use.
-    fn share(&self) -> Share {
-        let gives_back = if let Request::Transaction { operations, .. } = &self.request {
+    fn share(&self) -> WindowShare {
+        let only_releases = if let Request::Transaction { operations, .. } = &self.request {
             !operations.iter().any(Operation::stores)
         } else {
             matches!(self.request, Request::LockRelease { .. })
         };
-        if gives_back { Share::Whole } else { Share::Unreserved }
+        if only_releases { WindowShare::Whole } else { WindowShare::Unreserved }
     }
 
     /// Updates a timed acquire's wait to the time remaining, so that a retry does not restart the
     /// wait.
-    fn count_wait(&mut self, now: Micros) {
+    fn update_remaining_wait(&mut self, now: Micros) {
         if let Some(Wait::Millis(millis)) = self.request.wait_mut() {
             let until = now.plus(millis.saturating_mul(1000));
             let until = *self.wait_until.get_or_insert(until);
@@ -449,15 +449,15 @@ impl Pending {
     }
 
     /// Returns the certainty to report if the call fails now, without a response.
-    pub(super) fn certainty_if_given_up(&self) -> Certainty {
+    pub(super) fn certainty_without_response(&self) -> Certainty {
         let may_be_done = self.changes_state() && (self.maybe_done || self.sent_on.is_some());
         if may_be_done { Certainty::Unknown } else { Certainty::NotDone }
     }
 
     /// Converts a final rejection into the caller's error. If an earlier attempt may have been
     /// applied, the outcome stays unknown, unless the rejection comes from the replicated log.
-    pub(super) fn judge(&self, refusal: Refusal) -> Error {
-        let out_of_the_log = matches!(
+    pub(super) fn final_error(&self, refusal: Refusal) -> Error {
+        let is_from_log = matches!(
             refusal.code,
             ErrorCode::NotHolder
                 | ErrorCode::TokenPassed
@@ -465,7 +465,7 @@ impl Pending {
                 | ErrorCode::ConditionFailed
                 | ErrorCode::NotACounter
         );
-        if self.maybe_done && !out_of_the_log && refusal.certainty == Certainty::NotDone {
+        if self.maybe_done && !is_from_log && refusal.certainty == Certainty::NotDone {
             let message = format!("{} (an earlier attempt got no response)", refusal.message);
             let certainty = Certainty::Unknown;
             return Error::Refused(Refusal { certainty, message, ..refusal });

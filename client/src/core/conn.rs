@@ -11,10 +11,10 @@ use super::{Micros, Ticket};
 /// seconds each.
 const RESOLVING_US_MAX: u64 = 30_000_000;
 /// How long the client waits for a handshake before it also tries other nodes, in microseconds.
-pub(super) const LATE_US: u64 = 1_000_000;
-/// Replaces `LATE_US` if the node has failed before or another node is connected. The shorter wait
-/// keeps sessions from expiring.
-pub(super) const LATE_BESIDE_US: u64 = 200_000;
+pub(super) const SLOW_CONNECT_US: u64 = 1_000_000;
+/// Replaces `SLOW_CONNECT_US` if the node has failed before or another node is connected. The
+/// shorter wait keeps sessions from expiring.
+pub(super) const SLOW_CONNECT_SHORT_US: u64 = 200_000;
 /// How long a node may be silent with requests in flight before the client pings it, in
 /// microseconds.
 const PING_AFTER_US: u64 = 400_000;
@@ -23,12 +23,12 @@ const PING_AFTER_US: u64 = 400_000;
 const WATCH_PING_AFTER_US_MAX: u64 = 1_500_000;
 /// The minimum ping timeout, excluding the estimated transfer time of in-flight requests, in
 /// microseconds.
-const PONG_US_MAX: u64 = 600_000;
+const PING_TIMEOUT_US: u64 = 600_000;
 /// How long a node may be silent with a response due before the client probes the other nodes for a
 /// new leader, in microseconds. With the default election timeout, no new leader is elected sooner.
-const LOOK_AROUND_AFTER_US: u64 = 250_000;
+const PROBE_AFTER_US: u64 = 250_000;
 /// Leader probes are repeated whenever the silence has grown by one part in this many.
-const LOOK_AROUND_PARTS: u64 = 10;
+const PROBE_INTERVAL_DIVISOR: u64 = 10;
 /// The idle timeout of a connection to a follower, in microseconds.
 const IDLE_US_MAX: u64 = 10_000_000;
 
@@ -50,51 +50,52 @@ const BUFFERED_BYTES_MAX: u64 = 256 << 10;
 
 /// The estimated latency and bandwidth of the link to a node, based on earlier connections.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Line {
+pub(super) struct LinkEstimate {
     /// The timeout for connecting, and again for the handshake, in microseconds.
-    greeting_us_max: u64,
+    handshake_us_max: u64,
     /// A conservative estimate of the link's bandwidth.
     bytes_per_second: u64,
 }
 
-impl Line {
-    const GREETING_US_MIN: u64 = 3_000_000;
-    const GREETING_US_MAX: u64 = 12_000_000;
+impl LinkEstimate {
+    const HANDSHAKE_US_MIN: u64 = 3_000_000;
+    const HANDSHAKE_US_MAX: u64 = 12_000_000;
     const BYTES_PER_SECOND_MAX: u64 = 128 << 10;
     const BYTES_PER_SECOND_MIN: u64 = 4 << 10;
 
-    pub(super) fn new() -> Line {
-        Line {
-            greeting_us_max: Line::GREETING_US_MIN,
-            bytes_per_second: Line::BYTES_PER_SECOND_MAX,
+    pub(super) fn new() -> LinkEstimate {
+        LinkEstimate {
+            handshake_us_max: LinkEstimate::HANDSHAKE_US_MIN,
+            bytes_per_second: LinkEstimate::BYTES_PER_SECOND_MAX,
         }
     }
 
     /// Adjusts the handshake timeout after a handshake that took `took_us`.
-    fn greeted(&mut self, took_us: u64) {
+    fn record_handshake(&mut self, took_us: u64) {
         let twice = took_us.saturating_mul(2);
-        self.greeting_us_max = twice.clamp(Line::GREETING_US_MIN, Line::GREETING_US_MAX);
+        self.handshake_us_max =
+            twice.clamp(LinkEstimate::HANDSHAKE_US_MIN, LinkEstimate::HANDSHAKE_US_MAX);
     }
 
     /// Updates the bandwidth estimate after a request of `bytes` bytes completed in `took_us`.
-    fn answered(&mut self, bytes: u64, took_us: u64) {
+    fn record_transfer(&mut self, bytes: u64, took_us: u64) {
         // Small requests do not measure bandwidth.
         if bytes >= BUFFERED_BYTES_MAX / 4 {
             let rate = bytes.saturating_mul(1_000_000) / took_us.max(1) / 2;
             self.bytes_per_second =
-                rate.clamp(Line::BYTES_PER_SECOND_MIN, Line::BYTES_PER_SECOND_MAX);
+                rate.clamp(LinkEstimate::BYTES_PER_SECOND_MIN, LinkEstimate::BYTES_PER_SECOND_MAX);
         }
     }
 
     /// Relaxes the estimate after a connection timed out in `phase`, so that the next connection
     /// gets more time in that phase.
-    fn gave_up(&mut self, phase: Phase) {
+    fn record_timeout(&mut self, phase: Phase) {
         if phase == Phase::Ready {
             let rate = self.bytes_per_second / 2;
-            self.bytes_per_second = rate.max(Line::BYTES_PER_SECOND_MIN);
+            self.bytes_per_second = rate.max(LinkEstimate::BYTES_PER_SECOND_MIN);
         } else {
-            let twice = self.greeting_us_max * 2;
-            self.greeting_us_max = twice.min(Line::GREETING_US_MAX);
+            let twice = self.handshake_us_max * 2;
+            self.handshake_us_max = twice.min(LinkEstimate::HANDSHAKE_US_MAX);
         }
     }
 
@@ -104,7 +105,7 @@ impl Line {
     }
 }
 
-/// The lifecycle phase of a connection. A connection never goes back from `Greeting` or `Ready`.
+/// The lifecycle phase of a connection. A connection never goes back from `Handshaking` or `Ready`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Phase {
     /// DNS resolution is in progress.
@@ -112,18 +113,18 @@ pub(super) enum Phase {
     /// The connection is being established.
     Connecting,
     /// The client has sent its hello and awaits the welcome.
-    Greeting,
+    Handshaking,
     /// The handshake is complete, and requests may be sent.
     Ready,
 }
 
 impl Phase {
     /// Describes a stall in this phase, for error messages.
-    pub(super) fn awaited(self) -> &'static str {
+    pub(super) fn stall_message(self) -> &'static str {
         match self {
             Phase::Resolving => "DNS resolution has not completed",
             Phase::Connecting => "connection not established",
-            Phase::Greeting | Phase::Ready => "not responding",
+            Phase::Handshaking | Phase::Ready => "not responding",
         }
     }
 }
@@ -131,25 +132,25 @@ impl Phase {
 /// A request in flight.
 #[derive(Clone, Copy, Debug)]
 struct Sent {
-    what: SentWhat,
+    kind: SentKind,
     bytes: usize,
     at: Micros,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum SentWhat {
+pub(super) enum SentKind {
     Request(Ticket, Class),
     /// An attempt that has since been resent. An error response to it is ignored.
     Superseded(Ticket, Class),
     Ping,
 }
 
-impl SentWhat {
+impl SentKind {
     /// Returns the request's priority class, or `None` for a ping.
     fn class(self) -> Option<Class> {
         match self {
-            SentWhat::Request(_, class) | SentWhat::Superseded(_, class) => Some(class),
-            SentWhat::Ping => None,
+            SentKind::Request(_, class) | SentKind::Superseded(_, class) => Some(class),
+            SentKind::Ping => None,
         }
     }
 
@@ -194,19 +195,19 @@ pub(super) struct Conn {
     sent_bytes: usize,
     waiting: usize,
     watches: usize,
-    line: Line,
+    estimate: LinkEstimate,
     /// When the connection counts as slow if its handshake has not completed.
-    late_at: Micros,
+    slow_at: Micros,
     phase_began_at: Micros,
     /// Whether the handshake is slow, so that other nodes are tried in parallel.
-    is_late: bool,
+    is_slow: bool,
     /// The start of the current silence: the latest of the phase change, the node's last activity,
     /// and a send on an idle connection.
     quiet_since: Micros,
     /// Like `quiet_since`, but a connection with only blocking acquires and watches counts as idle.
-    owes_since: Micros,
+    response_due_since: Micros,
     /// When the other nodes were last probed for a new leader.
-    looked_around_at: Micros,
+    probed_at: Micros,
     /// When the current ping timeout started, if it is running.
     pinged_at: Option<Micros>,
     /// Whether a ping is unanswered. It may be queued behind earlier requests.
@@ -214,13 +215,18 @@ pub(super) struct Conn {
     /// The ping interval while only watches are unanswered. Every request resets it.
     watch_ping_after_us: u64,
     /// How long the handshake took.
-    greeting_us: u64,
+    handshake_us: u64,
     /// Until this time, requests on this connection ask the node to forward them to the leader.
     relays_until: Micros,
 }
 
 impl Conn {
-    pub(super) fn new(endpoint: usize, line: Line, now: Micros, late_us: u64) -> Conn {
+    pub(super) fn new(
+        endpoint: usize,
+        estimate: LinkEstimate,
+        now: Micros,
+        slow_after_us: u64,
+    ) -> Conn {
         Conn {
             endpoint,
             phase: Phase::Connecting,
@@ -232,17 +238,17 @@ impl Conn {
             sent_bytes: 0,
             waiting: 0,
             watches: 0,
-            line,
-            late_at: now.plus(late_us),
+            estimate,
+            slow_at: now.plus(slow_after_us),
             phase_began_at: now,
-            is_late: false,
+            is_slow: false,
             quiet_since: now,
-            owes_since: now,
-            looked_around_at: now,
+            response_due_since: now,
+            probed_at: now,
             pinged_at: None,
             has_ping: false,
             watch_ping_after_us: PING_AFTER_US,
-            greeting_us: 0,
+            handshake_us: 0,
             relays_until: Micros(0),
         }
     }
@@ -265,8 +271,8 @@ impl Conn {
     /// Moves the connection to `phase` and restarts its timers.
     pub(super) fn enter(&mut self, phase: Phase, now: Micros) {
         if phase == Phase::Ready {
-            self.greeting_us = now.since(self.phase_began_at);
-            self.line.greeted(self.greeting_us);
+            self.handshake_us = now.since(self.phase_began_at);
+            self.estimate.record_handshake(self.handshake_us);
         }
         self.phase = phase;
         self.phase_began_at = now;
@@ -279,18 +285,18 @@ impl Conn {
     }
 
     /// Consumes the connection and returns its unanswered requests.
-    pub(super) fn into_sent(self) -> impl Iterator<Item = SentWhat> {
-        self.sent.into_values().map(|sent| sent.what)
+    pub(super) fn into_sent(self) -> impl Iterator<Item = SentKind> {
+        self.sent.into_values().map(|sent| sent.kind)
     }
 
     /// Returns the link estimate for the next connection to this node, relaxed if this connection
     /// timed out.
-    pub(super) fn line(&self, end: End) -> Line {
-        let mut line = self.line;
-        if end == End::Silence {
-            line.gave_up(self.phase);
+    pub(super) fn estimate(&self, reason: CloseReason) -> LinkEstimate {
+        let mut estimate = self.estimate;
+        if reason == CloseReason::Unresponsive {
+            estimate.record_timeout(self.phase);
         }
-        line
+        estimate
     }
 
     /// Returns whether the server's in-flight limits allow another request of `class`.
@@ -324,79 +330,79 @@ impl Conn {
     }
 
     /// Records that the request `id` was appended to `out`.
-    pub(super) fn note_sent(&mut self, now: Micros, id: u64, what: SentWhat, bytes: usize) {
+    pub(super) fn record_sent(&mut self, now: Micros, id: u64, kind: SentKind, bytes: usize) {
         if self.sent.is_empty() {
             self.quiet_since = now;
         }
-        if !self.owes_answer() {
-            self.owes_since = now;
+        if !self.expects_response() {
+            self.response_due_since = now;
         }
-        if what == SentWhat::Ping {
+        if kind == SentKind::Ping {
             self.has_ping = true;
             self.watch_ping_after_us = WATCH_PING_AFTER_US_MAX.min(self.watch_ping_after_us * 2);
         } else {
             self.watch_ping_after_us = PING_AFTER_US;
         }
-        self.waiting += usize::from(what.may_wait());
-        self.watches += usize::from(what.class() == Some(Class::Watch));
-        self.sent.insert(id, Sent { what, bytes, at: now });
+        self.waiting += usize::from(kind.may_wait());
+        self.watches += usize::from(kind.class() == Some(Class::Watch));
+        self.sent.insert(id, Sent { kind, bytes, at: now });
         self.sent_bytes += bytes;
     }
 
     /// Records activity by the node: data arrived, or a blocked write made progress.
-    pub(super) fn heard(&mut self, now: Micros) {
+    pub(super) fn record_activity(&mut self, now: Micros) {
         self.quiet_since = now;
-        self.owes_since = now;
+        self.response_due_since = now;
         self.pinged_at = None;
     }
 
-    fn owes_answer(&self) -> bool {
+    fn expects_response(&self) -> bool {
         self.sent.len() > self.waiting
     }
 
     /// Returns the time at which the node will have been silent long enough for another node to
     /// have become the leader.
     pub(super) fn suspected_at(&self) -> Micros {
-        if self.owes_answer() {
-            self.owes_since.plus(LOOK_AROUND_AFTER_US.max(self.greeting_us.saturating_mul(2)))
+        if self.expects_response() {
+            self.response_due_since.plus(PROBE_AFTER_US.max(self.handshake_us.saturating_mul(2)))
         } else {
             Micros::NEVER
         }
     }
 
     /// Returns when to next probe the other nodes for a new leader.
-    pub(super) fn look_around_at(&self) -> Micros {
-        let silent_us = self.looked_around_at.since(self.owes_since);
-        self.suspected_at().max(self.looked_around_at.plus(silent_us / LOOK_AROUND_PARTS))
+    pub(super) fn next_probe_at(&self) -> Micros {
+        let silent_us = self.probed_at.since(self.response_due_since);
+        self.suspected_at().max(self.probed_at.plus(silent_us / PROBE_INTERVAL_DIVISOR))
     }
 
-    pub(super) fn looked_around(&mut self, now: Micros) {
-        self.looked_around_at = now;
+    pub(super) fn record_probe(&mut self, now: Micros) {
+        self.probed_at = now;
     }
 
     /// Removes and returns all in-flight requests, when no more responses will arrive.
-    pub(super) fn take_unanswered(&mut self, now: Micros) -> Vec<SentWhat> {
+    pub(super) fn take_unanswered(&mut self, now: Micros) -> Vec<SentKind> {
         let ids: Vec<u64> = self.sent.keys().copied().collect();
         ids.into_iter().filter_map(|id| self.take_sent(now, id)).collect()
     }
 
     /// Removes and returns the in-flight request `id` when its response arrives.
-    pub(super) fn take_sent(&mut self, now: Micros, id: u64) -> Option<SentWhat> {
+    pub(super) fn take_sent(&mut self, now: Micros, id: u64) -> Option<SentKind> {
         let sent = self.sent.remove(&id)?;
         self.sent_bytes -= sent.bytes;
-        self.waiting -= usize::from(sent.what.may_wait());
-        self.watches -= usize::from(sent.what.class() == Some(Class::Watch));
-        self.has_ping &= sent.what != SentWhat::Ping;
-        self.line.answered(sent.bytes as u64, now.since(sent.at));
-        Some(sent.what)
+        self.waiting -= usize::from(sent.kind.may_wait());
+        self.watches -= usize::from(sent.kind.class() == Some(Class::Watch));
+        self.has_ping &= sent.kind != SentKind::Ping;
+        self.estimate.record_transfer(sent.bytes as u64, now.since(sent.at));
+        Some(sent.kind)
     }
 
     /// Marks the in-flight request `id` as superseded by a resend.
     pub(super) fn supersede(&mut self, id: u64) {
         if let Some(sent) = self.sent.get_mut(&id)
-            && let SentWhat::Request(ticket, class) = sent.what
+            && let SentKind::Request(ticket, class) = sent.kind
         {
-            sent.what = SentWhat::Superseded(ticket, class);
+            sent.kind = SentKind::Superseded(ticket, class);
         }
     }
 
@@ -408,21 +414,21 @@ impl Conn {
     }
 
     /// Returns the action that the connection's timers require at `now`.
-    pub(super) fn due(&mut self, now: Micros) -> Due {
+    pub(super) fn due(&mut self, now: Micros) -> TimerAction {
         if now < self.wake_at() {
-            return Due::Nothing;
+            return TimerAction::Nothing;
         }
         match (self.phase, self.pinged_at) {
-            (Phase::Resolving | Phase::Connecting | Phase::Greeting, _) => {
-                if std::mem::replace(&mut self.is_late, true) && now >= self.give_up_at() {
-                    Due::GiveUp
+            (Phase::Resolving | Phase::Connecting | Phase::Handshaking, _) => {
+                if std::mem::replace(&mut self.is_slow, true) && now >= self.timeout_at() {
+                    TimerAction::TimedOut
                 } else {
-                    Due::Late
+                    TimerAction::Slow
                 }
             }
-            (Phase::Ready, Some(_)) => Due::GiveUp,
-            (Phase::Ready, None) if self.sent.is_empty() => Due::Idle,
-            (Phase::Ready, None) => Due::Ping,
+            (Phase::Ready, Some(_)) => TimerAction::TimedOut,
+            (Phase::Ready, None) if self.sent.is_empty() => TimerAction::Idle,
+            (Phase::Ready, None) => TimerAction::Ping,
         }
     }
 
@@ -434,53 +440,55 @@ impl Conn {
                 self.quiet_since.plus(self.watch_ping_after_us)
             }
             (Phase::Ready, None) => self.quiet_since.plus(PING_AFTER_US),
-            (Phase::Ready, Some(_)) => self.give_up_at(),
-            (Phase::Resolving | Phase::Connecting | Phase::Greeting, _) if self.is_late => {
-                self.give_up_at()
+            (Phase::Ready, Some(_)) => self.timeout_at(),
+            (Phase::Resolving | Phase::Connecting | Phase::Handshaking, _) if self.is_slow => {
+                self.timeout_at()
             }
-            (Phase::Resolving | Phase::Connecting | Phase::Greeting, _) => self.late_at,
+            (Phase::Resolving | Phase::Connecting | Phase::Handshaking, _) => self.slow_at,
         }
     }
 
     /// Returns the time at which the connection times out in its current phase.
-    fn give_up_at(&self) -> Micros {
+    fn timeout_at(&self) -> Micros {
         match self.phase {
             Phase::Resolving => self.quiet_since.plus(RESOLVING_US_MAX),
-            Phase::Connecting | Phase::Greeting => self.quiet_since.plus(self.line.greeting_us_max),
+            Phase::Connecting | Phase::Handshaking => {
+                self.quiet_since.plus(self.estimate.handshake_us_max)
+            }
             Phase::Ready => {
-                let pong_us = PONG_US_MAX.max(self.greeting_us.saturating_mul(2));
-                let transit_us = self.line.transit_us(self.sent_bytes);
+                let pong_us = PING_TIMEOUT_US.max(self.handshake_us.saturating_mul(2));
+                let transit_us = self.estimate.transit_us(self.sent_bytes);
                 self.pinged_at.unwrap_or(self.quiet_since).plus(pong_us + transit_us)
             }
         }
     }
 
     /// Restarts the idle timer of a connection that should stay open.
-    pub(super) fn keep(&mut self, now: Micros) {
+    pub(super) fn restart_idle_timer(&mut self, now: Micros) {
         self.quiet_since = now;
     }
 }
 
 /// The action that a connection's timers require.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Due {
+pub(super) enum TimerAction {
     /// No timer has expired.
     Nothing,
     /// Ping the node.
     Ping,
     /// The connection is slow to establish: try other nodes in parallel.
-    Late,
+    Slow,
     /// The idle timeout has expired.
     Idle,
     /// The node has timed out: close the connection.
-    GiveUp,
+    TimedOut,
 }
 
 /// The reason that a connection was closed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum End {
+pub(super) enum CloseReason {
     /// The node did not respond in time.
-    Silence,
+    Unresponsive,
     /// Any reason other than a timeout.
     Other,
 }

@@ -3,7 +3,7 @@
 use protocol::Error as Refusal;
 
 use super::backoff::Jitter;
-use super::conn::Line;
+use super::conn::LinkEstimate;
 use super::{ConnId, Micros};
 
 /// The maximum number of known endpoints. Leader hints to further addresses are ignored.
@@ -21,21 +21,22 @@ pub(super) struct Endpoint {
     /// The earliest time for the next connection attempt.
     pub(super) retry_at: Micros,
     /// Whether the current connection attempt is slow to complete its handshake.
-    pub(super) is_late: bool,
+    pub(super) is_slow: bool,
     /// When the last established connection to this node closed.
-    pub(super) served_until: Option<Micros>,
+    pub(super) disconnected_at: Option<Micros>,
     /// The node's permanent rejection of this client, if the last connection attempt ended in one.
     pub(super) refusal: Option<Refusal>,
-    pub(super) line: Line,
+    pub(super) estimate: LinkEstimate,
 }
 
 impl Endpoint {
     /// Returns whether the node is unreachable from this client. A node that was connected within
     /// the last `FAILOVER_US` does not count: it has probably just failed, and a new leader will be
     /// elected soon.
-    pub(super) fn is_out_of_reach(&self, now: Micros) -> bool {
-        let has_just_served = self.served_until.is_some_and(|until| now < until.plus(FAILOVER_US));
-        (self.failures > 0 || self.is_late) && !has_just_served
+    pub(super) fn is_unreachable(&self, now: Micros) -> bool {
+        let was_just_connected =
+            self.disconnected_at.is_some_and(|until| now < until.plus(FAILOVER_US));
+        (self.failures > 0 || self.is_slow) && !was_just_connected
     }
 }
 
@@ -82,10 +83,10 @@ impl Endpoints {
             conn: None,
             failures: 0,
             retry_at: Micros(0),
-            is_late: false,
-            served_until: None,
+            is_slow: false,
+            disconnected_at: None,
             refusal: None,
-            line: Line::new(),
+            estimate: LinkEstimate::new(),
         });
         Some(self.all.len() - 1)
     }
@@ -113,8 +114,8 @@ impl Endpoints {
         let count = self.all.len();
         let others = (1..=count).map(|step| (self.leader + step) % count);
         let soonest = others.min_by_key(|other| {
-            let Endpoint { is_late, retry_at, .. } = self.get(*other);
-            (*is_late, now.max(*retry_at))
+            let Endpoint { is_slow, retry_at, .. } = self.get(*other);
+            (*is_slow, now.max(*retry_at))
         });
         self.leader = soonest.expect("there is at least one endpoint");
     }
@@ -155,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn rotation_prefers_a_node_that_may_be_tried_now() {
+    fn rotation_prefers_node_without_backoff() {
         let mut endpoints = endpoints(&["a", "b", "c"]);
         endpoints.get_mut(1).retry_at = Micros(100);
         endpoints.rotate(Micros(50));
@@ -163,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn rotation_visits_every_node_when_all_may_be_tried() {
+    fn rotation_visits_every_available_node() {
         let mut endpoints = endpoints(&["a", "b", "c"]);
         let visited: Vec<usize> = (0..3)
             .map(|_| {
@@ -175,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn address_is_remembered_once_and_hints_are_bounded() {
+    fn endpoints_are_deduplicated_and_bounded() {
         let mut endpoints = endpoints(&["a", "a", "b"]);
         assert_eq!(endpoints.all.len(), 2);
         for hint in 0..1000 {

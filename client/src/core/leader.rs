@@ -3,14 +3,16 @@
 use protocol::{Certainty, Error as Refusal, ErrorCode, Frame, FrameError, LeaderHint};
 
 use super::backoff::{LEADER_SEARCH_US_MAX, RECONNECT_US_MAX};
-use super::conn::{Class, Conn, Due, End, LATE_BESIDE_US, LATE_US, Phase, SentWhat};
+use super::conn::{
+    Class, CloseReason, Conn, Phase, SLOW_CONNECT_SHORT_US, SLOW_CONNECT_US, SentKind, TimerAction,
+};
 use super::endpoints::Endpoint;
-use super::{ConnId, Core, Micros, Output, Ticket, is_on_this_machine};
+use super::{ConnId, Core, Micros, Output, Ticket, is_loopback_endpoint};
 use crate::Error;
 
 /// How many consecutive leader hints the client follows without a delay. More hints suggest that
 /// the nodes disagree, so the client backs off.
-const HINTS_AT_ONCE_MAX: u32 = 3;
+const IMMEDIATE_HINTS_MAX: u32 = 3;
 
 impl Core {
     /// Reports that DNS resolution has started for a requested connection. Resolution has its own
@@ -34,20 +36,20 @@ impl Core {
     /// keeps large frames on slow links from timing out.
     pub fn progressed(&mut self, now: Micros, conn: ConnId) {
         if let Some(link) = self.conns.get_mut(&conn) {
-            link.heard(now);
+            link.record_activity(now);
         }
     }
 
     /// Reports that a requested connection has been established.
     pub fn connected(&mut self, now: Micros, conn: ConnId) {
-        let id = self.name();
+        let id = self.take_id();
         let Some(link) = self.conns.get_mut(&conn) else {
             return;
         };
-        link.enter(Phase::Greeting, now);
+        link.enter(Phase::Handshaking, now);
         let addr = &self.endpoints.get(link.endpoint).addr;
         match &self.login {
-            Some((login, is_private)) if *is_private || is_on_this_machine(addr) => {
+            Some((login, is_private)) if *is_private || is_loopback_endpoint(addr) => {
                 login.encode_into(&self.hello, id, &mut link.out);
             }
             _ => self.hello.encode_into(id, &mut link.out),
@@ -59,7 +61,7 @@ impl Core {
     /// Reports that a connection failed or was lost. Ignored if the core has already closed it.
     pub fn disconnected(&mut self, now: Micros, conn: ConnId, why: &str) {
         if self.conns.contains_key(&conn) {
-            self.drop_conn(now, conn, End::Other, why);
+            self.drop_conn(now, conn, CloseReason::Other, why);
         }
         self.send_waiting(now);
     }
@@ -68,18 +70,18 @@ impl Core {
     pub fn distrusted(&mut self, now: Micros, conn: ConnId, why: &str) {
         if self.conns.contains_key(&conn) {
             let refusal = Refusal::not_done(ErrorCode::Unauthenticated, why);
-            self.refused_for_good(now, conn, refusal);
+            self.handle_permanent_rejection(now, conn, refusal);
         }
         self.send_waiting(now);
     }
 
     /// Sends as many queued calls as possible, and opens the connections that they need.
     pub(super) fn send_waiting(&mut self, now: Micros) {
-        if self.leader_pause <= now {
-            self.leader_pause = Micros(0);
+        if self.leader_retry_at <= now {
+            self.leader_retry_at = Micros(0);
             for class in Class::ALL {
                 while let Some(ticket) = self.first_waiting(class)
-                    && let Some(conn) = self.room_at(now, self.endpoints.leader(), class)
+                    && let Some(conn) = self.conn_with_capacity(now, self.endpoints.leader(), class)
                 {
                     self.send_call(now, conn, ticket);
                 }
@@ -90,7 +92,7 @@ impl Core {
             after = Ticket(ticket.0 + 1);
             let endpoint = self.pending.get(&ticket).and_then(|pending| pending.endpoint);
             let endpoint = endpoint.expect("a pinned call has an endpoint");
-            if let Some(conn) = self.room_at(now, endpoint, Class::Ordinary) {
+            if let Some(conn) = self.conn_with_capacity(now, endpoint, Class::Ordinary) {
                 self.send_call(now, conn, ticket);
             }
         }
@@ -103,7 +105,7 @@ impl Core {
 
     /// Returns the connection to `endpoint` if it can take a request of `class` now. Starts
     /// connecting if there is no connection and the backoff has expired.
-    fn room_at(&mut self, now: Micros, endpoint: usize, class: Class) -> Option<ConnId> {
+    fn conn_with_capacity(&mut self, now: Micros, endpoint: usize, class: Class) -> Option<ConnId> {
         let Endpoint { conn, retry_at, .. } = *self.endpoints.get(endpoint);
         if let Some(conn) = conn {
             let link = self.conn(conn);
@@ -116,19 +118,19 @@ impl Core {
     }
 
     fn connect(&mut self, now: Micros, endpoint: usize) {
-        let conn = ConnId(self.name());
-        let line = self.endpoints.get(endpoint).line;
+        let conn = ConnId(self.take_id());
+        let estimate = self.endpoints.get(endpoint).estimate;
         let has_failed = self.endpoints.get(endpoint).failures > 0;
-        let has_others = has_failed || self.greeted_by().is_some();
-        let late_us = if has_others { LATE_BESIDE_US } else { LATE_US };
-        self.conns.insert(conn, Conn::new(endpoint, line, now, late_us));
+        let has_others = has_failed || self.ready_endpoint().is_some();
+        let slow_after_us = if has_others { SLOW_CONNECT_SHORT_US } else { SLOW_CONNECT_US };
+        self.conns.insert(conn, Conn::new(endpoint, estimate, now, slow_after_us));
         self.endpoints.get_mut(endpoint).conn = Some(conn);
         let addr = self.endpoints.get(endpoint).addr.clone();
         self.outputs.push_back(Output::Connect { conn, addr });
     }
 
     /// Returns an endpoint whose connection has completed the handshake, if any.
-    fn greeted_by(&self) -> Option<usize> {
+    fn ready_endpoint(&self) -> Option<usize> {
         let mut conns = self.conns.values();
         conns.find(|conn| conn.phase == Phase::Ready).map(|conn| conn.endpoint)
     }
@@ -136,36 +138,36 @@ impl Core {
     /// Tells the driver to close a connection, and handles it as failed.
     pub(super) fn close_conn(&mut self, now: Micros, conn: ConnId, why: &str) {
         self.outputs.push_back(Output::Close { conn });
-        self.drop_conn(now, conn, End::Other, why);
+        self.drop_conn(now, conn, CloseReason::Other, why);
     }
 
     /// Closes a connection that has timed out.
-    fn give_up(&mut self, now: Micros, conn: ConnId) {
+    fn close_timed_out(&mut self, now: Micros, conn: ConnId) {
         self.outputs.push_back(Output::Close { conn });
-        self.drop_conn(now, conn, End::Silence, self.conn(conn).phase.awaited());
+        self.drop_conn(now, conn, CloseReason::Unresponsive, self.conn(conn).phase.stall_message());
     }
 
     /// Removes a failed connection, starts the endpoint's backoff, and retries the in-flight calls
     /// where that is safe.
-    fn drop_conn(&mut self, now: Micros, conn: ConnId, end: End, why: &str) {
+    fn drop_conn(&mut self, now: Micros, conn: ConnId, reason: CloseReason, why: &str) {
         let link = self.conns.remove(&conn).expect("the caller checked that the entry exists");
         self.dirty.remove(&conn);
         let failed = link.endpoint;
         let endpoint = self.endpoints.get_mut(failed);
         endpoint.conn = None;
-        endpoint.line = link.line(end);
+        endpoint.estimate = link.estimate(reason);
         endpoint.refusal = None;
-        endpoint.is_late = false;
+        endpoint.is_slow = false;
         if link.phase == Phase::Ready {
-            endpoint.served_until = Some(now);
+            endpoint.disconnected_at = Some(now);
         }
         endpoint.failures += 1;
         endpoint.retry_at = self.jitter.retry_at(now, endpoint.failures, RECONNECT_US_MAX);
         let problem = format!("{}: {why}", endpoint.addr);
-        self.problems.note(&endpoint.addr, why);
+        self.last_errors.record(&endpoint.addr, why);
 
         for sent in link.into_sent() {
-            if let SentWhat::Request(ticket, _) = sent {
+            if let SentKind::Request(ticket, _) = sent {
                 self.retry_or_disconnect(ticket, &problem);
             }
         }
@@ -180,19 +182,22 @@ impl Core {
         let Some(pending) = self.pending.get(&ticket) else {
             return;
         };
-        let certainty = pending.certainty_if_given_up();
-        self.retry_or(ticket, || Error::Disconnected { certainty, problem: problem.to_owned() });
+        let certainty = pending.certainty_without_response();
+        self.retry_or_fail(ticket, || Error::Disconnected {
+            certainty,
+            problem: problem.to_owned(),
+        });
     }
 
     /// Fails the queued calls that are pinned to `endpoint`.
     pub(super) fn fail_waiting_for(&mut self, endpoint: usize, error: &Error) {
         let pinned = self.pinned.iter().copied();
-        let doomed: Vec<Ticket> = pinned
+        let tickets: Vec<Ticket> = pinned
             .filter(|ticket| {
                 self.pending.get(ticket).is_some_and(|pending| pending.endpoint == Some(endpoint))
             })
             .collect();
-        for ticket in doomed {
+        for ticket in tickets {
             self.finish(ticket, Err(error.clone()));
         }
     }
@@ -201,27 +206,27 @@ impl Core {
         let conns: Vec<ConnId> = self.conns.keys().copied().collect();
         for conn in conns {
             match self.conn_mut(conn).due(now) {
-                Due::Nothing => {}
-                Due::Late => self.note_late(now, conn),
-                Due::Ping => self.ping(now, conn),
-                Due::Idle if self.conn(conn).endpoint == self.endpoints.leader() => {
-                    self.conn_mut(conn).keep(now);
+                TimerAction::Nothing => {}
+                TimerAction::Slow => self.mark_slow(now, conn),
+                TimerAction::Ping => self.ping(now, conn),
+                TimerAction::Idle if self.conn(conn).endpoint == self.endpoints.leader() => {
+                    self.conn_mut(conn).restart_idle_timer(now);
                 }
-                Due::Idle => self.retire_conn(conn),
-                Due::GiveUp => self.give_up(now, conn),
+                TimerAction::Idle => self.retire_conn(conn),
+                TimerAction::TimedOut => self.close_timed_out(now, conn),
             }
         }
     }
 
     /// Marks a connection attempt as slow. It stays open while the client tries other nodes.
-    fn note_late(&mut self, now: Micros, conn: ConnId) {
+    fn mark_slow(&mut self, now: Micros, conn: ConnId) {
         let link = self.conn(conn);
-        let (endpoint, problem) = (link.endpoint, link.phase.awaited());
-        self.problems.note(&self.endpoints.get(endpoint).addr, problem);
-        self.endpoints.get_mut(endpoint).is_late = true;
+        let (endpoint, problem) = (link.endpoint, link.phase.stall_message());
+        self.last_errors.record(&self.endpoints.get(endpoint).addr, problem);
+        self.endpoints.get_mut(endpoint).is_slow = true;
         if endpoint == self.endpoints.leader() && self.endpoints.has_alternatives() {
-            self.takes_first = true;
-            match self.greeted_by() {
+            self.adopts_next_ready = true;
+            match self.ready_endpoint() {
                 Some(other) => self.endpoints.set_leader(other),
                 None => self.endpoints.rotate(now),
             }
@@ -232,10 +237,10 @@ impl Core {
         if !self.conn_mut(conn).expect_pong(now) {
             return;
         }
-        let id = self.name();
+        let id = self.take_id();
         let link = self.conn_mut(conn);
         protocol::Request::Ping.encode_into(id, &mut link.out);
-        link.note_sent(now, id, SentWhat::Ping, protocol::frame::HEADER_BYTES);
+        link.record_sent(now, id, SentKind::Ping, protocol::frame::HEADER_BYTES);
         self.dirty.insert(conn);
     }
 
@@ -246,7 +251,7 @@ impl Core {
         self.dirty.remove(&conn);
         let endpoint = self.endpoints.get_mut(link.endpoint);
         endpoint.conn = None;
-        endpoint.line = link.line(End::Other);
+        endpoint.estimate = link.estimate(CloseReason::Other);
         self.outputs.push_back(Output::Close { conn });
     }
 
@@ -261,28 +266,28 @@ impl Core {
         if let Some(leader) = hinted
             // The hint can name the endpoint itself if one address, such as a load balancer's,
             // serves all nodes.
-            && (leader == endpoint || self.endpoints.get(leader).is_out_of_reach(now))
+            && (leader == endpoint || self.endpoints.get(leader).is_unreachable(now))
             && self.conn_mut(conn).begin_relaying(now)
         {
-            return self.look_for(now, leader);
+            return self.connect_to_leader(now, leader);
         }
         let may_be_tried = |other: &usize| {
-            let Endpoint { is_late, retry_at, .. } = *self.endpoints.get(*other);
-            *other != endpoint && !is_late && retry_at <= now
+            let Endpoint { is_slow, retry_at, .. } = *self.endpoints.get(*other);
+            *other != endpoint && !is_slow && retry_at <= now
         };
         let reachable = hinted.filter(may_be_tried);
         match reachable {
             Some(leader) => self.endpoints.set_leader(leader),
             None => self.endpoints.rotate(now),
         }
-        if reachable.is_none() || self.leader_failures > HINTS_AT_ONCE_MAX {
-            self.pause_leader(now, None);
+        if reachable.is_none() || self.leader_failures > IMMEDIATE_HINTS_MAX {
+            self.start_leader_backoff(now, None);
         }
     }
 
     /// Connects to the leader while a follower forwards requests, so that the client knows whether
     /// the leader is reachable when the forwarding period ends.
-    fn look_for(&mut self, now: Micros, leader: usize) {
+    fn connect_to_leader(&mut self, now: Micros, leader: usize) {
         let Endpoint { conn, retry_at, .. } = *self.endpoints.get(leader);
         if conn.is_none() && retry_at <= now {
             self.connect(now, leader);
@@ -294,7 +299,7 @@ impl Core {
         if self.leader_endpoint_of(now, conn).is_some() {
             self.leader_failures += 1;
             self.endpoints.rotate(now);
-            self.pause_leader(now, after_ms);
+            self.start_leader_backoff(now, after_ms);
         }
     }
 
@@ -302,7 +307,7 @@ impl Core {
     pub(super) fn leader_busy(&mut self, now: Micros, conn: ConnId, after_ms: Option<u32>) {
         if self.leader_endpoint_of(now, conn).is_some() {
             self.leader_failures += 1;
-            self.pause_leader(now, after_ms);
+            self.start_leader_backoff(now, after_ms);
         }
     }
 
@@ -312,7 +317,7 @@ impl Core {
         let endpoint = self.conn(conn).endpoint;
         if endpoint == self.endpoints.leader() {
             self.leader_failures = 0;
-            self.problems.clear();
+            self.last_errors.clear();
         }
     }
 
@@ -321,10 +326,10 @@ impl Core {
     /// leader or starts a backoff.
     fn leader_endpoint_of(&self, now: Micros, conn: ConnId) -> Option<usize> {
         let endpoint = self.conns.get(&conn)?.endpoint;
-        (endpoint == self.endpoints.leader() && now >= self.leader_pause).then_some(endpoint)
+        (endpoint == self.endpoints.leader() && now >= self.leader_retry_at).then_some(endpoint)
     }
 
-    fn pause_leader(&mut self, now: Micros, after_ms: Option<u32>) {
+    fn start_leader_backoff(&mut self, now: Micros, after_ms: Option<u32>) {
         // With several endpoints, the backoff doubles only on every second failure, so that other
         // nodes are tried before the delay grows.
         let rounds = if self.endpoints.has_alternatives() {
@@ -334,7 +339,7 @@ impl Core {
         };
         let pause = self.jitter.retry_at(now, rounds, LEADER_SEARCH_US_MAX);
         let asked = after_ms.map_or(now, |after_ms| now.plus(u64::from(after_ms) * 1000));
-        self.leader_pause = pause.max(asked);
+        self.leader_retry_at = pause.max(asked);
     }
 
     /// Returns the earliest time at which the backoff timers allow a queued call to be sent to the
@@ -344,9 +349,9 @@ impl Core {
         match leader.conn {
             // The calls are waiting for the node or for the connection's timeout, so no extra timer
             // is needed.
-            Some(_) if self.leader_pause == Micros(0) => Micros::NEVER,
-            Some(_) => self.leader_pause,
-            None => self.leader_pause.max(leader.retry_at),
+            Some(_) if self.leader_retry_at == Micros(0) => Micros::NEVER,
+            Some(_) => self.leader_retry_at,
+            None => self.leader_retry_at.max(leader.retry_at),
         }
     }
 
@@ -363,13 +368,13 @@ impl Core {
     /// Delivers a received frame. Its body must not exceed [`Core::body_bytes_max`].
     pub fn received(&mut self, now: Micros, conn: ConnId, frame: Frame) {
         if let Some(link) = self.conns.get_mut(&conn) {
-            link.heard(now);
+            link.record_activity(now);
             match link.phase {
                 Phase::Resolving | Phase::Connecting => {
                     self.close_conn(now, conn, "received a response before the handshake");
                 }
-                Phase::Greeting => self.greeted(now, conn, frame),
-                Phase::Ready => self.replied(now, conn, frame),
+                Phase::Handshaking => self.handle_welcome(now, conn, frame),
+                Phase::Ready => self.handle_reply_frame(now, conn, frame),
             }
         }
         self.send_waiting(now);

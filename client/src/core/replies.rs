@@ -4,23 +4,23 @@ use protocol::{
     Certainty, Error as Refusal, ErrorCode, Frame, IfNotLeader, Request, Response, Welcome,
 };
 
-use super::conn::{Phase, SentWhat};
+use super::conn::{Phase, SentKind};
 use super::{ConnId, Core, Micros, Pending, Role, Ticket};
 use crate::Error;
 
 /// The timeout of the status request that discovers the other nodes, in microseconds.
-const SURVEY_US: u64 = 5_000_000;
+const DISCOVERY_TIMEOUT_US: u64 = 5_000_000;
 
 impl Core {
     /// Handles the first frame of a connection: the welcome or a rejection.
-    pub(super) fn greeted(&mut self, now: Micros, conn: ConnId, frame: Frame) {
+    pub(super) fn handle_welcome(&mut self, now: Micros, conn: ConnId, frame: Frame) {
         let welcome = match Welcome::decode(frame.header.kind, frame.body) {
             Ok(Ok(welcome)) => welcome,
-            Ok(Err(refusal)) if is_final(refusal.code) => {
+            Ok(Err(refusal)) if is_permanent(refusal.code) => {
                 if refusal.code == ErrorCode::Unauthenticated {
                     self.login_rejection = Some(refusal.clone());
                 }
-                return self.refused_for_good(now, conn, refusal);
+                return self.handle_permanent_rejection(now, conn, refusal);
             }
             Ok(Err(refusal)) => return self.close_conn(now, conn, &refusal.to_string()),
             Err(error) => return self.close_conn(now, conn, &error.to_string()),
@@ -30,7 +30,7 @@ impl Core {
             let found = welcome.cluster_id;
             let why = format!("it belongs to cluster {found:032x}, not {cluster_id:032x}");
             let refusal = Refusal::not_done(ErrorCode::WrongCluster, why);
-            return self.refused_for_good(now, conn, refusal);
+            return self.handle_permanent_rejection(now, conn, refusal);
         }
         self.login_rejection = None;
         let link = self.conn_mut(conn);
@@ -40,8 +40,8 @@ impl Core {
         link.limits = welcome.limits;
         let endpoint = link.endpoint;
         let known = self.endpoints.get_mut(endpoint);
-        (known.failures, known.is_late) = (0, false);
-        if std::mem::take(&mut self.takes_first) {
+        (known.failures, known.is_slow) = (0, false);
+        if std::mem::take(&mut self.adopts_next_ready) {
             self.endpoints.set_leader(endpoint);
         }
         if let Some(leader) = welcome.leader.filter(|leader| leader.node != welcome.node) {
@@ -51,7 +51,12 @@ impl Core {
 
     /// Handles a node's permanent rejection of this client. If every known node has rejected it,
     /// fails all calls that are queued for the leader.
-    pub(super) fn refused_for_good(&mut self, now: Micros, conn: ConnId, refusal: Refusal) {
+    pub(super) fn handle_permanent_rejection(
+        &mut self,
+        now: Micros,
+        conn: ConnId,
+        refusal: Refusal,
+    ) {
         let endpoint = self.conn(conn).endpoint;
         let why = refusal.message.clone();
         let message = format!("{}: {why}", self.endpoints.get(endpoint).addr);
@@ -63,7 +68,7 @@ impl Core {
             for (_, ticket) in self.waiting.clone() {
                 // Completing one call can complete others, so this call may already be gone.
                 if let Some(pending) = self.pending.get(&ticket) {
-                    let error = pending.judge(refusal.clone());
+                    let error = pending.final_error(refusal.clone());
                     self.finish(ticket, Err(error));
                 }
             }
@@ -71,7 +76,7 @@ impl Core {
     }
 
     /// Handles a frame that arrives after the handshake.
-    pub(super) fn replied(&mut self, now: Micros, conn: ConnId, frame: Frame) {
+    pub(super) fn handle_reply_frame(&mut self, now: Micros, conn: ConnId, frame: Frame) {
         let request_id = frame.header.request_id;
         let response = match Response::decode(frame.header.kind, frame.body) {
             Ok(response) => response,
@@ -79,8 +84,8 @@ impl Core {
         };
         if request_id == 0 {
             let why = if let Response::Error(refusal) = response {
-                if is_farewell(&refusal) {
-                    self.send_unanswered_again(now, conn);
+                if is_graceful_shutdown(&refusal) {
+                    self.requeue_unanswered(now, conn);
                 }
                 refusal.to_string()
             } else {
@@ -89,78 +94,84 @@ impl Core {
             return self.close_conn(now, conn, &why);
         }
         match self.conn_mut(conn).take_sent(now, request_id) {
-            Some(SentWhat::Request(ticket, _)) => self.answered(now, conn, ticket, response),
-            Some(SentWhat::Superseded(ticket, _)) => {
+            Some(SentKind::Request(ticket, _)) => self.handle_response(now, conn, ticket, response),
+            Some(SentKind::Superseded(ticket, _)) => {
                 if !matches!(response, Response::Error(_)) {
-                    self.answered(now, conn, ticket, response);
+                    self.handle_response(now, conn, ticket, response);
                 }
             }
-            Some(SentWhat::Ping) => {}
+            Some(SentKind::Ping) => {}
             None => self.close_conn(now, conn, "received a response with an unknown request ID"),
         }
     }
 
     /// Requeues all in-flight calls of a connection. The node has responded to every request that
     /// it accepted, so these calls were not applied.
-    fn send_unanswered_again(&mut self, now: Micros, conn: ConnId) {
+    fn requeue_unanswered(&mut self, now: Micros, conn: ConnId) {
         for sent in self.conn_mut(conn).take_unanswered(now) {
-            if let SentWhat::Request(ticket, _) = sent {
-                self.send_again(ticket);
+            if let SentKind::Request(ticket, _) = sent {
+                self.requeue(ticket);
             }
         }
     }
 
     /// Handles the response to a call. The call may already have timed out or been abandoned.
-    fn answered(&mut self, now: Micros, conn: ConnId, ticket: Ticket, response: Response) {
+    fn handle_response(&mut self, now: Micros, conn: ConnId, ticket: Ticket, response: Response) {
         if let Response::Error(refusal) = response {
-            return self.refused(now, conn, ticket, refusal);
+            return self.handle_error(now, conn, ticket, refusal);
         }
         if let Response::Status(status) = &response {
-            self.heed_status(now, conn, status);
+            self.check_for_new_leader(now, conn, status);
         }
         self.leader_answered(conn);
-        if std::mem::take(&mut self.knows_one) {
+        if std::mem::take(&mut self.needs_discovery) {
             let endpoint = Some(self.conn(conn).endpoint);
-            self.enqueue(Request::Status, Role::Survey, None, endpoint, now.plus(SURVEY_US));
+            self.enqueue(
+                Request::Status,
+                Role::Discovery,
+                None,
+                endpoint,
+                now.plus(DISCOVERY_TIMEOUT_US),
+            );
         }
         self.finish(ticket, Ok(response));
     }
 
     /// Adds the peer addresses from a discovery response. If the request failed, or the node does
     /// not know its peers' addresses yet, discovery is repeated after the next successful response.
-    pub(super) fn finish_survey(&mut self, result: Result<Response, Error>) {
+    pub(super) fn finish_discovery(&mut self, result: Result<Response, Error>) {
         let Ok(Response::Status(status)) = result else {
-            self.knows_one = true;
+            self.needs_discovery = true;
             return;
         };
-        self.knows_one = !status.peers.is_empty();
+        self.needs_discovery = !status.peers.is_empty();
         for peer in status.peers.iter().filter(|peer| !peer.addr.is_empty()) {
             self.endpoints.learn(&peer.addr);
-            self.knows_one = false;
+            self.needs_discovery = false;
         }
     }
 
     /// Handles an error response: retries the call, on another node or later, or reports the error
     /// to the caller.
-    fn refused(&mut self, now: Micros, conn: ConnId, ticket: Ticket, refusal: Refusal) {
-        let elsewhere = self.is_relayed_since(now, conn, ticket, &refusal)
-            || self.take_direction(now, conn, &refusal);
+    fn handle_error(&mut self, now: Micros, conn: ConnId, ticket: Ticket, refusal: Refusal) {
+        let is_retryable = self.predates_relaying(now, conn, ticket, &refusal)
+            || self.handle_retryable_error(now, conn, &refusal);
         let Some(pending) = self.pending.get(&ticket) else {
             return;
         };
         let to_one_endpoint = pending.endpoint.is_some();
         let session = pending.session;
-        if elsewhere && !to_one_endpoint {
-            self.note_problem(conn, &refusal);
+        if is_retryable && !to_one_endpoint {
+            self.record_error(conn, &refusal);
             return match refusal.certainty {
-                Certainty::NotDone => self.send_again(ticket),
-                Certainty::Unknown => self.retry_or(ticket, || Error::Refused(refusal)),
+                Certainty::NotDone => self.requeue(ticket),
+                Certainty::Unknown => self.retry_or_fail(ticket, || Error::Refused(refusal)),
                 Certainty::Done => self.finish(ticket, Err(Error::Refused(refusal))),
             };
         }
         let ended = matches!(refusal.code, ErrorCode::SessionUnknown | ErrorCode::SessionExpired);
         let reason = refusal.message.clone();
-        let error = pending.judge(refusal);
+        let error = pending.final_error(refusal);
         self.finish(ticket, Err(error));
         if let (true, Some((session, _))) = (ended, session) {
             self.lose_session(session, &reason);
@@ -169,7 +180,7 @@ impl Core {
 
     /// Returns whether `refusal` is a `NotLeader` error for a request that was sent before the
     /// client started forwarding through this node.
-    fn is_relayed_since(
+    fn predates_relaying(
         &self,
         now: Micros,
         conn: ConnId,
@@ -184,14 +195,14 @@ impl Core {
 
     /// Updates the presumed leader and the backoff from an error response. Returns whether the
     /// request may be retried on another node or later.
-    fn take_direction(&mut self, now: Micros, conn: ConnId, refusal: &Refusal) -> bool {
+    fn handle_retryable_error(&mut self, now: Micros, conn: ConnId, refusal: &Refusal) -> bool {
         match (refusal.code, &refusal.leader) {
             (ErrorCode::TooManyRequests, _) => {
                 self.leader_busy(now, conn, refusal.retry_after_ms);
             }
             (ErrorCode::NotLeader, hint) => self.not_leader(now, conn, hint.as_ref()),
-            (code, Some(hint)) if is_elsewhere(code) => self.not_leader(now, conn, Some(hint)),
-            (code, None) if is_elsewhere(code) => {
+            (code, Some(hint)) if is_node_failure(code) => self.not_leader(now, conn, Some(hint)),
+            (code, None) if is_node_failure(code) => {
                 self.leader_unavailable(now, conn, refusal.retry_after_ms);
             }
             _ => return false,
@@ -199,30 +210,30 @@ impl Core {
         true
     }
 
-    fn note_problem(&mut self, conn: ConnId, refusal: &Refusal) {
+    fn record_error(&mut self, conn: ConnId, refusal: &Refusal) {
         let addr = &self.endpoints.get(self.conn(conn).endpoint).addr;
         if refusal.code == ErrorCode::NotLeader {
-            self.problems.note_direction(addr, &refusal.message);
+            self.last_errors.record_redirect(addr, &refusal.message);
         } else {
-            self.problems.note(addr, &refusal.message);
+            self.last_errors.record(addr, &refusal.message);
         }
     }
 }
 
 /// Returns whether a connection-level error announces a graceful shutdown, which guarantees that
 /// unanswered requests were not applied.
-fn is_farewell(error: &Refusal) -> bool {
+fn is_graceful_shutdown(error: &Refusal) -> bool {
     (error.code, error.certainty) == (ErrorCode::ShuttingDown, Certainty::NotDone)
 }
 
 /// Returns whether `code` is a permanent error, so that a retry is pointless.
-fn is_final(code: ErrorCode) -> bool {
-    let elsewhere = is_elsewhere(code) || code == ErrorCode::NotLeader;
-    !elsewhere && code != ErrorCode::TooManyRequests
+fn is_permanent(code: ErrorCode) -> bool {
+    let is_retryable = is_node_failure(code) || code == ErrorCode::NotLeader;
+    !is_retryable && code != ErrorCode::TooManyRequests
 }
 
 /// Returns whether `code` is a temporary failure of one node, so that another node may succeed.
-fn is_elsewhere(code: ErrorCode) -> bool {
+fn is_node_failure(code: ErrorCode) -> bool {
     matches!(
         code,
         ErrorCode::Unavailable

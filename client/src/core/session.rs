@@ -16,7 +16,7 @@ pub(super) const RESERVED_SEQUENCES: u64 = 64;
 
 /// How much of its session's window a call may use.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) enum Share {
+pub(super) enum WindowShare {
     /// The whole window, including the reserve. For calls that only release resources.
     Whole,
     /// The window without the reserved sequence numbers.
@@ -56,7 +56,7 @@ pub(super) struct Session {
     /// The time of this session's entry in `Core::session_timers`.
     pub(super) timer_at: Micros,
     /// Requests that wait for the session to open or for room in its window.
-    pub(super) held_back: BTreeSet<(Share, Ticket)>,
+    pub(super) held_back: BTreeSet<(WindowShare, Ticket)>,
     next_sequence: u64,
     unanswered: BTreeMap<u64, Ticket>,
 }
@@ -97,7 +97,7 @@ impl Session {
     }
 
     /// Returns `true` once when the session enters jeopardy, at or before `now`.
-    pub(super) fn falls_into_jeopardy(&mut self, now: Micros) -> bool {
+    pub(super) fn enters_jeopardy(&mut self, now: Micros) -> bool {
         self.safe_until.take_if(|until| *until <= now).is_some()
     }
 
@@ -118,13 +118,13 @@ impl Session {
     }
 
     /// Returns how many sequence numbers are still available in `share` of the window.
-    pub(super) fn room(&self, share: Share) -> u64 {
+    pub(super) fn room(&self, share: WindowShare) -> u64 {
         let used = self.next_sequence - self.lowest_unanswered(self.next_sequence);
         let room = SESSION_WINDOW.checked_sub(used);
         let room = room.expect("sequence numbers never exceed the window");
         match share {
-            Share::Whole => room,
-            Share::Unreserved => room.saturating_sub(RESERVED_SEQUENCES),
+            WindowShare::Whole => room,
+            WindowShare::Unreserved => room.saturating_sub(RESERVED_SEQUENCES),
         }
     }
 
@@ -132,7 +132,7 @@ impl Session {
     ///
     /// Requires: [`Session::room`] is not 0.
     pub(super) fn take_sequence(&mut self, ticket: Ticket) -> u64 {
-        assert!(self.room(Share::Whole) > 0);
+        assert!(self.room(WindowShare::Whole) > 0);
         let sequence = self.next_sequence;
         self.next_sequence += 1;
         self.unanswered.insert(sequence, ticket);
@@ -140,7 +140,7 @@ impl Session {
     }
 
     /// Marks `sequence` as complete: it will never be resent.
-    pub(super) fn settle(&mut self, sequence: u64) {
+    pub(super) fn complete(&mut self, sequence: u64) {
         self.unanswered.remove(&sequence);
     }
 
@@ -171,17 +171,20 @@ mod tests {
         let sequences: Vec<u64> =
             (0..SESSION_WINDOW).map(|call| session.take_sequence(Ticket(call))).collect();
         assert_eq!(sequences.first(), Some(&1));
-        assert_eq!(session.room(Share::Whole), 0);
-        session.settle(2);
-        assert_eq!(session.room(Share::Whole), 0);
+        assert_eq!(session.room(WindowShare::Whole), 0);
+        session.complete(2);
+        assert_eq!(session.room(WindowShare::Whole), 0);
         assert_eq!(session.oldest_unanswered(), Some(Ticket(0)));
-        session.settle(1);
-        assert_eq!((session.room(Share::Whole), session.room(Share::Unreserved)), (2, 0));
+        session.complete(1);
+        assert_eq!(
+            (session.room(WindowShare::Whole), session.room(WindowShare::Unreserved)),
+            (2, 0)
+        );
         assert_eq!(session.origin(5).lowest_unanswered, 3);
     }
 
     #[test]
-    fn life_is_counted_from_the_sending_of_what_renewed_it() {
+    fn ttl_is_measured_from_send_time_of_renewal() {
         let mut session = Session::new();
         session.opened(9, 3000, Micros(1_000_000));
         assert_eq!(session.alive_until, Micros(4_000_000));

@@ -23,7 +23,7 @@ impl Core {
         label: Bytes,
         deadline: Micros,
     ) -> (SessionKey, Ticket) {
-        let session = SessionKey(self.name());
+        let session = SessionKey(self.take_id());
         self.sessions.insert(session, Session::new());
         let nonce = self.jitter.next_u128();
         let open = Request::SessionOpen { nonce, ttl_ms, label };
@@ -37,7 +37,7 @@ impl Core {
     pub fn close_session(&mut self, now: Micros, session: SessionKey, deadline: Micros) -> Ticket {
         let open = self.sessions.get_mut(&session).filter(|state| state.phase == Phase::Open);
         let Some(state) = open else {
-            let ticket = Ticket(self.name());
+            let ticket = Ticket(self.take_id());
             let result = Ok(Response::SessionClosed { existed: false });
             self.outputs.push_back(Output::Done { ticket, result });
             self.lose_session(session, "it was closed");
@@ -61,7 +61,7 @@ impl Core {
                 self.lose_session(key, "no keep-alive was acknowledged within its TTL");
                 continue;
             }
-            if session.falls_into_jeopardy(now) {
+            if session.enters_jeopardy(now) {
                 self.outputs.push_back(Output::SessionInJeopardy { session: key });
             }
             if session.is_keep_alive_due(now) {
@@ -97,13 +97,13 @@ impl Core {
             Err(error) => Err(format!("it could not be opened: {error}")),
         };
         match opened {
-            Ok((id, ttl_ms)) => self.note_opened(key, id, ttl_ms, sent_at),
+            Ok((id, ttl_ms)) => self.mark_opened(key, id, ttl_ms, sent_at),
             Err(reason) => self.lose_session(key, &reason),
         }
         self.outputs.push_back(Output::Done { ticket, result });
     }
 
-    fn note_opened(&mut self, key: SessionKey, id: u64, ttl_ms: u64, sent_at: Micros) {
+    fn mark_opened(&mut self, key: SessionKey, id: u64, ttl_ms: u64, sent_at: Micros) {
         if let Some(session) = self.sessions.get_mut(&key) {
             session.opened(id, ttl_ms, sent_at);
             self.update_timer(key);
@@ -166,7 +166,7 @@ impl Core {
             let certainty = self
                 .pending
                 .get(&ticket)
-                .map_or(Certainty::NotDone, super::Pending::certainty_if_given_up);
+                .map_or(Certainty::NotDone, super::Pending::certainty_without_response);
             self.finish(ticket, Err(Error::SessionLost { certainty, reason: reason.clone() }));
         }
     }

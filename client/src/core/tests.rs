@@ -14,13 +14,13 @@ use super::session::RESERVED_SEQUENCES;
 use super::{Call, ConnId, Core, Micros, Output, SessionKey, Target, Ticket};
 use crate::Error;
 
+mod discovery;
+mod forwarding;
+mod leader_probe;
 mod locks;
-mod lookout;
-mod relays;
 mod revisions;
 mod sessions;
 mod slow;
-mod survey;
 mod watches;
 
 const CLUSTER: u128 = 77;
@@ -28,7 +28,7 @@ const MS: u64 = 1_000;
 
 /// A request that a scripted node has received.
 #[derive(Clone, Debug)]
-struct Arrived {
+struct ReceivedRequest {
     id: u64,
     if_not_leader: IfNotLeader,
     request: Request,
@@ -39,11 +39,11 @@ struct World {
     now: Micros,
     /// The open or opening connections, by node address.
     links: BTreeMap<String, ConnId>,
-    arrived: BTreeMap<ConnId, Vec<Arrived>>,
+    arrived: BTreeMap<ConnId, Vec<ReceivedRequest>>,
     done: BTreeMap<Ticket, Result<Response, Error>>,
     lost: Vec<SessionKey>,
     /// The `SessionInJeopardy` and `SessionSafe` outputs so far.
-    told: Vec<Output>,
+    state_changes: Vec<Output>,
     connects: Vec<String>,
     /// The protocol version that the scripted nodes announce.
     version: u16,
@@ -55,7 +55,7 @@ impl World {
         let mut core = Core::new(Hello::new("test"), &endpoints, 1).unwrap();
         core.endpoints.set_leader(0);
         // Disable node discovery, which has its own test.
-        core.knows_one = false;
+        core.needs_discovery = false;
         World {
             core,
             now: Micros(1_000_000),
@@ -63,7 +63,7 @@ impl World {
             arrived: BTreeMap::new(),
             done: BTreeMap::new(),
             lost: Vec::new(),
-            told: Vec::new(),
+            state_changes: Vec::new(),
             connects: Vec::new(),
             version: PROTOCOL_VERSION,
         }
@@ -84,7 +84,7 @@ impl World {
         let mut world = World::with_leader();
         let deadline = world.now.plus(5_000 * MS);
         let (key, ticket) = world.core.open_session(world.now, 10_000, Bytes::new(), deadline);
-        world.settle();
+        world.drain_outputs();
         let opened = Response::SessionOpened { session: 9, generation: 1, ttl_ms: 10_000 };
         world.answer("a:1", opened.clone());
         assert_eq!(world.result(ticket), Ok(opened));
@@ -103,12 +103,12 @@ impl World {
 
     fn submit(&mut self, call: Call) -> Ticket {
         let ticket = self.core.submit(self.now, call);
-        self.settle();
+        self.drain_outputs();
         ticket
     }
 
     /// Processes all pending outputs of the core.
-    fn settle(&mut self) {
+    fn drain_outputs(&mut self) {
         while let Some(output) = self.core.poll_output() {
             match output {
                 Output::Connect { conn, addr } => {
@@ -122,7 +122,7 @@ impl World {
                 }
                 Output::SessionOpened { .. } => {}
                 Output::SessionInJeopardy { .. } | Output::SessionSafe { .. } => {
-                    self.told.push(output);
+                    self.state_changes.push(output);
                 }
                 Output::SessionLost { session, .. } => self.lost.push(session),
             }
@@ -136,7 +136,7 @@ impl World {
             if Hello::decode(kind, frame.body.clone()).is_err() {
                 let request = Request::decode(kind, frame.body).unwrap();
                 let Header { request_id: id, if_not_leader, .. } = frame.header;
-                let arrived = Arrived { id, if_not_leader, request };
+                let arrived = ReceivedRequest { id, if_not_leader, request };
                 self.arrived.entry(conn).or_default().push(arrived);
             }
         }
@@ -149,16 +149,16 @@ impl World {
 
     fn accept(&mut self, addr: &str) {
         self.core.connected(self.now, self.link(addr));
-        self.settle();
+        self.drain_outputs();
     }
 
     fn welcome(&mut self, addr: &str, node: u64, leader: Option<(u64, &str)>) {
         self.accept(addr);
-        self.greet(addr, node, leader);
+        self.send_welcome(addr, node, leader);
     }
 
     /// Responds to the client's hello with a welcome.
-    fn greet(&mut self, addr: &str, node: u64, leader: Option<(u64, &str)>) {
+    fn send_welcome(&mut self, addr: &str, node: u64, leader: Option<(u64, &str)>) {
         let leader = leader.map(|(node, addr)| LeaderHint { node, addr: addr.to_owned() });
         let (version, limits) = (self.version, Limits::default());
         let welcome = Welcome { version, cluster_id: CLUSTER, node, leader, limits };
@@ -187,18 +187,18 @@ impl World {
         let conn = self.link(addr);
         let frame = frame::decode(&mut wire, self.core.body_bytes_max(conn)).unwrap().unwrap();
         self.core.received(self.now, conn, frame);
-        self.settle();
+        self.drain_outputs();
     }
 
     /// Removes and returns the oldest unanswered request at the node `addr`.
-    fn take(&mut self, addr: &str) -> Arrived {
+    fn take(&mut self, addr: &str) -> ReceivedRequest {
         let conn = self.link(addr);
         let arrived = self.arrived.get_mut(&conn).filter(|arrived| !arrived.is_empty());
         arrived.unwrap_or_else(|| panic!("{addr} has no request to answer")).remove(0)
     }
 
     /// Returns the unanswered requests at the node `addr`.
-    fn arrived_at(&self, addr: &str) -> Vec<Arrived> {
+    fn requests_at(&self, addr: &str) -> Vec<ReceivedRequest> {
         self.arrived.get(&self.link(addr)).cloned().unwrap_or_default()
     }
 
@@ -208,7 +208,7 @@ impl World {
     }
 
     fn answer(&mut self, addr: &str, response: impl Borrow<Response>) -> Request {
-        let Arrived { id, request, .. } = self.take(addr);
+        let ReceivedRequest { id, request, .. } = self.take(addr);
         self.answer_to(addr, id, response.borrow());
         request
     }
@@ -222,7 +222,7 @@ impl World {
     fn break_link(&mut self, addr: &str) {
         let conn = self.links.remove(addr).unwrap_or_else(|| panic!("no connection to {addr}"));
         self.core.disconnected(self.now, conn, "connection reset");
-        self.settle();
+        self.drain_outputs();
     }
 
     /// Advances the clock by `micros`, ticking the core at every wake-up time on the way.
@@ -234,7 +234,7 @@ impl World {
             turns += 1;
             self.now = self.now.max(self.core.wake_at());
             self.core.tick(self.now);
-            self.settle();
+            self.drain_outputs();
         }
         self.now = until;
     }
@@ -276,7 +276,7 @@ fn not_leader(leader: Option<(u64, &str)>) -> Response {
 const PUT_DONE: Response = Response::Put { revision: 2 };
 
 #[test]
-fn bad_endpoints_are_the_callers_mistake() {
+fn malformed_endpoints_are_rejected() {
     let new = |endpoints: &[&str]| {
         let endpoints: Vec<String> = endpoints.iter().map(|addr| (*addr).to_owned()).collect();
         Core::new(Hello::new("test"), &endpoints, 1).map(|_| ())
@@ -289,7 +289,7 @@ fn bad_endpoints_are_the_callers_mistake() {
 }
 
 #[test]
-fn nothing_is_connected_before_the_first_call() {
+fn client_connects_lazily() {
     let mut world = World::new(&["a:1", "b:1"]);
     world.advance(60_000 * MS);
     assert!(world.connects.is_empty());
@@ -310,7 +310,7 @@ fn calls_are_pipelined_on_one_connection_and_matched_by_id() {
 }
 
 #[test]
-fn hint_of_the_welcome_is_followed_to_an_address_that_was_not_given() {
+fn leader_hint_in_welcome_is_followed_to_new_address() {
     let mut world = World::new(&["a:1"]);
     let ticket = world.call(put(), 5_000 * MS);
     world.welcome("a:1", 1, Some((2, "elsewhere:2")));
@@ -321,7 +321,7 @@ fn hint_of_the_welcome_is_followed_to_an_address_that_was_not_given() {
 }
 
 #[test]
-fn hint_of_a_refusal_is_followed_and_the_write_is_sent_once_more() {
+fn write_is_retried_on_hinted_leader() {
     let mut world = World::with_leader();
     let ticket = world.call(put(), 5_000 * MS);
     world.answer("a:1", not_leader(Some((2, "b:1"))));
@@ -331,7 +331,7 @@ fn hint_of_a_refusal_is_followed_and_the_write_is_sent_once_more() {
 }
 
 #[test]
-fn many_refusals_at_once_move_the_leader_once() {
+fn concurrent_redirects_change_leader_once() {
     let mut world = World::new(&["a:1", "b:1", "c:1"]);
     let tickets: Vec<Ticket> = (0..10).map(|_| world.call(put(), 5_000 * MS)).collect();
     world.welcome("a:1", 1, None);
@@ -347,7 +347,7 @@ fn many_refusals_at_once_move_the_leader_once() {
 }
 
 #[test]
-fn many_refusals_at_once_lengthen_the_pause_once() {
+fn concurrent_errors_increase_backoff_once() {
     let mut world = World::with_leader();
     for _ in 0..50 {
         world.call(put(), 5_000 * MS);
@@ -361,7 +361,7 @@ fn many_refusals_at_once_lengthen_the_pause_once() {
 }
 
 #[test]
-fn nodes_that_point_at_each_other_are_not_asked_without_pause() {
+fn redirect_loop_backs_off() {
     let mut world = World::new(&["a:1", "b:1"]);
     let ticket = world.call(put(), 1_000 * MS);
     world.welcome("a:1", 1, None);
@@ -383,7 +383,7 @@ fn nodes_that_point_at_each_other_are_not_asked_without_pause() {
 }
 
 #[test]
-fn without_a_leader_every_node_is_asked_until_there_is_one() {
+fn nodes_are_tried_in_turn_until_leader_is_elected() {
     let mut world = World::new(&["a:1", "b:1"]);
     let ticket = world.call(put(), 5_000 * MS);
     world.welcome("a:1", 1, None);
@@ -397,7 +397,7 @@ fn without_a_leader_every_node_is_asked_until_there_is_one() {
 }
 
 #[test]
-fn time_to_wait_that_the_server_asks_for_is_kept() {
+fn retry_after_is_honored() {
     let mut world = World::with_leader();
     let ticket = world.call(put(), 5_000 * MS);
     let busy = Refusal::not_done(ErrorCode::TooManyRequests, "busy").with_retry_after_ms(700);
@@ -410,7 +410,7 @@ fn time_to_wait_that_the_server_asks_for_is_kept() {
 }
 
 #[test]
-fn unreachable_cluster_ends_in_a_timeout_that_says_why() {
+fn unreachable_cluster_times_out_with_cause() {
     let mut world = World::new(&["a:1"]);
     let ticket = world.call(put(), 1_000 * MS);
     while !world.done.contains_key(&ticket) {
@@ -428,7 +428,7 @@ fn unreachable_cluster_ends_in_a_timeout_that_says_why() {
 /// Regression: all nodes had a corrupt entry and failed as leader in turn. The timeout error showed
 /// only the last response, a redirect or "no leader", and hid the corruption.
 #[test]
-fn timeout_tells_the_last_problem_of_every_node_and_a_direction_hides_none() {
+fn timeout_reports_last_error_of_every_node_despite_redirects() {
     let mut world = World::new(&["a:1", "b:1"]);
     let ticket = world.call(put(), 5_000 * MS);
     let damaged = Refusal::not_done(ErrorCode::Unavailable, "entries from 2 on are damaged");
@@ -453,7 +453,7 @@ fn timeout_tells_the_last_problem_of_every_node_and_a_direction_hides_none() {
 }
 
 #[test]
-fn write_without_a_session_is_never_repeated_when_its_connection_breaks() {
+fn sessionless_write_is_not_retried_after_disconnect() {
     let mut world = World::with_leader();
     let ticket = world.call(put(), 5_000 * MS);
     world.break_link("a:1");
@@ -464,7 +464,7 @@ fn write_without_a_session_is_never_repeated_when_its_connection_breaks() {
 }
 
 #[test]
-fn write_without_a_session_is_never_repeated_after_an_unknown_answer() {
+fn sessionless_write_is_not_retried_after_unknown_outcome() {
     for code in [ErrorCode::LeadershipLost, ErrorCode::Timeout, ErrorCode::Unavailable] {
         let mut world = World::with_leader();
         let ticket = world.call(put(), 5_000 * MS);
@@ -476,7 +476,7 @@ fn write_without_a_session_is_never_repeated_after_an_unknown_answer() {
 }
 
 #[test]
-fn write_that_was_certainly_not_done_is_repeated_without_a_session() {
+fn sessionless_write_is_retried_if_not_applied() {
     for code in [ErrorCode::NotLeader, ErrorCode::Unavailable, ErrorCode::ShuttingDown] {
         let mut world = World::with_leader();
         let ticket = world.call(put(), 5_000 * MS);
@@ -490,12 +490,12 @@ fn write_that_was_certainly_not_done_is_repeated_without_a_session() {
 /// Regression: a put that arrived after a stopping node had finished reading was reported as
 /// unknown, although it was not applied.
 #[test]
-fn write_that_a_node_had_not_answered_when_it_took_its_leave_is_repeated() {
+fn unanswered_write_is_retried_after_graceful_shutdown() {
     let mut world = World::with_leader();
     let ticket = world.call(put(), 5_000 * MS);
-    let mut farewell = BytesMut::new();
-    Refusal::not_done(ErrorCode::ShuttingDown, "it stops").encode_into(0, &mut farewell);
-    world.deliver("a:1", farewell);
+    let mut shutdown = BytesMut::new();
+    Refusal::not_done(ErrorCode::ShuttingDown, "it stops").encode_into(0, &mut shutdown);
+    world.deliver("a:1", shutdown);
     world.advance(50 * MS);
     world.welcome("a:1", 1, None);
     world.answer("a:1", PUT_DONE);
@@ -503,7 +503,7 @@ fn write_that_a_node_had_not_answered_when_it_took_its_leave_is_repeated() {
 }
 
 #[test]
-fn read_is_repeated_whatever_became_of_it() {
+fn read_is_retried_after_any_outcome() {
     let mut world = World::with_leader();
     let ticket = world.call(get(), 5_000 * MS);
     world.break_link("a:1");
@@ -525,7 +525,7 @@ fn read_that_timed_out_is_not_unknown() {
 }
 
 #[test]
-fn write_that_timed_out_on_its_way_is_unknown_and_its_late_answer_is_ignored() {
+fn timed_out_write_is_unknown_and_late_response_is_ignored() {
     let mut world = World::with_leader();
     let ticket = world.call(put(), 300 * MS);
     world.advance(300 * MS);
@@ -537,7 +537,7 @@ fn write_that_timed_out_on_its_way_is_unknown_and_its_late_answer_is_ignored() {
 /// Regression: a member removal that timed out was reported as not done, but had been applied. The
 /// operator assumed three voters and stopped one, and the cluster lost its quorum.
 #[test]
-fn change_of_members_that_timed_out_on_its_way_is_unknown() {
+fn timed_out_membership_change_is_unknown() {
     let mut world = World::with_leader();
     let remove = Request::ChangeMembers(MemberChange::Remove { node: 3 });
     let tickets = [remove, Request::Transfer { node: None }].map(|ask| world.call(ask, 300 * MS));
@@ -546,7 +546,7 @@ fn change_of_members_that_timed_out_on_its_way_is_unknown() {
 }
 
 #[test]
-fn final_refusal_is_told_at_once() {
+fn permanent_error_is_reported_immediately() {
     let mut world = World::with_leader();
     let ticket = world.call(put(), 5_000 * MS);
     world.answer("a:1", refusal(ErrorCode::ResourceExhausted, Certainty::NotDone));
@@ -556,7 +556,7 @@ fn final_refusal_is_told_at_once() {
 }
 
 #[test]
-fn oversized_value_is_refused_before_it_is_sent() {
+fn oversized_value_is_rejected_before_sending() {
     let mut world = World::with_leader();
     let value = Bytes::from(vec![0; protocol::VALUE_BYTES_MAX_DEFAULT + 1]);
     let key = Bytes::from_static(b"k");
@@ -567,7 +567,7 @@ fn oversized_value_is_refused_before_it_is_sent() {
 }
 
 #[test]
-fn silent_node_is_pinged_then_given_up_and_the_read_goes_elsewhere() {
+fn read_fails_over_after_ping_timeout() {
     let mut world = World::new(&["a:1", "b:1"]);
     let ticket = world.call(get(), 5_000 * MS);
     world.welcome("a:1", 1, None);
@@ -586,7 +586,7 @@ fn silent_node_is_pinged_then_given_up_and_the_read_goes_elsewhere() {
 }
 
 #[test]
-fn slow_answer_does_not_end_a_connection_that_answers_pings() {
+fn slow_response_keeps_connection_while_pings_succeed() {
     let mut world = World::with_leader();
     let ticket = world.call(put(), 60_000 * MS);
     let slow = world.take("a:1");
@@ -601,7 +601,7 @@ fn slow_answer_does_not_end_a_connection_that_answers_pings() {
 }
 
 #[test]
-fn node_of_another_cluster_is_not_believed() {
+fn node_of_another_cluster_is_rejected() {
     let mut world = World::new(&["a:1", "b:1"]);
     let ticket = world.call(put(), 5_000 * MS);
     world.core.cluster_id = Some(CLUSTER + 1);
@@ -615,7 +615,7 @@ fn node_of_another_cluster_is_not_believed() {
 
 /// Regression: a permanent rejection was retried until the deadline and reported as a timeout.
 #[test]
-fn call_ends_with_the_refusal_when_every_node_refuses_the_client_for_good() {
+fn call_fails_when_every_node_permanently_rejects_client() {
     let mut world = World::new(&["a:1", "b:1"]);
     let call = world.call(put(), 5_000 * MS);
     world.refuse("a:1", ErrorCode::UnsupportedVersion);
@@ -648,7 +648,7 @@ fn rejected_login_is_reported_although_a_node_is_down() {
 }
 
 #[test]
-fn node_that_is_not_ready_or_cannot_be_reached_does_not_refuse_for_good() {
+fn unavailable_node_is_not_a_permanent_rejection() {
     let mut world = World::new(&["a:1", "b:1"]);
     let call = world.call(put(), 5_000 * MS);
     world.refuse("a:1", ErrorCode::Unavailable);
@@ -663,7 +663,7 @@ fn node_that_is_not_ready_or_cannot_be_reached_does_not_refuse_for_good() {
 }
 
 #[test]
-fn refusal_for_good_leaves_unknown_what_an_earlier_node_may_have_done() {
+fn permanent_rejection_keeps_earlier_attempt_unknown() {
     let (mut world, session) = World::with_session();
     let call = world.call_in(session, put(), 5_000 * MS);
     world.break_link("a:1");
@@ -673,7 +673,7 @@ fn refusal_for_good_leaves_unknown_what_an_earlier_node_may_have_done() {
 }
 
 #[test]
-fn call_to_one_endpoint_ends_with_its_refusal() {
+fn pinned_call_fails_with_rejection_of_its_node() {
     let mut world = World::with_leader();
     let target = Target::Endpoint("z:9".to_owned());
     let call = Call { target, ..Call::to_leader(Request::Status, world.now.plus(5_000 * MS)) };
@@ -684,14 +684,14 @@ fn call_to_one_endpoint_ends_with_its_refusal() {
 }
 
 #[test]
-fn answer_to_no_request_ends_the_connection() {
+fn response_with_unknown_id_closes_connection() {
     let mut world = World::with_leader();
     world.answer_to("a:1", 999_999, &Response::Pong);
     assert!(world.links.is_empty());
 }
 
 #[test]
-fn call_to_one_endpoint_is_tried_once() {
+fn pinned_call_is_not_retried() {
     let mut world = World::with_leader();
     let target = Target::Endpoint("z:9".to_owned());
     let call = Call { target, ..Call::to_leader(Request::Status, world.now.plus(5_000 * MS)) };
@@ -706,7 +706,7 @@ fn call_to_one_endpoint_is_tried_once() {
 /// Regression: no timer woke the core when a pinned call's reconnect backoff expired, so the call
 /// waited until its deadline.
 #[test]
-fn call_to_an_endpoint_that_could_not_be_reached_is_tried_when_that_may_be_tried_again() {
+fn pinned_call_connects_when_backoff_expires() {
     let mut world = World::with_leader();
     let status = |world: &World| {
         let target = Target::Endpoint("z:9".to_owned());
@@ -722,27 +722,31 @@ fn call_to_an_endpoint_that_could_not_be_reached_is_tried_when_that_may_be_tried
 }
 
 #[test]
-fn in_flight_limit_of_the_server_is_kept() {
+fn server_in_flight_limit_is_respected() {
     let mut world = World::with_leader();
     let limit = Limits::default().inflight_requests_max;
     let tickets: Vec<Ticket> = (0..limit + 10).map(|_| world.call(get(), 5_000 * MS)).collect();
     let sent = limit as usize - 8;
-    assert_eq!(world.arrived_at("a:1").len(), sent, "slots are reserved for pings and keep-alives");
+    assert_eq!(
+        world.requests_at("a:1").len(),
+        sent,
+        "slots are reserved for pings and keep-alives"
+    );
     world.answer("a:1", Response::Get { revision: 1, item: None });
-    assert_eq!(world.arrived_at("a:1").len(), sent, "one answered, one sent");
+    assert_eq!(world.requests_at("a:1").len(), sent, "one answered, one sent");
     assert!(world.result(tickets[0]).is_ok());
 }
 
 /// Regression: blocking acquires filled a connection's in-flight limit, and the server stopped
 /// reading. Pings then timed out, the connection was closed, and the sessions expired.
 #[test]
-fn acquires_that_wait_leave_places_for_pings_and_keep_alives() {
+fn blocking_acquires_leave_slots_for_pings_and_keep_alives() {
     let (mut world, first) = World::with_session();
     let mut sessions = vec![first];
     while sessions.len() < 5 {
         let deadline = world.now.plus(5_000 * MS);
         sessions.push(world.core.open_session(world.now, 10_000, Bytes::new(), deadline).0);
-        world.settle();
+        world.drain_outputs();
         let opened = Response::SessionOpened { session: 10, generation: 1, ttl_ms: 10_000 };
         world.answer("a:1", opened);
     }
@@ -754,10 +758,13 @@ fn acquires_that_wait_leave_places_for_pings_and_keep_alives() {
     let mut kept_alive = 0;
     for _ in 0..300 {
         world.advance(100 * MS);
-        let arrived = world.arrived_at("a:1");
+        let arrived = world.requests_at("a:1");
         assert!(arrived.len() <= Limits::default().inflight_requests_max as usize);
-        let is_acquire = |arrived: &Arrived| matches!(arrived.request, Request::LockAcquire { .. });
-        for Arrived { id, request, .. } in arrived.into_iter().filter(|one| !is_acquire(one)) {
+        let is_acquire =
+            |arrived: &ReceivedRequest| matches!(arrived.request, Request::LockAcquire { .. });
+        for ReceivedRequest { id, request, .. } in
+            arrived.into_iter().filter(|one| !is_acquire(one))
+        {
             let alive = matches!(request, Request::SessionKeepAlive { .. });
             kept_alive += u32::from(alive);
             let response =
@@ -773,7 +780,7 @@ fn acquires_that_wait_leave_places_for_pings_and_keep_alives() {
 }
 
 #[test]
-fn session_write_is_repeated_under_its_sequence_after_a_broken_connection() {
+fn session_write_is_retried_with_same_sequence_after_disconnect() {
     let (mut world, session) = World::with_session();
     let ticket = world.call_in(session, put(), 5_000 * MS);
     let first = world.take("a:1").request;
@@ -787,7 +794,7 @@ fn session_write_is_repeated_under_its_sequence_after_a_broken_connection() {
 }
 
 #[test]
-fn refusal_of_a_repetition_does_not_undo_what_the_first_attempt_may_have_done() {
+fn rejected_retry_keeps_first_attempt_unknown() {
     for code in [ErrorCode::SessionUnknown, ErrorCode::ResourceExhausted, ErrorCode::TooLarge] {
         let (mut world, session) = World::with_session();
         let ticket = world.call_in(session, put(), 5_000 * MS);
@@ -800,7 +807,7 @@ fn refusal_of_a_repetition_does_not_undo_what_the_first_attempt_may_have_done() 
 }
 
 #[test]
-fn refusal_out_of_the_log_is_certain_even_for_a_repetition() {
+fn rejection_from_log_is_certain_even_for_retry() {
     let (mut world, session) = World::with_session();
     let name = Bytes::from_static(b"l");
     let release = Request::LockRelease { origin: Origin::NONE, name, token: 3 };
@@ -822,19 +829,19 @@ fn session_write_that_times_out_after_being_sent_is_unknown() {
 }
 
 #[test]
-fn lowest_unanswered_moves_on_with_the_answers() {
+fn lowest_unanswered_advances_with_responses() {
     let (mut world, session) = World::with_session();
     for _ in 0..3 {
         world.call_in(session, put(), 5_000 * MS);
     }
-    let sent: Vec<Arrived> = (0..3).map(|_| world.take("a:1")).collect();
+    let sent: Vec<ReceivedRequest> = (0..3).map(|_| world.take("a:1")).collect();
     world.answer_to("a:1", sent[1].id, &PUT_DONE);
     world.call_in(session, put(), 5_000 * MS);
     let fourth = world.take("a:1");
     world.answer_to("a:1", sent[0].id, &PUT_DONE);
     world.call_in(session, put(), 5_000 * MS);
     let fifth = world.take("a:1");
-    let origin = |arrived: &Arrived| arrived.request.origin().unwrap();
+    let origin = |arrived: &ReceivedRequest| arrived.request.origin().unwrap();
     assert_eq!(origin(&fourth), Origin { session: 9, sequence: 4, lowest_unanswered: 1 });
     assert_eq!(origin(&fifth), Origin { session: 9, sequence: 5, lowest_unanswered: 3 });
 }
@@ -845,7 +852,7 @@ fn full_window_holds_calls_back_until_the_oldest_is_answered() {
     let window = usize::try_from(SESSION_WINDOW - RESERVED_SEQUENCES).unwrap();
     let tickets: Vec<Ticket> =
         (0..window + 2).map(|_| world.call_in(session, put(), 5_000 * MS)).collect();
-    let sent: Vec<Arrived> = (0..window).map(|_| world.take("a:1")).collect();
+    let sent: Vec<ReceivedRequest> = (0..window).map(|_| world.take("a:1")).collect();
     assert!(!world.has_request("a:1"));
     world.answer_to("a:1", sent[1].id, &PUT_DONE);
     assert!(!world.has_request("a:1"));
@@ -856,7 +863,7 @@ fn full_window_holds_calls_back_until_the_oldest_is_answered() {
 }
 
 #[test]
-fn window_that_is_full_behind_a_waiting_acquire_refuses_instead_of_stalling() {
+fn full_window_behind_blocking_acquire_rejects_writes() {
     let (mut world, session) = World::with_session();
     world.call_in(session, acquire(Wait::Forever), 60_000 * MS);
     for _ in 1..SESSION_WINDOW - RESERVED_SEQUENCES {
@@ -882,11 +889,11 @@ fn calls_made_while_a_session_opens_are_sent_when_it_is_open() {
 }
 
 #[test]
-fn open_is_repeated_with_the_same_nonce() {
+fn session_open_is_retried_with_same_nonce() {
     let mut world = World::with_leader();
     let deadline = world.now.plus(5_000 * MS);
     world.core.open_session(world.now, 10_000, Bytes::new(), deadline);
-    world.settle();
+    world.drain_outputs();
     let first = world.take("a:1").request;
     world.break_link("a:1");
     world.advance(50 * MS);
@@ -911,7 +918,7 @@ fn session_is_kept_alive_three_times_within_its_ttl() {
 }
 
 #[test]
-fn session_is_lost_a_ttl_after_the_sending_of_the_last_answered_keep_alive() {
+fn session_is_lost_one_ttl_after_last_acknowledged_keep_alive_was_sent() {
     let (mut world, session) = World::with_session();
     world.advance(4_000 * MS);
     let sent_at = Micros(world.now.0 - 4_000 * MS + 10_000 * MS / 3);
@@ -930,7 +937,7 @@ fn session_is_lost_a_ttl_after_the_sending_of_the_last_answered_keep_alive() {
 }
 
 #[test]
-fn calls_of_a_lost_session_end_with_what_is_certain_of_them() {
+fn calls_of_lost_session_fail_with_correct_certainty() {
     let (mut world, session) = World::with_session();
     let sent = world.call_in(session, put(), 60_000 * MS);
     world.break_link("a:1");
@@ -947,18 +954,18 @@ fn calls_of_a_lost_session_end_with_what_is_certain_of_them() {
 /// Regression: a server returned the invalid session ID 0. Each keep-alive failed validation and
 /// was immediately due again, so the core spun.
 #[test]
-fn keep_alive_that_cannot_be_sent_is_not_repeated_without_pause() {
+fn unsendable_keep_alive_backs_off() {
     let mut world = World::with_leader();
     let deadline = world.now.plus(5_000 * MS);
     world.core.open_session(world.now, 10_000, Bytes::new(), deadline);
-    world.settle();
+    world.drain_outputs();
     world.answer("a:1", Response::SessionOpened { session: 0, generation: 1, ttl_ms: 10_000 });
     world.advance(20_000 * MS);
     assert_eq!(world.lost.len(), 1);
 }
 
 #[test]
-fn session_that_the_server_does_not_know_is_lost_at_once() {
+fn session_unknown_to_server_is_lost_immediately() {
     let (mut world, session) = World::with_session();
     let waiting = world.call_in(session, acquire(Wait::Forever), 60_000 * MS);
     world.take("a:1");
@@ -975,7 +982,7 @@ fn close_ends_the_session_once() {
     let (mut world, session) = World::with_session();
     let deadline = world.now.plus(5_000 * MS);
     let ticket = world.core.close_session(world.now, session, deadline);
-    world.settle();
+    world.drain_outputs();
     let closed = Response::SessionClosed { existed: true };
     assert_eq!(world.answer("a:1", closed.clone()), Request::SessionClose { session: 9 });
     assert_eq!(world.result(ticket), Ok(closed));
@@ -985,20 +992,20 @@ fn close_ends_the_session_once() {
 }
 
 #[test]
-fn session_that_opens_after_it_was_given_up_is_closed() {
+fn session_opened_after_abandonment_is_closed() {
     let mut world = World::with_leader();
     let deadline = world.now.plus(5_000 * MS);
     let (session, ticket) = world.core.open_session(world.now, 10_000, Bytes::new(), deadline);
-    world.settle();
+    world.drain_outputs();
     world.core.abandon(world.now, ticket);
-    world.settle();
+    world.drain_outputs();
     assert_eq!(world.lost, [session]);
     world.answer("a:1", Response::SessionOpened { session: 4, generation: 1, ttl_ms: 10_000 });
     assert_eq!(world.take("a:1").request, Request::SessionClose { session: 4 });
 }
 
 #[test]
-fn acquire_is_repeated_under_its_sequence_and_so_attached_again() {
+fn acquire_is_retried_with_same_sequence() {
     let (mut world, session) = World::with_session();
     let ticket = world.call_in(session, acquire(Wait::Forever), 60_000 * MS);
     let first = world.take("a:1").request;
@@ -1011,12 +1018,12 @@ fn acquire_is_repeated_under_its_sequence_and_so_attached_again() {
 }
 
 #[test]
-fn lock_that_nobody_waits_for_any_more_is_given_back_when_it_is_granted() {
+fn lock_granted_to_abandoned_acquire_is_released() {
     let (mut world, session) = World::with_session();
     let ticket = world.call_in(session, acquire(Wait::Forever), 60_000 * MS);
     world.take("a:1");
     world.core.abandon(world.now, ticket);
-    world.settle();
+    world.drain_outputs();
     // The grant arrives before the server processes the withdrawal.
     world.answer("a:1", Response::LockGranted { token: 12 });
     let release = world.answer("a:1", Response::LockReleased);
@@ -1026,7 +1033,7 @@ fn lock_that_nobody_waits_for_any_more_is_given_back_when_it_is_granted() {
 }
 
 #[test]
-fn acquire_that_timed_out_is_reported_unknown_and_still_given_back() {
+fn timed_out_acquire_is_unknown_and_late_grant_is_released() {
     let (mut world, session) = World::with_session();
     let ticket = world.call_in(session, acquire(Wait::Millis(200)), 300 * MS);
     world.take("a:1");
@@ -1051,7 +1058,7 @@ fn abandoned_call_has_no_outcome_and_frees_its_sequence() {
 }
 
 #[test]
-fn idle_connection_to_a_node_that_does_not_lead_is_closed() {
+fn idle_connection_to_follower_is_closed() {
     let mut world = World::with_leader();
     let target = Target::Endpoint("b:1".to_owned());
     let call = Call { target, ..Call::to_leader(Request::Ping, world.now.plus(5_000 * MS)) };
@@ -1131,7 +1138,7 @@ mod any_schedule {
                 Step::Break if world.links.contains_key("a:1") => {
                     let conn = world.link("a:1");
                     for arrived in world.arrived.remove(&conn).unwrap_or_default() {
-                        note(&arrived.request, None, &mut executed);
+                        record(&arrived.request, None, &mut executed);
                     }
                     world.break_link("a:1");
                 }
@@ -1162,8 +1169,8 @@ mod any_schedule {
         if !world.has_request("a:1") {
             return;
         }
-        let Arrived { id, request, .. } = world.take("a:1");
-        note(&request, Some(step), executed);
+        let ReceivedRequest { id, request, .. } = world.take("a:1");
+        record(&request, Some(step), executed);
         let response = match (step, &request) {
             (Step::Refuse(code, certainty), _) => refusal(code, certainty),
             (_, Request::SessionKeepAlive { .. }) => Response::SessionAlive { ttl_ms: 10_000 },
@@ -1173,7 +1180,7 @@ mod any_schedule {
         world.answer_to("a:1", id, &response);
     }
 
-    fn note(request: &Request, step: Option<Step>, executed: &mut BTreeMap<Bytes, Vec<Origin>>) {
+    fn record(request: &Request, step: Option<Step>, executed: &mut BTreeMap<Bytes, Vec<Origin>>) {
         if let Request::CompareAndSet { origin, key, .. } = request
             && may_have_executed(step)
         {

@@ -6,20 +6,20 @@
 // module with this test.
 extern crate holdfast_client as client;
 
+mod fuzzing;
 mod public_names;
-mod strangers;
 
 use std::fs;
 use std::path::PathBuf;
 
 #[test]
-fn corpus_of_client_core_leaves_no_call_without_its_one_outcome() {
+fn client_core_corpus_completes_every_call_once() {
     let dir = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../fuzz/corpus/client_core");
     let inputs = fs::read_dir(dir).unwrap();
     let mut inputs: Vec<_> = inputs.map(|file| file.unwrap().path()).collect();
     inputs.sort();
     assert!(inputs.len() >= 20);
     for input in inputs {
-        strangers::client_core(&fs::read(&input).unwrap());
+        fuzzing::client_core(&fs::read(&input).unwrap());
     }
 }

@@ -13,7 +13,7 @@ pub(crate) struct History {
 }
 
 impl History {
-    pub(crate) fn note(&mut self, key: Bytes, revision: u64, item: Option<Item>) {
+    pub(crate) fn record(&mut self, key: Bytes, revision: u64, item: Option<Item>) {
         self.changes.push((key, KeyChange { revision, item }));
     }
 

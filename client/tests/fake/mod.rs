@@ -17,17 +17,17 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 
 mod history;
-pub(crate) mod line;
+pub(crate) mod proxy;
 
 const CLUSTER: u128 = 7;
 
 /// A fault that a fake node injects once.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Mishap {
+pub(crate) enum Fault {
     /// The node applies the next write, then closes the connection without responding.
-    ExecuteAndHangUp,
+    ApplyAndDisconnect,
     /// The node responds to the next hello with bytes that are not a frame.
-    GreetWithGarbage,
+    GarbageHandshake,
 }
 
 pub(crate) struct Fake {
@@ -47,7 +47,7 @@ struct Shared {
 
 #[derive(Default)]
 pub(crate) struct State {
-    mishap: Option<Mishap>,
+    fault: Option<Fault>,
     connections: u64,
     executed: u64,
     revision: u64,
@@ -114,8 +114,8 @@ impl Fake {
         self.addr.clone()
     }
 
-    pub(crate) fn provoke(&self, mishap: Mishap) {
-        self.shared.state().mishap = Some(mishap);
+    pub(crate) fn inject(&self, fault: Fault) {
+        self.shared.state().fault = Some(fault);
     }
 
     /// Returns the number of writes that were applied.
@@ -167,7 +167,7 @@ impl Shared {
 async fn serve(shared: Arc<Shared>, mut stream: TcpStream) {
     let mut input = BytesMut::new();
     let (reply_to, mut replies) = mpsc::unbounded_channel::<BytesMut>();
-    if greet(&shared, &mut stream, &mut input).await.is_none() {
+    if handshake(&shared, &mut stream, &mut input).await.is_none() {
         return;
     }
     let (mut read, mut write) = stream.into_split();
@@ -182,7 +182,7 @@ async fn serve(shared: Arc<Shared>, mut stream: TcpStream) {
         while let Some(frame) = frame::decode(&mut input, u32::MAX).unwrap() {
             let request = Request::decode(frame.header.kind, frame.body).unwrap();
             let id = frame.header.request_id;
-            if shared.answer(id, request, &reply_to) == Hangs::Up {
+            if shared.answer(id, request, &reply_to) == Next::Disconnect {
                 break 'connection;
             }
         }
@@ -193,7 +193,7 @@ async fn serve(shared: Arc<Shared>, mut stream: TcpStream) {
     writer.abort();
 }
 
-async fn greet(shared: &Shared, stream: &mut TcpStream, input: &mut BytesMut) -> Option<()> {
+async fn handshake(shared: &Shared, stream: &mut TcpStream, input: &mut BytesMut) -> Option<()> {
     let frame = loop {
         if let Some(frame) = frame::decode(input, HANDSHAKE_BODY_BYTES_MAX).unwrap() {
             break frame;
@@ -202,7 +202,7 @@ async fn greet(shared: &Shared, stream: &mut TcpStream, input: &mut BytesMut) ->
     };
     let hello = Hello::decode(frame.header.kind, frame.body).unwrap();
     let mut out = BytesMut::new();
-    let garbage = shared.state().mishap.take_if(|mishap| *mishap == Mishap::GreetWithGarbage);
+    let garbage = shared.state().fault.take_if(|fault| *fault == Fault::GarbageHandshake);
     if garbage.is_some() {
         stream.write_all(b"220 mail ready\r\n").await.ok()?;
         return None;
@@ -222,13 +222,13 @@ async fn greet(shared: &Shared, stream: &mut TcpStream, input: &mut BytesMut) ->
 }
 
 #[derive(PartialEq, Eq)]
-enum Hangs {
-    On,
-    Up,
+enum Next {
+    Continue,
+    Disconnect,
 }
 
 impl Shared {
-    fn answer(&self, id: u64, request: Request, to: &mpsc::UnboundedSender<BytesMut>) -> Hangs {
+    fn answer(&self, id: u64, request: Request, to: &mpsc::UnboundedSender<BytesMut>) -> Next {
         let mut out = BytesMut::new();
         let mut state = self.state();
         let executed_before = state.executed;
@@ -239,20 +239,20 @@ impl Shared {
                 state.answer_range(id, range, *limit, &mut out);
                 None
             }
-            (None, _) => state.once(id, request, to),
+            (None, _) => state.execute_once(id, request, to),
         };
         if let Some(response) = response {
             response.encode_into(id, &mut out);
         }
         let executed = state.executed > executed_before;
-        let hang_up =
-            executed && state.mishap.take_if(|m| *m == Mishap::ExecuteAndHangUp).is_some();
+        let disconnects =
+            executed && state.fault.take_if(|m| *m == Fault::ApplyAndDisconnect).is_some();
         drop(state);
         self.changed.send_modify(|version| *version += 1);
-        if hang_up {
-            return Hangs::Up;
+        if disconnects {
+            return Next::Disconnect;
         }
-        if to.send(out).is_err() { Hangs::Up } else { Hangs::On }
+        if to.send(out).is_err() { Next::Disconnect } else { Next::Continue }
     }
 
     fn status(&self, state: &State) -> Response {
@@ -285,7 +285,7 @@ fn refusal(code: ErrorCode, message: &str) -> Response {
 
 impl State {
     /// Executes a request, or returns the cached response if the request is a retry in a session.
-    fn once(
+    fn execute_once(
         &mut self,
         id: u64,
         request: Request,
@@ -400,17 +400,17 @@ impl State {
         known.value = value;
         known.mod_revision = revision;
         known.version += 1;
-        self.history.note(key, revision, Some(known.clone()));
+        self.history.record(key, revision, Some(known.clone()));
     }
 
-    fn delete(&mut self, doomed: impl Fn(&Bytes) -> bool) -> Response {
-        let doomed: Vec<Bytes> = self.keys.keys().filter(|key| doomed(key)).cloned().collect();
-        let deleted = doomed.len() as u64;
+    fn delete(&mut self, selected: impl Fn(&Bytes) -> bool) -> Response {
+        let selected: Vec<Bytes> = self.keys.keys().filter(|key| selected(key)).cloned().collect();
+        let deleted = selected.len() as u64;
         self.executed += 1;
         self.revision += deleted.min(1);
-        for key in doomed {
+        for key in selected {
             self.keys.remove(&key);
-            self.history.note(key, self.revision, None);
+            self.history.record(key, self.revision, None);
         }
         Response::Deleted { revision: self.revision, deleted }
     }

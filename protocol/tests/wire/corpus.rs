@@ -9,7 +9,7 @@ use protocol::fuzzing;
 use crate::samples;
 
 #[test]
-fn corpus_of_the_fuzz_target_is_read_without_a_panic() {
+fn fuzz_corpus_decodes_without_panic() {
     let dir = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../fuzz/corpus/frame_decode");
     if env::var_os("HOLDFAST_REWRITE_GOLDEN").is_some() {
         for (name, message) in samples::all() {

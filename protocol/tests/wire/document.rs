@@ -125,7 +125,7 @@ fn kind_tables_of_the_document_name_every_kind() {
 }
 
 #[test]
-fn version_table_of_the_document_names_the_requests_that_a_version_brought() {
+fn documented_version_table_lists_new_requests() {
     let document = document();
     let newest = format!("| {PROTOCOL_VERSION} | 1 | ");
     let row = document
@@ -142,7 +142,7 @@ fn version_table_of_the_document_names_the_requests_that_a_version_brought() {
 }
 
 #[test]
-fn limits_of_the_document_are_those_of_the_code() {
+fn documented_limits_match_code() {
     let document = document();
     let limits = protocol::Limits::default();
     for (row, number) in [

@@ -62,7 +62,7 @@ fn id_0_is_for_replies_only() {
 }
 
 #[test]
-fn garbage_is_refused_by_its_first_bytes() {
+fn garbage_is_rejected_from_first_bytes() {
     for garbage in ["GET / HTTP/1.1\r\n", "\x16\x03\x01", "ruok", "\0", "HF1", "H\0\0\0"] {
         let error = decode(garbage.as_bytes(), CAP).expect_err(garbage);
         assert!(matches!(error, FrameError::BadMagic { .. }), "{garbage}: {error}");
@@ -71,13 +71,13 @@ fn garbage_is_refused_by_its_first_bytes() {
 }
 
 #[test]
-fn other_frame_version_is_refused_by_name() {
+fn unsupported_frame_version_is_rejected() {
     assert_eq!(decode(b"HFD\x02", CAP), Err(FrameError::UnsupportedVersion { found: 2 }));
     assert_eq!(decode(b"HFD\x00", CAP), Err(FrameError::UnsupportedVersion { found: 0 }));
 }
 
 #[test]
-fn length_is_held_against_the_cap_before_the_body_arrives() {
+fn length_is_checked_before_body_arrives() {
     let mut wire = BytesMut::new();
     frame::encode(kind::PUT, 1, &mut wire, |out| out.put_bytes(0, 4097));
     let header = &wire[..HEADER_BYTES];
@@ -87,7 +87,7 @@ fn length_is_held_against_the_cap_before_the_body_arrives() {
 }
 
 #[test]
-fn announced_length_of_four_gigabytes_makes_no_room() {
+fn declared_length_does_not_allocate() {
     let mut wire = some_frame();
     wire[8..12].copy_from_slice(&u32::MAX.to_le_bytes());
     let capacity = wire.capacity();
@@ -96,7 +96,7 @@ fn announced_length_of_four_gigabytes_makes_no_room() {
 }
 
 #[test]
-fn any_flipped_bit_is_noticed_in_every_message() {
+fn any_bit_flip_is_detected_in_every_message() {
     for (name, message) in samples::all() {
         let whole = message.encode();
         for bit in 0..whole.len() * 8 {
@@ -112,7 +112,7 @@ fn any_flipped_bit_is_noticed_in_every_message() {
 }
 
 #[test]
-fn bits_without_a_meaning_are_refused_even_with_a_right_checksum() {
+fn reserved_bits_are_rejected_despite_valid_checksum() {
     for (offset, bits) in [(13, 2), (13, 3), (14, 1), (15, 1)] {
         let mut wire = some_frame();
         wire[offset] = bits;
@@ -171,7 +171,7 @@ fn largest_allowed_requests_fit_their_cap_and_one_byte_more_is_too_large() {
 /// Regression: a value slightly over the size limit closed the connection and failed all requests
 /// in flight.
 #[test]
-fn frame_that_is_not_taken_passes_by_and_the_next_one_is_found() {
+fn frame_after_skipped_frame_is_decoded() {
     let frames = [some_frame(), some_frame()].concat();
     for piece in [1, 5, frames.len()] {
         let (mut buf, mut passing, mut passed) = (BytesMut::new(), None, false);
@@ -192,7 +192,7 @@ fn frame_that_is_not_taken_passes_by_and_the_next_one_is_found() {
 }
 
 #[test]
-fn damage_in_a_frame_that_passes_by_is_found() {
+fn corruption_in_skipped_frame_is_detected() {
     let mut wire = some_frame();
     *wire.last_mut().unwrap() ^= 1;
     let mut passing =

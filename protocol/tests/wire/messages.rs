@@ -71,13 +71,13 @@ fn scan() -> impl Strategy<Value = Scan> {
     )
 }
 
-fn moment() -> impl Strategy<Value = ChangePosition> {
+fn position() -> impl Strategy<Value = ChangePosition> {
     any::<[u64; 2]>().prop_map(|[revision, changes]| ChangePosition { revision, changes })
 }
 
 fn watch() -> impl Strategy<Value = Watch> {
     let kind = prop_oneof![Just(EventKind::Any), Just(EventKind::Set), Just(EventKind::Deleted)];
-    (range(), option::of(moment()), kind, any::<[bool; 3]>()).prop_map(
+    (range(), option::of(position()), kind, any::<[bool; 3]>()).prop_map(
         |(range, after, kind, [previous, keys_only, wait])| Watch {
             range,
             after,
@@ -89,7 +89,7 @@ fn watch() -> impl Strategy<Value = Watch> {
     )
 }
 
-fn request_about_versions() -> impl Strategy<Value = Request> {
+fn mvcc_request() -> impl Strategy<Value = Request> {
     prop_oneof![
         any::<u64>().prop_map(|revision| Request::Compact { revision }),
         any::<u64>().prop_map(|number| Request::JumpAhead { number }),
@@ -117,7 +117,7 @@ fn request_about_versions() -> impl Strategy<Value = Request> {
 fn request() -> impl Strategy<Value = Request> {
     let wait = any::<u64>().prop_map(Wait::from_millis);
     prop_oneof![
-        request_about_versions(),
+        mvcc_request(),
         Just(Request::Ping),
         Just(Request::Status),
         (origin(), bytes(), bytes()).prop_map(|(origin, key, value)| Request::Put {
@@ -222,7 +222,7 @@ fn response() -> impl Strategy<Value = Response> {
         }),
         (any::<u64>(), vec(place, 0..20))
             .prop_map(|(revision, readers)| Response::Readers { revision, readers }),
-        (moment(), vec(event, 0..20), any::<bool>())
+        (position(), vec(event, 0..20), any::<bool>())
             .prop_map(|(upto, events, more)| Response::Events { upto, events, more }),
         any::<[u64; 2]>().prop_map(|[revision, count]| Response::Counted { revision, count }),
         (any::<[u64; 2]>(), vec(change, 0..20), any::<bool>()).prop_map(
@@ -250,7 +250,7 @@ fn response() -> impl Strategy<Value = Response> {
 
 proptest! {
     #[test]
-    fn any_request_survives_the_wire(request in request(), id in any::<u64>()) {
+    fn any_request_round_trips(request in request(), id in any::<u64>()) {
         let mut wire = BytesMut::new();
         request.encode_into(id, &mut wire);
         let frame = frame::decode(&mut wire, u32::MAX).unwrap().expect("the frame is complete");
@@ -260,7 +260,7 @@ proptest! {
     }
 
     #[test]
-    fn any_response_survives_the_wire(response in response(), id in any::<u64>()) {
+    fn any_response_round_trips(response in response(), id in any::<u64>()) {
         let mut wire = BytesMut::new();
         response.encode_into(id, &mut wire);
         let frame = frame::decode(&mut wire, u32::MAX).unwrap().expect("the frame is complete");
@@ -270,22 +270,22 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_read_without_a_panic(data in vec(any::<u8>(), 0..2000)) {
+    fn arbitrary_bytes_decode_without_panic(data in vec(any::<u8>(), 0..2000)) {
         fuzzing::frame_decode(&data);
     }
 
     /// Simulates a faulty client, which sends a corrupt body in a valid frame.
     #[test]
-    fn any_damage_to_a_body_is_read_without_a_panic(
+    fn corrupt_body_decodes_without_panic(
         sample in any::<prop::sample::Index>(),
-        damage in vec((any::<prop::sample::Index>(), any::<u8>()), 1..8),
+        corruption in vec((any::<prop::sample::Index>(), any::<u8>()), 1..8),
         cut in any::<prop::sample::Index>(),
     ) {
         let samples = samples::all();
         let (_, message) = sample.get(&samples);
         let wire = message.encode();
         let mut body = wire[frame::HEADER_BYTES..].to_vec();
-        for (at, byte) in damage {
+        for (at, byte) in corruption {
             if !body.is_empty() {
                 let at = at.index(body.len());
                 body[at] = byte;
@@ -299,7 +299,7 @@ proptest! {
 }
 
 #[test]
-fn body_that_ends_early_or_goes_on_is_not_a_message() {
+fn truncated_or_extended_body_is_rejected() {
     for (name, message) in samples::all() {
         let wire = message.encode();
         let (kind, body) = (wire[12], &wire[frame::HEADER_BYTES..]);
@@ -340,7 +340,7 @@ fn unknown_extensions_of_hello_welcome_and_error_are_ignored() {
 }
 
 #[test]
-fn announced_count_of_items_makes_no_room() {
+fn declared_item_count_does_not_allocate() {
     let mut body = BytesMut::new();
     body.put_u64_le(1); // revision
     body.put_u8(0); // more
@@ -352,7 +352,7 @@ fn announced_count_of_items_makes_no_room() {
 }
 
 #[test]
-fn request_and_reply_are_not_taken_for_each_other() {
+fn frame_type_in_wrong_direction_is_rejected() {
     assert_eq!(
         Request::decode(kind::PONG, Bytes::new()),
         Err(DecodeError::UnknownKind { kind: kind::PONG })
@@ -426,12 +426,12 @@ fn delete(origin: Origin) -> Request {
 }
 
 #[test]
-fn origin_that_contradicts_itself_is_refused() {
+fn inconsistent_origin_is_rejected() {
     let origin =
         |session, sequence, lowest_unanswered| Origin { session, sequence, lowest_unanswered };
-    for sound in [Origin::NONE, origin(1, 1, 1), origin(1, 1024, 1), origin(1, u64::MAX, u64::MAX)]
+    for valid in [Origin::NONE, origin(1, 1, 1), origin(1, 1024, 1), origin(1, u64::MAX, u64::MAX)]
     {
-        assert_eq!(delete(sound).validate(&Limits::default()), Ok(()), "{sound:?}");
+        assert_eq!(delete(valid).validate(&Limits::default()), Ok(()), "{valid:?}");
     }
     for bad in [origin(0, 1, 0), origin(0, 0, 1), origin(1, 0, 0), origin(1, 1, 0), origin(1, 1, 2)]
     {
@@ -452,7 +452,7 @@ fn lock_requests_need_a_session() {
 }
 
 #[test]
-fn claim_that_cannot_be_granted_is_refused_with_what_is_wrong() {
+fn invalid_lock_claim_is_rejected_with_reason() {
     let name = |text: &'static str| Bytes::from_static(text.as_bytes());
     let origin = Origin { session: 1, sequence: 1, lowest_unanswered: 1 };
     let claim = |names, mode, delay_ms| {
@@ -488,7 +488,7 @@ fn claim_that_cannot_be_granted_is_refused_with_what_is_wrong() {
 }
 
 #[test]
-fn empty_and_oversized_keys_are_refused() {
+fn empty_and_oversized_keys_are_rejected() {
     let get = |bytes| Request::Get {
         consistency: Consistency::Linearizable,
         key: Bytes::from(vec![b'k'; bytes]),
@@ -499,7 +499,7 @@ fn empty_and_oversized_keys_are_refused() {
 }
 
 #[test]
-fn page_after_the_longest_key_can_be_asked_for_but_not_deleted() {
+fn range_after_longest_key_can_be_read_but_not_deleted() {
     let range = KeyRange::all().after(&[b'k'; 4096]);
     let read = Request::Range {
         consistency: Consistency::Linearizable,
@@ -513,18 +513,18 @@ fn page_after_the_longest_key_can_be_asked_for_but_not_deleted() {
 }
 
 #[test]
-fn reads_of_old_revisions_take_the_same_keys_and_ranges_as_those_of_the_newest() {
+fn mvcc_reads_have_same_key_limits_as_latest_reads() {
     let consistency = Consistency::Linearizable;
     let after_longest = KeyRange::all().after(&[b'k'; 4096]);
     let key = |bytes| Bytes::from(vec![b'k'; bytes]);
-    for sound in [
+    for valid in [
         Request::GetAt { consistency, revision: 0, key: key(4096) },
         Request::History { consistency, key: key(1), before: 0, limit: 0 },
         Request::Count { consistency, revision: 0, range: after_longest.clone() },
         Request::Scan(Scan::new(after_longest.clone())),
         Request::Watch(Watch::new(after_longest.clone())),
     ] {
-        assert_eq!(sound.validate(&Limits::default()), Ok(()), "{:#04x}", sound.kind());
+        assert_eq!(valid.validate(&Limits::default()), Ok(()), "{:#04x}", valid.kind());
     }
     let too_long = after_longest.after(&[b'k'; 4097]);
     for (bad, code) in [
@@ -542,7 +542,7 @@ fn reads_of_old_revisions_take_the_same_keys_and_ranges_as_those_of_the_newest()
 }
 
 #[test]
-fn revisions_that_cannot_be_are_refused_by_the_name_of_their_field() {
+fn invalid_revision_error_names_field() {
     let filtered = |filter| Request::Scan(Scan { filter, ..Scan::new(KeyRange::all()) });
     let created = Filter { create_revision_min: 9, create_revision_max: 8, ..Filter::default() };
     let changed = Filter { mod_revision_min: 9, mod_revision_max: 8, ..Filter::default() };
@@ -574,7 +574,7 @@ fn expected_and_new_value_share_one_limit() {
 }
 
 #[test]
-fn session_ttl_outside_its_bounds_is_refused() {
+fn out_of_range_session_ttl_is_rejected() {
     let open = |ttl_ms| Request::SessionOpen { nonce: 1, ttl_ms, label: Bytes::new() };
     for ttl_ms in [1_000, 10_000, SESSION_TTL_MS_MAX] {
         assert_eq!(open(ttl_ms).validate(&Limits::default()), Ok(()));
@@ -585,7 +585,7 @@ fn session_ttl_outside_its_bounds_is_refused() {
 }
 
 #[test]
-fn label_of_a_session_that_is_too_long_is_too_large() {
+fn oversized_session_label_is_rejected() {
     let open = |bytes| {
         let label = Bytes::from(vec![b'l'; bytes]);
         Request::SessionOpen { nonce: 1, ttl_ms: 10_000, label }
@@ -595,7 +595,7 @@ fn label_of_a_session_that_is_too_long_is_too_large() {
 }
 
 #[test]
-fn hello_is_refused_for_another_version_or_another_cluster() {
+fn hello_with_wrong_version_or_cluster_is_rejected() {
     let code = |hello: &Hello| hello.accept(7).map_err(|error| error.code);
     assert_eq!(code(&Hello::new("c")), Ok(3));
     assert_eq!(code(&Hello { cluster_id: Some(7), ..Hello::new("c") }), Ok(3));
@@ -613,7 +613,7 @@ fn hello_is_refused_for_another_version_or_another_cluster() {
 }
 
 #[test]
-fn page_ends_before_it_exceeds_its_limit_but_takes_one_item_of_any_size() {
+fn page_respects_limit_but_accepts_one_item_of_any_size() {
     let value = vec![0; 300 << 10];
     let item = protocol::ItemRef {
         value: &value,

@@ -78,7 +78,7 @@ pub(crate) fn all() -> Vec<(&'static str, Message)> {
 fn handshake() -> Vec<(&'static str, Message)> {
     let cluster_id = 0x0011_2233_4455_6677_8899_aabb_ccdd_eeff;
     let newest = Hello::new("golden");
-    let with_room = Hello { version_max: 2, ..newest.clone() };
+    let version_2 = Hello { version_max: 2, ..newest.clone() };
     let any = Hello { version_max: 1, ..newest.clone() };
     let hello = Hello { cluster_id: Some(cluster_id), ..any.clone() };
     let limits = Limits {
@@ -94,7 +94,7 @@ fn handshake() -> Vec<(&'static str, Message)> {
     vec![
         ("hello_any_cluster", Message::Hello(any)),
         ("hello_one_cluster", Message::Hello(hello)),
-        ("hello_version_2", Message::Hello(with_room)),
+        ("hello_version_2", Message::Hello(version_2)),
         ("hello_version_3", Message::Hello(newest)),
         ("welcome", Message::Welcome(welcome)),
         ("welcome_version_2", second),
@@ -106,9 +106,9 @@ fn handshake() -> Vec<(&'static str, Message)> {
 fn requests() -> Vec<(&'static str, Request)> {
     let mut requests = writes();
     requests.extend(reads());
-    requests.extend(about_versions());
+    requests.extend(mvcc_requests());
     requests.extend(sessions_and_locks());
-    requests.extend(about_members());
+    requests.extend(membership_requests());
     requests
 }
 
@@ -185,7 +185,7 @@ fn reads() -> Vec<(&'static str, Request)> {
     ]
 }
 
-fn about_versions() -> Vec<(&'static str, Request)> {
+fn mvcc_requests() -> Vec<(&'static str, Request)> {
     let consistency = Consistency::Linearizable;
     let filter = Filter {
         create_revision_min: 2,
@@ -231,7 +231,7 @@ fn about_versions() -> Vec<(&'static str, Request)> {
     ]
 }
 
-fn about_members() -> Vec<(&'static str, Request)> {
+fn membership_requests() -> Vec<(&'static str, Request)> {
     let change = |change| Request::ChangeMembers(change);
     vec![
         ("members", Request::Members),

@@ -4,13 +4,13 @@ use super::*;
 
 /// Regression: a release was queued in the client behind the acquires that were waiting for it.
 #[test]
-fn acquires_that_wait_leave_places_for_the_release_that_they_wait_for() {
+fn blocking_acquires_leave_slots_for_release() {
     let (mut world, session) = World::with_session();
     let mut sessions = vec![session];
     while sessions.len() < 6 {
         let deadline = world.now.plus(5_000 * MS);
         sessions.push(world.core.open_session(world.now, 10_000, Bytes::new(), deadline).0);
-        world.settle();
+        world.drain_outputs();
         let opened = Response::SessionOpened { session: 10, generation: 1, ttl_ms: 10_000 };
         world.answer("a:1", opened);
     }
@@ -20,13 +20,13 @@ fn acquires_that_wait_leave_places_for_the_release_that_they_wait_for() {
         }
     }
     let is_acquire = |request: &Request| matches!(request, Request::LockAcquire { .. });
-    let arrived = world.arrived_at("a:1");
+    let arrived = world.requests_at("a:1");
     assert!(arrived.len() >= 2_000 && arrived.iter().all(|one| is_acquire(&one.request)));
 
     let (origin, name) = (Origin::NONE, Bytes::from_static(b"l"));
     world.call_in(session, Request::LockRelease { origin, name, token: 1 }, 5_000 * MS);
     world.call(put(), 5_000 * MS);
-    let arrived = world.arrived_at("a:1");
+    let arrived = world.requests_at("a:1");
     let others = arrived.iter().filter(|one| !is_acquire(&one.request)).count();
     assert_eq!(others, 2, "the release and the put are sent");
 }
@@ -35,14 +35,14 @@ fn acquires_that_wait_leave_places_for_the_release_that_they_wait_for() {
 /// not release another lock. The release was rejected like the writes, and the error was not
 /// reported.
 #[test]
-fn what_gives_back_is_sent_when_writes_are_refused_behind_a_waiting_acquire() {
+fn releases_are_sent_when_window_is_full_behind_blocking_acquire() {
     let (mut world, session) = World::with_session();
     world.call_in(session, acquire(Wait::Forever), 60_000 * MS);
     for _ in 0..SESSION_WINDOW {
         world.call_in(session, put(), 5_000 * MS);
     }
     let waiting = world.take("a:1");
-    let sent = world.arrived_at("a:1").len();
+    let sent = world.requests_at("a:1").len();
     assert_eq!(sent as u64, SESSION_WINDOW - RESERVED_SEQUENCES - 1, "the other puts are rejected");
 
     let operations = vec![protocol::Operation::delete("chief")];
@@ -51,26 +51,27 @@ fn what_gives_back_is_sent_when_writes_are_refused_behind_a_waiting_acquire() {
     for token in 0..RESERVED_SEQUENCES {
         world.core.release_unwatched(world.now, session, Bytes::from_static(b"m"), token);
     }
-    world.settle();
-    let is_sent = |arrived: &&Arrived| !matches!(arrived.request, Request::Put { .. });
-    let given_back = |world: &World| world.arrived_at("a:1").iter().filter(is_sent).count() as u64;
-    assert_eq!(given_back(&world), RESERVED_SEQUENCES);
+    world.drain_outputs();
+    let is_sent = |arrived: &&ReceivedRequest| !matches!(arrived.request, Request::Put { .. });
+    let releases_sent =
+        |world: &World| world.requests_at("a:1").iter().filter(is_sent).count() as u64;
+    assert_eq!(releases_sent(&world), RESERVED_SEQUENCES);
 
     world.answer_to("a:1", waiting.id, &Response::LockNotAcquired);
     assert_eq!(
-        given_back(&world),
+        releases_sent(&world),
         RESERVED_SEQUENCES + 1,
         "the last release waited for room in the window"
     );
 }
 
 #[test]
-fn acquire_that_nobody_waits_for_is_withdrawn() {
+fn abandoned_acquire_is_withdrawn() {
     let (mut world, session) = World::with_session();
     let ticket = world.call_in(session, acquire(Wait::Forever), 60_000 * MS);
     let first = world.take("a:1");
     world.core.abandon(world.now, ticket);
-    world.settle();
+    world.drain_outputs();
     let again = world.take("a:1");
     assert_eq!(again.request.origin(), first.request.origin(), "the same acquire");
     let waits_on = matches!(again.request, Request::LockAcquire { wait: Wait::Millis(1), .. });
@@ -84,7 +85,7 @@ fn acquire_that_nobody_waits_for_is_withdrawn() {
 
 /// Regression: after a leader change, a timed acquire restarted its full wait.
 #[test]
-fn wait_for_a_lock_goes_on_where_it_was_when_the_acquire_is_sent_again() {
+fn retried_acquire_waits_only_for_remaining_time() {
     let (mut world, session) = World::with_session();
     world.call_in(session, acquire(Wait::Millis(3_000)), 60_000 * MS);
     world.take("a:1");

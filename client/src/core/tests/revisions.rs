@@ -9,7 +9,7 @@ fn scan() -> Scan {
 }
 
 #[test]
-fn request_that_the_node_is_too_old_for_is_not_sent() {
+fn request_unsupported_by_node_is_not_sent() {
     let mut world = World::new(&["a:1"]);
     world.version = 2;
     let from_leader = world.call(Request::Scan(scan()), 5_000 * MS);
@@ -32,7 +32,7 @@ fn request_that_the_node_is_too_old_for_is_not_sent() {
 }
 
 #[test]
-fn next_leader_is_asked_for_the_revision_of_the_first_page() {
+fn scan_keeps_revision_across_leader_change() {
     let mut world = World::with_leader();
     let first = world.call(Request::Scan(scan()), 5_000 * MS);
     let item =
@@ -52,7 +52,7 @@ fn next_leader_is_asked_for_the_revision_of_the_first_page() {
 }
 
 #[test]
-fn compaction_without_an_answer_is_repeated_and_may_be_done() {
+fn unanswered_compaction_is_retried_and_unknown() {
     let mut world = World::with_leader();
     let ticket = world.call(Request::Compact { revision: 7 }, 5_000 * MS);
     world.break_link("a:1");

@@ -7,45 +7,45 @@ const ALIVE: Response = Response::SessionAlive { ttl_ms: 10_000 };
 
 /// Advances the clock while the node answers pings but not keep-alives. Returns the request IDs of
 /// the unanswered keep-alives.
-fn pass_unheard(world: &mut World, micros: u64) -> Vec<u64> {
+fn advance_without_keep_alives(world: &mut World, micros: u64) -> Vec<u64> {
     let until = world.now.plus(micros);
-    let mut unheard = Vec::new();
+    let mut unanswered = Vec::new();
     while world.now < until {
         world.advance((until.0 - world.now.0).min(100 * MS));
         while world.has_request("a:1") {
-            let Arrived { id, request, .. } = world.take("a:1");
+            let ReceivedRequest { id, request, .. } = world.take("a:1");
             if matches!(request, Request::SessionKeepAlive { .. }) {
-                unheard.push(id);
+                unanswered.push(id);
             } else {
                 world.answer_to("a:1", id, &Response::Pong);
             }
         }
     }
-    unheard
+    unanswered
 }
 
 #[test]
-fn session_is_in_jeopardy_two_thirds_of_its_ttl_after_the_last_answered_keep_alive_was_sent() {
+fn session_enters_jeopardy_after_two_thirds_of_ttl() {
     let (mut world, session) = World::with_session();
-    pass_unheard(&mut world, TTL * 2 / 3 - MS);
-    assert!(world.told.is_empty());
-    pass_unheard(&mut world, 2 * MS);
-    assert_eq!(world.told, [Output::SessionInJeopardy { session }]);
-    pass_unheard(&mut world, TTL / 3 - 2 * MS);
+    advance_without_keep_alives(&mut world, TTL * 2 / 3 - MS);
+    assert!(world.state_changes.is_empty());
+    advance_without_keep_alives(&mut world, 2 * MS);
+    assert_eq!(world.state_changes, [Output::SessionInJeopardy { session }]);
+    advance_without_keep_alives(&mut world, TTL / 3 - 2 * MS);
     assert!(world.lost.is_empty());
-    pass_unheard(&mut world, 2 * MS);
+    advance_without_keep_alives(&mut world, 2 * MS);
     assert_eq!(world.lost, [session]);
-    assert_eq!(world.told.len(), 1, "a lost session reports no further state");
+    assert_eq!(world.state_changes.len(), 1, "a lost session reports no further state");
 }
 
 #[test]
-fn session_whose_keep_alive_is_answered_after_all_is_safe_again() {
+fn late_keep_alive_response_ends_jeopardy() {
     let (mut world, session) = World::with_session();
-    let unheard = pass_unheard(&mut world, TTL * 4 / 5);
-    let [keep_alive] = unheard[..] else { panic!("one at a time: {unheard:?}") };
+    let unanswered = advance_without_keep_alives(&mut world, TTL * 4 / 5);
+    let [keep_alive] = unanswered[..] else { panic!("one at a time: {unanswered:?}") };
     world.answer_to("a:1", keep_alive, &ALIVE);
-    let told = [Output::SessionInJeopardy { session }, Output::SessionSafe { session }];
-    assert_eq!(world.told, told);
+    let state_changes = [Output::SessionInJeopardy { session }, Output::SessionSafe { session }];
+    assert_eq!(world.state_changes, state_changes);
 }
 
 #[test]
@@ -53,14 +53,14 @@ fn closed_session_is_neither_in_jeopardy_nor_safe() {
     let (mut world, session) = World::with_session();
     let deadline = world.now.plus(TTL * 2);
     world.core.close_session(world.now, session, deadline);
-    pass_unheard(&mut world, TTL);
-    assert_eq!((world.told.len(), world.lost.len()), (0, 1));
+    advance_without_keep_alives(&mut world, TTL);
+    assert_eq!((world.state_changes.len(), world.lost.len()), (0, 1));
 }
 
 /// Regression: every tick visited every session, so each held lock slowed down all calls.
 #[test]
 #[expect(clippy::disallowed_methods, reason = "compares the processor time of two turns")]
-fn idle_sessions_do_not_slow_down_a_turn() {
+fn idle_sessions_do_not_slow_down_tick() {
     // The minimum of many short measurements does not depend on the machine's load.
     let fastest_turn = |world: &mut World| {
         let turn = |_| {
@@ -75,7 +75,7 @@ fn idle_sessions_do_not_slow_down_a_turn() {
     let with_one = fastest_turn(&mut world);
     for session in 10..3_000 {
         world.core.open_session(world.now, 10_000, Bytes::new(), Micros::NEVER);
-        world.settle();
+        world.drain_outputs();
         world.answer("a:1", Response::SessionOpened { session, generation: 1, ttl_ms: 10_000 });
     }
     let with_many = fastest_turn(&mut world);

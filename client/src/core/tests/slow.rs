@@ -17,7 +17,7 @@ fn until(world: &mut World, start: Micros, ms: u64) {
 /// Regression: only complete frames counted as activity. A 1 MB response on a 4 Mbit/s link timed
 /// out after 1 s and was retried indefinitely.
 #[test]
-fn answer_that_arrives_byte_by_byte_is_waited_for() {
+fn slowly_arriving_response_does_not_time_out() {
     let mut world = World::with_leader();
     let ticket = world.call(get(), 60_000 * MS);
     let asked = world.take("a:1");
@@ -33,7 +33,7 @@ fn answer_that_arrives_byte_by_byte_is_waited_for() {
 
 /// Regression: a large put without a session failed with an unknown outcome after just over 1 s.
 #[test]
-fn large_request_is_waited_for_while_it_leaves_and_while_its_last_bytes_are_on_their_way() {
+fn large_request_does_not_time_out_while_in_transit() {
     let mut world = World::with_leader();
     let ticket = world.call(large_put(), 60_000 * MS);
     let asked = world.take("a:1");
@@ -44,12 +44,12 @@ fn large_request_is_waited_for_while_it_leaves_and_while_its_last_bytes_are_on_t
     world.advance(2_000 * MS);
     world.answer_to("a:1", asked.id, &PUT_DONE);
     assert_eq!(world.result(ticket), Ok(PUT_DONE));
-    let pings = world.arrived_at("a:1");
+    let pings = world.requests_at("a:1");
     assert!(pings.len() <= 1, "one ping waits behind the value: {}", pings.len());
 }
 
 #[test]
-fn dead_node_is_given_up_within_seconds_whatever_was_sent_to_it() {
+fn dead_node_times_out_within_seconds_for_any_request_size() {
     for (request, ms) in [(put(), 1_010), (large_put(), 3_010)] {
         let mut world = World::with_leader();
         let ticket = world.call(request, 60_000 * MS);
@@ -60,7 +60,7 @@ fn dead_node_is_given_up_within_seconds_whatever_was_sent_to_it() {
 
 /// Even without progress reports, each retry gets a longer timeout than the previous attempt.
 #[test]
-fn line_that_was_too_slow_for_a_large_request_gets_more_time_at_the_next_attempt() {
+fn slow_link_gets_longer_timeout_on_retry() {
     let (mut world, session) = World::with_session();
     world.call_in(session, large_put(), 60_000 * MS);
     let lasted = [(), ()].map(|()| {
@@ -78,7 +78,7 @@ fn line_that_was_too_slow_for_a_large_request_gets_more_time_at_the_next_attempt
 
 /// Regression: every request failed if the round-trip time exceeded 500 ms.
 #[test]
-fn far_node_is_reached_and_its_pongs_are_waited_for() {
+fn high_latency_node_does_not_time_out() {
     let mut world = World::new(&["a:1"]);
     let start = world.now;
     let target = Target::Endpoint("a:1".to_owned());
@@ -87,7 +87,7 @@ fn far_node_is_reached_and_its_pongs_are_waited_for() {
     until(&mut world, start, 1_500);
     world.accept("a:1");
     until(&mut world, start, 3_000);
-    world.greet("a:1", 1, None);
+    world.send_welcome("a:1", 1, None);
     until(&mut world, start, 4_700);
     let got = Response::Get { revision: 2, item: None };
     world.answer("a:1", &got);
@@ -96,7 +96,7 @@ fn far_node_is_reached_and_its_pongs_are_waited_for() {
 }
 
 #[test]
-fn others_are_tried_while_one_node_takes_long_and_the_first_to_greet_is_asked() {
+fn slow_handshake_races_other_nodes_and_first_wins() {
     let mut world = World::new(&["a:1", "b:1", "c:1"]);
     let ticket = world.call(put(), 5_000 * MS);
     world.advance(1_050 * MS);
@@ -109,7 +109,7 @@ fn others_are_tried_while_one_node_takes_long_and_the_first_to_greet_is_asked() 
 /// Regression: time spent waiting for a dead DNS server counted against the connection timeout, and
 /// every retry restarted the lookup.
 #[test]
-fn name_that_takes_long_to_be_resolved_has_its_own_time() {
+fn dns_resolution_has_separate_timeout() {
     let mut world = World::new(&["node:1"]);
     let ticket = world.call(put(), 20_000 * MS);
     let conn = world.link("node:1");
@@ -124,7 +124,7 @@ fn name_that_takes_long_to_be_resolved_has_its_own_time() {
 }
 
 #[test]
-fn deadline_ends_a_call_whose_name_is_never_resolved() {
+fn call_times_out_if_dns_never_resolves() {
     let mut world = World::new(&["node:1"]);
     let ticket = world.call(put(), 5_000 * MS);
     world.core.resolving(world.now, world.link("node:1"));

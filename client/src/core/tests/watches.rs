@@ -44,7 +44,7 @@ fn assert_moves_to_the_other_node_within(world: &mut World, millis: u64) {
         step(world);
     }
     world.welcome("b:1", 2, None);
-    while !world.arrived_at("b:1").iter().any(|arrived| arrived.request == watch()) {
+    while !world.requests_at("b:1").iter().any(|arrived| arrived.request == watch()) {
         step(world);
     }
 }

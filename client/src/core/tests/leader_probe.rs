@@ -5,7 +5,7 @@ use protocol::Role;
 use super::*;
 
 fn status(node: u64, role: Role) -> Response {
-    let Response::Status(mut status) = survey::status(&[]) else { unreachable!() };
+    let Response::Status(mut status) = discovery::status(&[]) else { unreachable!() };
     (status.node, status.role) = (node, role);
     Response::Status(status)
 }
@@ -25,7 +25,7 @@ fn unanswered(request: Request) -> (World, Ticket) {
 /// Regression: the cluster elected a new leader after 300 ms, but clients waited 1 s for the old
 /// leader.
 #[test]
-fn what_can_be_repeated_goes_to_the_successor_as_soon_as_there_is_one() {
+fn idempotent_call_moves_to_new_leader_immediately() {
     let (mut world, _) = unanswered(get());
     assert_eq!(world.answer("b:1", status(2, Role::Follower)), Request::Status);
     assert!(!world.has_request("b:1"));
@@ -35,7 +35,7 @@ fn what_can_be_repeated_goes_to_the_successor_as_soon_as_there_is_one() {
 }
 
 #[test]
-fn write_without_a_session_still_waits_for_its_answer_and_later_ones_do_not() {
+fn sessionless_write_stays_on_old_leader_while_later_writes_move() {
     let (mut world, first) = unanswered(put());
     world.answer("b:1", status(2, Role::Leader));
     let second = world.call(put(), 5_000 * MS);
@@ -46,7 +46,7 @@ fn write_without_a_session_still_waits_for_its_answer_and_later_ones_do_not() {
 }
 
 #[test]
-fn leader_that_has_spoken_meanwhile_is_kept() {
+fn leader_that_responds_during_probe_is_kept() {
     let (mut world, _) = unanswered(get());
     world.core.progressed(world.now, world.link("a:1"));
     world.answer("b:1", status(2, Role::Leader));
@@ -54,15 +54,15 @@ fn leader_that_has_spoken_meanwhile_is_kept() {
 }
 
 #[test]
-fn leader_under_another_address_is_not_its_own_successor() {
+fn same_leader_at_another_address_causes_no_failover() {
     let (mut world, _) = unanswered(get());
     world.answer("b:1", status(1, Role::Leader));
     assert!(world.has_request("a:1") && !world.has_request("b:1"));
 }
 
 #[test]
-fn node_has_one_question_to_answer_at_a_time() {
+fn node_has_at_most_one_pending_probe() {
     let (mut world, _) = unanswered(get());
     world.advance(300 * MS);
-    assert_eq!(world.arrived_at("b:1").len(), 1);
+    assert_eq!(world.requests_at("b:1").len(), 1);
 }

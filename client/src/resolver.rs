@@ -15,20 +15,20 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 /// How long to wait for a lookup before falling back to the cached addresses.
-const FRESH_ANSWER_TIMEOUT: Duration = Duration::from_millis(200);
+const CACHE_FALLBACK_TIMEOUT: Duration = Duration::from_millis(200);
 /// How long a connection attempt runs before the node's next address is tried in parallel.
-const HEAD_START: Duration = Duration::from_millis(250);
+const CONNECTION_ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
 /// The latest DNS lookup for each `host:port` endpoint.
 #[derive(Default)]
-pub(crate) struct Names(BTreeMap<String, Lookup>);
+pub(crate) struct Resolver(BTreeMap<String, Lookup>);
 
 /// A DNS lookup, in progress or completed.
 #[derive(Clone)]
-pub(crate) struct Lookup(watch::Receiver<Answer>);
+pub(crate) struct Lookup(watch::Receiver<LookupState>);
 
 #[derive(Default)]
-struct Answer {
+struct LookupState {
     /// The addresses from the last successful lookup.
     addrs: Vec<SocketAddr>,
     /// The lookup's result; `None` while it is in progress.
@@ -36,44 +36,44 @@ struct Answer {
 }
 
 /// A node's address, which may need DNS resolution.
-pub(crate) enum Place {
+pub(crate) enum NodeAddr {
     /// An IP address and port.
-    Known(SocketAddr),
+    Ip(SocketAddr),
     /// A host name, with its DNS lookup.
-    Named(Lookup),
+    Host(Lookup),
 }
 
-impl Names {
+impl Resolver {
     /// Resolves `addr` (`host:port`). For a host name, starts a DNS lookup unless one is in
     /// progress.
-    pub(crate) fn place(&mut self, addr: &str) -> Place {
+    pub(crate) fn resolve(&mut self, addr: &str) -> NodeAddr {
         if let Ok(addr) = addr.parse() {
-            return Place::Known(addr);
+            return NodeAddr::Ip(addr);
         }
-        let known = match self.0.get(addr) {
+        let cached = match self.0.get(addr) {
             None => Some(Vec::new()),
             Some(Lookup(last)) => {
                 let last = last.borrow();
                 last.ended.is_some().then(|| last.addrs.clone())
             }
         };
-        if let Some(known) = known {
-            self.0.insert(addr.to_owned(), Lookup::begin(addr, known));
+        if let Some(cached) = cached {
+            self.0.insert(addr.to_owned(), Lookup::begin(addr, cached));
         }
-        Place::Named(self.0.get(addr).expect("the lookup exists or was just inserted").clone())
+        NodeAddr::Host(self.0.get(addr).expect("the lookup exists or was just inserted").clone())
     }
 }
 
 impl Lookup {
     /// Starts a lookup of `addr` on a new thread. `addrs` holds the cached addresses.
     fn begin(addr: &str, addrs: Vec<SocketAddr>) -> Lookup {
-        let (sender, receiver) = watch::channel(Answer { addrs, ended: None });
+        let (sender, receiver) = watch::channel(LookupState { addrs, ended: None });
         let name = addr.to_owned();
         let end = move |found: io::Result<Vec<SocketAddr>>| {
-            sender.send_modify(|answer| {
-                answer.ended = Some(match found {
+            sender.send_modify(|state| {
+                state.ended = Some(match found {
                     Ok(addrs) => {
-                        answer.addrs = addrs;
+                        state.addrs = addrs;
                         Ok(())
                     }
                     Err(error) => Err((error.kind(), error.to_string())),
@@ -91,42 +91,42 @@ impl Lookup {
 
     /// Returns the lookup's addresses, or the cached addresses if the lookup is slow or fails.
     async fn addresses(mut self) -> io::Result<Vec<SocketAddr>> {
-        let known = self.0.borrow().addrs.clone();
-        let ended = self.0.wait_for(|answer| answer.ended.is_some());
-        let answer = if known.is_empty() {
+        let cached = self.0.borrow().addrs.clone();
+        let ended = self.0.wait_for(|state| state.ended.is_some());
+        let state = if cached.is_empty() {
             ended.await
         } else {
-            match timeout(FRESH_ANSWER_TIMEOUT, ended).await {
-                Ok(answer) => answer,
-                Err(_) => return Ok(known),
+            match timeout(CACHE_FALLBACK_TIMEOUT, ended).await {
+                Ok(state) => state,
+                Err(_) => return Ok(cached),
             }
         };
-        let answer = answer.map_err(|_| io::Error::other("DNS resolution failed"))?;
-        match &answer.ended {
-            Some(Err((kind, problem))) if answer.addrs.is_empty() => {
+        let state = state.map_err(|_| io::Error::other("DNS resolution failed"))?;
+        match &state.ended {
+            Some(Err((kind, problem))) if state.addrs.is_empty() => {
                 Err(io::Error::new(*kind, problem.clone()))
             }
-            _ => Ok(answer.addrs.clone()),
+            _ => Ok(state.addrs.clone()),
         }
     }
 }
 
-impl Place {
+impl NodeAddr {
     /// Resolves `addr` without a cache, for a single connection.
-    pub(crate) fn of(addr: &str) -> Place {
-        Names::default().place(addr)
+    pub(crate) fn of(addr: &str) -> NodeAddr {
+        Resolver::default().resolve(addr)
     }
 
     /// Returns whether the address needs DNS resolution.
-    pub(crate) fn is_named(&self) -> bool {
-        matches!(self, Place::Named(_))
+    pub(crate) fn needs_lookup(&self) -> bool {
+        matches!(self, NodeAddr::Host(_))
     }
 
     /// Returns the node's socket addresses. The list is never empty.
     pub(crate) async fn addresses(self) -> io::Result<Vec<SocketAddr>> {
         let addrs = match self {
-            Place::Known(addr) => vec![addr],
-            Place::Named(lookup) => lookup.addresses().await?,
+            NodeAddr::Ip(addr) => vec![addr],
+            NodeAddr::Host(lookup) => lookup.addresses().await?,
         };
         if addrs.is_empty() {
             return Err(io::Error::new(io::ErrorKind::NotFound, "the name has no address"));
@@ -146,7 +146,7 @@ pub(crate) async fn connect(addrs: Vec<SocketAddr>) -> io::Result<TcpStream> {
             attempts.spawn(TcpStream::connect(addr));
         }
         let ended = if addrs.len() > 0 {
-            match timeout(HEAD_START, attempts.join_next()).await {
+            match timeout(CONNECTION_ATTEMPT_DELAY, attempts.join_next()).await {
                 Ok(ended) => ended,
                 Err(_) => continue,
             }
@@ -168,40 +168,42 @@ mod tests {
 
     use super::*;
 
-    fn lookup(addrs: Vec<SocketAddr>) -> (watch::Sender<Answer>, Lookup) {
-        let (sender, receiver) = watch::channel(Answer { addrs, ended: None });
+    fn lookup(addrs: Vec<SocketAddr>) -> (watch::Sender<LookupState>, Lookup) {
+        let (sender, receiver) = watch::channel(LookupState { addrs, ended: None });
         (sender, Lookup(receiver))
     }
 
     /// Regression: when the first DNS server was down, every connection attempt waited for it
     /// again.
     #[tokio::test]
-    async fn earlier_answer_serves_while_a_name_server_is_dead() {
+    async fn cached_addresses_are_used_while_dns_is_down() {
         let addr: SocketAddr = "127.0.0.1:7400".parse().unwrap();
         let (resolver, slow) = lookup(vec![addr]);
         assert_eq!(slow.clone().addresses().await.unwrap(), [addr]);
         let failed = Err((io::ErrorKind::Other, "no name server".to_owned()));
-        resolver.send_modify(|answer| answer.ended = Some(failed));
+        resolver.send_modify(|state| state.ended = Some(failed));
         assert_eq!(slow.addresses().await.unwrap(), [addr]);
     }
 
     #[tokio::test]
-    async fn name_without_any_answer_says_why() {
+    async fn failed_lookup_without_cache_reports_error() {
         let (resolver, never_found) = lookup(Vec::new());
         let failed = Err((io::ErrorKind::Other, "no name server".to_owned()));
-        resolver.send_modify(|answer| answer.ended = Some(failed));
+        resolver.send_modify(|state| state.ended = Some(failed));
         let error = never_found.addresses().await.unwrap_err();
         assert_eq!(error.to_string(), "no name server");
     }
 
     #[tokio::test]
-    async fn lookup_under_way_is_shared() {
-        let mut names = Names::default();
+    async fn concurrent_lookups_are_shared() {
+        let mut names = Resolver::default();
         let (_resolver, slow) = lookup(Vec::new());
         names.0.insert("node:7400".to_owned(), slow.clone());
-        let Place::Named(shared) = names.place("node:7400") else { panic!("expected a host name") };
+        let NodeAddr::Host(shared) = names.resolve("node:7400") else {
+            panic!("expected a host name")
+        };
         assert!(shared.0.same_channel(&slow.0));
-        assert!(!names.place("127.0.0.1:7400").is_named());
+        assert!(!names.resolve("127.0.0.1:7400").needs_lookup());
     }
 
     /// `localhost` often resolves to two addresses, and a node listens on only one of them.

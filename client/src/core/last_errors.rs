@@ -6,18 +6,18 @@ use std::fmt;
 /// Each node's last error since the leader last responded. Keeping only the latest error could
 /// report the least informative node.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Problems(BTreeMap<String, String>);
+pub(super) struct LastErrors(BTreeMap<String, String>);
 
-impl Problems {
+impl LastErrors {
     /// Records an error from the node at `addr`.
-    pub(super) fn note(&mut self, addr: &str, problem: &str) {
+    pub(super) fn record(&mut self, addr: &str, problem: &str) {
         self.0.insert(addr.to_owned(), problem.to_owned());
     }
 
     /// Records a redirect from the node at `addr`, unless an error or redirect is already recorded
     /// for that node.
-    pub(super) fn note_direction(&mut self, addr: &str, direction: &str) {
-        self.0.entry(addr.to_owned()).or_insert_with(|| direction.to_owned());
+    pub(super) fn record_redirect(&mut self, addr: &str, redirect: &str) {
+        self.0.entry(addr.to_owned()).or_insert_with(|| redirect.to_owned());
     }
 
     /// Clears the recorded errors, once the leader responds again.
@@ -26,7 +26,7 @@ impl Problems {
     }
 }
 
-impl fmt::Display for Problems {
+impl fmt::Display for LastErrors {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.0.is_empty() {
             return f.write_str("none");

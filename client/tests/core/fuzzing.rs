@@ -20,9 +20,9 @@ const WAKES_MAX: usize = 1_000;
 pub(crate) fn client_core(data: &[u8]) {
     let mut records = &data[..data.len().min(BYTES_MAX)];
     let mut world = World::new();
-    while let [what, bytes, rest @ ..] = records {
+    while let [action, bytes, rest @ ..] = records {
         let (bytes, rest) = rest.split_at(rest.len().min(usize::from(*bytes)));
-        world.step(*what, bytes);
+        world.step(*action, bytes);
         records = rest;
     }
     world.finish();
@@ -35,7 +35,7 @@ struct Link {
     /// Bytes from the server that the client has not decoded yet.
     to_client: BytesMut,
     /// The IDs of the unanswered requests.
-    asked: Vec<u64>,
+    unanswered: Vec<u64>,
 }
 
 struct World {
@@ -65,26 +65,26 @@ impl World {
         }
     }
 
-    fn step(&mut self, what: u8, bytes: &[u8]) {
+    fn step(&mut self, action: u8, bytes: &[u8]) {
         let (first, rest) = bytes.split_first().map_or((0, bytes), |(first, rest)| (*first, rest));
-        match what {
-            0 => self.pass(u64::from(first) * 50_000),
+        match action {
+            0 => self.advance(u64::from(first) * 50_000),
             1 => self.call(first, rest),
             2 => self.open_session(u64::from(first) * 100),
             3 => self.close_session(first),
             4 => self.abandon(first),
             5 => self.connect(first),
             6 => self.disconnect(first),
-            7 => self.hear(first, rest),
+            7 => self.deliver(first, rest),
             // Any other action is a response, whose frame type has the top bit set. The first data
             // byte selects the request that it answers, if any.
             kind => self.answer(kind | 128, first, rest),
         }
-        self.settle();
+        self.drain_outputs();
     }
 
     /// Advances the clock by `us` microseconds, ticking the core at every wake-up time on the way.
-    fn pass(&mut self, us: u64) {
+    fn advance(&mut self, us: u64) {
         let until = self.now.plus(us);
         let mut wakes = 0;
         while self.core.wake_at() <= until {
@@ -92,7 +92,7 @@ impl World {
             assert!(wakes < WAKES_MAX, "the core spins");
             self.now = self.now.max(self.core.wake_at());
             self.core.tick(self.now);
-            self.settle();
+            self.drain_outputs();
         }
         self.now = until;
     }
@@ -160,19 +160,19 @@ impl World {
 
     fn answer(&mut self, kind: u8, choice: u8, body: &[u8]) {
         let Some(conn) = self.link(choice >> 4) else { return };
-        let asked = &mut self.links.get_mut(&conn).unwrap().asked;
+        let unanswered = &mut self.links.get_mut(&conn).unwrap().unanswered;
         let id = match usize::from(choice & 15) {
             15 => 0,
-            at if at < asked.len() => asked.remove(at),
-            _ => asked.pop().unwrap_or(77),
+            at if at < unanswered.len() => unanswered.remove(at),
+            _ => unanswered.pop().unwrap_or(77),
         };
         let mut wire = BytesMut::new();
         frame::encode(kind, id, &mut wire, |out| out.extend_from_slice(body));
-        self.hear(choice >> 4, &wire);
+        self.deliver(choice >> 4, &wire);
     }
 
     /// Delivers bytes to the core, decoding frames as a driver would.
-    fn hear(&mut self, choice: u8, bytes: &[u8]) {
+    fn deliver(&mut self, choice: u8, bytes: &[u8]) {
         let Some(conn) = self.link(choice).filter(|conn| self.links[conn].is_up) else { return };
         self.links.get_mut(&conn).unwrap().to_client.extend_from_slice(bytes);
         while let Some(link) = self.links.get_mut(&conn) {
@@ -181,12 +181,12 @@ impl World {
                 Ok(Some(frame)) => self.core.received(self.now, conn, frame),
                 Err(error) => self.core.received_garbage(self.now, conn, &error),
             }
-            self.settle();
+            self.drain_outputs();
         }
     }
 
     /// Processes all pending outputs of the core and checks their invariants.
-    fn settle(&mut self) {
+    fn drain_outputs(&mut self) {
         while let Some(output) = self.core.poll_output() {
             match output {
                 Output::Connect { conn, .. } => {
@@ -219,14 +219,14 @@ impl World {
                 let request = Request::decode(kind, frame.body).unwrap();
                 request.validate(&Limits { value_bytes_max: u32::MAX, ..limits }).unwrap();
             }
-            link.asked.push(id);
+            link.unanswered.push(id);
         }
         assert!(bytes.is_empty(), "only complete frames are sent");
     }
 
     /// Stops responding, and checks that every call completes by its deadline.
     fn finish(&mut self) {
-        self.pass(60_000_000);
+        self.advance(60_000_000);
         assert!(self.waiting.is_empty(), "{:?} have no outcome", self.waiting);
     }
 }

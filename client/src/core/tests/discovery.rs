@@ -38,9 +38,9 @@ pub(super) fn status(peers: &[&str]) -> Response {
 /// Regression: a client with a single endpoint never tried another node, even after that node had
 /// failed.
 #[test]
-fn client_that_was_given_one_address_asks_until_it_knows_the_others_and_goes_on_with_them() {
+fn single_endpoint_client_discovers_peers_and_fails_over() {
     let mut world = World::new(&["a:1"]);
-    world.core.knows_one = true;
+    world.core.needs_discovery = true;
     let use_node = |world: &mut World| {
         world.call(Request::Ping, 60_000 * MS);
         assert_eq!(world.next_link(), "a:1");

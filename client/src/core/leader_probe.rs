@@ -9,38 +9,45 @@ use protocol::{NodeStatus, Request};
 use super::{ConnId, Core, Micros, Pending, Role};
 
 /// The timeout of a leader probe, in microseconds.
-const LOOKOUT_US: u64 = 1_000_000;
+const PROBE_TIMEOUT_US: u64 = 1_000_000;
 
 impl Core {
     /// Returns the connection to the presumed leader, if the client knows other nodes that could
     /// replace it.
-    fn watched_conn(&self) -> Option<ConnId> {
+    fn monitored_leader_conn(&self) -> Option<ConnId> {
         let conn = self.endpoints.get(self.endpoints.leader()).conn;
         conn.filter(|_| self.endpoints.has_alternatives())
     }
 
-    pub(super) fn lookout_wake_at(&self) -> Micros {
-        self.watched_conn().map_or(Micros::NEVER, |conn| self.conn(conn).look_around_at())
+    pub(super) fn probe_wake_at(&self) -> Micros {
+        self.monitored_leader_conn().map_or(Micros::NEVER, |conn| self.conn(conn).next_probe_at())
     }
 
     /// If a probe is due, sends one to every other node that has no probe pending.
-    pub(super) fn tick_lookout(&mut self, now: Micros) {
-        let Some(conn) = self.watched_conn().filter(|_| self.lookout_wake_at() <= now) else {
+    pub(super) fn tick_leader_probe(&mut self, now: Micros) {
+        let Some(conn) = self.monitored_leader_conn().filter(|_| self.probe_wake_at() <= now)
+        else {
             return;
         };
-        self.conn_mut(conn).looked_around(now);
-        let open = self.pending.values().filter(|pending| pending.role == Role::Lookout);
-        let asked: Vec<usize> = open.filter_map(|pending| pending.endpoint).collect();
-        for other in self.endpoints.others().filter(|other| !asked.contains(other)) {
-            self.enqueue(Request::Status, Role::Lookout, None, Some(other), now.plus(LOOKOUT_US));
+        self.conn_mut(conn).record_probe(now);
+        let open = self.pending.values().filter(|pending| pending.role == Role::LeaderProbe);
+        let probed: Vec<usize> = open.filter_map(|pending| pending.endpoint).collect();
+        for other in self.endpoints.others().filter(|other| !probed.contains(other)) {
+            self.enqueue(
+                Request::Status,
+                Role::LeaderProbe,
+                None,
+                Some(other),
+                now.plus(PROBE_TIMEOUT_US),
+            );
         }
     }
 
     /// Switches to the node on `conn` if its status shows that it has replaced the unresponsive
     /// leader. Only the node's own role counts, because a follower's view of the leader may be
     /// stale.
-    pub(super) fn heed_status(&mut self, now: Micros, conn: ConnId, status: &NodeStatus) {
-        let Some(silent) = self.watched_conn() else { return };
+    pub(super) fn check_for_new_leader(&mut self, now: Micros, conn: ConnId, status: &NodeStatus) {
+        let Some(silent) = self.monitored_leader_conn() else { return };
         let link = self.conn(silent);
         let is_successor = status.role == protocol::Role::Leader && status.node != link.node;
         if !is_successor || now < link.suspected_at() {
@@ -49,11 +56,11 @@ impl Core {
         self.endpoints.set_leader(self.conn(conn).endpoint);
         // Keep the old connection if it carries a call that cannot be retried: the node may only be
         // slow, and may still respond.
-        let needs_it = |pending: &Pending| {
+        let cannot_retry = |pending: &Pending| {
             pending.sent_on.is_some_and(|(on, _)| on == silent)
                 && (pending.endpoint.is_some() || !pending.request.is_idempotent())
         };
-        if !self.pending.values().any(needs_it) {
+        if !self.pending.values().any(cannot_retry) {
             self.close_conn(now, silent, "not responding, and another node is the leader");
         }
     }
