@@ -254,7 +254,7 @@ impl Client {
     /// loop {
     ///     match observer.next().await? {
     ///         Some(leader) => println!("{:?} leads since revision {}", leader.value, leader.revision),
-    ///         None => println!("nobody leads"),
+    ///         None => println!("no leader"),
     ///     }
     /// }
     /// # }

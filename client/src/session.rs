@@ -221,9 +221,9 @@ impl Session {
     /// while !state.is_lost() {
     ///     state = session.changed(&state).await;
     ///     match &state {
-    ///         SessionState::Safe => println!("go on"),
-    ///         SessionState::Jeopardy => println!("begin nothing new"),
-    ///         SessionState::Lost { reason } => println!("stop at once: {reason}"),
+    ///         SessionState::Safe => println!("continue"),
+    ///         SessionState::Jeopardy => println!("start no new work"),
+    ///         SessionState::Lost { reason } => println!("stop immediately: {reason}"),
     ///     }
     /// }
     /// # }
