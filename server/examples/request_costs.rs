@@ -1,12 +1,14 @@
-//! What the node itself does for a request, without sockets and devices: for `valgrind --tool=callgrind`, which counts it.
-//! `scripts/costs` holds the numbers against those of `bench/instructions.txt`.
+//! Runs requests through a node without sockets or devices, so that `valgrind --tool=callgrind` can
+//! count the instructions per request. `scripts/costs` compares the counts with
+//! `bench/instructions.txt`.
 //!
 //! ```sh
 //! cargo build --release -p holdfast-server --features simulated --example request_costs
 //! valgrind --tool=callgrind --toggle-collect='*Asker*ask*' target/release/examples/request_costs put 16 20000
 //! ```
 //!
-//! With `user` behind it the client is a user whose rights are held against each request.
+//! With `user` as the last argument, the client authenticates and the node checks its permissions
+//! on every request.
 
 #![forbid(unsafe_code)]
 
@@ -16,7 +18,7 @@ use bytes::{Bytes, BytesMut};
 use protocol::{Consistency, Origin, Request, Wait};
 use server::connection::fuzzing::Asker;
 
-/// Keys that the requests go round.
+/// Number of distinct keys that the requests cycle through.
 const KEYS: u64 = 1_000;
 const PREFIX: &str = "request-costs/";
 
@@ -29,7 +31,8 @@ fn put(number: u64) -> Request {
     Request::Put { origin: Origin::NONE, key: key(number), value }
 }
 
-/// A lock is taken and given back by turns, in the first session: its token is the number of the grant.
+/// Alternately acquires and releases a lock in session 1. Fencing tokens count the grants, so the
+/// token to release is `number / 2`.
 fn lock(number: u64) -> Request {
     let origin = Origin { session: 1, sequence: number, lowest_unanswered: number };
     let name = key((number - 1) / 2);
@@ -43,7 +46,7 @@ fn get(number: u64) -> Request {
     Request::Get { consistency: Consistency::Linearizable, key: key(number) }
 }
 
-/// Asks `count` times, `at_once` in one piece.
+/// Sends `count` requests in batches of `at_once`.
 fn run(asker: &mut Asker, request: fn(u64) -> Request, at_once: u64, count: u64) {
     let mut requests = BytesMut::new();
     for number in 1..=count {

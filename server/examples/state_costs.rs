@@ -1,7 +1,10 @@
-//! What keys, their history, sessions and locks cost in memory and time: keys of 24 bytes, values that lie in the log.
+//! Measures the memory and time that keys, history, sessions and locks cost. Keys have 24 bytes,
+//! and values are stored in the log.
 //!
-//! `cargo run --release -p holdfast-server --example state_costs -- 1000000`: first without history, then with it, as many changes
-//! as keys, in random order. Then all keys are deleted at once. Last, as many sessions take a lock each, and all end.
+//! Run `cargo run --release -p holdfast-server --example state_costs -- 1000000`. The program
+//! creates that many keys and overwrites each in random order, first without history and then with
+//! it. It then deletes all keys with one command. Finally, it opens as many sessions, acquires one
+//! lock in each, and expires them all.
 
 use std::{env, fs};
 
@@ -14,18 +17,20 @@ use server::state_machine::{
     Source, State, Wait, encode_command_ref, encode_raise,
 };
 
-/// As in a node.
+/// The allocator that a node uses.
 #[global_allocator]
 static ALLOCATOR: MiMalloc = MiMalloc;
 
-/// Commands of one entry, as under load.
+/// Commands per entry, typical of a loaded node.
 const ENTRY_COMMANDS: usize = 256;
 
-/// Keys of one portion, as in a node.
+/// The apply budget of a node, in keys per event-loop iteration.
 const TURN_KEYS: u64 = 4_096;
 
 fn main() {
-    let count = env::args().nth(1).map_or(1_000_000, |n| n.parse().expect("a number of keys"));
+    let count = env::args()
+        .nth(1)
+        .map_or(1_000_000, |n| n.parse().expect("the argument is the number of keys"));
     let numbers = shuffled(count);
     let mut state = State::new();
     let before = resident_bytes();
@@ -44,12 +49,12 @@ fn main() {
     eprintln!("a change with history: {change_bytes} bytes, {put_ns} ns");
     let begun = Clock::start();
     for &number in &numbers {
-        state.get_at(&key(number), revision).expect("it was there");
+        state.get_at(&key(number), revision).expect("the key existed at that revision");
     }
     eprintln!("a read of the past: {} ns", per(begun, count));
     let begun = Clock::start();
     let all = server::state_machine::Keep { since_ms: u64::MAX, changes: 0, value_bytes: 0 };
-    let floor = state.compactable(&all).expect("there is history");
+    let floor = state.compactable(&all).expect("history is enabled");
     let compact = CommandRef::Compact { revision: floor, by_leader: true };
     apply(&mut state, &entry(&[compact]));
     state.trim(u64::MAX);
@@ -58,7 +63,7 @@ fn main() {
     hold_locks(&mut state, count.into());
 }
 
-/// Opens sessions that take a lock each, and ends them all.
+/// Opens `count` sessions, acquires one lock in each, and then expires all sessions.
 fn hold_locks(state: &mut State, count: u64) {
     let label = b"worker-0123456789";
     let ttl_ms = 30_000;
@@ -69,7 +74,8 @@ fn hold_locks(state: &mut State, count: u64) {
     let opened = resident_bytes();
     eprintln!("a session: {} bytes, {ns} ns", (opened - before).div_ceil(count));
     let ns = run_all(state, count, |session, take| {
-        let (name, terms) = (key(u32::try_from(session).expect("of a u32")), LockTerms::PLAIN);
+        let (name, terms) =
+            (key(u32::try_from(session).expect("the count fits in a u32")), LockTerms::PLAIN);
         let origin = Origin { session, sequence: 1, lowest_unanswered: 1 };
         take((
             origin,
@@ -83,7 +89,8 @@ fn hold_locks(state: &mut State, count: u64) {
     eprintln!("the end of both: {ns} ns");
 }
 
-/// Applies a command for each number from 1 on. Returns what one takes.
+/// Applies one command for each number in `1..=count`. Returns the mean time per command in
+/// nanoseconds.
 fn run_all(
     state: &mut State,
     count: u64,
@@ -110,7 +117,7 @@ fn run_all(
     ns / count
 }
 
-/// Deletes every key with one command, in portions as a node does.
+/// Deletes all keys with one command, applied in budgeted steps as on a node.
 fn delete_all(state: &mut State, count: u32) {
     let payload = entry(&[CommandRef::DeleteRange { start: b"", end: None }]);
     let index = state.applied_index() + 1;
@@ -120,7 +127,7 @@ fn delete_all(state: &mut State, count: u32) {
         let (turn, mut portion) = (Clock::start(), Portion::of(TURN_KEYS));
         let progress = state.apply_portion(index, &source, &mut portion, &mut outcomes);
         longest_us = longest_us.max(turn.now().0);
-        if progress.expect("a sound entry") == Progress::Whole {
+        if progress.expect("the entry is valid") == Progress::Whole {
             break;
         }
     }
@@ -128,7 +135,7 @@ fn delete_all(state: &mut State, count: u32) {
     eprintln!("a deleted key: {ns} ns, in portions of which the longest took {longest_us} us");
 }
 
-/// Sets every key. Returns what one takes.
+/// Puts every key. Returns the mean time per put in nanoseconds.
 fn put_all(state: &mut State, numbers: &[u32]) -> u64 {
     let mut ns = 0;
     for some in numbers.chunks(ENTRY_COMMANDS) {
@@ -144,9 +151,9 @@ fn put_all(state: &mut State, numbers: &[u32]) -> u64 {
 
 fn apply(state: &mut State, payload: &[u8]) {
     let index = state.applied_index() + 1;
-    let slot = u32::try_from(index / 1_000).expect("a few");
+    let slot = u32::try_from(index / 1_000).expect("the slot fits in a u32");
     let (place, nothing) = (Location::new(slot, 1 << 16), Loaded::new());
-    state.apply(index, payload, place, &nothing, &mut Vec::new()).expect("a sound entry");
+    state.apply(index, payload, place, &nothing, &mut Vec::new()).expect("the entry is valid");
 }
 
 fn entry(commands: &[CommandRef<'_>]) -> bytes::Bytes {
@@ -164,7 +171,7 @@ fn per(begun: Clock, count: u32) -> u64 {
     begun.now().0 * 1_000 / u64::from(count)
 }
 
-/// The numbers below `count` without order, the same in every run.
+/// Returns a deterministic pseudo-random permutation of `0..count`.
 fn shuffled(count: u32) -> Vec<u32> {
     let mut numbers = (0..count).collect::<Vec<_>>();
     let mut random = 0x9e37_79b9_7f4a_7c15_u64;
@@ -173,18 +180,21 @@ fn shuffled(count: u32) -> Vec<u32> {
         random ^= random >> 7;
         random ^= random << 17;
         let other = random % (at as u64 + 1);
-        numbers.swap(at, usize::try_from(other).expect("below a usize"));
+        numbers.swap(at, usize::try_from(other).expect("the index fits in a usize"));
     }
     numbers
 }
 
 fn key(number: u32) -> [u8; 24] {
-    format!("key-{number:020}").into_bytes().try_into().expect("24 bytes")
+    format!("key-{number:020}").into_bytes().try_into().expect("the key has 24 bytes")
 }
 
 fn resident_bytes() -> u64 {
-    let status = fs::read_to_string("/proc/self/status").expect("Linux");
-    let line = status.lines().find(|line| line.starts_with("VmRSS:")).expect("a process has one");
+    let status = fs::read_to_string("/proc/self/status").expect("procfs is available");
+    let line = status
+        .lines()
+        .find(|line| line.starts_with("VmRSS:"))
+        .expect("the status has a VmRSS line");
     let kib = line.split_whitespace().nth(1).and_then(|n| n.parse::<u64>().ok());
-    kib.expect("a number") * 1024
+    kib.expect("VmRSS is a number") * 1024
 }

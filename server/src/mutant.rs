@@ -1,122 +1,127 @@
-//! Deliberate bugs, each a line somewhere in the state machine, the replica or its edges, that the simulator or a test must catch.
+//! Mutation testing: deliberate one-line bugs in the state machine, the replica and the network
+//! layer, each of which the simulator or a test must catch.
 //!
-//! With the feature `mutants` [`Mutant::choose`] makes one the whole process's, or the environment variable
-//! `HOLDFAST_SERVER_MUTANT` does. Without the feature every question is answered `false` at compile time.
+//! With the feature `mutants`, [`Mutant::choose`] or the environment variable
+//! `HOLDFAST_SERVER_MUTANT` enables one mutant for the whole process. Without the feature, every
+//! check is `false` at compile time.
 
 #[cfg(feature = "mutants")]
 use std::sync::OnceLock;
 
-/// One deliberate bug.
+/// A deliberate bug. A number such as P44 refers to `docs/internals/pitfalls.md`.
 #[cfg_attr(
     not(feature = "mutants"),
-    expect(unreachable_pub, reason = "only the feature makes it part of the interface")
+    expect(unreachable_pub, reason = "exported only with the feature `mutants`")
 )]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 #[non_exhaustive]
 pub enum Mutant {
-    /// What a session was answered is not kept, so that a retry is executed again (P44).
+    /// Sessions do not cache responses, so a retried command is executed twice (P44).
     AnswerForgotten,
-    /// A snapshot does not hold what sessions were answered (P44).
+    /// Snapshots omit the cached responses of sessions (P44).
     SnapshotWithoutAnswers,
-    /// A snapshot does not hold the locks (P46).
+    /// Snapshots omit the locks (P46).
     SnapshotWithoutLocks,
-    /// A snapshot names another index than the one that it was taken at (P20).
+    /// A snapshot's header has a different applied index than its contents (P20).
     IndexApart,
-    /// A delete leaves the revision as it was, so that the next change has the same (P50).
+    /// A change does not increment the revision, so the next change reuses it (P50).
     RevisionReused,
-    /// A transaction goes on when something that it requires does not hold.
+    /// A transaction continues although a required condition is false.
     RequirementIgnored,
-    /// Everybody may do everything, whatever rights there are.
+    /// The state machine skips all permission checks.
     RightsIgnored,
-    /// A register goes back to a fencing token that is lower than what it has seen (P43).
+    /// A fencing register accepts a token that is lower than its current one (P43).
     RegisterFalls,
-    /// Something that only this node knows gets into the replicated state (P41).
+    /// A node-local log location leaks into the replicated state (P41).
     LocalPlaceInState,
-    /// An expiry ends a session that was renewed after it had been decided (P42).
+    /// An expiry ends a session that was reopened after the leader proposed the expiry (P42).
     ExpiryIgnoresGeneration,
-    /// A lock that passes to the next in its queue keeps its fencing token (P43).
+    /// A lock that passes to the next waiter reuses the previous fencing token (P43).
     TokenRepeats,
-    /// Who asks for a lock without waiting gets it, held or not (P43).
+    /// A non-blocking acquire succeeds although the lock is held (P43).
     TriedLockGranted,
-    /// Who shares a lock gets it although somebody has it alone (P43).
+    /// A shared acquire succeeds although the lock is held exclusively (P43).
     SharedBesideExclusive,
-    /// Who waits for several locks gets all of them when one is free (P43).
+    /// A multi-lock acquire is granted as soon as one of its locks is free (P43).
     SetGrantedInPart,
-    /// A lock whose holder has died is granted before the time that this one had asked for (P43).
+    /// A lock whose holder died is granted before the lock delay has passed (P43).
     ClosedLockGranted,
-    /// Who waits for a lock goes on waiting when its session has ended (P42).
+    /// A queued acquire stays in the lock's queue after its session has ended (P42).
     WaiterOutlivesSession,
-    /// A key keeps the place of its value when it gets another (P15).
+    /// An overwritten key keeps the location of its previous value (P15).
     FormerPlaceKept,
-    /// A read says that it is newer than it is (P48).
+    /// A read reports a newer revision than the one that it observed (P48).
     ReadPostdated,
-    /// A read is served as soon as its index is known, applied or not (P30).
+    /// A read is served as soon as its read index is known, before that index is applied (P30).
     ReadBeforeApplied,
-    /// A node goes on answering reads without a round when another one may lead (P30).
+    /// A former sole voter keeps serving reads without confirming its leadership (P30).
     AloneForEver,
-    /// Who waits for an entry is given the outcome of the one that has taken its place (P37).
+    /// A client whose entry was overwritten receives the outcome of the replacing entry (P37).
     ReplacedToldDone,
-    /// What a deposed leader had proposed is told as certainly not done (P38).
+    /// A deposed leader reports its pending proposals as not done instead of unknown (P38).
     LostToldNotDone,
-    /// Nobody is told that a leadership ended before the outcome was known (P38).
+    /// A deposed leader does not reply to clients with pending proposals (P38).
     LostNotTold,
-    /// What a stopping node had proposed is told as certainly not done (P38).
+    /// A stopping node reports its pending proposals as not done instead of unknown (P38).
     StopToldNotDone,
-    /// Who waits in a lock's queue is not told that it has got the lock (P38).
+    /// A lock waiter is not notified of its grant (P38).
     GrantNotTold,
-    /// Who waits in a lock's queue is not told that the leadership has ended (P38).
+    /// A lock waiter is not notified that the node has lost leadership (P38).
     QueueNotTold,
-    /// Who waits for what an installed snapshot holds is not told (P38).
+    /// A client gets no reply if an installed snapshot covers its pending entry (P38).
     PassedNotTold,
-    /// A session is kept alive although its expiry is under way (P42).
+    /// A keep-alive succeeds although the session's expiry is already proposed (P42).
     KeptAliveWhileExpiring,
-    /// A new leader does not know when sessions end (P42).
+    /// A new leader does not set the deadlines of existing sessions (P42).
     DeadlinesForgotten,
-    /// A keep-alive is answered and changes nothing (P42).
+    /// A keep-alive is acknowledged but does not extend the session's deadline (P42).
     KeepAliveNotCounted,
-    /// Who reads at a node that cannot serve is not told so (P38).
+    /// A node that cannot serve a read does not reject it (P38).
     ReadNotRefused,
-    /// A node that comes back with an empty disk is taken for the member that it was (P26).
+    /// A node that restarts with an empty disk is accepted as its previous incarnation (P26).
     WipedAccepted,
-    /// A node that was let in stops when its log tells of the members before that.
+    /// A newly added member stops when it replays a membership that predates its admission.
     AdmissionForgotten,
-    /// A learner gets its vote although its word does not count yet (P25).
+    /// A learner is promoted to voter while it is still recovering (P25).
     DoubtfulPromoted,
-    /// A removed node that the log does not reach keeps its link, and is never told.
+    /// A removed member that does not receive the log stays connected and never learns of its
+    /// removal.
     RemovedNotTold,
-    /// A replaced member keeps its link, and what it says counts for its successor (P26).
+    /// A replaced member stays connected, and its messages are attributed to its successor (P26).
     NamesakeKept,
-    /// Damaged entries are asked for over a link that still owes an answer (P24).
+    /// A node requests corrupt entries on a connection that still has an outstanding request (P24).
     AskedWhileOwed,
-    /// The feature level rises as soon as any member supports a higher one.
+    /// The leader raises the feature level as soon as any member supports a higher one.
     LevelOfAny,
-    /// Who reads a key as it was sees the next change, too (P48).
+    /// A read at a past revision also sees the following revision (P48).
     PastTooNew,
-    /// A sequence that a session uses again for another request gets the answer of the first (P44).
+    /// A different request that reuses a sequence number receives the cached response of the first
+    /// (P44).
     SequenceNotCompared,
-    /// A node goes on with a state that it knows to be wrong (P52).
+    /// A node keeps using a state that has failed verification (P52).
     WrongStateKept,
-    /// Who begins to wait for a change is not told of those that came since it was told everything (P49).
+    /// A new watch misses the changes that were applied since the client's cursor (P49).
     WaiterArmedLate,
-    /// A page of changes that ends within a revision says that all of that was told (P49).
+    /// A page of changes that ends within a revision reports the whole revision as delivered (P49).
     RestOfRevisionSkipped,
-    /// Who reads while a large delete is under way does not see what is gone already.
+    /// Reads observe the intermediate state of a large delete.
     DeleteSeenInPart,
-    /// What was asked of a leader that is gone is told as certainly not done, so that it is sent again (P45).
+    /// A request that was forwarded to a lost leader is reported as not done, so the client sends
+    /// it again (P45).
     RelayedToldNotDone,
-    /// A node that does not lead says itself that a session lives (P42).
+    /// A follower acknowledges a keep-alive without consulting the leader (P42).
     KeptAliveByFollower,
     /// A new leader adds the uptime of its process to the cluster time.
     UptimeAddedToTime,
     /// A command is applied although its token or password has been revoked.
     CredentialNotChecked,
-    /// A node that lags denies a request by its own, outdated permissions.
+    /// A lagging node denies a request based on its own, outdated permissions.
     DenialNotConfirmed,
 }
 
 #[cfg(feature = "mutants")]
 impl Mutant {
-    /// Every mutant.
+    /// All mutants.
     pub const ALL: [Mutant; 49] = [
         Mutant::AnswerForgotten,
         Mutant::SnapshotWithoutAnswers,
@@ -169,27 +174,28 @@ impl Mutant {
         Mutant::DenialNotConfirmed,
     ];
 
-    /// Makes this process behave wrongly in this way from its start on.
+    /// Enables this mutant for the whole process.
     ///
-    /// Requires: it has asked for no mutant yet, and has chosen no other.
+    /// Requires: the process has not yet checked for a mutant or chosen a different one.
     pub fn choose(self) {
         let chosen = CHOSEN.get_or_init(|| Some(self));
-        assert_eq!(*chosen, Some(self), "a process has one mutant, and has it from its start on");
+        assert_eq!(*chosen, Some(self), "the mutant must be chosen once, before its first use");
     }
 
-    /// Runs `test` of the calling test program in a process with this mutant, where it must fail, and in one without.
+    /// Runs `test` of the current test binary in two child processes. Asserts that it fails with
+    /// this mutant and passes without.
     pub fn assert_caught_by(self, test: &str) {
         let fails = |mutant: Option<Mutant>| {
-            let program = std::env::current_exe().expect("a test program knows itself");
+            let program = std::env::current_exe().expect("the test binary has a path");
             let mut command = std::process::Command::new(program);
             command.args(["--exact", test]).env_remove(VARIABLE);
             command.envs(mutant.map(|mutant| (VARIABLE, format!("{mutant:?}"))));
-            let output = command.output().expect("it can be run once more");
+            let output = command.output().expect("the test binary can be started");
             let said = String::from_utf8_lossy(&output.stdout).into_owned();
             assert!(said.contains("running 1 test"), "there is no test {test}");
             !output.status.success()
         };
-        assert!(fails(Some(self)), "{self:?} lives: {test} passes");
+        assert!(fails(Some(self)), "{self:?} survives: {test} passes");
         assert!(!fails(None), "{test} fails without a mutant");
     }
 }
@@ -197,11 +203,11 @@ impl Mutant {
 #[cfg(feature = "mutants")]
 const VARIABLE: &str = "HOLDFAST_SERVER_MUTANT";
 
-/// The mutant of this process, once it has been chosen or asked for.
+/// The mutant of this process, fixed by [`Mutant::choose`] or by the first check.
 #[cfg(feature = "mutants")]
 static CHOSEN: OnceLock<Option<Mutant>> = OnceLock::new();
 
-/// The one that the environment names.
+/// Returns the mutant that the environment variable names.
 #[cfg(feature = "mutants")]
 fn named() -> Option<Mutant> {
     let name = std::env::var(VARIABLE).ok()?;
@@ -209,20 +215,22 @@ fn named() -> Option<Mutant> {
     Some(named.unwrap_or_else(|| panic!("{VARIABLE} names no mutant: {name}")))
 }
 
-/// Whether to behave wrongly in this way.
+/// Returns whether `mutant` is enabled in this process.
 #[cfg(feature = "mutants")]
 pub(crate) fn is(mutant: Mutant) -> bool {
     *CHOSEN.get_or_init(named) == Some(mutant)
 }
 
-/// Whether to behave wrongly in this way: never, without the feature `mutants`.
+/// Always `false`: without the feature `mutants`, no mutant can be enabled.
 #[cfg(not(feature = "mutants"))]
 pub(crate) const fn is(_: Mutant) -> bool {
     false
 }
 
-/// The simulator finds the others (`tests/src/sim/catches.rs`), and tests of whole replicas or of the state machine these:
-/// `server/tests/replica/main.rs`, `server/tests/replica/self_check.rs`, `server/tests/state_machine/sessions.rs`, `server/tests/state_machine/portions.rs`, `server/tests/state_machine/history.rs`,
+/// Covers the mutants that unit tests catch. The simulator catches most others
+/// (`tests/src/sim/catches.rs`), and integration tests the rest: `server/tests/replica/main.rs`,
+/// `server/tests/replica/self_check.rs`, `server/tests/state_machine/sessions.rs`,
+/// `server/tests/state_machine/portions.rs`, `server/tests/state_machine/history.rs`,
 /// `server/tests/golden/levels.rs`.
 #[cfg(all(test, feature = "mutants"))]
 mod tests {

@@ -1,18 +1,17 @@
-//! The deterministic state: keys, sessions, locks, and what every session was answered.
+//! The deterministic state machine: keys, their history, sessions with cached responses, and locks.
 //!
-//! [`State::apply`] reads the entry and the state before it, and nothing else: no clock, no random
-//! number, no float, no order that depends on a hash. Replicas that applied the same entries hold
-//! the same state, answer the same outcomes, show the same [`State::hash`] and stream the same
-//! snapshot bytes.
+//! [`State::apply`] depends only on the entry and the preceding state. It uses no clock, random
+//! number, floating point or hash order, and does no I/O. Replicas that have applied the same
+//! entries therefore have the same state, outcomes, [`State::hash`] and snapshot bytes.
 //!
 //! Invariants:
-//! - an entry is applied whole or, when its bytes are not sound, not at all; where that takes several [portions](Portion),
-//!   every command is done or not to be seen;
-//! - the revision rises by one for a command that changed a key, and by nothing else, but that an empty store can jump ahead;
-//!   it begins at 1;
-//! - time never goes back: it is the greatest that any entry carried;
-//! - the feature level never falls;
-//! - a waiting claim has a living session in whose window it is `Queued`, and the other way round.
+//! - An entry is applied completely or, if it is invalid, not at all. If applying takes several
+//!   [steps](Portion), readers see each command either completely or not at all.
+//! - The revision starts at 1 and increases by one for each command that changes a key. Only an
+//!   explicit revision bump increases it otherwise.
+//! - The cluster time is the maximum time of all applied entries, so it never decreases.
+//! - The feature level never decreases.
+//! - An acquire is in a lock's queue exactly while its live session records it as `Queued`.
 
 mod ahead;
 mod changes;
@@ -101,10 +100,11 @@ use std::mem;
 use std::sync::Arc;
 use store::Store;
 
-/// The feature level of every state until it is raised: what is written then is what the first release wrote.
+/// The initial feature level. At this level, entries and snapshots have the format of the first
+/// release.
 pub const FIRST_LEVEL: u16 = 0;
 
-/// The feature level from which on old revisions are kept, and a sequence is held against the request that has used it.
+/// The feature level that enables revision history and the detection of reused sequence numbers.
 pub const HISTORY_LEVEL: u16 = 1;
 
 /// From this feature level on, a command is applied only if its [`Credential`] is still valid.
@@ -113,16 +113,18 @@ pub const CREDENTIAL_LEVEL: u16 = 2;
 /// The highest feature level that this release supports.
 pub const SUPPORTED_LEVEL: u16 = CREDENTIAL_LEVEL;
 
-/// Commands of an entry whose searches are worth being made together, in an index of so many keys.
+/// Minimum number of requests in a batch for which prefetching pays off.
 const WARM_REQUESTS_MIN: usize = 4;
 const WARM_KEYS_MIN: u64 = 50_000;
-/// The same for sessions, each of which has a window elsewhere in memory.
+/// Minimum number of sessions for which prefetching pays off. It is low because each session's
+/// window is a separate allocation.
 const WARM_SESSIONS_MIN: u64 = 100;
 
-/// Commands whose keys are searched together: what more of them bring would have left the nearest cache before its turn.
+/// Commands that are prefetched together. With more, prefetched data would be evicted from the L1
+/// cache before use.
 const WARM_GROUP: usize = 64;
 
-/// The replicated state. Reading needs `&State` only.
+/// The replicated state. All reads take `&State`.
 #[derive(Clone)]
 pub struct State {
     applied_index: u64,
@@ -134,30 +136,31 @@ pub struct State {
     readers: Readers,
     view: Option<snapshot::View>,
     check: check::Check,
-    /// The entry that is applied in portions, and the delete at which it stands.
+    /// Progress within the entry that is partially applied, if any.
     begun: Option<Begun>,
     removal: Option<Box<Removal>>,
-    /// The store before the last such delete, to be dropped in steps.
+    /// The store as it was before the last incremental delete, awaiting a deferred drop.
     former: Option<Box<Store>>,
-    /// Late outcomes of the command at hand; empty between commands.
+    /// Outcomes of queued acquires that the current command has resolved. Empty between commands.
     resolved: Vec<Applied>,
-    /// Sequences that fell out of a window at the command at hand; empty between commands.
+    /// Sequence numbers of queued acquires that the current command has evicted from its session's
+    /// window. Empty between commands.
     withdrawn: Vec<u64>,
 }
 
-/// An entry that cannot be applied. Nothing of it was: the node must halt, because its log holds
-/// what no leader of this release writes.
+/// An entry is invalid, and none of it was applied. The node must halt, because no leader of this
+/// release writes such an entry.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("entry {index} of the log cannot be applied; this node must stop")]
 pub struct ApplyError {
-    /// The entry's index.
+    /// The index of the entry.
     pub index: u64,
-    /// What is wrong with its bytes.
+    /// The reason why the entry is invalid.
     #[source]
     pub source: EntryError,
 }
 
-/// Where the key and the session of a command probably are.
+/// Prefetched index positions of a command's key and session.
 #[derive(Clone, Copy)]
 struct Hints {
     key: Hint,
@@ -165,7 +168,7 @@ struct Hints {
 }
 
 fn in_memory(count: u64) -> usize {
-    usize::try_from(count).expect("as many as memory holds")
+    usize::try_from(count).expect("a count of in-memory items fits in a usize")
 }
 
 impl Default for State {
@@ -175,7 +178,7 @@ impl Default for State {
 }
 
 impl State {
-    /// The state before the first entry, at revision 1.
+    /// Creates the empty state that precedes the first entry, at revision 1.
     pub fn new() -> State {
         State {
             applied_index: 0,
@@ -195,30 +198,34 @@ impl State {
         }
     }
 
-    /// The values that the next entry compares with others and that do not lie in the state: they must be loaded before it is
-    /// applied. What the entry itself brings need not be.
+    /// Returns the values that must be loaded from the log before the next entry is applied,
+    /// because its conditions compare them. Values that the entry itself writes need no loading.
     pub fn compared(&self, payload: &[u8]) -> Vec<Wanted> {
-        // Only its first command goes over ranges.
+        // Only the first command of an entry may compare the values of a range.
         let is_past_first = self.begun.as_ref().is_some_and(|begun| begun.commands > 0);
         let ranges = if is_past_first { Ranges::Without } else { Ranges::With };
         compared::wanted(&self.store.keys, payload, ranges)
     }
 
-    /// Those that a later entry is likely to need, as far as they are worth asking for ahead.
+    /// Returns the values that a later entry will probably compare, for prefetching. Ranges are
+    /// left out.
     pub fn compared_later(&self, payload: &[u8]) -> Vec<Wanted> {
         compared::wanted(&self.store.keys, payload, Ranges::Without)
     }
 
-    /// Whether an entry would remove more keys than a portion holds, if it was applied now.
+    /// Returns whether applying the entry now would delete more keys than the budget allows in one
+    /// step.
     pub fn takes_portions(&self, payload: &[u8], portion: &Portion) -> bool {
         let doomed = EntryReader::doomed(payload, self.time_ms);
         !portion.holds(doomed.map(|doomed| self.store.keys.count_doomed(doomed)).sum())
     }
 
-    /// Applies one entry, whose payload lies at `place` in this node's log. The outcomes are appended to `out` in the
-    /// order of the commands, each followed by the late outcomes that it brought about.
+    /// Applies one entry whose payload is stored at `place` in this node's log. Appends the
+    /// outcomes to `out` in command order, each followed by the outcomes of the queued acquires
+    /// that the command resolved.
     ///
-    /// Requires: `index` follows [`State::applied_index`]; `loaded` holds what [`State::compared`] names.
+    /// Requires: `index` is [`State::applied_index`] plus one, and `loaded` contains the values
+    /// that [`State::compared`] returns.
     pub fn apply(
         &mut self,
         index: u64,
@@ -233,8 +240,8 @@ impl State {
         Ok(())
     }
 
-    /// The same as far as the portion goes. Where that is not to the end, there are no outcomes yet, and nothing but the
-    /// same entry is to be applied next.
+    /// Like [`State::apply`], but stops when the budget is spent. After [`Progress::Part`], `out`
+    /// has no outcomes of this entry yet, and the next call must pass the same entry.
     pub fn apply_portion(
         &mut self,
         index: u64,
@@ -242,7 +249,7 @@ impl State {
         portion: &mut Portion,
         out: &mut Vec<Applied>,
     ) -> Result<Progress, ApplyError> {
-        assert_eq!(index, self.applied_index + 1, "entries are applied in order, none left out");
+        assert_eq!(index, self.applied_index + 1, "entries must be applied in order without gaps");
         let (entry, commands) =
             EntryReader::decode(source.payload).map_err(|source| ApplyError { index, source })?;
         let first = out.len();
@@ -267,7 +274,8 @@ impl State {
         Ok(Progress::Whole)
     }
 
-    /// Applies commands from the one at position `first` on. Where the portion ends before them, which one is next.
+    /// Applies `commands`, the first of which is at position `first` in the entry. If the budget
+    /// runs out, returns the position at which to resume.
     fn apply_group(
         &mut self,
         first: u32,
@@ -297,17 +305,19 @@ impl State {
         None
     }
 
-    /// Whether an entry has been applied in part.
+    /// Returns whether an entry is partially applied.
     pub fn is_within_entry(&self) -> bool {
         self.begun.is_some()
     }
 
-    /// What a delete in portions has left behind, to be dropped in steps.
+    /// Takes the store that an incremental delete has replaced, so that the caller can drop it in
+    /// steps.
     pub fn take_remains(&mut self) -> Option<Remains> {
         self.former.take().map(|former| former.dismantle())
     }
 
-    /// What an entry does before its first command.
+    /// Checks the entry against the feature level, then applies its header: the time and a new
+    /// feature level.
     fn begin(
         &mut self,
         entry: &EntryReader<'_>,
@@ -335,8 +345,8 @@ impl State {
         Ok(())
     }
 
-    /// Searches the keys of so many requests all at once, where the index is larger than the caches. A hint for each key, or
-    /// none at all.
+    /// Prefetches the index nodes for the keys of a batch of `requests`. Returns one hint per key,
+    /// or no hints if the batch or the index is too small to benefit.
     pub fn warm<'a>(&self, requests: usize, keys: impl Iterator<Item = &'a [u8]>) -> Vec<Hint> {
         if requests < WARM_REQUESTS_MIN || self.store.keys.len() < WARM_KEYS_MIN {
             return Vec::new();
@@ -344,7 +354,8 @@ impl State {
         self.store.keys.warm(&keys.collect::<SmallVec<[_; 64]>>())
     }
 
-    /// A hint for each command that has a session, or none at all.
+    /// Prefetches the sessions of `commands`. Returns one hint per command that has a session, or
+    /// no hints if prefetching does not pay off.
     fn warm_sessions(&self, commands: &[Decoded<'_>]) -> Vec<Hint> {
         if commands.len() < WARM_REQUESTS_MIN || self.sessions.table.len() < WARM_SESSIONS_MIN {
             return Vec::new();
@@ -353,36 +364,38 @@ impl State {
         self.sessions.warm(sessions.filter(|session| *session != 0))
     }
 
-    /// The index of the last applied entry, 0 before the first.
+    /// Returns the index of the last applied entry, or 0 before the first.
     pub fn applied_index(&self) -> u64 {
         self.applied_index
     }
 
-    /// Passes over entries that are not for the state machine (raft's own).
+    /// Skips entries that are internal to Raft.
     ///
-    /// Requires: `index` is above [`State::applied_index`].
+    /// Requires: `index` is greater than [`State::applied_index`].
     pub fn set_applied_index(&mut self, index: u64) {
-        assert!(index > self.applied_index, "the applied index only grows");
+        assert!(index > self.applied_index, "the applied index must increase");
         self.applied_index = index;
     }
 
-    /// The feature level: what every member understands, and so what may be written. Whoever supports less must not go
-    /// on with this state.
+    /// Returns the feature level, which all members support and which determines the formats that
+    /// may be written. A binary that supports only a lower level must not use this state.
     pub fn level(&self) -> u16 {
         self.level
     }
 
-    /// The store's revision: 1 when empty, raised by every change of a key.
+    /// Returns the current revision. It starts at 1 and increases with every command that changes a
+    /// key.
     pub fn revision(&self) -> u64 {
         self.store.revision
     }
 
-    /// How many keys there are.
+    /// Returns the number of keys.
     pub fn keys(&self) -> usize {
         in_memory(self.store.keys.len())
     }
 
-    /// Ends the state in steps, because a large one takes a while.
+    /// Splits the state into parts that can be dropped in steps, because dropping a large state is
+    /// slow.
     pub fn dismantle(self) -> impl Iterator<Item = Remains> {
         let removal = self.removal.map(|removal| removal.into_store());
         let former = self.former.map(|former| *former);
@@ -391,24 +404,24 @@ impl State {
         stores.map(Store::dismantle).chain([tables])
     }
 
-    /// The replicated time: the greatest leader's time of any applied entry, in milliseconds.
+    /// Returns the cluster time in milliseconds: the maximum leader time of all applied entries.
     pub fn time_ms(&self) -> u64 {
         self.time_ms
     }
 
-    /// The greatest fencing token granted so far.
+    /// Returns the greatest fencing token granted so far.
     pub fn grants(&self) -> u64 {
         self.locks.grants
     }
 
-    /// What a key holds.
+    /// Returns the current item of a key.
     pub fn get(&self, key: &[u8]) -> Option<ItemRef<'_>> {
         self.store.keys.item(key).map(Item::to_ref)
     }
 
-    /// Passes the items from `start` to before `end` (`None`: no end) to `f` in key order, at most
-    /// `limit` of them and at most `bytes_max` bytes of keys and values, but always the first.
-    /// Says whether items of the range were left out.
+    /// Calls `f` for the items in `start..end` in key order; `end: None` is unbounded. Stops after
+    /// `limit` items or `bytes_max` bytes of keys and values; the first item is exempt from
+    /// `bytes_max`. Returns whether the range has more items.
     pub fn range(
         &self,
         start: &[u8],
@@ -428,7 +441,7 @@ impl State {
         false
     }
 
-    /// The items from `start` to before `end` (`None`: no end), in key order.
+    /// Iterates over the items in `start..end` in key order; `end: None` is unbounded.
     pub fn scan<'a>(
         &'a self,
         start: &[u8],
@@ -437,27 +450,28 @@ impl State {
         self.store.keys.range(start, end).map(|(key, item)| (key, item.to_ref()))
     }
 
-    /// Holds a revision against those that can be read; 0 is the newest. Answers which one it is.
+    /// Checks that `revision` can be read and returns it, resolving 0 to the current revision.
     pub fn readable(&self, revision: u64) -> Result<u64, RevisionError> {
         self.store.readable(revision)
     }
 
-    /// What a key held at a revision.
+    /// Returns the item of a key at a revision.
     ///
-    /// Requires: it is [readable](State::readable).
+    /// Requires: the revision is [readable](State::readable).
     pub fn get_at(&self, key: &[u8], revision: u64) -> Option<ItemRef<'_>> {
         self.get_hinted(key, Hint::NONE, revision)
     }
 
-    /// The same with what [`State::warm`] has found.
+    /// Like [`State::get_at`], with a hint from [`State::warm`].
     pub fn get_hinted(&self, key: &[u8], hint: Hint, revision: u64) -> Option<ItemRef<'_>> {
         self.store.get_at(key, hint, revision)
     }
 
-    /// What the keys of a range held at a revision, in either order. One that was absent then may come, too, and each says what
-    /// it has cost: whoever looks at many of them can stop at any, and go on behind it later.
+    /// Iterates over the keys of a range as of `at`, in the given order. The iterator may also
+    /// yield keys that were absent then. Each result reports its lookup cost, so the caller can
+    /// stop after any key and resume later.
     ///
-    /// Requires: it is [readable](State::readable).
+    /// Requires: the revision is [readable](State::readable).
     pub fn scan_at<'a>(
         &'a self,
         range: (&[u8], Option<&[u8]>),
@@ -467,7 +481,8 @@ impl State {
         self.store.scan_at(range, order, at)
     }
 
-    /// What became of which key after a moment, in order. An error if not all of that is kept.
+    /// Iterates over the changes after a position, in order. Fails if some of them have been
+    /// compacted.
     pub fn changes_after(
         &self,
         after: ChangePosition,
@@ -475,14 +490,15 @@ impl State {
         Ok(self.store.changes_after(after)?.map(Change::to_ref))
     }
 
-    /// When a revision was made and by whom; zeros where that is no longer known.
+    /// Returns the time and the user of a revision, or zeros if they are no longer known.
     pub fn stamp_of(&self, revision: u64) -> Stamp {
         let history = self.store.history.as_ref();
         history.and_then(|history| history.stamp_of(revision)).unwrap_or_default()
     }
 
-    /// The versions of a key from the newest to the oldest that can be read, as they were at the end of each revision that
-    /// changed it: the revision, and no item where the key was removed. Only revisions below `before`, if that is not 0.
+    /// Iterates over the readable versions of a key, newest first. Yields each revision that
+    /// changed the key, with the item at the end of that revision, or `None` for a delete. If
+    /// `before` is not 0, yields only revisions below it.
     pub fn versions<'a>(
         &'a self,
         key: &'a [u8],
@@ -491,31 +507,33 @@ impl State {
         self.store.versions(key, before)
     }
 
-    /// How many keys there are from `start` to before `end` (`None`: no end), without a walk over them.
+    /// Counts the keys in `start..end` without visiting them; `end: None` is unbounded.
     pub fn count(&self, start: &[u8], end: Option<&[u8]>) -> u64 {
         self.store.keys.count(start, end)
     }
 
-    /// The oldest revision that can be read.
+    /// Returns the oldest revision that can be read.
     pub fn oldest_revision(&self) -> u64 {
         self.store.oldest_revision()
     }
 
-    /// What there is of history.
+    /// Returns the extent of the history, or `None` if the feature level keeps no history.
     pub fn retained(&self) -> Option<Retained> {
         self.store.history.as_ref().map(History::retained)
     }
 
-    /// From which revision on changes have to be kept for there to be enough history, if more are kept than that.
+    /// Returns the revision to compact to so that the history meets the retention limits, or `None`
+    /// if it already does.
     pub fn compactable(&self, keep: &Keep) -> Option<u64> {
         self.store.history.as_ref()?.compactable(keep, self.store.revision + 1)
     }
 
-    /// The same for whoever still has to read: a scan of an old revision, and readers that come back. For them revisions are
-    /// kept on, until there are more old versions than keys, or old values take more than the others.
+    /// Like [`State::compactable`], but also retains the revisions that consumers and a scan at
+    /// revision `scan` still need. This protection ends when old versions outnumber the keys or old
+    /// values take more space than the current ones.
     pub fn compactable_beside(&self, scan: Option<u64>, keep: &Keep) -> Option<u64> {
         let upto = self.compactable(keep)?;
-        // Whoever comes too late for its own revision keeps none for others.
+        // A consumer or scan whose revision is already compacted retains nothing.
         let readable = self.oldest_revision()..upto;
         let read = self.readers().map(|(_, revision)| revision).chain(scan);
         let Some(revision) = read.filter(|read| readable.contains(read)).min() else {
@@ -532,39 +550,41 @@ impl State {
             .filter(|upto| history.as_ref().is_some_and(|history| history.kept_from() < *upto))
     }
 
-    /// How many changes nobody can read any more: they are to be [dropped](State::trim).
+    /// Returns the number of compacted changes that [`State::trim`] has not yet freed.
     pub fn untrimmed(&self) -> u64 {
         self.store.history.as_ref().map_or(0, History::untrimmed)
     }
 
-    /// Drops some changes that nobody can read any more. How far this has got shows nowhere.
+    /// Frees up to `changes_max` compacted changes. The progress of trimming affects neither reads
+    /// nor the hash.
     pub fn trim(&mut self, changes_max: u64) {
         if let Some(history) = &mut self.store.history {
             history.trim(changes_max);
         }
     }
 
-    /// What the values that lie in a slot of this node's take there, those of old revisions left out.
+    /// Returns the bytes that current values occupy in a log slot of this node.
     pub fn live_bytes(&self, slot: u32) -> u64 {
         self.store.keys.live().of(slot)
     }
 
-    /// What the values in a slot take there that only old revisions have.
+    /// Returns the bytes that values of old revisions occupy in a log slot of this node.
     pub fn superseded_bytes(&self, slot: u32) -> u64 {
         self.store.history.as_ref().map_or(0, |history| history.slots().of(slot))
     }
 
-    /// Whether this value of this key lies at this location of this node's.
+    /// Returns whether the key's current value has this checksum and is stored at `location`.
     pub fn lies_at(&self, key: &[u8], location: Location, checksum: u32) -> bool {
         self.lies_at_hinted((key, Hint::NONE), location, checksum)
     }
 
-    /// The same with what [`State::warm`] has found.
+    /// Like [`State::lies_at`], with a hint from [`State::warm`].
     pub fn lies_at_hinted(&self, key: (&[u8], Hint), location: Location, checksum: u32) -> bool {
         self.store.keys.lies_at(key, location, checksum)
     }
 
-    /// The value lies at `to` from now on, if it lies at `from` now. What is replicated does not change.
+    /// Records that the key's current value has moved to `to`, provided that it is still at `from`.
+    /// Locations are node-local, so the replicated state does not change.
     pub fn relocate(&mut self, key: &[u8], from: Location, to: Location, checksum: u32) {
         self.store.relocate(key, from, to, checksum);
         if let Some(removal) = &mut self.removal {
@@ -572,14 +592,14 @@ impl State {
         }
     }
 
-    /// When the next [`Expire`](Command::Expire) has something to do, on the replicated clock: a key ends that has a time to
-    /// live, or a closed lock opens.
+    /// Returns the earliest cluster time at which an [`Expire`](Command::Expire) has work to do: a
+    /// key's TTL or a lock delay ends.
     pub fn first_end_ms(&self) -> Option<u64> {
         let (key, lock) = (self.store.keys.mortal().first_time(), self.locks.first_opening());
         key.into_iter().chain(lock).min()
     }
 
-    /// Every lock from this name on, with all of its claims.
+    /// Iterates over the locks from the name `start` on, with their holders and waiters.
     pub fn locks<'a>(
         &'a self,
         start: &[u8],
@@ -587,81 +607,84 @@ impl State {
         self.locks.table.range(start, None)
     }
 
-    /// How many locks somebody holds, waits for or keeps closed.
+    /// Returns the number of locks that are held, awaited or in their lock delay.
     pub fn locks_count(&self) -> usize {
         in_memory(self.locks.table.len())
     }
 
-    /// How many waits for a lock there are: a claim on several locks waits for each.
+    /// Returns the total length of all lock queues. A multi-lock acquire counts once per lock.
     pub fn lock_waits(&self) -> usize {
         self.locks.waits
     }
 
-    /// The living sessions as (number, generation, time to live in milliseconds), in order.
+    /// Iterates over the live sessions in ID order as (ID, generation, TTL in milliseconds).
     pub fn sessions(&self) -> impl Iterator<Item = (u64, u64, u64)> {
         self.sessions.iter().map(|view| (view.session, view.generation, view.ttl_ms))
     }
 
-    /// The living sessions with higher numbers than this, in order.
+    /// Iterates over the live sessions with an ID greater than `session`, in ID order.
     pub fn sessions_after(&self, session: u64) -> impl Iterator<Item = SessionView<'_>> {
         self.sessions.from(session.saturating_add(1))
     }
 
-    /// How many sessions live.
+    /// Returns the number of live sessions.
     pub fn sessions_count(&self) -> usize {
         in_memory(self.sessions.table.len())
     }
 
-    /// Who may do what.
+    /// Returns the access control table.
     pub fn rights(&self) -> &Arc<Rights> {
         self.store.rights()
     }
 
-    /// Grows when [`State::rights`] may have changed.
+    /// Returns a counter that increases whenever [`State::rights`] may have changed.
     pub fn rights_changes(&self) -> u64 {
         self.store.rights_changes()
     }
 
-    /// One living session.
+    /// Returns the live session with this ID.
     pub fn session(&self, session: u64) -> Option<SessionView<'_>> {
         self.sessions.view(session)
     }
 
-    /// Who holds a lock; `None` when it is free.
+    /// Returns the holder of a lock, or `None` if the lock is not held.
     pub fn lock(&self, name: &[u8]) -> Option<LockView> {
         self.locks.view(name)
     }
 
-    /// How many acquires wait for a lock, also while nobody holds it.
+    /// Returns the number of acquires that wait for a lock, even if the lock is not held.
     pub fn lock_waiters(&self, name: &[u8]) -> usize {
         self.locks.table.get(name).map_or(0, |lock| lock.queue().waiters.len())
     }
 
-    /// The queued acquires as (session, sequence, lock name), lock after lock, each queue in order.
+    /// Iterates over the queued acquires as (session, sequence, lock name), ordered by lock and
+    /// then by queue position.
     pub fn waiters(&self) -> impl Iterator<Item = (u64, u64, &[u8])> {
         self.locks.waiters().map(|(claim, name)| (claim.session, claim.sequence, name))
     }
 
-    /// The hash of everything but the applied index: equal on replicas that applied the same
-    /// entries. Kept up to date with each change, so that asking is cheap.
+    /// Returns the state hash, which is equal on replicas that have applied the same entries. It
+    /// excludes the applied index and the history. The hash is maintained incrementally, so the
+    /// call is cheap.
     pub fn hash(&self) -> u128 {
         self.hash_items().wrapping_add(self.hash_scalars())
     }
 
-    /// What keys, sessions and locks add to it.
+    /// Returns the contribution of keys, sessions and locks to the state hash.
     fn hash_items(&self) -> u128 {
         self.store.keys.sum().wrapping_add(self.sessions.sum()).wrapping_add(self.locks.sum())
     }
 
-    /// The same, computed anew from every item; differs from [`State::hash`] only if memory or
-    /// this code is at fault.
+    /// Recomputes [`State::hash`] from all items. A different result indicates memory corruption or
+    /// a bug.
     pub fn recompute_hash(&self) -> u128 {
         let keys = self.store.keys.recompute_sum();
         let sum = keys.wrapping_add(self.sessions.recompute_sum());
         sum.wrapping_add(self.locks.recompute_sum()).wrapping_add(self.hash_scalars())
     }
 
-    /// A hash of the history, which [`State::hash`] leaves out: equal on the same replicas. A walk over all changes.
+    /// Returns a hash of the history, which [`State::hash`] excludes. It is equal on replicas that
+    /// have applied the same entries. Visits every retained change.
     pub fn hash_history(&self) -> u128 {
         self.store.history.as_ref().map_or(0, History::hash)
     }
@@ -669,13 +692,14 @@ impl State {
     fn hash_scalars(&self) -> u128 {
         let words = [self.time_ms, self.store.revision, self.locks.grants, self.sessions.opened];
         let scalars = ItemHash::new(Domain::Scalars).words(words);
-        // The hash of a state at the first level is the one that the first release computes.
+        // At the first feature level, the hash must equal the one that the first release computes.
         let Some(history) = &self.store.history else { return scalars.finish() };
         let scalars = scalars.words([self.level.into(), history.floor(), history.kept_from()]);
         scalars.finish().wrapping_add(self.readers.sum())
     }
 
-    /// Carries out a command, or a part of it: then there is no outcome yet, and it goes on when it is executed again.
+    /// Executes a command. Returns `None` if the budget ran out; executing the command again
+    /// resumes it.
     fn execute(
         &mut self,
         decoded: &Decoded<'_>,
@@ -728,13 +752,15 @@ impl State {
             | CommandRef::CompareAndSet { .. }
             | CommandRef::Transaction { .. }
             | CommandRef::LockAcquire { .. }
-            | CommandRef::LockRelease { .. } => unreachable!("these pass by the window"),
+            | CommandRef::LockRelease { .. } => {
+                unreachable!("deduplicated commands are handled above")
+            }
         };
         Some(outcome)
     }
 
-    /// Executes a command unless its session's window says that it was, or must not be. That says so once more while the
-    /// command is done in part.
+    /// Executes a command at most once, using its session's deduplication window. A partially
+    /// executed command has no cached response yet, so the window admits it again when it resumes.
     fn execute_once(
         &mut self,
         decoded: &Decoded<'_>,
@@ -742,7 +768,7 @@ impl State {
         source: &Source<'_>,
         portion: &mut Portion,
     ) -> Option<Outcome> {
-        // Before its session's window is looked at, or moved: that is for whoever has opened it.
+        // Authorize before touching the window: only the session's owner may read or advance it.
         if let Some(refused) = self.refused_sender(decoded) {
             return Some(Outcome::Forbidden(refused));
         }
@@ -753,7 +779,7 @@ impl State {
                 None => self.perform(decoded, hints.key, source, portion),
             };
         }
-        // The first release remembers nothing of a request.
+        // The first release stores no request fingerprints.
         let is_compared = self.level > FIRST_LEVEL && !mutant::is(Mutant::SequenceNotCompared);
         let fingerprint = if is_compared { decoded.fingerprint() } else { 0 };
         let admission =
@@ -764,7 +790,7 @@ impl State {
                 let refused = self.refused(decoded).map(Outcome::Forbidden);
                 Some(refused.unwrap_or(Outcome::SessionUnknown))
             }
-            // What was done before is answered even if the right to it has gone since.
+            // A retry gets the cached response even if the permission has since been revoked.
             Admission::Answered(outcome) => Some(outcome),
             Admission::Execute => {
                 if let Some(refused) = self.refused(decoded) {
@@ -777,8 +803,8 @@ impl State {
         }
     }
 
-    /// The rights that a command is held against. None once there are users but for an administrator, and for what the leader's
-    /// own driver sends.
+    /// Returns the access control table that the command must be checked against. Returns `None` if
+    /// access control is off, or if the sender is the administrator or the leader itself.
     fn asked_rights(&self, decoded: &Decoded<'_>) -> Option<&Rights> {
         let Decoded { user, command, .. } = *decoded;
         let rights = self.store.rights();
@@ -807,12 +833,13 @@ impl State {
         (session != 0 && !rights.may_use(user, self.owner_of(session))).then_some(Refused::Session)
     }
 
-    /// The user who has opened a session; 0 if nobody had to say who he is, or there is no such session.
+    /// Returns the user who opened a session, or 0 if it was opened without authentication or does
+    /// not exist.
     fn owner_of(&self, session: u64) -> u64 {
         self.sessions.view(session).map_or(0, |view| view.user)
     }
 
-    /// What the command does that its sender has no right to.
+    /// Returns the first permission that the command needs and its sender lacks.
     fn refused(&self, decoded: &Decoded<'_>) -> Option<Refused> {
         let rights = self.asked_rights(decoded)?;
         let Decoded { user, command, .. } = *decoded;
@@ -824,7 +851,7 @@ impl State {
         command.ends_of_keys().any(is_others).then_some(Refused::Session)
     }
 
-    /// What a command changes now is stamped so.
+    /// Returns the time and user to record for the revision that this command creates.
     fn stamp(&self, decoded: &Decoded<'_>) -> Stamp {
         Stamp { ms: self.time_ms, user: decoded.user }
     }
@@ -872,7 +899,9 @@ impl State {
             | CommandRef::SessionClose { .. }
             | CommandRef::SessionExpire { .. }
             | CommandRef::LockRevoke { .. }
-            | CommandRef::LockCancel { .. } => unreachable!("these pass by no window"),
+            | CommandRef::LockCancel { .. } => {
+                unreachable!("these commands bypass the deduplication window")
+            }
         };
         Some(outcome)
     }
@@ -889,7 +918,8 @@ impl State {
         Outcome::Deleted { revision: edit.finish(), deleted }
     }
 
-    /// Removes keys by one revision, and says how many they were; nothing while some are left for the next portion.
+    /// Deletes a set of keys in one revision and returns their number. Returns `None` if the budget
+    /// ran out before the last key.
     fn remove(&mut self, doomed: Doomed<'_>, stamp: Stamp, portion: &mut Portion) -> Option<u64> {
         let mut removal = match self.removal.take() {
             Some(removal) => removal,
@@ -924,12 +954,14 @@ impl State {
         Outcome::Compacted { revision: oldest.unwrap_or(newest) }
     }
 
-    /// The time as locks know it: the first release has none in its snapshots.
+    /// Returns the time to record in locks. It is 0 at the first feature level, whose snapshots
+    /// store no lock times.
     fn lock_ms(&self) -> u64 {
         if self.level > FIRST_LEVEL { self.time_ms } else { 0 }
     }
 
-    /// Without a session, whoever holds it.
+    /// Releases the grant with this token. With `session: None`, revokes it from whichever session
+    /// holds it.
     fn release(&mut self, name: &[u8], session: Option<u64>, token: u64) -> Outcome {
         match self.locks.release(name, session, token, self.lock_ms()) {
             Err(lock::NotHolder) => Outcome::NotHolder,
@@ -950,7 +982,8 @@ impl State {
         Outcome::Cancelled { existed: true }
     }
 
-    /// Ends a session: its keys go by one revision, then it leaves all queues, and its locks pass on.
+    /// Ends a session: deletes its ephemeral keys in one revision, withdraws its queued acquires
+    /// and releases its locks.
     fn end_session(
         &mut self,
         session: u64,
@@ -972,7 +1005,7 @@ impl State {
         Some(Outcome::SessionClosed { session, existed })
     }
 
-    /// Takes the queued acquires out of their queues that their client has given up, by moving its
+    /// Withdraws the queued acquires that the client has abandoned by advancing its session's
     /// window past them.
     fn withdraw_fallen(&mut self, session: u64) {
         let sequences = mem::take(&mut self.withdrawn);
@@ -998,14 +1031,14 @@ impl State {
     }
 }
 
-/// An entry, and where the values come from that it brings or compares.
+/// An entry to apply, with the location and loaded values that applying it needs.
 #[derive(Clone, Copy, Debug)]
 pub struct Source<'a> {
-    /// Its bytes.
+    /// The encoded entry.
     pub payload: &'a [u8],
-    /// Where they lie in this node's log.
+    /// The location of `payload` in this node's log.
     pub place: Location,
-    /// What [`State::compared`] names.
+    /// The values that [`State::compared`] returned for this entry.
     pub loaded: &'a Loaded,
 }
 
@@ -1015,11 +1048,12 @@ impl<'a> Source<'a> {
         NewValue { bytes, checksum, place, end: Some(Expiry::Never) }
     }
 
-    /// The value behind its key at `location`.
+    /// Returns the value that is stored after `key` at `location`, from the entry itself or from
+    /// the loaded values.
     fn value_at(&self, key: &[u8], location: Location, value_bytes: u32) -> &'a [u8] {
         let loaded = || self.loaded.get(&location).map(Bytes::as_ref);
         let value = self.own_value_at(key, location, value_bytes).or_else(loaded);
-        value.expect("what an entry compares is loaded before it is applied")
+        value.expect("compared values are loaded before the entry is applied")
     }
 
     fn own_value_at(&self, key: &[u8], location: Location, value_bytes: u32) -> Option<&'a [u8]> {

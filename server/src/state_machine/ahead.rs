@@ -1,36 +1,40 @@
-//! A state that goes on without what came after it.
+//! Advances the counters after a restore, so that no revision, fencing token or session ID is
+//! reused.
 
 use super::history::History;
 use super::{OWN_KEYS, Outcome, State};
 
-/// More than anybody can have given out since: 2^40 are a million a second for twelve days.
+/// The minimum size of a bump. 2^40 exceeds what the lost cluster can have issued: a million
+/// numbers per second for twelve days.
 const AHEAD: u64 = 1 << 40;
 
-/// For each second since 1970 so many are set aside, so that two that go on from one state do not meet either.
+/// Each second since 1970 reserves 2^20 numbers, so that clusters restored from one backup at
+/// different times start from different numbers.
 const PER_SECOND_BITS: u32 = 20;
 
-/// A number above all that can have been given out after `number`, by whoever went on from there.
+/// Returns a number above every number that a cluster can have issued after `number`.
 pub fn ahead_of(number: u64, unix_seconds: u64) -> u64 {
     number.saturating_add(AHEAD).max(unix_seconds << PER_SECOND_BITS)
 }
 
 impl State {
-    /// Moves revision, fencing tokens and session numbers so far ahead that none comes again that was given out in a
-    /// course of events which this state does not know.
+    /// Advances the revision, the fencing token and the session ID beyond all values that the
+    /// original cluster can have issued after this state was saved.
     pub fn jump_ahead(&mut self, unix_seconds: u64) {
         for number in self.given_out() {
             *number = ahead_of(*number, unix_seconds);
         }
         if let Some(history) = &mut self.store.history {
-            // Others may have seen other changes under the revisions that are left out.
+            // Discard the history: clients may have seen other changes at the skipped revisions.
             let revision = self.store.revision;
             *history = History::new(revision, revision + 1);
         }
     }
 
-    /// Lets an empty state go on behind `number`, whatever it has given out itself. Harmless to repeat.
+    /// Raises the counters of an empty state to at least `number`. Idempotent.
     pub(super) fn go_on_behind(&mut self, number: u64) -> Outcome {
-        // Whoever fills it may have to be a user first.
+        // Reserved keys do not count, because the client that imports the data may need a user
+        // account first.
         let keys = self.store.keys.count(b"", Some(OWN_KEYS));
         let locks = self.locks.table.len();
         if keys > 0 || locks > 0 {
@@ -41,13 +45,14 @@ impl State {
         }
         let revision = self.store.revision;
         if let Some(history) = &mut self.store.history {
-            // The revisions that are left out were those of another cluster.
+            // The skipped revisions belong to another cluster, so they must not be readable.
             history.compact(revision + 1, revision);
         }
         Outcome::JumpedAhead { revision }
     }
 
-    /// What is never given out twice: the last revision, fencing token and session number.
+    /// Returns the counters whose values must never be reused: revision, fencing token and session
+    /// ID.
     fn given_out(&mut self) -> [&mut u64; 3] {
         [&mut self.store.revision, &mut self.locks.grants, &mut self.sessions.opened]
     }
@@ -65,7 +70,7 @@ mod tests {
         assert_eq!((state.revision(), state.grants()), (now << 20, now << 20));
         other.jump_ahead(now + 1);
         assert_eq!(other.revision() - state.revision(), 1 << 20);
-        // The clock was wrong once: it goes on from there.
+        // If the clock was ahead at an earlier bump, the next bump still advances the counters.
         let ahead = other.grants();
         other.jump_ahead(now);
         assert_eq!(other.grants(), ahead + (1 << 40));

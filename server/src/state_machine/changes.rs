@@ -1,41 +1,42 @@
-//! The list of changes: what became of which key, in the order in which it happened.
+//! The change list: every put and delete, in the order of execution.
 //!
-//! It only ever grows at its end and shrinks at its beginning, so it is a row of chunks, and nothing is searched to add
-//! to it. A clone shares the chunks; a change beside it copies one.
+//! The list only grows at its end and shrinks at its start, so it is a queue of chunks, and
+//! appending needs no search. Clones share the chunks copy-on-write.
 //!
 //! Invariants:
-//! - revisions never fall from one change to the next, and the changes of one revision follow each other;
-//! - every chunk but the last is full;
-//! - a change holds its key as it was before and as it was after, so nobody needs another change to understand it.
+//! - Revisions never decrease along the list, so the changes of one revision are adjacent.
+//! - Every chunk except the last is full.
+//! - A change contains the item before and after, so it can be read without other changes.
 
 use super::item::{Item, ItemRef};
 use super::key::Key;
 use std::collections::VecDeque;
 use triomphe::Arc;
 
-/// Changes of a chunk. A clone costs a pointer for each chunk, and the next change the copy of one.
+/// Changes per chunk. Cloning the list copies one pointer per chunk, and the next append copies one
+/// chunk.
 const CHUNK_CHANGES: usize = 128;
 
-/// A key that was set or removed.
+/// A put or delete of one key.
 #[derive(Clone, Debug)]
 pub(super) struct Change {
     pub(super) key: Key,
-    /// Absent if there was no such key.
+    /// The previous item; a tombstone if the key did not exist.
     pub(super) before: Item,
-    /// Absent if it was removed. Names the revision of the change.
+    /// The new item; a tombstone for a delete. Its `mod_revision` is the revision of the change.
     pub(super) after: Item,
 }
 
-/// A change as readers see it.
+/// A borrowed view of a put or delete.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ChangeRef<'a> {
-    /// The revision that it belongs to.
+    /// The revision of the change.
     pub revision: u64,
-    /// The key.
+    /// The key that changed.
     pub key: &'a [u8],
-    /// What it held; none if it was absent.
+    /// The previous item, or `None` if the key did not exist.
     pub before: Option<ItemRef<'a>>,
-    /// What it holds since; none if it was removed.
+    /// The new item, or `None` if the key was deleted.
     pub after: Option<ItemRef<'a>>,
 }
 
@@ -59,20 +60,21 @@ impl Change {
 
 #[derive(Clone, Debug)]
 struct Chunk {
-    /// Of its first change.
+    /// The revision of the chunk's first change.
     revision: u64,
     changes: Arc<Vec<Change>>,
 }
 
-/// Changes by their number: they are counted from the first that this state saw, which is another one on each node.
+/// The retained changes, addressed by number. Numbering starts at the first change that this
+/// `State` saw, so numbers differ between nodes.
 #[derive(Clone, Default, Debug)]
 pub(super) struct Changes {
     chunks: VecDeque<Chunk>,
-    /// The number of the first change of the first chunk.
+    /// The number of the first change in the first chunk, which may already be dropped.
     first_in_chunks: u64,
-    /// The number of the first change that is there.
+    /// The number of the first change that has not been dropped.
     first: u64,
-    /// The number that the next one gets.
+    /// The number that the next change will get.
     end: u64,
 }
 
@@ -91,14 +93,14 @@ impl Changes {
             let changes = Arc::new(Vec::with_capacity(CHUNK_CHANGES));
             self.chunks.push_back(Chunk { revision: change.revision(), changes });
         }
-        let last = self.chunks.back_mut().expect("one with room was just made");
+        let last = self.chunks.back_mut().expect("the last chunk has free space");
         Arc::make_mut(&mut last.changes).push(change);
         self.end += 1;
     }
 
-    /// Drops the first change.
+    /// Drops the oldest change.
     ///
-    /// Requires: there is one.
+    /// Requires: the list is not empty.
     pub(super) fn drop_first(&mut self) {
         assert!(self.first < self.end);
         self.first += 1;
@@ -108,11 +110,11 @@ impl Changes {
         }
     }
 
-    /// Takes the last change back.
+    /// Removes and returns the newest change.
     ///
-    /// Requires: there is one.
+    /// Requires: the list is not empty.
     pub(super) fn pop(&mut self) -> Change {
-        let last = self.chunks.back_mut().expect("there is a last change");
+        let last = self.chunks.back_mut().expect("the list is not empty");
         let change = Arc::make_mut(&mut last.changes).pop().expect("no chunk is empty");
         if last.changes.is_empty() {
             self.chunks.pop_back();
@@ -121,7 +123,7 @@ impl Changes {
         change
     }
 
-    /// Drops a chunk of a list that nobody will look at. Whether there was one.
+    /// Frees one chunk of a list that is being discarded. Returns `false` if no chunk was left.
     pub(super) fn drop_chunk(&mut self) -> bool {
         self.chunks.pop_front().is_some()
     }
@@ -146,28 +148,29 @@ impl Changes {
         self.get(self.end.checked_sub(1)?)
     }
 
-    /// The changes from this number on, in order.
+    /// Iterates over the changes from `number` on, in order.
     pub(super) fn from(&self, number: u64) -> impl Iterator<Item = &Change> {
         let (chunk, place) = self.place(number.max(self.first));
         let chunks = self.chunks.iter().skip(chunk);
         chunks.flat_map(|chunk| chunk.changes.iter()).skip(place)
     }
 
-    /// The number of the first change of this revision or a later one.
+    /// Returns the number of the first change at or after `revision`.
     pub(super) fn first_of(&self, revision: u64) -> u64 {
         let after = self.chunks.partition_point(|chunk| chunk.revision < revision);
-        // The chunk before those that begin so late may end with some.
+        // The preceding chunk starts below `revision`, but may end with changes at or after it.
         let Some(chunk) = after.checked_sub(1) else { return self.first };
         let changes = &self.chunks[chunk].changes;
         let place = changes.partition_point(|change| change.revision() < revision);
         (self.first_in_chunks + (chunk * CHUNK_CHANGES + place) as u64).max(self.first)
     }
 
-    /// The number of the change that left the key as this item says, among those before the one with the number `end`.
+    /// Returns the number of the change that produced `item` for `key`, searching below the number
+    /// `end`.
     ///
-    /// Requires: it is there.
+    /// Requires: the change is in the list.
     pub(super) fn find(&self, key: &[u8], item: &Item, end: u64) -> u64 {
-        /// How many places a revision has before they repeat.
+        /// Sub-revisions wrap around at this modulus.
         const PLACES: u64 = 1 << 16;
         let mut number = self.first_of(item.mod_revision) + item.writes.place();
         let mut found = None;
@@ -180,18 +183,19 @@ impl Changes {
             }
             number += PLACES;
         }
-        found.expect("an item is kept no longer than the change that made it")
+        found.expect("the change that produced the item is retained")
     }
 
-    /// Whether the change with this number may be of the revision. Looks at no change.
+    /// Returns whether change `number` can belong to `revision`, judging only by its chunk's first
+    /// revision.
     fn begins_before(&self, number: u64, revision: u64) -> bool {
         self.chunks.get(self.place(number).0).is_some_and(|chunk| chunk.revision <= revision)
     }
 
-    /// In which chunk, and where there.
+    /// Returns the chunk index of a change and its offset within the chunk.
     fn place(&self, number: u64) -> (usize, usize) {
-        let number =
-            usize::try_from(number - self.first_in_chunks).expect("as many as memory holds");
+        let number = usize::try_from(number - self.first_in_chunks)
+            .expect("a count of in-memory items fits in a usize");
         (number / CHUNK_CHANGES, number % CHUNK_CHANGES)
     }
 }

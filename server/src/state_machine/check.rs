@@ -1,12 +1,13 @@
-//! Finds what has changed in memory although nothing was changed.
+//! The memory self-check, which detects corruption of the in-memory state.
 //!
-//! The state hash is a sum that each change moves on by what it takes away and what it adds. A bit that flips by itself
-//! leaves it as it was, so the items are added up anew, some at a time and in the order of their keys. They change
-//! meanwhile: a change counts in the new sum, too, if the pass has come by its key. So both are equal at the end, unless an
-//! item or a sum is not what the changes made of it, and a flipped bit is found by the first whole pass after it.
+//! The state hash is a sum that each mutation updates incrementally, so a bit flip in an item does
+//! not affect it. A verification pass therefore recomputes the sum in key order, a few items at a
+//! time. Mutations continue meanwhile, and update the pass's sum too if the pass has already
+//! visited their key. The two sums are equal at the end of a pass unless an item or a sum is
+//! corrupt, so the first complete pass after a bit flip detects it.
 //!
-//! The scalars and the history are not looked at: only other replicas can tell that a scalar is wrong, and no entry's
-//! outcome depends on history.
+//! Scalars and history are not verified. Only comparison with other replicas can detect a wrong
+//! scalar, and no command's outcome depends on history.
 
 use std::mem;
 
@@ -14,23 +15,24 @@ use engine::tree::Tree;
 
 use super::State;
 
-/// What a part of a pass has shown.
+/// The result of one step of a verification pass.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Checked {
-    /// The pass goes on.
+    /// The pass has more items to verify.
     More,
-    /// It has come to its end, and everything is as it should be.
+    /// The pass is complete and found no corruption.
     Sound,
-    /// Something is not what the entries made of it: nobody may rely on this state.
+    /// The state is corrupt and must not be used.
     Rotten,
 }
 
-/// Items of one kind that are added up anew.
+/// A verification pass, which recomputes the hash sum of one table.
 ///
-/// Invariant: `sum` is that of the items below `next` as they were when the pass came by, moved on by every change since.
+/// Invariant: `sum` is the sum of the items below `next` as the pass saw them, adjusted by every
+/// later mutation of those items.
 #[derive(Clone, Default)]
 pub(super) struct Pass {
-    /// The first that was not passed; empty before the first step.
+    /// The first key that the pass has not visited. Empty before the first step.
     next: Vec<u8>,
     sum: u128,
 }
@@ -40,7 +42,7 @@ impl Pass {
         &self.next
     }
 
-    /// What is under this key has changed, and the sum over all items with it.
+    /// Records that a mutation of `key` has changed the table's hash sum by `by`.
     #[inline]
     pub(super) fn changed(&mut self, key: &[u8], by: u128) {
         if !self.next.is_empty() && key < self.next() {
@@ -48,8 +50,9 @@ impl Pass {
         }
     }
 
-    /// Passes items that weigh about `weight_max`. `items` begin with the first that was not passed; `weigh` gives the
-    /// hash of one and its weight, or nothing if it is not sound by itself. `total` is the sum that changes have kept.
+    /// Verifies items until their total weight reaches `weight_max`. `items` starts at the first
+    /// unvisited key. `weigh` returns an item's hash and weight, or `None` if the item is
+    /// internally inconsistent. `total` is the incrementally maintained sum.
     ///
     /// Requires: `weight_max` is not 0.
     pub(super) fn advance<'a, I>(
@@ -61,7 +64,7 @@ impl Pass {
         let mut weight = 0;
         for (key, item) in items {
             if weight >= weight_max {
-                // A key that has rotted could lead the pass in a circle.
+                // A corrupt key could make the pass loop forever.
                 let ascends = self.next() < key;
                 key.clone_into(&mut self.next);
                 return if ascends { Checked::More } else { Checked::Rotten };
@@ -75,7 +78,7 @@ impl Pass {
     }
 }
 
-/// The sum of the hashes of all items of a table, kept up to date with each change, and a pass beside it.
+/// The incrementally maintained hash sum of a table, with its verification pass.
 #[derive(Clone, Default)]
 pub(super) struct Sum {
     total: u128,
@@ -96,7 +99,7 @@ impl Sum {
         self.add(key, hash.wrapping_neg());
     }
 
-    /// Goes on with the pass over the table; `weigh` gives the hash of an item and its weight.
+    /// Continues the verification pass over `table`. `weigh` returns an item's hash and weight.
     pub(super) fn check<V: Clone>(
         &mut self,
         table: &Tree<V>,
@@ -108,7 +111,7 @@ impl Sum {
     }
 }
 
-/// Which kind of items comes next.
+/// The table that the verification pass is visiting.
 #[derive(Clone, Copy, Default)]
 enum Kind {
     #[default]
@@ -117,7 +120,7 @@ enum Kind {
     Locks,
 }
 
-/// How far the pass has come, and what came of it.
+/// The progress of the memory self-check, and whether the state is quarantined.
 #[derive(Clone, Default)]
 pub(super) struct Check {
     kind: Kind,
@@ -125,7 +128,7 @@ pub(super) struct Check {
 }
 
 impl State {
-    /// Goes on with the pass over all items by about so many of them. After the last one it begins anew.
+    /// Verifies about `items_max` more items. After the last item, the next call starts a new pass.
     ///
     /// Requires: `items_max` is not 0.
     pub fn check(&mut self, items_max: usize) -> Checked {
@@ -141,41 +144,43 @@ impl State {
         if matches!(next, Kind::Keys) { Checked::Sound } else { Checked::More }
     }
 
-    /// This state is not what the entries made of it: nothing is read from it any more.
+    /// Marks the state as corrupt, so that the node stops serving reads from it.
     pub fn quarantine(&mut self) {
         self.check.is_quarantined = true;
     }
 
-    /// Whether nothing may be read from it.
+    /// Returns whether the state is marked as corrupt and must not be read.
     pub fn is_quarantined(&self) -> bool {
         self.check.is_quarantined
     }
 }
 
-/// What flips in memory, in tests.
+/// The target of an injected bit flip, for tests.
 #[cfg(any(test, feature = "simulated"))]
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Flip {
-    /// What ends a key.
+    /// The expiry of a key.
     Key,
-    /// The revision of a key's last change: it lies far ahead then.
+    /// The `mod_revision` of a key, which then lies far in the future.
     Revision,
-    /// A value that lies in memory.
+    /// An inline value.
     Value,
-    /// A number of a session.
+    /// The TTL of a session.
     Session,
-    /// A number of a lock that no client sees.
+    /// The ticket counter of a lock, which clients cannot observe.
     Lock,
-    /// The time, which no pass looks at.
+    /// The cluster time, which the verification pass does not cover.
     Time,
 }
 
 #[cfg(any(test, feature = "simulated"))]
 impl State {
-    /// Flips a bit of one item without telling anybody, as memory does that fails. Whether there was such an item.
+    /// Flips one bit of one item without updating the hash, as faulty memory would. Returns `false`
+    /// if no suitable item exists.
     pub fn flip(&mut self, flip: Flip, choice: usize) -> bool {
         if self.is_within_entry() {
-            // A delete under way shares its memory with what is read, and a flip here would be in one of them alone.
+            // An incremental delete works on a copy-on-write clone of the store, and the flip would
+            // reach only one of the two copies.
             return false;
         }
         match flip {

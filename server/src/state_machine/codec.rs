@@ -1,7 +1,7 @@
-//! Reading and writing little-endian numbers; reading checks every length before it looks.
+//! A bounds-checked cursor that reads little-endian integers.
 #![deny(clippy::indexing_slicing)]
 
-/// A cursor over bytes from outside. `None` says that fewer bytes are left than were asked for.
+/// A cursor over untrusted bytes. Each method returns `None` if too few bytes remain.
 #[derive(Clone, Copy)]
 pub(super) struct Reader<'a> {
     bytes: &'a [u8],

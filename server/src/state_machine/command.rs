@@ -1,4 +1,4 @@
-//! What clients and the driver may ask of the state, and the limits a request must keep.
+//! The commands that clients and the leader submit to the state machine, and their limits.
 
 use super::readers::READER_BYTES_MAX;
 use bytes::Bytes;
@@ -6,73 +6,77 @@ use protocol::{LOCK_DELAY_MS_MAX, LOCK_SET_MAX, LockMode};
 
 use super::{FIRST_LEVEL, HISTORY_LEVEL};
 
-/// The longest key and the longest lock name or session label, in bytes.
+/// The maximum length of a key, lock name or session label, in bytes.
 pub const KEY_BYTES_MAX: usize = 4 << 10;
-/// The longest value, in bytes. Servers may be configured to accept less.
+/// The maximum length of a value, in bytes. A server may be configured with a lower limit.
 pub const VALUE_BYTES_MAX: usize = 8 << 20;
-/// The shortest time to live of a session, in milliseconds; a shorter wish is raised to it.
+/// The minimum TTL of a session, in milliseconds. A shorter requested TTL is raised to it.
 pub const SESSION_TTL_MS_MIN: u64 = 1_000;
-/// The longest time to live of a session, in milliseconds; a longer wish is lowered to it.
+/// The maximum TTL of a session, in milliseconds. A longer requested TTL is lowered to it.
 pub const SESSION_TTL_MS_MAX: u64 = 24 * 60 * 60 * 1_000;
-/// The highest number to which an empty state can [jump ahead](Command::JumpAhead): what is counted from there never ends.
+/// The highest target of a [revision bump](Command::JumpAhead). Counters that start there cannot
+/// overflow in practice.
 pub const NUMBER_MAX: u64 = 1 << 62;
-/// How many sequences, from the lowest unanswered one on, a session may use.
+/// The size of a session's deduplication window: the number of usable sequence numbers, starting at
+/// the lowest unanswered one.
 pub const SESSION_WINDOW: u64 = 1_024;
 
-/// Who sent a command, and which of the sender's requests it is.
+/// Identifies a request by its session and sequence number.
 ///
-/// A command with a session is executed at most once: its retry, under the same sequence, answers
-/// what the first execution answered.
+/// A command with a session is executed at most once: a retry with the same sequence number
+/// receives the cached response.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Origin {
-    /// The session, or 0 for none: then the sequence is only repeated in the answer.
+    /// The session ID, or 0 for none. Without a session, the sequence number is only echoed in the
+    /// outcome.
     pub session: u64,
-    /// The number of the request within its session, from 1.
+    /// The sequence number of the request within its session, starting at 1.
     pub sequence: u64,
-    /// The lowest sequence whose answer the client has not seen, at most `sequence`. The state
-    /// forgets answers below it and withdraws the client's queued acquires below it.
+    /// The lowest sequence number for which the client has no response, at most `sequence`. The
+    /// state machine discards cached responses and withdraws queued acquires below it.
     pub lowest_unanswered: u64,
 }
 
 impl Origin {
-    /// No session: not protected against being executed twice, therefore never retried.
+    /// No session. Such a command is not deduplicated, so it must never be retried.
     pub const NONE: Origin = Origin { session: 0, sequence: 0, lowest_unanswered: 0 };
 }
 
-/// What a compare-and-set demands of the key before it changes it.
+/// The precondition of a compare-and-set.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Expect<B = Bytes> {
     /// The key does not exist.
     Absent,
-    /// The key exists and holds exactly these bytes.
+    /// The key exists and has exactly this value.
     Value(B),
-    /// The key was last changed at this revision; 0 means that it does not exist.
+    /// The key's `mod_revision` equals this revision; 0 means that the key does not exist.
     Revision(u64),
 }
 
-/// What an acquire does when the lock is taken.
+/// The behavior of an acquire when the lock is not available.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Wait {
-    /// It answers [`NotAcquired`](super::Outcome::NotAcquired) at once.
+    /// Fail immediately with [`NotAcquired`](super::Outcome::NotAcquired).
     Try,
-    /// It stands in the queue until it is granted, cancelled or its session ends.
+    /// Wait in the lock's queue until the acquire is granted or cancelled, or its session ends.
     Queue,
 }
 
-/// On what terms a lock is held.
+/// The mode and lock delay of an acquire.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct LockTerms {
-    /// Beside whom.
+    /// Exclusive, shared or semaphore.
     pub mode: LockMode,
-    /// How long the lock stays closed if the holder dies, in milliseconds.
+    /// The lock delay: how long the lock stays unavailable after the holder's session expires, in
+    /// milliseconds.
     pub delay_ms: u32,
 }
 
 impl LockTerms {
-    /// Beside nobody, and free as soon as the holder is gone: 0 as a word.
+    /// An exclusive lock without a lock delay. Encodes as 0.
     pub const PLAIN: LockTerms = LockTerms { mode: LockMode::Exclusive, delay_ms: 0 };
 
-    /// As entries, snapshots and hashes hold them.
+    /// Encodes the terms for entries, snapshots and hashes.
     pub(super) fn to_word(self) -> u64 {
         u64::from(self.mode.to_word()) | u64::from(self.delay_ms) << 32
     }
@@ -89,7 +93,8 @@ impl LockTerms {
     }
 }
 
-/// The names of the locks that are taken at once, ascending. All but the first stand behind their lengths (2 bytes each).
+/// The names of the locks of one acquire, in ascending order. Each name in `others` has a `u16`
+/// length prefix.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LockNames<'a> {
     pub(super) first: &'a [u8],
@@ -97,7 +102,7 @@ pub(super) struct LockNames<'a> {
 }
 
 impl<'a> LockNames<'a> {
-    /// Ends where the bytes are not sound.
+    /// Iterates over the names. Stops early if `others` is malformed.
     pub(super) fn iter(self) -> impl Iterator<Item = &'a [u8]> {
         let mut rest = self.others;
         let others = std::iter::from_fn(move || {
@@ -121,188 +126,195 @@ impl<'a> LockNames<'a> {
     }
 }
 
-/// The names of other locks as an acquire holds them.
+/// Encodes the additional lock names of a multi-lock acquire.
 ///
-/// Requires: they ascend, and keep the limits of names.
+/// Requires: the names are in ascending order and within the length limit.
 pub fn encode_lock_names<'a>(others: impl IntoIterator<Item = &'a [u8]>) -> Bytes {
     let mut bytes = Vec::new();
     for name in others {
-        let length = u16::try_from(name.len()).expect("checked: a name is at most 4 KiB");
+        let length = u16::try_from(name.len()).expect("a validated name is at most 4 KiB");
         bytes.extend_from_slice(&length.to_le_bytes());
         bytes.extend_from_slice(name);
     }
     bytes.into()
 }
 
-/// What a client or the driver asks of the state, with bytes of its own or, as [`CommandRef`], with those of an entry or a
-/// request.
+/// A request to the state machine from a client or the leader. `Command` owns its bytes;
+/// [`CommandRef`] borrows them from an entry or a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Command<B = Bytes> {
     /// Sets a key.
     Put {
         /// The key, 1 to [`KEY_BYTES_MAX`] bytes.
         key: B,
-        /// Its new value, at most [`VALUE_BYTES_MAX`] bytes.
+        /// The new value, at most [`VALUE_BYTES_MAX`] bytes.
         value: B,
     },
-    /// Removes a key.
+    /// Deletes a key.
     Delete {
         /// The key, 1 to [`KEY_BYTES_MAX`] bytes.
         key: B,
     },
-    /// Removes every key of a range.
+    /// Deletes all keys in a range.
     DeleteRange {
-        /// The first key of the range; empty for the first of all.
+        /// The inclusive start of the range; empty to start at the first key.
         start: B,
-        /// The key that ends the range and is not in it; `None` for no end.
+        /// The exclusive end of the range; `None` is unbounded.
         end: Option<B>,
     },
-    /// Changes a key if it is what the sender expects.
+    /// Sets or deletes a key if a precondition holds.
     CompareAndSet {
         /// The key, 1 to [`KEY_BYTES_MAX`] bytes.
         key: B,
-        /// The condition.
+        /// The precondition on the key.
         expect: Expect<B>,
-        /// The new value, or `None` to remove the key.
+        /// The new value, or `None` to delete the key.
         value: Option<B>,
     },
-    /// Carries out operations, or none of them. Written from [`HISTORY_LEVEL`](super::HISTORY_LEVEL) on.
+    /// Executes operations atomically. Requires [`HISTORY_LEVEL`](super::HISTORY_LEVEL).
     Transaction {
-        /// As [`encode_operations`](super::encode_operations) wrote them.
+        /// The operations, encoded by [`encode_operations`](super::encode_operations).
         operations: B,
     },
-    /// Lets the versions go that no revision from this one on has.
+    /// Discards the history before a revision.
     Compact {
-        /// The oldest revision that can be read from then on.
+        /// The oldest revision that stays readable.
         revision: u64,
-        /// Whether a leader's driver sends it. It may name the revision that comes next: then the newest versions alone are left.
+        /// Whether the leader sent the command to enforce retention. The leader may name the next
+        /// revision, which keeps only the current versions.
         by_leader: bool,
     },
-    /// Lets a state without keys and locks go on behind a number, so that no revision, fencing token or session number up to it
-    /// is given out. What was before can be read no more.
+    /// Bumps the counters of a state without keys and locks, so that it issues no revision, fencing
+    /// token or session ID up to `number`. Earlier revisions become unreadable.
     JumpAhead {
-        /// The number, at most [`NUMBER_MAX`].
+        /// The target of the bump, at most [`NUMBER_MAX`].
         number: u64,
     },
-    /// Remembers up to where a reader has read all changes. What it has not read is kept for it for a while.
+    /// Commits the offset of a change feed consumer. Compaction retains the consumer's unread
+    /// changes, within limits.
     KeepPlace {
-        /// The reader's name, 1 to [`READER_BYTES_MAX`] bytes.
+        /// The consumer's name, 1 to [`READER_BYTES_MAX`] bytes.
         reader: B,
-        /// The revision; 0 forgets the reader.
+        /// The last revision that the consumer has read completely; 0 deletes the consumer.
         revision: u64,
     },
-    /// Removes the keys whose time has come by the entry's. Only a leader's driver sends it.
+    /// Deletes the keys whose TTL has passed at the entry's time, and ends the lock delays that are
+    /// due. Only the leader sends it.
     Expire,
-    /// Opens a session, or finds the living one that an earlier try with the same nonce opened.
+    /// Opens a session, or returns the live session that an earlier attempt with the same nonce
+    /// opened.
     SessionOpen {
-        /// The wished time to live in milliseconds; the answer names the one in force.
+        /// The requested TTL in milliseconds. The outcome reports the effective TTL.
         ttl_ms: u64,
-        /// A random number that the client draws for this session and repeats when it retries.
+        /// A random number that the client chooses for this session and reuses in retries.
         nonce: u128,
-        /// A name for people, at most [`KEY_BYTES_MAX`] bytes, may be empty.
+        /// A human-readable label of at most [`KEY_BYTES_MAX`] bytes; may be empty.
         label: B,
     },
-    /// Ends a session by its owner's wish.
+    /// Closes a session at its owner's request.
     SessionClose {
-        /// The session.
+        /// The ID of the session to close.
         session: u64,
     },
-    /// Ends a session whose deadline passed. Only a leader's driver sends it.
+    /// Expires a session whose deadline has passed. Only the leader sends it.
     SessionExpire {
-        /// The session.
+        /// The ID of the session to expire.
         session: u64,
-        /// The generation whose deadline passed; with any other the command does nothing.
+        /// The generation whose deadline passed. The command does nothing if the session has a
+        /// different generation.
         generation: u64,
     },
-    /// Asks for a lock. It makes one claim, named by its session and sequence; two claims exclude
-    /// each other even when they are of one session.
+    /// Acquires one or more locks. The acquire creates one claim, identified by its session and
+    /// sequence number. Locks are not reentrant: claims of the same session also exclude each
+    /// other.
     LockAcquire {
         /// The lock's name, 1 to [`KEY_BYTES_MAX`] bytes.
         name: B,
-        /// Those of other locks that are taken at once with it, as [`encode_lock_names`] wrote them.
+        /// Additional locks to acquire atomically, encoded by [`encode_lock_names`].
         others: B,
-        /// On what terms it is to be held.
+        /// The mode and the lock delay.
         terms: LockTerms,
-        /// What to do when the lock is taken.
+        /// Whether to wait if the lock is not available.
         wait: Wait,
     },
-    /// Gives a lock back.
+    /// Releases a lock that the sender's session holds.
     LockRelease {
         /// The lock's name, 1 to [`KEY_BYTES_MAX`] bytes.
         name: B,
-        /// The fencing token under which the sender's session holds it.
+        /// The fencing token of the grant to release.
         token: u64,
     },
-    /// Frees what is held under a token, whoever holds it.
+    /// Forcibly releases a grant, regardless of which session holds it.
     LockRevoke {
         /// The lock's name, 1 to [`KEY_BYTES_MAX`] bytes.
         name: B,
-        /// The fencing token.
+        /// The fencing token of the grant to revoke.
         token: u64,
     },
-    /// Takes a queued acquire out of its queue. Only a leader's driver sends it.
+    /// Withdraws a queued acquire. Only the leader sends it.
     LockCancel {
         /// The lock's name, 1 to [`KEY_BYTES_MAX`] bytes.
         name: B,
-        /// The waiting session.
+        /// The session of the queued acquire.
         session: u64,
-        /// The sequence of the acquire.
+        /// The sequence number of the queued acquire.
         sequence: u64,
     },
 }
 
-/// [`Expect`], borrowed.
+/// An [`Expect`] that borrows its value.
 pub type ExpectRef<'a> = Expect<&'a [u8]>;
 
-/// [`Command`], borrowed: what an entry's bytes decode to without a copy.
+/// A [`Command`] that borrows its bytes, so that an entry decodes without copying.
 pub type CommandRef<'a> = Command<&'a [u8]>;
 
-/// A command that breaks a limit. The sender's mistake: nothing was done.
+/// A command violates a limit. This is a client error, and the command was not executed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum CommandError {
-    /// A key or a lock name of no bytes.
+    /// A key or name is empty.
     #[error("the {what} is empty; it must have at least one byte")]
     Empty {
-        /// Which part of the command.
+        /// The name of the empty field.
         what: &'static str,
     },
-    /// A part that exceeds its limit.
+    /// A field exceeds its length limit.
     #[error("the {what} has {bytes} bytes, more than the limit of {max}")]
     TooLong {
-        /// Which part of the command.
+        /// The name of the field.
         what: &'static str,
-        /// Its length.
+        /// The length of the field, in bytes.
         bytes: usize,
-        /// The limit.
+        /// The maximum length, in bytes.
         max: usize,
     },
-    /// A number beyond its limit.
+    /// A number exceeds its limit.
     #[error("the number {number} is above the limit of {max}")]
     TooHigh {
-        /// The number.
+        /// The rejected number.
         number: u64,
-        /// The limit.
+        /// The maximum allowed.
         max: u64,
     },
-    /// Locks that are taken at once, but not named once each and in order, or too many; or terms beyond their limits.
+    /// The lock names of an acquire are unsorted, duplicated or too many, or its mode or lock delay
+    /// is out of range.
     #[error(
         "the lock names of an acquire request are not sorted and unique, or the request exceeds a \
          limit"
     )]
     LockTerms,
-    /// A lock command outside any session.
+    /// A lock command has no session.
     #[error("locks require a session; open one and send the command in it")]
     SessionRequired,
 }
 
 impl Command {
-    /// Asks for one lock that is held beside nobody.
+    /// Creates an acquire of one exclusive lock without a lock delay.
     pub fn acquire(name: Bytes, wait: Wait) -> Command {
         Command::LockAcquire { name, others: Bytes::new(), terms: LockTerms::PLAIN, wait }
     }
 
-    /// The command, borrowed.
+    /// Borrows the command.
     pub fn to_ref(&self) -> CommandRef<'_> {
         match self {
             Command::Put { key, value } => CommandRef::Put { key, value },
@@ -345,15 +357,15 @@ impl Command {
         }
     }
 
-    /// Checks the limits. To be called on every client's command before it is encoded: a command
-    /// that breaks one would make its whole entry invalid.
+    /// Checks the command's limits. Call this on every client command before encoding it, because
+    /// one invalid command makes its whole entry invalid.
     pub fn check(&self, origin: Origin) -> Result<(), CommandError> {
         self.to_ref().check(origin)
     }
 }
 
 impl<'a> CommandRef<'a> {
-    /// The key that it changes if it changes a single one, and the value that it brings for it.
+    /// For a single-key write, returns the key and the new value, which is `None` for a delete.
     pub fn change(&self) -> Option<(&'a [u8], Option<&'a [u8]>)> {
         match *self {
             CommandRef::Put { key, value } => Some((key, Some(value))),
@@ -375,7 +387,7 @@ impl<'a> CommandRef<'a> {
         }
     }
 
-    /// The feature level from which on a log may hold it.
+    /// Returns the lowest feature level at which the log may contain this command.
     pub fn level(&self) -> u16 {
         match self {
             CommandRef::LockAcquire { others, terms, .. }
@@ -429,7 +441,7 @@ impl<'a> CommandRef<'a> {
                 at_most("reader name", reader, READER_BYTES_MAX)
             }
             CommandRef::SessionOpen { label, .. } => at_most("label", label, KEY_BYTES_MAX),
-            // A reader of the entry looks at each operation.
+            // The entry decoder validates the individual operations.
             CommandRef::Transaction { operations } => {
                 at_most("transaction", operations, VALUE_BYTES_MAX)
             }

@@ -1,7 +1,9 @@
-//! The values that conditions look at. Those that do not lie in the index are loaded before their entry is applied.
+//! Evaluates value comparisons, and determines which values must be loaded from the log before an
+//! entry is applied.
 //!
-//! Which these are follows from the state before the entry. Whatever a command before has set is in the entry itself, and
-//! a transaction that goes over the values of a range has no command before it.
+//! The state before the entry determines that set. A value that an earlier command of the entry
+//! writes is in the entry itself, and a transaction that compares the values of a range is always
+//! the first command.
 
 use super::Source;
 use super::entry::{Decoded, EntryReader};
@@ -14,18 +16,19 @@ use protocol::{
     Condition, Relation, TRANSACTION_RANGE_VALUES_BYTES_MAX, TRANSACTION_RANGE_VALUES_MAX,
 };
 
-/// Whether the values of ranges are among those that are asked for. A few bytes of a command name a thousand of them.
+/// Whether to include the values that range comparisons need. A few bytes of a command can refer to
+/// a thousand such values.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Ranges {
     With,
     Without,
 }
 
-/// The values that must be loaded for an entry.
+/// Returns the values that must be loaded before the entry is applied.
 pub(super) fn wanted(keys: &Keys, payload: &[u8], ranges: Ranges) -> Vec<Wanted> {
     let mut wanted = Vec::new();
     for command in EntryReader::comparing(payload) {
-        // One that asks for too many needs none: it is undone.
+        // A transaction that exceeds the range limits is aborted, so it needs no values.
         if ranges == Ranges::Without || count_in_ranges(keys, command.conditions()).is_some() {
             add_wanted(keys, &command, ranges, &mut wanted);
         }
@@ -51,8 +54,8 @@ fn add_wanted(keys: &Keys, command: &Decoded<'_>, ranges: Ranges, wanted: &mut V
     }
 }
 
-/// How many keys the ranges hold whose values are compared; none if they break a limit. That does not depend on where any
-/// value lies.
+/// Counts the keys in the ranges whose values `conditions` compare. Returns `None` if they exceed
+/// the count or byte limit. The result does not depend on where values are stored.
 pub(super) fn count_in_ranges<'a>(
     keys: &Keys,
     conditions: impl Iterator<Item = ConditionRef<'a>>,
@@ -70,7 +73,7 @@ pub(super) fn count_in_ranges<'a>(
     })
 }
 
-/// Whether the value of a key compares so with another one.
+/// Returns whether `relation` holds between the item's value and `other`.
 pub(super) fn compares(
     key: &[u8],
     item: &Item,
@@ -87,7 +90,8 @@ pub(super) fn compares(
     relation.holds(value, other)
 }
 
-/// Most values differ in length or checksum already.
+/// Returns whether the comparison needs the value's bytes. Length and checksum decide most equality
+/// tests.
 fn needs_bytes(item: &Item, (relation, other): (Relation, &[u8])) -> bool {
     relation.is_order() || item.resembles(other)
 }

@@ -1,10 +1,10 @@
-//! The bytes of an entry: a header with the leader's time, and the commands one after the other.
+//! The encoding of a log entry: a header with the leader's time, followed by the commands.
 //!
-//! Every command starts at a multiple of 16 bytes and carries the lengths of its key and value and
-//! the checksum of its value. One command has one encoding: reserved bytes and padding are zero,
-//! and a reader insists on it. `docs/internals/state-format.md` holds the table.
+//! Every command starts at a multiple of 16 bytes and contains the lengths of its key and value and
+//! the checksum of its value. The encoding is canonical: the decoder rejects nonzero reserved bytes
+//! and padding. `docs/internals/state-format.md` specifies the layout.
 //!
-//! An entry that raises the feature level is a header alone.
+//! An entry that raises the feature level consists of the header only.
 #![deny(clippy::indexing_slicing)]
 
 use std::borrow::Cow;
@@ -20,17 +20,17 @@ use crate::bytes_reader::length_u32;
 use bytes::{BufMut, Bytes, BytesMut};
 use protocol::{Condition, Relation, TRANSACTION_ORDERED_MAX};
 
-/// The version that entries are written in, and the only one that is read.
+/// The only entry format version that this release writes and reads.
 pub const ENTRY_VERSION: u16 = 1;
-/// The size of an entry before its first command.
+/// The size of the entry header, which precedes the first command.
 pub const ENTRY_HEADER_BYTES: usize = 16;
-/// Commands start at multiples of this within their entry.
+/// The alignment of commands within an entry.
 pub const COMMAND_ALIGN_BYTES: usize = 16;
-/// The size of a command before its key.
+/// The size of the command header, which precedes the key.
 pub const COMMAND_HEADER_BYTES: usize = 48;
 
 const COUNT_OFFSET: usize = 4;
-/// Within a command.
+/// The offset of the kind byte within a command.
 const KIND_OFFSET: usize = 4;
 const _: () = assert!(ENTRY_HEADER_BYTES.is_multiple_of(COMMAND_ALIGN_BYTES));
 const _: () = assert!(COMMAND_HEADER_BYTES.is_multiple_of(COMMAND_ALIGN_BYTES));
@@ -44,7 +44,7 @@ const TRANSACTION: u8 = 6;
 const JUMP_AHEAD: u8 = 7;
 const KEEP_PLACE: u8 = 8;
 const EXPIRE: u8 = 9;
-/// Added to the kind of a command that says whose it is, behind everything else.
+/// Flag in the kind byte: the command ends with a user ID and a credential.
 const BY_USER: u8 = 0x80;
 const SESSION_OPEN: u8 = 16;
 const SESSION_CLOSE: u8 = 17;
@@ -60,105 +60,107 @@ const EXPECT_ABSENT: u8 = 0;
 const EXPECT_VALUE: u8 = 1;
 const EXPECT_REVISION: u8 = 2;
 const EXPECT_MASK: u8 = 0x0F;
-/// Set when a compare-and-set writes a value, clear when it deletes.
+/// Flag in the variant byte: the compare-and-set writes a value instead of deleting the key.
 const WITH_VALUE: u8 = 0x10;
 const COMPACT_BY_CLIENT: u8 = 0;
 const COMPACT_BY_LEADER: u8 = 1;
 const WAIT_TRY: u8 = 0;
 const WAIT_QUEUE: u8 = 1;
 
-/// Bytes that are not an entry. Our own leader never writes such: whoever meets one must halt.
+/// An entry is invalid. No correct leader writes such an entry, so a node that must apply one
+/// halts.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum EntryError {
-    /// Another version, or no entry at all.
+    /// The entry has an unsupported version, or the bytes are not an entry.
     #[error(
         "entry version {found} is not the supported version {ENTRY_VERSION}; it was written by a \
          different release"
     )]
     Version {
-        /// The version that the bytes name.
+        /// The version in the header.
         found: u16,
     },
-    /// The bytes end inside the entry's header.
+    /// The entry is truncated inside its header.
     #[error("the entry is truncated after {bytes} bytes, inside its header")]
     Header {
-        /// How many bytes there are.
+        /// The length of the entry.
         bytes: usize,
     },
-    /// The entry says that it holds no command.
+    /// The header declares zero commands and raises no feature level.
     #[error("the entry contains no command")]
     Empty,
     /// Bytes follow the last command.
     #[error("{bytes} bytes follow the last command of the entry")]
     Trailing {
-        /// How many.
+        /// The number of trailing bytes.
         bytes: usize,
     },
-    /// The bytes end inside a command, or its length does not fit its parts.
+    /// A command is truncated, or its length disagrees with its fields.
     #[error("command {position} is truncated or has an invalid length")]
     Length {
-        /// The number of the command within the entry.
+        /// The position of the command in the entry.
         position: u32,
     },
-    /// A command of an unknown kind or variant, or with reserved bytes or padding in use.
+    /// A command has an unknown kind or variant, or uses a field that its kind reserves.
     #[error("command {position} has an unknown type (kind {kind}, variant {variant})")]
     Form {
-        /// The number of the command within the entry.
+        /// The position of the command in the entry.
         position: u32,
-        /// Its kind.
+        /// The kind byte of the command.
         kind: u8,
-        /// Its variant.
+        /// The variant byte of the command.
         variant: u8,
     },
-    /// A command that is written from a higher feature level on.
+    /// A command requires a higher feature level than the state has.
     #[error("command {position} requires a feature level that the cluster has not reached")]
     TooEarly {
-        /// The number of the command within the entry.
+        /// The position of the command in the entry.
         position: u32,
     },
-    /// A transaction whose operations are of an unknown form, contradict their lengths or checksums, or break a limit.
+    /// An operation of a transaction has an unknown type, a wrong length or checksum, or exceeds a
+    /// limit.
     #[error("the operations of command {position} are invalid")]
     Operations {
-        /// The number of the command within the entry.
+        /// The position of the command in the entry.
         position: u32,
     },
-    /// A transaction that compares the values of a range, behind other commands.
+    /// A transaction that compares the values of a range is not the first command of its entry.
     #[error(
         "command {position} compares the values of a range but is not the first command of its \
          entry"
     )]
     NotFirst {
-        /// The number of the command within the entry.
+        /// The position of the command in the entry.
         position: u32,
     },
-    /// A value that is not what its checksum was made of.
+    /// A value does not match its checksum.
     #[error("the value of command {position} has checksum {found:#010x}, not {stated:#010x}")]
     Checksum {
-        /// The number of the command within the entry.
+        /// The position of the command in the entry.
         position: u32,
-        /// The checksum in the command.
+        /// The checksum in the command header.
         stated: u32,
-        /// The checksum of the bytes.
+        /// The checksum computed from the value.
         found: u32,
     },
-    /// A command beyond its limits, which the proposing server should have refused.
+    /// A command exceeds a limit; the proposing server should have rejected it.
     #[error("command {position} exceeds a limit")]
     Limit {
-        /// The number of the command within the entry.
+        /// The position of the command in the entry.
         position: u32,
-        /// The limit.
+        /// The limit that the command exceeds.
         #[source]
         source: CommandError,
     },
 }
 
-/// An entry that raises the feature level, see [`State::level`](super::State::level). Releases that know the first level
-/// alone refuse it.
+/// Encodes an entry that raises the [feature level](super::State::level). Releases that support
+/// only the first level reject it.
 ///
-/// Requires: `level` is above the first one.
+/// Requires: `level` is above the first level.
 pub fn encode_raise(now_ms: u64, level: u16) -> Bytes {
-    assert!(level > FIRST_LEVEL, "nobody raises to the first level");
+    assert!(level > FIRST_LEVEL, "the new level must be above the first");
     let mut out = BytesMut::with_capacity(ENTRY_HEADER_BYTES);
     out.put_u16_le(ENTRY_VERSION);
     out.put_u16_le(level);
@@ -167,28 +169,29 @@ pub fn encode_raise(now_ms: u64, level: u16) -> Bytes {
     out.freeze()
 }
 
-/// Appends one command in the form that entries hold it, its value's checksum included.
+/// Appends the entry encoding of one command to `out`, including the checksum of its value.
 ///
-/// What is appended is a multiple of [`COMMAND_ALIGN_BYTES`] long.
+/// The appended length is a multiple of [`COMMAND_ALIGN_BYTES`].
 ///
 /// Requires: [`Command::check`] accepts the command.
 pub fn encode_command(origin: Origin, command: &Command, out: &mut BytesMut) {
     encode_command_ref(origin, &command.to_ref(), out);
 }
 
-/// [`encode_command`] of a borrowed command.
+/// Like [`encode_command`], for a borrowed command.
 pub fn encode_command_ref(origin: Origin, command: &CommandRef<'_>, out: &mut BytesMut) {
     assert_eq!(command.check(origin), Ok(()), "commands are checked before they are encoded");
     let mut number = [0; 16];
     let parts = Parts::of(command, &mut number);
     let bytes = parts.encoded_bytes();
     let start = out.len();
-    // With room for a signature: one that found none would move the value.
+    // Reserve space for the principal, so that appending it later does not reallocate and copy the
+    // value.
     out.reserve(bytes + SIGNATURE_BYTES);
     out.put_u32_le(length_u32(bytes));
     out.put_u8(parts.kind);
     out.put_u8(parts.variant);
-    out.put_u16_le(u16::try_from(parts.key.len()).expect("checked: a key is at most 4 KiB"));
+    out.put_u16_le(u16::try_from(parts.key.len()).expect("a validated key is at most 4 KiB"));
     out.put_u32_le(length_u32(parts.value.len()));
     out.put_u32_le(crc32fast::hash(parts.value));
     out.put_u64_le(origin.session);
@@ -201,21 +204,21 @@ pub fn encode_command_ref(origin: Origin, command: &CommandRef<'_>, out: &mut By
     out.put_bytes(0, start + bytes - out.len());
 }
 
-/// What [`sign_command`] appends.
+/// The size of the user ID and credential that [`sign_command`] appends.
 const SIGNATURE_BYTES: usize = 16;
 
-/// Appends the user and its credential. The user is accepted from
-/// [`HISTORY_LEVEL`](super::HISTORY_LEVEL) on; see [`strip_credential`] for the credential.
+/// Appends the user ID and credential to an encoded command. The user ID requires
+/// [`HISTORY_LEVEL`](super::HISTORY_LEVEL); see [`strip_credential`] for the credential.
 ///
-/// Requires: `command` is one as [`encode_command`] wrote it, and `user` is not 0.
+/// Requires: `command` is one command from [`encode_command`], and `user` is not 0.
 pub fn sign_command(user: u64, credential: Credential, command: &mut BytesMut) {
-    assert_ne!(user, 0, "nobody is no user");
+    assert_ne!(user, 0, "0 is not a valid user ID");
     command.put_u64_le(user);
     command.put_u64_le(credential.0);
     let bytes = length_u32(command.len());
-    let (length, after) = command.split_first_chunk_mut().expect("it has a header");
+    let (length, after) = command.split_first_chunk_mut().expect("an encoded command has a header");
     *length = bytes.to_le_bytes();
-    *after.first_mut().expect("it has a kind") |= BY_USER;
+    *after.first_mut().expect("an encoded command has a kind byte") |= BY_USER;
 }
 
 /// Returns the command without its credential, as it must be written below
@@ -238,18 +241,19 @@ pub fn strip_credential(command: &[u8]) -> Cow<'_, [u8]> {
 pub struct EntryBuilder {
     bytes: BytesMut,
     count: u32,
-    /// How many values of any length have to be loaded before it is applied.
+    /// The number of ordered value comparisons in the entry. Each one loads a value of arbitrary
+    /// length before the entry is applied.
     ordered: usize,
 }
 
 impl EntryBuilder {
-    /// A builder; call [`begin`](EntryBuilder::begin) before the first push.
+    /// Creates a builder. Call [`begin`](EntryBuilder::begin) before the first push.
     pub fn new() -> EntryBuilder {
         EntryBuilder::default()
     }
 
-    /// Starts an entry at the leader's time, in milliseconds since any fixed point; what an
-    /// unfinished one held is dropped.
+    /// Starts an entry with the leader's time, in milliseconds since an arbitrary epoch. Discards
+    /// any unfinished entry.
     pub fn begin(&mut self, now_ms: u64) {
         self.bytes.clear();
         self.count = 0;
@@ -260,37 +264,38 @@ impl EntryBuilder {
         self.bytes.put_u64_le(now_ms);
     }
 
-    /// Adds one command as [`encode_command`] wrote it.
+    /// Appends one command that [`encode_command`] has encoded.
     pub fn push(&mut self, encoded_command: &[u8]) {
-        assert!(self.bytes.len() >= ENTRY_HEADER_BYTES, "begin comes before push");
+        assert!(self.bytes.len() >= ENTRY_HEADER_BYTES, "`begin` must be called before `push`");
         let stated = Reader::new(encoded_command).u32().map(|bytes| bytes as usize);
-        assert_eq!(stated, Some(encoded_command.len()), "one whole command at a time");
+        assert_eq!(stated, Some(encoded_command.len()), "`push` takes exactly one encoded command");
         self.bytes.put_slice(encoded_command);
         self.count += 1;
         self.ordered += operations_of(encoded_command).map_or(0, ordered_compares);
     }
 
-    /// Whether the entry takes this command, too, without more values to be loaded at once than one transaction may need.
-    /// One that compares the values of a range comes first: what it needs is known before the entry is applied.
+    /// Returns whether the command may join this entry. An entry must not load more values than one
+    /// transaction may. A transaction that compares the values of a range must be first, so that
+    /// the values to load are known before the entry is applied.
     pub fn takes(&self, encoded_command: &[u8]) -> bool {
         let Some(operations) = operations_of(encoded_command) else { return true };
         self.ordered + ordered_compares(operations) <= TRANSACTION_ORDERED_MAX
             && (self.count == 0 || !operations.compares_ranges())
     }
 
-    /// The size of the entry so far, in bytes.
+    /// Returns the current size of the entry, in bytes.
     pub fn bytes(&self) -> usize {
         self.bytes.len()
     }
 
-    /// How many commands the entry holds so far.
+    /// Returns the current number of commands in the entry.
     pub fn count(&self) -> u32 {
         self.count
     }
 
-    /// Ends the entry. The next one starts with [`begin`](EntryBuilder::begin).
+    /// Returns the finished entry. Call [`begin`](EntryBuilder::begin) to start the next one.
     ///
-    /// Requires: it holds at least one command.
+    /// Requires: the entry contains at least one command.
     pub fn finish(&mut self) -> Bytes {
         assert!(self.count > 0, "an entry holds at least one command");
         let (_, after) = self.bytes.split_at_mut(COUNT_OFFSET);
@@ -301,7 +306,7 @@ impl EntryBuilder {
     }
 }
 
-/// An entry whose bytes have been found sound from end to end.
+/// A fully validated entry.
 #[derive(Clone, Copy, Debug)]
 pub struct EntryReader<'a> {
     time_ms: u64,
@@ -319,43 +324,44 @@ pub(crate) enum Compaction {
     Requested,
 }
 
-/// The leader's time when it made the entry, in milliseconds; 0 of what is none.
+/// Returns the leader's time in an entry's header, in milliseconds, or 0 if the header is invalid.
 pub fn time_of(payload: &[u8]) -> u64 {
     EntryReader::open_header(payload).map_or(0, |entry| entry.time_ms)
 }
 
-/// One command of an entry.
+/// A decoded command of an entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Decoded<'a> {
-    /// Who sent it.
+    /// The session and sequence number of the request.
     pub origin: Origin,
-    /// Whose rights it needs: the number of a user, or 0 where nobody had to say who he is.
+    /// The ID of the user whose permissions apply, or 0 for an unauthenticated command.
     pub user: u64,
     /// The password or token with which the user authenticated.
     pub credential: Credential,
-    /// What it asks.
+    /// The command itself.
     pub command: CommandRef<'a>,
-    /// The CRC-32 of the value in it.
+    /// The CRC-32 of the command's value.
     pub value_checksum: u32,
-    /// Where its key starts in the entry's payload; a multiple of [`COMMAND_ALIGN_BYTES`]. The value follows the key.
+    /// The offset of the key in the entry's payload, a multiple of [`COMMAND_ALIGN_BYTES`]. The
+    /// value follows the key.
     pub key_offset: usize,
 }
 
-/// A key that a command may set, and its value as the entry holds it.
+/// A key and value that a command may write, borrowed from the entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct NewItem<'a> {
-    /// The key.
+    /// The key to write.
     pub key: &'a [u8],
-    /// The value.
+    /// The value to write.
     pub value: &'a [u8],
     /// The CRC-32 of the value.
     pub value_checksum: u32,
-    /// Where the key starts in the entry's payload. The value follows it.
+    /// The offset of the key in the entry's payload. The value follows the key.
     pub key_offset: usize,
 }
 
 impl<'a> Decoded<'a> {
-    /// What it may store, whatever becomes of its conditions.
+    /// Iterates over all items that the command may write, regardless of its conditions.
     pub fn new_items(&self) -> impl Iterator<Item = NewItem<'a>> + use<'a> {
         let Decoded { value_checksum, key_offset, .. } = *self;
         let own = match self.command.change() {
@@ -369,7 +375,7 @@ impl<'a> Decoded<'a> {
         own.into_iter().chain(self.operations().walk().filter_map(put))
     }
 
-    /// Those of a transaction; none of any other command.
+    /// Returns the operations of a transaction, or an empty list for any other command.
     pub fn operations(&self) -> Operations<'a> {
         let CommandRef::Transaction { operations } = self.command else {
             return Operations::new(&[], self.key_offset);
@@ -377,7 +383,7 @@ impl<'a> Decoded<'a> {
         Operations::new(operations, self.key_offset)
     }
 
-    /// Its conditions; of a compare-and-set the one on a value.
+    /// Iterates over the conditions of a transaction, or the value condition of a compare-and-set.
     pub(super) fn conditions(&self) -> impl Iterator<Item = ConditionRef<'a>> + use<'a> {
         let own =
             if let CommandRef::CompareAndSet { key, expect: ExpectRef::Value(value), .. } =
@@ -390,7 +396,8 @@ impl<'a> Decoded<'a> {
         own.into_iter().chain(self.operations().conditions())
     }
 
-    /// Tells the request apart from others of its session, whatever it said of answers and waiting; never 0.
+    /// Returns a nonzero fingerprint that distinguishes this request from others of its session. It
+    /// ignores `lowest_unanswered` and the wait mode, which may differ in a retry.
     pub(super) fn fingerprint(&self) -> u32 {
         let mut number = [0; 16];
         let Parts { kind, variant, argument, key, appendix, .. } =
@@ -399,20 +406,24 @@ impl<'a> Decoded<'a> {
         let form = u64::from(kind) | u64::from(variant) << 8;
         let words = [form, argument, self.value_checksum.into()];
         let hash = ItemHash::new(Domain::Request).words(words).bytes(key).bytes(appendix).finish();
-        #[expect(clippy::cast_possible_truncation, reason = "some of its bits are enough")]
+        #[expect(
+            clippy::cast_possible_truncation,
+            reason = "the low 32 bits suffice for a fingerprint"
+        )]
         let bits = hash as u32;
         bits.max(1)
     }
 }
 
 impl<'a> EntryReader<'a> {
-    /// Reads and checks a whole entry: lengths, forms, limits and value checksums.
+    /// Validates a whole entry: lengths, command types, limits and value checksums.
     pub fn open(payload: &'a [u8]) -> Result<EntryReader<'a>, EntryError> {
         let entry = EntryReader::open_header(payload)?;
         entry.check(|_| {}).map(|()| entry)
     }
 
-    /// The same, with its commands: they are decoded once.
+    /// Like [`EntryReader::open`], but also returns the commands, so that they are decoded only
+    /// once.
     pub(super) fn decode(
         payload: &'a [u8],
     ) -> Result<(EntryReader<'a>, Vec<Decoded<'a>>), EntryError> {
@@ -423,7 +434,7 @@ impl<'a> EntryReader<'a> {
         Ok((entry, commands))
     }
 
-    /// Passes each command to `take` that is sound.
+    /// Validates the commands in order and passes each to `take`.
     fn check(&self, mut take: impl FnMut(Decoded<'a>)) -> Result<(), EntryError> {
         let mut reader = Reader::new(self.commands);
         for position in 0..self.count {
@@ -436,7 +447,7 @@ impl<'a> EntryReader<'a> {
         }
     }
 
-    /// Where in the payload the key lies of the command at which `reader` stands.
+    /// Returns the payload offset of the key of the command at `reader`'s position.
     fn next_key_offset(&self, reader: Reader<'_>) -> usize {
         ENTRY_HEADER_BYTES + self.commands.len() - reader.remaining() + COMMAND_HEADER_BYTES
     }
@@ -459,32 +470,32 @@ impl<'a> EntryReader<'a> {
         }
     }
 
-    /// The leader's time when it made the entry, in milliseconds.
+    /// Returns the leader's time when it created the entry, in milliseconds.
     pub fn time_ms(&self) -> u64 {
         self.time_ms
     }
 
-    /// The feature level that it raises the state to, if it does.
+    /// Returns the new feature level if the entry raises it.
     pub fn raises_to(&self) -> Option<u16> {
         (self.level > FIRST_LEVEL).then_some(self.level)
     }
 
-    /// How many commands there are: at least one, or none if it raises the feature level.
+    /// Returns the number of commands: at least one, or zero if the entry raises the feature level.
     pub fn count(&self) -> u32 {
         self.count
     }
 
-    /// The commands, in order.
+    /// Iterates over the commands in order.
     pub fn commands(&self) -> impl Iterator<Item = Decoded<'a>> + use<'a> {
         let (entry, mut reader) = (*self, Reader::new(self.commands));
         let next = move |_| {
             let key_offset = entry.next_key_offset(reader);
-            decode_command(&mut reader, key_offset).expect("open has checked every command")
+            decode_command(&mut reader, key_offset).expect("`open` has validated every command")
         };
         (0..self.count).map(next)
     }
 
-    /// The number of the first command that needs a state with history, if there is one.
+    /// Returns the position of the first command that cannot be applied at the first feature level.
     pub(super) fn first_of_history(&self) -> Option<u32> {
         let is_it = |Decoded { command, user, .. }: Decoded<'_>| {
             let is_harmless = matches!(
@@ -497,8 +508,8 @@ impl<'a> EntryReader<'a> {
         first.map(length_u32)
     }
 
-    /// The commands that may compare values, in an entry that may hold anything. What is not sound is passed over, because
-    /// applying it will say so.
+    /// Iterates over the commands of an unvalidated entry that may compare values. Stops at
+    /// malformed bytes, which applying the entry will report.
     pub(super) fn comparing(payload: &'a [u8]) -> impl Iterator<Item = Decoded<'a>> + use<'a> {
         let may_compare = |kind, variant| kind == TRANSACTION || is_value_compared(kind, variant);
         EntryReader::select(payload, may_compare)
@@ -517,7 +528,8 @@ impl<'a> EntryReader<'a> {
         compactions.map(kind).max()
     }
 
-    /// What an entry removes in one go outside of transactions, after one of this time. What is not sound is passed over, too.
+    /// Iterates over the key sets that an unvalidated entry deletes outside of transactions.
+    /// `time_ms` is the cluster time before the entry. Stops at malformed bytes.
     pub(super) fn doomed(
         payload: &'a [u8],
         time_ms: u64,
@@ -541,7 +553,7 @@ impl<'a> EntryReader<'a> {
         })
     }
 
-    /// The commands of some kinds and variants; the others are not looked at.
+    /// Decodes only the commands whose kind and variant `is_wanted` accepts, and skips the others.
     fn select(
         payload: &'a [u8],
         is_wanted: impl Fn(u8, u8) -> bool,
@@ -560,26 +572,28 @@ impl<'a> EntryReader<'a> {
     }
 }
 
-/// Those of a command as [`encode_command`] wrote it, if it is a transaction.
+/// Returns the operations of an encoded command if it is a transaction.
 fn operations_of(encoded_command: &[u8]) -> Option<Operations<'_>> {
     peek_command(encoded_command).filter(|(kind, ..)| *kind == TRANSACTION)?;
     Some(decode_command(&mut Reader::new(encoded_command), 0)?.operations())
 }
 
-/// How many values of single keys are held against others by their order: what is stored is loaded for each, however long it is.
+/// Counts the less-than and greater-than comparisons of single values. Each one loads the stored
+/// value, regardless of its length.
 fn ordered_compares(operations: Operations<'_>) -> usize {
     let is_ordered = |condition: &ConditionRef<'_>| matches!(condition, Condition::Value { relation, .. } if relation.is_order());
     operations.conditions().filter(is_ordered).count()
 }
 
-/// A command as its fields lie in the bytes; encoding and decoding both pass through it.
+/// The raw fields of an encoded command. Both the encoder and the decoder use this form.
 struct Parts<'a> {
     kind: u8,
     variant: u8,
     argument: u64,
     key: &'a [u8],
     value: &'a [u8],
-    /// What a compare-and-set compares with, or the operations of a transaction; its length is the argument.
+    /// The expected value of a compare-and-set, or the operations of a transaction. `argument`
+    /// holds its length.
     appendix: &'a [u8],
 }
 
@@ -587,7 +601,8 @@ const NO_PARTS: Parts<'static> =
     Parts { kind: 0, variant: 0, argument: 0, key: &[], value: &[], appendix: &[] };
 
 impl<'a> Parts<'a> {
-    /// `number` lends its bytes to a number that does not fit the argument.
+    /// Splits a command into raw fields. `number` is scratch space for an integer that is encoded
+    /// in the value field.
     fn of(command: &CommandRef<'a>, number: &'a mut [u8; 16]) -> Parts<'a> {
         match *command {
             CommandRef::Put { key, value } => Parts { kind: PUT, key, value, ..NO_PARTS },
@@ -677,7 +692,7 @@ impl<'a> Parts<'a> {
         (COMMAND_HEADER_BYTES + parts).next_multiple_of(COMMAND_ALIGN_BYTES)
     }
 
-    /// `None` for an unknown kind or variant.
+    /// Builds the command from its raw fields. Returns `None` for an unknown kind or variant.
     #[inline]
     fn to_command(&self) -> Option<CommandRef<'a>> {
         let Parts { argument, key, value, appendix, .. } = *self;
@@ -731,8 +746,8 @@ impl<'a> Parts<'a> {
         Some(command)
     }
 
-    /// Whether encoding `command` would give these very parts, so that no field holds what its
-    /// kind has no use for.
+    /// Returns whether encoding `command` reproduces these fields, which proves that unused fields
+    /// are empty.
     fn is_canonical(&self, command: &CommandRef<'a>) -> bool {
         let mut number = [0; 16];
         let again = Parts::of(command, &mut number);
@@ -749,7 +764,7 @@ fn eight_bytes(number: &mut [u8; 16], value: u64) -> &[u8] {
     low.as_slice()
 }
 
-/// Decodes and checks the next command.
+/// Decodes and validates the next command.
 #[inline]
 fn check_command<'a>(
     reader: &mut Reader<'a>,
@@ -775,7 +790,7 @@ fn check_command<'a>(
     Ok(Decoded { origin, user, credential, command, value_checksum, key_offset })
 }
 
-/// The kind, the variant and the length of the next command.
+/// Returns the kind, variant and length of the next command.
 fn peek_command(bytes: &[u8]) -> Option<(u8, u8, usize)> {
     let mut reader = Reader::new(bytes);
     let (bytes, kind, variant) = (reader.u32()? as usize, reader.u8()?, reader.u8()?);
@@ -786,7 +801,8 @@ fn is_value_compared(kind: u8, variant: u8) -> bool {
     kind == COMPARE_AND_SET && variant & EXPECT_MASK == EXPECT_VALUE
 }
 
-/// Reads and checks one command as [`encode_command`] wrote it elsewhere.
+/// Decodes and validates a single command that [`encode_command`] has encoded, such as one
+/// forwarded by a peer.
 pub fn open_command(encoded: &[u8]) -> Result<Decoded<'_>, EntryError> {
     let mut reader = Reader::new(encoded);
     let decoded = check_command(&mut reader, 0, 0)?;
@@ -796,7 +812,7 @@ pub fn open_command(encoded: &[u8]) -> Result<Decoded<'_>, EntryError> {
     }
 }
 
-/// Decodes a command that was checked before.
+/// Decodes a command without validating it.
 fn decode_command<'a>(reader: &mut Reader<'a>, key_offset: usize) -> Option<Decoded<'a>> {
     let Sent { parts, origin, user, credential, value_checksum } = decode_parts(reader)?;
     Some(Decoded {
@@ -809,7 +825,7 @@ fn decode_command<'a>(reader: &mut Reader<'a>, key_offset: usize) -> Option<Deco
     })
 }
 
-/// A command as it was sent.
+/// The raw fields of a command, with its origin and principal.
 struct Sent<'a> {
     parts: Parts<'a>,
     origin: Origin,
@@ -818,7 +834,8 @@ struct Sent<'a> {
     value_checksum: u32,
 }
 
-/// `None` when the lengths contradict each other or the padding is not zero.
+/// Reads the raw fields of the next command. Returns `None` if its lengths are inconsistent or its
+/// padding is not zero.
 #[inline]
 fn decode_parts<'a>(reader: &mut Reader<'a>) -> Option<Sent<'a>> {
     let mut command = *reader;
@@ -852,7 +869,7 @@ fn decode_parts<'a>(reader: &mut Reader<'a>) -> Option<Sent<'a>> {
     sound.then_some(Sent { parts, origin, user, credential, value_checksum })
 }
 
-/// Reads what [`sign_command`] appended.
+/// Reads the user ID and credential that [`sign_command`] appended.
 fn read_signature(command: &mut Reader<'_>) -> Option<(u64, Credential)> {
     let (user, credential) = (command.u64()?, Credential(command.u64()?));
     (user != 0).then_some((user, credential))

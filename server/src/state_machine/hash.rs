@@ -1,13 +1,13 @@
-//! The state hash: a keyed 128-bit hash of one logical item, made to be added up.
+//! The state hash: a keyed 128-bit hash per logical item, designed to be summed.
 //!
-//! The hash of a state is the sum modulo 2^128 of its items' hashes, so a mutation subtracts the
-//! item as it was and adds the item as it is. Two lanes of 64 bits absorb the same words, each by
-//! a multiplication whose two halves are folded together. The key is public: the hash finds
-//! replicas that diverged, by a bug or by damage; it does not withstand somebody who forges items.
-//!
-//! `docs/internals/state-format.md` lists what each kind of item absorbs; a change there changes the version.
+//! The hash of a state is the sum of its items' hashes modulo 2^128, so a mutation subtracts the
+//! old item and adds the new one. Two 64-bit lanes absorb the same words, each with a folded
+//! multiplication. The key is public: the hash detects divergence caused by bugs or corruption, and
+//! does not resist an attacker.
+//! \n`docs/internals/state-format.md` lists the words that each kind of item absorbs. Changing them
+//! requires a new format version.
 
-/// Words of the fractional part of pi: numbers that nobody chose.
+/// Nothing-up-my-sleeve constants: words from the fractional part of pi.
 const LANE_A: u64 = 0xA409_3822_299F_31D0;
 const LANE_B: u64 = 0x1319_8A2E_0370_7344;
 const ABSORB_A: u64 = 0x243F_6A88_85A3_08D3;
@@ -15,7 +15,7 @@ const ABSORB_B: u64 = 0x082E_FA98_EC4E_6C89;
 const FINISH_A: u64 = 0x4528_21E6_38D0_1377;
 const FINISH_B: u64 = 0xC0AC_29B7_C97C_50DD;
 
-/// What kind of item is hashed; keeps items of different kinds with equal words apart.
+/// Domain separation: items of different kinds hash differently even if their words are equal.
 #[derive(Clone, Copy)]
 pub(super) enum Domain {
     Scalars = 1,
@@ -25,18 +25,19 @@ pub(super) enum Domain {
     Answer = 5,
     Lock = 6,
     Waiter = 7,
-    /// No item: what a session remembers of a request.
+    /// A request fingerprint; not part of the sum.
     Request = 8,
     Reader = 9,
-    /// Of a lock, but for the first.
+    /// A lock holder other than the first, which is hashed with the lock.
     Holder = 10,
-    /// No item: the number of a user.
+    /// Derives a user ID; not part of the sum.
     User = 11,
-    /// No item: the id of a password or a token.
+    /// Derives the ID of a password or token; not part of the sum.
     Credential = 12,
 }
 
-/// A hash under way. `Copy`, so that what two items share is absorbed once.
+/// An incremental hasher. It is `Copy`, so that a prefix that two items share is absorbed only
+/// once.
 #[derive(Clone, Copy)]
 pub(super) struct ItemHash {
     a: u64,
@@ -82,12 +83,12 @@ impl ItemHash {
     }
 }
 
-#[expect(clippy::cast_possible_truncation, reason = "the low word is what is asked for")]
+#[expect(clippy::cast_possible_truncation, reason = "truncating to the low word is intended")]
 pub(super) fn low_word(number: u128) -> u64 {
     number as u64
 }
 
-#[expect(clippy::cast_possible_truncation, reason = "the two halves of the product are the point")]
+#[expect(clippy::cast_possible_truncation, reason = "the product is split into its two halves")]
 fn folded_multiply(x: u64, y: u64) -> u64 {
     let product = u128::from(x) * u128::from(y);
     product as u64 ^ (product >> 64) as u64

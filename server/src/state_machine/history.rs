@@ -1,14 +1,17 @@
-//! What the keys were: enough to read each of them as it was at any revision since the floor.
+//! MVCC history: enough to read every key at any revision since the floor, the oldest readable
+//! revision.
 //!
-//! A read goes from the newest version of its key backwards, change by change, until the revision is reached. The floor
-//! moves in a command; changes that nobody can read any more are dropped in steps afterwards, which nobody sees, because
-//! every read is held against the floor first.
+//! A read walks backwards from the key's current version, change by change, until it reaches the
+//! requested revision. A compaction command raises the floor. Compacted changes are freed later, in
+//! steps; reads cannot observe that, because they are checked against the floor first.
 //!
 //! Invariants:
-//! - `kept_from` is the floor or the revision after it, and the changes of that revision and of all later ones are there:
-//!   whoever follows the changes may begin with it. `first_kept` is the number of the first of them, there or still to come;
-//! - `gone` names the keys that were removed since then and are not there now, perhaps also some from before;
-//! - `superseded` is what the values come to that a change in the list has replaced or removed.
+//! - `kept_from` is the floor or the revision after it. All changes from that revision on are
+//!   retained, so a watch may start there. `first_kept` is the number of the first such change,
+//!   which may not exist yet.
+//! - `gone` has a tombstone for every absent key that was deleted since `kept_from`, and possibly
+//!   some older ones.
+//! - `superseded` totals the values that a change in the list has overwritten or deleted.
 
 use super::changes::{Change, Changes};
 use super::item::{Item, hash_key};
@@ -29,65 +32,68 @@ pub(super) struct History {
     gone: Gone,
     stamps: Stamps,
     superseded: Superseded,
-    /// What the changes take in a checkpoint at most.
+    /// An upper bound on the size of the changes in a checkpoint.
     encoded_bytes: u64,
 }
 
-/// Removed keys.
+/// Tombstones of deleted keys.
 pub(super) type Gone = Tree<Item>;
 
-/// Times closer to each other than this are taken for one.
+/// The resolution of revision times: consecutive revisions of one user within this interval share a
+/// record.
 const TIME_STEP_MS: u64 = 100;
 
-/// When something was done, and who had it done.
+/// The time of a revision and the user who caused it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Stamp {
-    /// On the replicated clock, in milliseconds.
+    /// The cluster time, in milliseconds.
     pub ms: u64,
-    /// The number of a user; 0 if nobody had to say who he is, and for what the cluster does itself.
+    /// The user ID, or 0 for unauthenticated commands and for the cluster's own actions.
     pub user: u64,
 }
 
-/// What there is of history.
+/// The extent of the retained history.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Retained {
     /// The oldest revision that can be read.
     pub revision: u64,
-    /// When it was made, on the replicated clock in milliseconds; none if nothing has changed since.
+    /// The cluster time of the oldest retained change in milliseconds, or `None` if no change is
+    /// recorded.
     pub ms: Option<u64>,
-    /// How many changes are kept.
+    /// The number of retained changes.
     pub changes: u64,
 }
 
-/// How much history is enough.
+/// The retention limits of the history.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Keep {
-    /// What was made before this time on the replicated clock may go.
+    /// Changes before this cluster time, in milliseconds, may be compacted.
     pub since_ms: u64,
-    /// The most changes.
+    /// The maximum number of retained changes.
     pub changes: u64,
-    /// The most bytes of values that only old revisions have.
+    /// The maximum size of the values that only old revisions reference, in bytes.
     pub value_bytes: u64,
 }
 
-/// When revisions were made, and by whom.
+/// The time and user of the retained revisions, run-length encoded.
 pub(super) type Stamps = VecDeque<Stamped>;
 
-/// This revision, and those after it up to the next one that is stamped, were made then and by this user.
+/// A run of revisions with the same time and user. It starts at `revision` and ends where the next
+/// run starts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Stamped {
     pub(super) revision: u64,
     pub(super) stamp: Stamp,
 }
 
-/// Values that only old revisions have.
+/// Size totals of the values in the log that only old revisions reference.
 #[derive(Clone, Default)]
 struct Superseded {
-    /// What those that lie in the log take there.
+    /// The bytes that superseded values occupy in each log slot.
     slots: SlotBytes,
-    /// The same for all slots.
+    /// The sum over `slots`.
     slot_bytes: u64,
-    /// What they add to a snapshot over a checkpoint.
+    /// The bytes that superseded values add when a checkpoint is expanded into a snapshot.
     located_bytes: u64,
 }
 
@@ -112,7 +118,7 @@ impl Superseded {
 }
 
 impl History {
-    /// The history of a store that has none yet, and can be read from `floor` on.
+    /// Creates an empty history whose oldest readable revision is `floor`.
     pub(super) fn new(floor: u64, kept_from: u64) -> History {
         History {
             floor,
@@ -126,17 +132,17 @@ impl History {
         }
     }
 
-    /// The oldest revision that can be read.
+    /// Returns the oldest revision that can be read.
     pub(super) fn floor(&self) -> u64 {
         self.floor
     }
 
-    /// The first revision whose changes are all kept.
+    /// Returns the first revision whose changes are all retained.
     pub(super) fn kept_from(&self) -> u64 {
         self.kept_from
     }
 
-    /// How many changes there are, those included that are about to be dropped.
+    /// Returns the number of changes, including compacted ones that are not yet trimmed.
     pub(super) fn len(&self) -> u64 {
         self.changes.end() - self.changes.first()
     }
@@ -145,7 +151,7 @@ impl History {
         &self.changes
     }
 
-    /// A hash of every change that can be read, computed anew.
+    /// Computes a hash of all readable changes.
     pub(super) fn hash(&self) -> u128 {
         let changes = self.changes.from(self.first_kept);
         let hash = |change: &Change| change.after.hash(hash_key(change.key.as_slice()));
@@ -160,13 +166,13 @@ impl History {
         &self.stamps
     }
 
-    /// When a revision was made and by whom, where that is still known.
+    /// Returns the time and user of a revision, if they are still retained.
     pub(super) fn stamp_of(&self, revision: u64) -> Option<Stamp> {
         let later = self.stamps.partition_point(|stamped| stamped.revision <= revision);
         later.checked_sub(1).map(|last| self.stamps[last].stamp)
     }
 
-    /// Old values in each slot, in bytes.
+    /// Returns the bytes that superseded values occupy in each log slot.
     pub(super) fn slots(&self) -> &SlotBytes {
         &self.superseded.slots
     }
@@ -175,7 +181,7 @@ impl History {
         self.encoded_bytes
     }
 
-    /// What old values add to a snapshot over a checkpoint.
+    /// Returns the bytes that superseded values add when a checkpoint is expanded into a snapshot.
     pub(super) fn located_bytes(&self) -> u64 {
         self.superseded.located_bytes
     }
@@ -189,23 +195,26 @@ impl History {
         Retained { revision: self.floor, ms: first, changes: self.len() }
     }
 
-    /// From which revision on changes have to be kept, if more are kept than that. `next` comes after the newest one.
+    /// Returns the revision to compact to so that the history meets the retention limits, or `None`
+    /// if it already does. `next` is the current revision plus one.
     pub(super) fn compactable(&self, keep: &Keep, next: u64) -> Option<u64> {
-        // What was there at that time was made before the first revision after it.
+        // The state at `since_ms` must stay readable; it is the revision before the first later
+        // one.
         let later = self.stamps.partition_point(|stamped| stamped.stamp.ms < keep.since_ms);
         let by_age = self.stamps.get(later).map_or(next, |stamped| stamped.revision - 1);
         let by_count = match self.len().saturating_sub(keep.changes) {
             0 => 0,
             many => self.changes.get(self.changes.first() + many).map_or(next, Change::revision),
         };
-        // Half of it goes, until it is enough. What is being dropped counts still.
+        // Compact half of the revisions at a time. Wait for trimming first, because untrimmed
+        // values still count.
         let has_too_much = self.superseded.slot_bytes > keep.value_bytes && self.untrimmed() == 0;
         let by_bytes = if has_too_much { self.kept_from.midpoint(next + 1) } else { 0 };
         let kept_from = by_age.max(by_count).max(by_bytes);
         (kept_from > self.kept_from).then_some(kept_from)
     }
 
-    /// Adds a change at the end.
+    /// Appends a change.
     pub(super) fn add(&mut self, key: &[u8], before: Option<Item>, after: Item) {
         let key = Key::new(key);
         let before = match before {
@@ -223,7 +232,8 @@ impl History {
         self.changes.push(change);
     }
 
-    /// Takes the last change back, as if it had never been made. Returns its key, and what that was before.
+    /// Removes the last change and its effects on the history. Returns the key and its previous
+    /// item.
     pub(super) fn undo(&mut self) -> (Key, Option<Item>) {
         let change = self.changes.pop();
         self.encoded_bytes -= records::change_bytes_max(&change);
@@ -241,16 +251,18 @@ impl History {
         (key, None)
     }
 
-    /// Since when a key that is made anew was absent. What was removed by a change that is not kept was never there.
+    /// Removes and returns the tombstone of a key that is being created. If the delete is
+    /// compacted, the key counts as never having existed.
     fn take_gone(&mut self, key: &Key) -> Item {
         let gone = if self.gone.is_empty() { None } else { self.gone.remove(key.as_slice()) };
         gone.filter(|gone| gone.mod_revision >= self.kept_from)
             .unwrap_or_else(|| Item::absent(0, 0))
     }
 
-    /// Changes of this revision and later ones, up to the next call, were made by this user and at about this time.
+    /// Records the time and user of a revision, unless the current run already covers them.
     pub(super) fn note(&mut self, stamped: Stamped) {
-        // The first change that is kept has its own time, whatever is still there of those before it.
+        // The first retained revision always starts a run, so the result does not depend on how far
+        // trimming has progressed.
         let is_first = stamped.revision <= self.kept_from;
         let Stamp { ms, user } = stamped.stamp;
         let is_other = |Stamped { stamp: last, .. }: &Stamped| {
@@ -261,8 +273,8 @@ impl History {
         }
     }
 
-    /// Revisions below this one can be read no more, and their changes may go. The newest can always be read. Answers the
-    /// oldest that can.
+    /// Makes the revisions below `revision` unreadable and their changes eligible for trimming. The
+    /// revision `newest` always stays readable. Returns the new floor.
     pub(super) fn compact(&mut self, revision: u64, newest: u64) -> u64 {
         self.kept_from = self.kept_from.max(revision);
         self.first_kept = self.changes.first_of(self.kept_from);
@@ -270,15 +282,16 @@ impl History {
         self.floor
     }
 
-    /// How many changes are to be dropped.
+    /// Returns the number of compacted changes that are not yet freed.
     pub(super) fn untrimmed(&self) -> u64 {
         self.first_kept - self.changes.first()
     }
 
-    /// Drops some of the changes that are not kept.
+    /// Frees up to `changes_max` compacted changes.
     pub(super) fn trim(&mut self, changes_max: u64) {
         for _ in 0..changes_max.min(self.untrimmed()) {
-            let first = self.changes.get(self.changes.first()).expect("what is not kept is there");
+            let first =
+                self.changes.get(self.changes.first()).expect("an untrimmed change is in the list");
             if !first.before.is_absent() {
                 self.superseded.subtract(first.key.as_slice(), &first.before);
             }
@@ -298,20 +311,22 @@ impl History {
         }
     }
 
-    /// The value of the newest version of a key has moved.
+    /// Updates the value location in the change that produced the key's current item.
     pub(super) fn relocated(&mut self, key: &[u8], item: &Item) {
         if item.mod_revision < self.kept_from {
             return;
         }
         let number = self.changes.find(key, item, self.changes.end());
-        let change = self.change_mut(number).expect("it was just found");
+        let change = self.change_mut(number).expect("`find` returned an existing change");
         change.after.value = item.value.clone();
     }
 
-    /// What a key was at a revision that can be read, if it is `newest` now, and how many versions and changes were looked at.
+    /// Returns the item of a key at a readable position, given its current item `newest`, and the
+    /// number of versions and changes visited.
     ///
-    /// Looks from both sides: back over the versions of the key, which is short for one that changes seldom, and forward over
-    /// all changes to the next one of the key, which is short for one that changes often.
+    /// The search runs from both ends: backwards over the key's versions, which is fast for a key
+    /// that rarely changes, and forwards over all changes to the key's next one, which is fast for
+    /// a key that changes often.
     pub(super) fn as_of<'a>(
         &'a self,
         key: &[u8],
@@ -322,7 +337,7 @@ impl History {
         (version.filter(|item| !item.is_absent()), looked_at)
     }
 
-    /// The same, or since when the key was absent.
+    /// Like [`History::as_of`], but returns the tombstone of a deleted key.
     fn version_at<'a>(
         &'a self,
         key: &[u8],
@@ -331,7 +346,7 @@ impl History {
     ) -> (Option<&'a Item>, usize) {
         let revision = at.revision + u64::from(mutant::is(Mutant::PastTooNew));
         let end = self.changes.first_of(revision + 1) + at.changes;
-        // Changes of one revision are told apart by their numbers.
+        // Within one revision, changes are ordered by their numbers.
         let is_made = |item: &Item, before: u64| {
             item.mod_revision <= revision
                 || at.changes > 0
@@ -353,11 +368,11 @@ impl History {
                 return (earlier, 2 * looked_at);
             }
         }
-        unreachable!("the key has changed since");
+        unreachable!("a key that is newer than the position has a later change");
     }
 
-    /// What a key was, backwards from before a revision (0: from now): once for each change since the floor, and what it was
-    /// at the floor.
+    /// Iterates backwards over the versions of a key below the revision `before` (0: all versions).
+    /// Yields one item per change since the floor, and then the item at the floor.
     pub(super) fn versions<'a, 'k>(
         &'a self,
         key: &'k [u8],
@@ -380,21 +395,22 @@ impl History {
         Versions { history: self, key, newest, last: None, end: self.changes.end() }
     }
 
-    /// The keys of a range that were removed since the floor, and some others that are not there.
+    /// Iterates over the tombstones in a range: all absent keys that were deleted since the floor,
+    /// and possibly older ones.
     pub(super) fn gone<'a>(&'a self, start: &[u8], end: Option<&[u8]>) -> Range<'a, Item> {
         self.gone.range(start, end)
     }
 }
 
-/// See [`History::versions`].
+/// The iterator that [`History::versions`] returns.
 pub(super) struct Versions<'a, 'k> {
     history: &'a History,
     key: &'k [u8],
-    /// What comes first.
+    /// The first item to yield.
     newest: Option<&'a Item>,
-    /// What came last.
+    /// The most recently yielded item.
     last: Option<&'a Item>,
-    /// Its change is the last of this key before the one with this number.
+    /// The change that produced `last` is the key's latest change below this number.
     end: u64,
 }
 
@@ -412,7 +428,7 @@ impl<'a> Iterator for Versions<'a, '_> {
             }
         };
         self.last = Some(item);
-        // What was removed by a change that is not kept was never there.
+        // If the delete is compacted, the key counts as never having existed.
         Some(item).filter(|item| !item.is_absent() || item.mod_revision >= *kept_from)
     }
 }

@@ -1,7 +1,8 @@
-//! What a key holds: where its value lies, and its history in numbers.
+//! An item: the value or value location of a key, with its revisions, version and expiry.
 //!
-//! Short values lie in the index, longer ones where the log holds them: key and value of a command follow each other
-//! there, and a location names the key's first byte. Locations are this node's own and no part of the state's hash.
+//! Short values are stored inline in the index, and longer ones stay in the log. There, a command's
+//! value directly follows its key, and a location points to the first byte of the key. Locations
+//! are node-local and not part of the state hash.
 
 use super::hash::{Domain, ItemHash};
 use super::value::{Digest, Stored, ValueRef};
@@ -11,39 +12,40 @@ use engine::{Location, Wanted, value_footprint};
 use protocol::Expiry;
 use std::collections::BTreeMap;
 
-/// Values up to this long lie in the index: they need no more memory than their location would, all told.
+/// The maximum length of a value that is stored inline in the index. Including overhead, such a
+/// value needs no more memory than a location.
 pub const INLINE_BYTES_MAX: usize = 64;
 
-/// Values that were read for the compares of an entry, by where they lie.
+/// The values that were loaded for an entry's comparisons, by location.
 pub type Loaded = BTreeMap<Location, Bytes>;
 
-/// A key's value and history as readers see it.
+/// A borrowed view of a key's value and metadata.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ItemRef<'a> {
-    /// The value.
+    /// The value, or its location in the log.
     pub value: ValueRef<'a>,
-    /// The length of the value.
+    /// The length of the value, in bytes.
     pub value_bytes: u32,
-    /// The CRC-32 of the value, as the command that set it carried it.
+    /// The CRC-32 of the value, copied from the command that wrote it.
     pub checksum: u32,
-    /// The revision that created the key, after it was last absent.
+    /// The revision at which the key was most recently created.
     pub create_revision: u64,
-    /// The revision that last changed it.
+    /// The revision of the key's last modification.
     pub mod_revision: u64,
-    /// How often it was set since it was created; 1 for a fresh one.
+    /// The number of puts since the key was created, starting at 1.
     pub version: u64,
-    /// What ends it if nobody deletes it.
+    /// The key's expiry: never, at a cluster time, or with a session.
     pub end: Expiry,
 }
 
 impl ItemRef<'_> {
-    /// The number that it holds as decimal text. A value that is not in memory is too long for one.
+    /// Parses the value as a decimal integer. A value that is not inline is too long to be one.
     pub fn number(&self) -> Option<i64> {
         let ValueRef::Inline(value) = self.value else { return None };
         std::str::from_utf8(value).ok()?.parse().ok()
     }
 
-    /// How to read the value, if it is not here.
+    /// Returns the request that reads the value from the log, or `None` if the value is inline.
     pub fn wanted(&self, key: &[u8]) -> Option<Wanted> {
         let ValueRef::At(location) = self.value else { return None };
         let key = Bytes::copy_from_slice(key);
@@ -51,10 +53,11 @@ impl ItemRef<'_> {
     }
 }
 
-/// How often a key was set since it was created, and which change of its revision did it last, in one word.
+/// A key's version and sub-revision, packed into one word. The sub-revision is the position of the
+/// key's last change within its revision.
 ///
-/// A revision may have more changes than 16 bits count: this is the place modulo 65,536, and the key tells those apart
-/// that share it.
+/// A revision may have more than 65,536 changes, so the sub-revision is stored modulo 65,536.
+/// Changes with the same sub-revision are distinguished by their keys.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Writes(pub(super) u64);
 
@@ -65,43 +68,45 @@ impl Writes {
         Writes(version | place << VERSION_BITS)
     }
 
-    /// 0 for a key that is absent.
+    /// Returns the version, which is 0 for a tombstone.
     pub(super) fn version(self) -> u64 {
         self.0 & ((1 << VERSION_BITS) - 1)
     }
 
-    /// Modulo 65,536.
+    /// Returns the sub-revision modulo 65,536.
     pub(super) fn place(self) -> u64 {
         self.0 >> VERSION_BITS
     }
 }
 
-/// What a key holds, or since when it holds nothing: then its version is 0.
+/// The value and metadata of a key. An item with version 0 is a tombstone, whose `mod_revision` is
+/// that of the delete.
 #[derive(Clone, Debug)]
 pub(super) struct Item {
     pub(super) value: Stored,
     pub(super) create_revision: u64,
     pub(super) mod_revision: u64,
     pub(super) writes: Writes,
-    /// See [`Expiry::to_word`].
+    /// The expiry, encoded by [`Expiry::to_word`].
     pub(super) end: u64,
 }
 
-// The leaves of the index are cut to this size.
+// The leaves of the index are sized for 48-byte items.
 const _: () = assert!(size_of::<Item>() == 48);
 
-/// A value that a command brings, and where the command's key lies.
+/// A value that a command writes, with the log location of its key.
 #[derive(Clone, Copy)]
 pub(super) struct NewValue<'a> {
     pub(super) bytes: &'a [u8],
     pub(super) checksum: u32,
     pub(super) place: Location,
-    /// What ends the key from now on; none: what would have ended it before.
+    /// The key's new expiry, or `None` to keep the current one.
     pub(super) end: Option<Expiry>,
 }
 
 impl Item {
-    /// A key that the change at `place` of this revision removed; (0, 0) for one that nobody knows.
+    /// Creates the tombstone for a delete at this revision and sub-revision. (0, 0) stands for a
+    /// key without a known delete.
     pub(super) fn absent(revision: u64, place: u64) -> Item {
         Item {
             value: Stored::Missing(Digest::default()),
@@ -112,14 +117,15 @@ impl Item {
         }
     }
 
-    /// A key that the change at `place` of this revision sets, after it was `before`.
+    /// Creates the item for a put at this revision and sub-revision. `before` is the key's previous
+    /// item.
     pub(super) fn set(
         before: Option<&Item>,
         (revision, place): (u64, u64),
         value: NewValue<'_>,
     ) -> Item {
-        let digest =
-            Digest::new(value.bytes.len(), value.checksum).expect("its command was checked");
+        let digest = Digest::new(value.bytes.len(), value.checksum)
+            .expect("the command's value length was validated");
         let found = match before.and_then(Item::location) {
             _ if value.bytes.len() <= INLINE_BYTES_MAX => ValueRef::Inline(value.bytes),
             Some(former) if mutant::is(Mutant::FormerPlaceKept) => ValueRef::At(former),
@@ -150,14 +156,15 @@ impl Item {
         }
     }
 
-    /// `key` is the hash so far, with the key absorbed.
+    /// Hashes the item. `key` is a hasher that has already absorbed the key.
     pub(super) fn hash(&self, key: ItemHash) -> u128 {
         let value = u64::from(self.value.bytes()) | u64::from(self.value.checksum()) << 32;
         key.words([value, self.create_revision, self.mod_revision, self.writes.0, self.end])
             .finish()
     }
 
-    /// Whether it is what it says itself: of a value in memory the hash knows the checksum alone.
+    /// Returns whether an inline value matches its length and checksum. The state hash covers only
+    /// the checksum, so it cannot detect a corrupt value.
     pub(super) fn is_sound(&self) -> bool {
         match self.value.to_ref() {
             ValueRef::Inline(bytes) => self.resembles(bytes),
@@ -165,18 +172,19 @@ impl Item {
         }
     }
 
-    /// Whether the same change made both.
+    /// Returns whether the same change produced both items.
     pub(super) fn is_same_version(&self, other: &Item) -> bool {
         let version = |item: &Item| (item.mod_revision, item.writes, item.value.digest());
         version(self) == version(other)
     }
 
-    /// Whether it stands for the newest version of its key, which has the value.
+    /// Returns whether this is a restored change whose value must be taken from the key's current
+    /// item.
     pub(super) fn lacks_value(&self) -> bool {
         matches!(self.value, Stored::Missing(_)) && self.value.bytes() > 0
     }
 
-    /// Where its value lies, if that is in the log.
+    /// Returns the location of the value if it is stored in the log.
     pub(super) fn location(&self) -> Option<Location> {
         match self.value.to_ref() {
             ValueRef::Inline(_) => None,
@@ -188,12 +196,13 @@ impl Item {
         self.location() == Some(location) && self.value.checksum() == checksum
     }
 
-    /// What its value takes in its slot, with its key.
+    /// Returns the bytes that the key and value occupy in their log slot.
     pub(super) fn footprint(&self, key: &[u8]) -> u64 {
         value_footprint(key.len(), self.value.bytes() as usize) as u64
     }
 
-    /// Whether only the bytes themselves can tell if this is the value.
+    /// Returns whether the value has the length and checksum of `expected`. If so, only comparing
+    /// the bytes can decide equality.
     pub(super) fn resembles(&self, expected: &[u8]) -> bool {
         self.value.bytes() as usize == expected.len()
             && self.value.checksum() == crc32fast::hash(expected)

@@ -1,18 +1,18 @@
-//! A key or a lock's name that is held outside of an index.
+//! An owned key or lock name, for use outside of an index.
 //!
-//! A short one lies inside what holds it and is compared as whole words, so that a search
-//! follows no pointer and calls no function.
+//! A short key is stored inline and compared word by word, so a search needs no pointer dereference
+//! and no function call.
 
 use std::cmp::Ordering;
 use std::ops::Deref;
 
-/// Keys up to this long need no memory of their own: what 32 bytes leave beside two lengths.
+/// The maximum length of an inline key: 32 bytes minus the enum tag and the length.
 const SHORT_BYTES_MAX: usize = 30;
 const _: () = assert!(size_of::<Key>() == 32);
 
 #[derive(Clone, Debug)]
 pub(super) enum Key {
-    /// The length, and the key padded with zeros.
+    /// The length and the zero-padded bytes of the key.
     Short(u8, [u8; SHORT_BYTES_MAX]),
     Long(Box<[u8]>),
 }
@@ -24,7 +24,7 @@ impl Key {
             return Key::Long(bytes.into());
         };
         place.copy_from_slice(bytes);
-        Key::Short(u8::try_from(bytes.len()).expect("at most 30"), short)
+        Key::Short(u8::try_from(bytes.len()).expect("a short key has at most 30 bytes"), short)
     }
 
     pub(super) fn as_slice(&self) -> &[u8] {
@@ -61,7 +61,7 @@ impl Ord for Key {
     #[inline]
     fn cmp(&self, other: &Key) -> Ordering {
         match (self, other) {
-            // Where only the padding tells two keys apart, the shorter one comes first.
+            // If the padded bytes are equal, the shorter key sorts first.
             (Key::Short(length, bytes), Key::Short(other_length, other_bytes)) => {
                 compare_padded(bytes, other_bytes).then(length.cmp(other_length))
             }
@@ -72,7 +72,7 @@ impl Ord for Key {
 
 #[inline]
 fn compare_padded(a: &[u8; SHORT_BYTES_MAX], b: &[u8; SHORT_BYTES_MAX]) -> Ordering {
-    // The last word overlaps the one before it, which is equal when it is looked at.
+    // The last word overlaps the previous one, which is already known to be equal.
     for place in [0, 8, 16, SHORT_BYTES_MAX - 8] {
         let (a, b) = (ordered_word(a, place), ordered_word(b, place));
         if a != b {
@@ -83,9 +83,10 @@ fn compare_padded(a: &[u8; SHORT_BYTES_MAX], b: &[u8; SHORT_BYTES_MAX]) -> Order
 }
 
 #[inline]
-#[expect(clippy::big_endian_bytes, reason = "such words order as their bytes do")]
+#[expect(clippy::big_endian_bytes, reason = "big-endian words sort like their bytes")]
 fn ordered_word(bytes: &[u8; SHORT_BYTES_MAX], place: usize) -> u64 {
-    let (word, _) = bytes[place..].split_first_chunk().expect("places leave room for a word");
+    let (word, _) =
+        bytes[place..].split_first_chunk().expect("every offset is followed by eight bytes");
     u64::from_be_bytes(*word)
 }
 

@@ -1,4 +1,4 @@
-//! The keys as they are now, and what they come to.
+//! The index of current keys, with incrementally maintained totals.
 
 #[cfg(any(test, feature = "simulated"))]
 use super::check::Flip;
@@ -14,8 +14,8 @@ use engine::tree::{self, Hint, Range, Tree};
 use protocol::Expiry;
 use std::mem;
 
-/// The key that ends the range of all keys with this prefix: the first one after them. `None` when
-/// nothing follows them.
+/// Returns the exclusive end of the range of keys with this prefix, or `None` if the range is
+/// unbounded.
 pub fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
     let last = prefix.iter().rposition(|&byte| byte != u8::MAX)?;
     let mut end = prefix[..=last].to_vec();
@@ -23,41 +23,41 @@ pub fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
     Some(end)
 }
 
-/// Keys that go together.
+/// A set of keys that are deleted in one revision.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Doomed<'a> {
-    /// From a key to before another one; `None` for no end.
+    /// The keys in `start..end`; an end of `None` is unbounded.
     Range(&'a [u8], Option<&'a [u8]>),
-    /// Those that end from one end to another.
+    /// The keys whose expiry is in `first..=last`.
     Mortal(Expiry, Expiry),
 }
 
 impl Doomed<'_> {
-    /// The keys that end with a session.
+    /// Selects the ephemeral keys of a session.
     pub(super) fn of_session(session: u64) -> Self {
         Doomed::Mortal(Expiry::Session(session), Expiry::Session(session))
     }
 
-    /// The keys whose time has come.
+    /// Selects the keys whose TTL has passed at `now_ms`.
     pub(super) fn due(now_ms: u64) -> Self {
         Doomed::Mortal(Expiry::Time(0), Expiry::Time(now_ms))
     }
 }
 
-/// What the keys come to. Invariant: every field is the sum over all items.
+/// Totals of the current keys. Invariant: every field is the sum over all items.
 #[derive(Clone, Default)]
 struct Totals {
-    /// Of the items' hashes.
+    /// The sum of the items' hashes.
     hash: u128,
-    /// Bytes of the items in a checkpoint.
+    /// The size of the items in a checkpoint, in bytes.
     encoded_bytes: u64,
-    /// What values that lie in the log would add to that.
+    /// The bytes that values in the log add when a checkpoint is expanded into a snapshot.
     located_bytes: u64,
-    /// What keys and values that lie in each slot take there.
+    /// The bytes that current keys and values occupy in each log slot.
     live: SlotBytes,
 }
 
-/// What lies in each slot, in bytes.
+/// A byte count per log slot.
 #[derive(Clone, Default)]
 pub(super) struct SlotBytes(Vec<u64>);
 
@@ -74,7 +74,7 @@ impl SlotBytes {
         self.0[slot] += bytes;
     }
 
-    /// Requires: they were added.
+    /// Requires: at least `bytes` were added to the location's slot.
     pub(super) fn subtract(&mut self, location: Location, bytes: u64) {
         self.0[location.slot() as usize] -= bytes;
     }
@@ -88,7 +88,7 @@ impl SlotBytes {
         }
     }
 
-    /// The slots in which something lies.
+    /// Iterates over the slots with a nonzero count.
     pub(super) fn slots(&self) -> impl Iterator<Item = u32> {
         (0..).zip(&self.0).filter(|(_, bytes)| **bytes > 0).map(|(slot, _)| slot)
     }
@@ -113,7 +113,7 @@ impl Totals {
         }
     }
 
-    /// A key holds something else now. Returns by how much that moves the hash.
+    /// Accounts for replacing a key's item. Returns the difference in the hash sum.
     #[inline]
     fn replace(&mut self, key: &[u8], before: Option<&Item>, after: Option<&Item>) -> u128 {
         let (hash, sum) = (hash_key(key), self.hash);
@@ -134,7 +134,7 @@ impl Totals {
     }
 }
 
-/// All keys.
+/// The current keys, with their totals, verification pass and expiry index.
 #[derive(Clone)]
 pub(super) struct Keys {
     tree: Tree<Item>,
@@ -161,7 +161,7 @@ impl Keys {
         self.tree.iter().map(hash).fold(0, u128::wrapping_add)
     }
 
-    /// Goes on with the pass over all keys; see [`super::check`].
+    /// Continues the verification pass over the keys; see [`super::check`].
     pub(super) fn check(&mut self, keys_max: usize) -> Checked {
         let weigh =
             |key: &[u8], item: &Item| item.is_sound().then(|| (item.hash(hash_key(key)), 1));
@@ -177,7 +177,7 @@ impl Keys {
         let items = self.tree.iter().filter(|(_, item)| !is_value || has_value(item));
         let keys: Vec<Vec<u8>> = items.map(|(key, _)| key.to_vec()).collect();
         let Some(key) = keys.get(choice % keys.len().max(1)) else { return false };
-        let item = self.tree.get_mut(key).expect("it was just seen");
+        let item = self.tree.get_mut(key).expect("the lookup above found it");
         match item.value.to_ref() {
             ValueRef::Inline(bytes) if is_value => {
                 let mut flipped = bytes.to_vec();
@@ -198,12 +198,12 @@ impl Keys {
         self.totals.located_bytes
     }
 
-    /// What the values that lie in each slot take there.
+    /// Returns the bytes that current values occupy in each log slot.
     pub(super) fn live(&self) -> &SlotBytes {
         &self.totals.live
     }
 
-    /// Whether this value of this key lies there.
+    /// Returns whether the key's current value has this checksum and is stored at `location`.
     pub(super) fn lies_at(
         &self,
         (key, hint): (&[u8], Hint),
@@ -213,7 +213,7 @@ impl Keys {
         self.tree.get_hinted(key, hint).is_some_and(|item| item.lies_at(location, checksum))
     }
 
-    /// The value lies at `to` from now on, if it lies at `from` now: then the item is returned.
+    /// Moves the key's value to `to` if it is still at `from`. Returns the item if it moved.
     pub(super) fn relocate(
         &mut self,
         key: &[u8],
@@ -224,7 +224,7 @@ impl Keys {
         if !self.lies_at((key, Hint::NONE), from, checksum) {
             return None;
         }
-        let item = self.tree.get_mut(key).expect("it was just seen");
+        let item = self.tree.get_mut(key).expect("the lookup above found it");
         let bytes = item.footprint(key);
         item.value.place(ValueRef::At(to));
         self.totals.live.subtract(from, bytes);
@@ -232,7 +232,7 @@ impl Keys {
         Some(item)
     }
 
-    /// All items as they are now, at no cost.
+    /// Returns a copy-on-write clone of the index in constant time.
     pub(super) fn view(&self) -> Tree<Item> {
         self.tree.clone()
     }
@@ -261,7 +261,7 @@ impl Keys {
         self.tree.get_hinted(key, hint)
     }
 
-    /// 0 when the key does not exist.
+    /// Returns the revision of the key's last modification, or 0 if the key does not exist.
     pub(super) fn mod_revision(&self, key: &[u8]) -> u64 {
         self.tree.get(key).map_or(0, |item| item.mod_revision)
     }
@@ -281,7 +281,7 @@ impl Keys {
         }
     }
 
-    /// The first of them, each with what is to end it.
+    /// Returns the first `keys_max` keys of a delete set, each with its expiry.
     pub(super) fn doomed(&self, doomed: Doomed<'_>, keys_max: u64) -> Vec<(Expiry, Box<[u8]>)> {
         let keys_max = usize::try_from(keys_max).unwrap_or(usize::MAX);
         match doomed {
@@ -296,7 +296,7 @@ impl Keys {
         }
     }
 
-    /// Sets a key by the change at this revision and place. Returns what it was before and what it is now.
+    /// Sets a key at the revision and sub-revision `at`. Returns the previous and the new item.
     pub(super) fn put(
         &mut self,
         (key, hint): (&[u8], Hint),
@@ -315,10 +315,10 @@ impl Keys {
         (None, after)
     }
 
-    /// Makes a key what it was before a change.
+    /// Reverts a key to its item before a change; `None` removes the key.
     pub(super) fn undo(&mut self, key: &[u8], before: Option<Item>) {
         let Some(before) = before else {
-            self.remove(key).expect("what is undone has set it");
+            self.remove(key).expect("the change being undone created the key");
             return;
         };
         let item = self.tree.get_mut(key);
@@ -339,7 +339,8 @@ impl Keys {
     }
 }
 
-/// Another end is to end the key than before; 0 is none, as of a key that is absent.
+/// Updates the expiry index when a key's encoded expiry changes. 0 means that the key never expires
+/// or does not exist.
 #[inline]
 fn change_end(mortal: &mut Mortal, key: &[u8], before: u64, after: u64) {
     if before == after {
@@ -353,31 +354,31 @@ fn change_end(mortal: &mut Mortal, key: &[u8], before: u64, after: u64) {
     }
 }
 
-/// Makes keys of items that come in order.
+/// Builds [`Keys`] from items in ascending key order.
 pub(super) struct KeysBuilder {
     tree: tree::Builder<Item>,
     totals: Totals,
     mortal: Mortal,
     count: u64,
-    /// Keys that were changed at this revision or later, and how many they are.
+    /// `recent` counts the keys whose `mod_revision` is at least this revision.
     recent_from: u64,
     recent: u64,
     last: Vec<u8>,
 }
 
 impl KeysBuilder {
-    /// Counts keys that were changed at a revision or later.
+    /// Creates a builder that also counts the keys modified at or after `recent_from`.
     pub(super) fn new(recent_from: u64) -> KeysBuilder {
         let (tree, totals, mortal) = Default::default();
         KeysBuilder { tree, totals, mortal, count: 0, recent_from, recent: 0, last: Vec::new() }
     }
 
-    /// Whether this key may be next.
+    /// Returns whether `key` sorts after all keys added so far.
     fn takes(&self, key: &[u8]) -> bool {
         self.count == 0 || *self.last < *key
     }
 
-    /// Adds a key. Refused if it is not above those before.
+    /// Appends a key. Fails unless it sorts after all keys added so far.
     pub(super) fn push(&mut self, key: &[u8], item: Item) -> Result<(), NotAscending> {
         if !self.takes(key) {
             return Err(NotAscending);
@@ -392,7 +393,8 @@ impl KeysBuilder {
         Ok(())
     }
 
-    /// Adds keys that were put together elsewhere. Refused if they are not above those before.
+    /// Appends a chunk of keys that another thread has built. Fails unless they sort after all keys
+    /// added so far.
     pub(super) fn push_stretch(&mut self, stretch: KeysStretch) -> Result<(), NotAscending> {
         let KeysStretch { run, totals, mortal, first, last, count, recent, .. } = stretch;
         if !self.takes(&first) {
@@ -409,27 +411,27 @@ impl KeysBuilder {
         Ok(())
     }
 
-    /// The keys, and how many of them were changed since.
+    /// Returns the keys, and how many of them were modified at or after `recent_from`.
     pub(super) fn finish(self) -> (Keys, u64) {
         let KeysBuilder { tree, totals, mortal, recent, .. } = self;
         (Keys { tree: tree.finish(), totals, pass: Pass::default(), mortal }, recent)
     }
 }
 
-/// Keys that come below some that are there.
+/// A key does not sort after its predecessor.
 #[derive(Debug)]
 pub(super) struct NotAscending;
 
-/// Consecutive keys, put together on any thread.
+/// A chunk of consecutive keys that can be built on any thread.
 pub(super) struct KeysStretch {
     run: tree::Run<Item>,
     totals: Totals,
-    /// Keys that end by themselves, with their ends.
+    /// The chunk's expiring keys, each with its encoded expiry.
     mortal: Vec<(Box<[u8]>, u64)>,
-    /// The number of the first key among all.
+    /// The position of the chunk's first key among all keys of the checkpoint.
     pub(super) first_key: u64,
     pub(super) count: u64,
-    /// As in [`KeysBuilder`].
+    /// `recent` counts the keys whose `mod_revision` is at least this revision.
     recent_from: u64,
     recent: u64,
     first: Vec<u8>,
@@ -451,12 +453,14 @@ impl KeysStretch {
         }
     }
 
-    /// Whether this key may be next.
+    /// Returns whether `key` sorts after all keys in the chunk.
     pub(super) fn takes(&self, key: &[u8]) -> bool {
         self.count == 0 || *self.last < *key
     }
 
-    /// Requires: the keys come in order.
+    /// Appends a key.
+    ///
+    /// Requires: `key` sorts after all keys in the chunk.
     pub(super) fn push(&mut self, key: &[u8], item: Item) {
         if self.count == 0 {
             self.first.extend_from_slice(key);

@@ -1,20 +1,22 @@
-//! Locks: exclusive, shared or for so many holders, with a fair queue and a fencing token for every grant.
+//! Exclusive locks, shared locks and semaphores, with FIFO queues and a fencing token per grant.
 //!
-//! A lock knows *claims*, each named by the session and sequence of the acquire that made it. Two
-//! claims exclude each other whoever made them: a session that holds a lock and asks for it again
-//! waits, or is refused, like any other, so that "exclusive" holds between the tasks of one client
-//! too. A claim may ask for several locks. It stands in the queue of each, and gets all of them at once or none; as all
-//! queues have the order of the acquires, the first of all that wait is first everywhere, and nobody waits in a circle.
+//! Each acquire creates a *claim*, identified by its session and sequence number. Locks are not
+//! reentrant: a session that acquires a lock that it already holds waits or fails like any other,
+//! so mutual exclusion also holds between the tasks of one client. A claim may cover several locks.
+//! It then waits in the queue of each and is granted all of them atomically. All queues are in
+//! acquire order, so the oldest waiter is first in all of its queues, and waiters cannot deadlock
+//! each other.
 //!
-//! A lock that nobody holds, waits for or keeps closed does not exist.
+//! A lock exists only while it is held, awaited or closed. A lock is *closed* during the lock delay
+//! that follows the expiry of a holder's session.
 //!
 //! Invariants:
-//! - tickets of one queue ascend, and are below `next_ticket`;
-//! - `claims` holds exactly the claims of all holders and waiters, each with the locks that it asks for, and where it stands
-//!   there;
-//! - tokens of one lock's holders ascend;
-//! - who is first in all of its queues waits only for holders, or for a closed lock to open;
-//! - `closed` holds exactly the closed locks;
+//! - The tickets in a queue ascend and are below `next_ticket`.
+//! - `claims` contains exactly the claims of all holders and waiters, each with its locks and its
+//!   status in them.
+//! - The tokens of a lock's holders ascend.
+//! - A claim that is first in all of its queues is blocked only by holders or by a lock delay.
+//! - `closed` contains exactly the closed locks.
 //! - `grants` is the greatest token ever granted.
 
 use super::check::{Checked, Sum};
@@ -30,126 +32,128 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::slice;
 
-/// A lock as readers see it.
+/// A summary of a held lock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LockView {
-    /// The session that holds it, the first if there are several.
+    /// The session of the lock's first holder.
     pub session: u64,
-    /// The sequence of the acquire by which it holds it.
+    /// The sequence number of the first holder's acquire.
     pub sequence: u64,
-    /// The fencing token of the grant.
+    /// The fencing token of the first holder's grant.
     pub token: u64,
-    /// How many acquires wait.
+    /// The number of queued acquires.
     pub waiters: usize,
 }
 
-/// Names one acquire.
+/// Identifies one acquire request.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Claim {
-    /// Whose it is.
+    /// The session that sent the acquire.
     pub session: u64,
-    /// Which of its requests.
+    /// The sequence number of the acquire within its session.
     pub sequence: u64,
 }
 
-/// Who holds, waits for, or keeps closed a lock.
+/// The holders, waiters and lock delay of one lock.
 #[derive(Clone, Default, Debug)]
 pub struct Lock {
-    /// In the order of their grants.
+    /// The holders, in the order of their grants.
     pub holders: SmallVec<[Holder; 1]>,
-    /// Most locks that are held need none: a million of them are to be small.
+    /// Boxed and optional because most locks have no queue, and a million locks should take little
+    /// memory.
     queue: Option<Box<Queue>>,
 }
 
-/// What stands in the way of a lock's next holder, besides those that it has.
+/// The waiters and the lock delay of a lock.
 #[derive(Clone, Default, Debug)]
 pub struct Queue {
-    /// In the order in which they get it.
+    /// The queued acquires, in FIFO order.
     pub waiters: VecDeque<Waiter>,
-    /// Nobody gets it before: a holder has died that had asked for this. 0 if it is open.
+    /// The cluster time in milliseconds at which the lock delay of an expired holder ends, or 0 if
+    /// there is none. The lock is not granted before then.
     pub closed_until_ms: u64,
     pub(super) next_ticket: u64,
 }
 
 static NO_QUEUE: Queue = Queue { waiters: VecDeque::new(), closed_until_ms: 0, next_ticket: 0 };
 
-/// A claim that was granted.
+/// A granted claim.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Holder {
-    /// Which.
+    /// The acquire that was granted.
     pub claim: Claim,
-    /// The fencing token, the same for all locks of the claim.
+    /// The fencing token, shared by all locks of the claim.
     pub token: u64,
-    /// What it has asked for.
+    /// The mode and lock delay of the acquire.
     pub terms: LockTerms,
-    /// When it was granted; 0 where that is not known.
+    /// The cluster time of the grant in milliseconds, or 0 if unknown.
     pub since_ms: u64,
 }
 
-/// A claim that waits.
+/// A queued claim.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Waiter {
-    /// Which.
+    /// The acquire that is waiting.
     pub claim: Claim,
     pub(super) ticket: u64,
-    /// What it asks for.
+    /// The mode and lock delay of the acquire.
     pub terms: LockTerms,
-    /// Since when; 0 where that is not known.
+    /// The cluster time at which the acquire was queued in milliseconds, or 0 if unknown.
     pub since_ms: u64,
 }
 
-/// Locks handed to a waiting claim.
+/// The grant of a previously queued claim.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Grant {
     pub(super) claim: Claim,
     pub(super) token: u64,
 }
 
-/// What ended with a session, both in the order in which the session asked.
+/// The effects of a session's end on locks, in the order of the session's acquires.
 pub(super) struct Ended {
-    /// Its queued claims, which are not any more.
+    /// The session's queued claims, which were withdrawn.
     pub(super) withdrawn: Vec<Claim>,
-    /// Who got the locks that it held.
+    /// The grants to waiters that the session's claims had blocked.
     pub(super) grants: Vec<Grant>,
 }
 
-/// How a session ends.
+/// The reason why a session ends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum End {
-    /// By its owner's wish: what it held is free.
+    /// The owner closed the session, so its locks are free immediately.
     Closed,
-    /// Nobody knows whether its owner still works.
+    /// The session expired. Its owner may still be running, so lock delays apply.
     Died,
 }
 
-/// Where a claim stands in one of its locks.
+/// The status of a claim in one of its locks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Standing {
-    /// Among the holders, under this token.
+    /// The claim holds the lock with this fencing token.
     Holds(u64),
-    /// In the queue, with this ticket.
+    /// The claim is queued with this ticket.
     Waits(u64),
 }
 
-/// Where a claim stands in each of its locks, in the order of their names.
+/// The locks of a claim with its status in each, ordered by lock name.
 #[derive(Clone)]
 enum Places {
-    /// Most claims ask for one lock: a million of them are to be small.
+    /// Most claims cover one lock, and storing it inline keeps a million claims small.
     One((Key, Standing)),
     Many(Vec<(Key, Standing)>),
 }
 
-/// Some locks, mostly one.
+/// A list of lock names, usually of length one.
 type Names = SmallVec<[Key; 1]>;
 
-/// Invariant: `sum` is the sum of the hashes of all locks, holders and waiters.
+/// The lock table. Invariant: `sum` is the sum of the hashes of all locks, holders and waiters.
 #[derive(Clone)]
 pub(super) struct Locks {
     pub(super) table: Tree<Lock>,
     claims: BTreeMap<Claim, Places>,
-    /// By when they open.
+    /// The locks that are in their lock delay, ordered by the time at which it ends.
     closed: BTreeSet<(u64, Key)>,
-    /// Waiters of all locks.
+    /// The total length of all queues.
     pub(super) waits: usize,
     pub(super) grants: u64,
     sum: Sum,
@@ -178,7 +182,7 @@ impl Places {
 impl FromIterator<(Key, Standing)> for Places {
     fn from_iter<I: IntoIterator<Item = (Key, Standing)>>(places: I) -> Places {
         let mut places = places.into_iter();
-        let first = places.next().expect("a claim asks for a lock");
+        let first = places.next().expect("a claim has at least one lock");
         match places.next() {
             None => Places::One(first),
             Some(second) => Places::Many([first, second].into_iter().chain(places).collect()),
@@ -192,7 +196,7 @@ impl Lock {
         Lock { holders, queue: is_needed.then(|| Box::new(queue)) }
     }
 
-    /// Who waits for it, and until when nobody gets it.
+    /// Returns the lock's waiters and lock delay.
     pub fn queue(&self) -> &Queue {
         self.queue.as_deref().unwrap_or(&NO_QUEUE)
     }
@@ -201,16 +205,17 @@ impl Lock {
         self.queue.get_or_insert_default()
     }
 
-    /// Whether it can have such a claim beside those that it has.
+    /// Returns whether `mode` is compatible with the semaphore limit of the existing holders and
+    /// waiters.
     fn agrees_with(&self, mode: LockMode) -> bool {
         let holder = self.holders.first().map(|holder| holder.terms.mode);
         let present = holder.or_else(|| Some(self.queue().waiters.front()?.terms.mode));
         present.is_none_or(|present| present.agrees_with(mode))
     }
 
-    /// Whether such a claim can be granted beside those that were.
+    /// Returns whether a claim with `mode` can be granted in addition to the current holders.
     ///
-    /// Requires: it agrees with them.
+    /// Requires: [`Lock::agrees_with`] accepts `mode`.
     fn has_room(&self, mode: LockMode) -> bool {
         let is_open = self.queue().closed_until_ms == 0 || mutant::is(Mutant::ClosedLockGranted);
         let Some(first) = self.holders.first() else { return is_open };
@@ -229,7 +234,7 @@ impl Lock {
         self.holders.get(at)
     }
 
-    /// Whether nobody needs it.
+    /// Returns whether the lock has no holder, waiter or lock delay, so that it can be removed.
     pub(super) fn is_idle(&self) -> bool {
         self.holders.is_empty()
             && self.queue().waiters.is_empty()
@@ -247,7 +252,7 @@ impl Locks {
         self.sum.total()
     }
 
-    /// Goes on with the pass over all locks; see [`super::check`].
+    /// Continues the verification pass over the locks; see [`super::check`].
     pub(super) fn check(&mut self, items_max: usize) -> Checked {
         self.sum.check(&self.table, items_max, |name, lock| {
             (hash_whole(name, lock), 1 + lock.holders.len() + lock.queue().waiters.len())
@@ -259,7 +264,8 @@ impl Locks {
     pub(super) fn flip(&mut self, choice: usize) -> bool {
         let names: Vec<Key> = self.table.iter().map(|(name, _)| Key::new(name)).collect();
         let Some(name) = names.get(choice % names.len().max(1)) else { return false };
-        self.table.get_mut(name).expect("it was just seen").queue_mut().next_ticket ^= 1 << 40;
+        self.table.get_mut(name).expect("the lookup above found it").queue_mut().next_ticket ^=
+            1 << 40;
         true
     }
 
@@ -284,7 +290,7 @@ impl Locks {
         })
     }
 
-    /// How many claims wait, however many locks each asks for.
+    /// Returns the number of queued claims, counting a multi-lock claim once.
     pub(super) fn waiting(&self) -> usize {
         let mut claims = self.waiters().map(|(claim, _)| claim).collect::<Vec<_>>();
         claims.sort_unstable();
@@ -292,7 +298,7 @@ impl Locks {
         claims.len()
     }
 
-    /// When the first closed lock opens.
+    /// Returns the cluster time at which the earliest lock delay ends.
     pub(super) fn first_opening(&self) -> Option<u64> {
         self.closed.first().map(|(ms, _)| *ms)
     }
@@ -346,8 +352,9 @@ impl Locks {
         Outcome::Queued
     }
 
-    /// Gives back all that was granted under a token, saying which session had it, and who got it if somebody waited. `Err`
-    /// when the lock is not held under it, or not by that session.
+    /// Releases all locks that were granted with `token`. Returns the holder's session and the
+    /// resulting grants. Fails if `name` is not held with that token, or if `session` is given and
+    /// is not the holder.
     pub(super) fn release(
         &mut self,
         name: &[u8],
@@ -364,7 +371,8 @@ impl Locks {
         Ok((claim.session, self.pass_on(left, now_ms)))
     }
 
-    /// Takes a claim out of its queues, saying who got a lock by that. `None` when it does not wait for this lock.
+    /// Removes a claim from all of its queues and returns the resulting grants. Returns `None` if
+    /// the claim does not wait for the lock `name`.
     pub(super) fn withdraw(
         &mut self,
         name: &[u8],
@@ -378,9 +386,9 @@ impl Locks {
         places.iter().any(waits).then(|| self.withdraw_all([claim], now_ms))
     }
 
-    /// Takes claims out of their queues, whatever they wait for, all of them before anybody is granted what they stood before.
+    /// Removes all `claims` from their queues, and only then grants the waiters that they blocked.
     ///
-    /// Requires: they wait.
+    /// Requires: all `claims` are queued.
     pub(super) fn withdraw_all(
         &mut self,
         claims: impl IntoIterator<Item = Claim>,
@@ -390,8 +398,8 @@ impl Locks {
         self.pass_on(left, now_ms)
     }
 
-    /// Ends every claim of a session: first those that wait, so that no lock passes to the session
-    /// that is ending, then those that hold.
+    /// Ends every claim of a session. Grants follow only after all claims are removed, so that no
+    /// lock passes to the ending session.
     pub(super) fn end_session(&mut self, session: u64, end: End, now_ms: u64) -> Ended {
         let [first, last] = [0, u64::MAX].map(|sequence| Claim { session, sequence });
         let own = self.claims.range(first..=last);
@@ -411,7 +419,7 @@ impl Locks {
         Ended { withdrawn, grants: self.pass_on(held, now_ms) }
     }
 
-    /// Opens the locks whose time has come, saying who got them.
+    /// Ends the lock delays that are due at `now_ms` and returns the resulting grants.
     pub(super) fn open(&mut self, now_ms: u64) -> Vec<Grant> {
         let mut names = Names::new();
         while self.first_opening().is_some_and(|ms| ms <= now_ms)
@@ -426,9 +434,9 @@ impl Locks {
         self.pass_on(names, now_ms)
     }
 
-    /// Adds a lock that a snapshot holds.
+    /// Adds a lock from a snapshot.
     ///
-    /// Requires: its name is absent.
+    /// Requires: no lock with this name exists.
     pub(super) fn restore(&mut self, name: &[u8], lock: Lock) {
         self.sum.add(name, hash_whole(name, &lock));
         self.waits += lock.queue().waiters.len();
@@ -452,13 +460,14 @@ impl Locks {
         self.table.add(name, lock);
     }
 
-    /// What became of a claim, as the first of its locks knows it: the token under which it was granted, 0 if it waits.
+    /// Returns the fencing token of a granted claim, 0 for a queued claim, or `None` for an unknown
+    /// claim. Consults only the claim's first lock.
     pub(super) fn token_of(&self, claim: Claim) -> Option<u64> {
         let (_, standing) = self.claims.get(&claim)?.as_slice().first()?;
         Some(if let Standing::Holds(token) = standing { *token } else { 0 })
     }
 
-    /// Hands locks to those who are next, as far as that goes, in the order of the names.
+    /// Grants the locks in `names`, in that order, to as many waiters as possible.
     fn pass_on(&mut self, mut names: Names, now_ms: u64) -> Vec<Grant> {
         let (mut grants, mut at) = (Vec::new(), 0);
         while let Some(name) = names.get(at).cloned() {
@@ -466,11 +475,11 @@ impl Locks {
             while let Some(claim) = self.next_of(&name) {
                 self.grants += u64::from(!mutant::is(Mutant::TokenRepeats));
                 let token = self.grants;
-                let own = self.claims.get(&claim).expect("a waiter's claim is known").names();
+                let own = self.claims.get(&claim).expect("every waiter has a claim").names();
                 own.iter().for_each(|own| self.promote(own, token, now_ms));
                 let places = own.iter().map(|own| (own.clone(), Standing::Holds(token)));
                 self.claims.insert(claim, places.collect());
-                // Who stood behind it elsewhere may be next there now.
+                // The grant may have unblocked the next waiter in the claim's other queues.
                 names.extend(own.into_iter().filter(|own| *own != name));
                 grants.push(Grant { claim, token });
             }
@@ -478,7 +487,7 @@ impl Locks {
         grants
     }
 
-    /// Who waits first for a lock, if nothing is in its way, here and wherever else it waits.
+    /// Returns the first waiter of a lock if all of the waiter's locks can be granted to it now.
     fn next_of(&self, name: &[u8]) -> Option<Claim> {
         let Waiter { claim, terms, .. } = *self.table.get(name)?.queue().waiters.front()?;
         let is_next = |name: &[u8]| {
@@ -494,10 +503,11 @@ impl Locks {
     }
 }
 
-/// Changes of one lock, with its hash.
+/// Mutations of a single lock that keep the hash sum up to date.
 impl Locks {
-    /// Changes what a lock's own hash covers; `change` answers the hashes of what it has added besides. A lock that is not
-    /// there is made, and one that nobody needs any more goes.
+    /// Applies `change` to a lock and updates the hash sum. `change` returns the hash difference of
+    /// the holders and waiters that [`hash_lock`] does not cover. Creates the lock if it is
+    /// missing, and removes it if it becomes idle.
     fn change(&mut self, name: &[u8], change: impl FnOnce(&mut Lock) -> u128) {
         let own = |lock: &Lock| if lock.is_idle() { 0 } else { hash_lock(name, lock) };
         let changed = |lock: &mut Lock| {
@@ -521,23 +531,23 @@ impl Locks {
         self.sum.add(name, added);
     }
 
-    /// Grants a lock to the first who waits for it.
+    /// Grants a lock to its first waiter.
     fn promote(&mut self, name: &[u8], token: u64, now_ms: u64) {
         self.waits -= 1;
         self.change(name, |lock| {
-            let waiter = lock.queue_mut().waiters.pop_front().expect("somebody is next");
+            let waiter = lock.queue_mut().waiters.pop_front().expect("the queue has a waiter");
             let Waiter { claim, terms, .. } = waiter;
             let holder = Holder { claim, token, terms, since_ms: now_ms };
             add_holder(lock, name, holder).wrapping_sub(hash_waiter(name, waiter))
         });
     }
 
-    /// Ends a claim on all of its locks. Where it held them and has died, at that time, they stay closed for as long as it has
-    /// asked for. Answers the locks that others wait for.
+    /// Removes a claim from all of its locks, and returns those that have waiters. If `died_ms` is
+    /// not 0, the holder's session expired at that time and its lock delay starts.
     ///
-    /// Requires: it is known.
+    /// Requires: the claim exists.
     fn end(&mut self, claim: Claim, died_ms: u64) -> Names {
-        let places = self.claims.remove(&claim).expect("a claim is known until it ends");
+        let places = self.claims.remove(&claim).expect("the claim exists");
         let mut left = Names::new();
         for (name, standing) in places.as_slice() {
             let is_waited_for = match standing {
@@ -551,13 +561,14 @@ impl Locks {
         left
     }
 
-    /// Ends the grant of one lock. Whether others wait for it.
+    /// Removes the holder with `token` from one lock. Returns whether the lock has waiters.
     fn let_go(&mut self, name: &[u8], token: u64, died_ms: u64) -> bool {
         let (mut closed, mut is_waited_for) = (None, false);
         self.change(name, |lock| {
             let at = lock.holders.binary_search_by_key(&token, |holder| holder.token);
-            let at = at.expect("a holder is among its lock's");
-            // The first is part of the lock's own hash.
+            let at = at.expect("a granted claim is among the lock's holders");
+            // The first holder is hashed with the lock. If it leaves, the second holder loses its
+            // separate hash.
             let apart = lock.holders.get(at.max(1)).map_or(0, |apart| hash_holder(name, *apart));
             let delay_ms = u64::from(lock.holders.remove(at).terms.delay_ms);
             if died_ms > 0 && delay_ms > 0 {
@@ -575,7 +586,7 @@ impl Locks {
         is_waited_for
     }
 
-    /// Takes a waiter out of one queue. Whether others wait there.
+    /// Removes a waiter from one queue. Returns whether other waiters remain.
     fn leave_queue(&mut self, name: &[u8], ticket: u64) -> bool {
         self.waits -= 1;
         let mut is_waited_for = false;
@@ -584,22 +595,24 @@ impl Locks {
             let at = waiters.binary_search_by_key(&ticket, |waiter| waiter.ticket);
             let waiter = waiters.remove(at.expect("a waiter is in its lock's queue"));
             is_waited_for = !waiters.is_empty();
-            hash_waiter(name, waiter.expect("the place was just found")).wrapping_neg()
+            hash_waiter(name, waiter.expect("the search returned a valid index")).wrapping_neg()
         });
         is_waited_for
     }
 }
 
-/// Answers what that adds beside the lock's own hash, of which the first holder is a part.
+/// Adds a holder and returns its separate hash. That is 0 for the first holder, which is hashed
+/// with the lock.
 fn add_holder(lock: &mut Lock, name: &[u8], holder: Holder) -> u128 {
     lock.holders.push(holder);
     if lock.holders.len() > 1 { hash_holder(name, holder) } else { 0 }
 }
 
-/// The lock is not held under that token.
+/// The lock is not held with the given token.
 pub(super) struct NotHolder;
 
-/// The hash of a lock and its first holder. What the first release did not know adds nothing where it is not used.
+/// Hashes a lock with its first holder. Fields that the first release lacks are absorbed only if
+/// one of them is nonzero.
 fn hash_lock(name: &[u8], lock: &Lock) -> u128 {
     let mut words = [0, 0, 0, lock.queue().next_ticket];
     let mut later = [lock.queue().closed_until_ms, 0, 0];
@@ -610,7 +623,7 @@ fn hash_lock(name: &[u8], lock: &Lock) -> u128 {
     hash(Domain::Lock, name, words, later)
 }
 
-/// That of any other holder.
+/// Hashes a holder other than the first.
 fn hash_holder(name: &[u8], holder: Holder) -> u128 {
     let Holder { claim: Claim { session, sequence }, token, terms, since_ms } = holder;
     hash(Domain::Holder, name, [session, sequence, token], [terms.to_word(), since_ms])
@@ -631,7 +644,7 @@ fn hash<const N: usize, const M: usize>(
     if later == [0; M] { hash.finish() } else { hash.words(later).finish() }
 }
 
-/// The hash of a lock with all its claims.
+/// Hashes a lock with all of its holders and waiters.
 pub(super) fn hash_whole(name: &[u8], lock: &Lock) -> u128 {
     let holders = lock.holders.iter().skip(1).map(|holder| hash_holder(name, *holder));
     let waiters = lock.queue().waiters.iter().map(|waiter| hash_waiter(name, *waiter));

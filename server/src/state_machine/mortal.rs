@@ -1,47 +1,49 @@
-//! Keys that end by themselves, by what ends them: a session, or a time.
+//! The expiry index: the keys that have a TTL or belong to a session, ordered by expiry.
 //!
-//! The keys of a session go with it. Those whose time has come go by a command of the leader: the entry that holds it
-//! says what time it is, so all members remove the same.
+//! Ephemeral keys are deleted when their session ends. Keys with a TTL are deleted by a command
+//! from the leader, whose entry carries the time, so all members delete the same keys.
 
 use super::remains::Remains;
 use engine::tree::Tree;
 use protocol::Expiry;
 
-/// Invariant: it holds the end and the key of every key that ends by itself, and nothing else.
+/// The set of (expiry, key) pairs. Invariant: it contains exactly the keys that can expire.
 #[derive(Clone, Default)]
 pub(super) struct Mortal(Tree<()>);
 
-/// In the order of their ends, then of their keys.
-#[expect(clippy::big_endian_bytes, reason = "so the order of the bytes is that of the numbers")]
+/// Encodes an index key that sorts by expiry and then by key.
+#[expect(clippy::big_endian_bytes, reason = "big-endian bytes sort like the numbers")]
 fn place(end: u64, key: &[u8]) -> Vec<u8> {
     [&end.to_be_bytes(), key].concat()
 }
 
-/// The inverse of [`place`].
-#[expect(clippy::big_endian_bytes, reason = "as they were written")]
+/// Decodes an index key from [`place`] into the expiry and the key.
+#[expect(clippy::big_endian_bytes, reason = "the inverse of the big-endian encoding")]
 fn end_and_key(place: &[u8]) -> (Expiry, &[u8]) {
-    let (end, key) = place.split_first_chunk().expect("an end comes before each key");
+    let (end, key) = place.split_first_chunk().expect("an index key starts with the expiry");
     (Expiry::from_word(u64::from_be_bytes(*end)), key)
 }
 
-/// The places of all that ends from one end to another.
+/// Returns the range of index keys whose expiry is in `first..=last`.
 fn reach(first: Expiry, last: Expiry) -> (Vec<u8>, Option<Vec<u8>>) {
     let after = last.to_word().checked_add(1);
     (place(first.to_word(), &[]), after.map(|after| place(after, &[])))
 }
 
 impl Mortal {
-    /// Requires: it does not end never.
+    /// Adds a key with its encoded expiry.
+    ///
+    /// Requires: `end` does not encode `End::Never`.
     pub(super) fn insert(&mut self, end: u64, key: &[u8]) {
         self.0.insert(&place(end, key), ());
     }
 
-    /// Does nothing if it is not there, as after a bit has flipped in memory.
+    /// Removes a key. Tolerates a missing entry, which a bit flip in memory can cause.
     pub(super) fn remove(&mut self, end: u64, key: &[u8]) {
         self.0.remove(&place(end, key));
     }
 
-    /// Those that end from one end to another, each with its own.
+    /// Iterates over the keys whose expiry is in `first..=last`, each with its expiry.
     pub(super) fn range(
         &self,
         first: Expiry,
@@ -56,14 +58,14 @@ impl Mortal {
         self.0.count(&start, end.as_deref())
     }
 
-    /// When the first key ends that ends at a time.
+    /// Returns the earliest cluster time at which a key's TTL ends.
     pub(super) fn first_time(&self) -> Option<u64> {
         let (first, last) = (Expiry::Time(0), Expiry::from_word(u64::MAX));
         let (Expiry::Time(ms), _) = self.range(first, last).next()? else { return None };
         Some(ms)
     }
 
-    /// Ends it in steps.
+    /// Converts the index for dropping in steps.
     pub(super) fn dismantle(self) -> Remains {
         Remains::default().with(self.0)
     }

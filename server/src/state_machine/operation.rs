@@ -1,8 +1,9 @@
-//! The operations of a transaction, as its command holds them: one after the other, each at a multiple of 16 bytes, an `if`
-//! with what it chooses between right behind it. `docs/internals/state-format.md` holds the table.
+//! The encoding of a transaction's operations. Each operation starts at a multiple of 16 bytes, and
+//! an `if` is directly followed by its conditions and branches. `docs/internals/state-format.md`
+//! specifies the layout.
 //!
-//! One operation has one encoding. What a transaction reads is not among them: reads change nothing, and the node that
-//! answers makes them.
+//! The encoding is canonical. Reads are not encoded: they change nothing, so only the node that
+//! replies evaluates them.
 #![deny(clippy::indexing_slicing)]
 
 use super::codec::Reader;
@@ -16,7 +17,7 @@ use protocol::{
     SEQUENTIAL_VALUE_BYTES_MAX,
 };
 
-/// The size of an operation before its key.
+/// The size of the operation header, which precedes the key.
 pub const OPERATION_HEADER_BYTES: usize = 32;
 
 const _: () = assert!(OPERATION_HEADER_BYTES.is_multiple_of(COMMAND_ALIGN_BYTES));
@@ -39,122 +40,125 @@ const TARGET_VALUES: u8 = 5;
 const TARGET_MASK: u8 = 0x0F;
 const RELATION_SHIFT: u32 = 4;
 const RELATION_MASK: u8 = 0x30;
-/// A range has no end.
+/// Flag in the variant byte: the range has no upper bound.
 const OPEN: u8 = 0x80;
 
-/// A condition on borrowed bytes.
+/// A condition that borrows its keys and values.
 pub type ConditionRef<'a> = Condition<&'a [u8]>;
 
-/// One operation, borrowed. Its `number` counts the operations of the client's request, from 0, each `if` before what it
-/// holds.
+/// A borrowed operation of a transaction. `number` is the operation's position in the client's
+/// request, counted from 0, with each `if` before its contents.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Operation<'a> {
-    /// Carries out one of two lists.
+    /// Executes one of two branches.
     If {
-        /// Nothing but conditions.
+        /// A list that contains only [`Operation::Condition`].
         conditions: Operations<'a>,
-        /// If all of them hold.
+        /// The branch to execute if all conditions hold.
         then: Operations<'a>,
-        /// If one does not.
+        /// The branch to execute if a condition fails.
         otherwise: Operations<'a>,
     },
-    /// Of an `if`.
+    /// A condition of an `if`.
     Condition(ConditionRef<'a>),
-    /// Undoes the transaction unless this holds.
+    /// Aborts the transaction unless a condition holds.
     Require {
-        /// What must hold.
+        /// The condition that must hold.
         condition: ConditionRef<'a>,
-        /// See above.
+        /// The position of the operation in the client's request.
         number: u32,
     },
     /// Sets a key.
     Put {
-        /// The key.
+        /// The key to set.
         key: &'a [u8],
-        /// Its new value.
+        /// The new value.
         value: &'a [u8],
-        /// How long it lives from now on.
+        /// The key's new lifetime.
         life: Lifetime,
-        /// See above.
+        /// The position of the operation in the client's request.
         number: u32,
     },
-    /// Removes every key of a range.
+    /// Deletes all keys in a range.
     Delete {
-        /// The first key of the range.
+        /// The inclusive start of the range.
         start: &'a [u8],
-        /// The key that ends the range and is not in it; `None` for no end.
+        /// The exclusive end of the range; `None` is unbounded.
         end: Option<&'a [u8]>,
     },
-    /// Adds to the number that a key holds.
+    /// Adds to the integer value of a key.
     Add {
-        /// The key.
+        /// The key of the counter.
         key: &'a [u8],
-        /// How much.
+        /// The signed amount to add.
         amount: i64,
-        /// See above.
+        /// The position of the operation in the client's request.
         number: u32,
     },
-    /// Makes a key whose name ends in the revision that makes it.
+    /// Creates a key that consists of a prefix and the transaction's revision.
     PutSequential {
-        /// What stands before that.
+        /// The part of the key before the revision.
         prefix: &'a [u8],
-        /// Its value, which lies in the index: the log does not hold it behind its key.
+        /// The value. It must fit inline, because the log does not contain the complete key before
+        /// it.
         value: &'a [u8],
-        /// How long it lives.
+        /// The new key's lifetime.
         life: Lifetime,
-        /// See above.
+        /// The position of the operation in the client's request.
         number: u32,
     },
-    /// Raises the number that a key holds.
+    /// Raises a fencing register to `token`, and aborts the transaction if the register is already
+    /// higher.
     Advance {
-        /// The key.
+        /// The key of the register.
         key: &'a [u8],
-        /// To what.
+        /// The fencing token to store.
         token: u64,
-        /// See above.
+        /// The position of the operation in the client's request.
         number: u32,
     },
 }
 
-// Whoever looks for values in the log knows only keys that stand there.
+// A value in the log is found by the key that precedes it. A sequential key is not in the log, so
+// its value must be inline.
 const _: () = assert!(SEQUENTIAL_VALUE_BYTES_MAX as usize <= INLINE_BYTES_MAX);
 
-/// An operation, and where it lies.
+/// An operation with its position in the entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Placed<'a> {
-    /// The operation.
+    /// The decoded operation.
     pub operation: Operation<'a>,
-    /// The CRC-32 of the value in it.
+    /// The CRC-32 of the operation's value.
     pub value_checksum: u32,
-    /// Where its key starts in the entry's payload. The value follows the key.
+    /// The offset of the key in the entry's payload. The value follows the key.
     pub key_offset: usize,
 }
 
-/// Operations that follow each other.
+/// A list of encoded operations.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Operations<'a> {
     bytes: &'a [u8],
-    /// Where they begin in the entry's payload.
+    /// The offset of `bytes` in the entry's payload.
     offset: usize,
 }
 
 impl<'a> Operations<'a> {
-    /// Those of a command, which lie there in the entry's payload.
+    /// Wraps encoded operations that start at `offset` in the entry's payload.
     pub fn new(bytes: &'a [u8], offset: usize) -> Operations<'a> {
         Operations { bytes, offset }
     }
 
-    /// As the command holds them.
+    /// Returns the encoded operations.
     pub fn as_bytes(&self) -> &'a [u8] {
         self.bytes
     }
 
-    /// Whether every byte of them is as it should be.
+    /// Returns whether the operations are canonically encoded and within the limits.
     pub(super) fn is_sound(self) -> bool {
         self.check(false, &mut 0).is_some()
     }
 
-    /// `branches` counts the ifs.
+    /// Validates the list recursively. `branches` counts the `if` operations seen so far.
     fn check(self, are_conditions: bool, branches: &mut u32) -> Option<()> {
         let mut rest = self;
         while !rest.bytes.is_empty() {
@@ -178,7 +182,7 @@ impl<'a> Operations<'a> {
         Some(())
     }
 
-    /// Takes the first one off. `None` if the bytes end within it, or it is of no known form.
+    /// Splits off the first operation. Returns `None` if it is truncated or has an unknown type.
     fn split_first(self) -> Option<(Placed<'a>, Operations<'a>)> {
         let header = Header::read(&mut Reader::new(self.bytes))?;
         let (own, after) = self.split_at(header.bytes.into())?;
@@ -190,7 +194,7 @@ impl<'a> Operations<'a> {
         Some((Placed { operation, value_checksum, key_offset }, after))
     }
 
-    /// Whether the bytes of the first one are those that it would be written as.
+    /// Returns whether the list starts with the canonical header and padding of `operation`.
     fn begins_with(self, operation: &Operation<'_>) -> bool {
         let header = Header::of(operation);
         let parts = Parts::of(operation).bytes();
@@ -206,9 +210,9 @@ impl<'a> Operations<'a> {
         Some((Operations { bytes: first, offset: self.offset }, rest))
     }
 
-    /// They, in order.
+    /// Iterates over the top-level operations in order.
     ///
-    /// Requires: they are sound.
+    /// Requires: the operations are valid.
     pub fn iter(self) -> impl Iterator<Item = Placed<'a>> + use<'a> {
         let mut rest = self;
         std::iter::from_fn(move || {
@@ -218,7 +222,8 @@ impl<'a> Operations<'a> {
         })
     }
 
-    /// They and all that lie within them, in the order of their bytes. Ends where they are not sound.
+    /// Iterates over all operations in encoding order, including nested ones. Stops at malformed
+    /// bytes.
     pub fn walk(self) -> impl Iterator<Item = Placed<'a>> + use<'a> {
         let mut rest = self;
         std::iter::from_fn(move || {
@@ -231,7 +236,7 @@ impl<'a> Operations<'a> {
         })
     }
 
-    /// The conditions of all ifs and requires, in the order of their bytes.
+    /// Iterates over the conditions of all `if` and `require` operations, in encoding order.
     pub(super) fn conditions(self) -> impl Iterator<Item = ConditionRef<'a>> + use<'a> {
         self.walk().filter_map(|placed| {
             let (Operation::Condition(condition) | Operation::Require { condition, .. }) =
@@ -243,7 +248,7 @@ impl<'a> Operations<'a> {
         })
     }
 
-    /// Whether a condition is on the values of a range.
+    /// Returns whether any condition compares the values of a range.
     pub(super) fn compares_ranges(self) -> bool {
         self.conditions().any(|condition| matches!(condition, Condition::Values { .. }))
     }
@@ -252,7 +257,8 @@ impl<'a> Operations<'a> {
 impl Operation<'_> {
     fn keeps_limits(&self) -> bool {
         let is_key = |key: &[u8]| (1..=KEY_BYTES_MAX).contains(&key.len());
-        // The key after a longest one ends its range.
+        // The successor of a maximum-length key is one byte longer, and must be usable as a range
+        // end.
         let is_bound = |bound: &[u8]| bound.len() <= KEY_BYTES_MAX + 1;
         match self {
             Operation::If { .. } => true,
@@ -284,10 +290,10 @@ impl Operation<'_> {
     }
 }
 
-/// What stands before an operation's key.
+/// The fixed-size header of an operation.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Header {
-    /// Of the whole operation, with all that it holds.
+    /// The length of the whole operation, including nested operations.
     bytes: u32,
     kind: u8,
     variant: u8,
@@ -297,13 +303,13 @@ struct Header {
     arguments: [u64; 2],
 }
 
-/// An operation as its fields lie in the bytes.
+/// The raw fields of an encoded operation.
 struct Parts<'a> {
     kind: u8,
     variant: u8,
     key: &'a [u8],
     value: &'a [u8],
-    /// The end of a range whose values are compared; its length is the first argument.
+    /// The end of a range whose values are compared. The first argument holds its length.
     appendix: &'a [u8],
     arguments: [u64; 2],
 }
@@ -387,13 +393,13 @@ impl<'a> Parts<'a> {
         }
     }
 
-    /// Behind the header and before the padding.
+    /// Returns the length of the variable-size fields, without header and padding.
     fn bytes(&self) -> usize {
         self.key.len() + self.value.len() + self.appendix.len()
     }
 }
 
-/// What the end of a range adds to the variant, and its bytes.
+/// Encodes the end of a range as a variant flag and its bytes.
 fn bounds(end: Option<&[u8]>) -> (u8, &[u8]) {
     end.map_or((OPEN, &[]), |end| (0, end))
 }
@@ -440,7 +446,8 @@ impl Header {
         self.arguments.iter().for_each(|argument| out.put_u64_le(*argument));
     }
 
-    /// `None` for an unknown kind or variant. `rest` is what it holds behind its value.
+    /// Builds the operation from this header. `rest` holds the bytes after the value. Returns
+    /// `None` for an unknown kind or variant.
     fn to_operation<'a>(
         self,
         key: &'a [u8],
@@ -517,9 +524,9 @@ impl Header {
     }
 }
 
-/// The operations of a request as a command holds them.
+/// Encodes the operations of a request for a transaction command.
 ///
-/// Requires: the protocol's limits have been held against them.
+/// Requires: the operations are within the protocol's limits.
 pub fn encode_operations(operations: &[protocol::Operation]) -> Bytes {
     let mut writer = Writer { out: BytesMut::new(), number: 0 };
     writer.write_all(operations);
@@ -528,7 +535,7 @@ pub fn encode_operations(operations: &[protocol::Operation]) -> Bytes {
 
 struct Writer {
     out: BytesMut,
-    /// Of the next operation.
+    /// The position of the next operation in the client's request.
     number: u32,
 }
 

@@ -1,28 +1,29 @@
-//! What became of a command.
+//! The outcomes of commands.
 
 use super::rights::Refused;
 
-/// One outcome, addressed to whoever waits for it.
+/// An outcome, with the identity of the request that it answers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Applied {
     /// The session of the command's origin, or 0.
     pub session: u64,
-    /// The sequence of the command's origin.
+    /// The sequence number of the command's origin.
     pub sequence: u64,
-    /// The number of the command within its entry, from 0; [`RESOLVED`] when this answers an
-    /// acquire that was queued by an earlier command.
+    /// The position of the command in its entry, from 0, or [`RESOLVED`] if this outcome resolves
+    /// an acquire that an earlier command queued.
     pub position: u32,
-    /// What became of it.
+    /// The result of the command.
     pub outcome: Outcome,
 }
 
-/// The [`Applied::position`] of a queued acquire's late outcome, which is named by its session and
-/// sequence alone.
+/// The [`Applied::position`] of a queued acquire's deferred outcome. Only the session and sequence
+/// number identify such a request.
 pub const RESOLVED: u32 = u32::MAX;
 
-/// What a command did, or why it did nothing.
+/// The result of a command, or the reason why it was not executed.
 ///
-/// A `revision` is the store's after the command, whether or not the command raised it.
+/// A `revision` field is the store's revision after the command, whether or not the command
+/// incremented it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Outcome {
@@ -31,151 +32,153 @@ pub enum Outcome {
         /// The revision of this change.
         revision: u64,
     },
-    /// The keys that were there are gone.
+    /// The matching keys, if any, were deleted.
     Deleted {
-        /// The store's revision.
+        /// The store's revision after the delete.
         revision: u64,
-        /// How many keys were removed.
+        /// The number of deleted keys.
         deleted: u64,
     },
-    /// The condition was looked at, and the key changed if it held.
+    /// The precondition was evaluated, and the key was changed if it held.
     CompareAndSet {
-        /// The store's revision.
+        /// The store's revision after the command.
         revision: u64,
-        /// Whether the condition held.
+        /// Whether the precondition held.
         swapped: bool,
-        /// When the key was last changed, as the command leaves it; 0 when it does not exist.
+        /// The key's `mod_revision` after the command, or 0 if the key does not exist.
         mod_revision: u64,
     },
-    /// Every operation was carried out.
+    /// The transaction committed.
     Transaction {
-        /// The store's revision.
+        /// The store's revision after the transaction.
         revision: u64,
-        /// Whether a key was set or removed; then the revision is that of this transaction.
+        /// Whether the transaction set or deleted a key. If so, it created `revision`.
         changed: bool,
-        /// For each `if`, in the order of their bytes, whether its conditions held.
+        /// One bit per `if`, in encoding order, set if its conditions held.
         branches: u64,
     },
-    /// An operation failed, and none was carried out.
+    /// An operation failed, and the transaction was rolled back.
     TransactionUndone {
-        /// The store's revision.
+        /// The store's revision, which is unchanged.
         revision: u64,
-        /// The number of the operation in the client's request, from 0. Says nothing of [`Undone::TooManyKeys`] and
-        /// [`Undone::TooManyValues`].
+        /// The position of the failed operation in the client's request, from 0. Meaningless for
+        /// [`Undone::TooManyKeys`] and [`Undone::TooManyValues`].
         operation: u32,
-        /// What was wrong.
+        /// The reason for the abort.
         why: Undone,
     },
-    /// Versions that only older revisions have may go.
+    /// The history was compacted.
     Compacted {
         /// The oldest revision that can be read.
         revision: u64,
     },
-    /// The revision that was named is not reached yet; nothing was done.
+    /// The requested revision is in the future, and nothing was done.
     RevisionAhead {
-        /// The store's.
+        /// The store's current revision.
         revision: u64,
     },
-    /// What is given out from here on is above the number that was named.
+    /// The counters were bumped, so all future values exceed the requested number.
     JumpedAhead {
-        /// The store's revision.
+        /// The store's revision after the bump.
         revision: u64,
     },
-    /// There are keys or locks, and there must be none; nothing was done.
+    /// A revision bump was rejected because the state has keys or locks.
     NotEmpty {
-        /// How many keys there are.
+        /// The number of keys, excluding reserved keys.
         keys: u64,
-        /// How many locks are held.
+        /// The number of locks.
         locks: u64,
     },
-    /// The reader's place is remembered, or forgotten.
+    /// The consumer's offset was stored or deleted.
     PlaceKept,
-    /// There are as many readers as there may be; nothing was done.
+    /// The maximum number of consumers is reached, and nothing was done.
     TooManyReaders,
-    /// The session lives.
+    /// The session is open.
     SessionOpened {
-        /// Its number, never used again.
+        /// The session ID, which is never reused.
         session: u64,
-        /// Its generation: raised when an open is retried, so that an expiry proposed before that
-        /// does nothing.
+        /// The session's generation. A retried open increments it, which invalidates any expiry
+        /// proposed earlier.
         generation: u64,
-        /// Its time to live, in milliseconds.
+        /// The session's effective TTL, in milliseconds.
         ttl_ms: u64,
     },
-    /// The session does not exist any more (answer to a close or an expiry).
+    /// The result of a close or an expiry.
     SessionClosed {
-        /// The session that was named.
+        /// The session that the command named.
         session: u64,
-        /// Whether this command ended it.
+        /// Whether this command ended the session.
         existed: bool,
     },
-    /// The lock is held by the sender's claim.
+    /// The lock was granted to the sender's claim.
     Granted {
-        /// The fencing token of this grant: greater than every token granted before it, by any
-        /// lock.
+        /// The fencing token of this grant, greater than every earlier token of any lock.
         token: u64,
     },
-    /// The lock was taken and the acquire does not wait, or not any longer.
+    /// The lock was not available, and the acquire did not wait or was withdrawn.
     NotAcquired,
-    /// Others have the lock, or wait for it, with another limit for how many hold it at once; the acquire was not executed.
+    /// The acquire was rejected because the lock's holders or waiters use a different semaphore
+    /// limit.
     LimitDiffers,
-    /// The acquire stands in the queue; its outcome follows with position [`RESOLVED`].
+    /// The acquire is queued. Its final outcome follows with position [`RESOLVED`].
     Queued,
-    /// The lock was given back.
+    /// The lock was released.
     Released,
-    /// Somebody else has freed what was held.
+    /// The grant was revoked from its holder.
     Revoked {
-        /// The session that held it.
+        /// The session that held the lock.
         session: u64,
     },
-    /// The session does not hold the lock under that token.
+    /// The session does not hold the lock with the given token.
     NotHolder,
-    /// The queued acquire was withdrawn, or was not in the queue any more (answer to a cancel).
+    /// The result of cancelling a queued acquire.
     Cancelled {
-        /// Whether this command withdrew it.
+        /// Whether the acquire was still queued, so that this command withdrew it.
         existed: bool,
     },
-    /// There is no such session, or it has ended; the command was not executed.
+    /// The session does not exist or has ended, and the command was not executed.
     SessionUnknown,
     /// The session ended while this acquire was queued.
     SessionEnded,
-    /// The sequence lies below the client's own lowest unanswered one; whether the command was
-    /// executed is no longer known.
+    /// The sequence number is below the session's window, so it is no longer known whether the
+    /// command was executed.
     SequenceStale,
-    /// The sequence lies [`SESSION_WINDOW`](super::SESSION_WINDOW) or more above the lowest
-    /// unanswered one; the command was not executed.
+    /// The sequence number is at least [`SESSION_WINDOW`](super::SESSION_WINDOW) above the lowest
+    /// unanswered one, and the command was not executed.
     SequenceTooFar,
-    /// The session has used the sequence for another request; this one was not executed.
+    /// The session has already used the sequence number for a different request, and this one was
+    /// not executed.
     SequenceReused,
-    /// Its user has no right to this; the command was not executed.
+    /// The user lacks permission, and the command was not executed.
     Forbidden(Refused),
 }
 
-/// Why a transaction was undone. Sessions store the number.
+/// The reason why a transaction was aborted. Sessions persist the discriminant.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Undone {
-    /// A condition does not hold.
+    /// A required condition is false.
     ConditionFailed = 0,
-    /// The lock is not held under that token.
+    /// A required lock is not held with the given token.
     NotHolder = 1,
-    /// The key holds something else than a number.
+    /// The key's value is not an integer.
     NotANumber = 2,
-    /// The number would need more than 64 bits.
+    /// The result does not fit in an `i64`.
     Overflow = 3,
-    /// Its deletes and conditions go over more than [`protocol::TRANSACTION_KEYS_MAX`] keys.
+    /// The deletes and conditions cover more than [`protocol::TRANSACTION_KEYS_MAX`] keys.
     TooManyKeys = 4,
-    /// There is no session with which the key could end.
+    /// The session of an ephemeral key does not exist.
     SessionUnknown = 5,
-    /// There is a key of that name already.
+    /// The sequential key already exists.
     KeyExists = 6,
-    /// The register has seen a higher token.
+    /// The fencing register already holds a higher token.
     TokenPassed = 7,
-    /// The ranges whose values it compares hold more than [`protocol::TRANSACTION_RANGE_VALUES_MAX`] of them, or too many bytes.
+    /// The compared ranges contain more than [`protocol::TRANSACTION_RANGE_VALUES_MAX`] values, or
+    /// too many bytes.
     TooManyValues = 8,
 }
 
 impl Undone {
-    /// Each at the place of its number.
+    /// All variants, indexed by discriminant.
     const ALL: [Undone; 9] = [
         Undone::ConditionFailed,
         Undone::NotHolder,
@@ -190,8 +193,9 @@ impl Undone {
 }
 
 impl Outcome {
-    /// The outcome as a session's window stores it: a tag of 32 bits and two numbers. `None` for outcomes of
-    /// commands that were not executed, and of those that need no window.
+    /// Encodes the outcome for a session's window as a 32-bit tag and two words. Returns `None` for
+    /// outcomes that are never cached: those of rejected commands and of commands that bypass the
+    /// window.
     pub(super) fn to_words(self) -> Option<[u64; 3]> {
         match self {
             Outcome::Put { revision } => Some([1, revision, 0]),
@@ -233,7 +237,7 @@ impl Outcome {
         }
     }
 
-    /// The inverse of [`Outcome::to_words`]; `None` for words that it never makes.
+    /// The inverse of [`Outcome::to_words`]. Returns `None` for words that it never produces.
     pub(super) fn from_words(words: [u64; 3]) -> Option<Outcome> {
         let [tag, first, second] = words;
         let outcome = match tag {

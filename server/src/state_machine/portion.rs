@@ -1,8 +1,10 @@
-//! Entries that are applied in portions, so that a large one holds up neither those who read nor the rest of the node.
+//! Incremental apply: a budget limits the work per step, so that a large entry blocks neither
+//! readers nor the rest of the node.
 //!
-//! Applying may stop between two commands, and within the delete of a range or of keys that end by themselves: that goes
-//! on, some keys at a time, in a copy of the store, which shares with it whatever is the same. Until the last key is gone everybody reads the store as it was
-//! before the delete; then the copy takes its place.
+//! Applying may pause between two commands, and within a delete of a range or of expired keys. Such
+//! a delete proceeds, a few keys at a time, on a copy-on-write clone of the store. Readers see the
+//! store as it was before the delete until the last key is deleted; then the clone replaces the
+//! store.
 
 use super::history::Stamp;
 use super::keys::Doomed;
@@ -10,8 +12,8 @@ use super::outcome::Applied;
 use super::store::Store;
 use engine::Location;
 
-/// How much is applied in one go, by the keys that deletes and transactions remove or pass: the rest of a command costs
-/// little.
+/// The work allowed in one apply step, counted in keys that deletes and transactions remove or
+/// visit. The other costs of a command are small.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Portion {
     keys_max: u64,
@@ -19,23 +21,23 @@ pub struct Portion {
 }
 
 impl Portion {
-    /// Without an end.
+    /// An unlimited budget.
     pub const ALL: Portion = Portion::of(u64::MAX);
 
-    /// About so many keys.
+    /// Creates a budget of about `keys_max` keys.
     ///
-    /// Requires: it is not 0.
+    /// Requires: `keys_max` is not 0.
     pub const fn of(keys_max: u64) -> Portion {
-        assert!(keys_max > 0, "every portion brings an entry further");
+        assert!(keys_max > 0, "a budget must allow progress");
         Portion { keys_max, keys: 0 }
     }
 
-    /// Whether nothing more is to be begun.
+    /// Returns whether the budget is exhausted, so that no further command may start.
     pub fn is_spent(&self) -> bool {
         self.keys >= self.keys_max
     }
 
-    /// Whether so many keys are few enough to be removed in one go.
+    /// Returns whether a full budget suffices to delete this many keys in one step.
     pub(super) fn holds(&self, keys: u64) -> bool {
         keys <= self.keys_max
     }
@@ -49,26 +51,26 @@ impl Portion {
     }
 }
 
-/// How far an entry has been applied.
+/// Whether an apply step has finished its entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[must_use]
 pub enum Progress {
-    /// It goes on with the next portion.
+    /// The budget ran out, and the next step resumes the entry.
     Part,
-    /// All of it is done.
+    /// The entry is completely applied.
     Whole,
 }
 
-/// What is done of an entry.
+/// The progress within a partially applied entry.
 #[derive(Clone, Default)]
 pub(super) struct Begun {
-    /// So many of its commands.
+    /// The number of completed commands.
     pub(super) commands: u32,
-    /// What became of them.
+    /// The outcomes of the completed commands.
     pub(super) outcomes: Vec<Applied>,
 }
 
-/// A delete under way.
+/// A delete that spans several apply steps and works on a clone of the store.
 #[derive(Clone)]
 pub(super) struct Removal {
     store: Store,
@@ -80,19 +82,19 @@ impl Removal {
         Removal { store: store.clone(), removed: 0 }
     }
 
-    /// Removes the first keys that are left.
+    /// Deletes as many of the remaining keys as the budget allows.
     pub(super) fn go_on(&mut self, stamp: Stamp, doomed: Doomed<'_>, portion: &mut Portion) {
         let mut edit = self.store.go_on(stamp, self.removed);
         portion.spend(edit.delete_first(doomed, portion.left()));
         self.removed = edit.pause();
     }
 
-    /// Whether none is left.
+    /// Returns whether all keys of the set are deleted.
     pub(super) fn is_done(&self, doomed: Doomed<'_>) -> bool {
         self.store.keys.count_doomed(doomed) == 0
     }
 
-    /// The store without the keys, and how many they were.
+    /// Commits the revision. Returns the resulting store and the number of deleted keys.
     pub(super) fn finish(mut self, stamp: Stamp) -> (Store, u64) {
         self.store.go_on(stamp, self.removed).finish();
         (self.store, self.removed)

@@ -1,13 +1,14 @@
-//! Readers that come back: each has a name, and the revision up to which it has read everything.
+//! Change feed consumers. Each has a name and an offset: the last revision that it has read
+//! completely.
 
 use super::hash::{Domain, ItemHash};
 use super::key::Key;
 use super::{Outcome, State};
 use std::collections::BTreeMap;
 
-/// How many there may be: all of them are told at once.
+/// The maximum number of consumers. A listing returns all of them in one response.
 pub const READERS_MAX: usize = 1_000;
-/// The longest name, in bytes.
+/// The maximum length of a consumer's name, in bytes.
 pub const READER_BYTES_MAX: usize = 255;
 
 #[derive(Clone, Default)]
@@ -30,7 +31,7 @@ impl Readers {
         self.0.insert(name, revision);
     }
 
-    /// The sum of a hash of each.
+    /// Returns the sum of the hashes of all consumers.
     pub(super) fn sum(&self) -> u128 {
         let hash = |(name, revision): (&Key, u64)| {
             ItemHash::new(Domain::Reader).bytes(name.as_slice()).word(revision).finish()
@@ -40,12 +41,12 @@ impl Readers {
 }
 
 impl State {
-    /// Where each reader is, by its name.
+    /// Iterates over the consumers in name order as (name, offset).
     pub fn readers(&self) -> impl Iterator<Item = (&[u8], u64)> {
         self.readers.iter().map(|(name, revision)| (name.as_slice(), revision))
     }
 
-    /// A reader has read everything up to a revision; 0 forgets it.
+    /// Stores the offset of a consumer. Revision 0 deletes the consumer.
     pub(super) fn keep_place(&mut self, name: &[u8], revision: u64) -> Outcome {
         let (name, newest) = (Key::new(name), self.store.revision);
         if revision > newest {

@@ -1,13 +1,14 @@
-//! What a view or a state held that has had its day. Dropping it at once may take long.
+//! Frees the trees of a closed view or a replaced state in steps, because dropping a large tree
+//! takes long.
 
 use super::changes::Changes;
 use engine::tree::Tree;
 use std::fmt;
 
-/// Drops at most so many nodes, and says whether nothing is left.
+/// Frees at most the given number of nodes, and returns whether the structure is completely freed.
 type Part = Box<dyn FnMut(usize) -> bool + Send>;
 
-/// What is left to be dropped.
+/// Data structures that remain to be freed in steps.
 #[derive(Default)]
 pub struct Remains(Vec<Part>);
 
@@ -29,7 +30,7 @@ impl Remains {
         self
     }
 
-    /// Drops at most so many nodes of each kind. Whether nothing is left.
+    /// Frees at most `nodes_max` nodes of each structure. Returns whether everything is freed.
     pub fn work(&mut self, nodes_max: usize) -> bool {
         while self.0.pop_if(|part| part(nodes_max)).is_some() {}
         self.0.is_empty()

@@ -1,11 +1,12 @@
-//! A state from a snapshot's bytes, which come in pieces of any size and are not trusted.
+//! Restores a state from untrusted snapshot bytes that arrive in pieces of any size.
 //!
-//! A record is decoded once it is there whole; memory grows with the bytes received, never by a
-//! length that they announce. What the state machine relies on is checked: order, limits, value
-//! checksums, that every claim has its session, and at the end the state hash.
+//! A record is decoded once it is complete, and memory grows with the bytes received, never with a
+//! declared length. The restorer validates everything that the state machine relies on: order,
+//! limits, value checksums, that every claim has a session, and finally the state hash.
 //!
-//! A checkpoint of this node says where its long values lie. A peer's snapshot brings them: they are collected into
-//! batches, which the driver puts into this node's segments of values; an item is added when its batch has a place there.
+//! A local checkpoint contains the locations of its large values. A peer's snapshot contains the
+//! values themselves. The restorer collects them into batches, which the caller writes to this
+//! node's value segments, and adds an item once its batch has a location.
 #![deny(clippy::indexing_slicing)]
 
 use super::history::History;
@@ -32,111 +33,111 @@ use history::HistoryBuilder;
 use items::{Values, decode_item, decode_reader, decode_session, decode_stamp, fits_store};
 use placing::{Placing, Ready};
 
-/// Bytes that are not a snapshot, or not a sound one. Fetch it again, or take another.
+/// A snapshot is invalid or corrupt. The caller should fetch it again or use another one.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RestoreError {
-    /// The first bytes are not those of a snapshot.
+    /// The data does not start with the snapshot magic number.
     #[error("the data is not a state snapshot")]
     Magic,
-    /// A snapshot of another version.
+    /// The snapshot has an unsupported version.
     #[error(
         "snapshot version {found} is outside the supported range {SNAPSHOT_VERSION_MIN} to \
          {SNAPSHOT_VERSION}; it was written by a different release"
     )]
     Version {
-        /// The version that it names.
+        /// The version in the header.
         found: u32,
     },
-    /// The header is damaged.
+    /// The header does not match its checksum.
     #[error("the snapshot header is corrupt: its checksum does not match")]
     HeaderChecksum,
-    /// The header states a counter that cannot be.
+    /// The header contains an impossible counter or revision.
     #[error("the snapshot header contains an invalid counter or revision")]
     Counter,
-    /// Acquires are queued in a session but in no lock.
+    /// The sessions and the lock queues disagree on the number of queued acquires.
     #[error("{count} acquire requests in the snapshot are queued in a session but not on any lock")]
     Queued {
-        /// How many.
+        /// The difference between the two counts.
         count: usize,
     },
-    /// Keys that should have ended with a session.
+    /// Ephemeral keys belong to a session that does not exist.
     #[error("the snapshot has ephemeral keys of session {session}, which does not exist")]
     Orphans {
-        /// Its number.
+        /// The ID of the missing session.
         session: u64,
     },
-    /// The bytes end before the last item.
+    /// The snapshot ends before its last item.
     #[error("the snapshot is truncated: at least {missing} items are missing")]
     Truncated {
-        /// How many items were not seen whole.
+        /// The number of missing or incomplete items.
         missing: u64,
     },
     /// Bytes follow the last item.
     #[error("the snapshot has trailing bytes after its last item")]
     Trailing,
-    /// An item that cannot be.
+    /// An item is invalid.
     #[error("{kind} {number} of the snapshot is invalid: {problem}")]
     Item {
-        /// Which kind of item.
+        /// The kind of the item.
         kind: &'static str,
-        /// Its number among those of its kind, from 0.
+        /// The position of the item among those of its kind, from 0.
         number: u64,
-        /// What is wrong with it.
+        /// The reason why the item is invalid.
         problem: &'static str,
     },
-    /// The values' lengths do not add up to what the header says.
+    /// The total size of the large values differs from the header.
     #[error(
         "the snapshot's large values add {found} bytes to a checkpoint, but its header specifies \
          {stated}"
     )]
     LocatedBytes {
-        /// The sum in the header.
+        /// The total in the header.
         stated: u64,
-        /// The sum over the items.
+        /// The total over the restored items.
         found: u64,
     },
-    /// Each item may be sound, but they do not fit together.
+    /// The items are inconsistent with each other.
     #[error("the items of the snapshot are inconsistent: {0}")]
     Items(&'static str),
-    /// Every item is sound but together they are not the state that was written.
+    /// All items are valid, but the state hash differs from the header.
     #[error("the restored state has hash {found:032x}, but the snapshot specifies {stated:032x}")]
     Hash {
         /// The hash in the header.
         stated: u128,
-        /// The hash of what was restored.
+        /// The hash of the restored state.
         found: u128,
     },
 }
 
-/// No counter gets there by counting; beyond it the next step could overflow.
+/// The limit for restored counters. No real counter reaches it, and a higher one could overflow.
 const COUNTER_MAX: u64 = 1 << 63;
 
 /// Builds a state from a snapshot.
 pub struct Restorer {
-    /// Received bytes that do not make a whole record yet.
+    /// Received bytes that do not yet form a complete record.
     buffer: Vec<u8>,
     header: Option<Header>,
-    /// Records that are still to come.
+    /// The number of records still expected.
     left: Counts,
     state: State,
-    /// None when all keys have come.
+    /// `None` before the header and after the last key.
     keys: Option<KeysBuilder>,
-    /// How many of them were changed since history began.
+    /// The number of restored keys that were modified within the retained history.
     recent: u64,
     history: Option<HistoryBuilder>,
     origin: Origin,
-    /// Of a checkpoint's keys, where there are threads.
+    /// Threads that decode the keys of a checkpoint, if enabled.
     decoders: Option<Decoders>,
-    /// What was found to be wrong.
+    /// The first error, which every later call reports again.
     failure: Option<RestoreError>,
 }
 
-/// Whose bytes they are.
+/// The source of the bytes being restored.
 enum Origin {
-    /// This node's: values may be locations.
+    /// A local checkpoint, in which large values are locations.
     Checkpoint,
-    /// A peer's: values need a place.
+    /// A peer's snapshot, whose large values must be written to local storage.
     Peer(Placing),
 }
 
@@ -147,7 +148,7 @@ impl Default for Restorer {
 }
 
 impl Restorer {
-    /// A restorer of a checkpoint of this node that has seen no bytes.
+    /// Creates a restorer for a local checkpoint.
     pub fn new() -> Restorer {
         Restorer {
             buffer: Vec::new(),
@@ -163,25 +164,29 @@ impl Restorer {
         }
     }
 
-    /// The same, with keys decoded on so many threads; with 0 on the caller's.
+    /// Creates a restorer for a local checkpoint that decodes keys on `threads` threads, or on the
+    /// caller's thread if that is 0.
     pub fn on_threads(threads: usize) -> Restorer {
         let decoders = (threads > 0).then(|| Decoders::start(threads));
         Restorer { decoders, ..Restorer::new() }
     }
 
-    /// A restorer of a peer's snapshot, whose values get a place in batches of about so many bytes.
+    /// Creates a restorer for a peer's snapshot. Large values are collected into batches of about
+    /// `batch_bytes_max` bytes.
     pub fn of_peer(batch_bytes_max: usize) -> Restorer {
         Restorer { origin: Origin::Peer(Placing::new(batch_bytes_max)), ..Restorer::new() }
     }
 
-    /// Whether the next bytes are what [`Restorer::arrived`] gave before a restart, instead of the snapshot's.
+    /// Sets whether the next bytes replay what [`Restorer::arrived`] returned before a restart,
+    /// instead of coming from the peer.
     pub fn resumes(&mut self, is_resuming: bool) {
         if let Origin::Peer(placing) = &mut self.origin {
             placing.is_resuming = is_resuming;
         }
     }
 
-    /// What has arrived of a peer's snapshot and has its place.
+    /// Returns the part of a peer's snapshot that is received and stored, or `None` when restoring
+    /// a checkpoint.
     pub fn arrived(&mut self) -> Option<&mut Arrived> {
         match &mut self.origin {
             Origin::Checkpoint => None,
@@ -189,14 +194,15 @@ impl Restorer {
         }
     }
 
-    /// Bytes of the snapshot that are not the state's.
+    /// Records bytes of the snapshot stream for resumption without decoding them, such as bytes
+    /// that precede the state.
     pub fn pass_over(&mut self, bytes: &[u8]) {
         if let Some(arrived) = self.arrived() {
             arrived.add(bytes);
         }
     }
 
-    /// The next batch of values that needs a place.
+    /// Takes the next full batch of values, which the caller must write to a value segment.
     pub fn take_batch(&mut self) -> Option<ValueBatch> {
         match &mut self.origin {
             Origin::Checkpoint => None,
@@ -204,7 +210,7 @@ impl Restorer {
         }
     }
 
-    /// The oldest batch without a place lies here.
+    /// Reports the location at which the oldest pending batch was written.
     pub fn placed(&mut self, place: Location) {
         if let Origin::Peer(placing) = &mut self.origin {
             placing.give_place(place);
@@ -214,14 +220,14 @@ impl Restorer {
         }
     }
 
-    /// No bytes follow: what is left of the values becomes the last batch.
+    /// Marks the end of the input, which turns the remaining values into a final batch.
     pub fn seal(&mut self) {
         if let Origin::Peer(placing) = &mut self.origin {
             placing.end_batch();
         }
     }
 
-    /// Whether every value has a place.
+    /// Returns whether every value has a location.
     pub fn is_placed(&self) -> bool {
         match &self.origin {
             Origin::Checkpoint => true,
@@ -229,7 +235,7 @@ impl Restorer {
         }
     }
 
-    /// Takes the next bytes. After an error every later call reports it again.
+    /// Consumes the next bytes. After an error, every later call returns the same error.
     pub fn push(&mut self, bytes: &[u8]) -> Result<(), RestoreError> {
         if self.failure.is_none() {
             let mut buffer = std::mem::take(&mut self.buffer);
@@ -237,7 +243,8 @@ impl Restorer {
             let mut rest = buffer.as_slice();
             let taken = self.take_all(&mut rest).and_then(|()| self.take_stretches(Wait::No));
             self.failure = taken.err();
-            // What is left stays where it is: a long value comes in many pieces.
+            // Keep the incomplete record in the same buffer, because a large value arrives in many
+            // pieces.
             let taken_bytes = buffer.len() - rest.len();
             buffer.drain(..taken_bytes);
             self.buffer = buffer;
@@ -245,14 +252,14 @@ impl Restorer {
         self.failure.clone().map_or(Ok(()), Err)
     }
 
-    /// Ends the snapshot and gives the state, its hash compared with what the snapshot says.
+    /// Finishes the restore, verifies the state hash against the header, and returns the state.
     ///
-    /// Requires: every value has a place.
+    /// Requires: every value has a location.
     pub fn finish(mut self) -> Result<State, RestoreError> {
         if let Some(failure) = self.failure {
             return Err(failure);
         }
-        assert!(self.is_placed(), "the driver places every batch before it ends the snapshot");
+        assert!(self.is_placed(), "every batch must have a location before `finish`");
         self.take_last_stretches()?;
         self.end_keys();
         let Some(header) = self.header else {
@@ -293,7 +300,7 @@ impl Restorer {
         }
     }
 
-    /// No key follows.
+    /// Flushes the decoder threads and waits for all remaining keys.
     fn take_last_stretches(&mut self) -> Result<(), RestoreError> {
         let bounds = self.bounds();
         if let Some(decoders) = &mut self.decoders {
@@ -302,7 +309,7 @@ impl Restorer {
         self.take_stretches(Wait::Yes)
     }
 
-    /// All keys have been added.
+    /// Moves the keys into the store after the last one has been added.
     fn end_keys(&mut self) {
         if let Some(keys) = self.keys.take() {
             (self.state.store.keys, self.recent) = keys.finish();
@@ -315,7 +322,7 @@ impl Restorer {
         Bounds { revision: self.state.store.revision, recent_from }
     }
 
-    /// Adds the stretches that other threads have decoded.
+    /// Appends the chunks of keys that the decoder threads have finished.
     fn take_stretches(&mut self, wait: Wait) -> Result<(), RestoreError> {
         let Some((decoders, keys)) = self.decoders.as_mut().zip(self.keys.as_mut()) else {
             return Ok(());
@@ -334,7 +341,7 @@ impl Restorer {
         Ok(())
     }
 
-    /// Takes whole records until none is left; `rest` begins with the first that is not.
+    /// Consumes all complete records, and leaves `rest` at the first incomplete one.
     fn take_all(&mut self, rest: &mut &[u8]) -> Result<(), RestoreError> {
         while !rest.is_empty() {
             let Some(header) = self.header else {
@@ -361,7 +368,7 @@ impl Restorer {
         Ok(())
     }
 
-    /// How long the header is, if it is there whole.
+    /// Consumes the header and returns its length, or `None` if it is incomplete.
     fn take_header(&mut self, bytes: &[u8]) -> Result<Option<usize>, RestoreError> {
         let header = Header::decode(bytes).map_err(|error| match error {
             HeaderError::Magic => RestoreError::Magic,
@@ -398,7 +405,7 @@ impl Restorer {
     }
 
     fn take_record(&mut self, record: &[u8], place: Place) -> Result<(), Problem> {
-        let (_, body) = record.split_at_checked(place.head_bytes).expect("it is there whole");
+        let (_, body) = record.split_at_checked(place.head_bytes).expect("the record is complete");
         match place.kind {
             Kind::Reader => self.take_reader(body)?,
             Kind::Session => self.take_session(body)?,
@@ -486,7 +493,7 @@ impl Restorer {
         }
     }
 
-    /// Adds what has its place.
+    /// Adds the queued records that no longer wait for a value location.
     fn add_ready(&mut self) -> Result<(), Problem> {
         let framing = self.header.map_or(Framing::Bare, |header| header.framing());
         while let Origin::Peer(placing) = &mut self.origin

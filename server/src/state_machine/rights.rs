@@ -1,11 +1,13 @@
-//! Who may do what. Users and roles are keys of the cluster's own, behind all others: so they are replicated, kept, read at old
-//! revisions and watched as every key is, and each change of them is a revision.
+//! Role-based access control. Users and roles are stored as reserved keys that sort after all
+//! application keys. They are therefore replicated, persisted, versioned and watched like any key,
+//! and each change creates a revision.
 //!
-//! The table is made of these keys when somebody asks for the first time after one of them has changed. Nothing but the keys goes
-//! into it, so it is the same on every replica.
+//! The access control table is rebuilt on first use after a reserved key changes. It depends only
+//! on those keys, so it is identical on all replicas.
 //!
-//! As long as there is no user everybody may do everything; from then on, only what a role says. Users can be there before that
-//! begins, so that their programs can have their logins first.
+//! Without users, every client may do everything. Once a user exists, clients may do only what
+//! their roles grant. A preparation phase delays enforcement, so that applications can receive
+//! their credentials first.
 
 mod credential;
 mod demand;
@@ -22,18 +24,18 @@ use spans::Spans;
 
 use super::hash::{Domain, ItemHash, low_word};
 
-/// The number of whoever shows an administrator's certificate, and of no user.
+/// The principal ID of a client with an administrator certificate. No user has this ID.
 pub const ADMINISTRATOR: u64 = 1;
-/// The name in such a certificate.
+/// The name in an administrator certificate.
 pub const ADMINISTRATOR_NAME: &str = "admin";
 
-/// What all users may do.
+/// The access control table: all users with their permissions and credentials.
 #[derive(Clone, Debug, Default)]
 pub struct Rights {
-    /// By their numbers.
+    /// The permissions of each user, by user ID.
     users: BTreeMap<u64, Arc<Granted>>,
     numbers: BTreeMap<Box<str>, u64>,
-    /// They do not hold yet.
+    /// Users exist, but access control is not enforced yet.
     are_prepared: bool,
     /// The passwords and tokens that are valid.
     credentials: BTreeSet<Credential>,
@@ -43,13 +45,13 @@ pub struct Rights {
     has_application_keys: bool,
 }
 
-/// What one user may do, by all of its roles.
+/// The combined permissions of all roles of one user.
 #[derive(Clone, Debug, Default)]
 pub struct Granted {
     /// The user's name.
     name: Box<str>,
     is_admin: bool,
-    /// Of whatever is read anyway: all keys, the cluster's own among them.
+    /// The backup permission: read access to everything, including the reserved keys.
     reads_all: bool,
     tails: bool,
     reads: Spans,
@@ -60,7 +62,7 @@ pub struct Granted {
 }
 
 impl Rights {
-    /// Those that keys state, each with the revision that created it.
+    /// Builds the table from the reserved keys, each with its `create_revision`.
     pub fn of<'a>(keys: impl Iterator<Item = (&'a [u8], u64)>) -> Rights {
         let mut rights = Rights::default();
         let mut grants: BTreeMap<&str, Vec<Right<'a>>> = BTreeMap::new();
@@ -89,7 +91,8 @@ impl Rights {
             };
             let granted = Arc::make_mut(granted);
             granted.is_admin |= role == ADMIN_ROLE;
-            // Whatever has left its key there: with an administrator it opens nothing.
+            // Once a user has the admin role, a leftover preparation key must not disable access
+            // control.
             rights.are_prepared &= role != ADMIN_ROLE;
             grants.get(role).into_iter().flatten().for_each(|grant| granted.add(grant));
         }
@@ -97,7 +100,7 @@ impl Rights {
         rights
     }
 
-    /// Adds the passwords and tokens among the keys, each with the revision of its last change.
+    /// Adds the passwords and tokens among the reserved keys, each with its `mod_revision`.
     #[must_use]
     pub fn with_credentials<'a>(mut self, keys: impl Iterator<Item = (&'a [u8], u64)>) -> Rights {
         self.credentials
@@ -105,30 +108,30 @@ impl Rights {
         self
     }
 
-    /// Whether a command that was signed with this credential may still be applied.
+    /// Returns whether a command that carries this credential may still be applied.
     pub fn is_valid(&self, credential: Credential) -> bool {
         credential == Credential::CERTIFICATE || self.credentials.contains(&credential)
     }
 
-    /// Whether ranges that begin below the reserved keys must end before them.
+    /// Returns whether ranges that start below the reserved keys must end before them.
     ///
-    /// Release 0.1.0 reserved no keys. An application that has stored keys in that range keeps
-    /// them in its ranges until the first user or role is created.
+    /// Release 0.1.0 reserved no keys. If an application has stored keys in that range, range
+    /// requests keep including them until the first user or role is created.
     pub fn hides_reserved_keys(&self) -> bool {
         self.has_records || !self.has_application_keys
     }
 
-    /// Whether anybody has to show who he is.
+    /// Returns whether access control is enforced, so that clients must authenticate.
     pub fn has_users(&self) -> bool {
         !self.users.is_empty() && !self.are_prepared
     }
 
-    /// The number of a user.
+    /// Returns the ID of the user with this name.
     pub fn number_of(&self, name: &str) -> Option<u64> {
         self.numbers.get(name).copied()
     }
 
-    /// What people call the user with this number, as long as there is one.
+    /// Returns the name of the user with this ID, if the user still exists.
     pub fn name_of(&self, user: u64) -> Option<&str> {
         if user == ADMINISTRATOR {
             return Some(ADMINISTRATOR_NAME);
@@ -136,17 +139,18 @@ impl Rights {
         self.users.get(&user).map(|granted| &*granted.name)
     }
 
-    /// Whether there is a user with this number.
+    /// Returns whether the ID belongs to an existing user or to the administrator.
     pub fn knows(&self, user: u64) -> bool {
         user == ADMINISTRATOR || self.users.contains_key(&user)
     }
 
-    /// Whether a user may use the session that another one has opened; one from before there were users is anybody's.
+    /// Returns whether `user` may use a session that `owner` opened. Every user may use a session
+    /// that was opened without authentication, and administrators may use all sessions.
     pub fn may_use(&self, user: u64, owner: u64) -> bool {
         owner == 0 || owner == user || self.permits(user, &Demand::ADMIN)
     }
 
-    /// Whether a user may do this. Nobody but the administrator touches the cluster's own keys.
+    /// Returns whether a user has a permission. Only administrators may modify the reserved keys.
     pub fn permits(&self, user: u64, demand: &Demand<'_>) -> bool {
         if user == ADMINISTRATOR {
             return true;
@@ -154,7 +158,7 @@ impl Rights {
         self.users.get(&user).is_some_and(|granted| granted.permits(demand))
     }
 
-    /// The same of one user, for somebody who asks often.
+    /// Returns the permissions of one user, for callers that check them repeatedly.
     pub fn of_user(&self, user: u64) -> Option<&Arc<Granted>> {
         self.users.get(&user)
     }
@@ -162,13 +166,14 @@ impl Rights {
 
 impl Granted {
     fn add(&mut self, Right { verbs, over, start, end }: &Right<'_>) {
-        // What has no names is allowed whole or not at all.
+        // Cluster-wide verbs take effect only in a grant that covers all keys.
         if *over == Over::Keys && start.is_empty() && end.is_none() {
             self.tails |= verbs.has(Verb::Tail);
             self.reads_all |= verbs.has(Verb::Backup);
             self.is_admin |= verbs.has(Verb::Admin);
         }
-        // Whoever may read to the end may not for that read how passwords are kept.
+        // Clamp key ranges below the reserved keys, so that an unbounded grant does not expose
+        // password hashes.
         let end = match end {
             Some(end) if *over == Over::Locks || *end < OWN_KEYS => Some(*end),
             None if *over == Over::Locks => None,
@@ -203,7 +208,7 @@ impl Granted {
         all.into_iter().for_each(Spans::settle);
     }
 
-    /// Whether the user may do this.
+    /// Returns whether the user has this permission.
     #[inline]
     pub fn permits(&self, Demand { verb, target }: &Demand<'_>) -> bool {
         let (keys, locks) = match verb {
@@ -226,8 +231,8 @@ impl Granted {
     }
 }
 
-/// Of the name and the revision, so that nobody has the rights of a namesake who was removed, nor of somebody who was added together
-/// with him.
+/// Derives a user ID from the name and the creation revision. A re-created user thus gets a new ID,
+/// and users created in one revision get different IDs.
 fn number_of(name: &str, create_revision: u64) -> u64 {
     let hash = ItemHash::new(Domain::User).words([create_revision]).bytes(name.as_bytes());
     low_word(hash.finish()).max(ADMINISTRATOR + 1)

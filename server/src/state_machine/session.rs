@@ -1,16 +1,16 @@
-//! Sessions: who lives, and what each was answered.
+//! Sessions and their deduplication windows.
 //!
-//! Deadlines are not here: the leader's driver keeps them and ends a session by a command that
-//! names its generation.
+//! This module knows no deadlines. The leader tracks them, and expires a session with a command
+//! that names the session's generation.
 //!
-//! The window of a session starts at the lowest sequence that its client has not seen answered.
-//! Within it the state keeps the outcome of every executed command, so that a retry is answered
-//! and not executed.
+//! A session's window starts at the lowest sequence number for which the client has no response.
+//! The window caches the outcome of every executed command, so that a retry is answered without
+//! being executed again.
 //!
 //! Invariants:
-//! - a session's number is never used again, the counter being part of the state;
-//! - `window[i]` is the outcome of sequence `lowest + i`, and `i < SESSION_WINDOW`;
-//! - an outcome is `Queued` exactly while the claim of that name stands in a lock's queue.
+//! - A session ID is never reused, because the counter is part of the state.
+//! - `window[i]` is the outcome of sequence number `lowest + i`, and `i < SESSION_WINDOW`.
+//! - An outcome is `Queued` exactly while its claim is in a lock's queue.
 
 use super::check::{Checked, Sum};
 use super::command::{Origin, SESSION_TTL_MS_MAX, SESSION_TTL_MS_MIN, SESSION_WINDOW};
@@ -21,18 +21,18 @@ use engine::tree::{self, Hint, Tree};
 use smallvec::SmallVec;
 use std::collections::{BTreeMap, VecDeque};
 
-/// A session as readers see it.
+/// A borrowed view of a session.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SessionView<'a> {
-    /// Its number.
+    /// The session ID.
     pub session: u64,
-    /// Its generation, which an expiry must name.
+    /// The session's generation, which an expiry must match.
     pub generation: u64,
-    /// Its time to live, in milliseconds.
+    /// The session's TTL, in milliseconds.
     pub ttl_ms: u64,
-    /// The name that its client gave it.
+    /// The label that the client chose.
     pub label: &'a [u8],
-    /// The user who opened it; 0 where nobody had to say who he is.
+    /// The ID of the user who opened the session, or 0 if it was opened without authentication.
     pub user: u64,
 }
 
@@ -47,26 +47,26 @@ pub(super) struct Session {
     pub(super) window: VecDeque<Option<Answer>>,
 }
 
-/// What became of an executed command.
+/// The cached response to an executed command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Answer {
     pub(super) outcome: Outcome,
-    /// Of the request; 0 where it is not known, as at the first feature level.
+    /// The fingerprint of the request, or 0 if unknown, as at the first feature level.
     pub(super) fingerprint: u32,
 }
 
 impl Answer {
-    /// The fingerprint lies above the outcome's tag.
+    /// Encodes the response. The fingerprint occupies the upper half of the outcome's tag word.
     pub(super) fn to_words(self) -> [u64; 3] {
         let words = self.outcome.to_words();
         let [tag, first, second] = words.expect("only outcomes of executed commands are recorded");
         [tag | u64::from(self.fingerprint) << 32, first, second]
     }
 
-    /// The inverse of [`Answer::to_words`]; `None` for words that it never makes.
+    /// The inverse of [`Answer::to_words`]. Returns `None` for words that it never produces.
     pub(super) fn from_words([tag, first, second]: [u64; 3]) -> Option<Answer> {
         let outcome = Outcome::from_words([tag & u64::from(u32::MAX), first, second])?;
-        let fingerprint = u32::try_from(tag >> 32).expect("half of a word");
+        let fingerprint = u32::try_from(tag >> 32).expect("the upper half fits in a u32");
         Some(Answer { outcome, fingerprint })
     }
 }
@@ -77,9 +77,10 @@ impl Session {
         SessionView { session: id, generation, ttl_ms, label, user }
     }
 
-    /// The answers in the window, each with its sequence.
+    /// Iterates over the cached responses, each with its sequence number.
     pub(super) fn answers(&self) -> impl Iterator<Item = (u64, Answer)> {
-        // The sum cannot overflow where there is an answer: that sequence was in a command.
+        // The sum cannot overflow for an occupied position, because a command carried that sequence
+        // number.
         let numbered = (0..).zip(&self.window);
         numbered.filter_map(|(offset, answer)| Some((self.lowest + offset, (*answer)?)))
     }
@@ -97,8 +98,8 @@ impl Session {
         sum.wrapping_add(hash_lowest(id, self.lowest))
     }
 
-    /// Moves the start of the window. Adds the sequences of queued acquires that fall out of it to `withdrawn`, and answers by how
-    /// much the hash moves.
+    /// Advances the window to `origin.lowest_unanswered`. Appends the sequence numbers of evicted
+    /// queued acquires to `withdrawn`, and returns the difference in the hash sum.
     fn advance(&mut self, origin: Origin, withdrawn: &mut Vec<u64>) -> u128 {
         let Origin { session: id, lowest_unanswered, .. } = origin;
         let mut moved =
@@ -115,12 +116,12 @@ impl Session {
         moved
     }
 
-    /// The place of a sequence in the window.
+    /// Locates a sequence number relative to the window.
     fn place(&self, sequence: u64) -> Place {
         match sequence.checked_sub(self.lowest) {
             None => Place::Below,
             Some(offset) if offset < SESSION_WINDOW => {
-                Place::At(usize::try_from(offset).expect("less than the window"))
+                Place::At(usize::try_from(offset).expect("the offset is below the window size"))
             }
             Some(_) => Place::Above,
         }
@@ -133,16 +134,16 @@ enum Place {
     Above,
 }
 
-/// A session's number as its table holds it.
-#[expect(clippy::big_endian_bytes, reason = "so the order of the bytes is that of the numbers")]
+/// Encodes a session ID as a key of the session table.
+#[expect(clippy::big_endian_bytes, reason = "big-endian bytes sort like the numbers")]
 fn key_of(id: u64) -> [u8; 8] {
     id.to_be_bytes()
 }
 
 /// The inverse of [`key_of`].
-#[expect(clippy::big_endian_bytes, reason = "as they were written")]
+#[expect(clippy::big_endian_bytes, reason = "the inverse of the big-endian encoding")]
 pub(super) fn id_of(key: &[u8]) -> u64 {
-    u64::from_be_bytes(key.try_into().expect("sessions lie under their numbers"))
+    u64::from_be_bytes(key.try_into().expect("a session key has eight bytes"))
 }
 
 fn hash_lowest(id: u64, lowest: u64) -> u128 {
@@ -153,16 +154,19 @@ fn hash_answer(id: u64, sequence: u64, answer: Answer) -> u128 {
     ItemHash::new(Domain::Answer).words([id, sequence]).words(answer.to_words()).finish()
 }
 
-/// What a session's window says to a command.
+/// The result of looking up a command in its session's window.
 pub(super) enum Admission {
-    /// It was not executed yet: execute and record it.
+    /// The command is new: execute it and record its outcome.
     Execute,
-    /// Do not execute it; this is its answer.
+    /// Reply with this outcome and do not execute the command.
     Answered(Outcome),
 }
 
-/// Invariants: `sum` is the sum of the hashes of all sessions with their windows; `nonces` holds
-/// the nonce of every living session that has one.
+/// The session table.
+///
+/// Invariants:
+/// - `sum` is the sum of the hashes of all sessions, including their windows.
+/// - `nonces` contains the nonzero nonce of every live session.
 #[derive(Clone)]
 pub(super) struct Sessions {
     pub(super) table: Tree<Session>,
@@ -180,7 +184,7 @@ impl Sessions {
         self.sum.total()
     }
 
-    /// Goes on with the pass over all sessions; see [`super::check`].
+    /// Continues the verification pass over the sessions; see [`super::check`].
     pub(super) fn check(&mut self, items_max: usize) -> Checked {
         self.sum.check(&self.table, items_max, |key, session| {
             (session.hash_with_window(id_of(key)), 1 + session.window.len())
@@ -192,7 +196,7 @@ impl Sessions {
     pub(super) fn flip(&mut self, choice: usize) -> bool {
         let ids: Vec<u64> = self.iter().map(|view| view.session).collect();
         let Some(id) = ids.get(choice % ids.len().max(1)) else { return false };
-        self.table.get_mut(&key_of(*id)).expect("it was just seen").ttl_ms ^= 1;
+        self.table.get_mut(&key_of(*id)).expect("the lookup above found it").ttl_ms ^= 1;
         true
     }
 
@@ -205,7 +209,7 @@ impl Sessions {
         self.from(0)
     }
 
-    /// Those from this number on.
+    /// Iterates over the sessions whose ID is at least `id`.
     pub(super) fn from(&self, id: u64) -> impl Iterator<Item = SessionView<'_>> {
         self.table.range(&key_of(id), None).map(|(key, session)| session.view(id_of(key)))
     }
@@ -235,7 +239,8 @@ impl Sessions {
     }
 
     fn open_again(&mut self, id: u64) -> Outcome {
-        let session = self.table.get_mut(&key_of(id)).expect("a nonce leads to a living session");
+        let session =
+            self.table.get_mut(&key_of(id)).expect("every nonce belongs to a live session");
         self.sum.subtract(&key_of(id), session.hash(id));
         session.generation += 1;
         self.sum.add(&key_of(id), session.hash(id));
@@ -243,7 +248,8 @@ impl Sessions {
         Outcome::SessionOpened { session: id, generation, ttl_ms }
     }
 
-    /// Removes a session, saying whether it existed. Its claims on locks are the caller's to end.
+    /// Removes a session and returns whether it existed. The caller must end the session's lock
+    /// claims.
     pub(super) fn end(&mut self, id: u64) -> bool {
         let Some(session) = self.table.remove(&key_of(id)) else { return false };
         self.nonces.remove(&session.nonce);
@@ -251,7 +257,7 @@ impl Sessions {
         true
     }
 
-    /// Searches these sessions all at once, and then their windows. A hint for each.
+    /// Prefetches the sessions and then their windows. Returns one hint per ID.
     pub(super) fn warm(&self, ids: impl Iterator<Item = u64>) -> Vec<Hint> {
         let keys: SmallVec<[_; 64]> = ids.map(key_of).collect();
         let keys: SmallVec<[_; 64]> = keys.iter().map(|key| &key[..]).collect();
@@ -263,8 +269,8 @@ impl Sessions {
         hints
     }
 
-    /// Looks a command up in its session's window, which it may move: then the sequences of queued
-    /// acquires that fell out of it are added to `withdrawn`.
+    /// Advances the session's window and looks up a command in it. Appends the sequence numbers of
+    /// evicted queued acquires to `withdrawn`.
     pub(super) fn admit(
         &mut self,
         (origin, hint): (Origin, Hint),
@@ -293,21 +299,21 @@ impl Sessions {
         }
     }
 
-    /// Records what an admitted command did.
+    /// Caches the response to an executed command.
     ///
-    /// Requires: [`admit`](Sessions::admit) said to execute it.
+    /// Requires: [`admit`](Sessions::admit) returned [`Admission::Execute`] for it.
     pub(super) fn record(&mut self, (origin, hint): (Origin, Hint), answer: Answer) {
         let session = self
             .table
             .get_mut_hinted(&key_of(origin.session), hint)
-            .expect("admitted, so it lives");
+            .expect("an admitted command has a live session");
         let Place::At(place) = session.place(origin.sequence) else {
-            panic!("admitted, so its sequence lies in the window");
+            panic!("an admitted sequence number is in the window");
         };
         if mutant::is(Mutant::AnswerForgotten) && answer.outcome != Outcome::Queued {
             return;
         }
-        // Many sessions do no more than take a lock.
+        // Allocate exactly, because many sessions only ever acquire one lock.
         if session.window.capacity() == 0 {
             session.window.reserve_exact(place + 1);
         }
@@ -320,16 +326,16 @@ impl Sessions {
         self.sum.add(&key_of(origin.session), hash);
     }
 
-    /// Replaces `Queued` by what became of the queued acquire.
+    /// Replaces a cached `Queued` with the acquire's final outcome.
     ///
-    /// Requires: the claim stood in a queue until now, and its session lives.
+    /// Requires: the claim was queued until now, and its session is live.
     pub(super) fn resolve(&mut self, id: u64, sequence: u64, outcome: Outcome) {
-        let session = self.table.get_mut(&key_of(id)).expect("a waiter's session lives");
+        let session = self.table.get_mut(&key_of(id)).expect("a waiter has a live session");
         let Place::At(place) = session.place(sequence) else {
-            panic!("a waiter's sequence lies in the window");
+            panic!("a waiter's sequence number is in the window");
         };
         let queued = session.window[place].expect("a waiter's acquire was executed");
-        assert_eq!(queued.outcome, Outcome::Queued, "only a queued acquire is answered later");
+        assert_eq!(queued.outcome, Outcome::Queued, "only a queued acquire can be resolved");
         let resolved = Answer { outcome, ..queued };
         session.window[place] = Some(resolved);
         let queued = hash_answer(id, sequence, queued);
@@ -337,13 +343,13 @@ impl Sessions {
         self.sum.add(&key_of(id), resolved.wrapping_sub(queued));
     }
 
-    /// How many queued acquires the windows know of. A walk over all windows.
+    /// Counts the queued acquires by scanning all windows.
     pub(super) fn queued_count(&self) -> usize {
         let answers = self.table.iter().flat_map(|(_, session)| session.answers());
         answers.filter(|(_, answer)| answer.outcome == Outcome::Queued).count()
     }
 
-    /// Whether the session has a queued acquire of this sequence.
+    /// Returns whether the session has a queued acquire with this sequence number.
     pub(super) fn is_queued(&self, id: u64, sequence: u64) -> bool {
         let Some(session) = self.table.get(&key_of(id)) else {
             return false;
@@ -359,9 +365,9 @@ impl Sessions {
         self.nonces.contains_key(&nonce)
     }
 
-    /// Adds a session that a snapshot holds, or a fresh one.
+    /// Inserts a new session or one from a snapshot.
     ///
-    /// Requires: its number is absent.
+    /// Requires: no session with this ID exists.
     pub(super) fn restore(&mut self, id: u64, session: Session) {
         self.sum.add(&key_of(id), session.hash_with_window(id));
         if session.nonce != 0 {

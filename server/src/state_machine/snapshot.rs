@@ -1,14 +1,15 @@
-//! The bytes of a snapshot, and the view that streams them while the state goes on.
+//! Serializes the state through a point-in-time view, while applying continues.
 //!
-//! A header with the scalars and the counts, then every reader, every session, every lock, every key and every change that history
-//! keeps, each kind in order. All of them are streamed from views, which cost nothing until the state changes.
+//! The stream has a header with scalars and counts, followed by all consumers, sessions, locks,
+//! keys and retained changes, each kind in order. A view consists of copy-on-write clones, which
+//! cost nothing until the state changes.
 //!
-//! There are two forms. In a checkpoint a value that lies in the log is a location, which means
-//! something on this node alone. A snapshot for others holds every value; [`Expander`] makes one of
-//! a checkpoint, and the same state gives the same snapshot on every replica.
+//! The stream has two forms. A checkpoint stores each large value as a location in this node's log.
+//! A snapshot for a peer embeds every value; [`Expander`] produces it from a checkpoint, and equal
+//! states produce identical snapshots on all replicas.
 //!
-//! The stream holds no checksum of its own besides the header's: values carry theirs, the state
-//! hash covers all items, and whoever stores or sends the bytes guards them in blocks.
+//! Only the header has its own checksum. Values carry theirs, the state hash covers all items, and
+//! the storage and transport layers checksum the stream in blocks.
 
 use super::State;
 use super::history::History;
@@ -32,16 +33,16 @@ pub use records::SNAPSHOT_VERSION;
 use changes::ChangesView;
 use records::{Counts, Framing, Header, Kind, Past};
 
-/// How far a view has been streamed.
+/// Whether a view has more bytes to stream.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ViewProgress {
     /// More bytes follow.
     More,
-    /// The last byte has been given.
+    /// The view is completely streamed.
     Done,
 }
 
-/// An open view: the state as it was, and where the stream stands.
+/// An open view: a point-in-time copy of the state, and the position of the stream.
 #[derive(Clone)]
 pub(super) struct View {
     stage: Stage,
@@ -51,15 +52,17 @@ pub(super) struct View {
     locks: Tree<Lock>,
     keys: Tree<Item>,
     changes: ChangesView,
-    /// The slots that hold their values.
+    /// The log slots that store the view's values.
     slots: Vec<u32>,
-    /// What the hashes of the items that were not streamed come to, by the state's hash.
+    /// The expected hash sum of the items that are not yet streamed. It ends at 0 unless an item is
+    /// corrupt.
     left: u128,
-    /// An item is not what it says itself.
+    /// Whether a streamed inline value did not match its checksum.
     is_rotten: bool,
-    /// The first of its kind that was not streamed may be this one.
+    /// The key at which streaming of the current table resumes.
     next_key: Vec<u8>,
-    /// Encoded bytes that did not fit the last piece; given from `spilled` on.
+    /// Encoded bytes that did not fit in the last piece. The first `spilled` of them are already
+    /// emitted.
     spill: Vec<u8>,
     spilled: usize,
 }
@@ -75,14 +78,15 @@ enum Stage {
 }
 
 impl State {
-    /// Opens a view of the state at exactly the current applied index. It costs memory only for
-    /// what changes while it is open.
+    /// Opens a view of the state at the current applied index. The view uses memory only for data
+    /// that changes while it is open.
     ///
-    /// Requires: no view is open, nothing is [left to trim](State::untrimmed), and no entry [half done](State::is_within_entry).
+    /// Requires: no view is open, no change is [untrimmed](State::untrimmed), and no entry is
+    /// [partially applied](State::is_within_entry).
     pub fn view_begin(&mut self) {
-        assert!(self.view.is_none(), "one view at a time");
-        assert!(!self.is_within_entry(), "no index stands for a part of an entry");
-        assert_eq!(self.untrimmed(), 0, "how far a node has dropped old changes must not show");
+        assert!(self.view.is_none(), "only one view may be open");
+        assert!(!self.is_within_entry(), "a view cannot start within an entry");
+        assert_eq!(self.untrimmed(), 0, "a view must not contain compacted changes");
         let header = self.header();
         self.view = Some(View {
             framing: header.framing(),
@@ -101,20 +105,19 @@ impl State {
         });
     }
 
-    /// The slots that hold values of the view.
+    /// Returns the log slots that store the view's values.
     ///
     /// Requires: a view is open.
     pub fn view_slots(&self) -> &[u32] {
-        &self.view.as_ref().expect("view_begin comes before view_slots").slots
+        &self.view.as_ref().expect("a view is open").slots
     }
 
-    /// Appends the next bytes of the view to `out`, at most `bytes_max` of them. The last piece may
-    /// be empty.
+    /// Appends up to `bytes_max` further bytes of the view to `out`. The last piece may be empty.
     ///
     /// Requires: a view is open, and `bytes_max` is not 0.
     pub fn view_next(&mut self, bytes_max: usize, out: &mut Vec<u8>) -> ViewProgress {
         assert!(bytes_max > 0, "a piece holds at least one byte");
-        let view = self.view.as_mut().expect("view_begin comes before view_next");
+        let view = self.view.as_mut().expect("a view is open");
         let limit = out.len() + bytes_max;
         view.give_spill(limit, out);
         while out.len() < limit && !matches!(view.stage, Stage::Done) {
@@ -124,18 +127,18 @@ impl State {
         view.progress()
     }
 
-    /// Whether what was streamed is what the state's hash stands for. A bit that has flipped in memory must not get into a
-    /// checkpoint: the log before it goes.
+    /// Returns whether the streamed items match the state hash. Memory corruption must not reach a
+    /// checkpoint, because the log before a checkpoint is discarded.
     ///
-    /// Requires: a view is open, and all of it was streamed.
+    /// Requires: a view is open and completely streamed.
     pub fn view_is_sound(&self) -> bool {
-        let view = self.view.as_ref().expect("view_begin comes before view_is_sound");
-        assert_eq!(view.progress(), ViewProgress::Done, "only the whole of it can be compared");
+        let view = self.view.as_ref().expect("a view is open");
+        assert_eq!(view.progress(), ViewProgress::Done, "the view must be completely streamed");
         view.left == 0 && !view.is_rotten
     }
 
-    /// Takes the sessions and locks out of the view once they are streamed, to be dropped in steps: they are changed all the
-    /// time, and need not be copied for it any more.
+    /// Takes the sessions and locks out of the view once they are streamed, for dropping in steps.
+    /// They change often, and releasing them early avoids copy-on-write costs.
     pub fn view_remains(&mut self) -> Option<Remains> {
         let View { stage, sessions, locks, .. } = self.view.as_mut()?;
         let is_past = matches!(stage, Stage::Keys | Stage::Changes | Stage::Done);
@@ -144,15 +147,16 @@ impl State {
             .then(|| Remains::default().with(mem::take(sessions)).with(mem::take(locks)))
     }
 
-    /// Closes the view, streamed to its end or not. Does nothing when none is open. What the view alone held is given
-    /// back, to be dropped in steps.
+    /// Closes the view, even if it is not completely streamed, and returns its trees for dropping
+    /// in steps. Returns `None` if no view is open.
     pub fn view_end(&mut self) -> Option<Remains> {
         let View { sessions, locks, keys, changes, .. } = self.view.take()?;
         let trees = Remains::default().with(sessions).with(locks).with(keys);
         Some(trees.with_changes(changes.into_changes()))
     }
 
-    /// How many bytes a view begun now would stream at most: exact without history. Costs a walk over sessions and locks, not over keys.
+    /// Returns an upper bound on the size of a view opened now, which is exact without history.
+    /// Scans the sessions and locks, but not the keys.
     pub fn view_bytes_estimate(&self) -> u64 {
         let sessions =
             self.sessions.table.iter().map(|(_, session)| records::session_bytes(session));
@@ -169,7 +173,7 @@ impl State {
         header.bytes() as u64 + others + self.store.keys.encoded_bytes()
     }
 
-    /// Slots in which values lie, also those of old revisions.
+    /// Returns the log slots that store current or superseded values.
     fn value_slots(&self) -> Vec<u32> {
         let live = self.store.keys.live().slots();
         let superseded = self.store.history.iter().flat_map(|history| history.slots().slots());
@@ -202,8 +206,8 @@ impl State {
 }
 
 impl View {
-    /// Encodes items of one kind until `out` reaches `limit` or the kind is done; says where the
-    /// stream stands then.
+    /// Encodes records of the current stage until `out` reaches `limit` or the stage ends. Returns
+    /// the stage to continue with.
     fn step(&mut self, limit: usize, out: &mut Vec<u8>) -> Stage {
         let (framing, next_key) = (self.framing, &mut self.next_key);
         let (flow, next) = match self.stage {
@@ -259,14 +263,14 @@ impl View {
         self.spilled += given;
     }
 
-    /// Moves what goes beyond `limit` out of the piece.
+    /// Moves the bytes beyond `limit` from `out` into the spill buffer.
     fn keep_spill(&mut self, limit: usize, out: &mut Vec<u8>) {
         if self.spilled == self.spill.len() {
             self.spill.clear();
             self.spilled = 0;
         }
         if out.len() > limit {
-            assert!(self.spill.is_empty(), "what spilled before is given first");
+            assert!(self.spill.is_empty(), "earlier spilled bytes are emitted first");
             self.spill.extend_from_slice(&out[limit..]);
             out.truncate(limit);
         }
@@ -281,8 +285,9 @@ impl View {
     }
 }
 
-/// Passes the items from `next_key` on to `emit` while that has room for more, and notes where to go on. `Continue` says that
-/// none is left: the next tree is streamed from its beginning.
+/// Passes the items from `next_key` on to `emit` until it returns `false`, and stores the resume
+/// position in `next_key`. Returns `Continue` at the end of the tree, with `next_key` reset for the
+/// next tree.
 fn stream<V: Clone>(
     tree: &Tree<V>,
     next_key: &mut Vec<u8>,

@@ -1,8 +1,9 @@
-//! The keys with their revisions, and the one way to change them.
+//! The versioned key-value store. [`Edit`] is the only way to modify keys.
 //!
 //! Invariants:
-//! - the revision rises by one for an [`Edit`] that changed something, and by nothing else while there are keys;
-//! - the first feature level keeps no history, so that its state is what the first release knows.
+//! - The revision increases by one for each [`Edit`] that changes a key. Only a revision bump
+//!   increases it otherwise.
+//! - The first feature level keeps no history, so that its state matches that of the first release.
 
 use super::changes::Change;
 use super::history::{History, Stamp, Stamped};
@@ -25,58 +26,59 @@ pub(super) struct Store {
     rights: Cached,
 }
 
-/// What the cluster's own keys come to, from when somebody has asked until one of them changes.
+/// The access control table, built on first use and invalidated when a reserved key changes.
 #[derive(Clone, Default)]
 struct Cached {
     rights: OnceLock<Arc<Rights>>,
     changes: u64,
 }
 
-/// The order in which keys are read.
+/// The order in which a scan visits keys.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Order {
-    /// By their bytes.
+    /// Lexicographic byte order.
     Ascending,
-    /// From the last to the first.
+    /// Reverse lexicographic byte order.
     Descending,
 }
 
-/// A key that a scan has come by.
+/// A key that a scan has visited.
 #[derive(Clone, Copy, Debug)]
 pub struct Seen<'a> {
-    /// The key.
+    /// The visited key.
     pub key: &'a [u8],
-    /// What it held; none if it was absent.
+    /// The item at the scanned revision, or `None` if the key was absent.
     pub item: Option<ItemRef<'a>>,
-    /// How many versions and changes were looked at to find that; 0 for the newest.
+    /// The number of versions and changes visited to find the item; 0 in a scan of the current
+    /// revision.
     pub cost: usize,
 }
 
-/// Why a revision cannot be read.
+/// The reason why a revision cannot be read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum RevisionError {
-    /// It was not reached yet.
+    /// The revision is in the future.
     #[error("revision {revision} is in the future; the current revision is {newest}")]
     Future {
-        /// The one that was asked for.
+        /// The requested revision.
         revision: u64,
-        /// The store's.
+        /// The store's current revision.
         newest: u64,
     },
-    /// It is no longer kept.
+    /// The revision has been compacted.
     #[error("revision {revision} has been compacted; the oldest available revision is {oldest}")]
     Compacted {
-        /// The one that was asked for.
+        /// The requested revision.
         revision: u64,
-        /// The first of those that can be read.
+        /// The oldest available revision.
         oldest: u64,
     },
-    /// No history is kept yet.
+    /// The feature level keeps no history.
     #[error("revision history is unavailable until every member runs a release that supports it")]
     NoHistory,
 }
 
-/// That of an empty store: no change has it.
+/// The revision of a new store. No change has this revision.
 const FIRST_REVISION: u64 = 1;
 
 impl Store {
@@ -85,7 +87,7 @@ impl Store {
         Store { revision: FIRST_REVISION, keys, history: None, rights }
     }
 
-    /// Who may do what.
+    /// Returns the access control table, and rebuilds it if a reserved key has changed.
     pub(super) fn rights(&self) -> &Arc<Rights> {
         self.rights.rights.get_or_init(|| {
             let own = || self.keys.range(OWN_KEYS, None);
@@ -94,30 +96,31 @@ impl Store {
         })
     }
 
-    /// How often what it says may have changed since this store was made.
+    /// Returns the number of writes to reserved keys since this store was created.
     pub(super) fn rights_changes(&self) -> u64 {
         self.rights.changes
     }
 
-    /// Keeps history from now on.
+    /// Starts recording history, if it is not already on.
     pub(super) fn begin_history(&mut self) {
-        // What the last change was is not known any more, unless there was none.
+        // The changes of the current revision were not recorded, unless the store is new and has
+        // none.
         let kept_from =
             if self.revision == FIRST_REVISION { FIRST_REVISION } else { self.revision + 1 };
         self.history.get_or_insert_with(|| History::new(self.revision, kept_from));
     }
 
-    /// Begins the changes of one revision, which are made then and by this user.
+    /// Starts the changes of the next revision, with its time and user.
     pub(super) fn edit(&mut self, stamp: Stamp) -> Edit<'_> {
         self.go_on(stamp, 0)
     }
 
-    /// Goes on with them where [`Edit::pause`] has left them.
+    /// Resumes an edit. `changes` is the count that [`Edit::pause`] returned.
     pub(super) fn go_on(&mut self, stamp: Stamp, changes: u64) -> Edit<'_> {
         Edit { store: self, stamp, changes }
     }
 
-    /// Holds a revision against those that can be read; 0 is the newest.
+    /// Checks that `revision` can be read and returns it, resolving 0 to the current revision.
     pub(super) fn readable(&self, revision: u64) -> Result<u64, RevisionError> {
         let newest = self.revision;
         if revision == 0 || revision == newest {
@@ -133,7 +136,8 @@ impl Store {
         Ok(revision)
     }
 
-    /// What became of which key after a moment, in order.
+    /// Iterates over the changes after a position, in order. Fails if some of them have been
+    /// compacted.
     pub(super) fn changes_after(
         &self,
         after: ChangePosition,
@@ -150,12 +154,12 @@ impl Store {
         Ok(changes.from(first.saturating_add(after.changes).min(next)))
     }
 
-    /// The oldest revision that can be read.
+    /// Returns the oldest revision that can be read.
     pub(super) fn oldest_revision(&self) -> u64 {
         self.history.as_ref().map_or(self.revision, History::floor)
     }
 
-    /// What a key held at a revision.
+    /// Returns the item of a key at a revision.
     ///
     /// Requires: the revision is readable.
     pub(super) fn get_at(&self, key: &[u8], hint: Hint, revision: u64) -> Option<ItemRef<'_>> {
@@ -220,14 +224,14 @@ impl Store {
         }
     }
 
-    /// Ends it in steps, because a large one takes a while.
+    /// Converts the store for dropping in steps, because dropping a large store is slow.
     pub(super) fn dismantle(self) -> Remains {
         let Store { keys, history, .. } = self;
         let (changes, gone) = history.map(History::into_parts).unwrap_or_default();
         keys.dismantle().with(gone).with_changes(changes)
     }
 
-    /// The value of a key's newest version lies at `to` from now on, if it lies at `from` now.
+    /// Records that the key's current value has moved to `to`, provided that it is still at `from`.
     pub(super) fn relocate(&mut self, key: &[u8], from: Location, to: Location, checksum: u32) {
         let item = self.keys.relocate(key, from, to, checksum);
         if let Some((history, item)) = self.history.as_mut().zip(item) {
@@ -236,13 +240,14 @@ impl Store {
     }
 }
 
-/// The changes of one revision, in order. Dropped without [`Edit::finish`], it would leave them half done.
+/// The changes of one revision. Dropping an edit without [`Edit::finish`] or [`Edit::undo`] leaves
+/// the store inconsistent.
 #[must_use]
 pub(super) struct Edit<'a> {
     store: &'a mut Store,
-    /// When they are made, and by whom.
+    /// The time and user of the revision.
     stamp: Stamp,
-    /// How many there are.
+    /// The number of changes so far.
     changes: u64,
 }
 
@@ -256,7 +261,7 @@ impl Edit<'_> {
         self.changes += 1;
     }
 
-    /// Whether it was there.
+    /// Deletes a key and returns whether it existed.
     pub(super) fn delete(&mut self, key: &[u8]) -> bool {
         let Some(before) = self.store.keys.remove(key) else {
             return false;
@@ -270,31 +275,32 @@ impl Edit<'_> {
         true
     }
 
-    /// Removes the first of some keys, and says how many.
+    /// Deletes up to `keys_max` keys of a delete set and returns their number.
     pub(super) fn delete_first(&mut self, doomed: Doomed<'_>, keys_max: u64) -> u64 {
         let keys = self.store.keys.doomed(doomed, keys_max);
         for (end, key) in &keys {
             let was_there = self.delete(key);
             match doomed {
-                Doomed::Range(..) => assert!(was_there, "it was just seen"),
-                // Where a bit has flipped in memory the key has another end, or is not there; what is doomed must grow less.
+                Doomed::Range(..) => assert!(was_there, "the lookup above found it"),
+                // After a bit flip, the key may be missing or have a different expiry. Remove the
+                // index entry anyway, so that the delete terminates.
                 Doomed::Mortal(..) => self.store.keys.mortal_mut().remove(end.to_word(), key),
             }
         }
         keys.len() as u64
     }
 
-    /// When the changes are made.
+    /// Returns the cluster time of the revision, in milliseconds.
     pub(super) fn ms(&self) -> u64 {
         self.stamp.ms
     }
 
-    /// The revision that they make.
+    /// Returns the revision that this edit creates.
     pub(super) fn revision(&self) -> u64 {
         self.store.revision + 1
     }
 
-    /// The keys as the changes so far have left them.
+    /// Returns the keys, including this edit's changes so far.
     pub(super) fn keys(&self) -> &Keys {
         &self.store.keys
     }
@@ -303,24 +309,25 @@ impl Edit<'_> {
         self.changes > 0
     }
 
-    /// Takes every change back, the last first.
+    /// Rolls back all changes in reverse order.
     ///
-    /// Requires: history is kept.
+    /// Requires: the store keeps history.
     pub(super) fn undo(self) {
         let Store { keys, history, .. } = self.store;
-        let history = history.as_mut().expect("only with history is anything undone");
+        let history = history.as_mut().expect("transactions require history");
         for _ in 0..self.changes {
             let (key, before) = history.undo();
             keys.undo(key.as_slice(), before);
         }
     }
 
-    /// Leaves the changes half done, and says how many there are. Nobody may read the store before the others are made.
+    /// Suspends the edit and returns the number of changes so far. The store must not be read until
+    /// the edit is resumed and finished.
     pub(super) fn pause(self) -> u64 {
         self.changes
     }
 
-    /// The store's revision after it.
+    /// Commits the edit and returns the store's revision, which is incremented if a key changed.
     pub(super) fn finish(self) -> u64 {
         let Store { revision, history, .. } = self.store;
         if self.changes > 0 && !mutant::is(Mutant::RevisionReused) {
@@ -332,7 +339,7 @@ impl Edit<'_> {
         *revision
     }
 
-    /// One of the cluster's own keys may say who may do what.
+    /// Invalidates the access control table if `key` is reserved.
     fn note_own(&mut self, key: &[u8]) {
         if key >= OWN_KEYS {
             let changes = self.store.rights.changes + 1;
@@ -341,14 +348,14 @@ impl Edit<'_> {
     }
 
     fn next_place(&self) -> (u64, u64) {
-        // The place is one of 65,536, see `Writes`.
+        // Sub-revisions are stored modulo 65,536; see `Writes`.
         (self.revision(), self.changes & 0xFFFF)
     }
 }
 
 type Entry<'a> = (&'a [u8], Option<&'a Item>);
 
-/// Two rows of different keys as one in the same order.
+/// Merges two sorted iterators with disjoint keys.
 fn merged<'a>(
     a: impl Iterator<Item = Entry<'a>>,
     b: impl Iterator<Item = Entry<'a>>,

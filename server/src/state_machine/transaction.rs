@@ -1,9 +1,10 @@
-//! Transactions: what their conditions look at, and what becomes of their operations.
+//! Executes transactions.
 //!
-//! - The conditions of every `if` are decided on the state before the transaction, whatever stands before them.
-//! - Operations are carried out in order, each on what those before it have left.
-//! - One that fails undoes all of them: the revision is not used, and nothing remains.
-//! - Nothing else is done meanwhile, so the keys are few that one may remove or look through.
+//! - The conditions of every `if` are evaluated on the state before the transaction, regardless of
+//!   the operations that precede them.
+//! - Operations execute in order, and each sees the effects of the earlier ones.
+//! - A failed operation rolls back the whole transaction, which then uses no revision.
+//! - A transaction cannot be paused, so the number of keys that it may delete or visit is limited.
 
 use super::command::ExpectRef;
 use super::compared::{compares, count_in_ranges};
@@ -24,24 +25,24 @@ use protocol::{
     TRANSACTION_RANGE_VALUES_MAX,
 };
 
-/// Carries out one transaction.
+/// The execution state of one transaction.
 struct Run<'s> {
     edit: Edit<'s>,
     locks: &'s Locks,
     sessions: &'s Sessions,
     source: &'s Source<'s>,
     branches: u64,
-    /// Of the next `if`.
+    /// The index of the next `if` in `branches`.
     branch: u32,
     walked: Walked,
 }
 
-/// Keys that deletes have removed and conditions on ranges have looked at.
+/// The number of keys that the transaction's deletes and range conditions have visited.
 #[derive(Default)]
 struct Walked(u64);
 
 impl Walked {
-    /// So many more are about to be.
+    /// Accounts for `keys` more keys before they are visited. Fails if that exceeds the limit.
     fn add(&mut self, keys: u64) -> Result<(), Undone> {
         if self.0 + keys > TRANSACTION_KEYS_MAX {
             return Err(Undone::TooManyKeys);
@@ -51,7 +52,7 @@ impl Walked {
     }
 }
 
-/// The operation that cannot be carried out.
+/// The operation that aborted a transaction, and the reason.
 struct Failed {
     number: u32,
     why: Undone,
@@ -94,7 +95,8 @@ impl State {
     }
 }
 
-/// For each `if`, in the order of their bytes, whether its conditions hold.
+/// Evaluates all `if` conditions. Returns one bit per `if`, in encoding order, set if its
+/// conditions hold.
 fn branches(
     operations: Operations<'_>,
     keys: &Keys,
@@ -111,7 +113,7 @@ fn branches(
         let mut all_hold = true;
         for placed in conditions.iter() {
             let Operation::Condition(condition) = placed.operation else {
-                unreachable!("an `if` has nothing but conditions before its lists")
+                unreachable!("the condition list of an `if` contains only conditions")
             };
             all_hold = holds(&condition, keys, locks, source, walked)?;
             if !all_hold {
@@ -123,7 +125,7 @@ fn branches(
     Ok(branches)
 }
 
-/// How many `if`s there are, nested ones included.
+/// Counts the `if` operations, including nested ones.
 fn count_branches(operations: Operations<'_>) -> u32 {
     let is_branch = |placed: &Placed<'_>| matches!(placed.operation, Operation::If { .. });
     operations.walk().filter(is_branch).map(|_| 1).sum()
@@ -165,7 +167,7 @@ fn holds(
     Ok(holds)
 }
 
-/// Whether a key is what a compare-and-set expects.
+/// Evaluates the precondition of a compare-and-set.
 pub(super) fn is_as_expected(
     keys: &Keys,
     key: &[u8],
@@ -182,7 +184,7 @@ pub(super) fn is_as_expected(
     }
 }
 
-/// The key that a revision makes under a prefix.
+/// Returns the key that a sequential put creates under `prefix` at `revision`.
 pub fn sequential_key(prefix: &[u8], revision: u64) -> Vec<u8> {
     [prefix, format!("{revision:0SEQUENTIAL_DIGITS$}").as_bytes()].concat()
 }
@@ -205,7 +207,7 @@ impl Run<'_> {
                     self.carry_out_all(otherwise)?;
                 }
             }
-            Operation::Condition(_) => unreachable!("conditions stand within an `if`"),
+            Operation::Condition(_) => unreachable!("conditions occur only in an `if`"),
             Operation::Require { condition, number } => {
                 let (keys, locks) = (self.edit.keys(), self.locks);
                 let is_met = holds(&condition, keys, locks, self.source, &mut self.walked);
@@ -238,7 +240,8 @@ impl Run<'_> {
             }
             Operation::Advance { key, token, number } => {
                 let seen = self.number(key, number)?;
-                let token = i64::try_from(token).expect("no other is taken");
+                let token =
+                    i64::try_from(token).expect("validation limits tokens to the range of i64");
                 if token < seen && !mutant::is(Mutant::RegisterFalls) {
                     return Err(Failed { number, why: Undone::TokenPassed });
                 }
@@ -265,7 +268,8 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// The number that a key holds, 0 if it is absent. `number` is that of the operation.
+    /// Returns the integer value of a key, or 0 if the key is absent. `number` identifies the
+    /// operation in an error.
     fn number(&self, key: &[u8], number: u32) -> Result<i64, Failed> {
         let Some(item) = self.edit.keys().item(key) else { return Ok(0) };
         item.to_ref().number().ok_or(Failed { number, why: Undone::NotANumber })

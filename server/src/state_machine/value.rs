@@ -1,19 +1,21 @@
-//! A value as the index knows it, in two words: its length, its checksum, and its bytes or where they lie.
+//! A value's two-word representation in the index: its length, its checksum, and its bytes or
+//! location.
 
 use super::command::VALUE_BYTES_MAX;
 use engine::Location;
 use triomphe::ThinArc;
 
-/// A value as readers see it.
+/// A borrowed value, or its location in the log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ValueRef<'a> {
-    /// Here it is.
+    /// The bytes of a value that is stored in the index.
     Inline(&'a [u8]),
-    /// The key and then the value lie there.
+    /// The log location of the key, which the value directly follows.
     At(Location),
 }
 
-/// Length and checksum of a value, in the seven bytes that a word has beside a tag.
+/// The length and checksum of a value, packed into the seven bytes that a word has beside the enum
+/// tag.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(super) struct Digest {
     bytes: [u8; 3],
@@ -23,7 +25,7 @@ pub(super) struct Digest {
 const _: () = assert!(VALUE_BYTES_MAX < 1 << 24);
 
 impl Digest {
-    /// None if no value is so long.
+    /// Returns `None` if `bytes` exceeds the maximum value length.
     pub(super) fn new(bytes: usize, checksum: u32) -> Option<Digest> {
         let [low, middle, high, ..] = bytes.to_le_bytes();
         let digest = Digest { bytes: [low, middle, high], checksum: checksum.to_le_bytes() };
@@ -31,12 +33,12 @@ impl Digest {
     }
 }
 
-/// A value, or where it is.
+/// An inline value or the location of a value, with its length and checksum.
 #[derive(Clone, Debug)]
 pub(super) enum Stored {
-    /// Of a key that is absent, or of one that is restored and has not got its value yet.
+    /// No value: the item is a tombstone, or is being restored and has not received its value yet.
     Missing(Digest),
-    /// Shared with the change that set it.
+    /// The bytes, shared with the change that wrote them.
     Inline(Digest, ThinArc<(), u8>),
     At(Digest, Location),
 }
@@ -53,12 +55,12 @@ impl Stored {
         }
     }
 
-    /// The same value is found there from now on.
+    /// Replaces the storage of the value, keeping its length and checksum.
     pub(super) fn place(&mut self, value: ValueRef<'_>) {
         *self = Stored::new(self.digest(), value);
     }
 
-    /// One that is missing looks empty.
+    /// Borrows the value. A missing value appears as empty.
     pub(super) fn to_ref(&self) -> ValueRef<'_> {
         match self {
             Stored::Missing(_) => ValueRef::Inline(&[]),
@@ -72,13 +74,13 @@ impl Stored {
         *digest
     }
 
-    /// Its length.
+    /// Returns the length of the value, in bytes.
     pub(super) fn bytes(&self) -> u32 {
         let [low, middle, high] = self.digest().bytes;
         u32::from_le_bytes([low, middle, high, 0])
     }
 
-    /// Its CRC-32.
+    /// Returns the CRC-32 of the value.
     pub(super) fn checksum(&self) -> u32 {
         u32::from_le_bytes(self.digest().checksum)
     }

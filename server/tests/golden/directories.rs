@@ -1,4 +1,5 @@
-//! Nodes of this release on the directories of an older one: they hold what was written, agree, and go on.
+//! Starts nodes of this release on the data directories of older releases. The nodes must have the
+//! recorded contents, agree with each other, and accept writes.
 
 use std::fmt::Write;
 
@@ -14,13 +15,15 @@ fn three_founders_of_6152b35_one_of_them_killed() {
     check("6152b35/plain");
 }
 
-/// Cleaned values, a repaired entry, a member that left, and one that joined and was fed a snapshot.
+/// The directories contain garbage-collected values, a repaired entry, a removed member, and a
+/// member that joined through a snapshot.
 #[test]
 fn changed_members_of_6152b35() {
     check("6152b35/changed");
 }
 
-/// The same of the first release that keeps history.
+/// The scenario of `changed_members_of_6152b35`, recorded with the first release that keeps
+/// history.
 #[test]
 fn changed_members_with_history() {
     check("d982105/changed");
@@ -47,7 +50,7 @@ fn check(name: &str) {
 fn check_contents(nodes: &mut Nodes, id: u64, contents: &Contents) {
     let digits = |key: &Bytes| {
         key.iter().fold(String::new(), |mut text, byte| {
-            write!(text, "{byte:02x}").expect("a string takes everything");
+            write!(text, "{byte:02x}").expect("writing to a string cannot fail");
             text
         })
     };
@@ -55,7 +58,7 @@ fn check_contents(nodes: &mut Nodes, id: u64, contents: &Contents) {
         (digits(&key), sha256(&value), created, changed, version)
     });
     let items: Vec<_> = items.collect();
-    assert!(items == contents.keys, "node {id} holds other keys or values");
+    assert!(items == contents.keys, "node {id} has different keys or values");
     assert_eq!(nodes.read(id, State::revision), contents.revision);
     for (name, (token, waiters)) in &contents.locks {
         let lock = nodes.read(id, |state| state.lock(name.as_bytes()));
@@ -75,13 +78,14 @@ fn check_hashes(nodes: &Nodes) {
     assert!(anew.eq(hashes));
 }
 
-/// The sessions that hold the locks can release them, and the longest waiter gets each.
+/// Checks that the holding sessions can release their locks, and that each lock passes to its
+/// oldest waiter.
 fn pass_locks_on(nodes: &mut Nodes, leader: u64, contents: &Contents) {
     for (name, (token, waiters)) in &contents.locks {
         let Some(token) = *token else { continue };
         let name = Bytes::copy_from_slice(name.as_bytes());
-        let lock = nodes.read(leader, |state| state.lock(&name)).expect("it is held");
-        // Far from what the session has used.
+        let lock = nodes.read(leader, |state| state.lock(&name)).expect("the lock is held");
+        // Choose a sequence number well above those that the session has used.
         let sequence = lock.sequence + SESSION_WINDOW / 2;
         let origin = Origin { session: lock.session, sequence, lowest_unanswered: 1 };
         let release = Command::LockRelease { name: name.clone(), token };

@@ -1,4 +1,4 @@
-//! An upgrade from a release that knows the first feature level alone: one node at a time, and back.
+//! Rolling upgrade and rollback from a release that supports only the first feature level.
 
 use bytes::Bytes;
 use server::peer_message::PeerMessage;
@@ -12,13 +12,13 @@ use crate::nodes::Nodes;
 
 const NEXT_LEVEL: u16 = HISTORY_LEVEL;
 
-/// Restarts a node with a release that supports levels up to this one.
+/// Restarts a node as a release that supports feature levels up to `supported`.
 fn restart(nodes: &mut Nodes, id: u64, supported: u16) {
     nodes.kill(id);
     nodes.start(id, |replica| replica.support_levels_upto(supported));
 }
 
-/// The cluster serves. Afterwards its leader has had the time to raise the level, if it may.
+/// Checks that the cluster accepts a write, then gives the leader time to raise the feature level.
 fn put(nodes: &mut Nodes) {
     let leader = nodes.leader();
     let (key, value) = (Bytes::from("key"), Bytes::from("value"));
@@ -44,14 +44,14 @@ fn level_rises_when_every_member_supports_it_and_older_releases_are_refused_from
         put(&mut nodes);
         assert_eq!(levels(&nodes), [FIRST_LEVEL; 3]);
     }
-    // Only a leader that is upgraded could raise the level too early.
+    // Force an upgraded node to lead, because only such a leader could raise the level too early.
     nodes.kill(3);
     nodes.leader();
     nodes.start(3, |replica| replica.support_levels_upto(FIRST_LEVEL));
     put(&mut nodes);
     assert_ne!(nodes.leader(), 3);
     assert_eq!(levels(&nodes), [FIRST_LEVEL; 3]);
-    // Nothing that the old release does not know has been written: a node can go back to it.
+    // No data in a newer format has been written, so a node can roll back to the old release.
     restart(&mut nodes, 1, FIRST_LEVEL);
     put(&mut nodes);
     restart(&mut nodes, 3, NEXT_LEVEL);
@@ -71,7 +71,7 @@ fn level_rises_when_every_member_supports_it_and_older_releases_are_refused_from
     assert_eq!(levels(&nodes), [NEXT_LEVEL; 3]);
 }
 
-/// It was away, or has just been let in.
+/// Covers a node that was offline during the upgrade or has just joined.
 #[test]
 fn node_that_is_too_old_for_its_cluster_hears_of_it_before_its_log_tells() {
     let mut nodes = Nodes::of(&Set::unpack("6152b35/plain"));

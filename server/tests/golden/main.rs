@@ -1,5 +1,5 @@
-//! What a release has stored, opened by this one. The directories lie in `tests/golden/`, whose README says how they came
-//! about.
+//! Opens data directories that earlier releases wrote. They are stored in `tests/golden/`, whose
+//! README describes how they were created.
 
 mod contents;
 mod directories;

@@ -1,5 +1,5 @@
-//! Replicas on simulated disks that hold a set, in one thread. What one sends is there at the other's next turn; a step
-//! is a millisecond.
+//! Runs replicas in one thread on simulated disks that contain an unpacked set of directories. A
+//! step takes one millisecond, and messages arrive in the next step.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -53,17 +53,18 @@ impl Outbox for Sent {
 struct Running {
     replica: Replica<SimHandle, Sent>,
     inbox: Vec<Input>,
-    /// The number of its start: two nodes have had their link since the later one.
+    /// The ordinal of this node's start. A link between two nodes is numbered by the later of their
+    /// starts.
     start: u64,
     incarnation: u128,
     known: Known,
 }
 
-/// The nodes of a set, each of which runs or does not.
+/// The nodes of a set, running or stopped.
 pub(crate) struct Nodes {
     disks: BTreeMap<u64, SimDisk>,
     running: BTreeMap<u64, Running>,
-    /// Why nodes have ended by themselves.
+    /// The errors with which nodes have stopped.
     pub(crate) ended: BTreeMap<u64, ReplicaError>,
     now_us: u64,
     starts: u64,
@@ -71,7 +72,7 @@ pub(crate) struct Nodes {
 }
 
 impl Nodes {
-    /// None of them runs yet.
+    /// Creates the disks of all nodes without starting any.
     pub(crate) fn of(set: &Set) -> Nodes {
         let disk = |(id, files): (u64, Vec<(String, Vec<u8>)>)| {
             let disk = SimDisk::new(id, SimFaults::none());
@@ -89,7 +90,7 @@ impl Nodes {
         self.disks.keys().copied().collect()
     }
 
-    /// Starts a node, as `prepare` makes it, and links it with those that run.
+    /// Starts a node, configures it with `prepare`, and connects it to the running nodes.
     pub(crate) fn start(&mut self, id: u64, prepare: impl Fn(&mut Replica<SimHandle, Sent>)) {
         self.starts += 1;
         let mut started = open(id, self.starts, self.disks[&id].handle());
@@ -98,21 +99,21 @@ impl Nodes {
             started.inbox.push(up(*other, running, self.starts));
             running.inbox.push(up(id, &started, self.starts));
         }
-        assert!(self.running.insert(id, started).is_none(), "node {id} runs already");
+        assert!(self.running.insert(id, started).is_none(), "node {id} is already running");
     }
 
     pub(crate) fn start_all(&mut self) {
         self.ids().into_iter().for_each(|id| self.start(id, |_| ()));
     }
 
-    /// Ends a node at once; what was not durable is gone.
+    /// Crashes a node, which loses all writes that are not durable.
     pub(crate) fn kill(&mut self, id: u64) {
         self.end(id);
         self.disks[&id].crash_drop_all();
     }
 
     fn end(&mut self, id: u64) {
-        let ended = self.running.remove(&id).expect("the node runs");
+        let ended = self.running.remove(&id).expect("the node is running");
         for running in self.running.values_mut() {
             let link = Link(ended.start.max(running.start));
             running.inbox.push(Input::PeerLost { peer: NodeId(id), link });
@@ -123,7 +124,7 @@ impl Nodes {
         look(&self.running[&id].replica.state().read())
     }
 
-    /// Steps until `look` finds something; for a minute of their time at most.
+    /// Steps until `look` returns `Some`. Panics after one minute of simulated time.
     pub(crate) fn run_until<T>(&mut self, mut look: impl FnMut(&mut Nodes) -> Option<T>) -> T {
         for _ in 0..60_000 {
             if let Some(found) = look(self) {
@@ -131,15 +132,15 @@ impl Nodes {
             }
             self.step();
         }
-        panic!("nothing within a minute; ended: {:?}", self.ended);
+        panic!("timed out after a simulated minute; stopped nodes: {:?}", self.ended);
     }
 
-    /// Lets so much of their time pass.
+    /// Advances the simulated time by `ms` milliseconds.
     pub(crate) fn pass(&mut self, ms: u64) {
         (0..ms * 1_000 / STEP_US).for_each(|_| self.step());
     }
 
-    /// Runs until one leads and may serve.
+    /// Runs until a leader is ready to serve, and returns its ID.
     pub(crate) fn leader(&mut self) -> u64 {
         self.run_until(|nodes| {
             let leads = |node: &Running| node.replica.raft().is_leader_ready();
@@ -147,7 +148,7 @@ impl Nodes {
         })
     }
 
-    /// Runs until all that run have applied what any of them has in its log.
+    /// Runs until all running nodes have applied the longest log among them.
     pub(crate) fn level(&mut self) {
         self.run_until(|nodes| {
             let last = nodes.running.values().map(|node| node.replica.raft().last_index()).max();
@@ -157,7 +158,7 @@ impl Nodes {
         });
     }
 
-    /// Every key of a node with its item's revisions and version, and the value as it is read back.
+    /// Reads all keys of a node as (key, value, [create revision, mod revision, version]).
     pub(crate) fn items(&mut self, id: u64) -> Vec<(Bytes, Bytes, [u64; 3])> {
         let node = &self.running[&id];
         let pin = node.replica.reader().pin();
@@ -175,16 +176,24 @@ impl Nodes {
         let reply_to = self.reply_to();
         self.push(id, Input::Fetch { reply_to, wanted, pin });
         let Answer::Values(values) = self.answer(id, reply_to) else {
-            panic!("a fetch is answered")
+            panic!("a fetch returns values")
         };
         let mut values = values.into_iter().map(|value| value.expect("every value can be read"));
         let whole = |(key, value, history, is_located)| {
-            (key, if is_located { values.next().expect("one each") } else { value }, history)
+            (
+                key,
+                if is_located {
+                    values.next().expect("the fetch returns one value per request")
+                } else {
+                    value
+                },
+                history,
+            )
         };
         items.into_iter().map(whole).collect()
     }
 
-    /// What became of a command that a node was given.
+    /// Proposes a command on a node and returns its outcome.
     pub(crate) fn propose(&mut self, id: u64, origin: Origin, command: &Command) -> Outcome {
         let mut encoded = BytesMut::new();
         encode_command(origin, command, &mut encoded);
@@ -206,7 +215,7 @@ impl Nodes {
         outcome
     }
 
-    /// A node hears this from another one.
+    /// Delivers a message from node `from` to node `id`.
     pub(crate) fn tell(&mut self, id: u64, from: u64, message: PeerMessage) {
         let link = Link(self.running[&id].start.max(self.running[&from].start));
         self.push(id, Input::Peer { from: NodeId(from), link, message });
@@ -218,12 +227,12 @@ impl Nodes {
     }
 
     fn push(&mut self, id: u64, input: Input) {
-        self.running.get_mut(&id).expect("the node runs").inbox.push(input);
+        self.running.get_mut(&id).expect("the node is running").inbox.push(input);
     }
 
     fn answer(&mut self, id: u64, to: ReplyTo) -> Answer {
         self.run_until(|nodes| {
-            let node = nodes.running.get_mut(&id).expect("the node runs");
+            let node = nodes.running.get_mut(&id).expect("the node is running");
             node.replica.outbox().answers.remove(&to.request)
         })
     }
@@ -267,12 +276,13 @@ fn open(id: u64, start: u64, disk: SimHandle) -> Running {
         seed: [id, start],
         ..Options::default()
     };
-    let entry_bytes_max = u32::try_from(options.entry_bytes_max()).expect("a quarter of a slot");
-    // Of a new directory: these have theirs.
+    let entry_bytes_max =
+        u32::try_from(options.entry_bytes_max()).expect("the entry limit fits in a u32");
+    // Used only to initialize a new directory; these directories already have an identity.
     let identity = Identity { node: id, incarnation: 0, log_id: 0 };
     let (path, mut loader) = (Path::new("simulated"), Loader::inline());
     let opened = engine::open_with(disk, path, options, identity, &mut loader);
-    let Opened { engine, recovered, .. } = opened.expect("what a release has stored opens");
+    let Opened { engine, recovered, .. } = opened.expect("an earlier release's directory opens");
     let incarnation = engine.meta().incarnation;
     let charter = Charter::decode(&engine.meta().application).expect("the node was a member");
     let options = ReplicaOptions {
@@ -284,7 +294,7 @@ fn open(id: u64, start: u64, disk: SimHandle) -> Running {
         seed: id,
     };
     let replica = Replica::new(options, engine, (&recovered, loader), &charter, Sent::default());
-    let replica = replica.expect("what a release has stored recovers");
+    let replica = replica.expect("an earlier release's directory recovers");
     let Charter { founding, admitted, .. } = charter;
     let (index, roster) = (LogIndex(0), Roster::of_founders(&founding));
     let known = Known { founding, admitted, index, roster };

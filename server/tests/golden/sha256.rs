@@ -29,7 +29,7 @@ pub(crate) fn sha256(message: &[u8]) -> String {
         compress(&mut state, block, &rounds);
     }
     state.iter().fold(String::new(), |mut text, word| {
-        write!(text, "{word:08x}").expect("a string takes everything");
+        write!(text, "{word:08x}").expect("writing to a string cannot fail");
         text
     })
 }

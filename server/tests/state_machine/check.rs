@@ -1,4 +1,4 @@
-//! A bit that flips in memory is found by a pass over the items, whatever changes beside it.
+//! The memory self-check detects bit flips while the state keeps changing.
 
 use server::state_machine::{Checked, Flip, Outcome, State, Wait};
 
@@ -6,7 +6,8 @@ use crate::harness::{Node, acquire, delete, from, put, waiting_from};
 
 const FLIPS: [Flip; 4] = [Flip::Key, Flip::Value, Flip::Session, Flip::Lock];
 
-/// A hundred keys, and a few sessions of which one holds the lock that the others wait for.
+/// Creates a state with up to 100 keys and five sessions, of which one holds a lock and the others
+/// wait for it.
 fn filled() -> Node {
     let mut node = Node::new();
     for number in 0..100 {
@@ -20,14 +21,14 @@ fn filled() -> Node {
     node
 }
 
-/// Keys before and behind the pass are set, set again and removed.
+/// Puts or deletes one of 100 keys, in an order that hits both sides of the verification pass.
 fn change(node: &mut Node, number: u64) {
     let key = format!("{:02}", number * 37 % 100);
     let command = if number % 7 == 6 { delete(&key) } else { put(&key, "a value") };
     node.run(from(0, 0), command);
 }
 
-/// Goes on to the end of a pass, with changes all the time.
+/// Runs a verification pass to its end, with a write after every step.
 fn pass(node: &mut Node, items_max: usize) -> Checked {
     for number in 0.. {
         match node.state.check(items_max) {
@@ -35,7 +36,7 @@ fn pass(node: &mut Node, items_max: usize) -> Checked {
             end => return end,
         }
     }
-    unreachable!("a pass ends")
+    unreachable!("a verification pass terminates")
 }
 
 #[test]
@@ -51,7 +52,7 @@ fn flipped_bit_is_found_by_the_next_whole_pass() {
     for flip in FLIPS {
         for choice in 0..40 {
             let mut node = filled();
-            // The pass may have come by that item.
+            // Advance the pass, so that it may already have visited the flipped item.
             for _ in 0..choice {
                 assert_ne!(node.state.check(3), Checked::Rotten);
             }
@@ -71,7 +72,8 @@ fn finish(state: &mut State) -> Checked {
     }
 }
 
-/// The sum that changes keep takes away what the item has become, and not what it was: it never comes right again.
+/// An overwrite subtracts the corrupt item's hash instead of the original one, so the incremental
+/// sum stays wrong.
 #[test]
 fn flipped_bit_is_found_after_its_key_was_set_again() {
     for choice in 0..10 {
@@ -98,7 +100,7 @@ fn flipped_bit_is_seen_by_the_checkpoint_that_holds_it() {
         node.state.view_end();
         is_sound
     };
-    // By the revision a checkpoint would have taken all memory.
+    // Regression test: a flipped revision made the checkpoint allocate all available memory.
     for flip in FLIPS.into_iter().chain([Flip::Revision]) {
         let mut node = filled();
         node.raise(1);

@@ -1,6 +1,6 @@
-//! The committed corpora of the fuzz targets that are about the state, on the stable compiler.
-//!
-//! `HOLDFAST_REWRITE_GOLDEN=1` writes one seed for every kind of input, beside what fuzzing has found.
+//! Replays the committed corpora of the state machine's fuzz targets on the stable compiler.
+//! \n`HOLDFAST_REWRITE_GOLDEN=1` adds one seed for each kind of input to the inputs that fuzzing
+//! has found.
 
 use crate::generator::{Clients, Spread};
 use crate::harness::{Node, checkpoint, entry, snapshot};
@@ -12,7 +12,7 @@ mod inputs;
 
 const SPREAD: Spread = Spread { keys: 8, sessions: 4, locks: 3, tokens: 12 };
 
-/// The seeds are in the corpus.
+/// Replays the corpus of `target`, which must contain `seeds`.
 fn replay(target: &str, seeds: &[(&str, Vec<u8>)], run: fn(&[u8])) {
     if std::env::var_os("HOLDFAST_REWRITE_GOLDEN").is_some() {
         std::fs::create_dir_all(inputs::dir(target)).unwrap();

@@ -1,4 +1,4 @@
-//! Entries: what is written is read, and nothing else is taken for one.
+//! Entries round-trip through the encoding, and the decoder rejects invalid bytes.
 
 use crate::generator::{Clients, Spread};
 use crate::harness::*;
@@ -82,7 +82,7 @@ proptest! {
     fn any_bytes_never_panic(mut bytes in prop::collection::vec(any::<u8>(), 0..300)) {
         let mut out = Vec::new();
         prop_assert!(Node::new().apply_payload(1, &Bytes::from(bytes.clone()), &mut out).is_err());
-        // Past the version there is more to get wrong.
+        // A valid version lets the decoder reach the later checks.
         if let Some(version) = bytes.get_mut(..4) {
             version.copy_from_slice(&[1, 0, 0, 0]);
         }

@@ -1,4 +1,5 @@
-//! What the fuzz targets `snapshot_decode` and `state_machine` run, and the test that replays their corpora.
+//! The bodies of the fuzz targets `snapshot_decode` and `state_machine`, shared with the corpus
+//! replay tests.
 
 use crate::generator::{Clients, Random, Spread};
 use crate::harness::{Arrival, Node, checkpoint, forge_header, snapshot};
@@ -12,13 +13,14 @@ use server::state_machine::{
 const FEW: Spread = Spread { keys: 8, sessions: 4, locks: 3, tokens: 12 };
 const MANY: Spread = Spread { keys: 250, sessions: 40, locks: 20, tokens: 100 };
 
-/// Longer inputs say nothing that shorter ones do not.
+/// The input length limit. Longer inputs add no coverage.
 const BYTES_MAX: usize = 4_096;
 
-/// Any bytes as the state of this node's checkpoint, or as what a peer sends: a state whose hash is right and which has the
-/// same bytes again, or an error.
+/// Restores arbitrary bytes as a local checkpoint or a peer's snapshot. The result must be an
+/// error, or a state that has a correct hash and serializes to the same bytes.
 ///
-/// The first byte says whose they are, whether somebody who knows the format has sealed them, and in which pieces they come.
+/// The first byte selects the source, whether the header's checksum and hash are forged to match,
+/// and the piece size.
 pub(crate) fn snapshot_decode(data: &[u8]) {
     let Some((how, bytes)) = data.split_first() else { return };
     let (is_own, is_sealed) = (how & 1 == 0, how & 2 == 0);
@@ -33,7 +35,7 @@ pub(crate) fn snapshot_decode(data: &[u8]) {
     if is_sealed && let Some(stated) = bytes.get(88..104).filter(|_| bytes.len() >= 112) {
         let stated = u128::from_le_bytes(stated.try_into().unwrap());
         forge_header(&mut bytes, stated);
-        // Who means harm learns from each refusal.
+        // Like an attacker, use each error to correct the header.
         if let Err(RestoreError::LocatedBytes { found, .. }) = read(&bytes) {
             bytes[80..88].copy_from_slice(&found.to_le_bytes());
             forge_header(&mut bytes, stated);
@@ -54,7 +56,7 @@ fn read_own(bytes: &[u8], piece_bytes: usize) -> Result<(), RestoreError> {
         restorer.push(piece)?;
     }
     let state = restorer.finish()?;
-    assert!(is_state, "what can be restored can be sent");
+    assert!(is_state, "a restorable checkpoint must be expandable");
     check_state(&state);
     assert!(checkpoint(&state) == bytes);
     Ok(())
@@ -73,7 +75,7 @@ fn read_peers(bytes: &[u8], piece_bytes: usize) -> Result<(), RestoreError> {
     Ok(())
 }
 
-/// A snapshot that was sound, and a process that ends half way.
+/// Restores a valid snapshot with a process restart halfway through.
 fn read_with_a_restart(bytes: &[u8], piece_bytes: usize) -> Node {
     let mut arrival = Arrival::new();
     for piece in bytes[..bytes.len() / 2].chunks(piece_bytes) {
@@ -90,7 +92,7 @@ fn check_state(state: &State) {
     assert_eq!(state.hash(), state.recompute_hash());
 }
 
-/// A state that was taken in can be worked with.
+/// Checks that a restored state can apply further entries and take a snapshot.
 fn go_on(mut node: Node) {
     let mut clients = Clients::new(1, FEW);
     for _ in 0..10 {
@@ -100,7 +102,8 @@ fn go_on(mut node: Node) {
     snapshot(&node);
 }
 
-/// Bytes choose what clients do to a node, a replica and a model, which must agree; or they are an entry.
+/// Uses the bytes either to choose commands for a node, a replica and the model, which must agree,
+/// or as a raw entry.
 pub(crate) fn state_machine(data: &[u8]) {
     let Some((mode, bytes)) = data.split_first() else { return };
     let bytes = &bytes[..bytes.len().min(BYTES_MAX)];
@@ -116,7 +119,8 @@ pub(crate) fn state_machine(data: &[u8]) {
     trial.finish();
 }
 
-/// An entry is applied whole or not at all, and there is one way to write it.
+/// Checks that an arbitrary payload is applied completely or not at all, and that its encoding is
+/// canonical.
 fn apply_any(payload: &[u8]) {
     let mut node = Node::new();
     let mut clients = Clients::new(2, FEW);

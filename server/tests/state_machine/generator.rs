@@ -1,4 +1,5 @@
-//! Random commands from a seed, over few keys, sessions and locks, so that they meet.
+//! Generates random commands from a seed. They use few keys, sessions and locks, so that they
+//! conflict often.
 
 use bytes::{Bytes, BytesMut};
 use protocol::{Condition, KeyRange, Lifetime, LockMode, Operation, Property, Relation};
@@ -8,10 +9,10 @@ use server::state_machine::{
 };
 use std::collections::VecDeque;
 
-/// A small generator of its own, so that a seed means the same for ever.
+/// A `SplitMix64` generator, implemented here so that a seed always yields the same sequence.
 pub(crate) struct Random {
     state: u64,
-    /// What a fuzzer has thought of, one choice each; the generator goes on after them.
+    /// Fuzzer input, consumed one byte per choice before the generator takes over.
     bytes: VecDeque<u8>,
 }
 
@@ -24,7 +25,7 @@ impl Random {
         Random { state: 0, bytes: bytes.iter().copied().collect() }
     }
 
-    /// Whether no bytes are left.
+    /// Returns whether the fuzzer input is used up.
     pub(crate) fn is_over(&self) -> bool {
         self.bytes.is_empty()
     }
@@ -40,7 +41,7 @@ impl Random {
         word ^ (word >> 31)
     }
 
-    /// A number below `bound`.
+    /// Returns a number in `0..bound`.
     pub(crate) fn below(&mut self, bound: u64) -> u64 {
         self.next() % bound
     }
@@ -54,7 +55,7 @@ impl Random {
     }
 }
 
-/// How many different things commands are about.
+/// The number of distinct keys, sessions, locks and tokens that commands use.
 #[derive(Clone, Copy)]
 pub(crate) struct Spread {
     pub(crate) keys: u64,
@@ -63,18 +64,19 @@ pub(crate) struct Spread {
     pub(crate) tokens: u64,
 }
 
-/// Clients that send commands, sometimes again, sometimes out of order.
+/// Simulated clients, which sometimes retry or reorder their commands.
 pub(crate) struct Clients {
     pub(crate) random: Random,
     spread: Spread,
-    /// By session number: the next sequence and the lowest unanswered one.
+    /// For each session ID: the next sequence number and the lowest unanswered one.
     sequences: Vec<(u64, u64)>,
     sent: Vec<(Origin, Command)>,
-    /// Held locks as (session, name, token), so that releases hit more often than by chance.
+    /// The held locks as (session, name, token), so that releases succeed more often than by
+    /// chance.
     held: Vec<(u64, Bytes, u64)>,
-    /// The store's, for commands that name one.
+    /// The store's revision, for commands that name a revision.
     revision: u64,
-    /// Whether there may be transactions.
+    /// Whether the feature level allows transactions and the other history-level commands.
     has_history: bool,
 }
 
@@ -96,7 +98,7 @@ impl Clients {
         }
     }
 
-    /// Looks at who holds what before the next entry.
+    /// Reads the revision, the feature level and the lock holders before generating the next entry.
     pub(crate) fn look_at(&mut self, state: &State) {
         self.held.clear();
         self.revision = state.revision();
@@ -112,7 +114,7 @@ impl Clients {
     pub(crate) fn entry(&mut self, count_max: u64) -> Vec<(Origin, Command)> {
         let mut builder = EntryBuilder::new();
         builder.begin(0);
-        // What a leader would keep for its next entry is lost on its way.
+        // Drop the commands that a leader would defer to its next entry.
         let is_taken = |(origin, command): &(Origin, Command)| {
             let mut encoded = BytesMut::new();
             encode_command(*origin, command, &mut encoded);
@@ -154,7 +156,8 @@ impl Clients {
         self.origin_in(session)
     }
 
-    /// Sessions beyond the spread share one count, which is as wrong as any.
+    /// Returns the next origin of a session. Sessions beyond the spread share one counter, which
+    /// just yields more irregular sequence numbers.
     fn origin_in(&mut self, session: u64) -> Origin {
         let counted = usize::try_from(session.min(self.spread.sessions)).unwrap();
         let (next, lowest) = &mut self.sequences[counted];
@@ -236,7 +239,7 @@ impl Clients {
         names.dedup();
         let name = names.remove(0);
         let others = encode_lock_names(names.iter().map(|name| &name[..]));
-        // Those who name a limit mostly name the same one.
+        // Choose between only two semaphore limits, so that they often match.
         let mode = match self.random.below(12) {
             0..5 => LockMode::Exclusive,
             5..10 => LockMode::Shared,
@@ -248,7 +251,7 @@ impl Clients {
 
     fn key(&mut self) -> Bytes {
         let number = self.random.below(self.spread.keys);
-        // Some keys fit the tree's nodes and some do not.
+        // Mix keys that fit inline in the tree's nodes with keys that do not.
         let width = if number.is_multiple_of(3) { 40 } else { 4 };
         Bytes::from(format!("{number:0width$}"))
     }
@@ -256,7 +259,7 @@ impl Clients {
     fn value(&mut self) -> Bytes {
         let length = self.random.below_usize(40);
         let byte = b'a' + u8::try_from(self.random.below(4)).unwrap();
-        // Some values lie in the state and some in the log.
+        // Mix inline values with values that are stored in the log.
         let length = if self.random.one_in(2) { 8 } else { length };
         Bytes::from(vec![byte; if self.random.one_in(3) { length + 60 } else { length }])
     }
@@ -302,7 +305,7 @@ impl Clients {
         }
     }
 
-    /// Most of them hold, or hardly any transaction would come to its end.
+    /// Generates a condition that usually holds, so that most transactions run to completion.
     fn condition(&mut self) -> Condition {
         let relation = match self.random.below(6) {
             0 => Relation::Equal,

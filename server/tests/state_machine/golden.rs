@@ -1,5 +1,5 @@
-//! Bytes that must not change without a new version. `HOLDFAST_REWRITE_GOLDEN=1` writes them anew;
-//! the difference is then to be looked at.
+//! Golden files of the entry and snapshot formats, which must not change without a new version.
+//! `HOLDFAST_REWRITE_GOLDEN=1` regenerates them; review the difference afterwards.
 
 use crate::harness::*;
 use crate::transactions::transaction;
@@ -18,7 +18,7 @@ pub(crate) fn check(name: &str, bytes: &[u8]) {
         std::fs::write(&path, bytes).unwrap();
     }
     let golden = std::fs::read(&path).unwrap();
-    assert!(golden == bytes, "{} does not hold these bytes:\n{}", path.display(), hex(bytes));
+    assert!(golden == bytes, "{} differs from these bytes:\n{}", path.display(), hex(bytes));
 }
 
 fn hex(bytes: &[u8]) -> String {
@@ -38,7 +38,7 @@ pub(crate) fn one_put() -> Bytes {
     entry(1_700_000_000_000, &[(origin, put("key", "value"))])
 }
 
-/// One command of every kind and variant, working on each other.
+/// Returns interacting commands that cover every kind and variant of the first feature level.
 pub(crate) fn every_command() -> Vec<(Origin, Command)> {
     let open = |nonce| Command::SessionOpen { ttl_ms: 10_000, nonce, label: bytes("golden") };
     let range = |start, end: Option<&str>| Command::DeleteRange {
@@ -91,7 +91,7 @@ fn a_snapshot_keeps_its_bytes() {
     check("snapshot.bin", &snapshot(&node));
 }
 
-/// Commands that a cluster takes from [`HISTORY_LEVEL`] on.
+/// Returns the commands that were introduced with [`HISTORY_LEVEL`].
 fn history_commands() -> Vec<(Origin, Command)> {
     let long = "a value that is too long to lie in the index, and so lies in the log alone";
     let compact = |revision, by_leader| Command::Compact { revision, by_leader };

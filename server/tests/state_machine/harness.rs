@@ -1,5 +1,5 @@
-//! A state with short words for what tests do to it. Every entry also checks the kept hash against
-//! a recomputed one.
+//! Test helpers around a `State`. After every entry, they compare the incremental hash with a
+//! recomputed one.
 
 use bytes::{Bytes, BytesMut};
 use engine::{Location, Wanted};
@@ -24,12 +24,12 @@ pub(crate) fn entry(now_ms: u64, commands: &[(Origin, Command)]) -> Bytes {
     builder.finish()
 }
 
-/// The origin of a client that has seen every answer before this sequence.
+/// Returns the origin of a client that has received all responses before `sequence`.
 pub(crate) fn from(session: u64, sequence: u64) -> Origin {
     Origin { session, sequence, lowest_unanswered: sequence }
 }
 
-/// The origin of a client that still waits for everything from `lowest_unanswered` on.
+/// Returns the origin of a client that still waits for the responses from `lowest_unanswered` on.
 pub(crate) fn waiting_from(session: u64, sequence: u64, lowest_unanswered: u64) -> Origin {
     Origin { session, sequence, lowest_unanswered }
 }
@@ -58,7 +58,7 @@ pub(crate) fn late(session: u64, sequence: u64, outcome: Outcome) -> Applied {
     Applied { session, sequence, position: RESOLVED, outcome }
 }
 
-/// A log of payloads, each in a slot of its own.
+/// A fake log that stores each payload in its own slot.
 #[derive(Clone, Default)]
 pub(crate) struct Shelf {
     payloads: Vec<Bytes>,
@@ -96,7 +96,7 @@ impl Node {
         self.apply_at(1_001 + self.state.applied_index(), commands)
     }
 
-    /// The leader's clock says this.
+    /// Applies an entry whose leader time is `ms`.
     pub(crate) fn apply_at(&mut self, ms: u64, commands: &[(Origin, Command)]) -> Vec<Applied> {
         let mut out = Vec::new();
         let index = self.state.applied_index() + 1;
@@ -107,7 +107,7 @@ impl Node {
         out
     }
 
-    /// Applies an entry from where it lies, with what it compares.
+    /// Stores an entry in the fake log, loads the values that it compares, and applies it.
     pub(crate) fn apply_payload(
         &mut self,
         index: u64,
@@ -121,7 +121,8 @@ impl Node {
         self.state.apply(index, payload, place, &loaded, out)
     }
 
-    /// Applies one command: its outcome, and the late outcomes that it brought about.
+    /// Applies one command. Returns its outcome and the outcomes of the queued acquires that it
+    /// resolved.
     pub(crate) fn run(&mut self, origin: Origin, command: Command) -> (Outcome, Vec<Applied>) {
         let mut applied = self.apply(&[(origin, command)]);
         let own = applied.remove(0);
@@ -130,7 +131,7 @@ impl Node {
         (own.outcome, applied)
     }
 
-    /// Applies one command that brings about nothing late.
+    /// Applies one command that must not resolve any queued acquire.
     pub(crate) fn outcome(&mut self, origin: Origin, command: Command) -> Outcome {
         let (outcome, late) = self.run(origin, command);
         assert_eq!(late, []);
@@ -176,14 +177,14 @@ impl Node {
     }
 }
 
-/// Drops what no revision has that can be read, as a replica does before it takes a checkpoint.
+/// Frees all compacted changes, as a replica does before it takes a checkpoint.
 pub(crate) fn trim(state: &mut State) {
     while state.untrimmed() > 0 {
         state.trim(3);
     }
 }
 
-/// The whole checkpoint of a state, through a view of a copy of it.
+/// Returns the complete checkpoint of a state, streamed from a clone.
 pub(crate) fn checkpoint(state: &State) -> Vec<u8> {
     let mut state = state.clone();
     state.view_end();
@@ -197,7 +198,7 @@ pub(crate) fn checkpoint(state: &State) -> Vec<u8> {
     out
 }
 
-/// The snapshot for a peer that a checkpoint makes, taken in pieces of any size.
+/// Expands a checkpoint into a peer snapshot, feeding it in pieces of `piece_bytes`.
 pub(crate) fn expand(checkpoint: &[u8], shelf: &Shelf, piece_bytes: usize) -> Vec<u8> {
     let (mut expander, mut pieces, mut bytes) = (Expander::default(), Vec::new(), 0);
     for piece in checkpoint.chunks(piece_bytes) {
@@ -216,12 +217,12 @@ pub(crate) fn expand(checkpoint: &[u8], shelf: &Shelf, piece_bytes: usize) -> Ve
     snapshot
 }
 
-/// What a peer is sent.
+/// Returns the snapshot that the node would send to a peer.
 pub(crate) fn snapshot(node: &Node) -> Vec<u8> {
     expand(&checkpoint(&node.state), &node.shelf, usize::MAX)
 }
 
-/// A node that was sent a snapshot.
+/// Creates a node from a peer snapshot.
 pub(crate) fn restore(snapshot: &[u8]) -> Node {
     try_restore([snapshot]).unwrap()
 }
@@ -236,7 +237,7 @@ pub(crate) fn try_restore<'a>(
     arrival.finish()
 }
 
-/// A snapshot on its way into a node.
+/// A snapshot download in progress.
 pub(crate) struct Arrival {
     restorer: Restorer,
     shelf: Shelf,
@@ -259,7 +260,8 @@ impl Arrival {
         }
     }
 
-    /// The process ends, and another one goes on with what was kept. Returns from which byte on.
+    /// Simulates a restart that resumes from the persisted progress. Returns the offset at which
+    /// the download continues.
     pub(crate) fn restart(&mut self) -> usize {
         let kept = self.restorer.arrived().unwrap().take();
         self.restorer = Restorer::of_peer(300);
@@ -278,11 +280,11 @@ impl Arrival {
     }
 }
 
-/// Sets the header's hash and checksum to fit the rest, as somebody who means harm would.
+/// Overwrites the header's hash and recomputes its checksum, as an attacker would.
 pub(crate) fn forge_header(bytes: &mut [u8], hash: u128) {
     bytes[88..104].copy_from_slice(&hash.to_le_bytes());
     let end = if bytes[8] == 2 { 104 } else { 128 };
-    // One that is cut short is refused without a checksum.
+    // A truncated header is rejected without a checksum.
     if let Some((covered, rest)) = bytes.split_at_mut_checked(end)
         && let Some(checksum) = rest.first_chunk_mut()
     {

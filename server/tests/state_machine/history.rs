@@ -1,4 +1,4 @@
-//! What the keys were: how far back it goes, and what it costs.
+//! Revision history: reads of old revisions, retention and compaction.
 
 use crate::harness::*;
 use bytes::Bytes;
@@ -20,7 +20,7 @@ fn compact(node: &mut Node, revision: u64) -> Outcome {
     run(node, Command::Compact { revision, by_leader: true })
 }
 
-/// The value that a key had at a revision.
+/// Returns the value that a key had at a revision.
 fn value_at(node: &Node, key: &str, revision: u64) -> Option<String> {
     let revision = node.state.readable(revision).unwrap();
     let item = node.state.get_at(key.as_bytes(), revision)?;
@@ -46,7 +46,7 @@ fn a_read_that_sees_too_much_is_noticed() {
         .assert_caught_by("history::a_key_is_read_as_it_was_before_and_after_each_change");
 }
 
-/// A store that was filled before its cluster could keep history has none of that time.
+/// Revisions from before the feature level was raised have no history.
 #[test]
 fn history_begins_when_every_member_can_keep_it() {
     let mut node = Node::new();
@@ -63,7 +63,8 @@ fn two(first: &str, second: &str) -> (String, String) {
     (first.to_owned(), second.to_owned())
 }
 
-/// The first page of a range was read after a quiet hour, then somebody wrote, and there was no second page.
+/// Regression test: after an idle hour, one write between two pages of a range read made the second
+/// page unreadable.
 #[test]
 fn the_newest_revision_stays_readable_when_all_before_it_is_given_up() {
     let mut node = node();
@@ -73,8 +74,8 @@ fn the_newest_revision_stays_readable_when_all_before_it_is_given_up() {
     assert_eq!(value_at(&node, "a", 2).unwrap(), "1");
 }
 
-/// A new cluster gives up its first revision, which changed nothing, when nobody writes at once. `holdfast tail --from 1` was
-/// refused there, though everything was still kept.
+/// Regression test: an idle new cluster compacts its first revision, which has no changes.
+/// `holdfast tail --from 1` then failed, although every change was retained.
 #[test]
 fn changes_since_the_first_revision_are_there_until_one_is_given_up() {
     let mut node = node();
@@ -90,8 +91,8 @@ fn changes_since_the_first_revision_are_there_until_one_is_given_up() {
     assert_eq!(revisions(&node), Err(RevisionError::Compacted { revision: 1, oldest: 3 }));
 }
 
-/// One that had come out of a snapshot gave the next change another time than those who had known what was compacted, and
-/// so sent other bytes.
+/// Regression test: a replica restored from a snapshot recorded a different time for the next
+/// change than replicas with untrimmed changes, so their snapshots differed.
 #[test]
 fn replicas_give_the_same_snapshot_whatever_they_remember_of_compacted_changes() {
     let mut node = node();
@@ -104,7 +105,8 @@ fn replicas_give_the_same_snapshot_whatever_they_remember_of_compacted_changes()
     assert_eq!(snapshot(&restored), snapshot(&node));
 }
 
-/// Its revisions were answered with what had been there before them.
+/// Regression test: reads of the revisions that a bump skipped returned the data from before the
+/// bump.
 #[test]
 fn revisions_that_a_last_survivor_does_not_know_cannot_be_read() {
     let mut node = node();
@@ -117,7 +119,7 @@ fn revisions_that_a_last_survivor_does_not_know_cannot_be_read() {
     assert_eq!(snapshot(&restore(&snapshot(&node))), snapshot(&node));
 }
 
-/// Disks that only deletes could empty stayed full for as long as history was kept.
+/// Regression test: deletes did not free a full disk until the retention period ended.
 #[test]
 fn a_leader_that_needs_the_space_gives_up_all_that_was() {
     let mut node = node();
@@ -139,7 +141,7 @@ fn a_leader_that_needs_the_space_gives_up_all_that_was() {
 fn history_is_compacted_by_age_by_number_and_by_what_old_values_take() {
     let mut node = node();
     let long = "long ".repeat(40);
-    // Revisions 2 to 11, a second apart.
+    // Creates revisions 2 to 11, one second apart.
     for at in 1..=10 {
         let index = node.state.applied_index() + 1;
         let payload = entry(at * 1_000, &[(Origin::NONE, put("a", &long))]);
@@ -148,7 +150,7 @@ fn history_is_compacted_by_age_by_number_and_by_what_old_values_take() {
     let newest_ms = node.state.time_ms();
     let all = Keep { since_ms: 0, changes: u64::MAX, value_bytes: u64::MAX };
     assert_eq!(node.state.compactable(&all), None);
-    // What was there four seconds ago can be read, and everything since.
+    // The state of four seconds ago and all later revisions must stay readable.
     let by_age = Keep { since_ms: newest_ms - 4_000, ..all };
     assert_eq!(node.state.compactable(&by_age), Some(6));
     assert_eq!(node.state.compactable(&Keep { changes: 3, ..all }), Some(9));
@@ -161,7 +163,7 @@ fn history_is_compacted_by_age_by_number_and_by_what_old_values_take() {
     assert!((1..=600).contains(&held), "{held}");
 }
 
-/// A backup of a large store under load ended with the news that its revision was gone.
+/// Regression test: a backup of a large store under load failed because its revision was compacted.
 #[test]
 fn what_is_being_read_is_kept_until_there_are_more_old_versions_than_keys() {
     let mut node = node();
@@ -179,12 +181,13 @@ fn what_is_being_read_is_kept_until_there_are_more_old_versions_than_keys() {
     }
     run(&mut node, put("a", "5"));
     assert_eq!(node.state.compactable_beside(Some(read), &nothing), Some(read + 1));
-    // What cannot be read any more keeps nothing.
+    // A scan of an already compacted revision retains nothing.
     let next = node.state.revision() + 1;
     assert_eq!(node.state.compactable_beside(Some(read - 1), &nothing), Some(next));
 }
 
-/// A program that carries changes elsewhere was away for longer than they were kept, and had to begin anew.
+/// Regression test: a consumer that was offline for longer than the retention period had to start
+/// over.
 #[test]
 fn readers_that_come_back_find_what_they_have_not_read() {
     let mut node = node();
@@ -210,7 +213,8 @@ fn readers_that_come_back_find_what_they_have_not_read() {
     assert_eq!(snapshot(&restore(&snapshot(&node))), snapshot(&node));
 }
 
-/// Keys were restored into a new cluster, whose revisions and tokens began with those that clients had seen of the old one.
+/// Regression test: after a restore, the new cluster reused revisions and fencing tokens that
+/// clients had seen from the old one.
 #[test]
 fn an_empty_store_goes_on_behind_what_another_one_has_given_out() {
     let mut node = node();
@@ -235,7 +239,7 @@ fn an_empty_store_goes_on_behind_what_another_one_has_given_out() {
     assert_eq!(snapshot(&restore(&snapshot(&node))), snapshot(&node));
 }
 
-/// A revision may have more changes than an item has room to count.
+/// A revision may have more changes than the 16-bit sub-revision can count.
 #[test]
 fn a_revision_of_a_hundred_thousand_changes_can_be_read() {
     let mut node = node();

@@ -1,4 +1,4 @@
-//! Deletes that are applied in portions, and what they leave behind.
+//! Deletes that span several apply steps, and freeing the store that they replace.
 
 use server::state_machine::{
     Applied, Command, HISTORY_LEVEL, Loaded, Origin, Outcome, Portion, Progress, Source, State,
@@ -18,7 +18,8 @@ fn filled(level: Option<u16>) -> Node {
     node
 }
 
-/// Applies the delete of everything behind "100", looking at the state after each portion, and says how many there were.
+/// Deletes all keys from "100" on in small steps, and calls `look` between the steps. Returns the
+/// outcomes and the number of steps.
 fn delete_most(node: &mut Node, look: impl Fn(&State)) -> (Vec<Applied>, u32) {
     let command = Command::DeleteRange { start: bytes("100"), end: None };
     let index = node.state.applied_index() + 1;
@@ -57,7 +58,7 @@ fn large_delete_is_one_change_that_nobody_sees_half_done() {
 fn what_a_large_delete_leaves_behind_is_dropped_in_steps() {
     let mut node = filled(Some(HISTORY_LEVEL));
     delete_most(&mut node, |_| {});
-    let mut remains = node.state.take_remains().expect("the store before it");
+    let mut remains = node.state.take_remains().expect("the delete replaced the store");
     assert!(!remains.work(1));
     while !remains.work(1) {}
     assert!(node.state.take_remains().is_none());

@@ -1,4 +1,4 @@
-//! Locks: who holds, who waits, and which token says so.
+//! Lock grants, queues and fencing tokens.
 
 use crate::harness::*;
 use bytes::Bytes;
@@ -81,7 +81,7 @@ fn a_retried_queued_acquire_attaches_again_and_then_learns_its_outcome() {
     assert_eq!(node.state.lock(b"l").unwrap().waiters, 1);
     node.run(from(a, 2), release("l", 1));
     assert_eq!(node.outcome(from(b, 1), acquire("l", Wait::Queue)), granted(2));
-    // A retried release is answered and passes nothing on.
+    // A retried release gets the cached response and does not release the lock again.
     assert_eq!(node.outcome(from(a, 2), release("l", 1)), Outcome::Released);
     assert_eq!(holder(&node, "l"), Some((b, 2)));
 }
@@ -157,7 +157,7 @@ fn an_acquire_whose_client_gave_up_leaves_the_queue() {
     node.outcome(from(a, 1), acquire("l", Wait::Queue));
     node.outcome(from(b, 1), acquire("l", Wait::Queue));
     node.outcome(from(c, 1), acquire("l", Wait::Queue));
-    // The client of b says that it waits for nothing below 2 any more.
+    // The client of session `b` abandons all sequence numbers below 2.
     let (outcome, late_outcomes) = node.run(from(b, 2), put("k", "v"));
     assert_eq!(outcome, Outcome::Put { revision: 2 });
     assert_eq!(late_outcomes, [late(b, 1, Outcome::NotAcquired)]);
@@ -197,7 +197,7 @@ fn five() -> (Node, [u64; 5]) {
     (node, sessions)
 }
 
-/// Readers that went on to come would keep a writer waiting for ever.
+/// Otherwise a steady stream of readers would starve the writer.
 #[test]
 fn readers_share_a_lock_and_wait_behind_a_writer_that_came_first() {
     let (mut node, [a, b, writer, c, d]) = five();
@@ -213,7 +213,7 @@ fn readers_share_a_lock_and_wait_behind_a_writer_that_came_first() {
     assert_eq!(node.run(from(writer, 2), release("l", 3)).1, both);
 }
 
-/// A writer that gave up had stood in the way of those who could have read all the time.
+/// Regression test: readers stayed queued after the writer that blocked them had cancelled.
 #[test]
 fn those_behind_a_waiter_that_gives_up_need_not_wait_for_it() {
     let (mut node, [a, writer, b, ..]) = five();
@@ -240,7 +240,8 @@ fn a_limited_lock_has_so_many_holders_and_all_name_the_same_limit() {
     assert_eq!(holder(&node, "l"), Some((a, 1)));
 }
 
-/// Two who each held one of the locks that the other wanted have waited for each other for ever.
+/// Two clients that acquire the same locks one at a time can deadlock; an atomic acquire prevents
+/// that.
 #[test]
 fn locks_are_taken_at_once_or_not_at_all() {
     let (mut node, [a, b, c, d, _]) = five();
@@ -249,18 +250,19 @@ fn locks_are_taken_at_once_or_not_at_all() {
     let both = || queue(&["x", "y"], LockMode::Exclusive);
     assert_eq!(node.outcome(from(b, 1), both()), Outcome::Queued);
     assert_eq!(node.run(from(d, 2), release("x", 2)).1, []);
-    // Nobody holds it, but somebody has asked for it first.
+    // The lock `x` is not held, but an earlier acquire waits for it.
     assert_eq!(node.outcome(from(c, 1), acquire("x", Wait::Try)), Outcome::NotAcquired);
     assert_eq!(node.outcome(from(c, 2), acquire("x", Wait::Queue)), Outcome::Queued);
     assert_eq!(holder(&node, "x"), None);
     assert_eq!(node.run(from(a, 2), release("y", 1)).1, [late(b, 1, granted(3))]);
     assert_eq!((holder(&node, "x"), holder(&node, "y")), (Some((b, 3)), Some((b, 3))));
-    // One name gives back all.
+    // Releasing one name releases all locks of the claim.
     assert_eq!(node.run(from(b, 2), release("y", 3)).1, [late(c, 2, granted(4))]);
     assert_eq!((holder(&node, "x"), holder(&node, "y")), (Some((c, 4)), None));
 }
 
-/// Whoever cannot check a token has so much time to notice that its lock is gone.
+/// The lock delay gives a holder that cannot use fencing tokens time to notice that it has lost the
+/// lock.
 #[test]
 fn a_lock_stays_closed_for_a_while_when_its_holder_has_died() {
     let (mut node, [a, b, c, ..]) = five();
@@ -269,13 +271,13 @@ fn a_lock_stays_closed_for_a_while_when_its_holder_has_died() {
     node.outcome(from(b, 1), closing());
     let expire = Command::SessionExpire { session: a, generation: 1 };
     let (died, closed) = (node.apply_at(10_000, &[(Origin::NONE, expire)]), 10_500);
-    assert_eq!(died.len(), 1, "nobody got it: {died:?}");
+    assert_eq!(died.len(), 1, "the lock must not be granted yet: {died:?}");
     assert_eq!(node.state.first_end_ms(), Some(closed));
     assert_eq!(node.outcome(from(c, 1), acquire("l", Wait::Try)), Outcome::NotAcquired);
     let expire = || [(Origin::NONE, Command::Expire)];
     assert_eq!(node.apply_at(closed - 1, &expire()).len(), 1);
     assert_eq!(node.apply_at(closed, &expire())[1], late(b, 1, granted(2)));
-    // A session that its owner closes leaves nothing to wait for.
+    // Closing a session explicitly triggers no lock delay.
     node.outcome(from(c, 2), acquire("l", Wait::Queue));
     let close = Command::SessionClose { session: b };
     assert_eq!(node.run(Origin::NONE, close).1, [late(c, 2, granted(3))]);
@@ -307,7 +309,8 @@ fn locks_that_are_not_kept_are_noticed() {
         .assert_caught_by("locks::a_lock_stays_closed_for_a_while_when_its_holder_has_died");
 }
 
-/// The first one's leave made room for the second, which had fallen out of the window with it, and every node stopped.
+/// Regression test: withdrawing the first acquire granted the second, which had left the window
+/// with it, and every node panicked.
 #[test]
 fn acquires_that_are_given_up_at_once_leave_before_anybody_is_next() {
     let (mut node, [a, b, ..]) = five();
@@ -320,7 +323,8 @@ fn acquires_that_are_given_up_at_once_leave_before_anybody_is_next() {
     assert_eq!(told, [1, 2].map(|sequence| late(b, sequence, Outcome::NotAcquired)));
 }
 
-/// The state of the first release, which others may still have: where a lock passes to the last who waits, its tickets go on.
+/// Compatibility with the first release: the ticket counter is not reset when a lock passes to its
+/// last waiter.
 #[test]
 fn lock_that_has_passed_on_remembers_its_tickets() {
     let mut node = Node::new();
@@ -334,7 +338,7 @@ fn lock_that_has_passed_on_remembers_its_tickets() {
     assert_eq!(snapshot[at - 32..at], words, "session, sequence, token, next ticket");
 }
 
-/// Whoever replays the entries of the first release must grant the same tokens.
+/// Replaying entries of the first release must grant the same tokens as that release did.
 #[test]
 fn locks_of_an_ended_session_pass_on_in_the_order_in_which_it_has_asked_for_them() {
     let mut node = Node::new();

@@ -1,5 +1,5 @@
-//! The state machine, seen through its public surface.
-#![expect(clippy::unwrap_used, reason = "a test that meets an error has failed")]
+//! Tests of the state machine through its public API.
+#![expect(clippy::unwrap_used, reason = "an error fails the test")]
 #![expect(clippy::wildcard_enum_match_arm, reason = "tests match what they expect")]
 
 mod check;

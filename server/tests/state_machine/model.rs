@@ -1,5 +1,5 @@
-//! The state machine said again, as plainly as possible: vectors, linear searches, no window
-//! arithmetic, no hashes, no views.
+//! A reference model of the state machine, as simple as possible: vectors and linear searches,
+//! without window arithmetic, hashes or views.
 
 use crate::model_locks::{Grants, ModelLocks};
 use crate::portions::Step;
@@ -34,30 +34,30 @@ struct ModelSession {
 struct Answer {
     sequence: u64,
     outcome: Outcome,
-    /// What was asked, where a sequence may not be used again for something else.
+    /// The original command, stored at feature levels that detect reused sequence numbers.
     command: Option<Command>,
 }
 
 #[derive(Clone)]
 pub(crate) struct Model {
     pub(crate) revision: u64,
-    /// Of the last entry.
+    /// The time of the last entry.
     pub(crate) time_ms: u64,
     pub(crate) keys: BTreeMap<Bytes, ModelItem>,
     pub(crate) locks: ModelLocks,
-    /// The oldest revision that can be read; none at the first feature level.
+    /// The oldest readable revision; `None` at the first feature level.
     pub(crate) floor: Option<u64>,
-    /// The first revision whose changes are known.
+    /// The first revision whose changes are retained.
     kept_from: u64,
-    /// The keys as they were at each revision since there is history, those that were compacted included.
+    /// A copy of all keys at each revision since history began, including compacted revisions.
     pub(crate) past: BTreeMap<u64, BTreeMap<Bytes, ModelItem>>,
-    /// Which keys were removed by which revision, also those that it had made.
+    /// Every delete as (revision, key), including keys that the same revision created.
     removed: BTreeSet<(u64, Bytes)>,
-    /// Before the last entry, and after each of its commands.
+    /// The revision and keys before the last entry and after each of its commands.
     pub(crate) steps: Vec<Step>,
     sessions: Vec<ModelSession>,
     opened: u64,
-    /// Where readers are that come back.
+    /// The offset of each consumer.
     pub(crate) readers: BTreeMap<Bytes, u64>,
     late: Vec<Applied>,
 }
@@ -97,7 +97,7 @@ impl Model {
         out
     }
 
-    /// The feature level is above the first one from now on.
+    /// Raises the feature level above the first, which starts the history.
     pub(crate) fn begin_history(&mut self) {
         if self.floor.is_none() {
             self.floor = Some(self.revision);
@@ -106,12 +106,12 @@ impl Model {
         }
     }
 
-    /// What a key was at a revision that was reached.
+    /// Returns the item of a key at a past or current revision.
     pub(crate) fn get_at(&self, key: &Bytes, revision: u64) -> Option<&ModelItem> {
         self.past.get(&revision)?.get(key)
     }
 
-    /// The versions of a key that can be read, from the newest to the oldest, and where it was removed.
+    /// Returns the readable versions of a key, newest first, with `None` for a delete.
     pub(crate) fn versions(&self, key: &Bytes) -> Vec<(u64, Option<&ModelItem>)> {
         let mut versions = Vec::new();
         let floor = self.floor.unwrap_or(self.revision);
@@ -284,12 +284,12 @@ impl Model {
         self.revision += 1;
     }
 
-    /// Sets a key by the next revision.
+    /// Sets a key in the next revision and clears its expiry.
     fn set(&mut self, key: &Bytes, value: &Bytes) {
         self.change(key, value).end = Expiry::Never;
     }
 
-    /// Leaves the key the end that it has.
+    /// Sets a key in the next revision and keeps its expiry.
     fn change(&mut self, key: &Bytes, value: &Bytes) -> &mut ModelItem {
         let revision = self.revision + 1;
         let fresh = ModelItem {
@@ -325,7 +325,7 @@ impl Model {
         }
     }
 
-    /// Decides every `if`, one after the other, those within it after itself.
+    /// Evaluates the conditions of every `if` in pre-order.
     fn choose(&self, operations: Operations<'_>, chosen: &mut Vec<bool>) {
         for placed in operations.iter() {
             if let Operation::If { conditions, then, otherwise } = placed.operation {
@@ -381,7 +381,7 @@ impl Model {
             match placed.operation {
                 Operation::If { then, otherwise, .. } => {
                     let held = chosen.next().unwrap();
-                    // Nothing is done in the list that is passed over, but its `if`s were decided.
+                    // Skip the decisions of the `if` operations in the branch that is not taken.
                     let nested = |list: Operations<'_>| {
                         list.walk().filter(|p| matches!(p.operation, Operation::If { .. })).count()
                     };
@@ -393,7 +393,7 @@ impl Model {
                         self.carry_out(otherwise, chosen, changed)?;
                     }
                 }
-                Operation::Condition(_) => panic!("a condition is no operation"),
+                Operation::Condition(_) => panic!("a condition occurs outside an `if`"),
                 Operation::Require { condition, number } => {
                     let is_lock = matches!(condition, Condition::Holds { .. });
                     let why = if is_lock { Undone::NotHolder } else { Undone::ConditionFailed };
@@ -461,7 +461,7 @@ impl Model {
         Outcome::Deleted { revision: self.revision, deleted }
     }
 
-    /// Removes keys by the next revision.
+    /// Deletes the matching keys in the next revision.
     fn remove(&mut self, doomed: impl Fn(&Bytes) -> bool) -> u64 {
         let removed: Vec<_> = self.keys.keys().filter(|key| doomed(key)).cloned().collect();
         for key in &removed {
@@ -531,7 +531,7 @@ impl Model {
     }
 }
 
-/// Whether a request was sent again: an acquire may say that it waits no longer.
+/// Returns whether `again` is a retry of `first`. A retried acquire may have a different wait mode.
 fn is_repeated(first: &Command, again: &Command) -> bool {
     match (first, again) {
         (Command::LockAcquire { wait, .. }, Command::LockAcquire { name, others, terms, .. }) => {
@@ -542,7 +542,7 @@ fn is_repeated(first: &Command, again: &Command) -> bool {
     }
 }
 
-/// All locks of an acquire.
+/// Decodes all lock names of an acquire.
 fn names_of(name: &Bytes, others: &Bytes) -> Vec<Bytes> {
     let mut names = vec![name.clone()];
     let mut rest = others.clone();

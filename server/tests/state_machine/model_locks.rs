@@ -1,13 +1,13 @@
-//! Locks said again, as plainly as possible: all claims in one list, in the order in which they were made.
+//! A reference model of locks, as simple as possible: one list of all claims in acquire order.
 
 use bytes::Bytes;
 use protocol::LockMode;
 use server::state_machine::{LockTerms, Outcome, Wait};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A session and the sequence of its acquire.
+/// The session and sequence number of an acquire.
 pub(crate) type Claim = (u64, u64);
-/// Who got locks, and the token.
+/// Granted claims with their fencing tokens.
 pub(crate) type Grants = Vec<(Claim, u64)>;
 
 #[derive(Clone)]
@@ -15,19 +15,20 @@ struct ModelClaim {
     claim: Claim,
     names: Vec<Bytes>,
     terms: LockTerms,
-    /// Once it is granted.
+    /// The fencing token, once the claim is granted.
     token: Option<u64>,
 }
 
 #[derive(Clone, Default)]
 pub(crate) struct ModelLocks {
     claims: Vec<ModelClaim>,
-    /// Until when.
+    /// The end of the lock delay of each closed lock.
     pub(crate) closed: BTreeMap<Bytes, u64>,
     pub(crate) grants: u64,
 }
 
-/// What is seen of one: its name, who holds it under which tokens, who waits, until when it is closed.
+/// The observable state of a lock: name, holders with tokens, waiters, and the end of its lock
+/// delay.
 pub(crate) type Seen = (Bytes, Grants, Vec<Claim>, u64);
 
 impl ModelLocks {
@@ -50,7 +51,8 @@ impl ModelLocks {
         names.into_iter().map(see).collect()
     }
 
-    /// Whether nothing but other claims of the same kind holds the locks, and nobody waits for them before it.
+    /// Returns whether the claim can be granted: each of its locks has only compatible holders, no
+    /// earlier waiter and no lock delay.
     fn is_free(&self, claim: &ModelClaim, earlier: &[ModelClaim]) -> bool {
         claim.names.iter().all(|name| {
             let asks = |other: &&ModelClaim| other.names.contains(name);
@@ -97,7 +99,7 @@ impl ModelLocks {
         Outcome::Queued
     }
 
-    /// Without a session, whoever holds it.
+    /// Releases a grant. With `session: None`, revokes it from whichever session holds it.
     pub(crate) fn release(
         &mut self,
         name: &Bytes,
@@ -129,7 +131,8 @@ impl ModelLocks {
         self.pass_on(names)
     }
 
-    /// Who waited for the session, and who got what it had. It has died at a time, or was closed.
+    /// Ends a session that expired at `died_ms`, or was closed if that is `None`. Returns its
+    /// withdrawn claims and the resulting grants.
     pub(crate) fn end_session(&mut self, id: u64, died_ms: Option<u64>) -> (Vec<Claim>, Grants) {
         let (mut ended, others) =
             self.claims.drain(..).partition::<Vec<_>, _>(|claim| claim.claim.0 == id);
@@ -162,8 +165,8 @@ impl ModelLocks {
         self.pass_on(due.into_iter().map(|(_, name)| name).collect())
     }
 
-    /// Name after name the first who waits, as long as that one can have what it asks for. Who stood behind it elsewhere comes
-    /// later.
+    /// Grants each named lock to its first waiters for as long as possible. A granted claim's other
+    /// locks are revisited afterwards.
     fn pass_on(&mut self, mut names: Vec<Bytes>) -> Grants {
         let mut grants = Vec::new();
         let mut at = 0;

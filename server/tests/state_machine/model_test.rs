@@ -1,4 +1,4 @@
-//! Random histories against the naive model, and through snapshots.
+//! Runs random histories against the reference model and through snapshots.
 
 use crate::generator::{Clients, Spread};
 use crate::harness::{Node, checkpoint, entry, expand, restore};
@@ -9,14 +9,14 @@ use std::collections::BTreeMap;
 const SMALL: Spread = Spread { keys: 12, sessions: 6, locks: 3, tokens: 12 };
 const WIDE: Spread = Spread { keys: 700, sessions: 90, locks: 40, tokens: 200 };
 
-/// The hash of the state that a checkpoint holds.
+/// Returns the hash of the state that a checkpoint contains.
 fn restored_hash(checkpoint: &[u8]) -> u128 {
     let mut restorer = Restorer::new();
     restorer.push(checkpoint).unwrap();
     restorer.finish().unwrap().hash()
 }
 
-/// What the histories came to, so that a test of nothing does not pass.
+/// Counts each kind of outcome, so that a test fails if its histories miss one.
 type Tally = BTreeMap<(bool, String), usize>;
 
 fn count(tally: &mut Tally, applied: &[Applied]) {
@@ -27,7 +27,7 @@ fn count(tally: &mut Tally, applied: &[Applied]) {
     }
 }
 
-/// Names the seed of a history that fails.
+/// Prints the seed if a history fails.
 struct Seed(u64);
 
 impl Drop for Seed {
@@ -84,7 +84,7 @@ fn random_histories_give_the_models_outcomes_and_survive_snapshots() {
     }
 }
 
-/// The same as one long run; its snapshots, restarts and compactions come at random points.
+/// A long run of the model test, with snapshots, restarts and compactions at random points.
 #[test]
 #[ignore = "takes minutes; the soak runs it"]
 fn a_million_steps_give_the_models_outcomes() {

@@ -1,4 +1,4 @@
-//! Keys that end by themselves.
+//! Ephemeral keys and keys with a TTL.
 
 use crate::harness::*;
 use protocol::{Condition, Expiry, Lifetime, Operation};
@@ -11,7 +11,7 @@ fn run(node: &mut Node, operations: &[Operation]) -> Outcome {
     node.outcome(Origin::NONE, Command::Transaction { operations })
 }
 
-/// A key that was put again without its session survives it: with etcd's leases such keys have gone, too.
+/// A key that is overwritten without its session must survive the end of that session.
 #[test]
 fn keys_of_a_session_end_with_it_by_one_revision_and_others_stay() {
     let mut node = Node::new();
@@ -31,7 +31,7 @@ fn keys_of_a_session_end_with_it_by_one_revision_and_others_stay() {
     assert_eq!(node.value("b").as_deref(), Some(&b"mine"[..]));
 }
 
-/// Counters that limit a rate would never end if each count gave them their time again.
+/// A rate-limit counter would never expire if every increment renewed its TTL.
 #[test]
 fn each_put_begins_the_time_anew_and_a_count_does_not() {
     let mut node = Node::new();
@@ -60,7 +60,7 @@ fn all_keys_whose_time_has_come_go_by_one_revision() {
     let expire = |now_ms| entry(now_ms, &[(Origin::NONE, Command::Expire)]);
     let (now_ms, one) = (node.state.time_ms(), Portion::of(1));
     assert!(!node.state.takes_portions(&expire(now_ms), &one));
-    assert!(node.state.takes_portions(&expire(now_ms + 1), &one), "two are due by then");
+    assert!(node.state.takes_portions(&expire(now_ms + 1), &one), "two keys have expired by then");
     let revision = node.state.revision() + 1;
     let due = |deleted| Outcome::Deleted { revision, deleted };
     assert_eq!(node.outcome(Origin::NONE, Command::Expire), due(2));
@@ -68,7 +68,7 @@ fn all_keys_whose_time_has_come_go_by_one_revision() {
     assert_eq!(node.outcome(Origin::NONE, Command::Expire), due(0));
 }
 
-/// The number of no session stopped whoever counted the keys that would end with it.
+/// Regression test: an out-of-range session ID caused a panic when its ephemeral keys were counted.
 #[test]
 fn highest_number_is_no_session() {
     let mut node = Node::new();
@@ -83,7 +83,7 @@ fn highest_number_is_no_session() {
     assert_eq!(node.all_keys(), ["k"]);
 }
 
-/// Such a key would have stayed for ever.
+/// An ephemeral key without a session would never be deleted.
 #[test]
 fn snapshot_with_keys_of_a_session_that_it_lacks_is_refused() {
     let mut node = Node::new();

@@ -1,5 +1,5 @@
-//! Entries that are applied in portions: they come to the same as in one go, and whoever reads in between sees each command
-//! done or not begun.
+//! Applying an entry in steps must give the same result as applying it at once, and reads between
+//! steps must see each command completely or not at all.
 
 use std::collections::BTreeMap;
 
@@ -11,10 +11,11 @@ use crate::harness::*;
 use crate::model::ModelItem;
 use crate::trial::to_model;
 
-/// A revision, and the keys as they were then.
+/// A revision and all keys at that revision.
 pub(crate) type Step = (u64, BTreeMap<Bytes, ModelItem>);
 
-/// Applies an entry in portions of random sizes. `steps` are the keys before it and after each of its commands.
+/// Applies an entry with random small budgets. `steps` are the model's states before the entry and
+/// after each command.
 pub(crate) fn apply(
     node: &mut Node,
     commands: &[(Origin, Command)],
@@ -46,7 +47,8 @@ pub(crate) fn apply(
     }
 }
 
-/// Which of these steps every way to read shows.
+/// Returns the index of the step that the node's state matches, and checks that all read methods
+/// agree with it.
 fn place_among(node: &Node, steps: &[Step]) -> usize {
     let state = &node.state;
     let (mut keys, revision) = (BTreeMap::new(), state.revision());
@@ -56,10 +58,10 @@ fn place_among(node: &Node, steps: &[Step]) -> usize {
     let found = steps.iter().position(|step| *step == (revision, keys.clone()));
     assert_eq!(state.count(b"", None), keys.len() as u64);
     assert!(state.changes_after(revision.into()).map_or(0, Iterator::count) == 0);
-    found.expect("no command is seen half done")
+    found.expect("reads never see a partial command")
 }
 
-/// What the cleaner does.
+/// Relocates a random value, as the garbage collector does.
 fn move_a_value(node: &mut Node, random: &mut Random) {
     let long = node.state.scan(b"", None).filter_map(|(key, item)| item.wanted(key));
     let long = long.collect::<Vec<_>>();

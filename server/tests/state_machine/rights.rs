@@ -1,4 +1,5 @@
-//! Rights when commands are applied: every command against every kind of sender, with and without each right that it needs.
+//! Permission checks during apply: every command from every kind of sender, with and without each
+//! required permission.
 
 use bytes::{Bytes, BytesMut};
 use protocol::{Condition, KeyRange, Lifetime, Operation, Relation};
@@ -12,7 +13,7 @@ use crate::golden::check;
 use crate::harness::*;
 use crate::transactions::transaction;
 
-/// What a command needs: a verb over one name, or over all that begin with it if it ends in a slash.
+/// A required permission: a verb on one name, or on a prefix if the name ends in a slash.
 type Need = (Verb, Over, &'static str);
 
 const READ: Verb = Verb::Read;
@@ -37,7 +38,7 @@ fn signed_with(
     encoded
 }
 
-/// Applies a command of a user.
+/// Applies a command on behalf of a user.
 fn run(node: &mut Node, user: u64, origin: Origin, command: &Command) -> Outcome {
     apply(node, &signed(user, origin, command)).unwrap()
 }
@@ -61,7 +62,7 @@ fn set(node: &mut Node, record: Record<'_>) {
     assert!(matches!(run(node, ADMINISTRATOR, Origin::NONE, &put), Outcome::Put { .. }));
 }
 
-/// A node with a user who has these rights, and the user's number.
+/// Returns a node with one user who has these permissions, and the user's ID.
 fn node(needs: &[Need]) -> (Node, u64) {
     let mut node = Node::new();
     node.raise(HISTORY_LEVEL);
@@ -116,7 +117,8 @@ fn signed_commands_and_sessions_of_users_keep_their_bytes() {
 fn each_revision_says_who_made_it_also_behind_a_snapshot() {
     let (mut node, user) = node(&[(WRITE, KEYS, "a"), (WRITE, KEYS, "b")]);
     let first = node.state.revision() + 1;
-    // As close to each other as this, revisions of one user are taken for one time.
+    // These revisions are close enough in time that consecutive ones of one user share a metadata
+    // record.
     let senders = [user, user, ADMINISTRATOR, user, ADMINISTRATOR];
     for (sender, key) in senders.into_iter().zip(["a", "b", "a", "b", "a"]) {
         assert!(!is_forbidden(run(&mut node, sender, Origin::NONE, &put(key, "2"))));
@@ -127,7 +129,8 @@ fn each_revision_says_who_made_it_also_behind_a_snapshot() {
     }
 }
 
-/// Each kind of the first list has a row. A kind that stands in neither list does not compile.
+/// Asserts that each variant in the first list has a row. A variant that is in neither list fails
+/// to compile.
 macro_rules! assert_rows {
     ($rows:ident have [$($kind:pat_param),+] but not [$($without:pat_param),*]) => {
         for (row, _) in &$rows {
@@ -137,7 +140,7 @@ macro_rules! assert_rows {
     };
 }
 
-/// Every condition, and what it needs.
+/// Returns every kind of condition with its required permissions.
 fn conditions() -> Vec<(Condition, Vec<Need>)> {
     let conditions = vec![
         (Condition::value("a", "1"), vec![(READ, KEYS, "a")]),
@@ -152,7 +155,7 @@ fn conditions() -> Vec<(Condition, Vec<Need>)> {
     conditions
 }
 
-/// Every operation that is applied, and what it needs.
+/// Returns every kind of replicated operation with its required permissions.
 fn operations() -> Vec<(Operation, Vec<Need>)> {
     let mut operations = vec![
         (Operation::put("a", "2"), vec![(WRITE, KEYS, "a")]),
@@ -164,7 +167,8 @@ fn operations() -> Vec<(Operation, Vec<Need>)> {
     ];
     for (condition, needs) in conditions() {
         operations.push((Operation::Require(condition.clone()), needs.clone()));
-        // Behind one that does not hold: it needs its right although it decides nothing.
+        // A condition needs its permission even after a false condition, where it is never
+        // evaluated.
         let conditions = vec![Condition::exists("z"), condition];
         let needs = [needs, vec![(READ, KEYS, "z")]].concat();
         operations.push((Operation::If { conditions, then: vec![], otherwise: vec![] }, needs));
@@ -173,13 +177,13 @@ fn operations() -> Vec<(Operation, Vec<Need>)> {
         Operation::If { .. }, Operation::Require(_), Operation::Put { .. }, Operation::Delete(_),
         Operation::Add { .. }, Operation::PutSequential { .. }, Operation::Advance { .. }
     ] but not [
-        // It is not in the command: `connection/guard/tests.rs` has its rows.
+        // Reads are not part of the command; `connection/guard/tests.rs` covers them.
         Operation::Read(_)
     ]);
     operations
 }
 
-/// An operation by itself, and in each branch of one `if` and of two.
+/// Returns the operation alone, and nested in each branch of one and of two `if` operations.
 fn placed(operation: Operation) -> Vec<Operation> {
     let branches = |inner: &Operation| {
         [(vec![inner.clone()], vec![]), (vec![], vec![inner.clone()])]
@@ -190,7 +194,7 @@ fn placed(operation: Operation) -> Vec<Operation> {
     [operation].into_iter().chain(once).chain(twice).collect()
 }
 
-/// Every command that clients send, and what it needs.
+/// Returns every command that clients send with its required permissions.
 fn commands() -> Vec<(Command, Vec<Need>)> {
     let mut commands: Vec<(Command, Vec<Need>)> = Vec::new();
     for (operation, needs) in operations() {
@@ -226,20 +230,20 @@ fn commands() -> Vec<(Command, Vec<Need>)> {
         Command::SessionClose { .. }, Command::LockAcquire { .. }, Command::LockRelease { .. },
         Command::LockRevoke { .. }
     ] but not [
-        // No request becomes one of these: only a leader's driver sends them.
+        // Only the leader issues these commands.
         Command::Expire, Command::SessionExpire { .. }, Command::LockCancel { .. }
     ]);
     commands
 }
 
-/// Some are sent in a session, which has to be that of the sender.
+/// Returns an origin for the command. For lock commands, opens a session that the sender owns.
 fn origin(node: &mut Node, user: u64, command: &Command) -> Origin {
     if !matches!(command, Command::LockAcquire { .. } | Command::LockRelease { .. }) {
         return Origin::NONE;
     }
     let open = Command::SessionOpen { ttl_ms: 10_000, nonce: 1, label: bytes("") };
     let Outcome::SessionOpened { session, .. } = run(node, user, Origin::NONE, &open) else {
-        panic!("every user may open one")
+        panic!("every user may open a session")
     };
     from(session, 1)
 }
@@ -256,7 +260,7 @@ fn command_is_carried_out_only_with_each_right_that_it_needs() {
             let origin = origin_of(&mut node, user);
             let before = node.state.revision();
             assert!(is_forbidden(run(&mut node, user, origin, &command)), "{command:?} {fewer:?}");
-            assert_eq!(node.state.revision(), before, "nothing was done");
+            assert_eq!(node.state.revision(), before, "the revision must not change");
         }
         let mut for_admin = all.clone();
         let origin = origin_of(&mut for_admin, ADMINISTRATOR);
@@ -290,16 +294,23 @@ fn session_is_its_users_alone_also_behind_a_snapshot() {
     assert_eq!(restored.state.hash(), node.state.hash());
     for node in [&mut node, &mut restored] {
         assert!(is_forbidden(run(node, other, from(session, 1), &put("a", "2"))));
-        // It moved the owner's window past what the owner had not seen answered.
+        // Regression test: another user's command advanced the window past the owner's unanswered
+        // requests.
         let ahead = Origin { session, sequence: 5_000, lowest_unanswered: 5_000 };
         assert!(is_forbidden(run(node, other, ahead, &put("a", "2"))));
         assert!(is_forbidden(run(node, other, Origin::NONE, &close)));
         let tied = transaction(&[Operation::put_for(Lifetime::Session(session), "a", "2")]);
-        assert!(is_forbidden(run(node, other, Origin::NONE, &tied)), "it would end with it");
+        assert!(
+            is_forbidden(run(node, other, Origin::NONE, &tied)),
+            "the session belongs to another user"
+        );
         assert!(!is_forbidden(run(node, user, Origin::NONE, &tied)));
         let done = run(node, user, from(session, 1), &put("a", "2"));
         assert!(matches!(done, Outcome::Put { .. }), "{done:?}");
-        assert!(is_forbidden(run(node, other, from(session, 1), &put("a", "2"))), "nor is it told");
+        assert!(
+            is_forbidden(run(node, other, from(session, 1), &put("a", "2"))),
+            "the cached response must not leak"
+        );
         let closed = Outcome::SessionClosed { session, existed: true };
         assert_eq!(run(node, user, Origin::NONE, &close), closed);
     }
@@ -316,7 +327,8 @@ fn administrators_end_the_sessions_of_others() {
     assert_eq!(closed, Outcome::SessionClosed { session, existed: true });
 }
 
-/// The users come from a backup, or one of them restores it.
+/// Users may already exist during a restore, because they come from the backup or one of them runs
+/// the restore.
 #[test]
 fn numbers_jump_ahead_where_there_are_users_and_nothing_else() {
     let (mut node, _) = node(&[]);
@@ -328,7 +340,7 @@ fn numbers_jump_ahead_where_there_are_users_and_nothing_else() {
     assert_eq!(run(&mut node, ADMINISTRATOR, Origin::NONE, &jump), ahead);
 }
 
-/// The answer was lost, and the right was taken away before the client asked again.
+/// The response is lost, and the permission is revoked before the client retries.
 #[test]
 fn what_was_done_is_told_although_the_right_to_it_has_gone() {
     let (mut node, user) = node(&[(WRITE, KEYS, "a")]);
@@ -351,7 +363,8 @@ fn without_users_nobody_is_asked_and_the_last_one_takes_the_question_along() {
 
 const TOKEN: Record<'static> = Record::Token { hash: [7; 32], user: "u" };
 
-/// A revoked token and an old password still wrote through a follower that lagged.
+/// Regression test: a revoked token or an old password could still write through a lagging
+/// follower.
 #[test]
 fn command_is_rejected_once_its_credential_is_revoked() {
     let (mut node, user) = node(&[(WRITE, KEYS, "a")]);

@@ -1,4 +1,4 @@
-//! Sessions, and that what they send is executed once.
+//! Sessions and at-most-once execution.
 
 use crate::harness::*;
 use server::state_machine::{
@@ -20,7 +20,7 @@ fn a_retried_put_answers_the_first_outcome_and_changes_nothing() {
     let again = node.outcome(origin, put("k", "1"));
     assert_eq!(again, first);
     assert_eq!(node.value("k"), Some(bytes("2")));
-    // Only the time moved on.
+    // The hash differs only because the cluster time advanced.
     assert_ne!(node.state.hash(), hash);
     assert_eq!(node.state.revision(), 3);
 }
@@ -103,7 +103,7 @@ fn a_retried_open_finds_the_living_session_under_a_new_generation() {
     assert_eq!(node.outcome(Origin::NONE, open(5_000, 9)), opened(1, 1, 5_000));
     assert_eq!(node.outcome(Origin::NONE, open(5_000, 8)), opened(2, 1, 5_000));
     assert_eq!(node.outcome(Origin::NONE, open(5_000, 9)), opened(1, 2, 5_000));
-    // An expiry decided before the retry comes too late.
+    // An expiry that the leader proposed before the retry has no effect.
     let outcome = node.outcome(Origin::NONE, expire(1, 1));
     assert_eq!(outcome, Outcome::SessionClosed { session: 1, existed: false });
     let outcome = node.outcome(Origin::NONE, expire(1, 2));
@@ -122,7 +122,8 @@ fn mutants_of_sessions_are_caught() {
         .assert_caught_by("sessions::a_sequence_that_is_used_again_for_another_request_is_refused");
 }
 
-/// The second write got the answer of the first, and its client took it for done.
+/// Regression test: a second write with the same sequence number got the first one's response, and
+/// its client assumed success.
 #[test]
 fn a_sequence_that_is_used_again_for_another_request_is_refused() {
     let mut node = Node::new();
@@ -134,10 +135,11 @@ fn a_sequence_that_is_used_again_for_another_request_is_refused() {
         assert_eq!(node.outcome(from(session, 1), other), Outcome::SequenceReused);
     }
     assert_eq!(node.value("a").unwrap(), "1");
-    // An acquire may say that it waits no longer.
+    // A retried acquire may have a different wait mode.
     let waiting = node.outcome(from(session, 2), acquire("lock", Wait::Queue));
     assert_eq!(node.outcome(from(session, 2), acquire("lock", Wait::Try)), waiting);
-    // What was answered before requests were compared is answered again, whatever is asked.
+    // A response that was cached without a fingerprint is returned for any request with its
+    // sequence number.
     let mut node = Node::new();
     let session = node.open(1);
     let first = node.outcome(from(session, 1), put("a", "1"));
@@ -191,7 +193,8 @@ fn answers_survive_a_snapshot() {
     assert_eq!(other.open(1), session);
 }
 
-/// Many sessions are searched ahead of their commands, and those that are closed meanwhile move the others.
+/// Sessions are prefetched before their commands run, and closing one in between invalidates the
+/// hints of others.
 #[test]
 fn commands_of_many_sessions_do_in_one_entry_what_they_do_one_by_one() {
     let commands: Vec<_> = (1..=400)

@@ -1,4 +1,4 @@
-//! Snapshots: the same bytes everywhere, and nothing unsound is let in.
+//! Snapshots are identical on all replicas, and the restorer rejects invalid ones.
 
 use crate::generator::{Clients, Spread};
 use crate::harness::*;
@@ -9,7 +9,7 @@ use server::state_machine::{
 
 const SPREAD: Spread = Spread { keys: 8, sessions: 4, locks: 3, tokens: 12 };
 
-/// A state with something of every kind in it.
+/// Returns a node with keys, values in the log, sessions and lock waiters.
 fn some_node() -> Node {
     let mut clients = Clients::new(3, SPREAD);
     let mut node = Node::new();
@@ -54,7 +54,7 @@ fn feature_level_never_falls_and_is_part_of_state_hash_and_snapshot() {
 fn a_checkpoint_keeps_where_values_lie_and_a_peer_may_not_name_places() {
     let node = some_node();
     let bytes = checkpoint(&node.state);
-    assert!(bytes.len() < snapshot(&node).len(), "some value lies in the log");
+    assert!(bytes.len() < snapshot(&node).len(), "a value is stored in the log");
     let mut restorer = Restorer::new();
     restorer.push(&bytes).unwrap();
     let state = restorer.finish().unwrap();
@@ -142,7 +142,7 @@ fn another_version_is_refused_by_name() {
     assert_eq!(try_restore([bytes.as_slice()]).err(), Some(RestoreError::Version { found: 4 }));
 }
 
-/// Where the header holds the applied index.
+/// The position of the applied index in the header.
 const APPLIED_INDEX: std::ops::Range<usize> = 16..24;
 
 #[test]
@@ -155,7 +155,7 @@ fn a_header_that_states_another_length_of_the_values_is_refused() {
     assert!(matches!(refused, Some(RestoreError::LocatedBytes { stated: 0, found: 1.. })));
 }
 
-/// One was added to the floor before anybody had looked whether it is too large.
+/// Regression test: the restorer added 1 to the floor before checking its range.
 #[test]
 fn a_header_whose_history_begins_at_the_highest_number_is_refused() {
     const CHECKSUM: usize = 128;
@@ -184,13 +184,13 @@ proptest! {
         forge_header(&mut bytes, forged_hash);
         let result = try_restore(bytes.chunks(piece));
         if let Ok(node) = &result {
-            // The applied index is whoever stores the snapshot's to compare; all else is checked here.
+            // The storage layer verifies the applied index; the restorer verifies everything else.
             prop_assert_eq!(snapshot(node), bytes.as_slice());
             bytes[APPLIED_INDEX].copy_from_slice(&sound[APPLIED_INDEX]);
             forge_header(&mut bytes, forged_hash);
             prop_assert_eq!(&bytes, &sound);
         }
-        // A forger who knows the hash gets a state that can be worked with, or an error.
+        // With a forged matching hash, the restored state must still be usable.
         if let Some(RestoreError::Hash { found, .. }) = result.err() {
             forge_header(&mut bytes, found);
             let mut node = restore(&bytes);
@@ -208,7 +208,7 @@ proptest! {
     }
 }
 
-/// So many keys that a checkpoint of them is several stretches.
+/// Returns a node whose checkpoint spans several decoder chunks.
 fn many_keys() -> Node {
     let mut node = Node::new();
     for first in (0..40_000).step_by(1_000) {
@@ -236,7 +236,7 @@ fn a_checkpoint_that_several_threads_decode_gives_the_same_state() {
 #[test]
 fn damage_that_another_thread_finds_is_named_by_the_number_of_its_key() {
     let mut bytes = checkpoint(&many_keys().state);
-    // The first letter of a key in the last stretch: it comes before the others then.
+    // Change the first byte of a key in the last chunk, so that the key is out of order.
     let at = bytes.windows(24).rposition(|window| window == b"key-00000000000000039000").unwrap();
     bytes[at] = b'a';
     let mut restorer = Restorer::on_threads(2);

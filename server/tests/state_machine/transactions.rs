@@ -1,4 +1,4 @@
-//! Transactions: what their conditions see, in which order they change keys, and that one which fails leaves nothing.
+//! Transactions: the state that conditions see, the order of operations, and rollback.
 
 use crate::harness::*;
 use bytes::Bytes;
@@ -29,7 +29,7 @@ fn choose(condition: Condition, then: Operation, otherwise: Operation) -> Operat
     Operation::If { conditions: vec![condition], then: vec![then], otherwise: vec![otherwise] }
 }
 
-/// Nothing else is done while a transaction is, so it may not go over as many keys as a delete by itself.
+/// A transaction cannot be paused, so it has a key limit that a plain range delete does not have.
 #[test]
 fn transaction_over_too_many_keys_is_undone_as_a_whole() {
     let mut node = node();
@@ -75,7 +75,7 @@ fn why_undone(outcome: Outcome) -> Option<Undone> {
 #[test]
 fn condition_on_the_values_of_a_range_holds_when_there_are_some_and_it_does_for_each() {
     let mut node = node();
-    // Too long for the index: they have to be loaded.
+    // These values are too long to be inline, so they must be loaded.
     let [low, middle, high] = ["a", "b", "c"].map(|letter| letter.repeat(100));
     for (key, value) in [("j/1", &middle), ("j/2", &middle), ("k", &high)] {
         node.outcome(Origin::NONE, put(key, value));
@@ -96,7 +96,8 @@ fn condition_on_the_values_of_a_range_holds_when_there_are_some_and_it_does_for_
     }
 }
 
-/// Every member loads them before the entry is applied: so the state before it decides, whatever the transaction deletes first.
+/// Values are loaded before the entry is applied, so the limit applies to the state before the
+/// transaction, even if it first deletes keys.
 #[test]
 fn transaction_that_compares_too_many_values_is_undone_and_has_none_loaded() {
     let mut node = node();
@@ -115,7 +116,8 @@ fn transaction_that_compares_too_many_values_is_undone_and_has_none_loaded() {
     }
 }
 
-/// Each entry that was appended had its thousand values looked up at once, and so had each portion of a delete behind it.
+/// Regression test: range values were looked up when an entry was appended, and again for each
+/// apply step of a following delete.
 #[test]
 fn values_of_a_range_are_asked_for_when_their_transaction_is_next_and_at_no_other_time() {
     let mut node = node();
@@ -134,7 +136,8 @@ fn values_of_a_range_are_asked_for_when_their_transaction_is_next_and_at_no_othe
     assert_eq!(node.state.compared(&payload), []);
 }
 
-/// A delete before it could leave few keys of a range that had too many for its values to be loaded.
+/// An earlier delete in the entry could shrink a range that was too large to load, and the
+/// comparison would then lack its values.
 #[test]
 fn transaction_that_compares_the_values_of_a_range_is_the_first_of_its_entry() {
     let compare = (Origin::NONE, transaction(&[require_values("j/", Relation::Less, "v")]));
@@ -144,7 +147,7 @@ fn transaction_that_compares_the_values_of_a_range_is_the_first_of_its_entry() {
     assert_eq!(refused, Some(EntryError::NotFirst { position: 1 }));
 }
 
-/// What etcd does, and its users build on.
+/// This matches etcd's semantics, on which its users rely.
 #[test]
 fn conditions_see_the_state_before_the_transaction_even_in_an_if_behind_a_put() {
     let mut node = node();
@@ -216,7 +219,8 @@ fn numbers_are_text_that_a_put_can_set_and_a_get_can_read() {
     }
 }
 
-/// A holder that had been paused for longer than its session lived wrote over the work of the next one.
+/// A holder that was paused beyond its session's TTL must not overwrite the work of the next
+/// holder.
 #[test]
 fn write_under_a_token_that_was_passed_on_is_refused() {
     let mut node = node();
@@ -265,7 +269,7 @@ fn condition_on_a_range_holds_when_it_does_for_each_key_and_absent_ones_count_as
     }
 }
 
-/// What a read within a transaction sees is looked up after it, perhaps when others have followed.
+/// The reads of a transaction are evaluated after it is applied, possibly after later revisions.
 #[test]
 fn state_between_two_changes_of_a_revision_can_be_read() {
     let mut node = node();
@@ -305,7 +309,8 @@ fn sequence_of_a_transaction_answers_again_and_changes_nothing() {
     assert_eq!(node.outcome(from(session, 1), other), Outcome::SequenceReused);
 }
 
-/// Each of them raises the version, and the revision rises once: the checkpoint could not be loaded, and the node did not start.
+/// Regression test: several puts in one revision made the version exceed the revision, so the
+/// checkpoint was rejected and the node did not start.
 #[test]
 fn key_that_a_transaction_sets_many_times_survives_a_snapshot() {
     let mut node = node();
@@ -314,7 +319,7 @@ fn key_that_a_transaction_sets_many_times_survives_a_snapshot() {
     assert_eq!(snapshot(&restore(&snapshot(&node))), snapshot(&node));
 }
 
-/// Whoever lists them sees them in the order in which they were made, whoever made them.
+/// A range read returns sequential keys in creation order, regardless of which client created them.
 #[test]
 fn keys_with_a_number_sort_as_they_were_made() {
     let mut node = node();
@@ -326,13 +331,13 @@ fn keys_with_a_number_sort_as_they_were_made() {
     let keys = node.state.scan(b"queue/", None).map(|(key, _)| key.to_vec()).collect::<Vec<_>>();
     assert_eq!(keys, [b"queue/00000000000000000002", b"queue/00000000000000000004"]);
     assert_eq!(node.value("queue/00000000000000000004").unwrap(), "second");
-    // Two of one transaction would be one key.
+    // Two sequential puts with the same prefix in one transaction would create the same key.
     let twice = run(&mut node, &[make("third"), make("fourth")]);
     let why = Undone::KeyExists;
     assert_eq!(twice, Outcome::TransactionUndone { revision: 5, operation: 1, why });
 }
 
-/// A holder that had been asleep went on to write to the printer, beside the one that had the lock by then.
+/// A paused holder must not use an external resource after the next holder has raised the register.
 #[test]
 fn register_refuses_a_token_that_a_later_one_has_passed() {
     let mut node = node();

@@ -1,5 +1,5 @@
-//! A node, a replica that comes out of its snapshots and checkpoints now and then, and the naive model: they agree after
-//! every entry.
+//! Runs a node, a replica that is occasionally restored from the node's snapshots and checkpoints,
+//! and the reference model. All three must agree after every entry.
 
 use crate::generator::{Clients, Random};
 use crate::harness::{Node, checkpoint, restore, snapshot, trim};
@@ -18,7 +18,7 @@ pub(crate) struct Trial {
     node: Node,
     replica: Node,
     view: Option<Streamed>,
-    /// For the sizes of the portions in which the replica applies.
+    /// Chooses the replica's apply budgets.
     sizes: Random,
 }
 
@@ -34,7 +34,7 @@ impl Trial {
         Trial { clients, model: Model::new(), node, replica, view: None, sizes: Random::new(1) }
     }
 
-    /// Applies an entry everywhere, and says what became of its commands.
+    /// Applies a random entry to the node, the replica and the model, and returns its outcomes.
     pub(crate) fn step(&mut self) -> Vec<Applied> {
         self.clients.look_at(&self.node.state);
         if self.clients.random.below(40) == 0 {
@@ -62,7 +62,7 @@ impl Trial {
         expected
     }
 
-    /// The feature level is raised, perhaps not for the first time.
+    /// Raises the feature level, which may already be raised.
     fn raise(&mut self) {
         self.model.begin_history();
         for node in [&mut self.node, &mut self.replica] {
@@ -85,7 +85,7 @@ impl Trial {
             Streamed { expected, bytes: Vec::new() }
         });
         if state.view_next(bytes_max, &mut view.bytes) == ViewProgress::Done {
-            assert!(view.bytes == view.expected, "a view shows the state as it was");
+            assert!(view.bytes == view.expected, "the view must match the state at its start");
             assert!(state.view_is_sound());
             state.view_end();
             self.view = None;
@@ -97,7 +97,7 @@ impl Trial {
     }
 }
 
-/// The same node after a restart.
+/// Returns the node as it would be after a restart from a checkpoint.
 fn reopen(node: &Node) -> Node {
     let mut restorer = Restorer::new();
     restorer.push(&checkpoint(&node.state)).unwrap();
@@ -138,7 +138,7 @@ pub(crate) fn to_model(node: &Node, key: &[u8], item: &ItemRef<'_>) -> ModelItem
     ModelItem { value, create_revision, mod_revision, version, end }
 }
 
-/// What can be read of the past is what it was.
+/// Checks that reads of past revisions match the model.
 fn assert_same_past(node: &Node, model: &Model, random: &mut Random) {
     let (state, newest) = (&node.state, model.revision);
     let Some(floor) = model.floor else {
@@ -178,12 +178,12 @@ fn assert_same_past(node: &Node, model: &Model, random: &mut Random) {
     assert!(versions.iter().map(|(at, item)| (*at, item.as_ref())).eq(expected), "before {before}");
 }
 
-/// Whoever follows the changes from any revision that is kept comes by every state since.
+/// Checks that replaying the changes from any retained revision reproduces every later state.
 fn assert_changes_lead_on(node: &Node, model: &Model, random: &mut Random) {
     let Some(floor) = model.floor else { return };
     let first = floor + 1 + random.below(model.revision - floor + 1);
     let Ok(changes) = node.state.changes_after((first - 1).into()) else {
-        panic!("revision {first} comes after one that can be read");
+        panic!("the changes of revision {first} must be retained");
     };
     let (mut keys, mut at) = (model.past[&(first - 1)].clone(), first - 1);
     for change in changes {

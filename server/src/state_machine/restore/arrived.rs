@@ -1,5 +1,5 @@
-//! What has arrived of a peer's snapshot and has its place here, in the form of a checkpoint: whoever keeps it can go on
-//! from there after a restart.
+//! The received and stored prefix of a peer's snapshot, in checkpoint format. A node that persists
+//! it can resume the download after a restart.
 #![deny(clippy::indexing_slicing)]
 
 use super::super::history::Stamp;
@@ -9,19 +9,19 @@ use super::super::snapshot::records::{
 };
 use std::collections::BTreeSet;
 
-/// See the module.
+/// The progress of a snapshot download since the last call of [`Arrived::take`].
 #[derive(Debug, Default)]
 pub struct Arrived {
-    /// What was added since it was taken last.
+    /// The newly received records, in checkpoint format.
     pub bytes: Vec<u8>,
-    /// The slots that hold values of that.
+    /// The log slots that store the values of those records.
     pub slots: BTreeSet<u32>,
-    /// Up to this byte of the snapshot.
+    /// The offset in the snapshot stream up to which everything is stored.
     pub upto: u64,
 }
 
 impl Arrived {
-    /// What is the same in a checkpoint and in a snapshot.
+    /// Appends bytes that are identical in a checkpoint and in a snapshot.
     pub(super) fn add(&mut self, bytes: &[u8]) {
         self.bytes.extend_from_slice(bytes);
         self.upto += bytes.len() as u64;
@@ -33,10 +33,10 @@ impl Arrived {
         self.add(&record);
     }
 
-    /// An item, whose value has its place if it needs one.
+    /// Appends an item that is inline or whose value already has a location.
     pub(super) fn add_item(&mut self, framing: Framing, kind: Kind, key: &[u8], item: &Item) {
         let before = self.bytes.len();
-        // Only a change whose value is the key's newest comes without one.
+        // Only a change that shares its value with the key's current item has no value.
         let encode = if item.lacks_value() { encode_newest } else { encode_item };
         framing.put(kind, &mut self.bytes, |out| encode(key, item, out));
         self.upto += (self.bytes.len() - before) as u64;
@@ -46,7 +46,7 @@ impl Arrived {
         }
     }
 
-    /// What there is to keep; it is forgotten here.
+    /// Takes the accumulated records and slots for the caller to persist. The offset is preserved.
     #[must_use]
     pub fn take(&mut self) -> Arrived {
         let upto = self.upto;

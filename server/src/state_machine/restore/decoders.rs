@@ -1,5 +1,6 @@
-//! Keys of a checkpoint, decoded on several threads: the reader cuts the bytes into stretches at the borders of records,
-//! each thread makes leaves of one stretch at a time, and they are put together in order.
+//! Parallel decoding of a checkpoint's keys. The caller's thread splits the input into chunks at
+//! record boundaries, each worker builds tree leaves from one chunk at a time, and the caller
+//! appends the results in order.
 #![deny(clippy::indexing_slicing)]
 
 use super::super::codec::Reader;
@@ -14,10 +15,11 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
 use std::thread::JoinHandle;
 
-/// Bytes that a thread decodes at a time.
+/// The size of the chunk that a worker decodes at a time.
 const STRETCH_BYTES: usize = 1 << 20;
 
-/// Some records, each behind its length, and the number of the first key among all.
+/// A chunk of length-prefixed key records. `first_key` is the position of its first key in the
+/// checkpoint.
 struct Job {
     number: u64,
     first_key: u64,
@@ -25,27 +27,27 @@ struct Job {
     bytes: Vec<u8>,
 }
 
-/// What is known of all keys before the first of them.
+/// The revisions from the header that decoding a key needs.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Bounds {
-    /// The store's revision.
+    /// The store's revision, which no item may exceed.
     pub(super) revision: u64,
-    /// Keys that were changed at this one or later are counted.
+    /// Keys modified at or after this revision are counted, to validate the history.
     pub(super) recent_from: u64,
 }
 
-/// A stretch, or which key is not sound.
+/// A decoded chunk, or the position of an invalid key and the reason.
 type Decoded = Result<KeysStretch, (u64, Problem)>;
 
-/// The threads, and what they have not given back.
+/// The worker threads and their outstanding chunks.
 pub(super) struct Decoders {
     jobs: SyncSender<Job>,
     decoded: Receiver<(u64, Decoded)>,
     threads: Vec<JoinHandle<()>>,
-    /// The stretch that is being filled.
+    /// The chunk that is being filled.
     bytes: Vec<u8>,
     keys_in_bytes: u64,
-    /// Keys that were taken.
+    /// The number of key records received so far.
     keys: u64,
     given: u64,
     taken: u64,
@@ -53,7 +55,9 @@ pub(super) struct Decoders {
 }
 
 impl Decoders {
-    /// Requires: at least one thread.
+    /// Starts the workers.
+    ///
+    /// Requires: `threads` is not 0.
     pub(super) fn start(threads: usize) -> Decoders {
         assert!(threads > 0);
         let (jobs, waiting) = sync_channel(2 * threads);
@@ -76,7 +80,7 @@ impl Decoders {
         }
     }
 
-    /// Takes a key's record.
+    /// Appends a key record to the current chunk, and dispatches the chunk when it is full.
     pub(super) fn take(&mut self, record: &[u8], bounds: Bounds) {
         let length = length_u32(record.len());
         self.bytes.extend_from_slice(&length.to_le_bytes());
@@ -94,17 +98,18 @@ impl Decoders {
         self.given += 1;
         self.keys_in_bytes = 0;
         let job = Job { number, first_key, bounds, bytes };
-        self.jobs.send(job).expect("the threads live as long as there are jobs");
+        self.jobs.send(job).expect("the workers run until the sender is dropped");
     }
 
-    /// No key follows.
+    /// Dispatches the last, partially filled chunk.
     pub(super) fn end(&mut self, bounds: Bounds) {
         if !self.bytes.is_empty() {
             self.hand_over(bounds);
         }
     }
 
-    /// The next stretch in order: if it is done, or, with `Wait::Yes`, when it is. None after the last one.
+    /// Returns the next chunk in order. Returns `None` if no chunk is outstanding, or if the next
+    /// one is unfinished and `wait` is `Wait::No`.
     pub(super) fn next(&mut self, wait: Wait) -> Option<Decoded> {
         while self.taken < self.given {
             if let Some(decoded) = self.early.remove(&self.taken) {
@@ -112,7 +117,7 @@ impl Decoders {
                 return Some(decoded);
             }
             let (number, decoded) = match wait {
-                Wait::Yes => self.decoded.recv().expect("each job is answered"),
+                Wait::Yes => self.decoded.recv().expect("a worker returns a result for every job"),
                 Wait::No => self.decoded.try_recv().ok()?,
             };
             self.early.insert(number, decoded);
@@ -121,7 +126,7 @@ impl Decoders {
     }
 }
 
-/// Whether to wait for a stretch that is not done.
+/// Whether to block until an unfinished chunk is decoded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Wait {
     Yes,
@@ -130,17 +135,17 @@ pub(super) enum Wait {
 
 impl Drop for Decoders {
     fn drop(&mut self) {
-        // Without a sender the threads end.
+        // Dropping the sender makes the workers exit.
         let (none, _) = sync_channel(0);
         drop(std::mem::replace(&mut self.jobs, none));
         for thread in self.threads.drain(..) {
-            // One that panicked has said so.
+            // A worker that panicked has already printed its message.
             drop(thread.join());
         }
     }
 }
 
-/// The life of a thread.
+/// The main loop of a worker thread.
 fn work(waiting: &Mutex<Receiver<Job>>, done: &Sender<(u64, Decoded)>) {
     loop {
         let next = waiting.lock().recv();
@@ -156,7 +161,7 @@ fn decode(job: &Job) -> Decoded {
     let mut reader = Reader::new(&job.bytes);
     while let Some(length) = reader.u32() {
         let number = job.first_key + stretch.count;
-        let record = reader.take(length as usize).expect("records are whole");
+        let record = reader.take(length as usize).expect("a chunk contains only complete records");
         let decoded = decode_item(Kind::Key, record, Values::Located);
         let DecodedItem { key, item, .. } = decoded.map_err(|problem| (number, problem))?;
         if !stretch.takes(key) {

@@ -1,4 +1,5 @@
-//! History out of its records: what a change does not say about its key, the change before it does.
+//! Rebuilds the history from snapshot records. A change record omits the key's previous item, which
+//! is taken from the key's preceding change.
 #![deny(clippy::indexing_slicing)]
 
 use super::super::history::{History, Stamp, Stamped};
@@ -11,27 +12,29 @@ use std::hash::{BuildHasher, RandomState};
 
 pub(super) struct HistoryBuilder {
     history: History,
-    /// The store's revision.
+    /// The store's revision, which no change may exceed.
     revision: u64,
-    /// When the next change was made and by whom, if that is not as before.
+    /// The time and user of the next change, if they differ from those of the previous change.
     stamp: Option<Stamp>,
-    /// What the key of the next change was, if this is its first.
+    /// The previous item of the next change's key, if that change is the key's first.
     former: Option<(Key, Item)>,
-    /// The keys that have changed so far. Nobody walks over them, so that their order, which is by chance, shows nowhere.
+    /// The keys that have a change so far. The table is never iterated, so its random order cannot
+    /// affect the result.
     seen: HashTable<Seen>,
     hasher: RandomState,
-    /// Changes that have made keys what they are.
+    /// The number of changes that produced a key's current item.
     newest: u64,
-    /// Keys whose last change so far has not made them what they are.
+    /// The number of keys whose latest change so far does not match their current state.
     open: u64,
 }
 
-/// A key that has changed. Its last change says which one it is.
+/// A key that has a change. The key's bytes are stored in its latest change.
 struct Seen {
     hash: u64,
-    /// The number of that change.
+    /// The number of the key's latest change so far.
     last: u64,
-    /// The revision of what the snapshot holds under it, so that its other changes need not search for that.
+    /// The `mod_revision` of the key's current item, cached so that most changes need no index
+    /// lookup.
     newest_revision: Option<u64>,
 }
 
@@ -63,7 +66,7 @@ impl HistoryBuilder {
         }
     }
 
-    /// `keys` are all keys of the snapshot.
+    /// Validates and appends a change. `keys` must contain all keys of the snapshot.
     pub(super) fn add_change(
         &mut self,
         keys: &Keys,
@@ -109,7 +112,8 @@ impl HistoryBuilder {
         Ok(())
     }
 
-    /// The change with this number is the last of its key from now on. Which one was that before, and [`Seen::newest_revision`].
+    /// Records change `number` as the latest of its key. Returns the number of the key's previous
+    /// change and [`Seen::newest_revision`].
     fn see(&mut self, keys: &Keys, key: &Key, number: u64) -> (Option<u64>, Option<u64>) {
         let (hash, changes) = (self.hasher.hash_one(key.as_slice()), self.history.changes());
         let is_it = |seen: &Seen| {
@@ -124,7 +128,8 @@ impl HistoryBuilder {
         (None, newest_revision)
     }
 
-    /// The number that the next change gets, if it is this one.
+    /// Checks that the revision and sub-revision of `after` follow the last change. Returns the
+    /// number that the change will get.
     fn check_place(&self, after: &Item) -> Result<u64, Problem> {
         let changes = self.history.changes();
         let (number, revision) = (changes.end(), after.mod_revision);
@@ -141,7 +146,8 @@ impl HistoryBuilder {
         Ok(number)
     }
 
-    /// The history, if its changes end in what the keys hold. So many of these were changed since it began.
+    /// Returns the history if its changes end in the current keys. `recent` is the number of
+    /// current keys that were modified within the history.
     pub(super) fn finish(self, recent: u64) -> Result<History, Problem> {
         if self.former.is_some() || self.open > 0 || self.newest != recent {
             return Err("the latest changes in the history do not match the current keys");
@@ -150,7 +156,7 @@ impl HistoryBuilder {
     }
 }
 
-/// Whether a change can make the one of the other.
+/// Returns whether one put or delete can turn `before` into `after`.
 fn follows(before: Option<&Item>, after: &Item) -> bool {
     match before {
         None => after.writes.version() == 1 && after.create_revision == after.mod_revision,

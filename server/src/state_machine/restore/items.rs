@@ -1,4 +1,4 @@
-//! Items from the bytes of their records, which are not trusted: a record has to be there whole.
+//! Decodes sessions, consumers, revision metadata and items from complete, untrusted records.
 #![deny(clippy::indexing_slicing)]
 
 use super::super::codec::Reader;
@@ -16,15 +16,16 @@ use super::COUNTER_MAX;
 use engine::Location;
 use std::collections::VecDeque;
 
-/// No key was set so often; beyond it the next change could overflow.
+/// The limit for restored versions. No real key reaches it, and a higher version could overflow its
+/// 48 bits.
 const VERSION_MAX: u64 = 1 << 47;
 
 pub(super) const CUT: Problem = "its fields do not match its declared length";
 
-/// More slots than any directory has.
+/// A bound on slot numbers that no data directory reaches.
 const SLOTS_MAX: u32 = 1 << 22;
 
-/// Whether an item can be one of a store at this revision.
+/// Checks that an item's version and revisions are possible in a store at `revision`.
 pub(super) fn fits_store(item: &Item, revision: u64) -> Result<(), Problem> {
     let Item { create_revision, mod_revision, writes, .. } = *item;
     if writes.version() > VERSION_MAX {
@@ -80,7 +81,7 @@ fn decode_window(lowest: u64, answers: &[u8]) -> Result<VecDeque<Option<Answer>>
     while let Some((sequence, words)) = read_answer(&mut reader) {
         let place = sequence.checked_sub(lowest).filter(|place| *place < SESSION_WINDOW);
         let place = place.ok_or("a cached response has an out-of-range sequence number")?;
-        let place = usize::try_from(place).expect("less than the window");
+        let place = usize::try_from(place).expect("the offset is below the window size");
         if place < window.len() {
             return Err("its cached responses are out of order");
         }
@@ -96,7 +97,7 @@ fn read_answer(reader: &mut Reader<'_>) -> Option<(u64, [u64; 3])> {
     Some((reader.u64()?, [reader.u64()?, reader.u64()?, reader.u64()?]))
 }
 
-/// When changes were made, and by whom.
+/// Decodes the time and user of a run of revisions.
 pub(super) fn decode_stamp(record: &[u8]) -> Result<Stamp, Problem> {
     let mut reader = Reader::new(record);
     let ms = reader.u64().ok_or(CUT)?;
@@ -107,7 +108,7 @@ pub(super) fn decode_stamp(record: &[u8]) -> Result<Stamp, Problem> {
     if reader.remaining() == 0 { Ok(Stamp { ms, user }) } else { Err(CUT) }
 }
 
-/// A reader's name, and its place.
+/// Decodes the name and offset of a consumer.
 pub(super) fn decode_reader(record: &[u8]) -> Result<(Key, u64), Problem> {
     let (revision, name) = record.split_first_chunk().ok_or(CUT)?;
     if name.is_empty() {
@@ -116,21 +117,22 @@ pub(super) fn decode_reader(record: &[u8]) -> Result<(Key, u64), Problem> {
     Ok((Key::new(name), u64::from_le_bytes(*revision)))
 }
 
-/// Whether values may lie in this node's log.
+/// How records store large values.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Values {
-    /// Long ones do, in a checkpoint.
+    /// As locations in this node's log, as in a checkpoint.
     Located,
-    /// All are in their records, in a snapshot.
+    /// Embedded in the record, as in a peer's snapshot.
     Here,
 }
 
-/// An item from its record.
+/// A decoded item record.
 pub(super) struct DecodedItem<'a> {
     pub(super) key: &'a [u8],
-    /// Without a value if that is too long to lie in it, or if it is the key's newest.
+    /// The item. Its value is missing if the record embeds a large value or refers to the key's
+    /// current value.
     pub(super) item: Item,
-    /// The value, if it is in the record.
+    /// The value if the record embeds it, otherwise empty.
     pub(super) value: &'a [u8],
 }
 
@@ -188,7 +190,7 @@ struct ItemRecord {
     value_bytes: usize,
     checksum: u32,
     form: u32,
-    /// Without its value.
+    /// The item's metadata, without the value.
     item: Item,
 }
 

@@ -1,4 +1,4 @@
-//! Locks from the bytes of their records, which are not trusted.
+//! Decodes and validates locks from untrusted records.
 #![deny(clippy::indexing_slicing)]
 
 use super::super::codec::Reader;
@@ -12,7 +12,7 @@ use super::items::CUT;
 use protocol::LockMode;
 use smallvec::SmallVec;
 
-/// What a record says before its claims.
+/// The part of a lock record that precedes its claims.
 struct Header<'a> {
     holder: Option<Holder>,
     queue: Queue,
@@ -66,7 +66,7 @@ fn read_header<'a>(reader: &mut Reader<'a>) -> Option<Header<'a>> {
     Some(Header { holder: None, queue, name: reader.take(name_bytes)?, holders, waiters })
 }
 
-/// Of version 2, with the lock's one holder in it.
+/// Reads a version 2 lock header, which includes the lock's only holder.
 fn read_lone_header<'a>(reader: &mut Reader<'a>) -> Option<Header<'a>> {
     let (name_bytes, waiters) = (reader.u32()? as usize, reader.u32()? as usize);
     let claim = Claim { session: reader.u64()?, sequence: reader.u64()? };
@@ -81,7 +81,7 @@ fn read_lone_header<'a>(reader: &mut Reader<'a>) -> Option<Header<'a>> {
     })
 }
 
-/// A claim, its token or ticket, its terms, and since when it is there.
+/// Reads a claim, its token or ticket, its terms, and the time at which it was granted or queued.
 fn read_claim(reader: &mut Reader<'_>, framing: Framing) -> Option<(Claim, u64, LockTerms, u64)> {
     let claim = Claim { session: reader.u64()?, sequence: reader.u64()? };
     let number = reader.u64()?;
@@ -91,7 +91,8 @@ fn read_claim(reader: &mut Reader<'_>, framing: Framing) -> Option<(Claim, u64, 
     Some((claim, number, LockTerms::from_word(reader.u64()?), reader.u64()?))
 }
 
-/// Every claim has a living session, waits in its window if it waits, and is one claim in all of its locks.
+/// Checks that every claim has a live session, that every waiter is `Queued` in its session's
+/// window, and that a claim has the same status in all of its locks.
 pub(super) fn check_claims(lock: &Lock, locks: &Locks, sessions: &Sessions) -> Result<(), Problem> {
     if lock.is_idle() {
         return Err("it has no holder and no waiter");
@@ -129,7 +130,7 @@ pub(super) fn check_claims(lock: &Lock, locks: &Locks, sessions: &Sessions) -> R
     if !claims.iter().all(|(.., terms)| agree(terms)) {
         return Err("its holders and waiters have invalid or conflicting modes");
     }
-    // One that asks for several locks is known from another already.
+    // A multi-lock claim may already be known from a previously restored lock.
     let elsewhere = |(claim, token, _): &(Claim, u64, LockTerms)| {
         locks.token_of(*claim).is_none_or(|known| known == *token)
     };

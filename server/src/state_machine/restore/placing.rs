@@ -1,7 +1,7 @@
-//! Long values of a peer's snapshot on their way into this node's segments of values.
+//! Batches the large values of a peer's snapshot for writing to this node's value segments.
 //!
-//! They are collected into batches. What comes after an item whose value has no place yet waits with it, so that everything
-//! is added in the order in which it came.
+//! All records after an item whose value has no location yet are queued behind it, so records are
+//! added in the order of their arrival.
 
 use super::super::history::Stamp;
 use super::super::item::{INLINE_BYTES_MAX, Item};
@@ -15,30 +15,31 @@ use std::collections::VecDeque;
 
 pub(super) struct Placing {
     batch_bytes_max: usize,
-    /// The batch that is being filled, and its number.
+    /// The batch that is being filled; `number` is its ordinal.
     batch: ValueBatch,
     number: u64,
-    /// Full batches that the driver has not taken.
+    /// Full batches that the caller has not taken yet.
     pub(super) full: VecDeque<ValueBatch>,
-    /// How many batches have a place.
+    /// The number of batches that have a location.
     placed: u64,
-    /// Records in order, from the first whose value has no place on.
+    /// The queued records in order, starting with the first whose value has no location.
     waiting: VecDeque<Waiting>,
     pub(super) arrived: Arrived,
-    /// The bytes that come now are those that had arrived before a restart.
+    /// Whether the current input replays records that were received before a restart.
     pub(super) is_resuming: bool,
 }
 
-/// What has its place, or needs none.
+/// A record that is queued until it and all earlier records have their value locations.
 pub(super) enum Ready {
     Item(Kind, Key, Item),
-    /// The changes that follow were made then, and by this user.
+    /// The time and user of the changes that follow.
     Stamp(Stamp),
 }
 
 struct Waiting {
     ready: Ready,
-    /// The batch that holds its value, and where in it.
+    /// The number of the batch that holds the value and the offset in it, until the batch has a
+    /// location.
     value: Option<(u64, usize)>,
 }
 
@@ -60,7 +61,7 @@ impl Placing {
         self.waiting.is_empty()
     }
 
-    /// An item; a long value of it goes into a batch.
+    /// Queues an item, and appends its value to the current batch if it is large.
     pub(super) fn add(&mut self, kind: Kind, decoded: DecodedItem<'_>) {
         let DecodedItem { key, item, value } = decoded;
         let checksum = item.value.checksum();
@@ -73,7 +74,8 @@ impl Placing {
         self.waiting.push_back(Waiting { ready: Ready::Stamp(stamp), value: None });
     }
 
-    /// The number of its batch, and where its key starts in that.
+    /// Appends a value to the current batch. Returns the batch number and the offset of the key in
+    /// the batch.
     fn add_value(&mut self, key: &[u8], value: &[u8], checksum: u32) -> (u64, usize) {
         let bytes = value_footprint(key.len(), value.len());
         if self.batch.len() + bytes > self.batch_bytes_max {
@@ -89,7 +91,7 @@ impl Placing {
         }
     }
 
-    /// The values of the oldest batch without a place lie from here on.
+    /// Assigns locations to the values of the oldest pending batch, which was written at `place`.
     pub(super) fn give_place(&mut self, place: Location) {
         for waiting in &mut self.waiting {
             if let Some((number, start)) = waiting.value
@@ -103,7 +105,7 @@ impl Placing {
         self.placed += 1;
     }
 
-    /// The next of those that need no place any more.
+    /// Dequeues the next record, unless it still waits for a location.
     pub(super) fn next(&mut self, framing: Framing) -> Option<Ready> {
         let waiting = self.waiting.pop_front_if(|waiting| waiting.value.is_none())?;
         match &waiting.ready {

@@ -1,6 +1,6 @@
-//! The id of the password or token with which a client authenticated.
+//! The ID of the password or token with which a client authenticated.
 //!
-//! A command carries this id, so that every replica can reject the command if the credential was
+//! A command carries this ID, so that every replica can reject the command if the credential was
 //! revoked earlier in the log. The node that holds the connection cannot decide that, because its
 //! state may lag.
 
@@ -12,8 +12,8 @@ use super::record::Record;
 pub struct Credential(pub u64);
 
 impl Credential {
-    /// The credential of unsigned commands, of an administrator's certificate, and of all commands
-    /// below [`CREDENTIAL_LEVEL`](crate::state_machine::CREDENTIAL_LEVEL).
+    /// The credential of unauthenticated commands, of an administrator's certificate, and of all
+    /// commands below [`CREDENTIAL_LEVEL`](crate::state_machine::CREDENTIAL_LEVEL).
     pub const NONE: Credential = Credential(0);
     /// A user's certificate, which is valid as long as the user exists.
     pub const CERTIFICATE: Credential = Credential(1);

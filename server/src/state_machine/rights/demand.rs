@@ -1,4 +1,5 @@
-//! What a command needs the right for: each one states it, or this does not compile.
+//! The permissions that each command requires. The matches are exhaustive, so a new command does
+//! not compile until it declares its permissions.
 
 use std::fmt;
 
@@ -6,34 +7,34 @@ use crate::state_machine::command::{CommandRef, LockNames};
 use crate::state_machine::operation::{Operation, Operations};
 use protocol::{Condition, Lifetime};
 
-/// What may be done.
+/// An action that a role can grant.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Verb {
-    /// Reading keys; looking at locks.
+    /// Read keys and inspect locks.
     Read,
-    /// Changing keys; taking and releasing locks.
+    /// Modify keys, and acquire and release locks.
     Write,
-    /// Being told of changes.
+    /// Watch keys for changes.
     Watch,
-    /// Having the cluster keep a place in the changes.
+    /// Store a consumer offset for the change feed.
     Tail,
-    /// Reading all there is, the cluster's own keys too.
+    /// Read everything, including the reserved keys.
     Backup,
-    /// Everything.
+    /// Perform any action.
     Admin,
 }
 
 impl Verb {
-    /// Whether it is about some keys or locks, and not about the cluster.
+    /// Returns whether the verb applies to a range of keys or locks instead of the whole cluster.
     pub fn has_names(self) -> bool {
         matches!(self, Verb::Read | Verb::Write | Verb::Watch)
     }
 
-    /// Each at the place of its number.
+    /// All verbs, indexed by discriminant.
     pub const ALL: [Verb; 6] =
         [Verb::Read, Verb::Write, Verb::Watch, Verb::Tail, Verb::Backup, Verb::Admin];
 
-    /// What people call it.
+    /// Returns the verb's name in commands and messages.
     pub fn name(self) -> &'static str {
         match self {
             Verb::Read => "read",
@@ -46,52 +47,52 @@ impl Verb {
     }
 }
 
-/// With what it is to be done.
+/// The resource that an action applies to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Target<'a> {
-    /// With nothing that has a name.
+    /// No specific key or lock: the action is cluster-wide.
     Nothing,
     /// One key.
     Key(&'a [u8]),
-    /// The keys from one to before another; `None` for no end.
+    /// The keys in `start..end`; an end of `None` is unbounded.
     Keys(&'a [u8], Option<&'a [u8]>),
     /// One lock.
     Lock(&'a [u8]),
-    /// The locks from one to before another.
+    /// The locks with names in `start..end`; an end of `None` is unbounded.
     Locks(&'a [u8], Option<&'a [u8]>),
 }
 
-/// What somebody wants to do.
+/// A permission that a request needs: an action on a resource.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Demand<'a> {
-    /// What.
+    /// The requested action.
     pub verb: Verb,
-    /// With what.
+    /// The keys or locks that the action applies to.
     pub target: Target<'a>,
 }
 
 impl<'a> Demand<'a> {
-    /// What only administrators do.
+    /// The permission that only administrators have.
     pub const ADMIN: Demand<'static> = Demand { verb: Verb::Admin, target: Target::Nothing };
 
-    /// Wants to do it with a key.
+    /// Creates the permission to perform `verb` on one key.
     pub fn key(verb: Verb, key: &'a [u8]) -> Demand<'a> {
         Demand { verb, target: Target::Key(key) }
     }
 
-    /// Wants to do it with all keys of a range.
+    /// Creates the permission to perform `verb` on all keys in `start..end`.
     pub fn keys(verb: Verb, start: &'a [u8], end: Option<&'a [u8]>) -> Demand<'a> {
         Demand { verb, target: Target::Keys(start, end) }
     }
 
-    /// Wants to do it with a lock.
+    /// Creates the permission to perform `verb` on one lock.
     pub fn lock(verb: Verb, name: &'a [u8]) -> Demand<'a> {
         Demand { verb, target: Target::Lock(name) }
     }
 }
 
 impl<'a> CommandRef<'a> {
-    /// The first of its demands that `permits` does not let pass.
+    /// Returns the first required permission that `permits` denies.
     pub fn refused(&self, permits: impl Fn(&Demand<'_>) -> bool) -> Option<Refused> {
         let refused = |demand: Demand<'_>| (!permits(&demand)).then(|| Refused::of(&demand));
         match *self {
@@ -114,7 +115,8 @@ impl<'a> CommandRef<'a> {
                 let mut names = LockNames { first: name, others }.iter();
                 names.find_map(|name| refused(Demand::lock(Verb::Write, name)))
             }
-            // Whose session it is was looked at before. What it holds it may give back, whatever else it may no longer do.
+            // Session ownership is checked separately. A session may always release its locks, even
+            // after its user has lost the permission to acquire them.
             CommandRef::LockRelease { .. }
             | CommandRef::SessionOpen { .. }
             | CommandRef::SessionClose { .. } => None,
@@ -127,7 +129,7 @@ impl<'a> CommandRef<'a> {
         }
     }
 
-    /// The sessions with which keys that it sets are to end.
+    /// Iterates over the sessions to which the command attaches ephemeral keys.
     pub(in crate::state_machine) fn ends_of_keys(&self) -> impl Iterator<Item = u64> + use<'a> {
         let operations =
             if let CommandRef::Transaction { operations } = *self { operations } else { &[] };
@@ -141,7 +143,7 @@ impl<'a> CommandRef<'a> {
         })
     }
 
-    /// Whether its session remembers what became of it.
+    /// Returns whether the command is deduplicated through its session's window.
     pub(in crate::state_machine) fn has_window(&self) -> bool {
         matches!(
             self,
@@ -155,7 +157,7 @@ impl<'a> CommandRef<'a> {
         )
     }
 
-    /// Whether none but the leader's own driver sends it.
+    /// Returns whether only the leader itself issues this command.
     pub(in crate::state_machine) fn is_of_leader(&self) -> bool {
         matches!(
             self,
@@ -167,23 +169,23 @@ impl<'a> CommandRef<'a> {
     }
 }
 
-/// What was not let pass, without the names that it was about.
+/// The reason why access was denied, without the names of the keys or locks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Refused {
-    /// To do something with keys, or with the cluster.
+    /// The user lacks this verb on the keys or on the cluster.
     Keys(Verb),
-    /// To do something with a lock.
+    /// The user lacks this verb on the lock.
     Lock(Verb),
-    /// To use what somebody else has opened.
+    /// The session belongs to another user.
     Session,
-    /// To anything: this is no user, or no longer one.
+    /// The user does not exist or has been deleted.
     Everything,
     /// The command does not carry a valid password or token of its user.
     Credential,
 }
 
 impl Refused {
-    /// The same of a demand.
+    /// Returns the denial of a permission.
     pub fn of(demand: &Demand<'_>) -> Refused {
         let is_lock = matches!(demand.target, Target::Lock(_) | Target::Locks(..));
         if is_lock { Refused::Lock(demand.verb) } else { Refused::Keys(demand.verb) }
@@ -208,13 +210,14 @@ impl fmt::Display for Refused {
     }
 }
 
-/// Both lists of an `if` need their rights, whichever is carried out.
+/// Checks the permissions of one operation. The caller checks both branches of an `if`, regardless
+/// of which one runs.
 fn of_operation(
     operation: &Operation<'_>,
     refused: impl Fn(Demand<'_>) -> Option<Refused>,
 ) -> Option<Refused> {
     match *operation {
-        // What it holds comes by itself.
+        // The caller's walk visits the nested operations.
         Operation::If { .. } => None,
         Operation::Condition(condition) | Operation::Require { condition, .. } => match condition {
             Condition::Value { key, .. } => refused(Demand::key(Verb::Read, key)),
@@ -226,13 +229,13 @@ fn of_operation(
         Operation::Put { key, .. } | Operation::Advance { key, .. } => {
             refused(Demand::key(Verb::Write, key))
         }
-        // It answers what the key holds.
+        // The reply reveals the key's value, so the operation also needs read permission.
         Operation::Add { key, .. } => {
             refused(Demand::key(Verb::Write, key)).or_else(|| refused(Demand::key(Verb::Read, key)))
         }
         Operation::Delete { start, end } => refused(Demand::keys(Verb::Write, start, end)),
         Operation::PutSequential { prefix, .. } => {
-            // The number behind it begins with a digit.
+            // The revision suffix starts with a decimal digit.
             let [first, end] = [b'0', b'9' + 1].map(|digit| [prefix, &[digit]].concat());
             refused(Demand::keys(Verb::Write, &first, Some(&end)))
         }

@@ -1,15 +1,16 @@
-//! The keys that say who the users are and what they may do. All is in the keys themselves but for what a password is held
-//! against; `docs/internals/state-format.md` holds the table.
+//! The encoding of users, roles, grants and tokens as reserved keys. Only password hashes and token
+//! labels are stored in values. `docs/internals/state-format.md` specifies the layout.
 
 use super::demand::Verb;
 
-/// Keys from this one on are the cluster's own. No program has such keys: the most that a number or a hash has are 32 bytes.
+/// The start of the reserved key range. Applications are unlikely to use it, because numbers and
+/// hashes have at most 32 bytes.
 pub const OWN_KEYS: &[u8] = &[0xff; 33];
 
-/// The longest name of a user or a role.
+/// The maximum length of a user or role name, in bytes.
 pub const NAME_BYTES_MAX: usize = 255;
 
-/// Whoever has this role may do everything. It is always there.
+/// The built-in role that grants every permission.
 pub const ADMIN_ROLE: &str = "admin";
 
 const PREPARATION: u8 = b'p';
@@ -20,57 +21,57 @@ const GRANT: u8 = b'g';
 const TOKEN: u8 = b't';
 const TOKEN_HASH_BYTES: usize = 32;
 
-/// What one of these keys says.
+/// A decoded reserved key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Record<'a> {
-    /// Users and rights are being prepared: as long as this is there, nobody is asked who he is.
+    /// Marks the preparation phase, during which access control is not enforced.
     Preparation,
-    /// There is this user. The value is what its password is held against; empty without one.
+    /// Defines a user. The key's value is the password hash, or empty if the user has no password.
     User(&'a str),
-    /// A user has a role.
+    /// Assigns a role to a user.
     Member {
-        /// The user.
+        /// The name of the user.
         user: &'a str,
-        /// The role.
+        /// The name of the role.
         role: &'a str,
     },
-    /// There is this role.
+    /// Defines a role.
     Role(&'a str),
-    /// Whoever has the role may do this.
+    /// Grants permissions to a role.
     Grant {
-        /// The role.
+        /// The name of the role.
         role: &'a str,
-        /// What.
+        /// The granted verbs and their range.
         grant: Right<'a>,
     },
-    /// Whoever shows a token with this hash is the user. The value is what people call it.
+    /// Defines a bearer token that authenticates a user. The key's value is the token's label.
     Token {
-        /// SHA-256 of the token.
+        /// The SHA-256 hash of the token.
         hash: [u8; TOKEN_HASH_BYTES],
-        /// The user.
+        /// The name of the user that the token authenticates.
         user: &'a str,
     },
 }
 
-/// A right: what may be done with which names.
+/// A set of verbs that is granted on a range of keys or locks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Right<'a> {
-    /// What may be done.
+    /// The granted verbs.
     pub verbs: Verbs,
-    /// With what.
+    /// Whether the range contains keys or lock names.
     pub over: Over,
-    /// The first name.
+    /// The inclusive start of the range.
     pub start: &'a [u8],
-    /// The name that ends the range and is not in it; `None` for no end.
+    /// The exclusive end of the range; `None` is unbounded.
     pub end: Option<&'a [u8]>,
 }
 
-/// What the names of a right are.
+/// The kind of resource that a grant covers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Over {
-    /// Keys.
+    /// The grant covers a range of keys.
     Keys,
-    /// Locks.
+    /// The grant covers a range of lock names.
     Locks,
 }
 
@@ -79,30 +80,31 @@ pub enum Over {
 pub struct Verbs(u8);
 
 impl Verbs {
-    /// The set of these.
+    /// Collects verbs into a set.
     pub fn of(verbs: impl IntoIterator<Item = Verb>) -> Verbs {
         Verbs(verbs.into_iter().fold(0, |bits, verb| bits | 1 << verb as u8))
     }
 
-    /// Whether it is among them.
+    /// Returns whether the set contains `verb`.
     pub fn has(self, verb: Verb) -> bool {
         self.0 & 1 << verb as u8 != 0
     }
 
-    /// Each of them.
+    /// Iterates over the verbs in the set.
     pub fn iter(self) -> impl Iterator<Item = Verb> {
         Verb::ALL.into_iter().filter(move |verb| self.has(*verb))
     }
 }
 
-/// Whether somebody can be called so: it stands in keys, in certificates and on command lines.
+/// Returns whether `name` is a valid user or role name. Names appear in keys, certificates and
+/// command lines, so they exclude whitespace and control characters.
 pub fn is_name(name: &str) -> bool {
     (1..=NAME_BYTES_MAX).contains(&name.len())
         && !name.chars().any(|letter| letter.is_control() || letter.is_whitespace())
 }
 
 impl<'a> Record<'a> {
-    /// The key that says so.
+    /// Encodes the record as a reserved key.
     pub fn to_key(self) -> Vec<u8> {
         let (kind, parts): (u8, [&[u8]; 2]) = match &self {
             Record::Preparation => (PREPARATION, [&[], &[]]),
@@ -128,7 +130,7 @@ impl<'a> Record<'a> {
         key
     }
 
-    /// What a key says; `None` for one that is none of these.
+    /// Decodes a reserved key. Returns `None` if the key is not a valid record.
     pub fn of(key: &'a [u8]) -> Option<Record<'a>> {
         let (kind, rest) = key.strip_prefix(OWN_KEYS)?.split_first()?;
         let name = |bytes: &'a [u8]| std::str::from_utf8(bytes).ok().filter(|name| is_name(name));
@@ -156,12 +158,12 @@ impl<'a> Record<'a> {
         })
     }
 
-    /// What the keys of all users begin with.
+    /// Returns the common prefix of all user keys.
     pub fn users() -> Vec<u8> {
         [OWN_KEYS, &[USER]].concat()
     }
 
-    /// What the keys of all tokens begin with.
+    /// Returns the common prefix of all token keys.
     pub fn tokens() -> Vec<u8> {
         [OWN_KEYS, &[TOKEN]].concat()
     }

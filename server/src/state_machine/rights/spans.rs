@@ -1,27 +1,28 @@
-//! Ranges of names, as one set.
+//! A set of key or lock name ranges.
 
-/// Invariant after [`Spans::settle`]: they ascend, and neither touch nor overlap.
+/// A union of ranges. Invariant after [`Spans::settle`]: the ranges are sorted, and neither touch
+/// nor overlap.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Spans(Vec<Span>);
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Span {
     start: Box<[u8]>,
-    /// Not in it; `None` for no end.
+    /// The exclusive end; `None` is unbounded.
     end: Option<Box<[u8]>>,
 }
 
 impl Spans {
     pub(super) const NONE: Spans = Spans(Vec::new());
 
-    /// Adds a range; one that is empty or ends before it begins adds nothing.
+    /// Adds a range. An empty or inverted range is ignored.
     pub(super) fn add(&mut self, start: &[u8], end: Option<&[u8]>) {
         if end.is_none_or(|end| start < end) {
             self.0.push(Span { start: start.into(), end: end.map(Into::into) });
         }
     }
 
-    /// Puts them in order, and makes one of those that touch.
+    /// Sorts the ranges and merges those that touch or overlap.
     pub(super) fn settle(&mut self) {
         self.0.sort_unstable_by(|a, b| a.start.cmp(&b.start));
         self.0.dedup_by(|next, span| {
@@ -36,12 +37,13 @@ impl Spans {
         });
     }
 
-    /// Whether one of them holds a name.
+    /// Returns whether a range contains `name`.
     pub(super) fn hold(&self, name: &[u8]) -> bool {
         self.from(name).is_some_and(|span| span.end.as_deref().is_none_or(|end| name < end))
     }
 
-    /// Whether they hold every name from `start` to before `end`. Of a range without any name its start counts.
+    /// Returns whether the set contains every name in `start..end`. An empty range is treated as
+    /// the single name `start`.
     pub(super) fn cover(&self, start: &[u8], end: Option<&[u8]>) -> bool {
         if end.is_some_and(|end| end <= start) {
             return self.hold(start);
@@ -53,7 +55,7 @@ impl Spans {
         })
     }
 
-    /// The last one that begins at a name or before it.
+    /// Returns the last range that starts at or before `name`.
     fn from(&self, name: &[u8]) -> Option<&Span> {
         let after = self.0.partition_point(|span| *span.start <= *name);
         self.0.get(after.checked_sub(1)?)

@@ -1,10 +1,10 @@
-//! Rights against a naive model, at every border of every range.
+//! Compares permission checks with a naive model at every range boundary.
 
 use super::*;
 
 type Granted<'a> = (Verb, Over, &'a [u8], Option<&'a [u8]>);
 
-/// What a user may do to one name, without any merging.
+/// The naive model: checks one name against each grant, without merging ranges.
 fn model(grants: &[Granted<'_>], verb: Verb, over: Over, name: &[u8]) -> bool {
     grants.iter().any(|(granted, names, start, end)| {
         (*granted, *names) == (verb, over)
@@ -22,7 +22,7 @@ fn rights(grants: &[Granted<'_>]) -> Rights {
     ];
     for (place, (verb, over, start, end)) in grants.iter().enumerate() {
         let grant = Right { verbs: Verbs::of([*verb]), over: *over, start, end: *end };
-        // Two roles together allow what both do.
+        // Spread the grants over two roles, whose permissions must be combined.
         keys.push(Record::Grant { role: ["r", "s"][place % 2], grant }.to_key());
     }
     keys.sort_unstable();
@@ -50,7 +50,7 @@ fn what_is_permitted_is_what_a_naive_model_permits() {
     }
 }
 
-/// Whether the user `u` may do this.
+/// Returns whether the user `u` has the permission.
 fn permits(rights: &Rights, demand: &Demand<'_>) -> bool {
     rights.permits(rights.number_of("u").unwrap(), demand)
 }
@@ -69,7 +69,8 @@ fn check(rights: &Rights, grants: &[Granted<'_>], over: Over) {
         for (place, start) in NAMES.into_iter().enumerate() {
             for end in NAMES[place + 1..].iter().copied().map(Some).chain([None]) {
                 let within = |name: &[u8]| start <= name && end.is_none_or(|end| name < end);
-                // The borders of all ranges are among the names, so no name between two of them differs from the one before.
+                // `NAMES` contains every range boundary, so a name between two entries behaves like
+                // the lower one.
                 let all = NAMES.into_iter().filter(|name| within(name)).all(may);
                 let is_open = end.is_none() && !has_no_end(grants, verb, over);
                 let target = if over == Over::Keys {
@@ -84,7 +85,8 @@ fn check(rights: &Rights, grants: &[Granted<'_>], over: Over) {
     }
 }
 
-/// The cluster's own keys are behind all others, so no right to keys is without an end.
+/// Returns whether a grant of `verb` is unbounded. Key grants never are, because they end before
+/// the reserved keys.
 fn has_no_end(grants: &[Granted<'_>], verb: Verb, over: Over) -> bool {
     over == Over::Locks
         && grants.iter().any(|(granted, _, _, end)| *granted == verb && end.is_none())
@@ -160,10 +162,11 @@ fn nobody_is_asked_while_rights_are_prepared() {
         [Record::User("u"), Record::Preparation, admin].map(Record::to_key);
     let has_users = |keys: &[&[u8]]| Rights::of(keys.iter().map(|key| (*key, 7))).has_users();
     assert!(has_users(&[&user]) && !has_users(&[&preparation, &user]));
-    assert!(has_users(&[&admin, &preparation, &user]), "a key that was left there opens nothing");
+    assert!(has_users(&[&admin, &preparation, &user]), "a leftover preparation key has no effect");
 }
 
-/// Their numbers were the revision, and so each had the rights of both.
+/// Regression test: user IDs were the creation revision, so users created together shared their
+/// permissions.
 #[test]
 fn users_that_were_added_together_have_their_own_rights() {
     let keys = [

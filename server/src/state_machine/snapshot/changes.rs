@@ -1,4 +1,4 @@
-//! The changes of a view, as records.
+//! Encodes the retained changes of a view as records.
 
 use super::super::changes::{Change, Changes};
 use super::super::history::{History, Stamped, Stamps};
@@ -8,30 +8,30 @@ use engine::tree::Tree;
 use std::mem;
 use std::ops::ControlFlow;
 
-/// What history keeps, and how far it has been streamed.
+/// A point-in-time copy of the history, and the position of the stream in it.
 #[derive(Clone, Default)]
 pub(super) struct ChangesView {
     kept_from: u64,
     changes: Changes,
     stamps: Stamps,
-    /// The number of the next change.
+    /// The number of the next change to encode.
     next: u64,
-    /// The first stamp that no change has had yet.
+    /// The index of the first element of `stamps` that is not yet encoded.
     next_stamp: usize,
-    /// That of the last change.
+    /// The revision of the last encoded change.
     last_revision: u64,
     latest: Latest,
 }
 
-/// The revisions that changed a key last, of those whose changes are kept.
+/// A bitmap of the retained revisions that are the `mod_revision` of a current key.
 ///
-/// Whether a change is the last one of its key is asked for each: to look for all these keys would cost about as much as
-/// changing them did.
+/// The encoder must know for each change whether it is its key's latest. Looking up every key would
+/// cost about as much as the original writes.
 #[derive(Clone, Default)]
 struct Latest(Vec<u64>);
 
 impl Latest {
-    /// `offset` counts the revisions from the first that is kept.
+    /// Sets the bit for the revision `kept_from + offset`.
     fn add(&mut self, offset: u64) {
         let (word, bit) = Latest::place(offset);
         if word >= self.0.len() {
@@ -60,9 +60,11 @@ impl ChangesView {
         ChangesView { kept_from: history.kept_from(), changes, stamps, next, ..Default::default() }
     }
 
-    /// A key as it is now. All come by before the changes are streamed.
+    /// Records the `mod_revision` of a current key. Every key passes through here before the
+    /// changes are streamed.
     pub(super) fn pass_key(&mut self, item: &Item) {
-        // No more revisions are kept than changes. What goes beyond is damage, and must not take memory.
+        // There are no more retained revisions than changes. A greater offset is corruption and
+        // must not cause a large allocation.
         let revisions_max = self.changes.end() - self.changes.first();
         if let Some(offset) = item.mod_revision.checked_sub(self.kept_from)
             && offset <= revisions_max
@@ -75,7 +77,7 @@ impl ChangesView {
         self.changes
     }
 
-    /// Encodes changes until `out` reaches `limit`; `Continue` says that none is left.
+    /// Encodes changes until `out` reaches `limit`. Returns `Continue` after the last change.
     pub(super) fn stream(
         &mut self,
         keys: &Tree<Item>,
@@ -111,7 +113,8 @@ impl ChangesView {
     }
 }
 
-/// What the key was before comes first, unless a change before this one tells.
+/// Encodes a change. The key's previous item is written first, unless an earlier retained change
+/// provides it.
 fn encode_change(
     change: &Change,
     kept_from: u64,
@@ -123,7 +126,7 @@ fn encode_change(
     if !before.is_absent() && before.mod_revision < kept_from {
         Framing::Headed.put(Kind::Former, out, |out| records::encode_item(key, before, out));
     }
-    // A short value costs less than looking for the key.
+    // Repeating an inline value is cheaper than looking up the key.
     let has_value = after.location().is_none() || !is_newest();
     let encode = if has_value { records::encode_item } else { records::encode_newest };
     Framing::Headed.put(Kind::Change, out, |out| encode(key, after, out));

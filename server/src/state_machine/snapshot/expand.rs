@@ -1,4 +1,5 @@
-//! A snapshot for a peer out of a checkpoint of this node: the same bytes, with the values in place of their locations.
+//! Expands a local checkpoint into a snapshot for a peer by replacing value locations with the
+//! values.
 #![deny(clippy::indexing_slicing)]
 
 use super::super::codec::Reader;
@@ -8,45 +9,47 @@ use super::records::{
 use bytes::Bytes;
 use engine::{Location, Wanted};
 
-/// A part of a snapshot.
+/// A piece of an expanded snapshot.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Piece {
-    /// These bytes.
+    /// Bytes to send unchanged.
     Bytes(Vec<u8>),
-    /// The bytes of this value.
+    /// A value that the caller must read from the log and send.
     Value(Wanted),
 }
 
-/// Turns a checkpoint into the pieces of a snapshot, as its bytes come. They were verified as this node's own: what does
-/// not fit together is damage that only this code can have done.
+/// Incrementally turns a checkpoint into the pieces of a snapshot. The caller has verified the
+/// checkpoint's bytes, so a decoding error indicates a bug in the encoder.
 #[derive(Debug, Default)]
 pub struct Expander {
     buffer: Vec<u8>,
-    /// None before the header.
+    /// `None` until the header is decoded.
     left: Option<Left>,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Left {
     framing: Framing,
-    /// Records that are still to come.
+    /// The number of records still expected.
     counts: Counts,
-    /// What all values add.
+    /// The total bytes that expansion adds.
     located_bytes: u64,
 }
 
-/// The checkpoint does not read as one.
+/// The checkpoint cannot be decoded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("the checkpoint's state cannot be decoded")]
 pub struct NotAState;
 
 impl Expander {
-    /// How much longer the snapshot is than the checkpoint, once the header has been seen.
+    /// Returns how many bytes longer the snapshot is than the checkpoint, or `None` before the
+    /// header is decoded.
     pub fn located_bytes(&self) -> Option<u64> {
         self.left.map(|left| left.located_bytes)
     }
 
-    /// Takes the next bytes of the state and appends the pieces that are whole. Returns how many bytes those have.
+    /// Consumes the next bytes of the checkpoint and appends the pieces of all complete records.
+    /// Returns the expanded size of those records.
     pub fn push(&mut self, bytes: &[u8], pieces: &mut Vec<Piece>) -> Result<u64, NotAState> {
         let mut buffer = std::mem::take(&mut self.buffer);
         buffer.extend_from_slice(bytes);
@@ -61,7 +64,8 @@ impl Expander {
         Ok(added)
     }
 
-    /// Takes what is at the front, if it is there whole. Returns how long it was, and how long it has become.
+    /// Expands the header or record at the start of `rest`. Returns its sizes before and after
+    /// expansion, or `None` if it is incomplete.
     fn take_next(
         &mut self,
         rest: &[u8],
@@ -113,7 +117,7 @@ fn put_item(record: &[u8], place: Place, pieces: &mut Vec<Piece>) -> Option<u64>
     Some(bytes + u64::from(value_bytes))
 }
 
-/// Adds bytes to the last piece.
+/// Appends bytes to the last piece, or starts a new one after a value. Returns their length.
 fn put(bytes: &[u8], pieces: &mut Vec<Piece>) -> u64 {
     if let Some(Piece::Bytes(last)) = pieces.last_mut() {
         last.extend_from_slice(bytes);

@@ -1,7 +1,7 @@
-//! The records of a snapshot: what a header and an item are in bytes, and where the next one ends.
-//!
-//! `docs/internals/state-format.md` has the tables. Version 3 gives each record a head with its kind and length, so that only whoever
-//! uses an item must understand it. In version 2 both follow from the counts of the header and from the record's own fields.
+//! The snapshot format: the encoding and framing of the header and the records.
+//! \n`docs/internals/state-format.md` specifies the layout. In version 3, each record has a prefix
+//! with its kind and length, so a reader can skip it without decoding it. In version 2, the kind
+//! follows from the header's counts, and the length from the record's fields.
 
 use super::super::changes::Change;
 use super::super::codec::Reader;
@@ -16,53 +16,53 @@ use super::super::value::ValueRef;
 use crate::bytes_reader::length_u32;
 use crate::mutant::{self, Mutant};
 
-/// The version of a snapshot with history.
+/// The format version of a snapshot with history.
 pub const SNAPSHOT_VERSION: u32 = 3;
-/// The version at the first feature level, which keeps none.
+/// The format version at the first feature level, which has no history.
 pub(crate) const SNAPSHOT_VERSION_MIN: u32 = 2;
 
 pub(crate) const MAGIC: [u8; 8] = *b"hfstate\0";
-/// Of version 2; version 3 has three words more.
+/// The header size in version 2. Version 3 adds three words.
 const HEADER_BYTES_MIN: usize = 112;
 const PAST_BYTES: usize = 24;
-/// A header's checksum, and a zero.
+/// The header's checksum and a zero `u32`.
 const HEADER_END_BYTES: usize = 8;
 const HEAD_BYTES: usize = 8;
 pub(crate) const SESSION_HEADER_BYTES: usize = 56;
 pub(crate) const ANSWER_BYTES: usize = 32;
-/// Of version 2, where a lock has one holder.
+/// The size of a lock header in version 2, which includes the lock's only holder.
 pub(crate) const LONE_LOCK_HEADER_BYTES: usize = 40;
 pub(crate) const LONE_WAITER_BYTES: usize = 24;
 pub(crate) const LOCK_HEADER_BYTES: usize = 28;
-/// A holder or a waiter.
+/// The size of an encoded holder or waiter.
 pub(crate) const CLAIM_BYTES: usize = 40;
 pub(crate) const ITEM_HEADER_BYTES: usize = 48;
 pub(crate) const LOCATION_BYTES: usize = 8;
-/// With a user.
+/// The size of a revision metadata record that includes a user ID.
 const STAMP_BYTES_MAX: usize = 16;
 pub(crate) const READER_HEADER_BYTES: usize = 8;
 
-/// In an item's record: its value follows.
+/// Value encoding in an item record: the value follows the key.
 pub(crate) const VALUE_HERE: u32 = 0;
-/// In an item's record: its value's location follows.
+/// Value encoding in an item record: the value's location follows the key.
 pub(crate) const VALUE_LOCATED: u32 = 1;
-/// In a change's record: its value is the one that the key has now.
+/// Value encoding in a change record: the value is that of the key's current item.
 pub(crate) const VALUE_NEWEST: u32 = 2;
 
-/// What a record holds.
+/// The type of a record.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Kind {
     Session = 1,
     Lock = 2,
-    /// What a key holds.
+    /// The current item of a key.
     Key = 3,
-    /// What a key held before the change that follows, which is the first one of it.
+    /// The item that a key had before its first retained change, which is the next record.
     Former = 4,
-    /// What a change made of a key.
+    /// The item or tombstone that a change produced.
     Change = 5,
-    /// When the changes that follow were made, and by whom.
+    /// The time and user of the changes that follow.
     Stamp = 6,
-    /// Up to where a reader has read.
+    /// The offset of a consumer.
     Reader = 7,
 }
 
@@ -79,12 +79,12 @@ impl Kind {
         }
     }
 
-    /// Whether its record is that of an item.
+    /// Returns whether records of this kind use the item encoding.
     pub(crate) fn is_item(self) -> bool {
         matches!(self, Kind::Key | Kind::Former | Kind::Change)
     }
 
-    /// How long its record may be; a lock has as many waiters as there are.
+    /// Returns the maximum record length, or `None` for locks, whose queues are unbounded.
     fn bytes_max(self) -> Option<usize> {
         match self {
             Kind::Session => {
@@ -107,7 +107,7 @@ impl Kind {
     }
 }
 
-/// What a snapshot says before its items.
+/// The header of a snapshot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Header {
     pub(crate) level: u16,
@@ -117,24 +117,24 @@ pub(crate) struct Header {
     pub(crate) grants: u64,
     pub(crate) sessions_opened: u64,
     pub(crate) counts: Counts,
-    /// How much longer the snapshot is than the checkpoint.
+    /// How many bytes longer the snapshot is than the checkpoint.
     pub(crate) located_bytes: u64,
     pub(crate) hash: u128,
-    /// None at the first feature level.
+    /// The bounds of the history; `None` at the first feature level.
     pub(crate) past: Option<Past>,
 }
 
-/// How far back history goes.
+/// The lower bounds of the retained history.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Past {
     /// The oldest revision that can be read.
     pub(crate) floor: u64,
-    /// The first revision whose changes are there.
+    /// The first revision whose changes are all retained.
     pub(crate) kept_from: u64,
 }
 
-/// How many records of each kind there are, or are still to come. Stamps and former versions are not counted: a change
-/// follows them.
+/// The number of records of each kind, in total or still expected. Revision metadata and previous
+/// versions are not counted, because a change always follows them.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub(crate) struct Counts {
     pub(crate) readers: u64,
@@ -144,7 +144,7 @@ pub(crate) struct Counts {
     pub(crate) changes: u64,
 }
 
-/// Why bytes are no header.
+/// The reason why a header is invalid.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum HeaderError {
     Magic,
@@ -163,7 +163,7 @@ impl Header {
         let Counts { readers, sessions, locks, keys, changes } = self.counts;
         out.extend_from_slice(&MAGIC);
         put_lengths([self.version()], out);
-        let readers = u16::try_from(readers).expect("there are at most a thousand");
+        let readers = u16::try_from(readers).expect("there are at most 1,000 consumers");
         out.extend_from_slice(&self.level.to_le_bytes());
         out.extend_from_slice(&readers.to_le_bytes());
         put_words([applied_index, time_ms, revision, grants, sessions_opened], out);
@@ -176,7 +176,7 @@ impl Header {
         assert_eq!(out.len() - start, self.bytes());
     }
 
-    /// The header at the front, if it is there whole.
+    /// Decodes the header at the start of `bytes`. Returns `None` if it is incomplete.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Option<Header>, HeaderError> {
         let mut reader = Reader::new(bytes);
         let Some((magic, version)) = reader.take(MAGIC.len()).zip(reader.u32()) else {
@@ -201,7 +201,7 @@ impl Header {
         HEADER_BYTES_MIN + if self.past.is_some() { PAST_BYTES } else { 0 }
     }
 
-    /// How its records are told apart.
+    /// Returns the record framing of this snapshot's version.
     pub(crate) fn framing(&self) -> Framing {
         if self.past.is_some() { Framing::Headed } else { Framing::Bare }
     }
@@ -234,27 +234,27 @@ fn read_header(reader: &mut Reader<'_>, version: u32) -> Option<Header> {
     Some(header)
 }
 
-/// How records follow each other.
+/// How records are delimited.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Framing {
-    /// Without anything between them.
+    /// Version 2: records have no prefix.
     Bare,
-    /// Each behind a head.
+    /// Version 3: each record has a prefix with its kind and length.
     Headed,
 }
 
-/// Where a record is.
+/// The kind and extent of a record.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Place {
     pub(crate) kind: Kind,
-    /// How long its head is.
+    /// The length of the record's prefix.
     pub(crate) head_bytes: usize,
-    /// How long it is without that.
+    /// The length of the record without its prefix.
     pub(crate) bytes: usize,
 }
 
 impl Framing {
-    /// Bytes of a head.
+    /// Returns the length of a record's prefix.
     pub(crate) fn head_bytes(self) -> usize {
         match self {
             Framing::Bare => 0,
@@ -262,7 +262,7 @@ impl Framing {
         }
     }
 
-    /// Appends a record.
+    /// Appends the record that `encode` writes, with its prefix if the framing has one.
     pub(crate) fn put(self, kind: Kind, out: &mut Vec<u8>, encode: impl FnOnce(&mut Vec<u8>)) {
         let start = out.len();
         if self == Framing::Headed {
@@ -275,7 +275,8 @@ impl Framing {
         }
     }
 
-    /// Where the record at the front is, of those that are still to come; none if that cannot be seen yet.
+    /// Returns the kind and extent of the record at the start of `bytes`, given the records still
+    /// expected. Returns `None` if more bytes are needed to determine them.
     pub(crate) fn find(self, left: &Counts, bytes: &[u8]) -> Result<Option<Place>, Problem> {
         let Some(expected) = left.next_kind() else {
             return Err("there are more records than the header declares");
@@ -300,13 +301,13 @@ impl Framing {
     }
 }
 
-/// What is wrong with one item.
+/// The reason why a record is invalid.
 pub(crate) type Problem = &'static str;
 
 pub(crate) const TOO_LONG: Problem = "its declared length exceeds the limit";
 
 impl Counts {
-    /// What comes next; none after the last.
+    /// Returns the kind of the next expected record, or `None` after the last.
     pub(crate) fn next_kind(&self) -> Option<Kind> {
         let Counts { readers, sessions, locks, keys, changes } = *self;
         let kinds = [
@@ -329,9 +330,9 @@ impl Counts {
         }
     }
 
-    /// One record of this kind has come.
+    /// Counts one record of this kind as received.
     ///
-    /// Requires: it was the next.
+    /// Requires: a record of this kind was expected next.
     pub(crate) fn take(&mut self, kind: Kind) {
         match kind {
             Kind::Reader => self.readers -= 1,
@@ -349,7 +350,7 @@ impl Counts {
     }
 }
 
-/// The length of a record without a head; none if its own fields are not there whole.
+/// Returns the length of a version 2 record, or `None` if its length fields are incomplete.
 fn bare_bytes(kind: Kind, bytes: &[u8]) -> Result<Option<usize>, Problem> {
     let field = |at: usize| Reader::new(bytes.get(at..)?).u32().map(|length| length as usize);
     let found = match kind {
@@ -434,7 +435,7 @@ pub(crate) fn encode_lock(framing: Framing, name: &[u8], lock: &Lock, out: &mut 
     }
 }
 
-/// As the first release knows it: one holder, and nothing said of terms or times.
+/// Encodes a lock in the version 2 format: one holder, without terms or times.
 fn encode_lone_lock((name, waiters): (&[u8], u32), lock: &Lock, out: &mut Vec<u8>) {
     let holder = lock.holders.first().expect("at the first feature level each lock is held");
     put_lengths([length_u32(name.len()), waiters], out);
@@ -458,7 +459,7 @@ pub(crate) fn encode_item(key: &[u8], item: &Item, out: &mut Vec<u8>) {
     }
 }
 
-/// A change whose value the key's own record has.
+/// Encodes a change without its value, which is in the record of the key's current item.
 pub(crate) fn encode_newest(key: &[u8], item: &Item, out: &mut Vec<u8>) {
     put_item_header(key, item, VALUE_NEWEST, out);
 }
@@ -473,7 +474,7 @@ pub(crate) fn reader_bytes(name: &Key) -> u64 {
     (READER_HEADER_BYTES + name.as_slice().len()) as u64
 }
 
-/// Of a session that a user has opened.
+/// The size of the user ID in the record of an authenticated session.
 pub(crate) const USER_BYTES: usize = 8;
 
 pub(crate) fn session_bytes(session: &Session) -> u64 {
@@ -491,7 +492,7 @@ pub(crate) fn lock_bytes(framing: Framing, name: &[u8], lock: &Lock) -> u64 {
     (others + name.len()) as u64
 }
 
-/// The size of an item's record in a checkpoint, without its head.
+/// Returns the size of an item's record in a checkpoint, without the prefix.
 pub(crate) fn item_bytes(key: usize, item: &Item) -> u64 {
     let value = match item.value.to_ref() {
         ValueRef::Inline(bytes) => bytes.len(),
@@ -500,7 +501,8 @@ pub(crate) fn item_bytes(key: usize, item: &Item) -> u64 {
     (ITEM_HEADER_BYTES + key + value) as u64
 }
 
-/// The most that a change takes in a checkpoint, with what comes before it; the same wherever its values are.
+/// Returns an upper bound on the size of a change in a checkpoint, including the records that may
+/// precede it. The bound does not depend on where the values are stored.
 pub(crate) fn change_bytes_max(change: &Change) -> u64 {
     const HEADS_BYTES: usize = 3 * HEAD_BYTES + STAMP_BYTES_MAX;
     let key = change.key.as_slice().len();
@@ -511,7 +513,7 @@ pub(crate) fn change_bytes_max(change: &Change) -> u64 {
     (HEADS_BYTES + bytes(&change.before) + bytes(&change.after)) as u64
 }
 
-/// What a value that lies in the log adds to its record in a snapshot.
+/// Returns the bytes that a value in the log adds to its record when a checkpoint is expanded.
 pub(crate) fn located_bytes(value_bytes: u32) -> u64 {
     const _: () = assert!(INLINE_BYTES_MAX >= LOCATION_BYTES);
     u64::from(value_bytes) - LOCATION_BYTES as u64
