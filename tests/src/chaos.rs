@@ -1,16 +1,17 @@
-//! Chaos with real processes: a cluster on hosts of its own, under load, from a seed.
+//! Chaos testing: seeded fault injection into a cluster of real processes under load.
 //!
-//! Every node runs in a network namespace, behind a switch that can cut each direction of each link; clients write, read
-//! and lock from one more. The seed draws faults; [`fault::Fault`] says what each does. After some of them all is healed,
-//! the nodes must come level, and what the clients were told must be linearizable, with nothing acknowledged lost.
+//! Every node runs in its own network namespace, behind a switch that can cut each direction of
+//! each link. Clients write, read and lock from another namespace. The seed selects the faults (see
+//! [`fault::Fault`]). After each round all faults are healed, the nodes must converge, and the
+//! client history must be linearizable with no acknowledged write lost.
 //!
-//! - [`run`]: the course of a run, and what it must have done to count;
-//! - [`nemesis`], [`fault`]: what goes wrong; [`hosts`]: what it takes;
-//! - [`network`], [`strace`], [`wall_clock`]: by which tools;
-//! - [`locks`]: clients of locks (those of keys are in [`crate::workload`]);
-//! - [`journal`]: what a failed run leaves; [`sandbox`]: why a run leaves nothing else.
+//! - [`run`]: the main loop and its coverage thresholds;
+//! - [`nemesis`], [`fault`]: fault injection; [`hosts`]: the per-node setup that faults need;
+//! - [`network`], [`strace`], [`wall_clock`]: wrappers for the system tools;
+//! - [`locks`]: the lock workload (the key workload is in [`crate::workload`]);
+//! - [`journal`]: diagnostics of a failed run; [`sandbox`]: isolation and cleanup.
 //!
-//! Time is real here, and so is what the machine does meanwhile: a seed gives the same faults, not the same history.
+//! Runs use real time and real scheduling, so a seed reproduces the faults but not the history.
 
 pub mod fault;
 pub mod hosts;

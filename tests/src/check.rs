@@ -1,5 +1,5 @@
-//! Checkers of histories, one per property. None of them knows how the cluster works: what clients asked and
-//! what they were told is all they see.
+//! History checkers, one per property. They treat the cluster as a black box and see only client
+//! requests and responses.
 
 pub mod linearizable;
 pub mod lock;
@@ -7,33 +7,33 @@ pub mod lock;
 mod revision;
 mod wgl;
 
-/// What a checker says of a history.
+/// The result of checking a history.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict {
-    /// The history keeps the promise.
+    /// The history satisfies the property.
     Ok,
-    /// The history breaks the promise.
+    /// The history violates the property.
     Illegal {
         /// The key, or the name of the lock.
         key: String,
-        /// What cannot be, with the operations that show it.
+        /// A description of the violation, with the operations involved.
         explanation: String,
     },
-    /// Nothing was shown: too few operations, no final read, or the search was given up. Callers take it for a
-    /// failure (pitfall rule P55).
+    /// The check was inconclusive: too few operations, no final read, or the search exceeded its
+    /// budget. Callers treat this as a failure (pitfall rule P55).
     Unknown {
-        /// Why.
+        /// Why the check was inconclusive.
         reason: String,
     },
 }
 
 impl Verdict {
-    /// Whether the history was shown to keep the promise.
+    /// Whether the history was shown to satisfy the property.
     pub fn is_ok(&self) -> bool {
         matches!(self, Verdict::Ok)
     }
 
-    /// Requires: the history was shown to keep the promise. Panics with the explanation otherwise; for tests.
+    /// Panics with the explanation unless the verdict is [`Verdict::Ok`].
     #[track_caller]
     pub fn expect_ok(&self) {
         match self {
@@ -41,7 +41,7 @@ impl Verdict {
             Verdict::Illegal { key, explanation } => {
                 panic!("illegal history of {key:?}: {explanation}")
             }
-            Verdict::Unknown { reason } => panic!("nothing shown: {reason}"),
+            Verdict::Unknown { reason } => panic!("inconclusive check: {reason}"),
         }
     }
 }

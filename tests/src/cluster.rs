@@ -1,8 +1,8 @@
-//! A cluster of real processes, on loopback if nothing else is said, and what can be done to it.
+//! Starts and controls a cluster of real processes, on loopback by default.
 //!
-//! Every cluster there has a loopback address of its own, so that clusters of tests that run at the same time never meet, and no
-//! port has to be guessed. Data lies under the build directory, on a real disk (pitfall rule P53). Nothing outlives its
-//! `Cluster`.
+//! Every loopback cluster gets its own address, so concurrent tests never collide and can use fixed
+//! ports. Data is stored under the build directory, on a real disk (pitfall rule P53). Dropping a
+//! `Cluster` kills its processes and removes its files.
 
 use std::fs::{self, File};
 use std::io;
@@ -19,9 +19,9 @@ use protocol::{NodeStatus, Role};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
-/// How long a cluster may take to do what is waited for before the test fails.
+/// How long a test waits for a cluster to reach a condition before it fails.
 pub const PATIENCE: Duration = Duration::from_secs(30);
-/// Between two looks at something that is waited for.
+/// Polling interval while waiting for a condition.
 pub const POLL: Duration = Duration::from_millis(5);
 
 const CLIENT_PORT: u64 = 7400;
@@ -29,26 +29,26 @@ const PEER_PORT: u64 = 7410;
 
 /// Where the nodes of a cluster run.
 pub trait Site: Send + Sync {
-    /// Where a node is reached.
+    /// The IP address of a node.
     fn address(&self, id: u64) -> Ipv4Addr;
 
-    /// The command that runs `program` there; its arguments follow.
+    /// The command that runs `program` on a node's host. The caller appends the arguments.
     fn command(&self, _id: u64, program: &Path) -> Command {
         Command::new(program)
     }
 
-    /// Flags that this node has beside the cluster's.
+    /// Flags for this node in addition to the cluster-wide flags.
     fn flags(&self, _id: u64) -> &[&str] {
         &[]
     }
 
-    /// Where a node's data lies, if not with the others'.
+    /// A node's data directory, if it differs from the default.
     fn data(&self, _id: u64) -> Option<PathBuf> {
         None
     }
 }
 
-/// All nodes on one address.
+/// Runs all nodes on one loopback address.
 struct Loopback(Ipv4Addr);
 
 impl Site for Loopback {
@@ -57,7 +57,7 @@ impl Site for Loopback {
     }
 }
 
-/// Nodes and their data.
+/// A set of node processes and their data directories.
 pub struct Cluster {
     program: PathBuf,
     site: Arc<dyn Site>,
@@ -69,18 +69,20 @@ pub struct Cluster {
 
 struct Node {
     id: u64,
-    /// Whether it was started to be let in, instead of as a founder.
+    /// Whether the node joins an existing cluster instead of bootstrapping one.
     joins: bool,
     child: Option<Child>,
 }
 
 impl Cluster {
-    /// Starts `count` nodes of `program` (`holdfast-node`) with additional `flags`, without waiting for them.
+    /// Starts `count` nodes of `program` (`holdfast-node`) with additional `flags`, without waiting
+    /// for them.
     pub fn start(program: impl Into<PathBuf>, count: u64, flags: &[&str]) -> Cluster {
         Cluster::start_with_data(None, program, count, flags)
     }
 
-    /// The same, with the nodes' data, and nothing else, in a directory that is there.
+    /// Like [`Cluster::start`], but stores the nodes' data in the existing directory `data`, if
+    /// given.
     pub fn start_with_data(
         data: Option<&Path>,
         program: impl Into<PathBuf>,
@@ -95,7 +97,7 @@ impl Cluster {
         cluster
     }
 
-    /// A cluster of `count` nodes at `site`, none of which runs yet.
+    /// Creates a cluster of `count` nodes at `site` without starting them.
     pub fn at(
         site: Arc<dyn Site>,
         program: impl Into<PathBuf>,
@@ -113,12 +115,12 @@ impl Cluster {
         }
     }
 
-    /// Where clients reach the nodes, in the order of their labels.
+    /// The client endpoints of all nodes, in order of node id.
     pub fn endpoints(&self) -> Vec<String> {
         self.nodes.iter().map(|node| self.endpoint(node.id)).collect()
     }
 
-    /// Where clients reach one node.
+    /// The client endpoint of one node.
     pub fn endpoint(&self, id: u64) -> String {
         format!("{}:{}", self.site.address(id), CLIENT_PORT + id)
     }
@@ -128,7 +130,7 @@ impl Cluster {
         format!("{}:{}", self.site.address(id), PEER_PORT + id)
     }
 
-    /// The labels.
+    /// The node ids.
     pub fn ids(&self) -> Vec<u64> {
         self.nodes.iter().map(|node| node.id).collect()
     }
@@ -138,12 +140,12 @@ impl Cluster {
         self.site.data(id).unwrap_or_else(|| self.data.join(format!("node-{id}")))
     }
 
-    /// Where the nodes' logs lie, and their data unless the site has another place for it.
+    /// The directory with the nodes' logs and, by default, their data.
     pub fn dir(&self) -> &Path {
         self.dir.path()
     }
 
-    /// What a node wrote to its log so far, over all its starts.
+    /// A node's log output so far, across all restarts.
     pub fn log(&self, id: u64) -> String {
         fs::read_to_string(self.log_path(id)).unwrap_or_default()
     }
@@ -157,7 +159,7 @@ impl Cluster {
         self.command_with(id, &[])
     }
 
-    /// The same, with other values for some of its flags.
+    /// Like [`Cluster::command`], but overrides the values of the flags in `other`.
     pub fn command_with(&self, id: u64, other: &[(&str, &str)]) -> Command {
         let joins = |node: &&Node| node.joins && node.id == id;
         let listed = self.nodes.iter().filter(|node| !node.joins || node.id == id);
@@ -183,7 +185,7 @@ impl Cluster {
         command
     }
 
-    /// Starts a node that waits to be let in: a new one, or a member that has lost its data.
+    /// Starts a node with `--join`: either a new node or a member that has lost its data.
     pub fn start_joining(&mut self, id: u64) {
         match self.nodes.iter_mut().find(|node| node.id == id) {
             Some(node) => node.joins = true,
@@ -192,13 +194,13 @@ impl Cluster {
         self.start_node(id);
     }
 
-    /// Runs another command of the program to its end.
+    /// Runs the node binary with `arguments` to completion.
     pub fn run(&self, arguments: &[&str]) -> Output {
         let mut command = Command::new(&self.program);
         command.args(arguments).stdin(Stdio::null()).output().expect("the program can be started")
     }
 
-    /// Starts every node that does not run.
+    /// Starts every node that is not running.
     pub fn start_all(&mut self) {
         for id in self.ids() {
             if !self.is_running(id) {
@@ -207,29 +209,29 @@ impl Cluster {
         }
     }
 
-    /// Starts a node that does not run.
+    /// Starts a node, which must not be running.
     pub fn start_node(&mut self, id: u64) {
         let log = File::options().create(true).append(true).open(self.log_path(id));
         let log = log.expect("the cluster's directory is writable");
         let out = log.try_clone().expect("a file can be shared");
         let child = self.command(id).stdout(out).stderr(log).spawn();
         let node = self.node(id);
-        assert!(node.child.is_none(), "node {id} runs already");
+        assert!(node.child.is_none(), "node {id} is already running");
         node.child = Some(child.expect("the node's program can be started"));
     }
 
-    /// Whether a node was started, and neither killed nor seen to have ended since.
+    /// Whether a node was started and has not since been killed or observed to exit.
     pub fn is_running(&self, id: u64) -> bool {
         self.pid(id).is_some()
     }
 
-    /// The process id of a node that runs.
+    /// The process id of a running node.
     pub fn pid(&self, id: u64) -> Option<u32> {
         let node = self.nodes.iter().find(|node| node.id == id);
         node.and_then(|node| node.child.as_ref()).map(Child::id)
     }
 
-    /// How a node has ended by itself, if it has.
+    /// The exit status of a node that has exited, without blocking.
     pub fn ended(&mut self, id: u64) -> Option<ExitStatus> {
         let child = self.node(id).child.as_mut()?;
         let status = child.try_wait().expect("a child can be waited for")?;
@@ -238,23 +240,23 @@ impl Cluster {
     }
 
     fn node(&mut self, id: u64) -> &mut Node {
-        self.nodes.iter_mut().find(|node| node.id == id).expect("the label is one of the cluster's")
+        self.nodes.iter_mut().find(|node| node.id == id).expect("the id belongs to the cluster")
     }
 
     fn signal(&mut self, id: u64, signal: Signal) {
-        let child = self.node(id).child.as_ref().expect("the node runs");
+        let child = self.node(id).child.as_ref().expect("the node is running");
         let pid = Pid::from_raw(child.id().cast_signed()).expect("a child has a process id");
         kill_process(pid, signal).expect("a child can be signalled");
     }
 
-    /// SIGKILL: nothing in the process gets a word in.
+    /// Kills a node with SIGKILL and reaps it.
     pub fn kill(&mut self, id: u64) {
-        let mut child = self.node(id).child.take().expect("the node runs");
+        let mut child = self.node(id).child.take().expect("the node is running");
         child.kill().expect("a child can be killed");
         child.wait().expect("a child can be waited for");
     }
 
-    /// SIGKILL to all, as close together as it goes.
+    /// Kills all nodes with SIGKILL, as close to simultaneously as possible.
     pub fn kill_all(&mut self) {
         for id in self.ids() {
             if self.is_running(id) {
@@ -268,55 +270,55 @@ impl Cluster {
         }
     }
 
-    /// SIGSTOP: the node's connections stay open and nothing answers.
+    /// Sends SIGSTOP: the node's connections stay open but it does not respond.
     pub fn pause(&mut self, id: u64) {
         self.signal(id, Signal::STOP);
     }
 
-    /// SIGCONT.
+    /// Resumes a paused node with SIGCONT.
     pub fn resume(&mut self, id: u64) {
         self.signal(id, Signal::CONT);
     }
 
-    /// SIGTERM.
+    /// Sends SIGTERM to a node without waiting for it to exit.
     pub fn ask_to_stop(&mut self, id: u64) {
         self.signal(id, Signal::TERM);
     }
 
-    /// The same, and how the node ended.
+    /// Sends SIGTERM to a node and returns its exit status.
     pub fn stop(&mut self, id: u64) -> ExitStatus {
         self.ask_to_stop(id);
         self.wait_for_exit(id)
     }
 
-    /// Waits until a node has ended by itself.
+    /// Waits for a node to exit.
     pub fn wait_for_exit(&mut self, id: u64) -> ExitStatus {
         let deadline = deadline();
-        assert!(self.is_running(id), "node {id} does not run");
+        assert!(self.is_running(id), "node {id} is not running");
         loop {
             if let Some(status) = self.ended(id) {
                 return status;
             }
-            assert!(!passed(deadline), "node {id} has not ended\n{}", self.log(id));
+            assert!(!passed(deadline), "node {id} has not exited\n{}", self.log(id));
             pause();
         }
     }
 
-    /// Removes a node's data while it does not run.
+    /// Removes the data of a stopped node.
     pub fn wipe(&mut self, id: u64) {
-        assert!(self.node(id).child.is_none(), "node {id} runs");
+        assert!(self.node(id).child.is_none(), "node {id} is running");
         fs::remove_dir_all(self.data(id)).expect("the data can be removed");
     }
 
-    /// A client of the whole cluster.
+    /// Creates a client with the endpoints of all nodes.
     ///
-    /// Requires: the caller runs within a runtime.
+    /// Requires: the caller runs inside a Tokio runtime.
     pub fn client(&self) -> Client {
         let client = Client::connect(&self.endpoints(), ClientOptions::default());
         client.expect("the endpoints are well-formed")
     }
 
-    /// What a node says about itself; `None` if it does not answer soon.
+    /// A node's status, or `None` if it does not respond within a second.
     pub async fn status(&self, id: u64) -> Option<NodeStatus> {
         let endpoint = self.endpoint(id);
         let endpoints = std::slice::from_ref(&endpoint);
@@ -324,7 +326,7 @@ impl Cluster {
         client.with_timeout(Duration::from_secs(1)).status(&endpoint).await.ok()
     }
 
-    /// Waits until one of the running nodes leads and a majority of them agrees.
+    /// Waits until a majority of the nodes agrees on a running leader, and returns its id.
     pub async fn leader(&self) -> u64 {
         let deadline = deadline();
         loop {
@@ -337,7 +339,7 @@ impl Cluster {
         }
     }
 
-    /// Who leads, if a majority agrees on somebody who runs.
+    /// The id of the leader, if it is running and a majority agrees on it.
     pub async fn current_leader(&self) -> Option<u64> {
         let mut statuses = Vec::new();
         for node in self.nodes.iter().filter(|node| node.child.is_some()) {
@@ -373,13 +375,13 @@ impl Cluster {
         }
     }
 
-    /// Bytes in a node's data directory.
+    /// Total size of a node's data directory in bytes.
     pub fn data_bytes(&self, id: u64) -> io::Result<u64> {
         bytes_below(&self.data(id))
     }
 }
 
-/// Where clusters have their data: on a real disk.
+/// The parent directory of all cluster data, which is on a real disk.
 pub fn clusters_dir() -> PathBuf {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/clusters");
     fs::create_dir_all(&dir).expect("the build directory is writable");
@@ -390,7 +392,7 @@ impl Drop for Cluster {
     fn drop(&mut self) {
         for node in &mut self.nodes {
             if let Some(child) = &mut node.child {
-                // A child that has ended already cannot be killed; both is fine here.
+                // Killing a child that has already exited may fail, which is harmless.
                 child.kill().ok();
                 child.wait().ok();
             }
@@ -403,16 +405,16 @@ impl Drop for Cluster {
     }
 }
 
-/// Whether a process was ended by SIGKILL.
+/// Whether a process was terminated by SIGKILL.
 pub fn was_killed(status: ExitStatus) -> bool {
     status.signal() == Some(Signal::KILL.as_raw())
 }
 
-/// 127.a.b.c, unique among the processes of this machine and the clusters of this process.
+/// A loopback address 127.a.b.c that is unique across processes and across this process's clusters.
 fn own_address() -> Ipv4Addr {
     static NEXT: AtomicU32 = AtomicU32::new(1);
     let number = NEXT.fetch_add(1, Ordering::Relaxed);
-    // Process ids are below 2^22: the low 16 bits differ between processes that run at the same time, but for rare luck.
+    // Process ids are below 2^22, so concurrent processes rarely share the low 16 bits.
     let [low, high, ..] = std::process::id().to_le_bytes();
     let [number, ..] = (number % 250 + 1).to_le_bytes();
     Ipv4Addr::new(127, high.max(1), low, number)
@@ -438,10 +440,7 @@ fn passed(deadline: Instant) -> bool {
     Instant::now() > deadline
 }
 
-#[expect(
-    clippy::disallowed_methods,
-    reason = "the condition is another process's; it can only be polled"
-)]
+#[expect(clippy::disallowed_methods, reason = "another process can only be polled")]
 fn pause() {
     std::thread::sleep(POLL);
 }

@@ -1,10 +1,10 @@
-//! Histories: what clients asked of a cluster and what they were told, one JSON object a line.
-//!
-//! `holdfast-bench --history`, the simulator and the process tests write them; the checkers in
-//! [`crate::check`] judge them. A line has `client` (sequential: one request at a time), `seq`, `op`, `key`,
-//! `args`, `call_ns`, `return_ns` (one monotonic clock for all clients; absent when unknown), `outcome`
-//! (`ok`; `fail`: certainly not done; `unknown`), `result`, `revision`, `node` and `error`. Values are unique
-//! strings, so that a value that is read names the operation that wrote it.
+//! Histories of client requests and responses, stored as one JSON object per line.
+//! \n`holdfast-bench --history`, the simulator and the process tests write histories, and the
+//! checkers in [`crate::check`] verify them. A line has `client` (one request at a time), `seq`,
+//! `op`, `key`, `args`, `call_ns`, `return_ns` (one monotonic clock for all clients; absent when
+//! unknown), `outcome` (`ok`; `fail`: certainly not executed; `unknown`), `result`, `revision`,
+//! `node` and `error`. Values are unique strings, so a value identifies the operation that wrote
+//! it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufRead, Read, Write};
@@ -13,34 +13,35 @@ use protocol::LockMode;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value as Json, json};
 
-/// The longest line that is read, in bytes. The largest value is 8 MiB, at most six bytes each when escaped.
+/// Maximum line length in bytes. The largest value is 8 MiB, and escaping expands a byte to at most
+/// six.
 const LINE_BYTES_MAX: u64 = 64 << 20;
 
 /// One operation of one client.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "Line", into = "Line")]
 pub struct Record {
-    /// Who asked. A client has at most one request under way.
+    /// The client id. A client has at most one request in flight.
     pub client: u64,
-    /// Number of the request at its client.
+    /// The client's sequence number for this request.
     pub seq: u64,
     /// The key, or the name of the lock.
     pub key: String,
-    /// What was asked.
+    /// The requested operation.
     pub op: Op,
-    /// When it was asked, in nanoseconds of the history's clock.
+    /// When the request was sent, in nanoseconds on the history's clock.
     pub call_ns: u64,
-    /// What came of it.
+    /// The outcome of the request.
     pub outcome: Outcome,
-    /// The store's revision that came with the answer: the one a write made, or the one a read saw.
+    /// The revision in the response: the one that a write created or a read observed.
     pub revision: Option<u64>,
-    /// The node that answered.
+    /// The node that responded.
     pub node: Option<u64>,
-    /// The error's code and message, for people.
+    /// The error code and message, for diagnostics only.
     pub error: Option<String>,
 }
 
-/// What was asked.
+/// A requested operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Op {
     /// Set the key to `value`.
@@ -59,14 +60,14 @@ pub enum Op {
         /// The new value.
         value: String,
     },
-    /// Acquire the lock, beside whom.
+    /// Acquire the lock in the given mode.
     Lock(LockMode),
     /// Release the lock.
     Unlock {
-        /// The token under which it was held, when the client knew one.
+        /// The fencing token of the grant, if the client knew it.
         token: Option<u64>,
     },
-    /// Read and write several keys at once; `key` says nothing then.
+    /// Read and write several keys atomically. The record's `key` is unused.
     Txn {
         /// The keys to read.
         reads: Vec<String>,
@@ -75,45 +76,45 @@ pub enum Op {
     },
 }
 
-/// What came of an operation.
+/// The outcome of an operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
-    /// It was done.
+    /// The operation succeeded.
     Ok {
-        /// When the answer arrived.
+        /// When the response arrived.
         return_ns: u64,
-        /// The answer.
+        /// The response.
         reply: Reply,
     },
-    /// It certainly was not done.
+    /// The operation certainly did not take effect.
     Fail {
-        /// When that became known.
+        /// When the client learned of the failure.
         return_ns: Option<u64>,
     },
-    /// It may have been done, may still be done, or may never be.
+    /// The operation may have taken effect, may do so later, or may never do so.
     Unknown,
 }
 
-/// The answer to an operation that was done.
+/// The response to a successful operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Reply {
     /// The value was set.
     Put,
     /// The key was read.
     Get {
-        /// What it held; `None`: it was absent.
+        /// The value, or `None` if the key was absent.
         value: Option<String>,
     },
     /// The key is absent now.
     Del {
-        /// How many keys that removed: 0 or 1.
+        /// Number of keys deleted: 0 or 1.
         deleted: u64,
     },
-    /// The key is absent now: it was deleted with others, and nobody knows whether it was there.
+    /// The key was covered by a range delete, which does not report whether the key existed.
     Cleared,
-    /// The comparison was made.
+    /// The compare-and-swap was executed.
     Cas {
-        /// Whether it held and the value was set.
+        /// Whether the comparison succeeded and the value was set.
         swapped: bool,
     },
     /// The lock was granted.
@@ -123,17 +124,17 @@ pub enum Reply {
     },
     /// The lock was released.
     Unlock {
-        /// The token under which it was held.
+        /// The fencing token of the released grant.
         token: u64,
     },
     /// The transaction was committed.
     Txn {
-        /// What each key that was read held.
+        /// The value of each key that was read.
         reads: BTreeMap<String, Option<String>>,
     },
 }
 
-/// Why a history was refused.
+/// An error while reading a history.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum HistoryError {
@@ -142,7 +143,7 @@ pub enum HistoryError {
     Read {
         /// Line number, from 1.
         line: usize,
-        /// What the system said.
+        /// The underlying I/O error.
         source: io::Error,
     },
     /// A line is not a record.
@@ -150,13 +151,13 @@ pub enum HistoryError {
     BadLine {
         /// Line number, from 1.
         line: usize,
-        /// What is wrong with it.
+        /// Why the line is invalid.
         reason: String,
     },
 }
 
 impl Record {
-    /// When the answer arrived; `None` where there was none.
+    /// When the response arrived, or `None` if there was no response.
     pub fn return_ns(&self) -> Option<u64> {
         match self.outcome {
             Outcome::Ok { return_ns, .. } => Some(return_ns),
@@ -165,7 +166,7 @@ impl Record {
         }
     }
 
-    /// The answer, if the operation was done.
+    /// The response, if the operation succeeded.
     pub fn reply(&self) -> Option<&Reply> {
         match &self.outcome {
             Outcome::Ok { reply, .. } => Some(reply),
@@ -180,11 +181,11 @@ impl Record {
     }
 }
 
-/// Reads a whole history.
+/// Reads a whole history, skipping empty lines.
 ///
 /// # Errors
-/// A line that is not a record, or that repeats a client's sequence number, is refused by its number; empty
-/// lines are passed over.
+/// Fails with the line number if a line is not a valid record or repeats a client's sequence
+/// number.
 pub fn read(mut input: impl BufRead) -> Result<Vec<Record>, HistoryError> {
     let mut records = Vec::new();
     let mut seen = BTreeSet::new();
@@ -234,7 +235,7 @@ enum Fate {
     Unknown,
 }
 
-/// One line as it stands in the file.
+/// The serialized form of a record.
 #[derive(Serialize, Deserialize)]
 struct Line {
     client: u64,
@@ -263,7 +264,8 @@ struct PutArgs {
     value: String,
 }
 
-/// `args` of `cas`. A field that is null must be there, or a slip of the pen would read as "absent".
+/// `args` of `cas`. `expect` must be present even if null, so that a misspelled field is not read
+/// as "key absent".
 #[derive(Deserialize)]
 struct CasArgs {
     #[serde(deserialize_with = "Option::deserialize")]
@@ -271,7 +273,7 @@ struct CasArgs {
     value: String,
 }
 
-/// `args` of `lock`, if others may hold it, too: whoever shares it, or so many in all.
+/// `args` of a non-exclusive `lock`: either shared, or a semaphore with `limit` holders.
 #[derive(Deserialize)]
 #[serde(default)]
 struct LockArgs {
@@ -389,7 +391,7 @@ impl From<Record> for Line {
     }
 }
 
-/// The operation that a name and its `args` state.
+/// Parses an operation from its name and `args`.
 fn op_from(name: Name, args: Json) -> Result<Op, String> {
     Ok(match name {
         Name::Put => {
@@ -423,7 +425,7 @@ fn op_from(name: Name, args: Json) -> Result<Op, String> {
     })
 }
 
-/// The answer that the `result` of an operation states.
+/// Parses a reply from the operation's name and `result`.
 fn reply_from(name: Name, result: Json) -> Result<Reply, String> {
     Ok(match name {
         Name::Put => Reply::Put,
@@ -453,7 +455,7 @@ fn op_into(op: Op) -> (Name, Json) {
     }
 }
 
-/// The `result` of an answer.
+/// Serializes a reply as the `result` field.
 fn reply_into(reply: Reply) -> Json {
     match reply {
         Reply::Put | Reply::Cleared => Json::Null,
@@ -465,7 +467,7 @@ fn reply_into(reply: Reply) -> Json {
     }
 }
 
-/// The fields of one object of a line.
+/// Deserializes the `args` or `result` object of a line. `name` prefixes the error.
 fn fields<T: for<'de> Deserialize<'de>>(name: &str, object: Json) -> Result<T, String> {
     serde_json::from_value(object).map_err(|error| format!("{name}: {error}"))
 }

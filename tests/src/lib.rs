@@ -1,5 +1,5 @@
-//! What judges holdfast from outside: histories of what clients saw, checkers of them, clusters of real
-//! processes, and whole clusters simulated in one thread.
+//! Black-box testing of holdfast: client histories, history checkers, clusters of real processes,
+//! and a deterministic single-threaded cluster simulator.
 
 #![forbid(unsafe_code)]
 

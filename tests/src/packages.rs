@@ -1,5 +1,5 @@
-//! What is published can be built by whoever fetches it: every package of ours that it needs is published, too, under a
-//! name that is ours in the registry.
+//! Checks that published crates build from the registry: every workspace crate that they depend on
+//! is also published, under a `holdfast-` name.
 
 use std::process::Command;
 
@@ -37,7 +37,7 @@ fn only_what_is_of_use_outside_is_published() {
     let mut names: Vec<_> =
         published().iter().map(|package| package["name"].as_str().unwrap().to_owned()).collect();
     names.sort();
-    assert_eq!(names, PUBLISHED, "a package that nobody outside needs says `publish = false`");
+    assert_eq!(names, PUBLISHED, "internal packages must set `publish = false`");
 }
 
 #[test]
@@ -45,7 +45,7 @@ fn published_packages_need_published_ones_of_their_own_version() {
     for package in published() {
         let same = format!("={}", package["version"].as_str().unwrap());
         for dependency in package["dependencies"].as_array().unwrap() {
-            // Cargo leaves out what only tests need and what has no version.
+            // Cargo strips dev-dependencies without a version when it publishes.
             let is_left_out = dependency["kind"] == "dev" && dependency["req"] == "*";
             if dependency["path"].is_null() || is_left_out {
                 continue;

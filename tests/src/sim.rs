@@ -1,25 +1,25 @@
-//! A whole cluster in one thread from one seed.
+//! Deterministic simulation of a whole cluster in one thread from one seed.
 //!
-//! The replica's loop, the log, the consensus core, the state machine and the client's core are the ones that run in
-//! production, down to the bytes on the wire; disk, network, time and processes are simulated. The same seed gives
-//! the same schedule, event by event, which a hash of the trace shows.
+//! The replica loop, the log, the consensus core, the state machine and the client core are the
+//! production code, down to the bytes on the wire. Disk, network, time and processes are simulated.
+//! The same seed gives the same sequence of events, which the trace hash verifies.
 //!
-//! - [`world`]: the acts of a seed, and the one queue that makes time pass;
-//! - [`node`], [`links`], [`edge`], [`power`]: a node's disk and its processes;
-//! - [`client`], [`values`], [`book`], [`numbers`]: clients, what they write, what they were told;
-//! - [`ledger`]: the requests of the profile `state`, and what their answers must be;
-//! - [`chronicle`]: what became of the keys, and what those who watch were told of it;
-//! - [`access`]: the users of the profile `access`, whose credentials are revoked;
-//! - [`cluster_time`]: checks that TTLs, tokens and lock delays do not end early;
-//! - [`network`], [`nemesis`], [`rot`], [`profile`]: what goes wrong, and how often;
-//! - [`script`]: bytes in place of a seed, for the fuzz target `cluster`;
-//! - [`atlas`]: what must stay whole, so that the cluster can survive it;
-//! - [`operator`]: who changes the members meanwhile;
-//! - [`oracle`], [`members`], [`promises`]: what must hold at every moment; [`reader`]: what the disks must hold;
-//! - [`report`], [`marks`], [`trace`]: what happened, and what must have;
-//! - [`mutant`], [`catches`]: deliberate bugs, by which all of this is tested.
+//! - [`world`]: the phases of a run and the event loop;
+//! - [`node`], [`links`], [`edge`], [`power`]: a node's disk and processes;
+//! - [`client`], [`values`], [`book`], [`numbers`]: clients, their values, and their history;
+//! - [`ledger`]: the workload and the model of the `state` profile;
+//! - [`chronicle`]: checks watch events against the applied changes;
+//! - [`access`]: the credential rotation workload of the `access` profile;
+//! - [`cluster_time`]: checks that TTLs, tokens and lock delays do not expire early;
+//! - [`network`], [`nemesis`], [`rot`], [`profile`]: faults and their rates;
+//! - [`script`]: fuzzer input in place of a seed, for the fuzz target `cluster`;
+//! - [`atlas`]: limits disk corruption to what the cluster can survive;
+//! - [`operator`]: membership changes;
+//! - [`oracle`], [`members`], [`promises`]: invariant checks; [`reader`]: checks of disk contents;
+//! - [`report`], [`marks`], [`trace`]: statistics, coverage requirements and the event trace;
+//! - [`mutant`], [`catches`]: deliberate bugs that test the simulator itself.
 //!
-//! Nothing here reads a clock, starts a thread or depends on the order of a hash.
+//! The simulator never reads a clock, starts a thread or depends on hash iteration order.
 
 pub mod access;
 pub mod atlas;

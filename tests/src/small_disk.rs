@@ -1,4 +1,4 @@
-//! A small file system, to be filled.
+//! A small file system for tests that run out of disk space.
 
 use std::fs::{self, File};
 use std::io;
@@ -14,14 +14,15 @@ use crate::cluster::clusters_dir;
 
 const BLOCK_BYTES: u64 = 4096;
 
-/// An ext4 in a file, mounted for as long as this value lives.
+/// An ext4 image that stays loop-mounted until this value is dropped.
 pub struct SmallDisk {
     dir: TempDir,
     is_mounted: bool,
 }
 
 impl SmallDisk {
-    /// None, with a word about it, where mounting is not allowed.
+    /// Creates and mounts the file system. If that is not allowed, prints a notice and returns
+    /// `None`.
     pub fn mount(bytes: u64) -> Option<SmallDisk> {
         let dir = tempfile::tempdir_in(clusters_dir()).expect("the build directory is writable");
         let mut disk = SmallDisk { dir, is_mounted: false };
@@ -36,12 +37,12 @@ impl SmallDisk {
         disk.is_mounted.then_some(disk)
     }
 
-    /// Where it is mounted.
+    /// The mount point.
     pub fn path(&self) -> PathBuf {
         self.dir.path().join("mounted")
     }
 
-    /// Takes every free block for a file of its own.
+    /// Allocates all free blocks to a filler file.
     pub fn fill(&self) -> io::Result<()> {
         let filler = File::create(self.filler())?;
         let (mut end, mut step) = (0, 64 << 20);
@@ -55,7 +56,7 @@ impl SmallDisk {
         Ok(())
     }
 
-    /// Gives back what [`SmallDisk::fill`] took, if it did.
+    /// Removes the filler file created by [`SmallDisk::fill`], if it exists.
     pub fn free(&self) -> io::Result<()> {
         match fs::remove_file(self.filler()) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -63,8 +64,8 @@ impl SmallDisk {
         }
     }
 
-    /// Keeps what a process writes from now on from reaching the disk, until the value goes. None, with a word about it,
-    /// where control groups cannot do that.
+    /// Blocks a process's writes to this disk until the returned guard is dropped. If cgroups
+    /// cannot do that, prints a notice and returns `None`.
     pub fn hold_writes(&self, pid: u32) -> Option<HeldWrites> {
         let held = HeldWrites::begin(&self.path(), pid);
         held.inspect_err(|error| eprintln!("skipped: writes cannot be held back here: {error}"))
@@ -78,7 +79,7 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        // A process that was just killed may have files open: the mount goes with the last of them.
+        // Unmount lazily, because a process that was just killed may still have files open.
         let goes = !self.is_mounted || ran(Command::new("umount").arg("--lazy").arg(self.path()));
         if !goes {
             eprintln!("{} stays mounted", self.path().display());
@@ -86,11 +87,11 @@ impl Drop for SmallDisk {
     }
 }
 
-/// The writes of a process to a disk, which wait for the end of this value.
+/// A guard that blocks a process's writes to a disk until it is dropped.
 pub struct HeldWrites {
     group: PathBuf,
     limit: PathBuf,
-    /// What ends the limit.
+    /// The cgroup setting that removes the limit.
     no_limit: String,
 }
 
@@ -98,7 +99,7 @@ impl HeldWrites {
     fn begin(mounted: &Path, pid: u32) -> io::Result<HeldWrites> {
         let device = fs::metadata(mounted)?.dev();
         let device = format!("{}:{}", major(device), minor(device));
-        // The first generation of control groups has a tree for each resource.
+        // cgroup v1 has a separate hierarchy for each controller.
         let old = Path::new("/sys/fs/cgroup/blkio");
         let (root, limit, held, no_limit) = if old.is_dir() {
             (old, "blkio.throttle.write_bps_device", "1", "0")
@@ -117,7 +118,8 @@ impl HeldWrites {
 
 impl Drop for HeldWrites {
     fn drop(&mut self) {
-        // Without a limit there was nothing to end, and a group whose process still runs stays.
+        // Errors are harmless: the limit may never have been set, and a cgroup with a running
+        // process cannot be removed.
         drop(fs::write(&self.limit, &self.no_limit));
         drop(fs::remove_dir(&self.group));
     }

@@ -1,4 +1,4 @@
-//! Load with a memory: virtual clients of the real client library, and the history of what they were told.
+//! A key-value workload that uses the real client library and records its history.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -14,20 +14,21 @@ use crate::cluster::PATIENCE;
 use crate::history::{Op, Outcome, Record, Reply};
 use crate::sim::random::Random;
 
-/// What the virtual clients do.
+/// Parameters of the workload.
 #[derive(Clone, Debug)]
 pub struct Workload {
-    /// What its keys begin with.
+    /// The prefix of the workload's keys.
     pub name: String,
-    /// How many clients, each with one request at a time.
+    /// Number of virtual clients, each with one request in flight.
     pub clients: u64,
-    /// How many of them only read: whoever writes notices a leader that has lost its majority, a reader need not.
+    /// Number of clients that only read. A writer notices when its leader has lost the majority,
+    /// but a reader might not.
     pub readers: u64,
-    /// How many keys they share.
+    /// Number of keys that the clients share.
     pub keys: u64,
-    /// A client gives a request up after this long and counts its outcome as unknown.
+    /// Request timeout. A request that times out has an unknown outcome.
     pub timeout: Duration,
-    /// Two runs with the same seed ask the same things.
+    /// Seed of the request sequence.
     pub seed: u64,
 }
 
@@ -52,7 +53,7 @@ pub struct Running {
 
 struct Shared {
     client: Client,
-    /// Where a client that got no answer begins anew, as another process would; nowhere if there are none.
+    /// Endpoints to reconnect to after a failed request. If empty, clients keep their connection.
     endpoints: Vec<String>,
     workload: Workload,
     start: Instant,
@@ -62,7 +63,7 @@ struct Shared {
     history: History,
 }
 
-/// What the clients were told so far.
+/// A shared, growing history of client operations.
 pub type History = Arc<Mutex<Vec<Record>>>;
 
 impl Shared {
@@ -72,7 +73,7 @@ impl Shared {
     }
 }
 
-/// The time between acknowledged writes, in nanoseconds since the start.
+/// Tracks the longest gap between acknowledged writes. Times are in nanoseconds since the start.
 #[derive(Debug, Default)]
 struct Pauses {
     last_ns: u64,
@@ -80,14 +81,15 @@ struct Pauses {
 }
 
 impl Workload {
-    /// Starts the clients on `client`, which finds the leader by itself. The workload's keys must be absent, for the
-    /// checkers.
+    /// Starts the virtual clients on `client`, which finds the leader automatically. The checkers
+    /// require the workload's keys to be absent at first.
     pub fn start(self, client: &Client) -> Running {
         self.start_at(client, &[])
     }
 
-    /// The same, but whoever got no answer takes a connection of his own, to one of `endpoints` at first, and some wait for
-    /// an eighth of the timeout only: so they write to a new leader while others still read from the old one.
+    /// Like [`Workload::start`], but after a failed request a client reconnects to a random one of
+    /// `endpoints`. Timeouts also vary down to an eighth, so that some clients write to a new
+    /// leader while others still read from the old one.
     #[expect(clippy::disallowed_methods, reason = "a history of real processes is in real time")]
     pub fn start_at(self, client: &Client, endpoints: &[String]) -> Running {
         let shared = Arc::new(Shared {
@@ -119,12 +121,12 @@ impl Running {
         Duration::from_nanos(std::mem::take(&mut self.shared.pauses.lock().longest_ns))
     }
 
-    /// The history as it grows.
+    /// A shared handle to the live history.
     pub fn history(&self) -> History {
         Arc::clone(&self.shared.history)
     }
 
-    /// Waits until `count` more writes are acknowledged; fails after `patience`.
+    /// Waits until `count` more writes are acknowledged. Panics after `patience`.
     pub async fn progress(&self, count: u64, patience: Duration) {
         let target = self.acknowledged_writes() + count;
         let progress = async {
@@ -136,12 +138,12 @@ impl Running {
         assert!(done.is_ok(), "fewer than {count} writes were acknowledged in {patience:?}");
     }
 
-    /// Lets every client finish its request, reads every key once more, and returns the history.
+    /// Stops the clients, reads every key a final time, and returns the history.
     pub async fn finish(self) -> Vec<Record> {
         self.stop().await.read().await
     }
 
-    /// Lets every client finish its request.
+    /// Stops the clients after their current requests.
     pub async fn stop(mut self) -> Finished {
         self.shared.stop.store(true, Ordering::SeqCst);
         while let Some(done) = self.tasks.join_next().await {
@@ -151,28 +153,28 @@ impl Running {
     }
 }
 
-/// A workload whose clients ask nothing any more. What got no answer may still be done.
+/// A stopped workload. Requests with an unknown outcome may still take effect.
 pub struct Finished {
     reader: VirtualClient,
 }
 
 impl Finished {
-    /// The history as it grows.
+    /// A shared handle to the live history.
     pub fn history(&self) -> History {
         Arc::clone(&self.reader.shared.history)
     }
 
-    /// Reads every key once more, and returns the history until now.
+    /// Reads every key again and returns the history so far.
     pub async fn read(&mut self) -> Vec<Record> {
         let read = tokio::time::timeout(PATIENCE, self.reader.read_all()).await;
-        assert!(read.is_ok(), "the final reads were not answered in {PATIENCE:?}");
+        assert!(read.is_ok(), "the final reads did not complete in {PATIENCE:?}");
         self.reader.shared.history.lock().clone()
     }
 }
 
-/// Who reads every key once more when the others have finished.
+/// The client id used for the final reads.
 const READER: u64 = u64::MAX;
-/// How long a client waits after a refusal, so that a cluster without a leader is not asked a thousand times a second.
+/// Backoff after a failed request, so that clients do not flood a cluster without a leader.
 const AFTER_REFUSAL: Duration = Duration::from_millis(10);
 
 async fn run_client(shared: Arc<Shared>, id: u64) {
@@ -218,7 +220,7 @@ impl VirtualClient {
         }
     }
 
-    /// Leaves a node that does not answer, as another process would that takes over.
+    /// Reconnects to a random endpoint, like a new process taking over.
     fn begin_anew(&mut self, random: &mut Random) {
         let endpoints = &self.shared.endpoints;
         if !endpoints.is_empty() {
@@ -242,7 +244,7 @@ impl VirtualClient {
         }
     }
 
-    /// One request, recorded.
+    /// Sends one request and records it in the history.
     async fn call(&mut self, key: String, op: Op) -> Option<Reply> {
         let call_ns = self.now_ns();
         let answer = send(&self.client, &key, &op).await;

@@ -1,5 +1,5 @@
-//! The checkers of histories: what they accept, what they refuse, and that the fast search agrees with trying
-//! every order.
+//! Tests of the history checkers: what they accept and reject, and that the fast search agrees with
+//! brute force.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -93,7 +93,7 @@ fn illegal(verdict: Verdict) -> (String, String) {
     match verdict {
         Verdict::Illegal { key, explanation } => (key, explanation),
         Verdict::Ok => panic!("an illegal history was found legal"),
-        Verdict::Unknown { reason } => panic!("an illegal history was not judged: {reason}"),
+        Verdict::Unknown { reason } => panic!("an illegal history got no verdict: {reason}"),
     }
 }
 
@@ -258,7 +258,8 @@ mod registers {
         expect_illegal(&history, "answers and then what has none:\n  {\"client\":9,");
     }
 
-    /// The same record, its answer's revision being the time of its call: histories without overlap only.
+    /// Gives a successful record its call time as its revision. Only valid for histories without
+    /// concurrency.
     fn unrevisioned_to_order(record: &Record) -> Record {
         match record.outcome {
             Outcome::Ok { .. } => at(record.call_ns, record.clone()),
@@ -286,7 +287,7 @@ mod revisions {
         expect_illegal(&history, "two writes have one revision");
     }
 
-    /// They were taken for one request that wrote several keys.
+    /// Regression test: these two writes were mistaken for one multi-key request.
     #[test]
     fn writes_of_one_key_that_two_clients_call_at_the_same_moment_cannot_share_a_revision() {
         let history = [at(2, put(1, 3, 9, "a")), at(2, put(2, 3, 8, "b"))];
@@ -494,12 +495,13 @@ mod locks {
     }
 }
 
-/// Trying every order, on the records themselves: slow, short, and nothing shared with the search.
+/// A brute-force checker that tries every order. It shares no code with the real search.
 mod naive {
     use super::*;
 
-    /// What operations of unknown outcome may do between two answers of one revision. The search allows some of
-    /// it, where all answers are comparisons that did not hold.
+    /// Whether operations of unknown outcome may change the key between two responses with the same
+    /// revision. The real search allows this in some cases, when all the responses are failed
+    /// comparisons.
     #[derive(Clone, Copy, PartialEq, Eq)]
     pub(super) enum WithinRevision {
         NoChange,
@@ -510,14 +512,14 @@ mod naive {
         records: Vec<&'a Record>,
         done: Vec<bool>,
         state: Option<String>,
-        /// Revision of the last answer placed.
+        /// Revision of the last response placed.
         last_revision: Option<u64>,
         within: WithinRevision,
-        /// Whether something of unknown outcome has changed the state since.
+        /// Whether an operation of unknown outcome has changed the state since the last response.
         is_changed: bool,
     }
 
-    /// Whether some order explains the whole of `history` (one key, at most a handful of operations).
+    /// Whether `history` is linearizable. It must have one key and only a handful of operations.
     pub(super) fn is_legal(history: &[Record], within: WithinRevision) -> bool {
         let records: Vec<&Record> = history
             .iter()
@@ -538,7 +540,8 @@ mod naive {
                 .any(|&at| open.iter().all(|&other| self.may_precede(at, other)) && self.take(at))
         }
 
-        /// Real time, and the revisions where both have one.
+        /// Whether real time and the revisions, if both have one, allow `first` to precede
+        /// `second`.
         fn may_precede(&self, first: usize, second: usize) -> bool {
             let (first, second) = (self.records[first], self.records[second]);
             let returned_before = second.return_ns().is_some_and(|ret| ret < first.call_ns);
@@ -562,7 +565,7 @@ mod naive {
             found
         }
 
-        /// Every change has a revision, so between two answers of one revision there is none.
+        /// Checks that the state does not change between two responses with the same revision.
         fn keeps_revision(&mut self, record: &Record, before: Option<&String>) -> bool {
             if record.reply().is_none() {
                 self.is_changed |= self.state.as_ref() != before;
@@ -574,7 +577,7 @@ mod naive {
             is_kept || record.revision.is_none() || self.within == WithinRevision::MayChange
         }
 
-        /// Applies `record`; false when its answer is impossible now.
+        /// Applies `record`. Returns false if its response is impossible in the current state.
         fn apply(&mut self, record: &Record) -> bool {
             let reply = record.reply();
             match &record.op {
@@ -601,7 +604,7 @@ mod naive {
         }
     }
 
-    /// Revision, and whether the operation changed nothing.
+    /// A record's revision, and whether the operation changed nothing.
     fn place(record: &Record) -> Option<(u64, bool)> {
         let changed_nothing = match record.reply()? {
             Reply::Get { .. } | Reply::Del { deleted: 0 } | Reply::Cas { swapped: false } => true,
@@ -614,12 +617,12 @@ mod naive {
     }
 }
 
-/// Histories that a real register could have given, and slips in them.
+/// Generates histories that a correct register could produce, and corrupts them.
 mod generated {
     use super::*;
 
-    /// What one operation of a generated history is: its kind, value, comparison, span round the instant at
-    /// which it takes effect, and fate.
+    /// One generated operation: its kind, value, expected value, time span around its linearization
+    /// point, and outcome.
     #[derive(Debug, Clone)]
     pub(super) struct Plan {
         kind: u8,
@@ -644,9 +647,9 @@ mod generated {
         )
     }
 
-    /// Runs the plans one after another on a register, ten time units apart, and reports them with the spans that
-    /// the plans say. Of operations of fate 0 the outcome is unknown, though it was done; of fate 1, it was not
-    /// done and is unknown; of fate 2, it was not done and failed.
+    /// Runs the plans sequentially on a register, ten time units apart, and records them with their
+    /// planned spans. `fate` 0 is executed with an unknown outcome, 1 is not executed with an
+    /// unknown outcome, and 2 fails.
     pub(super) fn run(plans: &[Plan], is_revisioned: bool) -> Vec<Record> {
         let mut state: Option<String> = None;
         let mut revision = 1;
@@ -683,7 +686,7 @@ mod generated {
         }
     }
 
-    /// The answer, the state after, and whether it changed.
+    /// Returns the response to `op`, the new state, and whether the state changed.
     fn effect(op: &Op, state: Option<String>) -> (Reply, Option<String>, bool) {
         match op {
             Op::Put { value } => (Reply::Put, Some(value.clone()), true),
@@ -700,7 +703,7 @@ mod generated {
         }
     }
 
-    /// Changes one answer into another that the operation could have had.
+    /// Replaces one response with another response of the same type.
     pub(super) fn slip(history: &mut [Record], at: usize, value: u8) {
         let at = at % history.len();
         if let Outcome::Ok { reply, .. } = &mut history[at].outcome {
@@ -757,7 +760,7 @@ proptest! {
 mod large {
     use super::*;
 
-    /// A small generator of our own, so that the history is the same for ever.
+    /// A small local generator, so that the history never changes with a dependency.
     struct Draw(u64);
 
     impl Draw {
@@ -770,7 +773,7 @@ mod large {
         }
     }
 
-    /// What a long history is like. Values are unique, and of 500 outcomes one is unknown.
+    /// Parameters of a long history. Values are unique, and one in 500 outcomes is unknown.
     struct Shape {
         operations: u32,
         clients: u64,
@@ -779,14 +782,15 @@ mod large {
         has_deletes: bool,
     }
 
-    /// Whatever the cluster answers with: 64 clients on two keys, deletes too.
+    /// A history like a real cluster's, with revisions: 64 clients on two keys, including deletes.
     const REVISIONED: Shape =
         Shape { operations: 200_000, clients: 64, keys: 2, is_revisioned: true, has_deletes: true };
-    /// Nothing but real time and unique values to go by.
+    /// A history without revisions or deletes, so only real time and unique values constrain the
+    /// order.
     const BARE: Shape = Shape { is_revisioned: false, has_deletes: false, ..REVISIONED };
 
-    /// Spans of operations in the order in which they take effect, each at an instant of its own at a random place
-    /// in its span: (instant, client, call, return).
+    /// Generates `(instant, client, call, return)` for each operation, sorted by the random instant
+    /// within its span at which it takes effect.
     fn spans(shape: &Shape, draw: &mut Draw) -> Vec<(u64, u64, u64, u64)> {
         let mut clients: BTreeSet<(u64, u64)> =
             (0..shape.clients).map(|client| (0, client)).collect();
@@ -839,12 +843,12 @@ mod large {
         records
     }
 
-    /// The last read of the first half, made to see the first value of all. Returns its client.
+    /// Makes the first read in the second half return the oldest value. Returns the read's client.
     fn make_one_read_stale(history: &mut [Record]) -> u64 {
         let half = history.len() / 2;
         let is_read = |record: &&mut Record| record.op == Op::Get && record.reply().is_some();
         let stale = history[half..].iter_mut().find(is_read).expect("there are reads");
-        let return_ns = stale.return_ns().expect("it has an answer");
+        let return_ns = stale.return_ns().expect("the read has a response");
         let reply = Reply::Get { value: Some("v0".to_owned()) };
         stale.outcome = Outcome::Ok { return_ns, reply };
         stale.client

@@ -1,7 +1,9 @@
-//! The tests are tested: each deliberate bug of [`tests::sim::catches`] must be found within the seeds that it is given.
+//! Mutation testing of the simulator: each mutant in [`tests::sim::catches`] must be caught within
+//! its seed budget.
 //!
-//! A process for each, because some are chosen for a whole process, and because a panic is as good a find as any. The seed that
-//! complains must pass without the bug: a find of something else is none.
+//! Each mutant runs in its own process, because some are process-wide and because a panic also
+//! counts as a catch. The failing seed must pass without the mutant; otherwise it found a different
+//! bug.
 
 use std::num::NonZero;
 use std::process::Command;
@@ -12,7 +14,7 @@ use parking_lot::Mutex;
 use tests::sim::Profile;
 use tests::sim::catches::{ALL, Catch};
 
-/// What the simulator complains of first in `count` seeds from `first` on, or nothing if it finds nothing.
+/// The simulator's first failure message in `count` seeds starting at `first`, if any seed fails.
 fn complaint(profile: Profile, (first, count): (u64, u64), mutant: Option<&str>) -> Option<String> {
     let mut command = Command::new(env!("CARGO_BIN_EXE_holdfast-sim"));
     command.args(["--seed", &first.to_string(), "--seeds", &count.to_string()]);
@@ -27,17 +29,18 @@ fn complaint(profile: Profile, (first, count): (u64, u64), mutant: Option<&str>)
     (!complaint.is_empty()).then_some(complaint)
 }
 
-/// The seed that a complaint names first.
+/// Parses the seed from a failure message.
 fn seed_of(complaint: &str) -> u64 {
     let seed = complaint.split(' ').nth(1).and_then(|seed| seed.parse().ok());
-    seed.unwrap_or_else(|| panic!("it names no seed: {complaint}"))
+    seed.unwrap_or_else(|| panic!("no seed in the failure message: {complaint}"))
 }
 
-/// Every change of the product gives the seeds other schedules. So a bug may take some times as many as it took when it was
-/// listed; nothing is lost by that, for a hunt ends with its first find.
+/// Multiplier of each mutant's seed budget. Every code change reshuffles the schedules, so a mutant
+/// may need more seeds than when it was listed. The margin is cheap because a search stops at its
+/// first failure.
 const PATIENCE: u64 = 4;
 
-/// Whether a bug is found. What is found must be its own.
+/// Whether the mutant is caught. Panics if the failing seed also fails without the mutant.
 fn is_caught(catch: &Catch) -> bool {
     let Catch { mutant, profile, seeds } = *catch;
     let Some(found) = complaint(profile, (1, PATIENCE * seeds), Some(mutant)) else {
@@ -49,17 +52,18 @@ fn is_caught(catch: &Catch) -> bool {
     true
 }
 
-/// The number in a variable of the environment.
+/// Reads a number from an environment variable.
 fn number(variable: &str) -> Option<u64> {
     let text = std::env::var(variable).ok()?;
     Some(text.parse().unwrap_or_else(|_| panic!("{variable} is no number: {text}")))
 }
 
-/// All hunts take an hour. `HOLDFAST_HUNT_SECONDS` begins none after so many seconds, and `HOLDFAST_HUNT_FIRST` says where in the
-/// list to begin, so that short runs come past all of them in time.
+/// The full list takes an hour. `HOLDFAST_HUNT_SECONDS` stops starting new mutants after that many
+/// seconds, and `HOLDFAST_HUNT_FIRST` sets the starting position in the list, so that repeated
+/// short runs cover all mutants.
 #[test]
 #[ignore = "long: scripts/soak runs it"]
-#[expect(clippy::disallowed_methods, reason = "a hunt takes real time")]
+#[expect(clippy::disallowed_methods, reason = "the time limit is in real time")]
 fn every_mutant_of_the_list_is_caught() {
     let mut catches: Vec<&Catch> = ALL.iter().collect();
     let until = number("HOLDFAST_HUNT_SECONDS")
@@ -67,9 +71,9 @@ fn every_mutant_of_the_list_is_caught() {
     match number("HOLDFAST_HUNT_FIRST") {
         Some(first) => {
             let place = first % ALL.len() as u64;
-            catches.rotate_left(usize::try_from(place).expect("it is a place in the list"));
+            catches.rotate_left(usize::try_from(place).expect("the index fits in usize"));
         }
-        // The longest hunts come first, so that all threads end at about the same time.
+        // Run the longest searches first, so that all threads finish at about the same time.
         None => catches.sort_by_key(|catch| catch.seeds),
     }
     let (waiting, missed) = (Mutex::new(catches), Mutex::new(Vec::new()));
@@ -88,7 +92,7 @@ fn every_mutant_of_the_list_is_caught() {
     });
     let (missed, left) = (missed.into_inner(), waiting.into_inner().len());
     eprintln!("{} bugs were hunted, {left} were left out", ALL.len() - left);
-    assert!(missed.is_empty(), "nothing was found of {missed:#?}");
+    assert!(missed.is_empty(), "mutants not caught: {missed:#?}");
 }
 
 /// Release 0.1.1 expired keys early after a state reload, and accepted writes with revoked tokens.
@@ -97,7 +101,8 @@ fn early_expiry_and_revoked_credentials_are_caught() {
     for (mutant, symptom) in
         [("UptimeAddedToTime", "ms early"), ("CredentialNotChecked", "written with the revoked")]
     {
-        let Catch { profile, seeds, .. } = *tests::sim::catches::of(mutant).expect("it is listed");
+        let Catch { profile, seeds, .. } =
+            *tests::sim::catches::of(mutant).expect("the mutant is listed");
         let found = complaint(profile, (1, seeds), Some(mutant)).unwrap_or_default();
         assert!(found.contains(symptom), "{mutant}: {found}");
     }

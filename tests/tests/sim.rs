@@ -1,4 +1,4 @@
-//! Seeds of the simulator as ordinary tests: every profile, determinism, and the seeds that once failed.
+//! Runs fixed simulator seeds as ordinary tests: every profile, determinism, and regression seeds.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -18,7 +18,7 @@ fn run_seed(profile: Profile, seed: u64) -> Report {
     report
 }
 
-/// Seeds of a profile, the same each time: fresh ones are for `scripts/soak`.
+/// Number of fixed seeds per profile. `scripts/soak` runs fresh seeds.
 const SEEDS: u64 = 5;
 
 fn run_seeds(profile: Profile) -> Summary {
@@ -37,7 +37,8 @@ fn calm_cluster_keeps_what_it_acknowledges_and_elects_once() {
     assert!(summary.number("elections") <= 3 * summary.seeds(), "{summary}");
 }
 
-/// Large values take longer between two nodes than an election timeout: each one cost the leader, and was never acknowledged.
+/// Regression test: sending a large value took longer than an election timeout, so each one deposed
+/// the leader and was never acknowledged.
 #[test]
 fn slow_lines_cost_no_leader() {
     let summary = run_seeds(Profile::Slow);
@@ -108,12 +109,12 @@ fn same_seed_gives_the_same_trace_and_another_seed_another() {
     assert!(once.array_windows().all(|[a, b]| a != b));
 }
 
-/// The corpus of the fuzz target `cluster`, on a stable compiler.
+/// Replays the corpus of the fuzz target `cluster` on a stable compiler.
 #[test]
 fn clusters_survive_what_bytes_have_done_to_them() {
     let corpus = concat!(env!("CARGO_MANIFEST_DIR"), "/../fuzz/corpus/cluster");
     let mut summary = Summary::default();
-    for input in std::fs::read_dir(corpus).expect("it is committed") {
+    for input in std::fs::read_dir(corpus).expect("the corpus is committed") {
         let path = input.unwrap().path();
         let replay = format!("holdfast-sim --input {} --trace", path.display());
         let ran = run_script(&std::fs::read(&path).unwrap(), false);

@@ -1,7 +1,8 @@
-//! Real processes under real faults: `holdfast-chaos --seconds 120 --seed 1`.
+//! Chaos testing with real processes and real faults: `holdfast-chaos --seconds 120 --seed 1`.
 //!
-//! Needs root, `ip` and `unshare`; where it cannot have namespaces of its own it says so and does nothing. With `serve`
-//! as its first argument it is a node, so that there is no other binary to be built first.
+//! Requires root, `ip` and `unshare`. If it cannot create namespaces, it reports that and skips the
+//! run. With `serve` as the first argument it runs a node, so no other binary has to be built
+//! first.
 
 use std::io::Write;
 use std::process::ExitCode;
@@ -13,17 +14,18 @@ use tests::chaos::run::{Options, run};
 use tests::chaos::sandbox;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Runs a cluster of real processes through faults and judges what its clients saw. Exit code 1 names the seed.
+/// Injects faults into a cluster of real processes and checks the client history. On failure,
+/// prints the seed and exits with code 1.
 #[derive(Clone, Debug, Parser)]
 #[command(name = "holdfast-chaos", version)]
 struct Args {
-    /// What is drawn.
+    /// Seed of the fault schedule and the workload.
     #[arg(long)]
     seed: u64,
-    /// How long it goes on, about; the last round is finished.
+    /// Approximate duration of the run; the last round always completes.
     #[arg(long, default_value_t = 120)]
     seconds: u64,
-    /// How many nodes.
+    /// Number of nodes.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(3..=9))]
     nodes: u64,
 }
@@ -45,10 +47,10 @@ fn main() -> ExitCode {
 async fn run_until_told_to_stop(args: &Args) -> ExitCode {
     let journal = Journal::new(args.seed);
     journal.end_run_on_panic();
-    let program = std::env::current_exe().expect("the program that runs has a path");
+    let program = std::env::current_exe().expect("the running executable has a path");
     let length = Duration::from_secs(args.seconds);
     let options = Options { program, seed: args.seed, nodes: args.nodes, length };
-    // The first process of a namespace has to ask for the signals that would end another.
+    // PID 1 of a namespace ignores any signal for which it has no handler.
     let mut terminate = signal(SignalKind::terminate()).expect("signals can be waited for");
     tokio::select! {
         ran = run(options, journal) => match ran {
@@ -66,7 +68,7 @@ async fn run_until_told_to_stop(args: &Args) -> ExitCode {
     }
 }
 
-/// One text on standard output. Whoever closed it does not want it.
+/// Prints a line to standard output, ignoring write errors such as a closed pipe.
 fn say(text: &str) {
     writeln!(std::io::stdout().lock(), "{text}").ok();
 }

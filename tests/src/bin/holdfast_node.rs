@@ -1,5 +1,5 @@
-//! A holdfast node for the process tests: the same entry function as `holdfast`, so that a fresh clone needs no earlier
-//! build.
+//! A holdfast node for the process tests. It has the same entry point as `holdfast`, so the tests
+//! run in a fresh clone without an earlier build.
 
 use std::process::ExitCode;
 

@@ -11,19 +11,20 @@ use clap::Parser;
 use mimalloc::MiMalloc;
 use tests::sim::{Failure, Mutant, Options, Profile, Summary, catches, marks, run, run_script};
 
-/// As in the server. A seed allocates tens of millions of times.
+/// The same allocator as the server's. One seed makes tens of millions of allocations.
 #[global_allocator]
 static ALLOCATOR: MiMalloc = MiMalloc;
 
-/// Runs a simulated cluster from seeds, and says what it did. Exit code 1 names the seed to replay.
+/// Simulates a cluster for each seed and prints a summary. On failure, prints the seed to replay
+/// and exits with code 1.
 #[derive(Clone, Debug, Parser)]
 #[command(name = "holdfast-sim", version)]
-#[expect(clippy::struct_excessive_bools, reason = "each is a flag of its own")]
+#[expect(clippy::struct_excessive_bools, reason = "each is a separate flag")]
 struct Args {
     /// The first seed.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// How many seeds from there on.
+    /// Number of consecutive seeds to run.
     #[arg(long, default_value_t = 1)]
     seeds: u64,
     /// Start no further seed after this many seconds.
@@ -32,31 +33,33 @@ struct Args {
     /// Exit with code 1 if the run misses a coverage mark. With fresh seeds a miss can be chance.
     #[arg(long, conflicts_with_all = ["mutant", "faults", "input"])]
     require_coverage: bool,
-    /// What may happen: calm, crash, partition, disk, rot, ruin, chaos, churn, mixed (each seed is one of the others, but no ruin), or state (mixed, with more kinds of requests).
+    /// Fault profile: calm, crash, partition, disk, rot, ruin, chaos, churn, mixed (each seed picks
+    /// one of the others except ruin), or state (mixed, with more request types).
     #[arg(long, default_value = "mixed", value_parser = profile)]
     profile: Profile,
-    /// Print the trace's hash of every seed.
+    /// Print the trace hash of every seed.
     #[arg(long)]
     trace_hash: bool,
     /// Print every event on standard error.
     #[arg(long)]
     trace: bool,
-    /// Run with a deliberate bug; `list` names them, with the seeds that find them. Exit code 0 then means that no seed has caught it.
+    /// Run with a deliberate bug; `list` prints the mutants and the seeds that catch them. Exit
+    /// code 0 then means that no seed caught the bug.
     #[arg(long)]
     mutant: Option<String>,
-    /// Seeds at once; each of them runs in one thread.
+    /// Number of seeds to run in parallel, one per thread.
     #[arg(long, default_value_t = 2)]
     threads: usize,
-    /// Run what this file says in place of seeds: an input of the fuzz target `cluster`.
+    /// Run an input file of the `cluster` fuzz target instead of seeds.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["seed", "seeds", "profile", "mutant"])]
     input: Option<PathBuf>,
-    /// Go on after a seed that failed.
+    /// Continue after a seed fails.
     #[arg(long)]
     keep_going: bool,
-    /// Let only the first COUNT faults strike.
+    /// Inject only the first COUNT faults.
     #[arg(long, value_name = "COUNT")]
     faults: Option<u64>,
-    /// Look for the least number of faults with which a seed still fails.
+    /// Find the smallest number of faults with which the seed still fails.
     #[arg(long, conflicts_with_all = ["seeds", "faults", "input"])]
     shrink: bool,
 }
@@ -68,7 +71,7 @@ fn profile(name: &str) -> Result<Profile, String> {
     })
 }
 
-/// More faults than any seed has.
+/// Upper bound on the number of faults in one seed.
 const FAULTS_MAX: u64 = 1 << 12;
 
 thread_local! {
@@ -88,16 +91,16 @@ fn main() -> ExitCode {
         return shrink(&args);
     }
     exit_on_panic(&args);
-    #[expect(clippy::disallowed_methods, reason = "how long the run took is for people")]
+    #[expect(clippy::disallowed_methods, reason = "the elapsed time is only reported")]
     let began = Instant::now();
     let (summary, is_ok) = run_all(&args, mutant, began);
     say(&format!("{summary}"));
     let seconds = began.elapsed().as_secs_f64();
     let seeds = summary.seeds();
-    #[expect(clippy::cast_precision_loss, reason = "a rate for people")]
+    #[expect(clippy::cast_precision_loss, reason = "the rate is only reported")]
     let rate = seeds as f64 / seconds.max(0.001);
     say(&format!("took       {seconds:.1} s, {rate:.1} seeds/s on {} threads", args.threads));
-    // Marks describe complete runs of the correct code.
+    // Coverage marks apply only to complete runs without a mutant.
     let is_complete = is_ok && mutant.is_none() && args.faults.is_none();
     let missed = if is_complete { marks::missed(&summary, args.profile) } else { Vec::new() };
     for mark in &missed {
@@ -107,7 +110,8 @@ fn main() -> ExitCode {
     if is_ok && is_covered { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// Each try is another process, since an assertion ends it.
+/// Finds the fewest faults that still fail the seed. Each attempt runs in a child process, because
+/// a failed assertion exits the process.
 fn shrink(args: &Args) -> ExitCode {
     let fails = |faults: u64| {
         let mut command = Command::new(std::env::current_exe()?);
@@ -135,7 +139,8 @@ fn shrink(args: &Args) -> ExitCode {
     }
 }
 
-/// The least number for which `fails` holds, as far as it holds for all larger ones.
+/// Binary search for the smallest number for which `fails` holds. Assumes that `fails` is
+/// monotonic.
 fn least<E>(fails: impl Fn(u64) -> Result<bool, E>) -> Result<Option<u64>, E> {
     if !fails(FAULTS_MAX)? {
         return Ok(None);
@@ -172,7 +177,8 @@ fn run_input(path: &Path, trace: bool) -> ExitCode {
     }
 }
 
-/// The mutant that was asked for, or the exit code after saying which there are.
+/// Activates the mutant named by `--mutant`. For `list` or an unknown name, prints the available
+/// mutants and returns an exit code.
 fn chosen_mutant(args: &Args) -> Result<Option<Mutant>, ExitCode> {
     let Some(name) = &args.mutant else { return Ok(None) };
     if let Some(mutant) = Mutant::by_name(name) {
@@ -191,7 +197,7 @@ fn chosen_mutant(args: &Args) -> Result<Option<Mutant>, ExitCode> {
     Err(ExitCode::from(2))
 }
 
-/// A mutant's name, and within how many seeds it is found.
+/// Formats a mutant's name and the number of seeds needed to catch it.
 fn described(name: &str) -> String {
     match catches::of(name) {
         Some(catch) => {
@@ -265,7 +271,7 @@ fn replay(args: &Args, seed: u64) -> String {
     format!("replay: holdfast-sim --seed {seed} --profile {} --trace{mutant}", args.profile.name())
 }
 
-/// An assertion of the product is a failed seed like any other: named, with the command that replays it.
+/// Reports a panic in the code under test as a failed seed, with the command that replays it.
 fn exit_on_panic(args: &Args) {
     let args = args.clone();
     std::panic::set_hook(Box::new(move |panic| {
@@ -278,7 +284,7 @@ fn exit_on_panic(args: &Args) {
     }));
 }
 
-/// One text on standard output. Whoever closed it does not want it.
+/// Prints a line to standard output, ignoring write errors such as a closed pipe.
 fn say(text: &str) {
     writeln!(std::io::stdout().lock(), "{text}").ok();
 }

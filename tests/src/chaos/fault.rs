@@ -1,54 +1,56 @@
-//! The faults by name, and what each of them does.
+//! The fault types and their effects.
 
 use std::collections::BTreeSet;
 
 use super::network::{CLIENTS, Host, Link};
 use crate::sim::random::Random;
 
-/// One kind of fault. *A node* is drawn from the seed; half of the time it is the leader.
+/// A fault type. The target node is chosen from the seed; half of the time it is the leader.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Fault {
     /// SIGKILL to a node.
     Kill,
-    /// SIGKILL to all, as close together as it goes.
+    /// SIGKILL to all nodes, as close to simultaneously as possible.
     KillAll,
-    /// SIGTERM to a node, which must end cleanly.
+    /// SIGTERM to a node, which must exit cleanly.
     Stop,
-    /// SIGSTOP to a node: its connections stay open and nothing answers. SIGCONT comes before or after the others have
-    /// elected another leader.
+    /// SIGSTOP to a node: its connections stay open but it does not respond. SIGCONT may come
+    /// before or after the other nodes elect a new leader.
     Pause,
-    /// A node hears no other node and is heard by none. Clients still reach it.
+    /// Partitions a node from all its peers in both directions. Clients still reach it.
     Isolate,
-    /// A node hears the others and is not heard by them.
+    /// Drops a node's outbound peer traffic.
     Mute,
-    /// A node is heard by the others and does not hear them.
+    /// Drops a node's inbound peer traffic.
     Deafen,
-    /// Two nodes do not hear each other; both hear the rest.
+    /// Cuts the link between two nodes; both still reach all other nodes.
     CutPair,
-    /// The nodes are in two groups that do not hear each other.
+    /// Partitions the nodes into two groups.
     Halves,
-    /// The same, but one node hears both groups and is heard by both.
+    /// Partitions the nodes into two groups, except for one node that reaches both.
     Bridge,
-    /// Clients and a node do not hear each other. Requests that were under way have an unknown outcome.
+    /// Partitions a node from the clients. In-flight requests have an unknown outcome.
     CutClients,
-    /// Little gets through to a node, and late.
+    /// Limits the bandwidth and adds latency on the link to a node.
     SlowLink,
-    /// The wall clock of node 3 jumps an hour or a day, either way, or runs ten times as fast. Monotonic time stays true.
+    /// The wall clock of node 3 jumps by an hour or a day in either direction, or runs ten times as
+    /// fast. Monotonic time is unaffected.
     WallClock,
-    /// The small disk of node 1 has not a block left.
+    /// The small disk of node 1 runs out of space.
     FullDisk,
     /// Every write of node 2 takes 30 ms longer.
     SlowDisk,
-    /// Every write and sync of node 2 fails: the first must end it, and it says why.
+    /// Every write and sync of node 2 fails. The node must report the first error and exit.
     FailingWrites,
-    /// Every read of node 2 fails: it must answer without those values, or end and say why.
+    /// Every read of node 2 fails. The node must respond without the unreadable values, or report
+    /// the error and exit.
     FailingReads,
-    /// The leader is asked to hand over to a node.
+    /// Requests a leadership transfer to a node.
     Transfer,
 }
 
 impl Fault {
-    /// All of them, and how often each is drawn.
+    /// Every fault type with its relative weight.
     pub const ALL: [(Fault, u32); 18] = [
         (Fault::Kill, 4),
         (Fault::KillAll, 2),
@@ -70,7 +72,8 @@ impl Fault {
         (Fault::Transfer, 3),
     ];
 
-    /// The links that it cuts, `node` being the one that it hits of `nodes`; none if it is no cut.
+    /// The links that this fault cuts when it targets `node`. Empty if the fault is not a
+    /// partition.
     pub fn cuts(self, node: Host, nodes: &[Host], random: &mut Random) -> BTreeSet<Link> {
         let others: Vec<Host> = nodes.iter().copied().filter(|other| *other != node).collect();
         let out = others.iter().map(|other| (node, *other));

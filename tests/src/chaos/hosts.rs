@@ -1,10 +1,11 @@
-//! What the nodes run on. All have a host of their own, and three of them something to go wrong:
+//! The hosts that the nodes run on. Every node has its own host, and three hosts support an extra
+//! fault:
 //!
 //! | node | has |
 //! | --- | --- |
-//! | 1 | a small disk for its data |
-//! | 2 | the system-call backend, whose calls can be made slow or fail |
-//! | 3 | a wall clock that can be set |
+//! | 1 | a small data disk |
+//! | 2 | the system-call backend, whose calls can be delayed or failed |
+//! | 3 | an adjustable wall clock |
 
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
@@ -20,27 +21,27 @@ use crate::small_disk::SmallDisk;
 
 /// The node with the small disk.
 pub const SMALL_DISK: u64 = 1;
-/// The node whose system calls can be reached.
+/// The node whose system calls can be intercepted.
 pub const TRACED: u64 = 2;
-/// The node with the strange clock.
+/// The node with the adjustable wall clock.
 pub const STRANGE_CLOCK: u64 = 3;
 
 const DISK_BYTES: u64 = 192 << 20;
 
-/// The hosts' equipment, as far as this machine has the tools for it.
+/// The fault injection facilities of the hosts, limited to the tools installed on this machine.
 pub struct Hosts {
-    /// Where the clock is kept.
+    /// Holds the file with the wall clock offset.
     _dir: TempDir,
-    /// That of node 1.
+    /// The small disk of node 1, if it could be mounted.
     pub disk: Option<SmallDisk>,
     /// Whether node 2 can be traced.
     pub has_tracer: bool,
-    /// That of node 3.
+    /// The wall clock of node 3, if `faketime` is installed.
     pub clock: Option<WallClock>,
 }
 
 impl Hosts {
-    /// Looks for the tools, and says which faults there will not be for want of them.
+    /// Probes for the tools, and reports which faults are skipped because a tool is missing.
     pub fn new() -> Hosts {
         let dir = tempfile::tempdir_in(clusters_dir()).expect("the build directory is writable");
         let clock = WallClock::new(dir.path());

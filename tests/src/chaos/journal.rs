@@ -1,4 +1,5 @@
-//! What a run leaves when it fails: its seed, what was done until then, the ends of the nodes' logs, and the histories.
+//! Diagnostics of a failed run: the seed, the event log, the tail of each node's log, and the
+//! histories.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -14,11 +15,11 @@ use tokio::time::Instant;
 use crate::history::Record;
 use crate::workload::History;
 
-/// Lines of each node's log that are shown.
+/// Number of lines printed from the end of each node's log.
 const TAIL_LINES: usize = 30;
-/// Events that are shown; the others are in the file.
+/// Number of recent events printed. `events.txt` has all events.
 const EVENTS_SHOWN: usize = 40;
-/// How long a failing run waits for a list that another thread may hold.
+/// How long the panic hook waits for a mutex that another thread may hold.
 const PATIENCE: Duration = Duration::from_secs(1);
 
 /// The journal of one run.
@@ -36,33 +37,33 @@ struct Pages {
 }
 
 impl Journal {
-    /// An empty one.
+    /// Creates an empty journal.
     pub fn new(seed: u64) -> Arc<Journal> {
         Arc::new(Journal { seed, start: Instant::now(), pages: Mutex::default() })
     }
 
-    /// Where the nodes' logs lie, and where the histories go.
+    /// Sets the directory that holds the node logs and receives the histories.
     pub fn set_dir(&self, dir: &Path) {
         dir.clone_into(&mut self.pages.lock().dir);
     }
 
-    /// Notes something that was done.
+    /// Records an event with a timestamp.
     pub fn note(&self, event: impl Display) {
         let at = self.start.elapsed().as_secs_f64();
         self.pages.lock().events.push(format!("{at:8.3} s  {event}"));
     }
 
-    /// Keeps an eye on a history, in place of an earlier one of that name.
+    /// Registers a history to be saved on failure, replacing any earlier history with this name.
     pub fn watch(&self, name: &'static str, history: History) {
         self.pages.lock().histories.insert(name, history);
     }
 
-    /// Makes every panic, wherever it happens, the end of the run: exit code 1, after all that is known was told.
+    /// Installs a hook so that a panic on any thread dumps the diagnostics and exits with code 1.
     pub fn end_run_on_panic(self: &Arc<Journal>) {
         let journal = Arc::clone(self);
         std::panic::set_hook(Box::new(move |panic| {
             let mut out = std::io::stderr().lock();
-            // Nobody is left to tell if this fails.
+            // A failure to write to standard error cannot be reported anywhere.
             journal.tell(&mut out, &panic).ok();
             std::process::exit(1);
         }));

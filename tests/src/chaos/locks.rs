@@ -1,4 +1,4 @@
-//! Clients that take and release a few locks, and the history of what they were told.
+//! The lock workload: clients that acquire and release a few locks, and their history.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -13,35 +13,35 @@ use crate::history::{Op, Outcome, Record, Reply};
 use crate::workload::History;
 
 const LOCKS: u64 = 2;
-/// A session that cannot be kept alive for this long is over, and its lock goes to the next.
+/// Session TTL. When a session expires, its lock passes to the next waiter.
 const TTL: Duration = Duration::from_secs(1);
 const WAIT: Wait = Wait::Millis(1_000);
 /// How long a lock is held.
 const HOLD: Duration = Duration::from_millis(5);
-/// How long a client waits after a refusal.
+/// Backoff after a failed request.
 const AFTER_REFUSAL: Duration = Duration::from_millis(20);
 
-/// What clients of locks were told in a whole run.
+/// The history of the lock clients over a whole run.
 pub struct Locks {
     start: Instant,
     holders: AtomicU64,
     history: History,
 }
 
-/// Clients that run until they are stopped.
+/// Lock clients that run until they are stopped.
 pub struct LockLoad {
     stop: Arc<AtomicBool>,
     tasks: JoinSet<()>,
 }
 
 impl Locks {
-    /// Nothing yet.
+    /// Creates an empty lock history.
     pub fn new() -> Arc<Locks> {
         let (holders, history) = (AtomicU64::new(0), History::default());
         Arc::new(Locks { start: Instant::now(), holders, history })
     }
 
-    /// The history as it grows.
+    /// A shared handle to the live history.
     pub fn history(&self) -> History {
         Arc::clone(&self.history)
     }
@@ -58,7 +58,7 @@ impl Locks {
 }
 
 impl LockLoad {
-    /// Lets every client finish.
+    /// Stops the clients and waits for them to finish.
     pub async fn finish(mut self) {
         self.stop.store(true, Ordering::SeqCst);
         while let Some(done) = self.tasks.join_next().await {
@@ -67,7 +67,7 @@ impl LockLoad {
     }
 }
 
-/// A session after the other.
+/// Opens one session after another and runs the workload in each until `stop` is set.
 async fn run_client(locks: Arc<Locks>, client: Client, stop: Arc<AtomicBool>) {
     while !stop.load(Ordering::SeqCst) {
         match client.session(TTL, "chaos").await {
@@ -77,7 +77,7 @@ async fn run_client(locks: Arc<Locks>, client: Client, stop: Arc<AtomicBool>) {
     }
 }
 
-/// What holds locks is a session, so each is a client of its own in the history.
+/// One session. Locks are held by sessions, so each session is a separate client in the history.
 struct Holder<'a> {
     locks: &'a Locks,
     id: u64,

@@ -1,8 +1,8 @@
-//! Who does the harm, and heals it.
+//! Injects and heals faults.
 //!
-//! It goes by episodes: one to three faults, each held for a while drawn from the seed and joined by the next, then all
-//! is healed. Nodes that are down or paused may come back while the rest of an episode goes on. What is drawn depends on
-//! the seed alone; whom it hits, half of the time, on who leads.
+//! An episode has one to three overlapping faults, each added after a random delay, and ends by
+//! healing all of them. Killed or paused nodes may come back during an episode. The sequence of
+//! faults depends only on the seed; half of the time the target is the current leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::process::ExitStatusExt;
@@ -20,36 +20,37 @@ use crate::cluster::{Cluster, PATIENCE, POLL};
 use crate::sim::random::Random;
 
 const FAULTS_PER_EPISODE_MAX: u64 = 3;
-/// How long a fault is held, in milliseconds: shorter and longer than elections, which take 250 to 500.
+/// How long a fault is held, in milliseconds. The range extends well below and above the election
+/// timeout of 250 to 500 ms.
 const HOLD_MS: std::ops::RangeInclusive<u64> = 10..=4_000;
-/// How long the cluster is asked who leads.
+/// Timeout for finding the current leader.
 const ASK: Duration = Duration::from_millis(300);
-/// How long a leader is asked to hand over.
+/// Timeout of a leadership transfer request.
 const TRANSFER: Duration = Duration::from_millis(300);
-/// How many writes and syncs a node may have under way when the first of them fails. One that tries more has not taken the
-/// error for what it is.
+/// Maximum number of writes and syncs that a node may have in flight when the first one fails. A
+/// node that attempts more has ignored the error.
 const WRITES_UNDER_WAY_MAX: usize = 16;
-/// Exit code of a node that says why it cannot go on.
+/// Exit code of a node that reports a fatal error.
 const CANNOT_GO_ON: i32 = 1;
 
 const CLOCKS: [&str; 5] = ["+3600", "-3600", "+86400", "-86400", "+0 x10"];
 
-/// The cluster and everything that can go wrong with it.
+/// The fault injector, which owns the cluster.
 pub struct Nemesis {
-    /// The nodes.
+    /// The cluster under test.
     pub cluster: Cluster,
     hosts: Arc<Hosts>,
     network: Network,
     random: Random,
     journal: Arc<Journal>,
     paused: BTreeSet<u64>,
-    /// Nodes under a tracer, and whether they may end because of it.
+    /// Nodes with a tracer attached, and the fault that each tracer injects.
     traced: BTreeMap<u64, (Tracer, Injection)>,
     counts: BTreeMap<Fault, u64>,
 }
 
 impl Nemesis {
-    /// Does nothing yet.
+    /// Creates a nemesis with no active faults.
     pub fn new(
         cluster: Cluster,
         hosts: Arc<Hosts>,
@@ -69,12 +70,12 @@ impl Nemesis {
         }
     }
 
-    /// How many faults there were, by kind.
+    /// Number of injected faults, by type.
     pub fn counts(&self) -> &BTreeMap<Fault, u64> {
         &self.counts
     }
 
-    /// Some faults at once, and their end.
+    /// Injects up to three overlapping faults, then heals them.
     pub async fn episode(&mut self) {
         for _ in 0..=self.random.below(FAULTS_PER_EPISODE_MAX) {
             self.inflict().await;
@@ -102,9 +103,9 @@ impl Nemesis {
             }
             Fault::Stop => {
                 let status = self.cluster.stop(node);
-                // One that has just been started may not have got as far as to handle the signal.
+                // A node that has just started may not have installed its signal handler yet.
                 let is_clean = status.success() || status.signal() == Some(Signal::TERM.as_raw());
-                assert!(is_clean, "node {node} was asked to stop and ended with {status}");
+                assert!(is_clean, "node {node} exited with {status} after SIGTERM");
             }
             Fault::Pause => {
                 self.cluster.pause(node);
@@ -131,19 +132,20 @@ impl Nemesis {
             Fault::FailingReads => self.trace(node, Injection::FailingReads).await,
             Fault::Transfer => {
                 let client = self.cluster.client().with_timeout(TRANSFER);
-                // Refused or not: what counts is what the clients see.
+                // The transfer may be rejected; only the client history is checked.
                 client.transfer(Some(node)).await.ok();
             }
         }
     }
 
-    /// The node to be hit; none if the fault is not possible now, or not on this machine.
+    /// Picks the target node. `None` if the fault is impossible now or unsupported on this machine.
     async fn victim(&self, fault: Fault, random: &mut Random) -> Option<u64> {
         let is_traced =
             matches!(fault, Fault::SlowDisk | Fault::FailingWrites | Fault::FailingReads);
         let is_signal = matches!(fault, Fault::Kill | Fault::Stop | Fault::Pause);
         let node = if is_traced {
-            // Before a node serves, what fails may be the loading of its program.
+            // Until the node serves requests, an injected error could hit the loading of its
+            // executable.
             let serves = self.hosts.has_tracer && self.cluster.status(TRACED).await.is_some();
             serves.then_some(TRACED)?
         } else if fault == Fault::FullDisk {
@@ -168,20 +170,20 @@ impl Nemesis {
         leader.ok().flatten().unwrap_or(node)
     }
 
-    /// Cuts links beside those that are cut.
+    /// Cuts the fault's links in addition to the links that are already cut.
     fn cut(&mut self, fault: Fault, node: Host, random: &mut Random) {
         let more = fault.cuts(node, &self.cluster.ids(), random);
         self.network.cut(self.network.is_cut() | &more);
     }
 
     async fn trace(&mut self, node: u64, injection: Injection) {
-        let pid = self.cluster.pid(node).expect("the victim runs");
+        let pid = self.cluster.pid(node).expect("the victim is running");
         let tracer = Tracer::attach(pid, injection).await;
-        let tracer = tracer.expect("the tracer was there before, and takes hold of a node");
+        let tracer = tracer.expect("strace passed its probe and can attach to a node");
         self.traced.insert(node, (tracer, injection));
     }
 
-    /// Nobody ends by himself, but for a node whose disk fails, and that one says why.
+    /// Asserts that no node has exited, unless its disk is failing and it reported a fatal error.
     fn look(&mut self) {
         for node in self.cluster.ids() {
             let Some(status) = self.cluster.ended(node) else { continue };
@@ -190,20 +192,20 @@ impl Nemesis {
                 matches!(injection, Some(Injection::FailingWrites | Injection::FailingReads));
             assert!(
                 may_end && status.code() == Some(CANNOT_GO_ON),
-                "node {node} ended by itself with {status}, its disk being {injection:?}"
+                "node {node} exited unexpectedly with {status}; injected disk fault: {injection:?}"
             );
             if let (Some(tracer), Some(Injection::FailingWrites)) = (tracer, injection) {
                 let failed = tracer.harmed();
                 assert!(
                     (1..=WRITES_UNDER_WAY_MAX).contains(&failed),
-                    "node {node} ended after {failed} writes that failed, and the first must end it"
+                    "node {node} exited after {failed} failed writes, but must exit after the first"
                 );
             }
             self.journal.note(format!("node {node} ended, as it must"));
         }
     }
 
-    /// Brings back whoever is down or paused, whatever else is wrong still.
+    /// Restarts stopped nodes and resumes paused ones. Other faults stay active.
     fn revive(&mut self) {
         self.traced.retain(|node, _| self.cluster.is_running(*node));
         for node in self.cluster.ids() {
@@ -217,7 +219,7 @@ impl Nemesis {
         }
     }
 
-    /// Ends all that is wrong.
+    /// Heals all active faults.
     pub async fn heal(&mut self) {
         self.look();
         self.network.heal();
@@ -227,7 +229,8 @@ impl Nemesis {
         self.outlast_failing_writes().await;
         for (node, (tracer, injection)) in std::mem::take(&mut self.traced) {
             drop(tracer);
-            // It may have met an error and be about to end: it is spared the rest.
+            // The node may have hit an error and be about to exit, so kill it now for a clean
+            // restart.
             if injection != Injection::SlowWrites && self.cluster.is_running(node) {
                 self.cluster.kill(node);
             }
@@ -236,10 +239,11 @@ impl Nemesis {
         self.journal.note("all is healed");
     }
 
-    /// Waits until the node whose writes fail has ended by itself.
+    /// Waits until the node with failing writes has exited.
     ///
-    /// Requires: nothing else is wrong. Cut off, it may have had nothing to write. Now it follows a leader whom clients
-    /// give writes, or votes for one, and the first write of either must end it.
+    /// Requires: all other faults are healed. While partitioned, the node may have had nothing to
+    /// write. Now it either follows a leader that receives writes or votes in an election, and its
+    /// first write must make it exit.
     async fn outlast_failing_writes(&mut self) {
         let mut traced = self.traced.iter();
         let fails = traced.find(|(_, (_, injection))| *injection == Injection::FailingWrites);
@@ -253,7 +257,7 @@ impl Nemesis {
         let has_ended = tokio::time::timeout(PATIENCE, ends).await.is_ok();
         assert!(
             has_ended,
-            "node {node} runs on after {PATIENCE:?} in which every write and sync of its disk failed"
+            "node {node} is still running after {PATIENCE:?} of failing writes and syncs"
         );
     }
 }

@@ -1,4 +1,4 @@
-//! Hosts on a switch: each a network namespace, and one more that forwards between them.
+//! A virtual network: one namespace per host, and a switch namespace that forwards between them.
 //!
 //! ```text
 //! host-1 ── port-1 ┐          ┌ port-0 ── this process, with the clients: host 0
@@ -6,8 +6,8 @@
 //! host-3 ── port-3 ┴──────────┘
 //! ```
 //!
-//! What is cut is dropped by the switch without a word, as by a cable that is pulled: a blackhole for everything from
-//! one host to another. Each direction is cut by itself, and connections that were open stay so at both ends.
+//! A cut link is a blackhole: the switch silently drops all packets from one host to the other.
+//! Each direction is cut independently, and established connections stay open at both ends.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -16,32 +16,33 @@ use std::process::Command;
 
 use super::sandbox::{run, tool};
 
-/// Number of a host. Nodes are on the hosts with their labels.
+/// A host number. Each node runs on the host whose number equals its node id.
 pub type Host = u64;
 
 /// The host of the clients: the namespace of this process.
 pub const CLIENTS: Host = 0;
 
-/// A direction: from a host to another.
+/// A directed link: `(from, to)`.
 pub type Link = (Host, Host);
 
-/// What a slow host still hears: about ten small frames a second, and no more than 400 ms late before they are dropped.
+/// Traffic shaping for a slow host: about ten small frames per second, with packets dropped after
+/// 400 ms in the queue.
 const SLOW: &str = "tbf rate 400kbit burst 4kb latency 400ms";
 
 const FORWARD: &str = "echo 1 > /proc/sys/net/ipv4/ip_forward";
 
-/// The switch.
+/// The state of the switch: cut links and throttled hosts.
 pub struct Network {
     cut: BTreeSet<Link>,
     slow: BTreeSet<Host>,
 }
 
 impl Network {
-    /// Makes the hosts `1..=count` beside that of the clients.
+    /// Creates the hosts `1..=count` and the client host.
     ///
-    /// Requires: this process is in namespaces of its own.
+    /// Requires: this process runs in private namespaces.
     pub fn new(count: u64) -> Result<Network, String> {
-        // The names of this run's namespaces are its own.
+        // A private mount keeps the namespace names from colliding with those of other runs.
         tool("mkdir", "-p /run/netns")?;
         tool("mount", "-t tmpfs tmpfs /run/netns")?;
         tool("ip", "netns add switch")?;
@@ -54,7 +55,7 @@ impl Network {
         Ok(Network { cut: BTreeSet::new(), slow: BTreeSet::new() })
     }
 
-    /// Cuts these links and no others.
+    /// Replaces the set of cut links.
     pub fn cut(&mut self, links: BTreeSet<Link>) {
         for link in links.difference(&self.cut) {
             rule("add", *link);
@@ -70,14 +71,14 @@ impl Network {
         &self.cut
     }
 
-    /// Lets little through to a host.
+    /// Throttles traffic to a host.
     pub fn slow_down(&mut self, host: Host) {
         if self.slow.insert(host) {
             must("tc", &format!("-n switch qdisc add dev port-{host} root {SLOW}"));
         }
     }
 
-    /// Lets everything through again.
+    /// Restores all links and removes all throttling.
     pub fn heal(&mut self) {
         self.cut(BTreeSet::new());
         for host in std::mem::take(&mut self.slow) {
@@ -91,7 +92,7 @@ pub fn address(host: Host) -> Ipv4Addr {
     Ipv4Addr::new(10, 77, number(host), 2)
 }
 
-/// The command that runs `program` on a host, as the very process that is spawned.
+/// A command that runs `program` on a host. The spawned process becomes `program` through `exec`.
 pub fn command(host: Host, program: &Path) -> Command {
     let mut command = Command::new("ip");
     command.args(["netns", "exec"]).arg(format!("host-{host}")).arg(program);
@@ -102,7 +103,7 @@ fn number(host: Host) -> u8 {
     u8::try_from(host).expect("there are few hosts")
 }
 
-/// Joins a namespace to the switch.
+/// Connects a namespace to the switch.
 fn plug_in(host: Host, namespace: &str) -> Result<(), String> {
     let (port, gateway) = (format!("port-{host}"), Ipv4Addr::new(10, 77, number(host), 1));
     let on_host = if host == CLIENTS { String::new() } else { format!("-n {namespace} ") };
@@ -125,7 +126,7 @@ fn rule(verb: &str, (from, to): Link) {
     must("ip", &format!("-n switch rule {verb} pref 10 from {from} to {to} blackhole"));
 }
 
-/// A tool that worked when the network was made works for its changes too.
+/// Runs a network tool and panics on failure, since the tool already worked during setup.
 fn must(program: &str, arguments: &str) {
     if let Err(reason) = tool(program, arguments) {
         panic!("the network cannot be changed: {reason}");

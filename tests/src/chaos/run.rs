@@ -1,4 +1,5 @@
-//! The course of a run: rounds of load and faults, each judged when its faults are healed.
+//! The main loop: rounds of load and faults. Each round's history is checked after its faults are
+//! healed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -21,15 +22,16 @@ use crate::history::{Outcome, Record, Reply};
 use crate::sim::random::Random;
 use crate::workload::{Finished, Workload};
 
-/// Small slots and frequent checkpoints, so that log is recycled while nodes are away and some come back by snapshot.
+/// Small slots and frequent checkpoints, so that the log is recycled while nodes are down and some
+/// nodes catch up by snapshot.
 const FLAGS: [&str; 6] =
     ["--slot-bytes", "1MiB", "--value-bytes-max", "64KiB", "--checkpoint-interval-bytes", "4MiB"];
 const KEY_CLIENTS: u64 = 6;
 const LOCK_CLIENTS: u64 = 3;
-/// After so many episodes the history is judged and a new one begins, on new keys.
+/// Episodes per round. After a round its history is checked, and the next round uses new keys.
 const EPISODES_PER_ROUND: u64 = 5;
 const KEY_READERS: u64 = 2;
-/// Short, so that a client leaves a node that does not answer while the fault lasts.
+/// Request timeout, short enough that a client leaves an unresponsive node during the fault.
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// Writes that must be acknowledged after each episode.
 const PROGRESS: u64 = 50;
@@ -40,20 +42,20 @@ const OPS_PER_SECOND_MIN: f64 = 50.0;
 const GRANTS_PER_SECOND_MIN: f64 = 1.0;
 const FAULTS_PER_SECOND_MIN: f64 = 0.2;
 
-/// What a run is told.
+/// Parameters of a run.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Runs `serve` as a node.
+    /// The binary that runs a node when given `serve`.
     pub program: PathBuf,
-    /// What is drawn.
+    /// Seed of the fault schedule and the workload.
     pub seed: u64,
-    /// How many nodes.
+    /// Number of nodes.
     pub nodes: u64,
-    /// No round begins after this long.
+    /// No new round starts after this duration.
     pub length: Duration,
 }
 
-/// What a run did.
+/// Statistics of a run.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
     seconds: f64,
@@ -70,7 +72,7 @@ pub struct Report {
 
 /// Runs a cluster through faults. Panics if it violates a guarantee or stops making progress.
 ///
-/// Requires: this process is in namespaces of its own, and within a runtime.
+/// Requires: this process runs in private namespaces, inside a Tokio runtime.
 pub async fn run(options: Options, journal: Arc<Journal>) -> Result<Report, String> {
     let start = Instant::now();
     let network = Network::new(options.nodes)?;
@@ -103,7 +105,7 @@ pub async fn run(options: Options, journal: Arc<Journal>) -> Result<Report, Stri
         report.judge_locks(&locks.history().lock());
         nemesis.cluster.converged().await;
     }
-    // What the rounds left is there still, or was changed by a request that had got no answer.
+    // Reread the keys of every round: only a request with an unknown outcome may have changed them.
     for mut load in rounds {
         journal.watch("keys", load.history());
         report.judge_keys(&load.read().await);
@@ -113,12 +115,12 @@ pub async fn run(options: Options, journal: Arc<Journal>) -> Result<Report, Stri
     Ok(report)
 }
 
-/// Clients with connections of their own.
+/// Creates `count` clients that share no connections.
 fn clients(cluster: &Cluster, count: u64) -> Vec<Client> {
     (0..count).map(|_| cluster.client()).collect()
 }
 
-/// Faults under load, until all is healed, level and judged.
+/// Runs one round: injects faults under load, heals them, and checks the history.
 async fn round(
     nemesis: &mut Nemesis,
     journal: &Journal,
@@ -185,7 +187,8 @@ impl Report {
         self.faults.values().sum()
     }
 
-    /// What the run exercised too little, or could not check.
+    /// Lists the activities that the run exercised too little and the histories that it could not
+    /// check.
     #[expect(clippy::cast_precision_loss, reason = "rates")]
     fn coverage_gaps(&self) -> Vec<String> {
         let mut gaps: Vec<String> = self.undecided.iter().cloned().collect();

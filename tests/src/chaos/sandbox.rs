@@ -1,6 +1,8 @@
-//! Namespaces for a whole run. What it does to its network, its mounts and its processes nobody else sees, and nothing
-//! of it is left, however it ends: the kernel ends all processes of a namespace with its first one, and mounts and
-//! networks with the last process that has them.
+//! Runs the whole test in private network, mount and PID namespaces.
+//!
+//! The run is invisible to the rest of the machine and leaves nothing behind, however it exits: the
+//! kernel kills all processes of a PID namespace when its PID 1 exits, and removes mounts and
+//! networks with their last process.
 
 use std::env;
 use std::ffi::OsStr;
@@ -10,15 +12,16 @@ use std::process::Command;
 const UNSHARE: &str = "unshare";
 const NAMESPACES: [&str; 6] =
     ["--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"];
-/// Set for the process in the namespaces.
+/// Environment variable that is set for the process inside the namespaces.
 const INSIDE: &str = "HOLDFAST_CHAOS_INSIDE";
 
-/// Whether this process is the first one of its namespaces.
+/// Whether this process runs inside the sandbox.
 pub fn is_inside() -> bool {
     env::var_os(INSIDE).is_some()
 }
 
-/// Becomes this program with these arguments in namespaces of its own. Returns only if that cannot be, and why.
+/// Re-executes this program with the same arguments in new namespaces. Returns only on failure,
+/// with the reason.
 pub fn enter() -> String {
     if let Err(reason) = probe() {
         return reason;
@@ -32,19 +35,19 @@ pub fn enter() -> String {
     format!("{UNSHARE}: {}", command.exec())
 }
 
-/// Tries the least that a run needs.
+/// Checks that namespaces can be created and that `ip` works in them.
 fn probe() -> Result<(), String> {
     let mut command = Command::new(UNSHARE);
     command.args(NAMESPACES).args(["ip", "link", "set", "lo", "up"]);
     run(&mut command)
 }
 
-/// Runs a tool with the words of `arguments`.
+/// Runs a tool with whitespace-separated `arguments`.
 pub(super) fn tool(program: &str, arguments: &str) -> Result<(), String> {
     run(Command::new(program).args(arguments.split_whitespace()))
 }
 
-/// Runs a command to its end; why it failed, if it did.
+/// Runs a command to completion. The error has the command line and the cause of the failure.
 pub(super) fn run(command: &mut Command) -> Result<(), String> {
     let output = command.output();
     let told = |why: &dyn std::fmt::Display| {

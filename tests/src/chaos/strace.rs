@@ -1,4 +1,4 @@
-//! System calls of a running process that are slow or fail, by `strace`.
+//! Injects delays and errors into the system calls of a running process, using `strace`.
 
 use std::fs;
 use std::io;
@@ -10,7 +10,7 @@ use tempfile::NamedTempFile;
 
 use crate::cluster::{PATIENCE, POLL};
 
-/// What happens to the calls by which the system-call backend reaches the disk.
+/// A fault in the disk system calls of the system-call backend.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Injection {
     /// Every write takes 30 ms longer.
@@ -19,12 +19,12 @@ pub enum Injection {
     FailingWrites,
     /// Every read fails.
     FailingReads,
-    /// No file gets another name for ten minutes.
+    /// Every rename blocks for ten minutes.
     StalledRenames,
 }
 
 impl Injection {
-    /// Which calls, and what happens to them, in the words of `strace`.
+    /// The system calls to intercept and the action to inject, in `strace` syntax.
     fn rule(self) -> (&'static str, &'static str) {
         match self {
             Injection::SlowWrites => ("pwritev2", "delay_enter=30000"),
@@ -34,7 +34,8 @@ impl Injection {
         }
     }
 
-    /// An `strace` that does it and notes those calls in `notes`, without whom to do it to.
+    /// An `strace` command that injects this fault and logs the calls to `notes`. The caller adds
+    /// the target process.
     fn command(self, notes: &Path) -> Command {
         let (calls, harm) = self.rule();
         let mut command = Command::new("strace");
@@ -44,7 +45,7 @@ impl Injection {
     }
 }
 
-/// A tracer of one process. The process goes on as it was when this value is dropped.
+/// A tracer attached to one process. Dropping it detaches, and the process continues normally.
 pub struct Tracer {
     strace: Strace,
     notes: NamedTempFile,
@@ -53,13 +54,13 @@ pub struct Tracer {
 struct Strace(Child);
 
 impl Tracer {
-    /// Whether there is a tracer here that can do it.
+    /// Whether `strace` is installed and can inject faults on this machine.
     pub fn is_there() -> bool {
         let mut command = Injection::SlowWrites.command(Path::new("/dev/null"));
         command.arg("true").output().is_ok_and(|output| output.status.success())
     }
 
-    /// Takes hold of a child of this process, and returns when it has all of its threads.
+    /// Attaches to a child of this process, and returns once all its threads are traced.
     pub async fn attach(pid: u32, injection: Injection) -> io::Result<Tracer> {
         let notes = NamedTempFile::new()?;
         let mut command = injection.command(notes.path());
@@ -75,21 +76,21 @@ impl Tracer {
         Ok(tracer)
     }
 
-    /// Ends, and tells how many calls were slow or have failed.
+    /// Detaches and returns the number of calls that had a fault injected.
     pub fn harmed(self) -> usize {
         let Tracer { strace, notes } = self;
-        // All is written when it has ended.
+        // The log is complete only after `strace` has exited.
         drop(strace);
-        let notes = fs::read_to_string(notes.path()).expect("the notes are text");
+        let notes = fs::read_to_string(notes.path()).expect("the strace log is text");
         notes.matches("(INJECTED)").count()
     }
 }
 
-/// Whether every thread of a child has a tracer. One that has ended needs none.
+/// Whether every live thread of a child process is traced.
 fn is_held(pid: u32) -> bool {
     let threads = fs::read_dir(format!("/proc/{pid}/task")).expect("a child has a main thread");
     let status = |thread: fs::DirEntry| fs::read_to_string(thread.path().join("status"));
-    // A thread that ends meanwhile has no status.
+    // A thread that exits during the scan has no status file.
     let mut statuses = threads.flatten().filter_map(|thread| status(thread).ok());
     statuses.all(|status| !status.contains("TracerPid:\t0\n") || status.contains("State:\tZ"))
 }
@@ -97,7 +98,7 @@ fn is_held(pid: u32) -> bool {
 impl Drop for Strace {
     fn drop(&mut self) {
         let pid = Pid::from_raw(self.0.id().cast_signed()).expect("a child has a process id");
-        // It has ended by itself if the traced process did.
+        // `strace` has already exited if the traced process has.
         kill_process(pid, Signal::TERM).ok();
         self.0.wait().ok();
     }

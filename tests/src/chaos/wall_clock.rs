@@ -1,17 +1,17 @@
-//! A wall clock that can be set while a process runs, by `libfaketime`. Monotonic time stays true.
+//! Adjusts the wall clock of a running process with `libfaketime`. Monotonic time is unaffected.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// What one process takes for the time of day.
+/// The fake wall clock of one process.
 pub struct WallClock {
     library: String,
     file: PathBuf,
 }
 
 impl WallClock {
-    /// A clock that is right, kept in `dir`; `None` where the library is not installed.
+    /// Creates a clock with zero offset, stored in `dir`. `None` if `libfaketime` is not installed.
     pub fn new(dir: &Path) -> Option<WallClock> {
         let mut asks = Command::new("faketime");
         let output = asks.args(["-m", "now", "printenv", "LD_PRELOAD"]).output().ok()?;
@@ -21,7 +21,7 @@ impl WallClock {
         output.status.success().then_some(clock)
     }
 
-    /// Makes `command` read this clock, and read it anew every second.
+    /// Makes `command` use this clock and reload its offset every second.
     pub fn give(&self, command: &mut Command) {
         command.env("LD_PRELOAD", &self.library);
         command.env("FAKETIME_TIMESTAMP_FILE", &self.file);
@@ -29,11 +29,11 @@ impl WallClock {
         command.env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
     }
 
-    /// Sets it: how many seconds off, and how many times as fast, as in `-3600 x10`.
-    #[expect(clippy::disallowed_methods, reason = "no power is lost here")]
+    /// Sets the offset in seconds and, optionally, the speed, as in `-3600 x10`.
+    #[expect(clippy::disallowed_methods, reason = "this file need not be durable")]
     pub fn set(&self, offset: &str) {
         let new = self.file.with_extension("new");
-        // A reader must not find half a line.
+        // Replace the file atomically, so that the node never reads a partial line.
         let set = fs::write(&new, offset).and_then(|()| fs::rename(&new, &self.file));
         set.expect("the run's directory is writable");
     }

@@ -1,13 +1,13 @@
-//! Are the single-key operations of a history strictly serializable?
+//! Checks that the single-key operations of a history are strictly serializable.
 //!
-//! First the order that the revisions claim is held against real time, over all keys (`revision`). Then
-//! each key by itself must be a register that was absent at first: where every answer carries a revision, the
-//! claimed order is the only one to try and just operations of unknown outcome have to be placed in it; where
-//! one does not, the order is searched (`wgl`).
+//! First, the revision order is checked against real time across all keys (`revision`). Then each
+//! key is checked as an initially absent register. If every response has a revision, the revision
+//! order is the only candidate, and only operations of unknown outcome need to be placed in it.
+//! Otherwise the checker searches for an order (`wgl`).
 //!
-//! Failed operations are dropped (so a read of a failed write is illegal), and so are reads that got no answer.
-//! A write of unknown outcome may take effect at any time after its call, or never. `lock` and `unlock` are
-//! the business of [`super::lock`].
+//! Failed operations are dropped (so reading the value of a failed write is illegal), as are reads
+//! without a response. A write of unknown outcome may take effect at any time after its call, or
+//! never. [`super::lock`] checks `lock` and `unlock`.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -20,13 +20,13 @@ use crate::history::{Op, Outcome, Record, Reply};
 /// How many operations an explanation shows.
 const WINDOW_OPERATIONS: usize = 16;
 
-/// What a history must have for its check to mean something.
+/// Minimum requirements for a conclusive check, and the search budget.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// The least number of operations with outcome `ok`; at least 1.
+    /// Minimum number of operations with outcome `ok`; at least 1.
     pub ops_min: usize,
-    /// Whether every key that was written must be read once more after its last acknowledged write. Without
-    /// that, the loss of the last write shows nowhere (pitfall rule P55).
+    /// Whether every written key must be read after its last acknowledged write. Without such a
+    /// read, losing the last write goes undetected (pitfall rule P55).
     pub final_reads: bool,
     /// Budget of the search, in operations placed, per key.
     pub steps_max: u64,
@@ -55,16 +55,17 @@ pub fn check(history: &[Record], options: &Options) -> Verdict {
     check_claims(&keys).unwrap_or_else(|| check_keys(&keys, options))
 }
 
-/// One operation of one key, as the checks see it.
+/// One operation on one key, prepared for checking.
 #[derive(Clone, Copy)]
 struct Step<'a> {
     record: &'a Record,
     operation: Operation,
-    /// Where the answer's revision puts it; `None` without an answer or without a revision.
+    /// Position in the revision order. `None` if there is no response or it has no revision.
     position: Option<Position>,
 }
 
-/// The operations of one key that can have had an effect or have seen one, and the number of distinct values.
+/// The operations on one key that may have changed or observed it, and the number of distinct
+/// values.
 struct Register<'a> {
     key: &'a str,
     steps: Vec<Step<'a>>,
@@ -103,8 +104,9 @@ fn step<'a>(record: &'a Record, numbers: &mut Numbers<'a>) -> Option<Step<'a>> {
     })
 }
 
-/// What an operation with an answer saw and did. Requires: the answer belongs to the operation, as it does in
-/// every history that was read from a file.
+/// The register action of a successful operation.
+///
+/// Requires: `reply` matches `op`, which holds for every history parsed from a file.
 fn done<'a>(op: &'a Op, reply: &'a Reply, numbers: &mut Numbers<'a>) -> Action {
     match (op, reply) {
         (Op::Put { value }, Reply::Put) => Action::Write(numbers.of(Some(value))),
@@ -118,11 +120,12 @@ fn done<'a>(op: &'a Op, reply: &'a Reply, numbers: &mut Numbers<'a>) -> Action {
         (Op::Cas { expect, .. }, Reply::Cas { swapped: false }) => {
             Action::ReadOther(numbers.of(expect.as_deref()))
         }
-        (op, reply) => panic!("{reply:?} is not an answer to {op:?}"),
+        (op, reply) => panic!("{reply:?} is not a response to {op:?}"),
     }
 }
 
-/// What an operation of unknown outcome may have done; `None` for one that changes nothing.
+/// The action that an operation of unknown outcome may have performed. `None` if it cannot change
+/// the register.
 fn perhaps<'a>(op: &'a Op, numbers: &mut Numbers<'a>) -> Option<Action> {
     match op {
         Op::Put { value } => Some(Action::Write(numbers.of(Some(value)))),
@@ -135,7 +138,7 @@ fn perhaps<'a>(op: &'a Op, numbers: &mut Numbers<'a>) -> Option<Action> {
     }
 }
 
-/// Numbers for values, in order of first use.
+/// Interns values as integers, in order of first use.
 #[derive(Default)]
 struct Numbers<'a>(BTreeMap<&'a str, Value>);
 
@@ -147,7 +150,7 @@ impl<'a> Numbers<'a> {
     }
 }
 
-/// Holds the order of the revisions against real time; `None` when nothing contradicts it.
+/// Checks the revision order against real time. `None` if there is no contradiction.
 fn check_claims(keys: &[Register<'_>]) -> Option<Verdict> {
     let steps = keys.iter().flat_map(|register| &register.steps);
     let claims: Vec<Claim<'_>> = steps.filter_map(claim).collect();
@@ -162,7 +165,7 @@ fn claim<'a>(step: &Step<'a>) -> Option<Claim<'a>> {
     step.position.map(|position| Claim { record: step.record, position, call, ret })
 }
 
-/// An illegal key outweighs one that could not be judged.
+/// Checks every key. An illegal key takes precedence over an inconclusive one.
 fn check_keys(keys: &[Register<'_>], options: &Options) -> Verdict {
     let mut doubt = None;
     for register in keys {
@@ -202,8 +205,9 @@ fn search(steps: &[Step<'_>], values: usize, options: &Options) -> Found {
     wgl::search(&operations, values, options.steps_max)
 }
 
-/// Two answers of one revision that cannot both be right: every change has a revision of its own, so within one
-/// the key does not change. (Comparisons that did not hold say too little to be held against each other.)
+/// Finds two contradictory responses with the same revision. Every change has its own revision, so
+/// a key has one value per revision. Failed comparisons do not reveal the value, so they are not
+/// checked against each other.
 fn disagreement<'a>(steps: &[Step<'a>]) -> Option<(&'a Record, &'a Record)> {
     let mut claimed: Vec<(Position, Step<'a>)> =
         steps.iter().filter_map(|step| step.position.map(|position| (position, *step))).collect();
@@ -229,16 +233,17 @@ fn disagreement<'a>(steps: &[Step<'a>]) -> Option<(&'a Record, &'a Record)> {
     None
 }
 
-/// Sorts operations by their positions; in one revision, those that name the value they saw come first.
+/// Sort key: by position, and within a revision, operations that observed a specific value first.
 fn order(position: Position, operation: &Operation) -> (Position, bool, u64) {
     (position, matches!(operation.action, Action::ReadOther(_)), operation.call)
 }
 
-/// The same operations on a time scale on which those with an answer follow each other in order of their
-/// revisions, so that nothing but the unknown ones is left to place. `None` where an answer has no revision.
+/// Maps the operations to a synthetic time scale on which completed operations run sequentially in
+/// revision order, so that the search only has to place operations of unknown outcome. `None` if a
+/// response has no revision.
 ///
-/// The `i`th answer lies at `4 i + 1 ..= 4 i + 2`; an unknown operation begins at `4 i + 3` when the `i`th is the
-/// last one that had returned before its call.
+/// The `i`th completed operation spans `4 i + 1 ..= 4 i + 2`. An operation of unknown outcome
+/// starts at `4 i + 3`, where `i` is the last operation that returned before its call.
 fn in_revision_order(steps: &[Step<'_>]) -> Option<Vec<Operation>> {
     let (unknown, known): (Vec<&Step<'_>>, Vec<&Step<'_>>) =
         steps.iter().partition(|step| step.operation.ret == NEVER);
@@ -261,7 +266,8 @@ fn in_revision_order(steps: &[Step<'_>]) -> Option<Vec<Operation>> {
     Some(answered.chain(pending).collect())
 }
 
-/// For each return, in order of time, the highest place among the operations returned by then.
+/// For each return time in ascending order, the highest index in `ordered` of any operation that
+/// has returned by then.
 fn latest_by_return(ordered: &[(Position, Operation)]) -> Vec<(u64, u64)> {
     let mut latest: Vec<(u64, u64)> =
         ordered.iter().zip(0u64..).map(|((_, operation), at)| (operation.ret, at)).collect();
@@ -293,13 +299,13 @@ fn has_final_read(steps: &[Step<'_>]) -> bool {
     last_write.is_none_or(|write| last_read.is_some_and(|read| write <= read))
 }
 
-/// Says which operation cannot be explained, and shows what came before it: the shortest illegal prefix of
-/// the history, by bisection, since every prefix of a legal history is legal.
+/// Describes the first operation that cannot be linearized, and the operations before it. Bisection
+/// finds the shortest illegal prefix, since every prefix of a legal history is legal.
 fn explain(register: &Register<'_>, options: &Options) -> String {
     let mut returns: Vec<&Step<'_>> =
         register.steps.iter().filter(|step| step.operation.ret != NEVER).collect();
     returns.sort_by_key(|step| return_order(step));
-    let last = returns.len() - 1; // It is an answer that cannot be explained, so there is one.
+    let last = returns.len() - 1; // An illegal history has at least one response.
     let legal = (0..last).collect::<Vec<_>>().partition_point(|&at| {
         let prefix = prefix(&register.steps, returns[at]);
         search(&prefix, register.values, options) != Found::NoOrder
@@ -317,7 +323,7 @@ fn explain(register: &Register<'_>, options: &Options) -> String {
     explanation
 }
 
-/// What had been called when `last` returned, as it was known then: what had not returned has an unknown outcome.
+/// The history at the time `last` returned. Operations still in flight get an unknown outcome.
 fn prefix<'a>(steps: &[Step<'a>], last: &Step<'_>) -> Vec<Step<'a>> {
     let end = return_order(last);
     let called = steps.iter().filter(|step| step.operation.call <= last.operation.ret);
@@ -326,12 +332,12 @@ fn prefix<'a>(steps: &[Step<'a>], last: &Step<'_>) -> Vec<Step<'a>> {
         .collect()
 }
 
-/// Sorts operations by their returns, and those that returned at one instant in some fixed order.
+/// Sort key: by return time, with deterministic tie-breaking.
 fn return_order(step: &Step<'_>) -> (u64, u64, u64) {
     (step.operation.ret, step.record.client, step.record.seq)
 }
 
-/// `step` before its answer arrived; `None` when it changes nothing.
+/// `step` as it was before its response arrived. `None` if it cannot change the register.
 fn undecided<'a>(step: &Step<'a>) -> Option<Step<'a>> {
     let action = match step.operation.action {
         Action::Read(_) | Action::ReadOther(_) => return None,
@@ -342,8 +348,8 @@ fn undecided<'a>(step: &Step<'a>) -> Option<Step<'a>> {
     Some(Step { operation, position: None, ..*step })
 }
 
-/// The operations that bear most on `culprit`: the last ones `before` it, whoever wrote the value it saw, and
-/// writes that were under way.
+/// The operations most relevant to `culprit`: the last ones in `before`, the writers of the value
+/// that it observed, and concurrent writes.
 fn window<'a>(
     register: &Register<'a>,
     culprit: &Step<'a>,
@@ -363,7 +369,7 @@ fn window<'a>(
     writers.chain(latest).chain(under_way.into_iter().map(|step| step.record)).collect()
 }
 
-/// Whether `step` wrote the very value that `culprit` saw.
+/// Whether `step` wrote the value that `culprit` observed.
 fn writes_what(step: &Step<'_>, culprit: &Step<'_>) -> bool {
     let (Action::Read(seen) | Action::Swap { expect: seen, .. }) = culprit.operation.action else {
         return false;
@@ -377,11 +383,11 @@ fn writes_what(step: &Step<'_>, culprit: &Step<'_>) -> bool {
 /// Appends one indented line for each of `records`.
 fn list<'a>(text: &mut String, records: impl IntoIterator<Item = &'a Record>) {
     for record in records {
-        write!(text, "\n  {}", describe(record)).expect("a string takes every write");
+        write!(text, "\n  {}", describe(record)).expect("writing to a string cannot fail");
     }
 }
 
-/// A record as its line in the file, which also finds it there.
+/// Formats a record as its line in the history file, so that it can be searched for there.
 fn describe(record: &Record) -> String {
-    serde_json::to_string(record).expect("a record always has a line")
+    serde_json::to_string(record).expect("a record can be serialized")
 }

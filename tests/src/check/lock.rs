@@ -1,12 +1,13 @@
-//! Do the locks of a history exclude each other, and do their fencing tokens only grow?
+//! Checks mutual exclusion of locks and monotonicity of fencing tokens.
 //!
-//! A token counts grants of the whole store, so tokens are unique (locks that were taken at once, by one call, have one), and a
-//! grant that was known before another was asked for has the lower one, whatever the locks' names. Between the answer to an acquire and the call of a
-//! release *that succeeded* its client held the lock for certain: the release speaks of the token, and a token
-//! that was lost can not be released. No other grant of that lock may fall between the two, unless it leaves room for others.
+//! Tokens count grants across the whole store, so they are unique (locks acquired atomically by one
+//! call share a token). If one grant returned before another was requested, it has the lower token,
+//! whatever the lock names. A client certainly held a lock between the acquire response and the
+//! call of a *successful* release, because a release names the token and a lost token cannot be
+//! released. No conflicting grant of the same lock may fall within that interval.
 //!
-//! A grant without such a release proves nothing about its end (its session may have ended at any time), so only
-//! its token is checked.
+//! For a grant without a successful release only the token is checked, because its session may have
+//! expired at any time.
 
 use std::collections::BTreeMap;
 
@@ -15,24 +16,25 @@ use protocol::LockMode;
 use super::Verdict;
 use crate::history::{Op, Outcome, Record, Reply};
 
-/// A grant that its client knows of.
+/// A grant that was reported to its client.
 struct Grant<'a> {
     record: &'a Record,
     mode: LockMode,
     token: u64,
     call: u64,
     ret: u64,
-    /// The last acquire that was answered with this grant: a holder that asks again is told its own token.
+    /// The last acquire that returned this grant. A holder that acquires again gets its existing
+    /// token.
     confirmed: &'a Record,
-    /// The release that ended it, when that succeeded.
+    /// The successful release of this grant, if any.
     released: Option<&'a Record>,
 }
 
-/// By token and lock.
+/// Grants indexed by token and lock name.
 type Grants<'a> = BTreeMap<(u64, &'a str), Grant<'a>>;
 
-/// Checks the `lock` and `unlock` operations of `history`, of which at least `grants_min` (and at least one) must
-/// have been granted.
+/// Checks the `lock` and `unlock` operations of `history`. The verdict is inconclusive with fewer
+/// than `grants_min` grants, or none.
 pub fn check(history: &[Record], grants_min: usize) -> Verdict {
     let grants = match grants(history) {
         Ok(grants) => grants,
@@ -76,8 +78,8 @@ fn grants(history: &[Record]) -> Result<Vec<Grant<'_>>, Verdict> {
     Ok(grants.into_values().collect())
 }
 
-/// Notes the release of `token`, which must have been granted to its client, must not have been released before,
-/// and must never be granted again.
+/// Records the release of `token`. The token must have been granted to this client, not released
+/// before, and not granted again afterwards.
 fn release<'a>(
     grants: &mut Grants<'a>,
     token: u64,
@@ -108,7 +110,7 @@ fn release<'a>(
     Ok(())
 }
 
-/// Locks that were taken at once are a record each.
+/// Whether two records belong to one call. A multi-lock acquisition has one record per lock.
 fn is_same_call(a: &Record, b: &Record) -> bool {
     a.client == b.client && a.call_ns == b.call_ns
 }
@@ -126,7 +128,8 @@ fn is_release_of(record: &Record, grant: &Grant<'_>) -> bool {
         && grant.ret <= record.call_ns
 }
 
-/// In order of tokens: nobody may have heard of a grant before an earlier one was even asked for.
+/// Checks that no grant returned before a grant with a lower token was requested. `grants` is
+/// sorted by token.
 fn tokens_against_real_time(grants: &[Grant<'_>]) -> Option<Verdict> {
     let mut latest: Option<&Grant<'_>> = None;
     for grant in grants {
@@ -142,17 +145,17 @@ fn tokens_against_real_time(grants: &[Grant<'_>]) -> Option<Verdict> {
     None
 }
 
-/// The releases of a lock that were called last.
+/// The most recently called releases of one lock.
 #[derive(Default)]
 struct Releases<'a> {
-    /// Of those who held it alone.
+    /// The latest release by an exclusive holder.
     alone: Option<&'a Record>,
-    /// Of the others, as many as can hold it at once, the last first.
+    /// The latest releases by non-exclusive holders, newest first, up to the lock's holder limit.
     beside: Vec<&'a Record>,
 }
 
 impl<'a> Releases<'a> {
-    /// The release that had to be called before there was room for such a holder.
+    /// The release that must have been called before the lock could be granted in `mode`.
     fn needed(&self, mode: LockMode) -> Option<&'a Record> {
         let beside = match mode {
             LockMode::Exclusive => self.beside.first(),
@@ -177,8 +180,8 @@ impl<'a> Releases<'a> {
     }
 }
 
-/// In order of tokens, per lock: a grant must not be heard of before an earlier holder called its release that leaves no room
-/// for it.
+/// Checks for each lock that no grant returned before an earlier, conflicting holder called its
+/// release. `grants` is sorted by token.
 fn overlap(grants: &[Grant<'_>]) -> Option<Verdict> {
     let mut releases: BTreeMap<&str, Releases<'_>> = BTreeMap::new();
     for grant in grants {
@@ -195,7 +198,7 @@ fn overlap(grants: &[Grant<'_>]) -> Option<Verdict> {
 }
 
 fn illegal(reason: &str, first: &Record, second: &Record) -> Verdict {
-    let line = |record| serde_json::to_string(record).expect("a record always has a line");
+    let line = |record| serde_json::to_string(record).expect("a record can be serialized");
     let explanation = format!("{reason}:\n  {}\n  {}", line(first), line(second));
     Verdict::Illegal { key: second.key.clone(), explanation }
 }

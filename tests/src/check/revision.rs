@@ -1,13 +1,13 @@
-//! The commit-order witness: revisions say in which order the cluster claims to have done things, and that
-//! claim is checked over all keys at once, in the time of a sort.
+//! Checks the commit order given by revisions against real time, across all keys, in O(n log n).
 //!
-//! Every request that writes has a revision of its own; whatever changes nothing stands right behind the write whose revision
-//! it saw. Strict serializability asks that this order extends the order of real time across keys.
+//! Every write request has its own revision. A read-only operation is ordered right after the write
+//! whose revision it observed. Strict serializability requires this order to be consistent with
+//! real time across keys.
 
 use super::wgl::Action;
 use crate::history::Record;
 
-/// Where an operation stands in the order of revisions: writes at their own, observers right behind.
+/// An operation's position in the revision order. Observers follow the write of their revision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Position {
     pub(super) revision: u64,
@@ -15,13 +15,13 @@ pub(super) struct Position {
 }
 
 impl Position {
-    /// The position of an operation that was done as `action` at `revision`.
+    /// The position of an operation that performed `action` at `revision`.
     pub(super) fn new(revision: u64, action: Action) -> Position {
         Position { revision, is_observer: matches!(action, Action::Read(_) | Action::ReadOther(_)) }
     }
 }
 
-/// An operation that was done, with its place in the claimed order.
+/// A successful operation with its position in the revision order.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Claim<'a> {
     pub(super) record: &'a Record,
@@ -30,7 +30,7 @@ pub(super) struct Claim<'a> {
     pub(super) ret: u64,
 }
 
-/// Two operations that contradict the claimed order, and why.
+/// Two operations that contradict the revision order, and the reason.
 #[derive(Debug)]
 pub(super) struct Contradiction<'a> {
     pub(super) reason: &'static str,
@@ -38,7 +38,7 @@ pub(super) struct Contradiction<'a> {
     pub(super) second: &'a Record,
 }
 
-/// Finds two operations that contradict the claimed order, if there are any.
+/// Finds two operations that contradict the revision order, if any.
 pub(super) fn check<'a>(claims: &[Claim<'a>]) -> Option<Contradiction<'a>> {
     two_writes_at_one_revision(claims).or_else(|| order_against_real_time(claims))
 }
@@ -56,12 +56,14 @@ fn two_writes_at_one_revision<'a>(claims: &[Claim<'a>]) -> Option<Contradiction<
     })
 }
 
-/// What was called at the same moment is taken for one request that wrote several keys, unless two clients wrote the same.
+/// Writes with the same call time count as one multi-key request, unless different clients wrote
+/// the same key.
 fn is_one_request(a: &Claim<'_>, b: &Claim<'_>) -> bool {
     a.call == b.call && (a.record.key != b.record.key || a.record.client == b.record.client)
 }
 
-/// Goes through the calls in order of time and keeps the highest position among what had returned before.
+/// Checks that no operation is ordered before one that returned before its call. Scans calls in
+/// time order and tracks the highest position returned so far.
 fn order_against_real_time<'a>(claims: &[Claim<'a>]) -> Option<Contradiction<'a>> {
     let mut by_call: Vec<&Claim<'a>> = claims.iter().collect();
     let mut by_return = by_call.clone();

@@ -1,47 +1,50 @@
-//! The search for a linearization of one register: Wing and Gong's depth-first search over the operations that
-//! may come next, with Lowe's cache of the (operations done, state) pairs that lead nowhere.
+//! Searches for a linearization of one register: Wing and Gong's depth-first search, with Lowe's
+//! cache of dead-end (linearized set, state) pairs.
 //!
-//! Four rules keep it near linear on histories of real runs. Each drops only orders that another order which
-//! is tried makes needless:
-//! - An *observer* (it never changes the state) that may come next and agrees with the state comes next.
-//! - A state is not left while an operation that must see it remains and none remains that could bring it back.
-//! - An operation of unknown outcome is placed only right before one that needs it. It has no return, so it may
-//!   otherwise be moved behind its successor or left out.
+//! Four pruning rules keep the search nearly linear on real histories. Each rule skips only orders
+//! that are subsumed by an order that is tried:
+//! - An eligible *observer* (an operation that never changes the state) that matches the state is
+//!   linearized immediately.
+//! - The search does not leave a state that a remaining operation must observe, unless another
+//!   remaining operation can restore it.
+//! - An operation of unknown outcome is placed only directly before an operation that depends on
+//!   it. It has no return, so it could otherwise be moved later or omitted.
 //! - Operations that return first are tried first.
 
 use std::collections::BTreeSet;
 
-/// A value of the register. Values are numbered; the number says nothing about order.
+/// An interned register value. The numbers have no meaningful order.
 pub(super) type Value = u32;
 
-/// The register holds nothing.
+/// The value of an empty register.
 pub(super) const ABSENT: Value = 0;
 
 /// Time of return of an operation that never returned.
 pub(super) const NEVER: u64 = u64::MAX;
 
-/// What an operation saw and did.
+/// What an operation observed in the register and wrote to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Action {
-    /// Saw the value (or [`ABSENT`]), changed nothing.
+    /// Observed this value (or [`ABSENT`]) and changed nothing.
     Read(Value),
-    /// Saw any value but this one, changed nothing: a comparison that did not hold.
+    /// A failed comparison: observed any value except this one and changed nothing.
     ReadOther(Value),
-    /// Set the value (or [`ABSENT`]), whatever was there.
+    /// Set the value (or [`ABSENT`]) unconditionally.
     Write(Value),
-    /// Saw `expect` and set `value`: a comparison that held.
+    /// A successful compare-and-swap.
     Swap {
-        /// What it saw.
+        /// The observed value.
         expect: Value,
-        /// What it set.
+        /// The written value.
         value: Value,
     },
-    /// Saw any value and removed it.
+    /// Observed that a value was present and removed it.
     Remove,
 }
 
 impl Action {
-    /// The state after this action in `state`, or `None` where it cannot have happened.
+    /// The state after applying this action to `state`, or `None` if the action is impossible
+    /// there.
     pub(super) fn step(self, state: Value) -> Option<Value> {
         match self {
             Action::Read(seen) => (state == seen).then_some(state),
@@ -52,7 +55,7 @@ impl Action {
         }
     }
 
-    /// Whether it leaves every state as it is.
+    /// Whether this action never changes the state.
     fn is_observer(self) -> bool {
         match self {
             Action::Read(_) | Action::ReadOther(_) => true,
@@ -61,12 +64,12 @@ impl Action {
         }
     }
 
-    /// Whether it can come next in `state` and leaves it as it is.
+    /// Whether this action is possible in `state` and leaves it unchanged.
     fn leaves(self, state: Value) -> bool {
         self.is_observer() && self.step(state).is_some()
     }
 
-    /// The one value it must see, if there is one.
+    /// The specific value that this action must observe, if any.
     pub(super) fn needs(self) -> Option<Value> {
         match self {
             Action::Read(value) | Action::Swap { expect: value, .. } => Some(value),
@@ -74,7 +77,7 @@ impl Action {
         }
     }
 
-    /// The value it leaves behind, if it changes anything.
+    /// The value that this action writes, if any.
     pub(super) fn makes(self) -> Option<Value> {
         match self {
             Action::Write(value) | Action::Swap { value, .. } => Some(value),
@@ -89,26 +92,27 @@ impl Action {
 pub(super) struct Operation {
     /// Time of the call.
     pub(super) call: u64,
-    /// Time of the return; [`NEVER`] when the outcome is unknown, and then it may never have happened.
+    /// Time of the return. [`NEVER`] if the outcome is unknown, in which case the operation may not
+    /// have taken effect.
     pub(super) ret: u64,
-    /// What it saw and did.
+    /// What the operation observed and wrote.
     pub(super) action: Action,
 }
 
-/// What the search found.
+/// The result of the search.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Found {
-    /// An order that explains every operation.
+    /// A linearization exists.
     Order,
-    /// There is none.
+    /// No linearization exists.
     NoOrder,
-    /// The budget of steps was spent.
+    /// The step budget was exhausted.
     GaveUp,
 }
 
-/// Searches for an order of `operations`, on a register that is absent at first, which keeps the order of
-/// real time. `values` is the number of distinct values, [`ABSENT`] included. At most `steps_max` operations
-/// are placed, those that are taken back again included.
+/// Searches for a linearization of `operations` on an initially absent register. `values` is the
+/// number of distinct values, including [`ABSENT`]. At most `steps_max` operations are placed,
+/// counting those undone by backtracking.
 pub(super) fn search(operations: &[Operation], values: usize, steps_max: u64) -> Found {
     let spans = spans(operations, values);
     if has_conflict(operations, &spans) {
@@ -117,7 +121,7 @@ pub(super) fn search(operations: &[Operation], values: usize, steps_max: u64) ->
     Search::new(operations, spans).run(steps_max)
 }
 
-/// A point in the list of calls and returns.
+/// A call or a return in the doubly linked event list.
 #[derive(Clone, Copy)]
 struct Event {
     op: u32,
@@ -126,46 +130,48 @@ struct Event {
     next: u32,
 }
 
-/// Where the search stands in one state: its open choices are `moves[next..]` of the shared stack.
+/// One level of the depth-first search. Its untried choices are `moves[next..]` of the shared
+/// stack.
 struct Frame {
-    /// What led here; `None` at the root.
+    /// The operation placed to enter this frame; `None` at the root.
     placed: Option<u32>,
-    /// The state before that.
+    /// The register state before `placed`.
     state_before: Value,
-    /// The obligation before that.
+    /// The value of `Search::prior` before `placed`.
     prior_before: Option<Value>,
-    /// Its first choice on the stack of moves.
+    /// Index of this frame's first choice in `moves`.
     start: usize,
-    /// Its next untried choice.
+    /// Index of this frame's next untried choice in `moves`.
     next: usize,
 }
 
-/// The search's whole state.
+/// The state of the search.
 struct Search<'a> {
     operations: &'a [Operation],
-    /// Calls and returns of the known operations not yet placed, in order of time, linked; 0 is the head.
+    /// Linked list, in time order, of the calls and returns of completed operations not yet placed.
+    /// Index 0 is the head.
     events: Vec<Event>,
-    /// The two events of each known operation.
+    /// Indexes in `events` of each completed operation's call and return.
     places: Vec<(u32, u32)>,
     /// Operations of unknown outcome in order of their calls, and whether each is placed.
     unknown: Vec<u32>,
     unknown_placed: Vec<bool>,
-    /// Per value: operations not yet placed that must see it, and that could make it.
+    /// Per value, the number of unplaced operations that must observe it and that could write it.
     needers: Vec<u32>,
     makers: Vec<u32>,
-    /// Per value: what bounds the time at which it is set.
+    /// Per value, bounds on the time at which it is written.
     spans: Vec<Span>,
-    /// Known operations not yet placed.
+    /// Number of completed operations not yet placed.
     remaining: usize,
-    /// Identity of the set of placed operations: the exclusive or of their marks. Two sets share one by chance
-    /// of 2^-128.
+    /// Zobrist hash of the set of placed operations. Two sets collide with probability 2^-128.
     placed_set: u128,
     state: Value,
-    /// Set after an operation of unknown outcome: the state before it, in which the next must be impossible.
+    /// After placing an operation of unknown outcome, the state before it. The next operation must
+    /// be impossible in that state.
     prior: Option<Value>,
     frames: Vec<Frame>,
     moves: Vec<u32>,
-    /// Where the search has been with more than one choice.
+    /// Visited search states that had more than one choice.
     seen: BTreeSet<(u128, Value, Option<Value>)>,
 }
 
@@ -225,7 +231,7 @@ impl<'a> Search<'a> {
         true
     }
 
-    /// Takes back what led to the current frame; false at the root.
+    /// Backtracks out of the current frame. Returns false at the root.
     fn retreat(&mut self) -> bool {
         let frame = self.frames.pop().expect("the root stays until the search ends");
         self.moves.truncate(frame.start);
@@ -286,7 +292,7 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Counts `op` among those that remain, or out.
+    /// Adds `by` to the counts of remaining observers and writers that `op` contributes to.
     fn count(&mut self, op: u32, by: i32) {
         let Operation { action, ret, .. } = self.operation(op);
         if let Some(value) = action.makes() {
@@ -352,8 +358,8 @@ impl<'a> Search<'a> {
         self.drop_if_seen(start);
     }
 
-    /// Lists the operations of unknown outcome, called by `deadline`, that bring a state which is wanted, or
-    /// which another of them could take further.
+    /// Lists the operations of unknown outcome, called by `deadline`, that produce a state needed
+    /// by a blocked operation or by another operation of unknown outcome.
     fn list_unknown(&mut self, wanted: &mut Wanted, deadline: u64) {
         let called = self.unknown.partition_point(|&op| self.operation(op).call <= deadline);
         let open: Vec<u32> =
@@ -377,13 +383,14 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Whether the last operation of unknown outcome, if one was just placed, is needed by `action`.
+    /// Whether `action` depends on the operation of unknown outcome that was just placed. True if
+    /// none was just placed.
     fn is_owed(&self, action: Action) -> bool {
         self.prior.is_none_or(|prior| action.step(prior).is_none())
     }
 
-    /// Whether `operation` may come next in view of the state it leaves: nobody else must see that still, or it
-    /// can come back.
+    /// Whether the operation may overwrite the current state: either no other operation still has
+    /// to observe that state, or a remaining operation can restore it.
     fn may_leave(&self, Operation { action, ret, .. }: Operation) -> bool {
         if action.step(self.state) == Some(self.state) {
             return true;
@@ -393,8 +400,8 @@ impl<'a> Search<'a> {
         self.needers[state] <= itself || self.makers[state] > 0
     }
 
-    /// Whether the value that `op` sets can stay until the last operation that must see it is called: everything
-    /// due before must leave it as it is.
+    /// Whether the value written by `op` can survive until its last observer is called. Every
+    /// operation that returns before then must leave the value unchanged.
     fn fits(&self, op: u32) -> bool {
         let Some(value) = self.operation(op).action.makes() else {
             return true;
@@ -417,7 +424,7 @@ impl<'a> Search<'a> {
         true
     }
 
-    /// Drops the choices listed from `start` where the search has been in this very state before.
+    /// Drops the choices in `moves[start..]` if the search has already visited this state.
     fn drop_if_seen(&mut self, start: usize) {
         let choices = self.moves.len() - start;
         if choices > 1 && !self.seen.insert((self.placed_set, self.state, self.prior)) {
@@ -426,19 +433,19 @@ impl<'a> Search<'a> {
     }
 }
 
-/// What is known of the time at which a value is set.
+/// Bounds on the time at which a value is written.
 #[derive(Clone, Copy)]
 struct Span {
-    /// Operations that may set it.
+    /// Number of operations that may write the value.
     makers: u32,
-    /// The earliest return of one that sets it or must see it.
+    /// The earliest return of an operation that writes or observes the value.
     first_return: u64,
-    /// The last call of one that must see it.
+    /// The latest call of an operation that observes the value.
     last_call: Option<u64>,
 }
 
 impl Span {
-    /// Until when the value must stay once it is set, if it can be set only once.
+    /// For a value with a single writer, the time until which it must stay in the register.
     fn until(self) -> Option<u64> {
         self.last_call.filter(|_| self.makers == 1)
     }
@@ -447,7 +454,7 @@ impl Span {
 fn spans(operations: &[Operation], values: usize) -> Vec<Span> {
     let never_set = Span { makers: 0, first_return: NEVER, last_call: None };
     let mut spans = vec![never_set; values];
-    // The beginning sets it.
+    // The initial state counts as a write of `ABSENT`.
     spans[ABSENT as usize] = Span { makers: 1, first_return: 0, ..never_set };
     for Operation { call, ret, action } in operations {
         if let Some(value) = action.makes() {
@@ -464,11 +471,13 @@ fn spans(operations: &[Operation], values: usize) -> Vec<Span> {
     spans
 }
 
-/// Whether a value that must be seen is never set, or must outlast an operation that ends it: it is set once, one
-/// of those that set or see it had returned before the other operation was called, and one that sees it was
-/// called after that had returned.
+/// Detects two violations without searching: an observed value is never written, or a value with a
+/// single writer is observed after another operation must have overwritten it. The second case
+/// holds if the other operation was called after a writer or observer of the value returned, and
+/// itself returned before the last observer was called.
 ///
-/// The search would find out too, after trying every order of what stands before.
+/// The search would also find these violations, but only after trying every order of the earlier
+/// operations.
 fn has_conflict(operations: &[Operation], spans: &[Span]) -> bool {
     let mut known: Vec<&Operation> = operations.iter().filter(|op| op.ret != NEVER).collect();
     known.sort_by_key(|operation| operation.call);
@@ -482,15 +491,16 @@ fn has_conflict(operations: &[Operation], spans: &[Span]) -> bool {
     })
 }
 
-/// When `operation` should be placed at the latest, for all one can tell at once.
+/// A cheap upper bound on the time at which `operation` takes effect, used to order the choices.
 fn due(operation: Operation, spans: &[Span]) -> u64 {
     let span = operation.action.makes().map(|value| spans[value as usize]);
     let sees = span.filter(|span| span.makers == 1).map_or(NEVER, |span| span.first_return);
     operation.ret.min(sees)
 }
 
-/// The states in which an operation that cannot come next could. Where there is none, an operation of unknown
-/// outcome serves nothing yet: what may come next leads to the same state without it.
+/// The states that would unblock a currently impossible operation. If there are none, placing an
+/// operation of unknown outcome is useless, because the eligible operations reach the same state
+/// without it.
 #[derive(Default)]
 struct Wanted {
     values: Vec<Value>,
@@ -498,7 +508,7 @@ struct Wanted {
 }
 
 impl Wanted {
-    /// Notes what `action`, impossible now, waits for.
+    /// Records the state needed by the currently impossible `action`.
     fn note(&mut self, action: Action) {
         match action.needs() {
             Some(value) => self.values.push(value),
@@ -515,8 +525,8 @@ impl Wanted {
     }
 }
 
-/// The linked list of calls and returns of the operations `known`. At one instant calls stand before returns:
-/// such operations are taken for concurrent.
+/// Builds the linked list of calls and returns of the `known` operations. At equal times calls
+/// precede returns, so such operations count as concurrent.
 fn link(operations: &[Operation], known: &[u32]) -> (Vec<Event>, Vec<(u32, u32)>) {
     let mut order: Vec<(u64, bool, u32)> = Vec::with_capacity(known.len() * 2);
     for &op in known {
@@ -537,14 +547,14 @@ fn link(operations: &[Operation], known: &[u32]) -> (Vec<Event>, Vec<(u32, u32)>
     (events, places)
 }
 
-/// A number of 128 well mixed bits for operation `op`.
+/// A 128-bit hash of the operation index `op`.
 fn mark(op: u32) -> u128 {
     let low = mix(u64::from(op) * 2 + 1);
     let high = mix(u64::from(op) * 2 + 2);
     u128::from(high) << 64 | u128::from(low)
 }
 
-/// A finalizer that spreads every bit of `seed` over the result.
+/// The `SplitMix64` finalizer: every bit of `seed` affects the whole result.
 fn mix(seed: u64) -> u64 {
     let mut x = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

@@ -26,7 +26,7 @@ fn matches(pattern: &[&str], path: &[&str]) -> bool {
     }
 }
 
-/// The last pattern that matches decides.
+/// Whether `path` is in the build context. The last matching pattern decides.
 fn is_in_context(dockerignore: &str, path: &Path) -> bool {
     let path: Vec<&str> = path.iter().map(|name| name.to_str().unwrap()).collect();
     let mut lines = dockerignore.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
@@ -92,7 +92,7 @@ fn build_inputs() -> Vec<PathBuf> {
     inputs.iter().map(|path| relative(path)).collect()
 }
 
-/// The context lacked the workspace member `tls`, so the image could not be built.
+/// Regression test: the context lacked the workspace member `tls`, so the image did not build.
 #[test]
 fn build_context_contains_every_input_of_the_build() {
     let dockerignore = read("deploy/docker/Dockerfile.dockerignore");

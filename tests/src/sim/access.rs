@@ -22,17 +22,17 @@ use super::ground::Ground;
 use super::profile::Plan;
 use super::random::Random;
 
-/// The administrator and the tenants.
+/// Number of clients in this workload: one administrator and the tenants.
 pub const CLIENTS: usize = 3;
 
 const USER: &str = "app";
 const DEADLINE_US: u64 = 2_000_000;
 const STEP_PAUSE_US_MAX: u64 = 1_500_000;
 const WRITE_PAUSE_US_MAX: u64 = 120_000;
-/// Some tokens expire before they are revoked.
+/// Token TTL, short enough that some tokens expire before they are revoked.
 const TOKEN_TTL_MS: u64 = 2_000;
 
-/// The request that a client waits for, or when it sends the next one.
+/// Whether a client is waiting for a response or idle until its next request.
 #[derive(Clone, Copy, Debug)]
 enum Activity {
     Waiting,
@@ -42,11 +42,11 @@ enum Activity {
 #[derive(Debug)]
 struct Tenant {
     activity: Activity,
-    /// The name of its credential, such as `token-4`.
+    /// The name of the tenant's current credential, such as `token-4`.
     credential: Option<String>,
 }
 
-/// The workload.
+/// The credential rotation workload.
 #[derive(Debug)]
 pub struct Access {
     random: Random,
@@ -68,7 +68,7 @@ impl Access {
         (Access { random, steps: 0, administrator: idle, tenants }, clients)
     }
 
-    /// Takes responses and sends the requests that are due.
+    /// Processes responses and sends the requests that are due.
     pub fn act(&mut self, clients: &mut [Client], ground: &mut Ground) {
         let (administrator, tenants) = clients.split_first_mut().expect("see `Access::new`");
         self.administer(administrator, ground);
@@ -97,7 +97,8 @@ impl Access {
 }
 
 impl Tenant {
-    /// `step` is the last step that was acknowledged.
+    /// Processes the tenant's response and sends its next write. `step` is the administrator's last
+    /// acknowledged step.
     fn act(&mut self, client: &mut Client, step: u64, random: &mut Random, ground: &mut Ground) {
         if let Some(result) = client.answer() {
             note_result(&result, ground);

@@ -1,55 +1,60 @@
-//! The fault atlas: whose disk may be damaged, so that what was acknowledged survives.
+//! Limits which disks may be corrupted, so that acknowledged data survives.
 //!
-//! A cluster keeps what it has acknowledged as long as one voter has an intact copy of every committed record. A *victim*
-//! is a node whose disk may hold damage. There are fewer of them than a commit quorum has members, and a victim ceases to
-//! be one only when it holds everything that is committed, readably. Both together are enough: with q members in a commit
-//! quorum and v victims, at least q − v nodes that are no victims hold a committed record. That holds when it is committed;
-//! a new victim takes one from both sides, and one that has healed gives one to both.
+//! A cluster keeps its acknowledged data as long as one voter has an intact copy of every committed
+//! record. A *victim* is a node whose disk may be corrupt. There are always fewer victims than
+//! members of a commit quorum, and a node stops being a victim only when it has a readable copy of
+//! everything committed. These two rules suffice: with a commit quorum of q and v victims, at least
+//! q − v non-victims hold each committed record. This is true at commit time; a new victim lowers
+//! both sides by at most one, and a healed victim raises both by one.
 //!
-//! Some damage cannot be told from a write that never ended (`docs/internals/durability.md`, "What cannot be decided"): a disk that
-//! has lied about its newest writes and whose process ends before later ones promise them. Nobody claims to survive that
-//! unnoticed, so such a node is rebuilt before it starts again, or never starts where nobody rebuilds anything.
+//! Some corruption is indistinguishable from an incomplete write (`docs/internals/durability.md`,
+//! "What cannot be decided"): the disk acknowledges but loses its newest writes, and the process
+//! exits before a later frame's durability watermark covers them. The product does not claim to
+//! detect this, so such a node is rebuilt before it restarts, or stays down in profiles without
+//! rebuilds.
 
 use std::collections::BTreeMap;
 
 use raft::NodeId;
 
-/// Frames that may be in flight at once, and one more: whatever is built after them promises what was before.
+/// The maximum number of frames in flight, plus one. A frame this far after a write has a
+/// durability watermark that covers the write.
 const FRAMES_UNPROMISED_MAX: u64 = 5;
 
-/// What stands behind the damage of a profile.
+/// The guarantee that must hold under a profile's disk corruption.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Claim {
-    /// Everything acknowledged survives, and the cluster with it.
+    /// All acknowledged data survives and the cluster stays available.
     Survival,
-    /// No answer is wrong. There may be none.
+    /// No response is wrong, but the cluster may become unavailable.
     NoWrongAnswer,
 }
 
-/// What is done about a node before it starts.
+/// The operator's action before a node starts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Care {
-    /// Nothing: it starts.
+    /// The node starts normally.
     None,
-    /// Its operator has it rebuilt from the others.
+    /// The node is rebuilt from its peers.
     Rebuild,
-    /// It does not start any more.
+    /// The node never starts again.
     GiveUp,
 }
 
-/// A node whose disk may be damaged.
+/// A node whose disk may be corrupt.
 #[derive(Clone, Copy, Debug, Default)]
 struct Victim {
-    /// Nothing but a rebuild certainly ends the damage.
+    /// Whether only a rebuild is certain to remove the corruption.
     is_lasting: bool,
-    /// A write was lost, and nothing promises it before this frame is durable.
+    /// Set after a lost write: no durability watermark covers the write until this frame is
+    /// durable.
     unpromised_upto: Option<u64>,
-    /// Processes in a row that could not start or go on.
+    /// Number of consecutive processes that failed to start or hit a fatal error.
     failures: u32,
     is_to_be_rebuilt: bool,
 }
 
-/// See the module.
+/// Tracks the nodes whose disks may be corrupt, and limits their number.
 #[derive(Clone, Debug)]
 pub struct Atlas {
     claim: Claim,
@@ -58,7 +63,7 @@ pub struct Atlas {
 }
 
 impl Atlas {
-    /// Nobody's disk is damaged.
+    /// Creates a budget with no victims.
     pub fn new(claim: Claim, nodes: usize) -> Atlas {
         let victims_max = match claim {
             Claim::Survival => nodes / 2,
@@ -67,22 +72,22 @@ impl Atlas {
         Atlas { claim, victims_max, victims: BTreeMap::new() }
     }
 
-    /// What is claimed.
+    /// The guarantee that the run must uphold.
     pub fn claim(&self) -> Claim {
         self.claim
     }
 
-    /// Whether the disk of a node may hold damage.
+    /// Whether a node's disk may be corrupt.
     pub fn is_victim(&self, node: NodeId) -> bool {
         self.victims.contains_key(&node)
     }
 
-    /// All whose disks may hold damage.
+    /// All nodes whose disks may be corrupt.
     pub fn victims(&self) -> Vec<NodeId> {
         self.victims.keys().copied().collect()
     }
 
-    /// Makes `node` a victim if it may be one. Whether it is.
+    /// Makes `node` a victim if the budget allows. Returns whether it is a victim now.
     pub fn admit(&mut self, node: NodeId) -> bool {
         if self.victims.len() < self.victims_max {
             self.victims.entry(node).or_default();
@@ -90,37 +95,38 @@ impl Atlas {
         self.is_victim(node)
     }
 
-    /// A victim holds everything that is committed, readably, and nothing else of it is damaged.
+    /// Removes a victim that has a readable copy of everything committed and no other corruption.
     pub fn healed(&mut self, node: NodeId) {
         assert!(!self.is_lasting(node));
         self.victims.remove(&node);
     }
 
-    /// Whether only a rebuild certainly ends the damage of a victim.
+    /// Whether only a rebuild is certain to remove a victim's corruption.
     pub fn is_lasting(&self, node: NodeId) -> bool {
         self.victims.get(&node).is_some_and(|victim| victim.is_lasting)
     }
 
-    /// The damage that a victim has just got may be invisible to whoever looks at its directory.
+    /// Marks a victim's corruption as persistent: inspecting its directory may not reveal it.
     pub fn lasts(&mut self, node: NodeId) {
         self.change(node, |victim| victim.is_lasting = true);
     }
 
-    /// The disk of a victim lies about its next write: the frame `seq`, or something before that frame. What it hits need
-    /// not be anything that can be checked.
+    /// Records that a victim's disk will lose or misdirect its next write, which is frame `seq` or
+    /// something before it. The affected bytes may not be verifiable.
     pub fn lies(&mut self, node: NodeId, seq: u64) {
         self.lasts(node);
         self.change(node, |victim| victim.unpromised_upto = Some(seq + FRAMES_UNPROMISED_MAX));
     }
 
-    /// Everything up to this frame is durable on a node, as far as it can know.
+    /// Records that a node considers all frames up to `durable_seq` durable.
     pub fn durable(&mut self, node: NodeId, durable_seq: u64) {
         if let Some(victim) = self.victims.get_mut(&node) {
             victim.unpromised_upto = victim.unpromised_upto.filter(|upto| *upto > durable_seq);
         }
     }
 
-    /// A process of a victim could not start or go on. Whether its operator loses patience with that.
+    /// Records a fatal error of a victim's process. After more than `patience` failures, the node
+    /// is scheduled for a rebuild.
     pub fn failed(&mut self, node: NodeId, patience: u32) {
         self.change(node, |victim| {
             victim.failures += 1;
@@ -128,12 +134,13 @@ impl Atlas {
         });
     }
 
-    /// A victim is rebuilt before it starts the next time.
+    /// Schedules a rebuild of a victim before its next start.
     pub fn rebuild(&mut self, node: NodeId) {
         self.change(node, |victim| victim.is_to_be_rebuilt = true);
     }
 
-    /// What to do before `node` starts. A rebuild ends all damage, but the node is a victim until it has everything.
+    /// The action to take before `node` starts. A rebuild removes all corruption, but the node
+    /// remains a victim until it has caught up.
     pub fn care(&mut self, node: NodeId) -> Care {
         let Some(victim) = self.victims.get_mut(&node) else { return Care::None };
         let is_undecidable = victim.unpromised_upto.is_some();

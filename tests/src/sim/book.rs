@@ -1,4 +1,4 @@
-//! What the clients of a seed asked and were told: the history that the checkers judge.
+//! Records the requests and responses of all simulated clients as a history for the checkers.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,12 +10,12 @@ use super::profile::OpKind;
 use crate::check::{Verdict, linearizable, lock};
 use crate::history::{Op, Outcome, Record, Reply};
 
-/// A request on its way.
+/// An in-flight request.
 #[derive(Clone)]
 pub struct Asked {
-    /// What the history will hold.
+    /// The history record, without its outcome.
     pub record: Record,
-    /// For the counters.
+    /// The operation type, for statistics.
     pub kind: OpKind,
 }
 
@@ -25,41 +25,41 @@ impl fmt::Debug for Asked {
     }
 }
 
-/// A read that may be old, and says how old.
+/// A possibly stale read, with the revision at which it was served.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct StaleRead {
     key: String,
     revision: u64,
-    /// The revision that wrote what it found, and the value.
+    /// The modification revision and value that the read returned, if the key existed.
     written: Option<(u64, String)>,
 }
 
-/// All that clients were told.
+/// The history of all clients in one run.
 #[derive(Debug, Default)]
 pub struct Book {
     records: Vec<Record>,
     stale: Vec<StaleRead>,
     last_ns: u64,
     ranges: u64,
-    /// What they were told of numbers that only rise.
+    /// Responses for values that must be monotonic: sequential keys and fencing registers.
     pub numbers: Numbers,
-    /// What they were told in the profile `state`.
+    /// Responses to the workload of the `state` profile.
     pub ledger: Ledger,
 }
 
 impl Book {
-    /// A moment of the history's clock: later than every one before.
+    /// Returns a strictly increasing timestamp on the history's clock.
     pub fn stamp(&mut self, now_us: u64) -> u64 {
         self.last_ns = (self.last_ns + 1).max(now_us * 1_000);
         self.last_ns
     }
 
-    /// Everything so far.
+    /// All records so far.
     pub fn records(&self) -> &[Record] {
         &self.records
     }
 
-    /// A request begins.
+    /// Records the start of a request.
     pub fn ask(
         &mut self,
         client: u64,
@@ -83,19 +83,19 @@ impl Book {
         Asked { record, kind }
     }
 
-    /// It was done.
+    /// Records that a request succeeded.
     pub fn ok(&mut self, asked: Asked, reply: Reply, revision: Option<u64>, now_us: u64) {
         let return_ns = self.stamp(now_us);
         let outcome = Outcome::Ok { return_ns, reply };
         self.records.push(Record { outcome, revision, ..asked.record });
     }
 
-    /// Another part of the same request.
+    /// Creates a record for another key of the same request as `first`.
     pub fn ask_also(&self, first: &Asked, client: u64, key: String, op: Op) -> Asked {
         Asked { record: Record { client, key, op, ..first.record.clone() }, kind: first.kind }
     }
 
-    /// All parts of a request were done at once.
+    /// Records that all parts of a request succeeded atomically.
     pub fn ok_together(&mut self, parts: Vec<(Asked, Reply)>, revision: u64, now_us: u64) {
         let return_ns = self.stamp(now_us);
         for (asked, reply) in parts {
@@ -104,18 +104,19 @@ impl Book {
         }
     }
 
-    /// It certainly was not done.
+    /// Records that a request certainly did not take effect.
     pub fn fail(&mut self, asked: Asked, reason: &str, now_us: u64) {
         let outcome = Outcome::Fail { return_ns: Some(self.stamp(now_us)) };
         self.records.push(Record { outcome, error: Some(reason.to_owned()), ..asked.record });
     }
 
-    /// It may have been done, or may still be.
+    /// Records that a request's outcome is unknown.
     pub fn unknown(&mut self, asked: Asked, reason: &str) {
         self.records.push(Record { error: Some(reason.to_owned()), ..asked.record });
     }
 
-    /// All keys that a page covers, read at one moment: to the checker a read of each by a client of its own.
+    /// Records a page of a range read as concurrent reads, one per covered key, each by its own
+    /// client.
     pub fn range(
         &mut self,
         client: u64,
@@ -141,17 +142,17 @@ impl Book {
         }
     }
 
-    /// A read that may be old.
+    /// Records a possibly stale read.
     pub fn stale(&mut self, key: String, revision: u64, written: Option<(u64, String)>) {
         self.stale.push(StaleRead { key, revision, written });
     }
 
-    /// How many requests were answered well.
+    /// Number of successful operations.
     pub fn acknowledged(&self) -> usize {
         self.records.iter().filter(|record| record.reply().is_some()).count()
     }
 
-    /// Whether everything that clients were told can be true together; with `final_reads`, every key was read in the end.
+    /// Runs all history checkers. With `final_reads`, every key must have been read at the end.
     pub fn check(&self, final_reads: bool) -> Result<(), String> {
         if !final_reads && self.acknowledged() == 0 {
             return Ok(());
@@ -166,9 +167,9 @@ impl Book {
         self.check_stale()
     }
 
-    /// Every write that was answered is among the changes, and has left what it was to leave.
+    /// Checks that every acknowledged write appears among the applied changes with the right value.
     pub fn check_changes(&self, chronicle: &Chronicle) -> Result<(), String> {
-        // Whoever clears many keys is not told which of them were there.
+        // A range delete does not report which keys existed.
         let is_told = |record: &&Record| changes(record) && record.reply() != Some(&Reply::Cleared);
         for record in self.records.iter().filter(is_told) {
             let Some(revision) = record.revision else { continue };
@@ -179,7 +180,7 @@ impl Book {
         Ok(())
     }
 
-    /// A stale read at revision R finds what the last write of its key up to R left there.
+    /// Checks that a stale read at revision R returns the last write to its key at or before R.
     fn check_stale(&self) -> Result<(), String> {
         let mut writes: BTreeMap<(&str, u64), &Record> = BTreeMap::new();
         for record in &self.records {
@@ -198,7 +199,8 @@ impl Book {
                 (Some((revision, value)), None) => writes
                     .get(&(key, revision))
                     .is_some_and(|record| value_of(&record.op) != Some(value)),
-                // Nothing is there: then no acknowledged write may be the last, unless an unheard delete followed.
+                // The key was absent, so the last acknowledged write must be a delete, unless a
+                // delete of unknown outcome may have followed it.
                 (None, Some((_, record))) => {
                     value_of(&record.op).is_some() && !self.has_unheard_delete(key)
                 }
@@ -218,7 +220,7 @@ impl Book {
     }
 }
 
-/// Whether the answer says that the key was changed.
+/// Whether the response reports that the key was changed.
 fn changes(record: &Record) -> bool {
     match record.reply() {
         Some(Reply::Put | Reply::Cleared) => true,

@@ -1,22 +1,22 @@
-//! Which deliberate bugs the simulator finds, and within how many seeds.
+//! The mutants that the simulator must catch, and the number of seeds allowed for each.
 //!
-//! What is not here does nothing in a simulated cluster, nothing that anybody could see from outside, or is met too
-//! seldom; the tests of its own crate find it.
+//! An unlisted mutant has no effect in a simulated cluster, has no externally visible effect, or
+//! triggers too rarely. The tests of its own crate catch it.
 
 use super::profile::Profile;
 
-/// A deliberate bug that must be found.
+/// A mutant that the simulator must catch.
 #[derive(Clone, Copy, Debug)]
 pub struct Catch {
-    /// Its name, as [`super::Mutant::by_name`] takes it.
+    /// The mutant's name, as accepted by [`super::Mutant::by_name`].
     pub mutant: &'static str,
-    /// What it is looked for with.
+    /// The profile that catches the mutant.
     pub profile: Profile,
-    /// Within so many seeds from 1 on, when it was listed.
+    /// The mutant was caught within seeds `1..=seeds` when it was listed.
     pub seeds: u64,
 }
 
-/// Every bug that must be found, those of each profile together.
+/// All mutants that must be caught, grouped by profile.
 pub const ALL: &[Catch] = &[
     within(20, Profile::Chaos, "AckWithoutDurableEntries"),
     within(20, Profile::Chaos, "AnswerForgotten"),
@@ -104,7 +104,7 @@ const fn within(seeds: u64, profile: Profile, mutant: &'static str) -> Catch {
     Catch { mutant, profile, seeds }
 }
 
-/// What is promised for a mutant.
+/// Looks up a mutant's entry by name.
 pub fn of(mutant: &str) -> Option<&'static Catch> {
     ALL.iter().find(|catch| catch.mutant == mutant)
 }

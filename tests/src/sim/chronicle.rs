@@ -1,6 +1,8 @@
-//! What became of the keys, as the first node to apply each change has it; and whether those who watch were told exactly that.
+//! Records every key change from the first node that applies it, and checks that watchers receive
+//! exactly those changes.
 //!
-//! Nodes that have applied the same index have the same state, which the oracle sees to, so it does not matter who was first.
+//! The oracle checks that nodes have the same state at the same applied index, so it does not
+//! matter which node is first.
 
 use std::fmt;
 
@@ -10,7 +12,7 @@ use server::state_machine::{ItemRef, OWN_KEYS, RevisionError, State};
 
 use super::values::expand;
 
-/// A change of a key, whoever tells it.
+/// A key change, built either from a node's state or from a watch event.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Change {
     revision: u64,
@@ -20,7 +22,7 @@ struct Change {
     after: Option<Held>,
 }
 
-/// What a key held.
+/// One version of a key: its value digest and metadata.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Held {
     value: Digest,
@@ -64,7 +66,7 @@ impl Change {
         }
     }
 
-    /// As a watch is to tell it, if it wants it.
+    /// This change as `watch` must report it, or `None` if the watch filters it out.
     fn wanted_by(&self, watch: &Watch) -> Option<Change> {
         let is_visible = *self.key < *OWN_KEYS && watch.range.contains(&self.key);
         let is_wanted = is_visible && watch.kind.includes(self.after.is_some());
@@ -77,33 +79,36 @@ impl Change {
     }
 }
 
-/// What a client was told: an answer to its watch.
+/// A response to a watch request, as received by the client.
 #[derive(Clone, Debug)]
 pub struct Told {
-    /// What it had asked, and from where on.
+    /// The watch request.
     pub watch: Watch,
-    /// Where that was.
+    /// The position after which the response starts.
     pub after: ChangePosition,
-    /// Up to where it was told everything.
+    /// The position up to which the response is complete.
     pub upto: ChangePosition,
-    /// All of that.
+    /// The events in the response.
     pub events: Vec<Event>,
 }
 
-/// All changes, in the order in which they happened.
+/// All key changes in order, against which watch responses are checked.
 #[derive(Debug, Default)]
 pub struct Chronicle {
-    /// Each with the moment right after it. The first are missing: those from before there was a history.
+    /// Each change with the position right after it. Changes from before history was enabled are
+    /// missing.
     changes: Vec<(ChangePosition, Change)>,
     newest: u64,
-    /// The newest revision of a node whose memory has flipped. Nothing is learnt from such a node.
+    /// The newest revision applied by a node with corrupt memory. Changes from such nodes are not
+    /// recorded.
     overlooked: u64,
-    /// Answers of nodes that have applied what is not known here yet.
+    /// Responses whose check is deferred because they include revisions not recorded yet.
     early: Vec<Told>,
 }
 
 impl Chronicle {
-    /// A node has applied entries.
+    /// Records the new changes in a node's state and checks the responses that were waiting for
+    /// them.
     pub fn learn(&mut self, state: &State) -> Result<(), String> {
         if state.revision() <= self.newest {
             return Ok(());
@@ -136,12 +141,13 @@ impl Chronicle {
         known.iter().try_for_each(|told: &Told| self.check(told))
     }
 
-    /// A node whose state may be wrong has come up to a revision. Perhaps no other ever will.
+    /// Notes that a node with possibly corrupt state has applied `revision`. No other node may ever
+    /// apply it.
     pub fn overlook(&mut self, revision: u64) {
         self.overlooked = self.overlooked.max(revision);
     }
 
-    /// Whether a revision was applied, but only by nodes from which nothing is learnt.
+    /// Whether a revision was applied only by nodes with possibly corrupt state.
     fn is_overlooked(&self, revision: u64) -> bool {
         self.newest < revision && revision <= self.overlooked
     }
@@ -156,7 +162,7 @@ impl Chronicle {
         self.newest > 0
     }
 
-    /// A client was told something.
+    /// Checks a watch response, or defers the check until its revisions are recorded.
     pub fn hear(&mut self, told: Told) -> Result<(), String> {
         if told.upto.revision > self.newest {
             self.early.push(told);
@@ -165,7 +171,7 @@ impl Chronicle {
         self.check(&told)
     }
 
-    /// What a watch has to tell after a moment.
+    /// The changes that `watch` must report after the position `after`.
     fn wanted(
         &self,
         watch: &Watch,
@@ -176,12 +182,12 @@ impl Chronicle {
         later.filter_map(|(at, change)| Some((*at, change.wanted_by(watch)?)))
     }
 
-    /// Whether there is something to tell to who was told everything up to a moment.
+    /// Whether `watch` has changes to report after the position `after`.
     pub fn has_more(&self, watch: &Watch, after: ChangePosition) -> bool {
         self.wanted(watch, after).next().is_some()
     }
 
-    /// Everything between the two moments that the watch wants was told, once, in order, and nothing else.
+    /// Checks that a response has exactly the matching changes between its two positions, in order.
     fn check(&self, told: &Told) -> Result<(), String> {
         let Told { watch, after, upto, events } = told;
         let mut happened =
@@ -200,7 +206,7 @@ impl Chronicle {
         }
     }
 
-    /// Nobody was told what has never happened.
+    /// Checks at the end of a run that no client received a revision that was never applied.
     pub fn end(&self) -> Result<(), String> {
         let told = self.early.iter().find(|told| !self.is_overlooked(told.upto.revision));
         told.map_or(Ok(()), |told| {
@@ -208,7 +214,8 @@ impl Chronicle {
         })
     }
 
-    /// Whether a client that was told of a write was told the truth: this revision left this value in the key, or removed it.
+    /// Whether `revision` set `key` to `value`, or deleted it for `None`. Also true if the
+    /// revision's changes could not be recorded.
     pub fn has(&self, key: &str, revision: u64, value: Option<&String>) -> bool {
         let value = value.map(|name| digest(&expand(name)));
         let first = self.changes.partition_point(|(_, change)| change.revision < revision);

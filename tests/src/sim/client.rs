@@ -1,5 +1,5 @@
-//! A client process: the client's core over simulated connections, and workers that ask one thing at a time and
-//! write down what they were told.
+//! A simulated client process: the production client core over simulated connections, and workers
+//! that each send one request at a time and record the results.
 
 use std::collections::BTreeMap;
 
@@ -26,21 +26,21 @@ use asking::{BALLAST_KEYS, ballast, key_of};
 use follower::Follower;
 use worker::{Session, What, Worker, outcome_of};
 
-/// By so much pauses are shorter while too little has been answered.
+/// Divisor of the think time while the run is behind its target number of successful requests.
 const HASTE: u64 = 8;
-/// By so much they are longer otherwise.
+/// Multiplier of the think time while the run is on target.
 const LEISURE: u64 = 2;
 
-/// Whether workers ask anything new.
+/// The phase of a client's workers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Mood {
-    /// They do.
+    /// Workers send new requests.
     Working,
-    /// They wait for what they have asked.
+    /// Workers only wait for their in-flight requests.
     Finishing,
-    /// They close their sessions.
+    /// Workers close their sessions.
     Leaving,
-    /// They read every key once more.
+    /// Workers read every key a final time.
     Auditing,
 }
 
@@ -58,19 +58,19 @@ pub struct Client {
     wake_us: Option<u64>,
     mood: Mood,
     to_audit: Vec<String>,
-    /// What was asked from outside, and its answer.
+    /// The in-flight request from `order`, and its result.
     errand: Option<Ticket>,
     answer: Option<Result<Response, Error>>,
     plan: Plan,
-    /// The one node that it reaches, if there is a wall before the others.
+    /// The only node that this client can reach, if a firewall blocks the others.
     tie: Option<Tie>,
 }
 
-/// Where a client stands that reaches one node alone.
+/// Restricts a client to a single node.
 #[derive(Clone, Copy, Debug)]
 struct Tie {
     node: NodeId,
-    /// Whether connections to others are refused; they are never made otherwise.
+    /// Whether connections to other nodes are refused. Otherwise they hang.
     refuses: bool,
 }
 
@@ -85,7 +85,7 @@ impl Tie {
 }
 
 impl Client {
-    /// A client process with its workers.
+    /// Creates a client process with its workers.
     pub fn new(at: usize, plan: &Plan, mut random: Random, now_us: u64) -> Client {
         let tie = Tie::draw(plan, &mut random);
         let core = new_core(plan, tie, &mut random);
@@ -137,12 +137,12 @@ impl Client {
         Host::Client(self.at)
     }
 
-    /// The process begins its work.
+    /// Starts the client by scheduling its first wake-up.
     pub fn begin(&mut self, ground: &mut Ground) {
         self.plan_wake(ground);
     }
 
-    /// The process dies and another one takes its place: nobody closes what it had open.
+    /// Crashes and restarts the client process, without closing its sessions.
     pub fn die(&mut self, ground: &mut Ground, book: &mut Book) {
         for worker in &mut self.workers {
             let asked =
@@ -172,26 +172,26 @@ impl Client {
         self.inputs.clear();
     }
 
-    /// A client process without workers, which asks what it is told to.
+    /// Creates a client process that sends only the requests passed to [`Client::order`].
     pub fn without_workers(at: usize, plan: &Plan, random: Random) -> Client {
         Client::new(at, &Plan { workers: 0, followers: 0, tied_ppm: 0, ..plan.clone() }, random, 0)
     }
 
-    /// Asks something for whoever drives this process; one thing at a time.
+    /// Sends a request on behalf of the caller. Only one such request may be in flight.
     pub fn order(&mut self, call: Call, ground: &mut Ground) {
         self.errand = Some(self.core.submit(Micros(ground.now_us()), call));
         self.schedule_wake(ground.now_us(), ground);
     }
 
-    /// The answer to what was asked last, once.
+    /// Takes the result of the last request passed to [`Client::order`], if it has completed.
     pub fn answer(&mut self) -> Option<Result<Response, Error>> {
         self.answer.take()
     }
 
-    /// Changes what the workers do from now on.
+    /// Moves the workers to another phase.
     pub fn set_mood(&mut self, mood: Mood, ground: &mut Ground) {
         self.mood = mood;
-        // Others may be left out in the end, see `World::leave_some_out`.
+        // Nodes other than node 1 may stay down at the end; see `World::leave_some_out`.
         self.tie = self.tie.filter(|tie| mood == Mood::Working || tie.node == NodeId(1));
         if mood == Mood::Auditing {
             let is_large = self.plan.ops.iter().any(|(kind, _)| *kind == OpKind::Ballast);
@@ -204,7 +204,7 @@ impl Client {
         self.schedule_wake(ground.now_us(), ground);
     }
 
-    /// Whether every worker is done with what its mood asks of it.
+    /// Whether every worker has completed the current phase and every watcher has caught up.
     pub fn is_done(&self, chronicle: &Chronicle) -> bool {
         let has_session = |worker: &Worker| {
             matches!(worker.session, Session::Opening(_) | Session::Open(..) | Session::Closing)
@@ -215,7 +215,7 @@ impl Client {
             && self.followers.iter().all(|follower| follower.is_level(chronicle))
     }
 
-    /// What is still waited for, for a failure's text.
+    /// Describes the outstanding requests and lagging watchers, for a failure message.
     pub fn unanswered(&self, chronicle: &Chronicle) -> Vec<String> {
         let waiting = self.workers.iter().filter_map(|worker| worker.waiting.as_ref());
         let waiting = waiting.map(|waiting| format!("client {}: {:?}", self.at, waiting.what));
@@ -225,7 +225,7 @@ impl Client {
 
     // Inputs.
 
-    /// Time has passed.
+    /// Handles a scheduled wake-up: runs timers and sends the requests that are due.
     pub fn tick(&mut self, ground: &mut Ground, book: &mut Book) {
         let now_us = ground.now_us();
         if self.wake_us != Some(now_us) {
@@ -245,11 +245,11 @@ impl Client {
         self.plan_wake(ground);
     }
 
-    /// The network brings something.
+    /// Handles a network event.
     pub fn receive(&mut self, output: NetOutput, ground: &mut Ground, book: &mut Book) {
         let now = Micros(ground.now_us());
         match output {
-            NetOutput::Accepted { .. } => unreachable!("nobody dials a client"),
+            NetOutput::Accepted { .. } => unreachable!("clients accept no connections"),
             NetOutput::Connected { conn, .. } => {
                 if let Some(name) = self.names.get(&conn) {
                     self.core.connected(now, *name);
@@ -448,10 +448,11 @@ fn new_core(plan: &Plan, tie: Option<Tie>, random: &mut Random) -> Core {
         endpoints.sort_by_key(|endpoint| *endpoint != address_of(tie.node));
     }
     let known = random.index(plan.nodes) + 1;
-    // Whoever has been behind a wall may never have heard of others, and its own node may be left out in the end.
+    // A firewalled client may never learn of other nodes, and its own node may stay down at the
+    // end.
     let known = if tie.is_some_and(|tie| tie.node != NodeId(1)) { known.max(2) } else { known };
-    // Where members come and go, some of those that are known must be there.
+    // With membership changes, the client needs all endpoints so that some of them remain members.
     let known = if plan.habits.is_some() { plan.machines() } else { known };
-    let endpoints = endpoints.get(..known).expect("not more than there are");
-    Core::new(Hello::new("sim"), endpoints, random.number()).expect("the endpoints are sound")
+    let endpoints = endpoints.get(..known).expect("the count is within bounds");
+    Core::new(Hello::new("sim"), endpoints, random.number()).expect("the endpoints are valid")
 }

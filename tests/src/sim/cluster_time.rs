@@ -11,7 +11,7 @@ use std::ops::RangeInclusive;
 /// Timestamps are whole milliseconds.
 const ROUNDING_MS: i64 = 2;
 
-/// What is known about the proposals for one log index. Several leaders may have used it.
+/// The proposals for one log index. Several leaders may have used the index.
 #[derive(Clone, Copy, Debug)]
 struct Proposed {
     first_us: u64,
@@ -23,7 +23,7 @@ struct Proposed {
 #[derive(Debug)]
 pub struct ClusterTime {
     rate_ppm: u64,
-    /// The indexes above `applied_index`.
+    /// Proposals for the indexes above `applied_index`.
     proposed: BTreeMap<u64, Proposed>,
     applied_index: u64,
     time_ms: u64,
@@ -32,7 +32,7 @@ pub struct ClusterTime {
 }
 
 impl ClusterTime {
-    /// Monotonic clocks run at most `drift_ppm` too fast.
+    /// Creates a checker for monotonic clocks that run at most `drift_ppm` too fast.
     pub fn new(drift_ppm: u64) -> ClusterTime {
         ClusterTime {
             rate_ppm: 1_000_000 + drift_ppm,
@@ -43,7 +43,7 @@ impl ClusterTime {
         }
     }
 
-    /// A leader whose wall clock shows `wall_ms` has appended these entries.
+    /// Records that a leader whose wall clock shows `wall_ms` has appended these entries.
     pub fn proposed(&mut self, indexes: RangeInclusive<u64>, wall_ms: u64, now_us: u64) {
         let wall_offset_ms = self.offset_ms(wall_ms, now_us);
         for index in indexes.filter(|index| *index > self.applied_index) {
@@ -53,7 +53,7 @@ impl ClusterTime {
         }
     }
 
-    /// A node has applied the log up to `index`, and its state has this time.
+    /// Checks the cluster time `time_ms` of a node that has applied the log up to `index`.
     pub fn applied(&mut self, index: u64, time_ms: u64, now_us: u64) -> Result<(), String> {
         if index <= self.applied_index {
             return Ok(());

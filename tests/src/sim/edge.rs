@@ -1,4 +1,5 @@
-//! The client connections of one process: the conversations that real connections hold, over the simulated network.
+//! The client connections of one process: the production connection logic over the simulated
+//! network.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,9 +18,9 @@ use super::promises::Word;
 
 struct Conn {
     client: ClientId,
-    /// What has come before the welcome.
+    /// Bytes received before the handshake has completed.
     greeting: BytesMut,
-    /// From the welcome on.
+    /// The request dispatcher, present once the handshake has completed.
     conversation: Option<Conversation>,
     witness: Witness,
 }
@@ -33,12 +34,12 @@ pub struct Edge {
     conns: BTreeMap<ConnId, Conn>,
     by_client: BTreeMap<ClientId, ConnId>,
     next_client: u64,
-    /// What was said of sessions.
+    /// Session events observed on the connections, for the TTL checker.
     pub words: Vec<Word>,
 }
 
 impl Edge {
-    /// No connections yet.
+    /// Creates an instance without connections.
     pub fn new(host: Host, has_users: bool) -> Edge {
         Edge {
             host,
@@ -51,7 +52,7 @@ impl Edge {
         }
     }
 
-    /// A client has connected.
+    /// Registers a new client connection.
     pub fn accepted(&mut self, id: ConnId) {
         let client = ClientId(self.next_client);
         self.next_client += 1;
@@ -60,20 +61,21 @@ impl Edge {
         self.by_client.insert(client, id);
     }
 
-    /// The client is gone.
+    /// Removes a closed connection.
     pub fn closed(&mut self, id: ConnId) {
         if let Some(conn) = self.conns.remove(&id) {
             self.by_client.remove(&conn.client);
         }
     }
 
-    /// How many requests have no answer yet.
+    /// Number of outstanding requests on all connections.
     pub fn requests(&self) -> usize {
         let conversations = self.conns.values().filter_map(|conn| conn.conversation.as_ref());
         conversations.map(Conversation::requests).sum()
     }
 
-    /// Bytes have come. Without `serving` the node cannot serve yet and says so.
+    /// Handles bytes from a client. Without `serving`, the handshake fails because the node is
+    /// still starting.
     pub fn data(
         &mut self,
         id: ConnId,
@@ -91,9 +93,9 @@ impl Edge {
         self.work(id, network);
     }
 
-    /// Answers the hello, if it has come whole.
+    /// Responds to the client's hello once it is complete.
     fn greet(&mut self, id: ConnId, serving: Option<&Arc<Shared>>, network: &mut Network) {
-        let conn = self.conns.get_mut(&id).expect("the caller looked it up");
+        let conn = self.conns.get_mut(&id).expect("the caller checked that the connection exists");
         let first = frame::decode_request(&mut conn.greeting, HANDSHAKE_BODY_BYTES_MAX);
         let Some(first) = first.transpose() else { return };
         let starting = || Error::not_done(ErrorCode::Unavailable, "this node is starting");
@@ -120,13 +122,14 @@ impl Edge {
         self.work(id, network);
     }
 
-    /// The replica has answered. Returns the connection if it has to be woken for that.
+    /// Queues a reply from the replica. Returns the connection if it must be woken to send the
+    /// reply.
     pub fn answer(&mut self, to: ReplyTo, answer: Answer, serving: &Shared) -> Option<ConnId> {
         let is_first = serving.clients.answer(to, answer);
         self.by_client.get(&to.client).copied().filter(|_| is_first)
     }
 
-    /// The connection takes the answers that it has been given.
+    /// Wakes a connection so that it sends its queued replies.
     pub fn wake(&mut self, id: ConnId, network: &mut Network) {
         let conn = self.conns.get_mut(&id);
         if let Some(conversation) = conn.and_then(|conn| conn.conversation.as_mut()) {
@@ -136,8 +139,9 @@ impl Edge {
     }
 
     fn work(&mut self, id: ConnId, network: &mut Network) {
-        let conn = self.conns.get_mut(&id).expect("the caller looked it up");
-        let conversation = conn.conversation.as_mut().expect("the caller looked it up");
+        let conn = self.conns.get_mut(&id).expect("the caller checked that the connection exists");
+        let conversation =
+            conn.conversation.as_mut().expect("the caller checked that the connection exists");
         let is_open = loop {
             let is_open = conversation.work();
             if !is_open || !conversation.is_unfinished() {
@@ -148,18 +152,18 @@ impl Edge {
         conn.witness.say(&output, &mut self.words);
         network.send(id, self.host, output.freeze());
         if !is_open {
-            assert!(self.has_users, "only a revoked credential ends a connection here");
+            assert!(self.has_users, "only a revoked credential closes a connection here");
             network.close(id, self.host);
             self.closed(id);
         }
     }
 }
 
-/// Listens for what is said of sessions.
+/// Decodes a connection's traffic to observe session requests and responses.
 #[derive(Default)]
 struct Witness {
     heard: BytesMut,
-    /// When a session was asked for or kept alive, and which, by the request.
+    /// In-flight session opens and keep-alives by request id: arrival time and session id.
     asked: BTreeMap<u64, (u64, u64)>,
 }
 
@@ -186,7 +190,7 @@ impl Witness {
     }
 
     fn say(&mut self, frames: &BytesMut, words: &mut Vec<Word>) {
-        const WHOLE: &str = "a server writes whole answers";
+        const WHOLE: &str = "the server writes complete responses";
         if self.asked.is_empty() {
             return;
         }

@@ -1,4 +1,5 @@
-//! What everything in a seed stands on: the schedule, the network, the oracle, the trace and the counters.
+//! State shared by all parts of a simulation: the schedule, the network, the checkers, the trace
+//! and the counters.
 
 use std::collections::BTreeMap;
 
@@ -19,136 +20,136 @@ use super::promises::Promises;
 use super::schedule::Schedule;
 use super::trace::{Trace, digest};
 
-/// Something that will happen.
+/// A scheduled simulation event.
 #[derive(Clone, Copy, Debug)]
 pub enum Event {
-    /// In the network.
+    /// A network event.
     Net(NetEvent),
-    /// A node starts a process, unless one runs.
+    /// A node starts a process, unless one is running.
     Boot {
-        /// Which.
+        /// The node to start.
         node: NodeId,
     },
-    /// A node's process makes a turn.
+    /// A node runs one iteration of its event loop.
     Turn {
-        /// Which.
+        /// The node to run.
         node: NodeId,
-        /// Of which process.
+        /// The process generation that scheduled the event.
         start: u64,
     },
-    /// A connection sends the answers that it was given.
+    /// A client connection sends its queued replies.
     Answers {
-        /// Of which node.
+        /// The node that owns the connection.
         node: NodeId,
-        /// Of which process.
+        /// The process generation that scheduled the event.
         start: u64,
-        /// Which.
+        /// The connection to wake.
         conn: ConnId,
     },
-    /// Of a node's peer links.
+    /// A timer of a node's peer links fires.
     Links {
-        /// Which.
+        /// The node that owns the links.
         node: NodeId,
-        /// Of which process.
+        /// The process generation that scheduled the event.
         start: u64,
-        /// What.
+        /// The timer that fired.
         event: LinkEvent,
     },
-    /// Time passes for a client process.
+    /// A client process wakes up.
     Client {
-        /// Which.
+        /// The client's index.
         client: usize,
     },
-    /// The operator looks after the cluster.
+    /// The simulated operator takes its next step.
     Operator,
-    /// The administrator and the tenants act.
+    /// The administrator and the tenants of the `access` profile take their next step.
     Access,
-    /// Another fault.
+    /// The next fault is injected.
     Fault,
-    /// A paused process goes on.
+    /// A paused process resumes.
     Resume {
-        /// Which.
+        /// The paused node.
         node: NodeId,
-        /// Of which process.
+        /// The process generation that was paused.
         start: u64,
     },
-    /// A cut of the network is over.
+    /// A network partition ends.
     Heal {
-        /// Which, in the order of their making.
+        /// The partition's index, in order of creation.
         cut: usize,
     },
-    /// A full disk has room again.
+    /// A full disk gets free space again.
     Room {
-        /// Whose.
+        /// The node that owns the disk.
         node: NodeId,
     },
-    /// Nothing strikes for a while.
+    /// A period without new faults begins.
     Truce,
-    /// The end of the seed is looked at.
+    /// The simulator checks whether the current phase is complete.
     Look,
 }
 
-/// What has happened, by numbers.
+/// Statistics of one run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
     /// Requests by kind and outcome.
     pub ops: BTreeMap<(&'static str, &'static str), u64>,
     /// Faults by name.
     pub faults: BTreeMap<&'static str, u64>,
-    /// Turns of all processes.
+    /// Event-loop iterations of all processes.
     pub turns: u64,
-    /// Turns after which a leader may answer reads alone.
+    /// Event-loop iterations after which the node held a leader lease.
     pub turns_under_lease: u64,
     /// Snapshots that were offered to a peer.
     pub snapshots_offered: u64,
-    /// Chunks of snapshots that were sent.
+    /// Snapshot chunks sent.
     pub snapshot_chunks: u64,
-    /// Entries that were refused by a follower.
+    /// Append requests that a follower rejected.
     pub appends_rejected: u64,
-    /// Processes that ended by themselves, after an injected disk error.
+    /// Processes that exited after an injected disk error.
     pub failures: u64,
-    /// Starts of processes.
+    /// Process starts.
     pub starts: u64,
-    /// Starts that lost power before they were done.
+    /// Starts that were interrupted by a power failure.
     pub crashed_starts: u64,
-    /// Starts and processes that ended for what their disk held.
+    /// Processes that failed to start or exited because of disk corruption.
     pub refusals: u64,
-    /// Nodes that were rebuilt from the others.
+    /// Nodes that were rebuilt from their peers.
     pub rebuilds: u64,
-    /// States that were found to be wrong, and loaded anew.
+    /// State reloads after a node found its in-memory state corrupt.
     pub renewals: u64,
-    /// Damaged entries that starts found.
+    /// Corrupt entries found at startup.
     pub entries_damaged: u64,
-    /// Entries that peers have given back.
+    /// Entries sent to a peer for repair.
     pub entries_lent: u64,
-    /// Values that peers have given back.
+    /// Values sent to a peer for repair.
     pub values_lent: u64,
-    /// Damaged checkpoints that starts have moved aside.
+    /// Corrupt checkpoints quarantined at startup.
     pub checkpoints_discarded: u64,
     /// Sessions that were opened.
     pub sessions: u64,
     /// Sessions that were lost.
     pub sessions_lost: u64,
-    /// Changes that those who watch were told.
+    /// Watch events delivered to clients.
     pub changes_told: u64,
-    /// Watches that had to begin anew because what came next was not kept.
+    /// Watches that had to restart because their next revision was compacted.
     pub watches_compacted: u64,
-    /// Requests that a node had its leader do.
+    /// Requests that a node forwarded to its leader.
     pub requests_relayed: u64,
 }
 
 impl Counters {
-    /// A request has ended.
+    /// Counts a completed request.
     pub fn count_op(&mut self, kind: &'static str, outcome: &'static str) {
         *self.ops.entry((kind, outcome)).or_default() += 1;
     }
 
-    /// A fault was injected.
+    /// Counts an injected fault.
     pub fn count_fault(&mut self, name: &'static str) {
         *self.faults.entry(name).or_default() += 1;
     }
 
-    /// A message was sent.
+    /// Counts a peer message that was sent.
     pub fn count_message(&mut self, message: &PeerMessage) {
         match message {
             PeerMessage::Raft(Message::Snapshot { .. }) => self.snapshots_offered += 1,
@@ -178,52 +179,52 @@ impl Counters {
         }
     }
 
-    /// An open has found this.
+    /// Counts the corruption found while opening a log.
     pub fn count_damage(&mut self, recovered: &engine::Recovered) {
         let faulty = recovered.faulty.iter().map(|range| range.last + 1 - range.first);
         self.entries_damaged += faulty.sum::<u64>();
         self.checkpoints_discarded += recovered.report.quarantined.len() as u64;
     }
 
-    /// Requests with this outcome.
+    /// Number of requests with this outcome.
     pub fn ops_with(&self, outcome: &str) -> u64 {
         self.ops.iter().filter(|((_, of), _)| *of == outcome).map(|(_, count)| count).sum()
     }
 
-    /// All faults.
+    /// Total number of injected faults.
     pub fn faults_total(&self) -> u64 {
         self.faults.values().sum()
     }
 }
 
-/// The ground of one seed.
+/// The shared state of one simulation run.
 pub struct Ground {
-    /// What happens next.
+    /// The event queue and the simulated clock.
     pub schedule: Schedule<Event>,
-    /// The network.
+    /// The simulated network.
     pub network: Network,
-    /// What must hold.
+    /// Checks the Raft invariants and records the run's first failure.
     pub oracle: Oracle,
-    /// What owners of sessions were promised.
+    /// Checks that sessions do not expire before their TTL.
     pub promises: Promises,
     /// Checks the timestamps of entries.
     pub cluster_time: ClusterTime,
-    /// What became of the keys.
+    /// Checks watch events against the applied changes.
     pub chronicle: Chronicle,
-    /// Whose disk may be damaged.
+    /// Limits which disks may be corrupted.
     pub atlas: Atlas,
-    /// What has happened.
+    /// The event trace.
     pub trace: Trace,
-    /// What has happened, by numbers.
+    /// Statistics of the run.
     pub counters: Counters,
-    /// No fault is injected any more.
+    /// Whether fault injection has stopped.
     pub is_calm: bool,
     /// See [`Plan::keeps_what_is_durable`].
     keeps_what_is_durable: bool,
 }
 
 impl Ground {
-    /// Nothing has happened.
+    /// Creates the shared state at time zero.
     pub fn new(network: Network, trace: Trace, plan: &Plan) -> Ground {
         let (claim, voters) = (plan.profile.claim(), plan.nodes);
         Ground {
@@ -246,20 +247,20 @@ impl Ground {
         self.schedule.now_us()
     }
 
-    /// Notes an event in the trace.
+    /// Records an event in the trace.
     pub fn note(&mut self, numbers: &[u64], text: impl FnOnce() -> String) {
         self.trace.note(self.schedule.now_us(), numbers, text);
     }
 
-    /// A node lacks something that was durable. Its peers give that back where disks lose it; where they do not, that would
-    /// hide a mistake.
+    /// Reports that a node is missing durable data. This fails the run unless the profile corrupts
+    /// disks, because repair from peers would otherwise hide a bug.
     pub fn misses(&mut self, node: NodeId, what: &str) {
         if self.keeps_what_is_durable {
             self.oracle.fail(|| format!("node {node} misses {what} though nothing was damaged"));
         }
     }
 
-    /// A node sends a message.
+    /// Checks and counts a peer message that `node` sends.
     pub fn sent(&mut self, node: NodeId, to: NodeId, message: &PeerMessage) {
         match message {
             PeerMessage::Raft(message) => self.oracle.sent(node, to, message),
@@ -281,7 +282,7 @@ impl Ground {
         self.counters.count_message(message);
     }
 
-    /// A node answers a client.
+    /// Checks that a reply to a client does not indicate unexpected data loss.
     pub fn answered(&mut self, node: NodeId, answer: &Answer) {
         let is_missed = match answer {
             Answer::Values(values) => values.iter().any(Result::is_err),
@@ -303,7 +304,7 @@ impl Ground {
         }
     }
 
-    /// A node has opened its log.
+    /// Checks and counts the corruption that a node found while opening its log.
     pub fn opened(&mut self, node: NodeId, recovered: &Recovered) {
         if !recovered.faulty.is_empty() || !recovered.report.quarantined.is_empty() {
             self.misses(node, "entries or a checkpoint");
@@ -311,7 +312,7 @@ impl Ground {
         self.counters.count_damage(recovered);
     }
 
-    /// A process has made a turn.
+    /// Traces and checks a node's state after an event-loop iteration.
     pub fn look(&mut self, look: Look, raft: &Raft) {
         let hash = digest(&look.state_hash.unwrap_or(0).to_le_bytes());
         let numbers = [
@@ -344,7 +345,8 @@ impl Ground {
         }
     }
 
-    /// What a leader has sent to a peer and not heard of stays within its window, unless a single entry is larger.
+    /// Checks that a leader's unacknowledged bytes per peer stay within the window, unless a single
+    /// entry is larger.
     fn check_bounds(&mut self, raft: &Raft) {
         let config = raft.config();
         let bytes_max = config.window_bytes_max.max(u64::from(config.entry_bytes_max));

@@ -1,10 +1,12 @@
-//! The requests of the profile `state`, and what their answers must be. They use keys and a lock that nobody else does.
+//! The workload and the model of the `state` profile. No other workload uses its keys or its lock.
 //!
-//! Only one kind of transaction, a *turn*, changes the four keys of the ledger. It adds 1 to the count, takes 1 from the debt, and
-//! sets both twins to one value or deletes both, as its compares decide. So the count names a state of all four, and whatever
-//! anybody is told of any revision must fit all that others were told.
+//! Only one kind of transaction, an *update*, changes the ledger's four keys. It increments the
+//! count, decrements the debt, and either sets both twin keys to one value or deletes both,
+//! depending on its comparisons. The count therefore identifies the state of all four keys, and all
+//! responses about any revision must be consistent with each other.
 //!
-//! An error proves nothing, but that a token is not held. A request that is never answered may have been done.
+//! Errors carry no information, except that `NotHolder` proves that a token is not held. A request
+//! without a response may have taken effect.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,12 +25,12 @@ const COUNT: &str = "s/count";
 const DEBT: &str = "s/debt";
 const TWIN_PREFIX: &str = "s/twin";
 const TWINS: [&str; 2] = ["s/twin0", "s/twin1"];
-/// It is only ever held alone.
+/// The workload's lock, which is only acquired in exclusive mode.
 const LOCK: &str = "state";
-/// Written under that lock.
+/// A key that is written only while holding [`LOCK`].
 const GUARDED: &str = "state";
 
-/// A request on its way, with what was known when it was made.
+/// An in-flight request, with the lower bounds that were known when it was sent.
 #[derive(Debug)]
 pub struct Question {
     kind: Kind,
@@ -51,35 +53,36 @@ enum Kind {
     JumpAhead,
 }
 
-/// What the keys hold at a revision.
+/// The contents of the ledger's keys at one revision.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Balance {
     count: i64,
     twin: Option<Bytes>,
 }
 
-/// All that clients were told of these keys, of the lock and of readers.
+/// The model: everything that clients have observed of the ledger's keys, its lock and the consumer
+/// offsets.
 #[derive(Debug, Default)]
 pub struct Ledger {
-    /// How many questions there were.
+    /// Number of requests generated.
     asked: u64,
-    /// How many turns were asked for and not refused for certain.
+    /// Number of updates that were requested and have not certainly failed.
     count_max: i64,
     balances: BTreeMap<u64, Balance>,
-    /// Those that were granted.
+    /// The fencing tokens that were granted.
     tokens: BTreeSet<u64>,
-    /// No lower one can be held any more.
+    /// The lowest token that can still be held.
     token_min: u64,
     /// The tokens of guarded writes, by revision.
     guarded: BTreeMap<u64, u64>,
-    /// Each reader has one place for ever, since a request that is repeated may be done late.
+    /// Each consumer's offset. It never changes, because a retried request may be applied late.
     places: BTreeMap<Bytes, u64>,
-    /// Readers whose place was kept, and whom nobody has asked to forget.
+    /// Consumers whose offset was committed and whose removal has not been requested.
     kept: BTreeSet<Bytes>,
 }
 
 impl Question {
-    /// Its name in the summary.
+    /// The request's name in the summary.
     pub fn name(&self) -> &'static str {
         match self.kind {
             Kind::Turn { .. } => "turn",
@@ -96,12 +99,12 @@ impl Question {
         }
     }
 
-    /// Whether it goes under its worker's session, if there is one.
+    /// Whether the request is sent under the worker's session, if the worker has one.
     pub fn wants_session(&self) -> bool {
         matches!(self.kind, Kind::Turn { .. } | Kind::Acquire | Kind::Guarded { .. })
     }
 
-    /// What is sent.
+    /// Builds the protocol request.
     pub fn request(&self) -> Request {
         let (origin, consistency) = (Origin::NONE, Consistency::Linearizable);
         let (range, name) = (KeyRange::prefix(PREFIX), Bytes::from(LOCK));
@@ -136,7 +139,7 @@ impl Question {
 }
 
 impl Ledger {
-    /// The next request of a worker.
+    /// Generates a worker's next request.
     pub fn ask(&mut self, has_session: bool, random: &mut Random) -> Question {
         self.asked += 1;
         let count_min = self.balances.values().next_back().map_or(0, |balance| balance.count);
@@ -155,14 +158,16 @@ impl Ledger {
             (9 | 10, Some(token)) => Kind::Guarded { token },
             (11, Some(token)) => Kind::Revoke { token },
             (12, _) => Kind::Locks,
-            // The count is never deleted, so the store has a key from then on.
+            // The count key is never deleted, so the store is non-empty and must reject the
+            // request.
             (13, _) if count_min > 0 => Kind::JumpAhead,
             (_, _) => self.next_turn(random),
         };
         Question { kind, count_min, token_min: self.token_min }
     }
 
-    /// The values are too long to be held in the state: who compares them has to load them.
+    /// Generates an update. Its values are too long to be stored inline, so comparisons must load
+    /// them from the log.
     fn next_turn(&mut self, random: &mut Random) -> Kind {
         self.count_max += 1;
         let value = expand(&name_of(random.below(10), self.asked, random.within(&(65..=600))));
@@ -172,7 +177,7 @@ impl Ledger {
         Kind::Turn { outer: compare(), inner: compare(), value }
     }
 
-    /// A new reader, or one less if there are enough.
+    /// Adds a new consumer, or removes one if there are more than two.
     fn place(&mut self, revision: u64) -> Kind {
         if self.kept.len() > 2
             && let Some(reader) = self.kept.pop_first()
@@ -184,7 +189,7 @@ impl Ledger {
         Kind::KeepPlace { reader, revision }
     }
 
-    /// A request has ended: whether that fits all that is known.
+    /// Checks the result of a request against the model, and updates the model.
     pub fn hear(
         &mut self,
         question: &Question,
@@ -194,7 +199,7 @@ impl Ledger {
             (_, Ok(response)) => self.fits(question, response),
             (Kind::Turn { .. }, Err(error)) if error.certainty() == Certainty::NotDone => {
                 self.count_max -= 1;
-                // Its keys hold nothing but numbers, and it requires nothing.
+                // The counter keys hold only numbers, and an update has no preconditions.
                 !matches!(error.code(), ErrorCode::NotACounter | ErrorCode::ConditionFailed)
             }
             (Kind::Guarded { token } | Kind::Revoke { token }, Err(error))
@@ -280,7 +285,8 @@ impl Ledger {
         }
     }
 
-    /// Notes what the keys held at a revision. Whether that fits what they held before and after.
+    /// Records the keys' contents at a revision. Returns whether they are consistent with earlier
+    /// and later revisions.
     fn enter(&mut self, revision: u64, balance: Balance) -> bool {
         let earlier = self.balances.range(..=revision).next_back();
         let later = self.balances.range(revision..).next();
@@ -293,7 +299,7 @@ impl Ledger {
         fits
     }
 
-    /// From the oldest of the changes on, they say of each revision what others were told of it.
+    /// Whether a key's history agrees with every known balance from its oldest change up to `upto`.
     fn is_history(&self, changes: &[KeyChange], upto: u64) -> bool {
         let agrees = |(revision, balance): (&u64, &Balance)| {
             let last = changes.iter().find(|change| change.revision <= *revision);
@@ -304,7 +310,8 @@ impl Ledger {
             && self.balances.range(..=upto).all(agrees)
     }
 
-    /// Each is where it was put, and none is missing that was kept all the while.
+    /// Whether the consumers are sorted, have their committed offsets, and include every consumer
+    /// that existed throughout the request.
     fn are_readers(&self, readers: &[ConsumerOffset], kept: &BTreeSet<Bytes>) -> bool {
         readers.is_sorted_by(|a, b| a.name < b.name)
             && readers.iter().all(|it| self.places.get(&it.name) == Some(&it.revision))
@@ -313,9 +320,10 @@ impl Ledger {
 }
 
 impl Balance {
-    /// `None` if no number of turns leaves these items, in this order.
+    /// Parses a scan result. `None` if no sequence of updates can produce these items in this
+    /// order.
     fn of(items: &[RangeItem]) -> Option<Balance> {
-        // Each turn sets the count once.
+        // Each update writes the count once, so the key's version equals the count.
         let count = i64::try_from(items.first().map_or(0, |first| first.item.version)).ok()?;
         let balance = Balance { count, twin: items.get(2).map(|twin| twin.item.value.clone()) };
         let found = items.iter().map(|found| (found.key.clone(), found.item.value.clone()));
@@ -335,7 +343,8 @@ impl Balance {
         items
     }
 
-    /// What a [`turn`] makes of it, and the results of the operations behind its read.
+    /// The balance after a [`turn`] transaction, and the expected results of the operations after
+    /// its read.
     fn turned(
         &self,
         outer: &(Relation, Bytes),
@@ -361,7 +370,8 @@ impl Balance {
     }
 }
 
-/// Reads the ledger, deletes the twins if both compares hold and sets them otherwise, and counts.
+/// The update transaction: reads the ledger, deletes the twins if both comparisons hold and sets
+/// them otherwise, and adjusts the counters.
 fn turn(outer: &(Relation, Bytes), inner: &(Relation, Bytes), value: &Bytes) -> Vec<Operation> {
     let twins = KeyRange::prefix(TWIN_PREFIX);
     let puts = Vec::from(TWINS.map(|key| Operation::put(key, value.clone())));
@@ -378,7 +388,7 @@ fn turn(outer: &(Relation, Bytes), inner: &(Relation, Bytes), value: &Bytes) -> 
     ]
 }
 
-/// They come in order, and [`LOCK`] has at most one holder, whose token is none that had ended.
+/// Whether the locks are sorted and [`LOCK`] has at most one holder, whose token is not stale.
 fn are_locks(locks: &[LockStatus], token_min: u64) -> bool {
     let own = locks.iter().find(|lock| lock.name == LOCK.as_bytes());
     locks.is_sorted_by(|a, b| a.name < b.name)

@@ -1,9 +1,10 @@
-//! The peer links of one process: the same hellos, the same founding rule and the same bytes as on real sockets.
+//! The peer links of one process, with the same handshake, bootstrap rule and wire format as on
+//! real sockets.
 //!
-//! The smaller label dials, or whoever misses the other, and tries again after a pause that doubles. A side that has sent nothing
-//! for `KEEP_ALIVE_US` says that it is there, and a link from which nothing comes for `SILENCE_US` is
-//! given up; a newer link to the same peer takes the place of the older one, whose last bytes may
-//! still be read for a moment.
+//! The node with the smaller id dials, as does a node that is searching for a peer; retries use
+//! exponential backoff. A side that has sent nothing for `KEEP_ALIVE_US` sends a keep-alive, and a
+//! link that is silent for `SILENCE_US` is closed. A newer link to the same peer replaces the older
+//! one, whose last bytes may still be read for a moment.
 
 use std::collections::BTreeMap;
 
@@ -27,33 +28,33 @@ const RETRY_US_MIN: u64 = 20_000;
 const RETRY_US_MAX: u64 = 500_000;
 const SEARCH_US: u64 = 3_000_000;
 
-/// What a process must do at a later time for its links.
+/// A timer of the peer links.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LinkEvent {
     /// Dial a peer.
     Dial(NodeId),
-    /// Look whether a connection has been silent for too long.
+    /// Check whether a connection has been silent for too long.
     Check(ConnId),
-    /// Look whether nothing was sent over a link for long.
+    /// Send a keep-alive if the link has been idle.
     KeepAlive(ConnId),
-    /// Look whether there was no leader for long.
+    /// Dial more peers if there has been no leader for a while.
     Search,
 }
 
-/// What a hello led to that concerns the whole process.
+/// A handshake result that the process must act on.
 #[derive(Debug)]
 pub enum News {
-    /// This node is a member; its charter must be made durable.
+    /// This node has become a member and must persist its membership record.
     Found(Charter),
-    /// This process must not run.
+    /// The process must exit.
     Fatal(Refusal),
 }
 
 #[derive(Debug, Default)]
 struct Peer {
-    /// Whether it is being dialled, now or later.
+    /// Whether a dial to this peer is in progress or scheduled.
     is_dialled: bool,
-    /// The attempt under way, and when it began.
+    /// The dialled connection, and when the attempt began.
     dialled: Option<(ConnId, u64)>,
     pause_us: u64,
     current: Option<(Link, ConnId)>,
@@ -64,16 +65,16 @@ struct Conn {
     peer: Option<NodeId>,
     is_dialled: bool,
     link: Option<Link>,
-    /// Of the peer, once it is linked.
+    /// The peer's incarnation, known after the handshake.
     incarnation: u128,
     input: BytesMut,
     heard_us: u64,
     sent_us: u64,
-    /// A newer link is in use; this one ends then.
+    /// When to close this connection, which a newer link has replaced.
     replaced_us: Option<u64>,
 }
 
-/// All links of one process.
+/// All peer links of one process.
 #[derive(Debug)]
 pub struct Links {
     founder: Founder,
@@ -81,27 +82,27 @@ pub struct Links {
     peers: BTreeMap<NodeId, Peer>,
     conns: BTreeMap<ConnId, Conn>,
     next_link: u64,
-    /// Who leads, as far as this node knows.
+    /// The current leader, as far as this node knows.
     leader: Option<NodeId>,
     /// When this node was last linked with a leader other than itself.
     led_us: u64,
     random: Random,
     now_us: u64,
-    /// For the process's inbox.
+    /// Inputs for the process's inbox.
     pub inputs: Vec<Input>,
-    /// For the schedule.
+    /// Timers for the simulator to schedule.
     pub later: Vec<(u64, LinkEvent)>,
-    /// For the process.
+    /// Handshake results for the process to act on.
     pub news: Vec<News>,
 }
 
-/// The machine of a node.
+/// The network host of a node.
 pub fn host_of(node: NodeId) -> Host {
-    Host::Node(usize::try_from(node.0 - 1).expect("labels are small"))
+    Host::Node(usize::try_from(node.0 - 1).expect("node ids are small"))
 }
 
 impl Links {
-    /// Links of a process that has just started.
+    /// Creates the links of a newly started process and schedules the first dials.
     pub fn new(founder: Founder, advertise: String, now_us: u64, random: Random) -> Links {
         let mut links = Links {
             later: vec![(now_us + SEARCH_US, LinkEvent::Search)],
@@ -121,18 +122,18 @@ impl Links {
         links
     }
 
-    /// Whether this is the link to a peer, and not one that it has replaced.
+    /// Whether `link` is the current link to `peer`, rather than a replaced one.
     pub fn is_current(&self, peer: NodeId, link: Link) -> bool {
         let current = self.peers.get(&peer).and_then(|peer| peer.current);
         current.is_some_and(|(of, _)| of == link)
     }
 
-    /// What is known of the members.
+    /// This node's knowledge of the membership.
     pub fn founder(&self) -> &Founder {
         &self.founder
     }
 
-    /// The charter of this node is durable.
+    /// Notes that this node's membership record is durable.
     pub fn chartered(&mut self, charter: &Charter) {
         self.founder.chartered(charter);
         self.dial_new();
@@ -144,7 +145,7 @@ impl Links {
         self.dial_new();
     }
 
-    /// Who leads now, as far as this node knows.
+    /// Sets the current leader, as far as this node knows.
     pub fn follows(&mut self, leader: Option<NodeId>) {
         self.led_us = self.led_us();
         self.leader = leader;
@@ -170,19 +171,19 @@ impl Links {
         }
     }
 
-    /// All that this node has heard of.
+    /// All peers that this node knows of.
     pub fn everybody(&self) -> Vec<NodeId> {
         self.founder.dials(Search::Everybody, |_| false)
     }
 
-    /// Whom to dial, and where that is known.
+    /// The peers that should be dialled and whose address is known.
     fn dials(&self) -> Vec<NodeId> {
         let mut dials = self.founder.dials(self.search(), |peer| self.is_linked(peer));
         dials.retain(|id| self.founder.address(*id).is_some());
         dials
     }
 
-    /// Dials everybody who is to be dialled and is not yet.
+    /// Schedules a dial to each peer that needs one and has none pending.
     fn dial_new(&mut self) {
         for id in self.dials() {
             let after_us = if self.is_first(id) { 0 } else { RETRY_US_MAX };
@@ -194,22 +195,23 @@ impl Links {
         }
     }
 
-    /// Of two members that dial each other the one with the smaller id does it first, and more often.
+    /// Whether this node dials `peer` first and retries more often. The member with the smaller id
+    /// does, and so does a joining node.
     fn is_first(&self, peer: NodeId) -> bool {
         peer > self.founder.me().id || self.founder.joins()
     }
 
-    /// Moves the time of the links.
+    /// Advances the links' clock.
     pub fn advance(&mut self, now_us: u64) {
         self.now_us = now_us;
     }
 
-    /// Whether the connection is one of these.
+    /// Whether `conn` is a peer connection of this process.
     pub fn has(&self, conn: ConnId) -> bool {
         self.conns.contains_key(&conn)
     }
 
-    /// Does what was left for later.
+    /// Handles a timer.
     pub fn handle(&mut self, event: LinkEvent, network: &mut Network) {
         match event {
             LinkEvent::Dial(peer) => self.dial(peer, network),
@@ -250,23 +252,23 @@ impl Links {
         self.later.push((self.now_us + HANDSHAKE_US, LinkEvent::Check(conn)));
     }
 
-    /// A peer has connected.
+    /// Handles an inbound connection.
     pub fn accepted(&mut self, conn: ConnId) {
         self.open(conn, None);
     }
 
-    /// The peer that was dialled has answered.
+    /// Sends the hello on an outbound connection that has been established.
     pub fn connected(&mut self, conn: ConnId, network: &mut Network) {
         let Some(peer) = self.conns.get(&conn).and_then(|conn| conn.peer) else { return };
         self.say_hello(conn, peer, network);
     }
 
-    /// The other end is gone.
+    /// Handles a connection that the peer closed.
     pub fn closed(&mut self, conn: ConnId) {
         self.forget(conn);
     }
 
-    /// Bytes have come.
+    /// Handles bytes received from a peer.
     pub fn data(&mut self, id: ConnId, bytes: &[u8], network: &mut Network) {
         let Some(conn) = self.conns.get_mut(&id) else { return };
         conn.heard_us = self.now_us;
@@ -320,7 +322,7 @@ impl Links {
         let answers =
             heard.as_ref().err().is_none_or(|refusal| refusal.is_fatal_for(hello.from.id));
         if !is_dialled && answers {
-            // The answer tells of the cluster even when the caller's link is not kept.
+            // Reply even if the link will be closed, so that the dialler learns about the cluster.
             self.say_hello(id, hello.from.id, network);
         }
         match heard {
@@ -415,7 +417,7 @@ impl Links {
             peer.current = None;
         }
         if let Some((_, began_us)) = peer.dialled.take_if(|(dialled, _)| *dialled == id) {
-            // A link that lasted starts the back-off anew.
+            // A long-lived link resets the backoff.
             let lasted = self.now_us - began_us > RETRY_US_MAX;
             let doubled = (peer.pause_us * 2).clamp(pause_us_min, pause_us_max);
             peer.pause_us = if lasted { pause_us_min } else { doubled };
@@ -423,7 +425,7 @@ impl Links {
         }
     }
 
-    /// The replica ends a link. Returns the incarnation of the node at its other end.
+    /// Closes a link at the replica's request. Returns the peer's incarnation.
     pub fn close(&mut self, link: Link, network: &mut Network) -> Option<u128> {
         let found = self.conns.iter().find(|(_, conn)| conn.link == Some(link));
         let (id, incarnation) = found.map(|(id, conn)| (*id, conn.incarnation))?;
@@ -431,7 +433,7 @@ impl Links {
         Some(incarnation)
     }
 
-    /// Sends what a turn has queued for one peer; messages of an older link are dropped.
+    /// Sends a message to a peer. The message is dropped if `link` is no longer current.
     pub fn send(&mut self, to: NodeId, link: Link, message: &PeerMessage, network: &mut Network) {
         let current = self.peers.get(&to).and_then(|peer| peer.current);
         if let Some((current, id)) = current
@@ -444,7 +446,7 @@ impl Links {
     }
 }
 
-/// A frame as one run of bytes.
+/// Concatenates the parts of a frame.
 fn joined(parts: Parts) -> BytesMut {
     let mut bytes = BytesMut::with_capacity(parts.iter().map(Bytes::len).sum());
     for part in parts {
@@ -453,7 +455,7 @@ fn joined(parts: Parts) -> BytesMut {
     bytes
 }
 
-/// In which order a turn's messages leave: urgent ones first.
+/// Sort key for outgoing messages: urgent ones first.
 pub fn order_of(lane: Lane) -> u8 {
     match lane {
         Lane::Urgent => 0,

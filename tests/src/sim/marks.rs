@@ -6,13 +6,14 @@
 use super::profile::Profile;
 use super::report::Summary;
 
-/// So many seeds in a hundred may do too little: where damage has no limit, some clusters are over early.
+/// The percentage of seeds that may miss their minimum activity. With unlimited corruption, some
+/// clusters become unavailable early.
 fn thin_percent_max(profile: Profile) -> u64 {
     if profile == Profile::Ruin { 40 } else { 10 }
 }
 
-/// How often in a hundred seeds of a profile each of these must happen, by its name in the summary.
-/// About a third of what there was when it was written down.
+/// Minimum count per 100 seeds of each event, by profile and by the event's name in the summary.
+/// Each minimum is about a third of the count measured when it was added.
 const MARKS: &[(Profile, &[(&str, u64)])] = &[
     (
         Profile::Crash,
@@ -113,14 +114,14 @@ const MARKS: &[(Profile, &[(&str, u64)])] = &[
     ),
 ];
 
-/// The number of seeds from which a run is held to the rates in [`MARKS`].
+/// Minimum number of seeds for which the rates in [`MARKS`] are enforced.
 const SEEDS_FOR_RATES: u64 = 100;
 
-/// A shorter run must only hit each frequent mark once. A mark is frequent if its rate predicts at
-/// least this many hits.
+/// A run below [`SEEDS_FOR_RATES`] must only hit each frequent mark once. A mark is frequent if its
+/// rate predicts at least this many hits.
 const FREQUENT_HITS: u64 = 25;
 
-/// Frequent only in seeds that enable an option, which a short run may not contain.
+/// A mark that is frequent only in seeds with leases enabled, which a short run may not contain.
 const OPTIONAL: &str = "turns under a lease";
 
 /// Describes each coverage mark that a run of this profile missed.

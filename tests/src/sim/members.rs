@@ -1,7 +1,7 @@
-//! Who the members are in truth: the memberships that were committed, whatever any single node believes.
+//! Tracks the committed membership, independently of what any single node believes.
 //!
-//! - Voters change by joint consensus only, and one change follows from the one before.
-//! - What a quorum is depends on the node that claims it: its own newest membership decides, committed or not.
+//! - Voters change only by joint consensus, and each change follows from the previous one.
+//! - A node's quorum is defined by its own newest membership, whether committed or not.
 
 use std::collections::BTreeMap;
 
@@ -9,20 +9,20 @@ use raft::{LogIndex, Membership, NodeId, Raft, RoleKind, Voters};
 use server::identity::Member;
 use server::roster::Roster;
 
-/// How often the members changed, by what happened.
+/// Counts of membership events, by name.
 pub type Changes = BTreeMap<&'static str, u64>;
 
-/// The newest membership of a node's log, and the one before if it has just changed.
+/// The newest membership in a node's log, and the previous one if it has just changed.
 #[derive(Clone, Debug)]
 struct InForce {
     index: LogIndex,
     now: Membership,
     before: Option<Membership>,
-    /// To whom it is handing leadership over.
+    /// The target of the node's leadership transfer in progress, if any.
     transfer: Option<NodeId>,
 }
 
-/// A change of voters under way, and the term of the leader that began it.
+/// A voter change in progress, and the term of the leader that started it.
 #[derive(Clone, Debug)]
 struct Joint {
     index: LogIndex,
@@ -30,25 +30,26 @@ struct Joint {
     term: u64,
 }
 
-/// See the module.
+/// Tracks committed and per-node memberships, and checks their transitions.
 #[derive(Debug, Default)]
 pub struct Members {
     in_force: BTreeMap<NodeId, InForce>,
-    /// The newest that was committed.
+    /// The newest committed membership.
     committed: Option<Membership>,
-    /// Everything up to here is committed.
+    /// The highest known commit index.
     upto: LogIndex,
     joint: Option<Joint>,
     changes: Changes,
 }
 
 impl Members {
-    /// The newest membership that was committed.
+    /// The newest committed membership.
     pub fn committed(&self) -> Option<&Membership> {
         self.committed.as_ref()
     }
 
-    /// Whether this data directory belongs to a member.
+    /// Whether `member`, identified by id and incarnation, is in the committed membership. True
+    /// before the first membership is committed.
     pub fn contains(&self, member: Member) -> bool {
         let Some(membership) = self.committed() else { return true };
         let roster = Roster::of(membership).unwrap_or_default();
@@ -64,22 +65,22 @@ impl Members {
         !committed.is_joint() && self.in_force.iter().all(is_old)
     }
 
-    /// How often the members changed.
+    /// Counts of membership events.
     pub fn changes(&self) -> &Changes {
         &self.changes
     }
 
-    /// Something has happened to the members.
+    /// Counts a membership event.
     pub fn count(&mut self, what: &'static str) {
         *self.changes.entry(what).or_default() += 1;
     }
 
-    /// The disk of a node is gone.
+    /// Forgets the membership of a node that has lost its disk.
     pub fn forget(&mut self, node: NodeId) {
         self.in_force.remove(&node);
     }
 
-    /// A node has made a turn. Returns whether another membership is in force for it.
+    /// Records a node's membership after an event-loop iteration. Returns whether it changed.
     pub fn look(&mut self, raft: &Raft) -> bool {
         let (index, now) = (raft.membership_index(), raft.membership());
         self.look_at_joint(raft);
@@ -111,8 +112,8 @@ impl Members {
         }
     }
 
-    /// Whether the nodes that `holds` names are enough to commit, by what is in force for `node`, or was until this turn.
-    /// `None` if nothing is known of it.
+    /// Whether the nodes selected by `holds` form a commit quorum under the current membership of
+    /// `node`, or the one that it just replaced. `None` if the node has not been observed.
     pub fn commits(&self, node: NodeId, holds: impl Fn(NodeId) -> bool) -> Option<bool> {
         let in_force = self.in_force.get(&node)?;
         let agrees = |membership: &Membership| {
@@ -122,8 +123,8 @@ impl Members {
         Some(agrees(&in_force.now) || in_force.before.as_ref().is_some_and(agrees))
     }
 
-    /// `raft` is the first to claim that everything up to `upto` is committed; `from` was known to be. Says what is wrong
-    /// with that.
+    /// Checks the membership changes in `from..=upto`. `from` is the previous commit index, and
+    /// `raft` is the first node to commit up to `upto`.
     pub fn committing(&mut self, raft: &Raft, from: u64, upto: u64) -> Result<(), String> {
         for index in (from..=upto).map(LogIndex) {
             let Some(next) = raft.membership_at(index) else { continue };
@@ -165,7 +166,8 @@ impl Members {
     }
 }
 
-/// Whether `next` may come after `known`: the same voters, or a step into or out of a joint membership.
+/// Whether `next` may come after `known`: the same voters, or a step into or out of a joint
+/// membership.
 fn follows(known: &Membership, next: &Membership) -> bool {
     match (&known.outgoing, &next.outgoing) {
         (None, Some(outgoing)) => *outgoing == known.voters,

@@ -1,8 +1,8 @@
-//! Deliberate bugs to run with: the simulator is tested by what it finds.
+//! Mutants: deliberate bugs that test whether the simulator detects failures.
 //!
-//! With the feature `mutants` those of the log, of the consensus core and of the server can be chosen, by the names that
-//! they have there. Two more are disks that lie, which no software can survive: they show that the oracle notices what is
-//! lost.
+//! With the `mutants` feature, the mutants of the client, the log, the consensus core and the
+//! server can be selected by their own names. Two more model disks that lose acknowledged writes.
+//! No software can survive those; they show that the oracle detects data loss.
 
 /// One deliberate bug.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -11,16 +11,16 @@ pub enum Mutant {
     DiskLosesWrites,
     /// A power cut drops everything that completed since the last start of the process.
     DiskForgetsAtCrash,
-    /// One of the client.
+    /// A bug in the client.
     #[cfg(feature = "mutants")]
     Client(client::Mutant),
-    /// One of the log.
+    /// A bug in the storage engine.
     #[cfg(feature = "mutants")]
     Engine(engine::Mutant),
-    /// One of the consensus core.
+    /// A bug in the consensus core.
     #[cfg(feature = "mutants")]
     Raft(raft::Mutant),
-    /// One of the server.
+    /// A bug in the server.
     #[cfg(feature = "mutants")]
     Server(server::Mutant),
 }
@@ -30,7 +30,7 @@ impl Mutant {
     pub fn all() -> Vec<Mutant> {
         #[cfg_attr(
             not(feature = "mutants"),
-            expect(unused_mut, reason = "the other build adds to it")
+            expect(unused_mut, reason = "the `mutants` feature extends the list")
         )]
         let mut all = vec![Mutant::DiskLosesWrites, Mutant::DiskForgetsAtCrash];
         #[cfg(feature = "mutants")]
@@ -43,12 +43,12 @@ impl Mutant {
         all
     }
 
-    /// The mutant of this name.
+    /// Looks up a mutant by name.
     pub fn by_name(name: &str) -> Option<Mutant> {
         Mutant::all().into_iter().find(|mutant| mutant.name() == name)
     }
 
-    /// Its name.
+    /// The mutant's name, as accepted by `--mutant`.
     pub fn name(self) -> String {
         match self {
             Mutant::DiskLosesWrites | Mutant::DiskForgetsAtCrash => format!("{self:?}"),
@@ -63,7 +63,8 @@ impl Mutant {
         }
     }
 
-    /// Chooses it for the whole process, where that is how it is chosen. To be called before anything else runs.
+    /// Activates a process-wide mutant. Call this before anything else runs. Raft mutants use
+    /// [`Mutant::arm`] instead.
     pub fn choose(self) {
         match self {
             Mutant::DiskLosesWrites | Mutant::DiskForgetsAtCrash => {}
@@ -78,7 +79,7 @@ impl Mutant {
         }
     }
 
-    /// Makes a consensus core behave accordingly.
+    /// Enables a Raft mutant in `config`. Does nothing for other mutants.
     pub fn arm(self, config: &mut raft::Config) {
         match self {
             Mutant::DiskLosesWrites | Mutant::DiskForgetsAtCrash => {}

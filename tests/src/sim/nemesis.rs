@@ -1,4 +1,4 @@
-//! What is done to the cluster, and when it ends.
+//! Injects faults into the simulated cluster and schedules their end.
 
 use std::io;
 use std::ops::RangeInclusive;
@@ -16,49 +16,49 @@ use super::rot::Rotter;
 use super::script::Script;
 use super::trace::digest;
 
-/// How long a fault lasts that is meant to leave a node far behind, in microseconds.
+/// Duration of a fault that should leave a node far behind, in microseconds.
 const LONG_US: RangeInclusive<u64> = 2_500_000..=9_000_000;
 
-/// Chooses faults.
+/// Chooses and injects faults.
 #[derive(Debug)]
 pub struct Nemesis {
     random: Random,
     plan: Plan,
     cuts: Vec<Vec<(Host, Host)>>,
     rotter: Rotter,
-    /// Where faults come from, if not from the seed.
+    /// The fuzzer input that supplies the faults, if they do not come from the seed.
     script: Option<Script>,
 }
 
-/// What the world does for a fault that concerns more than one node's inside.
+/// The part of a fault that the nemesis leaves to the world's event loop.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Blow {
-    /// A node loses its process, perhaps with its power.
+    /// A node's process is killed, optionally by a power failure.
     Down {
-        /// Which.
+        /// The affected node.
         node: NodeId,
-        /// Whether its machine loses power.
+        /// Whether the machine loses power.
         is_power: bool,
-        /// When it starts again, in microseconds from now.
+        /// Delay until the restart, in microseconds.
         for_us: u64,
     },
-    /// A client process dies.
+    /// The client process with this index crashes.
     Client(usize),
-    /// A node is stopped, and rebuilt from the others.
+    /// A node is stopped and rebuilt from its peers.
     Rebuild {
-        /// Which.
+        /// The affected node.
         node: NodeId,
     },
 }
 
 impl Nemesis {
-    /// Follows the plan.
+    /// Creates a nemesis that injects the faults of `plan`.
     pub fn new(plan: &Plan, mut random: Random, script: Option<Script>) -> Nemesis {
         let rotter = Rotter::new(random.split());
         Nemesis { random, plan: plan.clone(), cuts: Vec::new(), rotter, script }
     }
 
-    /// When the fault comes that follows the one that is due, if any ever does.
+    /// The delay from the fault that is due now to the next one. `None` if no more faults follow.
     pub fn pause_us(&mut self) -> Option<u64> {
         if self.plan.faults.is_empty() {
             return None;
@@ -73,12 +73,12 @@ impl Nemesis {
         Some(script.next_fault()?.skewed(&self.plan.fault_pause_us))
     }
 
-    /// How long a fault lasts.
+    /// Draws the duration of a fault.
     pub fn fault_us(&mut self) -> u64 {
         self.random.skewed(&self.plan.fault_us)
     }
 
-    /// Injects one fault. What it cannot do by itself it returns.
+    /// Injects one fault. Returns the actions that the caller must carry out.
     pub fn strike(&mut self, nodes: &mut [Node], ground: &mut Ground) -> Vec<Blow> {
         let fault = self.random.weighted(&self.plan.faults);
         let at = self.target(nodes);
@@ -87,9 +87,9 @@ impl Nemesis {
         }
         let id = NodeId(at as u64 + 1);
         let node = nodes.get_mut(at).expect("an index below the length");
-        // A node needs room to be founded; after that it must do without.
+        // A node needs free space to bootstrap; afterwards it must tolerate a full disk.
         let is_full = fault == Fault::Machine(Machine::DiskFull);
-        // No lease holds when clocks do what its bound excludes.
+        // A frozen clock violates the drift bound that leases rely on.
         let is_excluded = (fault == Fault::Machine(Machine::Freeze) && self.plan.has_leases())
             || (fault.needs_peers() && self.plan.machines() == 1);
         let is_refused =
@@ -112,11 +112,11 @@ impl Nemesis {
                 Vec::new()
             }
             Fault::ClientDeath => vec![Blow::Client(self.random.index(self.plan.clients))],
-            Fault::Rot(_) => unreachable!("it has struck above"),
+            Fault::Rot(_) => unreachable!("corruption is handled above"),
         }
     }
 
-    /// Any node; the one that leads more often than the others.
+    /// Picks a random node, with a bias towards the leader.
     fn target(&mut self, nodes: &[Node]) -> usize {
         let any = self.random.index(nodes.len());
         let leader = nodes.iter().position(|node| {
@@ -138,7 +138,7 @@ impl Nemesis {
         hit.into_iter().map(|node| Blow::Down { node, is_power, for_us: for_us(self) }).collect()
     }
 
-    /// A fault of one machine.
+    /// Injects a fault into one machine.
     fn hit(&mut self, machine: Machine, node: &mut Node, id: NodeId, ground: &mut Ground) {
         match machine {
             Machine::CrashSoon => node.burn_fuse(self.random.skewed(&(1..=100))),
@@ -153,7 +153,8 @@ impl Nemesis {
                 ground.schedule.after(for_us, Event::Room { node: id });
             }
             Machine::WallJump => {
-                let by_ms = i64::try_from(self.random.below(7_200_000)).expect("it is small");
+                let by_ms =
+                    i64::try_from(self.random.below(7_200_000)).expect("the number is small");
                 node.jump_wall(by_ms - 3_600_000);
             }
             Machine::Freeze => node.freeze(self.fault_us(), ground),
@@ -198,7 +199,7 @@ impl Nemesis {
             Cut::Bridge => self.halves(others().collect()),
             Cut::Pair => both_ways(one, other).to_vec(),
             Cut::Clients => {
-                // The last one is the operator's, if there is one.
+                // The extra host is the operator's client, if there is one.
                 let clients = (0..=self.plan.clients).map(Host::Client);
                 clients.flat_map(|client| both_ways(client, one)).collect()
             }
@@ -214,7 +215,7 @@ impl Nemesis {
         self.cuts.push(directions);
     }
 
-    /// Cuts nodes into two groups, with at least one in each.
+    /// Partitions `nodes` into two non-empty groups.
     fn halves(&mut self, mut nodes: Vec<Host>) -> Vec<(Host, Host)> {
         let first = nodes.swap_remove(self.random.index(nodes.len()));
         let second = nodes.pop();
@@ -234,12 +235,13 @@ impl Nemesis {
         }
     }
 
-    /// Everything is linked again: the ends of older cuts must not end newer ones.
+    /// Forgets all partitions after a global heal, so that their scheduled ends do not undo newer
+    /// ones.
     pub fn healed(&mut self) {
         self.cuts.iter_mut().for_each(Vec::clear);
     }
 
-    /// A cut is over.
+    /// Ends the partition with index `cut`.
     pub fn heal(&self, cut: usize, ground: &mut Ground) {
         let cut = self.cuts.get(cut).expect("only cuts that were made are healed");
         ground.network.unblock(cut);

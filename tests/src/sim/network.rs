@@ -1,20 +1,23 @@
-//! The network between machines: connections as TCP gives them, and what goes wrong with them.
+//! The simulated network: TCP-like connections between machines, and their faults.
 //!
 //! Fault model:
 //!
-//! - A connection carries bytes in order, each direction on its own. Bytes are delayed, for long if a packet
-//!   was lost and had to be sent again, but never lost while both ends believe in the connection; different
-//!   connections overtake each other.
-//! - A connection may break at any time: what was under way is lost, and each end learns of it by itself, later.
-//! - The lines between nodes may be slow: bytes leave one after the other at a fixed rate, and arrive in pieces.
-//! - One direction between two machines may be blocked, or both. What is under way then waits, and arrives some
-//!   time after the block is gone; a connection is neither made nor refused meanwhile.
-//! - A process that dies closes its connections after what it had sent. A machine without power says nothing: the
-//!   other end learns of it only when the machine is back and does not know the connection, or by its own patience.
+//! - A connection delivers bytes in order, independently in each direction. Bytes are delayed, for
+//!   a long time if a packet is retransmitted, but are never lost while the connection is intact.
+//!   Different connections are not ordered with respect to each other.
+//! - A connection may be reset at any time. Bytes in flight are lost, and each end finds out
+//!   separately, later.
+//! - Links between nodes may have limited bandwidth: bytes leave at a fixed rate and arrive in
+//!   pieces.
+//! - Either direction between two machines may be blocked. Bytes in flight then wait and arrive
+//!   some time after the block ends. Connection attempts hang in the meantime.
+//! - When a process dies, its connections close after the bytes that it had sent. A machine without
+//!   power is silent: the other end finds out only through its own timeout, or through a reset
+//!   after the machine is back.
 //! - A paused process reads nothing.
 //!
-//! Duplicates come from senders that repeat themselves on a new connection, while bytes of the old one may
-//! still arrive.
+//! Duplicates arise when a sender retries on a new connection while bytes of the old one are still
+//! arriving.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeInclusive;
@@ -23,7 +26,7 @@ use bytes::Bytes;
 
 use super::random::Random;
 
-/// A machine, by its number among the nodes or the clients, from 0.
+/// A machine, identified by its zero-based index among the nodes or the clients.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Host {
     /// Runs a replica.
@@ -32,25 +35,25 @@ pub enum Host {
     Client(usize),
 }
 
-/// Names one connection for both of its ends. Never reused.
+/// Identifies a connection at both of its ends. Never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct ConnId(pub u64);
 
 /// Which listener a connection is for.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Port {
-    /// Clients.
+    /// The client port.
     Clients,
-    /// The other nodes.
+    /// The peer port.
     Peers,
 }
 
 /// An end of a connection.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Side {
-    /// Who asked for it.
+    /// The end that initiated the connection.
     Dialler,
-    /// Who was asked.
+    /// The end that accepted the connection.
     Acceptor,
 }
 
@@ -63,81 +66,81 @@ impl Side {
     }
 }
 
-/// Whether a machine answers.
+/// The state of a machine as seen from the network.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Power {
-    /// Its process runs.
+    /// The process is running.
     Up,
-    /// Its process runs but gets no time.
+    /// The process exists but is not scheduled.
     Paused,
-    /// Its process is gone; the machine says so to whoever asks.
+    /// The process is gone, and the machine refuses connections.
     NoProcess,
-    /// Nothing answers.
+    /// The machine is off and does not respond.
     Off,
 }
 
-/// A slow line brings so many bytes at a time.
+/// Packet size on a link with limited bandwidth.
 const PIECE_BYTES: usize = 1_500;
 
 /// How slow and how unreliable the network is.
 #[derive(Clone, Debug)]
 pub struct NetFaults {
-    /// How long a packet is under way, in microseconds.
+    /// One-way packet latency, in microseconds.
     pub delay_us: RangeInclusive<u64>,
-    /// How many of a million packets have to be sent again.
+    /// Fraction of packets that must be retransmitted, in parts per million.
     pub loss_ppm: u32,
-    /// How much longer those take, in microseconds.
+    /// Extra latency of a retransmitted packet, in microseconds.
     pub resend_us: RangeInclusive<u64>,
-    /// How many of a million packets find their connection broken.
+    /// Fraction of packets that trigger a connection reset, in parts per million.
     pub reset_ppm: u32,
-    /// How many bytes a second one node can send to another, if that is few.
+    /// Bandwidth limit from one node to another, if any.
     pub bytes_per_second: Option<u64>,
 }
 
-/// What the network has to do later.
+/// A scheduled network event.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum NetEvent {
-    /// The wish for a connection arrives.
+    /// A connection request reaches the acceptor.
     Dial(ConnId),
-    /// The dialler learns that it has its connection.
+    /// The dialler learns that the connection is established.
     Made(ConnId),
-    /// The dialler learns that nobody listens.
+    /// The dialler learns that the connection was refused.
     Refused(ConnId),
-    /// Something may have arrived that this side had sent.
+    /// Packets sent by this side may be due for delivery.
     Arrival(ConnId, Side),
 }
 
-/// What the network brings to a machine.
+/// A notification that the network delivers to a machine.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum NetOutput {
-    /// Somebody has connected to `to`.
+    /// `to` has accepted an inbound connection.
     Accepted {
         /// The connection.
         conn: ConnId,
-        /// Who was asked.
+        /// The acceptor.
         to: Host,
-        /// For which listener.
+        /// The port that was dialled.
         port: Port,
     },
-    /// The connection is made.
+    /// An outbound connection is established.
     Connected {
         /// The connection.
         conn: ConnId,
-        /// Who asked.
+        /// The dialler.
         to: Host,
     },
-    /// The connection cannot be made, or has ended.
+    /// The connection was refused or has closed.
     Closed {
         /// The connection.
         conn: ConnId,
-        /// Who is told.
+        /// The machine that is notified.
         to: Host,
     },
-    /// Bytes, after those before.
+    /// The next bytes of the stream have arrived.
     Data {
         /// The connection.
         conn: ConnId,
-        /// Who gets them.
+        /// The receiver.
         to: Host,
         /// The bytes.
         bytes: Bytes,
@@ -147,9 +150,9 @@ pub enum NetOutput {
 #[derive(Debug)]
 enum Packet {
     Data(Bytes),
-    /// The sender is done.
+    /// The sender has closed its end, like TCP's FIN.
     End,
-    /// There is no such connection at the sender.
+    /// The sender does not know this connection, like TCP's RST.
     Reset,
 }
 
@@ -167,9 +170,9 @@ struct Conn {
     dialler: Host,
     acceptor: Host,
     port: Port,
-    /// Whether the end at the dialler, at the acceptor is open.
+    /// Whether each end is open, indexed by [`Side`].
     is_open: [bool; 2],
-    /// What the dialler, what the acceptor has sent.
+    /// The packets in flight from each end, indexed by [`Side`].
     channels: [Channel; 2],
     is_made: bool,
 }
@@ -187,7 +190,7 @@ impl Conn {
     }
 }
 
-/// How often something was injected or happened by itself.
+/// Statistics of network traffic and faults.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 #[expect(missing_docs, reason = "counters named after what they count")]
 pub struct NetCounters {
@@ -198,7 +201,7 @@ pub struct NetCounters {
     pub resets: u64,
 }
 
-/// All machines' network.
+/// The network between all simulated machines.
 #[derive(Debug)]
 pub struct Network {
     faults: NetFaults,
@@ -206,11 +209,11 @@ pub struct Network {
     conns: BTreeMap<ConnId, Conn>,
     next_conn: u64,
     power: BTreeMap<Host, Power>,
-    /// How many blocks lie on a direction.
+    /// Number of active blocks on each direction.
     blocked: BTreeMap<(Host, Host), u32>,
-    /// Until when a direction is slow, and by how much.
+    /// For each congested direction, when the congestion ends and the extra delay, in microseconds.
     clogged: BTreeMap<(Host, Host), (u64, u64)>,
-    /// Until when each slow line has something to send.
+    /// Until when each bandwidth-limited direction is busy sending.
     busy_us: BTreeMap<(Host, Host), u64>,
     counters: NetCounters,
     now_us: u64,
@@ -218,7 +221,7 @@ pub struct Network {
 }
 
 impl Network {
-    /// Every machine is up and reaches every other.
+    /// Creates a network in which every machine is up and reachable.
     pub fn new(faults: NetFaults, random: Random) -> Network {
         Network {
             faults,
@@ -235,33 +238,34 @@ impl Network {
         }
     }
 
-    /// What has happened so far.
+    /// The statistics so far.
     pub fn counters(&self) -> NetCounters {
         self.counters
     }
 
-    /// Moves the network's time. It never goes back.
+    /// Advances the network's clock, which must not go backwards.
     pub fn advance(&mut self, now_us: u64) {
         assert!(now_us >= self.now_us);
         self.now_us = now_us;
     }
 
-    /// The time that it is.
+    /// The network's current time.
     pub fn now_us(&self) -> u64 {
         self.now_us
     }
 
-    /// What [`Network::handle`] wants to be called for, and when. Empties the list.
+    /// Drains the new events and their times. The caller passes each to [`Network::handle`] when it
+    /// is due.
     pub fn scheduled(&mut self) -> impl Iterator<Item = (u64, NetEvent)> + '_ {
         self.scheduled.drain(..)
     }
 
-    /// Replaces how slow and unreliable it is from here on.
+    /// Replaces the latency and loss parameters.
     pub fn set_faults(&mut self, faults: NetFaults) {
         self.faults = faults;
     }
 
-    /// Asks for a connection.
+    /// Starts a connection attempt.
     pub fn dial(&mut self, dialler: Host, acceptor: Host, port: Port) -> ConnId {
         let id = ConnId(self.next_conn);
         self.next_conn += 1;
@@ -280,8 +284,8 @@ impl Network {
         id
     }
 
-    /// Sends bytes after those sent before. Ignored if that end is closed.
-    #[expect(clippy::needless_pass_by_value, reason = "a sender is done with them")]
+    /// Appends bytes to the stream. Ignored if the sender's end is closed.
+    #[expect(clippy::needless_pass_by_value, reason = "sending consumes the bytes")]
     pub fn send(&mut self, id: ConnId, from: Host, bytes: Bytes) {
         let Some(side) = self.side_of(id, from) else { return };
         if bytes.is_empty() || !self.is_open(id, side) {
@@ -299,14 +303,14 @@ impl Network {
         }
     }
 
-    /// How many bytes a second get through, if the connection goes over a slow line.
+    /// The connection's bandwidth limit in bytes per second, if any.
     fn line_rate(&self, id: ConnId) -> Option<u64> {
         let conn = self.conns.get(&id)?;
         let is_line = matches!((conn.dialler, conn.acceptor), (Host::Node(_), Host::Node(_)));
         self.faults.bytes_per_second.filter(|_| is_line)
     }
 
-    /// When a packet that is given to the line now has left it.
+    /// Reserves bandwidth for a packet sent now, and returns when its transmission ends.
     fn leaves_us(&mut self, id: ConnId, (from, to): (Host, Host), packet: &Packet) -> u64 {
         let (Some(rate), Packet::Data(bytes)) = (self.line_rate(id), packet) else {
             return self.now_us;
@@ -316,7 +320,7 @@ impl Network {
         *busy_us
     }
 
-    /// Closes one end: the other one reads what was sent, and then the end.
+    /// Closes one end. The other end receives the bytes already sent, and then the close.
     pub fn close(&mut self, id: ConnId, from: Host) {
         let Some(side) = self.side_of(id, from) else { return };
         if self.is_open(id, side) {
@@ -325,7 +329,7 @@ impl Network {
         }
     }
 
-    /// Breaks a connection: what is under way is lost.
+    /// Resets a connection, dropping all bytes in flight.
     pub fn reset(&mut self, id: ConnId) {
         let Some(conn) = self.conns.get_mut(&id) else { return };
         self.counters.resets += 1;
@@ -336,7 +340,7 @@ impl Network {
         self.push(id, Side::Acceptor, Packet::Reset);
     }
 
-    /// Changes whether a machine answers. Its connections end with its process or its power.
+    /// Sets a machine's state. Losing the process or the power closes the machine's connections.
     pub fn set_power(&mut self, host: Host, power: Power) {
         self.power.insert(host, power);
         match power {
@@ -347,14 +351,14 @@ impl Network {
         }
     }
 
-    /// Blocks these directions, each once more than before.
+    /// Blocks these directions. Blocks are counted, so they can overlap.
     pub fn block(&mut self, cut: &[(Host, Host)]) {
         for direction in cut {
             *self.blocked.entry(*direction).or_default() += 1;
         }
     }
 
-    /// Takes back what [`Network::block`] did, unless everything was healed meanwhile.
+    /// Undoes one [`Network::block`]. Directions that are no longer blocked are ignored.
     pub fn unblock(&mut self, cut: &[(Host, Host)]) {
         for direction in cut {
             if let Some(blocks) = self.blocked.get_mut(direction) {
@@ -367,25 +371,25 @@ impl Network {
         self.release();
     }
 
-    /// Makes one direction slower by `extra_us` for `for_us`.
+    /// Adds `extra_us` of latency to one direction for the next `for_us`.
     pub fn clog(&mut self, from: Host, to: Host, extra_us: u64, for_us: u64) {
         self.clogged.insert((from, to), (self.now_us + for_us, extra_us));
     }
 
-    /// Removes every block and every clog.
+    /// Removes all blocks and all congestion.
     pub fn heal(&mut self) {
         self.blocked.clear();
         self.clogged.clear();
         self.release();
     }
 
-    /// The connections that exist between two machines, for faults that pick one.
+    /// The established connections to `port`, for faults that target a connection.
     pub fn conns_on(&self, port: Port) -> Vec<ConnId> {
         let on_port = self.conns.iter().filter(|(_, conn)| conn.port == port && conn.is_made);
         on_port.map(|(id, _)| *id).collect()
     }
 
-    /// Does what was scheduled for now.
+    /// Handles an event that is due, and appends the resulting notifications to `out`.
     pub fn handle(&mut self, event: NetEvent, out: &mut Vec<NetOutput>) {
         match event {
             NetEvent::Dial(id) => self.handle_dial(id, out),
@@ -426,9 +430,9 @@ impl Network {
             let due_us = self.now_us + self.random.within(&(200_000..=1_000_000));
             return self.scheduled.push((due_us, NetEvent::Made(id)));
         }
-        self.conns.get_mut(&id).expect("it was just found").is_made = true;
+        self.conns.get_mut(&id).expect("the connection was just looked up").is_made = true;
         out.push(NetOutput::Connected { conn: id, to });
-        // What the acceptor sent at once has waited for this.
+        // Bytes that the acceptor has already sent were held until the connection was established.
         self.arrange(id, Side::Acceptor);
     }
 
@@ -447,7 +451,7 @@ impl Network {
         self.arrange(id, side);
     }
 
-    /// The next packet that `side` has sent and that can arrive now.
+    /// Takes the next packet from `side`, if it can be delivered now.
     fn take_due(&mut self, id: ConnId, side: Side) -> Option<Packet> {
         let conn = self.conns.get(&id)?;
         let waits_for_made = side == Side::Acceptor && !conn.is_made;
@@ -505,19 +509,20 @@ impl Network {
         let Some(conn) = self.conns.get(&id) else { return };
         let (from, to) = (conn.host(side), conn.host(side.other()));
         let due_us = self.leaves_us(id, (from, to), &packet) + self.delay_us(from, to);
-        let conn = self.conns.get_mut(&id).expect("it was just found");
+        let conn = self.conns.get_mut(&id).expect("the connection was just looked up");
         let channel = &mut conn.channels[side as usize];
         channel.last_due_us = channel.last_due_us.max(due_us);
         channel.queue.push_back((channel.last_due_us, packet));
         self.arrange(id, side);
     }
 
-    /// Schedules the arrival of what `side` has sent, if there is any and it can arrive.
+    /// Schedules delivery of the next packet from `side`, if there is one and it is not held.
     fn arrange(&mut self, id: ConnId, side: Side) {
         let Some(conn) = self.conns.get(&id) else { return };
         let held = self.is_held(conn.host(side), conn.host(side.other()));
         let waits_for_made = side == Side::Acceptor && !conn.is_made;
-        let channel = &self.conns.get_mut(&id).expect("it was just found").channels[side as usize];
+        let channel = &self.conns.get_mut(&id).expect("the connection was just looked up").channels
+            [side as usize];
         let Some((due_us, _)) = channel.queue.front() else { return };
         if held || waits_for_made || channel.is_scheduled {
             return;
@@ -532,7 +537,8 @@ impl Network {
         self.scheduled.push((due_us, NetEvent::Arrival(id, side)));
     }
 
-    /// A block or a pause is over: what waited arrives when its sender tries again.
+    /// Schedules the packets held by a block or a pause that has ended, after a retransmission
+    /// delay.
     fn release(&mut self) {
         let ids: Vec<ConnId> = self.conns.keys().copied().collect();
         for id in ids {

@@ -1,8 +1,9 @@
-//! One node: a disk that stays, and processes that come and go on it.
+//! A simulated node: a persistent disk and the successive processes that run on it.
 //!
-//! A process starts as the real one does: the log is opened, the founding is read or made with the peers, the
-//! replica is built, and then it turns whenever something has arrived, a disk operation has completed or its own
-//! due time has come. Its clock starts anywhere and runs a little fast or slow.
+//! A process starts like the real one. It opens the log, loads its membership or bootstraps with
+//! its peers, and builds the replica. It then runs an event-loop iteration whenever an input
+//! arrives, a disk operation completes or a timer is due. Its monotonic clock starts at a random
+//! value and drifts.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -42,20 +43,20 @@ use super::random::Random;
 mod care;
 mod memory;
 
-/// More inputs never wait for a turn: that is what heartbeats of some seconds come to, when a process has slept. Whoever sends
-/// more than those stops when it is not answered.
+/// Bound on the inbox length: several seconds' worth of heartbeats, as after a pause. All other
+/// senders stop when they get no response.
 const INPUTS_MAX: usize = 2_000;
-/// A turn that applies a portion of an entry takes at most so long, in microseconds.
+/// Maximum duration of an event-loop iteration that applies part of an entry, in microseconds.
 const PORTION_US_MAX: u64 = 10_000;
-/// A read of values reaches the replica at most so late, in microseconds.
+/// Maximum delay before a value read reaches the replica, in microseconds.
 const LATE_US_MAX: u64 = 1_000_000;
 
-/// What a turn of the replica has queued.
+/// The replica's outbox: the output queued during one event-loop iteration.
 #[derive(Debug, Default)]
 pub struct Sent {
     messages: Vec<(NodeId, Link, Lane, PeerMessage)>,
     answers: Vec<(ReplyTo, Answer)>,
-    /// Who leads, and whether the connections have not been told yet.
+    /// The current leader, and whether the connections still have to be notified of it.
     leader: Option<LeaderHint>,
     is_leader_news: bool,
     members: Option<(LogIndex, Roster, Roster)>,
@@ -90,11 +91,11 @@ impl Outbox for Sent {
 /// The monotonic clock of one process.
 #[derive(Clone, Copy, Debug)]
 struct Clock {
-    /// When it begins to run, in the world's time.
+    /// The simulated time at which the clock starts or resumes running.
     boot_us: u64,
-    /// What it shows until then.
+    /// The clock's reading until `boot_us`.
     base_us: u64,
-    /// Its microseconds in a million of the world's.
+    /// Clock microseconds per million simulated microseconds.
     rate_ppm: u64,
 }
 
@@ -104,13 +105,13 @@ impl Clock {
         Micros(self.base_us + passed * self.rate_ppm / 1_000_000)
     }
 
-    /// It stands still for so long.
+    /// Stops the clock for `for_us`.
     fn freeze(&mut self, world_us: u64, for_us: u64) {
         self.base_us = self.now(world_us).0;
         self.boot_us = world_us + for_us;
     }
 
-    /// When the clock will show `at`, or later.
+    /// The earliest simulated time at which the clock reads at least `at`.
     fn world_us(&self, at: Micros) -> u64 {
         if at.0 <= self.base_us {
             return 0;
@@ -125,11 +126,11 @@ impl Clock {
 }
 
 enum Phase {
-    /// The log is open; the cluster is not founded yet.
+    /// The log is open, but the node is not a member of a cluster yet.
     Founding { engine: Box<Engine<Power>>, recovered: Box<Recovered>, loader: Loader },
-    /// It serves.
+    /// The replica is running.
     Serving { replica: Box<Replica<Power, Sent>>, serving: Arc<Shared> },
-    /// Between two phases.
+    /// Placeholder during a transition between phases.
     Ended,
 }
 
@@ -140,22 +141,23 @@ struct Process {
     edge: Edge,
     phase: Phase,
     inbox: Vec<Input>,
-    /// What clients have just asked.
+    /// Buffer for requests just taken from the client connections.
     asked: Vec<Input>,
-    /// Reads of values that reach the replica later, and when: whoever asks for them runs in another thread, and keeps the
-    /// places of the values meanwhile.
+    /// Delayed value reads and their delivery times. They model a connection thread that holds on
+    /// to value locations while the replica continues.
     late: Vec<(u64, Input)>,
-    /// When the next turn is scheduled.
+    /// When the next event-loop iteration is scheduled.
     turn_us: Option<u64>,
-    /// No turn begins before: the last one has taken until then.
+    /// When the previous event-loop iteration ends. The next one cannot start earlier.
     busy_us: u64,
-    /// Clients are served from then on.
+    /// When the process starts serving clients.
     open_us: u64,
     is_stopping: bool,
 }
 
 impl Process {
-    /// Takes over what clients ask, and adds to it what the links know. `late_us` says until when a read of values is held up.
+    /// Moves client requests to the inbox, and fills membership requests with the peers known to
+    /// the links. `late_us` returns the time until which to delay a value read.
     fn take_requests(&mut self, mut late_us: impl FnMut() -> Option<u64>) {
         let Phase::Serving { serving, .. } = &self.phase else { return };
         serving.inbox.take(&mut self.asked);
@@ -172,78 +174,78 @@ impl Process {
     }
 }
 
-/// Why a process is no more.
+/// Why a process exited.
 #[derive(Debug)]
 pub enum End {
     /// The power failed.
     Power,
-    /// It had been asked to stop, and did.
+    /// The process was asked to stop.
     Stopped,
-    /// It is no member any more, as far as it has heard.
+    /// The process learned that its node is no longer a member.
     Left(String),
-    /// Its state was wrong, and another replica loads it anew.
+    /// The in-memory state was corrupt, and a new replica must reload it.
     Renewed(Finding),
-    /// It could not go on.
+    /// The process hit a fatal error.
     Failed(String),
 }
 
-/// What a machine is there for.
+/// A machine's role in the cluster's membership.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Duty {
-    /// It founds the cluster with others.
+    /// An initial member, which bootstraps the cluster.
     Founder,
-    /// It has an empty disk, and its processes wait to be let in.
+    /// Has an empty disk and waits to be added to the cluster.
     Joining,
-    /// It was let in.
+    /// Was added to a running cluster.
     Joined,
-    /// Nobody starts a process on it.
+    /// Is never started.
     Retired,
 }
 
-/// One node.
+/// A simulated machine with its disk and its current process.
 pub struct Node {
     id: NodeId,
-    /// The nodes of its configuration.
+    /// The peers listed in the node's configuration.
     peers: Vec<NodeId>,
     duty: Duty,
     disk: SimDisk,
     process: Option<Process>,
-    /// Counts its processes.
+    /// The process generation, incremented at every start.
     start: u64,
     random: Random,
     wall_ms: u64,
     is_paused: bool,
     plan: Plan,
-    /// Errors that its disk had been made to report when its process started.
+    /// The disk's count of injected errors when the current process started.
     errors_before: u64,
-    /// Of earlier processes: see [`Node::upkeep`].
+    /// Totals of earlier processes; see [`Node::upkeep`].
     upkeep: (u64, u64),
-    /// A sync was made to fail: what a process reads from here on may never reach the medium.
+    /// Whether a sync failure was injected, after which readable data may never become durable.
     must_cycle: bool,
     mutant: Option<Mutant>,
-    /// What the disk held when the process started, for a mutant.
+    /// The disk image at process start, for [`Mutant::DiskForgetsAtCrash`].
     before: Option<SimImage>,
     /// A backup of `META`, from when the node became a member.
     meta: Option<Vec<u8>>,
-    /// What its process may hold in memory.
+    /// Memory limits of the current process.
     bounds: Bounds,
-    /// What the next replica is told of those before it.
+    /// The record of state reloads, handed to the next replica.
     renewals: Renewals,
 }
 
-/// Where clients reach a node.
+/// A node's client address.
 pub fn address_of(node: NodeId) -> String {
     format!("node-{node}:7400")
 }
 
-/// The node at an address.
+/// Parses a client address into the node's host.
 pub fn node_at(address: &str) -> Option<Host> {
     let label = address.strip_prefix("node-")?.strip_suffix(":7400")?;
     label.parse().ok().map(|label| host_of(NodeId(label)))
 }
 
 impl Node {
-    /// A machine with an empty disk.
+    /// Creates a machine with an empty disk.
     pub fn new(at: usize, plan: &Plan, mutant: Option<Mutant>, mut random: Random) -> Node {
         let peers: Vec<NodeId> = (1..=plan.nodes as u64).map(NodeId).collect();
         Node {
@@ -268,33 +270,34 @@ impl Node {
         }
     }
 
-    /// Its disk.
+    /// The node's disk.
     pub fn disk(&self) -> &SimDisk {
         &self.disk
     }
 
-    /// Which of its processes this is, counted from 1.
+    /// The generation of the current process, counted from 1.
     pub fn start(&self) -> u64 {
         self.start
     }
 
-    /// Whether a process runs.
+    /// Whether the node has a process.
     pub fn is_up(&self) -> bool {
         self.process.is_some()
     }
 
-    /// Whether its process gets no time.
+    /// Whether the node's process is paused.
     pub fn is_paused(&self) -> bool {
         self.is_paused
     }
 
-    /// A sync will fail: from then on the machine is switched off and on whenever its process has ended with an error.
-    /// Without that, what a process reads and what the disk keeps may differ, and no software can tell.
+    /// Notes that a sync will fail. From then on, the machine is power-cycled whenever its process
+    /// exits after a disk error. Otherwise readable and durable data could differ, which no
+    /// software can detect.
     pub fn must_cycle(&mut self) {
         self.must_cycle = true;
     }
 
-    /// Whether its process has an error of the disk to end with.
+    /// Whether a disk error was injected into the current process, which allows it to exit.
     pub fn may_fail(&self) -> bool {
         self.errors() > self.errors_before
     }
@@ -305,8 +308,8 @@ impl Node {
         counters.errors_injected + counters.short_writes + wrong_reads
     }
 
-    /// What its processes have done beside their requests: values that the cleaner has moved, and bytes that the scrubber has
-    /// read.
+    /// Background work of all the node's processes: values moved by the garbage collector, and
+    /// bytes read by the scrubber.
     pub fn upkeep(&self) -> (u64, u64) {
         let (moved, scrubbed) = self.upkeep;
         let status = self.replica().map(|replica| replica.engine().status());
@@ -315,7 +318,8 @@ impl Node {
         })
     }
 
-    /// Its process is gone: what becomes of the disk. Returns whether the machine lost its power.
+    /// Removes the process and applies the crash or kill to the disk, unless `disk_knows` says that
+    /// this has already happened. Returns whether the machine lost power.
     pub fn end_process(&mut self, is_power: bool, disk_knows: bool) -> bool {
         self.upkeep = self.upkeep();
         self.process = None;
@@ -332,46 +336,46 @@ impl Node {
         is_power || is_cycled
     }
 
-    /// Another disk is in the place of the old one, with nothing on it. The next process waits to be let in by `peers`.
+    /// Replaces the disk with an empty one. The next process joins the cluster through `peers`.
     ///
-    /// Requires: no process runs.
+    /// Requires: the node has no process.
     pub fn replace_disk(&mut self, peers: Vec<NodeId>, faults: SimFaults) {
         assert!(self.process.is_none());
         self.disk = SimDisk::new(self.random.number(), faults);
         (self.peers, self.duty, self.must_cycle) = (peers, Duty::Joining, false);
     }
 
-    /// Nobody starts another process on it, until it is rebuilt.
+    /// Prevents further starts until the disk is replaced.
     pub fn retire(&mut self) {
         self.duty = Duty::Retired;
     }
 
-    /// See [`Node::retire`].
+    /// Whether the node is kept from starting; see [`Node::retire`].
     pub fn is_retired(&self) -> bool {
         self.duty == Duty::Retired
     }
 
-    /// Whether it has been rebuilt and is no member yet.
+    /// Whether the node has a new disk and is waiting to be added to the cluster.
     pub fn waits(&self) -> bool {
         self.duty == Duty::Joining
     }
 
-    /// Its id and the incarnation of its data directory, while a process runs.
+    /// The node's id and the incarnation of its data directory, if it has a process.
     pub fn member(&self) -> Option<Member> {
         self.process.as_ref().map(|process| process.links.founder().me())
     }
 
-    /// Makes its wall clock jump.
+    /// Moves the node's wall clock by `by_ms`.
     pub fn jump_wall(&mut self, by_ms: i64) {
         self.wall_ms = self.wall_ms.saturating_add_signed(by_ms);
     }
 
-    /// Requests of clients that its process has not answered.
+    /// Number of client requests outstanding at this node.
     pub fn requests(&self) -> usize {
         self.process.as_ref().map_or(0, |process| process.edge.requests())
     }
 
-    /// Its replica, if it serves.
+    /// The node's replica, if it is running.
     pub fn replica(&self) -> Option<&Replica<Power, Sent>> {
         match &self.process.as_ref()?.phase {
             Phase::Serving { replica, .. } => Some(replica),
@@ -379,14 +383,14 @@ impl Node {
         }
     }
 
-    /// Lets the power fail within the next operations of the disk.
+    /// Arranges a power failure after `operations` more disk operations.
     pub fn burn_fuse(&mut self, operations: u64) {
         if let Some(process) = &self.process {
             process.fuse.set(operations);
         }
     }
 
-    // The life of a process.
+    // Process lifecycle.
 
     /// Starts a process.
     pub fn boot(&mut self, ground: &mut Ground) -> Result<(), End> {
@@ -473,7 +477,8 @@ impl Node {
             .map_err(|error| format!("open: {error}"))
     }
 
-    /// Whether it has ever heard of one of `members`, and so could learn how things stand.
+    /// Whether this node knows of any node in `members`, from which it could learn the current
+    /// membership.
     pub fn has_heard_of(&self, members: &Membership) -> bool {
         let heard = self.process.iter().flat_map(|process| process.links.everybody());
         heard.into_iter().any(|id| members.contains(id))
@@ -489,13 +494,14 @@ impl Node {
         Founder::new(part, charter)
     }
 
-    /// The node is a member: makes its charter durable if it is new, and builds the replica.
+    /// Starts serving as a member: persists the membership record if it is new, and builds the
+    /// replica.
     fn serve(&mut self, charter: &Charter, ground: &mut Ground) -> Result<(), End> {
         let Some(process) = &mut self.process else { return Ok(()) };
         let Phase::Founding { mut engine, recovered, loader } =
             std::mem::replace(&mut process.phase, Phase::Ended)
         else {
-            unreachable!("a process founds once");
+            unreachable!("a process starts serving only once");
         };
         let fuse = process.fuse.clone();
         if process.links.founder().known().is_none() {
@@ -538,10 +544,11 @@ impl Node {
         replica.resume(std::mem::take(&mut self.renewals));
         replica.remove_in_portions_of(self.plan.turn_keys);
         let serving = Shared {
-            // The schedule wakes the process.
+            // The inbox needs no waker, because the schedule wakes the process.
             inbox: Arc::new(Inbox::default()),
             clients: Arc::new(Clients::default()),
-            // Questions about members get what the links know, on their way to the replica.
+            // Only a snapshot: `take_requests` fills membership requests with the links' current
+            // knowledge.
             founder: Arc::new(Mutex::new(process.links.founder().clone())),
             state: replica.state(),
             reader: replica.reader(),
@@ -564,19 +571,19 @@ impl Node {
         Ok(())
     }
 
-    /// The process gets no time from now on.
+    /// Stops scheduling the process.
     pub fn pause(&mut self) {
         self.is_paused = true;
     }
 
-    /// The process goes on.
+    /// Resumes a paused process.
     pub fn resume(&mut self, ground: &mut Ground) {
         self.is_paused = false;
         ground.oracle.begins(self.id, ground.now_us());
         self.wake_at(ground.now_us(), ground);
     }
 
-    /// The clock of the process stands still for a while.
+    /// Stops the process's monotonic clock for `for_us`.
     pub fn freeze(&mut self, for_us: u64, ground: &mut Ground) {
         let now_us = ground.now_us();
         if let Some(process) = &mut self.process {
@@ -585,7 +592,7 @@ impl Node {
         }
     }
 
-    /// Asks the process to stop.
+    /// Requests a graceful shutdown.
     pub fn stop(&mut self, ground: &mut Ground) {
         if let Some(process) = &mut self.process {
             process.is_stopping = true;
@@ -594,9 +601,9 @@ impl Node {
         }
     }
 
-    // What arrives.
+    // Inputs.
 
-    /// The network brings something.
+    /// Handles a network event.
     pub fn receive(&mut self, output: NetOutput, ground: &mut Ground) -> Result<(), End> {
         let Some(process) = &mut self.process else { return Ok(()) };
         let (links, edge) = (&mut process.links, &mut process.edge);
@@ -625,7 +632,7 @@ impl Node {
         self.after_links(ground)
     }
 
-    /// A time that the links had set has come.
+    /// Handles a timer of the peer links.
     pub fn link_event(&mut self, event: LinkEvent, ground: &mut Ground) -> Result<(), End> {
         let Some(process) = &mut self.process else { return Ok(()) };
         process.links.advance(ground.now_us());
@@ -633,7 +640,8 @@ impl Node {
         self.after_links(ground)
     }
 
-    /// Takes over what the links and connections have left for the process.
+    /// Collects the timers, inputs and handshake results that the links and connections have
+    /// produced.
     fn after_links(&mut self, ground: &mut Ground) -> Result<(), End> {
         let (id, start) = (self.id, self.start);
         let Some(process) = &mut self.process else { return Ok(()) };
@@ -641,7 +649,7 @@ impl Node {
             ground.schedule.at(at_us, Event::Links { node: id, start, event });
         }
         for input in &process.links.inputs {
-            // What still comes over a link that was replaced counts for nothing.
+            // Messages on a replaced link are ignored, so the oracle must not count them.
             if let Input::Peer { from, link, message } = input
                 && process.links.is_current(*from, *link)
             {
@@ -684,7 +692,7 @@ impl Node {
         }
     }
 
-    // Turns.
+    // Event loop.
 
     fn wake_at(&mut self, at_us: u64, ground: &mut Ground) {
         let (node, start) = (self.id, self.start);
@@ -699,7 +707,7 @@ impl Node {
         }
     }
 
-    /// A turn is due, unless an earlier one has taken its place.
+    /// Runs a scheduled event-loop iteration, unless an earlier one has superseded it.
     pub fn turn(&mut self, ground: &mut Ground) -> Result<(), End> {
         let now_us = ground.now_us();
         let Some(process) = &mut self.process else { return Ok(()) };
@@ -718,7 +726,7 @@ impl Node {
             ground.oracle.fail(|| format!("{inputs} inputs wait for node {}", self.id));
         }
         ground.counters.turns += 1;
-        // A tick is soon enough for what is late anyway.
+        // Delayed reads need no wake-up of their own; the next tick is soon enough.
         let due = process.late.extract_if(.., |(until_us, _)| *until_us <= now_us);
         process.inbox.extend(due.map(|(_, input)| input));
         let (led, last) = (replica.raft().role() == RoleKind::Leader, replica.raft().last_index());
@@ -759,8 +767,8 @@ impl Node {
         Ok(())
     }
 
-    /// Ends the links that the turn wants ended: those to nodes that were removed or replaced. No fault of the simulator
-    /// makes a member break the protocol.
+    /// Closes the links that the replica asked to close, which must lead to removed or replaced
+    /// nodes. No simulated fault makes a member violate the protocol.
     fn close_links(&mut self, ground: &mut Ground) -> Result<(), End> {
         let Some(process) = &mut self.process else { return Ok(()) };
         let Phase::Serving { replica, .. } = &mut process.phase else { return Ok(()) };
@@ -785,7 +793,7 @@ impl Node {
         let cost_us = if self.random.chance(self.plan.hiccup_ppm) && !ground.is_calm {
             self.random.skewed(&(100..=50_000))
         } else if replica.state().read().is_within_entry() {
-            // Each portion takes long enough for others to ask something.
+            // Make each part of the entry take long enough for other requests to interleave.
             self.random.below(PORTION_US_MAX) + 1
         } else {
             self.random.below(15) + 1
@@ -800,7 +808,7 @@ impl Node {
         self.wake_at(next_us, ground);
     }
 
-    /// Sends what the turn has queued.
+    /// Sends the messages and replies queued by the last event-loop iteration.
     fn deliver(&mut self, ground: &mut Ground) {
         let (node, start) = (self.id, self.start);
         let Some(process) = &mut self.process else { return };
@@ -830,7 +838,7 @@ impl Node {
         self.hear(ground);
     }
 
-    /// Notes what owners of sessions were told, or have said.
+    /// Passes the session events observed on client connections to the TTL checker.
     fn hear(&mut self, ground: &mut Ground) {
         let (node, now_us) = (self.id, ground.now_us());
         let Some(process) = &mut self.process else { return };
@@ -839,7 +847,8 @@ impl Node {
                 Phase::Serving { serving, .. } => serving.state.read().applied_index(),
                 Phase::Founding { .. } | Phase::Ended => 0,
             };
-            // It may say what its leader has told it, of a session that it does not know yet.
+            // A follower may relay its leader's response about a session that it has not applied
+            // yet.
             let applied_index = applied_index.max(ground.oracle.committed());
             if let Err(reason) = ground.promises.hear(word, applied_index, now_us) {
                 ground.oracle.fail(|| format!("node {node}: {reason}"));
@@ -847,7 +856,8 @@ impl Node {
         }
     }
 
-    /// A connection sends its answers.
+    /// Wakes a client connection to send its replies, or postpones that while the process is
+    /// paused.
     pub fn answers(&mut self, conn: ConnId, ground: &mut Ground) {
         let Some(process) = &mut self.process else { return };
         if self.is_paused {
@@ -907,7 +917,7 @@ fn learn(state: &State, ground: &mut Ground) -> Result<(), String> {
     ground.chronicle.learn(state)
 }
 
-/// What makes the node a member, if it is one.
+/// The node's stored membership record, if it is a member.
 fn charter_of(engine: &Engine<Power>) -> Result<Option<Charter>, End> {
     let stored = &engine.meta().application;
     if stored.is_empty() {
@@ -916,7 +926,7 @@ fn charter_of(engine: &Engine<Power>) -> Result<Option<Charter>, End> {
     Charter::decode(stored).map(Some).map_err(|error| End::Failed(error.to_string()))
 }
 
-/// Whether a disk can bring a replica to that. What is committed must always make sense.
+/// Whether a disk fault can cause `error`. Committed entries must always decode and apply.
 fn is_of_the_disk(error: &ReplicaError) -> bool {
     !matches!(
         error,
@@ -928,7 +938,7 @@ fn end_of(fuse: &Fuse, error: &impl ToString) -> End {
     if fuse.is_blown() { End::Power } else { End::Failed(error.to_string()) }
 }
 
-/// From hardly any history to more than a run makes.
+/// Picks random history limits, from almost none to more than a run produces.
 fn history_limits(random: &mut Random) -> Option<HistoryLimits> {
     let all = HistoryLimits::default();
     *random.pick(&[

@@ -1,8 +1,9 @@
-//! Numbers that only rise: those in the names of sequential keys, and the fencing tokens that registers have seen.
+//! Checks values that must be monotonic: the numbers of sequential keys, and the tokens in fencing
+//! registers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A number that a client was told, or refused.
+/// A number that was returned to a client or rejected, with the request's call and return times.
 #[derive(Clone, Copy, Debug)]
 struct Told {
     number: u64,
@@ -10,7 +11,7 @@ struct Told {
     return_ns: u64,
 }
 
-/// A register, and who wanted to raise it.
+/// The requested, accepted and rejected tokens of one fencing register.
 #[derive(Debug, Default)]
 struct Register {
     asked: Vec<(u64, u64)>,
@@ -18,7 +19,7 @@ struct Register {
     refused: Vec<Told>,
 }
 
-/// All that clients were told of them.
+/// All client observations of sequential keys and fencing registers.
 #[derive(Debug, Default)]
 pub struct Numbers {
     made: Vec<Told>,
@@ -26,17 +27,18 @@ pub struct Numbers {
 }
 
 impl Numbers {
-    /// A sequential key was made.
+    /// Records the creation of a sequential key.
     pub fn made(&mut self, number: u64, (call_ns, return_ns): (u64, u64)) {
         self.made.push(Told { number, call_ns, return_ns });
     }
 
-    /// Somebody wants to raise a register to a token, and may never be told what came of it.
+    /// Records a request to advance a register to `token`. The request may never get a response.
     pub fn ask(&mut self, register: &str, token: u64, call_ns: u64) {
         self.registers.entry(register.to_owned()).or_default().asked.push((token, call_ns));
     }
 
-    /// The register has seen it now, or had seen a higher one.
+    /// Records that a register accepted a token (`is_seen`), or rejected it because it held a
+    /// higher one.
     pub fn told(
         &mut self,
         register: &str,
@@ -49,7 +51,7 @@ impl Numbers {
         told.push(Told { number, call_ns, return_ns });
     }
 
-    /// Whether all of it can be true.
+    /// Checks that all recorded responses are consistent.
     pub fn check(&self) -> Result<(), String> {
         let mut numbers = BTreeSet::new();
         if let Some(twice) = self.made.iter().find(|told| !numbers.insert(told.number)) {
@@ -57,7 +59,7 @@ impl Numbers {
         }
         check_order(&self.made, &self.made).map_err(|why| format!("sequential keys: {why}"))?;
         for (name, register) in &self.registers {
-            // Whoever is refused is told that the register has seen more.
+            // A rejection proves that the register holds a higher token.
             let passed = register.refused.iter().map(|it| Told { number: it.number + 1, ..*it });
             let earlier: Vec<Told> = register.seen.iter().copied().chain(passed).collect();
             check_order(&earlier, &register.seen)
@@ -77,7 +79,8 @@ impl Numbers {
     }
 }
 
-/// Whoever of `later` asks after somebody of `earlier` was told a number is told no lower one.
+/// Checks that no request in `later` got a lower number than a request in `earlier` that returned
+/// before its call.
 fn check_order(earlier: &[Told], later: &[Told]) -> Result<(), String> {
     let (mut by_return, mut by_call) = (earlier.to_vec(), later.to_vec());
     by_call.sort_by_key(|told| told.call_ns);
@@ -115,7 +118,7 @@ mod tests {
     #[test]
     fn a_register_that_has_refused_a_token_does_not_take_it_later() {
         let mut numbers = Numbers::default();
-        // Nobody was told what came of this one.
+        // This request never gets a response.
         numbers.ask("r", 6, 1);
         numbers.told("r", 5, (2, 3), false);
         numbers.check().unwrap();

@@ -1,14 +1,16 @@
-//! An operator who changes the members while everything else goes on.
+//! A simulated operator that changes the membership concurrently with the workload and the faults.
 //!
-//! He has some machines more than the cluster was founded with, and asks through a client of his own what
-//! `holdfast member` asks. He keeps to what the documents allow: he looks at the members before he asks for anything, does
-//! one job at a time, waits until each step is done, and asks again when he cannot know what has become of it. Disks are
-//! lost for good only while the cluster survives it; then the node comes back with an empty one and is replaced.
+//! The operator has spare machines and sends the requests of `holdfast member` through its own
+//! client. It follows the documented procedure: it lists the members before each request, runs one
+//! job at a time, waits for each step to complete, and retries when the outcome is unknown. A disk
+//! is destroyed only if the cluster can survive that; the node then returns with an empty disk and
+//! is replaced.
 //!
-//! Machines that he installs lose what their disks held. He does that to nodes of which the cluster has told him that they
-//! are no members: if that is not true, data is lost, and the seed fails.
+//! Installing a machine wipes its disk. The operator reinstalls nodes that the cluster reports as
+//! non-members, so a wrong report loses data and fails the seed.
 //!
-//! What is not simulated: a replaced node that lives on beside its successor, since an id is one machine here.
+//! Not simulated: a replaced node that keeps running next to its successor, because each id is one
+//! machine here.
 
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
@@ -22,52 +24,53 @@ use super::ground::Ground;
 use super::node::Node;
 use super::random::Random;
 
-/// How often he looks whether a step is done, in microseconds.
+/// Interval at which the operator polls for the completion of a step, in microseconds.
 const LOOK_US: u64 = 50_000;
-/// How long he waits for one answer, in microseconds.
+/// Timeout of one operator request, in microseconds.
 const DEADLINE_US: u64 = 2_000_000;
-/// A step that is not done after this time is asked for again, in microseconds.
+/// Interval after which the request for an incomplete step is retried, in microseconds.
 const AGAIN_US: u64 = 2_000_000;
-/// A node that does not call for so long is installed once more, in microseconds: the nodes that it was told of may be gone.
+/// A joining node that has not contacted the leader for this long is reinstalled, because its
+/// configured peers may be gone. In microseconds.
 const SILENCE_US: u64 = 6_000_000;
 
-/// What the operator of a seed does.
+/// The operator's parameters for one seed.
 #[derive(Clone, Debug)]
 pub struct Habits {
-    /// Machines beyond those that found the cluster.
+    /// Number of spare machines beyond the initial members.
     pub spares: usize,
-    /// Between two jobs, in microseconds.
+    /// Pause between two jobs, in microseconds.
     pub pause_us: RangeInclusive<u64>,
-    /// After how long he gives up a job that he can give up, in microseconds.
+    /// Time after which a job is abandoned, unless it replaces a lost disk. In microseconds.
     pub patience_us: u64,
-    /// Which jobs, and how often each.
+    /// The job types and their relative weights.
     pub jobs: Vec<(Kind, u32)>,
 }
 
-/// What he does at a time.
+/// A type of operator job.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Kind {
-    /// Let a node in that gets a vote.
+    /// Add a node as a voter.
     AddVoter,
-    /// Let a node in that gets none.
+    /// Add a node as a learner.
     AddLearner,
-    /// Give a learner its vote.
+    /// Promote a learner to voter.
     Promote,
-    /// Take a member out.
+    /// Remove a member.
     Remove,
-    /// Take the leader out.
+    /// Remove the leader.
     RemoveLeader,
-    /// A disk is lost, and its node comes back under its id.
+    /// Wipe a voter's disk and add the node again under the same id.
     Replace,
-    /// A machine is lost, and another one takes its place.
+    /// Destroy a voter's machine and replace it with a different node.
     Substitute,
-    /// Let another node lead.
+    /// Transfer leadership.
     Transfer,
-    /// Change how many votes elect.
+    /// Change the size of the election quorum.
     Quorum,
 }
 
-/// All of them.
+/// Every job type with its relative weight.
 pub const KINDS: &[(Kind, u32)] = &[
     (Kind::AddVoter, 5),
     (Kind::AddLearner, 3),
@@ -81,7 +84,7 @@ pub const KINDS: &[(Kind, u32)] = &[
 ];
 
 impl Habits {
-    /// Those of one seed, which does these `jobs`.
+    /// Draws random parameters for an operator that runs `jobs`.
     pub fn draw(jobs: Vec<(Kind, u32)>, random: &mut Random) -> Habits {
         Habits {
             spares: random.index(3) + 1,
@@ -92,46 +95,46 @@ impl Habits {
     }
 }
 
-/// What must be true before the next step.
+/// A step of a job, expressed as the condition that completes it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Step {
-    /// The node has an empty disk, and the leader has heard of it.
+    /// The node has an empty disk, and the leader lists it as waiting to join.
     Calls(NodeId),
-    /// The node votes.
+    /// The node is a voter.
     Votes(NodeId),
     /// The node is a member.
     Belongs(NodeId),
-    /// The node is no member.
+    /// The node is not a member.
     Gone(NodeId),
-    /// The node leads.
+    /// The node is the leader.
     Leads(NodeId),
-    /// So many votes elect; 0 is a majority.
+    /// The election quorum has this size; 0 means a majority.
     Elects(u8),
 }
 
 #[derive(Debug)]
 struct Job {
     kind: Kind,
-    /// A member's disk was lost for it: it must come to its end.
+    /// Whether the job destroyed a member's disk, in which case it must not be abandoned.
     loses_disk: bool,
     steps: VecDeque<Step>,
     begun_us: u64,
-    /// When the step was asked for last.
+    /// When the current step's request was last sent.
     asked_us: Option<u64>,
-    /// When the step became the next.
+    /// When the current step began.
     step_us: u64,
 }
 
-/// What the operator does with his own hands.
+/// An operator action on a machine, which the world carries out.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Order {
-    /// The machine gets an empty disk, and a process that is told of these nodes and waits to be let in.
+    /// Give the machine an empty disk and start a process that joins through these peers.
     Install(NodeId, Vec<NodeId>),
-    /// The machine is gone for good, until it is installed.
+    /// Destroy the machine. It stays down until it is installed again.
     Scrap(NodeId),
 }
 
-/// See the module.
+/// The simulated operator, which runs one membership job at a time.
 #[derive(Debug)]
 pub struct Operator {
     habits: Habits,
@@ -139,28 +142,29 @@ pub struct Operator {
     job: Option<Job>,
     is_asking: bool,
     next_us: u64,
-    /// He has seen the members since the last fault, and all of them are what they are to be.
+    /// Whether the operator has seen, after the last fault, that no membership change is pending.
     is_content: bool,
 }
 
 impl Operator {
-    /// He has done nothing yet.
+    /// Creates an idle operator.
     pub fn new(habits: Habits, random: Random) -> Operator {
         let (job, is_asking, is_content) = (None, false, false);
         Operator { habits, random, job, is_asking, next_us: 1_000_000, is_content }
     }
 
-    /// Whether he may go home.
+    /// Whether the operator has finished all its work.
     pub fn is_done(&self) -> bool {
         self.is_content
     }
 
-    /// What he is at, for a failure's text.
+    /// Describes the current job, for a failure message.
     pub fn state(&self) -> String {
         format!("operator: {:?}, content: {}", self.job, self.is_content)
     }
 
-    /// Does what is to be done now. `client` is his own.
+    /// Takes the operator's next step, using its dedicated `client`. Returns the machine actions to
+    /// carry out.
     pub fn look(&mut self, client: &mut Client, nodes: &[Node], ground: &mut Ground) -> Vec<Order> {
         if self.is_asking {
             let Some(answer) = client.answer() else { return Vec::new() };
@@ -185,7 +189,7 @@ impl Operator {
         self.is_asking = true;
     }
 
-    /// Goes on with his job, or begins another one.
+    /// Continues the current job or begins a new one.
     fn go_on(
         &mut self,
         members: &Members,
@@ -237,7 +241,7 @@ impl Operator {
         if members.changing {
             return Vec::new();
         }
-        // It was let in, and installed once more before it knew.
+        // The node was added, but was reinstalled before it learned of that.
         let is_stranger = |id: &NodeId| {
             members.waiting.contains(&id.0)
                 && member(members, *id).is_some()
@@ -271,7 +275,8 @@ impl Operator {
         orders
     }
 
-    /// The steps of a job, and what he does before them; `None` if there is nothing to do it with.
+    /// Plans a job: its steps, and the machine actions before them. `None` if no suitable node
+    /// exists.
     fn plan(
         &mut self,
         kind: Kind,
@@ -338,7 +343,8 @@ impl Step {
             Step::Gone(id) => role(id).is_none() && !members.changing,
             Step::Leads(id) => members.leader == id.0,
             Step::Elects(0) => !members.changing,
-            // A change that he had given up may have come after all, and of the voters that there are now another number elects.
+            // An abandoned change may still have been applied, making this quorum size invalid for
+            // the current voters.
             Step::Elects(election) => {
                 let is_so = members.election_quorum == election || !may_elect(election, members);
                 is_so && !members.changing
@@ -346,12 +352,12 @@ impl Step {
         }
     }
 
-    /// What to ask for, if it is not done.
+    /// The request that completes this step, if one is needed.
     fn request(self, members: &Members) -> Option<Request> {
         let change = match self {
             Step::Calls(_) => return None,
             Step::Leads(id) => return Some(Request::Transfer { node: Some(id.0) }),
-            // Another one than the node that waits has its id.
+            // An older incarnation still holds the id of the waiting node.
             Step::Votes(NodeId(node)) | Step::Belongs(NodeId(node))
                 if members.waiting.contains(&node) && member(members, NodeId(node)).is_some() =>
             {
@@ -374,25 +380,25 @@ fn member(members: &Members, id: NodeId) -> Option<MemberRole> {
     members.members.iter().find(|member| member.peer.node == id.0).map(|member| member.role)
 }
 
-/// Whether so many of the voters can elect: a majority at least.
+/// Whether `election` is a valid election quorum size: from a majority up to all voters.
 fn may_elect(election: u8, members: &Members) -> bool {
     let voters = members.members.iter().filter(|member| member.role == MemberRole::Voter).count();
     (voters / 2 + 1..=voters).contains(&usize::from(election))
 }
 
-/// The members that a new process is told of.
+/// The peers to configure for the joining node `but`.
 fn listed(members: &Members, but: NodeId) -> Vec<NodeId> {
     let ids = members.members.iter().map(|member| NodeId(member.peer.node));
     ids.filter(|id| *id != but).collect()
 }
 
 fn node(nodes: &[Node], id: NodeId) -> &Node {
-    let at = usize::try_from(id.0 - 1).expect("labels are small");
-    nodes.get(at).expect("it exists")
+    let at = usize::try_from(id.0 - 1).expect("node ids are small");
+    nodes.get(at).expect("the index is within bounds")
 }
 
-/// Whether the cluster survives the loss of this disk, in truth: what was committed is on another one, those that are left
-/// can elect and commit, and no change is under way that needs the lost node.
+/// Whether the cluster survives losing this node's disk: committed data has another copy, the
+/// remaining voters can elect and commit, and no membership change is in progress.
 fn may_lose(id: NodeId, nodes: &[Node], ground: &Ground) -> bool {
     let members = ground.oracle.members();
     let Some(membership) = members.committed().filter(|_| members.is_settled()) else {

@@ -1,16 +1,18 @@
-//! What must hold at every moment, seen from outside: each check knows what nodes say and do, not how.
+//! Checks safety invariants from the outside, using only the nodes' messages and observable state.
 //!
-//! - Election safety: one leader a term, by role and by what is sent.
-//! - A node votes once a term, across restarts, and never speaks of a term below one it has voted or
-//!   acknowledged in.
-//! - Log matching: one payload for each (term, index) that is ever sent.
-//! - State machine safety: nodes that have applied the same index have the same state, unless memory has failed.
-//! - What a node has acknowledged is there when it starts again.
-//! - What is committed is durable on a quorum of the members, the committing node or not.
-//! - A leader that hears no quorum for long does not lead, nor does one whose disk hangs; who hears a leader
-//!   does not vote.
-//! - Commit and applied index never go back within a process; the state hash of a start is the one of before.
-//! - Queues keep their bounds.
+//! - Election safety: at most one leader per term, judged by role and by messages sent.
+//! - A node votes at most once per term, across restarts, and never votes or acknowledges in a term
+//!   below one in which it has already done so.
+//! - Log matching: all messages carry the same payload for a given (term, index).
+//! - State machine safety: nodes at the same applied index have the same state, unless their memory
+//!   was corrupted.
+//! - Acknowledged entries survive a restart.
+//! - Committed entries are durable on a quorum, which need not include the committing node.
+//! - A leader steps down if it loses contact with a quorum or its disk hangs. A node that has
+//!   recently heard from a leader does not vote.
+//! - Commit and applied indexes never decrease within a process, and a restart reproduces the same
+//!   state hash.
+//! - Queues stay within their bounds.
 
 use std::collections::BTreeMap;
 
@@ -21,101 +23,102 @@ use server::replica::Finding;
 use super::members::Members;
 use super::trace::digest;
 
-/// A leader that has heard no majority, or whose disk has completed nothing, for so long must have stepped down:
-/// several election timeouts, for clocks that drift and turns that are late. In microseconds.
+/// A leader must step down within this time after losing its quorum or after its disk hangs, in
+/// microseconds. Several election timeouts, to allow for clock drift and scheduling delays.
 const PATIENCE_US: u64 = 3_000_000;
 
-/// Nobody votes within this time of hearing a leader: less than an election timeout, for clocks that run fast.
-/// In microseconds.
+/// A node must not vote within this time of hearing from a leader, in microseconds. Less than an
+/// election timeout, to allow for fast clocks.
 const STICKY_US_MIN: u64 = 150_000;
 
-/// What a process looks like after a turn.
+/// The observable state of a process after an event-loop iteration.
 #[derive(Clone, Copy, Debug)]
 pub struct Look {
-    /// Which node.
+    /// The node's id.
     pub node: NodeId,
-    /// Which of its processes, counted from its first.
+    /// The process generation.
     pub start: u64,
-    /// Its term.
+    /// The current term.
     pub term: u64,
-    /// Whether it leads.
+    /// Whether the node is the leader.
     pub leads: bool,
-    /// Its commit index.
+    /// The commit index.
     pub commit_index: u64,
-    /// Its applied index.
+    /// The applied index.
     pub applied_index: u64,
-    /// Its last index, durable or not.
+    /// The last log index, durable or not.
     pub last_index: u64,
-    /// The last index that is durable on it.
+    /// The last durable log index.
     pub durable_index: u64,
-    /// The term of that entry.
+    /// The term of the entry at `durable_index`.
     pub durable_term: u64,
-    /// The hash of its state; none while an entry is applied in part.
+    /// The state hash, or `None` while an entry is partly applied.
     pub state_hash: Option<u128>,
     /// The store's revision.
     pub revision: u64,
 }
 
-/// What has been seen so far.
+/// The invariant checker, with everything that it has observed so far.
 #[derive(Debug, Default)]
 pub struct Oracle {
-    /// Who led each term: the node, and how many disks it had lost.
+    /// The leader of each term: its id, and the number of disks that it had lost by then.
     leaders: BTreeMap<u64, (NodeId, u64)>,
     /// How many disks each node has lost.
     lost: BTreeMap<NodeId, u64>,
-    /// What was durable on the last disk that a node has lost, see [`Oracle::bury`].
+    /// The durable index of each node's most recently lost disk; see [`Oracle::bury`].
     buried: BTreeMap<NodeId, u64>,
     votes: BTreeMap<(NodeId, u64), NodeId>,
     /// The highest term in which a node has voted or acknowledged.
     promised: BTreeMap<NodeId, u64>,
-    /// Up to where a node has acknowledged entries in which term, the last time that it did.
+    /// The term and index of each node's latest acknowledgement.
     acknowledged: BTreeMap<NodeId, (u64, u64)>,
-    /// The last process of a node in whose memory something has flipped.
+    /// The generation of each node's last process with an injected memory bit flip.
     flipped: BTreeMap<NodeId, u64>,
-    /// Up to where a node has held committed entries.
+    /// The highest committed index that each node is known to have stored.
     kept: BTreeMap<NodeId, u64>,
     payloads: BTreeMap<(u64, u64), u64>,
-    /// Committed entries as the first disk that was looked at has them.
+    /// Term and payload digest of each committed entry, from the first disk inspected.
     held: BTreeMap<u64, Option<(u64, u64)>>,
     states: BTreeMap<u64, (u128, u64, NodeId)>,
-    /// The highest commit index that anybody has claimed, and in which term.
+    /// The highest commit index reported by any node, and that node's term.
     committed: u64,
     committed_in: u64,
-    /// How many voters there are where no log says it.
+    /// The number of voters to assume when no membership is known.
     voters: usize,
     members: Members,
     looks: BTreeMap<NodeId, Look>,
-    /// When the second was last heard by the first.
+    /// When each `(receiver, sender)` pair last exchanged a message.
     heard: BTreeMap<(NodeId, NodeId), u64>,
     begun: BTreeMap<NodeId, u64>,
-    /// The newest term that a node has heard of, and when it last heard the leader of that.
+    /// The newest term that each node has seen, and when it last heard from that term's leader.
     led: BTreeMap<NodeId, (u64, Option<u64>)>,
-    /// Votes that were asked for shortly after the voter had heard a leader, and how shortly.
+    /// Vote requests that arrived shortly after the voter heard from a leader, with the elapsed
+    /// time.
     sticky: BTreeMap<(NodeId, NodeId, u64), u64>,
-    /// Since when a leader's disk has completed nothing, and at which durable index.
+    /// For each leader with pending writes, its durable index and since when that has not advanced.
     stalled: BTreeMap<NodeId, (u64, u64)>,
     now_us: u64,
     failure: Option<String>,
 }
 
 impl Oracle {
-    /// Nothing has been seen of a cluster of `voters`.
+    /// Creates an oracle for a cluster with `voters` initial voters.
     pub fn new(voters: usize) -> Oracle {
         Oracle { voters, ..Oracle::default() }
     }
 
-    /// The first thing that did not hold.
+    /// The first violation, if any.
     pub fn failure(&self) -> Option<&str> {
         self.failure.as_deref()
     }
 
-    /// The highest commit index that anybody has claimed.
+    /// The highest commit index reported by any node.
     pub fn committed(&self) -> u64 {
         self.committed
     }
 
-    /// A node has lost all it had, and with it what it had promised: it counts for nothing until the others have let it in
-    /// again (`spec/README.md` has why it may then vote once more in a term).
+    /// Forgets the votes and acknowledgements of a rebuilt node. It counts towards no quorum until
+    /// its peers readmit it; `spec/README.md` explains why it may then vote again in the same term.
     pub fn rebuilt(&mut self, node: NodeId) {
         self.promised.remove(&node);
         self.acknowledged.remove(&node);
@@ -124,26 +127,27 @@ impl Oracle {
         self.bury(node);
     }
 
-    /// What a node had acknowledged may still be on its way when its disk has lost that.
+    /// Remembers the durable index of a lost disk, because the node's acknowledgements may still be
+    /// in flight.
     fn bury(&mut self, node: NodeId) {
         if let Some(look) = self.looks.remove(&node) {
             self.buried.insert(node, look.durable_index);
         }
     }
 
-    /// Something flips in the memory of a process: its state is another one until it ends.
+    /// Records a memory bit flip: the state of this process is corrupt until it exits.
     pub fn flipped(&mut self, node: NodeId, start: u64) {
         self.flipped.insert(node, start);
     }
 
-    /// Whether the state of a process may be another one than it should be.
+    /// Whether a process's state may be corrupt because of an injected bit flip.
     pub fn is_flipped(&self, node: NodeId, start: u64) -> bool {
         self.flipped.get(&node) == Some(&start)
     }
 
-    /// A process ends because it holds its state to be wrong.
+    /// Checks that a process that exits to reload its state really had a corrupt state.
     pub fn renews(&mut self, node: NodeId, start: u64, finding: Finding) {
-        // Without a majority nobody knows who is wrong.
+        // Without a majority for one hash, the nodes cannot tell which state is corrupt.
         let is_split = matches!(finding, Finding::Split(_)) && !self.flipped.is_empty();
         let is_right = is_split || self.is_flipped(node, start);
         self.expect(is_right, || {
@@ -151,49 +155,49 @@ impl Oracle {
         });
     }
 
-    /// In how many terms somebody led.
+    /// Number of terms that had a leader.
     pub fn elections(&self) -> u64 {
         self.leaders.len() as u64
     }
 
-    /// At how many applied indices states were seen.
+    /// Number of applied indexes at which a state was observed.
     pub fn states_seen(&self) -> u64 {
         self.states.len() as u64
     }
 
-    /// Something does not hold.
+    /// Records a violation. Only the first one is kept.
     pub fn fail(&mut self, reason: impl FnOnce() -> String) {
         if self.failure.is_none() {
             self.failure = Some(reason());
         }
     }
 
-    /// Fails with this reason unless it holds.
+    /// Records a violation unless `holds` is true.
     pub fn expect(&mut self, holds: bool, reason: impl FnOnce() -> String) {
         if !holds {
             self.fail(reason);
         }
     }
 
-    /// Moves the oracle's time.
+    /// Advances the oracle's clock.
     pub fn advance(&mut self, now_us: u64) {
         self.now_us = now_us;
     }
 
-    /// Who the members are.
+    /// The membership tracker.
     pub fn members(&self) -> &Members {
         &self.members
     }
 
-    /// Something has been done to the members that no log tells.
+    /// Counts a membership event that does not appear in any log, such as a lost disk.
     pub fn count(&mut self, what: &'static str) {
         self.members.count(what);
     }
 
-    /// What a process that has made a turn knows of the members. To be called before [`Oracle::look`].
+    /// Checks a node's membership after an event-loop iteration. Call this before [`Oracle::look`].
     pub fn look_at_members(&mut self, raft: &Raft) {
         if self.members.look(raft) {
-            // Whoever is new has not been heard yet.
+            // The leader has had no chance to hear from new members yet.
             self.excuses(raft.id(), self.now_us);
         }
         let (from, upto) = (self.committed, raft.commit_index().0);
@@ -204,8 +208,8 @@ impl Oracle {
         }
     }
 
-    /// The disk of a node is gone, and with it all that the node had promised: whoever comes back under its id is
-    /// another one.
+    /// Forgets the votes and acknowledgements of a node whose disk was destroyed. A node that
+    /// returns under this id is a new incarnation.
     pub fn lost(&mut self, node: NodeId) {
         self.members.forget(node);
         *self.lost.entry(node).or_default() += 1;
@@ -217,7 +221,7 @@ impl Oracle {
         self.bury(node);
     }
 
-    /// A process has made a turn.
+    /// Checks the state of a process after an event-loop iteration.
     pub fn look(&mut self, look: Look) {
         if look.leads {
             self.leads(look.term, look.node);
@@ -253,13 +257,15 @@ impl Oracle {
         });
     }
 
-    /// What is committed is durable on a quorum, by what each node has shown last.
+    /// Checks that a new commit index is durable on a quorum, based on each node's last observed
+    /// state.
     fn look_at_commit(&mut self, look: &Look) {
         if look.commit_index <= self.committed {
             return;
         }
         (self.committed, self.committed_in) = (look.commit_index, look.term);
-        // A leader commits an entry of its own term. What others have there from earlier ones is something else.
+        // A leader commits an entry of its own term, so entries of earlier terms at that index do
+        // not count.
         let term = if look.leads { look.term } else { 0 };
         let holds = |of: &Look| of.durable_index >= look.commit_index && of.durable_term >= term;
         let holders: Vec<&Look> = self.looks.values().filter(|of| holds(of)).collect();
@@ -285,7 +291,7 @@ impl Oracle {
         });
     }
 
-    /// A process sends a message.
+    /// Checks a Raft message that a node sends.
     pub fn sent(&mut self, from: NodeId, to: NodeId, message: &Message) {
         let term = message.term().0;
         match message {
@@ -307,7 +313,8 @@ impl Oracle {
                 self.promises(from, term);
                 let highest = self.acknowledged.entry(from).or_default();
                 *highest = (*highest).max((term, match_index.0));
-                // Whoever leads from then on has everything that was committed.
+                // Every leader from term `committed_in` on has all committed entries, so the
+                // acknowledged ones match.
                 if term >= self.committed_in {
                     let kept = self.kept.entry(from).or_default();
                     *kept = (*kept).max(match_index.0.min(self.committed));
@@ -347,7 +354,7 @@ impl Oracle {
         });
     }
 
-    /// Something of `from` has arrived at `to`.
+    /// Records that `to` has received a message from `from`.
     pub fn heard(&mut self, to: NodeId, from: NodeId, message: &PeerMessage) {
         self.heard.insert((to, from), self.now_us);
         let PeerMessage::Raft(message) = message else { return };
@@ -357,15 +364,17 @@ impl Oracle {
                 self.hears_of(to, term, Some(self.now_us));
             }
             Message::Vote { transfer: false, .. } => self.asked(to, from, term),
-            // The leader itself wants to be unseated: its rule ends for whoever hears that, before any later vote is asked for.
+            // A leadership transfer lifts leader stickiness at the receiver, including for later
+            // vote requests.
             Message::Vote { transfer: true, .. } => {
                 self.sticky.remove(&(to, from, term));
                 self.hears_of(to, term, None);
             }
-            // It stands for election at once: what its leader said before counts nothing, even if it comes later.
+            // The node campaigns immediately, so its leader's messages no longer count, even if
+            // they arrive later.
             Message::TimeoutNow { .. } => self.hears_of(to, term + 1, None),
             Message::PreVote { .. } | Message::PreVoteReply { granted: true, .. } => {}
-            // A higher term in any other message ends the rule of the leader that was heard.
+            // A higher term in any other message ends stickiness to the previous leader.
             Message::AppendReply { .. }
             | Message::HeartbeatReply { .. }
             | Message::PreVoteReply { granted: false, .. }
@@ -376,7 +385,8 @@ impl Oracle {
         }
     }
 
-    /// `node` has lost its link to `peer`, which has no leases: if that is its leader, it may vote at once.
+    /// Records that `node` has lost its link to `peer`. If `peer` is its leader, the node may vote
+    /// immediately. Only valid without leases.
     pub fn unlinked(&mut self, node: NodeId, peer: NodeId) {
         if let Some((term, led_us)) = self.led.get_mut(&node)
             && self.leaders.get(term).is_some_and(|leader| leader.0 == peer)
@@ -385,7 +395,8 @@ impl Oracle {
         }
     }
 
-    /// `node` has heard of this term, or its leader at that time. The rule of earlier leaders is over for it.
+    /// Records that `node` has seen `term`, from that term's leader at `led_us` if given. This ends
+    /// stickiness to earlier leaders.
     fn hears_of(&mut self, node: NodeId, term: u64, led_us: Option<u64>) {
         let newest = self.led.entry(node).or_default();
         if newest.0 < term || (newest.0 == term && led_us.is_some()) {
@@ -393,21 +404,21 @@ impl Oracle {
         }
     }
 
-    /// A process begins, or goes on after a pause: it could not hear anybody before.
+    /// Records that a process starts or resumes at `at_us`, and could not receive messages before.
     pub fn begins(&mut self, node: NodeId, at_us: u64) {
         self.excuses(node, at_us);
         self.led.remove(&node);
         self.stalled.remove(&node);
     }
 
-    /// What `node` has not heard until then is not held against it. A clock that stands still until later excuses it for
-    /// longer.
+    /// Exempts `node` from the step-down checks for the time before `until_us`. A later exemption,
+    /// as for a frozen clock, is kept.
     fn excuses(&mut self, node: NodeId, until_us: u64) {
         let begun_us = self.begun.entry(node).or_default();
         *begun_us = until_us.max(*begun_us);
     }
 
-    /// `node` leads: it must have heard a quorum not long ago.
+    /// Checks that the leader `node` has recently heard from a quorum.
     fn look_at_quorum(&mut self, node: NodeId) {
         let since_us = self.now_us.saturating_sub(PATIENCE_US);
         let is_recent =
@@ -422,7 +433,7 @@ impl Oracle {
         });
     }
 
-    /// A leader whose disk hangs steps down.
+    /// Checks that a leader whose disk hangs steps down.
     fn look_at_stall(&mut self, look: &Look) {
         if !look.leads || look.last_index == look.durable_index {
             self.stalled.remove(&look.node);
@@ -433,7 +444,7 @@ impl Oracle {
         if since.0 != look.durable_index {
             *since = now;
         }
-        // Who cannot tell that time passes does not step down.
+        // A leader that was paused or whose clock was frozen cannot notice the stall.
         let begun_us = self.begun.get(&look.node).copied().unwrap_or(0);
         let for_us = now.1.saturating_sub(since.1.max(begun_us));
         self.expect(for_us <= PATIENCE_US, || {
@@ -441,7 +452,7 @@ impl Oracle {
         });
     }
 
-    /// A vote is asked for: whoever hears a leader must not give it.
+    /// Records a vote request, which the voter must reject if it has recently heard from a leader.
     fn asked(&mut self, voter: NodeId, candidate: NodeId, term: u64) {
         let led = self.led.get(&voter).copied();
         let own = self.looks.get(&voter).map(|look| look.term);
@@ -464,7 +475,7 @@ impl Oracle {
         self.voted(voter, term, candidate);
     }
 
-    /// The disk of a node holds this at a committed index: the term, and the digest of the payload.
+    /// Checks the term and payload digest that a node's disk holds at a committed index.
     pub fn holds(&mut self, node: NodeId, index: u64, held: Option<(u64, u64)>) {
         let first = *self.held.entry(index).or_insert(held);
         let sent = held.and_then(|(term, _)| self.payloads.get(&(term, index)).copied());
@@ -474,8 +485,8 @@ impl Oracle {
         });
     }
 
-    /// A process has started and holds this much from before. Entries that it had acknowledged go only in a later term,
-    /// when another leader replaces them.
+    /// Checks the state that a process has recovered from disk. Acknowledged entries may disappear
+    /// only in a later term, when another leader replaces them.
     pub fn started(&mut self, node: NodeId, (term, vote): (u64, u64), last_index: u64) {
         let given = self.votes.get(&(node, term)).copied();
         self.expect(given.is_none_or(|candidate| candidate.0 == vote), || {
@@ -522,7 +533,7 @@ mod tests {
     fn failure(act: impl FnOnce(&mut Oracle)) -> String {
         let mut oracle = Oracle::default();
         act(&mut oracle);
-        oracle.failure().expect("the oracle must object").to_owned()
+        oracle.failure().expect("the oracle must report a violation").to_owned()
     }
 
     #[test]
@@ -561,7 +572,7 @@ mod tests {
         assert!(oracle.failure().is_some_and(|reason| reason.contains("durable on 1")));
     }
 
-    /// A deposed leader has as many entries, of its own.
+    /// A deposed leader's log is long enough, but its entries are from an older term.
     #[test]
     fn commit_that_counts_on_other_entries_is_seen() {
         let mut oracle = Oracle::new(3);
@@ -571,7 +582,7 @@ mod tests {
         assert!(oracle.failure().is_some_and(|reason| reason.contains("durable on 1")));
     }
 
-    /// Nobody had acknowledged anything: a leader counts itself without a word.
+    /// A leader counts itself towards the quorum without sending an acknowledgement.
     #[test]
     fn leader_that_forgets_what_it_has_committed_is_seen_at_its_start() {
         let reason = failure(|oracle| {
@@ -601,7 +612,8 @@ mod tests {
         assert!(oracle.failure().is_some_and(|reason| reason.contains("only 1 nodes")));
     }
 
-    /// Its clock stands still: it cannot tell for how long it has heard nobody, whatever else begins meanwhile.
+    /// A leader with a frozen clock cannot measure silence, and a shorter exemption must not
+    /// override that.
     #[test]
     fn leader_without_time_is_excused_until_its_clock_runs() {
         let mut oracle = Oracle::new(3);
@@ -640,7 +652,8 @@ mod tests {
         assert!(reason.contains("asked 1000 us after"), "{reason}");
     }
 
-    /// What its leader had said before came together with the offer: it was a candidate when it heard that.
+    /// The leader's heartbeat arrives together with `TimeoutNow`, when the node is already a
+    /// candidate.
     #[test]
     fn vote_of_a_node_that_was_offered_leadership_is_its_own_affair() {
         let mut oracle = Oracle::new(3);
@@ -686,7 +699,8 @@ mod tests {
         assert!(reason.contains("vote for 0 in term 4"), "{reason}");
     }
 
-    /// One that is missing, one that another disk has otherwise, and one that nobody sent.
+    /// Covers a missing entry, an entry that differs between disks, and an entry that was never
+    /// sent.
     #[test]
     fn disk_that_does_not_hold_what_was_committed_is_seen() {
         let reason = failure(|oracle| oracle.holds(NodeId(1), 5, None));
@@ -718,7 +732,8 @@ mod tests {
         assert!(reason.contains("entries up to 8"), "{reason}");
     }
 
-    /// It is another one: nobody may count it for the one that had this id before, but it has promised nothing.
+    /// A new incarnation is not bound by the old one's votes, and must not be mistaken for it as
+    /// leader.
     #[test]
     fn node_with_a_new_disk_owes_no_vote_and_is_another_leader() {
         let mut oracle = Oracle::new(3);

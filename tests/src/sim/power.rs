@@ -1,7 +1,8 @@
-//! A disk whose power can fail in the middle of a turn: after a number of operations from now.
+//! A disk whose power can fail in the middle of an event-loop iteration, after a set number of
+//! operations.
 //!
-//! The simulated disk decides what a cut leaves; this one only decides when. From the cut on every operation ends
-//! with an error, so that a start that waits for its reads comes to an end too.
+//! The simulated disk decides what survives a power cut; this wrapper decides only when it happens.
+//! After the cut every operation fails, so that a startup that is waiting for reads terminates too.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -12,7 +13,7 @@ use std::time::Duration;
 use engine::disk::simulated::{SimDisk, SimHandle};
 use engine::disk::{Class, Completion, Disk, Op, Tag, Wake};
 
-/// Says when the power fails; shared by the world and the process it will end.
+/// A countdown of disk operations until the power fails, shared by the node and its disk.
 #[derive(Clone, Debug)]
 pub struct Fuse {
     left: Arc<AtomicU64>,
@@ -20,7 +21,7 @@ pub struct Fuse {
 }
 
 impl Fuse {
-    /// Fails with the `operations`-th operation from now; `None`: never.
+    /// Creates a fuse that blows at the `operations`-th operation from now, or never for `None`.
     ///
     /// Requires: `operations` is not 0.
     pub fn new(operations: Option<u64>) -> Fuse {
@@ -29,7 +30,7 @@ impl Fuse {
         Fuse { left: Arc::new(AtomicU64::new(left)), blown: Arc::default() }
     }
 
-    /// Like [`Fuse::new`], for a process that runs already. Does nothing to a blown fuse.
+    /// Resets the countdown of a running process. Has no effect on a blown fuse.
     pub fn set(&self, operations: u64) {
         assert!(operations > 0);
         self.left.store(operations, Ordering::Relaxed);
@@ -40,7 +41,7 @@ impl Fuse {
         self.blown.load(Ordering::Relaxed)
     }
 
-    /// Counts an operation; true when it is the last one.
+    /// Counts an operation. Returns true if the power fails with it.
     fn burn(&self) -> bool {
         let left = self.left.load(Ordering::Relaxed);
         if left == u64::MAX {
@@ -51,7 +52,7 @@ impl Fuse {
     }
 }
 
-/// The simulated disk in the hands of a process whose power may fail.
+/// A process's handle to the simulated disk, with a fuse that can cut the power.
 pub struct Power {
     disk: SimDisk,
     handle: SimHandle,
@@ -60,7 +61,7 @@ pub struct Power {
 }
 
 impl Power {
-    /// The disk of a new process.
+    /// Opens `disk` for a new process.
     pub fn new(disk: &SimDisk, fuse: Fuse) -> Power {
         let (disk, handle) = (disk.clone(), disk.handle());
         Power { disk, handle, fuse, in_flight: BTreeSet::new() }

@@ -1,5 +1,6 @@
-//! What a seed runs with. A profile says what may happen; the seed switches parts of that on or off and draws the
-//! rest (swarm testing, P54), so that no two seeds have the same shape.
+//! Simulation parameters. A profile defines which faults may happen. The seed enables a subset of
+//! them and draws the other parameters, so that seeds differ widely (swarm testing, pitfall rule
+//! P54).
 
 use std::ops::RangeInclusive;
 
@@ -12,117 +13,116 @@ use super::operator::{self, Habits};
 use super::random::Random;
 use super::rot::Rot;
 
-/// A family of seeds.
+/// A named set of allowed faults and workloads.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Profile {
-    /// Nothing fails; the network and the disks are merely not equally fast.
+    /// No faults; only network and disk latency vary.
     Calm,
-    /// Nothing fails, but a large value is under way between two nodes for longer than an election
-    /// timeout.
+    /// No faults, but sending a large value between nodes takes longer than an election timeout.
     Slow,
-    /// Processes and machines end and come back, alone and together.
+    /// Processes and machines crash and restart, individually and all together.
     Crash,
-    /// The network is cut, slow and unreliable.
+    /// The network is partitioned, slow and lossy.
     Partition,
-    /// Disks stall, and fail for good: the process ends and is started again.
+    /// Disks stall or return fatal errors, after which the process exits and restarts.
     Disk,
-    /// Disks lose, spoil and mistake what was durable, as far as a cluster can survive it; processes end and
-    /// the network is cut meanwhile.
+    /// Disks lose, corrupt and misdirect durable data, within what the cluster can survive. Crashes
+    /// and partitions happen too.
     Rot,
-    /// Likewise without a limit: nobody may be answered wrongly, and that is all.
+    /// Like `Rot` without a limit on corruption. The only guarantee is that no response is wrong.
     Ruin,
-    /// All of it but what disks do in the two above.
+    /// All faults except corruption.
     Chaos,
-    /// Members come and go, and disks are lost for good, while processes end and the network is cut.
+    /// Membership changes and permanent disk loss, together with crashes and partitions.
     Churn,
-    /// Each seed is one of the others, but for the one that nobody survives.
+    /// Each seed picks one of `Calm`, `Crash`, `Partition`, `Disk`, `Churn`, `Rot` and `Chaos`.
     Mixed,
-    /// Likewise, and half of the requests are those of the [ledger](super::ledger).
+    /// Like `Mixed`, but half of the requests belong to the [ledger](super::ledger) workload.
     State,
     /// Chaos in a cluster with [users](super::access), whose credentials are revoked.
     Access,
 }
 
-/// One thing that is done to the cluster.
+/// A fault that the nemesis can inject.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Fault {
-    /// A process ends, or all of them.
+    /// One process or all processes are terminated.
     Down(Down),
-    /// Something happens to one machine.
+    /// A fault of one machine.
     Machine(Machine),
-    /// Something happens to the network.
+    /// A network fault.
     Net(Cut),
-    /// A client process dies with everything it had under way.
+    /// A client process crashes with its requests in flight.
     ClientDeath,
-    /// A disk does not keep what was written, or does not give it back.
+    /// Disk or memory corruption.
     Rot(Rot),
 }
 
-/// How processes end.
+/// How processes are terminated.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Down {
-    /// A machine loses power, between two turns.
+    /// A machine loses power between two event-loop iterations.
     Crash,
-    /// A machine loses power for so long that the others go on without it.
+    /// A machine loses power for long enough to fall far behind.
     Absence,
     /// All machines lose power.
     CrashAll,
-    /// A process is killed; its machine runs on.
+    /// A process is killed, but its machine keeps running.
     Kill,
     /// All processes are killed.
     KillAll,
 }
 
-/// What happens to one machine.
+/// A fault of one machine.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Machine {
-    /// It loses power within the next operations of its disk.
+    /// The machine loses power within its next few disk operations.
     CrashSoon,
-    /// Its process is asked to stop, and started again.
+    /// The process shuts down gracefully and is restarted.
     Stop,
-    /// Its process gets no time for a while.
+    /// The process is paused for a while.
     Pause,
-    /// Its disk completes nothing for a while.
+    /// The disk completes no operations for a while.
     Stall,
-    /// The next write, sync or so on of its disk fails: final for the process.
+    /// An upcoming write, sync or other disk operation fails, which is fatal for the process.
     DiskError,
-    /// Its disk has no room for a while.
+    /// The disk is full for a while.
     DiskFull,
-    /// Its wall clock jumps.
+    /// The wall clock jumps.
     WallJump,
-    /// The clock of its process stands still for a while.
+    /// The process's monotonic clock stops for a while.
     Freeze,
 }
 
-/// What happens to the network.
+/// A network fault.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Cut {
     /// One node is cut off from the others, both ways.
     Isolate,
-    /// One node is cut off for so long that the others go on without it.
+    /// One node is cut off for long enough to fall far behind.
     Exile,
     /// One direction between two nodes is cut.
     OneWay,
-    /// The nodes are cut into two groups.
+    /// The nodes are partitioned into two groups.
     Halves,
     /// One pair of nodes is cut, both ways.
     Pair,
-    /// Nothing that one node sends reaches the others.
+    /// One node's outbound peer traffic is blocked.
     Mute,
-    /// Nothing that the others send reaches one node.
+    /// One node's inbound peer traffic is blocked.
     Deaf,
-    /// The nodes are cut into two groups, but for one that both reach.
+    /// The nodes are partitioned into two groups, except for one node that reaches both.
     Bridge,
-    /// Clients do not reach one node.
+    /// One node is cut off from the clients.
     Clients,
-    /// A connection breaks.
+    /// A connection is reset.
     Reset,
     /// One direction between two nodes becomes slow.
     Clog,
 }
 
 impl Fault {
-    /// Its name in the summary.
+    /// The fault's name in the summary.
     pub fn name(self) -> &'static str {
         match self {
             Fault::Down(Down::Crash) => "crash",
@@ -154,12 +154,12 @@ impl Fault {
         }
     }
 
-    /// Whether it does nothing to a node that is alone.
+    /// Whether the fault has no effect on a single-node cluster.
     pub fn needs_peers(self) -> bool {
         matches!(self, Fault::Net(cut) if !matches!(cut, Cut::Clients | Cut::Reset))
     }
 
-    /// Whether it does nothing to a node that has no process.
+    /// Whether the fault has no effect on a node without a process.
     pub fn needs_process(self) -> bool {
         match self {
             Fault::Down(down) => !matches!(down, Down::CrashAll | Down::KillAll),
@@ -224,12 +224,12 @@ impl Profile {
         ("access", Profile::Access),
     ];
 
-    /// The profile of this name.
+    /// Looks up a profile by name.
     pub fn by_name(name: &str) -> Option<Profile> {
         Self::ALL.iter().find(|(known, _)| *known == name).map(|(_, profile)| *profile)
     }
 
-    /// Its name.
+    /// The profile's name, as accepted by `--profile`.
     pub fn name(self) -> &'static str {
         let found = Self::ALL.iter().find(|(_, profile)| *profile == self);
         found.expect("every profile is in the table").0
@@ -251,12 +251,12 @@ impl Profile {
         }
     }
 
-    /// What its faults leave standing.
+    /// The guarantee that must hold under this profile's faults.
     pub fn claim(self) -> Claim {
         if self == Profile::Ruin { Claim::NoWrongAnswer } else { Claim::Survival }
     }
 
-    /// What `random` makes of a mixed seed.
+    /// Resolves `Mixed` to a random concrete profile, and returns other profiles unchanged.
     fn resolve(self, random: &mut Random) -> Profile {
         if self != Profile::Mixed {
             return self;
@@ -284,36 +284,36 @@ pub enum OpKind {
     Del,
     /// Compare and set a key.
     Cas,
-    /// Set several keys at once, perhaps on a condition, and read another.
+    /// Read one key and set several others atomically, optionally with a condition.
     Transaction,
     /// Read all keys, in pages.
     Range,
-    /// Read a key from any node, however old.
+    /// Read a key from any node, with stale consistency.
     StaleGet,
-    /// Read a key as it was.
+    /// Read a key at a past revision.
     OldGet,
-    /// Give up old revisions.
+    /// Compact old revisions.
     Compact,
     /// Acquire or release a lock.
     Lock,
-    /// Make the next of the keys that are numbered, and raise a register to the token of a lock.
+    /// Create a sequential key, and advance a fencing register to a lock's token.
     Number,
-    /// Look at a lock.
+    /// Query a lock's state.
     LockQuery,
-    /// Set one of many keys that nobody reads, so that the state gets large.
+    /// Set one of many filler keys that make the state large.
     Ballast,
-    /// Delete many of those keys at once.
+    /// Delete a range of regular and filler keys atomically.
     DropBallast,
-    /// Ask a node how it is.
+    /// Request a node's status.
     Status,
-    /// Let another node lead.
+    /// Transfer leadership.
     Transfer,
-    /// One of the requests of the [ledger](super::ledger), which are counted under names of their own.
+    /// A request of the [ledger](super::ledger) workload. Each type is counted under its own name.
     Ledger,
 }
 
 impl OpKind {
-    /// Its name in the summary.
+    /// The request type's name in the summary.
     pub fn name(self) -> &'static str {
         match self {
             OpKind::Put => "put",
@@ -353,12 +353,12 @@ const OPS: &[(OpKind, u32)] = &[
     (OpKind::Status, 1),
 ];
 
-/// When faults pause.
+/// The timing of the periods without new faults.
 #[derive(Clone, Debug)]
 pub struct Truce {
-    /// From the end of one to the next, in microseconds.
+    /// Time from the end of one period to the start of the next, in microseconds.
     pub pause_us: RangeInclusive<u64>,
-    /// How long each is, in microseconds.
+    /// Length of each period, in microseconds.
     pub length_us: RangeInclusive<u64>,
 }
 
@@ -369,86 +369,88 @@ impl Truce {
     }
 }
 
-/// Everything that a seed decides before it begins.
+/// All parameters of a run, derived from its profile and seed.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// Which profile it came out as.
+    /// The concrete profile, after resolving `Mixed`.
     pub profile: Profile,
-    /// How many nodes there are.
+    /// Number of initial members.
     pub nodes: usize,
-    /// For how long faults happen and clients ask, in simulated microseconds; up to twice as long if too little has
-    /// happened by then.
+    /// Duration of the fault phase in simulated microseconds. It is extended to at most twice this
+    /// if the run has not reached its minimum activity.
     pub duration_us: u64,
-    /// How many client processes there are.
+    /// Number of client processes.
     pub clients: usize,
-    /// How many requests at once each of them makes.
+    /// Number of concurrent workers per client process.
     pub workers: usize,
-    /// How many of its tasks follow what becomes of keys.
+    /// Number of watchers per client process.
     pub followers: usize,
     /// How many keys are in use.
     pub keys: usize,
     /// How many locks are in use.
     pub locks: usize,
-    /// Bytes of a value.
+    /// Range of value sizes in bytes.
     pub value_bytes: RangeInclusive<u64>,
-    /// How many requests are to be answered well until the end: clients keep to that pace.
+    /// Target number of successful requests, by which the clients pace themselves.
     pub requests: u64,
-    /// Pause between an answer and the next request, in microseconds; short ones more often.
+    /// Think time between a response and the next request, in microseconds, skewed towards short
+    /// times.
     pub think_us: RangeInclusive<u64>,
-    /// How long a client waits for an answer, in microseconds.
+    /// Request timeout, in microseconds.
     pub deadline_us: RangeInclusive<u64>,
-    /// Out of a million workers, how many have a session.
+    /// Fraction of workers that use a session, in parts per million.
     pub sessions_ppm: u32,
     /// Time to live of a session, in milliseconds.
     pub ttl_ms: RangeInclusive<u64>,
-    /// Out of a million requests, how many are given up long before their deadline.
+    /// Fraction of requests that are abandoned long before their deadline, in parts per million.
     pub abandon_ppm: u32,
-    /// The kinds of requests and how often each comes.
+    /// The request types and their relative weights.
     pub ops: Vec<(OpKind, u32)>,
-    /// The kinds of faults and how often each comes.
+    /// The fault types and their relative weights.
     pub faults: Vec<(Fault, u32)>,
-    /// Out of a million faults of one node, how many look for the leader.
+    /// Fraction of single-node faults that target the leader, in parts per million.
     pub leader_ppm: u32,
-    /// Whether all machines lose power before the last reads.
+    /// Whether all machines lose power before the final reads.
     pub final_crash: bool,
     /// Pause between two faults, in microseconds.
     pub fault_pause_us: RangeInclusive<u64>,
-    /// When nothing strikes.
+    /// The timing of fault-free periods, if the run has any.
     pub truce: Option<Truce>,
     /// How long a fault lasts, in microseconds.
     pub fault_us: RangeInclusive<u64>,
-    /// The network.
+    /// Network latency and loss.
     pub net: NetFaults,
-    /// The disks.
+    /// Disk latency and crash behavior.
     pub disk: SimFaults,
-    /// How finely a node measures its timeouts, in microseconds; they are the same for all.
+    /// Raft tick length, in microseconds. The timeouts are the same for every tick length.
     pub tick_us: u64,
-    /// How far a node's clock runs fast or slow, in millionths.
+    /// Maximum drift of a node's monotonic clock, in parts per million.
     pub drift_ppm: u64,
-    /// Out of a million turns, how many are held up by the machine.
+    /// Fraction of event-loop iterations that suffer a scheduling delay, in parts per million.
     pub hiccup_ppm: u32,
-    /// Out of a million starts, how many lose power before they are done.
+    /// Fraction of starts that are interrupted by a power failure, in parts per million.
     pub crash_in_start_ppm: u32,
     /// Bytes of a log slot.
     pub slot_bytes: u64,
     /// Log bytes between two checkpoints.
     pub checkpoint_interval_bytes: u64,
-    /// What the operator does, if there is one.
+    /// The operator's parameters, if the run has membership changes.
     pub habits: Option<Habits>,
-    /// Whether leaders serve reads under a lease, if clocks are alike enough for that; see [`Plan::has_leases`].
+    /// Whether lease reads are requested. They also need a small clock drift; see
+    /// [`Plan::has_leases`].
     pub leases: bool,
-    /// Out of a million reads of values, how many reach the replica late.
+    /// Fraction of value reads that reach the replica late, in parts per million.
     pub late_read_ppm: u32,
-    /// How many keys a node removes in one turn.
+    /// Maximum number of keys that a node deletes in one event-loop iteration.
     pub turn_keys: u64,
-    /// Out of a million client processes, how many reach one node alone.
+    /// Fraction of client processes that can reach only one node, in parts per million.
     pub tied_ppm: u32,
     /// Whether the cluster has users.
     pub has_users: bool,
 }
 
 impl Plan {
-    /// What `profile` and `seed` decide.
+    /// Derives the parameters from `profile` and `seed`.
     pub fn new(profile: Profile, seed: u64) -> Plan {
         if profile == Profile::State {
             return Plan::new(Profile::Mixed, seed).with_ledger();
@@ -502,7 +504,8 @@ impl Plan {
         }
     }
 
-    /// No memory flips here: an add keeps the end of its key, so that clients might see a flipped one before the node finds it.
+    /// Adds the ledger workload and disables memory bit flips. An add preserves its key's expiry,
+    /// so clients could observe a flipped expiry before the node detects it.
     fn with_ledger(mut self) -> Plan {
         let others: u32 = self.ops.iter().map(|(_, weight)| *weight).sum();
         self.ops.push((OpKind::Ledger, others));
@@ -515,30 +518,32 @@ impl Plan {
         self.leases && self.drift_ppm <= LEASE_DRIFT_PPM_MAX
     }
 
-    /// Whether disks keep what was durable. Then nobody may miss any of it: what the peers give back would hide a mistake.
+    /// Whether disks preserve durable data. If so, missing data fails the run, because repair from
+    /// peers would hide a bug.
     pub fn keeps_what_is_durable(&self) -> bool {
         !matches!(self.profile, Profile::Rot | Profile::Ruin)
     }
 
-    /// How many machines there are for nodes: those that found the cluster, and spare ones.
+    /// Number of machines for nodes: the initial members plus the spares.
     pub fn machines(&self) -> usize {
         self.nodes + self.habits.as_ref().map_or(0, |habits| habits.spares)
     }
 }
 
-/// With clocks that run no further off than that, in millionths, leaders may have leases.
+/// Maximum clock drift at which leases are enabled, in parts per million.
 const LEASE_DRIFT_PPM_MAX: u64 = 20_000;
 
-/// How many requests a seed makes: more than the floor, since the last may meet a fault.
+/// Target number of requests per seed. It exceeds the minimum because the last requests may hit a
+/// fault.
 const REQUESTS: RangeInclusive<u64> = 1_050..=1_600;
 
-/// Pauses by which `workers` make so many requests in the time. They are drawn by their logarithm, so that requests come in
-/// bursts: the mean of such a draw is a ninth of its longest.
+/// The think-time range at which `workers` send about `requests` requests in `duration_us`. Think
+/// times are log-uniform, which makes requests bursty; their mean is a ninth of the maximum.
 fn think_us(workers: usize, duration_us: u64, requests: u64) -> RangeInclusive<u64> {
     100..=9 * duration_us * workers as u64 / requests
 }
 
-/// What a node sends to another in a second where lines are slow.
+/// Bandwidth between two nodes in the `slow` profile.
 const SLOW_BYTES_PER_SECOND: u64 = 100_000;
 
 fn value_bytes_max(profile: Profile, random: &mut Random) -> u64 {
@@ -546,7 +551,7 @@ fn value_bytes_max(profile: Profile, random: &mut Random) -> u64 {
     if profile == Profile::Slow { SLOW_BYTES_PER_SECOND / 2 } else { drawn }
 }
 
-/// Who has no peers does not survive damage, and has nobody to be cut off from.
+/// Picks the cluster size. Corruption, partitions and slow links need at least three nodes.
 fn nodes(profile: Profile, random: &mut Random) -> usize {
     let nodes = random.weighted(&[(3, 17), (5, 2), (1, 1)]);
     let needs_peers = matches!(profile, Profile::Rot | Profile::Partition | Profile::Slow);
@@ -570,20 +575,22 @@ fn crash_in_start_ppm(profile: Profile, random: &mut Random) -> u32 {
     }
 }
 
-/// Where members come and go, the one that a client reaches may never come back.
+/// Picks the fraction of clients restricted to one node. It is zero with membership changes,
+/// because that node may be removed.
 fn tied_ppm(profile: Profile, random: &mut Random) -> u32 {
     let drawn = *random.pick(&[0, 300_000, 700_000]);
     if profile == Profile::Churn { 0 } else { drawn }
 }
 
-/// Two thirds of what an operator may do.
+/// Draws the operator's parameters, with about two thirds of the job types.
 fn habits(random: &mut Random) -> Habits {
     let always = random.pick(operator::KINDS).0;
     let jobs = swarm(operator::KINDS, &[always], random);
     Habits::draw(jobs, random)
 }
 
-/// Two thirds of the kinds of requests, puts and gets among them; and in some seeds a large state.
+/// Picks about two thirds of the request types, always with puts and gets. Some seeds add ballast
+/// or leadership transfers.
 fn ops(profile: Profile, random: &mut Random) -> Vec<(OpKind, u32)> {
     let mut ops = swarm(OPS, &[OpKind::Put, OpKind::Get], random);
     if random.chance(250_000) && profile != Profile::Slow {
@@ -595,7 +602,8 @@ fn ops(profile: Profile, random: &mut Random) -> Vec<(OpKind, u32)> {
     ops
 }
 
-/// Two thirds of the faults of a profile, and one that is what the profile is for.
+/// Picks about two thirds of the profile's faults, always including one that is characteristic of
+/// the profile.
 fn faults(profile: Profile, random: &mut Random) -> Vec<(Fault, u32)> {
     let all = profile.faults();
     if all.is_empty() {
@@ -607,7 +615,7 @@ fn faults(profile: Profile, random: &mut Random) -> Vec<(Fault, u32)> {
     swarm(&all, &[always], random)
 }
 
-/// Each of `all` in two seeds out of three, those of `always` in every one.
+/// Includes each item of `all` with probability 2/3, and the items of `always` unconditionally.
 fn swarm<T: Copy + PartialEq>(
     all: &[(T, u32)],
     always: &[T],
@@ -623,7 +631,7 @@ fn swarm<T: Copy + PartialEq>(
     chosen
 }
 
-/// How fast things are in a seed.
+/// Network and disk characteristics of one seed.
 struct Shape {
     net_us: u64,
     is_lossy: bool,
@@ -677,29 +685,29 @@ impl Shape {
     }
 }
 
-/// What a seed must have done to count (P55).
+/// The minimum activity that makes a run meaningful (pitfall rule P55).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Floor {
-    /// Requests that were answered well.
+    /// Minimum number of successful requests.
     pub ops: u64,
-    /// Faults that were injected.
+    /// Minimum number of injected faults.
     pub faults: u64,
 }
 
 impl Plan {
-    /// How many requests should have been answered well by now.
+    /// The target number of successful requests at `now_us`.
     pub fn requests_by(&self, now_us: u64) -> u64 {
         self.requests * now_us / self.duration_us
     }
 
-    /// What this seed must have done to count.
+    /// The minimum activity for this run.
     pub fn floor(&self) -> Floor {
         Floor { ops: 1_000, faults: if self.faults.is_empty() { 0 } else { 10 } }
     }
 }
 
 impl Floor {
-    /// Whether so much has happened.
+    /// Whether `counters` reach the minimum.
     pub fn is_reached(&self, counters: &Counters) -> bool {
         counters.ops_with("ok") >= self.ops && counters.faults_total() >= self.faults
     }

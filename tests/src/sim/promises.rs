@@ -1,55 +1,56 @@
-//! What the owners of sessions are promised (P42): whoever is told that a session lives has it for its time to live,
-//! counted from the question, unless it is closed.
+//! Checks the session guarantee (pitfall rule P42): once a node confirms a session, the session
+//! lives for its TTL, counted from the request, unless it is closed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use server::state_machine::State;
 
-/// What passes between a node and the owner of a session.
+/// A session event observed between a node and a client.
 #[derive(Clone, Copy, Debug)]
 pub enum Word {
-    /// The node says that it lives.
+    /// The node confirms that the session is alive.
     Lives {
         /// The session.
         session: u64,
-        /// Its time to live, in milliseconds.
+        /// The session's TTL, in milliseconds.
         ttl_ms: u64,
-        /// When the owner asked.
+        /// When the node received the request.
         asked_us: u64,
     },
-    /// The node says that it has ended, or is about to.
+    /// The node reports that the session has expired or is about to.
     Ended {
         /// The session.
         session: u64,
     },
-    /// The owner ends it.
+    /// The client closes the session.
     Closed {
         /// The session.
         session: u64,
     },
 }
 
-/// Until when a session lives for certain, and which state knows it.
+/// Until when a session must live, and the applied index from which a state must contain it.
 #[derive(Clone, Copy, Debug)]
 struct Promise {
     until_us: u64,
     applied_index: u64,
 }
 
-/// All promises that hold.
+/// Tracks the guaranteed lifetime of every confirmed session.
 #[derive(Debug, Default)]
 pub struct Promises {
     lives: BTreeMap<u64, Promise>,
     closed: BTreeSet<u64>,
 }
 
-/// What is certain of a time to live, in microseconds: a leader's clock may run a fifth too fast, and counts in ticks.
+/// The guaranteed part of a TTL, in microseconds. A leader's clock may run 20% fast, and it counts
+/// in ticks.
 fn certain_us(ttl_ms: u64) -> u64 {
     (ttl_ms * 750).saturating_sub(100_000)
 }
 
 impl Promises {
-    /// A node whose state is at `applied_index` has said this or was told it.
+    /// Records and checks a session event at a node whose state is at `applied_index`.
     pub fn hear(&mut self, word: Word, applied_index: u64, now_us: u64) -> Result<(), String> {
         match word {
             Word::Lives { session, ttl_ms, asked_us } if !self.closed.contains(&session) => {
@@ -70,7 +71,8 @@ impl Promises {
         Ok(())
     }
 
-    /// A state that has come as far as a promise holds its session.
+    /// Checks that `state` contains every session that is still guaranteed and whose confirmation
+    /// it has applied.
     pub fn look(&mut self, state: &State, now_us: u64) -> Result<(), String> {
         self.lives.retain(|_, promise| promise.until_us > now_us);
         let knows = |promise: &Promise| promise.applied_index <= state.applied_index();

@@ -1,24 +1,25 @@
-//! The one source of chance of a seed: a splitmix generator, split so that one part's draws do not move another's.
+//! The simulator's only source of randomness: a `SplitMix64` generator that can be split into
+//! independent streams.
 
 use std::ops::RangeInclusive;
 
-/// A stream of numbers that is the same for a seed for ever.
+/// A pseudo-random number stream that is stable for a given seed.
 #[derive(Clone, Debug)]
 pub struct Random(u64);
 
 impl Random {
-    /// The stream of `seed`.
+    /// Creates the stream for `seed`.
     pub fn new(seed: u64) -> Random {
         Random(seed)
     }
 
-    /// A stream of its own for one part: what that part draws shifts nobody else's numbers.
+    /// Derives an independent stream, so that one component's draws do not shift another's.
     #[must_use]
     pub fn split(&mut self) -> Random {
         Random(self.number())
     }
 
-    /// Any number.
+    /// A uniformly distributed `u64`.
     pub fn number(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.0;
@@ -27,7 +28,7 @@ impl Random {
         mixed ^ (mixed >> 31)
     }
 
-    /// Any number of twice the width.
+    /// A uniformly distributed `u128`.
     pub fn next_u128(&mut self) -> u128 {
         u128::from(self.number()) << 64 | u128::from(self.number())
     }
@@ -41,20 +42,20 @@ impl Random {
         u64::try_from(wide >> 64).expect("the product's upper half is below `end`")
     }
 
-    /// An index into something of `count` parts.
+    /// An index in `0..count`.
     ///
     /// Requires: `count > 0`.
     pub fn index(&mut self, count: usize) -> usize {
         usize::try_from(self.below(count as u64)).expect("below a usize")
     }
 
-    /// A number of the range.
+    /// A uniformly distributed number in `range`.
     pub fn within(&mut self, range: &RangeInclusive<u64>) -> u64 {
         let span = range.end().saturating_sub(*range.start());
         range.start() + self.below(span.saturating_add(1).max(1))
     }
 
-    /// A number of the range, small ones more often: uniform in its logarithm.
+    /// A log-uniformly distributed number in `range`, so small numbers are more likely.
     ///
     /// Requires: the range starts at 1 or more.
     pub fn skewed(&mut self, range: &RangeInclusive<u64>) -> u64 {
@@ -65,7 +66,7 @@ impl Random {
         self.within(&(floor..=(floor.saturating_mul(2) - 1).min(high)))
     }
 
-    /// True `ppm` times in a million.
+    /// True with a probability of `ppm` parts per million.
     pub fn chance(&mut self, ppm: u32) -> bool {
         self.below(1_000_000) < u64::from(ppm)
     }
@@ -78,7 +79,7 @@ impl Random {
         items.get(at).expect("an index below the length")
     }
 
-    /// One of `items`, each as often as its weight says.
+    /// One of `items`, with probability proportional to its weight.
     ///
     /// Requires: the weights are not all 0.
     pub fn weighted<T: Copy>(&mut self, items: &[(T, u32)]) -> T {
@@ -90,7 +91,7 @@ impl Random {
                 None => return *item,
             }
         }
-        unreachable!("the draw lies below the sum of the weights")
+        unreachable!("the draw is below the sum of the weights")
     }
 }
 

@@ -1,7 +1,8 @@
-//! What a data directory holds, by somebody who shares nothing with the log's own reader but `docs/internals/log-format.md`.
+//! An independent reader of a data directory, written only from `docs/internals/log-format.md` and
+//! sharing no code with the engine.
 //!
-//! It is slow and trusting: it checks no sum and has no index. What it answers is whether what was promised lies on the disk
-//! in the way that the document says.
+//! It is slow, verifies no checksums and has no index. Its job is to check that durable data is
+//! stored on disk as documented.
 
 use std::collections::BTreeMap;
 
@@ -17,22 +18,22 @@ const CHECKPOINT_BLOCK_BYTES: usize = 65_536;
 const CHECKPOINT_BLOCK_HEADER_BYTES: usize = 32;
 const LOG_SEGMENT: u64 = 1;
 
-/// What a directory holds.
+/// The contents of a data directory.
 #[derive(Debug, Default)]
 pub struct Found {
     /// The term of the hard state.
     pub term: u64,
     /// The vote of the hard state.
     pub vote: u64,
-    /// The last entry of the newest checkpoint; 0 without one.
+    /// The last index of the newest checkpoint; 0 without one.
     pub checkpoint: u64,
-    /// The last entry.
+    /// The last log index.
     pub last_index: u64,
-    /// The entries that are there: term, and [`digest`] of the payload.
+    /// The term and payload [`digest`] of each stored entry, by index.
     pub entries: BTreeMap<u64, (u64, u64)>,
 }
 
-/// The bytes of a file, which may end anywhere.
+/// Bounds-checked access to a file that may be truncated.
 struct Bytes<'a>(&'a [u8]);
 
 impl<'a> Bytes<'a> {
@@ -53,18 +54,18 @@ impl<'a> Bytes<'a> {
     }
 }
 
-/// One life of a slot.
+/// A log segment: one use of a slot.
 struct Segment {
     number: u64,
     slot: u64,
     salt: u64,
-    /// The segment that the log goes back to from here, and the last frame that counts in it.
+    /// The previous segment's number, and the last valid frame in that segment.
     before: (u64, u64),
     content: Vec<u8>,
 }
 
-/// Reads what would be left of the disk if its power failed now, up to the frame `durable_seq`: a later one may have landed in
-/// part.
+/// Reads what would survive a power failure now. Frames after `durable_seq` are ignored because
+/// they may be torn.
 pub fn read(disk: &SimDisk, durable_seq: u64) -> Result<Found, String> {
     let mut segments = Vec::new();
     let mut found = Found::default();
@@ -82,7 +83,8 @@ pub fn read(disk: &SimDisk, durable_seq: u64) -> Result<Found, String> {
             found.checkpoint = found.checkpoint.max(index);
         }
     }
-    // Each segment names the one before it. What none names is an earlier life, and what stands behind the named end was cut off.
+    // Each segment points to its predecessor. Unreferenced segments are obsolete, and frames after
+    // the referenced end were truncated.
     let newest = segments.iter().map(|segment| segment.number).max().unwrap_or(0);
     let mut chain = Vec::new();
     let mut wanted = (newest, durable_seq);
@@ -98,7 +100,7 @@ pub fn read(disk: &SimDisk, durable_seq: u64) -> Result<Found, String> {
     Ok(found)
 }
 
-/// Whether a checkpoint is there from its header to its footer.
+/// Checks that a checkpoint has its header and its footer.
 fn check_checkpoint(bytes: &Bytes<'_>, index: u64) -> Result<(), String> {
     let table_bytes = (4 * bytes.size(100, 4)?).next_multiple_of(16);
     let (body_bytes, blocks) = (table_bytes + bytes.size(80, 8)?, bytes.size(88, 8)?);
@@ -114,7 +116,7 @@ fn check_checkpoint(bytes: &Bytes<'_>, index: u64) -> Result<(), String> {
     if is_whole { Ok(()) } else { Err("its header or footer is not there".to_owned()) }
 }
 
-/// The segment of the log that a slot holds, if it holds one.
+/// Parses the log segment in a slot, if it holds one.
 fn segment(content: Vec<u8>) -> Result<Option<Segment>, String> {
     let header = Bytes(&content);
     let is_log = header.slice(0, 8)? == b"HFSEG\0\0\x01" && header.number(36, 4)? == LOG_SEGMENT;
@@ -159,7 +161,7 @@ fn read_records(bytes: &Bytes<'_>, frame: usize, found: &mut Found) -> Result<()
         payload_at = (payload_at + length).next_multiple_of(16);
         match bytes.number(record + 24, 1)? {
             1 => {
-                // It replaces the entry and removes everything behind it.
+                // An entry record replaces the entry at its index and truncates all later entries.
                 found.entries.split_off(&index);
                 found.entries.insert(index, entry);
                 found.last_index = index;
@@ -183,7 +185,7 @@ mod tests {
 
     use super::*;
 
-    /// The example of the document.
+    /// Uses the example from the log format documentation.
     #[test]
     fn log_of_one_entry_is_read() {
         let disk = SimDisk::new(1, SimFaults::none());

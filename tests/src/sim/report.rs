@@ -1,4 +1,4 @@
-//! What a seed, or many, have done: the numbers by which a green run is believed.
+//! Statistics of one or many seeds, which show how much a passing run has exercised.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,37 +10,37 @@ use super::network::NetCounters;
 use super::node::Node;
 use super::profile::{Floor, Plan, Profile};
 
-/// The numbers of one seed.
+/// The statistics of one seed.
 #[derive(Clone, Debug)]
 pub struct Report {
     /// The seed.
     pub seed: u64,
-    /// What it came out as.
+    /// The concrete profile, after resolving `Mixed`.
     pub profile: Profile,
-    /// What it must have done to count.
+    /// The minimum activity for this seed.
     pub floor: Floor,
     /// The trace's hash.
     pub trace_hash: u128,
-    /// The trace's events.
+    /// Number of events in the trace.
     pub events: u64,
     /// Simulated microseconds.
     pub simulated_us: u64,
-    /// Terms in which somebody led.
+    /// Number of terms that had a leader.
     pub elections: u64,
-    /// Requests that were answered well.
+    /// Number of successful operations in the history.
     pub acknowledged: u64,
-    /// How the members changed.
+    /// Counts of membership events.
     pub changes: Changes,
-    /// By numbers.
+    /// Counts of requests, faults and cluster events.
     pub counters: Counters,
-    /// Of the network.
+    /// Network statistics.
     pub net: NetCounters,
-    /// Of all disks.
+    /// Disk statistics, summed over all nodes.
     pub disk: BTreeMap<&'static str, u64>,
 }
 
 impl Report {
-    /// The numbers of a world at its end.
+    /// Collects the statistics at the end of a run.
     pub fn new(seed: u64, plan: &Plan, ground: &Ground, book: &Book, nodes: &[Node]) -> Report {
         let mut disk = BTreeMap::new();
         for (name, count) in nodes.iter().flat_map(numbers_of) {
@@ -62,7 +62,7 @@ impl Report {
         }
     }
 
-    /// Whether it did too little to show anything (P55).
+    /// Whether the run missed its minimum activity (pitfall rule P55).
     pub fn is_thin(&self) -> bool {
         !self.floor.is_reached(&self.counters)
     }
@@ -93,7 +93,7 @@ fn numbers_of(node: &Node) -> [(&'static str, u64); 18] {
     ]
 }
 
-/// The numbers of many seeds.
+/// Statistics aggregated over many seeds.
 #[derive(Clone, Debug, Default)]
 pub struct Summary {
     seeds: u64,
@@ -115,12 +115,12 @@ impl Summary {
         self.seeds
     }
 
-    /// The seeds that did too little to show anything.
+    /// The seeds that missed their minimum activity.
     pub fn thin(&self) -> &[u64] {
         &self.thin
     }
 
-    /// A number by the name that the summary prints.
+    /// Looks up a counter by its name in the printed summary.
     pub fn number(&self, name: &str) -> u64 {
         let tables = [&self.numbers, &self.changes, &self.faults, &self.disk];
         tables.into_iter().find_map(|table| table.get(name)).copied().unwrap_or(0)
@@ -181,7 +181,7 @@ impl Summary {
         }
     }
 
-    /// Adds what another thread has counted.
+    /// Merges the summary of another thread into this one.
     pub fn merge(&mut self, other: &Summary) {
         self.seeds += other.seeds;
         self.failed += other.failed;

@@ -1,10 +1,12 @@
-//! Disks that do not keep what was written, or do not give it back, and memory that does not: what the nemesis does to them.
+//! Injects disk and memory corruption.
 //!
-//! Damage that stays is done to victims of the [`Atlas`](super::atlas::Atlas) only, and to what later frames promise: a
-//! frame that nobody promises and that is bad is a torn one by every rule. A wrong reading leaves no trace on the disk,
-//! so any node may get one, but one at a time: a device that gives the same wrong bytes twice is not found out.
+//! Persistent corruption hits only victims of the [`Atlas`](super::atlas::Atlas), and only data
+//! covered by a later frame's durability watermark, because a bad frame without such cover counts
+//! as a torn write. A bad read leaves the disk unchanged, so it may hit any node, but only one at a
+//! time: a device that returns the same wrong bytes twice cannot be detected.
 //!
-//! What flips in the memory of any node is nothing that clients see before the node can find it, and lasts until then.
+//! Memory bit flips may hit any node. They affect only data that clients cannot observe before the
+//! node can detect the flip, and they persist until then.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -22,41 +24,41 @@ use super::node::Node;
 use super::random::Random;
 use super::trace::digest;
 
-/// How often a victim is rebuilt whose place another one could take, in a million.
+/// Probability of rebuilding an unhealed victim to make room for another, in parts per million.
 const REBUILT_PPM: u32 = 200_000;
 
-/// How often the process of a node ends whose disk was damaged, in a million.
+/// Probability of restarting a node after corrupting its disk, in parts per million.
 const RESTARTED_PPM: u32 = 600_000;
 
-/// What happens to a disk.
+/// A type of disk or memory corruption.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Rot {
-    /// Frames in a row rot.
+    /// Bits flip in consecutive frames.
     Frames,
-    /// The header of a segment rots.
+    /// Bits flip in a segment header.
     Segment,
-    /// A checkpoint rots.
+    /// Bits flip in a checkpoint.
     Checkpoint,
-    /// The file rots that says whose directory it is.
+    /// Bits flip in `META`, the file that identifies the data directory.
     Meta,
-    /// The medium has lost a block, and every read of it ends with an error until it is written.
+    /// A block becomes unreadable: every read fails until the block is rewritten.
     Block,
     /// A write reports success and changes nothing.
     LostWrite,
-    /// A write reports success and lands elsewhere.
+    /// A write reports success but goes to the wrong location.
     StrayWrite,
-    /// A read brings wrong bits.
+    /// A read returns flipped bits.
     FlippedRead,
-    /// A read brings the bytes of another place.
+    /// A read returns bytes from the wrong location.
     StrayRead,
-    /// A read ends with an error.
+    /// A read fails.
     ReadError,
     /// A bit of the state flips in memory.
     Memory,
 }
 
 impl Rot {
-    /// All of them, and how often each comes.
+    /// Every corruption type with its relative weight.
     pub const ALL: [(Rot, u32); 11] = [
         (Rot::Frames, 24),
         (Rot::Segment, 3),
@@ -71,7 +73,7 @@ impl Rot {
         (Rot::Memory, 8),
     ];
 
-    /// Its name in the summary.
+    /// The fault's name in the summary.
     pub fn name(self) -> &'static str {
         match self {
             Rot::Frames => "rotten-frames",
@@ -88,30 +90,31 @@ impl Rot {
         }
     }
 
-    /// Whether what lies on the disk has changed.
+    /// Whether the fault changes data already on the disk.
     fn is_of_disk(self) -> bool {
         matches!(self, Rot::Frames | Rot::Segment | Rot::Checkpoint | Rot::Meta | Rot::Block)
     }
 
-    /// Whether it leaves the disk as it is.
+    /// Whether the fault is transient and leaves the disk unchanged.
     fn is_passing(self) -> bool {
         matches!(self, Rot::FlippedRead | Rot::StrayRead | Rot::ReadError | Rot::Memory)
     }
 }
 
-/// Damages disks.
+/// Injects corruption faults.
 #[derive(Clone, Debug)]
 pub struct Rotter {
     random: Random,
 }
 
 impl Rotter {
-    /// Nothing is damaged.
+    /// Creates an injector that draws from `random`.
     pub fn new(random: Random) -> Rotter {
         Rotter { random }
     }
 
-    /// Does it to the disk of `nodes[at]`, if the atlas lets it and there is something to do it to.
+    /// Injects a corruption into `nodes[at]`, if the fault budget allows it and the node has
+    /// suitable data.
     pub fn strike(
         &mut self,
         rot: Rot,
@@ -141,7 +144,7 @@ impl Rotter {
             ground.counters.count_fault(name);
             ground.note(&[digest(name.as_bytes()), id.0], || format!("fault: {name} (node {id})"));
         }
-        // Most of what lies on a disk is only read by a start.
+        // Most data on disk is read only at startup.
         let restarts = is_done && rot.is_of_disk() && self.random.chance(RESTARTED_PPM);
         restarts.then(|| Blow::Down {
             node: node.id(),
@@ -150,7 +153,8 @@ impl Rotter {
         })
     }
 
-    /// Somebody else's turn has come: one of the victims has healed by itself, or is perhaps rebuilt.
+    /// Tries to make room in the fault budget: releases a victim that has healed, or sometimes
+    /// rebuilds one.
     fn relieve(&mut self, nodes: &[Node], ground: &mut Ground) -> Option<Blow> {
         let victims = nodes.iter().filter(|node| ground.atlas.is_victim(node.id()));
         let victims: Vec<&Node> = victims.collect();
@@ -167,7 +171,7 @@ impl Rotter {
         self.random.chance(REBUILT_PPM).then_some(Blow::Rebuild { node: id })
     }
 
-    /// Recent frames more often than old ones: the log still needs them.
+    /// Corrupts consecutive frames, preferring recent ones because the log still needs them.
     fn rot_frames(&mut self, node: &Node, ground: &mut Ground) -> bool {
         let frames = Contents::of(node.disk()).promised_frames();
         if frames.is_empty() {
@@ -176,13 +180,14 @@ impl Rotter {
         let from_newest = self.random.skewed(&(1..=frames.len() as u64));
         let count = self.random.skewed(&(1..=8));
         let end = frames.len() + 1 - usize::try_from(from_newest).expect("an index");
-        let start = end.saturating_sub(usize::try_from(count).expect("it is small"));
+        let start = end.saturating_sub(usize::try_from(count).expect("the number is small"));
         for frame in frames.get(start..end).unwrap_or_default() {
-            // Only a later frame of its slot tells that it is damaged once the log does not need it any more.
+            // Once the log no longer needs a frame, only a later frame in the same slot can reveal
+            // its corruption.
             if frame.is_last {
                 ground.atlas.lasts(node.id());
             }
-            // Its header, its table, or anything.
+            // Target the frame's header, its record table, or the whole frame.
             let bytes = *self.random.pick(&[128, 512, frame.bytes]);
             self.flip(node.disk(), &slot_path(frame.slot), frame.offset, bytes.min(frame.bytes));
         }
@@ -197,7 +202,7 @@ impl Rotter {
         let Promised { slot, offset, bytes, .. } = *self.random.pick(&frames);
         let block = self.random.below(bytes / BLOCK_BYTES as u64);
         node.disk().refuse_page(&slot_path(slot), offset + block * BLOCK_BYTES as u64);
-        // A copy of the disk does not show it.
+        // An unreadable block does not show in the disk copy that verification uses.
         ground.atlas.lasts(node.id());
         true
     }
@@ -229,7 +234,7 @@ impl Rotter {
         bytes > 0
     }
 
-    /// Flips a few bits, or very many, of a range.
+    /// Flips between 1 and 64 random bits in a byte range.
     fn flip(&mut self, disk: &SimDisk, path: &str, offset: u64, bytes: u64) {
         for _ in 0..self.random.skewed(&(1..=64)) {
             disk.flip_bit(path, offset * 8 + self.random.below(bytes * 8));
@@ -264,7 +269,7 @@ impl Rotter {
     }
 }
 
-/// The next write of a node is not what its disk says it is.
+/// Makes a node's disk lose or misdirect its next write while reporting success.
 fn lie(rot: Rot, node: &Node, ground: &mut Ground) -> bool {
     let Some(replica) = node.replica() else { return false };
     let status = replica.engine().status();
@@ -277,7 +282,7 @@ fn lie(rot: Rot, node: &Node, ground: &mut Ground) -> bool {
     true
 }
 
-/// What would be left of a disk if the power failed now and took all that it may.
+/// A copy of the disk after a power failure that drops everything not yet durable.
 pub fn durable_copy(disk: &SimDisk) -> SimDisk {
     let copy = SimDisk::new(0, SimFaults::none());
     copy.restore(&disk.snapshot());
@@ -285,17 +290,17 @@ pub fn durable_copy(disk: &SimDisk) -> SimDisk {
     copy
 }
 
-/// A frame that somebody promises.
+/// A frame covered by a later frame's durability watermark.
 #[derive(Clone, Copy, Debug)]
 struct Promised {
     slot: u32,
     offset: u64,
     bytes: u64,
-    /// Whether no frame of its own slot does.
+    /// Whether the covering watermark exists only in another slot.
     is_last: bool,
 }
 
-/// What can be read of a disk.
+/// The readable checkpoints, segments and frames of a disk.
 #[derive(Debug, Default)]
 struct Contents {
     checkpoints: Vec<String>,
@@ -328,11 +333,11 @@ impl Contents {
             ControlFlow::Continue(())
         };
         let shown = engine::dump(durable_copy(disk).handle(), Path::new("simulated"), &mut show);
-        // Of a disk that is damaged already some is left to be damaged, or nothing.
+        // A disk that is already too corrupt to dump offers no further targets.
         shown.map_or_else(|_| Contents::default(), |()| contents)
     }
 
-    /// In the order of their writing, those of the log last.
+    /// The frames covered by a durability watermark, in write order, with log frames last.
     fn promised_frames(&self) -> Vec<Promised> {
         let by_slot = self.promises_by_slot();
         let of_log = self.frames.iter().filter(|(_, kind, _)| *kind == SegmentKind::Log);
@@ -360,7 +365,7 @@ impl Contents {
         promised.map(|(slot, ..)| *slot).collect()
     }
 
-    /// The highest promise in each slot.
+    /// The highest durability watermark in each slot.
     fn promises_by_slot(&self) -> BTreeMap<u32, u64> {
         let mut promises = BTreeMap::new();
         for (slot, _, frame) in &self.frames {

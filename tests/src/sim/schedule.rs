@@ -1,9 +1,9 @@
-//! What happens next. Nothing else makes time pass.
+//! The event queue. Simulated time advances only by popping events from it.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-/// Events by time, and by the order of their scheduling within one microsecond.
+/// A queue of events ordered by time, and by insertion order within one microsecond.
 #[derive(Debug)]
 pub struct Schedule<E> {
     now_us: u64,
@@ -50,19 +50,19 @@ impl<E> Schedule<E> {
         self.now_us
     }
 
-    /// Lets `event` happen at `at_us`, or now if that has passed.
+    /// Schedules `event` at `at_us`, or now if that time has passed.
     pub fn at(&mut self, at_us: u64, event: E) {
         let at_us = at_us.max(self.now_us);
         self.heap.push(Reverse(Item { at_us, number: self.scheduled, event }));
         self.scheduled += 1;
     }
 
-    /// Lets `event` happen after `delay_us`.
+    /// Schedules `event` after `delay_us`.
     pub fn after(&mut self, delay_us: u64, event: E) {
         self.at(self.now_us.saturating_add(delay_us), event);
     }
 
-    /// Goes on to the next event; `None` when nothing is left to happen.
+    /// Advances the time to the next event and returns it. `None` if the queue is empty.
     pub fn pop(&mut self) -> Option<E> {
         let Reverse(item) = self.heap.pop()?;
         assert!(item.at_us >= self.now_us);

@@ -1,4 +1,4 @@
-//! What happened, as one hash of everything and, when asked for, as lines to read.
+//! The event trace: a hash of all events, and optionally a readable log.
 
 use std::fmt;
 
@@ -11,12 +11,12 @@ pub struct Trace {
 }
 
 impl Trace {
-    /// Nothing has happened. With `print`, every event becomes a line on standard error.
+    /// Creates an empty trace. With `print`, every event is printed to standard error.
     pub fn new(print: bool) -> Trace {
         Trace { hash: 0x6c62_272e_07bb_0142_62b8_2175_6295_c58d, events: 0, print }
     }
 
-    /// Notes an event by its numbers; `text` is only formatted when lines are printed.
+    /// Hashes the time and `numbers` of an event. `text` is formatted only if printing is enabled.
     pub fn note(&mut self, now_us: u64, numbers: &[u64], text: impl FnOnce() -> String) {
         self.events += 1;
         self.mix(now_us);
@@ -28,7 +28,7 @@ impl Trace {
         }
     }
 
-    /// A line for people alone: nothing of it enters the hash.
+    /// Prints a line if printing is enabled, without affecting the hash.
     pub fn say(&self, now_us: u64, text: fmt::Arguments<'_>) {
         if self.print {
             eprintln!("{:>5}.{:06} {text}", now_us / 1_000_000, now_us % 1_000_000);
@@ -40,7 +40,7 @@ impl Trace {
         self.print
     }
 
-    /// The hash of everything so far.
+    /// The hash of all events so far.
     pub fn hash(&self) -> u128 {
         self.hash
     }
@@ -57,7 +57,7 @@ impl Trace {
     }
 }
 
-/// A number for any bytes, to note them by.
+/// A fast non-cryptographic hash of `bytes`.
 pub fn digest(bytes: &[u8]) -> u64 {
     let mut hash = 0x9e37_79b9_7f4a_7c15 ^ bytes.len() as u64;
     for chunk in bytes.chunks(8) {

@@ -1,15 +1,17 @@
-//! Values that name who wrote them, so that a value that is read can be checked byte by byte and the history stays small.
+//! Self-describing test values. A value that is read can be verified byte by byte, and the history
+//! stores only its short name.
 //!
-//! A value is `client.seq.bytes:` and then letters that follow from those numbers, up to the stated length.
+//! A value is `client.seq.bytes:` followed by letters derived from those numbers, up to the stated
+//! length.
 
 use bytes::Bytes;
 
-/// The name of a value: what a history holds in its place.
+/// The name of a value, which the history stores in place of the value.
 pub fn name_of(client: u64, seq: u64, bytes: u64) -> String {
     format!("{client}.{seq}.{bytes}")
 }
 
-/// The value of this name.
+/// Generates the value for `name`.
 pub fn expand(name: &str) -> Bytes {
     let wanted = name.rsplit('.').next().and_then(|bytes| bytes.parse().ok()).unwrap_or(0);
     let mut value = Vec::with_capacity(wanted.max(name.len() + 1));
@@ -25,7 +27,7 @@ pub fn expand(name: &str) -> Bytes {
     Bytes::from(value)
 }
 
-/// The name of a value that was read, or what is wrong with it.
+/// Verifies a value that was read and returns its name.
 pub fn recognise(value: &[u8]) -> Result<String, String> {
     let end = value.iter().position(|byte| *byte == b':');
     let name = end.and_then(|end| value.get(..end)).and_then(|name| str::from_utf8(name).ok());

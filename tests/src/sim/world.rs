@@ -1,9 +1,9 @@
-//! One seed, one schedule: the cluster, its clients, what is done to them, and the end at which everything must
-//! be well again.
+//! The simulation's main loop, which runs the cluster, the clients and the faults for one seed.
 //!
-//! A seed has five acts. While the first lasts, clients ask and faults strike. Then nothing is injected any more,
-//! every machine runs, every cut is healed, and within a bounded time: every request is answered, every session is
-//! closed, every key is read once more, and all nodes hold the same state. Then the history is judged.
+//! A run has five phases. In the first, clients send requests while faults are injected. Then
+//! injection stops, machines restart and partitions heal. The other four phases must each finish
+//! within a time limit: all requests complete, all sessions close, every key is read a final time,
+//! and all nodes converge to the same state. Finally the history is checked.
 
 use engine::disk::simulated::SimFaults;
 use raft::{NodeId, Raft, RoleKind};
@@ -26,22 +26,23 @@ use super::report::Report;
 use super::script::Script;
 use super::trace::Trace;
 
-/// Each act of the end may last this long, in simulated microseconds.
+/// Time limit of each phase after the fault phase, in simulated microseconds.
 const ACT_US: u64 = 20_000_000;
-/// How often the end of an act is looked for, in microseconds.
+/// Interval between checks for the end of a phase, in microseconds.
 const LOOK_US: u64 = 100_000;
-/// How often the operator looks up, in microseconds.
+/// Interval between the operator's steps, in microseconds.
 const OPERATOR_US: u64 = 20_000;
 /// How often the administrator and the tenants act, in microseconds.
 const ACCESS_US: u64 = 5_000;
-/// So often a node with a damaged disk is started once more before it is rebuilt.
+/// Number of failures tolerated on a node with a corrupt disk before it is rebuilt.
 const PATIENCE_FAILURES: u32 = 1;
-/// Where everything may be spoiled, a node may refuse its directory for ever: without a pause a seed does nothing but start it.
+/// Restart delay under unlimited corruption, where a node may fail to start forever. Without it,
+/// the run would do nothing but restart that node.
 const REFUSED_US: u64 = 2_000_000;
-/// More turns than this in a simulated second are a loop that does not wait for anything.
+/// More event-loop iterations than this in one simulated second indicate a busy loop.
 const TURNS_PER_SECOND_MAX: u64 = 40_000;
 
-/// What to run, and what to show of it.
+/// Options of one simulation run.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
     /// The seed.
@@ -52,12 +53,12 @@ pub struct Options {
     pub trace: bool,
     /// A deliberate bug to run with.
     pub mutant: Option<Mutant>,
-    /// Only so many faults strike.
+    /// Maximum number of faults to inject.
     pub faults_max: Option<u64>,
 }
 
 impl Options {
-    /// Runs this seed as it is.
+    /// Default options: no trace output, no mutant and no fault limit.
     pub fn new(profile: Profile, seed: u64) -> Options {
         Options { seed, profile, trace: false, mutant: None, faults_max: None }
     }
@@ -66,13 +67,13 @@ impl Options {
 /// Why a seed failed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Failure {
-    /// When, in simulated microseconds.
+    /// The time of the failure, in simulated microseconds.
     pub at_us: u64,
-    /// What did not hold.
+    /// A description of the violation.
     pub reason: String,
 }
 
-/// The acts of a seed.
+/// The phases of a run, in order.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Act {
     Faults,
@@ -87,30 +88,31 @@ struct World {
     plan: Plan,
     ground: Ground,
     nodes: Vec<Node>,
-    /// Behind those that ask for keys and locks that of the operator, if there is one.
+    /// The workload clients, followed by the operator's client if there is one.
     clients: Vec<Client>,
     operator: Option<Operator>,
-    /// Its clients are the last ones. A seed with users has no operator.
+    /// The workload of the `access` profile, which uses the last clients. Such a run has no
+    /// operator.
     access: Option<Access>,
     nemesis: Nemesis,
     random: Random,
     book: Book,
     act: Act,
     act_ends_us: u64,
-    /// So many faults may still strike.
+    /// Number of faults that may still be injected.
     faults_left: u64,
-    /// No fault strikes before.
+    /// End of the current fault-free period.
     truce_ends_us: u64,
-    /// Whether every damaged disk was looked after in the end.
+    /// Whether the final rebuild of unhealed disks has happened.
     has_lost_patience: bool,
 }
 
-/// Runs one seed to its end. The report says what it did in any case.
+/// Runs one seed to completion. The report is returned even if the seed fails.
 pub fn run(options: Options) -> (Report, Result<(), Failure>) {
     World::new(options, Plan::new(options.profile, options.seed), None).play(options)
 }
 
-/// Runs what bytes choose; see [`Script`]. `None` if they are too few.
+/// Runs a fuzzer input; see [`Script`]. `None` if the input is too short.
 pub fn run_script(bytes: &[u8], trace: bool) -> Option<(Report, Result<(), Failure>)> {
     let script = Script::read(bytes)?;
     let plan = script.plan();
@@ -119,7 +121,7 @@ pub fn run_script(bytes: &[u8], trace: bool) -> Option<(Report, Result<(), Failu
 }
 
 impl World {
-    /// To the end, and what is to be said of it.
+    /// Runs to completion, applies the final checks, and builds the report.
     fn play(mut self, options: Options) -> (Report, Result<(), Failure>) {
         let result = self.run().and_then(|()| self.judge());
         let failure = result.map_err(|reason| Failure { at_us: self.ground.now_us(), reason });
@@ -230,7 +232,10 @@ impl World {
             }
             Event::Client { client } => {
                 let (ground, book) = (&mut self.ground, &mut self.book);
-                self.clients.get_mut(client).expect("it exists").tick(ground, book);
+                self.clients
+                    .get_mut(client)
+                    .expect("the index is within bounds")
+                    .tick(ground, book);
                 Ok(())
             }
             Event::Operator => {
@@ -256,7 +261,7 @@ impl World {
                 }
                 Ok(())
             }),
-            // Everything was healed when it became calm.
+            // All partitions were healed when fault injection stopped.
             Event::Heal { .. } if self.ground.is_calm => Ok(()),
             Event::Heal { cut } => {
                 self.ground.note(&[cut as u64], || format!("cut {cut} is healed"));
@@ -284,11 +289,14 @@ impl World {
             match to {
                 Host::Client(at) => {
                     let (ground, book) = (&mut self.ground, &mut self.book);
-                    self.clients.get_mut(at).expect("it exists").receive(output, ground, book);
+                    self.clients
+                        .get_mut(at)
+                        .expect("the index is within bounds")
+                        .receive(output, ground, book);
                 }
                 Host::Node(at) => {
                     let id = NodeId(at as u64 + 1);
-                    let start = self.nodes.get(at).expect("it exists").start();
+                    let start = self.nodes.get(at).expect("the index is within bounds").start();
                     self.with_process(id, start, |process, ground| {
                         process.receive(output, ground)
                     })?;
@@ -301,19 +309,19 @@ impl World {
     // Nodes.
 
     fn node(&mut self, id: NodeId) -> &mut Node {
-        let at = usize::try_from(id.0 - 1).expect("labels are small");
-        self.nodes.get_mut(at).expect("it exists")
+        let at = usize::try_from(id.0 - 1).expect("node ids are small");
+        self.nodes.get_mut(at).expect("the index is within bounds")
     }
 
-    /// Lets a process do something, unless it is no more; and clears up if it ends by that.
+    /// Runs `act` on a process if it still exists, and handles the exit if `act` ends it.
     fn with_process(
         &mut self,
         id: NodeId,
         start: u64,
         act: impl FnOnce(&mut Node, &mut Ground) -> Result<(), End>,
     ) -> Result<(), String> {
-        let at = usize::try_from(id.0 - 1).expect("labels are small");
-        let node = self.nodes.get_mut(at).expect("it exists");
+        let at = usize::try_from(id.0 - 1).expect("node ids are small");
+        let node = self.nodes.get_mut(at).expect("the index is within bounds");
         if !node.is_up() || node.start() != start {
             return Ok(());
         }
@@ -324,8 +332,8 @@ impl World {
     }
 
     fn boot(&mut self, id: NodeId) -> Result<(), String> {
-        let at = usize::try_from(id.0 - 1).expect("labels are small");
-        let node = self.nodes.get_mut(at).expect("it exists");
+        let at = usize::try_from(id.0 - 1).expect("node ids are small");
+        let node = self.nodes.get_mut(at).expect("the index is within bounds");
         if node.is_up() || node.is_retired() {
             return Ok(());
         }
@@ -386,7 +394,7 @@ impl World {
         Ok(())
     }
 
-    /// A process has come to its end by itself; another one starts later.
+    /// Schedules a restart after a process has exited.
     fn ended_down(&mut self, id: NodeId, is_power: bool, disk_knows: bool) {
         let for_us = match self.ground.atlas.claim() {
             _ if !self.ground.is_calm => self.nemesis.fault_us(),
@@ -396,7 +404,8 @@ impl World {
         self.down(id, (is_power, disk_knows), for_us);
     }
 
-    /// A process has ended because its node is no member any more. Now and then somebody starts it again all the same.
+    /// Handles a process that exited because its node was removed. Sometimes the node is restarted
+    /// anyway.
     fn left(&mut self, id: NodeId, reason: &str) -> Result<(), String> {
         let member = self.node(id).member();
         if member.is_some_and(|member| self.ground.oracle.members().contains(member)) {
@@ -409,7 +418,7 @@ impl World {
         Ok(())
     }
 
-    /// The process of a node is gone; another one starts after `for_us`.
+    /// Terminates a node's process and schedules a restart after `for_us`.
     fn down(&mut self, id: NodeId, (is_power, disk_knows): (bool, bool), for_us: u64) {
         let is_power = self.node(id).end_process(is_power, disk_knows);
         let power = if is_power { Power::Off } else { Power::NoProcess };
@@ -423,7 +432,7 @@ impl World {
 
     fn operate(&mut self) {
         let Some(operator) = &mut self.operator else { return };
-        let client = self.clients.last_mut().expect("the operator has one");
+        let client = self.clients.last_mut().expect("the operator has a client");
         let orders = operator.look(client, &self.nodes, &mut self.ground);
         self.ground.schedule.after(OPERATOR_US, Event::Operator);
         for order in orders {
@@ -441,7 +450,7 @@ impl World {
         }
     }
 
-    /// A machine is gone with its disk.
+    /// Destroys a machine and its disk.
     fn scrap(&mut self, id: NodeId) {
         self.node(id).end_process(true, false);
         self.node(id).retire();
@@ -471,14 +480,14 @@ impl World {
                 }
                 Blow::Client(at) => {
                     let (ground, book) = (&mut self.ground, &mut self.book);
-                    self.clients.get_mut(at).expect("it exists").die(ground, book);
+                    self.clients.get_mut(at).expect("the index is within bounds").die(ground, book);
                 }
                 Blow::Rebuild { node } => self.have_rebuilt(node),
             }
         }
     }
 
-    /// The operator stops a node, has it rebuilt, and starts it again.
+    /// Stops a node and schedules it to be rebuilt and restarted.
     fn have_rebuilt(&mut self, id: NodeId) {
         self.ground.atlas.rebuild(id);
         if self.node(id).is_up() {
@@ -486,8 +495,8 @@ impl World {
         }
     }
 
-    /// For a while nothing new happens, and everything runs that can: without that, the worst seeds would ask nothing
-    /// but whether nothing is answered wrongly.
+    /// Starts a fault-free period and revives all nodes. Without such periods, the harshest seeds
+    /// would make no progress and test only safety.
     fn begin_truce(&mut self) {
         let Some(truce) = &self.plan.truce else { return };
         if self.ground.is_calm {
@@ -502,13 +511,13 @@ impl World {
         self.revive();
     }
 
-    /// Heals every cut and gives every node a process that runs.
+    /// Heals all partitions, frees full disks, and resumes or restarts every node.
     fn revive(&mut self) {
         self.ground.network.heal();
         self.nemesis.healed();
         for at in 0..self.nodes.len() {
             let id = NodeId(at as u64 + 1);
-            let node = self.nodes.get_mut(at).expect("it exists");
+            let node = self.nodes.get_mut(at).expect("the index is within bounds");
             node.disk().set_capacity(None);
             if node.is_paused() {
                 self.ground.network.set_power(host_of(id), Power::Up);
@@ -535,21 +544,22 @@ impl World {
         self.leave_some_out();
     }
 
-    /// In half of the seeds not everybody hears everybody until everything is answered and read: the others must do without.
+    /// In half of the eligible seeds, keeps a partition in place until the final reads are done, so
+    /// that a majority must make progress alone.
     fn leave_some_out(&mut self) {
         let minority = (self.plan.nodes as u64 - 1) / 2;
-        // A cluster is founded by all of its members.
+        // Bootstrapping a cluster requires all initial members.
         let is_founded = self.ground.oracle.members().committed().is_some();
         let needs_all =
             !self.plan.keeps_what_is_durable() || self.operator.is_some() || !is_founded;
         if minority == 0 || needs_all || self.random.chance(500_000) {
             return;
         }
-        // Some clients know the first one alone: it always reaches a majority.
+        // Some clients know only node 1, so both partition shapes keep it connected to a majority.
         if self.random.chance(300_000) { self.split() } else { self.isolate(minority) }
     }
 
-    /// A minority is cut off. It may go on talking, or listening.
+    /// Cuts off a minority that excludes node 1, in one or both directions.
     fn isolate(&mut self, minority: u64) {
         let nodes = self.plan.nodes as u64;
         let start = self.random.below(nodes - 1);
@@ -560,7 +570,7 @@ impl World {
         self.ground.counters.count_fault("left-out");
     }
 
-    /// Two halves that do not hear each other, and the first node between them, which hears both.
+    /// Partitions the other nodes into two groups that can both reach node 1.
     fn split(&mut self) {
         let others: Vec<u64> = (1..self.plan.nodes as u64).collect();
         let (some, rest) = others.split_at(others.len() / 2);
@@ -568,7 +578,8 @@ impl World {
         self.ground.counters.count_fault("split");
     }
 
-    /// `some` and `rest` do not hear each other, unless `some` go on talking or listening.
+    /// Blocks traffic between `some` and `rest`. With `talks`, `some` can still send; with
+    /// `listens`, they can still receive.
     fn cut(&mut self, some: &[u64], rest: &[u64], talks: bool, listens: bool) {
         let host = |at: &u64| host_of(NodeId(at + 1));
         for (one, other) in some.iter().flat_map(|one| rest.iter().map(move |other| (one, other))) {
@@ -582,13 +593,13 @@ impl World {
         });
     }
 
-    /// How disks are now.
+    /// The current disk fault parameters. Stalls stop when fault injection stops.
     fn disk_faults(&self) -> SimFaults {
         let stall_ppm = if self.ground.is_calm { 0 } else { self.plan.disk.stall_ppm };
         SimFaults { stall_ppm, ..self.plan.disk.clone() }
     }
 
-    // Acts.
+    // Phases.
 
     fn look(&mut self) -> Result<(), String> {
         let is_late = self.ground.now_us() >= self.act_ends_us;
@@ -606,7 +617,7 @@ impl World {
         Ok(())
     }
 
-    /// Something takes long: what is still damaged is not left to heal by itself.
+    /// Rebuilds the victims that have not healed, once per run, when a phase is taking too long.
     fn lose_patience(&mut self) {
         let is_first = !std::mem::replace(&mut self.has_lost_patience, true);
         for id in self.ground.atlas.victims().into_iter().filter(|_| is_first) {
@@ -642,7 +653,7 @@ impl World {
         self.clients.iter().all(|client| client.is_done(&self.ground.chronicle))
     }
 
-    /// Whether too little has happened for the seed to count.
+    /// Whether the run is still below its minimum activity.
     fn is_thin(&self) -> bool {
         !self.plan.floor().is_reached(&self.ground.counters)
     }
@@ -678,7 +689,7 @@ impl World {
         self.ground.note(&[act as u64], || format!("act: {act:?}"));
     }
 
-    /// What was acknowledged must be on the disks, and nowhere else.
+    /// Cuts the power of all nodes, so that the final reads see only what is on disk.
     fn crash_all(&mut self) {
         for id in (1..=self.nodes.len() as u64).map(NodeId) {
             if self.node(id).is_up() {
@@ -694,8 +705,9 @@ impl World {
         }
     }
 
-    /// One leader serves, every member holds the same state, no change of the members is under way, and nobody else serves: of
-    /// those who were removed only one may still run that has heard of none of today's members, for nobody can tell it.
+    /// Whether there is one leader, all members have the same state, and no membership change is in
+    /// progress. A removed node may still be running only if it knows none of the current members,
+    /// because then it cannot learn of its removal.
     fn has_converged(&self) -> bool {
         let mut looks = Vec::new();
         let mut leaders = 0;
@@ -758,7 +770,7 @@ impl World {
         text.join("; ")
     }
 
-    // The end.
+    // Final checks.
 
     fn judge(&mut self) -> Result<(), String> {
         self.book.check(self.ground.atlas.claim() == Claim::Survival)?;
@@ -768,7 +780,8 @@ impl World {
         if self.plan.keeps_what_is_durable() { self.look_at_disks() } else { Ok(()) }
     }
 
-    /// Every disk holds what its node has promised and, behind its newest checkpoint, every committed entry as it was sent.
+    /// Checks that every member's disk holds its votes and acknowledged entries and, after its
+    /// newest checkpoint, every committed entry as it was sent.
     fn look_at_disks(&mut self) -> Result<(), String> {
         let oracle = &mut self.ground.oracle;
         let members = oracle.members().committed().cloned();
@@ -781,7 +794,7 @@ impl World {
             let found = reader::read(node.disk(), durable_seq);
             let found = found.map_err(|error| format!("the disk of node {id}: {error}"))?;
             oracle.started(id, (found.term, found.vote), found.last_index);
-            // What others have made durable is applied here before it is durable here.
+            // An entry committed by other nodes may be applied here before it is durable here.
             let upto = durable.index.min(oracle.committed());
             for index in found.checkpoint + 1..=upto {
                 let held = found.entries.get(&index);

@@ -12,11 +12,11 @@ use tests::workload::Workload;
 
 use super::{PROGRAM, run, three_nodes};
 
-/// Some megabytes: more than one page, and more than a pipe holds.
+/// Enough values for several megabytes: more than one page, and more than a pipe buffer.
 const VALUES: u8 = 200;
 const VALUE_BYTES: usize = 32 << 10;
 
-/// Of a backup's header: where its revision stands.
+/// The size of a backup's header, and the offset of its revision.
 const HEADER_BYTES: usize = 56;
 const REVISION_AT: usize = 28;
 
@@ -29,21 +29,24 @@ async fn all_keys(client: &Client, revision: u64) -> BTreeMap<Bytes, Bytes> {
     keys
 }
 
-/// Waits until the leader keeps changes for three times as long as it was told to, because somebody reads them.
+/// Waits until an open reader has made the leader retain history for three times the configured
+/// limit.
 async fn outlast_history(client: &Client, endpoint: &str) {
     let outlasted = async {
         while client.figures(endpoint).await.expect("the leader answers")["history_ms"] < 3_000 {
             tokio::time::sleep(POLL).await;
         }
     };
-    tokio::time::timeout(PATIENCE, outlasted).await.expect("what is being read is kept");
+    tokio::time::timeout(PATIENCE, outlasted)
+        .await
+        .expect("history is retained for an open reader");
 }
 
 fn expect_done(output: &Output) {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
-/// Its reader is so slow that the cluster would have given the revision up.
+/// The backup is consumed so slowly that its revision would normally have been compacted.
 #[test]
 fn backup_under_load_is_restored_as_the_keys_were_at_its_revision() {
     run(async {
@@ -52,7 +55,10 @@ fn backup_under_load_is_restored_as_the_keys_were_at_its_revision() {
         let client = cluster.client();
         for number in 0..VALUES {
             let value = vec![number; VALUE_BYTES];
-            client.put(format!("large-{number:03}"), value).await.expect("the cluster serves");
+            client
+                .put(format!("large-{number:03}"), value)
+                .await
+                .expect("the cluster is available");
         }
         let load = Workload { keys: 50, ..Workload::default() }.start(&client);
         load.progress(200, PATIENCE).await;
@@ -61,7 +67,7 @@ fn backup_under_load_is_restored_as_the_keys_were_at_its_revision() {
         let mut save = Command::new(PROGRAM);
         save.args(["backup", "save", "-", "--endpoints", &endpoints]).stdout(Stdio::piped());
         let mut save = save.spawn().expect("the program can be started");
-        let mut stdout = save.stdout.take().expect("it is piped");
+        let mut stdout = save.stdout.take().expect("stdout is piped");
         let mut backup = vec![0; HEADER_BYTES];
         stdout.read_exact(&mut backup).expect("a backup has a header");
         outlast_history(&client, &leader).await;
@@ -73,7 +79,7 @@ fn backup_under_load_is_restored_as_the_keys_were_at_its_revision() {
         let expected = all_keys(&client, revision).await;
         load.progress(200, PATIENCE).await;
         load.finish().await;
-        assert_ne!(all_keys(&client, 0).await, expected, "the load has gone on");
+        assert_ne!(all_keys(&client, 0).await, expected, "the workload has continued");
         drop(cluster);
 
         let cluster = three_nodes();
@@ -85,9 +91,13 @@ fn backup_under_load_is_restored_as_the_keys_were_at_its_revision() {
         let restore = ["backup", "restore", file, "--endpoints", &endpoints];
         expect_done(&cluster.run(&restore));
         let client = cluster.client();
-        assert!(all_keys(&client, 0).await == expected, "every key is as it was");
-        let next = client.put("next", "1").await.expect("the cluster serves");
+        assert!(all_keys(&client, 0).await == expected, "every key is restored");
+        let next = client.put("next", "1").await.expect("the cluster is available");
         assert!(next > revision + (1 << 40), "{next} may have been seen before");
-        assert_eq!(cluster.run(&restore).status.code(), Some(4), "it holds data");
+        assert_eq!(
+            cluster.run(&restore).status.code(),
+            Some(4),
+            "a restore needs an empty cluster"
+        );
     });
 }

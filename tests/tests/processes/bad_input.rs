@@ -1,4 +1,4 @@
-//! What strangers may send: none of it panics a node, loses anything, or disturbs other clients.
+//! Malformed input must not crash a node, lose data or disturb other clients.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -23,7 +23,7 @@ fn send_and_read(cluster: &Cluster, node: u64, bytes: &[u8]) -> Vec<u8> {
     exchange().expect("the node answers and closes")
 }
 
-/// What came back: the ids of the requests, each with the code if it was refused.
+/// Decodes responses into their request ids, each with its error code if it was rejected.
 fn answers(bytes: &[u8]) -> Vec<(u64, Option<ErrorCode>)> {
     let mut wire = BytesMut::from(bytes);
     let mut answers = Vec::new();
@@ -60,7 +60,7 @@ fn garbage_on_both_ports_closes_that_connection_and_nothing_else() {
                 let answers = answers(&send_and_read(&cluster, id, bytes));
                 assert_eq!(answers.last(), Some(&(0, Some(ErrorCode::BadFrame))));
                 let mut peer = TcpStream::connect(cluster.peer_endpoint(id)).unwrap();
-                // The node may close while we still write.
+                // The node may close the connection before the write completes.
                 peer.write_all(bytes).ok();
             }
         }
@@ -105,7 +105,7 @@ fn oversized_keys_and_values_are_refused_and_the_connection_goes_on() {
     });
 }
 
-/// The server holds the limits itself, also against clients that do not.
+/// The server enforces the limits even if the client does not.
 #[test]
 fn server_refuses_what_a_careless_client_sends() {
     run(async {
@@ -121,7 +121,7 @@ fn server_refuses_what_a_careless_client_sends() {
         put(0, 1).encode_into(3, &mut careless);
         let mut large = BytesMut::new();
         put(1, protocol::PASSED_BODY_BYTES_MAX as usize).encode_into(4, &mut large);
-        // It is refused by its length alone, before its body is there.
+        // The frame is rejected by its length alone, before its body arrives.
         large.truncate(frame::HEADER_BYTES);
         let mut unnamed = BytesMut::new();
         put(1, 1).encode_into(0, &mut unnamed);
@@ -134,6 +134,6 @@ fn server_refuses_what_a_careless_client_sends() {
             assert_eq!(answers(&answer), expected);
         }
         let client = cluster.client();
-        assert_eq!(client.put("k", "v").await, Ok(2), "nothing of it was done; others go on");
+        assert_eq!(client.put("k", "v").await, Ok(2), "no rejected put was applied");
     });
 }

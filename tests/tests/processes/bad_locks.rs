@@ -1,4 +1,5 @@
-//! Mistakes with locks and sessions: each has its code and a message that names it, on the wire and through the client.
+//! Misuse of locks and sessions: each case has a specific error code and message, both on the wire
+//! and in the client.
 
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use tests::cluster::{Cluster, PATIENCE};
 use super::transactions::ready;
 use super::{PROGRAM, run};
 
-/// A code, and a part of the message.
+/// An expected error code and a substring of its message.
 type Refusal = (ErrorCode, &'static str);
 
 const NO_SESSION: Refusal = (ErrorCode::SessionUnknown, "no such session; open a new session");
@@ -30,12 +31,12 @@ const LONG_TTL: Refusal =
 /// A time to live that outlasts every test.
 const HOUR_MS: u64 = 3_600_000;
 
-/// Nobody can take the lead from it.
+/// A single-node cluster, so that leadership cannot change during a test.
 fn one_node() -> Cluster {
     Cluster::start(PROGRAM, 1, &["--slot-bytes", "8MiB"])
 }
 
-/// A connection that sends whatever it is given.
+/// A raw connection that sends requests without validating them.
 struct Wire(Connection);
 
 impl Wire {
@@ -47,7 +48,7 @@ impl Wire {
     async fn ask(&mut self, request: &Request) -> Response {
         self.0.submit(request);
         let mut replies = Vec::new();
-        self.0.exchange(&mut replies).await.expect("the connection goes on");
+        self.0.exchange(&mut replies).await.expect("the connection stays open");
         replies.remove(0).response
     }
 
@@ -93,7 +94,7 @@ fn each_mistake_with_a_lock_or_a_session_has_its_code_and_message_on_the_wire() 
         let mut wire = Wire::to(&cluster).await;
         let (own, other) = (wire.session(1, HOUR_MS).await, wire.session(2, HOUR_MS).await);
         let expired = wire.session(3, 1_000).await;
-        // Either it has expired already, or the lock passes on when it does.
+        // Either the session has already expired, or the next acquire waits until it does.
         wire.ask(&acquire(from(expired, 1), "held", Wait::Try)).await;
         let token = wire.token(&acquire(from(own, 1), "held", Wait::Forever)).await;
         wire.token(&claim(from(own, 2), &["three"], LockMode::Limited(3))).await;
@@ -122,7 +123,7 @@ fn each_mistake_with_a_lock_or_a_session_has_its_code_and_message_on_the_wire() 
             assert!(error.code == code && error.message.contains(says), "{request:?}: {error:?}");
         }
         let released = wire.ask(&release(from(own, 5), "held", token)).await;
-        assert_eq!(released, Response::LockReleased, "none of it has freed the lock");
+        assert_eq!(released, Response::LockReleased, "no rejected request has released the lock");
     });
 }
 
@@ -140,7 +141,7 @@ fn each_mistake_with_a_lock_or_a_session_has_its_code_and_message_in_the_client(
         let ended = session(HOUR_MS).await.unwrap();
         let mut wire = Wire::to(&cluster).await;
         wire.ask(&Request::SessionClose { session: ended.id() }).await;
-        // By this call at the latest the client hears of it.
+        // This call makes sure that the client notices the closed session.
         assert!(ended.lock("a", Wait::Try).await.is_err());
         ended.lost().await;
 
@@ -169,6 +170,6 @@ fn each_mistake_with_a_lock_or_a_session_has_its_code_and_message_in_the_client(
                 "row {row}: {error:?}"
             );
         }
-        three.release().await.expect("none of it has freed the lock");
+        three.release().await.expect("no rejected request has released the lock");
     });
 }

@@ -1,4 +1,4 @@
-//! Members that come and go under load. Each step says how long writes paused.
+//! Membership changes under load. Each step reports the longest pause in writes.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use tests::workload::Running;
 
 use super::{formed, judge, loaded, run, three_nodes};
 
-/// Looks at the members until they are as wanted.
+/// Polls the membership until `is_done` holds.
 async fn members_until(client: &Client, is_done: impl Fn(&Members) -> bool) -> Members {
     let wait = async {
         loop {
@@ -24,7 +24,7 @@ async fn members_until(client: &Client, is_done: impl Fn(&Members) -> bool) -> M
     tokio::time::timeout(PATIENCE, wait).await.expect("the members change in time")
 }
 
-/// Whether exactly these vote, and nothing is under way.
+/// Whether the members are exactly these voters and no change is in progress.
 fn voters_are(members: &Members, voters: &[u64]) -> bool {
     let all = members.members.iter();
     let all: Vec<_> = all.map(|member| (member.peer.node, member.role)).collect();
@@ -32,7 +32,7 @@ fn voters_are(members: &Members, voters: &[u64]) -> bool {
     !members.changing && all == wanted
 }
 
-/// Makes a change, repeating it while another one is under way.
+/// Applies a membership change, retrying while another change is in progress.
 async fn change(client: &Client, change: MemberChange, voters: &[u64]) {
     let wait = async {
         while let Err(error) = client.change_members(change).await {
@@ -73,7 +73,7 @@ fn members_come_and_go_under_load_and_nothing_acknowledged_is_lost() {
         let leader = cluster.leader().await;
         let rest: Vec<u64> = (1..=5).filter(|id| *id != leader).collect();
         change(&client, MemberChange::Remove { node: leader }, &rest).await;
-        assert!(cluster.wait_for_exit(leader).success(), "a removed node stops by itself");
+        assert!(cluster.wait_for_exit(leader).success(), "a removed node exits");
         report("leader removed", &load).await;
 
         let dead = rest[0];
@@ -94,7 +94,8 @@ fn members_come_and_go_under_load_and_nothing_acknowledged_is_lost() {
     });
 }
 
-/// A disk that stands still for an election timeout ends an attempt; whoever wants it asks again.
+/// Transfers leadership to `target`. Retries, because a disk stall of one election timeout aborts
+/// an attempt.
 async fn hand_over(client: &Client, target: u64) {
     let wait = async {
         while client.members().await.map_or(true, |members| members.leader != target) {
@@ -102,7 +103,7 @@ async fn hand_over(client: &Client, target: u64) {
             tokio::time::sleep(Duration::from_millis(300)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, wait).await.expect("leadership is handed over");
+    tokio::time::timeout(PATIENCE, wait).await.expect("leadership is transferred");
 }
 
 #[test]
@@ -122,7 +123,8 @@ fn leadership_goes_where_it_is_asked_to_go() {
     });
 }
 
-/// A script restarted a node and handed over to it. The leader was not linked to it yet, and called that a bad request.
+/// Regression test: a transfer to a node that had just restarted was rejected as a bad request,
+/// because the leader had no link to it yet.
 #[test]
 fn transfer_waits_for_a_voter_that_has_just_been_started() {
     run(async {
@@ -138,7 +140,7 @@ fn transfer_waits_for_a_voter_that_has_just_been_started() {
         })
         .await;
         let hasty = client.with_timeout(Duration::from_millis(300));
-        // On a busy machine the time may be over before the leader has said why.
+        // On a busy machine the request may time out before the leader reports the reason.
         loop {
             let error = hasty.transfer(Some(target)).await.unwrap_err();
             assert_eq!(error.code(), ErrorCode::Timeout, "{error}");

@@ -1,4 +1,4 @@
-//! Nodes that die, stop and stand still under load.
+//! Nodes that are killed, stopped and paused under load.
 
 use std::time::Duration;
 
@@ -54,8 +54,8 @@ fn cluster_that_was_killed_whole_keeps_what_it_acknowledged() {
     });
 }
 
-/// A stopped leader's connections stay open; when it wakes it still believes that it leads. It must answer no read
-/// from that belief.
+/// A paused leader keeps its connections and still believes that it is the leader when it resumes.
+/// It must not serve stale reads.
 #[test]
 #[ignore = "long: scripts/soak runs it"]
 fn leader_that_stood_still_past_an_election_serves_nothing_stale_when_it_wakes() {
@@ -100,7 +100,7 @@ fn majority_that_is_gone_means_no_acknowledgement_and_no_loss() {
         for id in &followers {
             cluster.kill(*id);
         }
-        // The leader notices within two election timeouts that it has no quorum, and says so.
+        // The leader detects the lost quorum within two election timeouts and fails the write.
         let client = cluster.client().with_timeout(Duration::from_secs(2));
         assert!(client.put("lonely", "write").await.is_err());
         for id in &followers {

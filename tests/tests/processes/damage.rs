@@ -1,4 +1,4 @@
-//! Bytes that change by themselves, under a running node and under one that is about to start.
+//! Disk corruption on running nodes and at startup.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -11,20 +11,26 @@ use tests::cluster::{Cluster, PATIENCE};
 
 use super::{PROGRAM, judge, loaded, run, three_nodes};
 
-/// Flips a bit in the middle of these bytes of a slot.
+/// Finds `bytes` in a slot file and flips a bit in their middle.
 fn rot(slot: &Path, bytes: &[u8]) {
-    let file = std::fs::read(slot).expect("the slot is there");
-    let at = file.windows(bytes.len()).position(|window| window == bytes).expect("they are there");
+    let file = std::fs::read(slot).expect("the slot exists");
+    let at = file
+        .windows(bytes.len())
+        .position(|window| window == bytes)
+        .expect("the slot contains the bytes");
     let at = at + bytes.len() / 2;
     let file = File::options().write(true).open(slot).expect("the slot can be written");
     file.write_all_at(&[bytes[bytes.len() / 2] ^ 1], at as u64).expect("the slot can be written");
     file.sync_all().expect("the slot can be written");
 }
 
-/// More than is kept in memory.
+/// Writes enough data to evict earlier values from the caches.
 async fn push_out_of_memory(client: &Client) {
     for number in 0..48 {
-        client.put(number.to_string(), vec![b'v'; 1 << 20]).await.expect("the cluster serves");
+        client
+            .put(number.to_string(), vec![b'v'; 1 << 20])
+            .await
+            .expect("the cluster is available");
     }
 }
 
@@ -32,7 +38,7 @@ fn value_of(seed: u32) -> Vec<u8> {
     (seed..seed + 4_000).flat_map(u32::to_le_bytes).collect()
 }
 
-/// The first slot, where the first values lie.
+/// The path of a node's first slot, which holds the first values written.
 fn first_slot(cluster: &Cluster, id: u64) -> PathBuf {
     cluster.data(id).join("seg/00000000.seg")
 }
@@ -54,7 +60,7 @@ fn value_that_has_rotted_on_the_leader_is_read_from_a_peer() {
             rot(&first_slot(&cluster, leader), value);
         }
         assert_eq!(client.get("read").await.unwrap().item.unwrap().value, read);
-        // On all nodes.
+        // Corrupt the value on the followers too, so that no intact copy remains.
         cluster.ids().into_iter().filter(|id| *id != leader).for_each(|id| {
             rot(&first_slot(&cluster, id), &lost);
         });
@@ -93,7 +99,7 @@ fn value_that_has_rotted_is_an_error_of_its_key_alone() {
     });
 }
 
-/// Waits until a node has logged this so many times.
+/// Waits until a node has logged `text` at least `count` times.
 async fn logged(cluster: &Cluster, id: u64, text: &str, count: usize) {
     let wait = async {
         while cluster.log(id).matches(text).count() < count {
@@ -101,10 +107,10 @@ async fn logged(cluster: &Cluster, id: u64, text: &str, count: usize) {
         }
     };
     let found = tokio::time::timeout(PATIENCE, wait).await;
-    assert!(found.is_ok(), "node {id} never says `{text}`\n{}", cluster.log(id));
+    assert!(found.is_ok(), "node {id} never logged `{text}`\n{}", cluster.log(id));
 }
 
-/// The log that a node starts from is damaged in the middle. Its peers have the entry.
+/// A node starts with a corrupt entry in the middle of its log. Its peers have intact copies.
 #[test]
 fn damaged_entry_of_one_node_comes_back_from_a_peer_also_when_the_node_dies_right_after() {
     run(async {
@@ -160,7 +166,8 @@ fn entry_that_is_damaged_on_all_nodes_is_named_and_nobody_answers_without_it() {
     });
 }
 
-/// Nothing of the log can be used: the node keeps its name, forgets everything else, and has no say until it has caught up.
+/// The whole log is unusable. The node keeps its identity, discards its data, and cannot vote until
+/// it has caught up.
 #[test]
 fn node_whose_log_is_beyond_repair_is_rebuilt_from_the_others() {
     run(async {
@@ -180,7 +187,10 @@ fn node_whose_log_is_beyond_repair_is_rebuilt_from_the_others() {
         let rebuild = ["member", "rebuild", "--yes", &path, "--endpoints", &endpoints];
         let output = cluster.run(&rebuild);
         assert!(output.status.success(), "{output:?}");
-        assert!(data.join("before-rebuild-1").is_dir(), "what it held may be the last copy");
+        assert!(
+            data.join("before-rebuild-1").is_dir(),
+            "the old log is kept as a possible last copy"
+        );
         cluster.start_node(node);
         logged(&cluster, node, "has caught up and can vote", 1).await;
         let other = cluster.ids().into_iter().find(|id| *id != node && *id != 1).unwrap_or(1);

@@ -1,4 +1,4 @@
-//! Elections against real processes.
+//! The client's leader election API, tested against real processes.
 
 use std::time::Duration;
 
@@ -18,16 +18,16 @@ const TTL: Duration = Duration::from_secs(2);
 
 async fn campaign(session: &Session, value: &'static str) -> Leadership {
     let leadership = session.campaign("chief", value, Wait::Forever).await;
-    leadership.expect("the cluster answers").expect("waited for ever")
+    leadership.expect("the cluster is available").expect("the wait has no timeout")
 }
 
 async fn client(cluster: &Cluster) -> Client {
     ready(cluster).await.with_timeout(PATIENCE)
 }
 
-/// Whom an observer sees next.
+/// The value of the next leader that an observer sees, or `NOBODY`.
 async fn next(observer: &mut Observer) -> Bytes {
-    let leader = observer.next().await.expect("the cluster answers");
+    let leader = observer.next().await.expect("the cluster is available");
     leader.map_or(NOBODY, |leader| leader.value)
 }
 
@@ -64,11 +64,12 @@ fn candidates_lead_in_their_order_and_observers_see_each_and_the_gaps() {
         let leader = observer.next().await.unwrap().expect("the second leads");
         assert_eq!((&leader.value[..], leader.session), (&b"second"[..], id));
         let late = client.observe("chief").next().await.unwrap();
-        assert_eq!(late, Some(leader), "who begins to observe sees who leads");
+        assert_eq!(late, Some(leader), "a new observer sees the current leader");
     });
 }
 
-/// A leader whose program stands still for longer than its session lives goes on in the belief that it leads.
+/// A leader whose process pauses for longer than its session's TTL still believes that it is the
+/// leader when it resumes.
 #[test]
 fn leader_that_was_asleep_is_replaced_and_can_neither_proclaim_nor_write_as_leader() {
     run(async {
@@ -84,7 +85,7 @@ fn leader_that_was_asleep_is_replaced_and_can_neither_proclaim_nor_write_as_lead
                 let session = client.session(TTL, "sleeper").await.unwrap();
                 let mut leads = campaign(&session, "sleeper").await;
                 tell.send(leads.token()).unwrap();
-                // Nothing else of this program runs meanwhile.
+                // Blocking the only runtime thread also stops the keep-alives.
                 asleep.recv().unwrap();
                 leads.proclaim("sleeper, again").await
             })
@@ -125,7 +126,7 @@ fn lead_is_kept_while_the_cluster_loses_its_own_leader_and_given_back_when_it_is
         }
         let node = cluster.leader().await;
         cluster.kill(node);
-        // Nobody waits for the answer, and for the end of the lead neither.
+        // Cancel the proclaim while it is in flight, and drop the leadership without waiting.
         tokio::time::timeout(Duration::from_millis(1), leads.proclaim("unheard")).await.ok();
         drop(leads);
         client.settle().await.unwrap();
@@ -136,7 +137,8 @@ fn lead_is_kept_while_the_cluster_loses_its_own_leader_and_given_back_when_it_is
     });
 }
 
-/// What a leader had said stayed as long as its session lived when somebody had freed its lock.
+/// Regression test: after a leader's lock was revoked, its proclaimed value stayed until its
+/// session expired.
 #[test]
 fn leader_whose_lock_was_freed_takes_back_what_it_has_said_and_nothing_that_the_next_one_has() {
     run(async {

@@ -1,17 +1,19 @@
-//! The same random requests to a node and to etcd 3.4, one after the other: the replies must agree.
+//! Differential test: sends the same random requests to a node and to etcd 3.4, and compares the
+//! replies.
 //!
-//! The known differences are evened out in [`Etcd::ask`], or never asked for:
+//! Known differences are normalized in [`Etcd::ask`] or never generated:
 //!
-//! - A read at a revision answers that revision; etcd's answers the newest.
-//! - A compaction may be repeated, and answers the oldest revision that can be read; etcd refuses
-//!   one to a revision that it has compacted before.
-//! - A page ends at 1 MiB; etcd's does not.
-//! - A filter that no key can pass is refused; etcd finds nothing.
-//! - etcd refuses a transaction that may write a key twice, and knows no requirements and counters.
-//! - To etcd, a range that ends at the key `00` has no end, and one without an end is one key.
-//! - etcd refuses to watch a range that can hold no key; here nothing ever happens there.
-//! - Who watches from the oldest revision on that can be read is told all changes of that one; etcd has forgotten those that
-//!   removed a key, and what the others replaced.
+//! - A read at a revision returns that revision; etcd returns the newest.
+//! - A compaction may be repeated and returns the oldest readable revision; etcd rejects compacting
+//!   to an already compacted revision.
+//! - A page ends at 1 MiB; etcd has no such limit.
+//! - A filter that no key can pass is rejected; etcd returns nothing.
+//! - etcd rejects a transaction that may write a key twice, and has no preconditions or counters.
+//! - In etcd, a range that ends at the key `00` is unbounded, and a range without an end is a
+//!   single key.
+//! - etcd rejects a watch on an empty range; holdfast accepts it and never reports an event.
+//! - A watch from the oldest readable revision gets all changes of that revision; etcd has dropped
+//!   its deletes and previous values.
 
 use std::collections::BTreeSet;
 use std::env;
@@ -34,12 +36,12 @@ use super::{PROGRAM, run};
 
 const SEEDS: [u64; 5] = [1, 2, 3, 4, 5];
 const REQUESTS: u64 = 2_000;
-/// One of so many requests is followed by a watch.
+/// A watch is compared after every this many requests.
 const WATCHED: u64 = 10;
-/// How many changes are shown before a request whose replies differ.
+/// Number of preceding changes printed when replies differ.
 const SHOWN: usize = 20;
 
-/// What keys are made of, so that they lie close together and at the ends of ranges.
+/// The alphabet of keys, chosen so that keys are dense and hit range boundaries.
 const KEY_BYTES: [u8; 4] = [0, b'a', b'b', 0xff];
 
 type Reply = Result<Response, ErrorCode>;
@@ -53,7 +55,7 @@ fn replies_are_those_of_etcd() {
 }
 
 async fn compare(seed: u64) {
-    // As etcd, it compacts only when it is asked to.
+    // Like etcd, the node compacts only on request.
     let cluster = Cluster::start(PROGRAM, 1, &["--slot-bytes", "8MiB", "--history", "keep"]);
     let mut etcd = Etcd::start(&cluster).await;
     cluster.leader().await;
@@ -62,7 +64,8 @@ async fn compare(seed: u64) {
     let mut changes = Vec::new();
     let mut watch = None;
     for number in 1..=REQUESTS {
-        // Before each watch the first of its keys is set and deleted: then the last event is known, whatever is filtered.
+        // Before each watch, set and delete the first key of its range, so that the last event is
+        // known for every filter.
         let request = match &watch {
             None => generator.request(),
             Some((watch, left)) => last_change(watch, *left),
@@ -104,7 +107,7 @@ async fn compare(seed: u64) {
     }
 }
 
-/// The changes that end a watch: the first key of its range is set, then deleted.
+/// The two changes that mark the end of a watch: the first key of its range is set, then deleted.
 fn last_change(watch: &Watch, left: u32) -> Request {
     let (origin, key) = (Origin::NONE, first_of(&watch.range));
     match left {
@@ -113,18 +116,18 @@ fn last_change(watch: &Watch, left: u32) -> Request {
     }
 }
 
-/// Every event up to the one of this revision, which is known to come.
+/// Collects watch events up to revision `upto`, which must have a matching event.
 async fn follow(client: &Client, watch: &Watch, upto: u64) -> Result<Vec<Event>, ErrorCode> {
     let mut watcher = client.watch(watch.clone()).await.map_err(|error| error.code())?;
     let mut events: Vec<Event> = Vec::new();
     while events.last().is_none_or(|event| event.revision < upto) {
         events.extend(watcher.next().await.map_err(|error| error.code())?);
     }
-    // etcd does not tell the time.
+    // etcd's events have no timestamp.
     Ok(events.into_iter().map(|event| Event { time_ms: 0, ..event }).collect())
 }
 
-/// Draws requests that fit what the stores hold.
+/// Generates random requests based on the stores' current revisions.
 struct Generator {
     random: Random,
     newest: u64,
@@ -149,7 +152,8 @@ impl Generator {
         }
     }
 
-    /// Notes what a reply tells about revisions, and returns whether it is that of a change.
+    /// Updates the known revisions from a reply. Returns whether the request was a write or a
+    /// compaction.
     fn learn(&mut self, reply: &Reply) -> bool {
         match reply {
             Ok(
@@ -165,7 +169,8 @@ impl Generator {
         true
     }
 
-    /// What etcd calls a transaction, perhaps with others in it. `written` are keys that may not be written again.
+    /// Generates an etcd-style transaction, possibly nested. Keys in `written` must not be written
+    /// again.
     fn choice(&mut self, written: &mut BTreeSet<Bytes>, depth: u32) -> Operation {
         let conditions = (0..self.random.below(3)).map(|_| self.condition()).collect();
         let then = (0..self.random.below(4)).map(|_| self.operation(written, depth)).collect();
@@ -209,7 +214,7 @@ impl Generator {
         key.into()
     }
 
-    /// Some are empty, and some too long to lie in the index.
+    /// Generates a value. Some are empty, and some are too long to be stored inline in the index.
     fn value(&mut self) -> Bytes {
         match self.random.index(120) {
             0..6 => Bytes::new(),
@@ -217,7 +222,7 @@ impl Generator {
         }
     }
 
-    /// Some hold no key, whatever is stored.
+    /// Generates a range, which is sometimes empty by construction.
     fn range(&mut self) -> KeyRange {
         let (one, other) = (self.key(), self.key());
         match self.random.below(8) {
@@ -229,7 +234,7 @@ impl Generator {
         }
     }
 
-    /// The newest revision, one that can be read, a compacted one, or one to come.
+    /// Generates a revision: the newest (0), a readable one, a compacted one, or a future one.
     fn revision(&mut self) -> u64 {
         match self.random.below(20) {
             0..10 => 0,
@@ -239,7 +244,7 @@ impl Generator {
         }
     }
 
-    /// Most leave more than half of the history.
+    /// Generates a compaction revision that usually keeps more than half of the history.
     fn compaction(&mut self) -> u64 {
         match self.random.below(6) {
             0 => self.newest + self.random.within(&(1..=3)),
@@ -267,7 +272,7 @@ impl Generator {
         }
     }
 
-    /// From any revision on: also one that is compacted, or only the next.
+    /// Generates a watch from any revision, including a compacted one or the next one.
     fn watch(&mut self) -> Watch {
         let range = loop {
             let range = self.range();
@@ -280,7 +285,7 @@ impl Generator {
             1 => self.newest,
             _ => self.random.within(&(self.compacted..=self.newest)),
         };
-        // From there on etcd has a part of what happened.
+        // Avoid starting at the compaction revision, for which etcd keeps only some of the changes.
         let after = if after + 1 == self.compacted { self.compacted } else { after };
         let kinds = [EventKind::Any, EventKind::Set, EventKind::Deleted];
         let (kind, previous) = (*self.random.pick(&kinds), self.random.below(2) == 0);
@@ -299,7 +304,7 @@ impl Generator {
     }
 }
 
-/// An etcd of one member, beside a cluster and with its data there.
+/// A single-member etcd that uses a cluster's address and directory.
 struct Etcd {
     process: Child,
     address: String,
@@ -308,7 +313,7 @@ struct Etcd {
 
 impl Etcd {
     async fn start(cluster: &Cluster) -> Etcd {
-        // The address is the cluster's own, so any other port of it is free.
+        // The cluster has a private loopback address, so etcd's default ports are free.
         let endpoint = cluster.endpoint(1);
         let (host, _) = endpoint.rsplit_once(':').expect("an endpoint has a port");
         let (address, peers) = (format!("{host}:2379"), format!("http://{host}:2380"));
@@ -316,7 +321,7 @@ impl Etcd {
         let log = cluster.dir().join("etcd.log");
         let out = File::create(&log).expect("the cluster's directory is writable");
         let mut command = Command::new("etcd");
-        // It takes every `ETCD_…` for a flag.
+        // etcd treats every `ETCD_*` environment variable as a flag.
         command.env_clear().envs(env::vars_os().filter(|(name, _)| name == "PATH"));
         command.arg("--data-dir").arg(cluster.dir().join("etcd"));
         command.args(["--listen-client-urls", &clients, "--advertise-client-urls", &clients]);
@@ -339,8 +344,12 @@ impl Etcd {
         etcd
     }
 
-    /// What a node would reply if it were right about everything but the known differences.
-    #[expect(clippy::wildcard_enum_match_arm, reason = "only some requests have a like in etcd")]
+    /// Sends `request` to etcd and converts the result to the reply that a holdfast node should
+    /// give.
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "only some requests have an etcd equivalent"
+    )]
     fn ask(&mut self, request: &Request) -> Reply {
         match request {
             Request::Put { key, value, .. } => {
@@ -373,7 +382,7 @@ impl Etcd {
                 let (revision, found) = self.read(*revision, body)?;
                 Ok(Response::Counted { revision, count: number(&found["count"]) })
             }
-            other => unreachable!("{other:?} is never drawn"),
+            other => unreachable!("{other:?} is never generated"),
         }
     }
 
@@ -383,7 +392,7 @@ impl Etcd {
     }
 
     fn compact(&mut self, revision: u64) -> Reply {
-        // Physical: the reply comes when the old versions are gone.
+        // With `physical`, etcd replies only after the old versions are removed.
         match self.call("compaction", &json!({ "revision": revision, "physical": true })) {
             Ok(_) => self.compacted = revision,
             Err(ErrorCode::Compacted) => {}
@@ -392,14 +401,14 @@ impl Etcd {
         Ok(Response::Compacted { revision: self.compacted })
     }
 
-    /// Reads at a revision. Returns which one that was, and what was found.
+    /// Reads at `revision`, where 0 is the newest. Returns the actual revision and the result.
     fn read(&self, revision: u64, mut body: Value) -> Result<(u64, Value), ErrorCode> {
         body["revision"] = revision.into();
         let found = self.call("range", &body)?;
         Ok((if revision == 0 { newest(&found) } else { revision }, found))
     }
 
-    /// Every event up to the one of this revision.
+    /// Collects etcd's watch events up to revision `upto`.
     fn watch(&self, watch: &Watch, upto: u64) -> Result<Vec<Event>, ErrorCode> {
         let after = watch.after.expect("a revision was drawn").revision;
         let mut create = keys(&watch.range);
@@ -414,8 +423,8 @@ impl Etcd {
         let mut lines = BufReader::new(self.send("watch", &body).expect("etcd listens")).lines();
         let mut events: Vec<Event> = Vec::new();
         while events.last().is_none_or(|event| event.revision < upto) {
-            let line = lines.next().expect("it goes on").expect("etcd answers");
-            // Before the first there is the head.
+            let line = lines.next().expect("the stream continues").expect("etcd answers");
+            // Skip the HTTP header lines.
             let Ok(reply) = serde_json::from_str::<Value>(&line) else { continue };
             let reply = &reply["result"];
             if number(&reply["compact_revision"]) > 0 {
@@ -447,7 +456,7 @@ impl Etcd {
         Ok(stream)
     }
 
-    /// In HTTP 1.0 a reply ends with its connection.
+    /// Sends a request and reads to EOF, since an HTTP/1.0 reply ends with its connection.
     fn post(&self, method: &str, body: &Value) -> io::Result<Value> {
         let mut reply = String::new();
         self.send(method, body)?.read_to_string(&mut reply)?;
@@ -458,7 +467,7 @@ impl Etcd {
 
 impl Drop for Etcd {
     fn drop(&mut self) {
-        // One that has ended by itself cannot be killed; both is fine here.
+        // Killing a process that has already exited may fail, which is harmless.
         self.process.kill().ok();
         self.process.wait().ok();
     }
@@ -486,7 +495,7 @@ fn query(scan: &Scan) -> Value {
 
 fn transaction(operation: &Operation) -> Value {
     let Operation::If { conditions, then, otherwise } = operation else {
-        unreachable!("{operation:?} is no transaction to etcd")
+        unreachable!("{operation:?} is not an etcd transaction")
     };
     let list = |operations: &[Operation]| operations.iter().map(part).collect::<Value>();
     let compare = conditions.iter().map(compared).collect::<Value>();
@@ -542,7 +551,7 @@ fn compared(condition: &Condition) -> Value {
     }
 }
 
-/// What an operation did, by its part of etcd's reply.
+/// Converts an operation's part of an etcd reply to its result.
 fn result(operation: &Operation, reply: &Value) -> OperationResult {
     match operation {
         Operation::If { then, otherwise, .. } => {
@@ -602,7 +611,7 @@ fn items(reply: &Value) -> Vec<RangeItem> {
     found.map(|found| RangeItem { key: bytes(&found["key"]), item: item(found) }).collect()
 }
 
-/// Numbers come as text, and 0 not at all.
+/// Parses a number from etcd's JSON, which encodes numbers as strings and omits zeros.
 fn number(field: &Value) -> u64 {
     field.as_str().map_or(0, |digits| digits.parse().expect("a number"))
 }

@@ -1,22 +1,23 @@
-//! A delete of many keys holds up neither those who read nor the leader.
+//! A large range delete neither blocks reads nor causes a leader change.
 
 use client::{KeyRange, Operation};
 use tests::cluster::{Cluster, PATIENCE};
 
 use super::{PROGRAM, run, transactions};
 
-/// All at once they would take a second.
+/// Deleting this many keys in one step would take about a second.
 const KEYS: u64 = 300_000;
 const TRANSACTION_KEYS: usize = 2_000;
 
-/// With the usual timeout a machine that does other things, too, changes leaders by itself.
+/// A long election timeout, because the default causes spurious elections on a busy machine.
 const FLAGS: [&str; 4] = ["--slot-bytes", "8MiB", "--election-timeout-ms", "3000"];
 
 fn key(number: u64) -> String {
     format!("{number:08}")
 }
 
-/// Whether the leader has something to apply still: what is small it applies before it says anything.
+/// Whether the leader is applying a large entry. It applies small entries before it reports its
+/// status.
 async fn is_applying(cluster: &Cluster, leader: u64) -> bool {
     let status = cluster.status(leader).await;
     status.is_some_and(|status| status.commit_index > status.applied_index)
@@ -39,7 +40,7 @@ fn many_keys_are_deleted_while_others_read_and_the_leader_stays() {
             let begins_within = is_applying(&cluster, leader).await;
             let found = client.get(key(gets)).await.unwrap();
             if begins_within && is_applying(&cluster, leader).await {
-                assert!(found.item.is_some(), "nobody sees a part of the delete");
+                assert!(found.item.is_some(), "a partial delete must not be visible");
                 gets += 1;
             }
         }

@@ -1,4 +1,4 @@
-//! What a node has left behind at a slow device when it was killed or stopped.
+//! Writes that are still pending at a slow device when a node is killed or stopped.
 
 use std::time::Duration;
 
@@ -10,12 +10,13 @@ use tokio::net::TcpStream;
 use super::{PROGRAM, run};
 
 const FLAGS: [&str; 6] = ["--slot-bytes", "1MiB", "--value-bytes-max", "192KiB", "--io", "uring"];
-/// What is left of a slot after these does not take another large one.
+/// Value sizes that leave too little space in the slot for another large value.
 const FIRST_BYTES: [usize; 5] = [LARGE_BYTES, LARGE_BYTES, LARGE_BYTES, LARGE_BYTES, 60_000];
 const LARGE_BYTES: usize = 190_000;
 
-/// The write that was to open a slot waited at the device when its node was killed. The next node opened the same slot and
-/// acknowledged what it wrote there. Then the old write arrived, and all of that was gone.
+/// Regression test: the write that opened a slot was still queued at the device when its node was
+/// killed. The next process opened the same slot and acknowledged writes there, and then the old
+/// write arrived and overwrote them.
 #[test]
 #[ignore = "long: scripts/soak runs it"]
 fn what_a_killed_node_was_writing_never_lands_on_what_the_next_one_has_acknowledged() {
@@ -25,11 +26,11 @@ fn what_a_killed_node_was_writing_never_lands_on_what_the_next_one_has_acknowled
         cluster.leader().await;
         let client = cluster.client();
         for (number, bytes) in FIRST_BYTES.into_iter().enumerate() {
-            client.put(format!("first-{number}"), vec![1; bytes]).await.expect("it is taken");
+            client.put(format!("first-{number}"), vec![1; bytes]).await.expect("the put succeeds");
         }
-        let pid = cluster.pid(1).expect("the node runs");
+        let pid = cluster.pid(1).expect("the node is running");
         let Some(held) = disk.hold_writes(pid) else { return };
-        // The leader gives up its office, or time passes.
+        // Either the leader steps down or the timeout fires.
         let put = client.put("last", vec![2; LARGE_BYTES]);
         let ended = tokio::time::timeout(Duration::from_secs(1), put).await;
         assert!(!matches!(ended, Ok(Ok(_))), "the write has reached the disk");
@@ -44,7 +45,7 @@ fn what_a_killed_node_was_writing_never_lands_on_what_the_next_one_has_acknowled
         let client = cluster.client();
         let puts = async {
             for number in 0..20 {
-                client.put(format!("new-{number}"), "value").await.expect("it is taken");
+                client.put(format!("new-{number}"), "value").await.expect("the put succeeds");
             }
         };
         if has_waited {
@@ -60,14 +61,15 @@ fn what_a_killed_node_was_writing_never_lands_on_what_the_next_one_has_acknowled
         cluster.leader().await;
         let client = cluster.client();
         for number in 0..20 {
-            let found = client.get(format!("new-{number}")).await.expect("reads go on");
+            let found = client.get(format!("new-{number}")).await.expect("reads still succeed");
             assert!(found.item.is_some(), "new-{number} was acknowledged and is lost");
         }
-        assert!(has_waited, "the next node did not wait for the write of the one before");
+        assert!(has_waited, "the new process did not wait for the old process's write");
     });
 }
 
-/// A node that had given its last checkpoint up waited for the disk with its port open, and who connected got no answer.
+/// Regression test: a stopping node that had abandoned its final checkpoint waited for the disk
+/// with its port open, so new clients hung.
 #[test]
 #[ignore = "long: scripts/soak runs it"]
 fn stopped_node_that_waits_for_its_disk_takes_no_connections() {
@@ -80,10 +82,12 @@ fn stopped_node_that_waits_for_its_disk_takes_no_connections() {
         cluster.leader().await;
         let client = cluster.client();
         for number in 0..4 {
-            client.put(format!("{number}"), vec![1; LARGE_BYTES]).await.expect("it is taken");
+            client.put(format!("{number}"), vec![1; LARGE_BYTES]).await.expect("the put succeeds");
         }
-        let pid = cluster.pid(1).expect("the node runs");
-        let tracer = Tracer::attach(pid, Injection::StalledRenames).await.expect("it is a child");
+        let pid = cluster.pid(1).expect("the node is running");
+        let tracer = Tracer::attach(pid, Injection::StalledRenames)
+            .await
+            .expect("the node is a child process");
         cluster.ask_to_stop(1);
         let closes = async {
             while TcpStream::connect(cluster.endpoint(1)).await.is_ok() {
@@ -101,6 +105,6 @@ fn stopped_node_that_waits_for_its_disk_takes_no_connections() {
         assert!(cluster.wait_for_exit(1).success());
         cluster.start_node(1);
         cluster.leader().await;
-        assert!(client.get("3").await.expect("reads go on").item.is_some());
+        assert!(client.get("3").await.expect("reads still succeed").item.is_some());
     });
 }

@@ -1,4 +1,4 @@
-//! What many or greedy clients cannot take from a node: its descriptors, its memory, its time.
+//! Many or greedy clients cannot exhaust a node's file descriptors, memory or time.
 
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
@@ -12,23 +12,25 @@ use tests::cluster::{Cluster, PATIENCE};
 
 use super::{PROGRAM, judge, loaded, run, three_nodes};
 
-/// The node's program under a limit of open files.
+/// Creates a wrapper script that runs the node with a limit on open files.
 fn limited_to(files: u32, dir: &TempDir) -> String {
     script(&format!("ulimit -n {files}\nexec {PROGRAM} \"$@\""), dir)
 }
 
-/// A program of these lines of shell.
+/// Creates an executable shell script from `lines` and returns its path.
 pub(super) fn script(lines: &str, dir: &TempDir) -> String {
     let path = dir.path().join("node");
     let script = format!("#!/bin/sh\n{lines}\n");
-    // By a shell: a file that this process has open for writing cannot be run.
+    // Let a shell write the file: it could not be executed while this process has it open for
+    // writing.
     let mut writer = Command::new("/bin/sh");
     writer.args(["-c", "printf %s \"$1\" > \"$0\" && chmod +x \"$0\""]).arg(&path).arg(script);
     assert!(writer.status().expect("there is a shell").success());
     path.to_str().expect("the path is text").to_owned()
 }
 
-/// Clients took every descriptor, and the node ended when its log needed one for the next slot.
+/// Regression test: clients used up all file descriptors, and the node exited when it could not
+/// open the next log slot.
 #[test]
 fn log_grows_while_more_clients_connect_than_there_are_descriptors() {
     run(async {
@@ -51,8 +53,8 @@ fn log_grows_while_more_clients_connect_than_there_are_descriptors() {
     });
 }
 
-/// A client that reads its answers late gets all of them (refusals, if the leader changes), and
-/// nobody waits for it meanwhile.
+/// A client that reads its responses late gets all of them (errors, if the leader changes), and
+/// does not delay other clients.
 #[test]
 fn reads_of_large_values_that_are_taken_late_are_all_answered_and_delay_nobody() {
     const READS: u64 = 200;
@@ -74,7 +76,7 @@ fn reads_of_large_values_that_are_taken_late_are_all_answered_and_delay_nobody()
         let mut input = BytesMut::new();
         let mut arrived = vec![0; 1 << 20];
         while answered.len() as u64 <= READS {
-            let bytes = greedy.read(&mut arrived).expect("there is more to come");
+            let bytes = greedy.read(&mut arrived).expect("more responses arrive");
             assert!(bytes > 0, "the node has closed the connection");
             input.extend_from_slice(&arrived[..bytes]);
             while let Some(frame) = frame::decode(&mut input, u32::MAX).unwrap() {
@@ -85,8 +87,8 @@ fn reads_of_large_values_that_are_taken_late_are_all_answered_and_delay_nobody()
     });
 }
 
-/// One who asks little is served on the replica's thread, and elsewhere as soon as it asks for much. A put whose connection ended
-/// on the way would fail.
+/// A light client is served on the replica thread, and moves off it when it sends large requests. A
+/// put would fail if the move dropped the connection.
 #[test]
 fn client_that_asks_little_and_much_by_turns_gets_every_answer() {
     run(async {

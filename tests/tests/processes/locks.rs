@@ -22,7 +22,8 @@ fn lock_passes_to_the_next_waiter_with_a_higher_token() {
         let held = first.lock("job", Wait::Try).await.unwrap().expect("the lock is free");
         assert!(second.lock("job", Wait::Try).await.unwrap().is_none());
         let waiting = tokio::spawn(async move {
-            let guard = second.lock("job", Wait::Forever).await.unwrap().expect("waited for ever");
+            let guard =
+                second.lock("job", Wait::Forever).await.unwrap().expect("the wait has no timeout");
             (guard.token(), second)
         });
         while client.lock_state("job").await.unwrap().waiters == 0 {
@@ -41,7 +42,7 @@ fn lock_survives_the_leader_and_ends_with_its_session() {
         let mut cluster = three_nodes();
         let leader = cluster.leader().await;
         let client = cluster.client().with_timeout(PATIENCE);
-        // The owner has a runtime of its own, so that it can die without a word.
+        // The holder gets its own runtime, so that it can die without closing its session.
         let owner = runtime();
         let endpoints = cluster.endpoints();
         let acquired = owner.spawn(async move {
@@ -58,7 +59,8 @@ fn lock_survives_the_leader_and_ends_with_its_session() {
         owner.shutdown_background();
         std::mem::forget(held);
         let waiter = client.session(TTL, "waiter").await.unwrap();
-        let guard = waiter.lock("job", Wait::Forever).await.unwrap().expect("waited for ever");
+        let guard =
+            waiter.lock("job", Wait::Forever).await.unwrap().expect("the wait has no timeout");
         assert!(guard.token() > token);
     });
 }
@@ -77,7 +79,8 @@ fn acquire_that_waits_too_long_is_told_so_and_leaves_the_queue() {
     });
 }
 
-/// Each of them believes that it has its lock, and so does the next holder: only the store can tell them apart.
+/// Each paused holder and its successor both believe that they hold the lock. Only the store can
+/// tell which one does.
 #[test]
 fn holders_that_were_paused_for_too_long_are_refused_by_the_store() {
     const HOLDERS: usize = 500;
@@ -85,7 +88,7 @@ fn holders_that_were_paused_for_too_long_are_refused_by_the_store() {
         let cluster = three_nodes();
         cluster.leader().await;
         let client = cluster.client().with_timeout(PATIENCE);
-        // Nothing goes on in it any more from some moment on, as in a process that is stopped.
+        // Shutting down this runtime simulates a paused process.
         let paused = runtime();
         let endpoints = cluster.endpoints();
         let acquired = paused.spawn(async move {
@@ -155,7 +158,8 @@ fn a_thousand_waiters_get_a_lock_in_the_order_in_which_they_came() {
     });
 }
 
-/// It was given the address of the leader alone, and what it held was lost with that.
+/// Regression test: a client configured with only the leader's address lost its locks when that
+/// node died.
 #[test]
 fn client_that_was_given_one_address_goes_on_when_that_node_is_gone() {
     run(async {

@@ -1,6 +1,6 @@
-//! Real processes on loopback under load, and what they survive.
+//! Fault tolerance tests with real processes on loopback, mostly under load.
 
-// As programs outside of this workspace call it.
+// Use the crate name that external applications use.
 extern crate client as holdfast_client;
 
 use std::time::Duration;
@@ -41,7 +41,8 @@ fn three_nodes() -> Cluster {
     Cluster::start(PROGRAM, 3, &["--slot-bytes", "8MiB"])
 }
 
-/// The leader, once every node is a member and has its log. A majority elects one while the last node is still starting.
+/// Waits until every node is a member and has the log, and returns the leader. A majority can elect
+/// a leader while the last node is still starting.
 async fn formed(cluster: &Cluster) -> u64 {
     cluster.leader().await;
     while cluster.converged().await == 0 {}
@@ -55,7 +56,7 @@ async fn loaded(cluster: &Cluster) -> Running {
     load
 }
 
-/// Enough was done, and what was done is linearizable.
+/// Asserts that the history has enough operations and is linearizable.
 fn judge(history: &[Record]) {
     let options = linearizable::Options { ops_min: 1_000, ..linearizable::Options::default() };
     linearizable::check(history, &options).expect_ok();
@@ -69,12 +70,12 @@ fn runtime() -> tokio::runtime::Runtime {
         .expect("a runtime can be built")
 }
 
-/// One cluster at a time: two would take the processor from each other, and a test that waits would fail by chance.
+/// Runs one cluster at a time, because CPU contention would cause spurious timeouts.
 static ALONE: Mutex<()> = Mutex::new(());
 
 fn run(test: impl Future<Output = ()>) {
     let _alone = ALONE.lock();
-    // A hang is a failure with a name, not a build that never ends.
+    // Turn a hang into a failure of a named test.
     let bounded = async { tokio::time::timeout(Duration::from_mins(3), test).await };
     assert!(runtime().block_on(bounded).is_ok(), "the test did not end in three minutes");
 }

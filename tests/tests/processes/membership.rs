@@ -1,4 +1,4 @@
-//! Who may be a member: directories, incarnations, ports.
+//! Membership checks: data directories, incarnations, ports and quorums.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
@@ -32,7 +32,7 @@ fn second_process_on_a_directory_is_refused() {
     run(async {
         let cluster = three_nodes();
         formed(&cluster).await;
-        // Ports of its own, but the directory of node 1.
+        // Use separate ports but the data directory of node 1.
         let ports = [("--listen", "127.0.0.1:17990"), ("--peer-listen", "127.0.0.1:17991")];
         let output = cluster.command_with(1, &ports).output().expect("the program runs");
         assert_eq!(output.status.code(), Some(1));
@@ -120,8 +120,7 @@ fn founded_node_whose_peers_are_not_the_members_does_not_start() {
     });
 }
 
-/// The link between two followers, who have nothing to say to each other, was torn down and made
-/// anew every five seconds.
+/// Regression test: the idle link between two followers was closed and reopened every five seconds.
 #[test]
 #[ignore = "long: scripts/soak runs it"]
 fn links_between_followers_stay() {
@@ -165,12 +164,14 @@ fn connected(members: &Members) -> usize {
     members.members.iter().filter(|member| member.peer.connected).count()
 }
 
-/// Three nodes whose leader stays in office on a loaded machine: these tests cannot elect another.
+/// Three nodes with a long election timeout, because these tests leave the cluster unable to elect
+/// another leader.
 fn three_steady_nodes() -> Cluster {
     Cluster::start(PROGRAM, 3, &["--slot-bytes", "8MiB", "--election-timeout-ms", "1500"])
 }
 
-/// `member quorum 3` succeeded with one of three nodes down, and the next election was impossible.
+/// Regression test: `member quorum 3` succeeded with one of three nodes down, which made the next
+/// election impossible.
 #[test]
 fn quorum_change_and_transfer_that_the_reachable_voters_cannot_meet_need_force() {
     run(async {
@@ -186,7 +187,8 @@ fn quorum_change_and_transfer_that_the_reachable_voters_cannot_meet_need_force()
     });
 }
 
-/// A leader that committed alone promoted a learner, and the new majority could not commit.
+/// Regression test: a leader with a commit quorum of one promoted a learner, and the new majority
+/// could not commit.
 #[test]
 #[ignore = "long: scripts/soak runs it"]
 fn promotion_waits_until_the_new_voters_can_commit() {
@@ -207,7 +209,10 @@ fn promotion_waits_until_the_new_voters_can_commit() {
             member(&cluster, line, 1, "cannot make node 4 a voter");
         }
         let client = cluster.client().with_timeout(PATIENCE);
-        client.change_members(MemberChange::Promote { node: 4 }).await.expect("it is accepted");
+        client
+            .change_members(MemberChange::Promote { node: 4 })
+            .await
+            .expect("the change is accepted");
         for _ in 0..200 {
             client.put("key", "value").await.expect("the leader still commits");
         }
@@ -216,7 +221,7 @@ fn promotion_waits_until_the_new_voters_can_commit() {
     });
 }
 
-/// A script that added a node waited for ever, without a message, after that node had died.
+/// Regression test: `member add` waited forever, without a message, after the new node had died.
 #[test]
 fn waiting_for_a_new_voter_reports_that_it_is_unreachable_and_ends_with_its_removal() {
     run(async {
@@ -234,6 +239,6 @@ fn waiting_for_a_new_voter_reports_that_it_is_unreachable_and_ends_with_its_remo
         assert!(lines.any(|line| line.contains("node 2 is unreachable")));
         member(&cluster, "remove 2", 0, "");
         assert!(lines.any(|line| line.contains("node 2 was removed")));
-        assert_eq!(add.wait().expect("it ends").code(), Some(1));
+        assert_eq!(add.wait().expect("the command exits").code(), Some(1));
     });
 }

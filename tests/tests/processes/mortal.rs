@@ -1,4 +1,4 @@
-//! Keys that end by themselves, against real processes.
+//! Keys with a TTL and ephemeral keys, tested against real processes.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use super::{run, runtime, three_nodes};
 
 const TTL: Duration = Duration::from_secs(1);
 
-/// A new leader knows which keys have a time to live, and whose session has not been heard.
+/// A new leader expires keys whose TTL has passed and keys whose session has timed out.
 #[test]
 fn keys_end_after_their_time_and_with_their_session_also_if_the_leader_dies() {
     run(async {
@@ -26,7 +26,7 @@ fn keys_end_after_their_time_and_with_their_session_also_if_the_leader_dies() {
             session.put_ephemeral("m/here", "").await.unwrap();
             session
         });
-        // The owner dies without a word.
+        // The session's owner will die without closing it.
         let session = here.await.unwrap();
         for key in ["m/seen", "m/kept"] {
             client.put_with_ttl(key, "1", TTL).await.unwrap();
@@ -39,7 +39,7 @@ fn keys_end_after_their_time_and_with_their_session_also_if_the_leader_dies() {
 
         let mut ended = BTreeSet::new();
         while ended.len() < 2 {
-            let events = watcher.next().await.expect("the cluster answers");
+            let events = watcher.next().await.expect("the cluster is available");
             ended.extend(events.into_iter().filter(|event| event.item.is_none()).map(|it| it.key));
         }
         assert!(ended.iter().eq([&b"m/here"[..], b"m/seen"]), "{ended:?}");

@@ -1,4 +1,4 @@
-//! The client's examples as programs copy them, while the cluster loses one leader after the other.
+//! Runs the client's example recipes unmodified while leaders are killed repeatedly.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -14,7 +14,7 @@ use super::{run, three_nodes};
 macro_rules! example {
     ($name:ident, $path:literal) => {
         #[path = $path]
-        #[expect(dead_code, unreachable_pub, reason = "it is a program of its own")]
+        #[expect(dead_code, unreachable_pub, reason = "the example is a standalone program")]
         mod $name;
     };
 }
@@ -27,12 +27,12 @@ example!(read_write_lock, "../../../client/examples/read_write_lock.rs");
 example!(zookeeper_lock, "../../../client/examples/zookeeper_lock.rs");
 
 async fn session(client: &Client) -> Session {
-    client.session(PATIENCE, "recipe").await.expect("the cluster answers")
+    client.session(PATIENCE, "recipe").await.expect("the cluster is available")
 }
 
-const COUNTS: &str = "who counts is here";
+const COUNTS: &str = "the sender is alive";
 
-/// What all tasks of a test have done so far.
+/// A count of the steps completed by all tasks of a test.
 #[derive(Clone)]
 struct Progress(Arc<watch::Sender<usize>>);
 
@@ -49,7 +49,7 @@ impl Progress {
         self.0.subscribe().wait_for(|done| *done >= steps).await.expect(COUNTS);
     }
 
-    /// Kills a leader at each quarter of the way.
+    /// Kills and restarts the leader after each quarter of `steps`, and waits for the last step.
     async fn outlasts_leaders(&self, cluster: &mut Cluster, steps: usize) {
         for quarter in 1..4 {
             self.reaches(steps * quarter / 4).await;
@@ -61,7 +61,7 @@ impl Progress {
     }
 }
 
-/// What only one may be in at a time.
+/// A critical section that panics if two tasks enter it at once.
 #[derive(Default)]
 struct Room(AtomicBool);
 
@@ -69,7 +69,7 @@ struct Guest(Arc<Room>);
 
 impl Guest {
     fn enter(room: &Arc<Room>) -> Guest {
-        assert!(!room.0.swap(true, Ordering::SeqCst), "somebody is in there");
+        assert!(!room.0.swap(true, Ordering::SeqCst), "the critical section is already occupied");
         Guest(room.clone())
     }
 }
@@ -111,7 +111,8 @@ fn members_pass_a_barrier_only_together() {
     });
 }
 
-/// It went with whoever had come in its place.
+/// Regression test: a member whose session had ended passed the barrier together with its
+/// replacements.
 #[test]
 fn member_whose_session_has_ended_does_not_pass_the_barrier() {
     run(async {
@@ -160,7 +161,7 @@ fn numbers_of_a_counter_are_taken_once_and_none_is_left_out() {
 
 const PARTITIONS: usize = 7;
 
-/// Who works on which partition, and how often each was worked on.
+/// Tracks which member works on each partition, and how many steps each partition has had.
 #[derive(Default)]
 struct Floor {
     rooms: [Arc<Room>; PARTITIONS],
@@ -184,7 +185,8 @@ impl Floor {
         }
     }
 
-    /// Waits until these members, and nobody else, have equal shares and work on them.
+    /// Waits until exactly these members have equal shares of the partitions and make progress on
+    /// them.
     async fn is_shared_by(&self, members: &[usize]) {
         let before = *self.steps.borrow();
         let are_shared = |steps: &[(usize, usize); PARTITIONS]| {
@@ -223,7 +225,7 @@ fn partitions_are_shared_by_who_is_there_and_never_worked_on_by_two() {
         let leader = cluster.leader().await;
         cluster.kill(leader);
         first.close().await.unwrap();
-        // Its work may hear of that first.
+        // The member's worker may notice the lost lock first.
         if let Err(error) = its_work.await.unwrap() {
             assert_eq!(error.code(), ErrorCode::NotHolder);
         }
@@ -236,7 +238,8 @@ fn partitions_are_shared_by_who_is_there_and_never_worked_on_by_two() {
     });
 }
 
-/// It kept its share as long as its session lived, and nobody worked on it.
+/// Regression test: a failed member kept its partitions, unprocessed, for as long as its session
+/// lived.
 #[test]
 fn member_whose_work_has_failed_leaves_its_share_to_the_others() {
     run(async {
@@ -282,11 +285,11 @@ fn jobs_of_a_queue_are_done_once_although_workers_end_in_between() {
         let all = async { tokio::join!(push, progress.outlasts_leaders(&mut cluster, JOBS)) };
         tokio::select! {
             _ = all => workers.shutdown().await,
-            ended = workers.join_next() => panic!("a worker works for ever: {ended:?}"),
+            ended = workers.join_next() => panic!("a worker exited unexpectedly: {ended:?}"),
         }
         for job in 0..JOBS {
             let done = client.get(format!("done/{job}")).await.unwrap().item;
-            assert_eq!(done.expect("it was done").value, "1", "job {job}");
+            assert_eq!(done.expect("the job was completed").value, "1", "job {job}");
         }
         assert_eq!(client.count(0, KeyRange::prefix("q/")).await.unwrap().count, 0);
     });
@@ -322,7 +325,7 @@ fn lock_that_is_built_as_on_zookeeper_has_one_holder_at_a_time_in_the_order_of_t
     });
 }
 
-/// What only those who read may be in together.
+/// Tracks the readers in a shared critical section, and whether any two overlapped.
 #[derive(Default)]
 struct Library {
     readers: AtomicUsize,
@@ -352,9 +355,9 @@ fn many_read_at_once_and_one_changes_it_alone() {
                     } else {
                         let guard = read_write_lock::read(&session, "l").await.unwrap();
                         let others = library.readers.fetch_add(1, Ordering::SeqCst);
-                        assert!(!room.0.load(Ordering::SeqCst), "somebody changes it");
+                        assert!(!room.0.load(Ordering::SeqCst), "a writer holds the lock");
                         library.together.fetch_or(others > 0, Ordering::SeqCst);
-                        // Whoever else may read comes in meanwhile.
+                        // A round trip while holding the lock lets other readers enter.
                         session.client().get("l").await.unwrap();
                         library.readers.fetch_sub(1, Ordering::SeqCst);
                         guard.release().await.unwrap();
@@ -365,11 +368,11 @@ fn many_read_at_once_and_one_changes_it_alone() {
         }
         let all = progress.outlasts_leaders(&mut cluster, GUESTS * TIMES);
         tokio::join!(all, guests.join_all());
-        assert!(library.together.load(Ordering::SeqCst), "nobody has read beside others");
+        assert!(library.together.load(Ordering::SeqCst), "no readers ever overlapped");
     });
 }
 
-/// It ended with the error that the watch of the queue had come to.
+/// Regression test: the worker failed with the compaction error of its watch on the queue.
 #[test]
 fn worker_whose_job_takes_longer_than_changes_are_kept_goes_on_with_the_next_one() {
     run(async {
@@ -387,7 +390,7 @@ fn worker_whose_job_takes_longer_than_changes_are_kept_goes_on_with_the_next_one
     });
 }
 
-/// It waited for the end of its session, which lived on.
+/// Regression test: the waiter hung until its session ended, although its queue key was deleted.
 #[test]
 fn place_in_the_queue_of_zookeepers_lock_that_somebody_has_deleted_is_an_error() {
     run(async {

@@ -1,4 +1,4 @@
-//! Clients that reach one node alone, and have it relay what is for the leader.
+//! Clients that can reach only one node, which forwards their requests to the leader.
 
 use std::time::Duration;
 
@@ -10,19 +10,19 @@ use tokio::net::TcpListener;
 
 use super::{PROGRAM, formed, judge, run};
 
-/// What stands before the addresses that nodes name.
+/// How the advertised address treats connections.
 #[derive(Clone, Copy)]
 enum Wall {
-    /// It hangs up.
+    /// Closes every connection immediately.
     Refuses,
-    /// It says nothing.
+    /// Accepts connections and never responds.
     Swallows,
 }
 
-/// Three nodes that name an address to clients where none of them is.
+/// Starts three nodes that advertise a dead address to clients.
 async fn behind(wall: Wall) -> Cluster {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("there is a free port");
-    let address = listener.local_addr().expect("it is bound").to_string();
+    let address = listener.local_addr().expect("the listener is bound").to_string();
     tokio::spawn(async move {
         let mut held = Vec::new();
         while let Ok((stream, _)) = listener.accept().await {
@@ -35,7 +35,7 @@ async fn behind(wall: Wall) -> Cluster {
     Cluster::start(PROGRAM, 3, &["--slot-bytes", "8MiB", "--advertise", &address])
 }
 
-/// One that does not lead.
+/// Waits until the cluster has formed and returns a follower's id.
 async fn follower(cluster: &Cluster) -> u64 {
     formed(cluster).await % 3 + 1
 }
@@ -45,7 +45,7 @@ fn client_of(cluster: &Cluster, id: u64) -> Client {
     client.expect("the endpoint is well-formed")
 }
 
-/// Who leads, after `own` has handed over if it did.
+/// Returns the leader, after transferring leadership away from `own` if necessary.
 async fn leader_other_than(cluster: &Cluster, own: u64) -> u64 {
     let client = client_of(cluster, own).with_timeout(Duration::from_secs(1));
     loop {
@@ -53,7 +53,7 @@ async fn leader_other_than(cluster: &Cluster, own: u64) -> u64 {
         if leader != own {
             return leader;
         }
-        // It may have handed over by now, and this request is not relayed.
+        // The node may have stepped down already, and transfer requests are not forwarded.
         if let Err(error) = client.transfer(Some(own % 3 + 1)).await {
             assert_eq!(error.code(), ErrorCode::Timeout, "{error}");
         }
@@ -89,13 +89,13 @@ fn lock_is_kept_and_waited_for_through_a_follower() {
         let holder = client.session(TTL, "holder").await.unwrap();
         let waiter = client.session(TTL, "waiter").await.unwrap();
         let held = holder.lock("job", Wait::Try).await.unwrap().expect("the lock is free");
-        // For longer than the session lives without keep-alives.
+        // Wait for longer than the TTL, so that the sessions depend on forwarded keep-alives.
         let in_vain = waiter.lock("job", Wait::Millis(2_500)).await.unwrap();
         assert!(in_vain.is_none() && !held.is_lost());
         let token = held.token();
         let (next, released) = tokio::join!(waiter.lock("job", Wait::Forever), held.release());
         released.unwrap();
-        assert!(next.unwrap().expect("waited for ever").token() > token);
+        assert!(next.unwrap().expect("the wait has no timeout").token() > token);
     });
 }
 

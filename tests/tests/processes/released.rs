@@ -1,4 +1,5 @@
-//! What was written against an earlier release works with this one: data, bytes on the wire, programs.
+//! Backward compatibility with earlier releases: data directories, the wire protocol and client
+//! programs.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -19,15 +20,15 @@ fn golden(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("golden").join(name)
 }
 
-/// The example programs are those of the release, on what it has stored.
+/// Runs that release's example programs against data written by that release.
 #[test]
 fn programs_of_6152b35_run_on_the_data_of_6152b35() {
     run(async {
         let data = tempfile::tempdir_in(tests::cluster::clusters_dir()).unwrap();
         let mut tar = Command::new("tar");
-        // Node 1 lies in `1`.
+        // In the archive, node 1's directory is `1`.
         tar.args(["--transform", "s,^,node-,", "-xJf"]).arg(golden("6152b35/plain.tar.xz"));
-        assert!(tar.arg("-C").arg(data.path()).status().unwrap().success(), "is `xz` there?");
+        assert!(tar.arg("-C").arg(data.path()).status().unwrap().success(), "is `xz` installed?");
         let flags = ["--slot-bytes", "1MiB", "--value-bytes-max", "128KiB"];
         let cluster = Cluster::start_with_data(Some(data.path()), PROGRAM, 3, &flags);
         cluster.leader().await;
@@ -44,7 +45,7 @@ fn programs_of_6152b35_run_on_the_data_of_6152b35() {
     });
 }
 
-/// A client of protocol version 1 sends what it sent to 6152b35, and gets the same answers.
+/// Replays a protocol version 1 exchange recorded with 6152b35 and expects the same responses.
 #[test]
 fn conversation_with_6152b35_goes_the_same_way() {
     run(async {
@@ -65,11 +66,12 @@ fn conversation_with_6152b35_goes_the_same_way() {
                 _ => assert_eq!(line, ""),
             }
         }
-        assert!(client.early.is_empty(), "replies that nobody expects: {:02x?}", client.early);
+        assert!(client.early.is_empty(), "unexpected replies: {:02x?}", client.early);
     });
 }
 
-/// From that release on all nodes stop once. One that was left behind logs what it reads here, in its own version.
+/// Upgrading from that release requires stopping all nodes. A node left on it gets the reason in
+/// its own protocol version, so that it can log it.
 #[test]
 fn node_of_6152b35_is_told_why_it_is_refused() {
     run(async {
@@ -77,7 +79,7 @@ fn node_of_6152b35_is_told_why_it_is_refused() {
         cluster.leader().await;
         let mut peer = TcpStream::connect(cluster.peer_endpoint(1)).unwrap();
         peer.set_read_timeout(Some(PATIENCE)).unwrap();
-        // The header of a hello of version 4.
+        // The header of a hello in peer protocol version 4.
         let hello = [0, 0, 0, 0, 0xe4, 0xfb, 0xc7, 0x5d, 1, 4, 0, 0, 0, 0, 0, 0];
         peer.write_all(&hello).unwrap();
         let mut refusal = Vec::new();
@@ -93,14 +95,14 @@ fn node_of_6152b35_is_told_why_it_is_refused() {
 
 struct Client {
     stream: TcpStream,
-    /// Replies that came before their turn, by the ids of their requests.
+    /// Replies that arrived out of order, by request id.
     early: BTreeMap<u64, Vec<u8>>,
 }
 
 impl Client {
     fn connect(endpoint: &str) -> Client {
         let stream = TcpStream::connect(endpoint).expect("the node listens");
-        stream.set_read_timeout(Some(PATIENCE)).expect("it is not zero");
+        stream.set_read_timeout(Some(PATIENCE)).expect("the timeout is not zero");
         Client { stream, early: BTreeMap::new() }
     }
 
@@ -134,7 +136,7 @@ impl Client {
     }
 }
 
-/// Whether a reply is what a line of the conversation says: digits, and names of what may differ.
+/// Whether a reply matches a recorded pattern of hex bytes and named variable fields.
 fn fits(reply: &[u8], expected: &str) -> bool {
     let mut rest = reply;
     for part in expected.split(' ') {

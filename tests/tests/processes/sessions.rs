@@ -1,4 +1,4 @@
-//! What a program hears of its session while the cluster is out of reach.
+//! The session states that an application sees while the cluster is unreachable.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use client::SessionState;
 
 use super::{run, three_nodes};
 
-/// A third of it is left for the nodes to answer again.
+/// The session enters jeopardy with a third of this TTL left for the nodes to respond again.
 const TTL: Duration = Duration::from_secs(9);
 
 #[test]
@@ -26,6 +26,6 @@ fn session_is_in_jeopardy_while_the_cluster_stands_still_and_safe_after_that() {
         assert_eq!(session.changed(&SessionState::Safe).await, SessionState::Jeopardy);
         let lost = session.changed(&SessionState::Jeopardy).await;
         assert!(lost.is_lost() && session.is_lost());
-        assert_eq!(session.changed(&lost).await, lost, "nothing follows");
+        assert_eq!(session.changed(&lost).await, lost, "a lost session never changes state");
     });
 }

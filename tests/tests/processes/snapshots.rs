@@ -23,14 +23,14 @@ fn follower_that_missed_recycled_log_is_fed_a_snapshot_under_load() {
         // Far more than two intervals of log, in 100 KiB values.
         for round in 0..200_u8 {
             let value = vec![round; 100 << 10];
-            client.put(format!("large-{}", round % 7), value).await.expect("a majority is there");
+            client.put(format!("large-{}", round % 7), value).await.expect("a majority is running");
         }
         cluster.start_node(follower);
         load.progress(300, PATIENCE).await;
         judge(&load.finish().await);
         cluster.converged().await;
         assert!(cluster.log(follower).contains("snapshot installed"), "{}", cluster.log(follower));
-        let bytes = cluster.data_bytes(follower).expect("the directory is there");
+        let bytes = cluster.data_bytes(follower).expect("the directory exists");
         assert!(bytes < 64 << 20, "{bytes} bytes after 20 MB of log with 2 MiB checkpoints");
     });
 }

@@ -1,4 +1,4 @@
-//! A disk that is full: a small file system of its own, and a limit on a directory.
+//! Running out of disk space, on a small file system and with `--space-max`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,19 +14,19 @@ use super::{PROGRAM, limits, run};
 const FLAGS: [&str; 4] = ["--slot-bytes", "1MiB", "--value-bytes-max", "64KiB"];
 const VALUE_BYTES: usize = 40_000;
 
-/// Keys that were acknowledged, and the byte that their values consist of.
+/// The acknowledged keys, each with the byte that fills its value.
 #[derive(Default)]
 struct Acknowledged {
     keys: BTreeMap<u64, u8>,
     next: u64,
 }
 
-/// Which keys are deleted.
+/// Which half of the keys to delete.
 #[derive(Clone, Copy)]
 enum Half {
-    /// Whole slots become empty.
+    /// The older half, which empties whole slots.
     Older,
-    /// Every slot becomes half empty: nothing is free before the cleaner has been there.
+    /// Every other key, which frees no slot until the garbage collector has run.
     EveryOther,
 }
 
@@ -53,7 +53,7 @@ impl Acknowledged {
         Ok(())
     }
 
-    /// Puts keys until one is refused for want of space; how many were taken.
+    /// Puts keys until the disk is full, and returns how many were accepted.
     async fn fill(&mut self, client: &Client) -> u64 {
         let first = self.next;
         loop {
@@ -61,7 +61,7 @@ impl Acknowledged {
                 Err(error) if error.code() == ErrorCode::ResourceExhausted => {
                     return self.next - first;
                 }
-                // A disk that stands still for long costs the leader its office: the same key is put again.
+                // A long disk stall makes the leader step down, so retry the same key.
                 Ok(()) | Err(_) => {}
             }
         }
@@ -70,11 +70,11 @@ impl Acknowledged {
     async fn delete(&mut self, client: &Client, half: Half) {
         for number in half.of(&self.keys) {
             self.keys.remove(&number);
-            client.delete(key(number)).await.expect("deletes go on");
+            client.delete(key(number)).await.expect("deletes still succeed");
         }
     }
 
-    /// Waits until so many puts are taken. Nothing else is done meanwhile.
+    /// Retries until `puts` more puts have succeeded, with no other activity.
     async fn resumed(&mut self, client: &Client, puts: u64) {
         let until = self.next + puts;
         while self.next < until {
@@ -86,14 +86,15 @@ impl Acknowledged {
 
     async fn check(&self, client: &Client) {
         for (number, byte) in &self.keys {
-            let found = client.get(key(*number)).await.expect("reads go on");
+            let found = client.get(key(*number)).await.expect("reads still succeed");
             let value = found.item.unwrap_or_else(|| panic!("{} is lost", key(*number))).value;
             assert!(value.len() == VALUE_BYTES && value.iter().all(|found| found == byte));
         }
     }
 }
 
-/// Filled, half deleted, served again, a few times over; all nodes are killed while they are full.
+/// Repeatedly fills the disk, kills and restarts all nodes, deletes half of the keys, and checks
+/// that writes resume.
 async fn fill_and_resume(mut cluster: Cluster, limit_bytes: u64) {
     let mut acknowledged = Acknowledged::default();
     cluster.leader().await;
@@ -102,8 +103,8 @@ async fn fill_and_resume(mut cluster: Cluster, limit_bytes: u64) {
         let filled = acknowledged.fill(&client).await;
         assert!(round > 0 || filled > 500, "{filled} keys fit");
         cluster.kill_all();
-        // Beside what is counted lie META and the lock file.
-        let bytes = cluster.data_bytes(1).expect("the data can be looked at");
+        // Allow for `META` and the lock file, which the limit does not count.
+        let bytes = cluster.data_bytes(1).expect("the data directory is readable");
         assert!(bytes <= limit_bytes + 8192, "{bytes} in round {round}");
         cluster.ids().into_iter().for_each(|id| cluster.start_node(id));
         cluster.leader().await;
@@ -124,8 +125,8 @@ fn full_file_system_is_served_out_of_when_half_of_the_keys_are_deleted() {
     run(fill_and_resume(cluster, 64 << 20));
 }
 
-/// What only old revisions had counted as live: nodes without any room granted no bytes for the command that gives it up, and
-/// in every other run deletes waited for ever.
+/// Regression test: data of old revisions counted as live, and completely full nodes granted no
+/// space for the command that compacts it. In half of the runs, deletes hung forever.
 #[test]
 #[ignore = "long: scripts/soak runs it"]
 fn directories_at_their_limit_are_served_out_of_when_half_of_the_keys_are_deleted() {
@@ -133,7 +134,8 @@ fn directories_at_their_limit_are_served_out_of_when_half_of_the_keys_are_delete
     run(fill_and_resume(Cluster::start(PROGRAM, 3, &flags), 40 << 20));
 }
 
-/// A node that could not write its log, as on the disk that was full, ended with the attempt to say so.
+/// Regression test: a node that could not write to standard error, as on a full disk, crashed while
+/// reporting that.
 #[test]
 fn node_whose_log_cannot_be_written_goes_on() {
     run(async {

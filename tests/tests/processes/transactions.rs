@@ -1,4 +1,4 @@
-//! Transactions as programs use them.
+//! Transactions, tested through the client API.
 
 use bytes::Bytes;
 use client::{
@@ -8,7 +8,7 @@ use tests::cluster::Cluster;
 
 use super::{run, three_nodes};
 
-/// Nodes that have agreed on transactions.
+/// Waits until the cluster's feature level supports transactions, and returns a client.
 pub(super) async fn ready(cluster: &Cluster) -> Client {
     cluster.leader().await;
     let client = cluster.client();
@@ -28,7 +28,8 @@ fn values(results: &[OperationResult]) -> Vec<Vec<(Bytes, Bytes)>> {
         .collect()
 }
 
-/// Each read sees what the writes before it have done, also of values that lie on the disk, and however much is written later.
+/// Each read in a transaction sees the writes before it and none after it, including for values
+/// stored on disk.
 #[test]
 fn reads_of_a_transaction_see_the_writes_before_them() {
     run(async {
@@ -60,7 +61,7 @@ fn reads_of_a_transaction_see_the_writes_before_them() {
     });
 }
 
-/// Moves one coin from the purse.
+/// Moves one unit from the key `purse` to the key `name` in an optimistic transaction.
 async fn spend(client: &Client, name: &str) -> Result<(), client::Error> {
     let number = |value: Option<Bytes>| {
         let digits = value.unwrap_or("0".into());
@@ -78,7 +79,7 @@ async fn spend(client: &Client, name: &str) -> Result<(), client::Error> {
     }
 }
 
-/// Money that two clients moved at once was there twice, or not at all.
+/// Regression test: concurrent transfers by two clients duplicated or lost money.
 #[test]
 fn edits_of_many_clients_lose_nothing_and_are_carried_out_once() {
     const CLIENTS: u32 = 8;
@@ -108,7 +109,8 @@ fn edits_of_many_clients_lose_nothing_and_are_carried_out_once() {
     });
 }
 
-/// A range that gains or loses a key has changed, though none of the keys that were seen has.
+/// Adding or removing a key in a range that was read is a conflict, even if the other keys are
+/// unchanged.
 #[test]
 fn edit_begins_anew_when_a_key_has_come_or_gone_in_a_range_that_it_read() {
     run(async {

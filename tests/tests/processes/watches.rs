@@ -1,4 +1,4 @@
-//! Watches as programs use them.
+//! Watches, tested through the client API.
 
 use bytes::Bytes;
 use client::{ErrorCode, Event, EventKind, KeyRange, Operation, Watch, Watcher};
@@ -9,11 +9,11 @@ use tests::cluster::PATIENCE;
 use super::transactions::ready;
 use super::{run, three_nodes};
 
-/// The next events, until there are so many.
+/// Collects at least `count` events.
 async fn next(watcher: &mut Watcher, count: usize) -> Vec<Event> {
     let mut events = Vec::new();
     while events.len() < count {
-        events.extend(watcher.next().await.expect("the cluster answers"));
+        events.extend(watcher.next().await.expect("the cluster is available"));
     }
     events
 }
@@ -59,8 +59,7 @@ fn watch_tells_what_becomes_of_its_keys_and_nothing_else() {
     });
 }
 
-/// A program that followed a key over another connection, or from another node, would miss what happened in between, or see
-/// it twice.
+/// A watch that resumes on another connection or node must neither miss nor repeat events.
 #[test]
 fn watch_goes_on_where_it_was_while_leaders_come_and_go() {
     const WRITES: u32 = 1_200;
@@ -94,7 +93,8 @@ fn watch_goes_on_where_it_was_while_leaders_come_and_go() {
     });
 }
 
-/// A program that looks after other things in between had a watch for each time that it came back, until its node took no more.
+/// Regression test: each cancelled `next` call left a watch on the node, until the node hit its
+/// limit.
 #[test]
 fn watch_that_is_waited_for_again_and_again_is_one() {
     run(async {
@@ -106,7 +106,7 @@ fn watch_that_is_waited_for_again_and_again_is_one() {
             assert!(waited.await.is_err());
         }
         let Response::Figures(figures) = client.call(Request::Figures).await.unwrap() else {
-            panic!("these are no figures")
+            panic!("expected a statistics response")
         };
         let waiting = figures.iter().find(|figure| figure.name == "watches").unwrap();
         assert_eq!(waiting.value, 1);
@@ -115,7 +115,8 @@ fn watch_that_is_waited_for_again_and_again_is_one() {
     });
 }
 
-/// Who was away for longer than history goes back must read the keys anew, and has to be told so.
+/// A watcher that resumes from a compacted revision gets an error, so that it knows to reread the
+/// keys.
 #[test]
 fn watch_of_what_is_no_longer_kept_is_refused() {
     run(async {

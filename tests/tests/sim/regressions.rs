@@ -1,137 +1,148 @@
-//! Seeds that failed once, each with its story. A seed replays its schedule only as long as the simulator draws the
-//! same numbers; what a bug needs to come back is kept by the test that its story names.
+//! Seeds that once failed, each with a description of the bug. A seed reproduces its schedule only
+//! while the simulator draws the same numbers, so the lasting regression test is the one that the
+//! description names.
 
 /// One seed that failed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Regression {
-    /// Which.
+    /// The seed number.
     pub seed: u64,
-    /// With which profile.
+    /// The name of the profile.
     pub profile: &'static str,
-    /// What went wrong, why, and where its own test is.
-    #[expect(dead_code, reason = "for people, and for the text of a failure")]
+    /// What went wrong, why, and where the dedicated test is.
+    #[expect(dead_code, reason = "only shown in the Debug output")]
     pub story: &'static str,
 }
 
-/// All of them.
+/// All regression seeds.
 pub(crate) const ALL: &[Regression] = &[
     Regression {
         seed: 58,
         profile: "mixed",
-        story: "a full disk refused a checkpoint, which was due again at once: the loop turned without ever waiting",
+        story: "a checkpoint failed on a full disk and was due again immediately, causing a busy \
+                loop",
     },
     Regression {
         seed: 1019,
         profile: "mixed",
-        story: "an entry that waited for its frame was committed, and applied with the place of the entry that it \
-                replaced; its test is in engine/src/log/places.rs",
+        story: "an entry committed before its frame was written was applied with the location of \
+                the entry that it replaced; tested in engine/src/log/places.rs",
     },
     Regression {
         seed: 21,
         profile: "chaos",
-        story: "an acquire was committed, and applied when the leadership that had proposed it was over: it waited for \
-                the lock in a queue of a follower, which nobody answers",
+        story: "an acquire was applied after its proposer had lost leadership, so it waited in a \
+                follower's lock queue and never got a response",
     },
     Regression {
         seed: 50,
         profile: "churn",
-        story: "the founder of a cluster of one was replaced; its successor had an empty log, took itself for the only voter \
-                and led; its test is in server/src/founding.rs",
+        story: "the only initial member was replaced; its successor had an empty log, considered \
+                itself the only voter and became leader; tested in server/src/founding.rs",
     },
     Regression {
         seed: 24,
         profile: "churn",
-        story: "a new node knew its leader's id from the founding membership, took the leader for the node that had been \
-                replaced, and closed the link: it never got the log; its test is in server/src/replica/peers.rs",
+        story: "a new node knew its leader's id from the initial membership, mistook the leader \
+                for the replaced node and closed the link, so it never got the log; tested in \
+                server/src/replica/peers.rs",
     },
     Regression {
         seed: 139,
         profile: "churn",
-        story: "a node was away while it was removed, and its leader changed: its links were older than that, nobody told \
-                it, and it took itself for a member for ever; its test is in server/src/replica/peers.rs",
+        story: "a node was down during its removal and a leader change; its links predated both, \
+                so it never learned of its removal; tested in server/src/replica/peers.rs",
     },
     Regression {
         seed: 21,
         profile: "churn",
-        story: "a learner that had been let in was listed as waiting, so its operator took it for another node and replaced \
-                it; its test is in server/src/founding.rs",
+        story: "a learner that had been added was still listed as waiting, so the operator \
+                mistook it for another node and replaced it; tested in server/src/founding.rs",
     },
     Regression {
         seed: 83,
         profile: "churn",
-        story: "the oracle took what came over a link that had been replaced for word of a leader, and objected to a vote",
+        story: "the oracle counted a message on a replaced link as contact with a leader, and \
+                rejected a valid vote",
     },
     Regression {
         seed: 12,
         profile: "ruin",
-        story: "the header of the newest segment had rotted, and one wrong reading hid the promises behind it: the log \
-                opened as if the segment had never been; its test is in engine/tests/log/lies.rs",
+        story: "the newest segment's header was corrupt and one bad read hid the durability \
+                watermarks after it, so the log opened without that segment; tested in \
+                engine/tests/log/lies.rs",
     },
     Regression {
         seed: 10,
         profile: "churn",
-        story: "a node had been let in and all were killed before it knew: it was listed as waiting for a place that another \
-                one has, and its operator took it out; its test is in server/tests/replica/main.rs",
+        story: "all nodes were killed before a new member learned that it had been added; it was \
+                listed as waiting for an id already in use, and the operator removed it; tested \
+                in server/tests/replica/main.rs",
     },
     Regression {
         seed: 1777,
         profile: "mixed",
-        story: "a node was let in, and heard of the members when they had changed: it knew the founders alone, was linked \
-                with another new node, and was never fed; its test is in server/src/founding.rs",
+        story: "a new member learned the membership after it had changed: it knew only the \
+                initial members, was linked to another new node, and never got the log; tested in \
+                server/src/founding.rs",
     },
     Regression {
         seed: 111,
         profile: "ruin",
-        story: "the first write of a segment was lost, and the older checkpoint rotted: the log began in the old life of that very \
-                slot, which was not searched for promises then, and ended before the lost segment; its test is in \
-                engine/tests/log/lies.rs",
+        story: "a segment's first write was lost and the older checkpoint was corrupt; the log \
+                began in the previous segment of that slot, which was not searched for durability \
+                watermarks, and ended before the lost segment; tested in engine/tests/log/lies.rs",
     },
     Regression {
         seed: 492,
         profile: "mixed",
-        story: "what a node had missed came all at once: its leader, the vote by which that one handed over, and the vote of a later \
-                term; the oracle objected to the last, as if the leader still led",
+        story: "a node received its leader's message, a transfer vote and a vote of a later term \
+                all at once; the oracle rejected the last vote as if the old leader were still in \
+                place",
     },
     Regression {
         seed: 694,
         profile: "mixed",
-        story: "two nodes were removed while they were away, and had each other: neither looked for anybody who could tell \
-                them; its test is in server/src/founding.rs",
+        story: "two nodes were removed while down and stayed linked to each other, so neither \
+                searched for a member that could report their removal; tested in \
+                server/src/founding.rs",
     },
     Regression {
         seed: 712,
         profile: "mixed",
-        story: "a removed node knew nobody but others that were gone, and waited for ever: nobody can tell it, and the simulator \
-                no longer asks for that",
+        story: "a removed node knew only other removed nodes and waited forever; it cannot learn \
+                of its removal, so the simulator no longer requires that",
     },
     Regression {
         seed: 48,
         profile: "churn",
-        story: "a node was let in, started anew before it was fed, and had forgotten who told it; its leader had the larger id \
-                and did not call; its test is in server/src/founding.rs",
+        story: "a new member restarted before it got the log and forgot which node had admitted \
+                it; its leader had the larger id and did not dial; tested in \
+                server/src/founding.rs",
     },
     Regression {
         seed: 50_363,
         profile: "mixed",
-        story: "after a start, a node whose log removes it, and that had been let in after its last checkpoint, did not stand, \
-                though nobody else could be elected without it",
+        story: "a node added after its last checkpoint and removed later in its log did not \
+                campaign after a restart, although no other node could be elected without it",
     },
     Regression {
         seed: 2_000_269,
         profile: "churn",
-        story: "a new node had caught up on a full disk: it could not write that its doubt was over, and its process ended; \
-                its test is in server/tests/replica/doubt.rs",
+        story: "a new node caught up on a full disk, could not persist the end of its recovery, \
+                and exited; tested in server/tests/replica/doubt.rs",
     },
     Regression {
         seed: 65_291_702_137_395,
         profile: "rot",
-        story: "the recent frames were full to the byte beside a frame of the largest size in flight; the bound of the check \
-                had left out the block by which its buffer is aligned",
+        story: "the cache of recent frames was exactly full while a maximum-size frame was in \
+                flight; the memory check had omitted the buffer's alignment block",
     },
     Regression {
         seed: 158_478_645_364_048,
         profile: "ruin",
-        story: "the only node answered a put after its memory had flipped, and never opened its damaged log again; the check \
-                missed the put among the changes, which it does not learn from such a node",
+        story: "the only node acknowledged a put after a memory bit flip and never reopened its \
+                corrupt log; the checker missed the put because it records no changes from such a \
+                node",
     },
 ];

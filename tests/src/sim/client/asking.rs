@@ -1,4 +1,4 @@
-//! What workers ask.
+//! Generates the workers' requests.
 
 use std::iter;
 use std::ops::RangeInclusive;
@@ -20,15 +20,15 @@ use crate::sim::values::{expand, name_of};
 /// How long a client waits for a session to open or close, in microseconds.
 const SESSION_DEADLINE_US: u64 = 3_000_000;
 
-/// Out of a million reads, how many are asked of any node.
+/// Fraction of reads sent to a random node instead of the leader, in parts per million.
 const ANYWHERE_PPM: u32 = 300_000;
 
-/// Out of a million transactions, how many set keys that end by themselves, and after how many milliseconds.
+/// Fraction of transactions that write expiring keys, in parts per million, and the keys' TTL.
 const MORTAL_PPM: u32 = 50_000;
 const TTL_MS: RangeInclusive<u64> = 1_000..=4_000;
-/// Out of so many requests of a worker, one that asks for a lock asks for two.
+/// A lock request whose sequence number is a multiple of this may acquire two locks atomically.
 const SET_EVERY: u64 = 4;
-/// Added to the number of the client that has set such a key.
+/// Offset added to a writer's client id for the synthetic delete that models a key's expiry.
 const MORTAL_CLIENTS: u64 = 500;
 
 /// The name of a key.
@@ -36,17 +36,17 @@ pub(super) fn key_of(at: usize) -> String {
     format!("k{at}")
 }
 
-/// How many keys there are that make the state large.
+/// Number of ballast keys, which exist to make the state large.
 pub(super) const BALLAST_KEYS: u64 = 150;
-/// The least and the most that is added to the values of those.
+/// Size range of the padding in ballast values, in bytes.
 const BALLAST_BYTES: RangeInclusive<u64> = 4_096..=16_383;
 
-/// A key that makes the state large. It comes behind those that are read.
+/// The name of a ballast key. Ballast keys sort after the regular keys.
 pub(super) fn ballast(at: u64) -> String {
     format!("m{at:03}")
 }
 
-/// What stands before the number of a key that has one.
+/// Prefix of sequential keys.
 pub(super) const NUMBERED: &str = "n";
 
 /// The name of a lock.
@@ -170,13 +170,13 @@ impl Client {
         }
     }
 
-    /// One of those that it reaches.
+    /// A random node that this client can reach.
     fn any_node(&mut self) -> NodeId {
         let any = NodeId(self.random.below(self.plan.machines() as u64) + 1);
         self.tie.map_or(any, |tie| tie.node)
     }
 
-    /// One of the last revisions that a worker has heard of.
+    /// A random revision at most 500 before the newest one that a worker has seen.
     fn old_revision(&mut self, at: usize) -> u64 {
         let seen = self.workers.get(at).into_iter().flat_map(|worker| worker.seen.values());
         let newest = seen.flatten().map(|(_, revision)| *revision).max().unwrap_or(1);
@@ -205,7 +205,7 @@ impl Client {
         let is_large = kind == OpKind::Ballast;
         let bytes = if is_large { &BALLAST_BYTES } else { &self.plan.value_bytes };
         let bytes = self.random.skewed(bytes);
-        // Any member serves a read that is no older than its call.
+        // Any member can serve a linearizable read.
         let anywhere = kind == OpKind::Get && self.mood == Mood::Working;
         let target = if anywhere && self.random.chance(ANYWHERE_PPM) {
             Target::Endpoint(address_of(self.any_node()))
@@ -247,8 +247,8 @@ impl Client {
         self.submit(at, Call { request, session, target, deadline }, What::Recorded(asked), ground);
     }
 
-    /// Reads one key and sets others, all at once: to the checkers a request for each by a client of its own. One that ends
-    /// by itself is deleted by somebody who never hears of it.
+    /// Sends a transaction that reads one key and writes others. The history has one record per
+    /// key, each with its own client id. A key's expiry is recorded as a delete of unknown outcome.
     fn ask_transaction(
         &mut self,
         at: usize,
@@ -286,8 +286,8 @@ impl Client {
         self.submit(at, call, What::Transaction(asked), ground);
     }
 
-    /// Makes the next of the keys that are numbered. Whoever has been granted a lock also raises the register of that lock to its
-    /// token, which may be an old one.
+    /// Creates the next sequential key. A worker that has been granted a lock also advances the
+    /// lock's fencing register to its token, which may be stale.
     fn ask_number(&mut self, at: usize, deadline_us: u64, ground: &mut Ground, book: &mut Book) {
         let ttl_ms = self.random.within(&TTL_MS);
         let Some(worker) = self.workers.get(at) else { return };
@@ -305,7 +305,8 @@ impl Client {
         self.submit(at, call, What::Number { call_ns, register }, ground);
     }
 
-    /// Asks what the ledger wants to know. Reads of keys go to `node`, whoever leads.
+    /// Sends the next request of the `state` workload. Key reads go to `node`, even if it is not
+    /// the leader.
     fn ask_ledger(
         &mut self,
         at: usize,
@@ -326,7 +327,8 @@ impl Client {
         self.submit(at, call, What::Ledger(Box::new(question)), ground);
     }
 
-    /// Deletes many keys at once, those that others read first: to the checkers a delete of each by a client of its own.
+    /// Sends a range delete that covers the regular keys and then some ballast keys. The history
+    /// has one delete per key, each with its own client id.
     fn drop_ballast(&mut self, at: usize, deadline_us: u64, ground: &mut Ground, book: &mut Book) {
         let Some(worker) = self.workers.get_mut(at) else { return };
         worker.seq += 1;
@@ -344,7 +346,7 @@ impl Client {
         self.submit(at, Call::to_leader(request, Micros(deadline_us)), what, ground);
     }
 
-    /// Releases what is held, or asks for a lock, at times for two at once.
+    /// Releases a held lock, or else acquires one lock or occasionally two atomically.
     fn ask_lock(
         &mut self,
         at: usize,
@@ -368,7 +370,8 @@ impl Client {
             let is_set = worker.seq.is_multiple_of(SET_EVERY) && lock == 1;
             let names = if is_set { vec![lock_of(lock), lock_of(0)] } else { vec![lock_of(lock)] };
             let mut locks: Vec<Bytes> = names.iter().cloned().map(Bytes::from).collect();
-            // Some of them stay closed for a while when their session is lost.
+            // Some locks get a lock delay, which blocks new grants for a while after the session is
+            // lost.
             let delay_ms = if worker.seq.is_multiple_of(2 * SET_EVERY) { 300 } else { 0 };
             let request = if mode == LockMode::Exclusive && !is_set {
                 Request::LockAcquire { origin, name: locks.remove(0), wait }

@@ -1,4 +1,5 @@
-//! Who follows a key or a range: over any node, and on from the same place whatever happens in between.
+//! A client that watches a key or a range through any node, and resumes from its last position
+//! after any failure.
 
 use client::Error;
 use client::core::{Call, Core, Micros, Target, Ticket};
@@ -12,13 +13,14 @@ use crate::sim::node::address_of;
 use crate::sim::profile::Plan;
 use crate::sim::random::Random;
 
-/// Longer than a node lets anybody wait: who is forgotten there hears nothing at all, in microseconds.
+/// A deadline longer than a node's maximum long-poll wait, so that a watch that the node has
+/// forgotten gets no response at all.
 const PATIENT_US: u64 = 40_000_000;
 
 #[derive(Debug)]
 pub(super) struct Follower {
     random: Random,
-    /// With the place up to which it was told everything.
+    /// The watch request, including the position up to which all events were received.
     watch: Watch,
     waiting: Option<Waiting>,
     next_us: u64,
@@ -27,7 +29,7 @@ pub(super) struct Follower {
 #[derive(Debug)]
 struct Waiting {
     ticket: Ticket,
-    /// It stops waiting then, and asks anew.
+    /// When the watcher abandons this request and sends a new one.
     abandon_us: Option<u64>,
 }
 
@@ -42,13 +44,13 @@ impl Follower {
             kind: *random.pick(&kinds),
             previous: random.chance(500_000),
             keys_only: random.chance(200_000),
-            ..Watch::new(ranges.into_iter().nth(range).expect("one of them"))
+            ..Watch::new(ranges.into_iter().nth(range).expect("the index is within bounds"))
         };
         let next_us = now_us + random.below(1_000_000);
         Follower { random, watch, waiting: None, next_us }
     }
 
-    /// Its process is another one, which goes on from where the last one has written down that it was.
+    /// Handles a restart of the client process: the watcher resumes from its saved position.
     pub(super) fn outlives_its_process(&mut self) {
         self.waiting = None;
     }
@@ -57,13 +59,14 @@ impl Follower {
         self.waiting.as_ref().is_some_and(|waiting| waiting.ticket == ticket)
     }
 
-    /// When it does something by itself.
+    /// The time of the watcher's next timer.
     pub(super) fn wake_us(&self) -> u64 {
         let abandons = |waiting: &Waiting| waiting.abandon_us.unwrap_or(u64::MAX);
         self.waiting.as_ref().map_or(self.next_us, abandons)
     }
 
-    /// Whether it was told everything. Nobody can watch a cluster without history, such as one in which a node was never heard.
+    /// Whether the watcher has received all its events. Trivially true if the cluster has no
+    /// history, for example because one node never connected.
     pub(super) fn is_level(&self, chronicle: &Chronicle) -> bool {
         !chronicle.has_begun()
             || self.watch.after.is_some_and(|after| !chronicle.has_more(&self.watch, after))
@@ -99,7 +102,7 @@ impl Follower {
         match result {
             Ok(Response::Events { upto, events, .. }) => {
                 let watch = self.watch.clone();
-                // Some read slowly.
+                // Simulate a slow consumer.
                 let is_slow = self.random.chance(50_000);
                 self.next_us = now_us + if is_slow { self.random.below(3_000_000) } else { 0 };
                 self.watch.after = Some(upto);

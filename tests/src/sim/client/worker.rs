@@ -1,4 +1,4 @@
-//! One worker: its session, its locks, and what it makes of the answers.
+//! A worker of a simulated client: its session, its locks, and its handling of responses.
 
 use std::collections::BTreeMap;
 use std::iter;
@@ -20,61 +20,62 @@ use crate::sim::profile::{OpKind, Plan};
 use crate::sim::random::Random;
 use crate::sim::values::{expand, recognise};
 
-/// Out of a million requests for a lock, how many would share it.
+/// Fraction of lock requests that use shared mode, in parts per million.
 const SHARED_PPM: u32 = 300_000;
-/// The lock that two may hold at once.
+/// Index of the lock that is a semaphore with two holders.
 const LIMITED: usize = 2;
 
-/// The session of a worker.
+/// The state of a worker's session.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Session {
-    /// It works without one.
+    /// The worker does not use a session.
     None,
-    /// It has to open one.
+    /// The worker needs to open a session.
     Wanted,
-    /// It is being opened.
+    /// The open request is in flight.
     Opening(SessionKey),
-    /// It is open, and the cluster has given it this number.
+    /// The session is open, with the id that the cluster assigned.
     Open(SessionKey, u64),
-    /// It is being closed.
+    /// The close request is in flight.
     Closing,
 }
 
-/// What a worker waits for.
+/// A worker's in-flight request.
 #[derive(Debug)]
 pub(super) struct Waiting {
     pub(super) ticket: Ticket,
     pub(super) what: What,
-    /// It gives up then, whatever the deadline says.
+    /// When the worker abandons the request, regardless of its deadline.
     pub(super) abandon_us: Option<u64>,
 }
 
 #[derive(Debug)]
 pub(super) enum What {
-    /// Nothing that the history holds.
+    /// Opens or closes a session. Not recorded in the history.
     Session,
-    /// A record of the history.
+    /// A single-key operation with one history record.
     Recorded(Asked),
-    /// Likewise, one for each key that is deleted.
+    /// A range delete, with one history record per covered key.
     Dropped(Vec<Asked>),
-    /// Likewise, one for each key: the first is read, the others are set.
+    /// A transaction, with one history record per key. The first key is read and the others are
+    /// written.
     Transaction(Vec<Asked>),
-    /// Likewise, one for each lock that is taken or given back.
+    /// An acquire or release, with one history record per lock.
     Locks(Vec<Asked>),
-    /// A key with the next number, and perhaps a register that is raised to a token.
+    /// Creates a sequential key and optionally advances a fencing register to a token.
     Number { call_ns: u64, register: Option<(String, u64)> },
-    /// All keys at once.
+    /// A range read of all regular keys.
     Range { call_ns: u64 },
-    /// A key as it was some time ago.
+    /// A stale or historical read of one key.
     Stale { kind: OpKind, key: String },
-    /// Something that the ledger judges.
+    /// A request of the `state` workload, checked by the ledger.
     Ledger(Box<Question>),
-    /// Something that is only counted.
+    /// A request whose result is counted but not checked.
     Counted(OpKind),
 }
 
 impl What {
-    /// What the history must hold of it, however it ends.
+    /// The history records of this request, which must be kept whatever its outcome.
     pub(super) fn into_asked(self) -> Vec<Asked> {
         match self {
             What::Recorded(asked) => vec![asked],
@@ -91,18 +92,18 @@ impl What {
 
 #[derive(Debug)]
 pub(super) struct Worker {
-    /// Its name in the history; another one for each life of its process.
+    /// The worker's client id in the history. It changes when the client process restarts.
     pub(super) id: u64,
     pub(super) seq: u64,
     pub(super) random: Random,
     pub(super) session: Session,
     pub(super) waiting: Option<Waiting>,
     pub(super) next_us: u64,
-    /// The locks that it holds, as far as it knows: the names of those that it took at once, and their token.
+    /// The locks that the worker believes it holds: the names of each acquisition, with its token.
     pub(super) held: Vec<(Vec<String>, u64)>,
-    /// The lock that it was granted last, and the token: others may have it by now.
+    /// The worker's most recent grant: lock name and token. The token may be stale.
     pub(super) granted: Option<(String, u64)>,
-    /// The last value it has seen of each key, and the revision that wrote it.
+    /// The last value that the worker has seen for each key, with its modification revision.
     pub(super) seen: BTreeMap<String, Option<(String, u64)>>,
 }
 
@@ -115,7 +116,7 @@ pub(super) fn outcome_of(result: &Result<Response, Error>) -> &'static str {
 }
 
 impl Worker {
-    /// The session for a request: only writes have one.
+    /// The session to send `request` under. Reads do not use one.
     pub(super) fn session_of(&self, request: &Request) -> Option<SessionKey> {
         match (self.session, request) {
             (_, Request::Get { .. }) => None,
@@ -132,7 +133,7 @@ impl Worker {
     ) -> (Request, Op) {
         let expected = self.seen.get(key).cloned().flatten();
         let expect = match &expected {
-            // Values are unique, so that both ask the same.
+            // Values are unique, so comparing the revision is equivalent to comparing the value.
             Some((_, revision)) if self.random.chance(300_000) => Expect::Revision(*revision),
             Some((expected, _)) => Expect::Value(expand(expected)),
             None => Expect::Absent,
@@ -143,7 +144,7 @@ impl Worker {
         (request, Op::Cas { expect: expected, value })
     }
 
-    /// Beside whom it asks for a lock.
+    /// Picks the mode in which to acquire `lock`.
     pub(super) fn mode_of(&mut self, lock: usize) -> LockMode {
         match lock {
             LIMITED => LockMode::Limited(2),
@@ -152,7 +153,7 @@ impl Worker {
         }
     }
 
-    /// How long a key lives that ends by itself: with the session, or if there is none for this time.
+    /// The lifetime of an expiring key: the worker's session if one is open, otherwise `ttl_ms`.
     pub(super) fn life(&self, ttl_ms: u64) -> Lifetime {
         match self.session {
             Session::Open(_, id) => Lifetime::Session(id),
@@ -210,7 +211,7 @@ impl Worker {
         }
     }
 
-    /// Of locks that are taken or given back at once the history has a record each.
+    /// Handles the response to an acquire or release, and records it once per lock.
     pub(super) fn locked(
         &mut self,
         all: Vec<Asked>,
@@ -228,7 +229,7 @@ impl Worker {
         }
     }
 
-    /// What the answer says in the words of the history; `None` for a lock that was not acquired.
+    /// Converts a response to a history reply and a revision. `None` if a lock was not acquired.
     fn reply_to(
         &mut self,
         asked: &Asked,
@@ -266,7 +267,7 @@ impl Worker {
         Ok(Some((reply, revision)))
     }
 
-    /// A session that lives has what it was granted until it gives it back.
+    /// Checks that a live session keeps its locks until it releases them.
     fn check_refused_release(&self, asked: &Asked, error: &Error, ground: &mut Ground) {
         let lives = matches!(self.session, Session::Open(..));
         let is_release = matches!(asked.record.op, Op::Unlock { .. });
@@ -277,7 +278,8 @@ impl Worker {
         }
     }
 
-    /// Every key of the page, and every key that the page shows to be absent, was read at one revision.
+    /// Records a range response as reads at one revision of every key that the page covers, present
+    /// or absent.
     pub(super) fn range_read(
         &mut self,
         call_ns: u64,
@@ -391,7 +393,7 @@ impl Worker {
         }
     }
 
-    /// Nobody is told which of the keys were there.
+    /// Handles the response to a range delete, which does not report which keys existed.
     pub(super) fn dropped(
         all: Vec<Asked>,
         result: &Result<Response, Error>,
@@ -441,7 +443,7 @@ impl Worker {
     }
 }
 
-/// The name of the value that was read at `revision`.
+/// Validates an item read at `revision` and returns the name of its value.
 fn value_of(item: Option<&Item>, revision: u64) -> Result<Option<String>, String> {
     let Some(item) = item else { return Ok(None) };
     let (created, modified) = (item.create_revision, item.mod_revision);

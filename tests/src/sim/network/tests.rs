@@ -20,7 +20,7 @@ impl Net {
         Net { network: Network::new(faults, Random::new(3)), pending: Vec::new() }
     }
 
-    /// Lets `for_us` pass and returns what was brought.
+    /// Runs the network for `for_us` and returns its notifications.
     fn run(&mut self, for_us: u64) -> Vec<NetOutput> {
         let end_us = self.network.now_us + for_us;
         let mut out = Vec::new();

@@ -1,4 +1,4 @@
-//! What an operator does about a node whose disk is damaged: look at its directory, and have it rebuilt.
+//! Operator actions on a node with a corrupt disk: verifying its data directory and rebuilding it.
 
 use std::path::Path;
 
@@ -11,17 +11,18 @@ use super::Node;
 use crate::sim::rot::durable_copy;
 
 impl Node {
-    /// Its label.
+    /// The node's id.
     pub fn id(&self) -> NodeId {
         self.id
     }
 
-    /// Whether it has been a member.
+    /// Whether the node has ever been a member.
     pub fn is_founded(&self) -> bool {
         self.meta.is_some()
     }
 
-    /// Whether it holds everything up to the entry `committed`, readably, doubts nothing, and its directory is sound.
+    /// Whether the node has a readable copy of all entries up to `committed`, is not recovering,
+    /// and passes verification.
     pub fn is_healed(&self, committed: u64) -> bool {
         let Some(replica) = self.replica() else { return false };
         let status = replica.engine().status();
@@ -32,7 +33,7 @@ impl Node {
             && self.is_sound()
     }
 
-    /// What `wal verify` says of its directory.
+    /// Whether the node's data directory passes `wal verify`.
     fn is_sound(&self) -> bool {
         let looked = engine::verify(durable_copy(&self.disk).handle(), Path::new("simulated"));
         looked.is_ok_and(|found| {
@@ -42,23 +43,24 @@ impl Node {
         })
     }
 
-    /// What `member rebuild` does: the directory becomes an empty one of the same member, which may have lost what it had
-    /// promised. `META` comes from a backup, since it may be damaged too.
+    /// Does what `member rebuild` does: resets the directory to an empty log of the same member,
+    /// marked as recovering. `META` is restored from a backup, since it may be corrupt too.
     ///
-    /// Requires: it has been a member, and has no process.
+    /// Requires: the node has been a member and has no process.
     pub fn rebuild(&mut self) {
         assert!(self.process.is_none());
-        let backup = self.meta.as_ref().expect("it has been a member");
+        let backup = self.meta.as_ref().expect("the node has been a member");
         let (log_id, doubt) = (self.random.next_u128(), DoubtId(self.random.number() | 1));
         self.disk.forgive();
         self.disk.write_file(META_PATH, backup);
         let changed = engine::change_meta(self.disk.handle(), Path::new("simulated"), |meta| {
-            let mut charter = Charter::decode(&meta.application).expect("it is a member's");
+            let mut charter =
+                Charter::decode(&meta.application).expect("the backup has a membership record");
             charter.doubt = Some(doubt);
             charter.admitted = charter.admitted.max(LogIndex(1));
             meta.log_id = log_id;
             meta.application = charter.encode();
         });
-        changed.expect("a disk without faults does what it is told");
+        changed.expect("a disk without faults cannot fail");
     }
 }

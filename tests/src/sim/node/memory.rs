@@ -1,33 +1,34 @@
-//! What a process may hold in memory of its log, however long it runs and whatever it waits for.
+//! Checks that the memory that a process uses for its log stays bounded, regardless of uptime and
+//! stalls.
 
 use engine::Options;
 
 use super::Node;
 use crate::sim::ground::Ground;
 
-/// What a frame takes in memory beside its entries: headers, its own and a segment's, and padding.
+/// Memory overhead of a frame beyond its entries: frame and segment headers, and padding.
 const FRAME_EXTRA_BYTES: u64 = 16 << 10;
 
-/// What its buffer takes beside what it holds, to be aligned.
+/// Alignment overhead of a frame buffer.
 const ALIGNMENT_BYTES: u64 = 4 << 10;
 
-/// One of so many turns is looked at: counting takes time.
+/// Memory is checked once per this many event-loop iterations, because measuring it is slow.
 const TURNS: u64 = 64;
 
-/// How its log was opened, as far as it bounds that.
+/// Memory limits derived from the engine's options.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Bounds {
-    /// Recent frames, in bytes.
+    /// Limit for recent frames, in bytes.
     tail: u64,
-    /// Values that were read, in bytes.
+    /// Limit for cached values, in bytes.
     values: u64,
-    /// Frames that are being written, in bytes.
+    /// Limit for frames being written, in bytes.
     in_flight: u64,
 }
 
 impl Bounds {
     pub(super) fn of(options: &Options) -> Bounds {
-        // Buffers are powers of two, for the sake of whoever takes them next.
+        // Buffer sizes are rounded up to powers of two so that buffers can be reused.
         let frame_bytes =
             (options.entry_bytes_max() as u64 + FRAME_EXTRA_BYTES).next_power_of_two();
         Bounds {
@@ -39,12 +40,13 @@ impl Bounds {
 }
 
 impl Node {
-    /// Each part of the process keeps its bound. What is not durable yet has to be held in any case.
+    /// Checks each cache against its limit. Entries that are not durable yet must be kept
+    /// regardless.
     pub(super) fn look_at_memory(&self, ground: &mut Ground) {
         let is_due = ground.counters.turns.is_multiple_of(TURNS);
         let Some(replica) = self.replica().filter(|_| is_due) else { return };
         let (status, raft, bounds) = (replica.engine().status(), replica.raft(), &self.bounds);
-        // What the disk has just finished is not yet known to be durable.
+        // Writes that the disk has just completed are not yet known to be durable.
         let undurable = status.queued_bytes as u64 + 2 * bounds.in_flight;
         let config = raft.config();
         let entries = config.cache_bytes_max + config.uncommitted_bytes_max + undurable;

@@ -39,7 +39,7 @@ struct Contents {
     users: Vec<String>,
     /// The words that `role show app` printed, which its JSON output still uses.
     role: Vec<String>,
-    /// Whether a reader of `tail --as` has a saved position.
+    /// Whether a consumer of `tail --as` has a saved offset.
     reader: bool,
 }
 
@@ -72,7 +72,7 @@ fn data_directories_of_9c3d1a1_open_with_all_their_contents() {
     });
 }
 
-/// A backup holds no history, readers or sessions, and a restore assigns new revisions.
+/// A backup holds no history, consumer offsets or sessions, and a restore assigns new revisions.
 #[test]
 fn backup_of_9c3d1a1_restores_keys_expiry_times_and_users() {
     run(async {
