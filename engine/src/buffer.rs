@@ -1,7 +1,7 @@
-//! Aligned memory: what the device reads from and writes to.
+//! Block-aligned buffers for direct I/O.
 //!
-//! A [`Frame`] is immutable from its submission on and shared by reference with the disk and every reader;
-//! its memory returns to the [`FramePool`] when the last reference is dropped.
+//! A [`Frame`] is immutable once submitted, and is shared by reference between the disk and all
+//! readers. Its memory returns to the [`FramePool`] when the last reference is dropped.
 
 use std::fmt;
 use std::sync::{Arc, Weak};
@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 use crate::format::BLOCK_BYTES;
 
-/// Bytes whose address and length are multiples of 4,096.
+/// A byte buffer whose address and length are multiples of 4,096.
 pub struct AlignedBuf {
     storage: Box<[u8]>,
     start: usize,
@@ -19,32 +19,32 @@ pub struct AlignedBuf {
 }
 
 impl AlignedBuf {
-    /// A zeroed buffer of at least `bytes`, rounded up to whole blocks.
+    /// Allocates a zeroed buffer of `bytes`, rounded up to whole blocks.
     pub fn zeroed(bytes: usize) -> AlignedBuf {
         let bytes = bytes.next_multiple_of(BLOCK_BYTES);
         let storage = vec![0; bytes + BLOCK_BYTES].into_boxed_slice();
-        // The heap block never moves, so an offset found once stays aligned.
+        // The heap allocation never moves, so the aligned offset stays valid.
         let start = storage.as_ptr().align_offset(BLOCK_BYTES);
         assert!(start + bytes <= storage.len());
         AlignedBuf { storage, start, bytes }
     }
 
-    /// All of it.
+    /// Returns the buffer's contents.
     pub fn as_slice(&self) -> &[u8] {
         &self.storage[self.start..self.start + self.bytes]
     }
 
-    /// All of it, to be filled.
+    /// Returns the buffer's contents for writing.
     pub fn as_mut_slice(&mut self) -> &mut [u8] {
         &mut self.storage[self.start..self.start + self.bytes]
     }
 
-    /// Its size in bytes.
+    /// Returns the buffer's length in bytes.
     pub fn len(&self) -> usize {
         self.bytes
     }
 
-    /// Whether it has no bytes.
+    /// Returns whether the buffer's length is zero.
     pub fn is_empty(&self) -> bool {
         self.bytes == 0
     }
@@ -62,7 +62,7 @@ impl fmt::Debug for AlignedBuf {
     }
 }
 
-/// An encoded frame: whole blocks, no longer changed.
+/// An encoded, immutable frame, padded to whole blocks.
 pub struct Frame {
     buf: Option<AlignedBuf>,
     bytes: usize,
@@ -70,7 +70,7 @@ pub struct Frame {
 }
 
 impl Frame {
-    /// The frame's blocks.
+    /// Returns the frame's bytes, including padding.
     pub fn as_slice(&self) -> &[u8] {
         match &self.buf {
             Some(buf) => &buf.as_slice()[..self.bytes],
@@ -78,9 +78,9 @@ impl Frame {
         }
     }
 
-    /// A part of it that keeps the frame alive and copies nothing.
+    /// Returns a zero-copy slice that keeps the frame alive.
     ///
-    /// Requires: `start + bytes` lies within the frame.
+    /// Requires: `start + bytes` is within the frame.
     pub fn slice(self: &Arc<Frame>, start: usize, bytes: usize) -> Bytes {
         Bytes::from_owner(FrameRef(Arc::clone(self))).slice(start..start + bytes)
     }
@@ -111,7 +111,7 @@ impl AsRef<[u8]> for FrameRef {
     }
 }
 
-/// Keeps the memory of dropped frames for the next ones.
+/// Recycles the buffers of dropped frames.
 #[derive(Default)]
 pub struct FramePool {
     free: Arc<Mutex<Vec<AlignedBuf>>>,
@@ -120,7 +120,7 @@ pub struct FramePool {
 impl FramePool {
     const FREE_COUNT_MAX: usize = 8;
 
-    /// A buffer of at least `bytes`. Its content is what its last user left.
+    /// Returns a buffer of at least `bytes`. A recycled buffer is not zeroed.
     pub fn take(&self, bytes: usize) -> AlignedBuf {
         let mut free = self.free.lock();
         match free.iter().position(|buf| buf.len() >= bytes) {
@@ -129,9 +129,9 @@ impl FramePool {
         }
     }
 
-    /// Makes the first `bytes` of a filled buffer a frame.
+    /// Turns the first `bytes` of a filled buffer into an immutable frame.
     ///
-    /// Requires: `bytes` is a multiple of the block size and within the buffer.
+    /// Requires: `bytes` is a multiple of the block size and at most the buffer's length.
     pub fn freeze(&self, buf: AlignedBuf, bytes: usize) -> Arc<Frame> {
         assert!(bytes.is_multiple_of(BLOCK_BYTES));
         assert!(bytes <= buf.len());

@@ -1,14 +1,15 @@
-//! Little-endian fields of fixed-size headers. Reading never panics and never trusts a length.
+//! Encodes and decodes the little-endian fields of fixed-size headers. Decoding checks every length
+//! and never panics.
 
 #![deny(clippy::indexing_slicing)]
 
-/// Writes fields one after the other into a header.
+/// Writes consecutive fields into a header.
 pub(crate) struct Writer<'a> {
     rest: &'a mut [u8],
 }
 
 impl<'a> Writer<'a> {
-    /// Requires: the header has room for every field that is put.
+    /// Requires: `header` is large enough for every field that the caller writes.
     pub(crate) fn new(header: &'a mut [u8]) -> Writer<'a> {
         Writer { rest: header }
     }
@@ -41,13 +42,13 @@ impl<'a> Writer<'a> {
         self.bytes(&value.to_le_bytes())
     }
 
-    /// Fills the rest with zeros.
+    /// Fills the rest of the header with zeros.
     pub(crate) fn zeros(&mut self) {
         self.rest.fill(0);
     }
 }
 
-/// Reads fields one after the other; `None` when the bytes end.
+/// Reads consecutive fields. Each method returns `None` if the input is too short.
 pub(crate) struct Reader<'a> {
     rest: &'a [u8],
 }
@@ -90,7 +91,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// CRC-32/IEEE.
+/// Computes the CRC-32/IEEE checksum of `bytes`.
 pub(crate) fn crc(bytes: &[u8]) -> u32 {
     crc32fast::hash(bytes)
 }

@@ -1,50 +1,50 @@
-//! The words for bytes that are not what was written: what they failed, what proves that they had been durable, and
-//! which entries are lost with them.
+//! Types that describe corruption: the check that failed, the proof that the data had been durable,
+//! and the entries that were lost.
 
 use std::fmt;
 
 use crate::format::checkpoint_path;
 use crate::types::Position;
 
-/// The first check that some bytes did not pass.
+/// The first integrity check that on-disk data failed.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 #[non_exhaustive]
 pub enum Check {
-    /// The first bytes are not ours.
+    /// The magic number is wrong.
     Magic,
-    /// The checksum of a header.
+    /// The header checksum does not match.
     HeaderChecksum,
-    /// The format version, alignment or checksum kind.
+    /// The format version, alignment or checksum kind is unsupported.
     Version,
-    /// The log id: bytes of another log.
+    /// The log ID does not match: the data belongs to another log.
     LogId,
-    /// Reserved bytes or an unknown kind.
+    /// A kind is unknown, or reserved bytes are not zero.
     Kind,
-    /// The salt: bytes of an earlier use of the slot.
+    /// The salt does not match: the data belongs to an earlier use of the slot.
     Salt,
-    /// The self address: bytes of another place.
+    /// The self address does not match: the data belongs to another slot or offset.
     Address,
-    /// The sequence number.
+    /// The sequence number is not the expected one.
     Sequence,
-    /// The checksum of the header before.
+    /// The header's description of its predecessor does not match that predecessor.
     Chain,
-    /// A promise that goes backwards or speaks of itself.
+    /// The durability watermark decreases, or covers the frame that carries it.
     Promise,
-    /// A length.
+    /// A length is invalid.
     Length,
-    /// The checksum of the record table.
+    /// The checksum of the record table does not match.
     TableChecksum,
-    /// The checksum of a record.
+    /// The checksum of a record's payload does not match.
     RecordChecksum,
-    /// Indices that do not follow from the ones before.
+    /// The entry indices do not follow from the preceding records.
     Indices,
-    /// A number beyond what any history could reach.
+    /// An index, term or sequence number exceeds the format's limit.
     Range,
-    /// The checksum of a body.
+    /// The checksum of a checkpoint body or of a value does not match.
     BodyChecksum,
-    /// The file ends too early or the device did not give the bytes.
+    /// The file is too short, or the device returned a read error.
     Unreadable,
-    /// The footer does not belong to the header.
+    /// A checkpoint's footer does not match its header.
     Footer,
 }
 
@@ -73,28 +73,28 @@ impl fmt::Display for Check {
     }
 }
 
-/// What proves that a damaged frame had been durable.
+/// The evidence that an invalid frame had been durable, and so is corrupt rather than torn.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Proof {
-    /// The next segment's header states that this one is valid beyond it.
+    /// The next segment's header records a valid end beyond the frame.
     Successor,
-    /// A later frame of the same segment promises it.
+    /// The durability watermark of a later frame in the same segment covers the frame.
     LaterFrame {
-        /// What that frame promises.
+        /// The later frame's durability watermark.
         durable_seq: u64,
     },
-    /// A frame in a slot whose header is lost or older promises it.
+    /// A watermark in another slot, whose segment header is lost or stale, covers the frame.
     OtherSlot {
-        /// Which slot.
+        /// The slot that contains the watermark.
         slot: u32,
-        /// What that frame promises.
+        /// The highest durability watermark in the slot.
         durable_seq: u64,
     },
-    /// A checkpoint promises it.
+    /// The durability watermark of a checkpoint covers the frame.
     Checkpoint {
-        /// Its index.
+        /// The checkpoint's last entry index.
         index: u64,
-        /// What it promises.
+        /// The checkpoint's durability watermark.
         durable_seq: u64,
     },
 }
@@ -124,21 +124,21 @@ impl fmt::Display for Proof {
     }
 }
 
-/// A frame that had been durable and is not what was written.
+/// A frame that had been durable and is now corrupt.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Damage {
-    /// The slot it lies in.
+    /// The slot that contains the frame.
     pub slot: u32,
-    /// Its first byte in the slot's file.
+    /// The frame's byte offset in the slot file.
     pub offset: u64,
-    /// Its sequence number.
+    /// The frame's sequence number.
     pub seq: u64,
-    /// The entries that are lost with it, from the first to the last, where that is known: those with a damaged payload if
-    /// nothing else is. (0, 0) stands for a frame without entries.
+    /// The first and last index of the lost entries, if known. If only payloads are corrupt, the
+    /// range spans just those entries. `(0, 0)` denotes a frame without entries.
     pub indices: Option<(u64, u64)>,
-    /// What it failed.
+    /// The check that the frame failed.
     pub check: Check,
-    /// Why it is not a torn tail; absent when it was found by a reader of the running log.
+    /// Why the frame is not a torn tail. `None` if the corruption was found by a read at runtime.
     pub proof: Option<Proof>,
 }
 
@@ -164,14 +164,15 @@ impl fmt::Display for Damage {
     }
 }
 
-/// Frames in a row that had been durable and are not what was written.
+/// Consecutive frames that had been durable and are now corrupt.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Hole {
-    /// Where its first frame starts, what that fails, why it is not a torn tail; and the entries of all of them.
+    /// The position, failed check and proof of the hole's first frame, with the entry range of the
+    /// whole hole.
     pub damage: Damage,
-    /// The first byte after it in the slot's file.
+    /// The byte offset just past the hole in the slot file.
     pub end: u64,
-    /// The sequence number of its last frame.
+    /// The sequence number of the hole's last frame.
     pub last_seq: u64,
 }
 
@@ -186,14 +187,14 @@ impl fmt::Display for Hole {
     }
 }
 
-/// What becomes of a hole when a log is opened.
+/// The state of a hole after recovery.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum HoleFate {
-    /// Entries that are needed lie in it, and nothing else holds them.
+    /// The hole contains needed entries that have no readable copy.
     Faulty,
-    /// REPAIR records hold every entry of it that is needed.
+    /// REPAIR records contain every needed entry that was lost in the hole.
     Repaired,
-    /// The log needs nothing that is lost in it: no entries, or others have replaced them, or checkpoints hold them.
+    /// No needed entry was lost: the hole had no entries, or they were replaced or checkpointed.
     Unneeded,
 }
 
@@ -207,48 +208,50 @@ impl fmt::Display for HoleFate {
     }
 }
 
-/// Entries that are there and cannot be read, all in one hole. They are repaired by [`crate::Append::repairs`].
+/// Consecutive entries in one hole that are present but unreadable. [`crate::Append::repairs`]
+/// repairs them.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct FaultyRange {
-    /// The first of them.
+    /// The index of the first faulty entry.
     pub first: u64,
-    /// The last of them.
+    /// The index of the last faulty entry.
     pub last: u64,
-    /// (term, first index) of each run of them; [`crate::format::TERM_UNKNOWN`] where nothing states the term.
+    /// The `(term, first index)` of each run of equal terms in the range. The term is
+    /// [`crate::format::TERM_UNKNOWN`] where no intact metadata records it.
     pub terms: Vec<(u64, u64)>,
-    /// The nearest entry before them whose term is known.
+    /// The nearest entry before `first` whose term is known.
     pub before: Position,
-    /// The nearest entry whose term is known, from `last` on.
+    /// The nearest entry at or after `last` whose term is known.
     pub after: Position,
-    /// What they lie in.
+    /// The hole that contains the faulty entries.
     pub hole: Hole,
 }
 
-/// A tail that was cut because nobody had promised it.
+/// A log tail that recovery truncated because no durability watermark covered it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TornTail {
-    /// The slot.
+    /// The slot that contains the torn tail.
     pub slot: u32,
-    /// The first byte that was cut.
+    /// The offset of the first truncated byte in the slot file.
     pub offset: u64,
-    /// The sequence number of the first frame that was cut.
+    /// The sequence number of the first truncated frame.
     pub seq: u64,
-    /// What it failed.
+    /// The check that the first truncated frame failed.
     pub check: Check,
 }
 
-/// Bytes that had been durable and are not what was written, as the scrubber found them.
+/// Corruption that the scrubber found in durable data.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Rot {
-    /// In a sealed segment: a frame, or, at byte 0, the segment's header.
+    /// A corrupt frame in a sealed segment or, at offset 0, a corrupt segment header.
     Segment(Damage),
-    /// In a kept checkpoint.
+    /// A corrupt block in a retained checkpoint.
     Checkpoint {
-        /// The last entry that it holds.
+        /// The checkpoint's last entry index.
         index: u64,
-        /// The first byte of the damaged block.
+        /// The byte offset of the corrupt block.
         offset: u64,
-        /// What it failed; [`Check::Unreadable`] is a device that does not give the bytes.
+        /// The check that the block failed. [`Check::Unreadable`] denotes a read error.
         check: Check,
     },
 }

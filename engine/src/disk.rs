@@ -1,11 +1,11 @@
-//! The only way to a file: one trait, three implementations.
+//! The [`Disk`] trait, through which the engine does all file I/O, and its backends.
 //!
-//! Every call that can wait for the device is an [`Op`] with a [`Completion`]; nothing here blocks except
-//! [`Disk::wait`]. Operations that are in flight together are unordered: whoever needs an order waits
-//! for the first completion before submitting the second (pitfall rule P6).
+//! Every call that can wait for the device is an [`Op`] with a [`Completion`]. After startup, only
+//! [`Disk::wait`] blocks. Concurrent operations are unordered: to order two, the caller waits for
+//! the first completion before it submits the second (pitfall P6).
 //!
-//! Paths are relative to the data directory and have at most one directory part. Files are named by the
-//! [`FileId`] that their open returned.
+//! Paths are relative to the data directory and have at most one directory component. An open file
+//! is identified by the [`FileId`] that [`Op::Open`] returned.
 
 use std::io;
 use std::sync::Arc;
@@ -35,36 +35,37 @@ pub use data_dir::PageCache;
 #[cfg(any(test, feature = "simulated"))]
 pub mod simulated;
 
-/// An open file of the data directory. Never reused within one `Disk`.
+/// Identifies an open file in the data directory. A `Disk` never reuses an ID.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct FileId(pub u32);
 
-/// The caller's name for an operation; comes back in its [`Completion`].
+/// A caller-chosen identifier for an operation, returned in its [`Completion`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Tag(pub u64);
 
-/// Whose operation it is. The scheduler of a backend gives each class its share, commits first.
+/// The I/O scheduling class of an operation. Commits go first, and the other classes share the
+/// remaining bandwidth by weight.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Class {
-    /// A frame somebody waits for; and what an open waits for, before there are any.
+    /// A log frame write, or any I/O during startup.
     Commit,
-    /// A read somebody waits for.
+    /// A foreground read.
     Read,
-    /// Making of a slot that entries will soon wait for.
+    /// Preallocation of a slot that appends will soon need.
     Growth,
-    /// Catch-up of a peer.
+    /// A bulk read of log entries or a checkpoint, typically for a lagging peer.
     CatchUp,
-    /// Copying of live values, so that slots become free.
+    /// Garbage collection: copying live values to free their slots.
     Cleaning,
-    /// Checkpoints and snapshots.
+    /// Checkpoint and snapshot I/O.
     Checkpoint,
-    /// Making of slots ahead of need, and removals.
+    /// Non-urgent slot preallocation, and file removal.
     Background,
-    /// Looking for damage in what nobody reads.
+    /// A scrubber read, which looks for corruption in cold data.
     Scrub,
 }
 
-/// How an open treats a missing or an existing file.
+/// Whether [`Op::Open`] opens an existing file or creates a new one.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum OpenMode {
     /// The file must exist.
@@ -73,26 +74,26 @@ pub enum OpenMode {
     CreateNew,
 }
 
-/// What a completed write promises.
+/// The durability guarantee of a completed write.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum WriteSync {
-    /// The bytes survive a power cut once the completion has arrived.
+    /// The data survives power loss once the completion has arrived.
     Durable,
-    /// The bytes survive only after a later [`Op::Sync`] that was submitted after the completion.
+    /// The data survives power loss only after an [`Op::Sync`] submitted after the completion.
     Deferred,
 }
 
-/// The bytes of a write. Owned by the disk until the completion arrives (P8).
+/// The data of a write. The disk owns the buffer until the completion arrives (P8).
 #[derive(Clone, Debug)]
 pub enum WriteBuf {
-    /// A whole frame, shared with readers; immutable.
+    /// An immutable frame, shared with readers.
     Frame(Arc<Frame>),
-    /// A private buffer.
+    /// A buffer that is not shared with readers.
     Owned(Arc<AlignedBuf>),
 }
 
 impl WriteBuf {
-    /// The bytes to write; a multiple of 4,096 long and so aligned.
+    /// Returns the bytes to write. Their address and length are multiples of 4,096.
     pub fn as_slice(&self) -> &[u8] {
         match self {
             WriteBuf::Frame(frame) => frame.as_slice(),
@@ -101,61 +102,62 @@ impl WriteBuf {
     }
 }
 
-/// One operation.
+/// An asynchronous disk operation.
 #[derive(Debug)]
 pub enum Op {
-    /// Opens a file for reading and writing, without the page cache where the file system allows it.
+    /// Opens a file for reading and writing, with direct I/O if the file system supports it.
     /// Completes with [`Done::Opened`].
     Open {
-        /// Which.
+        /// The file to open.
         path: String,
-        /// What must be there.
+        /// Whether the file must exist or be created.
         mode: OpenMode,
     },
-    /// Closes it; outstanding operations on it must have completed.
+    /// Closes a file. All operations on the file must have completed.
     Close {
-        /// Which.
+        /// The file to close.
         file: FileId,
     },
-    /// Reserves and sets the size, so that ENOSPC shows here and not at a write.
+    /// Reserves space and sets the file size, so that ENOSPC occurs here and not during a write.
     Allocate {
-        /// Which.
+        /// The file to resize.
         file: FileId,
-        /// Its size in bytes from now on.
+        /// The new file size in bytes.
         bytes: u64,
     },
     /// Writes the whole buffer. A short write is an error.
     Write {
-        /// Where to.
+        /// The file to write to.
         file: FileId,
-        /// First byte, a multiple of 4,096.
+        /// The byte offset, a multiple of 4,096.
         offset: u64,
-        /// What.
+        /// The data to write.
         buf: WriteBuf,
-        /// What the completion promises.
+        /// Whether the data is durable on completion.
         sync: WriteSync,
     },
-    /// Fills the buffer from `offset`; bytes beyond the end of the file make it a short read.
+    /// Fills the buffer from `offset`. The read is short if it reaches the end of the file.
     /// Completes with [`Done::Read`].
     Read {
-        /// Where from.
+        /// The file to read from.
         file: FileId,
-        /// First byte, a multiple of 4,096.
+        /// The byte offset, a multiple of 4,096.
         offset: u64,
-        /// Where to; comes back in the completion.
+        /// The destination buffer, returned in the completion.
         buf: AlignedBuf,
     },
-    /// Makes everything durable whose write completion had arrived before this was submitted.
+    /// Makes durable every write to the file that completed before this sync was submitted.
     Sync {
-        /// Which.
+        /// The file to sync.
         file: FileId,
     },
-    /// Makes creations, renames and removals in a directory durable. "" is the data directory itself.
+    /// Makes the creations, renames and removals in a directory durable.
     SyncDir {
-        /// Which.
+        /// The directory to sync. `""` is the data directory itself.
         path: String,
     },
-    /// Replaces `to` by `from`, atomically; durable after [`Op::SyncDir`].
+    /// Atomically renames `from` to `to`, replacing any existing file. Durable after
+    /// [`Op::SyncDir`].
     Rename {
         /// The old path.
         from: String,
@@ -164,18 +166,19 @@ pub enum Op {
     },
     /// Removes a file; durable after [`Op::SyncDir`].
     Remove {
-        /// Which.
+        /// The file to remove.
         path: String,
     },
-    /// Creates a directory if it is missing; durable after [`Op::SyncDir`] of "".
+    /// Creates a directory if it is missing. Durable after an [`Op::SyncDir`] of the data
+    /// directory.
     MakeDir {
-        /// Which.
+        /// The directory to create.
         path: String,
     },
 }
 
 impl Op {
-    /// How much of it is at the device at once.
+    /// Returns the most bytes that this operation has in flight at the device at any time.
     fn device_bytes(&self) -> usize {
         match self {
             Op::Write { buf, .. } => buf.as_slice().len(),
@@ -191,7 +194,8 @@ impl Op {
         }
     }
 
-    /// Offsets are ours to get right: a device refuses what is not aligned.
+    /// Asserts block alignment. A misaligned offset is an engine bug, and direct I/O would reject
+    /// it.
     fn assert_aligned(&self) {
         if let Op::Write { offset, .. } | Op::Read { offset, .. } = self {
             assert!(offset.is_multiple_of(BLOCK_BYTES as u64));
@@ -199,87 +203,90 @@ impl Op {
     }
 }
 
-/// The most that the real backends ask the device for at once; a longer read goes on where that ends. So what stands
-/// before a commit in the device's queue does not grow with the length of a value.
+/// The largest read request that the real backends issue. Longer reads are split, so that the I/O
+/// queued ahead of a commit does not grow with the size of a value.
 const READ_BYTES_MAX: usize = 256 << 10;
 
-/// What an operation brought.
+/// The result of a successful operation.
 #[derive(Debug)]
 pub enum Done {
-    /// Of `Open`.
+    /// The result of [`Op::Open`].
     Opened {
-        /// Its name from now on.
+        /// The ID for later operations on the file.
         file: FileId,
-        /// Its size in bytes.
+        /// The file size in bytes.
         bytes: u64,
     },
-    /// Of `Read`.
+    /// The result of [`Op::Read`].
     Read {
-        /// The buffer of the operation.
+        /// The buffer that was submitted with the read.
         buf: AlignedBuf,
-        /// How many of its first bytes were read.
+        /// The number of bytes read into the start of `buf`.
         read: usize,
     },
-    /// Of everything else.
+    /// The result of any other operation.
     Nothing,
 }
 
-/// The end of an operation. Every submitted operation gets exactly one.
+/// Reports that an operation has finished. Every submitted operation gets exactly one completion.
 #[derive(Debug)]
 pub struct Completion {
-    /// Which.
+    /// The tag that the operation was submitted with.
     pub tag: Tag,
-    /// How it ended. A backend has already resubmitted after EINTR and EAGAIN, never a sync; a short write is an error
-    /// of kind `WriteZero`. An error on a write or a sync is final for the caller (P4).
+    /// The operation's result. The backend has already retried EINTR and EAGAIN, except for syncs.
+    /// A short write is an error of kind `WriteZero`. The caller must not retry a failed write or
+    /// sync (P4).
     pub result: io::Result<Done>,
 }
 
-/// Wakes a thread that is in [`Disk::wait`], from any thread. Cheap when it is not waiting.
+/// Wakes a thread blocked in [`Disk::wait`], from any thread. Cheap if no thread is waiting.
 pub trait Wake: Send + Sync {
-    /// The next or current `wait` returns.
+    /// Makes the current or next [`Disk::wait`] return.
     fn wake(&self);
 }
 
-/// All durable effects go through here.
+/// Asynchronous file I/O in a data directory. All durable changes go through this trait.
 pub trait Disk {
-    /// Hands over an operation. Never blocks and never fails: errors come as completions.
+    /// Queues an operation. Never blocks and never fails: errors are reported as completions.
     fn submit(&mut self, class: Class, tag: Tag, op: Op);
 
-    /// Sends what was submitted to the device and appends what has completed. Never blocks.
+    /// Sends queued operations to the device and appends available completions to `out`. Never
+    /// blocks.
     fn poll(&mut self, out: &mut Vec<Completion>);
 
-    /// Sends what was submitted to the device, then blocks until a completion is there for [`Disk::poll`],
-    /// the waker was called since the last `wait`, or `timeout` is over.
+    /// Sends queued operations to the device, then blocks until a completion is ready for
+    /// [`Disk::poll`], the waker has been called since the last `wait`, or `timeout` expires.
     fn wait(&mut self, timeout: Option<Duration>);
 
-    /// Whether another thread may use it from now on. Some backends' operations in flight live and die with the thread
-    /// that submitted them.
+    /// Returns whether the disk can move to another thread now. Some backends tie in-flight
+    /// operations to the thread that submitted them.
     fn may_move(&self) -> bool {
         true
     }
 
-    /// The waker of this disk.
+    /// Returns a handle that interrupts [`Disk::wait`].
     fn waker(&self) -> Arc<dyn Wake>;
 
-    /// The names in a directory, unsorted. Only while opening: this one blocks.
+    /// Lists the names in a directory, unsorted. Blocks, so it is used only during startup.
     fn list(&mut self, dir: &str) -> io::Result<Vec<String>>;
 
-    /// `uring`, `syscall` or `simulated`, for status and logs.
+    /// Returns the backend's name, such as `uring`, `syscall` or `simulated`, for status and logs.
     fn backend(&self) -> &'static str;
 
     /// Whether reads and writes bypass the page cache.
     fn is_direct(&self) -> bool;
 
-    /// How much space the file system has left, where writing takes some although the file has it already.
+    /// Returns the file system's free space in bytes if it is copy-on-write, where even overwrites
+    /// consume space.
     fn free_bytes(&self) -> Option<u64> {
         None
     }
 }
 
-/// How long after a full file system the next attempt to take space follows.
+/// Backoff before allocation is retried on a full file system.
 pub(crate) const RETRY_US: u64 = 1_000_000;
 
-/// Whether the file system or a quota is full.
+/// Returns whether `error` reports a full file system, an exceeded quota or a file size limit.
 pub(crate) fn is_full(error: &io::Error) -> bool {
     matches!(
         error.kind(),

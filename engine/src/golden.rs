@@ -1,4 +1,5 @@
-//! Bytes that must never change, tied to `docs/internals/log-format.md`. `HOLDFAST_GOLDEN=write` writes them anew.
+//! Golden tests of the on-disk format, also checked against `docs/internals/log-format.md`. Set
+//! `HOLDFAST_GOLDEN=write` to regenerate the files.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -91,7 +92,7 @@ fn checkpoint_header() -> CheckpointHeader {
     }
 }
 
-/// Compares with the file and with the lines of the document that name it.
+/// Compares `bytes` with the golden file `name`, and with its hex dump in the format document.
 fn check(name: &str, bytes: &[u8]) {
     let root = PathBuf::from(env!("CARGO_MANIFEST_DIR"));
     let path = root.join("tests/golden").join(name);
@@ -110,7 +111,7 @@ fn document() -> String {
     fs::read_to_string(root.join("../docs/internals/log-format.md")).unwrap()
 }
 
-/// Sixteen bytes a line, lines of zeros left out.
+/// Formats a hex dump with 16 bytes per line, omitting all-zero lines.
 fn dump(bytes: &[u8]) -> String {
     let mut dump = String::new();
     for (at, line) in bytes.chunks(16).enumerate().filter(|(_, line)| line.iter().any(|b| *b != 0))
@@ -206,7 +207,7 @@ fn a_checkpoint_header_is_what_it_has_always_been() {
     assert_eq!(decoded, Ok((checkpoint_header(), checksum)));
 }
 
-/// Slot 0 of a new directory after its first write, as the engine leaves it: one vote and one entry.
+/// Returns slot 0 of a new directory after the engine has written one vote and one entry.
 fn tiny_log() -> Vec<u8> {
     let disk = SimDisk::new(1, SimFaults::none());
     let options = Options {
@@ -236,7 +237,7 @@ fn a_log_of_one_entry_is_what_it_has_always_been() {
     let (used, rest) = slot.split_at(SEGMENT_HEADER_BYTES + BLOCK_BYTES);
     assert!(rest.iter().all(|byte| *byte == 0));
     check("tiny-log.bin", used);
-    // What the document points at: "| 0x1000 | 48 46 | what it is |".
+    // Check the document's annotated bytes, in rows like "| 0x1000 | 48 46 | description |".
     let mut pointed = 0;
     for line in document().lines().filter(|line| line.starts_with("| 0x")) {
         let cells: Vec<&str> = line.split('|').map(str::trim).collect();
@@ -249,7 +250,7 @@ fn a_log_of_one_entry_is_what_it_has_always_been() {
     assert!(pointed > 10);
 }
 
-/// A line of one of the document's tables.
+/// A row of a field table in the format document.
 struct Row {
     offset: usize,
     size: usize,
@@ -257,7 +258,7 @@ struct Row {
     meaning: String,
 }
 
-/// The tables of the document in order.
+/// Parses the field tables of the format document, in order.
 fn tables() -> Vec<Vec<Row>> {
     let mut tables = Vec::new();
     let mut rows = Vec::new();
@@ -276,7 +277,8 @@ fn tables() -> Vec<Vec<Row>> {
     tables
 }
 
-/// Finds in `bytes`, where a table of the document says, the fields that it names, in its order; zeros between them.
+/// Checks that `bytes` has the expected `fields`, in order, at the offsets that `table` documents,
+/// and that padding is zero.
 fn check_table(table: &[Row], bytes: &[u8], magic: &[u8], fields: &[(&str, u128)]) {
     let mut fields = fields.iter();
     let mut end = 0;

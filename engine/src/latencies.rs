@@ -1,12 +1,12 @@
-//! How long things took, counted in buckets: for figures that are asked for now and then, at the cost of two additions each time.
+//! A fixed-bucket latency histogram. Recording a sample costs two additions.
 //!
-//! Buckets end at 32 µs, 48 µs, 64 µs, 96 µs and so on, two for each doubling, up to 8.4 s. All that count latencies have the same
-//! ones, so that they can be added up.
+//! The upper bounds are 32 µs, 48 µs, 64 µs, 96 µs and so on, two per doubling, up to 8.4 s. All
+//! histograms use the same buckets, so they can be summed.
 
-/// Buckets that have an end.
+/// The number of buckets with an upper bound.
 const BOUNDED: usize = 37;
 
-/// How long things took.
+/// A histogram of latencies in microseconds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Latencies {
     counts: [u64; Latencies::BUCKETS],
@@ -20,21 +20,21 @@ impl Default for Latencies {
 }
 
 impl Latencies {
-    /// All buckets, the last without an end.
+    /// The number of buckets, including the last, unbounded one.
     pub const BUCKETS: usize = BOUNDED + 1;
 
-    /// Those that were counted elsewhere, by bucket, and their sum.
+    /// Builds a histogram from per-bucket counts and the sum of all samples.
     pub fn of(counts: [u64; Latencies::BUCKETS], sum_us: u64) -> Latencies {
         Latencies { counts, sum_us }
     }
 
-    /// Counts one.
+    /// Records one sample, in microseconds.
     pub fn note(&mut self, us: u64) {
         self.counts[Latencies::bucket_of(us)] += 1;
         self.sum_us = self.sum_us.wrapping_add(us);
     }
 
-    /// The bucket that counts this: the first that does not end before it.
+    /// Returns the first bucket whose upper bound is at least `us`.
     pub fn bucket_of(us: u64) -> usize {
         let us = us.saturating_sub(1).max(24);
         let doublings = us.ilog2();
@@ -42,24 +42,24 @@ impl Latencies {
         (2 * doublings as usize + is_upper_half as usize - 9).min(BOUNDED)
     }
 
-    /// Up to where a bucket counts, that included, in microseconds. None for the last.
+    /// Returns a bucket's inclusive upper bound in microseconds, or `None` for the last bucket.
     pub fn end_us(bucket: usize) -> Option<u64> {
         let halves = if bucket.is_multiple_of(2) { 2 } else { 3 };
-        // Odd buckets end half-way to the next doubling.
+        // The bound of an odd bucket is halfway between two powers of two.
         (bucket < BOUNDED).then(|| (halves * 16) << (bucket / 2))
     }
 
-    /// The counts by bucket.
+    /// Returns the number of samples in each bucket.
     pub fn counts(&self) -> &[u64; Latencies::BUCKETS] {
         &self.counts
     }
 
-    /// How many there were.
+    /// Returns the total number of samples.
     pub fn count(&self) -> u64 {
         self.counts.iter().sum()
     }
 
-    /// What they took together, in microseconds.
+    /// Returns the sum of all samples, in microseconds.
     pub fn sum_us(&self) -> u64 {
         self.sum_us
     }

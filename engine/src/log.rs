@@ -1,15 +1,19 @@
-//! The writer's side of the log: what waits, what is in flight, what is durable. It builds frames and does no I/O.
+//! The log writer. It tracks queued, in-flight and durable writes, and builds frames, but does no
+//! I/O.
 //!
-//! Watermarks, as sequence numbers of frames: `promised_seq <= durable_seq <= built_seq`. A frame is built and handed
-//! to the disk in one step. Promises speak of frames whose completion has arrived, never of frames in flight.
+//! Frame sequence numbers satisfy `promised_seq <= durable_seq <= built_seq`. A frame is built and
+//! submitted in one step. The durability watermark in a frame covers only completed frames, never
+//! frames in flight.
 //!
 //! Invariants:
-//! - Acknowledgements leave in order: a frame that completes before an older one waits for it.
-//! - A segment is opened only when no frame is in flight, so its header may speak for everything before it.
-//! - After an open the log goes on in its newest segment, unless something was cut there: then the first frame opens a new one.
-//! - A slot is given up only when the frame that opened the newest segment is durable, and then only if no live
-//!   entry lies in it or before it.
-//! - A block that belongs to a frame of the log is not written again in the life of its segment.
+//! - Frames are acknowledged in order: a frame that completes early waits for all older ones.
+//! - A segment is opened only when no frame is in flight, so its header is a watermark for all
+//!   earlier frames.
+//! - After a restart the log continues in its newest segment. If recovery truncated anything, the
+//!   first frame opens a new segment instead.
+//! - A slot is released only when the first frame of the newest segment is durable, and no live
+//!   entry is stored in or before the slot.
+//! - A block of a log frame is never rewritten during the lifetime of its segment.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -42,20 +46,20 @@ pub(crate) mod index;
 pub(crate) mod places;
 pub(crate) mod recovery;
 
-/// What waits for a frame, in order.
+/// An item in the queue of changes that wait for a frame.
 #[derive(Debug)]
 enum Queued {
     HardState(HardState),
     Reset(Position),
     Entry(Entry),
-    /// A faulty entry once more.
+    /// A replacement copy of a faulty entry.
     Repair(Entry),
-    /// The write of this number is complete with what is before.
+    /// Marks the end of the write with this number, which is durable once all earlier items are.
     End(u64),
 }
 
 impl Queued {
-    /// Whether a full file system does not hold it up.
+    /// Returns whether this item may use the slot reserve, so that a full disk does not block it.
     fn is_upkeep(&self) -> bool {
         matches!(self, Queued::HardState(_) | Queued::Reset(_))
     }
@@ -66,29 +70,29 @@ struct InFlight {
     seq: u64,
     submitted_us: u64,
     is_done: bool,
-    /// The last write that is complete with this frame.
+    /// The number of the last write that this frame completes.
     write: Option<u64>,
-    /// A reset is among its records.
+    /// Whether the frame contains a RESET record.
     resets: bool,
-    /// A repair is.
+    /// Whether the frame contains a REPAIR record.
     repairs: bool,
 }
 
-/// What became durable.
+/// The changes that have just become durable.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub(crate) struct Acknowledged {
-    /// Every write up to this one.
+    /// All writes up to this number are durable.
     pub(crate) write: Option<u64>,
-    /// The log starts after the last reset.
+    /// Whether a RESET record became durable.
     pub(crate) reset: bool,
-    /// Faulty entries are held by a durable frame.
+    /// Whether a REPAIR record became durable.
     pub(crate) repaired: bool,
-    /// The longest that one of the frames took, from its submission to its completion.
+    /// The highest latency among the completed frames, from submission to completion.
     pub(crate) slowest_us: u64,
 }
 
 impl Acknowledged {
-    /// This and then `more`.
+    /// Merges the later acknowledgement `more` into this one.
     pub(crate) fn extend(&mut self, more: Acknowledged) {
         self.write = more.write.or(self.write);
         self.reset |= more.reset;
@@ -97,7 +101,7 @@ impl Acknowledged {
     }
 }
 
-/// Counts since the open.
+/// Log write counters since startup.
 #[derive(Clone, Copy, Default, Debug)]
 pub(crate) struct LogCounters {
     pub(crate) frames: u64,
@@ -105,18 +109,21 @@ pub(crate) struct LogCounters {
     pub(crate) payload_bytes: u64,
     pub(crate) frame_bytes: u64,
     pub(crate) padding_bytes: u64,
-    /// From the submission of a frame to its completion.
+    /// Frame write latency, from submission to completion.
     pub(crate) writes: Latencies,
 }
 
-/// What in the queue replaces what is before it in the queue: an entry that goes into its frame only to be replaced by
-/// one that waits behind it has no place, for its index is the other's.
+/// Tracks queued entries and resets that replace earlier queued entries. An entry that is written
+/// while its replacement is already queued gets no location, because its index now refers to the
+/// replacement.
 #[derive(Debug, Default)]
 struct Replacements {
-    /// Entries and resets that were queued, and that went into a frame.
+    /// The numbers of entries and resets that have been queued and staged into frames,
+    /// respectively.
     queued: u64,
     staged: u64,
-    /// The number of each that replaces others and waits, and the first index that it replaces.
+    /// For each queued entry or reset that replaces entries: its queue number, and the first index
+    /// that it replaces.
     waiting: VecDeque<(u64, u64)>,
 }
 
@@ -136,12 +143,13 @@ impl Replacements {
         self.waiting.push_back((self.queued, from));
     }
 
-    /// Whether what waits replaces the entry of this index.
+    /// Returns whether a queued entry or reset replaces the entry at `index`.
     fn will_replace(&self, index: u64) -> bool {
         self.waiting.iter().any(|(number, from)| *number > self.staged && *from <= index)
     }
 
-    /// The next one goes into a frame: whether what waits behind it replaces the entry of this index.
+    /// Records that the next queued entry or reset was staged. Returns whether a later queued one
+    /// replaces the entry at `index`.
     fn stage(&mut self, index: u64) -> Fate {
         self.staged += 1;
         while self.waiting.front().is_some_and(|(number, _)| *number <= self.staged) {
@@ -151,20 +159,20 @@ impl Replacements {
     }
 }
 
-/// The log that is written.
+/// The write side of the log.
 pub(crate) struct Log {
     options: Options,
     random: Random,
     writer: SegmentWriter,
 
     queue: VecDeque<Queued>,
-    /// Hard states and resets in it.
+    /// The number of hard states and resets in `queue`.
     queued_upkeep: usize,
     queued_bytes: usize,
     queued_start: Position,
     queued_last: Position,
     queued_hard_state: HardState,
-    /// The records of the frame that is being built; kept for its memory.
+    /// The records of the frame being built. A field so that the allocation is reused.
     staged: Vec<Staged>,
 
     index: LogIndex,
@@ -173,22 +181,23 @@ pub(crate) struct Log {
     replacements: Replacements,
     hard_state: HardState,
     durable_seq: u64,
-    /// What the newest frame or segment header has promised.
+    /// The durability watermark recorded by the newest frame or segment header.
     promised_seq: u64,
-    /// The newest frame that holds more than a promise.
+    /// The sequence number of the newest DATA frame.
     data_seq: u64,
     in_flight: VecDeque<InFlight>,
     idle_since_us: u64,
 
     /// Sealed segments with records, oldest first.
     chain: VecDeque<Segment>,
-    /// Sealed without a record: free when the segment after them is durable.
+    /// Slots of sealed segments without records. They are released once the next segment is
+    /// durable.
     retired: Vec<u32>,
-    /// What has been sealed, until somebody asks.
+    /// Segments sealed since the last call to [`Log::take_sealed`].
     sealed: Vec<Segment>,
-    /// Of the newest segment.
+    /// The number of the newest segment.
     number: u64,
-    /// Bytes of segments filled since the open, the rest of a sealed one included.
+    /// Segment bytes consumed since startup, including the unused remainder of sealed segments.
     consumed_bytes: u64,
     counters: LogCounters,
 }
@@ -198,11 +207,12 @@ impl Log {
         let RecoveredLog { hard_state, index, mut chain, last_seq, prev, number, epoch, .. } =
             recovered;
         let RecoveredLog { promised_seq, data_seq, salt, .. } = recovered;
-        // A snapshot alone says that the log was dropped: the header of the next segment says so, too, before long.
+        // If only an installed snapshot shows that the log was reset, queue a write, so that a new
+        // segment header soon records the reset too.
         let reset = recovered.was_reset.then_some(Queued::HardState(hard_state));
         let tail = Arc::new(RwLock::new(RecentFrames::new(options.tail_bytes_max)));
         let open = salt
-            .map(|salt| (chain.pop_back().expect("the log goes on in its newest segment"), salt));
+            .map(|salt| (chain.pop_back().expect("the log continues in its newest segment"), salt));
         let (kind, shared) = (SegmentKind::Log, Arc::clone(&tail));
         let writer = SegmentWriter::new(kind, log_id, options.slot_bytes, epoch + 1, shared);
         let writer = writer.going_on((last_seq, prev), open);
@@ -245,7 +255,7 @@ impl Log {
         }
     }
 
-    // What is known.
+    // Accessors.
 
     pub(crate) fn index(&self) -> &LogIndex {
         &self.index
@@ -259,7 +269,7 @@ impl Log {
         Arc::clone(&self.tail)
     }
 
-    /// Where an entry's payload lies, if it has a place and was not forgotten.
+    /// Returns the location of an entry's payload, if it has been assigned and not yet forgotten.
     pub(crate) fn place(&self, index: u64) -> Option<Location> {
         self.places.find(index)
     }
@@ -280,8 +290,8 @@ impl Log {
         self.counters
     }
 
-    /// The last entry of the log as it is built that lies in a durable frame. It is asked of the index each time:
-    /// a frame that has been durable for long says nothing about the entries that replaced its own.
+    /// Returns the last live entry in a durable frame. This is looked up rather than cached,
+    /// because later frames may have replaced a durable frame's entries.
     pub(crate) fn durable(&self) -> Position {
         self.index.last_upto_frame(self.durable_seq)
     }
@@ -290,7 +300,7 @@ impl Log {
         self.durable_seq
     }
 
-    /// The last entry, also of what waits.
+    /// Returns the last entry of the log, including queued entries.
     pub(crate) fn queued_last(&self) -> Position {
         self.queued_last
     }
@@ -311,56 +321,57 @@ impl Log {
         self.consumed_bytes
     }
 
-    /// Another number of the same stream that salts segments.
+    /// Returns the next salt from the generator that also salts log segments.
     pub(crate) fn next_salt(&mut self) -> u64 {
         self.random.nonzero()
     }
 
-    /// The slots that hold something that is still needed.
+    /// Returns the slots that the log still needs.
     pub(crate) fn slots_in_use(&self) -> impl Iterator<Item = u32> {
         let sealed = self.chain.iter().map(|segment| segment.slot);
         let open = self.writer.segment().map(|segment| segment.slot);
         sealed.chain(self.retired.iter().copied()).chain(open)
     }
 
-    /// Segments whose ends have become known since the last call.
+    /// Returns the segments sealed since the last call.
     pub(crate) fn take_sealed(&mut self) -> Vec<Segment> {
         std::mem::take(&mut self.sealed)
     }
 
-    /// The slots of sealed segments without an entry after this one.
+    /// Returns the slots of the sealed segments that have no live entry after `index`.
     pub(crate) fn sealed_upto(&self, index: u64) -> impl Iterator<Item = u32> {
         let is_upto =
             move |segment: &&Segment| self.index.last_upto_frame(segment.last_seq).index <= index;
         self.chain.iter().take_while(is_upto).map(|segment| segment.slot)
     }
 
-    /// Bytes of segments that hold frames after this one.
+    /// Returns the total size of the segments that contain frames after `seq`.
     pub(crate) fn bytes_after(&self, seq: u64) -> u64 {
         let sealed = self.chain.iter().filter(|segment| segment.last_seq > seq).count() as u64;
         let open = self.writer.segment().filter(|open| open.last_seq > seq);
         sealed * self.options.slot_bytes + open.map_or(0, |open| open.end)
     }
 
-    /// Whether nothing waits, nothing is in flight, and every frame with content is promised, or cannot be for want
-    /// of a slot.
+    /// Returns whether nothing is queued or in flight, and a watermark covers every DATA frame or
+    /// no slot is available for a NOTE.
     pub(crate) fn is_settled(&self, has_ready_slot: bool) -> bool {
         let waits_for_note = self.needs_note() && self.can_note(has_ready_slot);
         self.queue.is_empty() && self.in_flight.is_empty() && !waits_for_note
     }
 
-    /// Whether something waits that the open segment has no room for, behind no write in flight.
+    /// Returns whether the queue is blocked only because the next frame needs a new segment.
     pub(crate) fn waits_for_slot(&self) -> bool {
         let needed = self.first_frame_bytes() + BLOCK_BYTES;
         self.in_flight.is_empty() && !self.queue.is_empty() && !self.has_room(needed)
     }
 
-    /// What the next slot is for. The stream is one: what waits in front of a hard state or a reset goes with its right.
+    /// Returns the purpose for which the next slot is requested. The queue is ordered, so entries
+    /// ahead of a hard state or reset share its access to the reserve.
     pub(crate) fn purpose(&self) -> Purpose {
         if self.queued_upkeep > 0 { Purpose::Upkeep } else { Purpose::Entries }
     }
 
-    /// Bytes that the open segment has left.
+    /// Returns the free bytes in the open segment.
     pub(crate) fn open_bytes_left(&self) -> u64 {
         self.writer.bytes_left()
     }
@@ -369,12 +380,15 @@ impl Log {
         has_ready_slot || self.has_room(BLOCK_BYTES)
     }
 
-    // What comes in.
+    // Appends and completions.
 
     /// Queues a write.
     ///
-    /// Requires: its entries are consecutive, follow the log or replace a part of it that is after its start,
-    /// and are not too large; its repairs are of faulty entries that nothing queued replaces, in their terms.
+    /// Requires:
+    /// - The entries are consecutive and within the size limit, and extend the log or replace a
+    ///   suffix after the log start.
+    /// - Each repair is for a faulty entry, has that entry's term, and is not replaced by a queued
+    ///   item.
     pub(crate) fn append(&mut self, append: Append) {
         let Append { write, hard_state, reset, repairs, entries } = append;
         if let Some(hard_state) = hard_state
@@ -425,7 +439,7 @@ impl Log {
         assert!(!self.replacements.will_replace(index), "entry {index} is being replaced");
         assert!(
             known == Some(term) || known == Some(TERM_UNKNOWN),
-            "entry {index} is of {known:?}"
+            "entry {index} has term {known:?}"
         );
         assert!(term != TERM_UNKNOWN, "entry {index} has no term");
         assert!(payload.len() <= self.options.entry_bytes_max(), "entry {index} is too large");
@@ -433,8 +447,8 @@ impl Log {
         self.queue.push_back(Queued::Repair(entry));
     }
 
-    /// The log starts after `start` from now on, if it reaches there durably: checkpoints hold what was before.
-    /// Returns whether that is news.
+    /// Advances the log start to `start`, whose preceding entries are in checkpoints, if the
+    /// durable log reaches it. Returns whether the log start changed.
     pub(crate) fn maybe_purge_upto(&mut self, start: Position) -> bool {
         let is_news = start.index > self.index.start().index && start.index <= self.durable().index;
         if is_news {
@@ -444,7 +458,7 @@ impl Log {
         is_news
     }
 
-    /// The disk has written this frame. Frames are acknowledged in order.
+    /// Handles the write completion of frame `seq`. Frames are acknowledged in order.
     pub(crate) fn complete(&mut self, seq: u64, now_us: u64) -> Acknowledged {
         let frame = self.in_flight.iter_mut().find(|frame| frame.seq == seq);
         let mut acknowledged = Acknowledged::default();
@@ -461,7 +475,7 @@ impl Log {
             frame.is_done || (frame.seq < seq && mutant::is(Mutant::AckOutOfOrder))
         };
         while self.in_flight.front().is_some_and(is_done) {
-            let frame = self.in_flight.pop_front().expect("it was just seen");
+            let frame = self.in_flight.pop_front().expect("the queue is not empty");
             assert!(frame.seq == self.durable_seq + 1);
             self.durable_seq = frame.seq;
             acknowledged.write = frame.write.or(acknowledged.write);
@@ -475,10 +489,11 @@ impl Log {
         acknowledged
     }
 
-    // What goes out.
+    // Frame building.
 
-    /// The next frame, if one should start now. `ready_slot` is where a new segment may be opened.
-    /// A write that changes nothing needs no frame; `acknowledged` says when it is complete already.
+    /// Builds the next frame, if one should be written now. `ready_slot` is a slot available for a
+    /// new segment. A write that changes nothing needs no frame, and is reported in `acknowledged`
+    /// if all earlier frames are durable.
     pub(crate) fn next_frame(
         &mut self,
         now_us: u64,
@@ -498,8 +513,8 @@ impl Log {
         None
     }
 
-    /// When `next_frame` has something to do although nothing else happens. What waits for a slot, or for the frames
-    /// in flight before a roll, has no such time.
+    /// Returns when a timer next makes [`Log::next_frame`] produce a frame. There is no deadline
+    /// while the log waits for a slot, or for in-flight frames before a segment roll.
     pub(crate) fn next_due_us(&self, has_ready_slot: bool) -> Option<u64> {
         match self.in_flight.front() {
             Some(oldest) => {
@@ -518,7 +533,8 @@ impl Log {
         self.options.inflight_frames_max
     }
 
-    /// One frame goes at once; a further one only if it is worth it or the device is slow.
+    /// The group commit policy. A frame starts immediately if none is in flight, and otherwise only
+    /// if enough bytes are queued or the oldest frame is overdue.
     fn should_start(&self, now_us: u64) -> bool {
         if self.queue.is_empty() || self.in_flight.len() >= self.frames_max() {
             return false;
@@ -542,7 +558,8 @@ impl Log {
         self.needs_note() && now_us >= self.note_due_us()
     }
 
-    /// Writes at the front of the queue that change nothing are complete with what is before them.
+    /// Pops empty writes from the front of the queue. They complete with the newest in-flight
+    /// frame, or immediately if there is none.
     fn skip_empty_writes(&mut self, acknowledged: &mut Acknowledged) {
         while let Some(Queued::End(write)) = self.queue.front() {
             match self.in_flight.back_mut() {
@@ -553,7 +570,7 @@ impl Log {
         }
     }
 
-    /// The smallest frame that takes something from the queue.
+    /// Returns the size of the smallest frame that holds the first queued record.
     fn first_frame_bytes(&self) -> usize {
         let first = self.queue.iter().find_map(|queued| match queued {
             Queued::Entry(entry) | Queued::Repair(entry) => Some(record_bytes(entry.payload.len())),
@@ -563,7 +580,7 @@ impl Log {
         padded_frame_bytes(first.unwrap_or(0))
     }
 
-    /// Whether the open segment has this many bytes left.
+    /// Returns whether a segment is open and has at least `bytes` free.
     fn has_room(&self, bytes: usize) -> bool {
         self.writer.segment().is_some() && bytes as u64 <= self.writer.bytes_left()
     }
@@ -585,7 +602,7 @@ impl Log {
         Some(self.build(kind, write, now_us))
     }
 
-    /// The next frame opens a new segment. Only for tests that need several.
+    /// Forces the next frame to open a new segment. Only for tests that need several segments.
     #[cfg(feature = "simulated")]
     pub(crate) fn end_segment(&mut self) {
         self.seal();
@@ -616,7 +633,8 @@ impl Log {
         }
     }
 
-    /// Moves from the queue what fits one frame; gives the last write that is complete with it.
+    /// Moves one frame's worth of items from the queue to `staged`. Returns the last write that the
+    /// frame completes.
     fn stage(&mut self) -> Option<u64> {
         assert!(self.staged.is_empty());
         let limit = self.stage_limit();
@@ -635,7 +653,7 @@ impl Log {
             }
             body_bytes += bytes;
             self.queued_upkeep -= usize::from(queued.is_upkeep());
-            match self.queue.pop_front().expect("it was just seen") {
+            match self.queue.pop_front().expect("the queue is not empty") {
                 Queued::HardState(_) if mutant::is(Mutant::HardStateLost) => {}
                 Queued::HardState(hard_state) => self.hard_state = hard_state,
                 Queued::Reset(at) => self.staged.push(Staged::Reset(at)),
@@ -653,13 +671,14 @@ impl Log {
         write
     }
 
-    /// Batches grow up to a limit and to the end of the segment, whose last block is kept for a NOTE.
+    /// Returns the size limit for the next frame: the batch limit, or the segment's free space
+    /// minus the last block, which is reserved for a NOTE.
     fn stage_limit(&self) -> usize {
         let left = self.writer.bytes_left() - BLOCK_BYTES as u64;
         usize::try_from(left).expect("a slot is at most 1 GiB").min(self.options.batch_limit())
     }
 
-    /// Tells the index what is staged for `frame`, and where each record's payload will lie.
+    /// Adds the staged records of `frame` to the index, and records the location of each payload.
     fn tell_index(&mut self, frame: FramePlace) {
         for (record, place) in self.staged.iter().zip(payload_places(frame, &self.staged)) {
             match record {
@@ -676,7 +695,7 @@ impl Log {
                         self.places.repair(*index, place);
                     }
                 }
-                Staged::Values(_) => unreachable!("values have segments of their own"),
+                Staged::Values(_) => unreachable!("values are stored in value segments"),
                 Staged::Reset(at) => {
                     self.replacements.stage(at.index);
                     self.index.reset(*at);
@@ -708,7 +727,7 @@ impl Log {
         built
     }
 
-    /// What a frame that is built now promises.
+    /// Returns the durability watermark for a frame built now.
     fn promise(&self) -> u64 {
         let is_mutant = mutant::is(Mutant::PromiseInFlight);
         if is_mutant { self.writer.last_seq() } else { self.durable_seq }
@@ -730,7 +749,7 @@ impl Log {
         self.consumed_bytes += bytes as u64;
     }
 
-    /// The frame is on its way, and takes what was staged along.
+    /// Tracks the new frame as in flight, and clears the staged records.
     fn follow(&mut self, seq: u64, write: Option<u64>, now_us: u64) {
         let is_done = mutant::is(Mutant::AckInFlight);
         let resets = self.staged.iter().any(|record| matches!(record, Staged::Reset(_)));
@@ -741,7 +760,7 @@ impl Log {
         self.staged.clear();
     }
 
-    /// The watermarks, and that every frame in flight is counted.
+    /// Asserts that the watermarks are ordered and that every in-flight frame is tracked.
     pub(crate) fn assert_invariants(&self) {
         let built_seq = self.writer.last_seq();
         assert!(self.promised_seq <= self.durable_seq);
@@ -749,9 +768,9 @@ impl Log {
         assert!(self.index.start().index <= self.index.last().index);
     }
 
-    // What is given up.
+    // Segment release.
 
-    /// Lets go of segments that the log does not need any more. Whether there were any.
+    /// Releases the segments that the log no longer needs. Returns whether there were any.
     pub(crate) fn release_segments(&mut self) -> bool {
         let Some(open) = self.writer.segment() else { return false };
         if self.durable_seq < open.first_seq {
@@ -768,7 +787,7 @@ impl Log {
     }
 }
 
-/// Whether a frame may be acknowledged before its own write has ended.
+/// Returns whether an enabled mutant acknowledges frames before their writes complete.
 fn acknowledges_early() -> bool {
     mutant::is(Mutant::AckInFlight) || mutant::is(Mutant::AckOutOfOrder)
 }

@@ -1,9 +1,12 @@
-//! `META`: whose directory this is. Written to a temporary file, synced, renamed, and the directory synced (P9).
+//! The `META` file, which records the directory's identity. It is replaced by writing a temporary
+//! file, syncing it, renaming it and syncing the directory (P9).
 //!
-//! Nothing else in the directory says what it says, so the file holds it twice: either half is enough, and both are
-//! replaced at once. A file without the second half is sound; the next open writes it anew.
+//! No other file holds this information, so `META` stores two copies. Either copy suffices, and
+//! both are replaced atomically. A file with only one copy is valid, and the next startup rewrites
+//! it.
 //!
-//! Invariant: `META` exists before any slot does, so that slots without it are not ours to use.
+//! Invariant: `META` is created before any slot, so slots without it are foreign and are never
+//! reused.
 
 #![deny(clippy::indexing_slicing)]
 
@@ -22,24 +25,24 @@ use crate::format::{
 use crate::mutant::{self, Mutant};
 use crate::types::Meta;
 
-/// The largest `META`, so that a length is checked before anything is allocated.
+/// The maximum size of `META`, which bounds the allocation when the file is read.
 const META_BYTES_MAX: u64 = (BLOCK_BYTES + META_APPLICATION_BYTES_MAX) as u64;
 
-/// Why bytes are not our `META`.
+/// Why `META` could not be decoded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum MetaError {
-    /// They are whole, and of another version.
+    /// The file is intact, but has another format version.
     Foreign,
     Damaged(Check),
 }
 
-/// What a `META` says, and how it was found.
+/// A decoded `META` and the condition of its file.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Loaded {
     pub(crate) meta: Meta,
-    /// Whether the file holds it twice.
+    /// Whether the file holds two intact copies.
     pub(crate) is_whole: bool,
-    /// What the half fails that is damaged.
+    /// The check that the file failed, if one copy is corrupt.
     pub(crate) damage: Option<Check>,
 }
 
@@ -65,13 +68,14 @@ pub(crate) fn encode(meta: &Meta) -> AlignedBuf {
     file
 }
 
-/// Whether it is too long to be held twice.
+/// Returns whether `meta` is too large to be stored twice.
 pub(crate) fn needs_all_room(meta: &Meta) -> bool {
     let once = (META_HEADER_BYTES + meta.application.len()).next_multiple_of(BLOCK_BYTES);
     2 * once as u64 > META_BYTES_MAX
 }
 
-/// The bytes of the file: what [`encode`] gives, twice if there is room. The first checksum covers both.
+/// Encodes the file: two copies of [`encode`]'s output, if they fit. The first checksum covers both
+/// copies.
 fn encode_twice(meta: &Meta) -> AlignedBuf {
     let once = encode(meta);
     if needs_all_room(meta) {
@@ -85,14 +89,14 @@ fn encode_twice(meta: &Meta) -> AlignedBuf {
     file
 }
 
-/// Writes the checksum of everything behind it.
+/// Writes the magic number and the checksum of the remaining bytes.
 fn seal(file: &mut [u8]) {
     let (magic, checked) = file.split_at_mut(12);
     let checksum = crc(checked);
     Writer::new(magic).bytes(&META_MAGIC).u32(checksum);
 }
 
-/// Reads one half, or a file that has no second one.
+/// Verifies the checksum over all of `file`, and decodes the copy at its start.
 fn decode_once(file: &[u8]) -> Result<Meta, MetaError> {
     let damaged = |check| MetaError::Damaged(check);
     let (magic, checked) = file.split_at_checked(12).ok_or(damaged(Check::Length))?;
@@ -119,7 +123,7 @@ pub(crate) fn decode(file: &[u8]) -> Result<Loaded, MetaError> {
     if let Ok(meta) = decode_once(second) {
         return Ok(Loaded { meta, is_whole: false, damage });
     }
-    // If the first half is what was written, so is its checksum with the second half as it must have been.
+    // The first checksum covers both copies, so verify the first copy by reconstructing the second.
     let mut mended = first.repeat(2);
     if first.len() > META_HEADER_BYTES {
         let (_, copy) = mended.split_at_mut(first.len());
@@ -148,7 +152,7 @@ fn decode_fields(checked: &[u8]) -> Option<Result<Meta, MetaError>> {
     Some(Ok(Meta { format, log_id, node, incarnation, slot_bytes, slots_min, application }))
 }
 
-/// Reads `META`, which exists.
+/// Reads and decodes `META`, which must exist.
 pub(crate) fn load(io: &mut Blocking<'_>, dir: &str) -> Result<Loaded, OpenError> {
     let (file, bytes) = io.open(META_PATH)?;
     let padded = bytes.clamp(1, META_BYTES_MAX).next_multiple_of(BLOCK_BYTES as u64);
@@ -157,7 +161,7 @@ pub(crate) fn load(io: &mut Blocking<'_>, dir: &str) -> Result<Loaded, OpenError
     io.run("close", META_PATH, Op::Close { file })?;
     content.truncate(usize::try_from(bytes).unwrap_or(usize::MAX));
     decode(&content).map_err(|error| match (error, refused.first()) {
-        // At another attempt the device may give it.
+        // Report a read error rather than corruption, because a retry may succeed.
         (_, Some(&offset)) => {
             let (dir, path) = (dir.to_owned(), META_PATH.to_owned());
             OpenError::Unreadable { dir, path, offset }
@@ -167,13 +171,14 @@ pub(crate) fn load(io: &mut Blocking<'_>, dir: &str) -> Result<Loaded, OpenError
     })
 }
 
-/// Replaces `META`, durably.
+/// Durably replaces `META`.
 pub(crate) fn store(io: &mut Blocking<'_>, meta: &Meta) -> Result<(), OpenError> {
     write_next(io, meta)?;
     put_next_in_place(io)
 }
 
-/// Writes the next `META` beside the one that holds. Where it fails nothing has changed, and it can be written again.
+/// Writes the new `META` to a temporary file. On failure the current `META` is unchanged, and the
+/// call can be retried.
 pub(crate) fn write_next(io: &mut Blocking<'_>, meta: &Meta) -> Result<(), OpenError> {
     io.remove_if_there(META_TEMPORARY_PATH)?;
     let file = io.create(META_TEMPORARY_PATH)?;
@@ -185,7 +190,8 @@ pub(crate) fn write_next(io: &mut Blocking<'_>, meta: &Meta) -> Result<(), OpenE
     synced.map(drop)
 }
 
-/// After [`write_next`]. Where it fails, nobody knows which of the two holds.
+/// Renames the file from [`write_next`] to `META`. On failure it is unknown which version is in
+/// effect.
 pub(crate) fn put_next_in_place(io: &mut Blocking<'_>) -> Result<(), OpenError> {
     io.rename(META_TEMPORARY_PATH, META_PATH)?;
     if mutant::is(Mutant::MetaDirNotSynced) {
@@ -195,7 +201,7 @@ pub(crate) fn put_next_in_place(io: &mut Blocking<'_>) -> Result<(), OpenError> 
 }
 
 #[cfg(test)]
-#[expect(clippy::indexing_slicing, reason = "a test that is out of bounds fails, as it should")]
+#[expect(clippy::indexing_slicing, reason = "an out-of-bounds panic just fails the test")]
 mod tests {
     use super::*;
 
@@ -218,12 +224,12 @@ mod tests {
             let found = |is_whole| Ok(Loaded { meta: meta.clone(), is_whole, damage: None });
             assert_eq!(decode(encode(&meta).as_slice()), found(false));
             assert_eq!(decode(encode_twice(&meta).as_slice()), found(application.len() < 9));
-            // That release reads one half and lets what is behind it be.
+            // Older releases decode the first copy and ignore the rest.
             assert_eq!(decode_once(encode_twice(&meta).as_slice()), Ok(meta));
         }
     }
 
-    /// Also in the first eight bytes, which tell no version.
+    /// This includes flips in the eight magic bytes, which do not encode the format version.
     #[test]
     fn every_flipped_bit_of_a_meta_without_a_copy_is_damage_and_every_cut_is_refused() {
         let file = encode(&meta(b"abc"));

@@ -1,6 +1,6 @@
-//! The engine's own generator, for the salts of segments and checkpoints alone.
+//! The random generator for segment and checkpoint salts.
 
-/// `SplitMix64` over two words of seed.
+/// A `SplitMix64` generator with a 128-bit seed.
 #[derive(Clone, Debug)]
 pub(crate) struct Random {
     state: u64,
@@ -12,7 +12,7 @@ impl Random {
         Random { state: seed[0], stream: mix(seed[1]) }
     }
 
-    /// Any number but zero, which marks what was never salted.
+    /// Returns a nonzero random number. Zero is reserved to mean "no salt".
     pub(crate) fn nonzero(&mut self) -> u64 {
         self.state = self.state.wrapping_add(0x9E37_79B9_7F4A_7C15);
         (mix(self.state) ^ self.stream).max(1)

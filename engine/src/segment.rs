@@ -1,12 +1,13 @@
-//! Slots and the segments in them: the bytes on disk that the log and the values share.
+//! Slots, segments and frames: the on-disk storage shared by the log and the values.
 //!
 //! ```text
-//! slot      a file of constant name and size, made once and used again for ever      slots, pins
-//! segment   what a slot holds from one opening to the next: a header and frames      header, reader
-//! frame     one durable write: records behind a header that says where it belongs    frame, writer, recent
+//! term      meaning                                            modules
+//! slot      a preallocated, reused file of fixed name and size slots, pins
+//! segment   one use of a slot: a header and frames             header, reader
+//! frame     one durable write: a header and records            frame, writer, recent
 //! ```
 //!
-//! It knows records, and nothing of what they mean to the log.
+//! This layer knows records, but not their meaning for the log.
 
 pub(crate) mod frame;
 pub(crate) mod header;

@@ -1,23 +1,28 @@
-//! The index: an ordered map from byte keys to values of which a view costs nothing.
+//! The key index: an ordered map from byte keys to values, with O(1) read-only views.
 //!
-//! A B+tree of reference-counted nodes. A clone shares them all; a change goes in place where nobody shares a node
-//! and copies it where somebody does, so a view stays what it was and an update beside a view copies its path.
+//! It is a copy-on-write B+tree of reference-counted nodes. A clone, or *view*, shares all nodes.
+//! An update modifies unshared nodes in place and copies the shared nodes on its path, so a view
+//! never changes.
 //!
 //! ```text
-//! Inner  heads [4 B; 64] | separators, children, their counts     separator <= keys of a child < next separator
-//! Leaf   heads [4 B; 64] | items (key 32 B, value)                nine tenths full in whatever order keys come
+//! Inner  heads [4 B; 64] | separators, children, key counts
+//! Leaf   heads [4 B; 64] | items (key 32 B, value)
 //! ```
 //!
-//! - Every leaf is equally deep. But for the root, an inner node has at least two children, a leaf at least one item.
-//! - The two separators around a node are its fences. Every key that reaches the node lies between them and so begins
-//!   with the bytes they share. A node's heads are four bytes of each of its keys after that prefix. At the edges of
-//!   the tree a fence is missing: such a node skips what its own keys share, and a search compares that first.
-//! - Only siblings are merged or levelled, so a separator that goes away is never a fence of anything but those two.
+//! - All leaves have the same depth. Except for the root, an inner node has at least two children,
+//!   and a leaf at least one item. Leaves are about 90% full for any insertion order.
+//! - The two separators around a node are its *fences*: `low <= key < high` for every key that
+//!   reaches the node, so these keys share the fences' common prefix. A node's *heads* are the four
+//!   bytes of each key after that prefix. A node at an edge of the tree lacks a fence. It skips the
+//!   common prefix of its own keys instead, and a search compares that prefix first.
+//! - Only siblings are merged or rebalanced, so a removed separator is a fence of those two nodes
+//!   only.
 //!
-//! A search counts the heads below its own, whose few cache lines load at once, and compares whole keys only where
-//! heads are equal. In a tree much larger than the caches it waits for a leaf's heads, then for the item.
+//! A search counts the heads below the search key's head, which occupy a few cache lines that load
+//! in parallel. It compares full keys only when heads are equal. In a tree much larger than the CPU
+//! caches, a search has two cache misses: the leaf's heads, then the item.
 //!
-//! It holds no lock and knows nothing of revisions, files or what a value means.
+//! The tree takes no locks, and knows nothing about revisions, files or the meaning of values.
 
 mod build;
 mod fences;
@@ -42,7 +47,8 @@ use leaf::Leaf;
 use node::Node;
 use std::mem;
 
-/// An ordered map from byte keys to values; a clone is a view that no later change reaches.
+/// An ordered map from byte keys to values. A clone is an O(1) view that later changes do not
+/// affect.
 #[derive(Clone)]
 pub struct Tree<V> {
     root: Node<V>,
@@ -56,53 +62,54 @@ impl<V> Default for Tree<V> {
 }
 
 impl<V: Clone> Tree<V> {
-    /// An empty tree.
+    /// Creates an empty tree.
     pub fn new() -> Tree<V> {
         Tree::default()
     }
 
-    /// How many keys there are.
+    /// Returns the number of keys.
     pub fn len(&self) -> u64 {
         self.len
     }
 
-    /// Whether there is no key.
+    /// Returns whether the tree has no keys.
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// The value of a key.
+    /// Returns the value of `key`.
     pub fn get(&self, key: &[u8]) -> Option<&V> {
         self.root.get(key)
     }
 
-    /// The same without a search, if the key is where the hint says.
+    /// Like [`Tree::get`], but skips the search if `hint` points to the key.
     #[inline]
     pub fn get_hinted(&self, key: &[u8], hint: Hint) -> Option<&V> {
         hint.0.and_then(|path| self.root.follow(&path, key)).or_else(|| self.get(key))
     }
 
-    /// Searches these keys and loads their items, for a caller that is about to look at or change all of them. A hint for each.
+    /// Prefetches the items of `keys` into the CPU cache, and returns a hint for each key.
     ///
-    /// A search in a tree much larger than the caches waits for memory several times over; those of many keys can wait
-    /// together.
+    /// A search in a tree much larger than the cache has several cache misses. Searching many keys
+    /// together overlaps those misses.
     pub fn warm(&self, keys: &[&[u8]]) -> Vec<Hint> {
         warm::warm(&self.root, keys)
     }
 
-    /// The value of a key, to be changed. Copies the nodes on its path that a view shares, and none if it is absent.
+    /// Returns the value of `key` for modification. Copies the shared nodes on its path, but only
+    /// if the key is present.
     pub fn get_mut(&mut self, key: &[u8]) -> Option<&mut V> {
         self.get_mut_hinted(key, Hint::NONE)
     }
 
-    /// The same without a search, if the key is where the hint says.
+    /// Like [`Tree::get_mut`], but skips the search if `hint` points to the key.
     pub fn get_mut_hinted(&mut self, key: &[u8], hint: Hint) -> Option<&mut V> {
         let hinted = hint.0.filter(|path| self.root.follow(path, key).is_some());
         let path = hinted.or_else(|| self.root.find(key))?;
         Some(self.root.value_mut(&path))
     }
 
-    /// Sets the value of a key and returns the one it had.
+    /// Sets the value of `key` and returns the previous value.
     pub fn insert(&mut self, key: &[u8], value: V) -> Option<V> {
         if let Some(present) = self.get_mut(key) {
             return Some(mem::replace(present, value));
@@ -111,7 +118,7 @@ impl<V: Clone> Tree<V> {
         None
     }
 
-    /// The same without a search for the value that it had.
+    /// Like [`Tree::insert`], but skips the search for a previous value.
     ///
     /// Requires: the key is absent.
     pub fn add(&mut self, key: &[u8], value: V) {
@@ -121,7 +128,7 @@ impl<V: Clone> Tree<V> {
         self.len += 1;
     }
 
-    /// Removes a key and returns its value. Beside its path, a sibling of each node on it may be copied.
+    /// Removes `key` and returns its value. May copy the nodes on its path and one sibling of each.
     pub fn remove(&mut self, key: &[u8]) -> Option<V> {
         let path = self.root.find(key)?;
         let value = self.root.remove(Fences::NONE, &path, 0);
@@ -130,23 +137,25 @@ impl<V: Clone> Tree<V> {
         Some(value)
     }
 
-    /// The keys from `start` on and before `end`, in order, from either side. None if `end <= start`.
+    /// Returns a double-ended iterator over the keys in `start..end`, in order. It is empty if
+    /// `end <= start`.
     pub fn range<'a>(&'a self, start: &[u8], end: Option<&[u8]>) -> Range<'a, V> {
         let first = self.root.rank(start);
         Range::new(&self.root, first..self.rank_of_end(end).max(first))
     }
 
-    /// Every key in order.
+    /// Returns an iterator over all keys and values, in key order.
     pub fn iter(&self) -> Range<'_, V> {
         Range::new(&self.root, 0..self.len)
     }
 
-    /// How many keys there are from `start` on and before `end`, without visiting them.
+    /// Returns the number of keys in `start..end`, without visiting them.
     pub fn count(&self, start: &[u8], end: Option<&[u8]>) -> u64 {
         self.rank_of_end(end).saturating_sub(self.root.rank(start))
     }
 
-    /// Gives the tree up for its nodes to be freed in steps; dropping a large one at once takes long.
+    /// Consumes the tree so that its nodes can be freed incrementally. Dropping a large tree in one
+    /// step is slow.
     pub fn dismantle(self) -> Remains<V> {
         Remains::new(self.root)
     }

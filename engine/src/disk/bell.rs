@@ -1,8 +1,9 @@
-//! The wake-up of a waiting owner: an atomic that makes a system call necessary only while it sleeps.
+//! An atomic wake-up flag that lets wakers skip the system call unless the disk's owner is asleep.
 //!
-//! States: quiet, waiting (the owner sleeps or is about to), rung. Whoever rings swaps in *rung* and learns
-//! whether there is somebody to wake; the owner goes from *quiet* to *waiting* and cannot do so when the
-//! bell was rung since it last looked. Hence no wake-up is lost.
+//! The flag is idle, waiting (the owner is asleep or about to sleep), or notified. A waker swaps in
+//! *notified* and learns from the old state whether the owner needs waking. The owner sleeps only
+//! after a transition from *idle* to *waiting*, which fails if a notification is pending. No
+//! wake-up is therefore lost.
 
 use std::sync::atomic::{AtomicU8, Ordering};
 
@@ -14,29 +15,31 @@ const RUNG: u8 = 2;
 pub(super) struct Bell(AtomicU8);
 
 impl Bell {
-    /// Rings; returns whether the owner sleeps or is about to, and so has to be woken by other means.
+    /// Records a notification. Returns whether the owner is asleep or about to sleep, in which case
+    /// the caller must wake it.
     #[must_use]
     pub(super) fn ring(&self) -> bool {
         self.0.swap(RUNG, Ordering::AcqRel) == WAITING
     }
 
-    /// Owner: announces that it will sleep. False, and quiet again, when the bell was rung before.
+    /// Announces that the owner is about to sleep. If a notification is pending, consumes it and
+    /// returns false.
     #[must_use]
     pub(super) fn arm(&self) -> bool {
         let before = self.0.swap(WAITING, Ordering::AcqRel);
-        assert!(before != WAITING, "one owner waits at a time");
+        assert!(before != WAITING, "only one thread waits at a time");
         if before == RUNG {
             self.disarm();
         }
         before == QUIET
     }
 
-    /// Whether it was rung and the owner has not disarmed it since.
+    /// Returns whether a notification is pending.
     pub(super) fn is_rung(&self) -> bool {
         self.0.load(Ordering::Acquire) == RUNG
     }
 
-    /// Owner: awake again. What was rung until here is answered by its being awake.
+    /// Marks the owner as awake, which consumes all notifications so far.
     pub(super) fn disarm(&self) {
         self.0.swap(QUIET, Ordering::AcqRel);
     }

@@ -1,4 +1,5 @@
-//! Operations that are waited for. Only while a directory is opened, before anything else runs.
+//! A synchronous wrapper around [`Disk`], used while a directory is being opened and nothing else
+//! runs.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
@@ -12,37 +13,37 @@ use crate::disk::{Class, Completion, Disk, Done, FileId, Op, OpenMode};
 use crate::error::{OpenError, Unusable};
 use crate::format::BLOCK_BYTES;
 
-/// Operations in flight at once.
+/// The maximum number of concurrent operations.
 const IN_FLIGHT_MAX: usize = 8;
-/// Buffers kept: as many as are in use at once, and some of other lengths.
+/// The maximum number of cached read buffers: one per concurrent read, plus two of other sizes.
 const SPARE_MAX: usize = IN_FLIGHT_MAX + 2;
-/// The most bytes of one read.
+/// The maximum size of one read.
 const PIECE_BYTES: usize = 1 << 20;
 
-/// Runs operations one after the other, or many at once, and waits for their end.
+/// Runs disk operations, singly or concurrently, and blocks until they complete.
 pub(crate) struct Blocking<'a> {
     disk: &'a mut dyn Disk,
-    /// For messages.
+    /// The directory name used in error messages.
     dir: String,
     next: u64,
-    /// Completions of operations that were submitted by others.
+    /// Completions of operations that other components submitted.
     strays: Vec<Completion>,
     completions: Vec<Completion>,
-    /// Results that nobody has asked for yet.
+    /// Results not yet collected, by operation number.
     ended: BTreeMap<u64, io::Result<Done>>,
-    /// Buffers to read into again: fresh memory would cost as much as the reading.
+    /// Reusable read buffers. Allocating fresh memory would cost as much as the read itself.
     spare: Vec<AlignedBuf>,
 }
 
-/// A part of a file as it was read.
+/// One chunk of a file, as read from the device.
 pub(crate) struct Piece<'a> {
     pub(crate) bytes: &'a [u8],
-    /// The offsets of blocks that the device refused.
+    /// The offsets of blocks that returned a read error.
     pub(crate) refused: Vec<u64>,
 }
 
 impl<'a> Blocking<'a> {
-    /// `dir` names the directory of `disk` in errors.
+    /// Wraps `disk`. Error messages refer to its directory as `dir`.
     pub(crate) fn new(disk: &'a mut dyn Disk, dir: &str) -> Blocking<'a> {
         Blocking {
             disk,
@@ -55,7 +56,8 @@ impl<'a> Blocking<'a> {
         }
     }
 
-    /// The error of an operation on the file at `path`, or on the directory itself if that is empty.
+    /// Builds the error for a failed operation on `path`. An empty path denotes the directory
+    /// itself.
     pub(crate) fn failed(&self, what: &str, path: &str, source: io::Error) -> OpenError {
         let dir = Path::new(&self.dir);
         let path = if path.is_empty() { dir.to_owned() } else { dir.join(path) };
@@ -72,18 +74,18 @@ impl<'a> Blocking<'a> {
         Ok(names)
     }
 
-    /// Runs one operation; `path` is for the message.
+    /// Runs one operation. `what` and `path` describe it in the error message.
     pub(crate) fn run(&mut self, what: &str, path: &str, op: Op) -> Result<Done, OpenError> {
         self.run_raw(op).map_err(|source| self.failed(what, path, source))
     }
 
-    /// Runs one operation whose error the caller looks at.
+    /// Runs one operation and returns the raw I/O error for the caller to inspect.
     pub(crate) fn run_raw(&mut self, op: Op) -> io::Result<Done> {
         let mut results = self.run_all(vec![op]);
         results.pop().expect("one operation has one result")
     }
 
-    /// Runs operations that need no order; the results are in theirs.
+    /// Runs independent operations concurrently and returns their results in input order.
     pub(crate) fn run_all(&mut self, ops: Vec<Op>) -> Vec<io::Result<Done>> {
         let mut results = Vec::with_capacity(ops.len());
         let mut in_flight = VecDeque::new();
@@ -97,15 +99,16 @@ impl<'a> Blocking<'a> {
         results
     }
 
-    /// Hands an operation over; [`Blocking::end`] must be called with its number before this goes.
+    /// Submits an operation and returns its number. The caller must pass the number to
+    /// [`Blocking::end`] before dropping `self`.
     fn submit(&mut self, op: Op) -> u64 {
         self.next += 1;
-        // Nobody commits yet, so there is nobody to leave a part of the device to.
+        // No commits run yet, so this I/O can use the highest priority.
         self.disk.submit(Class::Commit, Owner::Blocking(self.next).tag(), op);
         self.next
     }
 
-    /// Waits for the end of an operation. Whatever was submitted before goes to the device now.
+    /// Sends all submitted operations to the device and waits for operation `number` to complete.
     fn end(&mut self, number: u64) -> io::Result<Done> {
         loop {
             self.poll();
@@ -136,19 +139,17 @@ impl<'a> Blocking<'a> {
         }
     }
 
-    /// Opens an existing file; gives its size too.
+    /// Opens an existing file and returns its ID and size in bytes.
     pub(crate) fn open(&mut self, path: &str) -> Result<(FileId, u64), OpenError> {
         let op = Op::Open { path: path.to_owned(), mode: OpenMode::Existing };
         Ok(opened(&self.run("open", path, op)?))
     }
 
-    /// Creates a file.
     pub(crate) fn create(&mut self, path: &str) -> Result<FileId, OpenError> {
         let op = Op::Open { path: path.to_owned(), mode: OpenMode::CreateNew };
         Ok(opened(&self.run("create", path, op)?).0)
     }
 
-    /// Removes a file that may not be there.
     pub(crate) fn remove_if_there(&mut self, path: &str) -> Result<(), OpenError> {
         match self.run_raw(Op::Remove { path: path.to_owned() }) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
@@ -167,9 +168,9 @@ impl<'a> Blocking<'a> {
         self.run("rename", from, op).map(|_| ())
     }
 
-    /// The bytes `offset..offset + bytes` of a file into `into`, which is emptied first. Blocks that cannot be read,
-    /// or lie beyond the end, become [`UNREADABLE`] bytes, so that every check on them fails; gives the offsets of
-    /// those that the device refused.
+    /// Reads `offset..offset + bytes` of a file, replacing the contents of `into`. Blocks that are
+    /// unreadable or beyond the end of the file are filled with [`UNREADABLE`], so that they fail
+    /// every check. Returns the offsets of the blocks that returned a read error.
     ///
     /// Requires: `offset` and `bytes` are multiples of the block size.
     pub(crate) fn read_range(
@@ -182,7 +183,8 @@ impl<'a> Blocking<'a> {
         self.read_along(file, offset, bytes, into, &mut |_| {})
     }
 
-    /// Likewise; `seen` is given what is there, after each piece, while the next ones are read.
+    /// Like [`Blocking::read_range`], but calls `seen` with all bytes read so far after each chunk,
+    /// while later chunks are in flight.
     pub(crate) fn read_along(
         &mut self,
         file: FileId,
@@ -207,7 +209,7 @@ impl<'a> Blocking<'a> {
         refused
     }
 
-    /// Likewise, where a block that the device refuses leaves nothing to be decided.
+    /// Like [`Blocking::read_range`], but fails if any block returns a read error.
     pub(crate) fn read_whole(
         &mut self,
         file: FileId,
@@ -221,8 +223,9 @@ impl<'a> Blocking<'a> {
         }
     }
 
-    /// Reads pieces of a file, (offset, length) each, and gives them to `take` in order while the next ones are read;
-    /// ends early if it refuses one. Bytes that cannot be read are as [`Blocking::read_range`] says.
+    /// Reads the given `(offset, length)` chunks of a file and passes them to `take` in order,
+    /// while later chunks are in flight. Stops at the first error from `take`. Unreadable bytes are
+    /// filled as in [`Blocking::read_range`].
     pub(crate) fn read_pieces<E>(
         &mut self,
         file: FileId,
@@ -250,8 +253,8 @@ impl<'a> Blocking<'a> {
         }
     }
 
-    /// What a read has brought; one block at a time if the device refuses it, so that one bad sector costs no more
-    /// than its block.
+    /// Returns the data and unreadable block offsets of a completed read. A failed read is retried
+    /// block by block, so that a bad sector loses only its own block.
     fn piece(
         &mut self,
         file: FileId,
@@ -293,9 +296,11 @@ impl<'a> Blocking<'a> {
     }
 }
 
-/// The buffer of a read, with [`UNREADABLE`] bytes for what lies beyond the end of the file.
+/// Returns the buffer of a read, with the part beyond the end of the file set to [`UNREADABLE`].
 fn read_into(done: Done) -> AlignedBuf {
-    let Done::Read { mut buf, read } = done else { unreachable!("a read brings bytes") };
+    let Done::Read { mut buf, read } = done else {
+        unreachable!("a read completes with its buffer")
+    };
     let beyond = buf.as_mut_slice().iter_mut().skip(read);
     beyond.for_each(|byte| *byte = UNREADABLE);
     buf
@@ -305,7 +310,7 @@ fn size_of(bytes: u64) -> usize {
     usize::try_from(bytes).expect("a slot is at most 1 GiB")
 }
 
-/// What an unreadable byte becomes.
+/// The filler byte for data that could not be read.
 pub(crate) const UNREADABLE: u8 = 0xEE;
 
 fn opened(done: &Done) -> (FileId, u64) {

@@ -1,5 +1,5 @@
-//! What the two real backends share: the data directory, how its files are opened, and whether the page
-//! cache can be bypassed.
+//! Code shared by the real backends: the data directory handle, open flags, and detection of direct
+//! I/O support.
 
 use std::ffi::OsStr;
 use std::io;
@@ -15,13 +15,14 @@ use super::{FileId, OpenMode, path};
 use crate::buffer::AlignedBuf;
 use crate::format::BLOCK_BYTES;
 
-/// Files are the server's alone.
+/// Only the server's user may access the files.
 pub(super) const FILE_MODE: Mode = Mode::RUSR.union(Mode::WUSR);
 pub(super) const DIR_MODE: Mode = Mode::RWXU;
 pub(super) const DIR_FLAGS: OFlags =
     OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC).union(OFlags::NOFOLLOW);
 
-/// How often a call that is no sync is made again after EINTR or EAGAIN. More than that is an error of its own.
+/// The maximum number of retries after EINTR or EAGAIN, after which the error is returned. Syncs
+/// are never retried.
 pub(super) const RETRIES_MAX: u32 = 1_000;
 
 /// Whether a backend goes through the page cache.
@@ -34,7 +35,7 @@ pub enum PageCache {
     Use,
 }
 
-/// The data directory, open.
+/// An open data directory.
 #[derive(Debug)]
 pub(super) struct DataDir {
     pub(super) root: OwnedFd,
@@ -43,7 +44,7 @@ pub(super) struct DataDir {
     medium: Medium,
 }
 
-/// What is to be known of a file that has just been opened.
+/// The size and sync method of a newly opened file.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct FileFacts {
     pub(super) bytes: u64,
@@ -51,9 +52,9 @@ pub(super) struct FileFacts {
 }
 
 impl DataDir {
-    /// Opens an existing directory and finds out how its file system wants to be written.
+    /// Opens an existing directory and detects whether its file system supports direct writes.
     pub(super) fn open(dir: &Path, cache: PageCache) -> io::Result<DataDir> {
-        // The path may be a symbolic link of the operator's; what is inside may not.
+        // The directory itself may be a symbolic link, but the files inside it may not.
         let root = fs::open(dir, DIR_FLAGS.difference(OFlags::NOFOLLOW), Mode::empty())?;
         let (device, medium) = (fs::fstat(&root)?.st_dev, Medium::of(&root)?);
         let direct = cache == PageCache::Avoid
@@ -62,29 +63,32 @@ impl DataDir {
         Ok(DataDir { root, direct, device, medium })
     }
 
-    /// Looks at an open file, which bypasses the page cache or does not.
+    /// Returns the size and sync method of an open file. `direct` is whether the file uses
+    /// `O_DIRECT`.
     ///
-    /// Its inode is in memory: this does not wait for the device.
+    /// The inode is already in memory, so this call does not wait for the device.
     pub(super) fn examine(&self, fd: &OwnedFd, direct: bool) -> io::Result<FileFacts> {
         let stat = fs::fstat(fd)?;
-        // Something else may be mounted below the data directory.
+        // Another file system may be mounted below the data directory.
         let is_known = direct && stat.st_dev == self.device;
         let durable_by = if is_known { self.medium.durable_by() } else { DurableBy::Sync };
         Ok(FileFacts { bytes: bytes_of(&stat)?, durable_by })
     }
 
-    /// Has the files that are made in a directory from now on overwritten in place where they would be copied, if the file
-    /// system can.
+    /// Disables copy-on-write for files created in `dir` from now on, if the file system supports
+    /// that.
     pub(super) fn prepare(&self, dir: &str) {
         if self.medium.copies_on_write()
             && let Ok(dir) = fs::openat(&self.root, dir, DIR_FLAGS, Mode::empty())
         {
-            // Else overwriting takes more space, which is looked at anyway.
+            // Failure is harmless: overwrites then consume space, and free space is monitored
+            // anyway.
             medium::overwrite_in_place(&dir).ok();
         }
     }
 
-    /// What is free, if overwriting may take of it: a snapshot has even files copied that are overwritten in place.
+    /// Returns the free bytes of a copy-on-write file system, where overwrites can consume space. A
+    /// file system snapshot forces a copy even of files that have copy-on-write disabled.
     pub(super) fn free_bytes(&self) -> Option<u64> {
         if !self.medium.copies_on_write() {
             return None;
@@ -98,7 +102,7 @@ impl DataDir {
         self.direct
     }
 
-    /// The names in a directory, without "." and "..".
+    /// Lists the names in a directory, excluding "." and "..".
     pub(super) fn list(&self, dir: &str) -> io::Result<Vec<String>> {
         path::check_dir(dir)?;
         let opened = fs::openat(&self.root, dir_name(dir), DIR_FLAGS, Mode::empty())?;
@@ -114,14 +118,14 @@ impl DataDir {
     }
 }
 
-/// "" names the data directory itself, which the system calls know as ".".
+/// Maps "", the data directory itself, to the "." that system calls expect.
 pub(super) fn dir_name(dir: &str) -> &str {
     if dir.is_empty() { "." } else { dir }
 }
 
 const OPEN_FLAGS: OFlags = OFlags::RDWR.union(OFlags::CLOEXEC).union(OFlags::NOFOLLOW);
 
-/// The flags of an open, with `O_DIRECT` where `direct` says so.
+/// Returns the flags for opening a file, including `O_DIRECT` if `direct` is set.
 pub(super) fn open_flags(mode: OpenMode, direct: bool) -> OFlags {
     let create = match mode {
         OpenMode::Existing => OFlags::empty(),
@@ -131,10 +135,11 @@ pub(super) fn open_flags(mode: OpenMode, direct: bool) -> OFlags {
     OPEN_FLAGS | create | direct
 }
 
-/// The flags of the second open, after `O_DIRECT` was refused.
+/// Returns the flags for retrying an open after `O_DIRECT` was rejected.
 ///
-/// The kernel creates the entry before it looks at `O_DIRECT`, so a refused creation has left an empty
-/// file. That there was none before is known: the refusal would have read "exists".
+/// The kernel creates the directory entry before it checks `O_DIRECT`, so a rejected creation
+/// leaves an empty file and the retry omits `O_EXCL`. The file cannot have existed earlier, or the
+/// first attempt would have failed with EEXIST.
 pub(super) fn reopen_flags(mode: OpenMode) -> OFlags {
     match mode {
         OpenMode::Existing => OPEN_FLAGS,
@@ -142,7 +147,7 @@ pub(super) fn reopen_flags(mode: OpenMode) -> OFlags {
     }
 }
 
-/// The size of an open file.
+/// Returns the size of an open file in bytes.
 pub(super) fn file_bytes(fd: &OwnedFd) -> io::Result<u64> {
     bytes_of(&fs::fstat(fd)?)
 }
@@ -153,8 +158,8 @@ fn bytes_of(stat: &fs::Stat) -> io::Result<u64> {
         .map_err(|_| io::Error::other(format!("the file reports a size of {bytes} bytes")))
 }
 
-/// The error of an open. One that lacks a descriptor says what to raise; a new file can wait for it, as for space on a
-/// full disk, and so has the same kind of error.
+/// Converts the errno of a failed open. Descriptor exhaustion names the limit to raise. For a new
+/// file it is reported as `QuotaExceeded`, so that the caller retries as on a full disk.
 pub(super) fn open_error(errno: Errno, mode: OpenMode) -> io::Error {
     let why = match errno {
         Errno::MFILE => {
@@ -176,7 +181,7 @@ pub(super) fn not_open(file: FileId) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidInput, format!("file {} is not open", file.0))
 }
 
-/// The error of a write that ended early. Final: what reached the device is unknown.
+/// The error for a short write. It is not retried, because the state of the device is unknown.
 pub(super) fn short_write(written: usize, wanted: usize) -> io::Error {
     io::Error::new(
         io::ErrorKind::WriteZero,
@@ -184,7 +189,8 @@ pub(super) fn short_write(written: usize, wanted: usize) -> io::Error {
     )
 }
 
-/// Names of ours are ASCII. A name that is not even UTF-8 is foreign, and what is foreign is not skipped.
+/// Converts a file name to a string. The engine's names are ASCII, so a name that is not UTF-8
+/// belongs to a foreign file, which is reported rather than skipped.
 fn utf8_name(name: &[u8]) -> io::Result<String> {
     String::from_utf8(name.to_vec()).map_err(|_| {
         let shown = OsStr::from_bytes(name).display();
@@ -195,14 +201,15 @@ fn utf8_name(name: &[u8]) -> io::Result<String> {
     })
 }
 
-/// Writes one block to a file without a name the way a commit is written.
+/// Probes for direct I/O by writing one block to an anonymous file, the way a commit is written.
 ///
-/// Opening with `O_DIRECT` is not enough to know: some file systems accept the flag and refuse the write. A refusal means
-/// buffered; a full disk decides nothing and must not keep an existing log from being opened.
+/// Opening with `O_DIRECT` is not a sufficient test: some file systems accept the flag and reject
+/// the write. A rejection selects buffered I/O. A full disk is inconclusive, and must not prevent
+/// an existing log from being opened.
 fn accepts_direct_writes(root: &OwnedFd, durable_by: DurableBy) -> io::Result<bool> {
     let file = match open_nameless(root) {
         Ok(file) => file,
-        // Each open finds out for itself, see `is_refusal`.
+        // Inconclusive: each later open falls back to buffered I/O if it must.
         Err(Errno::NOSPC | Errno::DQUOT) => return Ok(true),
         Err(errno) if is_refusal(errno) => return Ok(false),
         Err(errno) => return Err(errno.into()),
@@ -215,7 +222,7 @@ fn accepts_direct_writes(root: &OwnedFd, durable_by: DurableBy) -> io::Result<bo
     }
 }
 
-/// A file for direct writes that goes when it is closed.
+/// Opens an anonymous file for direct writes. The file is deleted when it is closed.
 fn open_nameless(root: &OwnedFd) -> rustix::io::Result<OwnedFd> {
     let flags = OFlags::RDWR | OFlags::DIRECT | OFlags::CLOEXEC;
     match fs::openat(root, ".", flags | OFlags::TMPFILE, FILE_MODE) {
@@ -230,10 +237,11 @@ fn open_nameless(root: &OwnedFd) -> rustix::io::Result<OwnedFd> {
     }
 }
 
-/// The name that it has for a moment where it needs one.
+/// The temporary name of the probe file on file systems without `O_TMPFILE`.
 const PROBE: &str = "PROBE.tmp";
 
-/// One system call. The flag `RWF_DSYNC` is given only where it is needed: some kernels refuse any flag.
+/// Writes with a single system call. Passes `RWF_DSYNC` only for durable writes, because some
+/// kernels reject all write flags.
 pub(super) fn write_at(
     file: &OwnedFd,
     offset: u64,
@@ -248,7 +256,7 @@ pub(super) fn write_at(
     }
 }
 
-/// How a file system says that it has no `O_DIRECT`.
+/// Returns whether `errno` means that the file system does not support `O_DIRECT`.
 pub(super) fn is_refusal(errno: Errno) -> bool {
     matches!(errno, Errno::INVAL | Errno::OPNOTSUPP)
 }
@@ -264,7 +272,7 @@ mod tests {
         assert_eq!(error.kind(), io::ErrorKind::NotFound);
     }
 
-    /// The disk is not to blame, and a node that can make no further slot goes on.
+    /// Descriptor exhaustion is not a disk failure: a node that cannot create a slot keeps running.
     #[test]
     fn an_open_without_a_descriptor_says_which_limit_to_raise_and_a_new_file_can_wait() {
         let error = open_error(Errno::MFILE, OpenMode::Existing);

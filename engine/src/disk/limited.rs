@@ -1,10 +1,11 @@
-//! A disk that is full when the directory has what it was allowed.
+//! A [`Disk`] wrapper that enforces a size limit on the data directory.
 //!
-//! The limit is kept where files grow: an allocation beyond it ends with the error of a full file system, and everything
-//! above behaves as on one. Nothing else makes a file of the engine larger, but for `META`, which is small.
+//! The limit is checked where files grow: an [`Op::Allocate`] that would exceed it fails as on a
+//! full file system, and the layers above react accordingly. No other operation grows an engine
+//! file, except for the small `META`.
 //!
-//! Invariant: what is counted is at least what the open files have; a file that has no name any more counts until it is
-//! closed.
+//! Invariant: the counted size is at least the total size of the open files. An unlinked file
+//! counts until it is closed.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,24 +15,25 @@ use std::time::Duration;
 use crate::disk::{Class, Completion, Disk, Done, FileId, Op, Tag, Wake};
 use crate::mutant::{self, Mutant};
 
-/// A disk whose files may have so many bytes together.
+/// A disk whose files may total at most `bytes_max` bytes.
 pub(crate) struct Limited<D> {
     disk: D,
     bytes_max: u128,
     bytes: BTreeMap<FileId, u64>,
     used: u128,
-    /// The ends of operations that the disk never saw.
+    /// Completions of rejected operations, which never reached the inner disk.
     refused: Vec<Completion>,
 }
 
 impl<D: Disk> Limited<D> {
-    /// A limit of 0 is none.
+    /// Wraps `disk`. A `bytes_max` of 0 means unlimited.
     pub(crate) fn new(disk: D, bytes_max: u64) -> Limited<D> {
         let bytes_max = if bytes_max == 0 { u128::MAX } else { u128::from(bytes_max) };
         Limited { disk, bytes_max, bytes: BTreeMap::new(), used: 0, refused: Vec::new() }
     }
 
-    /// Whether the file may have this size. It counts from now on, also if the disk refuses it.
+    /// Accounts for resizing `file` to `bytes`, or returns false if that would exceed the limit.
+    /// The new size counts even if the inner disk then fails the allocation.
     fn may_have(&mut self, file: FileId, bytes: u64) -> bool {
         let now = self.bytes.get(&file).copied().unwrap_or(0);
         let used = self.used - u128::from(now) + u128::from(bytes);

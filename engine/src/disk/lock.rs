@@ -1,18 +1,20 @@
-//! The lock file of a data directory. Taken before a disk is opened on it, and held until the process has ended and so
-//! has every operation that it had handed to the kernel.
+//! The data directory lock. It is acquired before a disk is opened, and held until the process has
+//! exited and all I/O that it submitted to the kernel has completed.
 //!
-//! A killed process may leave a write behind that reaches the device seconds later. By then the next process may have
-//! written something else to that place and acknowledged it. So the lock must outlive its process for as long as such a
-//! write takes. The kernel gives up a lock of `flock` with the last reference to the open file:
+//! A killed process can leave a write in flight that reaches the device seconds later. By then its
+//! successor may have written and acknowledged other data at the same offset, so the lock must
+//! outlive the process until such writes complete. The kernel releases an `flock` lock with the
+//! last reference to the open file:
 //!
-//! - A system call that waits for the device keeps its thread alive, and the thread the files of the process.
-//! - An operation of a ring keeps only the ring alive, and the ring the files of its own table. So every ring has the lock
-//!   file in its table, see [`held`].
+//! - A system call that waits for the device keeps its thread alive, and the thread keeps the
+//!   process's files open.
+//! - An io_uring operation keeps only the ring alive, and the ring keeps only its registered files
+//!   open. Every ring therefore registers the lock file; see [`held`].
 //!
-//! A lock of `fcntl` would not do: it ends when the dying process closes its descriptors.
+//! An `fcntl` lock would not work: it is released when the dying process closes its descriptors.
 //!
-//! The directory itself is locked too. Scripts remove stale lock files, and a new `LOCK` is free while a process that has the
-//! old one still writes.
+//! The directory itself is locked too. Scripts remove lock files that look stale, and a new `LOCK`
+//! would be free while the holder of the old one is still writing.
 
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io;
@@ -32,9 +34,9 @@ mod wait;
 
 pub use wait::LockWait;
 
-/// A data directory that no other process opens.
+/// An exclusive lock on a data directory.
 ///
-/// The lock ends with the value and with the rings that were made on the directory meanwhile, whichever is last.
+/// The lock is released when this value and all io_uring rings created under it are gone.
 #[derive(Debug)]
 pub struct DirLock {
     _file: Arc<File>,
@@ -42,17 +44,17 @@ pub struct DirLock {
 }
 
 impl DirLock {
-    /// Creates the directory if it is missing, durably and for this user alone, and locks it. Blocks while the last
-    /// operations of a process that has ended are in flight: see [`DirLock::acquire_with`].
+    /// Locks the directory, first creating it durably with mode 0700 if it is missing. Blocks while
+    /// an exited process still has I/O in flight; see [`DirLock::acquire_with`].
     pub fn acquire(dir: &Path) -> Result<DirLock, OpenError> {
         DirLock::acquire_with(dir, &mut |_| ControlFlow::Continue(()))
     }
 
-    /// Like [`DirLock::acquire`]; calls `on_wait` once a second while it waits for a process that has ended, which can
-    /// take as long as the device does. `on_wait` may break the waiting off.
+    /// Like [`DirLock::acquire`], but calls `on_wait` once a second while waiting for the I/O of an
+    /// exited process, which can take as long as the device does. `on_wait` can abort the wait.
     ///
-    /// Errors: [`OpenError::Locked`] names a holder that still runs two seconds later. [`OpenError::Io`] if the waiting
-    /// was broken off, or ten minutes were not enough.
+    /// Errors: [`OpenError::Locked`] if the holder is still running after two seconds.
+    /// [`OpenError::Io`] if the wait was aborted or exceeded ten minutes.
     pub fn acquire_with(
         dir: &Path,
         on_wait: &mut dyn FnMut(&LockWait<'_>) -> ControlFlow<()>,
@@ -71,7 +73,7 @@ impl DirLock {
         wait::lock(dir, &file, FlockOperation::NonBlockingLockExclusive, on_wait)?;
         let locked_dir = wait::lock_dir(dir, FlockOperation::NonBlockingLockExclusive)?;
         drain::drain(dir);
-        // For messages only: a full file system must not keep a node from its data.
+        // The PID is only for diagnostics, so a full file system must not prevent startup.
         drop(sign(&file));
         let file = Arc::new(file);
         hold(&locked_dir, &file).map_err(|source| failed("open", dir, source))?;
@@ -79,24 +81,25 @@ impl DirLock {
     }
 }
 
-/// Keeps a data directory from being opened while it is looked at. The lock ends with the value.
+/// A shared lock that keeps nodes out of a data directory during offline inspection. Released on
+/// drop.
 #[derive(Debug)]
 pub struct LookLock {
-    /// None in a copy without one.
+    /// `None` if the directory is a copy without a lock file.
     _file: Option<File>,
     _dir: File,
 }
 
 impl LookLock {
-    /// Locks the directory against nodes, but not against others who look. Changes nothing. Blocks while the last
-    /// operations of a process that has ended are in flight.
+    /// Locks the directory against nodes, but not against other inspectors. Modifies nothing.
+    /// Blocks while an exited process still has I/O in flight.
     ///
-    /// Errors: [`OpenError::Locked`] where a node has it open.
+    /// Errors: [`OpenError::Locked`] if a node has the directory open.
     pub fn acquire(dir: &Path) -> Result<LookLock, OpenError> {
         LookLock::acquire_with(dir, &mut |_| ControlFlow::Continue(()))
     }
 
-    /// Like [`LookLock::acquire`], with the `on_wait` of [`DirLock::acquire_with`].
+    /// Like [`LookLock::acquire`], with an `on_wait` callback as in [`DirLock::acquire_with`].
     pub fn acquire_with(
         dir: &Path,
         on_wait: &mut dyn FnMut(&LockWait<'_>) -> ControlFlow<()>,
@@ -117,7 +120,8 @@ impl LookLock {
 
 const LOCK: &str = "LOCK";
 
-/// The directories that this process has locked. A disk looks its own up here, so that no caller can forget to pass it.
+/// The directories that this process has locked. A disk finds its lock file here, so that callers
+/// cannot forget to pass it.
 static HELD: Mutex<Vec<Held>> = Mutex::new(Vec::new());
 
 struct Held {
@@ -125,7 +129,7 @@ struct Held {
     lock: Weak<File>,
 }
 
-/// A file or directory, whatever its path: device and number.
+/// The device and inode number, which identify a file or directory regardless of its path.
 type Inode = (u64, u64);
 
 fn hold(dir: &File, lock: &Arc<File>) -> io::Result<()> {
@@ -136,7 +140,7 @@ fn hold(dir: &File, lock: &Arc<File>) -> io::Result<()> {
     Ok(())
 }
 
-/// The lock file of an open directory, if this process has locked it.
+/// Returns the lock file of `dir`, if this process has locked that directory.
 pub(crate) fn held(dir: impl AsFd) -> io::Result<Option<Arc<File>>> {
     let dir = inode(dir)?;
     let held = HELD.lock();
@@ -148,8 +152,9 @@ fn inode(file: impl AsFd) -> io::Result<Inode> {
     Ok((stat.st_dev, stat.st_ino))
 }
 
-/// Creates what is missing of a path, for this user alone, and makes its names durable (P9). Those that are there too:
-/// an earlier start may have made them and died before they were.
+/// Creates the missing components of `dir` with mode 0700 and syncs their parent directories (P9).
+/// Existing components are synced too, because an earlier start may have crashed between creating
+/// and syncing them.
 fn create_dir(dir: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
     for (_, parent) in names(dir).take_while(|(name, parent)| may_be_ours(name, parent)) {
@@ -158,7 +163,7 @@ fn create_dir(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Every name that a path consists of, the last one first, with the directory that it lies in.
+/// Yields each component of `dir` with its parent directory, deepest first.
 fn names(dir: &Path) -> impl Iterator<Item = (&Path, &Path)> {
     dir.ancestors().filter_map(|name| {
         let parent = name.parent()?;
@@ -167,7 +172,8 @@ fn names(dir: &Path) -> impl Iterator<Item = (&Path, &Path)> {
     })
 }
 
-/// Whether this user can have made the name: not where it may not write, and not the root of a file system.
+/// Returns whether this user could have created `name`: the parent is writable, and `name` is not a
+/// mount point.
 fn may_be_ours(name: &Path, parent: &Path) -> bool {
     let device = |path: &Path| std::fs::metadata(path).map(|metadata| metadata.dev()).ok();
     let may_write = access(parent, Access::WRITE_OK).is_ok();
@@ -213,7 +219,8 @@ mod tests {
         assert!(!dir.path().join("LOCK").exists());
     }
 
-    /// Two nodes wrote one log, and both acknowledged what only one of them could keep.
+    /// Regression: after `LOCK` was removed, two nodes wrote to one log and both acknowledged
+    /// conflicting writes.
     #[test]
     fn a_removed_lock_file_lets_nobody_in() {
         let dir = tempfile::tempdir().unwrap();
@@ -256,7 +263,8 @@ mod tests {
         }
     }
 
-    /// A name without a directory part was synced nowhere, and of several new ones only the last.
+    /// Regression: the parent of a bare name was never synced, and of several new directories only
+    /// the deepest was.
     #[test]
     fn every_name_of_a_path_is_synced_in_its_directory() {
         let parents = |dir| names(Path::new(dir)).map(|(_, parent)| parent).collect::<Vec<_>>();

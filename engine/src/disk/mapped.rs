@@ -1,9 +1,10 @@
-//! Reads a file through the memory map, a window at a time. Only for files that nobody writes to.
+//! Reads files through a sliding memory-mapped window. Only for files that are not being written.
 //!
-//! A window is locked into memory before anything looks at it: a bad sector is an error of that call then, and not a signal
-//! that ends the process. Where a window cannot be locked, its bytes are read by system calls.
+//! A window is locked into memory before it is accessed, so a bad sector makes `mlock` fail instead
+//! of killing the process with SIGBUS. A window that cannot be locked is read with system calls
+//! instead.
 
-#![expect(unsafe_code, reason = "a map is of a file that others may change")]
+#![expect(unsafe_code, reason = "memory-mapping a file is unsafe")]
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -13,10 +14,10 @@ use rustix::io::Errno;
 
 use super::FileId;
 
-/// Within what a process may usually lock, which is 8 MiB.
+/// The window size, below the usual 8 MiB limit on locked memory.
 const WINDOW_BYTES: u64 = 4 << 20;
 
-/// A file that may be looked at.
+/// A file opened read-only.
 #[derive(Debug)]
 pub(super) struct OpenFile {
     pub(super) id: FileId,
@@ -24,17 +25,19 @@ pub(super) struct OpenFile {
     pub(super) bytes: u64,
 }
 
-/// The one window that is mapped, of whichever file is read.
+/// The single mapped window, shared by all files.
 #[derive(Default, Debug)]
 pub(super) struct Window {
-    /// The file, and where the window starts in it.
+    /// The file and byte offset at which the window starts.
     place: Option<(FileId, u64)>,
-    /// None where it cannot be had: a bad sector is not looked for again with every block around it.
+    /// `None` if mapping failed. The failure is cached so that reads near a bad sector do not each
+    /// retry the mapping.
     map: Option<Mmap>,
 }
 
 impl Window {
-    /// Fills `buf` from `offset` of the file on, as far as it reaches.
+    /// Fills `buf` from `offset`, stopping at the end of the file. Returns the number of bytes
+    /// read.
     pub(super) fn read(
         &mut self,
         file: &OpenFile,
@@ -60,11 +63,11 @@ impl Window {
         Ok(read)
     }
 
-    /// What the window around `offset` has from there on; none if it cannot be had.
+    /// Returns the mapped bytes from `offset` to the end of its window, or `None` if mapping fails.
     fn look(&mut self, file: &OpenFile, offset: u64) -> Option<&[u8]> {
         let start = offset / WINDOW_BYTES * WINDOW_BYTES;
         if self.place != Some((file.id, start)) {
-            // The one before goes first: both together may be more than may be locked.
+            // Unmap the old window first: two windows could exceed the limit on locked memory.
             self.map = None;
             self.map = map(file, start);
             self.place = Some((file.id, start));
@@ -79,8 +82,9 @@ fn map(file: &OpenFile, start: u64) -> Option<Mmap> {
     let bytes = usize::try_from(bytes).ok().filter(|bytes| *bytes > 0)?;
     let mut options = MmapOptions::new();
     options.offset(start).len(bytes);
-    // SAFETY: the map is only read, and only while nobody has the directory open as a node. Bytes that somebody changes all
-    // the same are other bytes, which every check treats as damage.
+    // SAFETY: the mapping is read-only, and exists only while no node has the directory open. If
+    // another process modifies the file anyway, the checksums report the changed bytes as
+    // corruption.
     let map = unsafe { options.map(&file.fd) }.ok()?;
     map.lock().ok()?;
     Some(map)
@@ -136,7 +140,7 @@ mod tests {
         }
     }
 
-    /// Nothing can be mapped of a file that is said to be empty.
+    /// Claiming a size of 0 makes mapping fail, which forces the fallback.
     #[test]
     fn what_cannot_be_mapped_is_read_all_the_same() {
         let file = OpenFile { bytes: 0, ..file_of(&[7; 5_000]) };

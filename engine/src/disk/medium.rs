@@ -1,20 +1,21 @@
-//! What a file system does with a write, as far as durability and space depend on it.
+//! How each file system handles writes, as far as durability and space are affected.
 //!
-//! | file system | `RWF_DSYNC` is enough | an overwrite takes space | a direct write outlives its process | keeps its files |
+//! | file system | `RWF_DSYNC` suffices | overwrites consume space | direct writes outlive the process | persistent |
 //! |---|---|---|---|---|
 //! | ext4, XFS | yes | no | no | yes |
-//! | btrfs | no | behind a snapshot, or where copy-on-write is on | no | yes |
+//! | btrfs | no | after a snapshot, or with copy-on-write enabled | no | yes |
 //! | ZFS, bcachefs, NILFS | no | yes | no | yes |
 //! | NFS, SMB | no | no | yes | yes |
-//! | tmpfs, ramfs | no | no | no | while the machine runs |
-//! | all others | no | no | not known | yes |
+//! | tmpfs, ramfs | no | no | no | no |
+//! | all others | no | no | unknown | yes |
 //!
-//! Where the flag is not enough, a durable write is followed by `fdatasync`. FUSE, virtio-fs, 9p and SMB ignore it, and
-//! btrfs loses it in files without copy-on-write under Linux 5.15 to 6.0. overlayfs is as good as what lies below it, which
-//! nothing tells.
+//! Where `RWF_DSYNC` does not suffice, `fdatasync` follows each durable write. FUSE, virtio-fs, 9p
+//! and SMB ignore the flag, and btrfs on Linux 5.15 to 6.0 drops it for files without
+//! copy-on-write. overlayfs depends on its underlying file system, which cannot be detected.
 //!
-//! The kernel ends a system call that waits for a direct write to NFS or SMB when its process is killed, and the lock of the
-//! directory goes before the write has arrived. A buffered write is in the page cache by then, and a sync waits for it.
+//! On NFS and SMB, killing a process aborts a system call that is waiting for a direct write, so
+//! the directory lock is released before the write lands. A buffered write is already in the page
+//! cache by then, and the next sync waits for it.
 
 use std::fs::File;
 use std::io;
@@ -34,26 +35,26 @@ const CIFS: u32 = 0xFF53_4D42;
 const TMPFS: u32 = 0x0102_1994;
 const RAMFS: u32 = 0x8584_58F6;
 
-/// What makes a write durable.
+/// The mechanism that makes a write durable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum DurableBy {
-    /// `RWF_DSYNC`, a flag of the write.
+    /// The write carries the `RWF_DSYNC` flag.
     Flag,
-    /// An `fdatasync` after it.
+    /// An `fdatasync` follows the write.
     Sync,
 }
 
-/// A kind of file system.
+/// A file system type, identified by its `statfs` magic number.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Medium(u32);
 
 impl Medium {
-    /// The one that an open file or directory lies on.
+    /// Returns the type of the file system that contains `file`.
     pub(super) fn of(file: impl AsFd) -> io::Result<Medium> {
         Ok(Medium(magic(&fstatfs(file)?)))
     }
 
-    /// For writes that bypass the page cache.
+    /// Returns how to make a direct write durable on this file system.
     pub(super) fn durable_by(self) -> DurableBy {
         match self.0 {
             EXT4 | XFS => DurableBy::Flag,
@@ -61,12 +62,13 @@ impl Medium {
         }
     }
 
-    /// Whether an overwrite takes new space before it gives back the old one.
+    /// Returns whether an overwrite allocates new space before it releases the old space.
     pub(super) fn copies_on_write(self) -> bool {
         matches!(self.0, BTRFS | ZFS | BCACHEFS | NILFS)
     }
 
-    /// Whether a direct write may still be under way when its process is gone, system call or not.
+    /// Returns whether a direct write can remain in flight after its process has exited, even if it
+    /// was a blocking system call.
     pub(super) fn leaves_direct_writes(self) -> bool {
         matches!(self.0, NFS | SMB | CIFS)
     }
@@ -79,13 +81,13 @@ impl Medium {
 #[expect(
     clippy::cast_possible_truncation,
     clippy::cast_sign_loss,
-    reason = "magic numbers have 32 bits, whatever the word that they come in"
+    reason = "magic numbers have 32 bits, regardless of the width of `f_type`"
 )]
 fn magic(stat: &StatFs) -> u32 {
     stat.f_type as u32
 }
 
-/// Has the files that are created in a directory from now on overwritten in place, where the file system can.
+/// Disables copy-on-write for files created in `dir` from now on.
 pub(super) fn overwrite_in_place(dir: &OwnedFd) -> io::Result<()> {
     let flags = ioctl_getflags(dir)?;
     if !flags.contains(IFlags::NOCOW) {
@@ -94,7 +96,7 @@ pub(super) fn overwrite_in_place(dir: &OwnedFd) -> io::Result<()> {
     Ok(())
 }
 
-/// What a power cut takes although it was synced, if a directory lies on such a thing: a sentence for the log.
+/// Returns a warning for the log if the file system of `dir` can lose synced data on power loss.
 pub(super) fn warning(dir: &File) -> io::Result<Option<String>> {
     if Medium::of(dir)?.is_memory() {
         return Ok(Some(
@@ -115,22 +117,23 @@ pub(super) fn warning(dir: &File) -> io::Result<Option<String>> {
 /// How a file system is mounted.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Mount {
-    /// Its kind, as `ext4`.
+    /// The file system type, such as `ext4`.
     pub kind: String,
-    /// The device, or what stands for it.
+    /// The device or other mount source.
     pub source: String,
-    /// All options, separated by commas.
+    /// The mount and file system options, separated by commas.
     pub options: String,
 }
 
-/// Where a directory lies.
+/// Returns the mount that contains `dir`.
 pub(super) fn mount(dir: &File) -> io::Result<Option<Mount>> {
     let info = std::fs::read_to_string(format!("/proc/self/fdinfo/{}", dir.as_raw_fd()))?;
     let mounts = std::fs::read_to_string("/proc/self/mountinfo")?;
     Ok(mount_id(&info).and_then(|id| mount_in(&mounts, id)))
 }
 
-/// Reads `/proc/PID/mountinfo`: the options of the mount, then behind a dash kind, source and options of the file system.
+/// Finds mount `id` in the text of `/proc/PID/mountinfo`. Each line has the mount options, a dash,
+/// and then the file system's type, source and options.
 fn mount_in(mounts: &str, id: &str) -> Option<Mount> {
     let line = mounts.lines().find(|line| line.split(' ').next() == Some(id))?;
     let (mount, system) = line.split_once(" - ")?;
@@ -140,12 +143,13 @@ fn mount_in(mounts: &str, id: &str) -> Option<Mount> {
     Some(Mount { kind, source, options })
 }
 
-/// Reads `/proc/PID/fdinfo/FD`.
+/// Extracts the mount ID from the text of `/proc/PID/fdinfo/FD`.
 fn mount_id(info: &str) -> Option<&str> {
     info.lines().find_map(|line| line.strip_prefix("mnt_id:")).map(str::trim)
 }
 
-/// Reads `/proc/PID/mountinfo`: the option of a mount that makes a sync promise nothing.
+/// Returns the option, if any, that makes syncs ineffective on mount `id`. `mounts` is the text of
+/// `/proc/PID/mountinfo`.
 fn careless_option<'a>(mounts: &'a str, id: &str) -> Option<&'a str> {
     let mount = mounts.lines().find(|line| line.split(' ').next() == Some(id))?;
     let options = mount.rsplit(' ').next()?;

@@ -1,7 +1,7 @@
-//! A directory that is only looked at: files are opened for reading, and nothing is ever changed.
+//! A read-only backend for offline inspection of a data directory.
 //!
-//! Every operation is done when it is submitted, through the memory map, so that one thread and no ring will do. Syncs have
-//! nothing to make durable and succeed.
+//! Every operation completes during submission, and reads use a memory map, so no threads or ring
+//! are needed. Syncs succeed without doing anything.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,7 +16,7 @@ use super::mapped::{OpenFile, Window};
 use super::{Class, Completion, Disk, Done, FileId, Op, OpenMode, Tag, Wake, path};
 use crate::buffer::AlignedBuf;
 
-/// A [`Disk`] that reads and refuses everything else.
+/// A [`Disk`] that serves reads and rejects all modifications.
 pub struct OfflineDisk {
     dir: DataDir,
     files: BTreeMap<FileId, OpenFile>,
@@ -27,7 +27,8 @@ pub struct OfflineDisk {
 }
 
 impl OfflineDisk {
-    /// Opens the data directory, which must exist. `on_read` is told of the bytes of each read, for a progress bar.
+    /// Opens the data directory, which must exist. `on_read` receives the byte count of each read,
+    /// for a progress bar.
     pub fn open(dir: &Path, on_read: impl FnMut(u64) + 'static) -> io::Result<OfflineDisk> {
         Ok(OfflineDisk {
             dir: DataDir::open(dir, PageCache::Use)?,
@@ -66,7 +67,8 @@ impl OfflineDisk {
         let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NOFOLLOW;
         let fd = fs::openat(&self.dir.root, name, flags, Mode::empty())?;
         let bytes = data_dir::file_bytes(&fd)?;
-        // What an earlier process left in the cache may never have reached the device (P5).
+        // Drop cached pages: data that an earlier process wrote may never have reached the device
+        // (P5).
         fs::fadvise(&fd, 0, None, fs::Advice::DontNeed)?;
         self.opened += 1;
         let file = FileId(self.opened);
@@ -92,7 +94,7 @@ impl Disk for OfflineDisk {
         out.append(&mut self.ended);
     }
 
-    /// Never blocks: what was submitted has ended.
+    /// Never blocks, because every operation completes during submission.
     fn wait(&mut self, _: Option<Duration>) {}
 
     fn waker(&self) -> Arc<dyn Wake> {

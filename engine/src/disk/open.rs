@@ -1,4 +1,5 @@
-//! Which backend a directory is used through: chosen at the start, overridable, and never silently.
+//! Selects the disk backend at startup. The operator can override the choice, and a fallback always
+//! reports its reason.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -13,56 +14,57 @@ use super::{Class, Completion, Disk, Op, Tag, Wake, medium};
 
 pub use super::medium::Mount;
 
-/// What the operator asks for.
+/// The disk backend that the operator requests.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub enum Backend {
-    /// The ring, or system calls where the kernel refuses it.
+    /// Use io_uring, and fall back to system calls if it is unavailable.
     #[default]
     Auto,
-    /// The ring or nothing.
+    /// Use io_uring, and fail if it is unavailable.
     Uring,
-    /// System calls.
+    /// Use blocking system calls on worker threads.
     Syscall,
 }
 
-/// Why a directory cannot be used.
+/// Why a disk backend could not be opened.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OpenDiskError {
-    /// The ring was asked for by name and cannot be had.
+    /// io_uring was explicitly requested and is unavailable.
     #[error(
         "io_uring was requested but is unavailable: {source}; select the automatic or the system \
          call backend"
     )]
     Uring {
-        /// Who refuses it.
+        /// Why io_uring setup failed.
         #[source]
         source: io::Error,
     },
-    /// The directory cannot be opened, or the threads not be started.
+    /// The directory cannot be opened, or the worker threads cannot be started.
     #[error("cannot use {path} as a data directory: {source}")]
     Directory {
-        /// Which.
+        /// The data directory.
         path: PathBuf,
-        /// Why.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
 }
 
-/// One of the real backends.
+/// Either of the two real disk backends.
 pub enum AnyDisk {
-    /// Through io_uring.
+    /// The io_uring backend.
     Uring(Box<UringDisk>),
-    /// Through system calls.
+    /// The system call backend.
     Syscall(SyscallDisk),
 }
 
 impl AnyDisk {
-    /// For an owner that waits for sockets, too, and so not in [`Disk::wait`]: after a [`Disk::poll`] that has brought
-    /// nothing, `completed` is raised as soon as another one is due, and perhaps more often.
+    /// Registers a completion signal, for an owner that also waits on sockets and so cannot use
+    /// [`Disk::wait`]. After a [`Disk::poll`] that returned nothing, `completed` is raised as soon
+    /// as another poll is due. It may also be raised spuriously.
     ///
-    /// Requires: the disk has no signal yet, and nothing in flight.
+    /// Requires: no signal is registered yet, and no operation is in flight.
     pub fn signal(&mut self, completed: Signal) -> io::Result<()> {
         match self {
             AnyDisk::Uring(disk) => disk.signal(completed),
@@ -71,19 +73,19 @@ impl AnyDisk {
     }
 }
 
-/// Opens the data directory, which must exist. With the disk comes the reason if it is not the ring that
-/// [`Backend::Auto`] prefers, for one line in the log.
+/// Opens the data directory, which must exist. If [`Backend::Auto`] fell back to system calls, also
+/// returns the reason, for the log.
 pub fn open_disk(dir: &Path, backend: Backend) -> Result<(AnyDisk, Option<String>), OpenDiskError> {
     open_with(dir, backend, |dir| UringDisk::open(dir, UringOptions::default()))
 }
 
-/// What the log should say of the file system that a directory lies on: why a power cut may take what is durable
-/// elsewhere. What cannot be found out is no reason to worry anybody.
+/// Returns a warning for the log if the file system of `dir` can lose synced data on power loss.
+/// Returns `None` if that cannot be determined.
 pub fn medium_warning(dir: &Path) -> Option<String> {
     medium::warning(&std::fs::File::open(dir).ok()?).ok()?
 }
 
-/// How the file system that a directory lies on is mounted, if that can be found out.
+/// Returns the mount that contains `dir`, if it can be determined.
 pub fn mount(dir: &Path) -> Option<Mount> {
     medium::mount(&std::fs::File::open(dir).ok()?).ok()?
 }
@@ -93,7 +95,7 @@ fn open_with(
     backend: Backend,
     ring: impl FnOnce(&Path) -> io::Result<UringDisk>,
 ) -> Result<(AnyDisk, Option<String>), OpenDiskError> {
-    // Whatever is wrong with the directory is not the ring's fault.
+    // Check the directory first, so that its errors are not blamed on io_uring.
     super::data_dir::DataDir::open(dir, PageCache::Use)
         .map_err(|source| of_directory(dir, source))?;
     let why = match backend {

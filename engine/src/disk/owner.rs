@@ -1,30 +1,31 @@
-//! Who gets a completion: the kind of job in the upper byte of a tag, the job's own number below.
+//! Routes completions to components. A tag has the component in its top byte, and a number chosen
+//! by the component in the rest.
 
 use crate::disk::Tag;
 use crate::types::CheckpointOrigin;
 
-/// The owner of an operation.
+/// The component that submitted an operation and receives its completion.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Owner {
-    /// The frame of this sequence number.
+    /// The write of the log frame with this sequence number.
     Frame(u64),
-    /// The slot that is being made.
+    /// A step of slot preallocation.
     Slot,
-    /// The checkpoint that is being written, and which of its steps.
+    /// A checkpoint writer, identified by the checkpoint's origin, and its step number.
     Checkpoint(CheckpointOrigin, u64),
     /// A read of entries or of a checkpoint.
     Read(u64),
-    /// The removal of a checkpoint nobody needs.
+    /// The removal of an obsolete checkpoint.
     Removal,
-    /// The piece that the scrubber reads.
+    /// A scrubber read.
     Scrub,
-    /// A call that waits for it.
+    /// A synchronous operation with this number.
     Blocking(u64),
-    /// A frame of values.
+    /// The write of a VALUES frame.
     Values,
-    /// A read of the cleaner from this slot.
+    /// A garbage collector read from this slot.
     Cleaner(u32),
-    /// The spare file for a checkpoint.
+    /// An operation on the spare file that reserves space for the next checkpoint.
     Spare,
 }
 

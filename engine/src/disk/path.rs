@@ -1,4 +1,4 @@
-//! Which names an operation may use: relative to the data directory, at most one directory part.
+//! Validates operation paths: relative to the data directory, with at most one directory component.
 
 use std::io;
 

@@ -1,15 +1,16 @@
-//! Which waiting operation goes to the device next.
+//! The I/O scheduler, which decides which queued operation goes to the device next.
 //!
-//! Commits go first, always. The other classes share what is left by weight (a stride scheduler that counts bytes), and
-//! each has a limit on what it may have running, in operations and in bytes, as have the bulk classes together: all but
-//! commits and reads. A commit finds no more before it in the device's queue than those limits add up to, whatever floods
-//! which class. While commits come the others have a quarter of their limits: they stay near the device's speed, and
-//! a commit waits for a quarter as long.
+//! Commits always go first. The other classes share the remaining bandwidth by weight, using a
+//! stride scheduler that counts bytes. Each class has a limit on its in-flight operations and
+//! bytes, and the bulk classes (all except commits and reads) also share a combined limit. The
+//! limits bound the I/O ahead of a commit in the device queue, whichever class is flooded. While
+//! commits are active, the other classes get a quarter of their limits: their throughput stays
+//! close to the device's, and a commit waits a quarter as long.
 //!
 //! Invariants:
-//! - An operation that is larger than its class's limit runs when nothing else of its class does.
-//! - No class is starved: the one whose turn it is is waited for, also when the bulk classes together have no room for
-//!   its operation but would have for another's.
+//! - An operation larger than its class's limit runs when nothing else of that class is running.
+//! - No class starves: if the next bulk operation does not fit the combined limit, smaller
+//!   operations of other bulk classes do not overtake it.
 
 use std::collections::VecDeque;
 
@@ -27,24 +28,25 @@ const OTHERS: [Class; 7] = [
 ];
 const COMMIT: usize = Class::Commit as usize;
 
-/// What a turn costs a class: the inverse of its share. In the order of [`Class`].
+/// The stride of each [`Class`], in declaration order: the inverse of its bandwidth share.
 const STRIDES: [u64; CLASSES] = [0, 1, 1, 2, 4, 4, 8, 16];
 
-/// Up to this many bytes are one turn; more are as many as it takes.
+/// The scheduling quantum. An operation is charged one stride per quantum, rounded up.
 const TURN_BYTES: usize = 64 << 10;
 
-/// Commits are taken to have ended when the others have moved this much since the last one: about 10 ms of reading.
+/// Commits count as idle once the other classes have transferred this many bytes since the last
+/// commit: about 10 ms of reading.
 const CALM_BYTES: usize = 8 << 20;
 
-/// What the limits of the others are divided by while commits come.
+/// The divisor applied to the other classes' limits while commits are active.
 const BESIDE_COMMITS: usize = 4;
 
-/// How much may run at once.
+/// A limit on in-flight I/O.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Limit {
-    /// Operations; not 0.
+    /// The maximum number of operations; at least 1.
     pub(super) operations: usize,
-    /// Bytes that they read or write. A single larger operation is let through.
+    /// The maximum number of bytes being read or written. A larger operation may run alone.
     pub(super) bytes: usize,
 }
 
@@ -60,17 +62,17 @@ impl Limit {
     }
 }
 
-/// How much of each may run at once.
+/// The in-flight limits of all classes.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Limits {
-    /// Per class, in the order of [`Class`].
+    /// The limit of each [`Class`], in declaration order.
     pub(super) of_class: [Limit; CLASSES],
-    /// The bulk classes together.
+    /// The combined limit of the bulk classes.
     pub(super) bulk: Limit,
 }
 
 impl Limits {
-    /// The most operations that can ever run at once.
+    /// Returns an upper bound on the number of concurrent operations.
     pub(super) const fn total(&self) -> usize {
         let (mut total, mut class) = (0, 0);
         while class < CLASSES {
@@ -81,7 +83,7 @@ impl Limits {
     }
 }
 
-/// Lets one operation run; given back when it has ended.
+/// Permission to run one operation. Must be returned to the scheduler when the operation completes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[must_use]
 pub(super) struct Permit {
@@ -89,7 +91,7 @@ pub(super) struct Permit {
     bytes: usize,
 }
 
-/// What runs of a class.
+/// The in-flight operations and bytes of a class.
 #[derive(Clone, Copy, Default, Debug)]
 struct Running {
     operations: usize,
@@ -119,12 +121,12 @@ impl Running {
 pub(super) struct Schedule<T> {
     queues: [VecDeque<(usize, T)>; CLASSES],
     running: [Running; CLASSES],
-    /// Of the bulk classes together.
+    /// The in-flight total of all bulk classes.
     bulk: Running,
     /// Virtual time up to which each class has been served.
     passes: [u64; CLASSES],
     virtual_now: u64,
-    /// What the others have moved since the last commit; no more is counted than makes it calm.
+    /// Bytes that other classes have transferred since the last commit, capped at [`CALM_BYTES`].
     moved: usize,
     limits: Limits,
 }
@@ -145,32 +147,32 @@ impl<T> Schedule<T> {
         }
     }
 
-    /// Takes in an operation that has so many bytes at the device at once.
+    /// Queues an operation that will have `bytes` in flight at the device.
     pub(super) fn push(&mut self, class: Class, bytes: usize, item: T) {
         let at = class as usize;
         if self.queues[at].is_empty() {
-            // Idle time earns no credit.
+            // A class earns no credit while it is idle.
             self.passes[at] = self.passes[at].max(self.virtual_now);
         }
         self.queues[at].push_back((bytes, item));
     }
 
-    /// The next operation of any class.
+    /// Starts the next operation of any class, if the limits allow one.
     pub(super) fn next(&mut self) -> Option<(Permit, T)> {
         self.next_commit().or_else(|| self.next_other())
     }
 
-    /// The next commit, unless too many run.
+    /// Starts the next commit, unless the commit limit is reached.
     pub(super) fn next_commit(&mut self) -> Option<(Permit, T)> {
         self.has_room(Class::Commit).then(|| self.start(Class::Commit))?
     }
 
-    /// Whether one commit waits and none runs.
+    /// Returns whether exactly one commit is queued and none is running.
     pub(super) fn is_lone_commit(&self) -> bool {
         self.queues[COMMIT].len() == 1 && self.running[COMMIT].operations == 0
     }
 
-    /// The next operation that is not a commit, by weight among the classes below their limits.
+    /// Starts the next non-commit operation, chosen by weight among the classes below their limits.
     pub(super) fn next_other(&mut self) -> Option<(Permit, T)> {
         let first = |classes: &[Class]| {
             let waiting = classes.iter().copied().filter(|class| self.has_room(*class));
@@ -178,7 +180,7 @@ impl<T> Schedule<T> {
         };
         let class = match first(&OTHERS)? {
             class if !is_bulk(class) || self.has_bulk_room(class) => class,
-            // What else is bulk waits with it, or it might wait for ever.
+            // Hold back the other bulk classes too, or they could starve this one.
             _ => first(&[Class::Read])?,
         };
         self.start(class)
@@ -200,7 +202,7 @@ impl<T> Schedule<T> {
         Some((Permit { class, bytes }, item))
     }
 
-    /// An operation that `next` handed out has ended.
+    /// Releases the permit of a completed operation.
     pub(super) fn finished(&mut self, permit: Permit) {
         let Permit { class, bytes } = permit;
         self.running[class as usize].end(bytes);
@@ -212,13 +214,13 @@ impl<T> Schedule<T> {
         }
     }
 
-    /// Removes what has not been handed out.
+    /// Removes and returns all operations that have not started.
     pub(super) fn take_queued(&mut self) -> Vec<T> {
         let queues = self.queues.iter_mut().flat_map(std::mem::take);
         queues.map(|(_, item)| item).collect()
     }
 
-    /// Whether something of this class waits that its own limit lets run.
+    /// Returns whether `class` has a queued operation that fits the class's own limit.
     fn has_room(&self, class: Class) -> bool {
         let at = class as usize;
         let limit = self.limit(class, self.limits.of_class[at]);
@@ -226,7 +228,7 @@ impl<T> Schedule<T> {
         next.is_some_and(|(bytes, _)| self.running[at].has_room(*bytes, limit))
     }
 
-    /// What becomes of a limit while commits come.
+    /// Returns the effective limit, which is reduced for other classes while commits are active.
     fn limit(&self, class: Class, limit: Limit) -> Limit {
         let is_beside = class != Class::Commit && self.moved < CALM_BYTES;
         if is_beside { limit.beside_commits() } else { limit }
@@ -265,7 +267,7 @@ mod tests {
         std::iter::from_fn(next).collect()
     }
 
-    /// Serves the classes other than commits one operation at a time, and counts the bytes of each.
+    /// Runs non-commit operations one at a time and returns the bytes served per class.
     fn serve(schedule: &mut Schedule<u32>, turns: usize) -> [usize; CLASSES] {
         let mut served = [0; CLASSES];
         for _ in 0..turns {
@@ -346,7 +348,8 @@ mod tests {
         }
     }
 
-    /// Cleaning and checkpoints had most of the device while entries waited for a slot in the making.
+    /// Regression: garbage collection and checkpoints took most of the bandwidth while appends
+    /// waited for slot preallocation.
     #[test]
     fn a_slot_in_the_making_that_entries_wait_for_has_half_of_what_bulk_work_leaves() {
         let mut schedule = Schedule::new(limits([1; CLASSES], 1));
@@ -360,7 +363,7 @@ mod tests {
             let (permit, _) = schedule.next_other().unwrap();
             served[permit.class as usize] += permit.bytes;
             if permit.class == Class::Growth {
-                // The next piece of a slot follows the one before.
+                // Slot preallocation submits each write after the previous one completes.
                 schedule.push(Class::Growth, 256 << 10, item);
             }
             schedule.finished(permit);
@@ -395,7 +398,8 @@ mod tests {
         }
     }
 
-    /// Small operations of the other bulk classes went on taking what became free, and a large one waited for ever.
+    /// Regression: small operations of other bulk classes kept taking the freed capacity, and
+    /// starved a large one.
     #[test]
     fn a_large_operation_of_a_bulk_class_is_not_passed_by_small_ones_for_ever() {
         let bulk = Limit::new(8, 1_000);
@@ -433,7 +437,7 @@ mod tests {
             (0..1_000).for_each(|item| schedule.push(class, 0, item));
         }
         assert_eq!(serve(&mut schedule, 510), [0, 160, 160, 80, 40, 40, 20, 10]);
-        // Those that read much at once get their share of bytes, not of operations.
+        // Shares are measured in bytes, so classes with large operations run fewer of them.
         let mut schedule = Schedule::new(limits([1; CLASSES], 1));
         for item in 0..10_000 {
             schedule.push(Class::Read, 4 << 10, item);

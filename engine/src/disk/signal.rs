@@ -1,4 +1,4 @@
-//! A descriptor by which one thread, or the kernel, tells another that there is something to do.
+//! A pollable descriptor through which a thread, or the kernel, notifies another thread.
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
@@ -6,20 +6,20 @@ use std::sync::Arc;
 
 use rustix::event::{EventfdFlags, eventfd};
 
-/// An eventfd that is never read: whoever waits for it waits for edges, and each raise is one.
+/// An eventfd that is never read. Waiters must be edge-triggered, and each raise is one edge.
 #[derive(Clone, Debug)]
 pub struct Signal(Arc<OwnedFd>);
 
 impl Signal {
-    /// One that has not been raised.
+    /// Creates a signal that has not been raised.
     pub fn new() -> io::Result<Signal> {
         Ok(Signal(Arc::new(eventfd(0, EventfdFlags::CLOEXEC)?)))
     }
 
     pub(super) fn raise(&self) {
-        #[expect(clippy::host_endian_bytes, reason = "an eventfd counts in the machine's order")]
+        #[expect(clippy::host_endian_bytes, reason = "an eventfd uses native byte order")]
         let one = 1_u64.to_ne_bytes();
-        // Only a counter that has reached 2^64 would refuse.
+        // The write can fail only if the 64-bit counter overflows.
         rustix::io::write(self, &one).ok();
     }
 }

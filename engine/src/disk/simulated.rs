@@ -1,35 +1,39 @@
-//! A disk in memory that loses power, fails and lies, all from one seed.
+//! A deterministic in-memory disk that injects power loss, I/O errors and silent corruption.
 //!
-//! [`SimDisk`] is the device of one node and outlives the process that uses it; [`SimDisk::handle`] is the
-//! [`Disk`] of one process life. The fault model:
+//! [`SimDisk`] is one node's device and outlives the processes that use it. [`SimDisk::handle`]
+//! returns the [`Disk`] of one process. The fault model:
 //!
-//! - Bytes are kept in 512-byte sectors and 4 KiB pages. What a process reads is the *current* content;
-//!   what a power cut leaves for certain is the *durable* one. A durable write changes both when it
-//!   completes, a deferred one only the current one.
-//! - Operations in flight complete in any order, by latencies drawn from the seed. A [`Op::Sync`] covers
-//!   the writes and sizes whose completion this process had *polled* before it submitted the sync.
-//! - Creations, renames and removals are durable after an [`Op::SyncDir`] of their directory that was
-//!   submitted after their completion; each one without is kept or lost on its own. A rename is never
-//!   half done. A sync of a file makes its bytes durable, not its name.
-//! - A crash ([`SimDisk::crash`]) decides for every page that no sync has covered, and for every page of a
-//!   write in flight, durable or not: all of it kept, all of it dropped, or torn, which is each sector on
-//!   its own the old bytes, the bytes of any un-synced write, garbage or zeros. Sizes and names are kept
-//!   or dropped. [`SimDisk::crash_with`] lets the caller decide, to enumerate images.
-//! - The death of the process alone ([`SimDisk::kill`]) loses nothing that had completed; each operation in
-//!   flight happens or does not, and has ended when the next process begins: that one waits for LOCK. Without the wait
-//!   ([`SimFaults::late_us`]) it lands on what the next process has written since.
-//! - An operation may report an error ([`SimDisk::fail_next`], or by rate). A failed write leaves any mix of
-//!   old and new pages and sectors, a short one a prefix of its pages. A failed sync leaves its pages
-//!   *clean*: some durable, some lost, and no later sync brings the lost ones back.
-//! - A write may be lost or land elsewhere and report success; a read may bring flipped bits or the bytes
-//!   of another place; bits may rot ([`SimDisk::flip_bit`]).
-//! - The device has a capacity, and stalls.
+//! - Data is stored in 512-byte sectors and 4 KiB pages. A process reads the *current* content; the
+//!   *durable* content is guaranteed to survive power loss. A durable write updates both on
+//!   completion, and a deferred write updates only the current content.
+//! - In-flight operations complete in any order, with latencies drawn from the seed. An
+//!   [`Op::Sync`] covers the writes and size changes whose completions the process had *polled*
+//!   before it submitted the sync.
+//! - A creation, rename or removal is durable after an [`Op::SyncDir`] of its directory that was
+//!   submitted after it completed. Unsynced ones are kept or lost independently. Renames are
+//!   atomic. Syncing a file makes its data durable, but not its name.
+//! - On a crash ([`SimDisk::crash`]), every unsynced page and every page of an in-flight write,
+//!   durable or not, is kept, dropped or torn. Each sector of a torn page independently holds the
+//!   old data, the data of any unsynced write, garbage or zeros. Sizes and names are kept or
+//!   dropped. [`SimDisk::crash_with`] lets the caller choose, to enumerate crash images.
+//! - Killing the process ([`SimDisk::kill`]) loses no completed operation. Each in-flight operation
+//!   may or may not take effect, and finishes before the next process starts, which waits for
+//!   `LOCK`. Without that wait ([`SimFaults::late_us`]), the operation can overwrite the next
+//!   process's data.
+//! - An operation can fail, on request ([`SimDisk::fail_next`]) or at a configured rate. A failed
+//!   write leaves any mix of old and new pages and sectors, and a short write leaves a prefix of
+//!   its pages. A failed sync marks its pages *clean*: some are durable, some are lost, and no
+//!   later sync restores the lost ones.
+//! - A write can be lost or misdirected and still report success. A read can return flipped bits or
+//!   data from another location. Stored bits can flip ([`SimDisk::flip_bit`]).
+//! - The device has a limited capacity, and can stall.
 //!
-//! Time is the driver's: [`SimDisk::advance`] moves it, [`SimDisk::next_due`] says how far. While a process
-//! starts and nobody drives, its [`Disk::wait`] moves time itself, to the next completion or its timeout; with
-//! nothing in flight and no timeout it returns at once, since nothing could ever end it.
+//! The test driver controls time: [`SimDisk::advance`] moves the clock, and [`SimDisk::next_due`]
+//! returns the next completion time. During startup, when no driver runs, [`Disk::wait`] advances
+//! the clock to the next completion or its timeout. With nothing in flight and no timeout it
+//! returns immediately, because it could otherwise never return.
 //!
-//! Same seed and same calls, same behaviour.
+//! The same seed and calls always produce the same behavior.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -57,52 +61,53 @@ const SECTOR_BYTES: usize = 512;
 const PAGE_BYTES: usize = 4096;
 const SECTORS_PER_PAGE: usize = PAGE_BYTES / SECTOR_BYTES;
 
-/// Something that a power cut may take.
+/// An unsynced change that power loss may undo.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Unsynced {
-    /// 512 bytes of a file.
+    /// A 512-byte sector of a file.
     Sector {
-        /// Of which file.
+        /// The file that contains the sector.
         path: Arc<str>,
-        /// Where, in bytes.
+        /// The sector's byte offset in the file.
         offset: u64,
-        /// How many un-synced writes it has seen.
+        /// The number of unsynced writes to the sector.
         versions: usize,
-        /// Whether the newest of them differs from the durable bytes.
+        /// Whether the newest write differs from the durable data.
         changes: bool,
     },
     /// The size of a file.
     Size {
-        /// Of which file.
+        /// The resized file.
         path: Arc<str>,
-        /// What it falls back to, in bytes.
+        /// The durable size in bytes.
         durable: u64,
-        /// What it was last set to, in bytes.
+        /// The most recently set size in bytes.
         newest: u64,
     },
-    /// The creation, renaming or removal of a name.
+    /// The creation, rename or removal of a directory entry.
     Entry {
-        /// The name that appeared, or else the one that went.
+        /// The added path or, for a removal, the removed path.
         path: Arc<str>,
     },
 }
 
-/// What a power cut does to it. Sizes and names know only [`Fate::New`], [`Fate::Version`] (sizes), and lost.
+/// What power loss does to an [`Unsynced`] change. A size survives with [`Fate::New`] or
+/// [`Fate::Version`], and a directory entry only with [`Fate::New`]; any other fate undoes them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Fate {
-    /// The newest un-synced state survives.
+    /// The newest unsynced state survives.
     New,
-    /// The n-th un-synced write survives, oldest first, from 0.
+    /// The n-th unsynced write survives, counting from 0 for the oldest.
     Version(usize),
-    /// The durable state is what remains.
+    /// The change is lost, and the durable state remains.
     Old,
-    /// Random bytes.
+    /// The sector is filled with random bytes.
     Garbage,
-    /// Zeros.
+    /// The sector is filled with zeros.
     Zero,
 }
 
-/// Everything on a disk at one moment, with what was in flight to it. Copies share pages.
+/// A point-in-time copy of a simulated disk, including in-flight operations. Copies share pages.
 #[derive(Clone)]
 pub struct SimImage(Volume);
 
@@ -112,10 +117,10 @@ impl fmt::Debug for SimImage {
     }
 }
 
-/// The number of an operation on one disk, from the first to the last process.
+/// The submission number of an operation, unique across all processes that use a disk.
 type OpNumber = u64;
 
-/// Which operations a sync covers: those before it whose completion its process had seen.
+/// The operations that a sync covers: the earlier ones whose completions the process had polled.
 #[derive(Clone, Debug)]
 struct Covered {
     before: OpNumber,
@@ -128,7 +133,7 @@ impl Covered {
     }
 }
 
-/// A power cut in progress.
+/// The state of a simulated power loss while it is applied.
 struct Crash<'a> {
     choose: &'a mut dyn FnMut(&Unsynced) -> Fate,
     random: &'a mut Random,
@@ -145,7 +150,7 @@ impl Crash<'_> {
     }
 }
 
-/// The disk of one node. Clones are the same disk.
+/// One node's simulated disk. Clones refer to the same disk.
 #[derive(Clone)]
 pub struct SimDisk {
     core: Arc<Mutex<Core>>,
@@ -163,13 +168,13 @@ impl fmt::Debug for SimDisk {
 }
 
 impl SimDisk {
-    /// An empty disk.
+    /// Creates an empty disk.
     pub fn new(seed: u64, faults: SimFaults) -> SimDisk {
         SimDisk { core: Arc::new(Mutex::new(Core::new(seed, faults))) }
     }
 
-    /// The [`Disk`] of a new process. The process before it, if it still ran, is killed: its operations
-    /// never complete.
+    /// Starts a new process and returns its [`Disk`]. Kills the previous process if it is still
+    /// running, so its operations never complete.
     pub fn handle(&self) -> SimHandle {
         let mut core = self.core.lock();
         core.end_process();
@@ -181,153 +186,157 @@ impl SimDisk {
         }
     }
 
-    /// Moves the disk's time to `now_us`, if it is not there yet, and completes what is due.
+    /// Advances the clock to at least `now_us` and completes the operations that are due.
     pub fn advance(&self, now_us: u64) {
         self.core.lock().advance(now_us);
     }
 
-    /// The disk's time in microseconds.
+    /// Returns the disk's clock in microseconds.
     pub fn now_us(&self) -> u64 {
         self.core.lock().now_us
     }
 
-    /// When the next operation completes, in microseconds; now, if completions wait to be polled.
+    /// Returns the time of the next completion in microseconds, or the current time if completions
+    /// are ready to be polled.
     pub fn next_due(&self) -> Option<u64> {
         self.core.lock().next_due()
     }
 
-    /// How many operations have been submitted and not completed.
+    /// Returns the number of operations that are submitted and not yet complete.
     pub fn in_flight(&self) -> usize {
         self.core.lock().flights.len()
     }
 
-    /// Cuts the power, as the fault rates and the seed decide.
+    /// Simulates power loss, with an outcome drawn from the seed and the fault rates.
     pub fn crash(&self) {
         self.core.lock().crash_seeded();
     }
 
-    /// Cuts the power; everything handed over survives, also what was in flight.
+    /// Simulates power loss in which every submitted change survives, even if it was in flight.
     pub fn crash_keep_all(&self) {
         self.crash_with(|_| Fate::New);
     }
 
-    /// Cuts the power; nothing survives that was not durable.
+    /// Simulates power loss in which only durable data survives.
     pub fn crash_drop_all(&self) {
         self.crash_with(|_| Fate::Old);
     }
 
-    /// Cuts the power; `choose` decides for each item of [`SimDisk::unsynced`], in that order.
+    /// Simulates power loss, calling `choose` for each item of [`SimDisk::unsynced`] in order.
     pub fn crash_with(&self, mut choose: impl FnMut(&Unsynced) -> Fate) {
         self.core.lock().crash(&mut choose);
     }
 
-    /// What a crash at this moment would decide about: sectors and sizes by file, then names.
+    /// Returns the changes that power loss could undo now: sectors and sizes by file, then
+    /// directory entries.
     pub fn unsynced(&self) -> Vec<Unsynced> {
         self.core.lock().unsynced()
     }
 
-    /// Ends the process and leaves the machine running.
+    /// Kills the process without power loss.
     pub fn kill(&self) {
         let mut core = self.core.lock();
         core.end_process();
         core.counters.kills += 1;
     }
 
-    /// A copy of everything on the disk and in flight to it.
+    /// Returns a copy of the disk's contents and in-flight operations.
     pub fn snapshot(&self) -> SimImage {
         SimImage(self.core.lock().volume.clone())
     }
 
-    /// Puts the disk back; whoever used it is dead. A crash afterwards decides about what was in flight.
+    /// Restores the disk to `image` and invalidates the current handle. A subsequent crash decides
+    /// the fate of the image's in-flight operations.
     pub fn restore(&self, image: &SimImage) {
         let mut core = self.core.lock();
         core.forget_process();
         core.volume = image.0.clone();
     }
 
-    /// Starts the chances anew, to try another fate from the same image.
+    /// Reseeds the random generator, to get a different outcome from the same image.
     pub fn reseed(&self, seed: u64) {
         self.core.lock().random = Random::new(seed);
     }
 
-    /// Replaces the rates and latencies.
+    /// Replaces the fault rates and latencies.
     pub fn set_faults(&self, faults: SimFaults) {
         self.core.lock().faults = faults;
     }
 
-    /// Sets what all files together may have, in bytes.
+    /// Sets the limit on the total size of all files, in bytes.
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.core.lock().faults.capacity_bytes = bytes;
     }
 
-    /// What all files together have now, in bytes.
+    /// Returns the total size of all files, in bytes.
     pub fn used_bytes(&self) -> u64 {
         self.core.lock().volume.used_bytes()
     }
 
-    /// The next operation of `kind` that is submitted ends with `error`. `WriteZero` is a short write.
+    /// Fails the next submitted operation of `kind` with `error`. `WriteZero` causes a short write.
     pub fn fail_next(&self, kind: OpKind, error: io::ErrorKind) {
         self.core.lock().fail_after(kind, 0, error);
     }
 
-    /// Likewise, after `skip` operations of that kind have gone well.
+    /// Like [`SimDisk::fail_next`], but first skips `skip` operations of `kind`.
     pub fn fail_after(&self, kind: OpKind, skip: u64, error: io::ErrorKind) {
         self.core.lock().fail_after(kind, skip, error);
     }
 
-    /// The next write that is submitted reports success and changes nothing.
+    /// Makes the next submitted write report success without changing anything.
     pub fn lose_next_write(&self) {
         self.core.lock().inject(OpKind::Write, faults::Fault::Lost);
     }
 
-    /// The next write that is submitted reports success and lands elsewhere.
+    /// Makes the next submitted write report success but land at a random location.
     pub fn misdirect_next_write(&self) {
         self.core.lock().inject(OpKind::Write, faults::Fault::Misdirected);
     }
 
-    /// After `skip` reads that go well one brings the bytes of another place.
+    /// Skips `skip` reads, then makes one read return data from a random location.
     pub fn misdirect_read_after(&self, skip: u64) {
         self.core.lock().inject_after(OpKind::Read, skip, faults::Fault::Misdirected);
     }
 
-    /// After `skip` reads that go well one brings one to eight wrong bits.
+    /// Skips `skip` reads, then flips one to eight bits in the result of one read.
     pub fn flip_read_after(&self, skip: u64) {
         self.core.lock().inject_after(OpKind::Read, skip, faults::Fault::Flipped);
     }
 
-    /// Every read of the page at `offset` of a file ends with an error, until it is written or [`SimDisk::mend`].
+    /// Fails every read of the page at `offset` of a file, until the page is rewritten or
+    /// [`SimDisk::mend`] is called.
     ///
-    /// Requires: the file exists, and a page starts there.
+    /// Requires: the file exists, and `offset` is page-aligned.
     pub fn refuse_page(&self, path: &str, offset: u64) {
         self.core.lock().refuse(path, offset);
     }
 
-    /// Whether something is still to go wrong with an operation of `kind` that is not submitted yet.
+    /// Returns whether an injected fault is pending for a future operation of `kind`.
     pub fn is_fault_waiting(&self, kind: OpKind) -> bool {
         self.core.lock().is_fault_waiting(kind)
     }
 
-    /// What waits for an operation to strike does not strike any more.
+    /// Cancels all injected faults that have not triggered yet.
     pub fn forgive(&self) {
         self.core.lock().forgive();
     }
 
-    /// Every page can be read again.
+    /// Makes all unreadable pages readable again.
     pub fn mend(&self) {
         self.core.lock().mend();
     }
 
-    /// Nothing completes before `us` microseconds have passed.
+    /// Delays all completions until `us` microseconds from now.
     pub fn stall(&self, us: u64) {
         self.core.lock().stall(us);
     }
 
-    /// Flips a bit of a file, for good. Bit 0 is the lowest of the first byte.
+    /// Durably flips one bit of a file. Bit 0 is the least significant bit of the first byte.
     ///
-    /// Requires: the file exists and is long enough.
+    /// Requires: the file exists and contains the bit.
     pub fn flip_bit(&self, path: &str, bit: u64) {
         let mut core = self.core.lock();
-        let file = core.file_mut(path).expect("a test flips bits of a file that exists");
+        let file = core.file_mut(path).expect("the file exists");
         file.current.flip_bit(bit);
         if bit / 8 < file.durable.bytes() {
             file.durable.flip_bit(bit);
@@ -335,22 +344,22 @@ impl SimDisk {
         core.counters.flipped_bits += 1;
     }
 
-    /// What a process would read.
+    /// Returns a file's current content, as a process would read it.
     pub fn read_file(&self, path: &str) -> Option<Vec<u8>> {
         self.core.lock().file_mut(path).map(|file| file.current.to_vec())
     }
 
-    /// What a power cut leaves for certain, if the name survives.
+    /// Returns a file's durable content, which survives power loss if its directory entry does.
     pub fn read_durable(&self, path: &str) -> Option<Vec<u8>> {
         self.core.lock().file_mut(path).map(|file| file.durable.to_vec())
     }
 
-    /// Puts a durable file there in place of what was, with its directory.
+    /// Durably creates or replaces a file, and creates its directory if needed.
     pub fn write_file(&self, path: &str, bytes: &[u8]) {
         self.core.lock().volume.place(path, bytes);
     }
 
-    /// Takes a file away, durably.
+    /// Durably removes a file.
     pub fn remove_file(&self, path: &str) {
         self.core.lock().volume.take_away(path);
     }
@@ -360,23 +369,23 @@ impl SimDisk {
     /// Requires: the file exists.
     pub fn set_len(&self, path: &str, bytes: u64) {
         let mut core = self.core.lock();
-        let file = core.file_mut(path).expect("a test sizes a file that exists");
+        let file = core.file_mut(path).expect("the file exists");
         file.current.set_bytes(bytes);
         file.durable.set_bytes(bytes);
     }
 
-    /// The paths of all files, sorted.
+    /// Returns the paths of all files, sorted.
     pub fn files(&self) -> Vec<String> {
         self.core.lock().volume.paths_of_files()
     }
 
-    /// What has been done and injected so far.
+    /// Returns the counts of operations and injected faults so far.
     pub fn counters(&self) -> SimCounters {
         self.core.lock().counters
     }
 }
 
-/// A simulated disk in the hands of one process.
+/// One process's handle to a simulated disk.
 pub struct SimHandle {
     core: Arc<Mutex<Core>>,
     process: u64,
@@ -392,7 +401,8 @@ impl Wake for SimWaker {
 }
 
 impl SimHandle {
-    /// Whether the process that holds it still lives as far as the disk is concerned.
+    /// Returns whether this handle's process is still alive, that is, has not been killed, crashed
+    /// or replaced.
     pub fn is_alive(&self) -> bool {
         self.core.lock().process == self.process
     }

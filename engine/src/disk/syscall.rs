@@ -1,8 +1,8 @@
-//! The disk through plain system calls, for systems that forbid io_uring.
+//! The system call backend, for systems that forbid io_uring.
 //!
-//! It owns threads, because a system call on a file blocks: some for commits alone, some for the rest, so
-//! that a checkpoint never stands before a commit. Threads take their work from one `Schedule` and leave
-//! completions in one list; the owner and the threads meet at a single short lock.
+//! File system calls block, so this backend runs them on worker threads. Commits have dedicated
+//! threads, so that they never queue behind a checkpoint. Workers take operations from one
+//! `Schedule` and append completions to one list. A single, briefly held mutex protects both.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -26,16 +26,18 @@ use super::{
 };
 use crate::buffer::AlignedBuf;
 
-/// How many threads, and through which path.
+/// Thread counts and I/O mode of the system call backend.
 #[derive(Clone, Copy, Debug)]
 pub struct SyscallOptions {
-    /// Threads that only commit: as many frames can be in flight. At least 1.
+    /// The number of threads dedicated to commits, which limits concurrent frame writes. At least
+    /// 1.
     pub commit_threads: usize,
-    /// Threads for everything else. At least 1; with 2, reads need not wait for bulk work.
+    /// The number of threads for all other operations. At least 1; with 2, reads need not wait for
+    /// bulk I/O.
     pub other_threads: usize,
-    /// Whether a commit that is alone is left to the owner's next [`Disk::wait`], which then makes the system call itself:
-    /// two changes of threads less, for an owner that waits soon after it has submitted. Such a wait lasts as long as the
-    /// write, whatever its timeout and the waker say.
+    /// Whether the owner's next [`Disk::wait`] executes a lone commit itself. This saves two thread
+    /// switches if the owner waits soon after submitting. Such a wait lasts as long as the write,
+    /// regardless of its timeout and the waker.
     pub inline_commits: bool,
     /// Whether to bypass the page cache.
     pub page_cache: PageCache,
@@ -52,7 +54,7 @@ impl Default for SyscallOptions {
     }
 }
 
-/// A [`Disk`] that makes its system calls on threads of its own.
+/// A [`Disk`] that makes blocking system calls on its own worker threads.
 pub struct SyscallDisk {
     shared: Arc<Shared>,
     threads: Vec<JoinHandle<()>>,
@@ -87,7 +89,7 @@ impl SyscallDisk {
 
     /// See [`AnyDisk::signal`](super::open::AnyDisk::signal).
     pub(super) fn signal(&mut self, completed: Signal) -> io::Result<()> {
-        assert!(!self.inline_commits, "such commits need an owner that waits here");
+        assert!(!self.inline_commits, "inline commits require the owner to call `wait`");
         self.shared.completed.set(completed).map_err(|_| Errno::BUSY.into())
     }
 
@@ -107,7 +109,7 @@ impl Disk for SyscallDisk {
         op.assert_aligned();
         let mut state = self.shared.state.lock();
         state.schedule.push(class, op.device_bytes(), (tag, op));
-        // When a second one comes, a thread takes the first and the second is left to the owner.
+        // If a second commit arrives, a worker takes the first, and the owner executes the second.
         let is_left_to_owner = self.inline_commits && state.schedule.is_lone_commit();
         drop(state);
         match class {
@@ -178,7 +180,7 @@ impl Disk for SyscallDisk {
 }
 
 impl Drop for SyscallDisk {
-    /// Ends after what runs has ended: nothing of this disk touches a file once it is gone.
+    /// Waits for running operations, so that no file is accessed after the disk is dropped.
     fn drop(&mut self) {
         let queued = {
             let mut state = self.shared.state.lock();
@@ -189,14 +191,14 @@ impl Drop for SyscallDisk {
         self.shared.commit_waits.notify_all();
         self.shared.other_waits.notify_all();
         for thread in self.threads.drain(..) {
-            // A thread that panicked has already said so.
+            // A worker that panicked has already printed its message.
             drop(thread.join());
         }
     }
 }
 
-/// A commit thread takes nothing but commits, so the limit of that class is their number. Of the others one is left to
-/// reads.
+/// Derives the scheduler's limits from the thread counts. The commit limit is the number of commit
+/// threads. If there are several other threads, one is reserved for reads.
 fn limits(options: &SyscallOptions) -> Limits {
     let others = options.other_threads;
     let bulk = others.saturating_sub(1).max(1);
@@ -204,7 +206,7 @@ fn limits(options: &SyscallOptions) -> Limits {
         of_class: [
             Limit::new(options.commit_threads, usize::MAX),
             Limit::new(others, 1 << 20),
-            // Growth, catch-up, cleaning, checkpoint, background, scrub.
+            // Growth, catch-up, garbage collection, checkpoint, background, scrub.
             Limit::new(1, 512 << 10),
             Limit::new(bulk, 512 << 10),
             Limit::new(bulk, 512 << 10),
@@ -262,7 +264,8 @@ struct Shared {
 impl Wake for Shared {
     fn wake(&self) {
         if self.bell.ring() {
-            // The owner holds the lock from its look at the bell until it sleeps.
+            // The owner holds the lock from checking the flag until it sleeps, so taking the lock
+            // here prevents a lost wake-up.
             drop(self.state.lock());
             self.owner.notify_one();
         }
@@ -270,7 +273,7 @@ impl Wake for Shared {
 }
 
 impl Shared {
-    /// The life of a thread.
+    /// Runs a worker thread until the disk is dropped.
     fn work(&self, lane: Lane) {
         while let Some((permit, tag, op)) = self.next(lane) {
             let result = self.execute(op);
@@ -278,7 +281,7 @@ impl Shared {
         }
     }
 
-    /// Blocks until there is work; `None` when the disk goes away.
+    /// Blocks until an operation can start. Returns `None` when the disk is being dropped.
     fn next(&self, lane: Lane) -> Option<(Permit, Tag, Op)> {
         let mut state = self.state.lock();
         loop {
@@ -296,10 +299,10 @@ impl Shared {
         }
     }
 
-    /// Leaves a completion and wakes the owner if it sleeps.
+    /// Publishes a completion and wakes the owner if it is asleep.
     ///
-    /// The thread itself comes back for the work that the end of this operation allows, so no other
-    /// thread has to be woken for it.
+    /// The calling worker picks up the operation that this completion unblocks, so no other worker
+    /// needs waking.
     fn finish(&self, permit: Permit, completion: Completion) {
         let mut state = self.state.lock();
         state.schedule.finished(permit);
@@ -334,12 +337,13 @@ impl Shared {
         let (fd, direct) = self.open_as_wanted(path, mode)?;
         let FileFacts { bytes, durable_by } = self.dir.examine(&fd, direct)?;
         if !direct {
-            // What an earlier process left in the cache may never have reached the device (P5).
+            // Drop cached pages: data that an earlier process wrote may never have reached the
+            // device (P5).
             fs::fadvise(&fd, 0, None, fs::Advice::DontNeed)?;
         }
         let mut files = self.files.lock();
         let file = FileId(files.opened);
-        files.opened = files.opened.checked_add(1).expect("fewer than 2^32 opens in one life");
+        files.opened = files.opened.checked_add(1).expect("a process opens fewer than 2^32 files");
         files.open.insert(file, Arc::new(OpenFile { fd, durable_by }));
         Ok(Done::Opened { file, bytes })
     }
@@ -359,7 +363,7 @@ impl Shared {
     fn close_file(&self, file: FileId) -> io::Result<Done> {
         let closed =
             self.files.lock().open.remove(&file).ok_or_else(|| data_dir::not_open(file))?;
-        // Outside the lock: the last close of a removed file frees its blocks, which takes time.
+        // Close outside the lock: the last close of a removed file frees its blocks, which is slow.
         drop(closed);
         Ok(Done::Nothing)
     }
@@ -404,7 +408,7 @@ fn nothing<T>(result: rustix::io::Result<T>) -> io::Result<Done> {
     Ok(Done::Nothing)
 }
 
-/// Interrupted, or refused for now, with nothing done: the one case that is tried again.
+/// Retries `call` after EINTR or EAGAIN, which mean that it had no effect.
 fn retry<T>(mut call: impl FnMut() -> rustix::io::Result<T>) -> rustix::io::Result<T> {
     for _ in 0..data_dir::RETRIES_MAX {
         match call() {
@@ -415,7 +419,8 @@ fn retry<T>(mut call: impl FnMut() -> rustix::io::Result<T>) -> rustix::io::Resu
     call()
 }
 
-/// Reserves what the size asks for, then makes it the size; also where nothing can be reserved.
+/// Reserves `bytes` of space and sets the file size. Sets the size even if `fallocate` is
+/// unsupported.
 fn allocate(file: &OpenFile, bytes: u64) -> io::Result<Done> {
     if bytes > 0 {
         match retry(|| fs::fallocate(&file.fd, FallocateFlags::empty(), 0, bytes)) {
@@ -450,7 +455,7 @@ fn read(file: &OpenFile, offset: u64, mut buf: AlignedBuf) -> io::Result<Done> {
         let rest = &mut buf.as_mut_slice()[read..end];
         let count = retry(|| rustix::io::pread(&file.fd, &mut *rest, offset + read as u64))?;
         read += count;
-        // A direct read goes on at a block boundary only; one that ended elsewhere has met the end.
+        // A direct read can resume only at a block boundary. An unaligned count means end of file.
         if count == 0 || !read.is_multiple_of(crate::format::BLOCK_BYTES) {
             break;
         }

@@ -1,27 +1,25 @@
-//! The disk through io_uring: one ring, used by one thread, and no thread of its own.
+//! The io_uring backend: one ring, driven by the caller's thread.
 //!
 //! Invariants:
 //!
-//! - What an entry points to (buffers, paths) belongs to a `Flight` in the `Table` from before the
-//!   submission until its completion has been reaped. A flight is never dropped in between: when the disk
-//!   goes away it drains, and what does not end in time is leaked, never freed (P8).
-//! - There are at most as many flights as the submission queue has entries, and half as many as the
-//!   completion queue has: a push always finds room, and completions do not overflow. The kernel is also
-//!   required to keep those that would (`IORING_FEAT_NODROP`).
-//! - Every result is compared with what was asked for (P7); a sync is submitted only by a caller who has
-//!   seen the completions that it is to cover, or here, after the one it belongs to (P6).
-//! - The ring belongs to the thread that first polls or waits. A disk without operations in flight may
-//!   move: the next use from another thread makes a new ring there. With operations in flight it must
-//!   not, because they live and die with the thread that submitted them; then they and all later ones
-//!   end with an error.
+//! - The buffers and paths that a submission entry points to belong to a `Flight` in the `Table`,
+//!   from before submission until the completion is reaped, and are never freed in between.
+//!   Dropping the disk drains the ring, and leaks the operations that do not complete in time (P8).
+//! - In-flight operations number at most the size of the submission queue, and half the size of the
+//!   completion queue. A push therefore always succeeds, and completions do not overflow. The
+//!   kernel must also support `IORING_FEAT_NODROP`.
+//! - Every result is checked against its request (P7). A caller submits a sync only after it has
+//!   seen the completions that the sync must cover, and this module submits one only after the
+//!   corresponding write has completed (P6).
+//! - The ring belongs to the first thread that polls or waits. An idle disk may move to another
+//!   thread, where its next use creates a new ring. A disk with operations in flight must not move,
+//!   because they are tied to the submitting thread. If it does, they and all later operations
+//!   fail.
 //!
-//! An error of the ring itself is final: everything ends with it, and what the kernel may still hold is
-//! leaked.
+//! An error of the ring itself is fatal: all operations fail with it, and memory that the kernel
+//! may still use is leaked.
 
-#![expect(
-    unsafe_code,
-    reason = "the kernel is handed pointers that it uses until it says otherwise"
-)]
+#![expect(unsafe_code, reason = "the kernel uses submitted pointers until the operation completes")]
 
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
@@ -52,13 +50,13 @@ use setup::{Made, Rung};
 
 const SUBMISSION_ENTRIES: u32 = 128;
 
-/// What may be at the device at once.
+/// The limits on in-flight I/O.
 const LIMITS: Limits = Limits {
     of_class: [
-        // Commits are limited by how many frames may be in flight.
+        // In practice, the log's limit on in-flight frames bounds commits.
         Limit::new(32, usize::MAX),
         Limit::new(64, 1 << 20),
-        // Growth, catch-up, cleaning, checkpoint, background, scrub.
+        // Growth, catch-up, garbage collection, checkpoint, background, scrub.
         Limit::new(1, 512 << 10),
         Limit::new(8, 512 << 10),
         Limit::new(4, 512 << 10),
@@ -69,30 +67,31 @@ const LIMITS: Limits = Limits {
     bulk: Limit::new(8, 1 << 20),
 };
 
-// Each flight has one entry at a time, and the waker has one.
+// Each operation uses one submission entry at a time, and the waker uses one more.
 const _: () = assert!(LIMITS.total() < SUBMISSION_ENTRIES as usize);
 
-/// Kernel threads for operations that would block: on files, on anything else.
+/// Limits on the kernel's worker threads for blocking operations: for files, and for everything
+/// else.
 const KERNEL_WORKERS: [u32; 2] = [16, 2];
 
-/// The completion that says "somebody woke you".
+/// The `user_data` of the waker's poll.
 const WAKE: u64 = u64::MAX;
 
-/// How often one turn enters the kernel: for each step of an operation whose steps end at once, and no
-/// more when the kernel, short of memory, takes nothing.
+/// The maximum number of kernel entries per poll. Allows a multi-step operation to finish if its
+/// steps complete inline, but bounds the loop if the kernel is short of memory and accepts nothing.
 const ROUNDS_MAX: u32 = 4;
 
-/// How long a disk that goes away waits for what is in flight before it leaks it.
+/// How long a dropped disk waits for in-flight operations before it leaks them.
 const DRAIN: Duration = Duration::from_secs(10);
 
-/// How the files are used.
+/// Options of the io_uring backend.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct UringOptions {
     /// Whether to bypass the page cache.
     pub page_cache: PageCache,
 }
 
-/// A [`Disk`] on one io_uring.
+/// A [`Disk`] backed by one io_uring instance.
 pub struct UringDisk {
     ring: IoUring,
     rung: Rung,
@@ -110,17 +109,17 @@ pub struct UringDisk {
     broken: Option<(io::ErrorKind, String)>,
 }
 
-/// A completion as the ring has it.
+/// A raw completion queue entry.
 struct Arrival {
     user_data: u64,
     result: i32,
     has_more: bool,
 }
 
-/// How long to stay in the kernel.
+/// How long `io_uring_enter` waits for a completion.
 #[derive(Clone, Copy)]
 enum Stay {
-    /// Hand over and come back.
+    /// Submit and return immediately.
     Not,
     UntilCompletion,
     AtMost(Duration),
@@ -133,9 +132,10 @@ enum Entered {
 }
 
 impl UringDisk {
-    /// Opens the data directory, which must exist, and makes a ring.
+    /// Opens the data directory, which must exist, and creates a ring.
     ///
-    /// An error without a ring says who refuses it; the caller may fall back to system calls.
+    /// If ring setup fails, the error explains the likely cause, and the caller can fall back to
+    /// system calls.
     pub fn open(dir: &Path, options: UringOptions) -> io::Result<UringDisk> {
         let made = setup::make(SUBMISSION_ENTRIES)?;
         UringDisk::with_ring(made, DataDir::open(dir, options.page_cache)?)
@@ -164,12 +164,12 @@ impl UringDisk {
 
     /// See [`AnyDisk::signal`](super::open::AnyDisk::signal).
     pub(super) fn signal(&mut self, completed: Signal) -> io::Result<()> {
-        assert!(self.table.is_empty(), "what is in flight would be lost with its ring");
+        assert!(self.table.is_empty(), "replacing the ring would lose in-flight operations");
         self.completed = Some(completed);
         self.renew()
     }
 
-    /// Makes the calling thread the ring's, see the module's head.
+    /// Binds the ring to the calling thread, following the invariants in the module documentation.
     fn attach(&mut self) {
         let here = thread::current().id();
         if self.owner == Some(here) || self.broken.is_some() {
@@ -193,7 +193,7 @@ impl UringDisk {
         if self.rung == Rung::Deferred {
             ring.register_enable_rings()?;
         }
-        // A limit only; kernels before 5.15 have another.
+        // Ignore errors: the limit is optional, and kernels before 5.15 apply their own.
         drop(ring.register_iowq_max_workers(&mut KERNEL_WORKERS.clone()));
         Ok(())
     }
@@ -210,7 +210,8 @@ impl UringDisk {
         self.enable()
     }
 
-    /// Ends everything with `error`. The kernel may still hold what the table owns, so it stays there.
+    /// Fails all current and future operations with `error`. In-flight operations stay in the
+    /// table, because the kernel may still use their memory.
     fn break_down(&mut self, error: &io::Error) {
         if self.broken.is_some() {
             return;
@@ -228,7 +229,7 @@ impl UringDisk {
         self.broken.as_ref().map(|(kind, message)| io::Error::new(*kind, message.clone()))
     }
 
-    /// Moves what the schedule allows into the submission queue.
+    /// Pushes the operations that the scheduler allows onto the submission queue.
     fn fill(&mut self) {
         if !self.is_wake_armed {
             let (fd, events) = (Fd(self.waker.signal.as_raw_fd()), PollFlags::IN.bits().into());
@@ -250,14 +251,16 @@ impl UringDisk {
     }
 
     fn push(&mut self, entry: &Entry) {
-        // SAFETY: the entry is the waker's poll, which points to nothing, or of a flight in `self.table`,
-        // which owns what it points to, is not changed before its completion is reaped and, by `Drop`,
-        // not freed either. Its descriptors are those of `self.dir`, `self.waker`, or of the flight.
+        // SAFETY: the entry is either the waker's poll, which points to no memory, or belongs to a
+        // `Flight` in `self.table`. That value owns the memory that the entry points to, is not
+        // modified before its completion is reaped, and is not freed before then, not even by
+        // `Drop`. The entry's descriptors are owned by `self.dir`, `self.waker` or the same
+        // `Flight`.
         let pushed = unsafe { self.ring.submission().push(entry) };
-        pushed.expect("fewer flights than submission entries");
+        pushed.expect("the submission queue fits all in-flight operations");
     }
 
-    /// Hands the submission queue to the kernel.
+    /// Submits the queued entries to the kernel, and optionally waits for a completion.
     fn enter(&mut self, stay: Stay) -> Entered {
         let ring = self.ring.submitter();
         let result = match stay {
@@ -271,24 +274,24 @@ impl UringDisk {
         let Err(error) = result else { return Entered::Returned };
         match Errno::from_io_error(&error) {
             Some(Errno::TIME) => return Entered::TimedOut,
-            // Entries that were not taken stay queued; a later call hands them over.
+            // Entries that the kernel did not accept stay queued for a later call.
             Some(Errno::INTR | Errno::AGAIN | Errno::BUSY) => {}
             _ => self.break_down(&error),
         }
         Entered::Returned
     }
 
-    /// Whether the kernel has something to take or, perhaps, to give.
+    /// Returns whether entries await submission or the kernel may have completions to deliver.
     ///
-    /// Not a condition to loop on: when a completion races with the work that delivers it, the kernel
-    /// raises the "something to give" flag after that work has lowered it, and with nothing left to give
-    /// it stays up until the next completion.
+    /// Do not loop on this condition. If a completion races with the task work that delivers it,
+    /// the kernel can set the `taskrun` flag after that work has cleared it. The flag then stays
+    /// set until the next completion, with nothing to deliver.
     fn is_kernel_needed(&mut self) -> bool {
         let submission = self.ring.submission();
         !submission.is_empty() || submission.taskrun() || submission.cq_overflow()
     }
 
-    /// Everything that can be done without blocking.
+    /// Submits queued operations and reaps completions without blocking.
     fn turn(&mut self) {
         if self.broken.is_some() {
             return;
@@ -308,9 +311,10 @@ impl UringDisk {
         }
     }
 
-    /// Hands over what is queued and blocks until an operation has ended, the bell was rung or time is up.
+    /// Submits queued operations and blocks until one completes, the waker is called or `timeout`
+    /// expires.
     fn sleep(&mut self, timeout: Option<Duration>) {
-        // A deadline beyond the end of time is none.
+        // A deadline that overflows means no deadline.
         let deadline = timeout.and_then(|timeout| now().checked_add(timeout));
         while self.broken.is_none() && self.ready.is_empty() {
             let stay = match deadline {
@@ -326,7 +330,7 @@ impl UringDisk {
         }
     }
 
-    /// Takes the completions out of the ring and acts on them.
+    /// Drains the completion queue and handles each completion.
     fn reap(&mut self) {
         let mut arrived = std::mem::take(&mut self.arrived);
         arrived.extend(self.ring.completion().map(|entry| Arrival {
@@ -336,7 +340,7 @@ impl UringDisk {
         }));
         for arrival in arrived.drain(..) {
             if self.broken.is_some() {
-                // Everything has ended already.
+                // The ring is broken, so all operations have already been failed.
                 break;
             }
             if arrival.user_data == WAKE {
@@ -358,7 +362,7 @@ impl UringDisk {
     }
 
     fn on_flight(&mut self, arrival: &Arrival) {
-        let place = usize::try_from(arrival.user_data).expect("a place in the table");
+        let place = usize::try_from(arrival.user_data).expect("user_data is a table index");
         let (result, opened) = self.outcome(place, arrival.result);
         let around = Surroundings { dir: &self.dir, can_truncate: self.can_truncate };
         match self.table.flight(place).advance(result, opened, &around) {
@@ -371,7 +375,7 @@ impl UringDisk {
         }
     }
 
-    /// The result of a step, and the descriptor it brought, which from here on has an owner.
+    /// Converts a step's raw result, and takes ownership of the descriptor if the step opened one.
     fn outcome(&mut self, place: usize, result: i32) -> (Result<u32, Errno>, Option<OwnedFd>) {
         let Ok(count) = u32::try_from(result) else {
             return (Err(Errno::from_raw_os_error(-result)), None);
@@ -379,8 +383,8 @@ impl UringDisk {
         if !self.table.flight(place).is_opening() {
             return (Ok(count), None);
         }
-        // SAFETY: the kernel has just opened this descriptor for the step that now ends, and each
-        // completion is reaped once: nobody else owns it.
+        // SAFETY: the kernel has just opened this descriptor for the completed step, and each
+        // completion is reaped only once, so the descriptor has no other owner.
         let opened = unsafe { OwnedFd::from_raw_fd(result) };
         (Ok(count), Some(opened))
     }
@@ -393,11 +397,11 @@ impl UringDisk {
 
     fn end(&mut self, place: usize, result: io::Result<Done>) {
         let flight = self.table.remove(place);
-        self.schedule.finished(flight.permit.expect("it came from the schedule"));
+        self.schedule.finished(flight.permit.expect("a started operation has a permit"));
         self.ready.push(Completion { tag: flight.tag, result });
     }
 
-    /// Waits for what the kernel holds; the steps that would follow are left out.
+    /// Waits for the steps that the kernel is executing, without submitting follow-up steps.
     fn drain(&mut self) {
         let deadline = now() + DRAIN;
         while !self.table.is_empty() && self.broken.is_none() {
@@ -412,8 +416,8 @@ impl UringDisk {
                 .filter(|(user_data, _)| *user_data != WAKE)
                 .collect();
             for (user_data, result) in arrived {
-                let place = usize::try_from(user_data).expect("a place in the table");
-                // What a step opened is closed again.
+                let place = usize::try_from(user_data).expect("user_data is a table index");
+                // Close any descriptor that the step opened.
                 drop(self.outcome(place, result));
                 drop(self.table.remove(place));
             }
@@ -482,7 +486,7 @@ impl Disk for UringDisk {
 }
 
 impl Drop for UringDisk {
-    /// Waits for what is in flight; leaks what cannot be waited for.
+    /// Waits for in-flight operations, and leaks those that cannot be waited for.
     fn drop(&mut self) {
         if self.owner == Some(thread::current().id()) {
             self.drain();
@@ -504,7 +508,8 @@ impl Wake for Waker {
     }
 }
 
-/// The flights that the kernel has or is about to get, at places that do not move.
+/// The operations that are submitted or about to be, at stable addresses. An operation's index is
+/// its `user_data`.
 struct Table {
     flights: Vec<Option<Flight>>,
     vacant: Vec<usize>,
@@ -527,29 +532,26 @@ impl Table {
     }
 
     fn flight(&mut self, place: usize) -> &mut Flight {
-        self.flights[place].as_mut().expect("a completion comes once, to a flight in the table")
+        self.flights[place].as_mut().expect("a completion refers to an operation in the table")
     }
 
     fn remove(&mut self, place: usize) -> Flight {
         self.vacant.push(place);
-        self.flights[place].take().expect("a completion comes once, to a flight in the table")
+        self.flights[place].take().expect("a completion refers to an operation in the table")
     }
 
     fn tags(&self) -> impl Iterator<Item = Tag> {
         self.flights.iter().flatten().map(|flight| flight.tag)
     }
 
-    /// Gives up what the kernel may still use.
+    /// Leaks the remaining operations, whose memory the kernel may still use.
     fn leak(&mut self) {
         let left = self.flights.iter_mut().filter_map(Option::take);
         left.for_each(std::mem::forget);
     }
 }
 
-#[expect(
-    clippy::disallowed_methods,
-    reason = "how much of a timeout is left is the kernel's business"
-)]
+#[expect(clippy::disallowed_methods, reason = "kernel wait timeouts use real time")]
 fn now() -> Instant {
     Instant::now()
 }

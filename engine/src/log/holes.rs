@@ -1,25 +1,27 @@
-//! Holes in the log: frames that had been durable and cannot be read, and the entries that lie in them.
+//! Tracks holes in the log (corrupt frames that had been durable) and the entries in them.
 //!
-//! An entry in a hole is *faulty*, unless its own record can be read: it has its index and counts as present, but has no
-//! readable copy here. A REPAIR record in a later frame holds it once more; from then on that frame is where it is read.
-//! Corrupt is never treated as absent.
+//! An entry in a hole is *faulty* unless its own record is readable: it keeps its index and counts
+//! as present, but has no readable local copy. A REPAIR record in a later frame supplies a copy,
+//! and the entry is then read from that frame. Corrupt data is never treated as absent.
 //!
-//! Invariants: a repair belongs to a live entry that lies in a hole, and a hole is known here while a live entry lies in
-//! it. Neither changes which segments are needed: a repair is newer than its hole, which stays in the index as the frame
-//! that its entries were written in, and slots are given up oldest first.
+//! Invariants: every repair belongs to a live entry in a hole, and a hole is tracked as long as it
+//! contains a live entry. Neither affects which segments are needed: a repair is newer than its
+//! hole, the hole stays in the index as its entries' original frame, and slots are released oldest
+//! first.
 
 use std::collections::BTreeMap;
 
 use crate::damage::Hole;
 use crate::segment::frame::FramePlace;
 
-/// The holes in which live entries lie, and the repairs.
+/// The holes that contain live entries, and the repairs of those entries.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct Holes {
-    /// By the number of their last frame, which is that of their place in the index.
+    /// The holes, keyed by their last frame's sequence number, which also identifies them in the
+    /// index.
     by_seq: BTreeMap<u64, Hole>,
-    /// Where each entry is read that lies in a hole and is not faulty, by its index: in the frame of its repair, or in its
-    /// own one.
+    /// For each readable entry in a hole, by index, the frame to read it from: its repair's frame
+    /// or its original one.
     readable: BTreeMap<u64, FramePlace>,
 }
 
@@ -36,7 +38,7 @@ impl Holes {
         self.by_seq.get(&seq)
     }
 
-    /// The numbers that name them.
+    /// Returns the sequence number of each hole's last frame.
     pub(crate) fn seqs(&self) -> impl Iterator<Item = u64> {
         self.by_seq.keys().copied()
     }
@@ -49,14 +51,15 @@ impl Holes {
         self.readable.get(&index).copied()
     }
 
-    /// The last entry up to `last` that is read in the same frame as `index` without a gap.
+    /// Returns the end, at most `last`, of the run of entries from `index` that are read from the
+    /// same frame.
     pub(crate) fn read_together(&self, index: u64, last: u64) -> u64 {
         let place = self.place_of(index);
         let more = (index + 1..=last).take_while(|next| self.place_of(*next) == place);
         index + more.count() as u64
     }
 
-    /// The entries among `first..=last` that can be read nowhere.
+    /// Returns the inclusive ranges within `first..=last` that have no readable copy.
     pub(crate) fn faulty_within(&self, first: u64, last: u64) -> Vec<(u64, u64)> {
         let mut ranges = Vec::new();
         let mut next = first;
@@ -72,22 +75,22 @@ impl Holes {
         ranges
     }
 
-    /// How many repairs lie in frames after this one.
+    /// Returns the number of repairs stored in frames after `seq`.
     pub(crate) fn repairs_after(&self, seq: u64) -> u64 {
         self.readable.values().filter(|place| place.seq > seq).count() as u64
     }
 
-    /// Entries from `index` on are no longer live.
+    /// Forgets the entries from `index` on.
     pub(crate) fn truncate_from(&mut self, index: u64) {
         self.readable.split_off(&index);
     }
 
-    /// Entries up to `index` are no longer live.
+    /// Forgets the entries up to and including `index`.
     pub(crate) fn purge_upto(&mut self, index: u64) {
         self.readable = self.readable.split_off(&(index + 1));
     }
 
-    /// Forgets those that hold no live entry.
+    /// Drops the holes that no longer contain a live entry.
     pub(crate) fn keep(&mut self, mut is_live: impl FnMut(u64) -> bool) {
         self.by_seq.retain(|seq, _| is_live(*seq));
     }

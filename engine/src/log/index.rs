@@ -1,10 +1,14 @@
-//! Which frame holds which entry: the log as positions, without a byte of it.
+//! The in-memory log index, which maps each live entry to its term and frame. It holds no payloads.
 //!
-//! Invariants: `start <= last`; the frames' ranges are ascending, as are their numbers, do not overlap and
-//! together cover `start.index + 1 ..= last.index`; the runs of terms likewise. Damaged frames cover their entries like
-//! any other; which of these can be read all the same, and where, is told beside them, by [`Holes`]. The term of the last entry is known.
+//! Invariants:
+//! - The log start is at most the last entry, and the last entry's term is known.
+//! - The frames' sequence numbers and index ranges ascend. The ranges do not overlap, and together
+//!   cover `start.index + 1 ..= last.index`. The term runs cover the same range.
+//! - Corrupt frames cover their entries like any other frame. [`Holes`] tracks which of those
+//!   entries are still readable, and where.
 //!
-//! The writer and recovery feed it the same records in the same order, so what recovery finds is what the writer knew.
+//! The writer and recovery apply the same records in the same order, so recovery rebuilds the
+//! writer's index.
 
 use std::collections::VecDeque;
 
@@ -15,52 +19,53 @@ use crate::types::Position;
 
 mod faulty;
 
-/// What a frame is to the live entries that it covers.
+/// How a frame stores the live entries that it covers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Stored {
-    /// Its ENTRY records hold them.
+    /// The entries are in the frame's ENTRY records.
     Entries,
-    /// Its REPAIR records hold them; the frame that they were written in is damaged.
+    /// The entries are in the frame's REPAIR records, because their original frame is corrupt.
     Repairs,
-    /// They were written in it, and it is damaged: [`LogIndex::frame_of`] tells which of them can be read, and where.
+    /// The frame is the entries' original frame, and is corrupt. [`LogIndex::frame_of`] returns
+    /// which entries are readable, and where.
     Damaged,
 }
 
 /// A frame that holds at least one live entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct FrameRef {
-    /// Its first live entry.
+    /// The index of the frame's first live entry.
     pub(crate) first: u64,
-    /// Its last live entry.
+    /// The index of the frame's last live entry.
     pub(crate) last: u64,
     pub(crate) place: FramePlace,
     pub(crate) stored: Stored,
 }
 
-/// The live entries of a log.
+/// The terms and frames of a log's live entries.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct LogIndex {
     start: Position,
     last: Position,
-    /// (term, first index of the run).
+    /// The `(term, first index)` of each run of entries with equal terms.
     runs: VecDeque<(u64, u64)>,
     frames: VecDeque<FrameRef>,
-    /// The first live entry of the frame whose records are being told.
+    /// The first live entry of the open frame, whose records are being applied.
     open_first: Option<u64>,
-    /// Whether its records have replaced anything.
+    /// Whether the open frame has replaced entries or reset the log.
     open_replaces: bool,
     holes: Holes,
-    /// Rises whenever entries are dropped from the end or by a reset.
+    /// Incremented whenever the log is truncated or reset.
     generation: u64,
 }
 
 impl LogIndex {
-    /// An empty log that continues after `start`.
+    /// Creates an empty log that continues after `start`.
     pub(crate) fn starting_after(start: Position) -> LogIndex {
         LogIndex { start, last: start, ..LogIndex::default() }
     }
 
-    /// The entry before the first live one.
+    /// Returns the position just before the first live entry.
     pub(crate) fn start(&self) -> Position {
         self.start
     }
@@ -69,23 +74,24 @@ impl LogIndex {
         self.last
     }
 
-    /// While it stays the same, every entry that was live at the end still is what it was.
+    /// Returns the truncation counter. While it is unchanged, no entry has been replaced.
     pub(crate) fn generation(&self) -> u64 {
         self.generation
     }
 
-    /// The first live entry told since the last `end_frame`; 0 is none.
+    /// Returns the first live entry applied since the last `end_frame`, or 0 if there is none.
     pub(crate) fn open_first_index(&self) -> u64 {
         self.open_first.unwrap_or(0)
     }
 
-    /// Whether what was told since the last `end_frame` replaced entries or reset the log.
+    /// Returns whether the records applied since the last `end_frame` replaced entries or reset the
+    /// log.
     pub(crate) fn open_replaces(&self) -> bool {
         self.open_replaces
     }
 
-    /// Tells an ENTRY record: it replaces what is at its index and above.
-    /// At or below the start, where only recovery meets one, the log begins anew with it.
+    /// Applies an ENTRY record, which replaces all entries from its index on. An entry at or below
+    /// the log start, which only recovery encounters, restarts the log at that entry.
     pub(crate) fn entry(&mut self, at: Position) -> Result<(), Check> {
         if at.index == 0 || at.index > self.last.index + 1 {
             return Err(Check::Indices);
@@ -102,18 +108,19 @@ impl LogIndex {
         Ok(())
     }
 
-    /// Tells a RESET record: every entry is dropped and the log continues after `at`.
+    /// Applies a RESET record: drops every entry and continues the log after `at`.
     pub(crate) fn reset(&mut self, at: Position) {
         self.clear(at);
         self.open_replaces = true;
     }
 
-    /// The log goes on after `at`, where no record says so but the header of the next segment.
+    /// Drops every entry and continues after `at`, for a reset that has no RESET record and is
+    /// recorded only in the next segment header.
     pub(crate) fn restart_after(&mut self, at: Position) {
         self.clear(at);
     }
 
-    /// The records told since the last call were this frame's.
+    /// Assigns the records applied since the previous frame to the given frame.
     pub(crate) fn end_frame(&mut self, place: FramePlace) {
         self.push_frame(place, Stored::Entries);
     }
@@ -135,9 +142,9 @@ impl LogIndex {
         }
     }
 
-    /// The log starts after `start` from now on; entries up to there are no longer live.
+    /// Advances the log start to `start`, dropping the entries up to and including it.
     ///
-    /// Requires: `start` is not before the current start and not after the last entry.
+    /// Requires: `start` is between the current start and the last entry, inclusive.
     pub(crate) fn purge_upto(&mut self, start: Position) {
         assert!(self.start.index <= start.index);
         assert!(start.index <= self.last.index);
@@ -160,7 +167,8 @@ impl LogIndex {
         self.keep_live_holes();
     }
 
-    /// The term of an entry at or after the start; [`TERM_UNKNOWN`] of a faulty one whose term nothing states.
+    /// Returns the term of a live entry or of the log start. Returns [`TERM_UNKNOWN`] for a faulty
+    /// entry whose term is not recorded elsewhere.
     pub(crate) fn term_at(&self, index: u64) -> Option<u64> {
         if index == self.start.index {
             return Some(self.start.term);
@@ -172,7 +180,7 @@ impl LogIndex {
         after.checked_sub(1).and_then(|at| self.runs.get(at)).map(|run| run.0)
     }
 
-    /// The last live entry in a frame up to number `seq`; the start where there is none.
+    /// Returns the last live entry in frames up to `seq`, or the log start if there is none.
     pub(crate) fn last_upto_frame(&self, seq: u64) -> Position {
         let after = self.frames.partition_point(|frame| frame.place.seq <= seq);
         let Some(frame) = after.checked_sub(1).and_then(|at| self.frames.get(at)) else {
@@ -182,18 +190,18 @@ impl LogIndex {
         Position { index: frame.last, term }
     }
 
-    /// (term, first index) of each run of live entries.
+    /// Returns the `(term, first index)` of each run of live entries with equal terms.
     pub(crate) fn runs(&self) -> Vec<(u64, u64)> {
         self.runs.iter().copied().collect()
     }
 
-    /// The frames from the one that holds `index` on.
+    /// Returns the frame that holds `index` and all later frames.
     pub(crate) fn frames_from(&self, index: u64) -> impl Iterator<Item = &FrameRef> {
         let at = self.frames.partition_point(|frame| frame.last < index);
         self.frames.range(at..)
     }
 
-    /// The frame of the first live entry.
+    /// Returns the frame that holds the first live entry.
     pub(crate) fn first_frame(&self) -> Option<&FrameRef> {
         self.frames.front()
     }
@@ -235,7 +243,7 @@ mod tests {
         Position { index, term }
     }
 
-    /// Frames of entries as (index, term), told in order.
+    /// Builds an index from frames of `(index, term)` entries.
     fn index_of(frames: &[&[(u64, u64)]]) -> LogIndex {
         let mut index = LogIndex::default();
         for (seq, entries) in frames.iter().enumerate() {
@@ -253,7 +261,8 @@ mod tests {
         Hole { damage, end: 8192, last_seq: seq }
     }
 
-    /// 1 and 2 in a frame, 3 to 7 in a hole of which the last one's term is known, 8 in a frame.
+    /// Builds an index with entries 1 and 2 in a frame, 3 to 7 in a hole, and 8 in a frame. Within
+    /// the hole, only the term of entry 7 is known.
     fn with_hole() -> LogIndex {
         let mut index = index_of(&[&[(1, 1), (2, 1)]]);
         index.lose_upto(at(7, 4), place(1), hole(1));
@@ -262,7 +271,7 @@ mod tests {
         index
     }
 
-    /// (first, last, before, after) of what is faulty.
+    /// Returns `(first, last, before, after)` for each faulty range.
     fn faulty(index: &LogIndex) -> Vec<(u64, u64, Position, Position)> {
         let ranges = index.faulty().into_iter();
         ranges.map(|range| (range.first, range.last, range.before, range.after)).collect()
@@ -323,7 +332,7 @@ mod tests {
         assert_eq!(read(&index, 6), (6, 6, 1, Stored::Entries));
         assert_eq!((index.unrepaired(1), index.fate_of_hole(1)), (1, HoleFate::Faulty));
         let mut cut = index.clone();
-        assert_eq!(index.repair(at(4, 2), place(2)), Ok(false), "it is not faulty");
+        assert_eq!(index.repair(at(4, 2), place(2)), Ok(false), "entry 4 is not faulty");
         assert_eq!(index.repair(at(5, 2), place(2)), Ok(true));
         assert_eq!(read(&index, 5), (5, 5, 2, Stored::Repairs));
         assert_eq!(index.fate_of_hole(1), HoleFate::Repaired);

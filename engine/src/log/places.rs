@@ -1,43 +1,45 @@
-//! Where the payloads of entries lie that the caller has not applied yet.
+//! The payload locations of entries that the caller has not applied yet.
 //!
-//! A location is asked for when an entry is applied, and entries are applied once and in order; so no more is kept than
-//! what has been built into frames, or was found by recovery, and is not applied.
+//! The caller looks up a location when it applies an entry, and applies entries once and in order.
+//! This module therefore keeps only unapplied entries that were built into frames or found by
+//! recovery.
 //!
-//! Invariant: the places are those of consecutive entries, the last of them the newest that lies in a frame. An entry
-//! that is about to be replaced by one that waits for its frame has none. A faulty one is among them without a place,
-//! until it is repaired.
+//! Invariant: the locations belong to consecutive entries, ending with the newest entry in a frame.
+//! An entry whose replacement is queued has no location. A faulty entry has a placeholder until it
+//! is repaired.
 
 use std::collections::VecDeque;
 
 use crate::types::Location;
 
-/// Places by index.
+/// Payload locations by entry index.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct Places {
-    /// Entries up to this one are applied.
+    /// The index of the last applied entry.
     applied: u64,
-    /// The index of the first one.
+    /// The entry index of `locations[0]`.
     first: u64,
     locations: VecDeque<Option<Location>>,
 }
 
 impl Places {
-    /// Keeps places of entries after `applied` only.
+    /// Creates an empty table that tracks only entries after `applied`.
     pub(crate) fn starting_after(applied: u64) -> Places {
         Places { applied, first: applied + 1, locations: VecDeque::new() }
     }
 
-    /// The entry lies here from now on; those above it are gone.
+    /// Sets the location of entry `index` and drops all later entries.
     pub(crate) fn push(&mut self, index: u64, place: Location) {
         self.push_any(index, Some(place));
     }
 
-    /// The entry is faulty; those above it are gone.
+    /// Records entry `index` as faulty and drops all later entries.
     pub(crate) fn push_faulty(&mut self, index: u64) {
         self.push_any(index, None);
     }
 
-    /// A faulty entry is repaired and lies here. One that is about to be replaced gets no place.
+    /// Sets the location of a repaired entry. Does nothing if the entry's replacement is already
+    /// queued.
     pub(crate) fn repair(&mut self, index: u64, place: Location) {
         let at = index.checked_sub(self.first).and_then(|at| usize::try_from(at).ok());
         if let Some(faulty) = at.and_then(|at| self.locations.get_mut(at)) {
@@ -53,14 +55,14 @@ impl Places {
         if let Some(at) = at.filter(|at| *at <= self.locations.len()) {
             self.locations.truncate(at);
         } else {
-            // What lies between was dropped by a reset, or all of them are replaced.
+            // A reset skipped the entries in between, or this entry replaces all tracked ones.
             self.locations.clear();
             self.first = index;
         }
         self.locations.push_back(place);
     }
 
-    /// Entries from this one on are replaced.
+    /// Drops the entries from `index` on, which are being replaced.
     pub(crate) fn truncate_from(&mut self, index: u64) {
         let kept = usize::try_from(index.saturating_sub(self.first));
         self.locations.truncate(kept.unwrap_or(usize::MAX));
@@ -71,7 +73,7 @@ impl Places {
         self.locations.get(at).copied().flatten()
     }
 
-    /// Nobody asks for entries up to this one any more.
+    /// Drops the entries up to and including `index`, which are applied.
     pub(crate) fn forget_upto(&mut self, index: u64) {
         self.applied = self.applied.max(index);
         while self.first <= index {
@@ -101,8 +103,8 @@ mod tests {
         assert_eq!(places.find(8), None);
     }
 
-    /// A new leader's entry was committed while it still waited for its frame, and was applied with the place of the
-    /// entry that it replaced: its value was looked for there.
+    /// Regression: a new leader's entry was committed while still queued, and was applied with the
+    /// location of the entry that it replaced, so its value was read from the wrong offset.
     #[test]
     fn an_entry_that_is_about_to_be_replaced_has_no_place() {
         let mut places = Places::starting_after(4);
@@ -145,9 +147,9 @@ mod tests {
         assert_eq!((places.find(9), places.find(21)), (None, Some(at(21))));
     }
 
-    /// A segment began after entry 13 and replaced everything from 12 on. Recovery needed no segment before it, so the
-    /// first place it saw was that of 14; those of 12 and 13, which came later, were taken for applied ones and were
-    /// lost, and the node could not apply them.
+    /// Regression: a segment began after entry 13 and later replaced all entries from 12 on.
+    /// Recovery needed no earlier segment, so it saw entry 14 first. It then mistook 12 and 13 for
+    /// applied entries and dropped their locations, and the node could not apply them.
     #[test]
     fn an_entry_before_all_that_have_a_place_takes_theirs() {
         let mut places = Places::starting_after(11);

@@ -1,10 +1,13 @@
-//! What a set of slots means: the decision about the first bad frame, the walk back over the segments, the replay.
-//! Pure over bytes: a [`Slots`] gives them, nothing is written and nothing is deleted.
+//! Log recovery: classifies the first invalid frame, walks back over the needed segments, and
+//! replays them. It only reads, through the [`Slots`] trait, and never writes or deletes.
 //!
-//! Invariants: what is recovered is a prefix, in frames, of what was written; every acknowledged frame counts in it, or
-//! the recovery refuses; it is the same however often it is repeated. An acknowledged frame that is damaged counts where
-//! it is certain which entries it added: these are there, and faulty until a REPAIR record holds them. Nothing is
-//! cut because of what was read once and is not there: see [`confirm`].
+//! Invariants:
+//! - The recovered log is a prefix of the frames that were written.
+//! - It includes every acknowledged frame, or recovery fails.
+//! - Repeating recovery gives the same result.
+//! - A corrupt acknowledged frame is included if it is certain which entries it added. Those
+//!   entries are present, and faulty until a REPAIR record supplies them.
+//! - A single read never causes truncation; see [`confirm`].
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -27,16 +30,17 @@ mod confirm;
 mod holes;
 mod marked;
 
-/// The bytes of the slots.
+/// Read access to the slot files.
 pub(crate) trait Slots {
-    /// How many there are; they are numbered from 0.
+    /// Returns the number of slots. Slots are numbered from 0.
     fn count(&self) -> u32;
-    /// So many bytes of a slot from `offset` on, from the device, replacing what `into` held. Blocks that cannot be read
-    /// are filled with bytes that pass no check; their offsets are given.
+    /// Reads `bytes` at `offset` of a slot from the device, replacing the contents of `into`. Fills
+    /// unreadable blocks with bytes that fail every check, and returns their offsets.
     ///
     /// Requires: `offset` and `bytes` are multiples of the block size, and within the slot.
     fn read(&mut self, slot: u32, offset: u64, bytes: u64, into: &mut Vec<u8>) -> Vec<u64>;
-    /// Likewise from the slot's first byte on; `seen` is given what is there as it comes in, at last all of it.
+    /// Like [`Slots::read`] from offset 0, but calls `seen` with the growing prefix as data
+    /// arrives. The last call receives all of the data.
     fn read_along(
         &mut self,
         slot: u32,
@@ -50,91 +54,98 @@ pub(crate) trait Slots {
     }
 }
 
-/// What recovery knows before it looks at a slot.
+/// The inputs to recovery other than the slots.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Known<'a> {
-    /// Names the directory in messages.
+    /// The directory name used in error messages.
     pub(crate) dir: &'a str,
     pub(crate) log_id: u128,
     pub(crate) slot_bytes: u64,
-    /// Good checkpoints, newest first, at most two.
+    /// The valid checkpoints, newest first; at most two.
     pub(crate) checkpoints: &'a [CheckpointInfo],
-    /// Slots that a kept checkpoint needs: none of them has been free since it was durable.
+    /// Slots that a retained checkpoint needs. None of them has been reused since that checkpoint
+    /// became durable.
     pub(crate) held: &'a [u32],
     pub(crate) on_damage: OnDamage,
-    /// Entries of this kind are handed up.
+    /// Entries of this kind are returned to the caller, in [`RecoveredLog::marked`].
     pub(crate) marked_kind: Option<u8>,
 }
 
-/// The log as its slots hold it.
+/// The log state that recovery rebuilt from the slots.
 #[derive(Clone, Debug)]
 pub(crate) struct RecoveredLog {
     pub(crate) hard_state: HardState,
     pub(crate) index: LogIndex,
-    /// Of the entries after the newest checkpoint.
+    /// The payload locations of the entries after the newest checkpoint.
     pub(crate) places: Places,
-    /// Oldest first; the last one was open.
+    /// The needed segments, oldest first. The last one was open at shutdown.
     pub(crate) chain: VecDeque<Segment>,
-    /// The salt of the last one, if the next frame may follow its frames: see [`RecoveredLog::goes_on`].
+    /// The salt of the newest segment, if the log can continue in it; see
+    /// [`RecoveredLog::goes_on`].
     pub(crate) salt: Option<u64>,
     pub(crate) last_seq: u64,
-    /// The newest frame that holds more than a promise, and what has been promised.
+    /// The sequence number of the newest DATA frame.
     pub(crate) data_seq: u64,
+    /// The highest durability watermark in the newest segment.
     pub(crate) promised_seq: u64,
     pub(crate) prev: Predecessor,
     pub(crate) number: u64,
-    /// The highest number of a segment of values.
+    /// The highest value segment number.
     pub(crate) values_number: u64,
     pub(crate) epoch: u64,
     pub(crate) frames: u64,
     pub(crate) bytes_scanned: u64,
     pub(crate) torn: Option<TornTail>,
-    /// Damaged frames that count, in order, and what becomes of them.
+    /// The holes in the recovered log, in order, each with its state.
     pub(crate) holes: Vec<(Hole, HoleFate)>,
     /// Whether a checkpoint from a peer replaced the log.
     pub(crate) was_reset: bool,
-    /// Those of the marked kind after the newest checkpoint that can be read, by index.
+    /// The readable entries of the marked kind after the newest checkpoint, in index order.
     pub(crate) marked: Vec<Entry>,
 }
 
 impl RecoveredLog {
-    /// Whether the log goes on in its newest segment. Not behind a write that was cut: what is left of it must never be
-    /// looked at again, and only the header of a new segment says so. And not where a checkpoint from a peer has replaced
-    /// the log, which such a header says, too.
+    /// Returns whether the log can continue in its newest segment. After a torn write it cannot,
+    /// because the leftover bytes must never be read again, and only a new segment header records
+    /// that. A new header must likewise record that a peer's checkpoint replaced the log.
     fn goes_on(&self) -> bool {
         !self.chain.is_empty() && self.torn.is_none() && !self.was_reset
     }
 }
 
-/// What the first bad frame of the newest segment means.
+/// The classification of the first invalid frame of the newest segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Verdict {
-    /// It had been durable.
+    /// The frame had been durable.
     Corrupt(Proof),
-    /// Its write, or one before it in flight, had not ended: it and everything after it is cut.
+    /// The frame or an earlier one was still in flight. The frame and all later ones are truncated.
     Torn,
 }
 
-/// How much of a slot is read to know what it holds: its header and the header of its first frame.
+/// How much of a slot is read to classify it: the segment header and the first frame's header
+/// block.
 const START_BYTES: u64 = (SEGMENT_HEADER_BYTES + BLOCK_BYTES) as u64;
 
-/// Decides about a frame, of sequence number `seq`, that failed a check.
+/// Classifies the invalid frame `seq` as corrupt or torn.
 ///
-/// | where it lies                                   | who promises `>= seq`                   | decision      |
-/// |-------------------------------------------------|-----------------------------------------|---------------|
-/// | below the end that the next segment states      | that header: a roll waits for all before | corrupt       |
-/// | in the newest segment                           | a later frame of the same segment       | corrupt       |
-/// | in the newest segment                           | a frame in another slot                 | corrupt       |
-/// | in the newest segment                           | a checkpoint taken on this node         | corrupt       |
-/// | in the newest segment                           | nobody; valid frames may follow it      | torn: cut     |
+/// | location of the frame         | watermark `>= seq` in             | verdict         |
+/// |-------------------------------|-----------------------------------|-----------------|
+/// | before a segment's stated end | the next segment's header         | corrupt         |
+/// | in the newest segment         | a later frame of the same segment | corrupt         |
+/// | in the newest segment         | a frame in another slot           | corrupt         |
+/// | in the newest segment         | a checkpoint taken on this node   | corrupt         |
+/// | in the newest segment         | none, even if valid frames follow | torn: truncated |
 ///
-/// Which check failed, header or payload, plays no part: a write can tear anywhere (P10, P12, P13).
+/// A segment header is a watermark because a roll waits for all earlier frames. It does not matter
+/// whether the header or a payload failed, because a write can tear anywhere (P10, P12, P13).
 ///
-/// Corrupt frames that lie in a row are a hole if it is certain what they did to the log ([`ScannedHole`]), and if all
-/// of them are promised by their own segment or its successor. What a checkpoint or another slot promises may be frames
-/// of the same numbers in a segment whose header is lost, and those that lie here were torn before it was opened. A hole
-/// is no reason to refuse if every entry of it that is needed is held by REPAIR records; else the caller chooses
-/// ([`OnDamage`]). Any other corrupt frame is one.
+/// Consecutive corrupt frames form a hole if their effect on the log is certain ([`ScannedHole`]),
+/// and their own segment or its successor covers them all. A watermark in a checkpoint or another
+/// slot is not enough: it may refer to frames with the same numbers in a segment whose header is
+/// lost, which was opened after the frames here were torn.
+///
+/// Recovery accepts a hole if REPAIR records hold all of its needed entries; otherwise [`OnDamage`]
+/// decides. Any other corrupt frame makes recovery fail.
 pub(crate) fn decide(seq: u64, witnesses: &[Proof]) -> Verdict {
     let promises = |proof: &&Proof| match proof {
         Proof::Successor => true,
@@ -149,7 +160,8 @@ pub(crate) fn decide(seq: u64, witnesses: &[Proof]) -> Verdict {
     }
 }
 
-/// Recovers the log. Where two readings differ, all is read once more, and what has verified then counts.
+/// Recovers the log. If two reads of the same location differ, rereads all slots once and accepts
+/// whatever verifies then.
 pub(crate) fn recover(slots: &mut dyn Slots, known: &Known<'_>) -> Result<RecoveredLog, OpenError> {
     match recover_doubting(slots, known, None) {
         Err(OpenError::Unsteady { slot, offset, .. }) => {
@@ -159,7 +171,8 @@ pub(crate) fn recover(slots: &mut dyn Slots, known: &Known<'_>) -> Result<Recove
     }
 }
 
-/// Recovers the log; refuses it where two readings differ, or where what lies at `doubted` does not verify.
+/// Runs one recovery attempt. Fails if two reads differ, or if the `(slot, offset)` in `doubted`
+/// does not verify.
 fn recover_doubting(
     slots: &mut dyn Slots,
     known: &Known<'_>,
@@ -175,7 +188,8 @@ fn recover_doubting(
     }
     recovery.judge_tail(&mut segments, newest)?;
     if let Some(newest) = newest {
-        // A record that made an older segment superfluous may have been cut.
+        // Walk back again: truncation may have removed a record that made an older segment
+        // unnecessary.
         recovery.walk_back(&heads, newest, &mut segments)?;
     }
     let log = recovery.replay(&segments, newest)?;
@@ -196,29 +210,30 @@ struct Recovery<'a> {
     tag: LogTag,
     bytes: Vec<u8>,
     bytes_scanned: u64,
-    /// For each slot, whether its first frame is that of the segment which its header states.
+    /// For each slot, whether it starts with a valid segment header and that segment's first frame.
     starts_whole: Vec<bool>,
-    /// For each slot, whether it begins with something that is no header of ours.
+    /// For each slot, whether its first block is neither blank nor a valid segment header.
     starts_bad: Vec<bool>,
-    /// The highest number of a segment of values.
+    /// The highest value segment number.
     values_number: u64,
     torn: Option<TornTail>,
-    /// The blocks of the newest segment that cannot be read, ascending.
+    /// The offsets of the unreadable blocks in the newest segment, ascending.
     unreadable: Vec<u64>,
-    /// A frame, or the header of a slot, that an attempt before this one read twice and found different.
+    /// The `(slot, offset)` of a frame or segment header whose two reads differed in the previous
+    /// attempt.
     doubted: Option<(u32, u64)>,
-    /// Entries of the marked kind that were come across, and where their payloads lie.
+    /// The scanned entries of the marked kind, with their payload locations.
     marked: Vec<(Location, Entry)>,
 }
 
-/// A segment and what its bytes hold.
+/// A segment's header and scan result.
 struct Scanned {
     header: SegmentHeader,
     scan: Scan,
-    /// Why each of its holes had been durable.
+    /// For each hole in the segment, the proof that it had been durable.
     proofs: Vec<Proof>,
-    /// The newest frame in the bytes that were read, of whichever life of the slot; `None` if a newer life may lie there
-    /// and show none.
+    /// The highest frame sequence number in the bytes read, from any use of the slot. `None` if
+    /// those bytes could miss a newer use of the slot.
     newest_seq: Option<u64>,
 }
 
@@ -245,13 +260,14 @@ impl<'a> Recovery<'a> {
         }
     }
 
-    /// Reads the first bytes of a slot; gives the offsets of blocks that cannot be read.
+    /// Reads the first `bytes` of a slot into `self.bytes`. Returns the offsets of unreadable
+    /// blocks.
     fn read(&mut self, slot: u32, bytes: u64) -> Vec<u64> {
         self.bytes_scanned += bytes;
         self.slots.read(slot, 0, bytes, &mut self.bytes)
     }
 
-    /// The segments of the log by number.
+    /// Reads the start of every slot, and returns the log segment headers by segment number.
     fn heads(&mut self) -> Result<BTreeMap<u64, SegmentHeader>, OpenError> {
         let mut heads: BTreeMap<u64, SegmentHeader> = BTreeMap::new();
         for slot in 0..self.slots.count() {
@@ -285,7 +301,7 @@ impl<'a> Recovery<'a> {
         Ok(heads)
     }
 
-    /// Adds the segments before the newest, oldest first, as far back as an entry is needed from them.
+    /// Prepends older segments to `segments` until they contain every needed entry.
     fn walk_back(
         &mut self,
         heads: &BTreeMap<u64, SegmentHeader>,
@@ -311,7 +327,8 @@ impl<'a> Recovery<'a> {
         Ok(())
     }
 
-    /// Entries up to here are in every checkpoint, none of which keeps them in the log, or were dropped by a reset.
+    /// Returns the log start. Entries up to it were dropped by a reset, or are in every checkpoint
+    /// and retained by none.
     fn log_start(&self, newest: Option<SegmentHeader>) -> Position {
         let stated = newest.map(|header| header.log_start).unwrap_or_default();
         match self.known.checkpoints {
@@ -320,7 +337,8 @@ impl<'a> Recovery<'a> {
         }
     }
 
-    /// Reads a segment. Where its successor states its end, its frames and holes must reach to exactly there.
+    /// Reads and scans a segment. If it has a successor, its frames and holes must reach exactly
+    /// the end that the successor records.
     fn scan_segment(
         &mut self,
         header: SegmentHeader,
@@ -328,7 +346,8 @@ impl<'a> Recovery<'a> {
     ) -> Result<Scanned, OpenError> {
         let stated = successor.map(|successor| {
             let ValidEnd { end, last_seq, last_crc, .. } = successor.before;
-            // Segments between the two held no records, so the log is what it was at the end of this one.
+            // Any segments between the two held no records, so the successor describes the log as
+            // of this segment's end.
             StatedEnd { end, last_seq, last: Predecessor { crc: last_crc, ..successor.prev } }
         });
         let read_bytes = stated.map_or(self.known.slot_bytes, |stated| stated.end);
@@ -365,7 +384,8 @@ impl<'a> Recovery<'a> {
         Ok(Scanned { header, scan, proofs, newest_seq })
     }
 
-    /// Decides about the bad frames of the newest segment, in order: which of them are holes, and where the log ends.
+    /// Classifies the invalid frames of the newest segment in order, to find its holes and the end
+    /// of the log.
     fn judge_tail(
         &mut self,
         segments: &mut VecDeque<Scanned>,
@@ -399,7 +419,8 @@ impl<'a> Recovery<'a> {
         self.judge_end(header.slot, failure, &witnesses)
     }
 
-    /// Decides about the first bad frame after the end of the log.
+    /// Classifies the first invalid frame after the end of the log. Records a torn tail, or fails
+    /// if the frame is corrupt or unreadable blocks follow.
     fn judge_end(
         &mut self,
         slot: u32,
@@ -417,8 +438,8 @@ impl<'a> Recovery<'a> {
         Ok(())
     }
 
-    /// Everything that promises something which the first bad frame, of number `first_seq`, may contradict; first of all its own
-    /// segment, of which the frames promise `promised_seq`.
+    /// Collects the watermarks that may cover the first invalid frame, `first_seq`. The first one
+    /// returned is `promised_seq`, the highest watermark in the frame's own segment.
     fn witnesses(
         &mut self,
         segments: &VecDeque<Scanned>,
@@ -439,26 +460,28 @@ impl<'a> Recovery<'a> {
         Ok(witnesses)
     }
 
-    /// Any other slot may be that of the newest segment, whose first frame is `seq` and whose header was lost. That goes for
-    /// slots of the chain, too: where it begins is stated by the newest header that is left, and by the older checkpoint.
-    /// Without both it reaches into lives that were over.
+    /// Searches the other slots for watermarks. Any of them could hold a newer segment that starts
+    /// at frame `seq` and whose header was lost. That includes slots in the chain: the newest
+    /// surviving header and the older checkpoint determine where the chain starts, and without them
+    /// it can extend into slots that were since reused.
     ///
-    /// Header and first frame are one write, which takes at most a block and a quarter of the slot. So much is read:
+    /// A segment's header and first frame are one write, of at most one block plus a quarter of the
+    /// slot. That bounds how much must be read:
     ///
-    /// | the slot's first two blocks             | what it may be                             | read          |
-    /// |-----------------------------------------|--------------------------------------------|---------------|
-    /// | a header and the first frame of its life | in use since then: a checkpoint needs it   | no more       |
-    /// | likewise, and no checkpoint needs it    | an old life, under a new one whose first   | as far as the |
-    /// |                                         | write was lost: the second follows it      | second starts |
-    /// | likewise, and that shows a frame        | the new life                               | all of it     |
-    /// | `>= seq`                                |                                            |               |
-    /// | nothing                                 | a life whose header was lost               | all of it     |
-    /// | anything else                           | likewise                                   | likewise, and |
-    /// |                                         |                                            | twice if it   |
-    /// |                                         |                                            | promises less |
+    /// | first two blocks of the slot     | possible content           | read                   |
+    /// |----------------------------------|----------------------------|------------------------|
+    /// | a header and its first frame,    | that segment               | nothing more           |
+    /// | and a checkpoint needs the slot  |                            |                        |
+    /// | the same, but no checkpoint      | a newer segment whose      | up to the start of the |
+    /// | needs the slot                   | first write was lost       | second frame           |
+    /// | ... which shows a frame `>= seq` | the newer segment          | the whole slot         |
+    /// | blank                            | a segment without a header | the whole slot         |
+    /// | anything else                    | a segment without a header | the whole slot, twice  |
+    /// |                                  |                            | if no watermark there  |
+    /// |                                  |                            | covers `seq`           |
     ///
-    /// This is the second time that the start of the slot is read, but in the first case. There a wrong first reading
-    /// does no harm: the checkpoint promises what the slot holds.
+    /// Except in the first case, this is the second read of the slot's start. In the first case a
+    /// wrong first read is harmless, because the checkpoint's watermark covers the slot's content.
     fn promises_elsewhere(
         &mut self,
         segments: &VecDeque<Scanned>,
@@ -492,32 +515,35 @@ impl<'a> Recovery<'a> {
         Ok(())
     }
 
-    /// The highest promise of a frame that lies in another slot than the newest segment.
+    /// Returns the highest watermark of any log frame in `slot`, which must not hold the newest
+    /// segment.
     fn promise_in(
         &mut self,
         slot: u32,
         newest: Option<SegmentHeader>,
     ) -> Result<Option<u64>, OpenError> {
-        // Blocks that cannot be read here are no reason to refuse: only a device that lies makes them matter.
+        // Ignore unreadable blocks here: they matter only if the device also lost an acknowledged
+        // write.
         self.read(slot, self.known.slot_bytes);
         self.confirm_older(slot, newest)?;
         Ok(log_headers(&self.bytes, slot, self.tag).map(|frame| frame.durable_seq).max())
     }
 
-    /// Whether the second frame of a life that began with frame `seq`, or one after it, lies where it can only lie; or
-    /// may lie there, where a block cannot be read.
+    /// Returns whether the start of `slot` contains a frame numbered `seq` or higher, such as the
+    /// second frame of a newer segment. Also returns true if a block there is unreadable.
     fn may_hold_newer(&mut self, slot: u32, seq: u64) -> bool {
         let unreadable = self.read(slot, self.second_frame_bytes());
         let mut frames = log_headers(&self.bytes, slot, self.tag);
         !unreadable.is_empty() || frames.any(|frame| frame.seq >= seq)
     }
 
-    /// How much of a slot certainly holds the header of its second frame.
+    /// Returns the length of the slot prefix that must contain the header of a segment's second
+    /// frame.
     fn second_frame_bytes(&self) -> u64 {
         (SEGMENT_HEADER_BYTES + BLOCK_BYTES) as u64 + self.known.slot_bytes / 4
     }
 
-    /// What cannot be read is not known to be torn.
+    /// Builds the error for an unreadable block, which cannot be assumed to be torn.
     fn unreadable(&self, slot: u32, offset: u64) -> OpenError {
         let (dir, path) = (self.known.dir.to_owned(), slot_path(slot));
         OpenError::Unreadable { dir, path, offset }
@@ -530,7 +556,7 @@ impl<'a> Recovery<'a> {
         OpenError::Damaged { dir: self.known.dir.to_owned(), damage }
     }
 
-    /// Tells every record in order, then applies what the checkpoints say.
+    /// Applies every record in order, then reconciles the log with the checkpoints.
     fn replay(
         self,
         segments: &VecDeque<Scanned>,
@@ -574,7 +600,8 @@ impl<'a> Recovery<'a> {
     fn replay_segment(&self, segment: &Scanned, log: &mut RecoveredLog) -> Result<(), OpenError> {
         let Scanned { header, scan, proofs, .. } = segment;
         if header.prev.last != log.index.last() {
-            // An open that found a newer checkpoint from a peer restated the log as empty after it.
+            // The only valid mismatch: an earlier startup found a newer checkpoint from a peer, and
+            // recorded the log as empty after it.
             if header.log_start != header.prev.last {
                 return Err(self.misplaced(
                     header.slot,
@@ -586,7 +613,7 @@ impl<'a> Recovery<'a> {
         }
         log.hard_state = header.hard_state;
         log.promised_seq = header.first_seq - 1;
-        // What a hole held may have been records.
+        // Assume that a hole contained records.
         let mut has_records = !scan.holes.is_empty();
         let mut holes = scan.holes.iter().zip(proofs).peekable();
         for frame in &scan.frames {
@@ -628,7 +655,7 @@ impl<'a> Recovery<'a> {
         self.damaged(slot, failure, Proof::Successor)
     }
 
-    /// Where the log starts, and whether a checkpoint reaches that.
+    /// Sets the log start, and checks that the newest checkpoint and the log connect without a gap.
     fn settle_start(
         &self,
         log: &mut RecoveredLog,
@@ -643,7 +670,8 @@ impl<'a> Recovery<'a> {
         if let Some(CheckpointInfo { at, installed: true, .. }) = checkpoint
             && log.index.term_at(at.index) == Some(TERM_UNKNOWN)
         {
-            // Whether the log goes on after it or is replaced by it cannot be told.
+            // Without the entry's term, it is unknown whether the checkpoint matches the log or
+            // replaces it.
             let faulty = log.index.faulty_in(&log.index.frame_of(at.index));
             let (dir, damage) = (self.known.dir.to_owned(), Box::new(faulty.hole.damage));
             return Err(OpenError::Damaged { dir, damage });
@@ -669,7 +697,7 @@ impl<'a> Recovery<'a> {
         Ok(())
     }
 
-    /// What the newest checkpoint holds need not be applied again.
+    /// Returns the newest checkpoint's index. Entries up to it need not be applied again.
     fn applied(&self) -> u64 {
         self.known.checkpoints.first().map_or(0, |info| info.at.index)
     }
@@ -681,7 +709,8 @@ impl<'a> Recovery<'a> {
 }
 
 impl Scanned {
-    /// Whether nothing before this segment is needed: it writes every live entry after `log_start` itself.
+    /// Returns whether no earlier segment is needed, because this segment and its successors
+    /// contain every live entry after `log_start`.
     fn covers(&self, log_start: Position) -> bool {
         self.header.prev.last.index <= log_start.index
             || self.header.log_start == self.header.prev.last
@@ -706,7 +735,7 @@ fn replay_frame(
     Ok(())
 }
 
-/// Tells a record whose payload is sound, in the frame at `frame`.
+/// Applies a record from `frame` whose payload is intact.
 fn replay_record(
     record: &Record,
     frame: FramePlace,
@@ -726,12 +755,12 @@ fn replay_record(
             }
         }
         RecordKind::Reset => index.reset(record.at),
-        RecordKind::Values => unreachable!("the log has no frame of values"),
+        RecordKind::Values => unreachable!("the log has no VALUES frames"),
     }
     Ok(())
 }
 
-/// What its header says of a frame must be what its records have done.
+/// Checks that a frame's header matches the effect of its records on the index.
 fn check_frame(header: &FrameHeader, index: &LogIndex) -> Result<(), Check> {
     let told = (index.last(), index.open_first_index(), index.open_replaces());
     if told == (header.last, header.first_index, header.replaces) {
@@ -741,7 +770,7 @@ fn check_frame(header: &FrameHeader, index: &LogIndex) -> Result<(), Check> {
     }
 }
 
-/// Where the payload of a record of the frame at `offset` lies.
+/// Returns the location of a record's payload, for the frame at `offset`.
 fn record_place(slot: u32, offset: u64, record: &Record) -> Location {
     Location::new(slot, offset + record.start as u64)
 }

@@ -1,13 +1,14 @@
-//! One frame: header, record table, payloads. Encoding and decoding, no I/O and no decisions.
+//! Encodes and decodes frames. This module does no I/O and makes no recovery decisions.
 //!
 //! ```text
-//!    0  header (128)        what it is, where it belongs, what it promises
+//!    0  header (128)        kind, self address, durability watermark
 //!  128  record table        32 bytes for each record
 //!    …  payloads            each starting at a multiple of 16, in the order of the table
 //!    …  zeros               to the next multiple of 4,096
 //! ```
 //!
-//! Invariants: a decoded header has lengths that fit its frame, and a decoded record lies within its frame.
+//! Invariants: the lengths in a decoded header fit its frame, and a decoded record is within its
+//! frame.
 
 #![deny(clippy::indexing_slicing)]
 
@@ -25,7 +26,8 @@ use crate::mutant::{self, Mutant};
 use crate::segment::header::SegmentKind;
 use crate::types::{Entry, HardState, Position};
 
-/// What a log's frames have mixed into their header checksums, so that no other log's frame passes.
+/// The checksum seed derived from the log ID, which makes frames from another log fail their header
+/// checksum.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct LogTag(u32);
 
@@ -41,27 +43,28 @@ impl LogTag {
     }
 }
 
-/// What a frame says of the one before it in the chain.
+/// A frame header's description of the previous frame in the chain.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub(crate) struct Predecessor {
-    /// Its header's checksum; 0 before the first frame.
+    /// The previous frame's header checksum, or 0 if there is no previous frame.
     pub(crate) crc: u32,
-    /// The first index it holds; 0 when it holds none.
+    /// The previous frame's first entry index, or 0 if it has no entries.
     pub(crate) first_index: u64,
-    /// The last entry of the log after it.
+    /// The last entry of the log after the previous frame.
     pub(crate) last: Position,
-    /// The newest frame up to it, itself included, that replaced entries or reset the log; 0 is none. Between two frames
-    /// that state the same one, entries have only been added: so it is known what damaged frames between them held.
+    /// The newest frame, up to and including the previous one, that replaced entries or reset the
+    /// log; 0 if none. If two frames record the same value, the frames between them only appended
+    /// entries, so their effect is known even if they are corrupt.
     pub(crate) replaced_seq: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum FrameKind {
-    /// It changes the log.
+    /// A frame that changes the log or the hard state.
     Data,
-    /// It carries its promise alone.
+    /// A frame that only advances the durability watermark.
     Note,
-    /// It holds values, and lies in a segment of values.
+    /// A frame that holds values, in a value segment.
     Values,
 }
 
@@ -70,22 +73,23 @@ pub(crate) enum FrameKind {
 pub(crate) struct FrameHeader {
     pub(crate) salt: u64,
     pub(crate) seq: u64,
-    /// The promise: every frame up to this one was durable when this header was built.
+    /// The durability watermark: all frames up to this one were durable when this header was built.
     pub(crate) durable_seq: u64,
     pub(crate) slot: u32,
-    /// Its offset in blocks.
+    /// The frame's offset in its slot, in blocks.
     pub(crate) block: u32,
-    /// Record table and payloads.
+    /// The combined size of the record table and the payloads.
     pub(crate) body_bytes: u32,
     pub(crate) table_crc: u32,
     pub(crate) record_count: u16,
     pub(crate) kind: FrameKind,
-    /// Whether it replaces entries of frames before it, or of its own, or resets the log.
+    /// Whether the frame resets the log, or replaces entries of this or an earlier frame.
     pub(crate) replaces: bool,
     pub(crate) hard_state: HardState,
-    /// The first index it holds that it does not replace itself; 0 when it holds none. Repairs do not count.
+    /// The first entry index that the frame holds and does not itself replace, or 0 if there is
+    /// none. REPAIR records do not count.
     pub(crate) first_index: u64,
-    /// The last entry of the log after it.
+    /// The last entry of the log after this frame.
     pub(crate) last: Position,
     pub(crate) prev: Predecessor,
 }
@@ -125,7 +129,8 @@ impl FrameHeader {
         checksum
     }
 
-    /// Reads a header whose own checksum is right. Whether it belongs where it was found is [`Expected`]'s question.
+    /// Decodes a header and verifies its checksum, which is also returned. [`Expected`] checks that
+    /// the header belongs at its location.
     pub(crate) fn decode(tag: LogTag, bytes: &[u8]) -> Result<(FrameHeader, u32), Check> {
         let (bytes, _) = bytes.split_at_checked(FRAME_HEADER_BYTES).ok_or(Check::Length)?;
         let (magic, checked) = bytes.split_at_checked(8).ok_or(Check::Length)?;
@@ -181,18 +186,20 @@ impl FrameHeader {
         })
     }
 
-    /// What the next frame says of this one, whose header has this checksum.
+    /// Returns the description that the next frame must record of this one, whose header checksum
+    /// is `crc`.
     pub(crate) fn as_predecessor(&self, crc: u32) -> Predecessor {
         let replaced_seq = if self.replaces { self.seq } else { self.prev.replaced_seq };
         Predecessor { crc, first_index: self.first_index, last: self.last, replaced_seq }
     }
 
-    /// The whole frame with its padding.
+    /// Returns the size of the frame, including padding.
     pub(crate) fn frame_bytes(&self) -> usize {
         padded_frame_bytes(self.body_bytes as usize)
     }
 
-    /// The indices it holds, as reports state them.
+    /// Returns the frame's first and last entry index for reports, or `(0, 0)` if it has no
+    /// entries.
     pub(crate) fn indices(&self) -> (u64, u64) {
         indices(self.first_index, self.last)
     }
@@ -212,7 +219,7 @@ fn position(reader: &mut Reader<'_>) -> Option<Position> {
     Some(Position { index: reader.u64()?, term: reader.u64()? })
 }
 
-/// What the next frame at a place must say for itself.
+/// The values that the next frame's header must have.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Expected {
     pub(crate) segment: SegmentKind,
@@ -220,10 +227,10 @@ pub(crate) struct Expected {
     pub(crate) slot: u32,
     pub(crate) block: u32,
     pub(crate) seq: u64,
-    /// The promise of the frame before; promises never go backwards.
+    /// The previous frame's durability watermark. Watermarks never decrease.
     pub(crate) durable_seq_min: u64,
     pub(crate) prev: Predecessor,
-    /// How many bytes the frame may take.
+    /// The maximum size of the frame.
     pub(crate) room_bytes: usize,
 }
 
@@ -248,59 +255,60 @@ impl Expected {
     }
 }
 
-/// Whether a deliberate bug lets frames pass that fail this check.
+/// Returns whether an enabled mutant disables this check.
 fn is_overlooked(check: Check) -> bool {
     let is_of_a_life = matches!(check, Check::Salt | Check::Sequence | Check::Chain);
     is_of_a_life && mutant::is(Mutant::EarlierLifeAccepted)
 }
 
-/// Where a frame lies.
+/// The identity and on-disk extent of a frame.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct FramePlace {
     pub(crate) seq: u64,
     pub(crate) slot: u32,
-    /// Its offset in blocks.
+    /// The frame's offset in its slot, in blocks.
     pub(crate) block: u32,
-    /// Its length with padding.
+    /// The frame's size, including padding.
     pub(crate) bytes: u32,
-    /// The salt of its segment.
+    /// The salt of the frame's segment.
     pub(crate) salt: u64,
 }
 
 impl FramePlace {
-    /// Its first byte in the slot.
+    /// Returns the frame's byte offset in its slot.
     pub(crate) fn offset(&self) -> u64 {
         u64::from(self.block) * BLOCK_BYTES as u64
     }
 }
 
-/// What a record does.
+/// The type of a record.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum RecordKind {
-    /// One entry and the kind its writer gave it.
+    /// An entry, with the caller-defined entry kind.
     Entry(u8),
-    /// The same once more, of an entry whose own frame is damaged.
+    /// A copy of an entry whose original frame is corrupt, with the caller-defined entry kind.
     Repair(u8),
-    /// The log continues after the record's position.
+    /// Empties the log, which continues after the record's position.
     Reset,
     /// Values with their keys.
     Values,
 }
 
-/// One line of a record table. Each payload has a checksum of its own: a damaged one says nothing about its neighbours.
+/// One row of a record table. Each payload has its own checksum, so a corrupt payload does not
+/// invalidate the others.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Record {
     pub(crate) kind: RecordKind,
     pub(crate) at: Position,
-    /// Where its payload starts, from the start of the frame.
+    /// The payload's byte offset from the start of the frame.
     pub(crate) start: usize,
-    /// The length of its payload.
+    /// The payload's length.
     pub(crate) bytes: usize,
-    /// Whether its payload is what was written.
+    /// Whether the payload matches its checksum.
     pub(crate) is_sound: bool,
 }
 
-/// What goes into a frame.
+/// A record to be encoded into a frame.
 #[derive(Clone, Debug)]
 pub(crate) enum Staged {
     Entry(Entry),
@@ -319,26 +327,26 @@ impl Staged {
         }
     }
 
-    /// What it adds to a body.
+    /// Returns the number of bytes that this record adds to a frame body.
     pub(crate) fn body_bytes(&self) -> usize {
         record_bytes(self.payload().len())
     }
 }
 
-/// What a record with this payload adds to a body.
+/// Returns the number of bytes that a record with this payload size adds to a frame body.
 pub(crate) fn record_bytes(payload_bytes: usize) -> usize {
     RECORD_HEADER_BYTES + payload_bytes.next_multiple_of(RECORD_ALIGN_BYTES)
 }
 
-/// A frame around this body.
+/// Returns the size of a frame with this body size, including the header and padding.
 pub(crate) fn padded_frame_bytes(body_bytes: usize) -> usize {
     (FRAME_HEADER_BYTES + body_bytes).next_multiple_of(BLOCK_BYTES)
 }
 
-/// Fills `frame` with the records and the header, whose lengths, count and table checksum are set here.
-/// Returns the header's checksum. Every byte of `frame` is written.
+/// Encodes `header` and `records` into `frame`, overwriting every byte. Sets the header's body
+/// size, record count and table checksum, and returns the header checksum.
 ///
-/// Requires: `frame` is exactly as long as [`padded_frame_bytes`] says.
+/// Requires: the length of `frame` equals [`padded_frame_bytes`].
 pub(crate) fn encode(
     tag: LogTag,
     header: &mut FrameHeader,
@@ -387,18 +395,18 @@ fn encode_line(line: &mut [u8], record: &Staged, payload: &[u8]) {
         .zeros();
 }
 
-/// Reads the record table of a frame and verifies every payload: [`Record::is_sound`].
+/// Decodes a frame's record table and verifies each payload; see [`Record::is_sound`].
 ///
-/// Requires: `header` is that frame's and its length was checked against the bytes at hand.
+/// Requires: `header` belongs to `frame`, and its length was checked against the available bytes.
 ///
-/// Errors: the table is not what was written, so nothing is known of any record.
+/// Errors: the table is corrupt, so no record can be trusted.
 pub(crate) fn decode_records(header: &FrameHeader, frame: &[u8]) -> Result<Vec<Record>, Check> {
     let mut records = Vec::with_capacity(usize::from(header.record_count));
     decode_records_into(header, frame, &mut records)?;
     Ok(records)
 }
 
-/// Likewise, adding them to `records`; nothing is added if the table is refused.
+/// Like [`decode_records`], but appends to `records`. Appends nothing on error.
 pub(crate) fn decode_records_into(
     header: &FrameHeader,
     frame: &[u8],
@@ -412,7 +420,7 @@ pub(crate) fn decode_records_into(
     result
 }
 
-/// Reads the record table of a frame of our own that never left memory.
+/// Decodes the record table of a locally built frame that never left memory, skipping checksums.
 pub(crate) fn trusted_records(header: &FrameHeader, frame: &[u8]) -> Result<Vec<Record>, Check> {
     let mut records = Vec::with_capacity(usize::from(header.record_count));
     records_of(header, frame, Verify::Bounds, &mut records)?;
@@ -470,7 +478,7 @@ fn decode_line(line: &[u8], start: usize) -> Option<(Record, u32)> {
 }
 
 #[cfg(test)]
-#[expect(clippy::indexing_slicing, reason = "a test that is out of bounds fails, as it should")]
+#[expect(clippy::indexing_slicing, reason = "an out-of-bounds panic just fails the test")]
 mod tests {
     use super::*;
 
@@ -545,7 +553,7 @@ mod tests {
         let reset = Staged::Reset(Position { index: 9, term: 1 });
         let records = [Staged::Repair(lost), reset, staged(8, b"hello")];
         let frame = frame_of(&records);
-        // Two bytes of padding lie between the payloads.
+        // Two bytes of padding separate the payloads.
         let used = FRAME_HEADER_BYTES + 3 * RECORD_HEADER_BYTES + 16 + 5;
         let padding = used - 7..used - 5;
         for bit in 0..used * 8 {

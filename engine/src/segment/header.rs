@@ -1,10 +1,12 @@
-//! A segment: one life of a slot, from the roll that opens it until the slot is opened again.
+//! The segment header. A segment is one use of a slot, from the roll that opens it until the slot
+//! is reopened.
 //!
-//! Its header restates everything that frames before it could have told: hard state, last entry, start of the log,
-//! and where the segment before it validly ends. It is written together with the first frame.
+//! The header repeats the state that earlier frames established: the hard state, the last entry,
+//! the log start, and the valid end of the previous segment. It is written together with the first
+//! frame.
 //!
-//! Invariant: a valid header proves that everything up to the stated end of its predecessor is durable, because a
-//! roll waits for the frames in flight and an open syncs every slot first.
+//! Invariant: a valid header proves that everything up to the recorded end of its predecessor is
+//! durable, because a roll waits for in-flight frames and startup syncs every slot first.
 
 #![deny(clippy::indexing_slicing)]
 
@@ -18,20 +20,20 @@ use crate::mutant::{self, Mutant};
 use crate::segment::frame::{FrameKind, Predecessor};
 use crate::types::{HardState, Position};
 
-/// Where the segment before this one validly ends. All zero when none is needed.
+/// The valid end of the previous segment. All zero if no previous segment is needed.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub(crate) struct ValidEnd {
-    /// Its number; 0 is none.
+    /// The previous segment's number, or 0 if there is none.
     pub(crate) number: u64,
-    /// The first byte after its last valid frame.
+    /// The byte offset just past the previous segment's last valid frame.
     pub(crate) end: u64,
-    /// Its last valid frame.
+    /// The sequence number of the previous segment's last valid frame.
     pub(crate) last_seq: u64,
-    /// That frame's header checksum.
+    /// The header checksum of the previous segment's last valid frame.
     pub(crate) last_crc: u32,
 }
 
-/// A segment as far as it was written or read.
+/// The extent of a segment, as far as it has been written or read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Segment {
     pub(crate) number: u64,
@@ -39,9 +41,10 @@ pub(crate) struct Segment {
     pub(crate) first_seq: u64,
     pub(crate) last_seq: u64,
     pub(crate) last_crc: u32,
-    /// The first byte after the last frame.
+    /// The byte offset just past the last frame.
     pub(crate) end: u64,
-    /// Whether a frame in it changed the log: without one nothing needs it once its successor's header is durable.
+    /// Whether any frame has records. A segment without records is obsolete once its successor's
+    /// header is durable.
     pub(crate) has_records: bool,
 }
 
@@ -52,17 +55,18 @@ impl Segment {
     }
 }
 
-/// What the frames of a segment hold.
+/// What a segment stores.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum SegmentKind {
-    /// Entries, in one chain over all segments of this kind.
+    /// Log entries. The frames of all log segments form one chain.
     Log,
-    /// Values that lie in no entry. Its frames are a chain of their own, numbered from 1, and it has no predecessor.
+    /// Values stored outside entries. Each value segment is its own chain, numbered from 1, and has
+    /// no predecessor.
     Values,
 }
 
 impl SegmentKind {
-    /// The kind of segment that such a frame lies in.
+    /// Returns the kind of segment that stores frames of this kind.
     pub(crate) fn that_takes(frame: FrameKind) -> SegmentKind {
         match frame {
             FrameKind::Data | FrameKind::Note => SegmentKind::Log,
@@ -70,7 +74,7 @@ impl SegmentKind {
         }
     }
 
-    /// Whether such a frame may lie in it.
+    /// Returns whether this kind of segment may store frames of the given kind.
     pub(crate) fn takes(self, frame: FrameKind) -> bool {
         SegmentKind::that_takes(frame) == self
     }
@@ -93,37 +97,40 @@ pub(crate) struct SegmentHeader {
     pub(crate) log_id: u128,
     pub(crate) slot: u32,
     pub(crate) kind: SegmentKind,
-    /// Rises with every segment of its kind, never reused once its header is durable.
+    /// Increases with every segment of the same kind. Never reused once the header is durable.
     pub(crate) number: u64,
     pub(crate) salt: u64,
     pub(crate) slot_bytes: u64,
-    /// How many opens have written a segment, this one included.
+    /// The number of startups that have written a segment, including the one that wrote this
+    /// header.
     pub(crate) epoch: u64,
     pub(crate) first_seq: u64,
     pub(crate) before: ValidEnd,
-    /// The frame before `first_seq`, whichever segment it lies in.
+    /// The frame before `first_seq`, which is in an earlier segment.
     pub(crate) prev: Predecessor,
     pub(crate) hard_state: HardState,
     /// The entry before the first one that is logically present.
     pub(crate) log_start: Position,
 }
 
-/// What block 0 of a slot says.
+/// The classification of a slot's first block.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Head {
-    /// Zeros: pre-written and never used, as far as this block tells.
+    /// The block is all zeros, as in a preallocated slot that was never used.
     Blank,
-    /// A segment.
+    /// The block is a valid segment header.
     Segment(SegmentHeader),
-    /// Neither.
+    /// The block is neither blank nor valid, and failed this check.
     Bad(Check),
 }
 
-/// All fields lie within the first sector, which a device writes whole or not at all.
+/// The size of the checksummed fields. They fit in the first sector, which a device writes
+/// atomically.
 const FIELDS_BYTES: usize = 512 - 12;
 
-/// The checksum of a header whose padding is what it was written as, zeros. If other bytes there made a header bad, the
-/// next write to the slot could mend it without replacing it, and bring a segment back that was taken for lost.
+/// Computes the header checksum as if the padding were zero, as it was written. If corrupt padding
+/// could invalidate a header, a later partial write to the slot could restore the padding alone,
+/// and resurrect a segment that was considered lost.
 fn crc_as_written(checked: &[u8]) -> u32 {
     if mutant::is(Mutant::HeaderPaddingCounts) {
         return crc(checked);
@@ -223,7 +230,7 @@ impl SegmentHeader {
         Some(header)
     }
 
-    /// Reads block 0 of a slot and checks that it belongs there.
+    /// Decodes the first block of a slot, and checks that the header belongs to this log and slot.
     pub(crate) fn classify(block: &[u8], log_id: u128, slot: u32, slot_bytes: u64) -> Head {
         let Some((block, _)) = block.split_at_checked(BLOCK_BYTES) else {
             return Head::Bad(Check::Length);
@@ -247,7 +254,7 @@ impl SegmentHeader {
             && self.before.end <= slot_bytes
             && self.before.end.is_multiple_of(block_bytes)
             && (self.before.number == 0 || self.before.end > block_bytes);
-        // What is checked below to be at most one of these needs no limit of its own.
+        // The other numbers need no range check, because the checks below bound them by these.
         let largest = self.number.max(self.epoch).max(self.first_seq).max(self.prev.last.index);
         let checks = [
             (self.log_id == log_id, Check::LogId),
@@ -263,7 +270,7 @@ impl SegmentHeader {
 }
 
 #[cfg(test)]
-#[expect(clippy::indexing_slicing, reason = "a test that is out of bounds fails, as it should")]
+#[expect(clippy::indexing_slicing, reason = "an out-of-bounds panic just fails the test")]
 mod tests {
     use super::*;
 

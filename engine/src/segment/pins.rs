@@ -1,10 +1,12 @@
-//! Readers on other threads against the reuse of slots.
+//! Epoch-based reclamation, which keeps a slot from being reused while another thread may read it.
 //!
-//! A reader pins before it looks a location up, or while the index cannot change, and holds the pin until it reads there. A slot that is given up is
-//! reused when everybody who had pinned by then has gone. Pins cost a reference count: time is cut into epochs, a pin
-//! holds the one that it was taken in, and an epoch ends when slots are given up.
+//! A reader takes a pin before it looks up a location, or while the index cannot change, and holds
+//! the pin until its read. A retired slot is reused only after all pins taken before its retirement
+//! are dropped. A pin costs one reference count on the current epoch, and retiring slots ends that
+//! epoch.
 //!
-//! Invariant: `ended` is in order; a slot leaves it only when its epoch and all before it have no pin.
+//! Invariant: `ended` is in epoch order, and a slot leaves it only when its epoch and all earlier
+//! epochs have no pins.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -13,14 +15,14 @@ use parking_lot::RwLock;
 
 use crate::mutant::{self, Mutant};
 
-/// Keeps every slot from being reused that could be read when it was taken.
+/// Prevents the reuse of every slot that was readable when the pin was taken.
 #[derive(Clone, Debug)]
-pub struct Pin(#[expect(dead_code, reason = "its reference count is what matters")] Arc<Epoch>);
+pub struct Pin(#[expect(dead_code, reason = "held only for its reference count")] Arc<Epoch>);
 
 #[derive(Debug, Default)]
 struct Epoch;
 
-/// Where pins are taken.
+/// The shared source of pins, which holds the current epoch.
 #[derive(Debug, Default)]
 pub(crate) struct Pins {
     current: RwLock<Arc<Epoch>>,
@@ -36,7 +38,7 @@ impl Pins {
     }
 }
 
-/// Slots that are given up and may still be read.
+/// Slots that are no longer needed, but that pinned readers may still read.
 #[derive(Debug, Default)]
 pub(crate) struct Limbo {
     pins: Arc<Pins>,
@@ -52,12 +54,13 @@ impl Limbo {
         self.ended.iter().map(|(_, slots)| slots.len()).sum()
     }
 
-    /// Nobody who pins from now on can come to read these.
+    /// Retires `slots` and ends the current epoch. Readers that pin later must be unable to reach
+    /// these slots.
     pub(crate) fn give_up(&mut self, slots: Vec<u32>) {
         self.ended.push_back((self.pins.end_epoch(), slots));
     }
 
-    /// The slots that nobody can be reading.
+    /// Removes and returns the slots that no pin protects any more.
     pub(crate) fn take_free(&mut self) -> Vec<u32> {
         let mut free = Vec::new();
         while let Some((epoch, _)) = self.ended.front_mut()
@@ -83,7 +86,7 @@ mod tests {
         limbo.give_up(vec![2, 3]);
         let after = pins.pin();
         drop(between);
-        // Whoever pinned first could read all of them.
+        // The first pin protects all three slots.
         assert!(limbo.take_free().is_empty());
         drop(before);
         assert_eq!(limbo.take_free(), [1, 2, 3]);

@@ -1,10 +1,15 @@
-//! Reads a segment, frame after frame, and goes on behind bad ones. Everybody who reads one does it here: an open, the
-//! cleaner, the scrubber, `wal verify` and `wal dump`. It says what lies where and decides nothing.
+//! Parses a segment frame by frame, resynchronizing after invalid frames. Recovery, the garbage
+//! collector, the scrubber, `wal verify` and `wal dump` all use this reader. It reports what it
+//! finds and makes no decisions.
 //!
-//! It holds no bytes. Who has them gives those from [`SegmentReader::offset`] on, as far as they are there.
+//! The reader holds no data. The caller supplies the available bytes from [`SegmentReader::offset`]
+//! on.
 //!
-//! Invariants: the offset only grows, and is that of a block; every byte before it was part of one frame, or of one run of
-//! bad ones, that was returned; a frame that is returned follows the one before it, or what the run says of its last one.
+//! Invariants:
+//! - The offset is block-aligned and never decreases.
+//! - Every byte before the offset belongs to exactly one frame or run of invalid frames.
+//! - Each returned frame chains to the previous frame, or to the recorded last frame of the
+//!   preceding invalid run.
 
 #![deny(clippy::indexing_slicing)]
 
@@ -15,61 +20,65 @@ use crate::segment::frame::{
 };
 use crate::segment::header::{SegmentHeader, SegmentKind};
 
-/// Where the reading of a segment has come to.
+/// A cursor over the frames of a segment.
 #[derive(Debug)]
 pub(crate) struct SegmentReader {
     tag: LogTag,
     slot: u32,
-    /// The first byte after what there is to read.
+    /// The byte offset at which reading stops.
     limit: u64,
     offset: u64,
     chain: Chain,
-    /// Frames that are bad from their headers on: the next sound header ends them.
+    /// The current run of frames with invalid headers. The next valid header ends the run.
     lost: Option<BadFrames>,
 }
 
-/// What comes next.
+/// The result of [`SegmentReader::step`].
 #[derive(Debug)]
 pub(crate) enum Step {
-    /// A frame that lies where it belongs. Some of its records may be damaged: [`damaged_in`].
+    /// A frame with a valid header and record table. Payloads may still be corrupt; see
+    /// [`damaged_in`].
     Frame(FrameAt),
-    /// Frames in a row that are not what was written.
+    /// A run of invalid frames.
     Bad(BadFrames),
-    /// Nothing before more bytes are there.
+    /// The reader needs more bytes.
     Wait,
-    /// Everything was read.
+    /// The reader has reached its limit.
     End,
 }
 
-/// A frame and where it lies. Its records are the last ones of those that [`SegmentReader::step`] was given.
+/// A frame and its offset. Its records were appended to the vector passed to
+/// [`SegmentReader::step`].
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FrameAt {
     pub(crate) offset: u64,
     pub(crate) header: FrameHeader,
-    /// The checksum of its header.
+    /// The frame's header checksum.
     pub(crate) crc: u32,
 }
 
-/// Frames in a row that are not what was written.
+/// A run of consecutive invalid frames.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct BadFrames {
-    /// Where the first one starts, its sequence number, and what it fails.
+    /// The byte offset of the first frame, to which `seq` and `check` also refer.
     pub(crate) offset: u64,
     pub(crate) seq: u64,
     pub(crate) check: Check,
-    /// The first byte after the last one.
+    /// The byte offset just past the run.
     pub(crate) end: u64,
-    /// The sequence number of the last one and what it was to the frames behind it, as its own header says or the next one.
-    /// None where nothing follows.
+    /// The sequence number and description of the run's last frame, from its own header or the next
+    /// valid one. `None` if neither exists.
     pub(crate) last: Option<(u64, Predecessor)>,
-    /// The header of the only one, if that is sound and its table of records is not.
+    /// The frame's header, if the run is a single frame with a valid header and an invalid record
+    /// table.
     pub(crate) header: Option<FrameHeader>,
-    /// Whether something of this segment lies at its first byte, which a write that did not end may have left.
+    /// Whether the run starts with remnants of a header of this segment, as an interrupted write
+    /// would leave.
     pub(crate) has_trace: bool,
 }
 
 impl BadFrames {
-    /// The entries that are lost, as reports state them; none if nothing tells.
+    /// Returns the first and last lost entry index for reports, if they are known.
     pub(crate) fn indices(&self) -> Option<(u64, u64)> {
         let (last_seq, last) = self.last?;
         (last_seq == self.seq).then(|| last.indices())
@@ -77,12 +86,13 @@ impl BadFrames {
 }
 
 impl SegmentReader {
-    /// Begins with the first frame of the segment with this header.
+    /// Creates a reader at the first frame of the segment with this header.
     pub(crate) fn new(tag: LogTag, header: &SegmentHeader, limit: u64) -> SegmentReader {
         SegmentReader::starting_with(tag, header.slot, Chain::of(header), limit)
     }
 
-    /// Likewise, where the segment's header is lost: the first frame is of one write with it, and of the same life.
+    /// Creates a reader for a segment whose header is lost. The first frame identifies the segment,
+    /// because it was part of the same write.
     pub(crate) fn without_header(tag: LogTag, first: &FrameHeader, limit: u64) -> SegmentReader {
         SegmentReader::starting_with(tag, first.slot, Chain::before(first), limit)
     }
@@ -92,23 +102,24 @@ impl SegmentReader {
         SegmentReader { tag, slot, limit, offset, chain, lost: None }
     }
 
-    /// The first byte that is still needed.
+    /// Returns the offset of the first byte that the reader has not consumed.
     pub(crate) fn offset(&self) -> u64 {
         self.offset
     }
 
-    /// Whether the next frame is bad, and nothing ends it yet.
+    /// Returns whether the reader is searching for a valid header after an invalid one.
     pub(crate) fn is_lost(&self) -> bool {
         self.lost.is_some()
     }
 
-    /// The last frame that was returned, or that a run of bad ones ended with: its sequence number and what the next one
-    /// must say of it.
+    /// Returns the sequence number and description of the last frame returned, whether valid or the
+    /// end of an invalid run.
     pub(crate) fn last(&self) -> (u64, Predecessor) {
         (self.chain.last_seq, self.chain.last)
     }
 
-    /// Looks at `rest`, the bytes from the offset on. The records of a frame are added to `records`.
+    /// Parses the next frame from `rest`, the bytes from the current offset on. Appends the frame's
+    /// records to `records`.
     pub(crate) fn step(&mut self, mut rest: &[u8], records: &mut Vec<Record>) -> Step {
         loop {
             let left = usize::try_from(self.limit - self.offset).expect("a slot is at most 1 GiB");
@@ -142,7 +153,8 @@ impl SegmentReader {
         }
     }
 
-    /// Returns the frame with this header, if it is there whole.
+    /// Consumes the frame with this header, or returns [`Step::Wait`] if `rest` does not contain
+    /// all of it.
     fn frame(
         &mut self,
         header: &FrameHeader,
@@ -168,7 +180,7 @@ impl SegmentReader {
         })
     }
 
-    /// The next frame is bad from its header on.
+    /// Starts a run of invalid frames at the current offset, whose header failed `check`.
     fn lose(&mut self, check: Check, rest: &[u8]) {
         let (offset, seq) = (self.offset, self.chain.last_seq + 1);
         let has_trace = is_trace(rest, self.chain.salt, seq);
@@ -180,7 +192,7 @@ impl SegmentReader {
         Step::Bad(BadFrames { end: self.offset, last, ..bad })
     }
 
-    /// Whether a header is of a later frame of this segment, and lies where it belongs.
+    /// Returns whether `header` belongs to a later frame of this segment, at the current offset.
     fn is_ahead(&self, header: &FrameHeader) -> bool {
         let Chain { segment, salt, last_seq, durable_seq_min, .. } = self.chain;
         let place = (header.salt, header.slot, header.block);
@@ -192,40 +204,40 @@ impl SegmentReader {
     }
 }
 
-/// What the next frame of a segment must follow.
+/// The chain state that a segment's next frame must continue.
 #[derive(Clone, Copy, Debug)]
 struct Chain {
     segment: SegmentKind,
     salt: u64,
     last_seq: u64,
     last: Predecessor,
-    /// The promise of the last frame.
+    /// The last frame's durability watermark.
     durable_seq_min: u64,
 }
 
 impl Chain {
-    /// As the segment's header has it, before its first frame.
+    /// Returns the chain state before a segment's first frame, from the segment header.
     fn of(header: &SegmentHeader) -> Chain {
         let SegmentHeader { kind, salt, first_seq, prev, .. } = *header;
         let last_seq = first_seq - 1;
         Chain { segment: kind, salt, last_seq, last: prev, durable_seq_min: 0 }
     }
 
-    /// As this frame says of what is before it.
+    /// Returns the chain state before a frame, as its header records it.
     fn before(header: &FrameHeader) -> Chain {
         let FrameHeader { kind, salt, seq, prev, .. } = *header;
         let segment = SegmentKind::that_takes(kind);
         Chain { segment, salt, last_seq: seq - 1, last: prev, durable_seq_min: 0 }
     }
 
-    /// After this frame, whose header has this checksum.
+    /// Returns the chain state after a frame whose header checksum is `crc`.
     fn after(self, header: &FrameHeader, crc: u32) -> Chain {
         let FrameHeader { seq, durable_seq, .. } = *header;
         let last = header.as_predecessor(crc);
         Chain { last_seq: seq, last, durable_seq_min: durable_seq, ..self }
     }
 
-    /// What the next frame must say for itself, at `offset` of this slot.
+    /// Returns the header values required of the next frame, at `offset` in `slot`.
     fn expected(&self, slot: u32, offset: u64, room_bytes: usize) -> Expected {
         Expected {
             segment: self.segment,
@@ -240,7 +252,8 @@ impl Chain {
     }
 }
 
-/// Reads the records of a frame, which must be of a kind that such a frame holds. Adds nothing if they are refused.
+/// Decodes a frame's records, and checks that the frame's kind allows them. Appends nothing on
+/// error.
 fn decode_own_records(
     header: &FrameHeader,
     frame: &[u8],
@@ -255,7 +268,7 @@ fn decode_own_records(
     Err(Check::Kind)
 }
 
-/// Whether such a record may lie in such a frame.
+/// Returns whether this kind of frame may contain this kind of record.
 fn may_hold(frame: FrameKind, record: RecordKind) -> bool {
     match frame {
         FrameKind::Data => record != RecordKind::Values,
@@ -264,19 +277,21 @@ fn may_hold(frame: FrameKind, record: RecordKind) -> bool {
     }
 }
 
-/// The first and the last entry whose payload is damaged, if one is; (0, 0) in a frame of values.
+/// Returns the lowest and highest index of the records with corrupt payloads, if any. The indices
+/// are `(0, 0)` in a VALUES frame.
 pub(crate) fn damaged_in(records: &[Record]) -> Option<(u64, u64)> {
     let damaged = || records.iter().filter(|record| !record.is_sound).map(|record| record.at.index);
     Some((damaged().min()?, damaged().max()?))
 }
 
-/// Where a frame header has its salt and its number.
+/// The byte offsets of the salt and sequence number in a frame header.
 const SALT_AT: usize = 8;
 const SEQ_AT: usize = 16;
 const SEQ_END: usize = 24;
 
-/// Whether these bytes were once a header of the segment with this salt: a broken one still shows the salt or its number,
-/// or, in a slot that was never used, its first bytes and then nothing.
+/// Returns whether `bytes` look like a broken frame header of the segment with this salt. Such a
+/// header still has the salt or the sequence number or, in a blank slot, its first bytes followed
+/// by zeros.
 fn is_trace(bytes: &[u8], salt: u64, seq: u64) -> bool {
     let field = |at: usize| bytes.get(at..at + 8);
     let is_start = || {
@@ -290,8 +305,8 @@ fn is_trace(bytes: &[u8], salt: u64, seq: u64) -> bool {
         || is_start()
 }
 
-/// Every header of a frame of the log, of whichever life of the slot, that is whole and lies at the place that it states.
-/// Frames of values are of chains of their own and promise nothing about the log.
+/// Yields every intact log frame header that is at its recorded address, from any use of the slot.
+/// Skips VALUES frames, whose watermarks do not apply to the log.
 pub(crate) fn log_headers(
     bytes: &[u8],
     slot: u32,
@@ -304,8 +319,8 @@ pub(crate) fn log_headers(
     })
 }
 
-/// Whether the first frame of this segment lies where it belongs. It is of one write with the segment's header, so
-/// nothing has been opened in this slot since whose first write was kept.
+/// Returns whether the segment's first frame header is intact. It was written together with the
+/// segment header, so no part of a later segment's first write has replaced either.
 pub(crate) fn first_frame_is_there(bytes: &[u8], segment: &SegmentHeader, tag: LogTag) -> bool {
     let is_it = |frame: &FrameHeader| {
         let place = (frame.salt, frame.slot, frame.block, frame.seq);
@@ -321,7 +336,7 @@ pub(crate) fn first_frame_is_there(bytes: &[u8], segment: &SegmentHeader, tag: L
     FrameHeader::decode(tag, frame).is_ok_and(|(frame, _)| is_it(&frame))
 }
 
-/// The block that starts at `offset`.
+/// Returns the number of the block that starts at `offset`.
 pub(crate) fn block_of(offset: u64) -> u32 {
     u32::try_from(offset / BLOCK_BYTES as u64).expect("a slot is at most 1 GiB")
 }

@@ -1,7 +1,8 @@
-//! Recent frames kept in memory, so that readers of the log's end need no disk: the loop finds them by their number,
-//! readers on other threads by a location in them.
+//! An in-memory cache of recent frames, so that reads of the log's tail need no I/O. The event loop
+//! looks frames up by sequence number, and readers on other threads by location.
 //!
-//! Invariant: a frame that is not durable is never dropped, so a read never finds a place on disk that is not written.
+//! Invariant: a frame is evicted only once it is durable, so a read never goes to a disk location
+//! that has not been written.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -14,43 +15,44 @@ use crate::mutant::{self, Mutant};
 use crate::segment::frame::FrameHeader;
 use crate::types::Location;
 
-/// A frame in memory.
+/// A cached frame.
 #[derive(Clone, Debug)]
 pub(crate) struct RecentFrame {
     pub(crate) header: FrameHeader,
     pub(crate) frame: Arc<Frame>,
-    /// Where the frame starts in the buffer: a segment header may precede it.
+    /// The frame's offset in its buffer, in which a segment header may precede it.
     pub(crate) start: usize,
-    /// What the buffer takes in memory.
+    /// The memory that the buffer occupies.
     pub(crate) held_bytes: usize,
 }
 
-/// Bytes of a frame in memory.
+/// A reference to data in a cached frame.
 #[derive(Clone, Debug)]
 pub(crate) struct Cached {
     pub(crate) frame: Arc<Frame>,
-    /// Where they start in the frame's buffer.
+    /// The data's offset in the frame's buffer.
     pub(crate) start: usize,
 }
 
-/// The tail, and whoever looks into it.
+/// The tail cache, shared between the writers and reader threads.
 pub(crate) type SharedFrames = Arc<RwLock<RecentFrames>>;
 
 /// The newest frames with records, oldest first.
 #[derive(Debug)]
 pub(crate) struct RecentFrames {
     frames: VecDeque<RecentFrame>,
-    /// The same by the number of their slot.
+    /// The cached frames again, indexed by slot number.
     slots: Vec<Life>,
     held_bytes: usize,
     bytes_max: usize,
 }
 
-/// The frames of the segment that a slot has now.
+/// The cached frames of a slot's current segment.
 #[derive(Default, Debug)]
 struct Life {
     salt: u64,
-    /// Where each begins, ascending. Apart from the frames, so that a search passes few lines of the processor's cache.
+    /// The start block of each frame, ascending. Separate from `frames`, so that a binary search
+    /// touches few CPU cache lines.
     blocks: VecDeque<u32>,
     frames: VecDeque<Cached>,
 }
@@ -64,7 +66,9 @@ impl RecentFrames {
         self.held_bytes
     }
 
-    /// Requires: it follows the frames of its slot's life.
+    /// Caches a frame.
+    ///
+    /// Requires: the frame follows all cached frames of its segment.
     pub(crate) fn push(&mut self, frame: RecentFrame) {
         let life = self.life_mut(frame.header.slot);
         assert!(life.blocks.back().is_none_or(|last| *last < frame.header.block));
@@ -74,18 +78,19 @@ impl RecentFrames {
         self.frames.push_back(frame);
     }
 
-    /// The slot has a segment with this salt from now on. What was kept of an earlier life is not its own.
+    /// Records that `slot` now holds the segment with this salt. Frames from the slot's earlier use
+    /// can no longer be found by location.
     pub(crate) fn begin_life(&mut self, slot: u32, salt: u64) {
         *self.life_mut(slot) = Life { salt, ..Life::default() };
     }
 
-    /// Drops what is too much, oldest first, as far as it is durable.
+    /// Evicts durable frames, oldest first, until the cache is within its size limit.
     pub(crate) fn trim(&mut self, durable_seq: u64) {
         while self.held_bytes > self.bytes_max
             && !mutant::is(Mutant::TailKept)
             && self.frames.front().is_some_and(|frame| frame.header.seq <= durable_seq)
         {
-            let dropped = self.frames.pop_front().expect("it was just seen");
+            let dropped = self.frames.pop_front().expect("the queue is not empty");
             self.held_bytes -= dropped.held_bytes;
             self.life_mut(dropped.header.slot).forget(&dropped.frame);
         }
@@ -96,24 +101,25 @@ impl RecentFrames {
         self.frames.get(at)
     }
 
-    /// The salt of the segment in a slot; 0 of one that the open has found and that nothing is written to.
+    /// Returns the salt of the segment in `slot`, or 0 if the slot has not been opened for writing
+    /// since startup.
     pub(crate) fn life(&self, slot: u32) -> u64 {
         self.slots.get(slot as usize).map_or(0, |life| life.salt)
     }
 
-    /// The bytes from `location` on, if a frame in memory holds `bytes` of them.
+    /// Returns a reference to the data at `location`, if a cached frame holds all `bytes` of it.
     pub(crate) fn at(&self, location: Location, bytes: usize) -> Option<Cached> {
         let (frame, start) = self.locate(location, bytes)?;
         Some(Cached { frame: Arc::clone(frame), start })
     }
 
-    /// The same, for as long as no frame comes or goes.
+    /// Like [`RecentFrames::at`], but borrows the bytes instead of cloning the frame's `Arc`.
     pub(crate) fn bytes_at(&self, location: Location, bytes: usize) -> Option<&[u8]> {
         let (frame, start) = self.locate(location, bytes)?;
         Some(&frame.as_slice()[start..start + bytes])
     }
 
-    /// The frame, and where in its buffer the bytes begin.
+    /// Returns the cached frame that holds `bytes` at `location`, and their offset in its buffer.
     fn locate(&self, location: Location, bytes: usize) -> Option<(&Arc<Frame>, usize)> {
         let life = self.slots.get(location.slot() as usize)?;
         let offset_of = |block: u32| u64::from(block) * BLOCK_BYTES as u64;
@@ -134,14 +140,15 @@ impl RecentFrames {
 }
 
 impl Life {
-    /// The oldest of all frames goes. It may be of an earlier life.
+    /// Removes an evicted frame, unless it belongs to an earlier use of the slot.
     fn forget(&mut self, frame: &Arc<Frame>) {
         if self.frames.front().is_some_and(|first| Arc::ptr_eq(&first.frame, frame)) {
             self.blocks.pop_front();
             self.frames.pop_front();
         }
         if self.frames.is_empty() {
-            // A slot may rest for long, and there may be thousands.
+            // Release the deques' memory: there can be thousands of slots, each idle for a long
+            // time.
             *self = Life { salt: self.salt, ..Life::default() };
         }
     }
@@ -156,7 +163,7 @@ mod tests {
 
     const BLOCK: u64 = BLOCK_BYTES as u64;
 
-    /// A frame of so many blocks that are filled with its number.
+    /// Builds a frame of `blocks` blocks, filled with its sequence number.
     fn frame(seq: u8, block: u32, blocks: usize) -> RecentFrame {
         let pool = FramePool::default();
         let mut buf = pool.take(blocks * BLOCK_BYTES);
@@ -190,8 +197,8 @@ mod tests {
         Some(frame.as_slice()[start])
     }
 
-    /// A value in the second block of a new frame was looked for in an older one that started
-    /// there when the slot was used before, and called damaged.
+    /// Regression: a value in the second block of a new frame was looked up in a stale frame that
+    /// started at that block, and was reported as corrupt.
     #[test]
     fn frames_of_an_earlier_life_of_a_slot_do_not_hide_those_of_this_one() {
         let mut tail = RecentFrames::new(100);
@@ -204,8 +211,8 @@ mod tests {
         assert_eq!(found, [Some(4); 3]);
     }
 
-    /// A value of the new life was looked for in a frame of the old one that lay at its place: the reader found another
-    /// key there, and went to the disk.
+    /// Regression: a value in a reused slot was looked up in a stale frame at the same location.
+    /// The reader found another key there and fell back to the disk.
     #[test]
     fn nothing_of_a_slot_is_found_when_a_segment_of_values_is_opened_in_it() {
         let mut tail = RecentFrames::new(100);
@@ -213,9 +220,9 @@ mod tests {
         tail.push(frame(2, 2, 2));
         tail.begin_life(2, 9);
         assert_eq!([1, 2, 3].map(|block| at(&tail, block * BLOCK + 32)), [None; 3]);
-        assert!(tail.find(2).is_some(), "a reader of the log still has its entries");
+        assert!(tail.find(2).is_some(), "the frame is still found by sequence number");
         assert_eq!((tail.life(2), tail.held_bytes()), (9, 2));
-        // Used by the log again.
+        // The log reuses the slot.
         tail.begin_life(2, 10);
         tail.push(frame(3, 1, 1));
         tail.begin_life(1, 8);

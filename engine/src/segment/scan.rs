@@ -1,7 +1,8 @@
-//! What the bytes of a segment hold, for those who have all of them: an open, `wal verify` and `wal dump`.
+//! Scans a whole segment in memory, for recovery, `wal verify` and `wal dump`.
 //!
-//! Behind bad frames the scan goes on where it is certain what they did to the log: see [`ScannedHole`]. Whether they had
-//! been durable is for others to say, and only then does what lies behind them count.
+//! The scan continues after invalid frames if their effect on the log is certain; see
+//! [`ScannedHole`]. The caller decides whether those frames had been durable, and the frames after
+//! them count only if so.
 
 #![deny(clippy::indexing_slicing)]
 
@@ -19,42 +20,45 @@ use crate::segment::reader::{BadFrames, FrameAt, SegmentReader, Step, damaged_in
 pub(crate) struct ScannedFrame {
     pub(crate) offset: u64,
     pub(crate) header: FrameHeader,
-    /// Its records among those of the scan.
+    /// The range of the frame's records in `Scan::records`.
     records: Range<usize>,
 }
 
-/// A frame that did not pass.
+/// A frame that failed a check.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Failure {
     pub(crate) offset: u64,
-    /// The sequence number that belongs there.
+    /// The sequence number expected at this offset.
     pub(crate) seq: u64,
     pub(crate) check: Check,
-    /// The indices it held, as far as its own header or its successor's tells.
+    /// The frame's first and last entry index, if its own header or its successor's records them.
     pub(crate) indices: Option<(u64, u64)>,
-    /// Whether something of this segment lies at or after it: a write that did not end.
+    /// Whether data of this segment exists at or after `offset`, which indicates an interrupted
+    /// write.
     pub(crate) has_traces: bool,
 }
 
-/// Bad frames in a row behind which the scan goes on, because it is certain what they did to the log. `docs/internals/durability.md`,
-/// "Holes", has the cases; in any other the scan ends.
+/// Consecutive invalid frames whose effect on the log is certain, so that the scan can continue
+/// after them. "Holes" in `docs/internals/durability.md` lists the cases; any other invalid frame
+/// ends the scan.
 #[derive(Clone, Debug)]
 pub(crate) struct ScannedHole {
-    /// Of its first frame.
+    /// The failure of the hole's first frame.
     pub(crate) failure: Failure,
-    /// The first byte after it.
+    /// The byte offset just past the hole.
     pub(crate) end: u64,
     pub(crate) last_seq: u64,
-    /// The frame before it, and its own last one as the next frame must state it.
+    /// The frame before the hole. `after` likewise describes the hole's last frame.
     pub(crate) before: Predecessor,
     pub(crate) after: Predecessor,
-    /// The header of its only frame, if that is sound.
+    /// The frame's header, if the hole is a single frame with an intact header.
     pub(crate) header: Option<FrameHeader>,
-    /// The records of its only frame among those of the scan, if header and table are sound.
+    /// The range of the frame's records in `Scan::records`, if the hole is a single frame with an
+    /// intact header and record table.
     records: Option<Range<usize>>,
 }
 
-/// Where a segment validly ends, as the one after it states it.
+/// A segment's valid end, as recorded in its successor's header.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct StatedEnd {
     pub(crate) end: u64,
@@ -62,26 +66,26 @@ pub(crate) struct StatedEnd {
     pub(crate) last: Predecessor,
 }
 
-/// What the bytes of a segment hold.
+/// The frames, holes and records found in a segment.
 #[derive(Clone, Debug)]
 pub(crate) struct Scan {
     pub(crate) frames: Vec<ScannedFrame>,
-    /// Between them, in order.
+    /// The holes between the frames, in order.
     pub(crate) holes: Vec<ScannedHole>,
-    /// Of all frames, one after the other.
+    /// The records of all frames, concatenated in order.
     records: Vec<Record>,
-    /// The first byte after the last frame.
+    /// The byte offset just past the last frame or hole.
     pub(crate) end: u64,
     pub(crate) last_seq: u64,
-    /// The last frame, or what the segment's header says of the one before the first.
+    /// The last frame, or the segment header's predecessor frame if the segment has none.
     pub(crate) last: Predecessor,
-    /// The highest promise of any frame, of those behind the end, too.
+    /// The highest durability watermark in any frame, including frames after `end`.
     pub(crate) promised_seq: u64,
-    /// What lies at `end` and is neither a frame nor a hole; absent where the segment is full, or ends as stated.
+    /// The invalid data at `end`. `None` if the segment is full or reaches its recorded end.
     pub(crate) failure: Option<Failure>,
 }
 
-/// Reads frames as the bytes of a segment come in.
+/// Scans a segment incrementally as its bytes arrive.
 pub(crate) struct Scanner {
     reader: SegmentReader,
     stated: Option<StatedEnd>,
@@ -89,7 +93,8 @@ pub(crate) struct Scanner {
 }
 
 impl Scanner {
-    /// There will be so many `bytes`, up to the stated end if there is one.
+    /// Creates a scanner for the first `bytes` of a segment. If `stated` is given, `bytes` is the
+    /// recorded end.
     pub(crate) fn new(
         segment: &SegmentHeader,
         tag: LogTag,
@@ -109,7 +114,7 @@ impl Scanner {
         Scanner { reader: SegmentReader::new(tag, segment, bytes), stated, scan }
     }
 
-    /// Goes as far as the first `bytes` of the segment reach.
+    /// Scans as far as possible. `bytes` is the prefix of the segment that has arrived so far.
     pub(crate) fn advance(&mut self, bytes: &[u8]) {
         loop {
             let first = self.scan.records.len();
@@ -123,7 +128,7 @@ impl Scanner {
         }
     }
 
-    /// What there is, now that all of its bytes are there.
+    /// Completes the scan. `bytes` is the whole segment.
     pub(crate) fn end(mut self, bytes: &[u8]) -> Scan {
         self.advance(bytes);
         self.scan
@@ -131,27 +136,27 @@ impl Scanner {
 }
 
 impl Scan {
-    /// The records of a frame of this scan.
+    /// Returns the records of a frame from this scan.
     pub(crate) fn records_of(&self, frame: &ScannedFrame) -> &[Record] {
         self.records.get(frame.records.clone()).unwrap_or_default()
     }
 
-    /// The records of a hole, where they are known.
+    /// Returns the records of a hole, if they are known.
     pub(crate) fn records_in(&self, hole: &ScannedHole) -> Option<&[Record]> {
         self.records.get(hole.records.clone()?)
     }
 
-    /// Every record, in order.
+    /// Returns all records, in order.
     pub(crate) fn records(&self) -> &[Record] {
         &self.records
     }
 
-    /// What failed first; absent where everything up to the stated end is sound.
+    /// Returns the first failure, or `None` if the segment is intact up to its end.
     pub(crate) fn first_failure(&self) -> Option<Failure> {
         self.holes.first().map(|hole| hole.failure).or(self.failure)
     }
 
-    /// The log ends before the hole of this number and all that follows it.
+    /// Truncates the scan at `self.holes[hole]`, discarding that hole and everything after it.
     pub(crate) fn cut_before(&mut self, hole: usize) {
         let Some(cut) = self.holes.get(hole).cloned() else { return };
         self.holes.truncate(hole);
@@ -166,7 +171,7 @@ impl Scan {
         self.failure = Some(cut.failure);
     }
 
-    /// Takes a frame whose records begin with the one of number `first`.
+    /// Adds a frame whose records start at `self.records[first]`.
     fn take_frame(&mut self, frame: &FrameAt, first: usize) {
         let FrameAt { offset, header, crc } = *frame;
         self.promised_seq = self.promised_seq.max(header.durable_seq);
@@ -196,8 +201,8 @@ impl Scan {
             failure.has_traces |= has_trace;
             return;
         }
-        // What follows was written after it. And a segment's header is written together with its first frame: alone it is half
-        // of that write.
+        // Two more signs of an interrupted write: a later frame exists, or the segment header
+        // exists without the first frame, which is part of the same write.
         let has_traces = has_trace || last.is_some() || self.frames.is_empty();
         let failure = Failure { offset, seq, check, indices: bad.indices(), has_traces };
         let last = last.or(stated.map(|stated| (stated.last_seq, stated.last)));
@@ -215,12 +220,12 @@ impl Scan {
 }
 
 impl ScannedHole {
-    /// The first entry that its frames may hold.
+    /// Returns the first entry index that the hole can contain.
     pub(crate) fn first_index(&self) -> u64 {
         self.before.last.index + 1
     }
 
-    /// The entries that are lost in it, as reports state them.
+    /// Returns the first and last lost entry index for reports, or `(0, 0)` if there are none.
     pub(crate) fn indices(&self) -> (u64, u64) {
         match self.header {
             Some(header) => self.failure.indices.unwrap_or(header.indices()),
@@ -229,8 +234,8 @@ impl ScannedHole {
         }
     }
 
-    /// Whether it is certain that its frames have added entries and done nothing else to the log, and that as many frames
-    /// and entries fit there.
+    /// Returns whether the hole's frames certainly did nothing but append entries, and the implied
+    /// numbers of frames and entries fit in the hole.
     fn only_adds(&self) -> bool {
         let bytes = self.end - self.failure.offset;
         let frames = (self.last_seq + 1).saturating_sub(self.failure.seq);
@@ -245,7 +250,7 @@ impl ScannedHole {
     }
 }
 
-/// Whether a frame of the hole has replaced entries or reset the log.
+/// Returns whether a frame in the hole replaced entries or reset the log.
 fn replaces(hole: &ScannedHole) -> bool {
     hole.after.replaced_seq >= hole.failure.seq && !mutant::is(Mutant::ReplacementOverlooked)
 }

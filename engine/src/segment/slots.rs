@@ -1,21 +1,25 @@
-//! The slot files: making them ahead of need, and who uses which.
+//! Preallocates slot files and tracks their use.
 //!
-//! A slot is made under a temporary name: allocated, filled with zeros, synced, renamed, its directory synced. So a
-//! file with a slot's constant name is pre-written for ever, and a later write to it changes bytes alone.
+//! A slot is created under a temporary name, allocated, zero-filled, synced and renamed, and then
+//! its directory is synced. A file with a slot's final name is therefore fully written, and later
+//! writes to it change no metadata.
 //!
-//! The last free slots are a reserve, so that a full file system can be cleaned out of and a vote still be cast:
+//! The last free slots are a reserve, so that a node with a full disk can still collect garbage and
+//! vote:
 //!
 //! ```text
 //! free slots   slots_to_keep            slots_to_free       slots_ready
-//!              Upkeep; when it is       Entries, Cleaning   Entries
-//!              full, Cleaning too but   but only when it    Cleaning, but for one
-//!              for the last one         is full             if there are two or more
+//! usable for   Upkeep; on a full disk   Entries and         Entries; Cleaning too,
+//!              also Cleaning, except    Cleaning, only on   except for one slot if
+//!              for the last slot        a full disk         there are two or more
 //! ```
 //!
-//! The reserve is filled before entries take what is above it, so it is there before the file system is full. While a
-//! directory is young it grows with it, one for every second slot, so that the first entries need not wait for all of it.
+//! The reserve is filled before entries can take further slots, so it exists before the disk fills.
+//! In a new directory it grows by one slot for every two, so that the first entries need not wait
+//! for the whole reserve.
 //!
-//! Everything that needs a slot says so when it is asked, and [`SlotTable::free_unneeded`] alone decides which are free:
+//! Each component reports the slots that it needs, and only [`SlotTable::free_unneeded`] decides
+//! which are free:
 //!
 //! ```text
 //!          take                  only checkpoints need it
@@ -24,7 +28,8 @@
 //!  └── no reader ── Leaving ◀──────────────────────────────────┘
 //! ```
 //!
-//! Invariants: slot numbers are dense from 0; a free slot is handed out only when no reader of its last life is left.
+//! Invariants: slots are numbered densely from 0, and a free slot is reused only when no reader of
+//! its previous segment remains.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -42,30 +47,32 @@ use crate::options::Options;
 use crate::segment::header::Segment;
 use crate::segment::pins::{Limbo, Pins};
 
-/// Zeros written at once: a commit may have to wait for them.
+/// The size of each zero-fill write. Kept small, because a commit may queue behind one.
 const ZERO_BYTES: u64 = 256 << 10;
 
-/// What a free slot is wanted for.
+/// The purpose for which a slot is requested, which determines its access to the reserve.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Purpose {
-    /// Entries, and values of a snapshot. Which entries are written on a full file system, their proposer decides by
-    /// the room it is told ([`crate::Room`]).
+    /// Entries and snapshot values. On a full disk, the proposer uses [`crate::Room`] to decide
+    /// which entries to write.
     Entries,
-    /// The cleaner, which gives back more than it takes; but later, so it leaves one slot to hard state.
+    /// Garbage collection. It frees more slots than it takes, but only later, so it leaves one slot
+    /// for hard state.
     Cleaning,
-    /// What must go on whatever the room: hard state and resets.
+    /// Hard state and resets, which must be written even on a full disk.
     Upkeep,
 }
 
-/// Who keeps a slot from being used again.
+/// What keeps a slot from being reused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Use {
     Free,
-    /// The log, or an owner of values.
+    /// The log or a value writer needs the slot.
     Written,
-    /// Checkpoints alone, since so many bytes had been written to the log.
+    /// Only checkpoints need the slot. The value is the number of log bytes written when that
+    /// became true.
     Held(u64),
-    /// Nobody but readers.
+    /// The slot is retired, and only pinned readers may still use it.
     Leaving,
 }
 
@@ -74,21 +81,21 @@ struct Slot {
     file: FileId,
     usage: Use,
     readers: u32,
-    /// That of the segment in it; 0 for one that the open has found.
+    /// The salt of the slot's segment, or 0 if the segment predates this startup.
     salt: u64,
-    /// The segment, once it is sealed, if its end is known.
+    /// The slot's segment, if it is sealed and its end is known.
     sealed: Option<Segment>,
 }
 
-/// The slots that something needs, beside readers.
+/// The slots that are still needed, not counting readers.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct Needs {
-    /// The log, and owners of values.
+    /// The slots that the log and the value writers need.
     pub(crate) writers: BTreeSet<u32>,
     pub(crate) checkpoints: BTreeSet<u32>,
 }
 
-/// A slot in the making: each step is submitted when the one before has completed.
+/// A slot being preallocated. Each step is submitted after the previous one completes.
 #[derive(Debug)]
 struct Making {
     slot: u32,
@@ -106,37 +113,38 @@ enum Step {
     Syncing,
     Renaming,
     SyncingDir,
-    /// The file system was full: what was made is taken back.
+    /// Cleanup after a full disk: the temporary file is closed and then removed.
     Closing,
     Removing,
 }
 
-/// All slots of a directory.
+/// The state of all slots in a data directory.
 #[derive(Debug)]
 pub(crate) struct SlotTable {
     slots: Vec<Slot>,
-    /// Those that are free and not read.
+    /// The slots that are free and have no reads in flight.
     ready: BTreeSet<u32>,
-    /// Those that are leaving.
+    /// The retired slots that wait for pins to be dropped.
     limbo: Limbo,
     making: Option<Making>,
     slot_bytes: u64,
-    /// How many are free when all is well.
+    /// The number of free slots that preallocation aims for.
     ready_target: usize,
     to_free: usize,
     to_keep: usize,
-    /// Not for the cleaner: entries would wait until another one is made.
+    /// The number of free slots that the garbage collector must leave, so that appends need not
+    /// wait for preallocation.
     to_entries: usize,
     zeros: Arc<AlignedBuf>,
-    /// No attempt before this time, after the file system was full.
+    /// Backoff deadline after preallocation found the disk full.
     retry_at_us: Option<u64>,
-    /// What comes before slots finds no space.
+    /// Whether the checkpoint reserve, which has priority over slots, cannot be allocated.
     is_held_up: bool,
     zeroed_bytes: u64,
 }
 
 impl SlotTable {
-    /// The slots that exist, by number; all free until told otherwise.
+    /// Creates the table from the existing slot files, in slot order. All slots start out free.
     pub(crate) fn new(files: Vec<FileId>, options: &Options) -> SlotTable {
         let Options { slot_bytes, slots_ready, slots_to_free, slots_to_keep, .. } = *options;
         let zeros = usize::try_from(ZERO_BYTES.min(slot_bytes)).expect("at most 256 KiB");
@@ -173,14 +181,14 @@ impl SlotTable {
         self.slots[slot as usize].file
     }
 
-    /// A slot that can be opened as a segment for this purpose.
+    /// Returns a slot that can be opened as a new segment for `purpose`.
     pub(crate) fn ready_for(&self, purpose: Purpose) -> Option<u32> {
         let is_reserved = self.ready_count() <= self.reserved_from(purpose);
         let is_free = !is_reserved || mutant::is(Mutant::ReserveTaken);
         self.ready.first().copied().filter(|_| is_free)
     }
 
-    /// How many free slots are not for this purpose.
+    /// Returns the number of free slots that `purpose` may not use.
     fn reserved_from(&self, purpose: Purpose) -> usize {
         let reserved = match purpose {
             Purpose::Upkeep => 0,
@@ -192,13 +200,14 @@ impl SlotTable {
         reserved.min(self.slots.len().saturating_sub(1) / 2)
     }
 
-    /// How many slots entries may take before they must wait, although the file system is full.
+    /// Returns the number of slots that entries can still take on a full disk.
     pub(crate) fn ready_for_entries(&self) -> usize {
         let kept = self.to_keep.min(self.slots.len().saturating_sub(1) / 2);
         self.ready_count().saturating_sub(kept)
     }
 
-    /// Whether entries get no further slot until one is freed or made.
+    /// Returns whether the disk is full, and entries get no slot until one is freed or
+    /// preallocated.
     pub(crate) fn is_exhausted(&self) -> bool {
         self.is_starved() && self.ready_for(Purpose::Entries).is_none()
     }
@@ -207,7 +216,7 @@ impl SlotTable {
         self.ready.len()
     }
 
-    /// A segment with this salt is opened in the slot.
+    /// Marks a free slot as used by a new segment with this salt.
     pub(crate) fn take(&mut self, slot: u32, salt: u64) {
         self.change(slot, |slot| {
             assert!(slot.usage == Use::Free);
@@ -215,22 +224,23 @@ impl SlotTable {
         });
     }
 
-    /// Nothing is written to this segment any more.
+    /// Records that `segment` will receive no more writes.
     pub(crate) fn seal(&mut self, segment: Segment) {
         self.slots[segment.slot as usize].sealed = Some(segment);
     }
 
-    /// The sealed segment in a slot, if its end is known.
+    /// Returns the sealed segment in `slot`, if its end is known.
     pub(crate) fn sealed_in(&self, slot: u32) -> Option<Segment> {
         self.slots[slot as usize].sealed
     }
 
-    /// Tells the segments of a slot apart.
+    /// Returns the salt of the slot's current segment, which distinguishes successive uses of the
+    /// slot.
     pub(crate) fn salt(&self, slot: u32) -> u64 {
         self.slots[slot as usize].salt
     }
 
-    /// Whether something needs the slot that nobody writes to.
+    /// Returns whether the slot is still needed but no longer written to.
     pub(crate) fn is_at_rest(&self, slot: u32) -> bool {
         let slot = &self.slots[slot as usize];
         match slot.usage {
@@ -240,7 +250,8 @@ impl SlotTable {
         }
     }
 
-    /// The slots that only checkpoints need, and how much had been written to the log when it became so.
+    /// Yields each slot that only checkpoints need, with the number of log bytes written when that
+    /// became true.
     pub(crate) fn held(&self) -> impl Iterator<Item = (u32, u64)> {
         (0..).zip(&self.slots).filter_map(|(number, slot)| match slot.usage {
             Use::Held(since) => Some((number, since)),
@@ -248,20 +259,22 @@ impl SlotTable {
         })
     }
 
-    /// Slots that only readers keep.
+    /// Returns the number of retired slots that wait for pins to be dropped.
     pub(crate) fn leaving_count(&self) -> usize {
         self.limbo.count()
     }
 
-    /// Where readers pin slots.
+    /// Returns the handle through which readers take pins.
     pub(crate) fn pins(&self) -> Arc<Pins> {
         self.limbo.pins()
     }
 
-    /// The one freeing condition: gives up every slot in use that neither a writer nor a checkpoint needs. Readers who have
-    /// pinned by now may still be in it: see [`SlotTable::free_unread`].
+    /// Retires every used slot that neither a writer nor a checkpoint needs. This is the only
+    /// condition for freeing a slot. Pinned readers may still use a retired slot; see
+    /// [`SlotTable::free_unread`].
     ///
-    /// Whatever is live was written since the oldest checkpoint, and then a writer needs its slot, or this checkpoint has it.
+    /// The condition is safe because all live data is either in the oldest checkpoint's slots, or
+    /// was written since then to a slot that a writer needs.
     pub(crate) fn free_unneeded(&mut self, needs: &Needs, written_bytes: u64) {
         let mut unneeded = Vec::new();
         for (number, slot) in (0..).zip(&mut self.slots) {
@@ -282,7 +295,7 @@ impl SlotTable {
         }
     }
 
-    /// Frees the slots that no reader can be in any more.
+    /// Frees the retired slots that no pin protects any more.
     pub(crate) fn free_unread(&mut self) {
         for slot in self.limbo.take_free() {
             self.change(slot, |slot| {
@@ -313,8 +326,8 @@ impl SlotTable {
         }
     }
 
-    /// Whether the file system was full when the last slot was to be made, and too few are ready; or if what comes
-    /// before slots finds no space.
+    /// Returns whether the disk counts as full: the last preallocation ran out of space and too few
+    /// slots are free, or the checkpoint reserve cannot be allocated.
     pub(crate) fn is_starved(&self) -> bool {
         self.is_held_up || self.is_short()
     }
@@ -323,22 +336,23 @@ impl SlotTable {
         self.retry_at_us.is_some() && self.ready_count() < self.ready_target
     }
 
-    /// Whether the file system was full, and fewer than twice as many slots are free as should be.
+    /// Returns whether the last preallocation ran out of space, and fewer than twice the target
+    /// number of slots are free.
     pub(crate) fn is_soon_starved(&self) -> bool {
         self.retry_at_us.is_some() && self.ready_count() < 2 * self.ready_target
     }
 
-    /// Whether what comes before slots finds no space.
+    /// Sets whether the checkpoint reserve, which has priority over slots, cannot be allocated.
     pub(crate) fn hold_up(&mut self, is_held_up: bool) {
         self.is_held_up = is_held_up;
     }
 
-    /// When the next attempt is due, if one is needed.
+    /// Returns when to retry preallocation, if a retry is needed.
     pub(crate) fn next_due_us(&self) -> Option<u64> {
         self.retry_at_us.filter(|_| self.making.is_none() && self.is_short())
     }
 
-    /// Begins to make a slot if too few are ready.
+    /// Starts preallocating a slot if too few are free.
     pub(crate) fn replenish(&mut self, now_us: u64, disk: &mut dyn Disk) {
         let is_early = self.retry_at_us.is_some_and(|at| now_us < at);
         if self.making.is_some() || is_early || self.ready_count() >= self.ready_target {
@@ -350,15 +364,14 @@ impl SlotTable {
         self.submit(disk, Op::Open { path: slot_temporary_path(slot), mode });
     }
 
-    /// The step in progress has ended.
+    /// Handles the completion of the current preallocation step.
     pub(crate) fn complete(
         &mut self,
         now_us: u64,
         result: io::Result<Done>,
         disk: &mut dyn Disk,
     ) -> Result<(), Fault> {
-        let mut making =
-            self.making.take().expect("a completion belongs to the slot in the making");
+        let mut making = self.making.take().expect("a slot is being preallocated");
         match result {
             Ok(done) => self.proceed(making, &done, disk),
             Err(_) if making.step == Step::Syncing && mutant::is(Mutant::SyncErrorIgnored) => {
@@ -396,7 +409,7 @@ impl SlotTable {
             Step::Syncing => Step::Renaming,
             Step::Renaming if !mutant::is(Mutant::SlotDirNotSynced) => Step::SyncingDir,
             Step::Renaming | Step::SyncingDir => {
-                let file = making.file.expect("the first step opened it");
+                let file = making.file.expect("the first step opened the file");
                 self.ready.insert(making.slot);
                 self.slots.push(Slot::free(file));
                 self.retry_at_us = None;
@@ -423,8 +436,8 @@ impl SlotTable {
         self.making = Some(making);
     }
 
-    /// A step of the slot in the making. If no other one is ready, entries will wait for it when theirs is full: then
-    /// it goes before what merely has to be done sometime.
+    /// Submits a preallocation step. If no slot is available for entries, the step gets priority
+    /// over background I/O, because appends will stall when the open segment fills.
     fn submit(&self, disk: &mut dyn Disk, op: Op) {
         let is_needed = self.ready_for(Purpose::Entries).is_none();
         let class = if is_needed { Class::Growth } else { Class::Background };
@@ -444,10 +457,11 @@ impl Slot {
 
 impl Making {
     fn open_file(&self) -> FileId {
-        self.file.expect("the first step opened it")
+        self.file.expect("the first step opened the file")
     }
 
-    /// Whether this step may find the file system full. A sync that reports it is as final as any.
+    /// Returns whether a full disk is recoverable in this step. A sync that reports a full disk is
+    /// fatal, like any failed sync.
     fn may_be_full(&self) -> bool {
         matches!(self.step, Step::Creating | Step::Allocating | Step::Zeroing { .. })
     }
@@ -476,7 +490,7 @@ impl Making {
             Step::Closing => Op::Close { file: self.open_file() },
             Step::Removing => Op::Remove { path: slot_temporary_path(self.slot) },
             Step::Creating | Step::Allocating | Step::Zeroing { .. } => {
-                unreachable!("these steps are submitted where they begin")
+                unreachable!("the caller builds the operations of these steps")
             }
         }
     }
@@ -492,14 +506,14 @@ mod tests {
     use super::*;
     use crate::segment::pins::Pin;
 
-    /// What keeps slots in use, by its definition: sets, and who could have been reading when.
+    /// A reference model of slot use: the needed slots, active reads, and pins.
     #[derive(Default)]
     struct Model {
         needs: Needs,
         reads: Vec<u32>,
         /// Pins and the step in which each was taken.
         pins: Vec<(usize, Pin)>,
-        /// When nothing needed a slot any more.
+        /// The step at which each slot stopped being needed.
         left: BTreeMap<u32, usize>,
     }
 
@@ -515,7 +529,7 @@ mod tests {
         }
     }
 
-    /// One of them, by a number of any size.
+    /// Picks one of `slots`, using `number` modulo their count.
     fn one_of(slots: impl IntoIterator<Item = u32>, number: usize) -> Option<u32> {
         let slots: Vec<u32> = slots.into_iter().collect();
         (!slots.is_empty()).then(|| slots[number % slots.len()])
@@ -575,7 +589,8 @@ mod tests {
         }
     }
 
-    /// The cleaner took the last slot that was ready, and what was appended next waited until another one was made.
+    /// Regression: the garbage collector took the last free slot, and the next append waited for
+    /// preallocation.
     #[test]
     fn each_purpose_leaves_what_is_reserved_from_it() {
         let options =

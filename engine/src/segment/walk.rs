@@ -1,5 +1,5 @@
-//! The frames of one segment as its bytes are read in pieces. Unlike an open, which keeps a segment whole, it holds little
-//! more than a frame.
+//! Iterates over a segment's frames while the slot is read in chunks. Unlike recovery, which loads
+//! a whole segment, it buffers little more than one frame.
 
 #![deny(clippy::indexing_slicing)]
 
@@ -9,31 +9,31 @@ use crate::segment::header::{Head, SegmentHeader};
 use crate::segment::reader::{self, FrameAt, SegmentReader};
 use crate::segment::window::Window;
 
-/// Where the walk over a slot has come to.
+/// A streaming cursor over the frames in a slot.
 #[derive(Debug)]
 pub(crate) struct Walk {
     log_id: u128,
     slot: u32,
     slot_bytes: u64,
-    /// What was read, from the frame that was given last on.
+    /// The buffered bytes, starting at the most recently returned frame.
     window: Window,
-    /// None before the segment's header is there.
+    /// `None` until the segment header has been read.
     reader: Option<SegmentReader>,
     has_ended: bool,
 }
 
-/// What comes next.
+/// The result of [`Walk::step`].
 #[derive(Debug)]
 pub(crate) enum Step {
-    /// A frame that lies where it belongs. Its bytes are there until [`Walk::pass`].
+    /// A valid frame. Its bytes stay available until [`Walk::pass`].
     Frame(WalkedFrame),
-    /// Nothing before the next bytes.
+    /// The walk needs more bytes.
     Read,
-    /// No sound frame follows: the end, or damage.
+    /// No valid frame follows: the segment ends here or is corrupt.
     End,
 }
 
-/// A frame with those of its records that are what was written.
+/// A frame's offset and intact records.
 #[derive(Debug)]
 pub(crate) struct WalkedFrame {
     pub(crate) offset: u64,
@@ -45,40 +45,41 @@ impl Walk {
         Walk { log_id, slot, slot_bytes, window: Window::default(), reader: None, has_ended: false }
     }
 
-    /// The slot.
     pub(crate) fn slot(&self) -> u32 {
         self.slot
     }
 
-    /// The first byte that is not there yet.
+    /// Returns the slot offset of the next byte to read.
     pub(crate) fn read_offset(&self) -> u64 {
         self.window.end()
     }
 
-    /// Whether more bytes should be on their way: there are fewer ahead than this, and the slot has more.
+    /// Returns whether to read more: fewer than `ahead_bytes` are buffered, and the slot has more
+    /// data.
     pub(crate) fn wants(&self, ahead_bytes: usize) -> bool {
         self.window.rest().len() < ahead_bytes && self.read_offset() < self.slot_bytes
     }
 
-    /// The bytes at [`Walk::read_offset`].
+    /// Appends the bytes that were read at [`Walk::read_offset`].
     pub(crate) fn push(&mut self, bytes: &[u8]) {
         self.window.push(bytes);
     }
 
-    /// The payload of a record of the frame that was just given.
+    /// Returns the payload of a record in the most recently returned frame.
     pub(crate) fn payload(&self, record: &Record) -> &[u8] {
         let payload = self.window.rest().get(record.start..record.start + record.bytes);
-        payload.expect("a verified record lies within its frame")
+        payload.expect("a verified record is within its frame")
     }
 
-    /// The frame that was just given is done with.
+    /// Discards the bytes of the most recently returned frame.
     pub(crate) fn pass(&mut self) {
         if let Some(reader) = &self.reader {
             self.window.skip_to(reader.offset());
         }
     }
 
-    /// The next frame, if it is there whole. The end stays the end, whatever comes in behind it.
+    /// Returns the next frame, if it is completely buffered. After [`Step::End`], every later call
+    /// returns `End` too.
     pub(crate) fn step(&mut self) -> Step {
         let step = if self.has_ended { Step::End } else { self.next() };
         self.has_ended = matches!(step, Step::End);
@@ -98,7 +99,7 @@ impl Walk {
         }
     }
 
-    /// Reads the header of the segment.
+    /// Decodes the segment header, then continues with the first frame.
     fn begin(&mut self) -> Step {
         let Some(block) = self.window.rest().get(..SEGMENT_HEADER_BYTES) else {
             return Step::Read;

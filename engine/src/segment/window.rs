@@ -1,43 +1,43 @@
-//! A stretch of a slot in memory while the slot is read piece by piece: bytes come in at its end and are done with from
-//! its start on.
+//! A sliding buffer over a slot that is read in chunks. Bytes are appended at the end and consumed
+//! from the start.
 
 #![deny(clippy::indexing_slicing)]
 
-/// Bytes of a slot that are not done with.
+/// The bytes of a slot that have been read but not consumed.
 #[derive(Debug, Default)]
 pub(crate) struct Window {
-    /// Those before `at` are done with, and dropped with the next piece.
+    /// The buffer. Bytes before `at` are consumed, and the next push drops them.
     bytes: Vec<u8>,
     at: usize,
-    /// Where the first byte that is not done with lies in the slot.
+    /// The slot offset of the first unconsumed byte.
     start: u64,
 }
 
 impl Window {
-    /// The first byte of the slot that is not there yet.
+    /// Returns the slot offset just past the buffered bytes.
     pub(crate) fn end(&self) -> u64 {
         self.start + self.rest().len() as u64
     }
 
-    /// What is not done with.
+    /// Returns the unconsumed bytes.
     pub(crate) fn rest(&self) -> &[u8] {
         self.bytes.get(self.at..).unwrap_or_default()
     }
 
-    /// The bytes at [`Window::end`].
+    /// Appends the bytes that were read at [`Window::end`].
     pub(crate) fn push(&mut self, piece: &[u8]) {
         self.bytes.drain(..self.at);
         self.at = 0;
         self.bytes.extend_from_slice(piece);
     }
 
-    /// What lies before `offset` in the slot is done with, as far as it is there.
+    /// Consumes the buffered bytes before slot offset `offset`.
     pub(crate) fn skip_to(&mut self, offset: u64) {
         let bytes = offset.saturating_sub(self.start);
         self.skip(usize::try_from(bytes).expect("a slot is at most 1 GiB"));
     }
 
-    /// The next bytes are done with, as far as they are there.
+    /// Consumes up to `bytes` buffered bytes.
     pub(crate) fn skip(&mut self, bytes: usize) {
         let bytes = bytes.min(self.rest().len());
         self.at += bytes;

@@ -1,9 +1,12 @@
-//! Writes segments: their headers, their frames, and where each payload lies. It builds bytes and does no I/O.
+//! Builds segment headers and frames, and computes payload locations. It does no I/O.
 //!
-//! There is one writer for the log and one for each owner of values. Each has at most one segment open.
+//! The log has one writer, and so does each producer of value segments. A writer has at most one
+//! open segment.
 //!
-//! Invariants: a block that belongs to a frame is not written again in the life of its segment; a segment's header is
-//! written together with its first frame; the tail knows of a new life of a slot before anything of it is written.
+//! Invariants:
+//! - A frame's blocks are never rewritten during the lifetime of its segment.
+//! - A segment header is written together with the segment's first frame.
+//! - The tail cache learns that a slot is reused before any of the new segment is written.
 
 use std::sync::Arc;
 
@@ -17,7 +20,7 @@ use crate::segment::reader::block_of;
 use crate::segment::recent::{RecentFrame, SharedFrames};
 use crate::types::{HardState, Location, Position};
 
-/// See the module.
+/// Builds the segments and frames of one chain.
 pub(crate) struct SegmentWriter {
     log_id: u128,
     tag: LogTag,
@@ -26,22 +29,23 @@ pub(crate) struct SegmentWriter {
     epoch: u64,
     pool: FramePool,
     tail: SharedFrames,
-    /// The last frame of the chain, and what the next one says of it.
+    /// The sequence number of the chain's last frame, which `prev` describes.
     last_seq: u64,
     prev: Predecessor,
     open: Option<OpenSegment>,
 }
 
-/// The segment that is written.
+/// The segment being written.
 #[derive(Clone, Copy, Debug)]
 struct OpenSegment {
     segment: Segment,
     salt: u64,
-    /// Until the first frame takes it along.
+    /// The segment header, until it is written with the first frame.
     header: Option<SegmentHeader>,
 }
 
-/// What the header of a segment of the log repeats of everything before it. Values follow nothing.
+/// The log state that a segment header carries over from earlier segments. All zero for value
+/// segments.
 #[derive(Clone, Copy, Default, Debug)]
 pub(crate) struct Restated {
     pub(crate) before: ValidEnd,
@@ -49,7 +53,7 @@ pub(crate) struct Restated {
     pub(crate) log_start: Position,
 }
 
-/// What the header of a frame says, beside where it lies and what it follows.
+/// The frame header fields that the caller supplies. The writer adds the address and chain fields.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FrameContent {
     pub(crate) kind: FrameKind,
@@ -67,12 +71,12 @@ pub(crate) struct Built {
     pub(crate) slot: u32,
     pub(crate) offset: u64,
     pub(crate) frame: Arc<Frame>,
-    /// The salt of the segment that it opens, if it does.
+    /// The salt of the new segment, if this frame opens one.
     pub(crate) opens: Option<u64>,
 }
 
 impl SegmentWriter {
-    /// Of a chain that begins.
+    /// Creates a writer for a new chain.
     pub(crate) fn new(
         kind: SegmentKind,
         log_id: u128,
@@ -94,7 +98,8 @@ impl SegmentWriter {
         }
     }
 
-    /// Of a chain of which frame `last_seq` was the last; it goes on in `open`, a segment and its salt, if that is given.
+    /// Resumes an existing chain after frame `last_seq`. If `open` gives a segment and its salt,
+    /// writing continues in that segment.
     pub(crate) fn going_on(
         self,
         (last_seq, prev): (u64, Predecessor),
@@ -111,24 +116,24 @@ impl SegmentWriter {
         self.tag
     }
 
-    /// The number of the last frame.
+    /// Returns the sequence number of the last frame built.
     pub(crate) fn last_seq(&self) -> u64 {
         self.last_seq
     }
 
-    /// The segment that is open.
+    /// Returns the open segment, if any.
     pub(crate) fn segment(&self) -> Option<Segment> {
         self.open.map(|open| open.segment)
     }
 
-    /// Bytes that it has left.
+    /// Returns the free bytes in the open segment, or 0 if none is open.
     pub(crate) fn bytes_left(&self) -> u64 {
         self.segment().map_or(0, |segment| self.slot_bytes - segment.end)
     }
 
-    /// Opens a segment.
+    /// Opens a new segment in `slot`.
     ///
-    /// Requires: none is open, and no slot is in use that has this number or this salt.
+    /// Requires: no segment is open, and no slot in use has the same segment number or salt.
     pub(crate) fn open(&mut self, slot: u32, (number, salt): (u64, u64), restated: Restated) {
         assert!(self.open.is_none());
         if self.kind == SegmentKind::Values {
@@ -162,16 +167,16 @@ impl SegmentWriter {
         self.tail.write().begin_life(slot, salt);
     }
 
-    /// No frame follows in the open segment.
+    /// Seals the open segment, if any, and returns it.
     pub(crate) fn seal(&mut self) -> Option<Segment> {
         self.open.take().map(|open| open.segment)
     }
 
-    /// Where a frame with a body of this length would lie.
+    /// Returns the extent that the next frame would have with a body of `body_bytes`.
     ///
     /// Requires: a segment is open.
     pub(crate) fn next_place(&self, body_bytes: usize) -> FramePlace {
-        let OpenSegment { segment, salt, .. } = self.open.expect("a frame lies in a segment");
+        let OpenSegment { segment, salt, .. } = self.open.expect("a segment is open");
         FramePlace {
             seq: self.last_seq + 1,
             slot: segment.slot,
@@ -183,11 +188,11 @@ impl SegmentWriter {
 
     /// Builds the next frame.
     ///
-    /// Requires: a segment is open and has room for it.
+    /// Requires: a segment is open and has enough free space for the frame.
     pub(crate) fn write(&mut self, content: FrameContent, records: &[Staged]) -> Built {
         let place = self.next_place(body_bytes(records));
         let mut header = self.frame_header(place, content);
-        let open = self.open.as_mut().expect("it has a place");
+        let open = self.open.as_mut().expect("a segment is open");
         let opened = open.header.take();
         let start = if opened.is_some() { SEGMENT_HEADER_BYTES } else { 0 };
         let (bytes, offset) = (place.bytes as usize, place.offset() - start as u64);
@@ -197,7 +202,7 @@ impl SegmentWriter {
             segment.encode_into(head);
         }
         let crc = encode(self.tag, &mut header, records, &mut rest[..bytes]);
-        // A buffer takes one block more than it holds, to be aligned.
+        // An aligned buffer allocates one extra block.
         let held_bytes = buf.len() + BLOCK_BYTES;
         let frame = self.pool.freeze(buf, start + bytes);
         self.prev = header.as_predecessor(crc);
@@ -236,12 +241,12 @@ impl SegmentWriter {
     }
 }
 
-/// What these records add to a body.
+/// Returns the size of a frame body that holds `records`.
 pub(crate) fn body_bytes(records: &[Staged]) -> usize {
     records.iter().map(Staged::body_bytes).sum()
 }
 
-/// Where the payload of each of these records lies, if their frame lies here.
+/// Yields the payload location of each record, for records stored in `frame`.
 pub(crate) fn payload_places(
     frame: FramePlace,
     records: &[Staged],

@@ -1,4 +1,4 @@
-//! Building a tree from keys that come in order: full leaves, and each node made once.
+//! Bulk-loads a tree from sorted keys, filling every leaf and building each node once.
 
 use super::Tree;
 use super::fences::Fences;
@@ -8,12 +8,13 @@ use super::key::Key;
 use super::leaf::{ITEMS_MAX, Item, Leaf};
 use super::node::Node;
 
-/// Leaves made of ascending keys, perhaps on a thread of their own, for a [`Builder`] to take in.
+/// A sequence of leaves built from ascending keys, possibly on another thread, to be passed to a
+/// [`Builder`].
 pub struct Run<V> {
     leaves: Vec<Node<V>>,
-    /// The separator above each leaf.
+    /// The upper fence of each leaf.
     separators: Vec<Key>,
-    /// What follows them. Empty only in an empty run.
+    /// The items after the last finished leaf. Empty only if the run is empty.
     open: Vec<Item<V>>,
 }
 
@@ -29,14 +30,14 @@ impl<V> Default for Run<V> {
 }
 
 impl<V> Run<V> {
-    /// An empty run.
+    /// Creates an empty run.
     pub fn new() -> Run<V> {
         Run::default()
     }
 
-    /// Adds a key.
+    /// Appends a key.
     ///
-    /// Requires: it is above every key before.
+    /// Requires: `key` is greater than all previous keys.
     pub fn push(&mut self, key: &[u8], value: V) {
         if let Some(last) = self.open.last() {
             let last = last.key.as_slice();
@@ -51,7 +52,7 @@ impl<V> Run<V> {
         self.open.push(Item { key: Key::new(key), value });
     }
 
-    /// Makes the open items a leaf that ends at `separator`.
+    /// Turns the open items into a leaf whose upper fence is `separator`.
     fn close(&mut self, separator: Key) {
         let mut items = std::mem::take(&mut self.open);
         items.shrink_to_fit();
@@ -60,7 +61,7 @@ impl<V> Run<V> {
         self.separators.push(separator);
     }
 
-    /// The leaf that ends it.
+    /// Turns the open items into the rightmost leaf.
     fn close_last(&mut self) -> Leaf<V> {
         let mut items = std::mem::take(&mut self.open);
         items.shrink_to_fit();
@@ -98,26 +99,26 @@ impl<V> Default for Builder<V> {
 }
 
 impl<V: Clone> Builder<V> {
-    /// With no keys yet.
+    /// Creates an empty builder.
     pub fn new() -> Builder<V> {
         Builder::default()
     }
 
-    /// Adds a key.
+    /// Appends a key.
     ///
-    /// Requires: it is above every key before.
+    /// Requires: `key` is greater than all previous keys.
     pub fn push(&mut self, key: &[u8], value: V) {
         self.run.push(key, value);
     }
 
-    /// Adds the leaves of a run as they are.
+    /// Appends the leaves of `run` without rebuilding them.
     ///
-    /// Requires: its keys are above every key before.
+    /// Requires: the run's keys are greater than all previous keys.
     pub fn push_run(&mut self, run: Run<V>) {
         self.run.append(run);
     }
 
-    /// The tree of all keys.
+    /// Builds the inner nodes and returns the tree.
     pub fn finish(mut self) -> Tree<V> {
         let last = self.run.close_last();
         let Run { leaves: mut level, mut separators, .. } = self.run;
@@ -130,7 +131,8 @@ impl<V: Clone> Builder<V> {
     }
 }
 
-/// The level above: as few parents as can be, equally wide, and the separators between them.
+/// Builds the next level from as few parents as possible, of equal width. Returns the parents and
+/// the separators between them.
 fn parents<V>(children: Vec<Node<V>>, separators: Vec<Key>) -> (Vec<Node<V>>, Vec<Key>) {
     let total = children.len();
     let parents_count = total.div_ceil(FANOUT);

@@ -1,28 +1,31 @@
-//! Four bytes of each key of a node, side by side, which decide nearly every compare.
+//! Key heads: four bytes of each key in a node, stored contiguously. They decide nearly every
+//! comparison.
 
 use super::fences::Fences;
 use super::key::Keyed;
 use std::cmp::Ordering;
 
-/// How many heads a node has room for, and how many children an inner node.
+/// The maximum number of heads in a node, and of children in an inner node.
 pub(super) const FANOUT: usize = 64;
 
-/// Twice as many bytes would be equal less often, but a search waits for every line of heads.
+/// A key head. Eight bytes would collide less often, but would double the cache lines that a search
+/// loads.
 type Head = u32;
 
-/// As many heads as a cache line holds.
+/// The number of heads per cache line.
 const LINE: usize = 64 / size_of::<Head>();
 const _: () = assert!(FANOUT.is_multiple_of(LINE));
 
-/// Places beyond the last key: never below any key's head.
+/// The filler for unused positions. It is never less than a key's head.
 const VACANT: Head = Head::MAX;
 
 /// The heads of a node's keys, in order.
 #[derive(Clone)]
 pub(super) struct Heads {
-    /// All the node's keys share this many bytes, which are left out of the heads. It may be fewer than they do share.
+    /// The length of the common key prefix that the heads omit. The keys may share a longer prefix.
     skip: u16,
-    /// Whether every key that is looked for shares them too. Only a node at an edge of the tree has to compare them.
+    /// Whether the fences guarantee that every search key has the omitted prefix. Only nodes at an
+    /// edge of the tree must compare the prefix.
     fenced: bool,
     lines: [[Head; LINE]; FANOUT / LINE],
 }
@@ -31,7 +34,7 @@ impl Heads {
     pub(super) const EMPTY: Heads =
         Heads { skip: 0, fenced: true, lines: [[VACANT; LINE]; FANOUT / LINE] };
 
-    /// The heads of `sorted`, for a node with these fences.
+    /// Computes the heads of `sorted` for a node with these fences.
     pub(super) fn of<T: Keyed>(sorted: &[T], fences: Fences<'_>) -> Heads {
         assert!(sorted.len() <= FANOUT);
         let mut heads = Heads::EMPTY;
@@ -48,7 +51,8 @@ impl Heads {
         heads
     }
 
-    /// Where `key` is in `sorted`, whose heads these are, or where it would have to be inserted.
+    /// Searches for `key` in `sorted`, the node's items. Returns its index, or the insertion index
+    /// as an error.
     #[inline]
     pub(super) fn search<T: Keyed>(&self, sorted: &[T], key: &[u8]) -> Result<usize, usize> {
         let Some(own) = sorted.first() else {
@@ -64,7 +68,7 @@ impl Heads {
         let target = head(key, self.skip.into());
         let below = self.count_below(target);
         let alike = self.lines.as_flattened()[below..].iter().take_while(|head| **head == target);
-        // A vacant place looks like a head of ones.
+        // Clamp to the item count, because the filler equals a head of all ones.
         let end = sorted.len().min(below + alike.count());
         match sorted[below..end].binary_search_by(|item| item.key().as_slice().cmp(key)) {
             Ok(at) => Ok(below + at),
@@ -72,7 +76,7 @@ impl Heads {
         }
     }
 
-    /// Takes in the head of the key that has been inserted at `at`.
+    /// Adds the head of the key that was just inserted at `sorted[at]`.
     pub(super) fn insert<T: Keyed>(&mut self, at: usize, sorted: &[T], fences: Fences<'_>) {
         let key = sorted[at].key().as_slice();
         let other = sorted.get(usize::from(at == 0));
@@ -91,8 +95,8 @@ impl Heads {
         words[FANOUT - 1] = VACANT;
     }
 
-    /// No branch depends on a head, so nothing is mispredicted, and looking at one head of each line first loads all
-    /// lines at once.
+    /// Counts the heads less than `target`. The search is branchless to avoid mispredictions, and
+    /// first reads one head per cache line so that all lines load in parallel.
     #[inline]
     fn count_below(&self, target: Head) -> usize {
         let count = |count: usize, head: &Head| count.wrapping_add(usize::from(*head < target));
@@ -100,22 +104,23 @@ impl Heads {
         self.lines[line].iter().fold(line * LINE, count)
     }
 
-    /// Reads the first word of every line of heads, and the last word of the last, as they need not begin where lines of
-    /// the processor's caches do; see [`super::warm`].
+    /// Prefetches the heads by reading the first word of each line and the very last word, because
+    /// the lines may not be aligned with CPU cache lines. See [`super::warm`].
     #[inline]
     pub(super) fn touch(&self) -> usize {
         let lines = self.lines.iter().fold(0, |sum, line| sum ^ line[0] as usize);
         lines ^ self.lines[FANOUT / LINE - 1][LINE - 1] as usize
     }
 
-    /// Where a key with the head of `key` is, or would be.
+    /// Estimates the index of `key` from its head alone.
     #[inline]
     pub(super) fn guess(&self, key: &[u8]) -> usize {
         let skip = usize::from(self.skip);
         if key.len() < skip { 0 } else { self.count_below(head(key, skip)) }
     }
 
-    /// How the beginning of `key` compares with what the node's keys begin with, of which `own` is one.
+    /// Compares the start of `key` with the node's common prefix, taken from `own`, any key of the
+    /// node.
     fn compare_prefix<T: Keyed>(&self, own: &T, key: &[u8]) -> Ordering {
         let skip = usize::from(self.skip);
         key.get(..skip).unwrap_or(key).cmp(&own.key().as_slice()[..skip])
@@ -139,19 +144,21 @@ impl Heads {
     }
 }
 
-/// The bytes of a key after its first `skip`, as many as a head has, padded with zeros: a number that orders as they do.
+/// Returns the head of `key`: the four bytes after `skip`, zero-padded, as an integer that sorts
+/// like those bytes.
 ///
 /// Requires: `skip <= key.len()`.
 #[inline]
-#[expect(clippy::big_endian_bytes, reason = "such words order as their bytes do; none is stored")]
+#[expect(clippy::big_endian_bytes, reason = "heads must sort like bytes, and are never stored")]
 fn head(key: &[u8], skip: usize) -> Head {
     let rest = &key[skip..];
     if let Some(bytes) = rest.first_chunk() {
         return Head::from_be_bytes(*bytes);
     }
-    let missing = u32::try_from(size_of::<Head>() - rest.len()).expect("a few");
+    let missing =
+        u32::try_from(size_of::<Head>() - rest.len()).expect("fewer than four bytes are missing");
     match key.last_chunk() {
-        // The last bytes begin before the rest: what is too much is shifted out, and zeros in.
+        // Load the key's last four bytes, then shift out the prefix bytes and shift in zeros.
         Some(bytes) => Head::from_be_bytes(*bytes).unbounded_shl(8 * missing),
         None => rest
             .iter()

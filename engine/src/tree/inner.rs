@@ -1,4 +1,4 @@
-//! The nodes above the leaves: separators, children, and how many keys each child holds.
+//! Inner nodes, which hold separators, children, and the key count of each child.
 
 use super::fences::Fences;
 use super::heads::{FANOUT, Heads};
@@ -6,18 +6,19 @@ use super::key::Key;
 use super::leaf::ITEMS_MAX;
 use super::node::{Node, Path, WIDTH_JOINED_MAX, WIDTH_MIN, insert_tightly, touch_owners, trim};
 
-/// How many siblings on either side a full leaf looks at before it is split.
+/// The number of siblings on each side that are checked for free space before a full leaf is split.
 const REACH: usize = 6;
-/// Fewer free places in a sibling are not worth moving items for.
+/// The minimum free capacity of a sibling that makes moving items worthwhile.
 const ROOM_MIN: u64 = 4;
 
-/// One separator stands between every two children: the left one's keys are below it, the right one's are not.
+/// An inner node. Each separator is greater than all keys of the child to its left, and at most the
+/// keys of the child to its right.
 #[repr(C)]
 pub(super) struct Inner<V> {
     heads: Heads,
     separators: Vec<Key>,
     children: Vec<Node<V>>,
-    /// How many keys are below each child.
+    /// The number of keys in each child's subtree.
     counts: Vec<u64>,
 }
 
@@ -52,7 +53,7 @@ impl<V> Inner<V> {
         &self.counts
     }
 
-    /// As [`super::leaf::Leaf::touch`].
+    /// Prefetches the node's heads, like [`super::leaf::Leaf::touch`].
     #[inline]
     pub(super) fn touch(&self) -> usize {
         self.heads.touch()
@@ -66,17 +67,17 @@ impl<V> Inner<V> {
         &mut self.children[at]
     }
 
-    /// Which child a key belongs to.
+    /// Returns the index of the child whose range contains `key`.
     #[inline]
     pub(super) fn route(&self, key: &[u8]) -> usize {
         self.heads.search(&self.separators, key).map_or_else(|at| at, |at| at + 1)
     }
 
-    /// Splits off the children from `at` on, with the separator between the parts.
+    /// Splits off the children from `at` on. Returns the separator and the new right node.
     fn split(&mut self, at: usize, fences: Fences<'_>) -> (Key, Inner<V>) {
         let children = self.children.split_off(at);
         let separators = self.separators.split_off(at);
-        let separator = self.separators.pop().expect("a separator per child but the first");
+        let separator = self.separators.pop().expect("a separator precedes the split point");
         self.counts.truncate(at);
         self.trim();
         let (below, above) = fences.split(&separator);
@@ -85,7 +86,7 @@ impl<V> Inner<V> {
         (separator, right)
     }
 
-    /// Takes in what the child at `at` split off.
+    /// Inserts the node that child `at` split off, with its separator.
     fn adopt(&mut self, at: usize, (separator, node): (Key, Node<V>), fences: Fences<'_>) {
         let count = node.count();
         self.counts[at] -= count;
@@ -103,7 +104,8 @@ impl<V> Inner<V> {
 }
 
 impl<V: Clone> Inner<V> {
-    /// As [`super::leaf::Leaf::insert`].
+    /// Inserts an absent key into the subtree. If this node overflows, splits it and returns the
+    /// separator and the new right node.
     pub(super) fn insert(
         &mut self,
         fences: Fences<'_>,
@@ -120,12 +122,14 @@ impl<V: Clone> Inner<V> {
         if self.children.len() <= FANOUT {
             return None;
         }
-        // As in a leaf, but no node of one child is left, for it could not be merged.
+        // Ascending inserts split at the end, as in a leaf. The right node gets two children,
+        // because an only child would have no sibling to merge with.
         let appended = fences.is_rightmost() && at == FANOUT - 1;
         Some(self.split(if appended { FANOUT - 1 } else { FANOUT / 2 }, fences))
     }
 
-    /// As [`Node::remove`].
+    /// Removes the item at the end of `path`, and rebalances the child if it underflows. This node
+    /// is at depth `level`.
     pub(super) fn remove(&mut self, fences: Fences<'_>, path: &Path, level: usize) -> V {
         let at = path.at(level);
         self.counts[at] -= 1;
@@ -137,7 +141,8 @@ impl<V: Clone> Inner<V> {
         value
     }
 
-    /// As [`super::leaf::Leaf::join`]; the separator that stood between the two comes down.
+    /// Merges or rebalances with the right sibling, like [`super::leaf::Leaf::join`]. The parent's
+    /// `separator` moves down between the two sets of children.
     pub(super) fn join(
         &mut self,
         separator: Key,
@@ -158,8 +163,9 @@ impl<V: Clone> Inner<V> {
         None
     }
 
-    /// Passes items of the full leaf at `at` on to the nearest sibling with room, through those in between. Whether there was
-    /// one. Splits alone would leave a third of every leaf empty.
+    /// Shifts items from the full leaf `at` toward the nearest sibling with free space, through the
+    /// leaves in between. Returns whether there was such a sibling. Splitting alone would leave
+    /// leaves a third empty.
     fn relieve(&mut self, at: usize, fences: Fences<'_>) -> bool {
         let near = (1..=REACH).flat_map(|steps| [at.checked_sub(steps), Some(at + steps)]);
         let has_room = |to: &usize| {
@@ -177,17 +183,19 @@ impl<V: Clone> Inner<V> {
         true
     }
 
-    /// [`super::leaf::Leaf::share`] of the children at `left` and after it. The heads are left to the caller.
+    /// Rebalances leaves `left` and `left + 1` with [`super::leaf::Leaf::share`]. The caller must
+    /// recompute this node's heads.
     fn share(&mut self, left: usize, width: usize, fences: Fences<'_>) {
         let low = fences.of_child(&self.separators, left).low;
         let high = fences.of_child(&self.separators, left + 1).high;
-        let [first, second] = self.children.get_disjoint_mut([left, left + 1]).expect("siblings");
+        let [first, second] =
+            self.children.get_disjoint_mut([left, left + 1]).expect("both siblings exist");
         let separator = first.leaf_mut().share(second.leaf_mut(), width, Fences { low, high });
         (self.counts[left], self.counts[left + 1]) = (first.count(), second.count());
         self.separators[left] = separator;
     }
 
-    /// Merges the child at `at` with a sibling, or levels the two.
+    /// Merges or rebalances the underfull child `at` with a sibling.
     fn widen(&mut self, at: usize, fences: Fences<'_>) {
         let left = at.saturating_sub(1);
         let separator = self.separators.remove(left);

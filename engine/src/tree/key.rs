@@ -1,12 +1,12 @@
-//! A key as the nodes hold it: a short one lies inside its item, so that comparing it follows no pointer.
+//! The key type stored in nodes. Short keys are inline, so comparing them follows no pointer.
 
-/// Keys up to this long need no memory of their own: what 32 bytes leave beside a tag and a length.
+/// The maximum length of an inline key: 32 bytes minus the enum tag and the length.
 const SHORT_BYTES_MAX: usize = 30;
 const _: () = assert!(size_of::<Key>() == 32);
 
 #[derive(Clone)]
 pub(super) enum Key {
-    /// The length, and the key padded with zeros.
+    /// An inline key: its length, and its bytes padded with zeros.
     Short(u8, [u8; SHORT_BYTES_MAX]),
     Long(Box<[u8]>),
 }
@@ -21,7 +21,7 @@ impl Key {
         Key::Short(u8::try_from(bytes.len()).expect("at most 30"), short)
     }
 
-    /// The shortest key above `low` and not above `high`.
+    /// Returns the shortest key that is greater than `low` and at most `high`.
     ///
     /// Requires: `low < high`.
     pub(super) fn between(low: &[u8], high: &[u8]) -> Key {
@@ -29,12 +29,12 @@ impl Key {
         Key::new(&high[..=common_prefix(low, high)])
     }
 
-    /// How many bytes two keys begin with alike.
+    /// Returns the length of the common prefix of two keys.
     pub(super) fn shared_bytes(&self, other: &Key) -> usize {
         common_prefix(self.as_slice(), other.as_slice())
     }
 
-    /// Reads both ends of what lies inside its item.
+    /// Prefetches the key by reading both ends of its inline part.
     #[inline]
     pub(super) fn touch(&self) -> usize {
         match self {
@@ -52,7 +52,7 @@ impl Key {
     }
 }
 
-/// Something that is ordered by a key.
+/// An element that is ordered by a key.
 pub(super) trait Keyed {
     fn key(&self) -> &Key;
 }

@@ -1,12 +1,12 @@
-//! The nodes that hold the items.
+//! Leaf nodes, which hold the keys and values.
 
 use super::fences::Fences;
 use super::heads::{FANOUT, Heads};
 use super::key::{Key, Keyed};
 use super::node::{GROWTH, WIDTH_JOINED_MAX};
 
-/// With values of 48 bytes so many items stay just below 4 KiB, a size of which allocators waste nothing. 64 of them took a
-/// quarter more than they need.
+/// The capacity of a leaf. With 48-byte values, the items take just under 4 KiB, a size that
+/// allocators serve without waste. A capacity of 64 wasted 25%.
 pub(super) const ITEMS_MAX: usize = 51;
 const _: () = assert!(WIDTH_JOINED_MAX < ITEMS_MAX && ITEMS_MAX <= FANOUT);
 
@@ -32,7 +32,7 @@ pub(super) struct Leaf<V> {
 impl<V> Leaf<V> {
     pub(super) const EMPTY: Leaf<V> = Leaf { heads: Heads::EMPTY, items: Vec::new() };
 
-    /// Requires: `items` ascend between the fences and are at most `ITEMS_MAX`.
+    /// Requires: `items` is sorted, within the fences, and at most `ITEMS_MAX` long.
     pub(super) fn new(items: Vec<Item<V>>, fences: Fences<'_>) -> Leaf<V> {
         Leaf { heads: Heads::of(&items, fences), items }
     }
@@ -41,25 +41,27 @@ impl<V> Leaf<V> {
         &self.items
     }
 
-    /// Where the key is, or where it would be.
+    /// Returns the index of `key`, or its insertion index as an error.
     #[inline]
     pub(super) fn search(&self, key: &[u8]) -> Result<usize, usize> {
         self.heads.search(&self.items, key)
     }
 
-    /// Reads a word of each cache line of its heads; the last of them, or the one behind it, says where the items are.
+    /// Prefetches the leaf's heads. The last of their cache lines, or the next one, holds the
+    /// pointer to the items.
     #[inline]
     pub(super) fn touch(&self) -> usize {
         self.heads.touch()
     }
 
-    /// Where a key probably is.
+    /// Estimates the index of `key` from its head alone.
     #[inline]
     pub(super) fn guess(&self, key: &[u8]) -> usize {
         self.heads.guess(key)
     }
 
-    /// Reads the item at a place, and the beginning of the next, where the lines of its value end.
+    /// Prefetches item `at`. Also reads the next key, to load the cache line in which the value
+    /// ends.
     #[inline]
     pub(super) fn touch_item(&self, at: usize) -> usize {
         self.items.iter().skip(at).take(2).fold(0, |sum, item| sum ^ item.key.touch())
@@ -69,7 +71,8 @@ impl<V> Leaf<V> {
         &mut self.items[at].value
     }
 
-    /// Adds a key. A full leaf is split, and its upper part returned with the separator.
+    /// Inserts a key. If the leaf is full, splits it and returns the separator and the new right
+    /// leaf.
     ///
     /// Requires: the key is absent.
     pub(super) fn insert(
@@ -86,7 +89,7 @@ impl<V> Leaf<V> {
             self.heads.insert(at, &self.items, fences);
             return None;
         }
-        // Ascending keys leave full leaves behind.
+        // Split at the end for ascending inserts, so that the leaves stay full.
         let kept = if fences.is_rightmost() && at == ITEMS_MAX { ITEMS_MAX } else { ITEMS_MAX / 2 };
         let mut right = Leaf::EMPTY;
         right.make_room(ITEMS_MAX);
@@ -102,13 +105,15 @@ impl<V> Leaf<V> {
         self.heads.remove(at);
         let item = self.items.remove(at);
         if self.items.len() + GROWTH < self.items.capacity() * 2 / 3 {
-            // Some room stays, or a key that comes and goes would move them all each time.
+            // Keep spare capacity, or repeatedly inserting and removing a key would reallocate each
+            // time.
             self.items.shrink_to(self.items.len() + GROWTH);
         }
         item.value
     }
 
-    /// Takes over the items of the sibling to the right. If they are many, both are levelled and one is returned.
+    /// Merges the right sibling into this leaf. If the result would be too wide, rebalances the two
+    /// instead, and returns the new separator and the sibling.
     pub(super) fn join(
         &mut self,
         mut right: Leaf<V>,
@@ -124,9 +129,10 @@ impl<V> Leaf<V> {
         None
     }
 
-    /// Moves items to or from the sibling to the right until this leaf has `width`. Returns their new separator.
+    /// Moves items to or from the right sibling until this leaf has `width` items. Returns the new
+    /// separator.
     ///
-    /// Requires: neither is left empty or overfull; the fences are those around both.
+    /// Requires: neither leaf ends up empty or overfull, and `fences` encloses both.
     pub(super) fn share(&mut self, right: &mut Leaf<V>, width: usize, fences: Fences<'_>) -> Key {
         if let Some(taken) = width.checked_sub(self.items.len()) {
             self.make_room(taken);
@@ -142,7 +148,8 @@ impl<V> Leaf<V> {
         self.heads = Heads::of(&self.items, fences);
     }
 
-    /// Puts a separator between this leaf and the sibling to the right, within the fences around both.
+    /// Computes the separator between this leaf and its right sibling, and updates the heads of
+    /// both. `fences` encloses both leaves.
     fn separate(&mut self, right: &mut Leaf<V>, fences: Fences<'_>) -> Key {
         let last = self.items.last().expect("a leaf with a sibling has an item");
         let separator = Key::between(last.key.as_slice(), right.items[0].key.as_slice());
@@ -152,7 +159,8 @@ impl<V> Leaf<V> {
         separator
     }
 
-    /// A leaf that grows gets all of its room at once: the blocks that smaller steps leave behind cost more than they save.
+    /// Ensures capacity for `more` items. A leaf grows to its full capacity in one step, because
+    /// smaller steps cost more in fragmentation than they save.
     fn make_room(&mut self, more: usize) {
         if self.items.len() + more > self.items.capacity() {
             self.items.reserve_exact(ITEMS_MAX - self.items.len());

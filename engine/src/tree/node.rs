@@ -1,4 +1,4 @@
-//! A shared node of either kind, and the descents through them.
+//! Reference-counted inner and leaf nodes, and the descents from the root to a leaf.
 
 use super::fences::Fences;
 use super::heads::FANOUT;
@@ -8,20 +8,25 @@ use super::leaf::{ITEMS_MAX, Leaf};
 use super::warm::touch;
 use triomphe::{Arc, UniqueArc};
 
-/// A node that a removal leaves narrower than this is merged with a sibling or levelled with it.
+/// A node with fewer items or children than this after a removal is merged or rebalanced with a
+/// sibling.
 pub(super) const WIDTH_MIN: usize = FANOUT / 4;
-/// Two siblings become one if that is not wider than this, which leaves room to grow.
+/// The maximum width of two merged siblings. It is below the capacity, to leave space for inserts.
 pub(super) const WIDTH_JOINED_MAX: usize = FANOUT * 3 / 4;
-/// An inner node's memory grows by so many places, so that it follows what the node holds.
+/// The step by which an inner node's vectors grow, so that their capacity stays close to their
+/// length.
 pub(super) const GROWTH: usize = 8;
-/// Nodes are at least `WIDTH_MIN` wide but for those at the right edge, so no tree that fits in memory is higher.
+/// The maximum tree height. All nodes except those on the right edge are at least `WIDTH_MIN` wide,
+/// so a higher tree would not fit in memory.
 const HEIGHT_MAX: usize = 16;
 
-/// A node, and whoever shares it. Without weak references one load tells whether anybody does.
+/// A shared pointer to a node. There are no weak references, so one load shows whether the node is
+/// shared.
 pub(super) struct Node<V>(Arc<Kind<V>>);
 
-/// Both kinds lie behind one pointer, so that those of a parent's children fill few cache lines. Both begin with their
-/// heads, at the same place, so that these can be loaded before it is known which kind it is.
+/// The content of a node. One pointer type serves both kinds, so a parent's child list fills few
+/// cache lines. Both kinds start with their heads at the same offset, so the heads can be loaded
+/// before the kind is known.
 #[derive(Clone)]
 #[repr(C)]
 pub(super) enum Kind<V> {
@@ -29,12 +34,12 @@ pub(super) enum Kind<V> {
     Leaf(Leaf<V>),
 }
 
-/// Which place to take at each level, the leaf's own at the end.
+/// The child index to follow at each level, ending with the item index in the leaf.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Path([u8; HEIGHT_MAX]);
 
 impl Path {
-    /// To the first key.
+    /// The path to the first key.
     pub(super) const FIRST: Path = Path([0; HEIGHT_MAX]);
 
     #[inline]
@@ -72,34 +77,34 @@ impl<V> Node<V> {
         &self.0
     }
 
-    /// What it holds, unless somebody else shares it.
+    /// Returns the node's content if this is the last reference to it.
     pub(super) fn into_unshared(self) -> Option<Kind<V>> {
         Arc::into_unique(self.0).map(UniqueArc::into_inner)
     }
 
-    /// A leaf that nobody shares yet.
+    /// Requires: the node is an unshared leaf.
     pub(super) fn unshared_leaf_mut(&mut self) -> &mut Leaf<V> {
         match Arc::get_mut(&mut self.0) {
             Some(Kind::Leaf(leaf)) => leaf,
-            _ => unreachable!("a new leaf"),
+            _ => unreachable!("a newly built leaf is not shared"),
         }
     }
 
-    /// Requires: it is a leaf.
+    /// Requires: the node is a leaf.
     #[inline]
     pub(super) fn leaf(&self) -> &Leaf<V> {
         match self.kind() {
             Kind::Leaf(leaf) => leaf,
-            Kind::Inner(_) => unreachable!("leaves are equally deep"),
+            Kind::Inner(_) => unreachable!("all leaves have the same depth"),
         }
     }
 
-    /// Whether it is a leaf that another key would split.
+    /// Returns whether the node is a leaf that one more key would split.
     pub(super) fn is_full_leaf(&self) -> bool {
         matches!(self.kind(), Kind::Leaf(leaf) if leaf.items().len() == ITEMS_MAX)
     }
 
-    /// How many items or children it holds itself.
+    /// Returns the number of items or direct children.
     pub(super) fn width(&self) -> usize {
         match self.kind() {
             Kind::Inner(inner) => inner.children().len(),
@@ -107,7 +112,7 @@ impl<V> Node<V> {
         }
     }
 
-    /// How many keys are in it and below it.
+    /// Returns the number of keys in the subtree.
     pub(super) fn count(&self) -> u64 {
         match self.kind() {
             Kind::Inner(inner) => inner.counts().iter().sum(),
@@ -115,10 +120,10 @@ impl<V> Node<V> {
         }
     }
 
-    /// Reads a word of each of its cache lines; see [`super::warm`].
+    /// Prefetches the node's reference count and heads; see [`super::warm`].
     #[inline]
     pub(super) fn touch(&self) -> usize {
-        // How many own it lies in front of its heads, and is read before it is changed.
+        // The reference count precedes the heads, and is read before the node is modified.
         Arc::strong_count(&self.0)
             ^ match self.kind() {
                 Kind::Inner(inner) => inner.touch(),
@@ -138,7 +143,7 @@ impl<V> Node<V> {
         }
     }
 
-    /// The way to a key that is present.
+    /// Returns the path to `key`, if it is present.
     pub(super) fn find(&self, key: &[u8]) -> Option<Path> {
         let mut path = Path::FIRST;
         let mut node = self;
@@ -155,10 +160,10 @@ impl<V> Node<V> {
                 }
             }
         }
-        unreachable!("higher than any tree");
+        unreachable!("the tree is higher than HEIGHT_MAX");
     }
 
-    /// The value at the end of a path, if there is one and it is that of this key.
+    /// Returns the value at the end of `path`, if the path is valid and leads to `key`.
     #[inline]
     pub(super) fn follow(&self, path: &Path, key: &[u8]) -> Option<&V> {
         let mut node = self;
@@ -171,10 +176,10 @@ impl<V> Node<V> {
                 }
             }
         }
-        unreachable!("higher than any tree");
+        unreachable!("the tree is higher than HEIGHT_MAX");
     }
 
-    /// How many keys are below `key`.
+    /// Returns the number of keys less than `key`.
     pub(super) fn rank(&self, key: &[u8]) -> u64 {
         let mut before = 0;
         let mut node = self;
@@ -192,13 +197,13 @@ impl<V> Node<V> {
         }
     }
 
-    /// Puts a new root above this one, which has been split.
+    /// Adds a new root above this root and the node that it split off.
     pub(super) fn grow(&mut self, (separator, right): (Key, Node<V>)) {
         let left = self.clone();
         *self = Inner::new(vec![separator], vec![left, right], Fences::NONE).into();
     }
 
-    /// Takes away roots of one child.
+    /// Replaces the root with its child while it has only one.
     pub(super) fn shrink(&mut self) {
         while let Kind::Inner(inner) = self.kind()
             && let [only] = inner.children()
@@ -229,20 +234,21 @@ impl<V> Node<V> {
 }
 
 impl<V: Clone> Node<V> {
-    /// What it holds, to be changed: copied if somebody shares it.
+    /// Returns the node's content for modification, copying it first if it is shared.
     fn kind_mut(&mut self) -> &mut Kind<V> {
         Arc::make_mut(&mut self.0)
     }
 
-    /// Requires: it is a leaf.
+    /// Requires: the node is a leaf.
     pub(super) fn leaf_mut(&mut self) -> &mut Leaf<V> {
         match self.kind_mut() {
             Kind::Leaf(leaf) => leaf,
-            Kind::Inner(_) => unreachable!("leaves are equally deep"),
+            Kind::Inner(_) => unreachable!("all leaves have the same depth"),
         }
     }
 
-    /// The value at the end of a path. The descent before has loaded what this one locks.
+    /// Returns the value at the end of `path`, copying shared nodes. The preceding search has
+    /// already cached the nodes whose reference counts are checked here.
     pub(super) fn value_mut(&mut self, path: &Path) -> &mut V {
         let mut node = self;
         for at in path.0 {
@@ -254,7 +260,8 @@ impl<V: Clone> Node<V> {
         unreachable!("a path ends in a leaf");
     }
 
-    /// Adds a key. Of an overfull node the upper part is returned, with the separator below it.
+    /// Inserts a key. If the node overflows, splits it and returns the separator and the new right
+    /// node.
     ///
     /// Requires: the key is absent.
     pub(super) fn insert(
@@ -269,7 +276,7 @@ impl<V: Clone> Node<V> {
         }
     }
 
-    /// Removes the item at the end of a path, of which this node is at `level`.
+    /// Removes the item at the end of `path`. This node is at depth `level`.
     pub(super) fn remove(&mut self, fences: Fences<'_>, path: &Path, level: usize) -> V {
         match self.kind_mut() {
             Kind::Inner(inner) => inner.remove(fences, path, level),
@@ -277,7 +284,8 @@ impl<V: Clone> Node<V> {
         }
     }
 
-    /// Takes over what the sibling to the right holds, or levels the two and returns the new sibling.
+    /// Merges the right sibling into this node, or rebalances the two and returns the new separator
+    /// and sibling.
     pub(super) fn join(
         &mut self,
         separator: Key,
@@ -289,7 +297,7 @@ impl<V: Clone> Node<V> {
                 left.join(separator, right, fences).map(shared)
             }
             (Kind::Leaf(left), Kind::Leaf(right)) => left.join(right, fences).map(shared),
-            _ => unreachable!("leaves are equally deep"),
+            _ => unreachable!("all leaves have the same depth"),
         }
     }
 }
@@ -298,12 +306,13 @@ fn shared<V>((separator, node): (Key, impl Into<Node<V>>)) -> (Key, Node<V>) {
     (separator, node.into())
 }
 
-/// Reads how many own each node before all of that changes: reads overlap, while changes wait for one another.
+/// Prefetches the reference counts of `nodes` before they are all updated. Plain loads overlap,
+/// whereas atomic updates are serialized.
 pub(super) fn touch_owners<V>(nodes: &[Node<V>]) {
     touch(nodes.iter().map(|node| Arc::strong_count(&node.0)));
 }
 
-/// Inserts without the doubling of capacity that a vector would choose.
+/// Inserts into a vector, growing its capacity by `GROWTH` instead of doubling it.
 pub(super) fn insert_tightly<T>(places: &mut Vec<T>, at: usize, new: T) {
     if places.len() == places.capacity() {
         places.reserve_exact(GROWTH);
@@ -311,7 +320,7 @@ pub(super) fn insert_tightly<T>(places: &mut Vec<T>, at: usize, new: T) {
     places.insert(at, new);
 }
 
-/// Gives back what is far more than the next growth would bring.
+/// Shrinks a vector that has at least two growth steps of spare capacity.
 pub(super) fn trim<T>(places: &mut Vec<T>) {
     if places.capacity() >= places.len() + 2 * GROWTH {
         places.shrink_to(places.len().next_multiple_of(GROWTH));

@@ -1,7 +1,7 @@
-//! Scans from both sides.
+//! Double-ended range scans.
 //!
-//! A range is two ranks, known before the first step: where the sides meet is a matter of counting, and a side that has
-//! used up its leaves finds the next ones by its rank.
+//! A range is a pair of ranks, computed up front. The two ends therefore meet by counting rather
+//! than by comparing keys, and an end that exhausts its leaves finds the next ones by rank.
 
 use super::leaf::Item;
 use super::node::{Kind, Node};
@@ -10,13 +10,13 @@ use std::{ops, slice};
 /// The items of a range in ascending order; see [`super::Tree::range`].
 pub struct Range<'a, V> {
     root: &'a Node<V>,
-    /// The ranks that are still to come.
+    /// The ranks of the items not yet returned.
     ranks: ops::Range<u64>,
     front: Side<'a, V>,
     back: Side<'a, V>,
 }
 
-/// What is left of one leaf, and its siblings on the side that the scan goes to.
+/// One end of a scan: the remaining items of a leaf, and the leaf's siblings in the scan direction.
 struct Side<'a, V> {
     items: slice::Iter<'a, Item<V>>,
     leaves: slice::Iter<'a, Node<V>>,
@@ -72,9 +72,9 @@ impl<'a, V> Side<'a, V> {
     }
 }
 
-/// Where the item of one rank lies.
+/// The position of the item with a given rank.
 struct Place<'a, V> {
-    /// The children of its leaf's parent; none where the leaf is the root.
+    /// The children of the leaf's parent. Empty if the leaf is the root.
     siblings: &'a [Node<V>],
     leaf_at: usize,
     items: &'a [Item<V>],

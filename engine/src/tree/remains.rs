@@ -1,12 +1,12 @@
-//! A tree that is being freed: nodes that nobody else shares, a few at a time.
+//! Frees a tree incrementally, a bounded number of nodes at a time.
 
 use super::node::{Kind, Node, touch_owners};
 
-/// What is left of a tree that was given up; see [`super::Tree::dismantle`].
+/// The nodes of a tree that have yet to be freed; see [`super::Tree::dismantle`].
 ///
-/// Dropping it frees the rest at once.
+/// Dropping this value frees all remaining nodes immediately.
 pub struct Remains<V> {
-    /// Nodes to let go of, of every level at most a parent's children.
+    /// The stack of nodes to release. It holds at most one parent's children per level.
     nodes: Vec<Node<V>>,
 }
 
@@ -15,11 +15,12 @@ impl<V> Remains<V> {
         Remains { nodes: vec![root] }
     }
 
-    /// Lets go of at most so many nodes and frees those that nobody shares. True when nothing is left.
+    /// Releases up to `nodes_max` nodes, freeing those that are not shared. Returns true when none
+    /// remain.
     pub fn work(&mut self, nodes_max: usize) -> bool {
         for _ in 0..nodes_max {
             match self.nodes.pop() {
-                // Whoever lets go last takes the children along.
+                // Only the last owner of a node releases its children.
                 Some(node) => {
                     if let Some(Kind::Inner(inner)) = node.into_unshared() {
                         let children = inner.into_children();

@@ -1,4 +1,4 @@
-//! The tree against a `BTreeMap`, with its invariants checked after every change.
+//! Tests the tree against a `BTreeMap` model, and checks its invariants after changes.
 
 use super::leaf::ITEMS_MAX;
 use super::node::Kind;
@@ -17,7 +17,7 @@ impl<V: Clone> Tree<V> {
     }
 }
 
-/// A tree and what it has to hold.
+/// A tree and the model of its expected content.
 #[derive(Clone, Default)]
 struct Pair {
     tree: Tree<u64>,
@@ -50,7 +50,7 @@ impl Pair {
         }
     }
 
-    /// The ends of a range, and its middle where scans from both sides meet.
+    /// Checks a range scan forward, backward, and from both ends alternately.
     fn check_range(&self, start: &[u8], end: Option<&[u8]>) {
         let within = |key: &[u8]| key >= start && end.is_none_or(|end| key < end);
         let model = self.model.iter().map(|(key, value)| (&key[..], value));
@@ -134,7 +134,7 @@ fn ascending_keys_leave_full_leaves_behind() {
     assert_eq!(leaves(&pair.tree.root), 100);
 }
 
-/// Leaves that were only ever split were two thirds full, and a key took 124 bytes.
+/// Regression: with splits alone, leaves were two thirds full and each key took 124 bytes.
 #[test]
 fn keys_in_any_order_fill_seven_eighths_of_their_leaves() {
     let count = ITEMS_MAX as u64 * 700;
@@ -217,7 +217,7 @@ fn hints_lead_to_their_keys_and_mislead_nobody_after_the_tree_has_changed() {
     let hints = tree.warm(&keys.iter().map(Vec::as_slice).collect::<Vec<_>>());
     let leads = |(key, hint): &(&Vec<u8>, &Hint)| tree.root.follow(&hint.0.unwrap(), key).is_some();
     assert!(keys.iter().zip(&hints).filter(leads).count() > keys.len() * 9 / 10);
-    // Keys come between them and go, until the tree is one leaf.
+    // Insert and remove keys until the tree is a single leaf, so that the hints become stale.
     for kept in [1, 3, 1_000] {
         for number in 0..20_000 {
             if number % kept == 0 {
@@ -377,7 +377,8 @@ enum Op {
     Rebuild(usize),
 }
 
-/// Keys that share much: few letters, few lengths, prefixes shorter and longer than a word and than an inline key.
+/// Generates keys with long common prefixes: a small alphabet, few lengths, and prefixes both
+/// shorter and longer than a word and an inline key.
 fn keys() -> impl Strategy<Value = Vec<u8>> {
     let prefix = prop::sample::select(vec![0, 0, 3, 8, 20, 29, 40, 4_000]);
     let letters = prop::sample::select(vec![0, 1, 255]);

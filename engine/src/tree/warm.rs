@@ -1,19 +1,22 @@
-//! Searches for many keys that go down level by level, so that their misses of the caches overlap.
+//! Batched prefetching: searches many keys level by level, so that their cache misses overlap.
 //!
-//! Safe Rust has no prefetch, so a word of each line is read, and the sum is given to nobody.
+//! Safe Rust has no prefetch instruction, so this module reads one word of each cache line and
+//! discards the sum.
 
 use super::node::{Kind, Node, Path};
 use std::hint::black_box;
 
-/// Keys that go down together. With half as many memory idles, and twice as many are hardly faster.
+/// The number of keys that descend together. Half as many leave memory bandwidth unused, and twice
+/// as many are barely faster.
 const GROUP: usize = 16;
 
-/// Where a key probably is. It is believed only if the key is there, so any hint may be given for any key at any time.
+/// The probable position of a key. A lookup verifies the hint, so a stale or wrong hint is
+/// harmless.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Hint(pub(super) Option<Path>);
 
 impl Hint {
-    /// The key is searched.
+    /// No hint: the lookup searches for the key.
     pub const NONE: Hint = Hint(None);
 }
 
@@ -27,7 +30,8 @@ pub(super) fn warm<V>(root: &Node<V>, keys: &[&[u8]]) -> Vec<Hint> {
             touch(nodes.iter().map(|node| node.touch()));
             level += 1;
         }
-        // The places first, then all the reads: as many as are few instructions apart go on at once.
+        // Compute all positions first, then read the items in a tight loop, because only loads that
+        // are a few instructions apart overlap.
         for ((path, node), key) in paths.iter_mut().zip(&*nodes).zip(keys) {
             path.set(level, node.leaf().guess(key));
         }
@@ -37,7 +41,7 @@ pub(super) fn warm<V>(root: &Node<V>, keys: &[&[u8]]) -> Vec<Hint> {
     hints
 }
 
-/// Goes one level down with each key. False if these are leaves.
+/// Descends one level for each key. Returns false if the nodes are leaves.
 fn descend<V>(nodes: &mut [&Node<V>], keys: &[&[u8]], paths: &mut [Path], level: usize) -> bool {
     for ((node, key), path) in nodes.iter_mut().zip(keys).zip(paths) {
         let Kind::Inner(inner) = node.kind() else {
@@ -50,9 +54,10 @@ fn descend<V>(nodes: &mut [&Node<V>], keys: &[&[u8]], paths: &mut [Path], level:
     true
 }
 
-/// Reads these words, which brings their lines into the processor's cache.
+/// Reads `words`, which loads their cache lines into the CPU cache.
 ///
-/// The sum keeps the reads from being left out; nothing depends on it, so that none of them waits for another.
+/// Summing them keeps the compiler from removing the reads. No read depends on the sum, so they can
+/// overlap.
 pub fn touch(words: impl Iterator<Item = usize>) {
     black_box(words.fold(0, usize::wrapping_add));
 }

@@ -1,8 +1,9 @@
-//! The last writes of a process that did not keep its directory locked until they had ended.
+//! Waits for writes left in flight by a process whose lock did not outlive them.
 //!
-//! Releases before the ring held the lock file are such, and a directory may come back from one at any time. To reserve
-//! space that a file has already changes nothing, and ext4, XFS and btrfs wait for every direct write in flight to the file
-//! before they look. Behind this process's own kind of lock nothing is in flight, and this costs a call for each file.
+//! Older releases did not register the lock file with the ring, and one of them may have used the
+//! directory last. An `fallocate` of space that a file already has changes nothing, but ext4, XFS
+//! and btrfs first wait for all direct writes in flight to the file. After a current release
+//! nothing is in flight, and the cost is one `fallocate` per file.
 
 use std::fs::{self, DirEntry, File, OpenOptions};
 use std::os::unix::fs::OpenOptionsExt;
@@ -13,9 +14,10 @@ use rustix::io::Errno;
 
 use crate::format::{CHECKPOINT_DIR, SLOT_DIR};
 
-/// Waits for direct writes in flight to the slots and checkpoints of a directory, whoever has begun them.
+/// Waits for all direct writes in flight to the directory's slots and checkpoints, from any
+/// process.
 ///
-/// A file that cannot be asked is left to the open, which looks at all of them and has the words for it.
+/// Errors are ignored here. Startup later opens every file and reports them properly.
 pub(super) fn drain(dir: &Path) {
     let dirs =
         [SLOT_DIR, CHECKPOINT_DIR].into_iter().filter_map(|name| fs::read_dir(dir.join(name)).ok());

@@ -1,9 +1,9 @@
-//! Waiting for the lock of a data directory, and for whom.
+//! Waits for the data directory lock, with a timeout that depends on the holder.
 //!
-//! | who holds it | what happens |
+//! | holder | behavior |
 //! |---|---|
-//! | the process that `LOCK` names, and it runs | a node waits two seconds, since that one may be about to end, and who looks does not; then an error names it |
-//! | nobody who can be seen | most likely the last operations of a process that has ended are in flight: both wait up to ten minutes |
+//! | the running process named in `LOCK` | a node waits 2 s, an inspector not at all; then fail |
+//! | no visible process | probably in-flight I/O of an exited process: both wait up to 10 minutes |
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -20,20 +20,20 @@ use rustix::io::Errno;
 use super::{LOCK, failed};
 use crate::error::OpenError;
 
-/// How long a node waits for a process that runs.
+/// How long a node waits for a running process to release the lock.
 const RUNNING_MAX: Duration = Duration::from_secs(2);
-/// How long for the device to finish what a process has left behind.
+/// How long to wait for the device to complete the I/O of an exited process.
 const ENDED_MAX: Duration = Duration::from_mins(10);
 
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_millis(50);
 
-/// What the taking of a lock waits for. Its text is a line for the log.
+/// Progress of a wait for the directory lock. Displays as a log message.
 #[derive(Clone, Copy, Debug)]
 pub struct LockWait<'a> {
-    /// The directory.
+    /// The locked directory.
     pub dir: &'a Path,
-    /// For how many seconds by now.
+    /// The time waited so far, in seconds.
     pub seconds: u64,
 }
 
@@ -49,7 +49,7 @@ impl fmt::Display for LockWait<'_> {
     }
 }
 
-/// Takes the lock of `dir` on its lock file.
+/// Locks `file`, the lock file of `dir`, waiting for the current holder as the module describes.
 pub(super) fn lock(
     dir: &Path,
     file: &File,
@@ -86,11 +86,12 @@ pub(super) fn lock(
     Ok(())
 }
 
-/// Takes the lock of the directory itself, after that of its lock file. Whoever has it runs, or closes its files right now.
+/// Locks the directory itself, after its lock file is locked. Any holder is either running or about
+/// to close its files, so the wait is short.
 pub(super) fn lock_dir(dir: &Path, operation: FlockOperation) -> Result<File, OpenError> {
     let file = File::open(dir).map_err(|source| failed("open", dir, source))?;
     let mut waited = Duration::ZERO;
-    // NFS and others lock no directories.
+    // Errors count as success, because NFS and some other file systems cannot lock directories.
     while !is_taken(&file, operation).unwrap_or(true) {
         if waited >= RUNNING_MAX {
             let holder = format!(", which has locked the directory but not its {LOCK} file");
@@ -117,14 +118,15 @@ fn stuck() -> io::Error {
     io::Error::new(io::ErrorKind::TimedOut, why)
 }
 
-#[expect(clippy::disallowed_methods, reason = "nothing tells when another process's lock ends")]
+#[expect(clippy::disallowed_methods, reason = "the lock of another process must be polled")]
 fn sleep(pause: Duration) {
     std::thread::sleep(pause);
 }
 
-/// The process that the lock file names, if it runs and has the file open.
+/// Returns the PID in the lock file, if that process is running and has the file open.
 ///
-/// That it runs is not enough: in a container every node may be process 1, and then the dead one has the number of this one.
+/// A live PID is not enough: in containers every node may be PID 1, so a dead holder can have the
+/// same PID as this process.
 fn running_holder(file: &File) -> Option<u32> {
     let mut text = [0; 16];
     let bytes = file.read_at(&mut text, 0).ok()?;
@@ -132,7 +134,8 @@ fn running_holder(file: &File) -> Option<u32> {
     has_open(pid, file).then_some(pid)
 }
 
-/// Whether a process has a file open, apart from `file` itself. What cannot be seen counts as open.
+/// Returns whether process `pid` has `file` open through a descriptor other than `file` itself.
+/// Returns true if that cannot be determined.
 fn has_open(pid: u32, file: &File) -> bool {
     let process = Path::new("/proc").join(pid.to_string());
     let Ok(wanted) = file.metadata() else { return true };
@@ -142,7 +145,7 @@ fn has_open(pid: u32, file: &File) -> bool {
     match fs::read_to_string(process.join("stat")) {
         Ok(stat) if is_zombie(&stat) => return false,
         Ok(_) => {}
-        // Without a /proc nobody can be seen.
+        // Without /proc, assume that the process is running.
         Err(_) => return !Path::new("/proc/self").exists(),
     }
     let Ok(descriptors) = fs::read_dir(process.join("fd")) else { return true };
@@ -152,8 +155,8 @@ fn has_open(pid: u32, file: &File) -> bool {
     })
 }
 
-/// Reads `/proc/PID/stat`: the state follows the name, which is in brackets and may hold some itself. A zombie's threads may
-/// still wait for the device.
+/// Parses `/proc/PID/stat`. The state follows the process name, which is in parentheses and may
+/// contain more of them. A zombie's threads may still be waiting for the device.
 fn is_zombie(stat: &str) -> bool {
     let state = stat.rsplit_once(") ").and_then(|(_, rest)| rest.chars().next());
     matches!(state, Some('Z' | 'X'))

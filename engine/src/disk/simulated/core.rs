@@ -1,4 +1,4 @@
-//! The device itself: operations in flight, the clock they wait for, and what becomes of each.
+//! The simulated device: its clock, its in-flight operations, and their outcomes.
 
 use std::io;
 use std::time::Duration;
@@ -20,33 +20,33 @@ pub(super) struct Core {
     pub(super) counters: SimCounters,
     pub(super) now_us: u64,
     pub(super) volume: Volume,
-    /// By due time, then in the order of submission.
+    /// In-flight operations, ordered by due time and then by submission.
     pub(super) flights: BTreeMap<(u64, OpNumber), Flight>,
-    /// Of a killed process, until the next one begins.
+    /// In-flight operations of a killed process, held until the next process starts.
     left_behind: Vec<(OpNumber, Flight)>,
-    /// Completed and not yet polled.
+    /// Completions that have not been polled yet.
     ready: VecDeque<(OpNumber, Completion)>,
-    /// In flight or not yet polled.
+    /// Operations that are in flight or whose completions have not been polled.
     unseen: BTreeSet<OpNumber>,
-    /// Counts process lives: a handle of an earlier one is dead.
+    /// The current process number. Handles with an older number are dead.
     pub(super) process: u64,
     open: BTreeMap<FileId, Inode>,
     opened: u32,
     ops: OpNumber,
     injected: Vec<Injected>,
-    /// Pages that no read brings.
+    /// Pages that fail every read.
     refused: BTreeSet<(Inode, u64)>,
     stalled_until_us: u64,
 }
 
 pub(super) struct Flight {
-    /// None where its process was killed: nobody hears how it ends.
+    /// `None` if the submitting process was killed, so no completion is delivered.
     tag: Option<Tag>,
     action: Action,
     fault: Option<Fault>,
 }
 
-/// What remains to be done when an operation is due. Changes wait in the volume as effects.
+/// The work to do when an operation is due. The volume holds its pending changes as an `Effect`.
 enum Action {
     Open { path: String, mode: OpenMode },
     Close { file: FileId },
@@ -212,11 +212,11 @@ impl Core {
     }
 
     pub(super) fn refuse(&mut self, path: &str, offset: u64) {
-        let inode = self.volume.open(path).expect("a test refuses pages of a file that exists");
+        let inode = self.volume.open(path).expect("the file exists");
         self.refused.insert((inode, offset));
     }
 
-    /// The medium takes another page for one that it has lost when that is written.
+    /// Makes rewritten pages readable again, as a device does by remapping bad sectors.
     fn replace_refused(&mut self, inode: Inode, offset: u64, end: u64) {
         if !self.refused.is_empty() {
             self.refused.retain(|page| *page < (inode, offset) || *page >= (inode, end));
@@ -330,7 +330,7 @@ impl Core {
             (Action::Sync { inode, covered }, _) => {
                 self.volume.file_mut(inode).sync_failed(&covered, &mut self.random);
             }
-            // The operation did nothing.
+            // Any other failed operation has no effect.
             _ => {}
         }
         Err(io::Error::new(kind, "injected by the simulated disk"))
@@ -373,7 +373,7 @@ impl Core {
         Done::Read { buf, read }
     }
 
-    /// The device is full when the file would make all of them larger than the capacity.
+    /// Fails operation `number` if growing the file to `bytes` would exceed the disk's capacity.
     fn check_room(&mut self, number: OpNumber, inode: Inode, bytes: u64) -> io::Result<()> {
         let Some(capacity) = self.faults.capacity_bytes else {
             return Ok(());
@@ -422,12 +422,12 @@ impl Core {
             stalled.into_iter().map(|((due, op), flight)| ((due.max(until), op), flight)).collect();
     }
 
-    /// How late an operation of a killed process may be in the life of the next one.
+    /// Returns how long after the next process starts a killed process's operation can take effect.
     fn late_us(&self) -> u64 {
         if mutant::is(Mutant::LockEndsWithProcess) { 1_000_000 } else { self.faults.late_us }
     }
 
-    /// The process is gone; what it had in flight happens or does not.
+    /// Kills the current process. Each of its in-flight operations may or may not take effect.
     pub(super) fn end_process(&mut self) {
         let mut left_behind = Vec::new();
         if self.late_us() == 0 {
@@ -440,7 +440,7 @@ impl Core {
         self.forget_unlinked();
     }
 
-    /// The changes in flight that the device has taken; the others never happen.
+    /// Returns the in-flight changes that the device has already accepted, and discards the rest.
     fn leave_behind(&mut self) -> Vec<(OpNumber, Flight)> {
         let mut left_behind = std::mem::take(&mut self.left_behind);
         for ((_, number), flight) in std::mem::take(&mut self.flights) {
@@ -454,7 +454,8 @@ impl Core {
         left_behind
     }
 
-    /// What the one before has left behind happens while this process runs.
+    /// Schedules the killed process's remaining operations to take effect while the new process
+    /// runs.
     pub(super) fn begin_process(&mut self) {
         let late_us = self.late_us().max(1);
         for (number, flight) in std::mem::take(&mut self.left_behind) {
@@ -526,7 +527,7 @@ impl Action {
     }
 }
 
-/// The fates of a seeded crash: decided by page, and for torn pages by sector.
+/// Chooses fates for a seeded crash: per page, and per sector within torn pages.
 struct Pages {
     torn_ppm: u32,
     random: Random,

@@ -1,4 +1,4 @@
-//! What may go wrong, how often, and what went wrong.
+//! The fault kinds, fault rates and counters of the simulated disk.
 
 use std::io;
 use std::ops::RangeInclusive;
@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use super::random::Random;
 use crate::disk::Op;
 
-/// How long operations take and how often they fail. Rates are per million operations of the kind.
+/// Operation latencies and fault rates. Rates are per million operations of the respective kind.
 #[derive(Clone, Debug)]
 pub struct SimFaults {
     /// Latency of a write, in microseconds.
@@ -15,46 +15,49 @@ pub struct SimFaults {
     pub read_us: RangeInclusive<u64>,
     /// Latency of a sync of a file or directory, in microseconds.
     pub sync_us: RangeInclusive<u64>,
-    /// Latency of everything else, in microseconds.
+    /// Latency of all other operations, in microseconds.
     pub other_us: RangeInclusive<u64>,
-    /// How often an operation takes `stall_us` longer.
+    /// Rate of operations that are delayed by `stall_us`.
     pub stall_ppm: u32,
-    /// How much longer, in microseconds.
+    /// Extra latency of a stalled operation, in microseconds.
     pub stall_us: RangeInclusive<u64>,
-    /// Writes that report an I/O error, with any mix of old and new bytes on the medium.
+    /// Rate of writes that report an I/O error and leave any mix of old and new data.
     pub write_error_ppm: u32,
-    /// Writes that end early.
+    /// Rate of short writes.
     pub short_write_ppm: u32,
-    /// Writes that report success and change nothing.
+    /// Rate of writes that report success and change nothing.
     pub lost_write_ppm: u32,
-    /// Writes that report success and land elsewhere, perhaps in another file.
+    /// Rate of writes that report success and land at a random location, possibly in another file.
     pub misdirected_write_ppm: u32,
-    /// Reads that report an I/O error.
+    /// Rate of reads that report an I/O error.
     pub read_error_ppm: u32,
-    /// Reads that bring one to eight wrong bits; the next read may be right.
+    /// Rate of reads that return one to eight flipped bits. The stored data is unchanged.
     pub flipped_read_ppm: u32,
-    /// Reads that bring the bytes of another place.
+    /// Rate of reads that return data from a random location.
     pub misdirected_read_ppm: u32,
-    /// Syncs that report an I/O error and leave the pages clean, whatever became of them.
+    /// Rate of syncs that report an I/O error and mark their pages clean, whether or not they were
+    /// written.
     pub sync_error_ppm: u32,
-    /// Other operations that report an I/O error and do nothing.
+    /// Rate of other operations that report an I/O error and have no effect.
     pub other_error_ppm: u32,
-    /// Bytes that all files together may have; beyond them operations end with `StorageFull`.
+    /// Limit on the total size of all files. Operations that would exceed it fail with
+    /// `StorageFull`.
     pub capacity_bytes: Option<u64>,
-    /// Of the pages that a crash finds un-synced, how many are torn; the others are kept or dropped
-    /// whole, evenly.
+    /// Rate of unsynced pages that a crash tears. The others are kept or dropped whole, with equal
+    /// probability.
     pub torn_ppm: u32,
-    /// How long after the begin of a process an operation of the killed one before it may still happen, in microseconds.
-    /// 0: a process waits for them before it begins, as the lock of a directory makes it ([`crate::DirLock`]).
+    /// How long after a process starts an operation of its killed predecessor can still take
+    /// effect, in microseconds. With 0, the process first waits for such operations, as
+    /// [`crate::DirLock`] ensures.
     pub late_us: u64,
-    /// Crashes that keep everything that was handed over.
+    /// Rate of crashes that keep every submitted change.
     pub crash_keeps_all_ppm: u32,
-    /// Crashes that drop everything that was not synced.
+    /// Rate of crashes that drop every unsynced change.
     pub crash_drops_all_ppm: u32,
 }
 
 impl SimFaults {
-    /// A healthy disk that loses power like any other.
+    /// Returns the settings of a healthy disk: no faults, but the usual effects of power loss.
     pub fn none() -> SimFaults {
         SimFaults {
             write_us: 40..=80,
@@ -87,7 +90,7 @@ impl Default for SimFaults {
     }
 }
 
-/// What kind of operation a fault is meant for.
+/// The kind of operation that a fault targets.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum OpKind {
     /// [`Op::Write`].
@@ -113,7 +116,7 @@ pub enum OpKind {
 }
 
 impl OpKind {
-    /// The kind of an operation.
+    /// Returns the kind of `op`.
     pub fn of(op: &Op) -> OpKind {
         match op {
             Op::Write { .. } => OpKind::Write,
@@ -130,7 +133,7 @@ impl OpKind {
     }
 }
 
-/// What is wrong with one operation.
+/// A fault injected into one operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Fault {
     Error(io::ErrorKind),
@@ -179,7 +182,7 @@ impl SimFaults {
     }
 }
 
-/// What a simulated disk has done and what was done to it.
+/// Counts of a simulated disk's operations and injected faults.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[expect(missing_docs, reason = "counters named after what they count")]
 pub struct SimCounters {
@@ -206,15 +209,15 @@ pub struct SimCounters {
     pub flipped_bits: u64,
     pub crashes: u64,
     pub kills: u64,
-    /// At crashes: sectors that came out as the newest write left them.
+    /// Unsynced sectors that kept their newest write in a crash.
     pub sectors_kept: u64,
-    /// Sectors that fell back to what was durable.
+    /// Unsynced sectors that reverted to their durable data in a crash.
     pub sectors_dropped: u64,
-    /// Sectors that hold an earlier un-synced write, garbage or zeros.
+    /// Unsynced sectors that a crash set to a chosen unsynced write, garbage or zeros.
     pub sectors_mangled: u64,
     /// Creations, renames and removals that a crash undid.
     pub entries_dropped: u64,
-    /// Changes of size that a crash undid.
+    /// File size changes that a crash undid.
     pub sizes_dropped: u64,
 }
 

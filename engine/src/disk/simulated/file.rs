@@ -1,4 +1,4 @@
-//! One file: what reads see, what a power cut leaves for certain, and the writes in between.
+//! A simulated file: its current content, its durable content, and its unsynced writes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use super::image::{self, Image, Page};
 use super::random::Random;
 use super::{Covered, Crash, Fate, OpNumber, PAGE_BYTES, SECTOR_BYTES, SECTORS_PER_PAGE, Unsynced};
 
-/// A write of one page that no sync has covered.
+/// An unsynced write of one page.
 #[derive(Clone, Debug)]
 struct Version {
     op: OpNumber,
@@ -18,9 +18,10 @@ struct Version {
 pub(super) struct File {
     pub(super) current: Image,
     pub(super) durable: Image,
-    /// Oldest first. A page without versions is clean, which after a failed sync does not mean durable.
+    /// The unsynced writes of each page, oldest first. A page without any is clean, but after a
+    /// failed sync it is not necessarily durable.
     dirty: BTreeMap<usize, Vec<Version>>,
-    /// Sizes that no sync has covered, oldest first.
+    /// Unsynced size changes, oldest first.
     sizes: Vec<(OpNumber, u64)>,
 }
 
@@ -30,7 +31,7 @@ impl File {
         File { current: image.clone(), durable: image, ..File::default() }
     }
 
-    /// A write reaches the medium.
+    /// Applies a write to both the current and the durable content.
     pub(super) fn write_durable(&mut self, offset: u64, pages: &[Arc<Page>]) {
         let end = offset + (pages.len() * PAGE_BYTES) as u64;
         for (at, page) in (image::page_of(offset)..).zip(pages) {
@@ -42,7 +43,8 @@ impl File {
         self.durable.grow_to(end);
     }
 
-    /// A write reaches the cache: reads see it, a power cut may do anything with it.
+    /// Applies a write to the current content only. Reads see it, but power loss may drop or tear
+    /// it.
     pub(super) fn write_cached(&mut self, op: OpNumber, offset: u64, pages: &[Arc<Page>]) {
         let end = offset + (pages.len() * PAGE_BYTES) as u64;
         for (at, page) in (image::page_of(offset)..).zip(pages) {
@@ -55,7 +57,7 @@ impl File {
         }
     }
 
-    /// What a write that reports an error leaves: of each page the old, the new, or a mix.
+    /// Applies a failed write: each page is left old, new, or a mix of both.
     pub(super) fn write_mangled(
         &mut self,
         op: OpNumber,
@@ -93,8 +95,9 @@ impl File {
         self.take_covered(covered, |file, at, newest| file.durable.set_page(at, newest));
     }
 
-    /// A failed sync leaves the pages clean: what was lost stays lost, and no later sync brings it back.
-    /// What reads see from then on is the new page or the old one, as file systems differ in it.
+    /// Applies a failed sync. The pages become clean, so no later sync restores the lost ones.
+    /// Reads of a lost page return either the new or the old data, because file systems differ in
+    /// this.
     pub(super) fn sync_failed(&mut self, covered: &Covered, random: &mut Random) {
         self.take_covered(covered, |file, at, newest| match random.below(3) {
             0 => file.durable.set_page(at, newest),
@@ -106,7 +109,7 @@ impl File {
         });
     }
 
-    /// Takes the covered versions of every page and hands out the newest of each.
+    /// Removes the covered versions of every dirty page, and passes the newest of them to `each`.
     fn take_covered(
         &mut self,
         covered: &Covered,

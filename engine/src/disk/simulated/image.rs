@@ -1,5 +1,5 @@
-//! The content of a file in pages that copies share until one of them changes. Copies share the list of pages too: a
-//! test that tries millions of crashes copies every file for each and changes one.
+//! A file's content as copy-on-write pages. Copies also share the page list, because tests that try
+//! millions of crashes copy every file for each crash and modify only one.
 
 use std::sync::Arc;
 
@@ -20,7 +20,8 @@ pub(super) fn page_of(offset: u64) -> usize {
     usize::try_from(offset / PAGE_BYTES as u64).expect("a simulated file fits into memory")
 }
 
-/// Splits whole pages out of a write. Those of zeros are one: most of what is written prepares slots.
+/// Splits a write into pages. All-zero pages share one allocation, because most writes zero-fill
+/// slots.
 pub(super) fn pages_of(bytes: &[u8]) -> Vec<Arc<Page>> {
     let (pages, rest) = bytes.as_chunks::<PAGE_BYTES>();
     assert!(rest.is_empty(), "writes are whole pages");
@@ -36,9 +37,9 @@ pub(super) fn pages_of(bytes: &[u8]) -> Vec<Arc<Page>> {
     pages.iter().map(shared).collect()
 }
 
-/// Copies once: `Arc::new(*page)` would copy to the stack first.
+/// Copies a page directly to the heap. `Arc::new(*page)` would copy it to the stack first.
 fn copy_of(page: &Page) -> Arc<Page> {
-    Arc::<[u8]>::from(page.as_slice()).try_into().expect("as long as a page")
+    Arc::<[u8]>::from(page.as_slice()).try_into().expect("the slice is one page long")
 }
 
 impl Image {
@@ -53,7 +54,7 @@ impl Image {
         self.bytes
     }
 
-    /// Cuts or grows with zeros.
+    /// Truncates the image, or extends it with zeros.
     pub(super) fn set_bytes(&mut self, bytes: u64) {
         let pages = page_of(bytes.next_multiple_of(PAGE_BYTES as u64));
         if bytes < self.bytes {
@@ -80,7 +81,7 @@ impl Image {
         }
     }
 
-    /// Replaces a page; what lies beyond the size is not seen until the file grows over it.
+    /// Replaces a page. Data beyond the file size stays invisible until the file grows over it.
     pub(super) fn set_page(&mut self, at: usize, page: Arc<Page>) {
         let pages = Arc::make_mut(&mut self.pages);
         if pages.len() <= at {
@@ -89,7 +90,7 @@ impl Image {
         pages[at] = Some(page);
     }
 
-    /// Reads up to the end of the file; returns how much.
+    /// Reads up to the end of the file and returns the number of bytes read.
     pub(super) fn read(&self, offset: u64, out: &mut [u8]) -> usize {
         let available = usize::try_from(self.bytes.saturating_sub(offset)).unwrap_or(usize::MAX);
         let wanted = available.min(out.len());
@@ -115,10 +116,10 @@ impl Image {
         out
     }
 
-    /// Requires: `bit` lies within the file.
+    /// Requires: `bit` is within the file.
     pub(super) fn flip_bit(&mut self, bit: u64) {
         let byte = bit / 8;
-        assert!(byte < self.bytes, "bit {bit} lies beyond the end of the file");
+        assert!(byte < self.bytes, "bit {bit} is beyond the end of the file");
         let at = page_of(byte);
         let mut page = *self.page(at);
         page[usize::try_from(byte % PAGE_BYTES as u64).expect("less than a page")] ^=

@@ -1,4 +1,5 @@
-//! The one source of chance of a simulated disk: a splitmix generator, the same numbers for a seed for ever.
+//! The simulated disk's only source of randomness: a `SplitMix64` generator, whose output for a
+//! seed never changes.
 
 use std::ops::RangeInclusive;
 
@@ -18,7 +19,7 @@ impl Random {
         mixed ^ (mixed >> 31)
     }
 
-    /// A number in `0..end`.
+    /// Returns a random number in `0..end`.
     ///
     /// Requires: `end > 0`.
     pub(super) fn below(&mut self, end: u64) -> u64 {
@@ -27,9 +28,9 @@ impl Random {
         u64::try_from(wide >> 64).expect("the product's upper half is below `end`")
     }
 
-    /// An index into something of `count` parts.
+    /// Returns a random index in `0..count`.
     pub(super) fn index(&mut self, count: usize) -> usize {
-        usize::try_from(self.below(count as u64)).expect("below a usize")
+        usize::try_from(self.below(count as u64)).expect("the result is less than `count`")
     }
 
     pub(super) fn within(&mut self, range: &RangeInclusive<u64>) -> u64 {
@@ -37,7 +38,8 @@ impl Random {
         range.start() + self.below(span.saturating_add(1).max(1))
     }
 
-    /// True `ppm` times in a million. Draws nothing for 0, so that an unused fault changes no other.
+    /// Returns true with a probability of `ppm` per million. A rate of 0 draws no number, so a
+    /// disabled fault does not perturb the others.
     pub(super) fn chance(&mut self, ppm: u32) -> bool {
         ppm > 0 && self.below(1_000_000) < u64::from(ppm)
     }

@@ -1,4 +1,4 @@
-//! The fault model, claim by claim.
+//! Tests each claim of the simulated disk's fault model.
 
 use super::*;
 use crate::buffer::AlignedBuf;
@@ -16,7 +16,7 @@ fn write(file: FileId, offset: u64, byte: u8, sync: WriteSync) -> Op {
     Op::Write { file, offset, buf: page(byte), sync }
 }
 
-/// Submits one operation and waits for its end.
+/// Submits one operation and waits for its completion.
 fn run(disk: &mut SimHandle, op: Op) -> io::Result<Done> {
     disk.submit(Class::Commit, Tag(7), op);
     let mut out = Vec::new();
@@ -39,7 +39,7 @@ fn open(disk: &mut SimHandle, path: &str, mode: OpenMode) -> FileId {
     opened(run(disk, Op::Open { path: path.to_owned(), mode }))
 }
 
-/// A disk with one durable file of four pages of ones, open.
+/// Returns a disk with one open, durable file of four pages filled with ones.
 fn disk_with_file() -> (SimDisk, SimHandle, FileId) {
     let disk = SimDisk::new(1, SimFaults::none());
     disk.write_file("seg/a", &[1; 4 * PAGE_BYTES]);
@@ -250,7 +250,8 @@ fn the_death_of_a_process_loses_nothing_that_had_completed() {
     assert_eq!(bytes_of_pages(&disk, "seg/a")[0], 2);
 }
 
-/// What the kernel does with the writes of a ring whose process was killed, if nothing keeps the next one waiting.
+/// Models the io_uring writes of a killed process when no lock makes the next process wait for
+/// them.
 #[test]
 fn a_late_write_of_a_killed_process_lands_on_what_the_next_one_has_written() {
     let mut landed = 0;
@@ -267,7 +268,7 @@ fn a_late_write_of_a_killed_process_lands_on_what_the_next_one_has_written() {
         disk.advance(disk.now_us() + 10_000);
         let mut out = Vec::new();
         new.poll(&mut out);
-        assert!(out.is_empty(), "nobody is told of it");
+        assert!(out.is_empty(), "a killed process's write has no completion");
         landed += u32::from(bytes_of_pages(&disk, "seg/a") == [2]);
     }
     assert!((1..20).contains(&landed), "{landed}");
@@ -370,7 +371,8 @@ fn waiting_stops_at_its_timeout() {
     assert_eq!(disk.in_flight(), 1);
 }
 
-/// Everything that happens in a fixed run of many operations with many faults.
+/// Runs a fixed workload with high fault rates, and returns its completions, file content and
+/// counters.
 fn trace(seed: u64) -> (Vec<(u64, String)>, Vec<u8>, SimCounters) {
     let faults = SimFaults {
         write_error_ppm: 50_000,

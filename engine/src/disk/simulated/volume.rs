@@ -1,7 +1,8 @@
-//! Files, their names, and what is on its way to them.
+//! The simulated file system: files, directory entries, and the pending effects of in-flight
+//! operations.
 //!
-//! Names follow the same rule as bytes: an operation changes what the process sees at once, and what a
-//! power cut leaves only when a sync of the directory has covered it.
+//! Directory entries behave like data: a completed change is visible to the process immediately,
+//! but is durable only once a directory sync covers it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -13,7 +14,7 @@ use super::random::Random;
 use super::{Covered, Crash, Fate, OpNumber, PAGE_BYTES, Unsynced};
 use crate::disk::{WriteSync, path};
 
-/// A file whatever its name.
+/// Identifies a file independently of its name.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct Inode(u64);
 
@@ -23,7 +24,7 @@ enum Node {
     File(Inode),
 }
 
-/// A change of a directory that no sync of it has covered.
+/// An unsynced change to a directory.
 #[derive(Clone, Debug)]
 struct Change {
     op: OpNumber,
@@ -49,7 +50,7 @@ impl Change {
     }
 }
 
-/// What an operation in flight will do, so that a crash can do it partly.
+/// The pending effect of an in-flight operation, recorded so that a crash can apply it partially.
 #[derive(Clone, Debug)]
 pub(super) enum Effect {
     Write { inode: Inode, offset: u64, pages: Vec<Arc<Page>>, sync: WriteSync },
@@ -71,12 +72,12 @@ pub(super) struct Volume {
 }
 
 impl Volume {
-    /// An operation leaves the process.
+    /// Records the pending effect of a submitted operation.
     pub(super) fn start(&mut self, op: OpNumber, effect: Effect) {
         self.flying.insert(op, effect);
     }
 
-    /// It arrives: the process sees its effect from now on.
+    /// Applies an operation's pending effect, making it visible to the process.
     pub(super) fn arrive(&mut self, op: OpNumber) -> io::Result<()> {
         match self.flying.remove(&op) {
             Some(effect) => self.perform(op, effect),
@@ -84,7 +85,7 @@ impl Volume {
         }
     }
 
-    /// It ends without having been performed; returns what it would have done.
+    /// Cancels and returns an operation's pending effect.
     pub(super) fn abandon(&mut self, op: OpNumber) -> Option<Effect> {
         self.flying.remove(&op)
     }
@@ -119,14 +120,14 @@ impl Volume {
     }
 
     pub(super) fn file(&self, inode: Inode) -> &File {
-        self.files.get(&inode).expect("an inode lives as long as a name or an open file")
+        self.files.get(&inode).expect("a referenced inode exists")
     }
 
     pub(super) fn file_mut(&mut self, inode: Inode) -> &mut File {
-        self.files.get_mut(&inode).expect("an inode lives as long as a name or an open file")
+        self.files.get_mut(&inode).expect("a referenced inode exists")
     }
 
-    /// All files with a name, for misdirected operations.
+    /// Returns all files that have a name, as targets for misdirected operations.
     pub(super) fn inodes(&self) -> Vec<Inode> {
         self.names.values().filter_map(Node::inode).collect()
     }
@@ -212,7 +213,7 @@ impl Volume {
         }
     }
 
-    /// Forgets files that no name, no un-synced change and no open file refers to.
+    /// Drops files that no name, unsynced change, in-flight operation or open handle refers to.
     pub(super) fn forget_unlinked(&mut self, open: &BTreeSet<Inode>) {
         let flying = self.flying.values().filter_map(Effect::inode);
         let added = self.changes.iter().filter_map(|change| change.adds.as_ref()?.1.inode());
@@ -222,17 +223,17 @@ impl Volume {
         self.files.retain(|inode, _| kept.contains(inode));
     }
 
-    /// The process dies and the machine goes on: what was on its way arrives or does not.
+    /// Simulates a process kill: each in-flight operation takes effect with a probability of 50%.
     pub(super) fn kill(&mut self, random: &mut Random) {
         for (op, effect) in std::mem::take(&mut self.flying) {
             if random.chance(500_000) {
-                // An effect that is impossible by now does nothing.
+                // An effect that can no longer be applied is ignored.
                 drop(self.perform(op, effect));
             }
         }
     }
 
-    /// Power is cut: what no sync has covered becomes what `crash` chooses.
+    /// Simulates power loss: `crash` chooses the fate of every unsynced change.
     pub(super) fn crash(&mut self, crash: &mut Crash<'_>) {
         for (op, effect) in std::mem::take(&mut self.flying) {
             self.catch(op, effect);
@@ -254,7 +255,8 @@ impl Volume {
         self.forget_unlinked(&BTreeSet::new());
     }
 
-    /// An operation in flight at a power cut is one more un-synced change, also if it was to be durable.
+    /// Turns an operation in flight at power loss into an unsynced change, even if it is a durable
+    /// write.
     fn catch(&mut self, op: OpNumber, effect: Effect) {
         match effect {
             Effect::Write { inode, offset, pages, sync: _ } => {
@@ -268,7 +270,7 @@ impl Volume {
         }
     }
 
-    /// Every file with a name of any kind, in the order of the names.
+    /// Returns every file that has a current, durable or unsynced name, in a deterministic order.
     fn paths(&self) -> Vec<(Inode, Arc<str>)> {
         let mut seen = BTreeSet::new();
         let added = self.changes.iter().filter_map(|change| change.adds.as_ref());
@@ -280,7 +282,7 @@ impl Volume {
             .collect()
     }
 
-    /// A name is gone when its directory is.
+    /// Removes the durable names whose directory did not survive.
     fn drop_orphans(&mut self) {
         let names = &mut self.durable_names;
         let dirs: BTreeSet<String> = names
@@ -291,7 +293,7 @@ impl Volume {
         names.retain(|path, _| parent_of(path).is_empty() || dirs.contains(parent_of(path)));
     }
 
-    /// The names directly in a directory.
+    /// Lists the direct children of a directory.
     pub(super) fn list(&self, dir: &str) -> io::Result<Vec<String>> {
         self.check_dir(dir)?;
         let inside = self.names.keys().filter(|path| parent_of(path) == dir);
@@ -303,9 +305,9 @@ impl Volume {
         files.map(|(path, _)| path.clone()).collect()
     }
 
-    /// Puts a durable file there, with its directory.
+    /// Durably creates or replaces a file, and creates its directory if needed.
     pub(super) fn place(&mut self, path: &str, bytes: &[u8]) {
-        path::check_file(path).expect("a test names files inside the data directory");
+        path::check_file(path).expect("the path is inside the data directory");
         let inode = self.add_file(File::with_bytes(bytes));
         for names in [&mut self.names, &mut self.durable_names] {
             if !parent_of(path).is_empty() {
@@ -316,14 +318,14 @@ impl Volume {
         self.changes.retain(|change| change.path() != path);
     }
 
-    /// Takes a file away for good.
+    /// Durably removes a file.
     pub(super) fn take_away(&mut self, path: &str) {
         self.names.remove(path);
         self.durable_names.remove(path);
         self.changes.retain(|change| change.path() != path);
     }
 
-    /// Another place that a write of `pages` pages could land at by mistake.
+    /// Picks a random file and offset for a misdirected operation of `pages` pages.
     pub(super) fn elsewhere(&self, pages: usize, random: &mut Random) -> Option<(Inode, u64)> {
         let candidates: Vec<(Inode, u64)> = self
             .inodes()

@@ -1,11 +1,11 @@
-//! Open files by name, with their places in the ring's table of registered files.
+//! The open files, and their indices in the ring's table of registered files.
 //!
-//! The table is there for the directory's lock file: the kernel holds the files in it until the ring's last operation has
-//! ended, however the process ends, and with LOCK the next process waits for it (see [`crate::DirLock`]). So a ring
-//! without a table is no ring.
+//! The table exists mainly for the directory's lock file. However the process exits, the kernel
+//! keeps registered files open until the ring's last operation completes, so the next process waits
+//! on `LOCK` (see [`crate::DirLock`]). A ring that cannot register files is therefore rejected.
 //!
-//! A registered file also saves the kernel the look-up of its descriptor with each operation. The table has a fixed number
-//! of places; files beyond it are used by descriptor.
+//! Registration also saves the kernel a descriptor lookup per operation. The table has a fixed
+//! size, and files that do not fit are accessed by descriptor.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -22,7 +22,7 @@ use crate::disk::medium::DurableBy;
 use crate::disk::{FileId, data_dir};
 use crate::mutant::{self, Mutant};
 
-/// At most; the kernel allows no more than the process may have descriptors.
+/// The maximum table size. The kernel also caps it at the process's descriptor limit.
 const PLACES_MAX: usize = 1_024;
 const VACANT: RawFd = -1;
 const NOWHERE: u32 = u32::MAX;
@@ -30,12 +30,13 @@ const NOWHERE: u32 = u32::MAX;
 pub(super) struct OpenFile {
     pub(super) fd: OwnedFd,
     pub(super) durable_by: DurableBy,
-    /// Where it is in the table, or [`NOWHERE`]. Only the ring's thread looks.
+    /// The file's index in the table, or [`NOWHERE`]. Accessed only by the ring's thread.
     place: AtomicU32,
 }
 
 impl OpenFile {
-    /// What the entry of an operation names; [`OpenFile::aim`] tells the kernel what kind of name it is.
+    /// Returns the table index or descriptor to put in a submission entry. [`OpenFile::aim`] sets
+    /// the flag that distinguishes the two.
     pub(super) fn target(&self) -> Fd {
         match self.place() {
             Some(place) => Fd(place.cast_signed()),
@@ -58,24 +59,24 @@ impl OpenFile {
 
 #[derive(Default)]
 pub(super) struct Files {
-    /// At place 0 of the table, which is nobody else's.
+    /// The directory's lock file, registered at the reserved index 0.
     lock: Option<Arc<File>>,
     open: BTreeMap<FileId, Arc<OpenFile>>,
     opened: u32,
     vacant: Vec<u32>,
-    /// Places whose file was closed and is still in the kernel's table.
+    /// Indices of closed files that are still registered with the kernel.
     left: Vec<u32>,
 }
 
 impl Files {
-    /// Of a directory with this lock file.
+    /// Creates an empty file table for the directory with this lock file.
     pub(super) fn new(lock: Option<Arc<File>>) -> Files {
         Files { lock, ..Files::default() }
     }
 
-    /// Gives a new ring a table with the lock file and every open file.
+    /// Registers the lock file and every open file with a new ring.
     ///
-    /// Requires: nothing is in flight on another ring.
+    /// Requires: no operation is in flight on the previous ring.
     pub(super) fn move_to(&mut self, ring: &Submitter<'_>) -> io::Result<()> {
         let lock = self.lock.as_ref().filter(|_| !mutant::is(Mutant::LockEndsWithProcess));
         let places = register_table(ring, lock.map_or(VACANT, AsRawFd::as_raw_fd))?;
@@ -96,7 +97,7 @@ impl Files {
     ) -> FileId {
         let place = AtomicU32::new(self.register(ring, &fd));
         let id = FileId(self.opened);
-        self.opened = self.opened.checked_add(1).expect("fewer than 2^32 opens in one life");
+        self.opened = self.opened.checked_add(1).expect("a process opens fewer than 2^32 files");
         self.open.insert(id, Arc::new(OpenFile { fd, durable_by, place }));
         id
     }
@@ -114,7 +115,8 @@ impl Files {
         self.open.get(&id).cloned().ok_or_else(|| data_dir::not_open(id))
     }
 
-    /// Takes a file out of the names and hands its descriptor to whoever closes it.
+    /// Removes a file and returns its descriptor for the caller to close. Fails if the file has
+    /// operations in flight.
     pub(super) fn close(&mut self, id: FileId) -> io::Result<OwnedFd> {
         let file = self.open.remove(&id).ok_or_else(|| data_dir::not_open(id))?;
         match Arc::try_unwrap(file) {
@@ -132,8 +134,8 @@ impl Files {
         }
     }
 
-    /// Empties the places of closed files. Before their descriptors are closed, so that the close is the
-    /// last one and its work falls to the worker that does it.
+    /// Unregisters closed files. Call this before their descriptors are closed, so that the close
+    /// drops the last reference and a kernel worker bears its cost.
     pub(super) fn leave_places(&mut self, ring: &Submitter<'_>) {
         for place in self.left.drain(..) {
             if ring.register_files_update(place, &[VACANT]).is_ok() {
@@ -142,20 +144,20 @@ impl Files {
         }
     }
 
-    /// As if the process had ended: what is in the table stays there.
+    /// Closes the lock file's descriptor as a process exit would. The file stays registered.
     #[cfg(test)]
     pub(super) fn close_lock(&mut self) {
         self.lock = None;
     }
 
-    /// As if the table were full.
+    /// Simulates a full table.
     #[cfg(test)]
     pub(super) fn forget_places(&mut self) {
         self.vacant.clear();
     }
 }
 
-/// Gives the ring a table that is vacant but for its first place. Returns how many places it has.
+/// Registers a file table that is empty except for `first` at index 0. Returns the table's size.
 fn register_table(ring: &Submitter<'_>, first: RawFd) -> io::Result<u32> {
     let mut table = vec![VACANT; PLACES_MAX];
     table[0] = first;

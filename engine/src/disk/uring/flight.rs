@@ -1,7 +1,8 @@
-//! One operation on its way: the submission entry of its current step, and what follows from a result.
+//! The state machine of one in-flight operation: it builds the submission entry for the current
+//! step, and derives the next step from the result.
 //!
-//! A flight owns everything its entry points to. Nothing in it is touched between the submission and the
-//! completion of a step; the table that holds it sees to that.
+//! A `Flight` owns all memory that its entry points to. The table that holds it ensures that it is
+//! not accessed between the submission and completion of a step.
 
 use std::ffi::CString;
 use std::io;
@@ -23,21 +24,22 @@ use crate::disk::{Done, FileId, Op, OpenMode, READ_BYTES_MAX, Tag, WriteBuf, Wri
 use crate::format::BLOCK_BYTES;
 
 pub(super) struct Flight {
-    /// From the schedule, once it lets this run.
+    /// The scheduler's permit, set when the operation starts.
     pub(super) permit: Option<Permit>,
     pub(super) tag: Tag,
     work: Work,
     retries: u32,
 }
 
-/// An operation and which of its steps it is at.
+/// An operation and its current step.
 enum Work {
     Open {
         path: CString,
         mode: OpenMode,
         step: OpenStep,
     },
-    /// The descriptor goes with the submission: the kernel closes it even if the close fails.
+    /// Submission transfers ownership of the descriptor: the kernel releases it even if the close
+    /// fails.
     Close {
         fd: Option<OwnedFd>,
     },
@@ -80,11 +82,11 @@ enum Work {
 }
 
 enum OpenStep {
-    /// As the file system is known to want it.
+    /// The first attempt, with `O_DIRECT` if the file system supports it.
     First,
-    /// Through the page cache, after `O_DIRECT` was refused.
+    /// A retry with buffered I/O, after `O_DIRECT` was rejected.
     Again,
-    /// Open through the page cache: drop what an earlier process left there.
+    /// The file is open for buffered I/O; drop the pages that an earlier process left in the cache.
     Forget(OwnedFd),
 }
 
@@ -94,24 +96,24 @@ enum AllocateStep {
     SetSize,
 }
 
-/// What follows when a step has ended.
+/// What to do after a step completes.
 pub(super) enum Next {
-    /// Submit the entry that the flight now makes.
+    /// Submit the entry for the operation's current step.
     Submit,
-    /// A file is open; it needs a name.
+    /// A file was opened and needs a `FileId`.
     Opened { fd: OwnedFd, direct: bool },
-    /// That was all.
+    /// The operation is complete.
     Ended(io::Result<Done>),
 }
 
-/// What a step needs to know of the disk.
+/// The disk state that a step needs.
 pub(super) struct Surroundings<'a> {
     pub(super) dir: &'a DataDir,
     pub(super) can_truncate: bool,
 }
 
 impl Flight {
-    /// Checks an operation and resolves the names in it.
+    /// Validates an operation and resolves its paths and file IDs.
     pub(super) fn new(tag: Tag, op: Op, files: &mut Files) -> io::Result<Flight> {
         let work = match op {
             Op::Open { path, mode } => {
@@ -138,8 +140,8 @@ impl Flight {
         Ok(Flight { permit: None, tag, work, retries: 0 })
     }
 
-    /// The entry of the current step. It points into the flight, which must not change or go away
-    /// before the completion of the entry.
+    /// Builds the submission entry for the current step. The entry points into `self`, which must
+    /// not be modified or dropped until the entry completes.
     pub(super) fn entry(&mut self, dir: &DataDir) -> Entry {
         let root = Fd(dir.root.as_raw_fd());
         match &mut self.work {
@@ -153,7 +155,8 @@ impl Flight {
             },
             Work::Close { fd } => {
                 let fd = fd.take().expect("a close has one step").into_raw_fd();
-                // On a worker: the last close of a removed file frees its blocks, which takes time.
+                // Close on a kernel worker: the last close of a removed file frees its blocks,
+                // which is slow.
                 opcode::Close::new(Fd(fd)).build().flags(Flags::ASYNC)
             }
             Work::Allocate { file, bytes, step } => match step {
@@ -172,7 +175,7 @@ impl Flight {
                 }
             }
             Work::Read { file, offset, buf, read } => {
-                let buf = buf.as_mut().expect("the buffer is here until the read has ended");
+                let buf = buf.as_mut().expect("a running read owns its buffer");
                 read_entry(file, *offset, buf, *read)
             }
             Work::Sync { file } => sync_entry(file),
@@ -192,7 +195,7 @@ impl Flight {
         }
     }
 
-    /// Whether the current step brings a descriptor.
+    /// Returns whether the current step opens a descriptor.
     pub(super) fn is_opening(&self) -> bool {
         match &self.work {
             Work::Open { step, .. } => !matches!(step, OpenStep::Forget(_)),
@@ -208,7 +211,8 @@ impl Flight {
         }
     }
 
-    /// The current step has ended with `result`; `opened` is the descriptor if it brought one.
+    /// Handles the `result` of the current step. `opened` is the descriptor, if the step opened
+    /// one.
     pub(super) fn advance(
         &mut self,
         result: Result<u32, Errno>,
@@ -241,11 +245,12 @@ impl Flight {
                 Next::Submit
             }
             Work::MakeDir { path, .. } if result.is_ok() => {
-                // Ioctls have no entry; they block, and a directory is made or found only by an open.
+                // io_uring has no ioctl opcode, so this blocks. Directories are created only during
+                // startup.
                 around.dir.prepare(&path.to_string_lossy());
                 Next::Ended(Ok(Done::Nothing))
             }
-            // An interrupted close has closed all the same.
+            // An interrupted close still releases the descriptor.
             Work::Close { .. } if result == Err(Errno::INTR) => Next::Ended(Ok(Done::Nothing)),
             Work::Close { .. }
             | Work::Sync { .. }
@@ -255,7 +260,8 @@ impl Flight {
         }
     }
 
-    /// Interrupted, or refused for now, with nothing done.
+    /// Returns whether to resubmit the step after EINTR or EAGAIN, which mean that it had no
+    /// effect.
     fn is_to_be_retried(&self, result: Result<u32, Errno>) -> bool {
         matches!(result, Err(Errno::INTR | Errno::AGAIN))
             && self.work.is_repeatable()
@@ -264,8 +270,9 @@ impl Flight {
 }
 
 impl Work {
-    /// Whether the current step may be submitted again. A sync never is, whatever it reported: the next one may
-    /// succeed and speak of pages that the first has dropped (P4). An interrupted close has closed.
+    /// Returns whether the current step may be resubmitted. A sync is never retried, because the
+    /// retry could succeed after the first attempt dropped dirty pages (P4). An interrupted close
+    /// has already released its descriptor.
     fn is_repeatable(&self) -> bool {
         match self {
             Work::Close { .. } | Work::Sync { .. } => false,
@@ -312,7 +319,7 @@ fn advance_open(
         }
         (_, Err(errno), _) if direct && data_dir::is_refusal(errno) => Next::Submit,
         (_, Err(errno), _) => Next::Ended(Err(data_dir::open_error(errno, mode))),
-        (_, Ok(_), None) => unreachable!("an open that went well brings a descriptor"),
+        (_, Ok(_), None) => unreachable!("a successful open returns a descriptor"),
     }
 }
 
@@ -324,7 +331,7 @@ fn advance_allocate(
     around: &Surroundings<'_>,
 ) -> Next {
     match (*step, result) {
-        // Where nothing can be reserved, the size is set all the same.
+        // Set the size even if the file system cannot reserve space.
         (AllocateStep::Reserve, Ok(_) | Err(Errno::OPNOTSUPP)) => {}
         (AllocateStep::Reserve | AllocateStep::SetSize, result) => {
             return Next::Ended(nothing(result));
@@ -336,7 +343,7 @@ fn advance_allocate(
             *step = AllocateStep::SetSize;
             Next::Submit
         }
-        // Old kernels know no other way; it blocks, and cutting a file is rare.
+        // Older kernels cannot truncate through the ring. This call blocks, but truncation is rare.
         Ok(_) => Next::Ended(nothing(fs::ftruncate(&file.fd, bytes))),
         Err(error) => Next::Ended(Err(error)),
     }
@@ -362,7 +369,7 @@ fn advance_write(
     if needs_sync { Next::Submit } else { Next::Ended(Ok(Done::Nothing)) }
 }
 
-/// Reads on until the buffer is full or the file ends.
+/// Continues a read until the buffer is full or the file ends.
 fn advance_read(
     buf: &mut Option<AlignedBuf>,
     read: &mut usize,
@@ -375,11 +382,11 @@ fn advance_read(
     *read += count;
     let wanted = buf.as_ref().map_or(0, AlignedBuf::len);
     assert!(*read <= wanted);
-    // A direct read goes on at a block boundary only; one that ended elsewhere has met the end.
+    // A direct read can resume only at a block boundary. An unaligned count means end of file.
     if count > 0 && *read < wanted && read.is_multiple_of(BLOCK_BYTES) {
         return Next::Submit;
     }
-    let buf = buf.take().expect("the buffer is here until the read has ended");
+    let buf = buf.take().expect("a running read owns its buffer");
     Next::Ended(Ok(Done::Read { buf, read: *read }))
 }
 
@@ -396,7 +403,7 @@ fn write(file: &OpenFile, offset: u64, buf: &WriteBuf, sync: WriteSync) -> Entry
         WriteSync::Durable if file.durable_by == DurableBy::Flag => ReadWriteFlags::DSYNC,
         WriteSync::Durable | WriteSync::Deferred => ReadWriteFlags::empty(),
     };
-    let count = length(bytes.len()).expect("checked when the operation was taken");
+    let count = length(bytes.len()).expect("the length was checked on submission");
     let entry = opcode::Write::new(file.target(), bytes.as_ptr(), count)
         .offset(offset)
         .rw_flags(flags.bits().cast_signed());
@@ -405,7 +412,7 @@ fn write(file: &OpenFile, offset: u64, buf: &WriteBuf, sync: WriteSync) -> Entry
 
 fn read_entry(file: &OpenFile, offset: u64, buf: &mut AlignedBuf, read: usize) -> Entry {
     let rest = &mut buf.as_mut_slice()[read..];
-    let count = length(rest.len().min(READ_BYTES_MAX)).expect("it is small");
+    let count = length(rest.len().min(READ_BYTES_MAX)).expect("a read is at most READ_BYTES_MAX");
     let entry =
         opcode::Read::new(file.target(), rest.as_mut_ptr(), count).offset(offset + read as u64);
     file.aim(entry.build())
@@ -415,7 +422,7 @@ fn sync_entry(file: &OpenFile) -> Entry {
     file.aim(opcode::Fsync::new(file.target()).flags(FsyncFlags::DATASYNC).build())
 }
 
-/// The kernel moves less than 2 GiB at once and cuts what is longer.
+/// Rejects lengths of 2 GiB or more, which the kernel would truncate.
 fn length(bytes: usize) -> io::Result<u32> {
     match i32::try_from(bytes) {
         Ok(bytes) => Ok(bytes.cast_unsigned()),
@@ -448,7 +455,8 @@ mod tests {
     use super::*;
     use crate::disk::data_dir::PageCache;
 
-    /// How the next step of a write ends: to be submitted again, or with an error or without one.
+    /// Advances a write by one step. Returns `None` if another step follows, or else whether the
+    /// write succeeded.
     fn written(
         is_written: &mut bool,
         needs_sync: bool,
@@ -479,7 +487,7 @@ mod tests {
         assert_eq!(written(&mut false, false, Ok(4_096)), Some(true));
     }
 
-    /// What a dead process left in the page cache may never have reached the device (P5).
+    /// Data that a dead process left in the page cache may never have reached the device (P5).
     #[test]
     fn a_file_behind_the_page_cache_is_opened_without_what_lies_there() {
         let path = tempfile::tempdir().unwrap();

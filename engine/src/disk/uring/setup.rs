@@ -1,4 +1,5 @@
-//! Getting a ring out of the kernel: the best settings it accepts, or an error that says who refuses.
+//! Creates a ring with the best setup flags that the kernel accepts, or an error that explains the
+//! failure.
 
 use std::io;
 use std::os::fd::AsRawFd;
@@ -8,37 +9,39 @@ use rustix::io::Errno;
 
 use crate::disk::signal::Signal;
 
-/// Settings, best first. Each kernel that lacks one refuses with EINVAL.
+/// Sets of io_uring setup flags, best first. A kernel that lacks a flag returns EINVAL.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Rung {
-    /// Completions are worked off only when the owner asks (Linux 6.1).
+    /// Completion work runs only when the owner requests it (Linux 6.1).
     Deferred,
-    /// Completions do not interrupt the owner (5.19).
+    /// Completions do not interrupt the owner (Linux 5.19).
     Cooperative,
-    /// No setting.
+    /// No setup flags.
     Plain,
 }
 
 const LADDER: [Rung; 3] = [Rung::Deferred, Rung::Cooperative, Rung::Plain];
 
-/// A ring that belongs to no thread yet.
+/// A new ring that is not yet bound to a thread.
 pub(super) struct Made {
     pub(super) ring: IoUring,
     pub(super) rung: Rung,
-    /// Whether files can be cut through the ring (6.9).
+    /// Whether the ring supports `ftruncate` (Linux 6.9).
     pub(super) can_truncate: bool,
 }
 
-/// The call that asks the kernel for a ring; tests put another in its place.
+/// The function that creates a ring. Tests replace it.
 pub(super) type Setup<'a> = &'a mut dyn FnMut(Rung, &Builder) -> io::Result<IoUring>;
 
-/// Makes a ring with `entries` submission entries and checks that it can do what is asked of it.
+/// Creates a ring with `entries` submission entries, and checks that it supports the required
+/// features.
 pub(super) fn make(entries: u32) -> io::Result<Made> {
     make_with(&mut |_, builder| builder.build(entries))
 }
 
-/// The same of one that raises a signal for its completions. It defers none: for those that wait until the owner asks, the
-/// kernel does not always raise it (seen on Linux 7.3).
+/// Like [`make`], but the ring raises `completed` for its completions. It does not defer completion
+/// work, because the kernel does not always raise the signal for deferred completions (observed on
+/// Linux 7.3).
 pub(super) fn make_signalling(entries: u32, completed: &Signal) -> io::Result<Made> {
     let made = make_with(&mut |rung, builder| match rung {
         Rung::Deferred => Err(Errno::INVAL.into()),
@@ -54,7 +57,8 @@ pub(super) fn make_with(setup: Setup<'_>) -> io::Result<Made> {
     Ok(made)
 }
 
-/// Only EINVAL means "not these settings"; any other refusal concerns every ring.
+/// Tries each set of flags in turn. Only EINVAL means unsupported flags; any other error applies to
+/// every ring.
 fn climb(setup: Setup<'_>) -> io::Result<Made> {
     let mut refused = Errno::INVAL.into();
     for rung in LADDER {
@@ -70,8 +74,8 @@ fn climb(setup: Setup<'_>) -> io::Result<Made> {
 fn builder(rung: Rung) -> Builder {
     let mut builder = IoUring::builder();
     match rung {
-        // Disabled at first, so that the thread that enables it becomes the single issuer, wherever
-        // the disk was opened.
+        // Start disabled, so that the thread that enables the ring becomes its single issuer,
+        // regardless of which thread opened the disk.
         Rung::Deferred => builder
             .setup_r_disabled()
             .setup_single_issuer()
@@ -85,16 +89,17 @@ fn builder(rung: Rung) -> Builder {
     builder
 }
 
-/// What the rest of the module relies on. Returns whether files can be cut through the ring.
+/// Checks the kernel features that this backend requires. Returns whether the ring supports
+/// `ftruncate`.
 fn check(ring: &IoUring) -> io::Result<bool> {
     let params = ring.params();
-    // No completion is ever dropped (5.5), waits have timeouts (5.11), polls repeat (5.13, the release
-    // of resource tagging).
+    // Required: no dropped completions (Linux 5.5), wait timeouts (5.11) and multishot polls (5.13,
+    // detected through resource tagging from the same release).
     let features = params.is_feature_nodrop()
         && params.is_feature_ext_arg()
         && params.is_feature_resource_tagging();
     let mut probe = Probe::new();
-    // Before Linux 5.6 nothing can be asked, and nothing is supported.
+    // Before Linux 5.6 probing fails, which leaves every opcode marked unsupported.
     drop(ring.submitter().register_probe(&mut probe));
     let operations = [
         opcode::OpenAt::CODE,
@@ -118,7 +123,7 @@ fn check(ring: &IoUring) -> io::Result<bool> {
     ))
 }
 
-/// The error of a ring, or of the table of its files, that the kernel refuses.
+/// Adds the likely cause to an error from ring setup or file registration.
 pub(super) fn explain(error: &io::Error) -> io::Error {
     let why = match Errno::from_io_error(error) {
         Some(Errno::PERM | Errno::ACCESS) => {

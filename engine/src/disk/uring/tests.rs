@@ -1,4 +1,4 @@
-//! What only the ring can get wrong: its settings, its thread, and memory that the kernel still uses.
+//! Tests specific to io_uring: setup flags, thread affinity, and memory that the kernel still uses.
 
 use super::*;
 use crate::DirLock;
@@ -37,7 +37,7 @@ fn write(file: FileId) -> Op {
     Op::Write { file, offset: 0, buf, sync: WriteSync::Durable }
 }
 
-/// A disk on a ring with exactly these settings.
+/// Returns a disk whose ring has exactly the given setup flags, if the kernel supports them.
 fn disk_on(rung: Rung, dir: &Path) -> Option<UringDisk> {
     let made = setup::make_with(&mut |tried, builder| {
         if tried == rung { builder.build(SUBMISSION_ENTRIES) } else { Err(Errno::INVAL.into()) }
@@ -62,7 +62,7 @@ fn every_rung_writes_wakes_and_waits() {
     }
 }
 
-/// A FIFO never becomes readable here, so its poll stands for an operation that does not end.
+/// Submits a read that never completes, from a FIFO that is never written.
 fn stuck_read(disk: &mut UringDisk, dir: &Path) {
     rustix::fs::mknodat(
         rustix::fs::CWD,
@@ -98,7 +98,8 @@ fn a_disk_that_moves_with_operations_in_flight_ends_them_with_an_error() {
         assert_eq!(out[0].tag, Tag(9));
         let message = out[0].result.as_ref().unwrap_err().to_string();
         assert!(message.contains("another thread"), "{message}");
-        // And so does everything after it; the kernel still has the buffer, so it is leaked here.
+        // Later operations fail too. The kernel still holds the buffer, so dropping the disk leaks
+        // it.
         run(&mut disk, write(file)).unwrap_err();
     })
     .join()
@@ -150,7 +151,8 @@ fn a_file_with_operations_in_flight_is_not_closed() {
     run(&mut disk, Op::Close { file }).unwrap();
 }
 
-/// What follows when each step of an operation is interrupted once: whether it is submitted again.
+/// Completes `steps` of an operation, interrupts the next step, and returns whether that step is
+/// resubmitted.
 fn is_submitted_again(disk: &mut UringDisk, op: Op, steps: Vec<(u32, Option<OwnedFd>)>) -> bool {
     let mut flight = Flight::new(Tag(0), op, &mut disk.files).unwrap();
     let around = Surroundings { dir: &disk.dir, can_truncate: true };
@@ -160,7 +162,8 @@ fn is_submitted_again(disk: &mut UringDisk, op: Op, steps: Vec<(u32, Option<Owne
     matches!(flight.advance(Err(Errno::INTR), None, &around), Next::Submit)
 }
 
-/// A kernel that has reported an error may have dropped the pages, and the next sync speaks of none of them (P4).
+/// After a failed sync the kernel may have dropped the dirty pages, and a retry would falsely
+/// succeed (P4).
 #[test]
 fn an_interrupted_sync_is_never_submitted_again_and_everything_else_is() {
     let dir = tempfile::tempdir().unwrap();
@@ -185,14 +188,14 @@ fn is_locked(dir: &Path) -> bool {
     rustix::fs::flock(&file, rustix::fs::FlockOperation::NonBlockingLockExclusive).is_err()
 }
 
-/// Nothing kept LOCK taken for the writes in flight of a killed process, and they landed on what the next one had
-/// acknowledged.
+/// Regression: `LOCK` was released while a killed process had writes in flight, and they overwrote
+/// data that the next process had acknowledged.
 #[test]
 fn a_ring_keeps_its_directory_locked_when_the_process_has_closed_everything_else() {
     let dir = tempfile::tempdir().unwrap();
     let lock = DirLock::acquire(dir.path()).unwrap();
     let Some(mut disk) = disk(dir.path()) else { return };
-    // The second thread makes a ring of its own.
+    // The second thread creates a new ring, which must register the lock file again.
     for _ in 0..2 {
         let work = thread::spawn(move || {
             run(&mut disk, Op::SyncDir { path: String::new() }).unwrap();
@@ -207,7 +210,8 @@ fn a_ring_keeps_its_directory_locked_when_the_process_has_closed_everything_else
     DirLock::acquire(dir.path()).unwrap();
 }
 
-/// On FUSE and virtio-fs the ring made 39 durable writes and not one sync: the flag of a write was believed everywhere.
+/// Regression: on FUSE and virtio-fs the ring made 39 durable writes without any sync, because it
+/// trusted `RWF_DSYNC` on every file system.
 #[test]
 fn a_durable_write_is_followed_by_a_sync_where_its_flag_promises_nothing() {
     let dir = tempfile::tempdir().unwrap();

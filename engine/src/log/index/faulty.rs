@@ -1,4 +1,5 @@
-//! The part of the index that is about damage: which live entries lie in holes, and which of these can be read, where.
+//! Corruption tracking in the log index: which live entries are in holes, and where the readable
+//! ones are stored.
 
 use super::{FramePlace, FrameRef, LogIndex, Stored};
 use crate::damage::{Check, FaultyRange, Hole, HoleFate};
@@ -6,7 +7,8 @@ use crate::format::TERM_UNKNOWN;
 use crate::types::Position;
 
 impl LogIndex {
-    /// Tells a REPAIR record in the frame at `place`: it holds an entry once more, if that is faulty. Whether it is.
+    /// Applies a REPAIR record from the given frame. Returns whether the entry was faulty;
+    /// otherwise the record has no effect.
     pub(crate) fn repair(&mut self, at: Position, place: FramePlace) -> Result<bool, Check> {
         if at.index <= self.start.index {
             return Ok(false);
@@ -23,20 +25,22 @@ impl LogIndex {
         Ok(is_faulty)
     }
 
-    /// The entry that was told last lies in a damaged frame, the one at `place`, with a payload that is sound.
+    /// Marks the entry just applied as readable: its frame is corrupt, but its own payload is
+    /// intact.
     pub(crate) fn spare_entry(&mut self, index: u64, place: FramePlace) {
         self.holes.read_at(index, place);
     }
 
-    /// The records told since the last frame were those of one whose header and table are sound, and some payloads are not.
+    /// Like [`LogIndex::end_frame`], for a frame with an intact header and record table but some
+    /// corrupt payloads.
     pub(crate) fn end_damaged_frame(&mut self, place: FramePlace, hole: Hole) {
         self.push_frame(place, Stored::Damaged);
         self.keep_hole(place.seq, hole);
     }
 
-    /// Tells of frames that added the entries up to `last`, of which nothing more is known.
+    /// Applies a hole that is known only to have appended the entries up to `last`.
     ///
-    /// Requires: no frame is open; `last` is not before the last entry.
+    /// Requires: no frame is open, and `last` is not before the last entry.
     pub(crate) fn lose_upto(&mut self, last: Position, place: FramePlace, hole: Hole) {
         assert!(self.open_first.is_none());
         let first = self.last.index + 1;
@@ -59,7 +63,7 @@ impl LogIndex {
         }
     }
 
-    /// The term of an entry in a run of unknown ones.
+    /// Records the term of entry `at` if it was unknown, splitting the run of unknown terms.
     fn learn_term(&mut self, at: Position) {
         let holds = self.runs.partition_point(|run| run.1 <= at.index) - 1;
         let (term, first) = self.runs[holds];
@@ -81,12 +85,12 @@ impl LogIndex {
         }
     }
 
-    /// The frame in which a live entry is to be read, and the entries from this one on that are read there; or the
-    /// damaged one, and the entries from this one on that are faulty in it.
+    /// Returns the frame to read entry `index` from, with the range of entries readable there. For
+    /// a faulty entry, returns the corrupt frame with the range of faulty entries from `index` on.
     ///
-    /// Requires: `index` is that of a live entry.
+    /// Requires: `index` is a live entry.
     pub(crate) fn frame_of(&self, index: u64) -> FrameRef {
-        let frame = *self.frames_from(index).next().expect("every live entry lies in a frame");
+        let frame = *self.frames_from(index).next().expect("every live entry is in a frame");
         if frame.stored != Stored::Damaged {
             return frame;
         }
@@ -101,7 +105,7 @@ impl LogIndex {
         FrameRef { first: index, last, ..frame }
     }
 
-    /// Whether an entry is live and can be read nowhere.
+    /// Returns whether an entry is live and has no readable copy.
     pub(crate) fn is_faulty(&self, index: u64) -> bool {
         let frame = self.frames_from(index).next();
         let is_damaged = |frame: &FrameRef| {
@@ -110,11 +114,12 @@ impl LogIndex {
         frame.is_some_and(is_damaged) && self.holes.place_of(index).is_none()
     }
 
-    /// Everything that is live and can be read nowhere.
+    /// Returns all ranges of live entries that have no readable copy.
     pub(crate) fn faulty(&self) -> Vec<FaultyRange> {
         let mut ranges = Vec::new();
         for frame in self.damaged_frames() {
-            let hole = self.holes.find(frame.place.seq).expect("it holds live entries");
+            let hole =
+                self.holes.find(frame.place.seq).expect("a hole with live entries is tracked");
             for (first, last) in self.holes.faulty_within(frame.first, frame.last) {
                 ranges.push(self.faulty_range(first, last, hole.clone()));
             }
@@ -122,15 +127,16 @@ impl LogIndex {
         ranges
     }
 
-    /// The faulty entries from this one on that lie in the same hole.
+    /// Describes the faulty entries of `frame`.
     ///
-    /// Requires: `frame` is what [`LogIndex::frame_of`] gave, and is damaged.
+    /// Requires: `frame` is a corrupt frame returned by [`LogIndex::frame_of`].
     pub(crate) fn faulty_in(&self, frame: &FrameRef) -> FaultyRange {
-        let hole = self.holes.find(frame.place.seq).expect("it holds live entries");
+        let hole = self.holes.find(frame.place.seq).expect("a hole with live entries is tracked");
         self.faulty_range(frame.first, frame.last, hole.clone())
     }
 
-    /// How many live entries can be read nowhere, or only in frames after this one.
+    /// Returns the number of live entries that are faulty, or whose repair is in a frame after
+    /// `durable_seq`.
     pub(crate) fn unrepaired(&self, durable_seq: u64) -> u64 {
         let faulty = self
             .damaged_frames()
@@ -170,7 +176,7 @@ impl LogIndex {
         self.frames.get(at)
     }
 
-    /// What has become of the hole whose last frame has this number.
+    /// Returns the state of the hole whose last frame is `seq`.
     pub(crate) fn fate_of_hole(&self, seq: u64) -> HoleFate {
         let frame = self.frame_numbered(seq).filter(|frame| frame.stored == Stored::Damaged);
         let Some(frame) = frame else { return HoleFate::Unneeded };

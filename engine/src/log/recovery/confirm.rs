@@ -1,10 +1,12 @@
-//! The second reading. A device may give wrong bytes once, without an error: those of another place, zeros, or what lay
-//! there before. A frame that was read so is bad like a torn one, and a segment whose header was read so is not there.
-//! The disk holds both, and to cut them would lose what was acknowledged (P12, P13, P15).
+//! Rereads data before recovery discards it. A device can silently return misdirected, zeroed or
+//! stale data once. A frame misread this way looks torn, and a segment with a misread header looks
+//! absent. Both are intact on disk, so truncating them would lose acknowledged writes (P12, P13,
+//! P15).
 //!
-//! `docs/internals/durability.md`, "The second reading", says what is read again and what follows from the result.
+//! See "The second reading" in `docs/internals/durability.md` for what is reread and how the result
+//! is used.
 //!
-//! Invariant: nothing is cut that did not fail in two readings with the same bytes.
+//! Invariant: data is truncated only after two reads returned the same invalid bytes.
 
 use super::Recovery;
 use crate::error::OpenError;
@@ -15,7 +17,8 @@ use crate::segment::header::{Head, SegmentHeader, SegmentKind};
 use crate::segment::scan::Failure;
 
 impl Recovery<'_> {
-    /// Reads what failed again: its header's block, or all of the frame if that tells its length.
+    /// Rereads an invalid frame and checks that both reads agree. Reads the whole frame if its
+    /// header is valid, and otherwise only the header block.
     ///
     /// Requires: `self.bytes` holds the segment.
     pub(super) fn confirm_bad(
@@ -29,7 +32,7 @@ impl Recovery<'_> {
         let (slot, offset) = (segment.slot, failure.offset);
         let start = usize::try_from(offset).expect("a slot is at most 1 GiB");
         let first = self.bytes.get(start..).unwrap_or_default();
-        // A header of the slot's life before is bad whatever follows it.
+        // A header from an earlier use of the slot is invalid regardless of its body.
         let header = FrameHeader::decode(self.tag, first).ok();
         let own = header.filter(|(header, _)| header.salt == segment.salt);
         let bytes = own.map_or(BLOCK_BYTES, |(header, _)| header.frame_bytes());
@@ -48,7 +51,10 @@ impl Recovery<'_> {
         }
     }
 
-    /// Another slot than the newest segment's, whose start has just been read again, holds no segment after the newest one.
+    /// Confirms that `slot` holds no segment newer than `newest`.
+    ///
+    /// Requires: `self.bytes` holds a second read of the start of `slot`, which is not the newest
+    /// segment's slot.
     pub(super) fn confirm_older(
         &self,
         slot: u32,

@@ -1,4 +1,4 @@
-//! The replay of holes: what damaged frames did to the log, as far as that is certain.
+//! Replays holes: applies the effect of corrupt frames on the log, as far as it is certain.
 
 use super::{RecoveredLog, Recovery, check_frame, replay_record};
 use crate::damage::{Check, Damage, Hole, HoleFate, Proof};
@@ -10,7 +10,7 @@ use crate::segment::header::SegmentHeader;
 use crate::segment::scan::{Failure, Scan, ScannedHole};
 
 impl Recovery<'_> {
-    /// Tells what damaged frames did to the log, and which of its entries lie in them.
+    /// Applies a hole's effect to the log, and marks the entries lost in it as faulty.
     pub(super) fn replay_hole(
         &self,
         segment: &SegmentHeader,
@@ -48,8 +48,8 @@ impl Recovery<'_> {
     }
 }
 
-/// Tells the records of a frame of which some payloads are damaged: entries with such a payload are faulty, and a repair
-/// with one has repaired nothing. The others count as in any frame.
+/// Applies the records of a frame with some corrupt payloads. An ENTRY with a corrupt payload
+/// becomes faulty, and a REPAIR with one is ignored. Intact records apply normally.
 fn replay_damaged_frame(
     header: &FrameHeader,
     records: &[Record],

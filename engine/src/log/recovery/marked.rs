@@ -1,5 +1,5 @@
-//! Entries of the kind that the caller wants handed up. They are copied while the bytes of their segment are in memory;
-//! which of them count shows when the log has been replayed.
+//! Collects the entries of the marked kind, which recovery returns to the caller. They are copied
+//! while their segment is in memory, and filtered for liveness after the replay.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use crate::segment::scan::Scan;
 use crate::types::{Entry, Position};
 
 impl Recovery<'_> {
-    /// Copies those that sound records of a segment hold and that the newest checkpoint does not.
+    /// Copies a segment's intact entries of the marked kind that follow the newest checkpoint.
     ///
     /// Requires: `self.bytes` holds the segment.
     pub(super) fn copy_marked(&mut self, slot: u32, scan: &Scan) {
@@ -36,11 +36,12 @@ impl Recovery<'_> {
         }
     }
 
-    /// Those that the log still holds, by index: an entry that was cut, replaced or dropped, or that is faulty, does not lie
-    /// where the log has the one of its index.
+    /// Returns the copied entries that are still live, in index order. A truncated, replaced,
+    /// dropped or faulty entry is recognized by its location, which differs from the log's location
+    /// for its index.
     pub(super) fn live_marked(self, log: &RecoveredLog) -> Vec<Entry> {
-        // Behind an empty payload the next one has the same place. It may be that of the entry which replaces it, in another
-        // term.
+        // Compare terms too: an empty payload has the same location as the next payload, which may
+        // belong to the entry that replaced it.
         let is_live = |place, Entry { index, term, .. }: &Entry| {
             log.places.find(*index) == Some(place) && log.index.term_at(*index) == Some(*term)
         };

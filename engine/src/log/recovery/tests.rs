@@ -1,4 +1,5 @@
-//! Small logs in memory: every torn subset of sectors, every flipped bit, every order of frames in flight.
+//! Exhaustive recovery tests on small in-memory logs: torn sector subsets, bit flips, and
+//! completion orders of in-flight frames.
 
 use bytes::Bytes;
 
@@ -33,7 +34,7 @@ impl Slots for Memory {
         Vec::new()
     }
 
-    /// In pieces that end anywhere in a frame or its header.
+    /// Delivers the data in chunks that end at arbitrary offsets within frames and headers.
     fn read_along(
         &mut self,
         slot: u32,
@@ -63,7 +64,7 @@ impl Memory {
 
     fn recover_as(&mut self, on_damage: OnDamage, held: &[u32]) -> Result<RecoveredLog, OpenError> {
         let found = recover(self, &known(held, on_damage))?;
-        // Every entry is marked.
+        // Every test entry has the marked kind, so all readable live entries must be returned.
         let marked = found.marked.iter().map(|entry| (entry.index, Some(entry.term)));
         let live = found.index.start().index + 1..=found.index.last().index;
         let sound = live.filter(|index| !found.index.is_faulty(*index));
@@ -84,7 +85,7 @@ fn known(held: &[u32], on_damage: OnDamage) -> Known<'_> {
     }
 }
 
-/// What a log is after a frame.
+/// The state of the log after a frame.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct State {
     voted: HardState,
@@ -98,7 +99,7 @@ fn state_of(hard_state: HardState, index: &LogIndex) -> State {
     State { voted: hard_state, last: index.last(), runs: index.runs(), places: frames.collect() }
 }
 
-/// A log, its slots, and its state after each frame.
+/// A log, its slots, and its expected state after each frame.
 struct Model {
     log: Log,
     slots: Memory,
@@ -145,7 +146,7 @@ impl Model {
         self.log.append(Append { write: self.writes, hard_state, entries, ..Append::default() });
     }
 
-    /// Frames that can start now, with their slots taken.
+    /// Builds all frames that can start now, and marks the slots that they open as used.
     fn build(&mut self) -> Vec<Built> {
         let mut frames = Vec::new();
         loop {
@@ -182,7 +183,7 @@ impl Model {
         }
     }
 
-    /// As after an open that has cut something: the next frame opens a new segment.
+    /// Recovers the log and forces a new segment, as after a startup that truncated a torn tail.
     fn reopen(&mut self) {
         let recovered = self.slots.recover().unwrap();
         self.opens += 1;
@@ -194,7 +195,8 @@ impl Model {
         self.log.end_segment();
     }
 
-    /// Checks that these slots hold the state after some frame from `acknowledged` on; gives its number.
+    /// Checks that `slots` recovers to the state after frame `acknowledged` or a later one. Returns
+    /// that frame's sequence number.
     fn check(&self, slots: &mut Memory, acknowledged: u64) -> u64 {
         let found = slots.recover().unwrap();
         assert!(found.last_seq >= acknowledged, "{} < {acknowledged}", found.last_seq);
@@ -214,7 +216,7 @@ fn options(open: u64) -> Options {
     }
 }
 
-/// A log of three segments, each with a few frames; the newest frame is not promised.
+/// Builds a log of three segments with a few frames each. No watermark covers the newest frame.
 fn small_log() -> Model {
     let mut model = Model::new();
     model.append(Some(1), 1, 2, 20);
@@ -249,7 +251,7 @@ fn every_flipped_bit_is_harmless_or_refused_with_its_place_or_an_unpromised_tail
         let end = (used.next_multiple_of(BLOCK_BYTES) + BLOCK_BYTES).min(SLOT_BYTES);
         let mut flipped = model.slots.clone();
         for bit in 0..end * 8 {
-            // Zeros after a block's content are tried at one bit in each byte.
+            // For zero bytes, which are mostly padding, flip only one bit per byte.
             let (byte, mask) = (bit / 8, 1u8 << (bit % 8));
             if model.slots.0[slot][byte] == 0 && byte % 8 != bit % 8 {
                 continue;
@@ -277,7 +279,8 @@ fn every_flipped_bit_is_harmless_or_refused_with_its_place_or_an_unpromised_tail
             flipped.0[slot][byte] ^= mask;
         }
     }
-    // The newest frame has 128 + 32 + 700 bytes; of a header of the log most bits are zeros, each byte tried once.
+    // The newest frame has 128 + 32 + 700 bytes. Headers are mostly zero bytes, which are flipped
+    // once each.
     assert!(cut > 5_000 && refused > 9_000 && harmless > 10_000, "{cut} {refused} {harmless}");
 }
 
@@ -303,7 +306,7 @@ fn a_flipped_bit_of_a_promised_frame_names_the_frame_that_it_is_in() {
     }
 }
 
-/// What a state is, but for the terms of entries that are faulty.
+/// Returns the recovered state without its terms, which are unknown for some faulty entries.
 fn but_for_terms(found: &RecoveredLog) -> (HardState, Position, Vec<(u64, u64, FramePlace)>) {
     let State { voted, last, places, .. } = state_of(found.hard_state, &found.index);
     (voted, last, places)
@@ -364,7 +367,8 @@ fn every_flipped_bit_that_is_handed_up_leaves_all_but_the_entries_of_its_frame_a
     assert!(handed_up > 500 && harmless > 500 && refused > 500 && cut > 100, "{counts:?}");
 }
 
-/// Overlays the chosen sectors of unacknowledged frames with old bytes, garbage or zeros.
+/// Simulates torn writes of `frames`. For each sector, `fate` selects old data (0), new data (1),
+/// zeros (2) or garbage.
 fn tear(before: &Memory, frames: &[Built], mut fate: impl FnMut(usize) -> u8) -> Memory {
     let mut slots = before.clone();
     let mut number = 0;
@@ -398,7 +402,7 @@ fn one_torn_frame_is_cut_for_each_of_the_fates_of_its_sectors() {
         let mut slots = tear(&model.slots, &frames, fate);
         whole += u64::from(model.check(&mut slots, acknowledged) > acknowledged);
     }
-    // Four sectors hold bytes; whatever becomes of the padding after them changes nothing.
+    // Four sectors hold data. The fate of the four padding sectors does not matter.
     assert_eq!(whole, 4u64.pow(4));
 }
 
@@ -407,7 +411,7 @@ fn a_torn_roll_is_cut_for_each_subset_of_its_sectors() {
     let mut model = small_log();
     model.slots.0.push(vec![0x77; SLOT_BYTES]);
     model.used.push(false);
-    // Fill the open segment up, until a frame opens the next one.
+    // Fill the open segment until a frame opens the next one.
     let mut rolls = Vec::new();
     let mut next = model.log.index().last().index;
     while rolls.is_empty() {
@@ -443,7 +447,7 @@ fn a_segment_header_alone_restates_the_hard_state_of_a_segment_left_out() {
     model.append(Some(1), 1, 2, 20);
     model.settle();
     model.reopen();
-    // A segment of votes only is left out of the chain.
+    // The chain skips a segment that contains only votes.
     model.append(Some(7), 3, 0, 0);
     model.settle();
     model.reopen();
@@ -467,7 +471,7 @@ fn a_frame_of_a_torn_roll_is_not_found_behind_the_same_frame_of_the_next_one() {
     let before = model.slots.clone();
     let roll = |model: &mut Model, entries: u64| {
         model.reopen();
-        // The same bytes in both lives: a leader sends its entries again.
+        // Write identical payloads in both attempts, as when a leader resends its entries.
         (model.opens, model.writes) = (9, 9);
         let mut frames = Vec::new();
         for index in 3..3 + entries {
@@ -480,7 +484,7 @@ fn a_frame_of_a_torn_roll_is_not_found_behind_the_same_frame_of_the_next_one() {
         frames
     };
     let first = roll(&mut model, 2);
-    // The roll is lost, the frame behind it survives.
+    // The write that opens the segment is lost, but the following frame survives.
     model.slots = tear(&before, &first, |sector| u8::from(sector >= 16));
     model.opens = 3;
     let second = roll(&mut model, 1);
@@ -506,7 +510,8 @@ fn frames_in_flight_end_the_log_before_the_first_that_is_not_whole() {
         let end = acknowledged + u64::from(kept.trailing_ones());
         assert_eq!(model.check(&mut slots, acknowledged), end);
     }
-    // Some of them complete, in any order: those before the first gap are acknowledged and must be found.
+    // Complete any subset of the frames. Those before the first gap are acknowledged and must be
+    // recovered.
     for done in 0..16u32 {
         let prefix = done.trailing_ones();
         for draw in 0..300u32 {
@@ -527,7 +532,7 @@ fn a_segment_that_is_no_longer_needed_may_be_gone() {
     model.append(None, 1, 3, 20);
     model.settle();
     model.reopen();
-    // Everything is replaced: nothing of the first segment is live.
+    // Replace every entry, so that nothing in the first segment is live.
     model.append(None, 1, 2, 20);
     model.settle();
     let first = model.log.slots_in_use().next().unwrap();
@@ -538,7 +543,7 @@ fn a_segment_that_is_no_longer_needed_may_be_gone() {
     assert_eq!(before.index.runs(), after.index.runs());
 }
 
-/// A log of one segment, in slot 1; slot 0 holds the first segment, which nothing needs any more.
+/// Builds a log with one segment in slot 1. Slot 0 holds an obsolete earlier segment.
 fn log_with_a_used_slot() -> Model {
     let mut model = Model::new();
     model.append(None, 1, 3, 20);
@@ -551,8 +556,8 @@ fn log_with_a_used_slot() -> Model {
     model
 }
 
-/// The first two blocks of a used slot agree, and so they do when the write that opened it anew was acknowledged and
-/// lost. Whoever looked no further cut acknowledged entries.
+/// Regression: if the write that reopens a used slot is acknowledged and lost, the slot's first two
+/// blocks are still consistent. Recovery read no further, and truncated acknowledged entries.
 #[test]
 fn a_lost_write_that_opened_a_used_slot_is_found_however_long_it_was() {
     for bytes in [20, 5_000, 10_000, 16_000] {
@@ -578,13 +583,14 @@ fn a_slot_outside_of_the_chain_is_read_no_further_than_a_lost_life_would_show() 
     let (start, slot) = (START_BYTES, SLOT_BYTES as u64);
     let second = START_BYTES + slot / 4;
     let scanned = |slots: &mut Memory, held| slots.recover_with(held).unwrap().bytes_scanned;
-    // The starts of all, the chain and the block at its end once more, the used slot, and the one that was never used.
+    // Expected reads: the start of each slot, the chain with a reread of the block at its end, the
+    // start of the used slot, and the whole blank slot.
     let chain = slot + BLOCK_BYTES as u64;
     let each = [3 * start, chain, second, slot];
     assert_eq!(scanned(&mut model.slots, &[]), each.iter().sum());
     assert_eq!(scanned(&mut model.slots, &[0]), 3 * start + chain + slot);
-    // Without its header, or with another life's first frame, it may be anything. A header that is bad and not blank had been
-    // one: then one reading without a promise is not enough.
+    // A slot with a corrupt header or first frame is read completely. If the header is corrupt
+    // rather than blank, and no watermark is found, the slot is read twice.
     for (byte, readings) in [(20, 2), (BLOCK_BYTES + 20, 1)] {
         let mut slots = model.slots.clone();
         slots.0[0][byte] ^= 1;

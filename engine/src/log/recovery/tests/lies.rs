@@ -1,11 +1,12 @@
-//! A device that gives wrong bytes once: each read of an open, from each block on.
+//! Tests recovery against a device that returns wrong data once, for each read and each starting
+//! block.
 
 use super::*;
 
-/// What is there, and one read that says otherwise.
+/// Slots that return wrong data for the single read numbered `at`.
 struct Lying<'a> {
     truth: &'a Memory,
-    /// What that read brings from its block `from` on.
+    /// The data that the faulty read returns, from its block `from` on.
     lie: &'a Memory,
     at: usize,
     from: usize,
@@ -30,11 +31,11 @@ impl Slots for Lying<'_> {
     }
 }
 
-/// Gives other bytes at each read of one block.
+/// Slots that return different data on each read of one block.
 struct Unsteady {
     slots: Memory,
     place: (u32, usize),
-    /// How often the block is still read wrong.
+    /// The number of remaining reads that return wrong data.
     wrong: u8,
 }
 
@@ -59,15 +60,15 @@ fn recover_from(slots: &mut dyn Slots, on_damage: OnDamage) -> Result<RecoveredL
     recover(slots, &known(&[], on_damage))
 }
 
-/// Logs whose last frames nobody has promised, and what each slot held at some moments before.
+/// Returns logs whose last frame no watermark covers, each with earlier images of its slots.
 fn logs() -> Vec<(Model, Vec<Memory>)> {
     let mut logs = Vec::new();
-    // One frame is all there is.
+    // A log with a single frame.
     let mut model = Model::new();
     let empty = model.slots.clone();
     write_unpromised(&mut model, 1, 20);
     logs.push((model, vec![empty]));
-    // The newest segment has one frame, and lies in a slot that was never used or was used before.
+    // The newest segment has one frame, in a blank slot or in a reused one.
     for mut model in [small_log(), log_with_a_used_slot()] {
         let before = model.slots.clone();
         let next = model.log.index().last().index + 1;
@@ -75,7 +76,7 @@ fn logs() -> Vec<(Model, Vec<Memory>)> {
         write_unpromised(&mut model, next, 6_000);
         logs.push((model, vec![before]));
     }
-    // It has several.
+    // The newest segment has several frames.
     let mut model = small_log();
     let mut before = Vec::new();
     for (index, bytes) in [(8, 40), (9, 9_000), (10, 40)] {
@@ -86,7 +87,7 @@ fn logs() -> Vec<(Model, Vec<Memory>)> {
     logs
 }
 
-/// Appends an entry whose frame is acknowledged, and not promised by another one.
+/// Appends an entry whose frame is acknowledged, but not covered by a later watermark.
 fn write_unpromised(model: &mut Model, index: u64, bytes: usize) {
     model.append(None, index, 1, bytes);
     for built in model.build() {
@@ -149,7 +150,7 @@ fn a_frame_that_reads_otherwise_each_time_is_neither_cut_nor_kept() {
         let mut slots = Unsteady { slots: model.slots.clone(), place, wrong };
         recover_from(&mut slots, OnDamage::Refuse)
     };
-    // Wrong once: the next readings are sound.
+    // The first read is wrong, and later reads are correct.
     assert_eq!(open((newest, at), 1).unwrap().last_seq, sound.last_seq);
     for wrong in 2..=4 {
         match open((newest, at), wrong) {
@@ -160,17 +161,18 @@ fn a_frame_that_reads_otherwise_each_time_is_neither_cut_nor_kept() {
             Err(other) => panic!("{other}"),
         }
     }
-    // The end of the log: nothing is there, and other bytes each time.
+    // At the end of the log no frame exists, and each read returns different data.
     let end = usize::try_from(sound.chain.back().unwrap().end).unwrap();
     for wrong in 1..=4 {
         let Err(OpenError::Unsteady { slot, offset, .. }) = open((newest, end), wrong) else {
-            panic!("nobody knows whether something was there");
+            panic!("inconsistent reads at the end of the log must fail recovery");
         };
         assert_eq!((slot, offset), (newest, end as u64));
     }
 }
 
-/// Behind the end of the log lie frames of the life before, of any length: one block of them tells that.
+/// Stale frames of any length can follow the end of the log. Rereading one block is enough to
+/// identify them.
 #[test]
 fn the_end_of_the_log_is_read_again_by_one_block() {
     let mut model = Model::new();
