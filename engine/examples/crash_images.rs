@@ -1,12 +1,14 @@
-//! Crash images by the million: scenarios, every moment of them, every way to lose power there.
+//! Checks recovery against crash images: each outcome of a power loss at each crash point of a
+//! scenario.
 //!
 //! ```text
-//! crash_images --images 5000000 --seed 1      until so many were opened and checked
-//! crash_images --replay SCENARIO:POINT:CHOICE one of them again
+//! crash_images --images 5000000 --seed 1      check this many images
+//! crash_images --replay SCENARIO:POINT:CHOICE replay one image
 //! ```
 //!
-//! Ends with 1 and the image to replay if one is not opened as it must be. Needs the feature `simulated` and a
-//! profile that unwinds, such as `test`: a power cut is a panic that is caught.
+//! If an image recovers incorrectly, prints the replay arguments and exits with status 1. Requires
+//! the `simulated` feature and a profile that unwinds, such as `test`, because a power loss is
+//! simulated by a caught panic.
 
 #![expect(clippy::print_stdout, reason = "it is a command")]
 #![expect(clippy::disallowed_methods, reason = "it tells how long it took")]
@@ -17,7 +19,7 @@ use std::time::Instant;
 use engine::fuzzing::{Choice, Tally, crash_images, replay};
 
 const USAGE: &str = "usage: crash_images [--images N] [--seed S] | --replay SCENARIO:POINT:CHOICE";
-/// No scenario takes more than this, so that there are many of them.
+/// Limits the images per scenario, so that a run covers many scenarios.
 const IMAGES_PER_SCENARIO_MAX: u64 = 100_000;
 
 fn main() -> ExitCode {

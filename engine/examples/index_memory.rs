@@ -1,7 +1,9 @@
-//! What a key costs in memory, all in: a tree of 24-byte keys and 48-byte values, by the growth of the process.
+//! Measures the total memory per key of a tree with 24-byte keys and 48-byte values, from the
+//! growth of the process's RSS.
 //!
-//! `cargo run --release -p holdfast-engine --example index_memory -- random 10000000`; the orders are `ascending`, `descending`,
-//! `random`, `built`, and `removed` (twice as many at random, of which half are removed).
+//! Run `cargo run --release -p holdfast-engine --example index_memory -- random
+//! 10000000`. The orders are `ascending`, `descending`, `random`, `built` (bulk load) and `removed`
+//! (inserts twice as many keys in random order, then removes half).
 
 use engine::tree::{Builder, Tree};
 use std::{env, fs};
@@ -37,7 +39,7 @@ fn built(numbers: &[u32]) -> Tree<Value> {
     builder.finish()
 }
 
-/// A tree in which all numbers were inserted and some removed, from the first on.
+/// Inserts all `numbers` into a tree, then removes the first ones until `count` remain.
 fn inserted(numbers: &[u32], count: u32) -> Tree<Value> {
     let mut tree = Tree::new();
     for &n in numbers {
@@ -49,7 +51,7 @@ fn inserted(numbers: &[u32], count: u32) -> Tree<Value> {
     tree
 }
 
-/// The numbers below `count` without order, the same in every run.
+/// Returns a deterministic permutation of `0..count`.
 fn shuffled(count: u32) -> Vec<u32> {
     let mut numbers = (0..count).collect::<Vec<_>>();
     let mut random = 0x9e37_79b9_7f4a_7c15_u64;

@@ -1,11 +1,10 @@
-//! The floor under every other figure: durable writes to a pre-written file and nothing else.
+//! Baseline disk benchmark: durable writes to a pre-written file, without the engine.
 //!
 //! ```text
 //! raw_disk DIR --bytes 4096 --inflight 1 --seconds 3 --io uring|syscall
 //! ```
 //!
-//! Prints writes per second, bandwidth, and the median and 99th percentile of the time from handing a write
-//! over to having its completion.
+//! Prints writes/s, bandwidth, and the p50 and p99 latency from submission to completion.
 
 #![expect(clippy::print_stdout, reason = "it is a command")]
 
@@ -80,7 +79,7 @@ fn remove(path: &Path) -> std::io::Result<()> {
     }
 }
 
-/// Waits for everything that is in flight.
+/// Waits for `count` operations to complete.
 fn collect(disk: &mut AnyDisk, count: usize) -> std::io::Result<Vec<Done>> {
     let mut out: Vec<Completion> = Vec::new();
     while out.len() < count {
@@ -95,7 +94,7 @@ fn run(disk: &mut AnyDisk, op: Op) -> std::io::Result<Done> {
     Ok(collect(disk, 1)?.remove(0))
 }
 
-/// A frame of noise, so that no device can shorten it.
+/// Returns a frame of pseudo-random bytes, which the device cannot compress.
 fn frame(pool: &FramePool, bytes: usize) -> Arc<Frame> {
     let mut buf = pool.take(bytes);
     let mut state = 0x9e37_79b9_7f4a_7c15_u64;

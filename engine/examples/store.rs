@@ -1,13 +1,13 @@
-//! A durable map of strings in a directory: the crate alone, without Raft and without a server.
+//! A durable string map built on the engine alone, without Raft or a server.
 //!
 //! ```text
-//! store DIR put KEY VALUE      returns when it is durable
+//! store DIR put KEY VALUE      returns once the write is durable
 //! store DIR get KEY
-//! store DIR checkpoint         the log before it is no longer needed
+//! store DIR checkpoint         saves the map, so that older log entries can be discarded
 //! ```
 //!
-//! The state is a map in memory. Each put is one entry of the log; an open loads the newest checkpoint of the map and
-//! applies the entries after it.
+//! The state is an in-memory map, and each put is one log entry. Startup loads the newest
+//! checkpoint and replays the entries after it.
 
 #![expect(clippy::print_stdout, reason = "it is a command")]
 
@@ -25,7 +25,7 @@ use engine::{
 };
 
 const USAGE: &str = "usage: store DIR put KEY VALUE | store DIR get KEY | store DIR checkpoint";
-/// Nobody votes here: every entry is of one term.
+/// There are no elections here, so all entries have the same term.
 const TERM: u64 = 1;
 
 fn main() -> Result<(), Box<dyn Error>> {
@@ -33,7 +33,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     let [dir, command @ ..] = words.as_slice() else { return Err(USAGE.into()) };
     std::fs::create_dir_all(dir)?;
-    // One process at a time. Whatever goes wrong later, dropping it gives the directory back.
+    // Excludes other processes from the directory. Dropping the lock releases it, also on an error.
     let _lock = DirLock::acquire(Path::new(dir))?;
     let mut map = Map::open(Path::new(dir))?;
     match command {
@@ -59,7 +59,8 @@ impl Map {
         if let Some(why) = why {
             println!("not io_uring: {why}");
         }
-        // The ids of a directory are those of its first open. The seed must be another one each time.
+        // The random IDs are used only when the directory is created. The seed must differ on every
+        // open.
         let id = || u128::from(random()) << 64 | u128::from(random());
         let identity = Identity { node: 1, incarnation: id(), log_id: id() };
         let seed = [random(), random()];
@@ -110,12 +111,12 @@ impl Map {
         Ok(())
     }
 
-    /// Writes the map as it is after the last entry.
+    /// Writes a checkpoint of the map as of the last entry.
     fn checkpoint(&mut self) -> Result<(), Box<dyn Error>> {
         let origin = CheckpointOrigin::Local;
         let lines = self.state.iter().map(|(key, value)| format!("{key}\t{value}\n"));
         let body = lines.collect::<String>().into_bytes();
-        // No value stays in the log: the checkpoint needs no slots.
+        // The checkpoint contains all values, so it references no log slots.
         let (bytes, slots) = (body.len() as u64, ValueSlots::default());
         self.engine.checkpoint_begin(self.last, origin, bytes, slots)?;
         let ends = |event: &Event| {
@@ -135,7 +136,7 @@ impl Map {
         Ok(())
     }
 
-    /// Stops when everything is durable and the log says so.
+    /// Shuts down once all writes are durable and covered by a durability watermark.
     fn close(mut self) -> Result<(), Box<dyn Error>> {
         while !self.engine.is_idle() {
             self.turn()?;
@@ -143,7 +144,7 @@ impl Map {
         Ok(())
     }
 
-    /// The loop of a caller that has nothing else to do: turn, look at the events, wait.
+    /// Runs the event loop until a matching event arrives.
     fn wait_for(&mut self, is_it: impl Fn(&Event) -> bool) -> Result<Event, Box<dyn Error>> {
         loop {
             if let Some(at) = self.events.iter().position(&is_it) {
@@ -156,7 +157,8 @@ impl Map {
     fn turn(&mut self) -> Result<(), Box<dyn Error>> {
         let now_us = u64::try_from(self.started.elapsed().as_micros())?;
         self.engine.turn(now_us, &mut self.events)?;
-        // Until the disk has done something; not for ever, because a NOTE becomes due by time alone.
+        // Wait for a disk completion. The timeout is needed because NOTE frames are triggered by a
+        // timer.
         self.engine.wait(Some(Duration::from_millis(1)));
         Ok(())
     }

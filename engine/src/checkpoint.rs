@@ -1,4 +1,4 @@
-//! Checkpoints: their bytes, writing and reading one, the set that is kept, and the space held for the next.
+//! Checkpoints: file format, writer, reader, retention and the space reserved for the next one.
 
 pub(crate) mod bytes;
 pub(crate) mod kept;

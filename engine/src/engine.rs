@@ -1,11 +1,13 @@
-//! The engine as its caller's loop sees it: `append` and the `begin` calls take in, `turn` moves everything on.
+//! The engine's event-loop interface. `append` and the `begin` methods queue work, and `turn`
+//! advances it.
 //!
-//! The caller's loop: append any number of writes, then `turn`, then act on the events, then `wait`.
+//! In each iteration the caller appends any number of writes, calls `turn`, handles the events and
+//! calls `wait`.
 //!
 //! Invariants:
-//! - Nothing here waits for the device, except `wait` and the two calls that say so.
-//! - Any error of a write, sync, rename or directory sync is final: nothing is acknowledged any more (P4).
-//! - A background job does one small step for each completion, so a turn stays short.
+//! - Only `wait` and the methods documented as blocking wait for the device.
+//! - A failed write, sync, rename or directory sync is fatal: nothing more is acknowledged (P4).
+//! - A background job does one small step per completion, so that `turn` stays short.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,50 +40,51 @@ mod checkpoints;
 mod space;
 mod values;
 
-/// A frame that takes this long is worth a word to the operator.
+/// A frame write that takes at least this long is reported as [`Event::SlowWrite`].
 const SLOW_WRITE_US: u64 = 100_000;
 
-/// The log and the checkpoints of one directory.
+/// The log and checkpoints of one data directory.
 pub struct Engine<D: Disk> {
     disk: Limited<D>,
-    /// Names the directory in messages.
+    /// The directory's path, for error messages.
     dir: String,
     meta: Meta,
     log: Log,
     slots: SlotTable,
     retained: Retained,
     values: ValueLog,
-    /// How many states have been shown for a checkpoint.
+    /// Number of state captures ([`Engine::value_slots`]) since the open.
     shown: u64,
     cleaning: Cleaning,
     spare: Spare,
-    /// Whose checkpoint has taken the spare file over.
+    /// Origin of the checkpoint that is using the spare file.
     spare_lent_to: Option<CheckpointOrigin>,
-    /// What the caller expects of the next checkpoint, in bytes of its body.
+    /// Body size that the caller expects for the next checkpoint.
     expected_bytes: u64,
     reader: Reader,
     reads: Reads,
     scrub: Scrub,
-    /// Local, installed, part.
+    /// The checkpoints in progress, indexed by origin: local, installed, part.
     writers: [Option<CheckpointWriter>; 3],
-    /// The newest name of the values of the installed checkpoint in progress.
+    /// ID of the newest value batch of the installed checkpoint in progress.
     installed_upto: u64,
-    /// Values that are dropped when the installed checkpoint in progress has ended, by their newest name.
+    /// Snapshot value batches up to this ID are dropped once no installed checkpoint or part is in
+    /// progress.
     drop_after: Option<u64>,
     attempts: u64,
     checkpoint_bytes: u64,
-    /// Bytes of the log after the newest checkpoint that the open found, and since when newer ones count.
+    /// Baseline for [`Engine::log_bytes_since_checkpoint`].
     log_bytes_at_checkpoint: LogBytes,
-    /// The same for each checkpoint in progress.
+    /// Log bytes consumed when each checkpoint in progress began, indexed like `writers`.
     log_bytes_at_begin: [u64; 3],
     completions: Vec<Completion>,
-    /// Events of calls between two turns.
+    /// Events produced between two calls to `turn`, which the next call delivers.
     early: Vec<Event>,
     gauge: Gauge,
     halted: Option<EngineError>,
 }
 
-/// What an open has put together.
+/// The components that [`crate::open`] builds an engine from.
 pub(crate) struct Parts {
     pub(crate) meta: Meta,
     pub(crate) slots: SlotTable,
@@ -94,9 +97,9 @@ pub(crate) struct Parts {
 
 #[derive(Clone, Copy, Debug)]
 struct LogBytes {
-    /// What the open found.
+    /// Log bytes after the newest checkpoint at startup; 0 once a newer checkpoint is durable.
     before: u64,
-    /// What the log had consumed when the newest checkpoint began.
+    /// Log bytes consumed since the open when the newest checkpoint began.
     consumed: u64,
 }
 
@@ -148,14 +151,16 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// Whose directory this is.
+    /// The directory's identity and application metadata.
     pub fn meta(&self) -> &Meta {
         &self.meta
     }
 
-    /// Replaces the application's part of `META`; durable on return. Blocks: for what happens once or twice in the life of a node.
+    /// Atomically and durably replaces the application metadata in `META`. Blocks, so use it only
+    /// for rare changes.
     ///
-    /// Errors: [`EngineError::NoSpace`] on a full disk. `META` is what it was, and nothing else stops.
+    /// Errors: [`EngineError::NoSpace`] on a full disk. `META` is then unchanged, and the engine
+    /// keeps running.
     pub fn set_application_meta(&mut self, bytes: Vec<u8>) -> Result<(), EngineError> {
         self.check()?;
         let max = META_APPLICATION_BYTES_MAX;
@@ -180,11 +185,15 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// Queues a write. [`Event::Durable`] tells when it is durable, in order.
+    /// Queues a write. [`Event::Durable`] reports writes as durable, in order.
     ///
-    /// Requires: entries are consecutive, follow the log or replace a part of it after its start, and are at most
-    /// [`crate::Options::entry_bytes_max`] long; a reset names a durable checkpoint; repairs are of faulty entries that no
-    /// write before replaces, each in its term where that is known.
+    /// Requires:
+    /// - Entries are consecutive, and either extend the log or replace a suffix after the log
+    ///   start.
+    /// - Each payload is at most [`crate::Options::entry_bytes_max`] bytes.
+    /// - A reset refers to a durable checkpoint.
+    /// - Each repair is for a faulty entry that no earlier write replaces, and has that entry's
+    ///   term if the term is known.
     pub fn append(&mut self, append: Append) {
         if let Some(at) = append.reset {
             let is_backed = self.retained.infos().iter().any(|info| info.at == at);
@@ -193,70 +202,74 @@ impl<D: Disk> Engine<D> {
         self.log.append(append);
     }
 
-    /// The entries that are damaged and that no frame holds once more, in order: those that may be repaired. That a repair is
-    /// durable is told by [`Event::Repaired`].
+    /// The corrupt entries that have no repair yet, in order. [`Event::Repaired`] reports when a
+    /// repair is durable.
     pub fn faulty(&self) -> Vec<FaultyRange> {
         self.log.index().faulty()
     }
 
-    /// Moves everything on: takes in what the disk has done, sends what can go, advances the jobs by one step each.
-    /// `now_us` never goes back. Events are added to `events`.
+    /// Runs one event-loop iteration: handles disk completions, submits pending frames and advances
+    /// each background job by one step. Appends the resulting events to `events`. `now_us` must be
+    /// monotonic.
     ///
-    /// Errors: final; every later call returns the same.
+    /// Errors: fatal. Every later call returns the same error.
     pub fn turn(&mut self, now_us: u64, events: &mut Vec<Event>) -> Result<(), EngineError> {
         self.check()?;
         let before = events.len();
         events.append(&mut self.early);
         self.disk.poll(&mut self.completions);
         if let Err(fault) = self.take_completions(now_us, events) {
-            // Nothing that came together with the fault is acknowledged either.
+            // Do not acknowledge writes that completed in the same batch as the failure.
             events.truncate(before);
             return Err(self.halt(fault.into()));
         }
         if self.send(now_us, events) {
-            // Hands the frames to the device now; what completes meanwhile is taken in by the next turn.
+            // Submit the frames to the device now. The next `turn` handles any completions that
+            // this returns.
             self.disk.poll(&mut self.completions);
         }
         self.log.assert_invariants();
         Ok(())
     }
 
-    /// Blocks until there is something for `turn` to do: a completion, a wake-up, or the end of `timeout`.
+    /// Blocks until a disk operation completes, the waker is called or `timeout` expires. Returns
+    /// immediately if `turn` has pending work.
     pub fn wait(&mut self, timeout: Option<Duration>) {
         if self.completions.is_empty() && self.early.is_empty() && self.halted.is_none() {
             self.disk.wait(timeout);
         }
     }
 
-    /// Sends what was submitted to the device, as [`Engine::wait`] does, for a caller that waits elsewhere: until
-    /// [`Engine::next_due_us`], or the [signal](crate::disk::open::AnyDisk::signal) of the disk.
+    /// Submits queued operations to the device, like [`Engine::wait`], but does not block. The
+    /// caller then waits for [`Engine::next_due_us`] or the disk's
+    /// [signal](crate::disk::open::AnyDisk::signal).
     pub fn poll(&mut self) {
         if self.halted.is_none() {
             self.disk.poll(&mut self.completions);
         }
     }
 
-    /// Whether another thread may use the engine from now on, see [`Disk::may_move`].
+    /// Whether the engine can be moved to another thread now; see [`Disk::may_move`].
     pub fn may_move(&self) -> bool {
         self.disk.may_move()
     }
 
-    /// Frames in flight.
+    /// Number of frames in flight.
     pub fn in_flight(&self) -> usize {
         self.log.in_flight()
     }
 
-    /// The largest payload of an entry.
+    /// Maximum size of an entry's payload.
     pub fn entry_bytes_max(&self) -> usize {
         self.log.entry_bytes_max()
     }
 
-    /// Ends a `wait`, from any thread.
+    /// Returns a handle that interrupts `wait` from any thread.
     pub fn waker(&self) -> Arc<dyn Wake> {
         self.disk.waker()
     }
 
-    /// When `turn` should be called although nothing else happens, on its own time scale.
+    /// The next timer deadline, on the clock passed to `turn`. The caller must call `turn` by then.
     pub fn next_due_us(&self) -> Option<u64> {
         if !self.completions.is_empty() || !self.early.is_empty() {
             return Some(0);
@@ -273,13 +286,14 @@ impl<D: Disk> Engine<D> {
         dues.into_iter().flatten().min()
     }
 
-    /// Whether every write is durable and the newest promise says so: the moment for a clean stop.
+    /// Whether every write is durable and covered by a durability watermark, so that the engine can
+    /// shut down cleanly.
     pub fn is_idle(&self) -> bool {
         self.log.is_settled(self.slots.ready_for(Purpose::Entries).is_some())
     }
 
-    /// Whether the file system is full and what waits has no slot to go to. Nothing of it was acknowledged, and it may wait
-    /// for ever: whoever wants to stop need not.
+    /// Whether queued writes are waiting for a slot on a full file system. They are unacknowledged
+    /// and may wait forever, so a shutdown should not wait for them.
     pub fn is_stuck(&self) -> bool {
         self.log.waits_for_slot()
             && self.slots.is_starved()
@@ -292,14 +306,17 @@ impl<D: Disk> Engine<D> {
         self.log.end_segment();
     }
 
-    /// Ends the engine. What was not durable has an unknown outcome; stop cleanly by calling `turn` until `is_idle`.
+    /// Closes the engine. Writes that are not durable have an unknown outcome. For a clean
+    /// shutdown, first call `turn` until `is_idle`.
     pub fn close(self) {
         drop(self);
     }
 
-    /// Asks for the entries `first..=last`, from memory or from the disk, until they come to `bytes_max`; the last one may
-    /// pass that. [`Event::Entries`] answers with `id`. What cannot be read ends the answer before it, and is an error when
-    /// it is the first one.
+    /// Requests the entries `first..=last` from memory or disk. [`Event::Entries`] delivers the
+    /// result with `id`.
+    ///
+    /// The result ends once the payloads reach `bytes_max`, which the last entry may exceed. It
+    /// also ends before an unreadable entry, and is an error if that is the first entry.
     ///
     /// Requires: `1 <= first <= last`.
     pub fn read_entries(&mut self, id: u64, first: u64, last: u64, bytes_max: usize) {
@@ -308,18 +325,19 @@ impl<D: Disk> Engine<D> {
         self.reads.begin_entries(id, first, last, bytes_max);
     }
 
-    /// Where the payload of an entry lies. None until a frame that holds it has been handed to the disk, and after
-    /// `forget_places_upto`; every entry after the newest checkpoint has a place when it is first read back.
+    /// The location of an entry's payload. `None` until the entry's frame is submitted to the disk,
+    /// and after `forget_places_upto`. Every entry after the newest checkpoint has a location by
+    /// the time it is first read back.
     pub fn place(&self, index: u64) -> Option<Location> {
         self.log.place(index)
     }
 
-    /// Places of entries up to this one are not asked for any more: they are applied.
+    /// Discards the locations of entries up to `index`, which the caller has applied.
     pub fn forget_places_upto(&mut self, index: u64) {
         self.log.forget_places_upto(index);
     }
 
-    /// The last entry that is durable, and the last frame.
+    /// The position of the last durable entry and the sequence number of the last durable frame.
     pub fn durable(&self) -> (Position, u64) {
         (self.log.durable(), self.log.durable_seq())
     }
@@ -459,9 +477,10 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// Sends frames and advances the jobs. Whether a frame was sent.
+    /// Submits frames and advances the background jobs. Returns whether a frame was submitted.
     fn send(&mut self, now_us: u64, events: &mut Vec<Event>) -> bool {
-        // News when a checkpoint is durable, or the last reader of an old one has gone.
+        // The log start can advance when a checkpoint becomes durable or an old one loses its last
+        // reader.
         if self.retained.covered().is_some_and(|covered| self.log.maybe_purge_upto(covered)) {
             events.push(Event::LogStart { log_start: self.log.index().start() });
         }
@@ -478,7 +497,8 @@ impl<D: Disk> Engine<D> {
         has_sent
     }
 
-    /// The reads, and what they need. Their answers are among the events of this turn, or of the next one.
+    /// Borrows the reads together with their context. Their results are delivered by this `turn` or
+    /// the next.
     fn reading(&mut self) -> (&mut Reads, reads::Context<'_>) {
         let Engine { log, reader, slots, retained, disk, early: events, reads, .. } = self;
         (reads, reads::Context { log, reader, slots, retained, disk, events })

@@ -1,4 +1,5 @@
-//! One enum per surface: opening, the running log, reads, checkpoints. Each variant states its fate.
+//! Errors of opening a directory, the running log, reads and checkpoints. Each variant documents
+//! how the caller should react.
 
 use std::io;
 use std::sync::Arc;
@@ -9,169 +10,171 @@ use crate::damage::{Check, Damage, FaultyRange};
 use crate::format::{FORMAT_VERSION, META_PATH};
 use crate::types::{Location, Position};
 
-/// Why a directory was not opened. Nothing in it has been deleted. The caller stops and says so.
+/// Why a data directory could not be opened. Nothing in it has been deleted. The caller should
+/// report the error and exit.
 #[derive(Clone, Debug, Error)]
 #[non_exhaustive]
 pub enum OpenError {
-    /// Caller's mistake.
+    /// The caller passed invalid options.
     #[error("invalid options: {what}")]
     Options {
-        /// Which option and its range.
+        /// The invalid option and its allowed range.
         what: String,
     },
-    /// The device or the file system refused.
+    /// An I/O operation failed.
     #[error("{what}: {source}")]
     Io {
-        /// What was tried, on which file.
+        /// The operation and its file.
         what: String,
-        /// The system's answer.
+        /// The underlying I/O error.
         #[source]
         source: Arc<io::Error>,
     },
-    /// Another process has it.
+    /// Another process has locked the directory.
     #[error(
         "{dir} is in use by another process{holder}; stop that process or choose another directory"
     )]
     Locked {
-        /// The directory.
+        /// Path of the data directory.
         dir: String,
-        /// What is known of it: " (pid N)" where the lock file tells.
+        /// " (pid N)" if the lock file names the holder.
         holder: String,
     },
-    /// Files of a log without its identity.
+    /// The directory has slots or checkpoints but no `META`.
     #[error(
         "{dir} contains {found} but no META file, so it is not a complete data directory; restore \
          META or use an empty directory"
     )]
     MetaMissing {
-        /// The directory.
+        /// Path of the data directory.
         dir: String,
-        /// What was found instead.
+        /// One of the files that were found.
         found: String,
     },
-    /// The identity file is not what was written.
+    /// Both copies in `META` are corrupt.
     #[error(
         "{dir}/META fails its {check} check, and so does its second copy, so the node that owns \
          this directory is unknown; start the node with --join and an empty directory and run \
          `holdfast member replace ID`, or restore a copy of META"
     )]
     MetaDamaged {
-        /// The directory.
+        /// Path of the data directory.
         dir: String,
-        /// What it failed.
+        /// The check that failed.
         check: Check,
     },
-    /// A file of another program, or of another version of this one.
+    /// `META` was written by another application or in another format version.
     #[error(
         "{dir}/META is not in format version {FORMAT_VERSION}, which this release requires; use \
          the release that wrote it, or an empty directory"
     )]
     MetaForeign {
-        /// The directory.
+        /// Path of the data directory.
         dir: String,
     },
-    /// The directory of another node.
+    /// The directory belongs to another node.
     #[error(
         "{dir} belongs to node {found}, but this is node {expected}; check the node ID and the \
          data directory"
     )]
     WrongNode {
-        /// The directory.
+        /// Path of the data directory.
         dir: String,
-        /// Whose it is.
+        /// The node ID in `META`.
         found: u64,
-        /// Who opens it.
+        /// The ID of the node that is opening the directory.
         expected: u64,
     },
-    /// The size of slots is fixed when a directory is created.
+    /// The slot size differs from the one that the directory was created with.
     #[error(
         "{dir} was created with log files of {found} bytes, not {expected}; open it with the \
          original size"
     )]
     WrongSlotBytes {
-        /// The directory.
+        /// Path of the data directory.
         dir: String,
-        /// What it has.
+        /// The slot size in `META`, in bytes.
         found: u64,
-        /// What was asked for.
+        /// The configured slot size, in bytes.
         expected: u64,
     },
-    /// A slot is absent although META, a higher-numbered slot or a checkpoint shows that it was there.
+    /// A slot file is missing, although `META`, a higher-numbered slot or a checkpoint shows that
+    /// it existed.
     #[error("{dir}/seg/{slot:08x}.seg is missing; restore it or rebuild this node from its peers")]
     SlotMissing {
-        /// The directory.
+        /// Path of the data directory.
         dir: String,
-        /// The absent slot.
+        /// The missing slot.
         slot: u32,
     },
-    /// A slot has been cut or extended by somebody else.
+    /// A slot file was truncated or extended externally.
     #[error(
         "{dir}/seg/{slot:08x}.seg is {found} bytes long instead of {expected}; restore it or rebuild this node from its peers"
     )]
     SlotLength {
-        /// The directory.
+        /// Path of the data directory.
         dir: String,
-        /// Which slot.
+        /// The slot with the wrong length.
         slot: u32,
-        /// Its length.
+        /// The file's length in bytes.
         found: u64,
-        /// What it must be.
+        /// The directory's slot size in bytes.
         expected: u64,
     },
-    /// A promised frame is damaged.
+    /// A frame that a durability watermark covers is corrupt.
     #[error(
         "the log in {dir} is corrupt: {damage}; keep the directory and rebuild this node from its \
          peers"
     )]
     Damaged {
-        /// The directory.
+        /// Path of the data directory.
         dir: String,
-        /// Where and what.
+        /// The location and kind of the corruption.
         damage: Box<Damage>,
     },
-    /// A segment of the chain is not there.
+    /// A segment in the log's chain is missing.
     #[error(
         "the log in {dir} is corrupt: segment {number}, the predecessor of segment {successor}, \
          is missing and may contain entries after {log_start}; keep the directory and rebuild \
          this node from its peers"
     )]
     SegmentMissing {
-        /// The directory.
+        /// Path of the data directory.
         dir: String,
-        /// The absent segment.
+        /// The number of the missing segment.
         number: u64,
-        /// Who names it.
+        /// The segment whose header refers to the missing one.
         successor: u64,
-        /// Entries up to here are not needed from it.
+        /// The log start. Entries up to this position are not needed.
         log_start: Position,
     },
-    /// The device does not give bytes that would decide something. It may at another attempt.
+    /// The device failed to read bytes that recovery needs. A retry may succeed.
     #[error(
         "{path} in {dir} cannot be read at byte {offset}, so its contents are unknown; try again, \
          or {}",
         way_back(.path)
     )]
     Unreadable {
-        /// The directory.
+        /// Path of the data directory.
         dir: String,
-        /// The file in it.
+        /// The unreadable file, relative to the directory.
         path: String,
         /// The first byte that cannot be read.
         offset: u64,
     },
-    /// The device does not give the same bytes twice, and none of them verify: nobody knows what it holds. An open that
-    /// is repeated may find an answer; nothing was cut.
+    /// Repeated reads return different bytes, none of which verify, so the content is unknown.
+    /// Nothing was truncated, and a retry may succeed.
     #[error(
         "seg/{slot:08x}.seg in {dir} returns different data on repeated reads at byte {offset}, \
          so its contents are unknown; try again, or rebuild this node from its peers on another \
          device"
     )]
     Unsteady {
-        /// The directory.
+        /// Path of the data directory.
         dir: String,
-        /// The slot.
+        /// The slot whose reads are inconsistent.
         slot: u32,
-        /// The first byte of the frame in question, or 0 for the header of a segment.
+        /// Offset of the affected frame, or 0 for the segment header.
         offset: u64,
     },
     /// Two slots claim the same segment.
@@ -180,13 +183,13 @@ pub enum OpenError {
          be segment {number}; keep the directory and rebuild this node from its peers"
     )]
     SegmentTwice {
-        /// The directory.
+        /// Path of the data directory.
         dir: String,
-        /// The segment.
+        /// The duplicated segment number.
         number: u64,
-        /// A slot.
+        /// The first slot that claims the segment.
         first: u32,
-        /// The other slot.
+        /// The second slot that claims the segment.
         second: u32,
     },
     /// No checkpoint reaches the start of the log.
@@ -195,64 +198,65 @@ pub enum OpenError {
          entry {checkpoint}; keep the directory and rebuild this node from its peers"
     )]
     Gap {
-        /// The directory.
+        /// Path of the data directory.
         dir: String,
-        /// The entry before the first stored one.
+        /// Index of the entry before the first stored one.
         log_start: u64,
-        /// The last entry of the newest good checkpoint; 0 when there is none.
+        /// Index of the newest valid checkpoint; 0 if there is none.
         checkpoint: u64,
     },
-    /// The log ends before what a checkpoint of this node holds.
+    /// The log ends before the position of a local checkpoint.
     #[error(
         "the log in {dir} ends at entry {last}, before the checkpoint at {checkpoint} that was made from it; keep the directory and rebuild this node from its peers"
     )]
     Short {
-        /// The directory.
+        /// Path of the data directory.
         dir: String,
-        /// The last entry of the log.
+        /// Index of the log's last entry.
         last: u64,
-        /// The last entry of the checkpoint.
+        /// Index of the checkpoint's last entry.
         checkpoint: u64,
     },
-    /// A checkpoint is damaged and the log does not reach what it held.
+    /// A checkpoint is corrupt, and the log ends before its index.
     #[error(
         "{dir}/ckpt/{index:016x}.ckpt fails its {check} check, and the log ends before that \
          checkpoint, at entry {last}; keep the directory and rebuild this node from its peers"
     )]
     CheckpointLost {
-        /// The directory.
+        /// Path of the data directory.
         dir: String,
         /// The checkpoint's index.
         index: u64,
-        /// What it failed.
+        /// The check that failed.
         check: Check,
-        /// The last entry of the log.
+        /// Index of the log's last entry.
         last: u64,
     },
-    /// A checkpoint's body is not what was verified at the open, or its reader refused it.
+    /// A checkpoint failed verification while being loaded, or the caller's sink rejected it.
     #[error("{dir}/ckpt/{index:016x}.ckpt: {what}")]
     CheckpointUnusable {
-        /// The directory.
+        /// Path of the data directory.
         dir: String,
         /// The checkpoint's index.
         index: u64,
-        /// What is wrong.
+        /// Why the checkpoint is unusable.
         what: String,
     },
-    /// No space for the first files.
+    /// The file system has no space for the first slot of a new directory.
     #[error("no space for the initial log files in {dir}; free at least {bytes} bytes: {source}")]
     NoSpace {
-        /// The directory.
+        /// Path of the data directory.
         dir: String,
-        /// What is needed.
+        /// The space needed, in bytes.
         bytes: u64,
-        /// The system's answer.
+        /// The underlying I/O error.
         #[source]
         source: Arc<io::Error>,
     },
 }
 
-/// What is left to do about a file that cannot be read. Only META says whose a directory is, and a rebuild needs that.
+/// Recovery advice for an unreadable file. A rebuild needs the node's identity from `META`, so
+/// losing that file requires replacing the member.
 fn way_back(path: &str) -> &'static str {
     if path == META_PATH {
         "start the node with --join and an empty directory and run `holdfast member replace ID`"
@@ -261,142 +265,144 @@ fn way_back(path: &str) -> &'static str {
     }
 }
 
-/// Why the engine has halted. Whatever was pending has an unknown outcome; nothing is acknowledged any more, and
-/// every later call returns the same error. The caller exits and the next open recovers (P4).
+/// An error of the running engine. After [`EngineError::Io`] the engine has halted: pending writes
+/// have an unknown outcome, nothing more is acknowledged, and every later call returns the same
+/// error. The caller exits, and the next open recovers (P4).
 #[derive(Clone, Debug, Error)]
 #[non_exhaustive]
 pub enum EngineError {
-    /// A write, sync, rename or directory sync was refused.
+    /// A write, sync, rename or directory sync failed.
     #[error(
         "{what}: {source}; the log has stopped: repair or replace the disk, then restart this node"
     )]
     Io {
-        /// What was tried, on which file.
+        /// The operation and its file.
         what: String,
-        /// The system's answer.
+        /// The underlying I/O error.
         #[source]
         source: Arc<io::Error>,
     },
-    /// The file system has no room for a new META. Free some and try again; nothing has changed.
+    /// The file system has no space for a new `META`. Nothing has changed; free space and retry.
     #[error("no space to write META: free space on the file system of the data directory")]
     NoSpace,
-    /// Caller's mistake: the application part of META is at most 64 KiB.
+    /// Caller error: the application metadata exceeds 64 KiB.
     #[error("the application metadata is {bytes} bytes, above the limit of {max}")]
     MetaTooLarge {
-        /// What was given.
+        /// Size of the rejected metadata.
         bytes: usize,
-        /// What fits.
+        /// The size limit, in bytes.
         max: usize,
     },
 }
 
-/// Why a read has no result.
+/// Why a read failed.
 #[derive(Clone, Debug, Error)]
 #[non_exhaustive]
 pub enum ReadError {
-    /// Retry elsewhere: the log starts later; a checkpoint holds what was there.
+    /// The entries were purged from the log. Use a checkpoint instead.
     #[error("entries up to {log_start} are no longer in the log")]
     Gone {
         /// The entry before the first stored one.
         log_start: Position,
     },
-    /// Caller's mistake: the log ends earlier.
+    /// Caller error: the requested entries are beyond the end of the log.
     #[error("the log ends at index {last}")]
     Beyond {
-        /// The last entry.
+        /// The last entry of the log.
         last: Position,
     },
-    /// Retry elsewhere: the open has found these entries damaged, and nothing has repaired them.
+    /// Recovery found these entries corrupt, and they have not been repaired. Read them from a
+    /// peer.
     #[error("entries {} to {} are corrupt: {}", .0.first, .0.last, .0.hole.damage)]
     Faulty(Box<FaultyRange>),
-    /// Retry elsewhere: the bytes are not what was written.
+    /// The frame or payload is corrupt. Read the entries from a peer.
     #[error("the log is corrupt: {0}")]
     Damaged(Box<Damage>),
-    /// Retry elsewhere: what lies there is not the value that was written.
+    /// The stored value is corrupt. Read it from a peer.
     #[error("the value in {location} is corrupt: it fails its {check} check")]
     ValueDamaged {
-        /// Where it should be.
+        /// The location that was read.
         location: Location,
-        /// What it failed; [`Check::Address`] is another key.
+        /// The check that failed. [`Check::Address`] means that another key is stored there.
         check: Check,
     },
-    /// Retry elsewhere: a checkpoint block is not what was written.
+    /// A checkpoint block is corrupt. Use another checkpoint or a peer.
     #[error("checkpoint {index} is corrupt: block {block} fails its {check} check")]
     CheckpointDamaged {
-        /// Which.
+        /// The checkpoint's index.
         index: u64,
-        /// Its block.
+        /// The number of the corrupt block.
         block: u64,
-        /// What it failed.
+        /// The check that failed.
         check: Check,
     },
-    /// Retry elsewhere: the device did not give the bytes.
+    /// The device failed the read. Read the data from a peer.
     #[error("{what}: {source}")]
     Io {
-        /// What was read.
+        /// The operation and its file.
         what: String,
-        /// The system's answer.
+        /// The underlying I/O error.
         #[source]
         source: Arc<io::Error>,
     },
-    /// Caller's mistake: there is no such checkpoint (any more). Pin it to keep it.
+    /// Caller error: the checkpoint does not exist or was deleted. Pin a checkpoint to retain it.
     #[error("there is no checkpoint at log index {index}")]
     NoCheckpoint {
-        /// Which.
+        /// The requested checkpoint index.
         index: u64,
     },
 }
 
-/// Why a checkpoint was not begun or did not end.
+/// Why a checkpoint could not begin or complete.
 #[derive(Clone, Debug, Error)]
 #[non_exhaustive]
 pub enum CheckpointError {
-    /// Caller's mistake: one at a time per origin, and one per index.
+    /// Caller error: only one checkpoint per origin, and per index, can be in progress.
     #[error("a checkpoint with the same origin or index is already being written")]
     InProgress,
-    /// Caller's mistake: a local checkpoint never passes the durable index.
+    /// Caller error: a local checkpoint must not be ahead of the durable log.
     #[error("entry {at} is not durable; the log is durable up to entry {durable}")]
     NotDurable {
-        /// What was asked for.
+        /// The requested checkpoint position.
         at: Position,
         /// The last durable entry.
         durable: Position,
     },
-    /// There is already one at or above this index: the caller's mistake when it is begun; at its
-    /// end, the one of the other origin was faster.
+    /// A checkpoint at or above this index already exists. When beginning a checkpoint, this is a
+    /// caller error. On completion, it means that a checkpoint of the other origin finished first.
     #[error("checkpoint {at} is not newer than the existing checkpoint {newest}")]
     NotNewer {
-        /// What was asked for.
+        /// The requested checkpoint position.
         at: Position,
-        /// The newest one.
+        /// The position of the newest checkpoint.
         newest: Position,
     },
-    /// Retry later: the file system is full.
+    /// The file system is full. Retry later.
     #[error("no space for a checkpoint: {source}")]
     NoSpace {
-        /// The system's answer.
+        /// The underlying I/O error.
         #[source]
         source: Arc<io::Error>,
     },
-    /// Retry later: what was read back is not what was written.
+    /// The file failed verification when it was read back. Retry later.
     #[error("the written checkpoint could not be verified: block {block} fails its {check} check")]
     Unverified {
-        /// The block, counted from 0.
+        /// The number of the failing block, from 0.
         block: u64,
-        /// What it failed.
+        /// The check that failed.
         check: Check,
     },
-    /// The caller aborted it; never anything else.
+    /// The caller aborted the checkpoint. The engine never aborts one on its own.
     #[error("aborted")]
     Aborted,
 }
 
-/// Why the bytes of a file are not used while a directory is opened.
+/// Why recovery cannot use a file's content.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Unusable {
-    /// They are there and are not what was written.
+    /// The content is readable but corrupt.
     Damaged(Check),
-    /// The device refuses the block at this offset. At another attempt it may be what was written.
+    /// The device failed to read the block at this offset. A retry may succeed.
     Unreadable(u64),
 }
 
@@ -406,7 +412,7 @@ impl From<Check> for Unusable {
     }
 }
 
-/// An operation whose failure ends the engine.
+/// A failed I/O operation that halts the engine.
 #[derive(Debug)]
 pub(crate) struct Fault {
     pub(crate) what: String,

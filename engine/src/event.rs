@@ -1,4 +1,4 @@
-//! What the engine reports to its caller: events of a turn, and the figures of its status.
+//! The events and status that the engine reports to its caller.
 
 use bytes::Bytes;
 
@@ -7,177 +7,179 @@ use crate::error::{CheckpointError, ReadError};
 use crate::latencies::Latencies;
 use crate::types::{CheckpointInfo, CheckpointOrigin, Entry, Location, Position, Room};
 
-/// What [`crate::Engine::turn`] reports.
+/// An event reported by [`crate::Engine::turn`].
 #[derive(Debug)]
 pub enum Event {
     /// Every write up to and including this one is durable.
     Durable {
-        /// [`Append::write`](crate::Append::write).
+        /// The write's number; see [`Append::write`](crate::Append::write).
         write: u64,
     },
-    /// The answer to `read_entries`.
+    /// The result of `read_entries`.
     Entries {
-        /// The caller's name for the read.
+        /// The request ID that the caller passed.
         id: u64,
-        /// Consecutive entries from the first one asked for; never empty.
+        /// Consecutive entries, starting at the first requested index; never empty.
         result: Result<Vec<Entry>, ReadError>,
     },
-    /// A checkpoint is durable, verified and in its place.
+    /// A checkpoint is verified and durable under its final name.
     CheckpointDurable {
-        /// Whose.
+        /// The origin that the checkpoint was begun with.
         origin: CheckpointOrigin,
-        /// Which.
+        /// The checkpoint's position and size.
         info: CheckpointInfo,
     },
-    /// A checkpoint ended without a result; nothing of it is left. It may be begun again.
+    /// A checkpoint failed and its file is deleted. The caller may begin it again.
     CheckpointFailed {
-        /// Whose.
+        /// The origin that the checkpoint was begun with.
         origin: CheckpointOrigin,
-        /// Why.
+        /// The cause of the failure.
         error: CheckpointError,
     },
-    /// The answer to `read_checkpoint`.
+    /// The result of `read_checkpoint`.
     CheckpointBytes {
-        /// The caller's name for the read.
+        /// The request ID that the caller passed.
         id: u64,
-        /// Verified body bytes; fewer than asked for only at the end of the body.
+        /// Verified body bytes; fewer than requested only at the end of the body or the 1 MiB
+        /// limit.
         result: Result<Bytes, ReadError>,
     },
-    /// The answer to `read_values`.
+    /// The result of `read_values`.
     Values {
-        /// The caller's name for the read.
+        /// The request ID that the caller passed.
         id: u64,
-        /// One for each value, in the order asked for; verified.
+        /// One verified value or error per requested value, in request order.
         results: Vec<Result<Bytes, ReadError>>,
     },
-    /// The bytes of `append_values` are durable. They can be read there from now on.
+    /// A batch from `append_values` or `mend_values` is durable and readable.
     ValuesPlaced {
-        /// What `append_values` returned.
+        /// The batch ID returned when the batch was queued.
         id: u64,
-        /// Where they start.
+        /// The location of the batch's first byte.
         location: Location,
     },
-    /// The log starts after this position: a reset is durable, or every checkpoint that is kept holds what was before.
+    /// The log start has advanced, because a reset is durable or every retained checkpoint contains
+    /// the earlier entries.
     LogStart {
-        /// The entry before the first one that is still kept.
+        /// The entry before the first retained one.
         log_start: Position,
     },
-    /// Faulty entries can be read again: a frame that holds them once more is durable.
+    /// A frame with repairs of faulty entries is durable.
     Repaired {
-        /// How many entries still are faulty, or are repaired only in frames that are not durable.
+        /// Number of faulty entries that still have no durable repair.
         faulty: u64,
     },
-    /// [`crate::Engine::room`] has changed.
+    /// The space level ([`crate::Engine::room`]) has changed.
     RoomChanged(Room),
-    /// The scrubber has found bytes that are not what was written. Nothing is changed, and the engine goes on; every pass
-    /// reports a place once.
+    /// The scrubber found corruption. The engine modifies nothing and keeps running. Each pass
+    /// reports a location once.
     Damaged(Rot),
-    /// A frame took 100 ms or more from its submission to its completion.
+    /// A frame write took 100 ms or more from submission to completion.
     SlowWrite {
-        /// How long it took.
+        /// The write's latency.
         latency_us: u64,
     },
 }
 
-/// Counters and watermarks for people and metrics.
+/// Counters and watermarks for status output and metrics.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Status {
-    /// The disk's backend.
+    /// Name of the disk's I/O backend.
     pub backend: &'static str,
-    /// Whether it bypasses the page cache.
+    /// Whether disk I/O bypasses the page cache.
     pub direct: bool,
     /// The entry before the first stored one.
     pub log_start: Position,
     /// The last entry that is queued or written.
     pub last: Position,
-    /// The last entry that is durable and not replaced by one that is on its way.
+    /// The last durable entry that no pending write replaces.
     pub durable: Position,
-    /// The last frame that is durable.
+    /// Sequence number of the last durable frame.
     pub durable_seq: u64,
-    /// Frames in flight.
+    /// Number of frames in flight.
     pub in_flight: usize,
-    /// Bytes that wait for a frame.
+    /// Bytes that are queued but not yet in a frame.
     pub queued_bytes: usize,
-    /// Slots that hold entries still needed, the open one included.
+    /// Number of slots that hold needed entries, including the active segment's slot.
     pub slots_live: usize,
-    /// Slots that are pre-written and free.
+    /// Number of free, pre-written slots.
     pub slots_ready: usize,
-    /// All slots.
+    /// Total number of slots.
     pub slots: usize,
-    /// Bytes of the slots that hold entries still needed.
+    /// Total size of the slots that hold needed entries.
     pub log_bytes: u64,
-    /// Frames in memory for readers, in bytes.
+    /// Bytes of recent frames cached in memory for readers.
     pub tail_bytes: usize,
-    /// Values in memory that were read from the disk, in bytes with what holding them takes.
+    /// Bytes in the value cache, including per-entry overhead.
     pub cached_bytes: u64,
     /// Frames written since the open.
     pub frames: u64,
     /// Entries written since the open.
     pub entries: u64,
-    /// Payload bytes of those entries.
+    /// Payload bytes of the entries written since the open.
     pub payload_bytes: u64,
-    /// Bytes of those frames, headers and padding included.
+    /// Bytes of the frames written since the open, including headers and padding.
     pub frame_bytes: u64,
-    /// Bytes of padding in those frames.
+    /// Padding bytes in the frames written since the open.
     pub padding_bytes: u64,
-    /// What frames took from their submission to their completion, since the open.
+    /// Latencies of frame writes, from submission to completion, since the open.
     pub writes: Latencies,
-    /// Zeros written to new slots since the open.
+    /// Bytes of zeros written to new slots since the open.
     pub prewrite_bytes: u64,
-    /// Slots that hold no entry but values that are still needed, or that somebody still reads.
+    /// Number of slots without live entries that are retained for their values or for a reader.
     pub slots_held: usize,
-    /// Those of them that are segments of values which checkpoints alone do not keep yet.
+    /// Number of `slots_held` that are value segments not yet handed over to the checkpoints.
     pub slots_values: usize,
-    /// Slots that the cleaner leaves alone, because something that is live in them could not be read.
+    /// Number of slots that the garbage collector skips because a live value in them is unreadable.
     pub slots_spared: usize,
-    /// Frames of values written since the open, headers and padding included, in bytes.
+    /// Bytes of value frames written since the open, including headers and padding.
     pub value_bytes: u64,
-    /// Values that the cleaner has moved since the open.
+    /// Values moved by the garbage collector since the open.
     pub values_moved: u64,
-    /// Their bytes.
+    /// Bytes moved by the garbage collector since the open.
     pub moved_bytes: u64,
     /// Values read from the disk since the open.
     pub values_read: u64,
     /// Bytes written to checkpoints since the open.
     pub checkpoint_bytes: u64,
-    /// Bytes of file that are held for the next checkpoint.
+    /// Bytes reserved on disk for the next checkpoint.
     pub spare_bytes: u64,
     /// Whether a checkpoint is being written.
     pub checkpoint_in_progress: bool,
-    /// Entries that are damaged, and that no durable frame holds once more.
+    /// Number of corrupt entries without a durable repair.
     pub faulty: u64,
-    /// Whether there is room.
+    /// The current space level.
     pub room: Room,
-    /// What the scrubber has done.
+    /// The scrubber's progress.
     pub scrub: ScrubStatus,
 }
 
-/// Where the scrubber is.
+/// The scrubber's current position.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ScrubPlace {
-    /// In a slot.
+    /// The scrubber is verifying a slot.
     Slot {
-        /// Which.
+        /// The slot's number.
         slot: u32,
-        /// The next byte to be read.
+        /// Offset of the next byte to read.
         offset: u64,
     },
-    /// In the checkpoint of this index.
+    /// The scrubber is verifying a checkpoint.
     Checkpoint {
-        /// Which.
+        /// The checkpoint's index.
         index: u64,
     },
 }
 
-/// What the scrubber has done since the open.
+/// The scrubber's progress since the open.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct ScrubStatus {
-    /// Passes that have ended.
+    /// Number of completed passes.
     pub passes: u64,
-    /// Bytes read.
+    /// Bytes read by the scrubber.
     pub bytes: u64,
-    /// Damaged places found, those of every pass counted.
+    /// Number of corrupt locations reported. A location counts once per pass.
     pub damaged: u64,
-    /// Where the pass in progress is; none between two.
+    /// Position of the current pass; `None` between passes.
     pub at: Option<ScrubPlace>,
 }

@@ -1,11 +1,12 @@
-//! Functions that take any bytes and panic when a promise is broken, and the world that they and the tests drive.
-//! Only with the feature `simulated`.
+//! Fuzz targets, which accept arbitrary bytes and panic on a violated guarantee, and the simulation
+//! harness that they share with the tests. Requires the `simulated` feature.
 //!
-//! - Fuzz targets: [`log_recover`], damaged slots or a script of work and crashes; [`checkpoint_decode`], damaged
-//!   checkpoints; [`store_ops`], everything an engine does, against a model.
-//! - [`crash_images`] tries every way to lose power at every moment of a scenario.
-//! - [`World`] is an engine on a simulated disk with an oracle: what was acknowledged is found, what is found was
-//!   written, in order, without a gap. It has a small state whose values checkpoints state and the cleaner moves.
+//! - [`log_recover`] fuzzes corrupt slots or a script of writes and crashes, [`checkpoint_decode`]
+//!   fuzzes corrupt checkpoints, and [`store_ops`] checks all engine operations against a model.
+//! - [`crash_images`] tries the outcomes of a power loss at every crash point of a scenario.
+//! - [`World`] runs an engine on a simulated disk. Its oracle checks that recovery finds every
+//!   acknowledged write and only written data, in order and without gaps. A small model state
+//!   supplies values for checkpoints and garbage collection.
 
 mod cabinet;
 mod census;
@@ -28,7 +29,8 @@ pub use script::{run_script, run_script_cleaned, run_script_scrubbed};
 pub use store::store_ops;
 pub use world::{IDENTITY, MARKED_KIND, World, body_of, small_options};
 
-/// The fuzz target. The first byte chooses what the rest is.
+/// Fuzz target for log recovery. The first byte selects whether the rest is a list of slot patches
+/// or a script.
 pub fn log_recover(data: &[u8]) {
     match data.split_first() {
         Some((mode, rest)) if mode % 2 == 0 => image::recover_patched(rest),

@@ -1,17 +1,21 @@
-//! A segmented write-ahead log with durable, batched frames, and checkpoints, over one [`disk::Disk`] trait.
+//! A segmented write-ahead log with group commit and checkpoints, on top of the [`disk::Disk`]
+//! trait.
 //!
-//! - A **frame** is one durable write of one or more entries; slots are pre-written files that are recycled for ever.
-//! - Torn or corrupt is decided by promises alone: each frame states up to where everything before it was durable.
-//! - The engine starts no thread, reads no clock and never waits after [`open`]: the caller's loop appends, calls
-//!   [`Engine::turn`], acts on its events and waits in [`Engine::wait`].
-//! - Any error on a write or a sync is final. The process ends and the next [`open`] recovers.
+//! - A **frame** is one durable write of one or more entries. A **slot** is a pre-written log file
+//!   that is reused indefinitely, and a **segment** is one use of a slot.
+//! - Each frame carries a **durability watermark**: the last frame that was durable when it was
+//!   built. Watermarks alone distinguish a torn write from corruption.
+//! - The engine starts no threads and reads no clock. After [`open`], the caller's event loop
+//!   appends, calls [`Engine::turn`], handles the events and blocks in [`Engine::wait`].
+//! - Any failed write or sync is fatal. The process exits, and the next [`open`] recovers.
 //!
-//! # A short tour
+//! # Example
 //!
-//! A caller locks a directory ([`DirLock`]), opens a disk on it ([`disk::open::open_disk`]), and opens the engine, which
-//! tells what it found ([`Recovered`]). It appends, turns, and waits until [`Event::Durable`] comes back. A checkpoint
-//! holds the caller's own state at one entry; what is before the older of the two newest is no longer kept. The next
-//! open starts from the newest checkpoint and the entries after it.
+//! Lock a directory ([`DirLock`]), open a disk on it ([`disk::open::open_disk`]) and open the
+//! engine, which returns the [`Recovered`] state. Append entries and run the event loop until
+//! [`Event::Durable`] arrives. A checkpoint stores the caller's state at one entry, and the log
+//! before the older of the two newest checkpoints is discarded. The next open starts from the
+//! newest checkpoint and the entries after it.
 //!
 //! ```
 //! use bytes::Bytes;
@@ -25,26 +29,26 @@
 //! let dir = tempfile::tempdir()?;
 //! let dir = dir.path();
 //! let _lock = DirLock::acquire(dir)?;
-//! // The ids are given once, to a new directory; the seed must be another one at each open.
+//! // The IDs are used only when the directory is created. The seed must differ on every open.
 //! let identity = Identity { node: 1, incarnation: 7, log_id: 42 };
 //! let options = |seed| Options { slot_bytes: 1 << 20, seed, ..Options::default() };
 //!
-//! /// Turns until an event comes. The time is the caller's; it may stand still, as here.
+//! /// Runs the event loop until a matching event arrives. The caller's clock may be constant.
 //! fn wait_for(
 //!     engine: &mut Engine<AnyDisk>,
-//!     is_it: fn(&Event) -> bool,
+//!     is_match: fn(&Event) -> bool,
 //! ) -> Result<Event, Box<dyn std::error::Error>> {
 //!     let mut events = Vec::new();
 //!     loop {
 //!         engine.turn(0, &mut events)?;
-//!         if let Some(at) = events.iter().position(is_it) {
+//!         if let Some(at) = events.iter().position(is_match) {
 //!             return Ok(events.remove(at));
 //!         }
 //!         engine.wait(None);
 //!     }
 //! }
 //!
-//! // A new directory. Entries are opaque, numbered from 1, and durable when the event says so.
+//! // Create a log and append to it. Entries are opaque and numbered from 1.
 //! let (disk, _why_not_io_uring) = open_disk(dir, Backend::Auto)?;
 //! let Opened { mut engine, recovered } = open(disk, dir, options([1, 1]), identity)?;
 //! assert!(recovered.created);
@@ -53,7 +57,7 @@
 //! engine.append(Append { write: 1, entries, ..Append::default() });
 //! wait_for(&mut engine, |event| matches!(event, Event::Durable { write: 1 }))?;
 //!
-//! // A checkpoint of the state after entry 2, and one more entry.
+//! // Checkpoint the state after entry 2, then append one more entry.
 //! let (at, local) = (engine.status().durable, CheckpointOrigin::Local);
 //! engine.checkpoint_begin(at, local, 7, ValueSlots::default())?;
 //! engine.checkpoint_push(local, b"one two");
@@ -64,7 +68,7 @@
 //! wait_for(&mut engine, |event| matches!(event, Event::Durable { write: 2 }))?;
 //! engine.close();
 //!
-//! // The next process: the state as the checkpoint holds it, then the entries after it.
+//! // After a restart, load the checkpoint and read the entries after it.
 //! let (disk, _) = open_disk(dir, Backend::Auto)?;
 //! let Opened { mut engine, recovered } = open(disk, dir, options([1, 2]), identity)?;
 //! let checkpoint = recovered.checkpoint.expect("one was durable");
@@ -75,20 +79,20 @@
 //! })?;
 //! assert_eq!(state, b"one two");
 //! engine.read_entries(1, checkpoint.at.index + 1, recovered.last.index, 1 << 20);
-//! let is_it = |event: &Event| matches!(event, Event::Entries { .. });
-//! let Event::Entries { result, .. } = wait_for(&mut engine, is_it)? else { unreachable!() };
+//! let is_match = |event: &Event| matches!(event, Event::Entries { .. });
+//! let Event::Entries { result, .. } = wait_for(&mut engine, is_match)? else { unreachable!() };
 //! assert_eq!(result?, [entry(3, Bytes::from("three"))]);
 //! # Ok(())
 //! # }
 //! ```
+//! \n`examples/store.rs` is a complete program. [`disk::Disk`] is implemented by io_uring, plain
+//! system calls and, for tests, a simulated disk that injects power loss and silent corruption.
 //!
-//! `examples/store.rs` is the same as a program. [`disk::Disk`] is what runs underneath: io_uring, plain system calls, or,
-//! in tests, a simulated disk that loses power and lies.
+//! # Scope
 //!
-//! # What it is not
-//!
-//! It does not know what a term means, what a payload holds, or that there are other nodes.
-//! `docs/internals/log-format.md` describes every byte, `docs/internals/durability.md` what is promised and what cannot be.
+//! The engine does not interpret terms or payloads, and does not know about other nodes.
+//! `docs/internals/log-format.md` specifies the file formats, and `docs/internals/durability.md`
+//! the guarantees and their limits.
 pub mod buffer;
 mod checkpoint;
 mod codec;

@@ -1,7 +1,8 @@
-//! Deliberate bugs, each a line somewhere in the engine, that the tests must catch.
+//! Deliberate bugs for mutation testing. Each one is a branch in the engine that the tests must
+//! catch.
 //!
-//! With the feature `mutants` one can be chosen for the whole process: by [`Mutant::choose`], or by the environment variable
-//! `HOLDFAST_MUTANT`. Without the feature every question is answered `false` at compile time.
+//! With the `mutants` feature, [`Mutant::choose`] or the environment variable `HOLDFAST_MUTANT`
+//! enables one for the whole process. Without the feature, every check is `false` at compile time.
 
 #[cfg(feature = "mutants")]
 use std::sync::OnceLock;
@@ -14,107 +15,109 @@ use std::sync::OnceLock;
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 #[non_exhaustive]
 pub enum Mutant {
-    /// A frame is acknowledged with the one before it although its own write is in flight (P1).
+    /// A frame is acknowledged together with its predecessor while its own write is in flight (P1).
     AckInFlight,
-    /// A frame that completes acknowledges those before it whose writes are in flight (P1).
+    /// A completed frame acknowledges earlier frames that are still in flight (P1).
     AckOutOfOrder,
-    /// A frame promises those that are in flight (P1, P2).
+    /// A frame's durability watermark covers frames that are still in flight (P1, P2).
     PromiseInFlight,
-    /// The pipeline runs empty without a NOTE, so nobody promises the last frame (P12).
+    /// An idle log writes no NOTE frame, so no watermark covers the last frame (P12).
     NoNote,
-    /// An error of a write is taken for its success (P4).
+    /// A failed write is treated as successful (P4).
     WriteErrorIgnored,
-    /// An error of a sync of a slot is taken for its success (P4).
+    /// A failed sync of a slot is treated as successful (P4).
     SyncErrorIgnored,
-    /// A term and a vote are acknowledged that no frame holds (P3).
+    /// A term and vote are acknowledged without being written to a frame (P3).
     HardStateLost,
-    /// A segment is opened while frames of the one before are in flight (P2).
+    /// A segment is opened while frames of the previous segment are in flight (P2).
     RollInFlight,
-    /// Rubbish in the padding of a segment's header makes the header bad until the next write mends it (P12).
+    /// Garbage in a segment header's padding invalidates the header until it is rewritten (P12).
     HeaderPaddingCounts,
-    /// A slot is opened as a segment before its name is durable (P9).
+    /// A slot is used before its file name is durable (P9).
     SlotDirNotSynced,
-    /// A checkpoint counts before its name is durable (P9).
+    /// A checkpoint is reported durable before its file name is (P9).
     CheckpointDirNotSynced,
-    /// A checkpoint is renamed before its bytes are durable (P9).
+    /// A checkpoint is renamed before its content is durable (P9).
     CheckpointNotSynced,
-    /// A checkpoint is not read back (P11).
+    /// A checkpoint is not verified after it is written (P11).
     CheckpointNotVerified,
-    /// A checkpoint may be taken ahead of what is durable (P2).
+    /// A checkpoint may be ahead of the durable log (P2).
     CheckpointAheadOfDurable,
-    /// `META` counts before its name is durable (P9).
+    /// `META` is treated as stored before its file name is durable (P9).
     MetaDirNotSynced,
-    /// An open reads slots that it has not synced (P5).
+    /// Recovery reads slots without syncing them first (P5).
     OpenWithoutSync,
-    /// Any bad frame is the end of the log (P12).
+    /// Recovery treats any invalid frame as the end of the log (P12).
     BadFrameIsEnd,
-    /// A checkpoint does not prove that a frame had been durable (P12).
+    /// Recovery ignores the durability watermarks of checkpoints (P12).
     CheckpointProvesNothing,
-    /// A frame in a slot outside of the log does not prove that another had been durable (P12).
+    /// Recovery ignores the durability watermarks of frames in slots outside the log (P12).
     OtherSlotProvesNothing,
-    /// A frame of an earlier life of a slot passes for one of this life (P14).
+    /// A stale frame from a slot's earlier use is accepted as current (P14).
     EarlierLifeAccepted,
-    /// A damaged payload passes (P11).
+    /// A corrupt payload is accepted (P11).
     PayloadNotVerified,
-    /// Slots go when one checkpoint holds what they held, not two (P16).
+    /// Slots are freed once one checkpoint covers them, instead of two (P16).
     SlotFreedEarly,
-    /// Slots go although a checkpoint has values in them (P16).
+    /// Slots are freed although a checkpoint has values in them (P16).
     HeldSlotFreed,
-    /// An open forgets which slots the older of two checkpoints has values in (P16).
+    /// Recovery ignores the slot table of the older checkpoint (P16).
     OlderCheckpointForgotten,
-    /// Slots go although a reader pins them (P16).
+    /// Slots are freed although a reader has pinned them (P16).
     PinIgnored,
-    /// A damaged checkpoint is removed instead of moved aside (P19).
+    /// A corrupt checkpoint is deleted instead of quarantined (P19).
     DamageRemoved,
-    /// A value is taken for the one that was asked for unseen (P11).
+    /// A value is returned without verification (P11).
     ValueNotVerified,
-    /// A value that was read in an earlier life of its slot is found in this one (P14).
+    /// The cache returns a value from a slot's earlier use (P14).
     CacheAcrossLives,
-    /// A segment of values is left to the checkpoints before they show what was moved into it (P16).
+    /// A value segment is released before the checkpoints reflect the values moved into it (P16).
     ValuesLeftToCheckpoints,
-    /// Values are announced while their frame is in flight (P1).
+    /// The location of values is reported while their frame is in flight (P1).
     ValuesAnnouncedInFlight,
-    /// Values of an aborted install are dropped while a power cut may bring its checkpoint back (P16).
+    /// The values of an aborted install are dropped while a power loss could restore its checkpoint
+    /// (P16).
     DroppedBeforeItsFile,
-    /// The slot of dropped values is free while a write to it is in flight (P14).
+    /// The slot of dropped values is freed while a write to it is in flight (P14).
     DroppedInFlight,
-    /// The cleaner waits until no values of a snapshot wait (P17).
+    /// The garbage collector's writes wait behind queued snapshot values (P17).
     CleanerBehindSnapshot,
-    /// The scrubber takes a bad frame of a sealed segment for its end (P12).
+    /// The scrubber treats an invalid frame of a sealed segment as the segment's end (P12).
     ScrubTakesBadFrameForEnd,
-    /// The scrubber leaves what is behind the first damage of a segment (P11).
+    /// The scrubber skips the rest of a segment after the first corruption (P11).
     ScrubStopsAtDamage,
-    /// The scrubber judges bytes of a slot that was opened anew since by what it held before (P14).
+    /// The scrubber checks a reused slot against the segment that it held before (P14).
     ScrubAcrossLives,
-    /// The scrubber gives a whole piece up for a block that the device refuses.
+    /// The scrubber discards a whole chunk when one block is unreadable.
     ScrubGivesPieceUp,
-    /// The scrubber reads on as soon as it can.
+    /// The scrubber ignores its rate limit.
     ScrubUnpaced,
-    /// Entries take the slots that are kept for hard state (P17).
+    /// Entries use the slots reserved for the hard state (P17).
     ReserveTaken,
-    /// What frees space is written without a pause for checkpoints, until the reserve is used up (P17).
+    /// Entries that free space do not wait for checkpoints, and so exhaust the reserve (P17).
     PaceIgnored,
-    /// Slots are made although there is no space for the next checkpoint (P17).
+    /// Slots are created although there is no space for the next checkpoint (P17).
     SlotsBeforeSpare,
-    /// A directory takes more space than it may (P17).
+    /// A directory exceeds its space limit (P17).
     LimitIgnored,
-    /// Entries in a hole are taken for absent (P24).
+    /// Entries in a hole are treated as absent (P24).
     HoleSkipped,
-    /// A hole counts of which only the first frame had been durable for certain (P12).
+    /// A hole is accepted although a watermark covers only its first frame (P12).
     HoleUnproven,
-    /// A hole counts that only a checkpoint or another slot promises (P12).
+    /// A hole is accepted although only a checkpoint or another slot covers it (P12).
     HoleProvenElsewhere,
-    /// A hole in which entries were replaced is taken for one that only added some (P24).
+    /// A hole that replaced entries is treated as if it only appended (P24).
     ReplacementOverlooked,
-    /// A directory with faulty entries is opened for a caller who has asked to refuse it (P24).
+    /// A directory with faulty entries is opened despite `OnDamage::Refuse` (P24).
     FaultyOpened,
-    /// A repair is forgotten at the next open (P24).
+    /// Recovery ignores repair records (P24).
     RepairForgotten,
-    /// What one reading alone shows to be no frame, or no newer segment, is cut (P13).
+    /// Recovery discards a frame, segment or checkpoint after one bad read, without rereading
+    /// (P13).
     ReadOnceIsCut,
-    /// Recent frames are kept in memory for ever.
+    /// Recent frames are never evicted from memory.
     TailKept,
-    /// A directory is free for the next process while writes of a killed one are in flight (P8).
+    /// The directory lock is released while writes of a killed process are in flight (P8).
     LockEndsWithProcess,
 }
 
@@ -175,20 +178,20 @@ impl Mutant {
         Mutant::LockEndsWithProcess,
     ];
 
-    /// Makes this process behave wrongly in this way from its start on.
+    /// Enables this mutant for the whole process.
     ///
-    /// Requires: it has asked for no mutant yet, and has chosen no other.
+    /// Requires: no mutant check has run yet, and no other mutant has been chosen.
     pub fn choose(self) {
         let chosen = CHOSEN.get_or_init(|| Some(self));
         assert_eq!(*chosen, Some(self), "a process has one mutant, and has it from its start on");
     }
 }
 
-/// The mutant of this process, once it has been chosen or asked for.
+/// The process's mutant, set by [`Mutant::choose`] or by the first mutant check.
 #[cfg(feature = "mutants")]
 static CHOSEN: OnceLock<Option<Mutant>> = OnceLock::new();
 
-/// The one that the environment names.
+/// The mutant named by `HOLDFAST_MUTANT`, if set.
 #[cfg(feature = "mutants")]
 fn named() -> Option<Mutant> {
     let name = std::env::var("HOLDFAST_MUTANT").ok()?;
@@ -196,13 +199,13 @@ fn named() -> Option<Mutant> {
     Some(named.unwrap_or_else(|| panic!("HOLDFAST_MUTANT names no mutant: {name}")))
 }
 
-/// Whether to behave wrongly in this way.
+/// Whether `mutant` is enabled.
 #[cfg(feature = "mutants")]
 pub(crate) fn is(mutant: Mutant) -> bool {
     *CHOSEN.get_or_init(named) == Some(mutant)
 }
 
-/// Whether to behave wrongly in this way: never, without the feature `mutants`.
+/// Whether a mutant is enabled: always `false` without the `mutants` feature.
 #[cfg(not(feature = "mutants"))]
 pub(crate) const fn is(_: Mutant) -> bool {
     false

@@ -1,11 +1,13 @@
-//! Opening a directory: whose it is, what its slots and checkpoints hold, and the engine that goes on from there.
-//! This is the only time that the engine waits for the disk.
+//! Opens a data directory: checks its identity, recovers its checkpoints and log, and builds the
+//! engine. All I/O here is blocking.
 //!
-//! Order: `META`; every slot synced and every directory synced before anything is read (P5); checkpoints read; the log
-//! recovered. Only then is anything changed: damaged checkpoints are moved aside, what a crash left unfinished goes.
+//! The order is: read `META`; sync every slot and directory before reading them (P5); read the
+//! checkpoints; recover the log. Only then are corrupt checkpoints quarantined and unfinished files
+//! deleted.
 //!
-//! Invariants: a directory that is refused for what it holds is left as it was; an open that is repeated, also after a
-//! crash or an error of the device in its middle, finds the same.
+//! Invariants:
+//! - A directory that is rejected for its content is left unchanged.
+//! - Opening is idempotent, even after a crash or an I/O error during an earlier open.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::OccupiedEntry;
@@ -45,24 +47,26 @@ use crate::values::writer::ValueLog;
 pub(crate) mod inspect;
 pub(crate) mod reset;
 
-/// An engine and what it found.
+/// The result of opening a directory.
 pub struct Opened<D: Disk> {
-    /// Ready to append.
+    /// The engine, ready for appends.
     pub engine: Engine<D>,
-    /// What the caller goes on from.
+    /// The recovered state.
     pub recovered: Recovered,
 }
 
-/// Takes the newest sound checkpoint while an open reads it, so that it is read once.
+/// Receives the newest valid checkpoint while the open verifies it, so that the file is read only
+/// once.
 pub trait CheckpointSink {
-    /// The body of this checkpoint follows. What came before is to be forgotten: it was damaged further on.
+    /// Starts the body of a checkpoint. Discard any earlier body, which turned out to be corrupt.
     fn begin(&mut self, info: &CheckpointInfo);
 
-    /// The next bytes of the body, verified on their own; that all of them are sound is known when the open has ended.
+    /// Receives the next body bytes. Each block is verified, but the body as a whole is known to be
+    /// valid only once the open returns.
     fn push(&mut self, body: &[u8]);
 }
 
-/// Has no use for a checkpoint.
+/// A sink that discards the checkpoint.
 struct Nobody;
 
 impl CheckpointSink for Nobody {
@@ -70,7 +74,8 @@ impl CheckpointSink for Nobody {
     fn push(&mut self, _: &[u8]) {}
 }
 
-/// [`open_with`] without anybody who takes the checkpoint; see [`Engine::load_checkpoint`].
+/// Like [`open_with`], without a checkpoint sink. Use [`Engine::load_checkpoint`] to read the
+/// checkpoint afterwards.
 pub fn open<D: Disk>(
     disk: D,
     dir_for_messages: &Path,
@@ -80,11 +85,13 @@ pub fn open<D: Disk>(
     open_with(disk, dir_for_messages, options, identity, &mut Nobody)
 }
 
-/// Opens the directory of `disk`, which the caller has locked ([`crate::DirLock`]), and creates what is missing.
-/// `dir_for_messages` names it; `sink` is given the newest checkpoint, the one that [`Recovered`] names. Blocks.
+/// Opens the directory of `disk` and creates any missing files. Blocks. The caller must hold its
+/// [`crate::DirLock`]. `dir_for_messages` is the path shown in errors, and `sink` receives the
+/// checkpoint that [`Recovered`] reports.
 ///
-/// Errors: one that speaks of what the directory holds leaves it as it was. [`OpenError::NoSpace`] of a first open and
-/// [`OpenError::Io`] may leave files half made, which the next open removes or goes on from.
+/// Errors: an error about the directory's content leaves it unchanged. [`OpenError::NoSpace`] on a
+/// first open and [`OpenError::Io`] may leave partial files, which the next open deletes or
+/// completes.
 pub fn open_with<D: Disk>(
     disk: D,
     dir_for_messages: &Path,
@@ -148,29 +155,29 @@ struct Opening<'a> {
     io: Blocking<'a>,
     dir: String,
     report: Report,
-    /// Slots and checkpoints that a crash left half made.
+    /// Paths of temporary slots and checkpoints left by a crash.
     unfinished: Vec<String>,
-    /// Whether space is held for the next checkpoint.
+    /// Whether the spare file for the next checkpoint exists.
     has_spare: bool,
-    /// Whether a half of `META` is missing or damaged.
+    /// Whether one of the two copies in `META` is missing or corrupt.
     has_half_meta: bool,
 }
 
-/// The checkpoints of a directory, before anything is done about them.
+/// The checkpoint files found in a directory, classified but not yet modified.
 #[derive(Default)]
 struct Checkpoints {
-    /// Newest first.
+    /// The valid checkpoints, newest first.
     good: Vec<Kept>,
     bad: Vec<(u64, Check)>,
-    /// Older than the two that are kept, or parts of no use.
+    /// Paths to delete: checkpoints older than the two retained ones, and unusable snapshot parts.
     superseded: Vec<String>,
-    /// Of a snapshot that is newer than all of them, in order.
+    /// The parts of a snapshot that is newer than every checkpoint, in order.
     parts: Vec<Kept>,
 }
 
 impl Checkpoints {
-    /// Slots that have not been free since the newest good checkpoint was durable: it needs them, and it is kept until
-    /// two newer ones are.
+    /// Slots that cannot have been reused since the newest valid checkpoint became durable. That
+    /// checkpoint references them, and it is retained until two newer ones are durable.
     fn held(&self) -> &[u32] {
         match self.good.first() {
             Some(newest) if self.bad.len() < KEPT_COUNT => newest.slots(),
@@ -194,7 +201,7 @@ impl<'a> Opening<'a> {
 }
 
 impl Opening<'_> {
-    /// Reads `META`, or creates it in an empty directory. Whether it was created.
+    /// Reads `META`, or creates it in an empty directory. Also returns whether it was created.
     fn meta(&mut self, options: &Options, identity: Identity) -> Result<(Meta, bool), OpenError> {
         let exists = self.io.list("")?.iter().any(|name| name == META_PATH);
         let meta = if exists {
@@ -225,7 +232,8 @@ impl Opening<'_> {
         Ok(meta)
     }
 
-    /// Writes `META` anew if only one half of it is there. On a full disk the next open does it.
+    /// Rewrites `META` if only one of its two copies is intact. On a full disk, leaves that to the
+    /// next open.
     fn mend_meta(&mut self, meta: &Meta) -> Result<(), OpenError> {
         if !self.has_half_meta || meta::needs_all_room(meta) {
             return Ok(());
@@ -257,7 +265,8 @@ impl Opening<'_> {
         Ok(())
     }
 
-    /// Slots and checkpoints without `META` may be all that is left of somebody's data.
+    /// Rejects a directory that has slots or checkpoints but no `META`, because they may be the
+    /// only copy of the data.
     fn refuse_leftovers(&mut self) -> Result<(), OpenError> {
         let names = self.io.list("")?;
         for dir in [SLOT_DIR, CHECKPOINT_DIR] {
@@ -279,7 +288,7 @@ impl Opening<'_> {
             match slot_number(&name) {
                 Some((number, SlotName::Slot)) => numbers.push(number),
                 Some((number, SlotName::Temporary)) => {
-                    // It holds zeros and nobody has ever used it.
+                    // A temporary slot contains only zeros and was never used.
                     self.unfinished.push(slot_temporary_path(number));
                 }
                 None => self.report.unknown.push(format!("{SLOT_DIR}/{name}")),
@@ -319,7 +328,8 @@ impl Opening<'_> {
         Ok(files)
     }
 
-    /// Reads the newest checkpoints until two are good, the first of them whole; one that is bad is read twice.
+    /// Reads checkpoints, newest first, until two are valid. Only the first valid one is read
+    /// completely. A checkpoint that fails is read a second time.
     fn checkpoints(
         &mut self,
         meta: &Meta,
@@ -352,7 +362,7 @@ impl Opening<'_> {
                 self.checkpoint(meta, index, extent)
             };
             let mut result = read(sink)?;
-            // It may be the reading that is wrong: what is sound must not be moved aside.
+            // The read itself may have been faulty, and a valid checkpoint must not be quarantined.
             if result.is_err() && !mutant::is(Mutant::ReadOnceIsCut) {
                 result = read(sink)?;
             }
@@ -365,8 +375,8 @@ impl Opening<'_> {
         Ok(found)
     }
 
-    /// Finds the parts that a restart can go on from: those of the newest snapshot, up to the first that is missing or
-    /// damaged. They only save time, so the others go.
+    /// Finds the snapshot parts that a transfer can resume from: those of the newest snapshot, up
+    /// to the first missing or corrupt one. Parts only save time, so all others are deleted.
     fn parts(
         &mut self,
         meta: &Meta,
@@ -394,7 +404,7 @@ impl Opening<'_> {
         Ok(())
     }
 
-    /// One part, if its first and last block are sound.
+    /// Opens a snapshot part. Returns `None` unless its header, footer and slot table are valid.
     fn part(&mut self, meta: &Meta, index: u64, path: &str) -> Result<Option<Kept>, OpenError> {
         let (file, bytes) = self.io.open(path)?;
         let part = self.read_checkpoint(meta, index, file, bytes, Extent::Ends).ok();
@@ -404,7 +414,8 @@ impl Opening<'_> {
         Ok(part)
     }
 
-    /// Reads one checkpoint. The older of two is read whole only when it is needed.
+    /// Opens one checkpoint and verifies the given `extent` of it. The inner error means that it is
+    /// corrupt.
     fn checkpoint(
         &mut self,
         meta: &Meta,
@@ -463,7 +474,8 @@ impl Opening<'_> {
         Ok(Kept::new(header.info, header.salt, file, ValueSlots { slots, shown: 0 }))
     }
 
-    /// A slot whose absence leaves no hole is missed by the checkpoint whose values lie in it.
+    /// Checks that every slot referenced by a checkpoint exists. This detects a missing last slot,
+    /// which leaves no gap in the numbering.
     fn check_named_slots(
         &self,
         files: &[FileId],
@@ -476,7 +488,7 @@ impl Opening<'_> {
         }
     }
 
-    /// The table of slots at the start of a checkpoint.
+    /// Reads the slot table at the start of a checkpoint.
     fn checkpoint_slots(
         &mut self,
         header: &CheckpointHeader,
@@ -524,7 +536,8 @@ impl Opening<'_> {
         }
     }
 
-    /// Moves damaged checkpoints aside and removes unfinished and superseded ones.
+    /// Quarantines corrupt checkpoints and deletes unfinished and superseded files. Returns the
+    /// valid checkpoints and snapshot parts.
     fn settle(
         &mut self,
         checkpoints: Checkpoints,
@@ -558,7 +571,7 @@ impl Opening<'_> {
         Ok(())
     }
 
-    /// The file that holds space for the next checkpoint, whatever is in it.
+    /// Opens the spare file that reserves space for the next checkpoint, if it exists.
     fn spare(&mut self) -> Result<Option<SpareFile>, OpenError> {
         if !self.has_spare {
             return Ok(None);
@@ -567,7 +580,8 @@ impl Opening<'_> {
         Ok(Some(SpareFile { file, bytes }))
     }
 
-    /// Makes slot 0 of a new directory at once, so that the first write need not wait.
+    /// Creates slot 0 of a new directory synchronously, so that the first write does not wait for
+    /// it.
     fn make_first_slot(&mut self, meta: &Meta) -> Result<FileId, OpenError> {
         let path = slot_temporary_path(0);
         let file = self.io.create(&path)?;
@@ -599,9 +613,9 @@ impl Opening<'_> {
 }
 
 enum Extent<'a> {
-    /// All of it, given to somebody.
+    /// Verify the whole checkpoint and pass its body to the sink.
     Whole(&'a mut dyn CheckpointSink),
-    /// Header and footer.
+    /// Verify only the header, footer and slot table.
     Ends,
 }
 
@@ -650,7 +664,7 @@ enum CheckpointName {
     Temporary,
     Spare,
     Quarantined,
-    /// Of the snapshot at an index, and its number.
+    /// A snapshot part: the snapshot's index and the part's number.
     Part(u64, u32),
 }
 

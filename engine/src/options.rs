@@ -1,4 +1,4 @@
-//! Limits and tunables, each with its unit.
+//! Engine limits and tuning options.
 
 use crate::error::OpenError;
 use crate::format::{
@@ -6,58 +6,65 @@ use crate::format::{
     SLOT_BYTES_MIN,
 };
 
-/// Beyond this much copying a slot costs more than it gives back, and a slot of large values is never fuller.
+/// Upper limit for `clean_below_percent`. Above it, copying a slot costs more than it frees, and
+/// slots of large values never get fuller.
 const CLEAN_BELOW_PERCENT_MAX: u8 = 70;
-/// What an open does with entries that had been durable and that nothing holds any more.
+/// How an open handles entries that had been durable but are now corrupt.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash, Debug)]
 pub enum OnDamage {
-    /// It refuses the directory ([`OpenError::Damaged`]).
+    /// Reject the directory with [`OpenError::Damaged`].
     #[default]
     Refuse,
-    /// Where it is certain which entries these are, it hands them up ([`crate::FaultyRange`]) and goes on: they count as
-    /// present, reading them is an error, and the caller repairs them. Otherwise it refuses the directory.
+    /// If the affected entries are known exactly, report them as [`crate::FaultyRange`] and
+    /// continue. They count as present, reading them fails, and the caller repairs them. Otherwise
+    /// reject the directory.
     HandUp,
 }
 
-/// How an engine works. Only `slot_bytes` is part of the format.
+/// Engine configuration. Only `slot_bytes` is part of the on-disk format.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// The size of every slot: 1 MiB to 1 GiB, whole MiB, the same for the life of a directory.
+    /// The size of every slot: a multiple of 1 MiB, from 1 MiB to 1 GiB. Fixed when the directory
+    /// is created.
     pub slot_bytes: u64,
-    /// Frames in flight at once; 1 or more.
+    /// Maximum frames in flight; at least 1.
     pub inflight_frames_max: usize,
-    /// A further frame starts while one is in flight if this many bytes wait.
+    /// While a frame is in flight, another one starts once this many bytes are queued.
     pub further_frame_bytes: usize,
-    /// Entries are batched into a frame up to this size. One larger entry may make a frame up to a quarter of a slot.
+    /// Entries are batched into frames of up to this size. A single larger entry may produce a
+    /// frame of up to a quarter of a slot.
     pub frame_bytes_max: usize,
-    /// A further frame starts, whatever waits, if the oldest write has been in flight for this long.
+    /// Another frame starts, however little is queued, once the oldest write has been in flight for
+    /// this long.
     pub overdue_us: u64,
-    /// A NOTE frame follows when the pipeline has been empty for this long.
+    /// A NOTE frame is written after the log has been idle for this long.
     pub note_after_us: u64,
-    /// Recent frames are kept in memory for readers up to this size.
+    /// Size of the in-memory cache of recent frames.
     pub tail_bytes_max: usize,
-    /// Values that were read from the disk are kept in memory for readers up to this size; 0 keeps none.
+    /// Size of the cache of values read from disk; 0 disables it.
     pub cache_bytes_max: usize,
-    /// Free slots kept pre-written ahead of need, besides the reserve; 1 or more.
+    /// Number of free slots to keep pre-written, in addition to the reserve; at least 1.
     pub slots_ready: usize,
-    /// The cleaner gives slots back while less than this much of those that hold nothing but values is live, in
-    /// hundredths; at most 70, and 0 turns it off.
+    /// The garbage collector runs while the slots retained only for values are less than this
+    /// percent live. At most 70; 0 disables garbage collection.
     pub clean_below_percent: u8,
-    /// What the cleaner copies in a second when nobody writes, in bytes. Writers let it copy more.
+    /// The garbage collector's base copy rate. Foreground writes increase it.
     pub clean_bytes_per_second: u64,
-    /// How fast sealed segments and checkpoints are read through for damage, in bytes a second; 0 is not at all.
+    /// The scrubber's read rate for sealed segments and checkpoints; 0 disables the scrubber.
     pub scrub_bytes_per_second: u64,
-    /// Free slots that no entry takes before the file system is known to be full: those for what frees space.
+    /// Free slots reserved for entries that free space. Entries use them only once the file system
+    /// is full.
     pub slots_to_free: usize,
-    /// Free slots that no entry takes at all: those for hard state, resets and the cleaner.
+    /// Free slots reserved for the hard state, resets and garbage collection. Entries never use
+    /// them.
     pub slots_to_keep: usize,
-    /// What the files of the directory may have together, in bytes; 0 is what the file system has. Reaching it is like
+    /// Limit on the total size of the directory's files; 0 means no limit. Reaching it behaves like
     /// a full file system.
     pub space_bytes_max: u64,
-    /// What an open does with damaged entries.
+    /// How an open handles corrupt entries.
     pub on_damage: OnDamage,
-    /// Entries of this kind are what the caller must know before anything else: an open hands them up
-    /// ([`crate::Recovered::marked`]).
+    /// Entries of this kind are returned by the open ([`crate::Recovered::marked`]), for a caller
+    /// that needs them before it replays the log.
     pub marked_kind: Option<u8>,
     /// Seeds the salts of segments. Must differ between any two opens of a directory.
     pub seed: [u64; 2],
@@ -89,19 +96,19 @@ impl Default for Options {
 }
 
 impl Options {
-    /// The largest payload of one entry: its frame fills a quarter of a slot.
+    /// Maximum payload of one entry, whose frame then fills a quarter of a slot.
     pub fn entry_bytes_max(&self) -> usize {
         self.frame_limit() - FRAME_HEADER_BYTES - RECORD_HEADER_BYTES - RECORD_ALIGN_BYTES
     }
 
-    /// The least that a limit may be: the segment that is open, what is kept ready and in reserve, and as much again
-    /// as one slot for checkpoints.
+    /// The smallest valid `space_bytes_max`: the active segment, the ready and reserved slots, and
+    /// one slot's worth for checkpoints.
     pub fn space_bytes_min(&self) -> u64 {
         let slots = self.slots_ready + self.slots_to_free + self.slots_to_keep + 2;
         self.slot_bytes.saturating_mul(slots as u64)
     }
 
-    /// The largest frame in bytes.
+    /// Maximum frame size in bytes.
     pub(crate) fn frame_limit(&self) -> usize {
         let quarter = usize::try_from(self.slot_bytes / 4).expect("a quarter of at most 1 GiB");
         quarter / BLOCK_BYTES * BLOCK_BYTES

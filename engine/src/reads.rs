@@ -1,9 +1,11 @@
-//! Reading back: entries from memory or from a slot, bodies of checkpoints. Each read is a small job: it takes what
-//! memory holds, asks the disk for the next span, verifies it, and goes on.
+//! Asynchronous reads of entries, values and checkpoint bodies. Each read takes what is in memory,
+//! then reads and verifies the rest from disk, one span at a time.
 //!
-//! Invariant: a slot with a read in flight is not reused, and what was read is checked against the frame that the
-//! index named when the read was submitted: salt, place, sequence number, every checksum. A damaged payload is an error of
-//! its own entry alone.
+//! Invariants:
+//! - A slot with a read in flight is not reused.
+//! - A frame read from disk is checked against the index entry from when the read was submitted:
+//!   salt, address, sequence number and all checksums.
+//! - A corrupt payload fails only its own entry.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -33,10 +35,10 @@ use crate::values::read::{Reader, Reading, Span, ValuesRead};
 
 /// Adjacent frames are read together up to this size.
 const SPAN_BYTES_MAX: usize = 1 << 20;
-/// The most body bytes of a checkpoint that one read brings.
+/// Maximum checkpoint body bytes returned by one read.
 const BODY_BYTES_MAX: usize = 1 << 20;
 
-/// Everything a read may need.
+/// The parts of the engine that reads use.
 pub(crate) struct Context<'a> {
     pub(crate) log: &'a Log,
     pub(crate) reader: &'a Reader,
@@ -49,11 +51,11 @@ pub(crate) struct Context<'a> {
 /// The reads in progress.
 #[derive(Debug, Default)]
 pub(crate) struct Reads {
-    /// Those that wait for the disk, by the number in their tag.
+    /// Reads waiting for the disk, keyed by the number in their I/O tag.
     waiting: BTreeMap<u64, Read>,
-    /// Those that have not looked at anything yet, or wait for their entries to be put into a frame.
+    /// Entry reads that have not started, or whose entries are not in a frame yet.
     fresh: Vec<EntryRead>,
-    /// Requests for values of which spans are outstanding.
+    /// Value requests with outstanding disk reads, by request number.
     values: BTreeMap<u64, ValuesRead>,
     values_read: u64,
     next: u64,
@@ -63,7 +65,7 @@ pub(crate) struct Reads {
 enum Read {
     Entries(EntryRead, Vec<FrameRef>),
     Body(BodyRead),
-    /// A span of the request of this number.
+    /// One span of the value request with this number.
     Values(u64, Span),
 }
 
@@ -73,10 +75,11 @@ struct EntryRead {
     first: u64,
     last: u64,
     bytes_max: usize,
-    /// What has been collected.
+    /// The entries collected so far.
     entries: Vec<Entry>,
     bytes: usize,
-    /// The index's generation that it belongs to: a truncation makes it begin anew.
+    /// The log index's generation when the read started. A truncation changes it and restarts the
+    /// read.
     generation: u64,
 }
 
@@ -85,7 +88,7 @@ struct BodyRead {
     id: u64,
     index: u64,
     salt: u64,
-    /// Of table and body; the offset likewise counts from the table.
+    /// Size of the slot table plus the body. `offset` also counts from the start of the table.
     body_bytes: u64,
     offset: u64,
     bytes: usize,
@@ -97,12 +100,12 @@ impl Reads {
         self.fresh.push(EntryRead { id, first, last, bytes_max, entries, bytes: 0, generation: 0 });
     }
 
-    /// Values that came from the disk since the open.
+    /// Number of values read from disk since the open.
     pub(crate) fn values_read(&self) -> u64 {
         self.values_read
     }
 
-    /// Reads values. Whoever asks keeps the slots pinned that they lie in.
+    /// Starts reading values. The caller must have pinned their slots.
     pub(crate) fn begin_values(
         &mut self,
         id: u64,
@@ -146,7 +149,8 @@ impl Reads {
         context.events.push(Event::Values { id: read.id, results: read.finish() });
     }
 
-    /// Answers what can be answered and asks the disk for the rest.
+    /// Completes the pending entry reads that memory can serve, and submits disk reads for the
+    /// rest.
     pub(crate) fn advance(&mut self, context: &mut Context<'_>) {
         for mut read in std::mem::take(&mut self.fresh) {
             read.restart(context.log);
@@ -154,7 +158,8 @@ impl Reads {
         }
     }
 
-    /// Reads of a checkpoint's body. The checkpoint is kept while the read is in flight.
+    /// Starts reading from a checkpoint's body. The checkpoint is retained while the read is in
+    /// flight.
     pub(crate) fn begin_body(
         &mut self,
         id: u64,
@@ -189,7 +194,7 @@ impl Reads {
         );
     }
 
-    /// The disk has answered.
+    /// Handles the completion of disk read `number`.
     pub(crate) fn complete(
         &mut self,
         number: u64,
@@ -274,7 +279,7 @@ enum Progress {
     /// The entries are not in a frame yet.
     Wait,
     Done(Result<Vec<Entry>, ReadError>),
-    /// These adjacent frames must come from the disk.
+    /// These adjacent frames must be read from disk.
     Span(Vec<FrameRef>),
 }
 
@@ -289,7 +294,7 @@ impl EntryRead {
         self.entries.last().map_or(self.first, |entry| entry.index + 1)
     }
 
-    /// Whether another entry is wanted.
+    /// Whether the read needs another entry.
     fn wants_more(&self, log: &Log) -> bool {
         let last = self.last.min(log.index().last().index);
         self.entries.is_empty() || (self.next() <= last && self.bytes < self.bytes_max)
@@ -332,12 +337,12 @@ impl EntryRead {
         Progress::Done(Ok(std::mem::take(&mut self.entries)))
     }
 
-    /// What has been collected is an answer; with nothing collected there is only the error.
+    /// Ends the read early. Returns the entries collected so far, or `error` if there are none.
     fn finish(&mut self, error: ReadError) -> Result<Vec<Entry>, ReadError> {
         if self.entries.is_empty() { Err(error) } else { Ok(std::mem::take(&mut self.entries)) }
     }
 
-    /// Takes verified frames out of what the disk brought.
+    /// Verifies the frames read from disk and collects their entries.
     fn take_span(
         &mut self,
         span: &[FrameRef],
@@ -362,8 +367,8 @@ impl EntryRead {
         Ok(())
     }
 
-    /// Takes the live entries of a frame that are wanted, up to one whose payload is damaged. `start` is where the frame
-    /// starts in `whole`.
+    /// Collects the requested live entries of a frame, up to the first corrupt payload. `start` is
+    /// the frame's offset in `whole`.
     fn take_records(
         &mut self,
         frame: &FrameRef,
@@ -396,7 +401,7 @@ impl EntryRead {
     }
 }
 
-/// The records that a frame does not replace itself.
+/// The entry records of a frame that no later record of that frame replaces.
 fn live_records(records: &[Record]) -> Vec<&Record> {
     let mut live: Vec<&Record> = Vec::with_capacity(records.len());
     for record in records {
@@ -419,7 +424,7 @@ fn is_repair(record: &Record) -> bool {
     matches!(record.kind, RecordKind::Repair(_))
 }
 
-/// Frames that lie one after the other on disk, from `first` on.
+/// The frames, starting at `first`, that are contiguous on disk and can be fetched in one read.
 fn span_of(first: FrameRef, log: &Log, last: u64) -> Vec<FrameRef> {
     let mut span: Vec<FrameRef> = Vec::new();
     let mut bytes = 0;
@@ -455,7 +460,7 @@ fn verified_records(place: &FramePlace, bytes: &[u8], tag: LogTag) -> Result<Vec
     }
 }
 
-/// These entries of a frame cannot be read.
+/// The error for corrupt `entries` (first and last index) of `frame`.
 fn damaged(frame: &FrameRef, entries: (u64, u64), check: Check) -> ReadError {
     let FramePlace { slot, seq, .. } = frame.place;
     let (offset, indices, proof) = (frame.place.offset(), Some(entries), None);

@@ -1,62 +1,64 @@
-//! What an open found, for the caller and for people.
+//! The recovered state and the recovery report that an open returns.
 
 use std::fmt;
 
 use crate::damage::{Check, FaultyRange, Hole, HoleFate, TornTail};
 use crate::types::{CheckpointInfo, Entry, HardState, Position};
 
-/// What a directory held. Everything in it is durable.
+/// The state recovered from a directory. All of it is durable.
 #[derive(Clone, Debug)]
 pub struct Recovered {
-    /// The directory was new.
+    /// Whether this open created the directory's `META`.
     pub created: bool,
     /// Term and vote.
     pub hard_state: HardState,
-    /// The newest good checkpoint.
+    /// The newest valid checkpoint.
     pub checkpoint: Option<CheckpointInfo>,
-    /// The entry before the first stored one; (0, 0) at the beginning.
+    /// The entry before the first stored one; (0, 0) for a log that starts at index 1.
     pub log_start: Position,
-    /// The last entry.
+    /// The last entry of the log.
     pub last: Position,
-    /// (term, first index) of each run of stored entries.
+    /// The (term, first index) of each run of stored entries with the same term.
     pub terms: Vec<(u64, u64)>,
-    /// Entries that are damaged, in order; only with [`crate::OnDamage::HandUp`]. They count in everything above;
-    /// [`crate::format::TERM_UNKNOWN`] stands in `terms` where nothing states the term of one.
+    /// The corrupt entries, in order; empty unless [`crate::OnDamage::HandUp`] is set. They count
+    /// as present in the other fields. An unknown term appears in `terms` as
+    /// [`crate::format::TERM_UNKNOWN`].
     pub faulty: Vec<FaultyRange>,
-    /// Every entry of [`crate::Options::marked_kind`] that the log holds after the newest checkpoint, by index. Faulty ones
-    /// are not among them: of what kind they are is not told.
+    /// All entries of [`crate::Options::marked_kind`] after the newest checkpoint, in index order.
+    /// Excludes faulty entries, whose kind is not reported.
     pub marked: Vec<Entry>,
-    /// How it was found.
+    /// Statistics and findings of the recovery.
     pub report: Report,
 }
 
-/// How recovery went.
+/// Statistics and findings of a recovery.
 #[derive(Clone, Default, Debug)]
 pub struct Report {
-    /// Slots in the directory.
+    /// Number of slots in the directory.
     pub slots: usize,
-    /// Segments that were replayed.
+    /// Number of segments replayed.
     pub segments: usize,
-    /// Frames in them.
+    /// Number of frames replayed.
     pub frames: u64,
     /// Bytes that were read from slots.
     pub bytes_scanned: u64,
-    /// The tail that was cut.
+    /// The torn tail that was truncated, if any.
     pub torn: Option<TornTail>,
-    /// Damaged frames that had been durable, in order, and what becomes of each.
+    /// Corrupt frames that had been durable, in order, and how recovery handled each hole.
     pub holes: Vec<(Hole, HoleFate)>,
-    /// A checkpoint from a peer replaced the log.
+    /// Whether a peer's snapshot replaced the log.
     pub was_reset: bool,
-    /// What `META` fails. It holds everything twice, and was read from the other half and written anew.
+    /// The check that one copy in `META` failed. The open used the other copy and rewrote the file.
     pub meta_damage: Option<Check>,
-    /// Damaged checkpoints that were moved aside: the new path and what they failed.
+    /// The new path and failed check of each quarantined checkpoint.
     pub quarantined: Vec<(String, Check)>,
-    /// Files that recovery does not know and left alone.
+    /// Unrecognized files, which recovery left untouched.
     pub unknown: Vec<String>,
 }
 
 impl Report {
-    /// Something that had been durable is damaged. A torn tail is not: nothing of it had been acknowledged.
+    /// Whether durable data is corrupt. A torn tail does not count, because none of it was
+    /// acknowledged.
     pub fn has_damage(&self) -> bool {
         !self.holes.is_empty() || !self.quarantined.is_empty() || self.meta_damage.is_some()
     }

@@ -1,38 +1,39 @@
-//! How much room there is, in words that say what may be proposed.
+//! Computes the space level, which determines what the caller may propose.
 //!
 //! ```text
-//! Plenty   slots are ready ahead of need, or can be made
-//! Low      none can be made: the reserve takes what frees space and holds a cluster together
-//! Full     of that, enough is written for now: the next checkpoint comes first
+//! Plenty   slots are ready or can be created
+//! Low      no slot can be created; the reserve accepts only entries that free space or keep the
+//!          cluster running
+//! Full     the budget for those entries is spent until the next checkpoint
 //! ```
 //!
-//! What frees space is itself written to the log, and gives its slot back only two checkpoints later. So it is paced by
-//! checkpoints: half a slot of log from the moment that the room is low, and again from the begin of each checkpoint
-//! that becomes durable. The log after the older of two checkpoints is then about one slot long, and the reserve never
-//! runs out, whatever is proposed and however little it frees.
+//! An entry that frees space is itself written to the log, and its slot is freed only two
+//! checkpoints later. Such entries are therefore limited to half a slot, counted from when space
+//! became low or the newest durable checkpoint began. The log after the older checkpoint then stays
+//! about one slot long, so the reserve never runs out, however little the entries free.
 
 use crate::mutant::{self, Mutant};
 use crate::types::Room;
 
-/// What the room depends on.
+/// The inputs that determine the space level.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Reading {
-    /// Too few slots are free, and none can be made.
+    /// Too few slots are free, and no more can be created.
     pub(crate) is_starved: bool,
-    /// Entries get no further slot.
+    /// No further slot is available for entries.
     pub(crate) is_exhausted: bool,
-    /// What the open segment has left.
+    /// Free bytes in the active segment.
     pub(crate) open_bytes_left: u64,
     /// Bytes of segments filled since the open.
     pub(crate) consumed_bytes: u64,
 }
 
-/// Tells how much room there is.
+/// Tracks the space level.
 #[derive(Debug)]
 pub(crate) struct Gauge {
     room: Room,
     slot_bytes: u64,
-    /// What the log had consumed when the present half of a slot began.
+    /// Log bytes consumed when the current half-slot budget began.
     paced_from: u64,
 }
 
@@ -45,17 +46,19 @@ impl Gauge {
         self.room
     }
 
-    /// How much of what frees space may still be written before the next checkpoint. Only while the room is not plenty.
+    /// Bytes of space-freeing entries that may be written before the next checkpoint. Meaningful
+    /// only while space is low.
     pub(crate) fn pace_bytes_left(&self, consumed_bytes: u64) -> u64 {
         (self.slot_bytes / 2).saturating_sub(consumed_bytes - self.paced_from)
     }
 
-    /// A checkpoint is durable that was begun when the log had consumed so much.
+    /// Restarts the budget for a durable checkpoint that began when the log had consumed
+    /// `consumed_bytes`.
     pub(crate) fn checkpoint_begun_at(&mut self, consumed_bytes: u64) {
         self.paced_from = self.paced_from.max(consumed_bytes);
     }
 
-    /// Looks again; the room if it has changed.
+    /// Recomputes the space level and returns it if it changed.
     pub(crate) fn observe(&mut self, reading: Reading) -> Option<Room> {
         if self.room == Room::Plenty {
             self.paced_from = reading.consumed_bytes;
@@ -66,7 +69,7 @@ impl Gauge {
 
     fn of(&self, reading: Reading) -> Room {
         let is_spent = self.pace_bytes_left(reading.consumed_bytes) == 0;
-        // What is left of the open segment then is for raft's own entries.
+        // Without another slot, the rest of the active segment is reserved for Raft's own entries.
         let is_at_end = reading.is_exhausted && reading.open_bytes_left < self.slot_bytes / 4;
         match reading.is_starved {
             true if mutant::is(Mutant::PaceIgnored) => Room::Low,

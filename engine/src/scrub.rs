@@ -1,16 +1,16 @@
-//! The scrubber: it reads what nobody reads, so that rot is found while other copies are sound.
+//! The scrubber reads cold data in the background, to find bit rot while other nodes still have
+//! intact copies.
 //!
-//! A pass goes over every slot that holds a sealed segment that something still needs, in the order of their numbers, and
-//! then over every kept checkpoint. It verifies all that `wal verify` does of them, from the device and never from
-//! memory, and goes on behind what is damaged. It changes nothing and halts nothing: what the device refuses to give is
-//! reported like bytes that are not what was written.
+//! A pass covers every needed sealed segment in slot order, then every retained checkpoint. It runs
+//! the checks of `wal verify`, always reads from the device, and continues after corruption. It
+//! never modifies data or halts the engine: a read error is reported as corruption.
 //!
 //! Invariants:
-//! - One read is in flight at most, of at most [`PIECE_BYTES`], and the next one is due when the rate allows it.
-//! - It keeps no slot from being freed or opened anew, and a checkpoint from being removed for one read at most. Before a
-//!   piece is judged its slot must be in the same life and still needed; else what was read means nothing.
-//! - A pass reports a place once.
-//! - The segment that is being written is left alone: its end is not known.
+//! - At most one read, of at most [`PIECE_BYTES`], is in flight, and reads obey the rate limit.
+//! - The scrubber never keeps a slot from being freed or reused, and delays a checkpoint's deletion
+//!   by at most one read. It discards a chunk if its slot was freed or reused during the read.
+//! - A pass reports each location once.
+//! - The active segment is skipped, because its end is not known.
 
 mod checkpoint;
 pub(crate) mod segment;
@@ -34,13 +34,14 @@ use crate::mutant::{self, Mutant};
 use crate::segment::slots::SlotTable;
 use crate::types::Meta;
 
-/// The most that is read at once: a commit behind it waits for about 250 µs.
+/// Maximum size of one scrubber read. A commit queued behind it waits about 250 µs.
 const PIECE_BYTES: usize = 256 << 10;
 
-/// From the beginning of one pass to that of the next, at least: a small directory is not read over and over.
+/// Minimum interval between the starts of two passes, so that a small directory is not read
+/// continuously.
 const PASS_US_MIN: u64 = 3_600_000_000;
 
-/// What the scrubber looks at.
+/// The parts of the engine that the scrubber uses.
 pub(crate) struct Context<'a> {
     pub(crate) meta: &'a Meta,
     pub(crate) slots: &'a SlotTable,
@@ -48,23 +49,24 @@ pub(crate) struct Context<'a> {
     pub(crate) disk: &'a mut dyn Disk,
 }
 
-/// The job.
+/// The background scrubber.
 #[derive(Debug)]
 pub(crate) struct Scrub {
-    /// 0 is off.
+    /// Read rate limit; 0 disables the scrubber.
     bytes_per_second: u64,
     pass: Option<Pass>,
     reading: Option<Reading>,
-    /// When the rate allows the next read.
+    /// When the rate limit allows the next read.
     due_us: u64,
     /// When the next pass may begin.
     pass_due_us: u64,
-    /// A buffer to read into again.
+    /// A read buffer kept for reuse.
     spare: Option<AlignedBuf>,
     status: ScrubStatus,
 }
 
-/// What has not been looked at in this pass: slots from one number to another, then checkpoints from an index on.
+/// The remaining work of a pass: the slots `next_slot..slots_end`, then the checkpoints from
+/// `next_index` on.
 #[derive(Debug)]
 struct Pass {
     next_slot: u32,
@@ -79,28 +81,30 @@ enum Target {
     Checkpoint { index: u64, check: CheckpointCheck },
 }
 
-/// A piece of the target on its way.
+/// A chunk of the current segment or checkpoint that is being read.
 #[derive(Debug)]
 struct Reading {
     offset: u64,
-    /// How much is wanted.
+    /// The chunk's length in bytes.
     wanted: usize,
-    /// What has come of it.
+    /// The bytes read so far.
     got: Bytes,
-    /// After the device has refused the piece: block by block, so that one bad sector costs no more than its block.
+    /// Set after a read error. The chunk is then read block by block, so that a bad sector loses
+    /// only its block.
     by_blocks: bool,
-    /// Whether a read of it is in flight.
+    /// Whether a read for this chunk is in flight.
     is_in_flight: bool,
 }
 
-/// Bytes as they were read, [`UNREADABLE`] where nothing came, and the offsets of blocks that the device refused.
+/// The bytes read, filled with [`UNREADABLE`] where a read failed, and the offsets of the
+/// unreadable blocks.
 #[derive(Debug, Default)]
 struct Bytes {
     bytes: Vec<u8>,
     refused: Vec<u64>,
 }
 
-/// Whether a block of these `bytes` from `offset` on was refused.
+/// Whether an unreadable block starts in `offset..offset + bytes`.
 fn is_refused(refused: &[u64], offset: u64, bytes: usize) -> bool {
     let range = offset..offset + bytes as u64;
     refused.iter().any(|at| range.contains(at))
@@ -124,7 +128,8 @@ impl Scrub {
         ScrubStatus { at, ..self.status }
     }
 
-    /// When `advance` has something to do although nothing else happens.
+    /// When `advance` should next be called; `None` if the scrubber is disabled or a read is in
+    /// flight.
     pub(crate) fn next_due_us(&self) -> Option<u64> {
         let is_in_flight = self.reading.as_ref().is_some_and(|reading| reading.is_in_flight);
         if self.bytes_per_second == 0 || is_in_flight {
@@ -134,7 +139,7 @@ impl Scrub {
         Some(due_us.max(self.due_us))
     }
 
-    /// Asks for the next piece when it is due.
+    /// Submits the next read if it is due, starting or finishing a pass as needed.
     pub(crate) fn advance(&mut self, now_us: u64, context: &mut Context<'_>) {
         if self.next_due_us().is_none_or(|due_us| now_us < due_us) {
             return;
@@ -167,14 +172,15 @@ impl Scrub {
         let buf = spare.unwrap_or_else(|| AlignedBuf::zeroed(bytes));
         context.disk.submit(Class::Scrub, Owner::Scrub.tag(), Op::Read { file, offset, buf });
         self.status.bytes += bytes as u64;
-        // The next one waits for as long as this one may take at the rate. Time that is missed is not made up for.
+        // Delay the next read by this read's cost at the configured rate. Idle time earns no
+        // credit.
         if !mutant::is(Mutant::ScrubUnpaced) {
             let cost_us = (bytes as u64 * 1_000_000).div_ceil(self.bytes_per_second);
             self.due_us = now_us.saturating_add(cost_us);
         }
     }
 
-    /// The disk has answered.
+    /// Handles the completion of a read and reports any corruption in `events`.
     pub(crate) fn complete(
         &mut self,
         result: io::Result<Done>,
@@ -207,12 +213,13 @@ impl Pass {
         Pass { next_slot: 0, slots_end, next_index: 0, target: None }
     }
 
-    /// What nobody needs any more, or was opened anew, is not looked at further.
+    /// Abandons the current segment or checkpoint if it was freed, reused or deleted.
     fn drop_lost_target(&mut self, context: &Context<'_>) {
         self.target = self.target.take().filter(|target| target.is_there(context));
     }
 
-    /// The next piece, of the target or the one after it; none at the end of the pass.
+    /// The next chunk to read, from the current target or the next one. `None` at the end of the
+    /// pass.
     fn next_piece(&mut self, context: &Context<'_>) -> Option<Reading> {
         loop {
             if let Some((offset, bytes)) = self.target.as_ref().and_then(Target::next_piece) {
@@ -273,7 +280,7 @@ impl Target {
         }
     }
 
-    /// Judges a piece; the damage that is certain by now.
+    /// Verifies a chunk and returns the corruption that is now confirmed.
     fn take(&mut self, piece: &Reading) -> Vec<Rot> {
         match self {
             Target::Segment { check, .. } => {
@@ -297,7 +304,7 @@ impl Reading {
         Reading { offset, wanted, got, by_blocks: false, is_in_flight: false }
     }
 
-    /// What is to be read next of it: (offset, bytes).
+    /// The (offset, length) of the next read for this chunk.
     fn next_read(&self) -> (u64, usize) {
         let got = self.got.bytes.len();
         let bytes = if self.by_blocks { BLOCK_BYTES } else { self.wanted - got };
@@ -308,7 +315,7 @@ impl Reading {
         self.got.bytes.len() == self.wanted
     }
 
-    /// Takes what a read has brought; gives the buffer back where there is one.
+    /// Stores the result of a read. Returns the buffer for reuse, if the read succeeded.
     fn take(&mut self, result: io::Result<Done>) -> Option<AlignedBuf> {
         let (offset, bytes) = self.next_read();
         let (buf, read) = match result {
@@ -323,7 +330,7 @@ impl Reading {
         let given = buf.as_ref().map_or(&[][..], |buf| &buf.as_slice()[..read]);
         self.got.bytes.extend_from_slice(given);
         self.got.bytes.resize(self.got.bytes.len() + bytes - read, UNREADABLE);
-        // Where the file ends too early there are no bytes either.
+        // Blocks beyond the end of a truncated file also count as unreadable.
         let missing = (offset..offset + bytes as u64).step_by(BLOCK_BYTES);
         let is_missing = |at: &u64| at + BLOCK_BYTES as u64 > offset + read as u64;
         self.got.refused.extend(missing.filter(is_missing));

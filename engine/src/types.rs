@@ -1,4 +1,4 @@
-//! The words the engine and its caller share. The engine orders terms for nobody and reads no payload.
+//! Types shared between the engine and its caller. The engine does not interpret terms or payloads.
 
 use std::fmt;
 
@@ -11,9 +11,9 @@ use crate::format::{
 /// One entry of the log by index and term. (0, 0) is the position before the first entry.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Position {
-    /// 1-based; dense.
+    /// The entry's index. Indices start at 1 and have no gaps.
     pub index: u64,
-    /// Opaque to the engine.
+    /// The entry's term; opaque to the engine.
     pub term: u64,
 }
 
@@ -23,42 +23,44 @@ impl fmt::Display for Position {
     }
 }
 
-/// What a voter must not forget. Restated in every frame and every segment header.
+/// Raft's persistent term and vote. Repeated in every frame and segment header.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash, Debug)]
 pub struct HardState {
     /// The current term.
     pub term: u64,
-    /// Who got this node's vote in it; 0 is nobody.
+    /// The node that received this node's vote in `term`; 0 if none.
     pub vote: u64,
 }
 
-/// One raft index.
+/// One Raft log entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Entry {
-    /// Its index; 1 or more.
+    /// The entry's index; at least 1.
     pub index: u64,
-    /// Its term.
+    /// The entry's term.
     pub term: u64,
-    /// Opaque to the engine, which hands those of one kind up when it is opened: [`crate::Options::marked_kind`].
+    /// Caller-defined type tag. An open returns the entries of [`crate::Options::marked_kind`].
     pub kind: u8,
-    /// At most [`crate::Options::entry_bytes_max`] bytes.
+    /// The entry's data; at most [`crate::Options::entry_bytes_max`] bytes.
     pub payload: Bytes,
 }
 
-/// Where bytes lie on this node's disk: a slot and an offset in it, a multiple of 16. It means nothing on another node,
-/// and nothing here once the slot is used anew; see [`crate::Reader::pin`].
+/// An address on this node's disk: a slot and a 16-byte-aligned offset. It is meaningless on other
+/// nodes, and becomes invalid when the slot is reused; see [`crate::Reader::pin`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Location(u64);
 
 impl Location {
-    /// Requires: `offset` is a multiple of 16 within the largest slot.
+    /// Creates a location.
+    ///
+    /// Requires: `offset` is a multiple of 16 and below the maximum slot size.
     pub fn new(slot: u32, offset: u64) -> Location {
         assert!(offset.is_multiple_of(RECORD_ALIGN_BYTES as u64));
         assert!(offset < SLOT_BYTES_MAX);
         Location((u64::from(slot) << 32) | (offset / RECORD_ALIGN_BYTES as u64))
     }
 
-    /// The slot.
+    /// The slot's number.
     pub fn slot(self) -> u32 {
         u32::try_from(self.0 >> 32).expect("half of a word")
     }
@@ -68,18 +70,19 @@ impl Location {
         (self.0 & u64::from(u32::MAX)) * RECORD_ALIGN_BYTES as u64
     }
 
-    /// The place so many bytes further on; a multiple of 16.
+    /// The location `bytes` further into the same slot. `bytes` must be a multiple of 16.
     #[must_use]
     pub fn plus(self, bytes: usize) -> Location {
         Location::new(self.slot(), self.offset() + bytes as u64)
     }
 
-    /// As a number, to be stored.
+    /// Encodes the location as an integer for storage.
     pub fn to_u64(self) -> u64 {
         self.0
     }
 
-    /// The inverse of [`Location::to_u64`]; none for a number that names no place in any slot.
+    /// The inverse of [`Location::to_u64`]. Returns `None` if the offset exceeds the maximum slot
+    /// size.
     pub fn from_u64(number: u64) -> Option<Location> {
         let location = Location(number);
         (location.offset() < SLOT_BYTES_MAX).then_some(location)
@@ -92,12 +95,12 @@ impl fmt::Display for Location {
     }
 }
 
-/// A value to be read: the value's bytes follow its key's at `location`.
+/// A request to read one value. The key is stored at `location`, and the value follows it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Wanted {
-    /// Where the key starts.
+    /// The location of the key's first byte.
     pub location: Location,
-    /// The key that must lie there.
+    /// The key that must be stored at `location`.
     pub key: Bytes,
     /// The length of the value.
     pub value_bytes: u32,
@@ -105,121 +108,129 @@ pub struct Wanted {
     pub checksum: u32,
 }
 
-/// One write of the caller, applied to the log in the order of its fields.
+/// One write to the log. Its fields take effect in declaration order.
 #[derive(Clone, Default, Debug)]
 pub struct Append {
-    /// The caller's number of it; dense and rising. [`Event::Durable`](crate::Event::Durable) names it.
+    /// The write's number, assigned consecutively by the caller.
+    /// [`Event::Durable`](crate::Event::Durable) reports it.
     pub write: u64,
-    /// The hard state from now on.
+    /// The new hard state, if it changes.
     pub hard_state: Option<HardState>,
     /// Drops every entry and continues after this position. Requires a durable checkpoint there.
     pub reset: Option<Position>,
-    /// Faulty entries once more ([`crate::FaultyRange`]), in any order: each in its own term, and the payload as it was.
-    /// They replace nothing.
+    /// Intact copies of faulty entries ([`crate::FaultyRange`]), in any order, each with its
+    /// original term and payload. Repairs do not truncate the log.
     pub repairs: Vec<Entry>,
-    /// Consecutive indices. The first one may lie at or below the last index: it and everything above are replaced.
+    /// Entries with consecutive indices. If the first index is already in the log, that entry and
+    /// all later ones are replaced.
     pub entries: Vec<Entry>,
 }
 
-/// Who made a checkpoint.
+/// The source of a checkpoint.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum CheckpointOrigin {
-    /// This node, from its own state.
+    /// Taken from this node's own state.
     Local,
-    /// A peer; received as a snapshot.
+    /// Received from a peer as a snapshot.
     Installed,
-    /// Likewise, but this is a part of it: what has arrived so far, so that a restart need not begin anew.
+    /// A part of an incoming snapshot, stored so that the transfer can resume after a restart.
     Part,
 }
 
 /// A durable, verified checkpoint.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct CheckpointInfo {
-    /// The last entry that it contains.
+    /// The last entry that the checkpoint contains.
     pub at: Position,
-    /// Whether a peer made it.
+    /// Whether the checkpoint was received from a peer.
     pub installed: bool,
-    /// While it is kept, the log is kept from the entry after this one on; at most `at`.
+    /// While the checkpoint is retained, so are the log entries after this position. At most `at`.
     pub keeps_after: Position,
-    /// Bytes of its body.
+    /// Size of the checkpoint's body.
     pub body_bytes: u64,
-    /// Every frame up to this sequence number was durable when it was begun.
+    /// Durability watermark: every frame up to this sequence number was durable when the checkpoint
+    /// began.
     pub durable_seq: u64,
-    /// How many slots hold values of it.
+    /// Number of slots that hold the checkpoint's values.
     pub slots_count: u32,
 }
 
 impl CheckpointInfo {
-    /// Bytes of the table of slots that comes before the body.
+    /// Size of the slot table that precedes the body, including padding.
     pub(crate) fn table_bytes(&self) -> u64 {
         let bytes = u64::from(self.slots_count) * CHECKPOINT_SLOT_BYTES as u64;
         bytes.next_multiple_of(CHECKPOINT_SLOTS_ALIGN_BYTES as u64)
     }
 
-    /// Bytes of table and body.
+    /// Size of the slot table plus the body.
     pub(crate) fn stored_bytes(&self) -> u64 {
         self.table_bytes().saturating_add(self.body_bytes)
     }
 }
 
-/// Whether there is room, and for which entries.
+/// The disk space level, which determines the entries that may be appended.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash, Debug)]
 pub enum Room {
-    /// Slots are ready ahead of need.
+    /// Slots are ready or can be created. Any entry may be appended.
     #[default]
     Plenty,
-    /// No further slot can be made: what is left is for entries that free space or hold a cluster together.
+    /// No more slots can be created. The remaining space is for entries that free space or keep the
+    /// cluster running.
     Low,
-    /// Likewise, and enough of those is written for now: the next checkpoint comes first.
+    /// No more slots can be created, and the budget for space-freeing entries is spent until the
+    /// next checkpoint.
     Full,
 }
 
-/// Whose values lie in no entry.
+/// The writer of a batch in a value segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum ValuesOwner {
-    /// The caller's, who is taking a snapshot in.
+    /// The caller, while receiving a snapshot.
     Snapshot,
-    /// The caller's, who has got back what this disk had lost.
+    /// The caller, while repairing corrupt values.
     Mender,
-    /// The cleaner's.
+    /// The garbage collector.
     Cleaner,
 }
 
-/// The slots that hold the values of one state, as they were at the moment at which it was asked for; for the
-/// checkpoint of that state. [`crate::Engine::value_slots`] gives them; the default is for a state without values.
+/// A capture of the caller's state for a checkpoint: the slots that held its values at that time.
+/// Created by [`crate::Engine::value_slots`]; the default represents a state without values.
 #[derive(Clone, Default, Debug)]
 pub struct ValueSlots {
     pub(crate) slots: Vec<u32>,
-    /// The number of the state among those that were shown since the open.
+    /// Capture number: counts the calls to [`crate::Engine::value_slots`] since the open, which
+    /// orders captures relative to value moves.
     pub(crate) shown: u64,
 }
 
-/// The identity of a data directory and what the application stores beside it.
+/// The content of `META`: a data directory's identity and the application metadata.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Meta {
     /// The format version of every file.
     pub format: u16,
-    /// Random; mixed into every frame's checksum, so that no other log's frame is ever taken for ours.
+    /// Random ID mixed into every frame header's checksum, so that frames of another log are
+    /// rejected.
     pub log_id: u128,
-    /// The node's number.
+    /// The node ID.
     pub node: u64,
-    /// Random; tells a wiped directory from the one before.
+    /// Random ID that distinguishes a wiped directory from its predecessor.
     pub incarnation: u128,
     /// The size of every slot.
     pub slot_bytes: u64,
     /// At least this many slots exist.
     pub slots_min: u32,
-    /// Opaque to the engine; at most 64 KiB.
+    /// Application metadata; opaque to the engine and at most 64 KiB.
     pub application: Vec<u8>,
 }
 
-/// Who opens a directory. `incarnation` and `log_id` count only when it is new.
+/// The identity of the node that opens a directory. `incarnation` and `log_id` are used only when
+/// the directory is created.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Identity {
-    /// The node's number; 1 or more.
+    /// The node ID; at least 1.
     pub node: u64,
-    /// Random.
+    /// Random value for [`Meta::incarnation`].
     pub incarnation: u128,
-    /// Random.
+    /// Random value for [`Meta::log_id`].
     pub log_id: u128,
 }

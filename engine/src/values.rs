@@ -1,4 +1,5 @@
-//! Values by location: reading them, and moving the live ones together so that slots become free.
+//! Values addressed by location: reading, caching, writing, and the garbage collection that
+//! compacts live values to free slots.
 
 pub(crate) mod batch;
 mod cache;

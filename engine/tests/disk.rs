@@ -1,4 +1,4 @@
-//! What every `Disk` does alike: one suite, run on each backend with and without the page cache, and on the
+//! Conformance tests for `Disk`, run on each backend with and without the page cache, and on the
 //! simulated disk.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
@@ -24,7 +24,7 @@ const PAGE: usize = 4096;
 
 type AnyDisk = Box<dyn Disk + Send>;
 
-/// A disk, its directory, and the way to use it one operation at a time.
+/// A disk and its directory, with helpers that run one operation at a time.
 struct Bench {
     disk: AnyDisk,
     dir: TempDir,
@@ -32,7 +32,7 @@ struct Bench {
 }
 
 impl Bench {
-    /// `None`, and a line that says so, where the backend cannot be had.
+    /// Returns `None` and prints a notice if the backend is unavailable.
     fn new(make: fn(&Path) -> io::Result<AnyDisk>) -> Option<Bench> {
         let dir = tempfile::tempdir().unwrap();
         match make(dir.path()) {
@@ -267,7 +267,7 @@ fn a_wake_before_the_wait_is_not_lost(mut bench: Bench) {
     }
 }
 
-/// Two thousand turns in which the waiter can only go on if it was woken.
+/// In each of 2,000 rounds, the waiting thread can continue only after a wake-up.
 fn a_wake_from_another_thread_ends_the_wait(mut bench: Bench) {
     const ROUNDS: u64 = 2_000;
     let waker = bench.disk.waker();
@@ -292,7 +292,7 @@ fn a_wake_from_another_thread_ends_the_wait(mut bench: Bench) {
     ringer.join().unwrap();
 }
 
-/// Wakes and completions at the same time: neither hides the other.
+/// Concurrent wake-ups and completions must not mask each other.
 fn writes_go_on_while_others_wake(mut bench: Bench) {
     let file = bench.create("a");
     let waker = bench.disk.waker();
@@ -311,7 +311,7 @@ fn writes_go_on_while_others_wake(mut bench: Bench) {
     assert_eq!(bench.read(file, 0, 300), vec![5; 300 * PAGE]);
 }
 
-/// Long enough for a completion to arrive at every point of the owner's turn.
+/// Runs long enough for completions to arrive at every point of the polling loop.
 fn completions_that_race_with_the_owner_are_all_seen(mut bench: Bench) {
     const INFLIGHT: usize = 4;
     const COUNT: usize = 3_000;
@@ -362,7 +362,7 @@ fn an_idle_disk_moves_to_another_thread(mut bench: Bench) {
     })
     .join()
     .unwrap();
-    // Submitted there and never handed over, so it starts here.
+    // The other thread queued the write but never polled, so the write starts on this thread.
     bench.collect(1).remove(0).result.unwrap();
     let expected = [[1; PAGE], [2; PAGE], [3; PAGE]].concat();
     assert_eq!(bench.read(file, 0, 4), expected);
@@ -378,7 +378,7 @@ fn a_dropped_disk_leaves_whole_writes(mut bench: Bench) {
     bench.disk.poll(&mut Vec::new());
     let Bench { disk, dir, .. } = bench;
     drop(disk);
-    // The simulated disk keeps its files elsewhere.
+    // The simulated disk creates no real files.
     let Ok(bytes) = std::fs::read(dir.path().join("a")) else { return };
     for page in bytes.chunks(PAGE) {
         assert!(page == [0; PAGE] || page == [1; PAGE]);
@@ -493,7 +493,8 @@ fn a_disk_may_move_to_another_thread_unless_that_would_end_its_operations() {
     }
 }
 
-/// A ring that deferred its completions now and then raised no signal for some that ended together.
+/// Regression: with deferred completions, io_uring sometimes raised no signal for operations that
+/// completed together.
 #[test]
 fn an_owner_that_waits_for_the_signal_alone_misses_no_completion() {
     use engine::disk::open::{Backend, open_disk};
@@ -511,7 +512,7 @@ fn an_owner_that_waits_for_the_signal_alone_misses_no_completion() {
         disk.signal(signal).unwrap();
         let mut bench = Bench { disk: Box::new(disk), dir, tags: 0 };
         let file = bench.create("a");
-        // Also more than the device is given at once.
+        // The larger batches exceed the number of operations that the device is given at a time.
         for at_once in 1..50 {
             for _ in 0..at_once {
                 bench.submit(Class::Commit, Op::Sync { file });

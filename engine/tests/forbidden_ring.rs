@@ -1,8 +1,8 @@
-//! A process that may not use io_uring, as in a container under a usual seccomp profile: the automatic choice falls back
-//! to system calls and says so, and a ring that was asked for by name is refused.
+//! Tests a process in which seccomp blocks io_uring, as in a typical container. The automatic
+//! backend falls back to system calls and reports why, and an explicit request for io_uring fails.
 //!
-//! Each test starts this program anew under a filter that refuses the calls, and the process in it runs one of the two
-//! tests that are ignored otherwise.
+//! Each test re-executes this binary under a seccomp filter, to run one of the two otherwise
+//! ignored tests.
 
 #![cfg(target_os = "linux")]
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
@@ -21,10 +21,10 @@ use seccompiler::{BpfProgram, SeccompAction, SeccompFilter};
 
 /// `io_uring_setup`, `_enter` and `_register` have these numbers on every architecture.
 const IO_URING_CALLS: [i64; 3] = [425, 426, 427];
-/// Tells the process under the filter what its calls are refused with.
+/// Environment variable that tells the child process which errno the filter returns.
 const REFUSAL: &str = "HOLDFAST_TEST_IO_URING_REFUSAL";
 
-/// How the usual profiles refuse, and what the reason must say.
+/// The errnos that common seccomp profiles return, and the text expected in the fallback reason.
 const REFUSALS: [(Errno, &str); 2] =
     [(Errno::PERM, "a seccomp profile forbids it"), (Errno::NOSYS, "a seccomp profile hides it")];
 
@@ -37,11 +37,11 @@ fn forbid(errno: Errno) {
     seccompiler::apply_filter(&program).unwrap();
 }
 
-/// Runs a test of this file in a process of its own that has been under the filter from its first instruction on.
+/// Runs `test` in a child process that starts under the seccomp filter, once per errno.
 fn run_forbidden(test: &'static str) {
     for (errno, _) in REFUSALS {
         let child = thread::spawn(move || {
-            // Of this thread alone, and of the processes that it starts.
+            // The filter applies only to this thread and its child processes.
             forbid(errno);
             Command::new(std::env::current_exe().unwrap())
                 .args(["--exact", test, "--ignored", "--nocapture"])
@@ -56,7 +56,7 @@ fn run_forbidden(test: &'static str) {
     }
 }
 
-/// What the reason must say in this process, if it is under the filter.
+/// The text expected in the fallback reason, or `None` if this process is not under the filter.
 fn expected() -> Option<&'static str> {
     let errno: i32 = std::env::var(REFUSAL).ok()?.parse().unwrap();
     Some(REFUSALS.iter().find(|(refusal, _)| refusal.raw_os_error() == errno).unwrap().1)
@@ -89,7 +89,8 @@ fn under_the_filter_automatic_choice_is_system_calls() {
     assert_eq!(why, None, "what was asked for needs no reason");
 }
 
-/// Opens, checks that each round before has left its entry, and appends one; gives the backend.
+/// Opens the engine, checks that each earlier round's entry is present, and appends one. Returns
+/// the backend's name.
 fn append<D: engine::disk::Disk>(disk: D, dir: &Path, round: u64) -> &'static str {
     let options = Options { slot_bytes: 1 << 20, seed: [round, 1], ..Options::default() };
     let identity = Identity { node: 1, incarnation: 1, log_id: 1 };

@@ -1,4 +1,5 @@
-//! Any bytes as a backup. The same function runs over the committed corpus in `server/src/fuzzing.rs`.
+//! Fuzzes the backup decoder with arbitrary bytes.
+//! \n`server/src/fuzzing.rs` replays the committed corpus.
 
 #![no_main]
 

@@ -1,6 +1,6 @@
-//! Checkpoint files that hold anything: the decoder over any bytes, and an open of a directory whose newest checkpoint
-//! has patched bytes. Nothing panics, and what is not what was written is moved aside or refused. The same function
-//! runs over the committed corpus in `engine/tests/log/corpus.rs`.
+//! Fuzzes checkpoint files: decodes arbitrary bytes, or opens a directory whose newest checkpoint
+//! is patched. Nothing may panic, and a corrupt checkpoint must be quarantined or rejected.
+//! \n`engine/tests/log/corpus.rs` replays the committed corpus.
 
 #![no_main]
 

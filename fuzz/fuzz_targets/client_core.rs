@@ -1,5 +1,6 @@
-//! The client's core among servers that say anything: every call gets its one outcome. The same function runs over the
-//! committed corpus in `client/tests/core/main.rs`.
+//! Fuzzes the client's core with arbitrary server responses. Every call must get exactly one
+//! outcome.
+//! \n`client/tests/core/main.rs` replays the committed corpus.
 
 #![no_main]
 

@@ -1,5 +1,7 @@
-//! Any bytes on a client's connection to a node, from the hello on, cut anywhere: whole answers, one for each request, and
-//! nothing is kept of a client that has gone. The same function runs over the committed corpus in `server/src/fuzzing.rs`.
+//! Fuzzes a client connection, from the handshake on, with arbitrary bytes split at arbitrary
+//! points. Each request must get one complete response, and a disconnected client must leave no
+//! state behind.
+//! \n`server/src/fuzzing.rs` replays the committed corpus.
 
 #![no_main]
 

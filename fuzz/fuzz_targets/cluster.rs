@@ -1,7 +1,7 @@
-//! A simulated cluster to which bytes do what they like, fault by fault: no answer may be wrong, nothing acknowledged may be lost,
-//! and it must serve again afterwards. The same function runs over the committed corpus in `tests/tests/sim.rs`.
-//!
-//! `holdfast-sim --input FILE --trace` tells what happened in one input.
+//! Fuzzes a simulated cluster with faults chosen by the input. No response may be wrong, no
+//! acknowledged write may be lost, and the cluster must recover afterwards.
+//! \n`tests/tests/sim.rs` replays the committed corpus.
+//! \n`holdfast-sim --input FILE --trace` prints a trace of one input.
 
 #![no_main]
 

@@ -1,6 +1,6 @@
-//! Any bytes as a connection: frames, handshake, requests and replies are read or refused, never a
-//! panic, and what was read encodes to the same bytes. The same function runs over the committed corpus
-//! in `protocol/tests/wire/corpus.rs`.
+//! Fuzzes the client protocol's decoders for frames, the handshake, requests and replies. Decoding
+//! must not panic, and decoded messages must re-encode to the same bytes.
+//! \n`protocol/tests/wire/corpus.rs` replays the committed corpus.
 
 #![no_main]
 

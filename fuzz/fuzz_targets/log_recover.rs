@@ -1,6 +1,7 @@
-//! The log after anything: slots with patched bytes, or a script of work and power cuts with an oracle beside it, and
-//! perhaps a cleaner. Recovery never panics, never finds what was not written, and never loses what was acknowledged. The same function
-//! runs over the committed corpus in `engine/tests/log/corpus.rs`.
+//! Fuzzes log recovery with patched slots, or with a script of writes and power losses checked by
+//! an oracle, optionally with garbage collection. Recovery must not panic, invent data or lose an
+//! acknowledged write.
+//! \n`engine/tests/log/corpus.rs` replays the committed corpus.
 
 #![no_main]
 

@@ -1,6 +1,7 @@
-//! Any bytes on a link between nodes: what is read encodes to the same bytes, hellos meet nodes in every state of their
-//! founding, and a linked node lives through what its peers say. The same function runs over the committed corpus in
-//! `server/src/fuzzing.rs`.
+//! Fuzzes a peer connection with arbitrary bytes. Decoded messages must re-encode to the same
+//! bytes, handshakes are tried in every bootstrap state, and a connected node must survive any peer
+//! message.
+//! \n`server/src/fuzzing.rs` replays the committed corpus.
 
 #![no_main]
 

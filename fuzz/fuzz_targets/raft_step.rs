@@ -1,5 +1,6 @@
-//! The consensus core: bytes choose what happens to a cluster whose every step is checked, or what the peers of a single node
-//! say. The same function runs over the committed corpus in `raft/tests/model.rs`.
+//! Fuzzes the Raft core. The input either drives a cluster that is checked after every step, or
+//! supplies the messages that a single node receives.
+//! \n`raft/tests/model.rs` replays the committed corpus.
 
 #![no_main]
 

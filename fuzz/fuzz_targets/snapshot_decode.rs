@@ -1,6 +1,7 @@
-//! Any bytes as the state in a checkpoint or in a peer's snapshot, in pieces of any size: a state whose hash is right and
-//! which encodes to the same bytes, or an error. The same function runs over the committed corpus in
-//! `server/tests/state_machine/corpus.rs`.
+//! Fuzzes the decoder for the state in a checkpoint or snapshot, with arbitrary bytes in chunks of
+//! any size. The result must be an error, or a state with a correct hash that re-encodes to the
+//! same bytes.
+//! \n`server/tests/state_machine/corpus.rs` replays the committed corpus.
 
 #![no_main]
 #![allow(dead_code, reason = "each target uses a part of what they share")]

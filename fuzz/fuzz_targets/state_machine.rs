@@ -1,5 +1,6 @@
-//! The state machine: bytes choose what clients do to a node, a replica of it and a naive model, or are an entry. Outcomes,
-//! hashes and snapshots agree. The same function runs over the committed corpus in `server/tests/state_machine/corpus.rs`.
+//! Fuzzes the state machine. The input is either a raw entry or client operations applied to a
+//! node, a replica and a naive model, whose outcomes, hashes and snapshots must agree.
+//! \n`server/tests/state_machine/corpus.rs` replays the committed corpus.
 
 #![no_main]
 #![allow(dead_code, reason = "each target uses a part of what they share")]

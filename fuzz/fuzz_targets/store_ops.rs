@@ -1,6 +1,7 @@
-//! Everything that an engine does, against a model: appends, truncations, checkpoints, installs, cleaning, power cuts,
-//! kills, flipped bits, and reads of entries, values and checkpoints between them. The same function runs over the committed
-//! corpus in `engine/tests/log/corpus.rs`.
+//! Fuzzes the engine against a model: appends, truncations, checkpoints, snapshot installs, garbage
+//! collection, power losses, kills and bit flips, interleaved with reads of entries, values and
+//! checkpoints.
+//! \n`engine/tests/log/corpus.rs` replays the committed corpus.
 
 #![no_main]
 

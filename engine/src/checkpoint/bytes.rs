@@ -1,15 +1,16 @@
-//! The bytes of a checkpoint: one header block, the body in checked blocks of 64 KiB, one footer block.
-//! Encoding and decoding, no I/O.
+//! Encodes and decodes the checkpoint file format: a header block, the body in checksummed 64 KiB
+//! blocks, and a footer block. Does no I/O.
 //!
 //! ```text
-//!      0  header (4,096)      which log, which entry, how long; written last, when the length is known
-//!  4,096  block 0 (65,536)    32 bytes of header, up to 65,504 bytes of what is stored: first the table of
-//!                             the slots that hold values, then the body
-//!      …  block n             the last one is cut to a multiple of 4,096
-//!      …  footer (4,096)      the header's checksum and one over all blocks
+//!      0  header (4,096)      log ID, position and length; written last, once the length is known
+//!  4,096  block 0 (65,536)    32 bytes of header and up to 65,504 bytes of content: first the
+//!                             table of slots that hold values, then the body
+//!      …  block n             the last block is shortened to a multiple of 4,096
+//!      …  footer (4,096)      the header's checksum and a checksum over all blocks
 //! ```
 //!
-//! Invariant: a file that has its final name was synced and read back whole before it got it (P18).
+//! Invariant: a file gets its final name only after it has been synced and completely read back
+//! (P18).
 
 #![deny(clippy::indexing_slicing)]
 
@@ -32,9 +33,9 @@ pub(crate) struct CheckpointHeader {
     pub(crate) log_id: u128,
     pub(crate) node: u64,
     pub(crate) info: CheckpointInfo,
-    /// In every block, so that none of another checkpoint passes.
+    /// Random value repeated in every block, so that a block of another checkpoint is rejected.
     pub(crate) salt: u64,
-    /// Over the checksums of all blocks.
+    /// Checksum over the checksums of all blocks.
     pub(crate) blocks_crc: u32,
 }
 
@@ -67,7 +68,8 @@ impl CheckpointHeader {
         checksum
     }
 
-    /// Reads the header block of a file of `file_bytes`.
+    /// Decodes and validates the header block of a file that is `file_bytes` long. Returns the
+    /// header and its checksum.
     pub(crate) fn decode(
         block: &[u8],
         log_id: u128,
@@ -129,7 +131,7 @@ impl CheckpointHeader {
         })
     }
 
-    /// The block that ends the file.
+    /// Writes the footer block.
     pub(crate) fn encode_footer_into(&self, header_crc: u32, out: &mut [u8]) {
         let (magic, checked) = out.split_at_mut(12);
         Writer::new(checked)
@@ -143,7 +145,7 @@ impl CheckpointHeader {
         Writer::new(magic).bytes(&CHECKPOINT_FOOTER_MAGIC).u32(checksum);
     }
 
-    /// Whether these bytes are this header's footer.
+    /// Checks that `block` is the footer that matches this header.
     pub(crate) fn check_footer(&self, header_crc: u32, block: &[u8]) -> Result<(), Check> {
         let mut expected = [0; CHECKPOINT_HEADER_BYTES];
         self.encode_footer_into(header_crc, &mut expected);
@@ -151,7 +153,7 @@ impl CheckpointHeader {
     }
 }
 
-/// The table of slots as it is stored before the body.
+/// Encodes the slot table, which precedes the body.
 pub(crate) fn encode_slots(slots: &[u32]) -> Vec<u8> {
     let bytes = slots.len() * CHECKPOINT_SLOT_BYTES;
     let mut table = Vec::with_capacity(bytes.next_multiple_of(CHECKPOINT_SLOTS_ALIGN_BYTES));
@@ -162,23 +164,23 @@ pub(crate) fn encode_slots(slots: &[u32]) -> Vec<u8> {
     table
 }
 
-/// The slots of a table.
+/// Decodes `count` slot numbers. Returns `None` if the table is too short.
 pub(crate) fn decode_slots(table: &[u8], count: u32) -> Option<Vec<u32>> {
     let mut reader = Reader::new(table);
     (0..count).map(|_| reader.u32()).collect()
 }
 
-/// How many blocks hold this many body bytes.
+/// Number of blocks needed for `body_bytes`.
 pub(crate) fn block_count(body_bytes: u64) -> u64 {
     body_bytes.div_ceil(CHECKPOINT_BLOCK_BODY_BYTES as u64)
 }
 
-/// Where a block lies in the file.
+/// File offset of block `number`.
 pub(crate) fn block_offset(number: u64) -> u64 {
     CHECKPOINT_HEADER_BYTES as u64 + number * CHECKPOINT_BLOCK_BYTES as u64
 }
 
-/// Body bytes in a block.
+/// Number of body bytes in block `number`.
 pub(crate) fn block_body_bytes(number: u64, body_bytes: u64) -> usize {
     let before = number * CHECKPOINT_BLOCK_BODY_BYTES as u64;
     let rest = body_bytes.saturating_sub(before);
@@ -186,13 +188,13 @@ pub(crate) fn block_body_bytes(number: u64, body_bytes: u64) -> usize {
         .map_or(CHECKPOINT_BLOCK_BODY_BYTES, |rest| rest.min(CHECKPOINT_BLOCK_BODY_BYTES))
 }
 
-/// A block's place in the file, padding included.
+/// Size of block `number` in the file, including its header and padding.
 pub(crate) fn block_file_bytes(number: u64, body_bytes: u64) -> usize {
     (CHECKPOINT_BLOCK_HEADER_BYTES + block_body_bytes(number, body_bytes))
         .next_multiple_of(BLOCK_BYTES)
 }
 
-/// Where the footer lies: after the last block.
+/// File offset of the footer, which follows the last block.
 pub(crate) fn footer_offset(body_bytes: u64) -> u64 {
     match block_count(body_bytes).checked_sub(1) {
         Some(last) => block_offset(last) + block_file_bytes(last, body_bytes) as u64,
@@ -200,14 +202,15 @@ pub(crate) fn footer_offset(body_bytes: u64) -> u64 {
     }
 }
 
-/// The length of the whole file; none if no file can be that long.
+/// Total file size for a body of `body_bytes`, or `None` if that size is implausibly large.
 pub(crate) fn file_bytes_of(body_bytes: u64) -> Option<u64> {
     (body_bytes < 1 << 60).then(|| footer_offset(body_bytes) + CHECKPOINT_HEADER_BYTES as u64)
 }
 
-/// Completes a block whose body of `bytes` is in its place, and returns its checksum.
+/// Writes the header and padding of a block that already contains `bytes` of body. Returns the
+/// block's checksum.
 ///
-/// Requires: `block` is as long as a whole block.
+/// Requires: `block` is a full-size block.
 pub(crate) fn seal_block(block: &mut [u8], salt: u64, number: u64, bytes: usize) -> u32 {
     let (content, padding) = block.split_at_mut(CHECKPOINT_BLOCK_HEADER_BYTES + bytes);
     padding.fill(0);
@@ -220,7 +223,7 @@ pub(crate) fn seal_block(block: &mut [u8], salt: u64, number: u64, bytes: usize)
     checksum
 }
 
-/// The body of a block that was read whole, and its checksum.
+/// Verifies a block and returns its body and checksum.
 pub(crate) fn open_block(
     block: &[u8],
     salt: u64,
@@ -247,14 +250,14 @@ pub(crate) fn open_block(
     Ok((body, checksum))
 }
 
-/// Checks a file from its header on, block after block, as its bytes come in.
+/// Incrementally verifies the blocks and the footer of a checkpoint file.
 #[derive(Clone, Debug)]
 pub(crate) struct Verifier {
     header: CheckpointHeader,
     header_crc: u32,
     next: u64,
     blocks: crc32fast::Hasher,
-    /// A block was passed over.
+    /// Whether a corrupt block was skipped.
     has_gap: bool,
 }
 
@@ -263,15 +266,15 @@ impl Verifier {
         Verifier { header, header_crc, next: 0, blocks: crc32fast::Hasher::new(), has_gap: false }
     }
 
-    /// Passes over the next block, which is damaged, so that those behind it can be checked. What is checked over all
-    /// blocks is left out from here on.
+    /// Skips the next block, which is corrupt, so that later blocks can be verified. Disables the
+    /// check of the checksum over all blocks.
     pub(crate) fn skip_block(&mut self) {
         assert!(!self.is_at_footer());
         self.next += 1;
         self.has_gap = true;
     }
 
-    /// The next block.
+    /// Number of the next block to verify.
     pub(crate) fn next_block(&self) -> u64 {
         self.next
     }
@@ -281,14 +284,15 @@ impl Verifier {
         self.next == block_count(self.header.info.stored_bytes())
     }
 
-    /// Bytes of the slot table that are still to come.
+    /// Bytes of the slot table that have not been verified yet.
     fn table_left(&self) -> usize {
         let seen = self.next * CHECKPOINT_BLOCK_BODY_BYTES as u64;
         let left = self.header.info.table_bytes().saturating_sub(seen);
         usize::try_from(left).unwrap_or(usize::MAX)
     }
 
-    /// Takes whole blocks from the next one on and gives what they hold of the body to `sink`.
+    /// Verifies the complete blocks in `bytes`, which start at the next block, and passes their
+    /// body to `sink`. The slot table is not passed on.
     pub(crate) fn blocks(
         &mut self,
         mut bytes: &[u8],
@@ -311,7 +315,7 @@ impl Verifier {
         Ok(())
     }
 
-    /// The last block of the file.
+    /// Verifies the footer and the checksum over all blocks.
     pub(crate) fn footer(&self, block: &[u8]) -> Result<(), Check> {
         assert!(self.is_at_footer());
         if !self.has_gap && self.blocks.clone().finalize() != self.header.blocks_crc {

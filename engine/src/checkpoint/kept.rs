@@ -1,10 +1,15 @@
-//! The checkpoints that are kept: the two newest, and those that somebody still reads.
+//! Checkpoint retention: keeps the two newest checkpoints, and older ones that are pinned or being
+//! read.
 //!
-//! Beside them are the parts of a snapshot that is being received. Nobody restores from them alone; their slots are kept until
-//! their names are gone for good, since a power cut would bring them back.
+//! Also tracks the parts of an incoming snapshot. Parts alone are never restored from. Their slots
+//! stay allocated until their deletion is durable, because a power loss could bring the files back.
 //!
-//! Invariant: the log reaches back to the oldest of them, and as far before it as it states: a bad newest one costs
-//! nothing, and a peer that is sent one finds in the log what follows it (P40). None keeps more than an older one. Neither does a slot go that holds a value of one of them.
+//! Invariants:
+//! - The log reaches back to `keeps_after` of the oldest retained checkpoint. Recovery can
+//!   therefore fall back from a corrupt newest checkpoint, and a peer that receives a checkpoint
+//!   can catch up from the log (P40).
+//! - A newer checkpoint never retains more of the log than an older one.
+//! - A slot that holds a value of a retained checkpoint is not freed.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::io;
@@ -17,7 +22,7 @@ use crate::format::{CHECKPOINT_DIR, checkpoint_path, part_path};
 use crate::mutant::{self, Mutant};
 use crate::types::{CheckpointInfo, Position, ValueSlots};
 
-/// How many are kept although nobody reads them.
+/// Number of checkpoints that are retained even without pins or readers.
 pub(crate) const KEPT_COUNT: usize = 2;
 
 /// A durable, verified checkpoint, open for reading.
@@ -26,9 +31,10 @@ pub(crate) struct Kept {
     info: CheckpointInfo,
     salt: u64,
     file: FileId,
-    /// Those that hold values of it, ascending.
+    /// The slots that hold this checkpoint's values, ascending.
     slots: Vec<u32>,
-    /// The number of its state among those that were shown since the open; 0 if it is older.
+    /// Capture number of the checkpointed state (see [`ValueSlots`]); 0 if the checkpoint predates
+    /// the open.
     shown: u64,
     pins: u32,
     readers: u32,
@@ -40,12 +46,12 @@ impl Kept {
         Kept { info, salt, file, slots, shown, pins: 0, readers: 0 }
     }
 
-    /// The slots that hold values of it.
+    /// The slots that hold this checkpoint's values.
     pub(crate) fn slots(&self) -> &[u32] {
         &self.slots
     }
 
-    /// The number of its state.
+    /// Capture number of the checkpointed state; see [`ValueSlots`].
     pub(crate) fn shown(&self) -> u64 {
         self.shown
     }
@@ -67,41 +73,43 @@ impl Kept {
     }
 }
 
-/// A step of one that goes: its name first, then its blocks a few at a time, because a device that is told to discard
-/// half a gigabyte at once stands still for tens of milliseconds; commits beside it, too.
+/// One step of deleting a checkpoint. The file is unlinked first and then truncated gradually,
+/// because discarding 512 MiB at once stalls the device, and with it commits, for tens of
+/// milliseconds.
 #[derive(Debug)]
 enum Removal {
     Remove(String),
     RemovePart(String),
-    /// The names of parts are gone for good.
+    /// Syncs the directory, which makes the unlinking of snapshot parts durable.
     ForgetParts,
     Shrink(FileId, u64),
     Close(FileId),
 }
 
-/// Bytes of a file without a name that are given up in one step.
+/// Bytes truncated from an unlinked file per step.
 const SHRINK_BYTES: u64 = 8 << 20;
 
-/// All of them, newest first.
+/// The retained checkpoints, newest first, and the pending deletions.
 #[derive(Debug, Default)]
 pub(crate) struct Retained {
     kept: Vec<Kept>,
     infos: Vec<CheckpointInfo>,
-    /// Of one snapshot, in order.
+    /// The parts of one incoming snapshot, in order.
     parts: Vec<Kept>,
-    /// Slots of parts that are being removed.
+    /// Slots referenced by snapshot parts whose deletion is not durable yet.
     parting: BTreeSet<u32>,
     removals: VecDeque<Removal>,
-    /// The step that is under way.
+    /// The deletion step in flight.
     removing: Option<Removal>,
-    /// Steps for which a full file system had no room, and when they are tried again.
+    /// Deletion steps that failed on a full file system. They are retried at `retry_at_us`.
     refused: VecDeque<Removal>,
     retry_at_us: u64,
     has_changed: bool,
 }
 
 impl Retained {
-    /// Requires: newest first; the parts are of one snapshot, which is newer, and in order.
+    /// Requires: `kept` is sorted newest first. `parts` are in order and belong to one snapshot,
+    /// which is newer than every checkpoint.
     pub(crate) fn new(kept: Vec<Kept>, parts: Vec<Kept>) -> Retained {
         let mut retained = Retained { kept, parts, ..Retained::default() };
         retained.list();
@@ -116,8 +124,8 @@ impl Retained {
         self.infos.first().copied()
     }
 
-    /// Everything up to here is in every checkpoint that is kept, and none of them keeps it in the log; none while there
-    /// are not two.
+    /// The position up to which the log can be purged: every retained checkpoint contains these
+    /// entries and none retains them in the log. `None` with fewer than two checkpoints.
     pub(crate) fn covered(&self) -> Option<Position> {
         if mutant::is(Mutant::SlotFreedEarly) {
             return self.newest().map(|info| info.keeps_after);
@@ -125,13 +133,13 @@ impl Retained {
         self.infos.last().filter(|_| self.infos.len() >= KEPT_COUNT).map(|info| info.keeps_after)
     }
 
-    /// The number of the oldest state in them; none while there are not two.
+    /// The lowest capture number of the retained checkpoints, or `None` with fewer than two.
     pub(crate) fn oldest_shown(&self) -> Option<u64> {
         let oldest = self.kept.iter().map(|kept| kept.shown).min();
         oldest.filter(|_| self.kept.len() >= KEPT_COUNT)
     }
 
-    /// The slots that hold values of any of them, or of a part.
+    /// The slots that hold values of a retained checkpoint or a snapshot part.
     pub(crate) fn slots(&self) -> BTreeSet<u32> {
         let named = self.kept.iter().chain(&self.parts).flat_map(|kept| kept.slots.iter().copied());
         named.chain(self.parting.iter().copied()).collect()
@@ -142,19 +150,20 @@ impl Retained {
         &self.parts
     }
 
-    /// The next part is durable.
+    /// Records the next snapshot part, which has become durable.
     pub(crate) fn add_part(&mut self, part: Kept) {
         assert!(self.parts.first().is_none_or(|first| first.info.at == part.info.at));
         self.parts.push(part);
     }
 
-    /// Whether parts are being removed. Their names must not be used again before that has ended.
+    /// Whether snapshot parts are being deleted. Their file names must not be reused until that
+    /// finishes.
     pub(crate) fn is_parting(&self) -> bool {
         let mut steps = self.removals.iter().chain(&self.refused).chain(&self.removing);
         steps.any(|removal| matches!(removal, Removal::ForgetParts))
     }
 
-    /// Nobody needs the parts any more.
+    /// Schedules all snapshot parts for deletion.
     pub(crate) fn drop_parts(&mut self) {
         let parts = std::mem::take(&mut self.parts);
         if parts.is_empty() {
@@ -174,7 +183,7 @@ impl Retained {
         self.kept.iter().find(|kept| kept.info.at.index == index)
     }
 
-    /// The one of the lowest index from `index` on.
+    /// The oldest checkpoint at or after `index`.
     pub(crate) fn first_from(&self, index: u64) -> Option<&Kept> {
         self.kept.iter().rev().find(|kept| kept.info.at.index >= index)
     }
@@ -183,10 +192,13 @@ impl Retained {
         self.kept.iter_mut().find(|kept| kept.info.at.index == index)
     }
 
-    /// Requires: it is newer than all others.
+    /// Adds a durable checkpoint and deletes those that it supersedes.
+    ///
+    /// Requires: the checkpoint is newer than all others.
     pub(crate) fn publish(&mut self, kept: Kept) {
         assert!(self.newest().is_none_or(|newest| newest.at.index < kept.info.at.index));
-        // The log starts where the oldest one says: a newer one that kept more could not.
+        // The oldest checkpoint determines the log start, so a newer one cannot retain more of the
+        // log.
         assert!(self.newest().is_none_or(|newest| newest.keeps_after <= kept.info.keeps_after));
         self.kept.insert(0, kept);
         self.collect();
@@ -206,12 +218,13 @@ impl Retained {
         self.collect();
     }
 
-    /// The oldest that somebody keeps. What it holds is not freed before.
+    /// The oldest pinned checkpoint. The log and slots that it needs are not freed until it is
+    /// unpinned.
     pub(crate) fn pinned(&self) -> Option<&Kept> {
         self.kept.iter().rev().find(|kept| kept.pins > 0)
     }
 
-    /// Whether a checkpoint that somebody keeps, or a part, has values in this slot.
+    /// Whether a pinned checkpoint or a snapshot part has values in `slot`.
     pub(crate) fn is_pinned(&self, slot: u32) -> bool {
         let mut pinned = self.kept.iter().filter(|kept| kept.pins > 0).chain(&self.parts);
         pinned.any(|kept| kept.slots.binary_search(&slot).is_ok())
@@ -226,7 +239,7 @@ impl Retained {
         self.collect();
     }
 
-    /// Removes one that was never published.
+    /// Deletes a checkpoint that was never published.
     pub(crate) fn discard(&mut self, kept: &Kept) {
         self.remove(kept.info, kept.file);
     }
@@ -236,7 +249,7 @@ impl Retained {
         self.give_back(info, file);
     }
 
-    /// The blocks of a file without a name.
+    /// Schedules the gradual truncation and closing of an unlinked file.
     fn give_back(&mut self, info: CheckpointInfo, file: FileId) {
         let mut bytes = file_bytes_of(info.stored_bytes()).unwrap_or(0);
         while bytes > SHRINK_BYTES {
@@ -258,7 +271,7 @@ impl Retained {
         self.list();
     }
 
-    /// Whether one came or went since the last call.
+    /// Whether the retained checkpoints or parts may have changed since the last call.
     pub(crate) fn take_changed(&mut self) -> bool {
         std::mem::take(&mut self.has_changed)
     }
@@ -268,17 +281,18 @@ impl Retained {
         self.infos = self.kept.iter().map(|kept| kept.info).collect();
     }
 
-    /// Whether what was removed still has space to give back.
+    /// Whether a deletion is in progress, which will free space.
     pub(crate) fn is_removing(&self) -> bool {
         self.removing.is_some() || !self.removals.is_empty()
     }
 
-    /// When [`Retained::advance`] has something to do again although nothing is under way.
+    /// When [`Retained::advance`] should retry failed deletions; `None` while a deletion is in
+    /// progress.
     pub(crate) fn next_due_us(&self) -> Option<u64> {
         (!self.is_removing() && !self.refused.is_empty()).then_some(self.retry_at_us)
     }
 
-    /// Submits the next step of a removal.
+    /// Submits the next deletion step.
     pub(crate) fn advance(&mut self, now_us: u64, disk: &mut dyn Disk) {
         if self.next_due_us().is_some_and(|due_us| due_us <= now_us) {
             self.removals = std::mem::take(&mut self.refused);
@@ -299,14 +313,16 @@ impl Retained {
         disk.submit(Class::Background, Owner::Removal.tag(), op);
     }
 
-    /// That step has ended. A file that is gone already is as good. Some file systems want room to remove a name or to make a
-    /// file shorter: the name is tried again later, and the blocks go with it. A directory that cannot be synced is final, as any
-    /// failed sync is.
+    /// Handles the completion of a deletion step. A missing file counts as deleted.
+    ///
+    /// Some file systems need free space to unlink or truncate a file. A failed unlink is retried
+    /// later, which also frees the blocks. A failed directory sync is fatal, like any failed sync.
     pub(crate) fn complete(&mut self, now_us: u64, result: io::Result<Done>) -> Result<(), Fault> {
         let removal = self.removing.take().expect("a step is under way");
         let is_part = |removal: &Removal| matches!(removal, Removal::RemovePart(_));
         match (removal, result) {
-            // Parts whose names are still there would come back with a restart, and name slots that hold something else by then.
+            // Parts that are not unlinked yet would reappear after a restart and reference slots
+            // that have been reused.
             (removal @ Removal::ForgetParts, Ok(_)) if self.refused.iter().any(is_part) => {
                 self.refuse(now_us, removal);
             }
@@ -355,13 +371,14 @@ mod tests {
         Kept::new(info, 0, FileId(7), ValueSlots { slots, shown: 0 })
     }
 
-    /// The next step, if there is one at this time, and whether it is to remove a name.
+    /// Starts the next deletion step, if one is due, and returns whether it unlinks a part.
     fn step(retained: &mut Retained, now_us: u64) -> Option<bool> {
         retained.advance(now_us, &mut SimDisk::new(1, SimFaults::none()).handle());
         retained.removing.as_ref().map(|removal| matches!(removal, Removal::RemovePart(_)))
     }
 
-    /// The name stayed, the slots were used anew, and after a restart a part of a snapshot pointed into them.
+    /// Regression: the unlink failed, the slots were reused, and after a restart a snapshot part
+    /// referenced them.
     #[test]
     fn slots_of_parts_are_held_until_a_full_file_system_has_removed_their_names() {
         let mut retained = Retained::new(Vec::new(), vec![part(vec![4]), part(vec![])]);

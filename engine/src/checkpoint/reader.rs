@@ -1,4 +1,4 @@
-//! Reads a checkpoint from its first block to its last, and checks all of it.
+//! Blocking reader that verifies a complete checkpoint.
 
 use crate::checkpoint::bytes::{
     CheckpointHeader, Verifier, block_count, block_file_bytes, block_offset, footer_offset,
@@ -9,10 +9,10 @@ use crate::disk::blocking::Blocking;
 use crate::error::Unusable;
 use crate::format::CHECKPOINT_HEADER_BYTES;
 
-/// Blocks read at once.
+/// Number of checkpoint blocks per read or write.
 pub(crate) const CHUNK_BLOCKS: u64 = 4;
 
-/// Reads a checkpoint from its header to its footer.
+/// Verifies a checkpoint from header to footer and passes its body to `sink`.
 pub(crate) fn stream(
     io: &mut Blocking<'_>,
     file: FileId,
@@ -26,7 +26,8 @@ pub(crate) fn stream(
     verify(io, file, &mut verifier, header.info.stored_bytes(), sink)
 }
 
-/// Reads a checkpoint from its first block to its footer.
+/// Verifies the blocks and footer of a checkpoint whose header has been read, and passes the body
+/// to `sink`.
 pub(crate) fn verify(
     io: &mut Blocking<'_>,
     file: FileId,
@@ -43,13 +44,13 @@ pub(crate) fn verify(
     Ok(verifier.footer(&footer)?)
 }
 
-/// All the blocks of a checkpoint in pieces of whole blocks: (offset, bytes) each.
+/// The (offset, length) of each read needed to cover all blocks of a checkpoint.
 pub(crate) fn pieces(body_bytes: u64) -> impl Iterator<Item = (u64, usize)> {
     let count = block_count(body_bytes).div_ceil(CHUNK_BLOCKS);
     (0..count).map(move |number| piece_from(number * CHUNK_BLOCKS, body_bytes))
 }
 
-/// Where a verifier goes on reading: (offset, bytes).
+/// The (offset, length) that `verifier` needs next.
 pub(crate) fn next_piece(verifier: &Verifier, body_bytes: u64) -> (u64, usize) {
     if verifier.is_at_footer() {
         return (footer_offset(body_bytes), CHECKPOINT_HEADER_BYTES);

@@ -1,18 +1,20 @@
-//! Space for the next checkpoint, held before it is needed: on a full file system a checkpoint is what frees slots, so it
-//! must never wait for free space itself.
+//! Reserves disk space for the next checkpoint in a spare file. On a full file system only a
+//! checkpoint frees slots, so a checkpoint must never wait for free space.
 //!
 //! ```text
-//! missing ── made ──▶ ready ── taken over ──▶ lent ── the checkpoint ends ──▶ missing
+//! missing ── allocated ──▶ ready ── taken by a checkpoint ──▶ lent ── checkpoint ends ──▶ missing
 //! ```
 //!
-//! The file has a quarter more than the newest checkpoint, or than what its caller expects of the next one. It holds
-//! nothing; its bytes are written and verified like those of any other when a checkpoint takes it over. An open finds it
-//! again by its name, whatever is in it.
+//! The spare file is 25% larger than the newest checkpoint, or than the size that the caller
+//! expects for the next one. Its content is irrelevant: the checkpoint that takes it overwrites and
+//! verifies it. Startup finds the file by name.
 //!
-//! Invariant: while space for it is wanted and not there, no slot is made: it would take what the next checkpoint needs.
+//! Invariant: no slot is created while the spare file is too small, because the slot would take the
+//! space that the next checkpoint needs.
 //!
-//! Where even a write to a slot takes space of the file system, what is free there is a part of the reserve: it is looked at
-//! once a second, and when there is little, the room is as low as without a slot.
+//! On a copy-on-write file system, overwriting a slot also takes space, so free space is part of
+//! the reserve. It is polled once a second, and a shortage is treated like a failure to create a
+//! slot.
 
 use std::io;
 
@@ -22,15 +24,15 @@ use crate::error::Fault;
 use crate::format::SPARE_PATH;
 use crate::mutant::{self, Mutant};
 
-/// Two slots of the usual size: all that is written between two of the moments at which such a file system gives back
-/// what was overwritten, or not much less.
+/// Minimum free space on a copy-on-write file system: two default-size slots, roughly what is
+/// written before the file system reclaims overwritten blocks.
 const FREE_BYTES_MIN: u64 = 128 << 20;
 
-/// A file without content.
+/// A preallocated file whose content is irrelevant.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct SpareFile {
     pub(crate) file: FileId,
-    /// Bytes that it has.
+    /// Allocated size.
     pub(crate) bytes: u64,
 }
 
@@ -39,7 +41,7 @@ enum State {
     Missing,
     Creating,
     Ready(SpareFile),
-    /// It grows: what it has now, and will have.
+    /// The file `from` is being extended to `bytes`.
     Growing {
         from: SpareFile,
         bytes: u64,
@@ -47,55 +49,54 @@ enum State {
     Lent,
 }
 
-/// When what is free on the file system is looked at.
+/// When to poll the file system's free space.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Look {
     /// At the first opportunity.
     First,
     At(u64),
-    /// Overwriting takes no space.
+    /// The file system overwrites in place, so polling is unnecessary.
     Never,
 }
 
-/// The spare file of a directory.
+/// Manages the spare file that reserves space for the next checkpoint.
 #[derive(Debug)]
 pub(crate) struct Spare {
     state: State,
-    /// What the next checkpoint may take; 0 asks for no file.
+    /// File size that the next checkpoint may need; 0 if no spare file is needed.
     needed_bytes: u64,
     retry_at_us: Option<u64>,
-    /// When to look at the file system.
     look: Look,
-    /// It has too little left for what is overwritten.
+    /// Whether a copy-on-write file system has too little free space for overwrites.
     is_tight: bool,
 }
 
 impl Spare {
-    /// What the open found.
+    /// `found` is the spare file that existed at startup, if any.
     pub(crate) fn new(found: Option<SpareFile>) -> Spare {
         let state = found.map_or(State::Missing, State::Ready);
         Spare { state, needed_bytes: 0, retry_at_us: None, look: Look::First, is_tight: false }
     }
 
-    /// The next checkpoint may take so many bytes of file.
+    /// Sets the file size to reserve for the next checkpoint.
     pub(crate) fn need(&mut self, bytes: u64) {
         self.needed_bytes = bytes;
     }
 
-    /// Takes the file over for a checkpoint, if there is one.
+    /// Lends the spare file to a checkpoint, if the file is ready.
     pub(crate) fn take(&mut self) -> Option<SpareFile> {
         let State::Ready(file) = self.state else { return None };
         self.state = State::Lent;
         Some(file)
     }
 
-    /// The checkpoint that took it over has ended: its file has another name, or is gone.
+    /// Records that the checkpoint that took the spare file has renamed or deleted it.
     pub(crate) fn take_back(&mut self) {
         assert!(self.state == State::Lent);
         self.state = State::Missing;
     }
 
-    /// Bytes that a checkpoint could take over now.
+    /// Size of the spare file, or 0 if it is not ready.
     pub(crate) fn bytes(&self) -> u64 {
         match self.state {
             State::Ready(file) => file.bytes,
@@ -113,17 +114,18 @@ impl Spare {
         }
     }
 
-    /// Whether there was no space for it the last time, or there is none to overwrite anything.
+    /// Whether the last allocation failed for lack of space, or there is too little space for
+    /// overwrites.
     pub(crate) fn is_starved(&self) -> bool {
         self.is_tight || self.retry_at_us.is_some() && self.is_short()
     }
 
-    /// Whether slots may be made.
+    /// Whether new slots may be created without taking space from the next checkpoint.
     pub(crate) fn leaves_room(&self) -> bool {
         !self.is_tight && !self.is_short() || mutant::is(Mutant::SlotsBeforeSpare)
     }
 
-    /// When the next attempt is due, if one is needed.
+    /// When the next allocation retry or free-space poll is due, if any.
     pub(crate) fn next_due_us(&self) -> Option<u64> {
         let rests = matches!(self.state, State::Missing | State::Ready(_));
         let retry_at_us = self.retry_at_us.filter(|_| rests && self.is_short());
@@ -131,7 +133,7 @@ impl Spare {
         retry_at_us.into_iter().chain(look_at_us).min()
     }
 
-    /// Makes it or lets it grow, if it is too short.
+    /// Polls free space when due, and creates or extends the spare file if it is too small.
     pub(crate) fn advance(&mut self, now_us: u64, disk: &mut dyn Disk) {
         if self.look == Look::First || matches!(self.look, Look::At(at_us) if at_us <= now_us) {
             self.look(now_us, disk.free_bytes());
@@ -152,21 +154,22 @@ impl Spare {
     }
 
     fn look(&mut self, now_us: u64, free_bytes: Option<u64>) {
-        // Twice as much must be free before it is enough again, so that the room does not change all the time.
+        // Hysteresis: require twice the minimum to recover, so that the space level does not flap.
         let wanted = if self.is_tight { 2 * FREE_BYTES_MIN } else { FREE_BYTES_MIN };
         self.is_tight = free_bytes.is_some_and(|free| free < wanted);
         let next = Look::At(now_us.saturating_add(RETRY_US));
         self.look = if free_bytes.is_some() { next } else { Look::Never };
     }
 
-    /// To a quarter more than is needed.
+    /// Extends the file to 25% more than is needed.
     fn grow(&mut self, from: SpareFile, disk: &mut dyn Disk) {
         let bytes = self.needed_bytes.saturating_add(self.needed_bytes / 4);
         self.state = State::Growing { from, bytes };
         submit(disk, Op::Allocate { file: from.file, bytes });
     }
 
-    /// The step in progress has ended. A full file system leaves what there is.
+    /// Handles the completion of a create or extend. On a full file system, keeps the current size
+    /// and schedules a retry.
     pub(crate) fn complete(
         &mut self,
         now_us: u64,
@@ -201,7 +204,8 @@ fn submit(disk: &mut dyn Disk, op: Op) {
 mod tests {
     use super::*;
 
-    /// A write to a slot that is there can fail on a btrfs that somebody else has filled, and would end the node.
+    /// On a btrfs that another process has filled, overwriting an existing slot can fail, which
+    /// would stop the node.
     #[test]
     fn a_file_system_that_copies_what_is_overwritten_is_low_before_it_is_full() {
         let mut spare = Spare::new(None);

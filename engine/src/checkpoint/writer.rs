@@ -1,8 +1,11 @@
-//! Writes one checkpoint while the log goes on: a temporary file, filled in chunks of 1 MiB, ended, synced, read back
-//! whole and verified, renamed, its directory synced (P18). Every step is an operation with a completion.
+//! Writes one checkpoint asynchronously, concurrently with the log. It fills a temporary file in
+//! chunks, trims it, syncs it, reads it back to verify it, renames it and syncs the directory
+//! (P18). Each step is one disk operation.
 //!
-//! Invariants: what is written is in the file once; a file gets its final name only after every byte of it was read
-//! back; after a failure nothing of it is left.
+//! Invariants:
+//! - Each byte is written to the file once.
+//! - The file gets its final name only after all of it has been read back.
+//! - A failed checkpoint leaves no file behind.
 
 use std::collections::VecDeque;
 use std::io;
@@ -29,14 +32,14 @@ use crate::types::{CheckpointOrigin, ValueSlots};
 
 const CHUNK_BYTES: usize = 4 * CHECKPOINT_BLOCK_BYTES;
 const _: () = assert!(CHUNK_BYTES as u64 == CHUNK_BLOCKS * CHECKPOINT_BLOCK_BYTES as u64);
-/// Chunks in flight at once.
+/// Maximum chunk writes in flight.
 const WRITES_MAX: usize = 1;
-/// Full chunks that may wait for the disk before there is no more room.
+/// Maximum full chunks queued for the disk before the writer applies backpressure.
 const WAITING_MAX: usize = 2;
-/// How much further a file is allocated when the announced size was too small.
+/// Bytes added to the file's allocation when the announced size was too small.
 const GROWTH_BYTES: u64 = 64 << 20;
 
-/// How a checkpoint ended.
+/// The result of writing a checkpoint.
 #[derive(Debug)]
 pub(crate) enum Outcome {
     Durable(Kept),
@@ -46,19 +49,20 @@ pub(crate) enum Outcome {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum State {
     Creating,
-    /// Chunks are written as they fill; the file grows ahead of them.
+    /// Writing chunks as they fill up, and extending the file ahead of them.
     Filling,
-    /// Cut to its exact length.
+    /// Truncating the file to its exact length.
     Trimming,
     Syncing,
     Verifying,
     Renaming,
     SyncingDir,
-    /// The first failure waits for what is in flight, then the file goes.
+    /// Waiting for operations in flight after a failure, before the file is deleted.
     Failing,
     Closing,
     Removing,
-    /// It had its name: the directory forgets it for good, before anything that it needed is given up.
+    /// Syncing the directory after deleting a file that had its final name. The deletion must be
+    /// durable before the checkpoint's slots are freed.
     SyncingRemoval,
 }
 
@@ -68,25 +72,26 @@ struct Chunk {
     buf: AlignedBuf,
 }
 
-/// A checkpoint in the making.
+/// State machine that writes one checkpoint.
 #[derive(Debug)]
 pub(crate) struct CheckpointWriter {
     origin: CheckpointOrigin,
     final_path: String,
-    /// The file's name at present: a temporary one until it is renamed.
+    /// The file's current path, which is temporary until the rename.
     path: String,
     file: Option<FileId>,
     state: State,
     in_flight: usize,
     is_growing: bool,
     allocated: u64,
-    /// What the spare file had, while it is tried to give it what was announced.
+    /// The spare file's original size, as a fallback while the file is being extended to the
+    /// announced size.
     spare_bytes: Option<u64>,
 
     header: CheckpointHeader,
     slots: ValueSlots,
     blocks: crc32fast::Hasher,
-    /// The chunk that is being filled and the body bytes in its last block.
+    /// The chunk that is being filled.
     fill: AlignedBuf,
     sealed_in_fill: u64,
     sealed: u64,
@@ -100,8 +105,8 @@ pub(crate) struct CheckpointWriter {
 }
 
 impl CheckpointWriter {
-    /// Begins a checkpoint whose header is complete but for the lengths, and whose values lie in these slots.
-    /// `attempt` tells its temporary file apart, unless it takes the spare file over.
+    /// Starts writing a checkpoint whose values are in `slots`. `header` must be complete except
+    /// for the lengths. Without a spare file, `attempt` makes the temporary file's name unique.
     pub(crate) fn begin(
         (origin, final_path): (CheckpointOrigin, String),
         header: CheckpointHeader,
@@ -155,7 +160,8 @@ impl CheckpointWriter {
         self.allocated = bytes;
         self.state = State::Filling;
         if announced > bytes {
-            // A checkpoint of this node may turn out shorter; what a peer announced must be there.
+            // A local checkpoint may be smaller than announced, so it can fall back to the spare
+            // file's size. A peer's snapshot needs the full announced size.
             self.spare_bytes = Some(bytes).filter(|_| self.origin == CheckpointOrigin::Local);
             self.grow_to(announced, disk);
         }
@@ -169,7 +175,7 @@ impl CheckpointWriter {
         self.written_bytes
     }
 
-    /// How many bytes may be pushed now.
+    /// Number of body bytes that `push` accepts now.
     pub(crate) fn room(&self) -> usize {
         let takes = matches!(self.state, State::Creating | State::Filling) && !self.is_finished;
         if !takes || self.waiting.len() >= WAITING_MAX {
@@ -179,9 +185,9 @@ impl CheckpointWriter {
         blocks * CHECKPOINT_BLOCK_BODY_BYTES - self.in_block
     }
 
-    /// Adds to the body.
+    /// Appends to the body. Discards the bytes if the checkpoint has already failed.
     ///
-    /// Requires: there is room. After a failure that the caller has not seen yet, the bytes are dropped.
+    /// Requires: `bytes` fits in [`Self::room`].
     pub(crate) fn push(&mut self, bytes: &[u8], disk: &mut dyn Disk) {
         if self.failure.is_some() {
             return;
@@ -206,12 +212,12 @@ impl CheckpointWriter {
         }
     }
 
-    /// The body is complete.
+    /// Marks the body as complete and queues the footer and the header.
     pub(crate) fn finish(&mut self, disk: &mut dyn Disk) {
         if self.failure.is_some() || self.is_finished {
             return;
         }
-        // From here on the last block has its final length.
+        // Set first, so that `end_fill` shortens the last block to its final length.
         self.is_finished = true;
         if self.in_block > 0 {
             self.seal();
@@ -228,12 +234,11 @@ impl CheckpointWriter {
         self.advance(disk);
     }
 
-    /// Gives it up: however far it is, it ends as aborted and its file goes.
+    /// Aborts the checkpoint at any stage and deletes its file.
     ///
-    /// A file that is about to get its final name, or has it, goes when the directory is synced. A
-    /// power cut before, or one that brings the name back, leaves a checkpoint that is whole and of
-    /// committed entries. An open that finds it is as right as one that does not: nothing has been
-    /// acknowledged that needs it to be absent.
+    /// A file that is being renamed, or already was, is deleted after the directory sync. A power
+    /// loss may leave or restore that file. This is safe: the checkpoint is complete and contains
+    /// only committed entries, and nothing that was acknowledged depends on its absence.
     pub(crate) fn abort(&mut self, disk: &mut dyn Disk) {
         let is_named = matches!(self.state, State::Renaming | State::SyncingDir);
         if is_named || self.failure.is_some() {
@@ -247,7 +252,7 @@ impl CheckpointWriter {
         usize::try_from(self.sealed_in_fill).expect("at most 4") * CHECKPOINT_BLOCK_BYTES
     }
 
-    /// Completes the block that is being filled.
+    /// Writes the header and checksum of the block that is being filled.
     fn seal(&mut self) {
         let start = self.block_start();
         let block = &mut self.fill.as_mut_slice()[start..start + CHECKPOINT_BLOCK_BYTES];
@@ -261,7 +266,7 @@ impl CheckpointWriter {
         }
     }
 
-    /// Hands the chunk over and begins the next one.
+    /// Queues the current chunk for writing and starts a new one.
     fn end_fill(&mut self) {
         let Some(last) = self.sealed_in_fill.checked_sub(1) else { return };
         let first = self.sealed - self.sealed_in_fill;
@@ -284,7 +289,8 @@ impl CheckpointWriter {
         disk.submit(Class::Checkpoint, Owner::Checkpoint(self.origin, 0).tag(), op);
     }
 
-    /// Submits what can go now.
+    /// Submits queued chunks, extending the file if needed, and trims the file after the last
+    /// chunk.
     fn advance(&mut self, disk: &mut dyn Disk) {
         if self.state != State::Filling || self.is_growing {
             return;
@@ -324,7 +330,8 @@ impl CheckpointWriter {
         self.file.expect("the first step opened it")
     }
 
-    /// An operation of this checkpoint has ended.
+    /// Handles the completion of a disk operation. Returns the outcome once the checkpoint has
+    /// ended.
     pub(crate) fn complete(
         &mut self,
         result: io::Result<Done>,
@@ -343,7 +350,8 @@ impl CheckpointWriter {
         Ok(self.proceed(disk))
     }
 
-    /// A full file system ends this checkpoint, bytes that cannot be read back do; anything else ends the engine.
+    /// Handles an I/O error. A full file system or a failed read-back fails only this checkpoint;
+    /// any other error halts the engine.
     fn refused(&mut self, error: io::Error, disk: &mut dyn Disk) -> Result<(), Fault> {
         let may_be_full = matches!(self.state, State::Creating | State::Filling | State::Trimming);
         if let Some(bytes) = self.spare_bytes.take()
@@ -397,13 +405,13 @@ impl CheckpointWriter {
         }
     }
 
-    /// The first step of taking back what was made.
+    /// Closes the file, as the first step of cleaning up a failed checkpoint.
     fn close(&mut self, file: FileId, disk: &mut dyn Disk) {
         self.state = State::Closing;
         self.submit(Op::Close { file }, disk);
     }
 
-    /// Goes to the next state if nothing of this one is in flight.
+    /// Moves to the next state once the current state has no operation in flight.
     fn proceed(&mut self, disk: &mut dyn Disk) -> Option<Outcome> {
         if self.in_flight > 0 && self.state != State::Filling {
             return None;
@@ -454,7 +462,8 @@ impl CheckpointWriter {
     }
 
     fn fill_on(&mut self, disk: &mut dyn Disk) {
-        // Growing is the only operation besides writes; it was submitted last, alone or behind writes.
+        // An extension is always the last operation submitted, so it is complete once nothing is in
+        // flight.
         if self.is_growing && self.in_flight == 0 {
             self.is_growing = false;
             self.spare_bytes = None;
@@ -467,7 +476,7 @@ impl CheckpointWriter {
         self.submit(Op::Read { file: self.open_file(), offset, buf }, disk);
     }
 
-    /// Checks what was read back and asks for the next piece.
+    /// Verifies the bytes that were read back, then reads the next chunk or renames the file.
     fn verify(&mut self, bytes: &[u8], disk: &mut dyn Disk) {
         match self.check_piece(bytes) {
             _ if mutant::is(Mutant::CheckpointNotVerified) => self.rename(disk),
@@ -486,7 +495,8 @@ impl CheckpointWriter {
         self.submit(Op::Rename { from, to }, disk);
     }
 
-    /// Gives the place of the next piece, or none after the footer.
+    /// Verifies one chunk. Returns the (offset, length) of the next chunk, or `None` after the
+    /// footer.
     fn check_piece(&mut self, bytes: &[u8]) -> Result<Option<(u64, usize)>, Check> {
         let body_bytes = self.header.info.stored_bytes();
         let verifier = match &mut self.verifier {

@@ -1,4 +1,4 @@
-//! Checkpoints: writing, keeping and reading them.
+//! The engine's methods for writing, retaining and reading checkpoints.
 
 use super::{Engine, LogBytes};
 use crate::checkpoint::bytes::CheckpointHeader;
@@ -15,13 +15,14 @@ use crate::mutant;
 use crate::mutant::Mutant;
 use crate::types::{CheckpointInfo, CheckpointOrigin, Position, ValueSlots, ValuesOwner};
 
-/// The most that is reserved for a checkpoint on the word of a peer: 4 TiB.
+/// Maximum preallocation for a checkpoint, whatever size a peer announces: 4 TiB.
 const CHECKPOINT_RESERVED_BYTES_MAX: u64 = 1 << 42;
 
 impl<D: Disk> Engine<D> {
-    /// Streams the body of a checkpoint, verified, in pieces of at most 64 KiB. Blocks: only before the loop runs.
+    /// Verifies a checkpoint and streams its body to `sink` in chunks of at most 64 KiB. Blocks, so
+    /// call it only before the event loop starts.
     ///
-    /// Errors: [`OpenError::CheckpointUnusable`] if the bytes or the sink refuse.
+    /// Errors: [`OpenError::CheckpointUnusable`] if verification fails or `sink` returns an error.
     pub fn load_checkpoint(
         &mut self,
         info: &CheckpointInfo,
@@ -42,10 +43,10 @@ impl<D: Disk> Engine<D> {
         })
     }
 
-    /// Streams the parts of a snapshot that an earlier process was receiving, one after the other; nothing if there are
-    /// none. Blocks: only before the loop runs.
+    /// Streams the bodies of the snapshot parts that an earlier process received, in order. Blocks,
+    /// so call it only before the event loop starts.
     ///
-    /// Errors: one of them is damaged. They are of no use then.
+    /// Errors: a part is corrupt, which makes all parts unusable.
     pub fn load_parts(&mut self, sink: &mut dyn FnMut(&[u8])) -> Result<(), Check> {
         let files: Vec<FileId> = self.retained.parts().iter().map(Kept::file).collect();
         let mut sink = |body: &[u8]| {
@@ -79,14 +80,18 @@ impl<D: Disk> Engine<D> {
         })
     }
 
-    /// Begins a checkpoint of the state at `at`, whose values lie in `slots`; these are kept as long as the checkpoint.
-    /// `bytes_announced` is reserved first, more is taken if it is needed.
+    /// Begins a checkpoint of the state at `at`. `slots` hold the state's values and are retained
+    /// as long as the checkpoint. The file is preallocated for `bytes_announced` and grows if
+    /// needed.
     ///
-    /// A [`CheckpointOrigin::Part`] is kept apart from checkpoints, after the parts before it: see [`Engine::load_parts`].
+    /// A [`CheckpointOrigin::Part`] is stored separately from checkpoints, after the existing
+    /// parts; see [`Engine::load_parts`].
     ///
-    /// Requires: the parts that are there, an open may have found some, are of the same snapshot, or were dropped.
+    /// Requires: existing parts, including any found at startup, belong to the same snapshot or
+    /// have been dropped.
     ///
-    /// Errors: another one of this origin is in progress, `at` is not durable here (local), or not newer than the newest.
+    /// Errors: a checkpoint of this origin is in progress, a local checkpoint's `at` is not
+    /// durable, or `at` is not newer than the newest checkpoint.
     pub fn checkpoint_begin(
         &mut self,
         at: Position,
@@ -111,7 +116,8 @@ impl<D: Disk> Engine<D> {
             at.index <= durable.index && self.log.index().term_at(at.index).is_none_or(is_its_term);
         let is_durable = match origin {
             CheckpointOrigin::Local => is_durable,
-            // A peer's entries need not be in this log, and its values were announced when they were durable.
+            // A snapshot's entries need not be in this log, and its values were durable when their
+            // locations were reported.
             CheckpointOrigin::Installed | CheckpointOrigin::Part => true,
         };
         if !is_durable && !mutant::is(Mutant::CheckpointAheadOfDurable) {
@@ -125,7 +131,7 @@ impl<D: Disk> Engine<D> {
         self.attempts += 1;
         let slots_count = u32::try_from(slots.slots.len()).expect("slots are numbered in 32 bits");
         let header = self.checkpoint_header(at, origin, slots_count);
-        // No more is reserved than any file system holds; the rest shows when it is written.
+        // Cap the preallocation. A larger body runs out of space while it is written.
         let announced = bytes_announced.min(CHECKPOINT_RESERVED_BYTES_MAX);
         let (spare, path) = match origin {
             CheckpointOrigin::Part => {
@@ -174,60 +180,64 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// How many bytes `checkpoint_push` takes now; 0 while the disk is behind, or when there is none in progress.
+    /// Number of bytes that `checkpoint_push` accepts now. 0 if the disk is behind or no checkpoint
+    /// of this origin is in progress.
     pub fn checkpoint_room(&self, origin: CheckpointOrigin) -> usize {
         self.writers[writer_of(origin)].as_ref().map_or(0, CheckpointWriter::room)
     }
 
-    /// Adds to the body of the checkpoint in progress.
+    /// Appends to the body of the checkpoint in progress. Discards the bytes if the checkpoint has
+    /// failed.
     ///
-    /// Requires: there is room. Without a checkpoint in progress, because it has failed, the bytes are dropped.
+    /// Requires: `bytes` fits in [`Engine::checkpoint_room`].
     pub fn checkpoint_push(&mut self, origin: CheckpointOrigin, bytes: &[u8]) {
         if let Some(writer) = &mut self.writers[writer_of(origin)] {
             writer.push(bytes, &mut self.disk);
         }
     }
 
-    /// The body is complete; [`Event::CheckpointDurable`] follows when it is verified and in its
-    /// place. Each checkpoint that is begun ends with exactly one event.
+    /// Marks the body as complete. [`Event::CheckpointDurable`] follows once the file is verified
+    /// and renamed. Every checkpoint that was begun ends with exactly one event.
     pub fn checkpoint_finish(&mut self, origin: CheckpointOrigin) {
         if let Some(writer) = &mut self.writers[writer_of(origin)] {
             writer.finish(&mut self.disk);
         }
     }
 
-    /// Gives the checkpoint in progress up. However far it is, [`Event::CheckpointFailed`] with
-    /// [`CheckpointError::Aborted`] ends it and nothing of it is left. Without one in progress,
-    /// because the event that ended it has come, this does nothing.
+    /// Aborts the checkpoint in progress, at any stage, and deletes its file. The checkpoint ends
+    /// with [`Event::CheckpointFailed`] and [`CheckpointError::Aborted`]. Does nothing if it has
+    /// already ended.
     pub fn checkpoint_abort(&mut self, origin: CheckpointOrigin) {
         if let Some(writer) = &mut self.writers[writer_of(origin)] {
             writer.abort(&mut self.disk);
         }
     }
 
-    /// The parts of a snapshot are of no use any more, neither those that are durable nor one in progress.
+    /// Deletes all snapshot parts, including one that is being written.
     pub fn drop_parts(&mut self) {
         self.checkpoint_abort(CheckpointOrigin::Part);
         self.retained.drop_parts();
     }
 
-    /// Durable checkpoints, newest first: at most two and those that are pinned.
+    /// The durable checkpoints, newest first: at most two, plus any that are pinned.
     pub fn checkpoints(&self) -> &[CheckpointInfo] {
         self.retained.infos()
     }
 
-    /// Keeps a checkpoint, and the log after it, until it is unpinned as often; none if it is not there.
+    /// Retains the checkpoint at `index`, and the log after it, until a matching
+    /// `unpin_checkpoint`. Returns `None` if there is no such checkpoint.
     pub fn pin_checkpoint(&mut self, index: u64) -> Option<CheckpointInfo> {
         self.retained.pin(index)
     }
 
-    /// Ends a pin. What it alone held goes with the next turns; [`Event::LogStart`] tells how far.
+    /// Releases a pin. Later calls to `turn` free what only this pin retained, and
+    /// [`Event::LogStart`] reports the new log start.
     pub fn unpin_checkpoint(&mut self, index: u64) {
         self.retained.unpin(index);
     }
 
-    /// Asks for body bytes of a checkpoint, at most 1 MiB of them. [`Event::CheckpointBytes`] answers with `id`; empty
-    /// bytes are the end.
+    /// Requests up to 1 MiB of a checkpoint's body. [`Event::CheckpointBytes`] delivers the result
+    /// with `id`; an empty result marks the end of the body.
     pub fn read_checkpoint(&mut self, id: u64, index: u64, offset: u64, bytes: usize) {
         let (reads, mut context) = self.reading();
         reads.begin_body(id, index, offset, bytes, &mut context);
@@ -257,7 +267,7 @@ impl<D: Disk> Engine<D> {
                 if let Some(CheckpointInfo { at: newest, .. }) = self.retained.newest()
                     && newest.index >= info.at.index
                 {
-                    // The other origin was faster and further.
+                    // A newer checkpoint of the other origin finished first.
                     self.retained.discard(&kept);
                     let error = CheckpointError::NotNewer { at: info.at, newest };
                     events.push(Event::CheckpointFailed { origin, error });
@@ -272,8 +282,9 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// A checkpoint has ended, and with it what values of a snapshot may have waited for. A durable installed one has them,
-    /// even if another was faster: its name is there until its removal is.
+    /// Commits or drops the snapshot values that were waiting for a checkpoint to end. A durable
+    /// installed checkpoint keeps its values even if a newer one finished first, because its file
+    /// exists until its deletion is durable.
     fn decide_on_values(&mut self, origin: CheckpointOrigin, outcome: &Outcome) {
         if origin == CheckpointOrigin::Installed && matches!(outcome, Outcome::Durable(_)) {
             self.values.settle(ValuesOwner::Snapshot, self.installed_upto, self.shown);
@@ -285,20 +296,21 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// Whether a file is in progress that names values of a snapshot.
+    /// Whether an installed checkpoint or a part, which reference snapshot values, is being
+    /// written.
     pub(super) fn is_receiving(&self) -> bool {
         let [_, installed, part] = &self.writers;
         installed.is_some() || part.is_some()
     }
 
-    /// Log bytes after the newest checkpoint, whole slots where a segment has been sealed.
+    /// Log bytes after the newest checkpoint. A sealed segment counts as a whole slot.
     pub fn log_bytes_since_checkpoint(&self) -> u64 {
         let LogBytes { before, consumed } = self.log_bytes_at_checkpoint;
         before + (self.log.consumed_bytes() - consumed)
     }
 }
 
-/// The writer of checkpoints of this origin.
+/// Index into `Engine::writers` for `origin`.
 pub(super) fn writer_of(origin: CheckpointOrigin) -> usize {
     match origin {
         CheckpointOrigin::Local => 0,

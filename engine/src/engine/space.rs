@@ -1,4 +1,5 @@
-//! Space: which slots are free, what is made ahead of need, and how much room that leaves.
+//! Space management: frees slots, preallocates slots and checkpoint space, and reports the space
+//! level.
 
 use super::Engine;
 use crate::checkpoint::bytes::file_bytes_of;
@@ -12,19 +13,20 @@ use crate::types::Room;
 use crate::values::writer::ValueLog;
 
 impl<D: Disk> Engine<D> {
-    /// Whether there is room, and for which entries.
+    /// The current space level, which determines the entries that may be appended.
     pub fn room(&self) -> Room {
         self.gauge.room()
     }
 
-    /// Payload bytes of entries that may be appended now. More might find the file system full, and then wait for slots
-    /// that only entries behind them would free.
+    /// Payload bytes that may be appended now. Appending more could deadlock on a full file system:
+    /// the entries would wait for slots that only later entries can free.
     pub fn appendable_bytes(&self) -> u64 {
         let slot_bytes = self.meta.slot_bytes;
         let bytes = match self.room() {
             Room::Plenty => {
                 let slots = self.slots.ready_for_entries() as u64;
-                // A large entry may leave a quarter of a slot unused. The first slots of a directory are not waited for.
+                // A large entry can leave a quarter of a slot unused. Half a slot is always
+                // allowed, so that a new directory does not wait for its first slots.
                 let bytes = self.log.open_bytes_left() + slots * (slot_bytes / 4 * 3);
                 bytes.max(slot_bytes / 2)
             }
@@ -34,14 +36,17 @@ impl<D: Disk> Engine<D> {
         bytes.saturating_sub(self.log.queued_bytes() as u64)
     }
 
-    /// Whether the file system is full, and few slots are free although there may still be room.
+    /// Whether the file system is full and few slots are free. This can be true before the space
+    /// level drops.
     pub fn is_short_of_slots(&self) -> bool {
         self.slots.is_starved() || self.slots.is_soon_starved()
     }
 
-    /// Bytes that two more checkpoints would give back, the first of them of the state at entry `at`: whole slots in
-    /// which nothing is live, and what is dead in those that the cleaner may only look at after them. `live_bytes` tells
-    /// what is live in a slot. What a checkpoint keeps that is being read is not among them.
+    /// Bytes that two more checkpoints would free, if the first is taken at entry `at`.
+    /// `live_bytes` returns the live bytes of a slot.
+    ///
+    /// Counts slots without live values, and the dead bytes of slots that become eligible for
+    /// garbage collection after those checkpoints. Excludes what a pinned checkpoint retains.
     pub fn freeable_bytes(&self, at: u64, live_bytes: &dyn Fn(u32) -> u64) -> u64 {
         let pinned = self.retained.pinned();
         let upto = pinned.map_or(at, |kept| at.min(kept.info().keeps_after.index));
@@ -58,13 +63,15 @@ impl<D: Disk> Engine<D> {
         waiting.chain(self.slots.held().map(|(slot, _)| dead(slot, false))).sum()
     }
 
-    /// The next checkpoint will have about so many bytes of body: space for it is held from now on.
+    /// Sets the expected body size of the next checkpoint, so that the engine reserves space for
+    /// it.
     pub fn expect_checkpoint(&mut self, body_bytes: u64) {
         self.expected_bytes = body_bytes;
     }
 
-    /// A slot is needed by the log while a live entry lies in it, and by an owner of values until every checkpoint shows what
-    /// was moved into it; then checkpoints need it that have values in it.
+    /// Frees the slots that are no longer needed. The log needs a slot while it holds a live entry.
+    /// A value writer needs a slot until every checkpoint reflects the values written to it. A
+    /// checkpoint needs the slots that hold its values.
     pub(super) fn free_slots(&mut self) {
         let sealed = self.log.take_sealed().into_iter().chain(self.values.take_sealed());
         sealed.for_each(|segment| self.slots.seal(segment));
@@ -79,11 +86,12 @@ impl<D: Disk> Engine<D> {
         self.slots.free_unread();
     }
 
-    /// Makes what is needed ahead: space for the next checkpoint, then slots.
+    /// Preallocates space for the next checkpoint first, then slots.
     pub(super) fn hold_space(&mut self, now_us: u64) {
         self.spare.need(self.spare_bytes_needed());
         if !self.retained.is_removing() {
-            // What is being removed gives back about as much as is needed.
+            // A deletion in progress frees about as much as the spare file needs, so the spare file
+            // waits for it.
             self.spare.advance(now_us, &mut self.disk);
         }
         self.slots.hold_up(self.spare.is_starved());
@@ -92,8 +100,9 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// What the next checkpoint may take: as much as the newest one, or as the caller expects. While fewer are kept than
-    /// should be, nothing goes when it is durable, so what those that are missing take is held as well.
+    /// Bytes to reserve: the size of the newest checkpoint or the caller's estimate, whichever is
+    /// larger. With fewer than two checkpoints, a new one deletes no old one, so space for the
+    /// missing ones is reserved too.
     fn spare_bytes_needed(&self) -> u64 {
         let newest = self.retained.newest().map_or(0, |info| info.stored_bytes());
         let bytes = match newest.max(self.expected_bytes) {
@@ -117,7 +126,7 @@ impl<D: Disk> Engine<D> {
     }
 }
 
-/// What keeps slots in use, beside readers.
+/// The slots that the writers and the checkpoints need. Readers are tracked separately.
 pub(super) fn needs(log: &Log, values: &ValueLog, retained: &Retained) -> Needs {
     let writers = log.slots_in_use().chain(values.slots_in_use()).collect();
     Needs { writers, checkpoints: retained.slots() }

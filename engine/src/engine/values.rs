@@ -1,4 +1,4 @@
-//! Values: reading and writing them by location, and cleaning.
+//! The engine's methods for reading and writing values by location, and for garbage collection.
 
 use super::Engine;
 use crate::disk::owner::Owner;
@@ -17,56 +17,61 @@ use crate::values::read::{Reader, Reading};
 use crate::values::writer::PlacedValues;
 
 impl<D: Disk> Engine<D> {
-    /// Looks values up on other threads, and pins slots.
+    /// Returns a handle that other threads can use to look up values and pin slots.
     pub fn reader(&self) -> Reader {
         self.reader.clone()
     }
 
-    /// Asks for values, from memory or from the disk. [`Event::Values`] answers with `id`.
+    /// Requests values from memory or disk. [`Event::Values`] delivers the results with `id`.
     ///
-    /// Requires: the caller holds a [`crate::Pin`] that is older than its look at the index. It may go when this returns:
-    /// reads under way keep their slots.
+    /// Requires: the caller holds a [`crate::Pin`] taken before it looked up the locations. The pin
+    /// may be dropped after this call, because reads in flight retain their slots.
     pub fn read_values(&mut self, id: u64, wanted: Vec<Wanted>, reading: Reading) {
         let (reads, mut context) = self.reading();
         reads.begin_values(id, wanted, reading, &mut context);
     }
 
-    /// Queues values that lie in no entry of this log: those of a snapshot. Returns their name;
-    /// [`Event::ValuesPlaced`] says where the batch lies, once it is durable. They are those of the next installed checkpoint,
-    /// and stay until one is durable or `values_dropped`.
+    /// Queues a batch of values from an incoming snapshot and returns the batch's ID.
+    /// [`Event::ValuesPlaced`] reports the location once the batch is durable.
     ///
-    /// Requires: at most [`crate::Options::entry_bytes_max`] bytes.
+    /// The values belong to the next installed checkpoint. They are retained until one is durable
+    /// or `values_dropped` is called.
+    ///
+    /// Requires: the batch is at most [`crate::Options::entry_bytes_max`] bytes.
     pub fn append_values(&mut self, mut batch: ValueBatch) -> u64 {
         assert!(batch.len() <= self.entry_bytes_max(), "values are too large");
         self.values.append(ValuesOwner::Snapshot, batch.take())
     }
 
-    /// Queues values that this disk had lost and the caller has got back. Returns their name; [`Event::ValuesPlaced`] says
-    /// where the batch lies, once it is durable.
+    /// Queues a batch of values that replace corrupt ones, and returns the batch's ID.
+    /// [`Event::ValuesPlaced`] reports the location once the batch is durable.
     ///
-    /// Requires: at most [`crate::Options::entry_bytes_max`] bytes.
+    /// Requires: the batch is at most [`crate::Options::entry_bytes_max`] bytes.
     pub fn mend_values(&mut self, mut batch: ValueBatch) -> u64 {
         assert!(batch.len() <= self.entry_bytes_max(), "values are too large");
         self.values.append(ValuesOwner::Mender, batch.take())
     }
 
-    /// The caller's state says where those of this batch are from now on, as far as it still has them.
+    /// Records that the caller's state now points to repair batch `id`, for those of its values
+    /// that are still live.
     ///
-    /// Requires: batches are named in the order in which they were placed.
+    /// Requires: batches are passed in the order of their [`Event::ValuesPlaced`] events.
     pub fn values_mended(&mut self, id: u64) {
         self.values.settle(ValuesOwner::Mender, id, self.shown);
     }
 
-    /// Names the slots that hold the values of the caller's state as it is now, for the checkpoint of it. Values that
-    /// the cleaner moves from now on are not where this state says.
+    /// Captures the caller's current state for a checkpoint; `slots` are the slots that hold its
+    /// values. The captured state does not reflect values that the garbage collector moves later.
     pub fn value_slots(&mut self, slots: Vec<u32>) -> ValueSlots {
         self.shown += 1;
         ValueSlots { slots, shown: self.shown }
     }
 
-    /// The values that were appended so far, but for those of a durable checkpoint, are nobody's: their slots are free
-    /// at once. While an installed checkpoint or a part ends, having been aborted, its values are kept: until its name is
-    /// gone for good a power cut may bring it back.
+    /// Drops the snapshot values appended so far, except those of a durable checkpoint, and frees
+    /// their slots immediately.
+    ///
+    /// If an aborted installed checkpoint or part is still being deleted, the values are retained
+    /// until the deletion is durable, because a power loss could bring the file back.
     pub fn values_dropped(&mut self) {
         let upto = self.values.newest_id();
         if self.is_receiving() && !mutant::is(Mutant::DroppedBeforeItsFile) {
@@ -76,12 +81,12 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// Whether values of a snapshot wait for a slot that they do not get before one is freed or made.
+    /// Whether snapshot values are blocked until a slot is freed or created.
     pub fn values_starve(&self) -> bool {
         self.values.needs_slot(ValuesOwner::Snapshot) && self.slots.is_exhausted()
     }
 
-    /// A frame of values is durable.
+    /// Handles the completion of a write to a value segment.
     pub(super) fn values_written(
         &mut self,
         result: std::io::Result<Done>,
@@ -105,8 +110,8 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// Sends the next frame of values, if there is one: the cleaner's first, since what it writes gives slots back.
-    /// Whether there was.
+    /// Submits the next value frame, if any, and returns whether it did. The garbage collector goes
+    /// first, because its writes free slots.
     pub(super) fn send_values(&mut self, events: &mut Vec<Event>) -> bool {
         let waits_behind_snapshot = mutant::is(Mutant::CleanerBehindSnapshot)
             && self.values.has_waiting(ValuesOwner::Snapshot);
@@ -137,13 +142,13 @@ impl<D: Disk> Engine<D> {
         true
     }
 
-    /// Whether the cleaner has something to do. It is asked before each [`Engine::clean`].
+    /// Whether the garbage collector has work to do. Call this before each [`Engine::clean`].
     pub fn cleans(&mut self, now_us: u64) -> bool {
         let is_starved = self.slots.is_starved();
         self.halted.is_none() && self.cleaning.is_due(now_us, self.log.consumed_bytes(), is_starved)
     }
 
-    /// Lets the cleaner do a little. `index` is the caller's state.
+    /// Runs one step of garbage collection. `index` is the caller's state.
     pub fn clean(&mut self, index: &mut dyn ValueIndex) {
         let mut context = CleanContext {
             slots: &mut self.slots,
@@ -155,7 +160,8 @@ impl<D: Disk> Engine<D> {
         self.cleaning.work(index, &mut context);
     }
 
-    /// Whether the cleaner would go on at once, so that the caller need not wait.
+    /// Whether the garbage collector can run another step immediately, so the caller should not
+    /// wait.
     pub fn is_cleaning_busy(&self) -> bool {
         self.cleaning.is_busy()
     }

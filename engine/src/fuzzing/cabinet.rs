@@ -1,9 +1,9 @@
-//! A caller's state as the engine knows one: which values are live, and where they lie. Checkpoints of scripts are of
-//! it, and the cleaner moves what it shows as live.
+//! A model of the caller's state: the live values and their locations. Scripts checkpoint it, and
+//! the garbage collector moves its values.
 //!
-//! The payload of an entry is a key and its value, and no two payloads have the same. An entry takes the drawer that its
-//! index chooses, and what lay there is dead. Most drawers change hands rarely: what is in them outlives the rest of its
-//! slot many times over, which is what a cleaner is for.
+//! Each entry's payload is a unique key followed by its value. The entry's index selects a cell,
+//! whose previous value becomes dead. Most cells are cold: their values long outlive the rest of
+//! their slot, which gives the garbage collector work.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,24 +14,24 @@ use crate::types::{Location, Wanted};
 use crate::values::batch::{StoredValue, value_footprint};
 use crate::values::cleaner::ValueIndex;
 
-/// Keys are the first bytes of a payload, values are the rest of it.
+/// Length of the key at the start of each payload. The rest is the value.
 pub(super) const KEY_BYTES: usize = 16;
-/// One entry in so many takes one of the drawers that change hands rarely.
+/// One in this many entries overwrites a cold cell.
 const COLD_EVERY: u64 = 4;
 const COLD_DRAWERS: u64 = 7;
 const HOT_DRAWERS: u64 = 2;
 
-/// A live value: where and what.
+/// A live value and its location.
 #[derive(Clone, Debug)]
 pub(super) struct Value {
-    /// How it is asked for.
+    /// The request that reads this value.
     pub(super) wanted: Wanted,
-    /// What must come.
+    /// The bytes that a read must return.
     pub(super) bytes: Bytes,
 }
 
 impl Value {
-    /// The value in a payload that lies here; an empty one is none.
+    /// The value in `payload`, which is stored at `location`. `None` if the value is empty.
     pub(super) fn of(location: Location, payload: &Bytes) -> Option<Value> {
         let bytes = payload.get(KEY_BYTES..).filter(|bytes| !bytes.is_empty())?;
         let wanted = Wanted {
@@ -44,21 +44,21 @@ impl Value {
     }
 }
 
-/// The state after an entry.
+/// The model state after applying the log up to one entry.
 #[derive(Clone, Default, Debug)]
 pub(super) struct Cabinet {
-    /// That entry.
+    /// Index of the last applied entry.
     pub(super) applied: u64,
     drawers: BTreeMap<u64, Value>,
 }
 
 impl Cabinet {
-    /// That of a snapshot of a peer, whose values have been given these places.
+    /// The state of a peer's snapshot at index `applied`, whose `values` have local locations.
     pub(super) fn of_snapshot(applied: u64, values: Vec<Value>) -> Cabinet {
         Cabinet { applied, drawers: (HOT_DRAWERS..).zip(values).collect() }
     }
 
-    /// The next entry is applied. An empty value leaves its drawer empty.
+    /// Applies the next entry. An empty value clears the entry's cell.
     pub(super) fn apply(&mut self, location: Location, payload: &Bytes) {
         self.applied += 1;
         let drawer = drawer_of(self.applied);
@@ -68,12 +68,12 @@ impl Cabinet {
         };
     }
 
-    /// What is live.
+    /// The live values.
     pub(super) fn values(&self) -> impl Iterator<Item = &Value> {
         self.drawers.values()
     }
 
-    /// The slots that hold something live.
+    /// The slots that hold a live value.
     pub(super) fn slots(&self) -> BTreeSet<u32> {
         self.values().map(|value| value.wanted.location.slot()).collect()
     }

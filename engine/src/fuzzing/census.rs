@@ -1,5 +1,5 @@
-//! What became of slots in the course of a script, as the device shows it: so that it is known what its images are
-//! images of.
+//! Counts how often a script garbage-collects and reuses slots, as seen on the device, to show what
+//! its crash images cover.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,18 +9,18 @@ use crate::disk::simulated::SimDisk;
 use crate::format::{SEGMENT_HEADER_BYTES, slot_path};
 use crate::segment::header::{Head, SegmentHeader, SegmentKind};
 
-/// The present life of a slot.
+/// Identifies the segment that a slot currently holds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Life {
     kind: SegmentKind,
     salt: u64,
 }
 
-/// The slots of one world.
+/// Slot usage statistics of one simulation.
 #[derive(Clone, Default, Debug)]
 pub(super) struct Census {
     lives: BTreeMap<u32, Life>,
-    /// Those out of which the cleaner has moved all that was live.
+    /// Slots from which the garbage collector has moved all live values.
     emptied: BTreeSet<u32>,
     slots_cleaned: u64,
     cleaned_reused: u64,
@@ -28,14 +28,15 @@ pub(super) struct Census {
 }
 
 impl Census {
-    /// The cleaner has moved the last live value out of these.
+    /// Records that the garbage collector moved the last live value out of `slots`.
     pub(super) fn emptied(&mut self, slots: impl Iterator<Item = u32>) {
         let before = self.emptied.len();
         self.emptied.extend(slots);
         self.slots_cleaned += (self.emptied.len() - before) as u64;
     }
 
-    /// Looks at every slot. In these something is live; where a crash has undone moves, in others than before.
+    /// Reads every slot's header to detect reuse. `live` are the slots with live values, which may
+    /// include emptied slots if a crash undid the moves.
     pub(super) fn take(&mut self, disk: &SimDisk, slot_bytes: u64, live: &BTreeSet<u32>) {
         self.emptied.retain(|slot| !live.contains(slot));
         for slot in 0.. {
@@ -53,7 +54,7 @@ impl Census {
         }
     }
 
-    /// Adds what was counted.
+    /// Adds these counts to `tally`.
     pub(super) fn add_to(&self, tally: &mut Tally) {
         tally.scenarios_cleaned += u64::from(self.slots_cleaned > 0);
         tally.slots_cleaned += self.slots_cleaned;

@@ -1,5 +1,5 @@
-//! Checkpoint files that hold anything: the decoder over any bytes, and an open of a directory whose newest checkpoint
-//! has patched bytes, with or without checksums made right again.
+//! Fuzzes checkpoint files. Decodes arbitrary bytes, or opens a directory whose newest checkpoint
+//! is patched, optionally with recomputed checksums.
 
 use std::cell::RefCell;
 
@@ -15,11 +15,12 @@ use crate::format::{
 use super::points::Truth;
 use super::world::{IDENTITY, World, small_options};
 
-/// Bytes of a patch's head: block, offset in the block (2), length, what to do.
+/// Size of a patch header: block, offset in the block (2 bytes), length, action.
 const PATCH_HEAD_BYTES: usize = 5;
 const PATH: &str = "ckpt/0000000000000004.ckpt";
 
-/// The fuzz target. The first byte chooses what the rest is.
+/// Fuzz target for checkpoints. The first byte selects whether the rest is a file or a list of
+/// patches.
 pub fn checkpoint_decode(data: &[u8]) {
     match data.split_first() {
         Some((mode, rest)) if mode % 2 == 0 => decode(rest),
@@ -28,7 +29,8 @@ pub fn checkpoint_decode(data: &[u8]) {
     }
 }
 
-/// Any bytes as a file. What is accepted is as long as it says, and gives as many bytes.
+/// Decodes arbitrary bytes as a checkpoint. An accepted file must yield the body length that its
+/// header states.
 fn decode(file: &[u8]) {
     let decoded = CheckpointHeader::decode(file, IDENTITY.log_id, file.len() as u64);
     let Ok((header, checksum)) = decoded else { return };
@@ -52,7 +54,7 @@ fn decode(file: &[u8]) {
     assert_eq!(slots.is_some(), count as usize <= table.len() / CHECKPOINT_SLOT_BYTES);
 }
 
-/// A directory with two checkpoints, and what it holds.
+/// A directory with two checkpoints, and its expected content.
 struct Base {
     image: SimImage,
     truth: Truth,
@@ -85,9 +87,9 @@ thread_local! {
     static BASE: RefCell<Base> = RefCell::new(base());
 }
 
-/// Opens the directory with a patched checkpoint. If a checkpoint is accepted that says other things than the one that
-/// was written, its checksums were made right; else the older one is taken and the newest is moved aside, or the
-/// directory is refused.
+/// Opens the directory after patching its newest checkpoint. Unless checksums were recomputed, the
+/// open must return the original content, or quarantine the checkpoint and use the older one. With
+/// recomputed checksums it may also accept other content or reject the directory.
 fn open_patched(mode: u8, patches: &[u8]) {
     BASE.with_borrow_mut(|base| {
         let mut file = base.file.clone();
@@ -127,7 +129,7 @@ fn load(world: &mut World, info: &crate::types::CheckpointInfo) -> Vec<u8> {
     body
 }
 
-/// Whether any checksum was made right.
+/// Applies `patches` to `file`. Returns whether any checksum was recomputed.
 fn patch(file: &mut [u8], mut patches: &[u8]) -> bool {
     let mut is_sealed = false;
     while let Some((head, rest)) = patches.split_first_chunk::<PATCH_HEAD_BYTES>() {
@@ -146,7 +148,7 @@ fn patch(file: &mut [u8], mut patches: &[u8]) -> bool {
     is_sealed
 }
 
-/// Makes the checksum of a header, a footer or a block right.
+/// Recomputes the checksum of the header, footer or block that contains offset `start`.
 fn seal(file: &mut [u8], start: usize) {
     let last = file.len() - BLOCK_BYTES;
     if start == 0 || start == last {

@@ -1,4 +1,5 @@
-//! A disk whose power goes at a chosen operation, so that a crash can be tried at every one.
+//! A disk that loses power at a chosen operation, so that tests can crash at each operation in
+//! turn.
 
 use std::cell::Cell;
 use std::io;
@@ -11,11 +12,11 @@ use super::points::Recorder;
 use crate::disk::simulated::{SimDisk, SimHandle};
 use crate::disk::{Class, Completion, Disk, Op, Tag, Wake};
 
-/// What unwinds out of the process when its power goes.
+/// Panic payload that unwinds the simulated process on a power loss.
 #[derive(Debug)]
 pub struct PowerCut;
 
-/// How many operations are left before the power goes. Clones are the same fuse.
+/// Counts down the disk operations until a power loss. Clones share the counter.
 #[derive(Clone, Debug)]
 pub struct Fuse(Rc<Cell<u64>>);
 
@@ -26,18 +27,18 @@ impl Default for Fuse {
 }
 
 impl Fuse {
-    /// The power goes in place of operation number `left`, from 0.
+    /// Cuts the power instead of running operation number `left`, counted from 0.
     pub fn set(&self, left: u64) {
         self.0.set(left);
     }
 
-    /// The power stays.
+    /// Cancels the pending power loss.
     pub fn disarm(&self) {
         self.0.set(u64::MAX);
     }
 }
 
-/// A simulated disk behind a fuse.
+/// A simulated disk that loses power when its [`Fuse`] runs out.
 pub struct FusedDisk {
     device: SimDisk,
     disk: SimHandle,
@@ -46,7 +47,7 @@ pub struct FusedDisk {
 }
 
 impl FusedDisk {
-    /// The disk of a new process.
+    /// Opens `device` for a new simulated process.
     pub(super) fn new(device: &SimDisk, fuse: &Fuse, recorder: Option<Recorder>) -> FusedDisk {
         let (disk, device) = (device.handle(), device.clone());
         FusedDisk { device, disk, fuse: fuse.clone(), recorder }

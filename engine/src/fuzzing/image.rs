@@ -1,4 +1,4 @@
-//! Slots that hold anything: a small sound log with bytes replaced, with or without checksums made right again.
+//! Fuzzes slot contents by patching a small valid log, optionally with recomputed checksums.
 
 use std::sync::OnceLock;
 
@@ -13,10 +13,10 @@ use super::world::{IDENTITY, MARKED_KIND, World, small_options};
 
 const SLOTS: usize = 3;
 const SLOT_BYTES: usize = 1 << 20;
-/// Bytes of a patch's head: slot, block, offset in the block (2), length, what to do.
+/// Size of a patch header: slot, block, offset in the block (2 bytes), length, action.
 const PATCH_HEAD_BYTES: usize = 6;
 
-/// Recovers from slots that `data` has patched. Anything may come of it but a panic.
+/// Runs recovery on slots patched by `data`. Recovery may fail but must not panic.
 pub(super) fn recover_patched(data: &[u8]) {
     let Some((flags, mut patches)) = data.split_first() else { return };
     let mut slots = Patched(base(flags & 1 == 0));
@@ -44,7 +44,8 @@ pub(super) fn recover_patched(data: &[u8]) {
         on_damage: OnDamage::Refuse,
         marked_kind: Some(MARKED_KIND),
     };
-    // Whoever takes faulty entries over finds at least what others do, and the same where nothing is faulty.
+    // `OnDamage::HandUp` must accept every log that `OnDamage::Refuse` accepts, with the same
+    // result.
     let refusing = recover(&mut slots, &known);
     let known = Known { on_damage: OnDamage::HandUp, ..known };
     if let Ok(log) = &refusing {
@@ -62,7 +63,7 @@ pub(super) fn recover_patched(data: &[u8]) {
     }
 }
 
-/// Blank slots, or those of a small log that has rolled.
+/// Returns blank slots, or the slots of a small log that was written over several opens.
 fn base(is_blank: bool) -> Vec<Vec<u8>> {
     static SOUND: OnceLock<Vec<Vec<u8>>> = OnceLock::new();
     if is_blank {
@@ -108,13 +109,13 @@ impl Patched {
     }
 }
 
-/// Makes the checksum of a frame header right.
+/// Recomputes the checksum of a frame header.
 fn seal_frame(block: &mut [u8]) {
     let checksum = LogTag::of(IDENTITY.log_id).checksum(&block[8..FRAME_HEADER_BYTES]);
     block[4..8].copy_from_slice(&checksum.to_le_bytes());
 }
 
-/// Makes the checksum of a segment header right.
+/// Recomputes the checksum of a segment header.
 fn seal_segment(block: &mut [u8]) {
     let checksum = crc(&block[12..]);
     block[8..12].copy_from_slice(&checksum.to_le_bytes());

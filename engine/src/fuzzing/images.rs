@@ -1,23 +1,22 @@
-//! Crash images: a scripted scenario is run once, and at each of its moments, also within an open, the power is cut in
-//! every way it can be. Each image is opened and checked.
+//! Crash images. Runs a scripted scenario once and, at each crash point (including those within an
+//! open), generates the disk states that a power loss could leave. Each image is opened and
+//! checked.
 //!
-//! Up to [`EXHAUSTIVE_MAX`] un-synced sectors, sizes and names that differ from what is durable, every subset of them is
-//! an image; beyond that, and for sectors that turn into garbage or zeros, a seeded sample.
+//! If at most [`EXHAUSTIVE_MAX`] unsynced sectors, file sizes and names differ from their durable
+//! state, every subset of them is an image. Larger sets, and sectors that turn into garbage or
+//! zeros, are sampled from a seed.
 //!
-//! What is checked, by the numbers of the invariants:
-//!
-//! | | an image holds | where |
+//! | Invariant | Property of an image | Checked by |
 //! |---|---|---|
-//! | I4 | whatever was acknowledged | [`Oracle::recovered`](super::Oracle::recovered) |
-//! | I5 | a prefix of what was appended, hard state with it | the same |
-//! | I6 | nothing of an earlier life of a slot: payloads tell their write, index and term | the same |
-//! | I8 | of every entry after the checkpoint its place, as a full replay gives it | `World::check_values` |
-//! | I9 | every value of each kept checkpoint where that has it, moved by the cleaner or not | the same |
-//! | I10 | the same again after a power cut within the open | [`Explorer::cut_in_open`] |
-//! | I9, I8 | the same again after slots that were free were used anew | [`Explorer::go_on`] |
-//!
-//! I1 to I3 are asserted by `log.rs` and checked frame by frame of each recovery; I7 and I11 are tests of their own,
-//! `damage` and `faults`.
+//! | I4 | Contains every acknowledged write | [`Oracle::recovered`](super::Oracle::recovered) |
+//! | I5 | Is a prefix of the appended entries and hard states | `Oracle::recovered` |
+//! | I6 | Has no data from a slot's earlier use (payloads encode write, index and term) | `Oracle::recovered` |
+//! | I8 | Gives each entry after the checkpoint the same location as a full replay | `World::check_values` |
+//! | I9 | Has each retained checkpoint's values at their recorded locations, despite garbage collection | `World::check_values` |
+//! | I10 | Recovers identically after a power loss during the open | [`Explorer::cut_in_open`] |
+//! | I9, I8 | Still passes after free slots are reused | [`Explorer::go_on`] |
+//! \n`log.rs` asserts I1 to I3, and each recovery checks them for every frame. The `damage` and
+//! `faults` tests cover I7 and I11.
 
 use std::fmt;
 use std::ops::ControlFlow;
@@ -35,25 +34,26 @@ use super::points::{Point, Recorder};
 use super::script::{cleaning_options, go_on, run_steps};
 use super::world::World;
 
-/// All subsets of this many are tried.
+/// Maximum number of unsynced items for which all subsets are tried.
 const EXHAUSTIVE_MAX: usize = 12;
-/// Draws at a moment where not all subsets are tried, and where they are.
+/// Random images per crash point: `DRAWS` if the subsets are too many to enumerate, otherwise
+/// `DRAWS_BESIDE_ALL`.
 const DRAWS: u64 = 256;
 const DRAWS_BESIDE_ALL: u64 = 24;
-/// One image in so many is opened again after a power cut in the middle of its open, one has its values read, and one
-/// is appended to.
+/// Sampling intervals, in images, for the extra checks: a power loss during the open, reading all
+/// values, and appending more entries.
 const CUT_IN_OPEN_EVERY: u64 = 16;
 const VALUES_EVERY: u64 = 8;
 const GO_ON_EVERY: u64 = 64;
-/// Fills slots, with a checkpoint between.
+/// A script that fills slots before and after a checkpoint, so that free slots are reused.
 const USES_SLOTS_ANEW: [u8; 8] = [13, 7, 11, 0, 10, 0, 13, 7];
 
-/// What becomes of everything that was not durable at a moment.
+/// Selects what happens to the unsynced data at a crash point.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Choice {
-    /// Of what differs, the n-th in order survives if bit n is set.
+    /// The nth differing item survives if bit n is set.
     Subset(u64),
-    /// Drawn from this seed: garbage, zeros and older writes, too.
+    /// Random outcomes from this seed, including garbage, zeros and older versions of a sector.
     Draw(u64),
 }
 
@@ -66,56 +66,56 @@ impl fmt::Display for Choice {
     }
 }
 
-/// What has been tried, and how it ended.
+/// Counts of the crash images tried and of their outcomes.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub struct Tally {
-    /// Scenarios.
+    /// Scenarios run.
     pub scenarios: u64,
-    /// Moments of them.
+    /// Crash points explored.
     pub points: u64,
-    /// Moments within an open.
+    /// Crash points within an open.
     pub points_in_open: u64,
-    /// Moments of which every subset was tried.
+    /// Crash points at which every subset was tried.
     pub points_exhausted: u64,
     /// Images that were opened.
     pub images: u64,
-    /// Images of which the log ended where a frame did.
+    /// Images whose log ended cleanly at a frame boundary.
     pub whole: u64,
-    /// Images of which a torn tail was cut.
+    /// Images whose torn tail was truncated.
     pub torn: u64,
     /// Images in which a snapshot had replaced the log.
     pub replaced: u64,
-    /// Images that were opened once more after a power cut in the middle of their open.
+    /// Images that were reopened after a power loss during their open.
     pub cut_in_open: u64,
-    /// Images of which every value was read.
+    /// Images whose values were all read back.
     pub values_read: u64,
-    /// Images that were appended to, and opened again.
+    /// Images that were appended to and then reopened.
     pub gone_on: u64,
-    /// Scenarios in which the cleaner has emptied a slot.
+    /// Scenarios in which the garbage collector emptied a slot.
     pub scenarios_cleaned: u64,
-    /// Slots that it has emptied in the course of scenarios.
+    /// Slots that the garbage collector emptied.
     pub slots_cleaned: u64,
-    /// Those of them that were opened anew.
+    /// Slots that were reused after the garbage collector emptied them.
     pub cleaned_reused: u64,
-    /// Slots that were opened anew after they had held a segment of values.
+    /// Slots that were reused after holding a value segment.
     pub values_reused: u64,
 }
 
-/// An image that was not opened as it must be.
+/// A crash image that recovered incorrectly.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Difference {
-    /// The scenario.
+    /// The scenario's number.
     pub scenario: u64,
-    /// Its moment.
+    /// Index of the crash point in the scenario.
     pub point: usize,
-    /// What became of the un-synced sectors; nothing if the scenario itself went wrong.
+    /// What happened to the unsynced data; `None` if the scenario itself failed.
     pub choice: Option<Choice>,
-    /// What is wrong.
+    /// The panic message.
     pub what: String,
 }
 
-/// Runs a scenario and tries its images until there are `images_max` of them, from one of its moments on, and then from
-/// the first; counts as it goes.
+/// Runs a scenario and checks its images until about `images_max` are done, counting them in
+/// `tally`. Starts at a crash point derived from `scenario` and wraps around.
 pub fn crash_images(scenario: u64, images_max: u64, tally: &mut Tally) -> Result<(), Difference> {
     let (points, census) = points_of(scenario)?;
     tally.scenarios += 1;
@@ -133,9 +133,9 @@ pub fn crash_images(scenario: u64, images_max: u64, tally: &mut Tally) -> Result
     Ok(())
 }
 
-/// Shows what one image holds and what must be found in it, then tries it again.
+/// Prints one image's content and expected state through `show`, then checks the image again.
 ///
-/// Panics as it did.
+/// Panics if the check fails.
 pub fn replay(
     scenario: u64,
     point: usize,
@@ -174,7 +174,8 @@ pub fn replay(
     Ok(())
 }
 
-/// Slots so small that a script rolls over them and uses them again. In three scenarios of eight there is a cleaner.
+/// Options with slots so small that a script fills and reuses them. Three in eight scenarios enable
+/// garbage collection.
 fn options(scenario: u64) -> Options {
     Options {
         slot_bytes: 64 << 10,
@@ -186,8 +187,8 @@ fn options(scenario: u64) -> Options {
     }
 }
 
-/// Any steps; of three scenarios in four half of them or more are such that slots are filled and freed by checkpoints,
-/// snapshots arrive, or slots are cleaned and used anew.
+/// Generates a random script. In three of four scenarios, at least half of the steps are chosen to
+/// fill and free slots, to receive snapshots, or to garbage-collect and reuse slots.
 fn script_of(scenario: u64) -> Vec<u8> {
     let (steps, chosen_below, chosen): (_, _, &[u8]) = match scenario % 4 {
         0 => (30, 128, &[2, 12, 10, 8]),
@@ -218,7 +219,7 @@ fn points_of(scenario: u64) -> Result<(Vec<Point>, Census), Difference> {
     ran.map_err(|panic| difference(scenario, 0, None, panic.as_ref()))
 }
 
-/// What differs from its durable state, by its place among [`Unsynced`] items.
+/// Indices of the [`Unsynced`] items that differ from their durable state.
 fn differing(point: &Point) -> Vec<usize> {
     let disk = crate::disk::simulated::SimDisk::new(0, SimFaults::none());
     disk.restore(&point.image);
@@ -270,7 +271,7 @@ impl Explorer {
         Ok(())
     }
 
-    /// `count` decides what is done beyond opening the image.
+    /// Opens and checks one image. `count`, the image's serial number, selects the extra checks.
     fn try_image(
         &mut self,
         point: &Point,
@@ -320,7 +321,8 @@ impl Explorer {
         });
     }
 
-    /// The same image loses power once more while it is opened, and must give the same after it.
+    /// Cuts the power again while the image is being opened. The next open must recover the same
+    /// state.
     fn cut_in_open(
         &mut self,
         point: &Point,
@@ -342,7 +344,8 @@ impl Explorer {
         self.world.check_values("the image's values after a power cut in its open");
     }
 
-    /// The log goes on from the image; beside a cleaner, until what is free now is used anew.
+    /// Appends to the recovered log, crashes and checks again. With garbage collection, continues
+    /// until the free slots are reused.
     fn go_on(&mut self) {
         let world = &mut self.world;
         if world.options.clean_below_percent > 0 {
@@ -359,7 +362,7 @@ impl Explorer {
     }
 }
 
-/// One fate after the other, for what differs.
+/// Generates the fate of each differing unsynced item in turn.
 enum Fates {
     Subset(u64),
     Draw { style: u64, random: Random, last: Fate },
@@ -398,13 +401,15 @@ impl Fates {
     }
 }
 
-/// The fate of one sector after `last`, by one of several habits of devices; `draw` is below 16.
+/// Picks a sector's fate. `style` selects a device behavior, `last` is the previous sector's fate,
+/// and `draw` is a random number below 16.
 fn drawn(style: u64, draw: u64, last: Fate) -> Fate {
     let survives = |is_so| if is_so { Fate::New } else { Fate::Old };
     match style {
-        // Runs of sectors: frames that are there whole or not at all, torn where a run ends.
+        // Runs of sectors share a fate, so frames survive or vanish whole, and tear where a run
+        // ends.
         3 | 4 if draw > 2 => last,
-        // Few are lost; few survive; half of them do.
+        // Style 0 loses few sectors, styles 1 and 3 keep few, and style 2 keeps half.
         0 => survives(draw > 0),
         1 | 3 => survives(draw == 0),
         2 => survives(draw < 8),

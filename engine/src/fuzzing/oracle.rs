@@ -1,5 +1,5 @@
-//! What a log may hold after a crash: the state after some prefix of what was appended that contains every
-//! acknowledged write.
+//! Oracle for crash recovery: the recovered log must equal some prefix of the appended writes that
+//! includes every acknowledged write.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use crate::types::{Append, CheckpointInfo, Entry, HardState, Position};
 
 use super::world::MARKED_KIND;
 
-/// One step of what was appended.
+/// One atomic part of an appended write.
 #[derive(Clone, Debug)]
 enum Step {
     HardState(HardState),
@@ -25,7 +25,7 @@ pub struct Content {
     pub hard_state: HardState,
     /// The entry before the first one.
     pub start: Position,
-    /// Every entry after it.
+    /// The entries after `start`, by index.
     pub entries: BTreeMap<u64, Entry>,
 }
 
@@ -36,7 +36,7 @@ impl Content {
         last.map_or(self.start, |(_, entry)| Position { index: entry.index, term: entry.term })
     }
 
-    /// The term of an entry or of the start.
+    /// The term at `index`, which may be an entry or the log start.
     pub fn term_at(&self, index: u64) -> Option<u64> {
         if index == self.start.index {
             return Some(self.start.term);
@@ -44,7 +44,7 @@ impl Content {
         self.entries.get(&index).map(|entry| entry.term)
     }
 
-    /// The entries of the marked kind after the one at `index`.
+    /// The entries of kind [`MARKED_KIND`] after `index`.
     pub fn marked_after(&self, index: u64) -> Vec<Entry> {
         let after = self.entries.range(index + 1..).map(|(_, entry)| entry);
         after.filter(|entry| entry.kind == MARKED_KIND).cloned().collect()
@@ -67,7 +67,7 @@ impl Content {
         }
     }
 
-    /// What an open makes of it with this newest checkpoint, starting after `log_start`.
+    /// The content that recovery should report, given the newest `checkpoint` and `log_start`.
     fn seen(&self, checkpoint: Option<CheckpointInfo>, log_start: Position) -> Content {
         let mut seen = self.clone();
         if let Some(CheckpointInfo { at, installed: true, .. }) = checkpoint
@@ -84,12 +84,12 @@ impl Content {
     }
 }
 
-/// Everything that was appended since the last certain content, and how far it was acknowledged.
+/// Records the writes appended since the last recovery, and how many of them are acknowledged.
 #[derive(Clone, Default, Debug)]
 pub struct Oracle {
     base: Content,
     steps: Vec<Step>,
-    /// How many steps are acknowledged.
+    /// Number of acknowledged steps.
     acknowledged: usize,
     written: u64,
 }
@@ -100,7 +100,7 @@ impl Oracle {
         self.written + 1
     }
 
-    /// Notes a write before it is appended.
+    /// Records a write. Call this before appending the write to the engine.
     pub fn append(&mut self, append: &Append) {
         assert_eq!(append.write, self.written + 1);
         self.written = append.write;
@@ -110,7 +110,7 @@ impl Oracle {
         self.steps.push(Step::End(append.write));
     }
 
-    /// Every write up to this one is durable.
+    /// Records that all writes up to `write` are acknowledged.
     pub fn durable(&mut self, write: u64) {
         assert!(write <= self.written, "write {write} was never appended");
         let at = self.steps.iter().position(|step| matches!(step, Step::End(w) if *w == write));
@@ -120,7 +120,8 @@ impl Oracle {
         }
     }
 
-    /// Whether a write that is not acknowledged replaces the entry at `index`, perhaps by the same.
+    /// Whether an unacknowledged write replaces the entry at `index`, possibly with an identical
+    /// entry.
     pub fn is_being_replaced(&self, index: u64) -> bool {
         self.steps[self.acknowledged..].iter().any(|step| match step {
             Step::Entry(entry) => entry.index <= index,
@@ -129,12 +130,12 @@ impl Oracle {
         })
     }
 
-    /// How much it has been told: grows with every write and with every acknowledgement.
+    /// A counter that increases with every write and every acknowledgement.
     pub(super) fn told(&self) -> usize {
         self.steps.len() + self.acknowledged
     }
 
-    /// Tells what is certain and what was appended after it.
+    /// Prints the acknowledged content and the unacknowledged steps through `show`.
     pub(super) fn describe(&self, show: &mut dyn FnMut(String)) {
         let certain = self.certain();
         show(format!("certain: {} to {}, {:?}", certain.start, certain.last(), certain.hard_state));
@@ -148,7 +149,7 @@ impl Oracle {
         }
     }
 
-    /// Whether this entry was appended, replaced by now or not.
+    /// Whether `entry` was appended, even if it has since been replaced.
     pub(super) fn was_appended(&self, entry: &Entry) -> bool {
         let is_it = |step: &Step| matches!(step, Step::Entry(appended) if appended == entry);
         self.base.entries.get(&entry.index) == Some(entry) || self.steps.iter().any(is_it)
@@ -159,12 +160,12 @@ impl Oracle {
         self.acknowledged == self.steps.len()
     }
 
-    /// The content with everything that was appended.
+    /// The content after all appended writes.
     pub fn newest(&self) -> Content {
         self.after(self.steps.len())
     }
 
-    /// The content with what is acknowledged.
+    /// The content after the acknowledged writes.
     pub fn certain(&self) -> Content {
         self.after(self.acknowledged)
     }
@@ -175,9 +176,9 @@ impl Oracle {
         content
     }
 
-    /// Checks what an open found, and goes on from there.
+    /// Checks the recovered content `found` and makes it the new baseline.
     ///
-    /// Panics if it is not the content after a prefix of the steps that holds every acknowledged one.
+    /// Panics unless `found` equals a prefix of the steps that includes every acknowledged step.
     pub fn recovered(&mut self, found: &Content, checkpoint: Option<CheckpointInfo>, what: &str) {
         let mut content = self.certain();
         let mut next = self.acknowledged;
@@ -199,7 +200,8 @@ impl Oracle {
     }
 }
 
-/// A payload that tells its write, index and term, so that no stale one passes for it.
+/// A payload derived from its write number, index and term, so that stale data is never mistaken
+/// for it.
 pub fn payload(write: u64, at: Position, bytes: usize) -> Bytes {
     let mut payload = Vec::with_capacity(bytes + 24);
     let mut word = write ^ at.index.rotate_left(20) ^ at.term.rotate_left(40);

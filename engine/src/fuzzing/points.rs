@@ -1,5 +1,5 @@
-//! The moments of a script at which a power cut is tried: the device as it is, with what is in flight to it, and what
-//! must be found after it.
+//! Records a script's crash points: the state of the device, including writes in flight, and what
+//! recovery must find after a power loss there.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -12,17 +12,17 @@ use crate::types::CheckpointInfo;
 use super::cabinet::Cabinet;
 use super::oracle::Oracle;
 
-/// What must be found.
+/// The state that recovery must find.
 #[derive(Clone, Default, Debug)]
 pub(super) struct Truth {
     pub(super) oracle: Oracle,
     /// The newest checkpoint that was reported durable.
     pub(super) checkpoint: Option<CheckpointInfo>,
-    /// The state in each checkpoint that was begun, by its index.
+    /// The model state of each checkpoint that was begun, by checkpoint index.
     pub(super) cabinets: BTreeMap<u64, Cabinet>,
 }
 
-/// One moment.
+/// One crash point.
 #[derive(Clone, Debug)]
 pub(super) struct Point {
     pub(super) image: SimImage,
@@ -31,7 +31,7 @@ pub(super) struct Point {
     pub(super) in_open: bool,
 }
 
-/// Notes the moments of a script. Clones are the same recorder.
+/// Records the crash points of a script. Clones share the recording.
 #[derive(Clone, Default, Debug)]
 pub(super) struct Recorder(Rc<RefCell<Recording>>);
 
@@ -39,20 +39,20 @@ pub(super) struct Recorder(Rc<RefCell<Recording>>);
 struct Recording {
     truth: Truth,
     in_open: bool,
-    /// What tells one moment from the one before it.
+    /// Fingerprint of the last crash point, used to skip duplicates.
     last: Option<(Vec<Unsynced>, usize, u64)>,
     points: Vec<Point>,
 }
 
 impl Recorder {
-    /// From now on this must be found.
+    /// Sets the expected state for subsequent crash points.
     pub(super) fn expect(&self, truth: Truth, in_open: bool) {
         let mut recording = self.0.borrow_mut();
         recording.truth = truth;
         recording.in_open = in_open;
     }
 
-    /// Notes the moment before this operation, if it changes anything.
+    /// During an open, records a crash point before `op` if `op` modifies the disk.
     pub(super) fn before(&self, device: &SimDisk, op: &Op) {
         let reads = matches!(op, Op::Read { .. } | Op::Close { .. });
         if !reads && self.0.borrow().in_open {
@@ -60,7 +60,7 @@ impl Recorder {
         }
     }
 
-    /// Notes this moment unless the last one that was noted is the same.
+    /// Records a crash point, unless nothing has changed since the last one.
     pub(super) fn note(&self, device: &SimDisk) {
         let recording = &mut *self.0.borrow_mut();
         let unsynced = device.unsynced();

@@ -1,4 +1,5 @@
-//! A script of work and crashes: two bytes a step. Whatever it says, an open finds what was acknowledged.
+//! Interprets a script of writes, checkpoints and crashes, two bytes per step. For any script,
+//! recovery must find every acknowledged write.
 
 use crate::disk::simulated::{Fate, SimFaults, Unsynced};
 use crate::error::CheckpointError;
@@ -10,42 +11,43 @@ use super::cabinet::Cabinet;
 use super::snapshot::Snapshot;
 use super::world::{World, small_options};
 
-// A checkpoint holds what is committed: a caller never replaces an entry that one holds or is about to.
+// Checkpoints contain only committed entries, so scripts never replace an entry that is in a
+// durable or pending checkpoint.
 
-/// More steps than this are not run.
+/// Maximum steps per script. Further input is ignored.
 pub(super) const STEPS_MAX: usize = 48;
-/// A checkpoint of more than this amount is begun late.
+/// If a checkpoint step's amount exceeds this, the checkpoint's file is begun after a delay.
 const LATE_FROM: u64 = 200;
-/// A snapshot of this amount or more is given up.
+/// If a snapshot step's amount is at least this, the snapshot is aborted.
 const GIVEN_UP_FROM: u8 = 192;
-/// A piece takes as long as a dozen frames.
+/// At this rate, scrubbing one chunk takes as long as about a dozen frame writes.
 const SCRUB_BYTES_PER_SECOND: u64 = 256 << 20;
 
-/// Names of parts are no index.
+/// Tag bit that keeps the IDs of snapshot parts distinct from checkpoint indices.
 const PART: u64 = 1 << 63;
 
-/// Runs a script to its end, crashes, and opens once more.
+/// Runs a script, then crashes and reopens the directory.
 ///
-/// Panics when an acknowledged write is lost, anything else is found than a prefix of what was appended, or an open of
-/// a disk that has lost nothing durable is refused.
+/// Panics if an acknowledged write is lost, the recovered log is not a prefix of the appended
+/// writes, or an open fails although no durable data was lost.
 pub fn run_script(script: &[u8]) {
     run(script, Options { clean_below_percent: 0, ..small_options() });
 }
 
-/// Likewise, with a cleaner beside it, in slots so small that it has something to do.
+/// Like [`run_script`], with garbage collection and slots small enough to trigger it.
 pub fn run_script_cleaned(script: &[u8]) {
     run(script, Options { slot_bytes: 64 << 10, frame_bytes_max: 12 << 10, ..cleaning_options() });
 }
 
-/// Likewise, with a scrubber beside it, which must find nothing on a disk that keeps what it was given.
+/// Like [`run_script`], with the scrubber running.
 ///
-/// Panics also when the scrubber reports damage.
+/// Also panics if the scrubber reports corruption, because the disk is healthy.
 pub fn run_script_scrubbed(script: &[u8]) {
     let scrub_bytes_per_second = SCRUB_BYTES_PER_SECOND;
     run(script, Options { scrub_bytes_per_second, clean_below_percent: 0, ..small_options() });
 }
 
-/// Options with a cleaner that may copy as fast as it can.
+/// Options that enable garbage collection with practically no rate limit.
 pub(super) fn cleaning_options() -> Options {
     Options { clean_below_percent: 70, clean_bytes_per_second: 1 << 30, ..small_options() }
 }
@@ -56,13 +58,13 @@ fn run(script: &[u8], options: Options) {
     world.open_and_check("an open after a clean one");
 }
 
-/// Runs a script in a world that was never opened, and crashes.
+/// Opens a new directory, runs a script and crashes.
 pub(super) fn run_steps(world: &mut World, script: &[u8]) {
     world.open_and_check("first open");
     go_on(world, script);
 }
 
-/// Runs a script in a world that is open, and crashes.
+/// Runs a script on an open engine, then crashes.
 pub(super) fn go_on(world: &mut World, script: &[u8]) {
     let mut runner = Runner::at_the_end_of(world);
     for (number, step) in script.chunks_exact(2).take(STEPS_MAX).enumerate() {
@@ -75,27 +77,28 @@ pub(super) fn go_on(world: &mut World, script: &[u8]) {
 #[derive(Default)]
 pub(super) struct Runner {
     term: u64,
-    /// How many have arrived, which names the next one.
+    /// Number of snapshots received, which gives each one unique payloads.
     snapshots: u64,
-    /// A snapshot whose values get their places, and how far it is ahead of the log.
+    /// The incoming snapshot whose values are being written, and how many entries it is ahead of
+    /// the log.
     arriving: Option<(Snapshot, u64)>,
-    /// A checkpoint in progress: where, whose, pushed bytes.
+    /// The checkpoint in progress: position, origin and bytes pushed.
     pushing: Option<(Position, CheckpointOrigin, usize)>,
-    /// Whether what has arrived is kept for the next open.
+    /// Whether to also store the incoming snapshot as a part.
     keeps_part: bool,
-    /// How many turns are left until the snapshot that arrives is given up.
+    /// Turns left until the incoming snapshot is aborted.
     give_up_in: Option<u64>,
-    /// A snapshot that is durable and waits for its reset.
+    /// Position of a durable snapshot to which the log has not been reset yet.
     pending_reset: Option<Position>,
 }
 
-/// Checkpoints are more than one block long, or short, where slots are small.
+/// Checkpoint body size: more than one block, or short if the slots are small.
 fn body_bytes(world: &World) -> usize {
     if world.options.slot_bytes < 1 << 20 { 700 } else { 70_000 }
 }
 
 impl Runner {
-    /// A process that has just found this and leads in a new term.
+    /// A runner that continues the recovered log as leader of a new term.
     pub(super) fn at_the_end_of(world: &mut World) -> Runner {
         let last = world.engine().status().last;
         let term = world.oracle.certain().hard_state.term.max(last.term) + 1;
@@ -118,7 +121,7 @@ impl Runner {
         }
     }
 
-    /// Entries after the oldest checkpoint are replaced in a new term.
+    /// Replaces a suffix of the log in a new term, but no entry that is applied or checkpointed.
     fn replace(&mut self, world: &mut World, back: u64) {
         self.term += 1;
         let last = world.engine().status().last.index;
@@ -133,13 +136,13 @@ impl Runner {
         world.append(Some(HardState { term: self.term, vote }), None, Vec::new());
     }
 
-    /// One entry, as large as the slots allow.
+    /// Appends one entry of `bytes`, capped at the maximum entry size.
     fn append_one(&mut self, world: &mut World, bytes: usize) {
         let bytes = bytes.min(world.engine().entry_bytes_max());
         world.append_entries(self.term, 1, bytes);
     }
 
-    /// Enough to roll over slots and use them again.
+    /// Appends enough large entries to fill and reuse slots.
     fn fill(&mut self, world: &mut World, amount: u64) {
         for _ in 0..=amount % 8 {
             self.append_one(world, 200_000);
@@ -161,7 +164,7 @@ impl Runner {
     }
 
     fn take(&mut self, world: &mut World, event: &Event) {
-        // The disk keeps what it was given.
+        // The disk is healthy, so the scrubber must find nothing.
         assert!(!matches!(event, Event::Damaged(_)), "{event:?}");
         if let Event::ValuesPlaced { id, location } = event {
             self.arriving.iter_mut().for_each(|(snapshot, _)| snapshot.place(*id, *location));
@@ -170,7 +173,7 @@ impl Runner {
         if let Event::CheckpointFailed { origin, .. } = event
             && *origin != CheckpointOrigin::Part
         {
-            // It was given up.
+            // The checkpoint was aborted.
             self.pushing = None;
         }
     }
@@ -179,15 +182,17 @@ impl Runner {
         self.arriving.is_some() || self.pushing.is_some() || self.pending_reset.is_some()
     }
 
-    /// A checkpoint of this node. Of large amounts, its file is begun so much later than its state was shown.
+    /// Begins a local checkpoint. If `amount` exceeds `LATE_FROM`, the excess is the number of
+    /// turns between capturing the state and beginning the file.
     fn begin(&mut self, world: &mut World, amount: u64) {
         if self.is_at_a_checkpoint() {
             return;
         }
-        // What waits is on its way: the interesting entries are those of frames in flight.
+        // Submit queued writes first, because checkpoints at entries in flight are the interesting
+        // case.
         world.turn_now().expect("the disk is sound");
         let at = applied(world, amount);
-        // Nothing is applied before it has a place.
+        // An entry cannot be applied until it has a location.
         let Some(cabinet) = world.cabinet_after(at.index) else { return };
         let slots = show(world, &cabinet);
         world.cabinet = cabinet.clone();
@@ -198,7 +203,8 @@ impl Runner {
                 assert!(world.surely_holds(at), "a checkpoint at {at} passes what is durable");
             }
             Err(CheckpointError::NotDurable { .. }) => {
-                // Until the frame that replaces an entry is durable, it depends on the device which one there is.
+                // While a replacing frame is in flight, either version of the entry may be the
+                // durable one.
                 let is_settled = is_acknowledged && !world.oracle.is_being_replaced(at.index);
                 assert!(!is_settled, "{at} is acknowledged and not durable");
             }
@@ -219,7 +225,8 @@ impl Runner {
         Ok(())
     }
 
-    /// A snapshot from a peer. Of large amounts, it is given up after some turns, wherever it is then.
+    /// Receives a snapshot from a peer. A large `amount` aborts it after some turns, at whatever
+    /// stage it has reached.
     fn receive(&mut self, world: &mut World, amount: u8) {
         if self.is_at_a_checkpoint() {
             return;
@@ -241,7 +248,7 @@ impl Runner {
         let at = Position { index, term: self.term };
         let cabinet = snapshot.into_cabinet(index);
         let slots = show(world, &cabinet);
-        // An open may have found a part of another one.
+        // Recovery may have found a part of another snapshot.
         world.engine().drop_parts();
         if self.keeps_part {
             keep_part(world, at, &cabinet);
@@ -288,7 +295,8 @@ impl Runner {
         }
     }
 
-    /// Cuts the power, or ends the process alone. What was not synced meets a fate drawn from `chance`, or all of it the same.
+    /// Cuts the power or kills only the process, then reopens. `chance` selects whether the
+    /// unsynced items all survive, are all lost or have random fates.
     pub(super) fn crash(&mut self, world: &mut World, chance: u8, number: usize) {
         let mut state = u64::from(chance) << 8 | number as u64;
         if chance % 8 == 7 {
@@ -302,7 +310,7 @@ impl Runner {
         self.reopen(world, "an open after a crash");
     }
 
-    /// Opens, and forgets what the process was about to do.
+    /// Reopens and checks the directory, and discards the operations that were in progress.
     pub(super) fn reopen(&mut self, world: &mut World, what: &str) {
         world.open_and_check(what);
         world.check_values(what);
@@ -312,8 +320,8 @@ impl Runner {
     }
 }
 
-/// All of a snapshot as its only part. Its body names it: another one may come at the same index, and a crash may bring back
-/// what was dropped for that.
+/// Stores a whole snapshot as a single part. The body is a unique ID, because another snapshot may
+/// arrive at the same index, and a crash may bring back the deleted part.
 fn keep_part(world: &mut World, at: Position, cabinet: &Cabinet) {
     let (slots, origin) = (show(world, cabinet), CheckpointOrigin::Part);
     if world.engine().checkpoint_begin(at, origin, 1 << 12, slots).is_ok() {
@@ -324,12 +332,13 @@ fn keep_part(world: &mut World, at: Position, cabinet: &Cabinet) {
     }
 }
 
-/// What a checkpoint of this state states.
+/// Captures the slots of `cabinet` for a checkpoint.
 fn show(world: &mut World, cabinet: &Cabinet) -> ValueSlots {
     world.engine().value_slots(cabinet.slots().into_iter().collect())
 }
 
-/// Where a state machine may stand: at any entry of the log, durable here or not, since others may have committed it.
+/// Picks an applied position near the end of the log. It need not be durable locally, because other
+/// nodes may have committed it.
 fn applied(world: &World, back: u64) -> Position {
     let newest = world.oracle.newest();
     let last = newest.last().index;

@@ -1,4 +1,5 @@
-//! A snapshot of a peer on its way in: its values get their places here, one batch each, before its checkpoint is begun.
+//! Models an incoming snapshot. Each value is written as its own batch before the snapshot's
+//! checkpoint begins.
 
 use std::collections::VecDeque;
 
@@ -11,27 +12,27 @@ use crate::codec::crc;
 use crate::types::{Location, Position};
 use crate::values::batch::ValueBatch;
 
-/// A value without a place yet.
+/// A value whose batch is not durable yet.
 struct Waiting {
-    /// The name of its batch.
+    /// The ID of the value's batch.
     id: u64,
-    /// Where in the batch its key lies.
+    /// Offset of the value's key in the batch.
     start: usize,
     payload: Bytes,
 }
 
-/// Those of its values that have a place, and those that wait.
+/// The pending and the durable values of an incoming snapshot.
 pub(super) struct Snapshot {
     waiting: VecDeque<Waiting>,
     placed: Vec<Value>,
 }
 
 impl Snapshot {
-    /// Queues its values: `count` of `bytes` each. `name` is no other snapshot's.
+    /// Queues `count` values of `bytes` each. `name` must be unique to this snapshot.
     pub(super) fn queue(world: &mut World, name: Position, count: u64, bytes: usize) -> Snapshot {
         let bytes = bytes.min(world.engine().entry_bytes_max() / 2);
         let queue = |number: u64| {
-            // No write has such a number, so no entry has such a key.
+            // No write has the number `!number`, so the key differs from every entry's key.
             let payload = payload(!number, name, KEY_BYTES + bytes);
             let (key, value) = payload.split_at(KEY_BYTES);
             let mut batch = ValueBatch::default();
@@ -41,7 +42,7 @@ impl Snapshot {
         Snapshot { waiting: (0..count).map(queue).collect(), placed: Vec::new() }
     }
 
-    /// A batch has got its place. It may be one of a snapshot that was given up.
+    /// Records the location of batch `id`. Ignores batches of an aborted snapshot.
     pub(super) fn place(&mut self, id: u64, location: Location) {
         let next = self.waiting.pop_front_if(|next| next.id == id);
         if let Some(Waiting { start, payload, .. }) = next {
@@ -49,12 +50,12 @@ impl Snapshot {
         }
     }
 
-    /// Whether every value has its place.
+    /// Whether every value is durable and has a location.
     pub(super) fn is_placed(&self) -> bool {
         self.waiting.is_empty()
     }
 
-    /// The state that it is, after the entry at `index`.
+    /// Converts the snapshot into the model state at `index`.
     pub(super) fn into_cabinet(self, index: u64) -> Cabinet {
         Cabinet::of_snapshot(index, self.placed)
     }

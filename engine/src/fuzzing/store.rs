@@ -1,5 +1,6 @@
-//! A script of everything that an engine does, against a model: work and crashes as of [`run_script`](super::run_script),
-//! and between them reads of entries, values and checkpoints, inspections, and damage that must not pass.
+//! Checks all engine operations against a model. Interleaves the writes and crashes of
+//! [`run_script`](super::run_script) with reads of entries, values and checkpoints, offline
+//! verification and injected corruption.
 
 use std::path::Path;
 
@@ -11,9 +12,10 @@ use crate::options::Options;
 use super::script::{Runner, STEPS_MAX, cleaning_options};
 use super::world::{World, body_of};
 
-/// Runs it. The first byte chooses options, then each step is two bytes.
+/// Fuzz target for the whole engine. The first byte selects the options, and each step is two
+/// bytes.
 ///
-/// Panics when something is read that was not written, or not read that was.
+/// Panics if a read returns data that was not written, or misses data that was.
 pub fn store_ops(data: &[u8]) {
     let Some((flags, script)) = data.split_first() else { return };
     let mut world = World::new(u64::from(*flags), options(*flags), SimFaults::none());
@@ -50,7 +52,7 @@ fn options(flags: u8) -> Options {
     }
 }
 
-/// Entries are what was appended, or it is said why there is none.
+/// Checks that a read returns the appended entries or a justified error.
 fn read_entries(world: &mut World, back: u64, bytes: u64) {
     let newest = world.oracle.newest();
     let last = newest.last().index;
@@ -61,14 +63,14 @@ fn read_entries(world: &mut World, back: u64, bytes: u64) {
             assert!(!entries.is_empty());
             for (index, entry) in (first..).zip(&entries) {
                 assert_eq!(entry.index, index);
-                // One that waits for its frame has not yet replaced what is there.
+                // A queued entry does not replace the old one until it is in a frame.
                 let is_newest = world.oracle.newest().entries.get(&index) == Some(entry);
                 let may_be_older = !world.oracle.is_settled() && world.oracle.was_appended(entry);
                 assert!(is_newest || may_be_older, "entry {index} of term {}", entry.term);
             }
         }
         Err(ReadError::Gone { log_start }) => assert!(first <= log_start.index),
-        // What waits for its frame is not in the log yet.
+        // A queued entry is not in the log until it is in a frame.
         Err(ReadError::Beyond { .. }) => assert!(!world.oracle.is_settled() || first > last),
         Err(other) => panic!("entry {first}: {other}"),
     }
@@ -90,7 +92,7 @@ fn read_body(world: &mut World, amount: u8) {
     assert_eq!(found[..], body[start..start + found.len()]);
 }
 
-/// A copy of the disk is sound, and looking at it changes nothing.
+/// Checks that `verify` finds a copy of the disk intact and does not modify it.
 fn look(world: &World) {
     let copy = SimDisk::new(1, SimFaults::none());
     copy.restore(&world.disk.snapshot());
@@ -105,11 +107,12 @@ fn look(world: &World) {
     assert!(files(&copy) == before);
 }
 
-/// A bit of a settled log flips: what is opened then holds the same, or without its last frame, or is refused.
+/// Flips one bit in an idle directory. The open must either recover the same entries and hard
+/// state, or reject the directory.
 fn flip_and_open(world: &mut World, runner: &mut Runner, amount: u8, number: usize) {
     world.settle();
     if world.engine().status().slots_ready == 0 {
-        // For want of a slot the last frame may be one that nobody has promised.
+        // Without a ready slot, the last frame may not be covered by a durability watermark.
         return;
     }
     world.disk.kill();
@@ -125,10 +128,11 @@ fn flip_and_open(world: &mut World, runner: &mut Runner, amount: u8, number: usi
     let bit = (u64::from(amount) * 0x9E37_79B9 + number as u64 * 4099) % (bytes * 8);
     world.disk.flip_bit(path, bit);
     match world.try_open() {
-        // The engine was idle: its last frame promises all that holds an entry.
+        // The engine was idle, so the last frame's watermark covers every frame with entries.
         Ok(recovered) => {
             let found = world.read_content(&recovered);
-            // A snapshot that had replaced the log and is moved aside leaves the log as it was before.
+            // If the snapshot that replaced the log is quarantined, recovery returns the log from
+            // before it.
             let is_aside = recovered.checkpoint != sound.checkpoint && sound.report.was_reset;
             let certain = if is_aside { truth.oracle.certain() } else { certain };
             assert_eq!(found.last(), certain.last(), "bit {bit} of {path}");

@@ -1,4 +1,4 @@
-//! One engine on one simulated disk, driven step by step, with the oracle beside it.
+//! Test harness that steps one engine on a simulated disk and checks it against an oracle.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -24,10 +24,10 @@ use crate::types::{
 use crate::values::batch::ValueBatch;
 use crate::values::read::Reading;
 
-/// How long a test lets simulated time run before it calls the engine stuck, in turns.
+/// Number of turns after which a test considers the engine stuck.
 const TURNS_MAX: usize = 200_000;
 
-/// Options with the smallest slots and little waiting.
+/// Test options with small slots and short timeouts.
 pub fn small_options() -> Options {
     Options {
         slot_bytes: 1 << 20,
@@ -45,48 +45,49 @@ pub fn small_options() -> Options {
     }
 }
 
-/// The kind of one entry in three; every open hands them up.
+/// The kind of every third entry. Each open returns these entries in [`Recovered::marked`].
 pub const MARKED_KIND: u8 = 2;
 
 fn kind_of(index: u64, term: u64) -> u8 {
     if (index + term).is_multiple_of(3) { MARKED_KIND } else { 1 }
 }
 
-/// The node that all worlds are.
+/// The identity of the node in every simulation.
 pub const IDENTITY: Identity = Identity { node: 1, incarnation: 11, log_id: 0x5151 };
 
-/// An engine, its disk and what it must hold.
+/// An engine, its simulated disk and the oracle for its content.
 pub struct World {
-    /// The device; it outlives the process.
+    /// The simulated device, which survives process restarts.
     pub disk: SimDisk,
-    /// When its power goes.
+    /// Triggers a power loss at a chosen disk operation.
     pub fuse: Fuse,
-    /// The process, while it runs.
+    /// The engine; `None` while the simulated process is down.
     pub engine: Option<Engine<FusedDisk>>,
-    /// What must be there.
+    /// Tracks the content that recovery must find.
     pub oracle: Oracle,
-    /// Used at the next open.
+    /// Options for the next open.
     pub options: Options,
     /// The newest checkpoint that was reported durable.
     pub checkpoint: Option<CheckpointInfo>,
     /// The slots that hold the values of the next checkpoint.
     pub slots: Vec<u32>,
-    /// Events that no driver has consumed.
+    /// Engine events that the test has not consumed yet.
     pub events: Vec<Event>,
-    /// The state of a caller of the engine, as far as scripts apply it.
+    /// The model state, as far as the script has applied the log.
     pub(super) cabinet: Cabinet,
-    /// The state in each checkpoint that was begun, by its index, and in each part, by its name.
+    /// The model state of each checkpoint that was begun, by index, and of each snapshot part, by
+    /// ID.
     pub(super) cabinets: BTreeMap<u64, Cabinet>,
-    /// Notes the moments at which the power may be cut.
+    /// Records crash points, if set.
     pub(super) recorder: Option<Recorder>,
-    /// What has become of slots.
+    /// Statistics on garbage-collected and reused slots.
     pub(super) census: Census,
     opens: u64,
     seed: u64,
 }
 
 impl World {
-    /// A new directory, not opened yet.
+    /// Creates an empty simulated disk without opening it.
     pub fn new(seed: u64, options: Options, faults: SimFaults) -> World {
         World {
             disk: SimDisk::new(seed, faults),
@@ -106,7 +107,7 @@ impl World {
         }
     }
 
-    /// A new directory on a healthy disk, opened.
+    /// Creates and opens a new directory on a healthy disk.
     pub fn opened(seed: u64) -> World {
         let mut world = World::new(seed, small_options(), SimFaults::none());
         world.open_and_check("first open");
@@ -120,7 +121,8 @@ impl World {
         self.engine.as_mut().expect("the engine runs")
     }
 
-    /// Does `work`, whose power goes in place of the operation number `operations`; whether it got to its end.
+    /// Runs `work` and cuts the power at disk operation number `operations`. Returns whether `work`
+    /// finished first.
     pub fn with_power_for(&mut self, operations: u64, work: impl FnOnce(&mut World)) -> bool {
         self.fuse.set(operations);
         let ended = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| work(self)));
@@ -136,7 +138,7 @@ impl World {
         }
     }
 
-    /// Opens without looking at what was found. A process that still ran is killed.
+    /// Opens the directory without checking the result. Kills the running engine first, if any.
     pub fn try_open(&mut self) -> Result<Recovered, OpenError> {
         self.engine = None;
         self.events.clear();
@@ -162,7 +164,7 @@ impl World {
         Truth { oracle, checkpoint: self.checkpoint, cabinets }
     }
 
-    /// This must be found by the next open, and no other.
+    /// Replaces the state that the next open must find.
     pub(super) fn believe(&mut self, truth: &Truth) {
         let Truth { oracle, checkpoint, cabinets } = truth.clone();
         self.oracle = oracle;
@@ -171,9 +173,9 @@ impl World {
         self.events.clear();
     }
 
-    /// Opens and checks everything that was found against the oracle.
+    /// Opens the directory and checks the recovered state against the oracle.
     ///
-    /// Panics if it is refused or wrong.
+    /// Panics if the open fails or the state is wrong.
     pub fn open_and_check(&mut self, what: &str) -> Recovered {
         let recovered = match self.try_open() {
             Ok(recovered) => recovered,
@@ -183,19 +185,20 @@ impl World {
         recovered
     }
 
-    /// Likewise, and the next frame opens a new segment, as it does where an open has cut a torn write.
+    /// Like [`World::open_and_check`], but makes the next frame open a new segment, as after a torn
+    /// write.
     pub fn open_and_roll(&mut self, what: &str) -> Recovered {
         let recovered = self.open_and_check(what);
         self.roll();
         recovered
     }
 
-    /// The next frame opens a new segment.
+    /// Makes the next frame open a new segment.
     pub fn roll(&mut self) {
         self.engine().end_segment();
     }
 
-    /// Checks what an open found: the log, read back whole, and the checkpoint, loaded.
+    /// Checks the recovered state by reading back the whole log and loading the checkpoint.
     pub fn check(&mut self, recovered: &Recovered, what: &str) {
         let known = self.checkpoint.map_or(0, |info| info.at.index);
         let found = recovered.checkpoint.map_or(0, |info| info.at.index);
@@ -220,7 +223,8 @@ impl World {
         self.cabinet = self.cabinet_at(applied);
     }
 
-    /// The state in a checkpoint of this index. What a test began without one has no values.
+    /// The model state of the checkpoint at `index`. Empty if a test began that checkpoint without
+    /// one.
     fn cabinet_at(&self, index: u64) -> Cabinet {
         let known = self.cabinets.get(&index).cloned();
         known.unwrap_or_else(|| Cabinet::of_snapshot(index, Vec::new()))
@@ -238,7 +242,7 @@ impl World {
         assert_eq!(body, body_of(info.at, body.len()), "the body of {info:?}");
     }
 
-    /// Whether this entry survives a power cut at this moment that takes everything that is not durable.
+    /// Whether the entry at `at` would survive a power loss now that drops all unsynced data.
     pub fn surely_holds(&self, at: Position) -> bool {
         let copy = SimDisk::new(self.seed, SimFaults::none());
         copy.restore(&self.disk.snapshot());
@@ -250,7 +254,7 @@ impl World {
         at == log_start || at.index <= last.index && run.is_some_and(|run| run.0 == at.term)
     }
 
-    /// Reads every entry that an open found.
+    /// Reads all recovered entries.
     pub fn read_content(&mut self, recovered: &Recovered) -> Content {
         let mut content = Content {
             hard_state: recovered.hard_state,
@@ -266,7 +270,7 @@ impl World {
         content
     }
 
-    /// Reads entries and waits for the answer.
+    /// Reads entries and waits for the result.
     pub fn read(&mut self, first: u64, last: u64, bytes: usize) -> Result<Vec<Entry>, ReadError> {
         self.engine().read_entries(77, first, last, bytes);
         loop {
@@ -280,7 +284,7 @@ impl World {
         }
     }
 
-    /// Values, waited for.
+    /// Reads values and waits for the results.
     pub fn read_values(&mut self, wanted: Vec<Wanted>) -> Vec<Result<Bytes, ReadError>> {
         self.engine().read_values(79, wanted, Reading::Again);
         loop {
@@ -294,9 +298,9 @@ impl World {
         }
     }
 
-    /// The state after the entry at `index`, if every entry up to it has a place.
+    /// The model state after applying up to `index`, or `None` if an entry has no location yet.
     ///
-    /// Requires: it is not before what is applied.
+    /// Requires: `index` is not below the applied index.
     pub(super) fn cabinet_after(&mut self, index: u64) -> Option<Cabinet> {
         let mut cabinet = self.cabinet.clone();
         let entries = self.oracle.newest().entries;
@@ -306,14 +310,14 @@ impl World {
         Some(cabinet)
     }
 
-    /// Counts what has become of slots, if anybody asks for it.
+    /// Updates the slot statistics, if crash points are being recorded.
     pub(super) fn count_slots(&mut self) {
         if self.recorder.is_some() {
             self.census.take(&self.disk, self.options.slot_bytes, &self.cabinet.slots());
         }
     }
 
-    /// Lets the cleaner do a little, if it has anything to do. What it moves is moved in the state.
+    /// Runs one garbage collection step, if one is due, which relocates values in the model state.
     pub(super) fn clean(&mut self) {
         let now_us = self.disk.now_us();
         let engine = self.engine.as_mut().expect("the engine runs");
@@ -325,13 +329,14 @@ impl World {
         }
     }
 
-    /// Checks that every value of the state and of every checkpoint that is kept is where that says (I9), and that every
-    /// entry after it has its place, which is all that the replay of a log gives a state machine (I8).
+    /// Checks that every value of the model state and of each retained checkpoint is readable at
+    /// its recorded location (I9). Also checks that every unapplied entry has a location, which is
+    /// all that log replay gives a state machine (I8).
     pub(super) fn check_values(&mut self, what: &str) {
         let kept = self.engine().checkpoints().to_vec();
         let kept = kept.iter().map(|info| self.cabinet_at(info.at.index));
         let mut cabinets: Vec<Cabinet> = kept.chain([self.cabinet.clone()]).collect();
-        // The body of a part is its name.
+        // The body of a snapshot part is its ID.
         let mut bodies = Vec::new();
         let loaded = self.engine().load_parts(&mut |body| bodies.push(body.to_vec()));
         assert_eq!(loaded, Ok(()), "{what}: a part is damaged");
@@ -356,7 +361,7 @@ impl World {
         }
     }
 
-    /// Appends values that lie in no entry, and waits for their place.
+    /// Appends a batch of snapshot values and waits for its location.
     pub fn place_values(&mut self, batch: ValueBatch) -> Location {
         let appended = self.engine().append_values(batch);
         loop {
@@ -371,7 +376,7 @@ impl World {
         }
     }
 
-    /// Body bytes of a checkpoint, waited for.
+    /// Reads from a checkpoint's body and waits for the result.
     pub fn read_body(&mut self, index: u64, offset: u64, bytes: usize) -> Result<Bytes, ReadError> {
         self.engine().read_checkpoint(78, index, offset, bytes);
         loop {
@@ -385,7 +390,7 @@ impl World {
         }
     }
 
-    /// Lets simulated time run to the next thing that happens, then turns.
+    /// Advances simulated time to the next disk completion or timer, then calls `turn`.
     pub fn turn(&mut self) -> Result<(), EngineError> {
         let now_us = self.disk.now_us();
         let due = [self.disk.next_due(), self.engine().next_due_us()];
@@ -396,7 +401,7 @@ impl World {
         self.turn_now()
     }
 
-    /// Turns at this moment.
+    /// Calls `turn` without advancing simulated time.
     pub fn turn_now(&mut self) -> Result<(), EngineError> {
         let now_us = self.disk.now_us();
         let mut events = Vec::new();
@@ -415,7 +420,7 @@ impl World {
     fn note(&mut self, event: &Event) {
         match event {
             Event::Durable { write } => self.oracle.durable(*write),
-            // Nobody restores from a part alone.
+            // A snapshot part is not a checkpoint that recovery can restore.
             Event::CheckpointDurable { origin, info } if *origin != CheckpointOrigin::Part => {
                 self.checkpoint = Some(*info);
             }
@@ -433,15 +438,15 @@ impl World {
         }
     }
 
-    /// Turns until everything is durable and promised.
+    /// Runs the engine until every write is durable and covered by a durability watermark.
     pub fn settle(&mut self) {
         self.turn_until("settle", |world| world.engine().is_idle());
         assert!(self.oracle.is_settled());
     }
 
-    /// Turns until `done`.
+    /// Runs the engine until `done` returns true.
     ///
-    /// Panics if that never comes or the engine halts.
+    /// Panics if the engine halts or `TURNS_MAX` turns pass first.
     pub fn turn_until(&mut self, what: &str, mut done: impl FnMut(&mut World) -> bool) {
         for _ in 0..TURNS_MAX {
             if done(self) {
@@ -454,7 +459,7 @@ impl World {
         panic!("{what}: the engine is stuck");
     }
 
-    /// Appends a write.
+    /// Appends a write to the engine and records it in the oracle.
     pub fn append(
         &mut self,
         hard_state: Option<HardState>,
@@ -467,7 +472,7 @@ impl World {
         self.engine().append(append);
     }
 
-    /// Appends faulty entries once more. They change nothing in what the log must hold.
+    /// Appends repairs for faulty entries. Repairs do not change the oracle's expected content.
     pub fn repair(&mut self, repairs: Vec<Entry>) {
         let append = Append { write: self.oracle.next_write(), repairs, ..Append::default() };
         self.oracle.append(&append);
@@ -484,18 +489,18 @@ impl World {
         self.append(None, None, entries.collect());
     }
 
-    /// Appends to the end of the log.
+    /// Appends `count` entries of `bytes` each to the end of the log.
     pub fn append_entries(&mut self, term: u64, count: u64, bytes: usize) {
         let after = self.engine().status().last.index;
         self.append_after(after, term, count, bytes);
     }
 
-    /// Changes the hard state.
+    /// Appends a new term and vote.
     pub fn vote(&mut self, term: u64, vote: u64) {
         self.append(Some(HardState { term, vote }), None, Vec::new());
     }
 
-    /// Begins a checkpoint and pushes its whole body as room allows; the end of it is awaited elsewhere.
+    /// Begins a checkpoint whose values are in `self.slots`. The caller pushes the body.
     pub fn checkpoint_begin(
         &mut self,
         at: Position,
@@ -506,7 +511,7 @@ impl World {
         self.engine().checkpoint_begin(at, origin, 1 << 16, slots)
     }
 
-    /// Pushes what there is room for; whether the body is complete.
+    /// Pushes as much of the body as the engine accepts. Returns whether the body is complete.
     pub fn checkpoint_push(
         &mut self,
         at: Position,
@@ -525,7 +530,7 @@ impl World {
         *pushed == body_bytes
     }
 
-    /// Writes a checkpoint to its end.
+    /// Writes a checkpoint and waits until it is durable or fails.
     pub fn checkpoint(
         &mut self,
         at: Position,
@@ -550,14 +555,14 @@ impl World {
         panic!("the checkpoint at {at} never ends");
     }
 
-    /// A checkpoint of this node at the last durable entry.
+    /// Waits until the log is durable, then writes a local checkpoint at its last entry.
     pub fn checkpoint_here(&mut self) -> CheckpointInfo {
         self.settle();
         let at = self.oracle.certain().last();
         self.checkpoint(at, CheckpointOrigin::Local, 5_000).expect("the disk has room")
     }
 
-    /// A snapshot arrives, is installed, and the log is reset to it.
+    /// Installs a snapshot at `at` and resets the log to it.
     pub fn install(&mut self, at: Position, body_bytes: usize) -> CheckpointInfo {
         let info = self.checkpoint(at, CheckpointOrigin::Installed, body_bytes).expect("room");
         self.append(None, Some(at), Vec::new());
@@ -575,7 +580,7 @@ fn check_runs(content: &Content, runs: &[(u64, u64)]) {
     assert_eq!(runs, expected, "runs of terms");
 }
 
-/// The body of the checkpoint at a position.
+/// The deterministic body of the test checkpoint at `at`.
 pub fn body_of(at: Position, bytes: usize) -> Vec<u8> {
     payload(0, at, bytes).to_vec()
 }

@@ -1,5 +1,5 @@
-//! Looking at a directory without changing it: what an open would find, and beyond that everything that it would not
-//! have to read.
+//! Read-only inspection of a data directory: reports what recovery would find, and also verifies
+//! the data that recovery does not read.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -22,50 +22,50 @@ use crate::segment::header::{Head, SegmentHeader, SegmentKind};
 use crate::segment::scan::{Failure, Scan, ScannedFrame, ScannedHole, Scanner};
 use crate::types::{CheckpointInfo, HardState, Meta, Position};
 
-/// What a directory holds.
+/// The result of [`verify`].
 #[derive(Clone, Debug)]
 pub struct Inspection {
-    /// Whose it is.
+    /// The directory's identity and application metadata.
     pub meta: Meta,
-    /// What an open would go on from. Nothing was moved aside, so its report names no quarantined file; nobody has asked
-    /// for marked entries.
+    /// The state that an open would recover. Inspection quarantines nothing and collects no marked
+    /// entries, so both lists are empty.
     pub recovered: Recovered,
-    /// The good checkpoints, newest first, at most two.
+    /// The valid checkpoints, newest first; at most two.
     pub checkpoints: Vec<CheckpointInfo>,
-    /// Damaged checkpoints by their paths, and `META` if one half of it is damaged, with what they fail.
+    /// The path and failed check of each corrupt checkpoint, and of `META` if one copy is corrupt.
     pub damaged: Vec<(String, Check)>,
-    /// What else checkpoints need, whose headers are sound: segments without a live entry that hold values. Those of the
-    /// log come first, each kind in the order of its numbers.
+    /// Segments with a valid header that are retained only for a checkpoint's values. Log segments
+    /// come before value segments, each sorted by number.
     pub held: Vec<HeldSegment>,
-    /// Damage in slots that hold no entry of the log any more but values of a checkpoint.
+    /// Corruption in slots that are retained only for a checkpoint's values.
     pub rotten: Vec<Damage>,
 }
 
 /// A segment that only checkpoints need.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct HeldSegment {
-    /// Of the log or of values.
+    /// Whether this is a log segment or a value segment.
     pub kind: SegmentKind,
-    /// Its number among those of its kind.
+    /// The segment's number, counted per kind.
     pub number: u64,
-    /// Where it lies.
+    /// The slot that holds the segment.
     pub slot: u32,
 }
 
 impl Inspection {
-    /// What the segment is that only checkpoints need of this slot; none where its header is damaged.
+    /// The segment in `slot`, if only checkpoints need it and its header is valid.
     pub fn held_in(&self, slot: u32) -> Option<HeldSegment> {
         self.held.iter().find(|held| held.slot == slot).copied()
     }
 }
 
-/// Reads everything that an open would read, both checkpoints whole, and the slots that only checkpoints need.
-/// Nothing is changed. `dir_for_messages` names the directory.
+/// Verifies everything that an open reads, both checkpoints completely, and the slots that only
+/// checkpoints need. Modifies nothing. `dir_for_messages` is the path shown in errors.
 ///
-/// In a slot without a successor that states its end, damage can be told from the end only where a later frame of it
-/// promises more; the values in such a slot carry checksums of their own.
+/// If no successor records a segment's end, corruption is detected only where a later frame's
+/// watermark covers it. The values in such a segment have their own checksums.
 ///
-/// Errors: whatever an open would refuse the directory for.
+/// Errors: any error for which an open would reject the directory.
 pub fn verify<D: Disk>(mut disk: D, dir_for_messages: &Path) -> Result<Inspection, OpenError> {
     let mut opening = Opening::new(&mut disk, dir_for_messages);
     let meta = opening.load_meta()?;
@@ -82,7 +82,8 @@ pub fn verify<D: Disk>(mut disk: D, dir_for_messages: &Path) -> Result<Inspectio
 }
 
 impl Opening<'_> {
-    /// The checkpoints that the open finds bad, and the older ones if they are, which it would not read whole.
+    /// Lists the corrupt checkpoints. Also verifies all of the older checkpoint, which an open
+    /// reads only partly.
     fn damaged(
         &mut self,
         meta: &Meta,
@@ -99,7 +100,8 @@ impl Opening<'_> {
         Ok(damaged)
     }
 
-    /// What the slots hold that checkpoints need and the log does not, and the damage in them.
+    /// Verifies the slots that checkpoints need but the log does not. Returns their segments and
+    /// any corruption.
     fn held(
         &mut self,
         meta: &Meta,
@@ -125,7 +127,7 @@ impl Opening<'_> {
         Ok((segments, rotten))
     }
 
-    /// What the first block of a slot says.
+    /// Reads and classifies a slot's header block.
     fn head(&mut self, meta: &Meta, files: &[FileId], slot: u32) -> Head {
         let mut block = Vec::new();
         let mut slots = SlotFiles { io: &mut self.io, files };
@@ -133,7 +135,7 @@ impl Opening<'_> {
         SegmentHeader::classify(&block, meta.log_id, slot, meta.slot_bytes)
     }
 
-    /// All of a slot, and where the device refused to give it.
+    /// Reads a whole slot. Returns its header, its bytes and the offsets of unreadable blocks.
     fn slot(&mut self, meta: &Meta, files: &[FileId], slot: u32) -> (Head, Vec<u8>, Vec<u64>) {
         let mut bytes = Vec::new();
         let mut slots = SlotFiles { io: &mut self.io, files };
@@ -147,120 +149,123 @@ fn scan(header: &SegmentHeader, meta: &Meta, bytes: &[u8]) -> Scan {
     Scanner::new(header, LogTag::of(meta.log_id), bytes.len() as u64, None).end(bytes)
 }
 
-/// What [`dump`] comes across.
+/// An item reported by [`dump`].
 #[derive(Clone, Copy, Debug)]
 pub enum Dumped<'a> {
-    /// Whose directory it is. First.
+    /// The directory's `META`. Reported first.
     Meta(&'a Meta),
-    /// A checkpoint, newest first, and what it fails if it is damaged. Before all slots.
+    /// A checkpoint's path, with its description or the check that it fails. Reported newest first,
+    /// before all slots.
     Checkpoint(&'a str, Result<CheckpointInfo, Check>),
-    /// A slot that holds no segment: why not, or nothing if it was never used. Before all segments.
+    /// A slot without a segment, and the failed header check, or `None` if the slot was never used.
+    /// Reported before all segments.
     NoSegment(u32, Option<Check>),
-    /// A segment; its frames follow. Those of the log come first, then those of values, each in the order of its numbers.
+    /// A segment, followed by its frames. Log segments come before value segments, each sorted by
+    /// number.
     Segment(SegmentView),
-    /// A frame; its records follow.
+    /// A frame, followed by its records.
     Frame(FrameView),
-    /// A record.
+    /// A record of the preceding frame or hole.
     Record(RecordView<'a>),
-    /// Frames in a row that are damaged. The records that can be read of it, if it is one frame, come next, then sound frames of the
-    /// same segment, or its end.
+    /// Consecutive corrupt frames. If the hole is a single frame, its readable records follow. The
+    /// segment's next valid frame or its end comes after that.
     Hole(HoleView),
-    /// Where the frames of the segment end, and the check that what lies there does not pass.
+    /// The end of a segment's frames.
     End {
-        /// The slot.
+        /// The slot that holds the segment.
         slot: u32,
         /// The first byte after the last frame.
         offset: u64,
-        /// None where the slot is full.
+        /// The check that the bytes at `offset` fail; `None` if the slot is full.
         check: Option<Check>,
     },
 }
 
-/// Frames that are damaged. Whether they had been durable is [`verify`]'s question.
+/// Consecutive corrupt frames. Only [`verify`] determines whether they had been durable.
 #[derive(Clone, Copy, Debug)]
 pub struct HoleView {
-    /// The slot.
+    /// The slot that contains the hole.
     pub slot: u32,
-    /// The first byte of the first of them.
+    /// Offset of the first corrupt frame.
     pub offset: u64,
-    /// The first byte after the last.
+    /// Offset just past the last corrupt frame.
     pub end: u64,
-    /// The sequence number of the first.
+    /// Sequence number of the first corrupt frame.
     pub first_seq: u64,
-    /// That of the last.
+    /// Sequence number of the last corrupt frame.
     pub last_seq: u64,
-    /// What the first fails.
+    /// The check that the first corrupt frame fails.
     pub check: Check,
-    /// The entries that are lost, from the first to the last; (0, 0) is none.
+    /// First and last index of the lost entries; (0, 0) if there are none.
     pub indices: (u64, u64),
 }
 
 /// The header of a segment.
 #[derive(Clone, Copy, Debug)]
 pub struct SegmentView {
-    /// Where it lies.
+    /// The slot that holds the segment.
     pub slot: u32,
-    /// Whether its frames hold entries or values.
+    /// Whether the segment holds entries or values.
     pub kind: SegmentKind,
-    /// Its number among those of its kind.
+    /// The segment's number, counted per kind.
     pub number: u64,
-    /// The salt of this life of the slot.
+    /// Random value that distinguishes this segment's frames from stale frames in the slot.
     pub salt: u64,
-    /// How many opens had written a segment.
+    /// Number of opens that had written a segment when this one was opened.
     pub epoch: u64,
-    /// Its first frame.
+    /// Sequence number of the segment's first frame.
     pub first_seq: u64,
-    /// The entry before the first one of the log when it was opened.
+    /// The log start when the segment was opened.
     pub log_start: Position,
-    /// The last entry of the log when it was opened.
+    /// The last entry of the log when the segment was opened.
     pub last: Position,
-    /// Term and vote when it was opened.
+    /// Term and vote when the segment was opened.
     pub hard_state: HardState,
 }
 
 /// The header of a frame.
 #[derive(Clone, Copy, Debug)]
 pub struct FrameView {
-    /// Its first byte in the slot.
+    /// The frame's offset in its slot.
     pub offset: u64,
-    /// Its length with padding.
+    /// The frame's length, including padding.
     pub bytes: usize,
-    /// Its sequence number.
+    /// The frame's sequence number.
     pub seq: u64,
-    /// The promise: every frame up to this one was durable.
+    /// Durability watermark: every frame up to this sequence number was durable.
     pub durable_seq: u64,
-    /// Whether it holds nothing but its promise.
+    /// Whether this is a NOTE frame, which has no records and only advances the watermark.
     pub is_note: bool,
-    /// Term and vote.
+    /// Term and vote as of this frame.
     pub hard_state: HardState,
-    /// The first index it holds; 0 is none.
+    /// Index of the frame's first entry; 0 if it has none.
     pub first_index: u64,
-    /// The last entry of the log with it.
+    /// The last entry of the log as of this frame.
     pub last: Position,
-    /// How many records it has.
+    /// Number of records in the frame.
     pub records: usize,
 }
 
-/// A line of a frame's table, and its payload.
+/// A row of a frame's record table, and its payload.
 #[derive(Clone, Copy, Debug)]
 pub struct RecordView<'a> {
-    /// What it does.
+    /// The record's type: `entry`, `repair`, `reset` or `values`.
     pub kind: &'static str,
-    /// The kind of an entry.
+    /// The entry's kind for an entry or repair record, otherwise 0.
     pub entry_kind: u8,
-    /// Index and term.
+    /// The record's index and term.
     pub at: Position,
-    /// Its payload's first byte in the slot.
+    /// The payload's offset in the slot.
     pub offset: u64,
     /// The payload, verified.
     pub payload: &'a [u8],
 }
 
-/// Shows every checkpoint, every segment, frame and record that can be read, whether the log needs it or not, until
-/// `show` has enough. It decides nothing: that is [`verify`]'s. What the device refuses to give passes no check.
-/// Nothing is changed.
+/// Passes every readable checkpoint, segment, frame and record to `show`, whether the log needs it
+/// or not, until `show` breaks. Unlike [`verify`], it does not judge the directory. Unreadable
+/// bytes appear as failed checks. Modifies nothing.
 ///
-/// Errors: what leaves nothing to be shown, such as a `META` that is damaged.
+/// Errors: a failure that prevents the dump, such as a corrupt `META`.
 pub fn dump<D: Disk>(
     mut disk: D,
     dir_for_messages: &Path,
@@ -276,7 +281,7 @@ pub fn dump<D: Disk>(
     }
 }
 
-/// Why nothing more is shown.
+/// Why a dump ended early.
 enum Stop {
     Enough,
     Failed(OpenError),

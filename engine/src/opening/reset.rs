@@ -1,4 +1,4 @@
-//! Reading and changing `META` of a directory that nobody has open.
+//! Reads and modifies the `META` of a directory that is not open.
 
 use std::path::Path;
 
@@ -9,20 +9,21 @@ use crate::format::{CHECKPOINT_DIR, SLOT_DIR};
 use crate::meta;
 use crate::types::Meta;
 
-/// What `META` says.
+/// Reads the directory's `META`.
 ///
-/// Errors: whatever it cannot be read for.
+/// Errors: `META` is missing, unreadable or invalid.
 pub fn read_meta<D: Disk>(mut disk: D, dir_for_messages: &Path) -> Result<Meta, OpenError> {
     Opening::new(&mut disk, dir_for_messages).load_meta()
 }
 
-/// Lets `change` have its way with `META`, durably and at once or not at all. The caller has locked the directory.
+/// Applies `change` to `META`, atomically and durably. The caller must hold the directory lock.
 ///
-/// With another log id nothing counts any more that the directory holds, and its slots and checkpoints are removed: the
-/// next open begins an empty log of the same node and incarnation, whatever was missing, damaged or unreadable. Where that
-/// is cut off, the next open may refuse what is left, and the log id is to be changed once more.
+/// Changing the log ID invalidates and deletes all slots and checkpoints, even corrupt or
+/// unreadable ones. The next open starts an empty log with the same node ID and incarnation. If the
+/// deletion is interrupted, the next open may reject the remaining files; change the log ID again
+/// in that case.
 ///
-/// Errors: whatever `META` cannot be read or written for, or a file not be removed.
+/// Errors: `META` cannot be read or written, or a file cannot be deleted.
 pub fn change_meta<D: Disk>(
     mut disk: D,
     dir_for_messages: &Path,
@@ -35,14 +36,15 @@ pub fn change_meta<D: Disk>(
     if meta.log_id == log_id {
         return meta::store(&mut opening.io, &meta);
     }
-    // First of all nobody may take what is left for the log.
+    // Store the new log ID first, so that files left by an interrupted deletion are never taken for
+    // the log.
     meta.slots_min = 0;
     meta::store(&mut opening.io, &meta)?;
     opening.remove_all()
 }
 
 impl Opening<'_> {
-    /// Removes every slot and checkpoint, but for those that were moved aside and what is not ours.
+    /// Deletes all slots and checkpoints, except quarantined checkpoints and unknown files.
     fn remove_all(&mut self) -> Result<(), OpenError> {
         let is_slot = |name: &str| slot_number(name).is_some();
         let is_checkpoint = |name: &str| {
@@ -54,7 +56,7 @@ impl Opening<'_> {
     }
 
     fn remove_those(&mut self, dir: &str, are: impl Fn(&str) -> bool) -> Result<(), OpenError> {
-        // A first open may have ended before it was made.
+        // The first open may have crashed before it created this directory.
         self.io.run("create directory", dir, Op::MakeDir { path: dir.to_owned() })?;
         for name in self.io.list(dir)?.into_iter().filter(|name| are(name)) {
             self.io.remove_if_there(&format!("{dir}/{name}"))?;

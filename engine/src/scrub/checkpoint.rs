@@ -1,7 +1,7 @@
-//! Checks one kept checkpoint as its bytes come in, and goes on behind a block that is damaged.
+//! Incrementally verifies one retained checkpoint, continuing after corrupt blocks.
 //!
-//! Invariant: what is checked is what the open or the writer has verified: the header is compared with the one that is
-//! in memory, so that no other checkpoint, sound by itself, passes in its place.
+//! Invariant: the header on disk is compared with the one in memory, which the open or the writer
+//! verified. A different checkpoint is therefore rejected even if it is valid in itself.
 
 use crate::checkpoint::bytes::{CheckpointHeader, Verifier, block_offset};
 use crate::checkpoint::kept::Kept;
@@ -11,10 +11,10 @@ use crate::format::{BLOCK_BYTES, CHECKPOINT_BLOCK_BYTES, CHECKPOINT_HEADER_BYTES
 use crate::scrub::{Bytes, is_refused};
 use crate::types::{CheckpointInfo, Meta};
 
-/// Where a checkpoint is damaged, and what that place does not pass.
+/// The file offset of a corruption and the check that failed there.
 pub(super) type Bad = (u64, Check);
 
-/// One checkpoint, as far as it has been read.
+/// The verification state of one checkpoint.
 #[derive(Debug)]
 pub(super) struct CheckpointCheck {
     log_id: u128,
@@ -31,7 +31,7 @@ enum State {
     Ended,
 }
 
-/// Without the header nothing says what the footer must be.
+/// Whether the header was valid. Without a valid header, the footer cannot be verified.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum HeaderIs {
     Sound,
@@ -49,7 +49,7 @@ impl CheckpointCheck {
         }
     }
 
-    /// The next piece, (offset, bytes); none at the end.
+    /// The (offset, length) of the next chunk to read, or `None` at the end.
     pub(super) fn next_piece(&self) -> Option<(u64, usize)> {
         match &self.state {
             State::Header => Some((0, CHECKPOINT_HEADER_BYTES)),
@@ -58,7 +58,7 @@ impl CheckpointCheck {
         }
     }
 
-    /// Takes the piece that was asked for, which starts at `offset`, and adds the damage in it.
+    /// Verifies the requested chunk, which starts at `offset`, and adds any corruption to `found`.
     pub(super) fn take(&mut self, offset: u64, piece: &Bytes, found: &mut Vec<Bad>) {
         let state = std::mem::replace(&mut self.state, State::Ended);
         self.state = match state {
@@ -87,7 +87,7 @@ impl CheckpointCheck {
             salt: self.salt,
             blocks_crc: 0,
         };
-        // That the file is long enough shows when its footer is read.
+        // A truncated file is detected when the footer is read.
         let read = CheckpointHeader::decode(&piece.bytes, self.log_id, u64::MAX);
         let check = match read {
             Ok((header, crc)) if CheckpointHeader { blocks_crc: 0, ..header } == expected => {
@@ -101,7 +101,7 @@ impl CheckpointCheck {
     }
 }
 
-/// Checks the blocks of a piece that starts at `offset`.
+/// Verifies the blocks of a chunk that starts at `offset`.
 fn blocks(verifier: &mut Verifier, offset: u64, piece: &Bytes, found: &mut Vec<Bad>) {
     loop {
         let at = block_offset(verifier.next_block());

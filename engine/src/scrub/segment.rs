@@ -1,10 +1,10 @@
-//! Checks one sealed segment as its bytes come in, piece after piece, and goes on behind what is damaged.
+//! Incrementally verifies one sealed segment, continuing after corruption.
 //!
-//! A bad frame means what it means to an open, see [`crate::log::recovery::decide`]: below an end that is known it is
-//! damage; where no end is known it is damage if a later frame of the segment promises it, and else the end, or a write
-//! that was never acknowledged.
+//! Invalid frames are classified as in recovery; see [`crate::log::recovery::decide`]. Before a
+//! known segment end, an invalid frame is corrupt. Without a known end, it is corrupt if a later
+//! frame's watermark covers it; otherwise it is the end or an unacknowledged write.
 //!
-//! Invariants: no more than one frame and one piece are held; each place is reported once.
+//! Invariants: at most one frame and one chunk are buffered, and each location is reported once.
 
 #![deny(clippy::indexing_slicing)]
 
@@ -19,25 +19,25 @@ use crate::segment::reader::{BadFrames, FrameAt, SegmentReader, Step, block_of, 
 use crate::segment::window::Window;
 use crate::types::Meta;
 
-/// The segment of one slot, as far as it has been read.
+/// The verification state of one slot's segment.
 #[derive(Debug)]
 pub(super) struct SegmentCheck {
     tag: LogTag,
     log_id: u128,
     slot: u32,
     slot_bytes: u64,
-    /// What this process knows of the segment.
+    /// The segment's in-memory description, including its end, if available.
     known: Option<Segment>,
     state: State,
-    /// What was read and is not judged yet.
+    /// Bytes that were read but not yet verified.
     window: Window,
-    /// Where the last frame with a sound header starts.
+    /// Offset of the last frame with a valid header.
     last_start: u64,
-    /// Blocks that the device refused.
+    /// Offsets of unreadable blocks.
     refused: Vec<u64>,
-    /// Bad frames that no later frame has proved to be damage yet.
+    /// Invalid frames that no later frame's watermark covers yet.
     unproven: Vec<Damage>,
-    /// Of the frame that is looked at; kept for its memory.
+    /// The current frame's records. The vector is reused to avoid allocations.
     records: Vec<Record>,
 }
 
@@ -45,7 +45,7 @@ pub(super) struct SegmentCheck {
 enum State {
     /// The segment's header is next.
     Header,
-    /// It is damaged: the first frame tells the salt, or nothing does.
+    /// The segment header is corrupt, so the salt must come from the first frame.
     FirstFrame,
     Frames(Box<SegmentReader>),
     Ended,
@@ -69,17 +69,17 @@ impl SegmentCheck {
         }
     }
 
-    /// The first byte after what is to be read.
+    /// Offset at which reading stops: the segment's end if known, otherwise the slot's end.
     fn limit(&self) -> u64 {
         self.known.map_or(self.slot_bytes, |segment| segment.end)
     }
 
-    /// How far it has been read.
+    /// Offset of the next byte to read.
     pub(super) fn offset(&self) -> u64 {
         self.window.end()
     }
 
-    /// The next piece, (offset, bytes); none at the end.
+    /// The (offset, length) of the next chunk to read, or `None` at the end.
     pub(super) fn next_piece(&self) -> Option<(u64, usize)> {
         let left = self.limit().saturating_sub(self.offset());
         let bytes = usize::try_from(left).unwrap_or(usize::MAX).min(PIECE_BYTES);
@@ -87,7 +87,7 @@ impl SegmentCheck {
         is_needed.then(|| (self.offset(), bytes))
     }
 
-    /// Takes the piece that was asked for and adds the damage that is certain by now.
+    /// Verifies the requested chunk and adds the corruption that is now confirmed to `found`.
     pub(super) fn take(&mut self, piece: &Bytes, found: &mut Vec<Damage>) {
         self.window.push(&piece.bytes);
         self.refused.extend_from_slice(&piece.refused);
@@ -97,7 +97,7 @@ impl SegmentCheck {
         }
     }
 
-    /// Judges what comes next. Whether something was there.
+    /// Verifies the next header or frame. Returns `false` at the end or if more input is needed.
     fn step(&mut self, found: &mut Vec<Damage>) -> bool {
         let next = match &mut self.state {
             State::Header => self.header(found),
@@ -119,7 +119,7 @@ impl SegmentCheck {
         true
     }
 
-    /// Looks at the header of the segment.
+    /// Verifies the segment header.
     fn header(&mut self, found: &mut Vec<Damage>) -> State {
         let rest = self.window.rest();
         let head = SegmentHeader::classify(rest, self.log_id, self.slot, self.slot_bytes);
@@ -129,7 +129,8 @@ impl SegmentCheck {
                 let reader = SegmentReader::new(self.tag, &header, self.limit());
                 return State::Frames(Box::new(reader));
             }
-            // A life of the slot before the one that is looked for: the write that opened this one is lost.
+            // The header is from an earlier use of the slot, so the write that opened this segment
+            // was lost.
             Head::Segment(_) => Check::Salt,
             Head::Blank => Check::Magic,
             Head::Bad(check) => check,
@@ -146,7 +147,8 @@ impl SegmentCheck {
         self.known.is_none_or(is_it)
     }
 
-    /// The first frame is of one write with the lost header, so it is of the same life.
+    /// Takes the salt from the first frame. That frame was written together with the corrupt
+    /// header, so it belongs to the same segment.
     fn first_frame(&mut self) -> State {
         let is_it = |header: &FrameHeader| {
             header.seq > 0
@@ -183,7 +185,8 @@ impl SegmentCheck {
         }
     }
 
-    /// Reports a place, or keeps it until a later frame tells whether it had been durable.
+    /// Reports an invalid frame. If the segment's end is unknown, defers it until a later frame
+    /// proves that it had been durable.
     fn report(&mut self, damage: Damage, found: &mut Vec<Damage>) {
         if self.known.is_some() {
             found.push(damage);
@@ -195,7 +198,8 @@ impl SegmentCheck {
         }
     }
 
-    /// The frame at `offset` has a sound header: the bad frames before it that it promises had been durable.
+    /// Reports the deferred invalid frames that the watermark of the valid `header` at `offset`
+    /// covers.
     fn prove(&mut self, header: &FrameHeader, offset: u64, found: &mut Vec<Damage>) {
         self.last_start = offset;
         let proof = Proof::LaterFrame { durable_seq: header.durable_seq };
@@ -205,18 +209,19 @@ impl SegmentCheck {
         found.extend(certain.map(|damage| Damage { proof: Some(proof), ..damage }));
     }
 
-    /// Everything has been read.
+    /// Runs the final checks once the whole segment has been read.
     fn end(&mut self, found: &mut Vec<Damage>) {
         match self.known {
             Some(segment) => found.extend(self.wrong_end(segment)),
-            // Nobody proves that they had been durable; where the device refuses a block, nobody can.
+            // No watermark covers the deferred frames, so drop them, unless an unreadable block
+            // might hide one.
             None => found.extend(self.refused_end()),
         }
         self.unproven.clear();
         self.state = State::Ended;
     }
 
-    /// The last frame is not the one that was written last.
+    /// Returns corruption if the last frame on disk is not the last frame written to `segment`.
     fn wrong_end(&self, segment: Segment) -> Option<Damage> {
         let State::Frames(reader) = &self.state else { return None };
         let (last_seq, last) = reader.last();
@@ -230,7 +235,8 @@ impl SegmentCheck {
         Some(Damage { offset, check: Check::Unreadable, ..first.clone() })
     }
 
-    /// What the bytes at `place`, (offset, length), fail: bytes that the device refused fail that they can be read.
+    /// Describes corruption at `place` (offset, length). If the range has an unreadable block, the
+    /// failed check is `Check::Unreadable`.
     fn damage(
         &self,
         place: (u64, usize),
@@ -245,7 +251,7 @@ impl SegmentCheck {
     }
 }
 
-/// The damage in a slot of which nothing else is known, all of whose `bytes` could be read.
+/// Verifies a completely read slot whose segment end is unknown, and returns any corruption.
 pub(crate) fn check_slot(meta: &Meta, slot: u32, bytes: &[u8]) -> Vec<Damage> {
     let (mut check, mut found) = (SegmentCheck::new(meta, slot, None), Vec::new());
     for piece in bytes.chunks(PIECE_BYTES) {

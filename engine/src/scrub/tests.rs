@@ -1,4 +1,4 @@
-//! One segment, one checkpoint, and every bit of them.
+//! Tests the scrubber's verifiers by corrupting every bit of a segment and a checkpoint.
 
 use std::ops::Range;
 
@@ -18,7 +18,7 @@ use crate::segment::header::{Head, Segment, SegmentHeader};
 use crate::segment::scan::{Scan, Scanner, StatedEnd};
 use crate::types::Meta;
 
-/// A slot with one segment, and what is known of it.
+/// A slot's bytes and the description of the segment in it.
 struct Image {
     meta: Meta,
     bytes: Vec<u8>,
@@ -26,7 +26,7 @@ struct Image {
     known: Segment,
 }
 
-/// As many frames as there are lengths, one entry each.
+/// Writes a segment with one single-entry frame for each length in `payloads`.
 fn image(slot_bytes: u64, payloads: &[usize]) -> Image {
     let mut options = small_options();
     options.slot_bytes = slot_bytes;
@@ -74,7 +74,8 @@ impl Image {
         })
     }
 
-    /// What a checksum speaks for: the first sector, where the header's fields are, and of each frame what is not padding.
+    /// The byte ranges that a checksum covers: the segment header's first sector and each frame
+    /// without its padding.
     fn verified(&self) -> Vec<Range<usize>> {
         let mut verified = Vec::new();
         verified.push(0..512);
@@ -96,7 +97,7 @@ impl Image {
         bytes
     }
 
-    /// Where the frame, or the header, of this byte starts.
+    /// Offset of the frame that contains `byte`, or 0 for the segment header.
     fn start_of(&self, byte: usize) -> u64 {
         self.frames().find(|frame| frame.contains(&byte)).map_or(0, |frame| frame.start as u64)
     }
@@ -127,7 +128,7 @@ fn every_flipped_bit_of_a_segment_is_found_once_with_its_frame() {
     }
 }
 
-/// What nobody promises may be a write that was never acknowledged, as for an open.
+/// As in recovery, an invalid frame that no watermark covers may be an unacknowledged write.
 #[test]
 fn where_no_end_is_known_a_flipped_bit_is_found_if_a_later_frame_promises_its_frame() {
     let image = image(1 << 20, &[60, 5_000, 1, 300, 60]);
@@ -167,11 +168,11 @@ fn damage_of_every_frame_is_found_behind_that_of_the_header_and_of_each_other() 
     let bodies: Vec<usize> = records.iter().map(|start| (start + FRAME_HEADER_BYTES) * 8).collect();
     let found = image.check(Some(image.known), &image.flipped(&bodies));
     assert_eq!(found.len(), bodies.len());
-    // With the segment's header gone the first frame's own header tells which life it is.
+    // With a corrupt segment header, the first frame's header supplies the salt.
     let with_header: Vec<usize> = bodies.iter().copied().chain([100]).collect();
     let found = image.check(Some(image.known), &image.flipped(&with_header));
     assert_eq!(found.len(), with_header.len());
-    // Headers that are bad leave the next sound one to go on from.
+    // After a corrupt frame header, verification resumes at the next valid one.
     let others: Vec<usize> = records.iter().step_by(2).map(|start| start * 8).collect();
     let found = image.check(Some(image.known), &image.flipped(&others));
     let offsets: Vec<usize> =
@@ -222,7 +223,7 @@ fn a_block_that_cannot_be_read_behind_the_last_frame_of_an_unknown_end_is_named(
     assert_eq!(offset, refused);
 }
 
-/// A checkpoint with a body of so many bytes.
+/// Writes a checkpoint with a body of `body_bytes`.
 fn checkpoint(body_bytes: usize) -> (Meta, Kept, Vec<u8>) {
     let mut world = World::opened(8);
     world.append_entries(1, 3, 100);
@@ -274,13 +275,14 @@ fn every_damaged_block_of_a_checkpoint_is_found_behind_the_others() {
     let found: Vec<u64> =
         check_checkpoint(&meta, &kept, &damaged).into_iter().map(|(offset, _)| offset).collect();
     assert_eq!(found, starts.map(|start| start as u64));
-    // Another checkpoint, sound by itself, is not this one.
+    // A different checkpoint is rejected even though it is valid in itself.
     let (_, other, _) = checkpoint(700);
     let found = check_checkpoint(&meta, &other, &bytes);
     assert_eq!(found.first(), Some(&(0, Check::Address)));
 }
 
-/// The scrubber went on behind damage by rules of its own: what it reported was not what an open would have found.
+/// Regression: the scrubber had its own rules for resuming after corruption, and reported different
+/// locations than recovery.
 #[test]
 fn an_open_and_the_scrubber_name_the_same_places() {
     let image = image(1 << 20, &[60, 5_000, 1, 300, 9_000, 60, 60]);

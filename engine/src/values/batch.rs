@@ -1,11 +1,11 @@
-//! The payload of a record of values: keys and values, each pair after its lengths.
+//! The payload format of a VALUES record: key-value pairs, each preceded by a header.
 //!
 //! ```text
 //!  0  key length (4)  value length (4)  checksum of the value (4)  zeros (4)
 //! 16  key, value, zeros to the next multiple of 16
 //! ```
 //!
-//! A location names the first byte of a key, here as in an entry.
+//! As in an entry, a location points to the first byte of the key.
 #![deny(clippy::indexing_slicing)]
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -14,19 +14,20 @@ use crate::codec::{Reader, Writer};
 use crate::damage::Check;
 use crate::format::{RECORD_ALIGN_BYTES, VALUE_HEADER_BYTES};
 
-/// What a key and its value take in a segment of values.
+/// Bytes that a key-value pair occupies in a value segment, including its header and padding.
 pub fn value_footprint(key_bytes: usize, value_bytes: usize) -> usize {
     (VALUE_HEADER_BYTES + key_bytes + value_bytes).next_multiple_of(RECORD_ALIGN_BYTES)
 }
 
-/// Keys and values on their way into a segment of values.
+/// A batch of key-value pairs to be written to a value segment.
 #[derive(Debug, Default)]
 pub struct ValueBatch {
     payload: BytesMut,
 }
 
 impl ValueBatch {
-    /// Adds a pair and says where its key lies from the start of the batch. `checksum` is the CRC-32 of the value.
+    /// Adds a pair and returns the offset of its key in the batch. `checksum` is the CRC-32 of the
+    /// value.
     pub fn push(&mut self, key: &[u8], value: &[u8], checksum: u32) -> usize {
         let start = self.payload.len() + VALUE_HEADER_BYTES;
         self.payload.reserve(value_footprint(key.len(), value.len()));
@@ -40,17 +41,17 @@ impl ValueBatch {
         start
     }
 
-    /// Its length in bytes.
+    /// The batch's encoded length in bytes.
     pub fn len(&self) -> usize {
         self.payload.len()
     }
 
-    /// Whether it holds nothing.
+    /// Whether the batch has no pairs.
     pub fn is_empty(&self) -> bool {
         self.payload.is_empty()
     }
 
-    /// What is to be appended. The batch is empty after it.
+    /// Returns the encoded payload and leaves the batch empty.
     pub fn take(&mut self) -> Bytes {
         self.payload.split().freeze()
     }
@@ -60,20 +61,20 @@ fn length(bytes: &[u8]) -> u32 {
     u32::try_from(bytes.len()).expect("what fits a frame is at most a quarter of 1 GiB")
 }
 
-/// A key and its value where they lie.
+/// A key-value pair borrowed from a record's payload.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct StoredValue<'a> {
-    /// Where the key starts, from the start of the payload; a multiple of 16.
+    /// Offset of the key in the payload; a multiple of 16.
     pub start: usize,
-    /// The key.
+    /// The key's bytes.
     pub key: &'a [u8],
-    /// The value.
+    /// The value's bytes.
     pub value: &'a [u8],
-    /// The CRC-32 of the value as whoever wrote it stated.
+    /// The CRC-32 that was stored with the value.
     pub checksum: u32,
 }
 
-/// The pairs in the payload of a record whose own checksum is right.
+/// Iterates over the pairs in the payload of a VALUES record whose checksum has been verified.
 pub fn values_in(payload: &[u8]) -> impl Iterator<Item = Result<StoredValue<'_>, Check>> {
     let mut rest = Some(payload);
     std::iter::from_fn(move || {

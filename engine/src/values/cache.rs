@@ -1,10 +1,9 @@
-//! Values that were read from the disk, kept for those who want them again.
+//! Cache of values read from disk.
 //!
-//! Which ones stay when there is no room for all is decided by how often they were wanted, so that a scan does not
-//! drive out what is read all the time.
+//! Eviction is frequency-aware, so that a scan does not evict hot values.
 //!
-//! Invariant: what is found was read in the life of its slot that is asked for. Lives are told apart by their salts, see
-//! [`crate::segment::recent::RecentFrames::life`].
+//! Invariant: a lookup never returns a value from an earlier use of its slot. Uses are
+//! distinguished by their segment's salt; see [`crate::segment::recent::RecentFrames::life`].
 
 use std::hash::{BuildHasher, BuildHasherDefault, Hasher};
 
@@ -15,20 +14,22 @@ use quick_cache::{OptionsBuilder, Weighter};
 use crate::mutant::{self, Mutant};
 use crate::types::{Location, Wanted};
 
-/// What an entry takes beside its bytes: its place in the table, and what the allocator adds.
+/// Memory overhead per cache entry, for the hash table and the allocator.
 const OVERHEAD_BYTES: usize = 128;
-/// For so many values of this size that were dropped is it remembered that they had been wanted.
+/// Assumed average value size, which determines how many evicted values the eviction policy
+/// remembers.
 const VALUE_BYTES_EXPECTED: usize = 512;
-/// Parts with a lock and a table of their own. A table that grows is copied under its lock, which must not take long; so
-/// there are more parts where more fits. They do not depend on the machine, and hashes have no seed, so that simulations
-/// by one build go the same way everywhere.
+/// Target size of a shard, each of which has its own lock and hash table. A table is resized under
+/// its lock, so a larger cache has more shards to keep that short. The shard count is
+/// machine-independent and the hash is unseeded, so that simulations are reproducible.
 const SHARD_BYTES: usize = 16 << 20;
 const SHARDS_MIN: usize = 16;
-/// A longer value is not kept: beside what reading it takes a look at the disk counts little, and it would drive out many
-/// others.
+/// Larger values are not cached. For them the disk's latency is small compared with the transfer,
+/// and they would evict many others.
 const KEPT_BYTES_MAX: usize = 256 << 10;
 
-/// Spreads locations by one multiplication. No client chooses them, so the hash need not withstand anybody.
+/// Multiplicative hasher for locations. Clients cannot choose locations, so it need not resist hash
+/// flooding.
 #[derive(Default)]
 struct Spread(u64);
 
@@ -41,7 +42,8 @@ impl Hasher for Spread {
 
     #[inline]
     fn write_u64(&mut self, word: u64) {
-        // 2^64 by the golden ratio. The upper half of a product is the better one, and tables look at both ends.
+        // The constant is 2^64 divided by the golden ratio. The product's upper half is better
+        // mixed, and hash tables use both the high and the low bits, so fold it down.
         let product = (self.0 ^ word).wrapping_mul(0x9E37_79B9_7F4A_7C15);
         self.0 = product ^ product >> 32;
     }
@@ -52,7 +54,7 @@ impl Hasher for Spread {
     }
 }
 
-/// Key and value as they lie in the log.
+/// A cached key and value, concatenated as in the log.
 #[derive(Clone, Debug)]
 struct Kept {
     life: u64,
@@ -70,15 +72,15 @@ impl Weighter<Location, Kept> for BytesHeld {
 
 type Shard = Cache<Location, Kept, BytesHeld, BuildHasherDefault<Spread>>;
 
-/// Key and value in the cache. Nothing is added to their shard while somebody holds this.
+/// A borrowed key and value in the cache. Holding it blocks insertions into its shard.
 pub(crate) type Lent<'a> = MappedRwLockReadGuard<'a, [u8]>;
 
-/// A cache of a number of bytes, overheads included.
+/// A value cache with a byte limit that includes per-entry overhead.
 #[derive(Debug)]
 pub(crate) struct ValueCache {
-    /// A power of two of them.
+    /// The number of shards is a power of two.
     shards: Vec<RwLock<Shard>>,
-    /// Longer ones, key included, are not kept.
+    /// Maximum size of a cached key plus value.
     kept_bytes_max: usize,
 }
 
@@ -98,7 +100,7 @@ impl ValueCache {
         ValueCache { shards: (0..count).map(shard).collect(), kept_bytes_max }
     }
 
-    /// Key and value at a location in this life of its slot.
+    /// The key and value at `location`, if they were cached while the slot had the salt `life`.
     pub(crate) fn get(&self, location: Location, life: u64) -> Option<Lent<'_>> {
         let is_of_life = |kept: &&Kept| kept.life == life || mutant::is(Mutant::CacheAcrossLives);
         RwLockReadGuard::try_map(self.shard(location).read(), |shard| {
@@ -107,12 +109,13 @@ impl ValueCache {
         .ok()
     }
 
-    /// Shows `look` what is kept at these locations, of whatever life, but for shards that are being changed. That does not
-    /// count as being wanted.
+    /// Passes the cached bytes at `locations` to `look`, without checking salts or counting an
+    /// access. Skips shards that are write-locked.
     ///
-    /// Taking a lock waits for every read before it. So all locks are taken first, and the searches wait for memory together.
+    /// Acquiring a lock waits for all earlier memory loads. All locks are therefore taken first, so
+    /// that the lookups' CPU cache misses overlap.
     pub(crate) fn peek_all(&self, locations: &[Location], look: impl FnOnce(&[&[u8]])) {
-        // To wait for a writer that waits for one of these locks would be for ever.
+        // A blocking `read` could deadlock with a writer that waits for a lock already held here.
         let enter = |at: &Location| Some((self.shard(*at).try_read()?, *at));
         let mut shards = Vec::with_capacity(locations.len());
         shards.extend(locations.iter().filter_map(enter));
@@ -122,7 +125,7 @@ impl ValueCache {
         look(&found);
     }
 
-    /// Keeps a copy: the value may be a small part of what was read.
+    /// Caches a copy of the value, because the value may be a small slice of a large read buffer.
     pub(crate) fn put(&self, wanted: &Wanted, value: &[u8], life: u64) {
         if wanted.bytes() <= self.kept_bytes_max {
             let bytes = [&wanted.key, value].concat().into();
@@ -130,13 +133,13 @@ impl ValueCache {
         }
     }
 
-    /// What it holds, overheads included.
+    /// Bytes in the cache, including per-entry overhead.
     pub(crate) fn held_bytes(&self) -> u64 {
         self.shards.iter().map(|shard| shard.read().weight()).sum()
     }
 
     fn shard(&self, location: Location) -> &RwLock<Shard> {
-        // From the middle: a shard's table looks at both ends.
+        // Use the hash's middle bits, because the shard's table uses the high and the low bits.
         let hash = BuildHasherDefault::<Spread>::default().hash_one(location) >> 32;
         let hash = usize::try_from(hash).expect("half of a word");
         &self.shards[hash & (self.shards.len() - 1)]

@@ -1,17 +1,18 @@
-//! Gives slots back in which little is still live: it copies the live values into segments of values, tells the caller
-//! where they are now, and leaves the rest to the one freeing condition.
+//! The garbage collector. It copies the live values of mostly dead slots into value segments and
+//! updates their locations in the caller's state.
 //!
-//! A run: choose victims, read each from its first frame to its last, keep what the caller says is live, in the order
-//! of the keys; write it in batches; when a batch is durable, move each value that is still where it was. So a range
-//! that nobody writes lies together after a while.
+//! A run chooses victim slots, reads them completely and collects the values that the caller
+//! reports as live. It writes them in batches, sorted by key, so that cold key ranges become
+//! contiguous. Once a batch is durable, it relocates each value that is still at its old location.
 //!
 //! Invariants:
-//! - A value is moved only when its copy is durable, and only from the place that it was copied from.
-//! - A victim is not reused during its run, so that a place cannot come to mean another value.
-//! - Nothing is freed here. A victim whose values have moved is in no later checkpoint, and goes with the last one
-//!   that has it.
-//! - A damaged record is passed over, and a frame whose header or table is damaged ends the reading of its slot: what is
-//!   live there stays where it is, and so does the slot.
+//! - A value is relocated only after its copy is durable, and only from the location that it was
+//!   copied from.
+//! - A victim is not reused during its run, so a location cannot come to refer to another value.
+//! - This module frees nothing. Later checkpoints do not reference an emptied victim, so it is
+//!   freed with the last checkpoint that does.
+//! - A corrupt record is skipped, and a corrupt frame header or record table ends the scan of its
+//!   slot. The affected live values stay in place, and the slot is retained.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -30,38 +31,39 @@ pub(crate) mod schedule;
 pub(crate) use choice::{Candidate, choose};
 pub(crate) use pace::{Pace, Urgency};
 
-/// Bytes of a victim that are read at once.
+/// Size of one read from a victim slot.
 const READ_BYTES: u64 = 512 << 10;
-/// The next bytes are read while fewer than this lie ahead.
+/// The next read is submitted while fewer than this many bytes are buffered.
 const AHEAD_BYTES: usize = 1 << 20;
-/// Bytes of records that are looked at in one step.
+/// Record bytes scanned for live values per step.
 const LOOK_BYTES: usize = 128 << 10;
-/// Values that are moved in one step.
+/// Values relocated per step.
 const MOVE_COUNT: usize = 256;
-/// Values go into records of about so many bytes.
+/// Target size of a batch of copied values.
 const BATCH_BYTES: usize = 512 << 10;
 
-/// What the cleaner must know of the caller's state.
+/// The garbage collector's view of the caller's state.
 pub trait ValueIndex {
-    /// Bytes of the values that are live in a slot, each with its key counted as [`crate::value_footprint`] does.
+    /// Total size of the live values in `slot`, each counted as [`crate::value_footprint`].
     fn live_bytes(&self, slot: u32) -> u64;
 
-    /// Shows every value that the payload of an entry of this kind holds and that may be live somewhere in the log.
+    /// Calls `show` for every value in the payload of an entry of `kind` that could be live.
     fn values_of<'a>(&self, kind: u8, payload: &'a [u8], show: &mut dyn FnMut(StoredValue<'a>));
 
-    /// Whether this value of this key is live at this location.
+    /// Whether the value with this key and checksum is live at location `at`.
     fn is_live(&self, key: &[u8], at: Location, checksum: u32) -> bool;
 
-    /// Keeps those that are live of the values of a record that lies at `place`. An index may be faster with many at once.
+    /// Removes the dead values from `values`, which come from the record at `place`. Override this
+    /// if a batched lookup is faster.
     fn retain_live(&self, place: Location, values: &mut Vec<StoredValue<'_>>) {
         values.retain(|value| self.is_live(value.key, place.plus(value.start), value.checksum));
     }
 
-    /// The value is at `to` from now on, if it is live at `from` now.
+    /// Changes the value's location to `to`, if it is still live at `from`.
     fn relocate(&mut self, key: &[u8], from: Location, to: Location, checksum: u32);
 }
 
-/// A live value.
+/// A live value read from a victim slot.
 #[derive(Debug)]
 struct Live {
     from: Location,
@@ -69,84 +71,84 @@ struct Live {
     checksum: u32,
 }
 
-/// A value that has been copied.
+/// A value that was copied into a batch but not yet relocated.
 #[derive(Debug)]
 struct Moved {
     key: Box<[u8]>,
     from: Location,
-    /// From the start of its batch.
+    /// Offset of the key in the batch.
     start: usize,
     checksum: u32,
 }
 
-/// A batch on its way.
+/// A batch of copied values that is being written or relocated.
 #[derive(Debug)]
 struct Batch {
     id: u64,
-    /// Where it lies, when it is durable.
+    /// The batch's location, once it is durable.
     place: Option<Location>,
     values: VecDeque<Moved>,
 }
 
-/// What a step needs from the engine.
+/// An action that a garbage collection step requests from the engine.
 #[derive(Debug)]
 pub(crate) enum Request {
-    /// Bytes of a victim.
+    /// Read from a victim slot.
     Read { slot: u32, offset: u64, buf: AlignedBuf },
-    /// A batch to be appended.
+    /// Append this batch to a value segment.
     Append(ValueBatch),
-    /// The values of a batch are where the caller's state says.
+    /// Record that the caller's state now points to the batch with this ID.
     Settle(u64),
-    /// So many bytes of a victim were looked at.
+    /// Charge this many scanned bytes to the rate limiter.
     Looked(usize),
-    /// The run is over: its victims may be reused.
+    /// End the run and release its victim slots.
     End { victims: Vec<u32> },
 }
 
-/// A step, as far as its pace is concerned.
+/// The kind of the next step, for rate limiting.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Next {
-    /// Reads a victim, or looks at what was read.
+    /// Read or scan a victim slot.
     Look,
-    /// Appends a batch of about so many bytes.
+    /// Append a batch of about this many bytes.
     Copy(usize),
-    /// Finishes a batch or a run.
+    /// Finish a batch or a run, which is not rate-limited.
     Unpaced,
 }
 
-/// A run under way.
+/// A garbage collection run in progress.
 #[derive(Debug)]
 struct Run {
     victims: Vec<u32>,
-    /// Those that have not been read.
+    /// Victim slots whose scan has not started.
     unread: VecDeque<u32>,
     walk: Option<Walk>,
-    /// The frame that is looked at, and its next record.
+    /// The frame being scanned and the index of its next record.
     frame: Option<(WalkedFrame, usize)>,
     is_reading: bool,
-    /// What is being read is needed to go on.
+    /// Whether the scan is blocked on the read in flight.
     needs_read: bool,
     live: BTreeMap<Box<[u8]>, Live>,
-    /// What they will take.
+    /// Total footprint of the values in `live`.
     live_bytes: usize,
     batch: Option<Batch>,
 }
 
-/// The cleaner of one directory.
+/// The garbage collector of one directory.
 #[derive(Debug)]
 pub(crate) struct Cleaner {
     log_id: u128,
     slot_bytes: u64,
     batch_bytes: usize,
     run: Option<Run>,
-    /// Slots in which something live could not be found: they are left alone until the next open.
+    /// Slots with a live value that could not be read. They are skipped until the next open.
     spared: BTreeSet<u32>,
     moved_values: u64,
     moved_bytes: u64,
 }
 
 impl Cleaner {
-    /// `record_bytes_max` is the longest payload of a record.
+    /// `record_bytes_max` is the maximum payload size of a record.
     pub(crate) fn new(log_id: u128, slot_bytes: u64, record_bytes_max: usize) -> Cleaner {
         Cleaner {
             log_id,
@@ -159,29 +161,29 @@ impl Cleaner {
         }
     }
 
-    /// Whether a run is under way.
+    /// Whether a run is in progress.
     pub(crate) fn is_running(&self) -> bool {
         self.run.is_some()
     }
 
-    /// Whether this slot is left alone because something in it could not be read.
+    /// Whether `slot` is skipped because a live value in it could not be read.
     pub(crate) fn spares(&self, slot: u32) -> bool {
         self.spared.contains(&slot)
     }
 
-    /// How many are.
+    /// Number of slots that are skipped because of an unreadable live value.
     pub(crate) fn spared_count(&self) -> usize {
         self.spared.len()
     }
 
-    /// Values moved since the open, and their bytes.
+    /// The number and total size of the values moved since the open.
     pub(crate) fn moved(&self) -> (u64, u64) {
         (self.moved_values, self.moved_bytes)
     }
 
     /// Begins a run.
     ///
-    /// Requires: none is under way; the victims are not reused until it has ended.
+    /// Requires: no run is in progress, and the victims are not reused until this run ends.
     pub(crate) fn begin(&mut self, victims: Vec<u32>) {
         assert!(self.run.is_none(), "one run at a time");
         self.run = Some(Run {
@@ -197,7 +199,7 @@ impl Cleaner {
         });
     }
 
-    /// What the next step is, if it need not wait for the disk.
+    /// The kind of the next step, or `None` if there is no run or it is waiting for the disk.
     pub(crate) fn next_step(&self) -> Option<Next> {
         let run = self.run.as_ref()?;
         match &run.batch {
@@ -208,13 +210,13 @@ impl Cleaner {
         }
     }
 
-    /// The appended batch got this id.
+    /// Records the ID that was assigned to the batch just appended.
     pub(crate) fn appended(&mut self, id: u64) {
         let batch = self.run.as_mut().and_then(|run| run.batch.as_mut());
         batch.expect("a batch has just been given away").id = id;
     }
 
-    /// The batch is durable at `place`.
+    /// Records that batch `id` is durable at `place`.
     pub(crate) fn placed(&mut self, id: u64, place: Location) {
         let batch = self.run.as_mut().and_then(|run| run.batch.as_mut());
         let batch = batch.expect("a run stays until its batch is durable");
@@ -222,7 +224,7 @@ impl Cleaner {
         batch.place = Some(place);
     }
 
-    /// The disk has answered.
+    /// Handles the completion of a read from a victim slot.
     pub(crate) fn arrived(&mut self, result: std::io::Result<Done>) {
         let run = self.run.as_mut().expect("a run stays while it reads");
         (run.is_reading, run.needs_read) = (false, false);
@@ -231,12 +233,12 @@ impl Cleaner {
             Ok(Done::Read { buf, read }) if read > 0 => {
                 walk.push(buf.as_slice().get(..read).unwrap_or_default());
             }
-            // What is live there will be missed at the end.
+            // Abandon this slot. `end` detects any live values that were missed.
             Ok(_) | Err(_) => (run.walk, run.frame) = (None, None),
         }
     }
 
-    /// Goes on by a little.
+    /// Runs one bounded step and returns the action that the engine must perform, if any.
     pub(crate) fn step(&mut self, index: &mut dyn ValueIndex) -> Option<Request> {
         let run = self.run.as_mut()?;
         if let Some(batch) = &mut run.batch {
@@ -262,7 +264,8 @@ impl Cleaner {
         (!batch.is_empty()).then_some(Request::Append(batch))
     }
 
-    /// What is still live of the next values; empty when nothing is left.
+    /// Builds the next batch from the collected values that are still live. The batch is empty if
+    /// none remain.
     fn next_batch(&mut self, index: &dyn ValueIndex) -> ValueBatch {
         let run = self.run.as_mut().expect("the caller has one");
         let (mut batch, mut values) = (ValueBatch::default(), VecDeque::new());
@@ -285,7 +288,8 @@ impl Cleaner {
         batch
     }
 
-    /// Everything that was found has moved. A slot in which something is live still holds what could not be read.
+    /// Ends the run. A victim that still has live bytes contains an unreadable value, and is
+    /// skipped from now on.
     fn end(&mut self, index: &dyn ValueIndex) -> Request {
         let run = self.run.take().expect("the caller has one");
         self.spared.extend(run.victims.iter().filter(|slot| index.live_bytes(**slot) > 0));
@@ -294,12 +298,12 @@ impl Cleaner {
 }
 
 impl Run {
-    /// Whether every victim has been read and looked at.
+    /// Whether every victim has been read and scanned.
     fn is_read(&self) -> bool {
         self.unread.is_empty() && self.walk.is_none()
     }
 
-    /// Looks at a few records of the frame at hand, or goes on to the next one.
+    /// Scans some records of the current frame, or advances to the next frame or victim.
     fn look(
         &mut self,
         index: &dyn ValueIndex,
@@ -311,7 +315,7 @@ impl Run {
         }
         let walk = self.walk.as_mut()?;
         if !self.is_reading && index.live_bytes(walk.slot()) == 0 {
-            // Its last values were overwritten meanwhile.
+            // The slot's last live values were overwritten during the run.
             (self.walk, self.frame) = (None, None);
             return None;
         }
@@ -322,12 +326,12 @@ impl Run {
         if self.frame.is_none() {
             match walk.step() {
                 Step::Frame(frame) => self.frame = Some((frame, 0)),
-                // What is on its way belongs to this slot.
+                // Wait for the read in flight, which belongs to this slot.
                 Step::Read | Step::End if self.is_reading => {
                     self.needs_read = true;
                     return None;
                 }
-                // A frame that is longer than what is read ahead.
+                // The frame is longer than the read-ahead.
                 Step::Read => {
                     self.is_reading = true;
                     return Some(read_of(walk, slot_bytes));
@@ -341,7 +345,8 @@ impl Run {
         Some(Request::Looked(self.look_at_frame(index)))
     }
 
-    /// How many bytes it has looked at.
+    /// Collects the live values from the next records of the current frame. Returns the bytes
+    /// scanned.
     fn look_at_frame(&mut self, index: &dyn ValueIndex) -> usize {
         let (Some(walk), Some((frame, next))) = (&mut self.walk, &mut self.frame) else { return 0 };
         let mut bytes = 0;
@@ -380,7 +385,7 @@ fn read_of(walk: &Walk, slot_bytes: u64) -> Request {
     Request::Read { slot, offset, buf: AlignedBuf::zeroed(bytes) }
 }
 
-/// Keeps a live value, and says what its copy will take.
+/// Adds a copy of `value` to `live` and returns its footprint.
 fn keep(live: &mut BTreeMap<Box<[u8]>, Live>, place: Location, value: StoredValue<'_>) -> usize {
     assert!(value.start.is_multiple_of(RECORD_ALIGN_BYTES));
     let from = place.plus(value.start);

@@ -1,9 +1,10 @@
-//! Values by location: verified, from memory where a recent frame holds them, else from the disk, many at once.
+//! Verified, batched reads of values by location: from recent frames or the cache if possible,
+//! otherwise from disk.
 //!
-//! A location may name the wrong bytes only if the slot was used anew, or is damaged. So nothing is returned that is not
-//! the key asked for, followed by a value of the right length and checksum.
+//! A location can point to the wrong bytes only if its slot was reused or is corrupt. A value is
+//! therefore returned only if the stored key, the length and the checksum match the request.
 //!
-//! Invariant: a span is read once for all values of one request that lie in it.
+//! Invariant: a span is read once for all the values of a request that it contains.
 
 use std::io;
 use std::sync::Arc;
@@ -23,16 +24,16 @@ use crate::tree::touch;
 use crate::types::{Location, Wanted};
 use crate::values::cache::{Lent, ValueCache};
 
-/// Values that lie near each other are read together up to this size.
+/// Nearby values are coalesced into one read of up to this size.
 const SPAN_BYTES_MAX: u64 = 256 << 10;
-/// Bytes between two values that are read rather than asked for apart.
+/// Largest gap between two values that is read through instead of starting another read.
 const GAP_BYTES_MAX: u64 = 4 << 10;
 
-/// So much of a value is brought into the processor's cache ahead: by then the processor has noticed that more follows.
+/// Bytes of a value to prefetch into the CPU cache. The hardware prefetcher loads the rest.
 const WARM_BYTES_MAX: usize = 512;
 const CACHE_LINE_BYTES: usize = 64;
 
-/// Reads what is in memory, on any thread.
+/// A handle for reading in-memory values and pinning slots from any thread.
 #[derive(Clone, Debug)]
 pub struct Reader {
     tail: SharedFrames,
@@ -45,16 +46,16 @@ impl Reader {
         Reader { tail, cache: Arc::new(ValueCache::new(cache_bytes_max)), pins }
     }
 
-    /// Keeps every slot from being reused that is in use now.
+    /// Prevents the reuse of every slot that is currently in use.
     ///
-    /// Requires: it is taken before a location is looked up, or while what guards the index still holds; and kept until
-    /// [`crate::Engine::read_values`] has been called.
+    /// Requires: the pin is taken before the location is looked up, or while the index is still
+    /// locked, and is held until [`crate::Engine::read_values`] has been called.
     pub fn pin(&self) -> Pin {
         self.pins.pin()
     }
 
-    /// The value, if it is in memory: in a recent frame, whose memory it shares, or in the cache. What is damaged there
-    /// is treated as absent: the disk decides.
+    /// Returns the value if it is in a recent frame (without copying) or in the cache. A copy that
+    /// fails verification counts as absent, so that the caller reads from disk.
     pub fn recent(&self, wanted: &Wanted) -> Option<Bytes> {
         let bytes = match self.look(wanted.location, wanted.bytes()) {
             Found::InFrame(cached) => cached.frame.slice(cached.start, wanted.bytes()),
@@ -64,9 +65,9 @@ impl Reader {
         wanted.take_from(&bytes).ok()
     }
 
-    /// The same, passed to `take` without a copy or a reference that outlives the call.
+    /// Like [`Reader::recent`], but lends the value to `take` without copying it.
     ///
-    /// Requires: `take` reads no other value.
+    /// Requires: `take` does not read another value.
     pub fn with_recent<R>(
         &self,
         location: Location,
@@ -93,11 +94,11 @@ impl Reader {
         self.with_recent(wanted.location, &wanted.key, value, |_| ()).is_some()
     }
 
-    /// Brings so many bytes at each location into the processor's cache, where memory holds them. Together they take hardly
-    /// longer than one alone.
+    /// Prefetches the in-memory bytes at each (location, length) into the CPU cache. The cache
+    /// misses overlap, so a batch takes little longer than one value.
     pub fn warm(&self, wanted: &[(Location, usize)]) {
         let tail = self.tail.read();
-        // All are found before the first is read: only reads that are few instructions apart overlap.
+        // Find all values before touching any, because only loads a few instructions apart overlap.
         let (mut found, mut others) = (Vec::with_capacity(wanted.len()), Vec::new());
         for &(location, bytes) in wanted {
             match tail.bytes_at(location, bytes) {
@@ -110,7 +111,8 @@ impl Reader {
         self.cache.peek_all(&others, touch_lines);
     }
 
-    /// Keeps a value that the disk has just brought: while its read is under way a slot stays in the same life.
+    /// Caches a value just read from disk. The slot's salt is still valid, because a slot is not
+    /// reused during a read.
     fn keep(&self, wanted: &Wanted, value: &[u8]) {
         let life = self.tail.read().life(wanted.location.slot());
         self.cache.put(wanted, value, life);
@@ -126,7 +128,7 @@ impl Reader {
         self.cache.get(location, life).map_or(Found::Nothing, Found::Kept)
     }
 
-    /// What the cache holds, overheads included.
+    /// Bytes in the value cache, including per-entry overhead.
     pub(crate) fn cached_bytes(&self) -> u64 {
         self.cache.held_bytes()
     }
@@ -138,7 +140,7 @@ fn touch_lines(values: &[&[u8]]) {
     touch(lines.map(|byte| usize::from(*byte)));
 }
 
-/// Where in memory the bytes at a location are.
+/// The result of an in-memory lookup by location.
 enum Found<'a> {
     InFrame(Cached),
     Kept(Lent<'a>),
@@ -146,7 +148,7 @@ enum Found<'a> {
 }
 
 impl Wanted {
-    /// Key and value.
+    /// Length of the key plus the value.
     pub(crate) fn bytes(&self) -> usize {
         self.key.len() + self.value_bytes as usize
     }
@@ -155,7 +157,7 @@ impl Wanted {
         self.location.offset() + self.bytes() as u64
     }
 
-    /// The value out of key and value, if that is what they are.
+    /// Verifies that `bytes` start with the requested key and value, and returns the value.
     fn take_from(&self, bytes: &Bytes) -> Result<Bytes, ReadError> {
         let damaged = |check| ReadError::ValueDamaged { location: self.location, check };
         if bytes.len() < self.bytes() {
@@ -176,7 +178,7 @@ impl Wanted {
     }
 }
 
-/// Adjacent blocks of one slot, and which values of a request lie in them.
+/// A range of blocks in one slot, and the indices of the requested values in it.
 #[derive(Debug)]
 pub(crate) struct Span {
     pub(crate) slot: u32,
@@ -185,12 +187,12 @@ pub(crate) struct Span {
     pub(crate) values: Vec<usize>,
 }
 
-/// Whether values that are read may be wanted again.
+/// Whether values read from disk are cached.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Reading {
-    /// They are kept in memory while there is room.
+    /// Cache the values, because they may be read again.
     Again,
-    /// They are not, as those of a snapshot.
+    /// Do not cache the values, for example when sending a snapshot.
     Once,
 }
 
@@ -201,7 +203,7 @@ pub(crate) struct ValuesRead {
     reading: Reading,
     wanted: Vec<Wanted>,
     results: Vec<Option<Result<Bytes, ReadError>>>,
-    /// Spans that the disk has not answered.
+    /// Number of spans whose disk read has not completed.
     pub(crate) outstanding: usize,
 }
 
@@ -211,8 +213,8 @@ impl ValuesRead {
         ValuesRead { id, reading, wanted, results, outstanding: 0 }
     }
 
-    /// Takes what is in memory and says what must come from the disk, in its order there.
-    /// What would lie beyond the slots that there are, or beyond the end of its own, is as good as damaged.
+    /// Resolves the values that are in memory and returns the spans to read for the rest, in disk
+    /// order. A value outside the existing slots, or past its slot's end, is reported as corrupt.
     pub(crate) fn plan(&mut self, reader: &Reader, slots: &SlotTable) -> Vec<Span> {
         let mut missing: Vec<usize> = Vec::new();
         for (at, wanted) in self.wanted.iter().enumerate() {
@@ -250,7 +252,7 @@ impl ValuesRead {
         spans
     }
 
-    /// The disk has answered for a span.
+    /// Handles the completed disk read of `span`.
     pub(crate) fn arrived(
         &mut self,
         span: &Span,

@@ -1,26 +1,32 @@
-//! The segments of values that lie in no entry: those that the cleaner moved, and those of a peer's snapshot.
+//! Writes value segments, which hold values that are in no log entry: those moved by the garbage
+//! collector, repaired values, and those of a peer's snapshot.
 //!
-//! They are written beside the log, one frame at a time, and nobody reads them at an open: what a checkpoint does not
-//! name is lost with a crash, and had its source still there.
+//! Value segments are written alongside the log and are not read at startup. A crash loses the
+//! values that no checkpoint references, which is safe because their source is still available.
 //!
-//! Each owner has a lane: its own queue and its own open segment. So nobody waits for the slot of another, and nobody
-//! fills a segment that another has paid for: on a full disk the cleaner has a slot in reserve, a snapshot has none.
+//! Each owner has a lane with its own queue and active segment. An owner therefore never waits for
+//! another's slot or fills another's segment. This matters on a full disk, where the garbage
+//! collector has a reserved slot and a snapshot does not.
 //!
-//! ```text
-//! owner      goes    its slots are    its open segment is sealed
-//! cleaner    first   Cleaning         when it is full
-//! mender     then    Entries          when it is full
-//! snapshot   last    Entries          when it is full, and when the snapshot is settled or dropped
-//! ```
+//! | Owner | Priority | Slot purpose | Active segment is sealed |
+//! |---|---|---|---|
+//! | Garbage collector | First | `Cleaning` | When full |
+//! | Repair | Second | `Entries` | When full |
+//! | Snapshot | Last | `Entries` | When full, or when the snapshot is committed or dropped |
 //!
-//! One frame is in flight, of one lane. The cleaner has one batch at a time, so going first it holds nobody up.
+//! Only one frame is in flight across all lanes. The garbage collector has one batch at a time, so
+//! it cannot starve the others.
+//!
+//! The owner *commits* a batch once the caller's state points to it, or else *drops* it.
 //!
 //! Invariants:
-//! - Values are announced when they are durable, never before; nobody looks for them in a frame that is in flight.
-//! - A segment is given up to the checkpoints only when it is sealed, when all of its values are settled, and when every
-//!   checkpoint that is kept shows the caller's state after that: what then is in none of them is nobody's.
-//! - A segment of which every value was dropped is nobody's at once; its slot goes when no write to it is in flight.
-//! - A block of a segment is written once, and after an open nothing is appended to an older segment.
+//! - A batch's location is reported only once it is durable, so frames in flight are never read.
+//! - A segment is handed over to the checkpoints only when it is sealed, all its batches are
+//!   committed or dropped, and every retained checkpoint captured the state after that. A value
+//!   that none of them references is then dead.
+//! - A segment whose batches were all dropped is released as soon as no write to it is in flight.
+//! - Each block of a segment is written once, and segments from before the open are never appended
+//!   to.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -39,14 +45,14 @@ use crate::segment::writer::{
 };
 use crate::types::{HardState, Location, Position, ValuesOwner};
 
-/// Values that wait for a frame.
+/// A batch of values that is not in a frame yet.
 #[derive(Debug)]
 struct Queued {
     id: u64,
     payload: Bytes,
 }
 
-/// Values that have a place.
+/// A batch of values and its location.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct PlacedValues {
     pub(crate) id: u64,
@@ -54,64 +60,64 @@ pub(crate) struct PlacedValues {
     pub(crate) location: Location,
 }
 
-/// What one owner writes.
+/// One owner's queue and active segment.
 struct Lane {
     queue: VecDeque<Queued>,
     writer: SegmentWriter,
 }
 
-/// A segment that checkpoints alone do not keep yet.
+/// A value segment that has not been handed over to the checkpoints yet.
 #[derive(Debug)]
 struct Holding {
     slot: u32,
     owner: ValuesOwner,
-    /// Values that their owner has neither settled nor dropped.
+    /// IDs of the batches that the owner has neither committed nor dropped.
     unsettled: Vec<u64>,
-    /// Whether some were settled, so that a state may have them.
+    /// Whether any batch was committed, so that a state may reference this segment.
     has_settled: bool,
     since: Since,
 }
 
-/// What a segment waits for.
+/// The retention state of a value segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Since {
-    /// It is open, or its owner has not decided on all of its values.
+    /// The segment is active or has pending batches.
     Needed,
-    /// It was sealed and settled when so many states had been shown.
+    /// The segment became sealed and committed after this many state captures.
     Settled(u64),
-    /// It was sealed, and nobody needs anything in it.
+    /// The segment is sealed and all its batches were dropped.
     Dropped,
 }
 
-/// What becomes of values that their owner has decided on.
+/// The owner's decision on its pending batches.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Decision {
     Settle,
     Drop,
 }
 
-/// All of them.
+/// The writer of all value segments.
 pub(crate) struct ValueLog {
     frame_bytes_max: usize,
     random: Random,
-    /// By owner.
+    /// Indexed by `lane_of(owner)`.
     lanes: [Lane; 3],
-    /// The newest id.
+    /// ID of the newest batch.
     named: u64,
-    /// Of the newest segment.
+    /// Number of the newest value segment.
     number: u64,
-    /// What the frame in flight holds; empty when none is.
+    /// The batches of the frame in flight; empty if there is no such frame.
     in_flight: Vec<PlacedValues>,
     frame_bytes: u64,
-    /// Oldest first.
+    /// The segments that this writer retains, oldest first.
     segments: VecDeque<Holding>,
-    /// What has been sealed, until somebody asks.
+    /// Sealed segments that `take_sealed` has not returned yet.
     sealed: Vec<Segment>,
 }
 
 impl ValueLog {
-    /// `number` is that of the newest segment of values there is; `epoch` is that of the next segment
-    /// of the log.
+    /// `number` is the newest existing value segment's number, and `epoch` is the epoch of the next
+    /// log segment.
     pub(crate) fn new(
         log_id: u128,
         options: &Options,
@@ -127,7 +133,7 @@ impl ValueLog {
         };
         ValueLog {
             frame_bytes_max: options.batch_limit(),
-            // Salts of another stream than the log's.
+            // Use a different random stream than the log, so that the salts differ.
             random: Random::new([seed, !stream]),
             lanes: [0; 3].map(lane),
             named: 0,
@@ -139,7 +145,7 @@ impl ValueLog {
         }
     }
 
-    /// Queues values and names them.
+    /// Queues a batch and returns its ID.
     pub(crate) fn append(&mut self, owner: ValuesOwner, payload: Bytes) -> u64 {
         self.named += 1;
         let id = self.named;
@@ -147,30 +153,30 @@ impl ValueLog {
         id
     }
 
-    /// The id of the values that were appended last.
+    /// ID of the most recently appended batch.
     pub(crate) fn newest_id(&self) -> u64 {
         self.named
     }
 
-    /// Bytes of frames of values written since the open.
+    /// Bytes of value frames written since the open.
     pub(crate) fn frame_bytes(&self) -> u64 {
         self.frame_bytes
     }
 
-    /// Segments that checkpoints alone do not keep.
+    /// Number of segments that have not been handed over to the checkpoints.
     pub(crate) fn segments_count(&self) -> usize {
         self.segments.len()
     }
 
-    /// The slots that further checkpoints alone keep from being left to checkpoints, while state `shown` stays the
-    /// oldest that is kept.
+    /// The slots of the segments committed before state capture `shown`. Further checkpoints
+    /// release them, even if that capture stays the oldest retained one.
     pub(crate) fn settled_before(&self, shown: u64) -> impl Iterator<Item = u32> {
         let is_settled =
             move |segment: &&Holding| matches!(segment.since, Since::Settled(at) if at < shown);
         self.segments.iter().filter(is_settled).map(|segment| segment.slot)
     }
 
-    /// The slots of these segments.
+    /// The slots of the segments that this writer retains.
     pub(crate) fn slots_in_use(&self) -> impl Iterator<Item = u32> {
         self.segments.iter().map(|segment| segment.slot)
     }
@@ -179,12 +185,12 @@ impl ValueLog {
         &mut self.lanes[lane_of(owner)]
     }
 
-    /// Whether values of this owner wait for a frame.
+    /// Whether `owner` has queued batches.
     pub(crate) fn has_waiting(&self, owner: ValuesOwner) -> bool {
         !self.lanes[lane_of(owner)].queue.is_empty()
     }
 
-    /// Whether the next values of this owner need a slot.
+    /// Whether the next batch of `owner` needs a new slot.
     pub(crate) fn needs_slot(&self, owner: ValuesOwner) -> bool {
         let Lane { queue, writer } = &self.lanes[lane_of(owner)];
         let Some(first) = queue.front() else { return false };
@@ -192,8 +198,9 @@ impl ValueLog {
         needed > writer.bytes_left()
     }
 
-    /// Builds the next frame of this owner if one is due. A roll takes `ready_slot`; without one the values wait. `shown`
-    /// is how many states have been shown.
+    /// Builds the next frame for `owner`, if it has queued batches and no frame is in flight. A new
+    /// segment uses `ready_slot`; without one, the batches wait. `shown` is the number of state
+    /// captures.
     pub(crate) fn next_frame(
         &mut self,
         owner: ValuesOwner,
@@ -210,7 +217,7 @@ impl ValueLog {
         Some(self.build(owner, &staged))
     }
 
-    /// Seals the open segment of this owner and opens a new one in `slot`.
+    /// Seals the active segment of `owner` and opens a new one in `slot`.
     fn roll(&mut self, owner: ValuesOwner, slot: u32, shown: u64) {
         self.seal(owner);
         self.leave_sealed(shown);
@@ -221,7 +228,7 @@ impl ValueLog {
         self.segments.push_back(Holding { slot, owner, unsettled, has_settled: false, since });
     }
 
-    /// Moves from the queue what fits one frame.
+    /// Dequeues as many batches as fit in one frame.
     fn stage(&mut self, owner: ValuesOwner) -> Vec<Staged> {
         let Lane { queue, writer } = &mut self.lanes[lane_of(owner)];
         let left = usize::try_from(writer.bytes_left()).expect("a slot is at most 1 GiB");
@@ -244,7 +251,7 @@ impl ValueLog {
         let place = self.lane(owner).writer.next_place(body_bytes(staged));
         self.place(&place, staged);
         let writer = &mut self.lane(owner).writer;
-        // One frame is in flight at a time.
+        // Only one frame is in flight at a time, so all earlier frames are durable.
         let (kind, durable_seq) = (FrameKind::Values, writer.last_seq());
         let (hard_state, last) = (HardState::default(), Position::default());
         let (replaces, first_index) = (false, 0);
@@ -254,7 +261,7 @@ impl ValueLog {
         built
     }
 
-    /// Where each record's payload will lie.
+    /// Computes the location of each staged batch and marks the batch as pending in its segment.
     fn place(&mut self, frame: &FramePlace, staged: &[Staged]) {
         let mut segments = self.segments.iter_mut();
         let segment = segments.find(|segment| segment.slot == frame.slot);
@@ -265,32 +272,33 @@ impl ValueLog {
         }
     }
 
-    /// Segments that were sealed since the last call. All of their frames are durable.
+    /// The segments sealed since the last call. All of their frames are durable.
     pub(crate) fn take_sealed(&mut self) -> Vec<Segment> {
         std::mem::take(&mut self.sealed)
     }
 
-    /// No frame follows in the open segment of this owner. One in flight has been dropped: nobody looks at that segment.
+    /// Seals the active segment of `owner`. If a frame is still in flight, its values were dropped,
+    /// and the segment is not reported as sealed, so the scrubber skips it.
     fn seal(&mut self, owner: ValuesOwner) {
         let is_durable = !self.in_flight.iter().any(|placed| placed.owner == owner);
         let sealed = self.lane(owner).writer.seal();
         self.sealed.extend(sealed.filter(|_| is_durable));
     }
 
-    /// The frame in flight is durable: what it holds.
+    /// Marks the frame in flight as durable and returns its batches.
     pub(crate) fn complete(&mut self) -> Vec<PlacedValues> {
         std::mem::take(&mut self.in_flight)
     }
 
-    /// This owner's values up to `id` are where the caller's state says. `shown` is how many states have been shown.
-    /// What still waits is dropped.
+    /// Commits the batches of `owner` up to `id`: the caller's state now points to them. Those
+    /// still queued are dropped. `shown` is the number of state captures.
     pub(crate) fn settle(&mut self, owner: ValuesOwner, id: u64, shown: u64) {
         self.decide(owner, id, Decision::Settle, shown);
     }
 
-    /// This owner's values up to `id`, but for those that it has settled, are nobody's.
+    /// Drops the uncommitted batches of `owner` up to `id`.
     ///
-    /// Requires: no checkpoint names them, not even one that a power cut would bring back.
+    /// Requires: no checkpoint references them, not even one that a power loss could restore.
     pub(crate) fn drop_values(&mut self, owner: ValuesOwner, id: u64, shown: u64) {
         self.decide(owner, id, Decision::Drop, shown);
     }
@@ -309,7 +317,8 @@ impl ValueLog {
         self.leave_sealed(shown);
     }
 
-    /// A segment of a snapshot ends with it: the next one comes late or never.
+    /// Seals the snapshot lane's segment once it has no pending batches, because another snapshot
+    /// may never come.
     fn seal_decided(&mut self) {
         let Lane { queue, writer } = &self.lanes[lane_of(ValuesOwner::Snapshot)];
         let Some(open) = writer.segment() else { return };
@@ -320,7 +329,7 @@ impl ValueLog {
         }
     }
 
-    /// Notes which segments nobody writes to and nobody has to decide on any more.
+    /// Marks each sealed segment without pending batches as committed or dropped.
     fn leave_sealed(&mut self, shown: u64) {
         let open = self.lanes.each_ref().map(|lane| lane.writer.segment().map(|open| open.slot));
         for segment in &mut self.segments {
@@ -332,8 +341,9 @@ impl ValueLog {
         }
     }
 
-    /// Lets go of segments that from now on only checkpoints keep, if any do. Whether there were any. `oldest` is the
-    /// number of the state in the oldest checkpoint that is kept; none while there are not enough.
+    /// Releases the dropped segments and those that every retained checkpoint reflects. Returns
+    /// whether any were released. `oldest` is the capture number of the oldest retained checkpoint,
+    /// or `None` with fewer than two.
     pub(crate) fn release_segments(&mut self, oldest: Option<u64>) -> bool {
         let in_flight = self.in_flight.first().map(|placed| placed.location.slot());
         let before = self.segments.len();
@@ -368,7 +378,8 @@ mod tests {
     use super::*;
     use crate::segment::recent::RecentFrames;
 
-    /// A scrubber that came to it before its first frame had arrived called it damaged.
+    /// Regression: the scrubber read such a segment before its first frame was written, and
+    /// reported it as corrupt.
     #[test]
     fn a_segment_that_is_dropped_while_its_first_frame_is_in_flight_is_not_scrubbed() {
         let tail = Arc::new(RwLock::new(RecentFrames::new(0)));

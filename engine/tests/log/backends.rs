@@ -1,4 +1,4 @@
-//! The same work through every backend leaves the same bytes.
+//! Checks that one workload produces identical files on every backend.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -17,7 +17,7 @@ const ROUNDS: u64 = 7;
 const ROUND_ENTRIES: u64 = 21;
 const ORIGIN: CheckpointOrigin = CheckpointOrigin::Local;
 
-/// One frame at a time: what it promises is not for the device to decide then.
+/// Allows only one frame in flight, so that watermarks do not depend on the device's timing.
 fn options(open: u64) -> Options {
     Options { seed: [77, open], inflight_frames_max: 1, ..engine::fuzzing::small_options() }
 }
@@ -35,7 +35,7 @@ fn is_over(deadline: Instant) -> bool {
     Instant::now() > deadline
 }
 
-/// An engine, its clock, and what it has told.
+/// An engine with its clock and unconsumed events.
 struct Node<D: Disk> {
     engine: Engine<D>,
     now_us: u64,
@@ -57,7 +57,8 @@ impl<D: Disk> Node<D> {
         Some(self.events.remove(at))
     }
 
-    /// A slot is ready before anything happens, so that the next roll has no choice that depends on the device.
+    /// Waits for a ready slot, so that the slot of the next segment does not depend on the device's
+    /// timing.
     fn wait_for_slots(&mut self) {
         self.turn_until(|node| node.engine.status().slots_ready > 0);
     }
@@ -70,7 +71,7 @@ impl<D: Disk> Node<D> {
         self.turn_until(|node| node.take(is_it).is_some());
     }
 
-    /// Time passes, so that a NOTE follows what is durable.
+    /// Advances the clock until a NOTE frame covers the durable frames.
     fn rest(&mut self) {
         self.now_us += 10_000;
         self.wait_for_slots();
@@ -111,8 +112,8 @@ impl<D: Disk> Node<D> {
     }
 }
 
-/// Rounds of an open, writes one after the other, each awaited, notes and a checkpoint; the later ones in slots that
-/// have been used before.
+/// Runs the workload. Each round opens the engine, writes sequentially with NOTE frames in between,
+/// and takes a checkpoint. Later rounds reuse slots.
 fn work<D: Disk>(mut disk: impl FnMut() -> D) {
     for round in 1..=ROUNDS {
         let Opened { engine, recovered } =
@@ -135,7 +136,7 @@ fn work<D: Disk>(mut disk: impl FnMut() -> D) {
         node.checkpoint(Position { index: next - 1, term: round });
         node.rest();
     }
-    // What was still to be removed goes with one more open.
+    // A final open deletes the files whose removal was still pending.
     open(disk(), Path::new("data"), options(0), engine::fuzzing::IDENTITY).unwrap();
 }
 
@@ -143,7 +144,7 @@ fn payload(index: u64) -> Bytes {
     Bytes::from(vec![u8::try_from(index).unwrap(); usize::try_from(index * 500).unwrap()])
 }
 
-/// Every file but the one that says who has the directory open, by its path.
+/// The content of every file except `LOCK`, by path.
 type Files = BTreeMap<String, Vec<u8>>;
 
 fn files_of(dir: &Path) -> Files {
@@ -160,7 +161,7 @@ fn files_of(dir: &Path) -> Files {
     files
 }
 
-/// The work must have met everything that is written to a slot in more than one way.
+/// Checks that the workload covered NOTE frames, slot reuse, checkpoints and the spare file.
 fn check_coverage(files: &Files) {
     let slots = || files.iter().filter(|(path, _)| path.starts_with("seg/")).map(|(_, file)| file);
     let number = |slot: &Vec<u8>| u64::from_le_bytes(slot[40..48].try_into().unwrap());
@@ -189,7 +190,7 @@ fn every_backend_leaves_the_same_bytes_in_every_file() {
         let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
         let _lock = DirLock::acquire(dir.path()).unwrap();
         if open_disk(dir.path(), backend).is_err() {
-            // A kernel or container that refuses the ring: the other backends are compared.
+            // io_uring is unavailable here, so compare only the other backends.
             continue;
         }
         work(|| open_disk(dir.path(), backend).unwrap().0);

@@ -1,4 +1,5 @@
-//! Checkpoints: written while the log goes on, verified, two kept, the bad ones moved aside.
+//! Tests that checkpoints are written concurrently with the log, verified, retained in pairs, and
+//! quarantined when corrupt.
 
 use engine::disk::simulated::{Fate, OpKind, Unsynced};
 use engine::fuzzing::{World, body_of};
@@ -11,7 +12,7 @@ fn path_of(at: Position) -> String {
     format!("ckpt/{:016x}.ckpt", at.index)
 }
 
-/// A world with checkpoints at 3 and 6 and a log to 9.
+/// A world with checkpoints at indices 3 and 6 and a log that ends at 9.
 fn with_two() -> (World, Position, Position) {
     let mut world = World::opened(31);
     let mut at = Vec::new();
@@ -56,16 +57,17 @@ fn any_flipped_bit_of_the_newest_checkpoint_falls_back_to_the_older_one() {
     }
 }
 
-/// The snapshot rotted after an open had gone on from it, and the log from before it came back.
+/// Regression: a snapshot became corrupt after recovery had used it, and the log that it had
+/// replaced came back.
 #[test]
 fn a_log_that_an_open_has_dropped_for_a_snapshot_does_not_come_back() {
     let mut world = World::opened(34);
     world.append_entries(1, 5, 300);
     world.settle();
-    // The log holds another term there.
+    // The log has a different term at this index.
     let at = Position { index: 3, term: 4 };
     world.checkpoint(at, CheckpointOrigin::Installed, 500).unwrap();
-    // Before the log is told.
+    // Kill the process before the reset is appended.
     world.disk.kill();
     assert!(world.open_and_check("after the install").report.was_reset);
     world.settle();
@@ -82,7 +84,7 @@ fn with_both_checkpoints_bad_the_log_alone_is_too_short_and_refused() {
         world.disk.flip_bit(&path_of(at), 100 * 8);
     }
     let files = world.disk.files();
-    // A log that starts at the beginning needs none of them; this one does not.
+    // Without a valid checkpoint, the open may succeed only if the log still starts at index 1.
     world.checkpoint = None;
     match world.try_open() {
         Err(OpenError::Gap { .. }) => {}
@@ -114,7 +116,8 @@ fn both_checkpoints_bad_and_segments_recycled_is_refused_and_nothing_deleted() {
     assert_eq!(world.disk.files(), files);
 }
 
-/// The exception that docs/internals/durability.md names: only an older header states where the log starts.
+/// The exception described in `docs/internals/durability.md`: only an older segment header records
+/// the log start.
 #[test]
 fn a_torn_roll_into_a_recycled_slot_and_a_rotten_newest_checkpoint_are_refused_together() {
     let mut world = World::opened(51);
@@ -221,7 +224,7 @@ fn without_space_a_checkpoint_fails_leaves_nothing_and_can_be_repeated() {
     world.checkpoint(at, LOCAL, 200_000).unwrap();
 }
 
-/// How many events have ended a checkpoint, and whether the last of them was a success.
+/// The number of events that ended a checkpoint, and whether the last one reported success.
 fn ends(world: &World) -> (usize, bool) {
     let ends = world.events.iter().filter_map(|event| match event {
         Event::CheckpointDurable { .. } => Some(true),
@@ -242,7 +245,7 @@ fn ends(world: &World) -> (usize, bool) {
     (ends.len(), ends.last() == Some(&true))
 }
 
-/// Begins a checkpoint with a small body, while nothing else is under way.
+/// Waits until the disk is idle, then begins a checkpoint with a small body.
 fn begin_small(world: &mut World, at: Position, origin: CheckpointOrigin) {
     world.turn_until("quiet", |world| world.disk.in_flight() == 0);
     world.events.clear();
@@ -250,7 +253,8 @@ fn begin_small(world: &mut World, at: Position, origin: CheckpointOrigin) {
     world.engine().checkpoint_push(origin, &body_of(at, 100));
 }
 
-/// Aborts it, which must leave these files and no other trace.
+/// Aborts the checkpoint and checks that exactly `files` remain and the newest checkpoint is
+/// unchanged.
 fn abort(world: &mut World, origin: CheckpointOrigin, files: &[String]) {
     let newest = world.engine().checkpoints()[0];
     world.engine().checkpoint_abort(origin);
@@ -283,8 +287,8 @@ fn an_aborted_checkpoint_leaves_nothing() {
     }
 }
 
-/// An abort that came after the rename was submitted went unheard: the checkpoint became durable, to
-/// the surprise of a caller that had given it up, and older ones were refused from then on.
+/// Regression: an abort was ignored once the rename had been submitted. The aborted checkpoint
+/// became durable, and checkpoints at lower indices were then rejected.
 #[test]
 fn a_checkpoint_aborted_after_its_rename_ends_as_aborted_and_can_be_begun_again() {
     for origin in [LOCAL, CheckpointOrigin::Installed] {
@@ -322,7 +326,7 @@ fn an_abort_and_a_power_cut_leave_the_log_or_a_sound_checkpoint() {
     }
 }
 
-/// Both are under way, and the snapshot from the peer is further and sooner there.
+/// A local checkpoint is in progress when a peer's snapshot at a higher index finishes first.
 #[test]
 fn a_checkpoint_that_a_newer_one_overtakes_ends_as_not_newer() {
     let (mut world, _, newer) = with_two();
@@ -354,9 +358,11 @@ fn a_checkpoint_that_is_not_durable_not_new_or_not_alone_is_refused() {
     assert!(matches!(begin(&mut world, durable), CheckpointError::InProgress));
 }
 
-/// The log was durable up to 12 in term 1. Entries 10 and 11 of term 2 replace its end; others have committed them, so
-/// they are applied, but their frame is in flight. Measured by the index of the old end, a checkpoint at 11 was taken
-/// for durable. Had the power failed with the checkpoint written and the frame not, the log would have contradicted it.
+/// Regression: the log was durable up to index 12 in term 1, and entries 10 and 11 of term 2
+/// replaced its suffix. Other nodes had committed them, so they were applied while their frame was
+/// in flight. A checkpoint at 11 was accepted because 11 was below the old durable index. After a
+/// power loss that kept the checkpoint but not the frame, the log would have contradicted the
+/// checkpoint.
 #[test]
 fn a_checkpoint_at_an_entry_whose_frame_is_in_flight_is_refused_although_the_log_was_longer() {
     let mut world = World::opened(38);
@@ -426,8 +432,9 @@ fn a_pinned_checkpoint_stays_until_it_is_unpinned() {
     world.turn_until("removal", |world| !world.disk.files().contains(&path_of(older)));
 }
 
-/// A peer that is sent a checkpoint goes on from the log after it. The log was freed up to the second
-/// newest one all the same, so a slow peer came back for another checkpoint each time.
+/// Regression: the log was purged up to the second-newest checkpoint despite a pin. A peer catches
+/// up from the log after the checkpoint that it receives, so a slow peer needed one snapshot after
+/// another.
 #[test]
 fn the_log_after_a_pinned_checkpoint_stays_until_it_is_unpinned() {
     let (mut world, older, newer) = with_two();
@@ -445,7 +452,7 @@ fn the_log_after_a_pinned_checkpoint_stays_until_it_is_unpinned() {
         next = world.read(next, second.index, 1 << 20).unwrap().last().unwrap().index + 1;
     }
     world.events.clear();
-    // A read under way keeps it for a moment longer.
+    // A read in flight retains the checkpoint briefly after the unpin.
     world.engine().read_checkpoint(5, older.index, 0, 100);
     world.engine().unpin_checkpoint(older.index);
     let is_start = |event: &Event| matches!(event, Event::LogStart { .. });

@@ -1,4 +1,5 @@
-//! The cleaner: what it gives back, and that no value is lost or changed on the way, whenever the power goes.
+//! Tests that garbage collection frees slots and never loses or changes a value, even across power
+//! loss.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +13,7 @@ use engine::{
 
 const LOCAL: CheckpointOrigin = CheckpointOrigin::Local;
 
-/// Where the caller's state has a value, and what it is.
+/// A value in the model state and its location.
 #[derive(Clone, Debug)]
 struct Item {
     location: Location,
@@ -25,13 +26,13 @@ impl Item {
     }
 }
 
-/// A caller of the engine: keys, where their values lie, and what it has put into checkpoints.
+/// A model key-value store on top of the engine: its current items and those of each checkpoint.
 #[derive(Clone, Default)]
 struct Shelf {
     items: BTreeMap<Bytes, Item>,
     saved: BTreeMap<u64, BTreeMap<Bytes, Item>>,
     applied: u64,
-    /// Makes every value one of its own.
+    /// Counter that makes every value unique.
     puts: u64,
     random: u64,
 }
@@ -69,7 +70,7 @@ impl Shelf {
         (self.random >> 33) % bound
     }
 
-    /// A turn of the engine and a step of its cleaner.
+    /// Runs one engine turn and one garbage collection step.
     fn turn(&mut self, world: &mut World) {
         world.turn().unwrap();
         let now_us = world.disk.now_us();
@@ -78,7 +79,7 @@ impl Shelf {
         }
     }
 
-    /// Turns until the cleaner has nothing to do.
+    /// Runs the engine until the garbage collector is idle.
     fn clean(&mut self, world: &mut World) {
         for _ in 0..100_000 {
             let now_us = world.disk.now_us();
@@ -94,7 +95,8 @@ impl Shelf {
         panic!("the cleaner never rests");
     }
 
-    /// Writes these keys in one entry, with values of so many bytes; 0 removes them.
+    /// Writes `keys` in one entry, each with a value of `value_bytes`. A size of 0 deletes the
+    /// keys.
     fn put(&mut self, world: &mut World, keys: &[u64], value_bytes: usize) {
         let mut batch = ValueBatch::default();
         for key in keys {
@@ -108,7 +110,7 @@ impl Shelf {
         world.append(None, None, vec![entry]);
     }
 
-    /// Applies what is durable.
+    /// Applies the durable entries.
     fn apply(&mut self, world: &mut World) {
         let durable = world.engine().status().durable.index;
         for index in self.applied + 1..=durable {
@@ -136,7 +138,8 @@ impl Shelf {
         self.apply(world);
     }
 
-    /// A checkpoint of what is applied, with so many turns between the look at the state and the beginning of the file.
+    /// Checkpoints the applied state, with `turns_between` turns between capturing the state and
+    /// beginning the file.
     fn checkpoint(&mut self, world: &mut World, turns_between: u64) {
         self.settle(world);
         let Position { index, term } = world.engine().status().durable;
@@ -158,7 +161,7 @@ impl Shelf {
         }
     }
 
-    /// What a start finds: the state of the checkpoint and the entries after it.
+    /// Reopens the directory, restores the checkpoint's state and replays the entries after it.
     fn reopen(&mut self, world: &mut World, what: &str) {
         let recovered = world.open_and_check(what);
         let at = recovered.checkpoint.map_or(0, |info| info.at.index);
@@ -185,7 +188,7 @@ impl Shelf {
         }
     }
 
-    /// A part of a random script: writes, removals, checkpoints, turns.
+    /// Runs one random step: a write, a delete, a checkpoint or some turns.
     fn step(&mut self, world: &mut World) {
         match self.below(8) {
             0..4 => {
@@ -216,7 +219,7 @@ fn eager() -> World {
     world
 }
 
-/// Keys that stay among keys that are overwritten again and again.
+/// Writes cold keys, interleaved with hot keys that are overwritten in every round.
 fn mix_of_cold_and_hot(shelf: &mut Shelf, world: &mut World, rounds: u64) {
     for round in 0..rounds {
         for hot in 0..12 {
@@ -245,8 +248,8 @@ fn a_few_cold_values_keep_no_slot_each() {
     assert!(with <= 12 && without >= 30, "{with} with the cleaner, {without} without");
 }
 
-/// Their values lie in the frames of the repairs, which the cleaner reads like any. What is live behind the damage is moved,
-/// too, and nothing is left.
+/// The values of repaired entries are in repair frames, which the garbage collector scans like any
+/// other. It also moves the live values after the corrupt frame, so no slot is skipped.
 #[test]
 fn values_of_repaired_entries_are_moved_too() {
     let (mut world, mut shelf) = (eager(), Shelf::default());
@@ -255,7 +258,7 @@ fn values_of_repaired_entries_are_moved_too() {
         shelf.settle(&mut world);
     }
     world.disk.kill();
-    // In the value of the first one.
+    // Corrupt the first entry's value.
     world.disk.flip_bit("seg/00000000.seg", (4_096 + 1_000) * 8);
     world.options.on_damage = OnDamage::HandUp;
     let recovered = world.try_open().unwrap();
@@ -285,8 +288,8 @@ fn values_of_repaired_entries_are_moved_too() {
     shelf.check(&mut world, "after a power cut");
 }
 
-/// A full node whose oldest checkpoint was being sent took one checkpoint after the other: what had been moved since then
-/// counted as what the next two would give back.
+/// Regression: a full node took checkpoints endlessly while its oldest one was being sent, because
+/// values moved since that checkpoint counted as freeable.
 #[test]
 fn what_was_moved_after_a_checkpoint_that_is_read_comes_back_when_it_is_not() {
     let (mut world, mut shelf) = (eager(), Shelf::default());
@@ -306,7 +309,7 @@ fn what_was_moved_after_a_checkpoint_that_is_read_comes_back_when_it_is_not() {
     }
     shelf.clean(&mut world);
     assert!(world.engine().status().slots_values > 2, "{:?}", world.engine().status());
-    // All that was moved dies.
+    // Delete all the moved values.
     let all: Vec<u64> = (0..2_000).collect();
     shelf.put(&mut world, &all, 0);
     let freeable = |world: &mut World, shelf: &mut Shelf| {
@@ -454,12 +457,12 @@ fn nobody_writes_and_no_time_passes_so_nothing_is_copied() {
     assert!(world.engine().status().values_moved > moved, "writers pay for it");
 }
 
-/// The values of a snapshot waited at the front of the only queue, for a slot that the cleaner behind them would have
-/// freed: both stood still.
+/// Regression: with a single queue, snapshot values waited for a slot that only the garbage
+/// collector's writes behind them could free, which deadlocked both.
 #[test]
 fn a_snapshot_does_not_hold_the_cleaner_up() {
     let (mut world, mut shelf) = (eager(), Shelf::default());
-    // Nothing is cleaned before the disk is full.
+    // With this threshold, garbage collection starts only when the disk is full.
     world.options.clean_below_percent = 1;
     (world.options.slots_to_free, world.options.slots_to_keep) = (2, 2);
     world.open_and_check("with a reserve");
@@ -479,7 +482,7 @@ fn a_snapshot_does_not_hold_the_cleaner_up() {
         })
         .collect();
     world.turn_until("no slot", |world| world.engine().values_starve());
-    // What the cleaner has freed counts after two checkpoints.
+    // A collected slot becomes free only after two checkpoints.
     for _ in 0..4 {
         (0..2_000).for_each(|_| shelf.turn(&mut world));
         shelf.put(&mut world, &[500], 100);

@@ -1,4 +1,4 @@
-//! The committed corpora of the fuzz targets, on the stable compiler.
+//! Runs the fuzz targets over their committed corpora with the stable compiler.
 
 use std::path::Path;
 

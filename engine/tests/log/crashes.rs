@@ -1,4 +1,4 @@
-//! Power cuts at chosen moments.
+//! Tests recovery after a power loss at chosen points.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,7 +12,8 @@ use engine::disk::{Class, Completion, Disk, Done, FileId, Op, Tag, Wake};
 use engine::fuzzing::{Oracle, World, small_options};
 use engine::{HardState, Position};
 
-/// A world with every slot made and three acknowledged entries, and the moment after `work` was handed to the disk.
+/// Prepares a world with ready slots and three acknowledged entries, runs `work`, and returns the
+/// disk image and oracle at that point.
 fn cut_in(work: impl FnOnce(&mut World)) -> (World, SimImage, Oracle) {
     let mut world = World::opened(7);
     world.vote(2, 3);
@@ -28,7 +29,8 @@ fn cut_in(work: impl FnOnce(&mut World)) -> (World, SimImage, Oracle) {
     (world, image, oracle)
 }
 
-/// Cuts the power with these fates and opens twice: what is found must be allowed, and the same both times.
+/// Cuts the power with the fates from `choose` and opens twice. Both opens must satisfy the oracle
+/// and agree.
 fn crash_with(
     world: &mut World,
     image: &SimImage,
@@ -64,7 +66,7 @@ fn a_torn_frame_is_cut_whichever_of_its_sectors_survive() {
         let last = crash_with(&mut world, &image, &oracle, |at| FATES[(mask >> at & 1) as usize]);
         whole += u32::from(last.index == 4);
     }
-    // The frame's bytes are in the first two sectors: a quarter of the subsets holds it whole.
+    // The frame's content is in its first two sectors, so a quarter of the subsets keep it intact.
     assert_eq!(whole, 1 << (sectors - 2));
     for draw in 0..400u32 {
         let bits = draw.wrapping_mul(0x9E37_79B9);
@@ -84,7 +86,7 @@ fn frames_in_flight_are_cut_from_the_first_torn_one_on() {
     let sectors = world.disk.unsynced().len();
     assert_eq!(sectors % 4, 0);
     let frame = sectors / 4;
-    // Any set of whole frames: the log ends before the first that is missing.
+    // For any subset of surviving frames, the log ends before the first missing one.
     for kept in 0..16usize {
         let fate = |at: usize| FATES[kept >> (at / frame) & 1];
         let last = crash_with(&mut world, &image, &oracle, fate);
@@ -99,8 +101,8 @@ fn frames_in_flight_are_cut_from_the_first_torn_one_on() {
     }
 }
 
-/// The header of a segment states where the one before it ends; so nothing up to there may be in flight when it is
-/// written.
+/// A segment header records where the previous segment ends, so no earlier frame may be in flight
+/// when the header is written.
 #[test]
 fn a_segment_is_opened_only_when_the_one_before_it_is_durable() {
     let (mut world, _, _) = cut_in(|world| {
@@ -112,7 +114,7 @@ fn a_segment_is_opened_only_when_the_one_before_it_is_durable() {
         }
     });
     assert!(world.engine().in_flight() > 0);
-    // The newest of the old segment is lost, whatever has gone to the next one is not.
+    // Lose the unsynced writes to the old segment, but keep any to the next one.
     let mut lost = 0;
     world.disk.crash_with(|unsynced| match unsynced {
         Unsynced::Sector { path, .. } if **path == *"seg/00000000.seg" => {
@@ -125,9 +127,9 @@ fn a_segment_is_opened_only_when_the_one_before_it_is_durable() {
     world.open_and_check("after the crash");
 }
 
-/// A power cut left rubbish in the padding of a segment's header: the header was bad, the log was found empty, and the
-/// slot was written again. A second power cut kept of that write nothing but the padding, which made the old header good
-/// again: an entry came back that the node had forgotten.
+/// Regression: a power loss left garbage in a segment header's padding, so the header was invalid,
+/// the log was empty and the slot was rewritten. A second power loss kept only the padding of that
+/// write, which made the old header valid again and resurrected a discarded entry.
 #[test]
 fn a_first_write_that_was_cut_does_not_come_back_when_its_slot_is_written_again() {
     let mut world = World::opened(24);
@@ -164,7 +166,8 @@ fn a_torn_roll_leaves_the_segment_before_it_as_it_was() {
     let sectors = world.disk.unsynced().iter().take_while(is_sector).count();
     assert_eq!(sectors, 16, "a segment header and a frame");
     for mask in 0..256u32 {
-        // Sectors that hold bytes: the first of the header, the first of the frame; and some others.
+        // Each mask bit covers two sectors. Only the first sector of the header and of the frame
+        // has content.
         let fate = |at: usize| FATES[(mask >> (at / 2) & 1) as usize];
         crash_with(&mut world, &image, &oracle, fate);
     }
@@ -199,7 +202,7 @@ fn healthy() -> engine::disk::simulated::SimFaults {
     engine::disk::simulated::SimFaults::none()
 }
 
-/// Entries, a replaced suffix, a vote, and two checkpoints.
+/// A workload with a vote, entries, a replaced suffix and two checkpoints.
 fn life(world: &mut World) {
     let term = world.engine().status().last.term + 1;
     world.vote(term, 1);
@@ -283,7 +286,7 @@ fn what_an_open_has_found_survives_the_next_power_cut() {
             world.append_entries(1, 1, 9_000);
             world.turn_now().unwrap();
         }
-        // The process dies with frames in flight; what reached the device was never acknowledged.
+        // The process dies with frames in flight, which may reach the device unacknowledged.
         world.disk.kill();
         let found = world.open_and_check("after the kill");
         world.disk.crash_drop_all();
@@ -292,7 +295,7 @@ fn what_an_open_has_found_survives_the_next_power_cut() {
     }
 }
 
-/// Notes which slots are synced and which are read.
+/// A disk wrapper that asserts that each slot is synced before it is read.
 struct Watching {
     disk: SimHandle,
     slots: BTreeMap<Tag, String>,

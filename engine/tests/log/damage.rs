@@ -1,5 +1,6 @@
-//! Every cut and every flipped bit of a small log: an open finds the same as without it, or refuses and says where, or,
-//! of the last frame and only where nobody had promised it, cuts that frame and says so. Never anything else.
+//! Exhaustively truncates and flips the bits of a small log. Each open must recover the original
+//! state, reject the directory with the location of the corruption, or report and truncate a last
+//! frame that no watermark covers.
 
 use std::ops::{ControlFlow, Range};
 use std::path::Path;
@@ -11,18 +12,18 @@ use engine::{
 };
 
 const BLOCK: u64 = 4096;
-/// Opens are many, and cost what their slots have.
+/// Small slots keep the many opens cheap.
 const SLOT_BYTES: u64 = 64 << 10;
-/// Later than any of these tests goes on.
+/// A timeout that these tests never reach.
 const NEVER_US: u64 = 1 << 50;
 
-/// A log that nobody writes any more, and what an open of it finds.
+/// An intact, closed log and the content that recovery finds in it.
 struct Sound {
     world: World,
     image: SimImage,
     content: Content,
     checkpoint: Option<Position>,
-    /// Of each segment, in their order.
+    /// The segments, in log order.
     segments: Vec<Segment>,
 }
 
@@ -37,7 +38,7 @@ impl Segment {
         format!("seg/{:08x}.seg", self.slot)
     }
 
-    /// The first byte after its last frame.
+    /// Offset just past the segment's last frame.
     fn end(&self) -> u64 {
         self.frames.last().map_or(BLOCK, |frame| frame.offset + frame.bytes as u64)
     }
@@ -48,7 +49,7 @@ impl Sound {
         world.disk.kill();
         let image = world.disk.snapshot();
         let segments = segments(&image);
-        // A device that is full makes no slot: nothing but what is looked at costs time.
+        // A full device cannot create slots, which keeps each open fast.
         world.disk.set_capacity(Some(world.disk.used_bytes()));
         let recovered = world.open_and_check("the sound log");
         assert!(recovered.report.torn.is_none());
@@ -62,14 +63,14 @@ impl Sound {
         self.segments.last().unwrap()
     }
 
-    /// Opens it after `damage`.
+    /// Restores the intact image, applies `damage` and opens the directory.
     fn open_after(&mut self, damage: impl FnOnce(&SimDisk)) -> Result<Recovered, OpenError> {
         self.world.disk.restore(&self.image);
         damage(&self.world.disk);
         self.world.try_open()
     }
 
-    /// The log as it was with the frames that end at or before `upto` of the last segment, and no other of it.
+    /// The expected content if the last segment keeps only the frames that end at or before `upto`.
     fn content_upto(&self, upto: u64) -> Content {
         let frames = &self.last().frames;
         let kept = frames.iter().take_while(|frame| frame.offset + frame.bytes as u64 <= upto);
@@ -81,7 +82,7 @@ impl Sound {
         content
     }
 
-    /// What is there: every entry, read back.
+    /// Reads back all recovered entries.
     fn content_of(&mut self, recovered: &Recovered) -> Content {
         self.world.read_content(recovered)
     }
@@ -111,16 +112,16 @@ fn segments(image: &SimImage) -> Vec<Segment> {
     segments
 }
 
-/// What the newest frame of a log is.
+/// The kind of a log's newest frame.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Last {
-    /// It holds entries and nobody has promised it.
+    /// A frame with entries that no watermark covers.
     Data,
-    /// It holds nothing but the promise of all before it.
+    /// A NOTE frame, whose watermark covers all earlier frames.
     Note,
 }
 
-/// Three segments with an entry or two in each frame, a vote, and two checkpoints that the log reaches back to.
+/// A log of three segments with one or two entries per frame, votes and two checkpoints.
 fn three_segments(last: Last) -> Sound {
     let mut world = World::new(81, small_options(), SimFaults::none());
     world.options.slot_bytes = SLOT_BYTES;
@@ -162,7 +163,7 @@ fn three_segments(last: Last) -> Sound {
     sound
 }
 
-/// Two segments in slots of 1 MiB; the last one has frames of one block and of several.
+/// A log of two segments in 1 MiB slots. The last segment has single-block and multi-block frames.
 fn several_frames() -> Sound {
     let mut world = World::opened(82);
     world.append_entries(1, 2, 200);
@@ -201,21 +202,21 @@ fn a_slot_of_any_other_length_is_refused_by_its_name_and_length() {
     }
 }
 
-/// Bytes `x..` of a file become zeros, as if they had never been written.
+/// Zeroes a file from offset `x` on, as if those bytes had never been written.
 fn zero_from(disk: &SimDisk, path: &str, x: u64) {
     let bytes = disk.read_file(path).unwrap().len() as u64;
     disk.set_len(path, x);
     disk.set_len(path, bytes);
 }
 
-/// The first byte from which on these are zeros anyhow.
+/// Offset just past the last non-zero byte in the range `bytes`.
 fn used_upto(file: &[u8], bytes: Range<u64>) -> u64 {
     let [start, end] = [bytes.start, bytes.end].map(|at| usize::try_from(at).unwrap());
     let last = file[start..end].iter().rposition(|byte| *byte != 0).unwrap();
     bytes.start + last as u64 + 1
 }
 
-/// Likewise, of a frame.
+/// Offset just past the last non-zero byte of `frame`.
 fn content_end(file: &[u8], frame: &FrameView) -> u64 {
     used_upto(file, frame.offset..frame.offset + frame.bytes as u64)
 }
@@ -235,13 +236,13 @@ fn a_last_segment_that_is_zeros_from_any_byte_on_holds_the_frames_before_it() {
             sound.open_after(|disk| zero_from(disk, &path, x)).unwrap_or_else(|error| {
                 panic!("zeros from {x}: {error}");
             });
-        // A frame whose padding alone is cut is what it was.
+        // Zeroing only a frame's padding leaves the frame intact.
         let cut = frames.iter().find(|frame| content_end(&file, frame) > x);
         let kept_upto = cut.map_or(end, |frame| frame.offset);
         let content = sound.content_of(&recovered);
         assert_eq!(content, sound.content_upto(kept_upto), "zeros from {x}");
         let torn = recovered.report.torn.map(|torn| (torn.slot, torn.offset, torn.seq));
-        // A header without its frame is half of a write, too.
+        // A segment header without its first frame is also a torn write.
         let expected = cut
             .filter(|frame| if frame.offset == BLOCK { header_end <= x } else { frame.offset < x });
         let expected = expected.map(|frame| (sound.last().slot, frame.offset, frame.seq));
@@ -287,8 +288,8 @@ fn zeros_where_a_checkpoint_or_a_note_promises_more_are_refused() {
     }
 }
 
-/// Whether a refusal leads to the bytes that were damaged: it names their file, or the file and the place that they
-/// spoke for.
+/// Whether `error` identifies the corruption at `byte` of `segment`: by the frame that contains it
+/// or, for a corrupt header, by the segment or slot.
 fn names(error: &OpenError, segment: &Segment, byte: u64) -> bool {
     if let OpenError::SegmentMissing { number, .. } = error {
         return byte < BLOCK && *number == segment.number;
@@ -304,7 +305,8 @@ fn names(error: &OpenError, segment: &Segment, byte: u64) -> bool {
     is_in_it || lost_header
 }
 
-/// Flips each bit of these bytes of a segment, one at a time. How many were refused and how many cut the last frame.
+/// Flips each bit in `bytes` of segment `at`, one at a time. Returns how many opens failed and how
+/// many truncated the last frame.
 fn flip_segment(sound: &mut Sound, at: usize, bytes: Range<u64>) -> (u32, u32) {
     let is_last = at + 1 == sound.segments.len();
     let path = sound.segments[at].path();
@@ -336,8 +338,8 @@ fn flip_segment(sound: &mut Sound, at: usize, bytes: Range<u64>) -> (u32, u32) {
     (refused, cut)
 }
 
-/// Bits that count: of the header, table and payloads of each frame with records, not of the zeros that fill its last
-/// block. A NOTE within the log says nothing that is not said elsewhere.
+/// Number of significant bits in a segment: the header, table and payloads of each frame with
+/// records. Excludes padding, and NOTE frames, which are redundant within the log.
 fn content_bits(sound: &Sound, at: usize) -> u32 {
     sound.world.disk.restore(&sound.image);
     let file = sound.world.disk.read_file(&sound.segments[at].path()).unwrap();
@@ -366,8 +368,8 @@ fn every_flipped_bit_of_the_middle_segment_is_harmless_or_refused_with_its_place
     assert_eq!(cut, 0);
 }
 
-/// An engine that has been idle has a NOTE at its end: of the data before it nothing can be lost in silence, and in the
-/// NOTE there is nothing to lose.
+/// An idle log ends with a NOTE frame. Corruption of the data before it is therefore always
+/// detected, and the NOTE itself holds no data.
 #[test]
 #[ignore = "long: scripts/soak runs it"]
 fn every_flipped_bit_of_an_idle_log_s_last_data_is_refused_and_none_of_its_note_loses_anything() {
@@ -396,7 +398,7 @@ fn every_flipped_bit_of_a_last_frame_that_nobody_promised_cuts_that_frame_alone(
     let (refused, cut) = flip_segment(&mut sound, 2, last.offset..last.offset + BLOCK);
     assert_eq!(refused, 0);
     assert!(u64::from(cut) >= (used - 16) * 8, "{cut} of {used} bytes");
-    // What follows the last frame is not looked at: an open states where it ends.
+    // The bytes after the last frame are ignored.
     let unwritten = last.offset + BLOCK;
     assert_eq!(flip_segment(&mut sound, 2, unwritten..unwritten + 64), (0, 0));
 }
@@ -429,12 +431,12 @@ fn every_flipped_bit_of_a_checkpoint_leaves_the_log_and_is_reported() {
                 more => panic!("bit {bit} of {path}: {more:?}"),
             }
         }
-        // Header and footer are read of both, the body of the newest one only.
+        // An open reads the header and footer of both checkpoints, but only the newest one's body.
         assert!(reported >= 2 * 4096 * 8, "{reported} of {bytes} bytes of {path}");
     }
 }
 
-/// Each bit of it is flipped in the tests of META itself.
+/// Samples the bits of `META`. The unit tests of `META` flip every bit.
 #[test]
 fn a_flipped_bit_of_meta_is_reported_and_takes_nothing_from_the_log() {
     let mut sound = three_segments(Last::Note);

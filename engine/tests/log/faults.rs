@@ -1,4 +1,4 @@
-//! A device that reports errors, and bytes that change by themselves.
+//! Tests I/O errors and silent corruption.
 
 use std::io::ErrorKind;
 
@@ -8,7 +8,7 @@ use engine::{Damage, EngineError, Event, OpenError, Proof, ReadError};
 
 #[test]
 fn a_failed_write_is_final_and_nothing_is_acknowledged_after_it() {
-    // The writes in flight end in any order.
+    // Each seed completes the writes in flight in a different order.
     (0..20).for_each(fail_a_write);
 }
 
@@ -79,7 +79,8 @@ fn any_failing_operation_of_a_running_engine_is_final_and_loses_nothing() {
     }
 }
 
-/// Entries over several slots and a checkpoint now and then. What was acknowledged when the engine halted, if it did.
+/// Appends entries across several slots, with periodic checkpoints. Returns the acknowledged
+/// content if the engine halted.
 fn work_until_halted(world: &mut World) -> Option<Content> {
     let origin = engine::CheckpointOrigin::Local;
     for _ in 0..8 {
@@ -98,7 +99,8 @@ fn work_until_halted(world: &mut World) -> Option<Content> {
     None
 }
 
-/// A fault that the work has not met is met by an open, which is refused and repeated.
+/// Opens and checks the directory, retrying if the open hits an injected fault that the workload
+/// did not reach.
 fn open_in_spite_of_faults(world: &mut World) {
     for _ in 0..3 {
         match world.try_open() {
@@ -124,7 +126,7 @@ fn nothing_that_completes_together_with_a_fault_is_reported() {
             || world.checkpoint_push(at, engine::CheckpointOrigin::Local, &mut pushed, 100);
         world.turn().unwrap();
     }
-    // The checkpoint waits for its last sync; the next frame fails; both are seen in one turn.
+    // The checkpoint's last sync and the next frame's failure complete in the same turn.
     world.disk.fail_next(OpKind::Write, ErrorKind::Other);
     world.disk.set_faults(SimFaults { write_us: 10_000..=10_000, ..SimFaults::none() });
     world.append_entries(1, 1, 100);
@@ -138,7 +140,7 @@ fn nothing_that_completes_together_with_a_fault_is_reported() {
     assert_eq!(recovered.checkpoint.map(|info| info.at), Some(at), "it is there all the same");
 }
 
-/// Flips a bit in the payload of the newest frame with an entry.
+/// Flips a bit in the payload of the newest entry.
 fn rot_newest(world: &mut World) {
     let path = "seg/00000000.seg";
     let file = world.disk.read_file(path).unwrap();
@@ -282,8 +284,8 @@ fn an_unreadable_block_is_a_damaged_frame_and_not_the_end_of_the_log() {
     assert!(refused > 0);
 }
 
-/// A read error was taken for rot: the newest checkpoint, sound, was moved aside and the node went
-/// back to the older one.
+/// Regression: a read error was treated as corruption, so an intact newest checkpoint was
+/// quarantined and the node fell back to the older one.
 #[test]
 fn a_checkpoint_or_meta_that_cannot_be_read_is_refused_and_nothing_is_moved_aside() {
     let mut world = World::opened(40);

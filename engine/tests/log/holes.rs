@@ -1,4 +1,5 @@
-//! Damaged frames: which entries are handed up as faulty, that nothing else changes, and how they are repaired.
+//! Tests corrupt frames: which entries are reported as faulty, that all others are unaffected, and
+//! how faulty entries are repaired.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,7 +14,7 @@ use engine::{
     verify,
 };
 
-/// A frame of the log as it lies on disk.
+/// The location and content of a frame on disk.
 #[derive(Clone, Debug)]
 struct OnDisk {
     slot: u32,
@@ -22,27 +23,27 @@ struct OnDisk {
     seq: u64,
     durable_seq: u64,
     entries: Vec<Position>,
-    /// Where the payload of each of them lies, from its start.
+    /// The byte range of each entry's payload, relative to the frame's start.
     payloads: Vec<Range<u64>>,
-    /// Where its last payload ends, from its start.
+    /// The end of the last payload, relative to the frame's start.
     used: u64,
     replaces: bool,
 }
 
-/// A log, what it holds, and the frames that it lies in.
+/// A log under test, with its intact image, its content and its frames.
 struct Subject {
     world: World,
     sound: SimImage,
     content: Content,
     hard_state: engine::HardState,
     frames: Vec<OnDisk>,
-    /// The frame of each live entry, by index.
+    /// Sequence number of each live entry's frame, by entry index.
     owners: BTreeMap<u64, u64>,
-    /// The live entries that damage has taken since the log was sound.
+    /// Indices of the live entries corrupted since the last restore.
     lost: RefCell<BTreeSet<u64>>,
 }
 
-/// Every frame that can be read, in order.
+/// All readable frames, in sequence order.
 fn frames_of(world: &World) -> Vec<OnDisk> {
     let copy = SimDisk::new(1, SimFaults::none());
     copy.restore(&world.disk.snapshot());
@@ -94,7 +95,7 @@ fn frames_of(world: &World) -> Vec<OnDisk> {
 }
 
 impl Subject {
-    /// Of a world whose log is settled. Its process is killed.
+    /// Captures a world whose writes are all durable, and kills its process.
     fn new(mut world: World) -> Subject {
         world.options.tail_bytes_max = 0;
         world.options.on_damage = OnDamage::HandUp;
@@ -120,7 +121,8 @@ impl Subject {
         self.frames.iter().find(|frame| frame.seq == seq).unwrap()
     }
 
-    /// Flips a bit of a byte of a frame. That of a payload takes one entry, that of the header or the table all of them.
+    /// Flips a bit in `byte` of frame `seq`. A flip in a payload corrupts that entry; a flip
+    /// elsewhere corrupts all of the frame's entries.
     fn flip(&self, seq: u64, byte: u64) {
         let frame = self.frame(seq);
         let hit = frame.payloads.iter().position(|payload| payload.contains(&byte));
@@ -131,7 +133,7 @@ impl Subject {
         self.world.disk.flip_bit(&path, (frame.offset + byte) * 8 + byte % 8);
     }
 
-    /// Zeros a frame, as if its write had been lost.
+    /// Zeroes a frame, as if its write had been lost.
     fn lose(&self, seq: u64) {
         self.lost.borrow_mut().extend(self.entries_of(&[seq]));
         let frame = self.frame(seq);
@@ -151,7 +153,7 @@ impl Subject {
         self.world.disk.restore(&self.sound);
     }
 
-    /// The live entries of these frames.
+    /// Indices of the live entries in the frames `seqs`.
     fn entries_of(&self, seqs: &[u64]) -> Vec<u64> {
         let of_these = self.owners.iter().filter(|(_, seq)| seqs.contains(seq));
         of_these.map(|(index, _)| *index).collect()
@@ -161,7 +163,8 @@ impl Subject {
         self.content.entries[&index].clone()
     }
 
-    /// Opens, and checks that exactly the entries that were hit are faulty and everything else is as it was.
+    /// Opens the directory and checks that exactly the corrupted entries are faulty and all else is
+    /// unchanged.
     fn open_with_faulty(&mut self, what: &str) -> Recovered {
         let recovered = match self.world.try_open() {
             Ok(recovered) => recovered,
@@ -199,7 +202,7 @@ impl Subject {
         recovered
     }
 
-    /// The error of an open that is refused for a damaged frame, whatever the options say.
+    /// Opens the directory, expects `OpenError::Damaged` and returns the corruption.
     fn refused(&mut self, what: &str) -> engine::Damage {
         match self.world.try_open() {
             Err(OpenError::Damaged { damage, .. }) => *damage,
@@ -218,7 +221,8 @@ fn term_of(recovered: &Recovered, index: u64) -> u64 {
     run.unwrap().0
 }
 
-/// Three segments; frames of one entry and of many, of one block and of several; votes and notes between them.
+/// An append-only log of three segments, with single- and multi-entry frames of one or more blocks,
+/// and votes and NOTE frames in between.
 fn adding() -> Subject {
     let mut world = World::opened(81);
     for (segment, term) in [1, 2, 4].into_iter().enumerate() {
@@ -237,7 +241,7 @@ fn adding() -> Subject {
     Subject::new(world)
 }
 
-/// Bytes of every region of a frame: each field of the header, the table, the payloads.
+/// One byte offset in each region of a frame: each header field, the record table and the payloads.
 fn regions(frame: &OnDisk) -> Vec<u64> {
     let header =
         [0, 4, 9, 17, 25, 33, 37, 41, 45, 49, 52, 54, 55, 57, 65, 73, 81, 89, 97, 105, 113];
@@ -270,7 +274,7 @@ fn damage_to_any_region_of_any_frame_hands_up_its_entries_and_nothing_else() {
             assert_eq!((range.hole.end, range.hole.last_seq), (frame.offset + frame.bytes, seq));
             assert_eq!(damage.indices, Some((range.first, range.last)));
             assert!(damage.proof.is_some());
-            // Payloads alone are damaged: the table tells every term.
+            // Only a payload is corrupt, so the record table still provides every term.
             if byte == frame.used - 1 && !frame.entries.is_empty() && frame.used > 200 {
                 assert!(range.terms.iter().all(|run| run.0 != TERM_UNKNOWN), "{what}");
             }
@@ -305,7 +309,8 @@ fn frames_in_a_row_are_one_hole_and_one_for_each_segment_that_they_lie_in() {
     for count in 2..=6 {
         for row in all.windows(count) {
             if row.contains(all.last().unwrap()) {
-                // The note that promises the last frame: without it that is a torn tail.
+                // Without the final NOTE, no watermark covers the last data frame, which makes it a
+                // torn tail.
                 continue;
             }
             for lose in [false, true] {
@@ -343,7 +348,8 @@ fn two_holes_of_one_segment_are_told_apart() {
     }
 }
 
-/// Entries of a second leader replace some of the first one's, in one frame or in two; then it goes on.
+/// A log in which a second leader replaces some of the first leader's entries and then appends
+/// more.
 fn replacing() -> Subject {
     let mut world = World::opened(82);
     world.append_entries(1, 6, 300);
@@ -370,7 +376,8 @@ fn a_hole_in_which_entries_were_replaced_is_handed_up_only_if_its_table_tells_wh
         let damage = subject.refused(&format!("byte {byte}"));
         assert_eq!((damage.offset, damage.seq), (replacing.offset, replacing.seq));
     }
-    // Together with those behind it: entry 8 of the first leader would be taken for one of the log.
+    // Also corrupt the next two frames. Accepting this hole would resurrect the first leader's
+    // entry 8.
     let after: Vec<u64> =
         subject.frames.iter().map(|frame| frame.seq).filter(|seq| *seq > replacing.seq).collect();
     subject.restore();
@@ -403,7 +410,7 @@ fn a_hole_whose_entries_have_all_been_replaced_takes_nothing_from_the_log() {
             subject.world.disk.kill();
         }
     }
-    // Half of another one was replaced: the rest of it is faulty.
+    // If only some of a corrupt frame's entries were replaced, the others are faulty.
     let mut world = World::opened(84);
     world.append_entries(1, 5, 100);
     world.settle();
@@ -449,24 +456,26 @@ fn damage_that_nothing_behind_it_describes_is_refused() {
     world.checkpoint(at, engine::CheckpointOrigin::Local, 10).unwrap();
     let image = world.disk.snapshot();
     let mut subject = Subject::new(world);
-    // Before time went by, and a note with it.
+    // Use the image from before a NOTE frame was written.
     subject.sound = image;
     subject.restore();
     let [seq] = data_seqs(&subject)[..] else { panic!("one frame") };
-    // The checkpoint alone promises it, or a frame of the same number in a segment whose header is lost.
+    // Only the checkpoint's watermark covers the frame, and it could refer to a frame with the same
+    // number in a lost segment.
     for byte in [4, 20, 130, 200] {
         subject.restore();
         subject.flip(seq, byte);
         let damage = subject.refused("promised by a checkpoint");
         assert!(matches!(damage.proof, Some(engine::Proof::Checkpoint { .. })), "{damage}");
     }
-    // The header of a segment: nothing states what its frames belong to.
+    // With a corrupt segment header, the frames cannot be attributed to a segment.
     subject.restore();
     subject.world.disk.flip_bit("seg/00000000.seg", 100 * 8);
     assert!(subject.world.try_open().is_err());
 }
 
-/// Frame s had been durable, s + 1 was torn, s + 2 is whole and promises s. What describes the hole speaks of s + 1.
+/// Frame s had been durable, s + 1 is torn, and s + 2 is intact with a watermark of s. The hole's
+/// description in s + 2 also includes s + 1, which was never durable.
 #[test]
 fn a_hole_that_is_promised_in_part_is_refused() {
     let mut world = World::opened(86);
@@ -494,7 +503,8 @@ fn a_hole_that_is_promised_in_part_is_refused() {
             other => panic!("byte {byte}: {:?}", other.map(|recovered| recovered.faulty)),
         }
     }
-    // Where its own header is whole, what follows is a torn tail as ever.
+    // If the corrupt frame's header is intact, it is a hole of its own, followed by an ordinary
+    // torn tail.
     world.disk.restore(&image);
     world.disk.flip_bit("seg/00000000.seg", (4096 + 300) * 8);
     let recovered = world.try_open().unwrap();
@@ -502,8 +512,9 @@ fn a_hole_that_is_promised_in_part_is_refused() {
     assert_eq!(recovered.report.torn.map(|torn| torn.seq), Some(2));
 }
 
-/// A torn frame with a whole one behind it was cut, and the write that opened the next segment was lost: what promises
-/// the lost frame has the number of the torn one. Taken for a hole, the torn one would have brought back what was cut.
+/// A torn frame and the intact frame after it were truncated, and then the write that opened the
+/// next segment was lost. The watermark that covers the lost frame has the torn frame's sequence
+/// number. Treating the torn frame as a hole would resurrect the truncated frames.
 #[test]
 fn what_another_segment_promises_makes_no_hole_of_a_torn_tail() {
     for (votes, checkpoint) in [(false, false), (true, false), (false, true), (true, true)] {
@@ -533,7 +544,7 @@ fn what_another_segment_promises_makes_no_hole_of_a_torn_tail() {
             (recovered.last.index, recovered.report.torn.map(|torn| torn.seq)),
             (1, Some(2))
         );
-        // As before time went by, and a note with it.
+        // Go back to the image from before a NOTE frame was written.
         world.disk.restore(&image);
         world.options.note_after_us = 1 << 50;
         world.try_open().unwrap();
@@ -563,8 +574,9 @@ fn what_another_segment_promises_makes_no_hole_of_a_torn_tail() {
     }
 }
 
-/// One flipped bit made every entry of its frame faulty. Three nodes with one each, in different entries of the same frame,
-/// had none of them any more, although two nodes held each entry soundly.
+/// Regression: one flipped bit made all entries of its frame faulty. With a flip in a different
+/// entry on each of three nodes, all entries of the frame were lost, although each was intact on
+/// two nodes.
 #[test]
 fn a_damaged_payload_takes_one_entry_and_its_neighbours_in_the_frame_are_read() {
     let mut subject = adding();
@@ -590,7 +602,7 @@ fn a_damaged_payload_takes_one_entry_and_its_neighbours_in_the_frame_are_read() 
     }
 }
 
-/// A log in which frames of all three segments are damaged, opened.
+/// An opened log with corrupt frames in all three segments, and the indices of its faulty entries.
 fn damaged() -> (Subject, Vec<u64>) {
     let mut subject = adding();
     let all = data_seqs(&subject);
@@ -643,7 +655,8 @@ fn repaired_entries_are_read_at_once_and_after_the_next_open_which_refuses_nothi
     assert!(inspected.rotten.is_empty());
 }
 
-/// Whoever promises something only when it can be read has to wait for the event.
+/// A repair is readable before it is durable, so a caller that needs durability must wait for
+/// `Event::Repaired`.
 #[test]
 fn a_repair_is_told_when_it_is_durable_and_may_be_read_before() {
     let (mut subject, faulty) = damaged();
@@ -686,7 +699,7 @@ fn a_read_over_faulty_entries_ends_before_the_first_of_them_and_goes_on_behind_t
         let (mut subject, mut faulty) = damaged();
         subject.world.options.tail_bytes_max = tail_bytes_max;
         subject.world.try_open().unwrap();
-        // Sound, repaired and faulty ones lie beside each other.
+        // Interleave intact, repaired and faulty entries.
         let repaired: Vec<u64> = faulty.extract_if(.., |index| *index % 3 > 0).collect();
         repair(&mut subject, &repaired);
         subject.world.settle();
@@ -734,7 +747,7 @@ fn a_crash_at_any_moment_of_a_repair_loses_nothing_and_what_was_acknowledged_is_
                 let recovered = subject.world.try_open().unwrap();
                 let left = indices(&recovered);
                 assert!(left.iter().all(|index| faulty.contains(index)));
-                // The rest of it, and then everything is there.
+                // Repair the remaining entries, which makes the log complete.
                 repair(&mut subject, &left);
                 subject.world.settle();
                 subject.world.options.on_damage = OnDamage::Refuse;
@@ -844,7 +857,7 @@ fn a_lower_entry_replaces_faulty_ones_as_it_replaces_any() {
         if repaired {
             subject.world.check(&recovered, "replaced");
         }
-        // All of them.
+        // Replace every entry.
         subject.world.append_after(0, 10, 1, 100);
         subject.world.settle();
         subject.world.options.on_damage = OnDamage::Refuse;
@@ -879,7 +892,7 @@ fn checkpoints_make_faulty_and_repaired_entries_superfluous_and_their_slots_are_
     }
 }
 
-/// The device refused to give a block, and gives it again after the entry has been repaired.
+/// A block was unreadable, and becomes readable again after its entries have been repaired.
 #[test]
 fn a_repair_of_what_is_sound_after_all_changes_nothing() {
     let mut subject = adding();
@@ -900,7 +913,8 @@ fn a_repair_of_what_is_sound_after_all_changes_nothing() {
     assert!((frame.offset..frame.offset + frame.bytes).contains(&place.offset()));
 }
 
-/// Repairs that are large, many, over several frames and out of order, beside new entries.
+/// Covers many large repairs that span several frames, are out of order and are interleaved with
+/// new entries.
 #[test]
 fn repairs_are_batched_like_entries_and_need_no_order() {
     let mut world = World::opened(87);
@@ -929,7 +943,7 @@ fn repairs_are_batched_like_entries_and_need_no_order() {
     subject.world.open_and_check("repaired");
 }
 
-/// A block that the device refuses is no block that is absent.
+/// An unreadable block must not be treated as absent.
 #[test]
 fn blocks_that_cannot_be_read_are_handed_up_as_damaged_ones_are() {
     let mut subject = adding();
@@ -972,7 +986,7 @@ fn blocks_that_cannot_be_read_are_handed_up_as_damaged_ones_are() {
     assert!(faulty > 20 && refused > 2, "{faulty} {refused}");
 }
 
-/// An error of a read that does not come again has no effect, or refuses the directory: nothing is handed up for it.
+/// A transient read error either has no effect or fails the open. It never makes an entry faulty.
 #[test]
 fn a_read_that_fails_once_makes_no_entry_faulty() {
     let mut subject = adding();
@@ -1002,7 +1016,7 @@ fn a_read_that_fails_once_makes_no_entry_faulty() {
     assert!(opened > 100 && refused > 5, "{opened} {refused}");
 }
 
-/// Rot of a frame that had been durable, found after a power cut that has torn the frames in flight.
+/// Corrupts a durable frame after a power loss has torn the frames in flight.
 #[test]
 fn rot_beside_a_torn_tail_changes_nothing_about_where_the_log_ends() {
     let (mut opened, mut refused) = (0, 0);
@@ -1024,7 +1038,7 @@ fn rot_beside_a_torn_tail_changes_nothing_about_where_the_log_ends() {
         let sound = world.try_open().unwrap();
         let content = world.read_content(&sound);
         world.disk.kill();
-        // Frames behind the torn one are none of the log.
+        // Frames after the torn one are not part of the log.
         let is_in_log =
             |frame: &&OnDisk| frame.entries.last().is_some_and(|at| at.index <= sound.last.index);
         for frame in
@@ -1050,7 +1064,8 @@ fn rot_beside_a_torn_tail_changes_nothing_about_where_the_log_ends() {
                     }
                     opened += 1;
                 }
-                // Nobody had promised it: the frame that would have was in flight.
+                // No watermark covered the corrupt frame, because the covering frame was still in
+                // flight.
                 Ok(found) => {
                     assert!(found.last.index < frame.entries[0].index, "seed {seed}");
                     assert!(frames.iter().all(|other| other.durable_seq < frame.seq));
@@ -1084,8 +1099,8 @@ fn a_repair_of_an_entry_that_is_about_to_be_replaced_is_its_callers_mistake() {
     repair(&mut subject, &faulty);
 }
 
-/// Random logs, random damage: whatever is opened differs from the sound log by exactly the entries of the frames that
-/// were hit.
+/// Corrupts random frames of random logs. An accepted log must differ from the intact one in
+/// exactly the corrupted entries.
 #[test]
 fn random_damage_is_handed_up_exactly_or_refused() {
     let (mut opened, mut refused) = (0, 0);

@@ -1,10 +1,10 @@
-//! Crash images: the first of those that `cargo run --example crash_images` tries by the million.
+//! Checks a sample of crash images. `cargo run --example crash_images` checks millions.
 
 use engine::fuzzing::{Tally, crash_images};
 
 const IMAGES_PER_SCENARIO_MAX: u64 = 500;
 
-/// How many images for each test: the environment may ask for more.
+/// Images per test. `HOLDFAST_CRASH_IMAGES` overrides the default.
 fn images() -> u64 {
     let asked = std::env::var("HOLDFAST_CRASH_IMAGES").ok();
     asked.and_then(|count| count.parse().ok()).unwrap_or(12_000)
@@ -43,7 +43,7 @@ fn every_crash_image_of_more_scenarios_holds_what_was_acknowledged() {
     assert!(tally.torn > 1_000, "{tally:?}");
 }
 
-/// One scenario in four has slots that are cleaned and used anew.
+/// Runs every fourth scenario: those that garbage-collect and reuse slots.
 #[test]
 fn every_crash_image_beside_a_cleaner_has_every_value_of_what_it_may_go_on_from() {
     let tally = try_images_of((3_003..).step_by(4), images() / 2);

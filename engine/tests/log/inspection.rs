@@ -1,4 +1,5 @@
-//! Looking at a directory: the same findings as an open's, more than those, and no change.
+//! Tests that offline inspection finds everything that recovery finds, and more, without modifying
+//! the directory.
 
 use std::ops::ControlFlow;
 use std::path::Path;
@@ -7,7 +8,7 @@ use engine::disk::simulated::{SimDisk, SimFaults};
 use engine::fuzzing::World;
 use engine::{Dumped, Inspection, OpenError, Position, dump, verify};
 
-/// A copy of the disk as it is.
+/// A copy of the world's disk in its current state.
 fn copy(world: &World) -> SimDisk {
     let copy = SimDisk::new(1, SimFaults::none());
     copy.restore(&world.disk.snapshot());
@@ -18,7 +19,7 @@ fn inspect(disk: &SimDisk) -> Result<Inspection, OpenError> {
     verify(disk.handle(), Path::new("data"))
 }
 
-/// Verifies a copy, then opens the world: both must find the same.
+/// Verifies a copy of the disk, then opens the original, and checks that the results agree.
 fn assert_finds_what_an_open_finds(world: &mut World, what: &str) -> Option<Inspection> {
     let looked_at = copy(world);
     let before: Vec<_> = looked_at.files().iter().map(|path| looked_at.read_file(path)).collect();
@@ -85,7 +86,7 @@ fn crashes_at_any_moment_are_seen_as_an_open_sees_them() {
     }
 }
 
-/// The older of two checkpoints is read whole only here.
+/// Only `verify` reads all of the older checkpoint.
 #[test]
 fn an_older_checkpoint_that_is_damaged_is_named() {
     let mut world = World::opened(72);
@@ -101,7 +102,7 @@ fn an_older_checkpoint_that_is_damaged_is_named() {
     assert_eq!(found.checkpoints.len(), 2);
 }
 
-/// An open reads two blocks of a slot that only a checkpoint needs.
+/// An open reads just two blocks of a slot that only a checkpoint needs.
 #[test]
 fn damage_in_a_slot_that_only_a_checkpoint_needs_is_found_with_its_place() {
     let mut world = World::opened(73);

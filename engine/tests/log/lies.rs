@@ -1,5 +1,5 @@
-//! A device that says it has written what it has not, writes elsewhere, or fails a sync and keeps any of the
-//! pages; and slots whose new bytes look like the old ones.
+//! Tests devices that silently lose or misdirect writes and reads, or fail a sync and keep
+//! arbitrary pages, and reused slots whose new data resembles the old.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -24,12 +24,12 @@ fn small_slots(seed: u64) -> World {
     world
 }
 
-/// A value that differs from any other of the same length.
+/// A fixed-length value that is unique for each `number`.
 fn value(number: u64) -> Bytes {
     number.to_le_bytes().repeat(VALUE_BYTES / 8).into()
 }
 
-/// Writes the value of one key, and gives the place where its key lies.
+/// Writes `value` under `KEY` and returns the key's location.
 fn put(world: &mut World, value: &Bytes) -> Location {
     let index = world.engine().status().last.index + 1;
     let payload = [KEY, value].concat().into();
@@ -43,8 +43,8 @@ fn wanted(location: Location, value: &Bytes) -> Wanted {
     Wanted { location, key: KEY.into(), value_bytes: VALUE_BYTES.try_into().unwrap(), checksum }
 }
 
-/// A reader with a location of a life of the slot that is over finds another value there, of the same key and the same
-/// length: it must not be taken for the one that was asked for.
+/// A stale location in a reused slot points to another value with the same key and length. The read
+/// must not return that value.
 #[test]
 fn a_used_slot_never_gives_the_value_of_another_life() {
     let mut world = small_slots(91);
@@ -71,8 +71,9 @@ fn a_used_slot_never_gives_the_value_of_another_life() {
     assert!(gone >= at_same_place, "{gone} of {at_same_place}");
 }
 
-/// A device forgets what was written to a slot and gives its older bytes, perhaps those of another life: the log is
-/// refused, for a later segment names what is not there. Of the newest segment, which nobody names, all can be lost.
+/// The device reverts a slot to older content, possibly from an earlier use. The open fails because
+/// a later segment refers to the missing data. The newest segment is excluded: nothing refers to
+/// it, so its loss is undetectable.
 #[test]
 fn a_slot_with_the_bytes_of_its_life_before_is_refused() {
     let mut world = small_slots(92);
@@ -130,12 +131,13 @@ fn a_write_that_is_lost_or_lands_elsewhere_is_never_missed_in_silence() {
         } else {
             world.disk.misdirect_next_write();
         }
-        // Each is durable before the next one is written, so the device has lied before the last one promises it.
+        // Each write is durable before the next starts, so the last frame's watermark covers the
+        // lost write.
         put(&mut world, &value(1_000));
         put(&mut world, &value(1_001));
         let sound = world.oracle.certain();
         match world.try_open() {
-            // What was lost may have been no frame: a slot is made beside them.
+            // The lost write may have been part of a slot's preallocation instead of a frame.
             Ok(recovered) => {
                 let content = world.read_content(&recovered);
                 assert!(content.entries == sound.entries, "seed {seed}");
@@ -147,19 +149,19 @@ fn a_write_that_is_lost_or_lands_elsewhere_is_never_missed_in_silence() {
     assert!(found > 40, "{found} were refused");
 }
 
-/// What an open finds: the log, read back whole, and the checkpoint.
+/// The recovered state: the whole log, read back, and the checkpoint.
 fn found(world: &mut World, recovered: &Recovered) -> (Content, Option<CheckpointInfo>) {
     (world.read_content(recovered), recovered.checkpoint)
 }
 
-/// A device gives the bytes of another place once, or some wrong bits, without an error. The disk is sound, so nothing
-/// may be cut: a torn tail and a wrong reading of a whole one look the same until it is read again.
+/// The device returns misdirected or bit-flipped data once, without an error. The disk is intact,
+/// so nothing may be truncated. Only a second read distinguishes this from a torn tail.
 #[test]
 fn one_wrong_read_of_an_open_loses_nothing_whichever_read_it_is() {
     let (mut same, mut refused) = (0, 0);
     for seed in 0..24 {
         let mut world = small_slots(9_800 + seed);
-        // Nobody promises the newest frame; it may be the only one of its segment.
+        // No watermark covers the newest frame, which may be the only one in its segment.
         world.options.note_after_us = 1 << 50;
         world.open_and_check("without notes");
         for number in 0..seed % 12 {
@@ -201,8 +203,9 @@ fn one_wrong_read_of_an_open_loses_nothing_whichever_read_it_is() {
     assert!(same > 1_000 && refused < same, "{same} are the same, {refused} were refused");
 }
 
-/// The header of a segment had rotted, so the directory was refused. Then, at some later start, one read brought the bytes
-/// of another place while the slot was searched for promises: the log opened as if the segment had never been.
+/// Regression: a directory was rejected for a corrupt segment header. On a later start, one read
+/// was misdirected while the slot was searched for watermarks, and the log opened without that
+/// segment.
 #[test]
 fn one_wrong_read_does_not_hide_a_segment_whose_header_is_lost() {
     let mut world = small_slots(9_900);
@@ -229,9 +232,10 @@ fn one_wrong_read_does_not_hide_a_segment_whose_header_is_lost() {
     }
 }
 
-/// A slot was used anew, and the device lost the first write of that: the slot still begins with the segment that it held
-/// before. That was noticed, until the older checkpoint rotted too, which tells where the log begins. It then reached into the
-/// old life of that very slot, and ended before the lost segment: all of that was gone without a word.
+/// Regression: the device lost the first write to a reused slot, which therefore still began with
+/// its old segment. Recovery detected this unless the older checkpoint, which determines the log
+/// start, was also corrupt. The log then reached back into the old segment and silently ended
+/// before the lost one.
 #[test]
 fn lost_first_write_of_a_segment_is_noticed_also_when_something_else_has_rotted() {
     let mut world = small_slots(9_901);
@@ -256,11 +260,11 @@ fn lost_first_write_of_a_segment_is_noticed_also_when_something_else_has_rotted(
     assert!(noticed > 100, "{noticed}");
 }
 
-/// Of a segment: its header and its first frame, which holds one value.
+/// Size of a segment's first write: its header and a frame with one value.
 const FIRST_WRITE_BYTES: usize = 2 * 4096;
 
-/// Goes on for two frames, and then undoes the first write of a slot, and lets one other thing rot after the other. How often
-/// that was noticed.
+/// Appends three values and reverts the first write of the slot at `path`. Then opens with each
+/// other file corrupted in turn, and returns how many opens failed.
 fn open_without_first_write(world: &mut World, (path, old): (&str, &[u8])) -> u64 {
     for number in 0..3 {
         put(world, &value(number));
@@ -285,7 +289,7 @@ fn open_without_first_write(world: &mut World, (path, old): (&str, &[u8])) -> u6
     noticed
 }
 
-/// Writes a value whose frame is acknowledged, and gives nobody time to promise it.
+/// Writes a value and returns once it is durable, before a watermark covers it.
 fn put_durable(world: &mut World, value: &Bytes) {
     let index = world.engine().status().last.index + 1;
     let payload = [KEY, value].concat().into();
@@ -293,8 +297,9 @@ fn put_durable(world: &mut World, value: &Bytes) {
     world.turn_until("durable", |world| world.oracle.is_settled());
 }
 
-/// A failed sync leaves each page durable or lost, and readers see the new bytes or the old ones: whichever it is, the
-/// engine halts, acknowledges nothing more, and the next open finds what was acknowledged.
+/// After a failed sync, each page may be durable or lost, and reads may return old or new data. In
+/// every case the engine halts and acknowledges nothing more, and the next open finds all
+/// acknowledged writes.
 #[test]
 fn a_failed_sync_is_final_whatever_became_of_its_pages() {
     let mut halted = 0;
@@ -320,7 +325,7 @@ fn a_failed_sync_is_final_whatever_became_of_its_pages() {
         }
         let known = world.oracle.certain();
         world.disk.crash();
-        // A fault that was not met until now is met by the open.
+        // If the injected fault has not fired yet, the first open hits it.
         let recovered = world.try_open().or_else(|_| world.try_open()).unwrap();
         world.check(&recovered, "after a failed sync and a power cut");
         assert!(recovered.last >= known.last());

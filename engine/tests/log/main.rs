@@ -1,4 +1,5 @@
-//! What the log keeps, cuts, refuses and gives back. On the simulated disk, except where a backend is the matter.
+//! Integration tests of the log: durability, recovery, corruption and space reclamation. They use
+//! the simulated disk, except for the backend tests.
 #![cfg(feature = "simulated")]
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 

@@ -1,4 +1,5 @@
-//! Entries of the marked kind, which an open hands up: those that the log holds after the newest checkpoint, and no other.
+//! Tests that an open returns exactly the entries of the marked kind that follow the newest
+//! checkpoint.
 
 use bytes::Bytes;
 use engine::fuzzing::{MARKED_KIND, World};
@@ -6,7 +7,7 @@ use engine::{CheckpointOrigin, Entry, OnDamage, Position, Recovered};
 
 const PLAIN: u8 = 1;
 
-/// Appends entries of these kinds and payloads after index `after`.
+/// Appends one entry per (kind, payload) after index `after`.
 fn append(world: &mut World, after: u64, term: u64, entries: &[(u8, &'static str)]) {
     let entries = (after + 1..).zip(entries).map(|(index, (kind, payload))| {
         let payload = Bytes::from_static(payload.as_bytes());
@@ -15,7 +16,7 @@ fn append(world: &mut World, after: u64, term: u64, entries: &[(u8, &'static str
     world.append(None, None, entries.collect());
 }
 
-/// Index, term and payload of what was handed up.
+/// The index, term and payload of each recovered marked entry.
 fn marked(recovered: &Recovered) -> Vec<(u64, u64, &str)> {
     assert!(recovered.marked.iter().all(|entry| entry.kind == MARKED_KIND));
     let shown = recovered.marked.iter().map(|entry| {
@@ -70,7 +71,8 @@ fn marked_entries_that_a_snapshot_has_replaced_are_not_handed_up() {
     let at = Position { index: 3, term: 7 };
     for is_told in [false, true] {
         let mut world = every_second();
-        // The log holds another entry at its index. Power may go before the log itself says that it was dropped.
+        // The log has a different term at the snapshot's index. Test with and without the reset
+        // record, which a power loss may prevent.
         world.checkpoint(at, CheckpointOrigin::Installed, 100).unwrap();
         if is_told {
             world.append(None, Some(at), Vec::new());
@@ -85,7 +87,8 @@ fn marked_entries_that_a_snapshot_has_replaced_are_not_handed_up() {
     }
 }
 
-/// An entry came back that had been replaced, and rotted: what was written of it before is not what the log has.
+/// An entry is replaced, appended again and then corrupted. Its first copy is no longer part of the
+/// log and must not be returned.
 #[test]
 fn a_marked_entry_that_is_faulty_is_not_handed_up_from_an_older_frame() {
     let mut world = every_second();
@@ -106,7 +109,8 @@ fn a_marked_entry_that_is_faulty_is_not_handed_up_from_an_older_frame() {
     assert_eq!(marked(&recovered), [(2, 1, "b"), (4, 1, "d")]);
 }
 
-/// An empty payload lies where the next one does, and the next one may be that of the entry which replaces it.
+/// An empty payload has the same location as the next payload, which may belong to the entry that
+/// replaces it.
 #[test]
 fn a_marked_entry_without_a_payload_is_told_from_the_one_that_replaces_it() {
     let mut world = World::opened(102);

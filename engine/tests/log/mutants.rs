@@ -1,12 +1,14 @@
-//! Each deliberate bug is caught by a test that is named here: `cargo test -p holdfast-engine --features mutants mutants`.
+//! Checks that a named test catches each mutant. Run `cargo test -p holdfast-engine --features
+//! mutants mutants`.
 //!
-//! A mutant is chosen for a whole process, so each is tried in one of its own.
+//! A mutant applies to a whole process, so each one runs in a child process.
 
 use std::process::{Command, Output};
 
 use engine::Mutant;
 
-/// What catches a mutant; nothing where it takes two processes, which the simulator has.
+/// The test that catches `mutant`, or `None` if that needs two processes, which the cluster
+/// simulator covers.
 #[expect(clippy::too_many_lines, reason = "a table")]
 fn killer(mutant: Mutant) -> Option<&'static str> {
     Some(match mutant {
@@ -125,7 +127,7 @@ fn run(test: &str, mutant: Mutant) -> Output {
     command.output().unwrap()
 }
 
-/// That each of these tests passes without a mutant is seen in the same run: all of them are in this binary.
+/// The named tests are in this binary, so the same run shows that they pass without a mutant.
 
 #[test]
 fn every_mutant_is_caught_by_the_test_that_is_named_for_it() {

@@ -1,10 +1,10 @@
-//! Entries come back as they were appended, from memory and from the disk.
+//! Tests reading entries from memory and from disk.
 
 use engine::disk::simulated::SimFaults;
 use engine::fuzzing::World;
 use engine::{Event, Position, ReadError};
 
-/// A log in several frames of several segments, with nothing of it in memory or all of it.
+/// A log with several segments and a recent-frame cache of `tail_bytes_max`.
 fn world(tail_bytes_max: usize) -> World {
     let mut world = World::opened(51);
     world.options.tail_bytes_max = tail_bytes_max;
@@ -106,7 +106,7 @@ fn a_slot_is_not_reused_under_a_reader() {
         world.settle();
     }
     let certain = world.oracle.certain();
-    // A read that takes longer than everything that follows.
+    // Make one read outlast the rest of the workload.
     let slow = SimFaults { read_us: 1_000_000_000..=1_000_000_000, ..SimFaults::none() };
     world.disk.set_faults(slow);
     world.engine().read_entries(9, 1, 4, 1 << 30);
@@ -114,7 +114,7 @@ fn a_slot_is_not_reused_under_a_reader() {
     world.disk.set_faults(SimFaults::none());
     for _ in 0..8 {
         world.append_entries(1, 4, 200_000);
-        // Sent at once: time must not run to the end of the read.
+        // Submit now, so that simulated time does not jump to the read's completion.
         world.turn_now().unwrap();
         world.checkpoint_here();
     }

@@ -1,11 +1,11 @@
-//! A directory whose log is given up: what it held must not keep the next one from opening.
+//! Tests that a directory opens after its log is discarded, whatever it contained.
 
 use std::path::Path;
 
 use engine::fuzzing::World;
 use engine::{OpenError, Position, change_meta};
 
-/// A world with two checkpoints and two slots or more.
+/// A world with two checkpoints and at least two slots.
 fn with_checkpoints(seed: u64) -> World {
     let mut world = World::opened(seed);
     for _ in 0..3 {
@@ -21,8 +21,8 @@ fn rebuild(world: &World) {
     change_meta(world.disk.handle(), Path::new("given up"), |meta| meta.log_id += 1).unwrap();
 }
 
-/// The checkpoints of the log before were taken for ones that the new log had lost, so that a node which had ever taken
-/// one could not be rebuilt, and was refused with the advice to rebuild it.
+/// Regression: the old log's checkpoints were treated as lost checkpoints of the new log, so a node
+/// that had ever taken one could not be rebuilt.
 #[test]
 fn directory_with_checkpoints_opens_as_an_empty_log_once_it_is_given_up() {
     let mut world = with_checkpoints(71);
@@ -33,7 +33,7 @@ fn directory_with_checkpoints_opens_as_an_empty_log_once_it_is_given_up() {
     assert_eq!(world.try_open().unwrap().last, Position::default());
 }
 
-/// Each of these is refused with the advice to rebuild the node.
+/// Each of these faults fails the open with the advice to rebuild the node.
 #[test]
 fn directory_that_is_refused_opens_once_it_is_given_up() {
     type Harm = fn(&World);

@@ -1,4 +1,4 @@
-//! Directories that are not opened, and that a refusal leaves them as they were.
+//! Tests that invalid directories are rejected and left unchanged.
 
 use engine::disk::simulated::SimFaults;
 use engine::fuzzing::{World, small_options};
@@ -13,7 +13,7 @@ fn world() -> World {
     world
 }
 
-/// The error of an open, after which every file is what it was.
+/// Expects the open to fail without changing any file, and returns the error.
 fn refused(world: &mut World) -> OpenError {
     let before: Vec<_> = world.disk.files().into_iter().collect();
     let bytes: Vec<_> = before.iter().map(|path| world.disk.read_file(path)).collect();
@@ -46,7 +46,8 @@ fn a_meta_of_which_both_copies_are_damaged_is_refused() {
     }
 }
 
-/// The node was refused with the advice to rebuild it, and the rebuild with the same sentence.
+/// Regression: a corrupt `META` failed the start with the advice to rebuild the node, and then
+/// failed the rebuild too.
 #[test]
 fn a_damaged_meta_is_read_from_its_second_copy_and_written_anew() {
     let mut world = world();

@@ -1,18 +1,19 @@
-//! Processes that live for a moment: what one leaves unused is used by the next.
+//! Tests short-lived processes: each one continues in the space that its predecessor left unused.
 
 use engine::HardState;
 use engine::disk::simulated::{Fate, Unsynced};
 use engine::fuzzing::World;
 
-/// One life: a vote, an entry of the term, as a node that leads at once.
+/// Writes a vote and one entry, like a node that starts and immediately becomes leader.
 fn live(world: &mut World, term: u64) {
     world.append(Some(HardState { term, vote: 1 }), None, Vec::new());
     world.append_entries(term, 1, 30);
     world.settle();
 }
 
-/// If each open began a new slot, it would hold an entry and be needed until two checkpoints later: a small disk would be
-/// full after some restarts, and the node never lead again.
+/// If each open began a new slot, that slot would hold an entry and be needed for two more
+/// checkpoints. A small disk would fill up after a few restarts, and the node could never lead
+/// again.
 #[test]
 fn a_hundred_restarts_leave_a_directory_as_large_as_one() {
     for is_killed in [false, true] {
@@ -33,7 +34,7 @@ fn a_hundred_restarts_leave_a_directory_as_large_as_one() {
     }
 }
 
-/// An earlier release has filled the disk so: every slot holds an entry or two.
+/// An earlier release filled disks this way, with only one or two entries per slot.
 #[test]
 fn a_directory_without_a_free_slot_goes_on_where_its_newest_segment_has_room() {
     let mut world = World::opened(92);
@@ -52,7 +53,7 @@ fn a_directory_without_a_free_slot_goes_on_where_its_newest_segment_has_room() {
     }
 }
 
-/// What is left of the write must not be taken for a part of the log, whatever follows.
+/// The remains of a torn write must never become part of the log, whatever is written later.
 #[test]
 fn behind_a_torn_write_a_new_segment_begins() {
     let mut world = World::opened(93);

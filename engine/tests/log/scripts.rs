@@ -1,8 +1,9 @@
-//! Random work and crashes against the oracle: what is acknowledged is found, and nothing that was not written.
+//! Runs random scripts of writes and crashes. The oracle checks that recovery finds every
+//! acknowledged write and nothing that was not written.
 
 use engine::fuzzing::{run_script, run_script_cleaned, run_script_scrubbed};
 
-/// How many scripts: the environment may ask for more.
+/// Scripts per test. `HOLDFAST_LOG_SCRIPTS` overrides the default.
 fn rounds() -> u64 {
     let asked = std::env::var("HOLDFAST_LOG_SCRIPTS").ok();
     asked.and_then(|count| count.parse().ok()).unwrap_or(50)

@@ -1,4 +1,5 @@
-//! The scrubber: it finds what has rotted where nobody reads, says where, and never mistakes a slot's next life for rot.
+//! Tests that the scrubber finds and locates corruption in cold data, and never mistakes a reused
+//! slot for corruption.
 
 use std::io::ErrorKind;
 
@@ -9,7 +10,7 @@ use engine::{Check, Damage, Event, Location, Rot, ScrubPlace, ScrubStatus, Value
 const SLOT_BYTES: u64 = 1 << 20;
 const PIECE_BYTES: u64 = 256 << 10;
 
-/// A world whose scrubber may read so much, opened again with it.
+/// A world whose scrubber runs at `bytes_per_second` from the next open on.
 fn scrubbed(seed: u64, bytes_per_second: u64) -> World {
     let mut world = World::opened(seed);
     world.options.scrub_bytes_per_second = bytes_per_second;
@@ -20,7 +21,7 @@ fn status(world: &mut World) -> ScrubStatus {
     world.engine().status().scrub
 }
 
-/// Everything that the next pass to end reports.
+/// Runs the engine until a pass ends, and returns the corruption reported.
 fn pass(world: &mut World) -> Vec<Rot> {
     let before = status(world).passes;
     world.turn_until("a pass", |world| status(world).passes > before);
@@ -38,7 +39,8 @@ fn slot_path(slot: u32) -> String {
     format!("seg/{slot:08x}.seg")
 }
 
-/// A slot that only the checkpoints need, several sealed ones of the log, and two checkpoints. Nothing has been scrubbed.
+/// A world with one slot that only checkpoints need, several sealed log segments and two
+/// checkpoints. Nothing has been scrubbed yet.
 fn aged(seed: u64, bytes_per_second: u64) -> World {
     let mut world = scrubbed(seed, 0);
     world.append_entries(1, 4, 50_000);
@@ -63,7 +65,7 @@ fn aged(seed: u64, bytes_per_second: u64) -> World {
     world
 }
 
-/// Makes the image the disk's and opens it; the scrubber begins a pass.
+/// Restores `image`, opens it, applies `damage` and returns the findings of one pass.
 fn reopened(world: &mut World, image: &SimImage, damage: impl FnOnce(&mut World)) -> Vec<Rot> {
     world.engine = None;
     world.disk.restore(image);
@@ -81,7 +83,7 @@ fn a_pass_over_a_sound_directory_reads_all_of_it_and_finds_nothing() {
     let ScrubStatus { passes, bytes, damaged, at } = status(&mut world);
     assert_eq!((passes, damaged, at), (1, 0, None));
     assert_eq!(world.disk.counters().bytes_read - read_before, bytes);
-    // Nearly all of each sealed slot, and all of the one whose end nobody knows.
+    // The pass reads most of each sealed slot, and all of the slot whose end is unknown.
     let sealed = (slots.slots_live + slots.slots_held - 1) as u64;
     assert!(bytes > (sealed - 2) * SLOT_BYTES && bytes < (sealed + 1) * SLOT_BYTES, "{bytes}");
     let writes = world.disk.counters().writes;
@@ -89,7 +91,7 @@ fn a_pass_over_a_sound_directory_reads_all_of_it_and_finds_nothing() {
     assert_eq!(world.disk.counters().writes, writes, "a pass changes nothing");
 }
 
-/// One bit at a time, over all that is verified: each is found by one pass, once, with its place.
+/// Flips one checksummed bit at a time. One pass must report it exactly once, with its location.
 #[test]
 fn a_flipped_bit_of_a_sealed_segment_is_found_by_one_pass() {
     let mut world = aged(91, u64::MAX);
@@ -102,7 +104,7 @@ fn a_flipped_bit_of_a_sealed_segment_is_found_by_one_pass() {
         let found = reopened(&mut world, &image, |world| {
             let at = world.engine().place(entry.index);
             let Some(at) = at.filter(|at| sealed(world, at.slot())) else { return };
-            // Payload, record table and frame header by turns.
+            // Alternate between the payload, the record table and the frame header.
             let offset = match number % 3 {
                 0 => at.offset() + number as u64 % 50_000,
                 1 => at.offset() / 4_096 * 4_096 + 128,
@@ -128,7 +130,7 @@ fn a_flipped_bit_of_a_sealed_segment_is_found_by_one_pass() {
     assert!(found_in.len() > 2, "{found_in:?}");
 }
 
-/// Whether no frame is appended to this slot any more.
+/// Whether `slot` does not hold the active segment.
 fn sealed(world: &mut World, slot: u32) -> bool {
     let last = world.engine().status().last.index;
     world.engine().place(last).is_some_and(|at| at.slot() != slot)
@@ -198,14 +200,15 @@ fn damage_behind_damage_is_found_too() {
         found.iter().partition(|rot| matches!(rot, Rot::Segment(_)));
     assert!(segments.len() > 10, "{found:?}");
     assert_eq!(checkpoints.len(), 4, "{found:?}");
-    // Every place once, and again in the next pass.
+    // Each pass reports every location exactly once.
     let unique: std::collections::BTreeSet<String> = found.iter().map(Rot::to_string).collect();
     assert_eq!(unique.len(), found.len());
     assert_eq!(pass(&mut world), found);
     assert_eq!(status(&mut world).damaged, 2 * found.len() as u64);
 }
 
-/// Slots are freed, opened anew and sealed again, and checkpoints removed, under a scrubber that takes its time.
+/// Slots are freed, reused and sealed again, and checkpoints are deleted, while a slow scrubber
+/// runs.
 #[test]
 fn a_slot_that_is_used_anew_in_the_middle_of_a_pass_is_no_damage() {
     let rates = [4 << 20, 40 << 20, 200 << 20, 10 << 20, 80 << 20, 400 << 20];
@@ -234,7 +237,7 @@ fn a_slot_that_is_used_anew_in_the_middle_of_a_pass_is_no_damage() {
     }
 }
 
-/// Twelve values, which fill more than one segment.
+/// Writes twelve values, which fill more than one value segment.
 fn place_large_values(world: &mut World) -> Vec<Location> {
     let value = vec![7; 200_000];
     let batches = (0..12).map(|_| {
@@ -245,7 +248,8 @@ fn place_large_values(world: &mut World) -> Vec<Location> {
     batches.collect()
 }
 
-/// A segment of values in a slot that the log had used was looked for where the log's had ended, and called damaged.
+/// Regression: a value segment in a former log slot was checked against the old log segment's end,
+/// and reported as corrupt.
 #[test]
 fn a_slot_that_goes_from_the_log_to_values_is_read_as_what_it_is_now() {
     let mut world = scrubbed(104, 1 << 40);
@@ -271,7 +275,7 @@ fn a_slot_that_goes_from_the_log_to_values_is_read_as_what_it_is_now() {
 fn a_block_that_the_device_refuses_is_damage_and_its_neighbours_are_not() {
     let mut world = aged(99, u64::MAX);
     let image = world.disk.snapshot();
-    // The piece, and then a block of it; it lies in one of the frames.
+    // Fail the read of a whole chunk, then the retry of one block that is inside a frame.
     let mut places = std::collections::BTreeSet::new();
     for block in 1..40 {
         let found = reopened(&mut world, &image, |world| {
@@ -284,7 +288,7 @@ fn a_block_that_the_device_refuses_is_damage_and_its_neighbours_are_not() {
         };
         assert!(*offset <= block * 4_096);
         places.insert(*offset);
-        // It is there at the next attempt, and nothing has halted.
+        // The next pass reads the block successfully, and the engine has not halted.
         assert_eq!(pass(&mut world), []);
         world.append_entries(1, 1, 100);
         world.settle();
@@ -309,7 +313,7 @@ fn a_checkpoint_that_the_device_refuses_is_damage_of_that_block() {
     assert_eq!(found, [expected]);
 }
 
-/// How many reads a pass makes before that of the first checkpoint's header.
+/// Number of reads in a pass before it reads the first checkpoint's header.
 fn reads_until_checkpoint(world: &mut World, image: &SimImage) -> u64 {
     world.engine = None;
     world.disk.restore(image);
@@ -318,11 +322,12 @@ fn reads_until_checkpoint(world: &mut World, image: &SimImage) -> u64 {
     world.turn_until("a checkpoint", |world| {
         matches!(status(world).at, Some(ScrubPlace::Checkpoint { .. }))
     });
-    // Its header is being read.
+    // Exclude the header read, which is already in flight.
     world.disk.counters().reads - before - 1
 }
 
-/// Nothing promises the last frame of a segment of values, but whoever has sealed it knows where it ends.
+/// No watermark covers the last frame of a value segment, but the process that sealed the segment
+/// knows where it ends.
 #[test]
 fn the_last_frame_of_a_segment_of_values_is_searched_if_it_was_sealed_since_the_open() {
     let mut world = scrubbed(105, 1 << 40);

@@ -1,4 +1,4 @@
-//! Slots: made ahead, recycled, given up only when nothing needs them.
+//! Tests that slots are preallocated and reused, and are freed only when no longer needed.
 
 use engine::fuzzing::World;
 use engine::{CheckpointOrigin, Event, HardState, Position, Room};
@@ -80,10 +80,10 @@ fn without_space_for_a_slot_room_is_low_and_what_is_acknowledged_stays() {
     world.turn_until("low room", |world| world.engine().room() == Room::Low);
     assert_eq!(world.engine().status().slots_ready, 1, "the reserve");
     assert!(world.events.iter().any(|event| matches!(event, Event::RoomChanged(Room::Low))));
-    // What is left still takes votes.
+    // Votes can still be written to the remaining space.
     world.vote(5, 1);
     world.turn_until("vote", |world| world.oracle.is_settled());
-    // When everything is full, writes wait; none of them is acknowledged and none is lost.
+    // On a completely full disk, writes wait without being acknowledged or lost.
     for _ in 0..30 {
         world.append_entries(1, 1, 100_000);
     }
@@ -113,7 +113,8 @@ fn checkpoints_bring_a_full_directory_back() {
     world.open_and_check("after much recycling");
 }
 
-/// An open read every slot whole, needed or not: a directory with hundreds of slots of values took minutes to open.
+/// Regression: an open read every slot completely, so a directory with hundreds of value slots took
+/// minutes to open.
 #[test]
 fn an_open_reads_little_of_slots_outside_of_the_log() {
     const HELD: u32 = 10;
@@ -132,8 +133,9 @@ fn an_open_reads_little_of_slots_outside_of_the_log() {
     world.turn_until("quiet", |world| world.disk.in_flight() == 0);
     let report = world.open_and_check("with slots that hold values").report;
     assert!(report.slots > 16 && report.segments == 1, "{report}");
-    // Nothing but their first two blocks of those that a checkpoint needs; of those that nobody needs, as far as a
-    // second frame may start; the log's only one and the one that was never used whole; a block at the log's end again.
+    // Expected reads: the first two blocks of every slot; for unneeded slots, up to where a second
+    // frame could start; all of the log's slot and of the unused slot; and one reread at the log's
+    // end.
     let (slot, start) = (1 << 20, 2 * 4096);
     let unneeded = report.slots as u64 - u64::from(HELD) - 2;
     let expected = report.slots as u64 * start + unneeded * (slot / 4 + start) + 2 * slot + 4096;

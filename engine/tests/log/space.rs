@@ -1,4 +1,5 @@
-//! A file system that is full: what goes on, what waits, what is left when it has room again.
+//! Tests a full file system: which operations continue, which wait, and how the engine recovers
+//! once space is freed.
 
 use std::io::ErrorKind;
 
@@ -11,15 +12,15 @@ use engine::{
 const LOCAL: CheckpointOrigin = CheckpointOrigin::Local;
 const SPARE: &str = "ckpt/spare.tmp";
 const SLOT_BYTES: u64 = 1 << 20;
-/// It is not made to a size ahead, and not counted.
+/// Size of `META`, which is not preallocated and does not count toward the limit.
 const META_BYTES: u64 = 2 * 4096;
 
-/// The reserve of a real directory, and one slot ahead of need.
+/// Options with the production reserve and one ready slot.
 fn options() -> Options {
     Options { slots_to_free: 2, slots_to_keep: 2, ..small_options() }
 }
 
-/// A directory so old that its reserve is complete.
+/// A directory with enough slots for its reserve to be complete.
 fn with_reserve(seed: u64) -> World {
     let mut world = World::new(seed, options(), SimFaults::none());
     world.open_and_check("first open");
@@ -35,7 +36,7 @@ fn full(world: &World) {
     world.disk.set_capacity(Some(world.disk.used_bytes()));
 }
 
-/// Entries until no slot is left for them.
+/// Appends entries until space is low.
 fn fill(world: &mut World) {
     for _ in 0..1_000 {
         if world.engine().room() != Room::Plenty {
@@ -88,7 +89,7 @@ fn entries_leave_the_slots_that_are_kept_for_a_hard_state() {
     let status = world.engine().status();
     assert!(!world.oracle.is_settled(), "they wait");
     assert_eq!((status.slots_ready, status.room), (2, Room::Full), "{status:?}");
-    // Power cuts, each followed by a vote, which finds room behind the last entry.
+    // After each power loss, a vote still fits after the last entry.
     for term in 5..9 {
         world.disk.crash();
         world.open_and_check("after a power cut");
@@ -98,7 +99,7 @@ fn entries_leave_the_slots_that_are_kept_for_a_hard_state() {
     assert_eq!(world.engine().status().slots_ready, 2);
 }
 
-/// It halted the engine: a node that wrote its META on a full disk ended, and ended again at each start.
+/// Regression: writing `META` on a full disk halted the engine, and did so again on every start.
 #[test]
 fn full_disk_refuses_a_new_meta_and_nothing_else_stops() {
     let mut world = with_reserve(70);
@@ -132,7 +133,8 @@ fn room_says_what_may_be_proposed_and_checkpoints_pace_it() {
         world.events.iter().any(|event| matches!(event, Event::RoomChanged(r) if *r == room))
     };
     assert!(has(&world, Room::Low));
-    // Half a slot of what frees space, then a checkpoint, over and over: whatever that is, the reserve outlasts it.
+    // Alternate between half a slot of entries and a checkpoint. The reserve must last even if the
+    // entries free nothing.
     world.slots = freeable(&mut world);
     for _ in 0..40 {
         let mut count = 0;
@@ -158,7 +160,7 @@ fn full_to_the_brim_two_checkpoints_bring_everything_back_that_is_not_needed() {
     world.turn_until("spare", |world| world.engine().status().spare_bytes > 0);
     full(&world);
     fill(&mut world);
-    // Everything lives.
+    // All slots are live.
     let mut live = freeable(&mut world);
     world.slots.clone_from(&live);
     let at = world.oracle.certain().last();
@@ -166,7 +168,7 @@ fn full_to_the_brim_two_checkpoints_bring_everything_back_that_is_not_needed() {
     checkpoint(&mut world).unwrap();
     world.open_and_check("full");
     full(&world);
-    // Half of it goes.
+    // Half of the slots become dead.
     live.truncate(live.len() / 2);
     world.slots.clone_from(&live);
     for is_last in [false, true] {
@@ -188,13 +190,13 @@ fn full_to_the_brim_two_checkpoints_bring_everything_back_that_is_not_needed() {
     world.open_and_check("with room again");
 }
 
-/// What checkpoints would give back if all of these slots were live.
+/// Bytes that checkpoints would free if exactly the slots in `live` were live.
 fn freeable_bytes(world: &mut World, at: u64, live: &[u32]) -> u64 {
     let live_bytes = |slot| if live.contains(&slot) { SLOT_BYTES } else { 0 };
     world.engine().freeable_bytes(at, &live_bytes)
 }
 
-/// The slots that checkpoints would give back if nothing lived.
+/// The slots that checkpoints would free if they had no live values.
 fn freeable(world: &mut World) -> Vec<u32> {
     let at = world.oracle.certain().last().index;
     let count = u32::try_from(world.engine().status().slots).unwrap();
@@ -221,7 +223,7 @@ fn a_checkpoint_that_somebody_reads_promises_nothing_that_it_keeps() {
 #[test]
 fn a_checkpoint_is_written_on_a_full_file_system_also_after_a_start() {
     let mut world = with_reserve(66);
-    // The first one, too, if its size is known.
+    // Space is reserved for the first checkpoint too, if its size is known.
     world.engine().expect_checkpoint(5_000);
     world.turn_until("spare", |world| world.engine().status().spare_bytes > 0);
     for round in 0..4 {
@@ -230,7 +232,7 @@ fn a_checkpoint_is_written_on_a_full_file_system_also_after_a_start() {
         world.settle();
         checkpoint(&mut world).unwrap();
         if round < 2 {
-            // No older one has gone yet.
+            // No older checkpoint has been deleted yet, so the next spare file needs new space.
             world.disk.set_capacity(None);
         }
         world.turn_until("spare", |world| world.engine().status().spare_bytes > 0);
@@ -245,7 +247,7 @@ fn space_for_the_next_checkpoint_comes_before_slots() {
     let mut world = with_reserve(67);
     checkpoint(&mut world).unwrap();
     world.turn_until("quiet", |world| world.disk.in_flight() == 0);
-    // Not enough for it, and enough for a slot.
+    // Leave enough space for a slot, but not for the checkpoint.
     world.disk.set_capacity(Some(world.disk.used_bytes() + (3 << 20)));
     world.engine().expect_checkpoint(4 << 20);
     world.turn_until("low room", |world| world.engine().room() == Room::Low);
@@ -311,7 +313,7 @@ fn a_power_cut_at_any_moment_of_two_checkpoints_on_a_full_file_system_leaves_spa
             assert!(operations > 25, "{operations} operations are too few for two checkpoints");
             return;
         }
-        // Each moment meets eight fates.
+        // Try each crash point with eight seeds.
         operations += u64::from(cut % 8 == 7);
         world.open_and_check("after a power cut");
         world.turn_until("spare", |world| world.engine().status().spare_bytes > 0);
@@ -344,7 +346,8 @@ fn a_limit_is_a_full_file_system() {
     }
 }
 
-/// One row: which operation finds the file system full, after how many that go well.
+/// Each row is an operation that fails for lack of space, and the number of its occurrences to try
+/// failing.
 const STEPS: [(OpKind, u64); 3] = [(OpKind::Open, 3), (OpKind::Allocate, 3), (OpKind::Write, 3)];
 
 #[test]
@@ -371,7 +374,7 @@ fn a_full_file_system_at_any_step_of_making_a_slot_is_met_again_later() {
 
 #[test]
 fn a_full_file_system_at_any_step_of_writing_a_checkpoint_ends_that_checkpoint_alone() {
-    // With the file of its own that is made for it, and with the spare one, which is shorter than what is announced.
+    // Test with a new file, and with a spare file that is shorter than the announced size.
     for with_spare in [false, true] {
         for (kind, count) in STEPS {
             let mut failed = 0;

@@ -1,4 +1,5 @@
-//! Values by location: where they lie, that nothing else passes for them, and what keeps their slots.
+//! Tests values by location: where they are stored, how reads verify them, and what retains their
+//! slots.
 
 use std::io::ErrorKind;
 
@@ -13,7 +14,7 @@ use engine::{
 const INSTALLED: CheckpointOrigin = CheckpointOrigin::Installed;
 const KEY_BYTES: usize = 16;
 
-/// The first bytes of a payload as a key, the rest as its value.
+/// A read request that treats the payload's first `KEY_BYTES` as the key and the rest as the value.
 fn wanted_of(location: Location, payload: &Bytes) -> Wanted {
     let value = payload.slice(KEY_BYTES..);
     Wanted {
@@ -24,7 +25,7 @@ fn wanted_of(location: Location, payload: &Bytes) -> Wanted {
     }
 }
 
-/// Every entry after the newest checkpoint, as a value to be read.
+/// A read request and the expected value for every entry after the newest checkpoint.
 fn all_wanted(world: &mut World) -> Vec<(Wanted, Bytes)> {
     let start = world.checkpoint.map_or(0, |info| info.at.index);
     let entries: Vec<Entry> = world.oracle.certain().entries.values().cloned().collect();
@@ -45,7 +46,7 @@ fn assert_readable(world: &mut World, what: &str) -> usize {
     values.len()
 }
 
-/// Writes until slot `slot` has been filled and sealed, and gives a value in it.
+/// Appends until `slot` is full and sealed. Returns one value in that slot.
 fn fill_slot(world: &mut World, slot: u32) -> (Wanted, Bytes) {
     let mut kept = None;
     loop {
@@ -62,7 +63,7 @@ fn fill_slot(world: &mut World, slot: u32) -> (Wanted, Bytes) {
     }
 }
 
-/// Two more checkpoints, so that what they do not need can go.
+/// Takes two checkpoints, so that the slots that they do not need are freed.
 fn two_checkpoints(world: &mut World) {
     for _ in 0..2 {
         world.append_entries(1, 1, 100);
@@ -71,7 +72,7 @@ fn two_checkpoints(world: &mut World) {
     world.settle();
 }
 
-/// Fills so many slots.
+/// Writes and checkpoints enough data to reuse every free slot.
 fn churn(world: &mut World) {
     for _ in 0..12 {
         world.append_entries(1, 4, 60_000);
@@ -104,7 +105,7 @@ fn an_entry_that_replaces_another_has_its_own_place() {
     world.settle();
     let replaced = world.engine().place(6).unwrap();
     world.append_after(5, 2, 3, 3_000);
-    // The new entry waits for its frame, the old one is gone.
+    // The old entry is gone, and the new one has no location until it is in a frame.
     assert_eq!(world.engine().place(6), None);
     world.settle();
     assert_ne!(world.engine().place(6), Some(replaced));
@@ -114,8 +115,9 @@ fn an_entry_that_replaces_another_has_its_own_place() {
     assert_eq!(assert_readable(&mut world, "after a start"), 8);
 }
 
-/// Both an entry and the one that replaces it waited for a frame. The older one went first, and its place counted as the
-/// newer one's until that had a frame: an entry that others had committed by then was applied with it.
+/// Regression: an entry and its replacement were both queued. The old entry was written first, and
+/// its location was reported for the replacement, so a committed entry was applied with the wrong
+/// location.
 #[test]
 fn an_entry_that_waits_behind_the_one_it_replaces_is_never_at_its_place() {
     for steps in 0..2 {
@@ -167,7 +169,7 @@ fn what_is_not_the_wanted_value_is_an_error_of_that_value_alone() {
     }
 }
 
-/// As much memory was allocated as the length said, up to 4 GiB, before anything was read.
+/// Regression: a read allocated the requested length, up to 4 GiB, before validating it.
 #[test]
 fn a_value_that_would_reach_beyond_its_slot_is_refused_unread() {
     for tail_bytes_max in [0, 64 << 20] {
@@ -195,14 +197,14 @@ fn a_value_that_would_reach_beyond_its_slot_is_refused_unread() {
     }
 }
 
-/// The open panicked: it took a slot for held that it had no file of.
+/// Regression: the open panicked when a checkpoint referenced a slot without a file.
 #[test]
 fn a_directory_without_a_slot_that_a_checkpoint_names_is_refused_and_nothing_deleted() {
     let mut world = World::opened(72);
     world.append_entries(1, 3, 5_000);
     world.settle();
     world.turn_until("slots", |world| world.engine().status().slots_ready > 0);
-    // The last file by number is the one whose absence leaves no hole; no entry lies there.
+    // Deleting the highest-numbered slot, which holds no entry, leaves no gap in the numbering.
     let last = u32::try_from(world.engine().status().slots).unwrap() - 1;
     world.slots = vec![0, last];
     world.checkpoint_here();
@@ -262,7 +264,7 @@ fn a_slot_is_kept_while_a_kept_checkpoint_names_it_and_used_anew_after() {
     assert!(world.engine().status().slots_held > 0);
     churn(&mut world);
     assert_eq!(world.read_values(vec![wanted.clone()]).remove(0).unwrap(), value);
-    // The value is overwritten: the next checkpoints do not name its slot.
+    // Simulate overwriting the value: later checkpoints do not reference its slot.
     world.slots.clear();
     world.append_entries(1, 1, 100);
     world.checkpoint_here();
@@ -300,14 +302,14 @@ fn batch_of(pair: &Bytes) -> ValueBatch {
     batch
 }
 
-/// A batch that is thrown away.
+/// A large batch that is never read.
 fn large_batch() -> ValueBatch {
     let mut batch = ValueBatch::default();
     batch.push(b"nobody's", &vec![9; 200_000], 0);
     batch
 }
 
-/// Appends values until another segment has been opened.
+/// Appends values until a new value segment is opened.
 fn fill_segment_of_values(world: &mut World) {
     for _ in 0..6 {
         world.place_values(large_batch());
@@ -361,7 +363,8 @@ fn values_of_a_snapshot_stay_until_two_checkpoints_show_them_overwritten() {
     fill_segment_of_values(&mut world);
     churn(&mut world);
     assert_eq!(world.read_values(vec![wanted.clone()]).remove(0).unwrap(), pair().slice(16..));
-    // The installed checkpoint shows a state from before they were anybody's. It names none of them; two more must agree.
+    // The installed checkpoint's state was captured before the values were committed. Although it
+    // references none of them, two more checkpoints are needed to free them.
     world.slots.clear();
     let last = world.engine().status().last;
     world.install(Position { index: last.index + 100, ..last }, 500);
@@ -375,7 +378,8 @@ fn values_of_a_snapshot_stay_until_two_checkpoints_show_them_overwritten() {
     assert!(world.read_values(vec![wanted]).remove(0).is_err());
 }
 
-/// Its file may come back while its name is being removed, so its values are not nobody's.
+/// A power loss could restore the superseded checkpoint's file while it is being deleted, so its
+/// values must be retained.
 #[test]
 fn an_install_that_a_newer_checkpoint_made_pointless_gives_nothing_back_at_once() {
     let mut world = World::opened(76);
@@ -407,8 +411,8 @@ fn an_install_that_a_newer_checkpoint_made_pointless_gives_nothing_back_at_once(
     assert_eq!(world.engine().status().slots_values, 0);
 }
 
-/// An install that was given up while its last values waited for a frame kept their slot, and every later one,
-/// until the node was started again.
+/// Regression: aborting an install while its last values were queued retained their slot, and all
+/// later ones, until a restart.
 #[test]
 fn values_that_are_given_up_before_they_have_a_place_keep_no_slot() {
     let mut world = World::opened(70);
@@ -425,8 +429,8 @@ fn values_that_are_given_up_before_they_have_a_place_keep_no_slot() {
     assert_eq!(world.engine().status().slots, slots);
 }
 
-/// They waited for two checkpoints, which a node that needs a snapshot may be unable to take: each attempt took as many
-/// slots as it had filled.
+/// Regression: dropped values were retained for two checkpoints, which a node that needs a snapshot
+/// may be unable to take. Every failed transfer leaked the slots that it had filled.
 #[test]
 fn values_that_are_given_up_give_their_slots_back_at_once() {
     let mut world = World::opened(74);
@@ -497,7 +501,8 @@ fn a_crash_at_any_operation_of_an_install_leaves_a_log_whose_values_can_be_read(
     assert!(installed > 1 && operations > installed + 5, "{installed} of {operations}");
 }
 
-/// An install that is given up after so many turns, and another one whose values fill several slots.
+/// Aborts an install after `turns` turns, then writes and drops enough snapshot values to reuse
+/// several slots.
 fn give_up_and_begin_anew(world: &mut World, at: Position, turns: usize) {
     assert!(world.checkpoint_begin(at, INSTALLED).is_ok());
     let mut pushed = 0;
@@ -514,8 +519,8 @@ fn give_up_and_begin_anew(world: &mut World, at: Position, turns: usize) {
     }
 }
 
-/// Its values were given up when it was: while its name was still being removed. A power cut brought the name back, and its
-/// values were gone.
+/// Regression: an aborted install's values were freed while its file was still being deleted. A
+/// power loss restored the file without its values.
 #[test]
 fn an_aborted_install_that_a_power_cut_brings_back_still_has_its_values() {
     let mut brought_back = 0;
@@ -525,7 +530,7 @@ fn an_aborted_install_that_a_power_cut_brings_back_still_has_its_values() {
         let mut world = World::opened(72);
         let wanted = place_values(&mut world, &pair());
         world.settle();
-        // A sealed slot, so that it could be used anew.
+        // Seal the slot, so that it can be reused.
         fill_segment_of_values(&mut world);
         world.slots = vec![wanted.location.slot()];
         let at = Position { index: 100, term: 2 };

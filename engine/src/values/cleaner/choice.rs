@@ -1,25 +1,28 @@
-//! Which slots are worth being cleaned: Rosenblum and Ousterhout's cost-benefit rule (The Design and Implementation of
-//! a Log-Structured File System, TOCS 1992, section 3.5). A slot that has been left alone for long will hardly empty
-//! itself, so it is cleaned although more of it is live than of a young one.
+//! Selects victim slots for garbage collection with the cost-benefit rule of Rosenblum and
+//! Ousterhout (The Design and Implementation of a Log-Structured File System, TOCS 1992, section
+//! 3.5). An old slot is unlikely to empty on its own, so it is collected at a higher utilization
+//! than a young one.
 
 /// A sealed slot whose entries the log does not need any more.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Candidate {
     pub(crate) slot: u32,
-    /// Bytes that are live in it.
+    /// Bytes of live values in the slot.
     pub(crate) live_bytes: u64,
-    /// Bytes that were written since it was sealed.
+    /// The slot's age, measured in bytes written to the log.
     pub(crate) age_bytes: u64,
 }
 
-/// Slots of one run. They are all given back at its end, so many nearly empty ones are several runs.
+/// Maximum victim slots per run. Victims are released only at the end of a run, so many nearly
+/// empty slots are split across runs.
 const VICTIMS_MAX: usize = 8;
 
-/// More than this of a slot, in hundredths, is never worth copying.
+/// A slot that is more than this percent live is never collected.
 const LIVE_PERCENT_MAX: u64 = 90;
 
 impl Candidate {
-    /// (1 - u) x age / (1 + u), where u is what is live of it; in whole numbers, so that it is the same everywhere.
+    /// Cost-benefit score: (1 - u) * age / (1 + u), where u is the live fraction. Uses integers to
+    /// be deterministic.
     fn score(&self, slot_bytes: u64) -> u128 {
         let live = self.live_bytes.min(slot_bytes);
         let (dead, cost) = (u128::from(slot_bytes - live), u128::from(slot_bytes + live));
@@ -32,9 +35,12 @@ impl Candidate {
     }
 }
 
-/// The victims of a run: none while `target_percent` of the candidates or more is live, else the best ones until what
-/// is live in them would fill a slot, and no more than a few. None if that would gain no more than large values may leave
-/// empty again. A candidate without a live byte waits for checkpoints alone.
+/// Selects the victims of a run: the best-scoring candidates whose live bytes fit in one slot, at
+/// most `VICTIMS_MAX`.
+///
+/// Selects none if the candidates are at least `target_percent` live, or if the run would free no
+/// more than large values can waste. Candidates without live bytes are ignored, because checkpoints
+/// free them.
 pub(crate) fn choose(
     mut candidates: Vec<Candidate>,
     slot_bytes: u64,
@@ -58,7 +64,7 @@ pub(crate) fn choose(
     let victims: Vec<Candidate> =
         candidates.iter().copied().take_while(fits).take(VICTIMS_MAX).collect();
     let live: u64 = victims.iter().map(|victim| victim.live_bytes).sum();
-    // Values of up to a quarter of a slot leave up to so much of it empty: a run must gain more than that.
+    // Large values can leave a quarter of a slot unused, so a run must free more than that.
     let gained = victims.len() as u64 * slot_bytes - live;
     if gained * 4 <= slot_bytes {
         return Vec::new();
@@ -96,8 +102,8 @@ mod tests {
         assert_eq!(chosen(&candidates, 60), [1, 3, 2]);
     }
 
-    /// While slots were short, a slot that three values of a quarter of its size filled as far as they could was cleaned
-    /// into one that was no fuller, again and again.
+    /// Regression: when slots were short, a slot with three quarter-slot values was repeatedly
+    /// copied into an equally full slot.
     #[test]
     fn a_run_gains_more_than_large_values_leave_empty() {
         assert_eq!(chosen(&[candidate(1, 750, 9)], 100), [] as [u32; 0]);

@@ -1,47 +1,51 @@
-//! How fast the cleaner may copy: as fast as writers make it necessary, and a little when nobody writes.
+//! Rate limiter for the garbage collector: a low base rate, plus a rate proportional to foreground
+//! writes.
 //!
-//! A slot of which u is live gives 1 - u of itself back for u that is copied, so u / (1 - u) bytes are copied for each
-//! byte that is written, to stand still; twice that, to gain on it.
+//! Collecting a slot with live fraction u frees 1 - u and copies u. Keeping up therefore takes u /
+//! (1 - u) copied bytes per written byte. The limiter allows twice that, so that the collector
+//! catches up.
 //!
-//! To find what is live costs a search of the index for each value, dead or not, so that has a pace, too, while anybody
-//! writes: looking through the victims takes less time than writers need for half of what these give back.
+//! Scanning costs one index lookup per value, live or dead, so it is also limited while writes are
+//! active. Scanning the victims takes less time than writers need to fill half of the space that
+//! the victims free.
 
 use super::LOOK_BYTES;
 
-/// What may be saved up: what is copied in one go after a pause.
+/// Maximum accumulated copy credit, which bounds the burst after a pause.
 const CREDIT_BYTES_MAX: u64 = 4 << 20;
-/// Copied bytes for one that is written, at most.
+/// Maximum bytes copied per byte written.
 const RATIO_MAX: u64 = 8;
 
-/// Bytes that are looked at for one that is written, and for one that may be copied.
+/// Scan credit earned per byte written and, for `LOOKS_PER_COPIED`, per byte of copy credit.
 const LOOKS_PER_WRITTEN: u64 = 2;
 const LOOKS_PER_COPIED: u64 = 4;
-/// What may be saved up of that.
+/// Maximum accumulated scan credit.
 const LOOK_CREDIT_BYTES_MAX: u64 = 1 << 20;
-/// After so long without a write, looking is in nobody's way.
+/// After this long without a write, scanning is not rate-limited.
 const CALM_US: u64 = 10_000;
 
-/// Whether there is time.
+/// How urgently garbage collection must free slots.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Urgency {
-    /// Slots are ready or can be made.
+    /// Slots are ready or can be created, so the rate limit applies.
     Steady,
-    /// Writers wait for slots: as fast as it goes, and whatever gives anything back.
+    /// Writers are waiting for slots. There is no rate limit, and any slot that frees space is
+    /// collected.
     Full,
 }
 
-/// What may be copied now.
+/// Token buckets for the garbage collector's copying and scanning.
 #[derive(Debug)]
 pub(crate) struct Pace {
-    /// When nobody writes.
+    /// Base copy rate, which applies even without writes.
     bytes_per_second: u64,
     credit_bytes: u64,
     look_credit_bytes: u64,
-    /// From when on nobody counts as writing; none if that time has come.
+    /// When the log will count as idle; `None` if it already does.
     calm_from_us: Option<u64>,
     seen_us: u64,
     seen_bytes: u64,
-    /// What is live of the victims and what is not.
+    /// The (live, dead) bytes of the current run's victim slots.
     victims: (u64, u64),
 }
 
@@ -58,12 +62,13 @@ impl Pace {
         }
     }
 
-    /// A run begins over victims of which so much is live.
+    /// Starts a run whose victims have `live_bytes` live out of `whole_bytes`.
     pub(crate) fn begin(&mut self, live_bytes: u64, whole_bytes: u64) {
         self.victims = (live_bytes, whole_bytes.saturating_sub(live_bytes).max(1));
     }
 
-    /// It is `now_us`, and so many bytes have been written to the log in all.
+    /// Adds credit for the elapsed time and new writes. `written_bytes` is the total written to the
+    /// log.
     pub(crate) fn earn(&mut self, now_us: u64, written_bytes: u64) {
         let elapsed_us = now_us.saturating_sub(self.seen_us);
         let by_time = u128::from(elapsed_us) * u128::from(self.bytes_per_second) / 1_000_000;
@@ -104,12 +109,12 @@ impl Pace {
         self.look_credit_bytes = self.look_credit_bytes.saturating_sub(bytes as u64);
     }
 
-    /// When the cleaner may look again although nobody writes.
+    /// When the log will count as idle, which lifts the limit on scanning.
     pub(crate) fn calm_from_us(&self) -> Option<u64> {
         self.calm_from_us
     }
 
-    /// When so much may be spent although nobody writes; never, if time alone earns nothing.
+    /// When the base rate alone will have earned credit for `bytes`; `None` if the base rate is 0.
     pub(crate) fn next_due_us(&self, bytes: usize) -> Option<u64> {
         let missing = (bytes as u64).saturating_sub(self.credit_bytes);
         let wait_us = u128::from(missing) * 1_000_000;
@@ -151,7 +156,7 @@ mod tests {
         assert!(!pace.may_spend(Urgency::Steady, (4 << 20) + 1));
     }
 
-    /// Victims were looked through as fast as the processor went, and requests waited for a tenth of a second.
+    /// Regression: victims were scanned at full CPU speed, which delayed requests by 100 ms.
     #[test]
     fn victims_are_looked_through_as_writers_go_on_and_freely_when_they_pause() {
         let mut pace = Pace::new(0);

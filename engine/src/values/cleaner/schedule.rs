@@ -1,4 +1,5 @@
-//! The cleaner among the other jobs of the engine: when a run begins, what it may take, and how fast it may go.
+//! Schedules garbage collection: decides when a run begins and which slots are eligible, and
+//! applies the rate limit.
 
 use std::io;
 
@@ -12,36 +13,36 @@ use crate::values::cleaner::{
 };
 use crate::values::writer::ValueLog;
 
-/// Parts of a slot that are written before it is worth to look for victims again.
+/// The collector searches for victims this many times per slot of written log.
 const LOOKS_PER_SLOT: u64 = 4;
-/// While writers wait for slots, victims are looked for so often.
+/// Interval between searches for victims while writers wait for slots.
 const FULL_LOOK_US: u64 = 1_000_000;
-/// While writers wait for slots, victims are looked for until everything is live.
+/// Target live percentage while writers wait for slots.
 const FULL_PERCENT: u64 = 100;
 
-/// What the cleaner shares with the rest of the engine.
+/// The parts of the engine that the garbage collector uses.
 pub(crate) struct CleanContext<'a> {
     pub(crate) slots: &'a mut SlotTable,
     pub(crate) values: &'a mut ValueLog,
     /// Bytes written to the log since the open.
     pub(crate) written_bytes: u64,
-    /// States shown since the open.
+    /// Number of state captures since the open; see [`crate::ValueSlots`].
     pub(crate) shown: u64,
     pub(crate) disk: &'a mut dyn Disk,
 }
 
-/// When to clean.
+/// Schedules and rate-limits the garbage collector.
 pub(crate) struct Cleaning {
     cleaner: Cleaner,
     pace: Pace,
     urgency: Urgency,
     slot_bytes: u64,
     below_percent: u64,
-    /// Victims may have come up since the last look.
+    /// Whether new victims may have appeared since the last search.
     is_worth_a_look: bool,
-    /// What had been written at the last look.
+    /// Bytes written to the log at the last search for victims.
     looked_bytes: u64,
-    /// When to look again while slots are short.
+    /// When to search for victims again while slots are short.
     look_due_us: u64,
 }
 
@@ -59,27 +60,27 @@ impl Cleaning {
         }
     }
 
-    /// Whether anything is ever cleaned.
+    /// Whether garbage collection is enabled.
     pub(crate) fn is_on(&self) -> bool {
         self.below_percent > 0
     }
 
-    /// Slots that are left alone.
+    /// Number of slots that are skipped because of an unreadable live value.
     pub(crate) fn spared_count(&self) -> usize {
         self.cleaner.spared_count()
     }
 
-    /// Values moved since the open, and their bytes.
+    /// The number and total size of the values moved since the open.
     pub(crate) fn moved(&self) -> (u64, u64) {
         self.cleaner.moved()
     }
 
-    /// Slots have come or gone.
+    /// Requests a new search for victims, because the set of eligible slots has changed.
     pub(crate) fn look_again(&mut self) {
         self.is_worth_a_look = true;
     }
 
-    /// Whether `work` would go on at once.
+    /// Whether `work` can run another step immediately.
     pub(crate) fn is_busy(&self) -> bool {
         self.cleaner.next_step().is_some_and(|next| match next {
             Next::Look => self.pace.may_look(self.urgency),
@@ -88,7 +89,7 @@ impl Cleaning {
         })
     }
 
-    /// When `work` may go on although nothing else happens.
+    /// When the rate limiter allows the next step of `work`, if it is blocking one.
     pub(crate) fn next_due_us(&self) -> Option<u64> {
         match self.cleaner.next_step().filter(|_| !self.is_busy())? {
             Next::Look => self.pace.calm_from_us(),
@@ -97,21 +98,22 @@ impl Cleaning {
         }
     }
 
-    /// The disk has answered.
+    /// Handles the completion of a read from a victim slot.
     pub(crate) fn arrived(&mut self, result: io::Result<Done>) {
         self.cleaner.arrived(result);
     }
 
-    /// A batch is durable.
+    /// Records that batch `id` is durable at `location`.
     pub(crate) fn placed(&mut self, id: u64, location: Location) {
         self.cleaner.placed(id, location);
     }
 
-    /// Whether `work` has something to do, now that so much has been written and slots are wanted or not.
+    /// Updates the rate limiter and returns whether `work` has something to do. `written_bytes` is
+    /// the total written to the log, and `is_starved` means that slots are short.
     pub(crate) fn is_due(&mut self, now_us: u64, written_bytes: u64, is_starved: bool) -> bool {
         self.urgency = if is_starved { Urgency::Full } else { Urgency::Steady };
         if is_starved && now_us >= self.look_due_us {
-            // What is deleted makes victims, and hardly any log.
+            // Deletes create victims while writing almost nothing to the log, so search on a timer.
             self.is_worth_a_look = true;
             self.look_due_us = now_us.saturating_add(FULL_LOOK_US);
         }
@@ -124,9 +126,9 @@ impl Cleaning {
         self.is_on() && self.is_worth_a_look
     }
 
-    /// One step of a run, or a look whether one should begin.
+    /// Runs one step of the current run, or searches for victims if there is no run.
     ///
-    /// Requires: it is due.
+    /// Requires: `is_due` returned true.
     pub(crate) fn work(&mut self, index: &mut dyn ValueIndex, context: &mut CleanContext<'_>) {
         if !self.cleaner.is_running() {
             return self.look(index, context);
@@ -155,7 +157,7 @@ impl Cleaning {
         }
     }
 
-    /// Begins a run if too much is dead.
+    /// Begins a run if the eligible slots contain too much dead data.
     fn look(&mut self, index: &dyn ValueIndex, context: &mut CleanContext<'_>) {
         (self.is_worth_a_look, self.looked_bytes) = (false, context.written_bytes);
         let candidates = context.slots.held().filter(|(slot, _)| !self.cleaner.spares(*slot));
@@ -179,7 +181,8 @@ impl Cleaning {
     }
 }
 
-/// A victim counts as read from the first step of its run to the last.
+/// Applies `change` (`begin_read` or `end_read`) to each victim. Victims count as being read for
+/// the whole run, which prevents their reuse.
 fn hold(slots: &mut SlotTable, victims: &[u32], change: fn(&mut SlotTable, u32)) {
     for slot in victims {
         change(slots, *slot);
