@@ -5,4 +5,4 @@
 
 use libfuzzer_sys::fuzz_target;
 
-fuzz_target!(|data: &[u8]| server::fuzzing::backup_decode(data));
+fuzz_target!(|data: &[u8]| backup::backup_decode(data));

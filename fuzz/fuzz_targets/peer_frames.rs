@@ -7,4 +7,4 @@
 
 use libfuzzer_sys::fuzz_target;
 
-fuzz_target!(|data: &[u8]| server::fuzzing::peer_frames(data));
+fuzz_target!(|data: &[u8]| replica::fuzzing::peer_frames(data));

@@ -1,24 +1,24 @@
 //! Fuzzes the decoder for the state in a checkpoint or snapshot, with arbitrary bytes in chunks of
 //! any size. The result must be an error, or a state with a correct hash that re-encodes to the
 //! same bytes.
-//! \n`server/tests/state_machine/corpus.rs` replays the committed corpus.
+//! \n`server/state/tests/state_machine/corpus.rs` replays the committed corpus.
 
 #![no_main]
 #![allow(dead_code, reason = "each target uses a part of what they share")]
 
-#[path = "../../server/tests/state_machine/fuzzing.rs"]
+#[path = "../../server/state/tests/state_machine/fuzzing.rs"]
 mod fuzzing;
-#[path = "../../server/tests/state_machine/generator.rs"]
+#[path = "../../server/state/tests/state_machine/generator.rs"]
 mod generator;
-#[path = "../../server/tests/state_machine/harness.rs"]
+#[path = "../../server/state/tests/state_machine/harness.rs"]
 mod harness;
-#[path = "../../server/tests/state_machine/model.rs"]
+#[path = "../../server/state/tests/state_machine/model.rs"]
 mod model;
-#[path = "../../server/tests/state_machine/model_locks.rs"]
+#[path = "../../server/state/tests/state_machine/model_locks.rs"]
 mod model_locks;
-#[path = "../../server/tests/state_machine/portions.rs"]
+#[path = "../../server/state/tests/state_machine/portions.rs"]
 mod portions;
-#[path = "../../server/tests/state_machine/trial.rs"]
+#[path = "../../server/state/tests/state_machine/trial.rs"]
 mod trial;
 
 use libfuzzer_sys::fuzz_target;

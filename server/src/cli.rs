@@ -8,15 +8,16 @@ use std::process::ExitCode;
 use std::sync::LazyLock;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
-
-use crate::commands::access::{can_i, role, user};
-use crate::commands::connect::settle_leading_options;
-use crate::commands::outcome::{Exit, Failure};
-use crate::commands::{
-    backup, cert, compact, completions, config, count, debug, del, dev, doctor, elect, exec, get,
-    history, lock, locks, member, put, range, serve, session, status, tail, top, txn, wal, watch,
+use ctl::access::{can_i, role, user};
+use ctl::connect::settle_leading_options;
+use ctl::outcome::{Exit, Failure};
+use ctl::{
+    cert, compact, completions, count, del, elect, exec, get, history, lock, locks, put, range,
+    session, status, tail, top, txn, watch,
 };
-use crate::state_machine::SUPPORTED_LEVEL;
+use state::SUPPORTED_LEVEL;
+
+use crate::commands::{config, debug, dev, doctor, member, serve, wal};
 
 mod groups;
 

@@ -1,42 +1,12 @@
-//! The `holdfast` subcommands, one per module, and the helpers that they share.
+//! The commands that run a node or open its data directory, one per file. The commands that only
+//! act as a client are in the `ctl` and `backup` crates.
 
-pub mod access;
-pub mod backup;
-pub mod cert;
-pub mod compact;
-pub mod completions;
 pub mod config;
-pub mod connect;
-pub mod count;
-mod date;
 pub mod debug;
-pub mod del;
 pub mod dev;
 pub mod doctor;
-pub mod elect;
-pub mod events;
-pub mod exec;
-pub mod get;
-pub mod history;
-mod hold;
-pub mod lock;
 mod lock_wait;
-pub mod locks;
 pub mod member;
-pub mod outcome;
-pub mod output;
-pub mod put;
-pub mod range;
 pub mod serve;
-pub mod session;
 pub mod settings;
-pub mod shell;
-pub mod signals;
-pub mod status;
-pub mod table;
-pub mod tail;
-pub mod terminal;
-pub mod top;
-pub mod txn;
 pub mod wal;
-pub mod watch;

@@ -7,16 +7,16 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use client::{Client, ClientOptions};
+use ctl::outcome::{Exit, Failure};
+use ctl::output::Output;
+use ctl::signals::Signals;
+use node::config::{IoBackend, unknown_variables};
 use tokio::time::timeout;
 
 use self::home::Home;
 use self::nodes::Nodes;
 use self::plan::Plan;
 use self::watch::{Leader, LeaderWatch};
-use crate::commands::outcome::{Exit, Failure};
-use crate::commands::output::Output;
-use crate::commands::signals::Signals;
-use crate::config::{IoBackend, unknown_variables};
 
 mod home;
 mod nodes;

@@ -7,12 +7,19 @@ use serde_json::Value;
 
 mod image;
 
-const PUBLISHED: [&str; 6] = [
+const PUBLISHED: [&str; 13] = [
+    "holdfast-backup",
     "holdfast-client",
+    "holdfast-ctl",
     "holdfast-engine",
+    "holdfast-node",
     "holdfast-protocol",
     "holdfast-raft",
+    "holdfast-replica",
     "holdfast-server",
+    "holdfast-service",
+    "holdfast-state",
+    "holdfast-support",
     "holdfast-tls",
 ];
 

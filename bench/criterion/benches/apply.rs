@@ -4,9 +4,7 @@
 use bytes::{Bytes, BytesMut};
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
 use engine::Location;
-use server::state_machine::{
-    Command, EntryBuilder, Loaded, Origin, Restorer, State, ViewProgress, encode_command,
-};
+use state::{Command, EntryBuilder, Loaded, Origin, Restorer, State, ViewProgress, encode_command};
 use std::hint::black_box;
 
 const KEYS: u64 = 100_000;
@@ -81,7 +79,7 @@ fn applying(criterion: &mut Criterion) {
 
     group.bench_function("decode_only", |bencher| {
         bencher.iter(|| {
-            let reader = server::state_machine::EntryReader::open(next.next().expect("a cycle"));
+            let reader = state::EntryReader::open(next.next().expect("a cycle"));
             reader.expect("a sound entry").commands().count()
         });
     });

@@ -5,9 +5,9 @@ use std::fs;
 use std::path::Path;
 
 use clap::{Arg, Command, CommandFactory};
+use node::config::{NodeConfig, SETTINGS};
 
 use super::Cli;
-use crate::config::{NodeConfig, SETTINGS};
 
 const INTERFACE: &str = include_str!("interface-0.1.1.txt");
 

@@ -4,15 +4,15 @@ use std::fmt::Display;
 use std::io::{ErrorKind, Write};
 
 use clap::Subcommand;
+use ctl::outcome::{Exit, Failure};
+use ctl::output::{Format, Output, OutputArgs, json_text};
+use node::NodeError;
+use node::config::{NodeConfig, unknown_variables};
+use node::preflight::{self, Severity};
 use serde_json::json;
 
-use super::outcome::{Exit, Failure};
-use super::output::{Format, Output, OutputArgs, json_text};
 use super::serve::{failure, issue_failure, refuse};
 use super::settings::ConfigArgs;
-use crate::config::{NodeConfig, unknown_variables};
-use crate::node::NodeError;
-use crate::node::preflight::{self, Severity};
 
 const LONG_ABOUT: &str = "\
 Validates or prints the configuration that `holdfast serve` would use, without starting a node.

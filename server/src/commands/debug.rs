@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 
 use clap::Subcommand;
+use ctl::connect::ConnectArgs;
+use ctl::outcome::{Exit, Failure};
 
-use super::connect::ConnectArgs;
-use super::outcome::{Exit, Failure};
 use super::settings::ConfigArgs;
 
 mod bundle;

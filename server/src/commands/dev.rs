@@ -2,9 +2,10 @@
 
 use std::path::PathBuf;
 
-use super::connect::block_on;
-use super::outcome::{Exit, Failure};
-use crate::config::IoBackend;
+use ctl::connect::block_on;
+use ctl::outcome::{Exit, Failure};
+use node::config::IoBackend;
+
 use crate::dev;
 
 const LONG_ABOUT: &str = "\

@@ -1,16 +1,17 @@
 //! `holdfast doctor`: checks whether this machine is suitable for running a node.
 
-use super::connect::{ConnectArgs, block_on};
-use super::outcome::{Exit, Failure};
-use super::output::{Format, Output, OutputArgs};
+use ctl::connect::{ConnectArgs, block_on};
+use ctl::outcome::{Exit, Failure};
+use ctl::output::{Format, Output, OutputArgs};
+use node::NodeError;
+use node::config::{Loaded, Mistakes, NodeConfig};
+use node::ports::Ports;
+use node::preflight::{self, Issue, Severity};
+use support::certificates::{self, Age};
+use support::clock::Clock;
+
 use super::serve::failure;
 use super::settings::ConfigArgs;
-use crate::certificates::{self, Age};
-use crate::clock::Clock;
-use crate::config::{Loaded, Mistakes, NodeConfig};
-use crate::node::NodeError;
-use crate::node::preflight::{self, Issue, Severity};
-use crate::ports::Ports;
 
 pub(super) mod finding;
 mod machine;

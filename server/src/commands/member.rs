@@ -4,16 +4,16 @@ use std::future::Future;
 use std::time::Duration;
 
 use client::{Client, MemberChange, MemberRole, MemberStatus, Members};
+use ctl::connect::{ConnectArgs, block_on};
+use ctl::hold::notice;
+use ctl::outcome::{Exit, Failure};
+use ctl::output::{ListFormat, ListOutputArgs, Output, OutputArgs};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use self::progress::Progress;
 use self::reachable::{Change, ForceArgs, ForceVoteArgs, minority_commit_warning};
 use self::report::Report;
-use super::connect::{ConnectArgs, block_on};
-use super::hold::notice;
-use super::outcome::{Exit, Failure};
-use super::output::{ListFormat, ListOutputArgs, Output, OutputArgs};
 
 mod copies;
 mod offline;

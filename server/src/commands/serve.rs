@@ -4,18 +4,18 @@ use std::error::Error;
 use std::io::{self, ErrorKind, IsTerminal};
 use std::sync::Arc;
 
+use ctl::exec::ParentArgs;
+use ctl::outcome::{Exit, Failure};
+use ctl::shell;
 use engine::OpenError;
+use node::config::{Loaded, LogFormat};
+use node::log_output::{self, LogOutput};
+use node::preflight::{self, Issue, Severity};
+use node::shutdown::Stop;
+use node::{self, NodeError};
+use replica::ReplicaError;
 
-use super::exec::ParentArgs;
-use super::outcome::{Exit, Failure};
 use super::settings::ConfigArgs;
-use super::shell;
-use crate::config::{Loaded, LogFormat};
-use crate::log_output::{self, LogOutput};
-use crate::node::preflight::{self, Issue, Severity};
-use crate::node::{self, NodeError};
-use crate::replica::ReplicaError;
-use crate::shutdown::Stop;
 
 const LONG_ABOUT: &str = "\
 Runs one node of a cluster until it receives SIGTERM or SIGINT (Ctrl-C).

@@ -4,9 +4,8 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 use clap::{Arg, ArgMatches};
-
-use super::outcome::Failure;
-use crate::config::{Loaded, Mistakes, SETTINGS};
+use ctl::outcome::Failure;
+use node::config::{Loaded, Mistakes, SETTINGS};
 
 /// The `--config` flag and one flag for each node setting.
 #[derive(Debug, clap::Args)]

@@ -5,14 +5,14 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use clap::Subcommand;
+use ctl::outcome::{Exit, Failure};
+use ctl::output::OutputArgs;
 use engine::disk::offline::OfflineDisk;
 use engine::{Hole, HoleFate, Inspection, LockWait, LookLock, OpenError, SegmentKind};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::Value;
 
 use super::lock_wait;
-use super::outcome::{Exit, Failure};
-use super::output::OutputArgs;
 
 mod dump;
 mod operations;

@@ -4,10 +4,9 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use ctl::outcome::Failure;
+use node::config::NODES_MAX;
 use tempfile::TempDir;
-
-use crate::commands::outcome::Failure;
-use crate::config::NODES_MAX;
 
 /// The default number of nodes.
 const NODES_DEFAULT: usize = 3;

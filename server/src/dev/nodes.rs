@@ -9,14 +9,14 @@ use std::process::{ExitStatus, Stdio};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use ctl::exec;
+use ctl::outcome::Failure;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
 use super::home::Home;
 use super::plan::Plan;
-use crate::commands::exec;
-use crate::commands::outcome::Failure;
 
 /// The total time that the nodes get for a graceful shutdown.
 const STOP_TIMEOUT: Duration = Duration::from_secs(15);

@@ -3,9 +3,10 @@
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, TcpListener};
 
+use ctl::outcome::{Exit, Failure};
+use node::config::IoBackend;
+
 use super::Options;
-use crate::commands::outcome::{Exit, Failure};
-use crate::config::IoBackend;
 
 /// The offset of a node's peer port from its client port.
 const PEERS_ABOVE: u16 = 10;

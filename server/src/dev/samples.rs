@@ -4,10 +4,11 @@ use std::env;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
+use ctl::shell;
+
 use super::home::Home;
 use super::nodes::Nodes;
 use super::plan::Plan;
-use crate::commands::shell;
 
 /// Returns example commands, and the locations of the console, the data and the logs.
 pub(super) fn text(plan: &Plan, home: &Home, nodes: &Nodes) -> String {

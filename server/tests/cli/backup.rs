@@ -12,7 +12,7 @@ use tempfile::TempDir;
 use crate::support::{Node, dead_endpoint, holdfast, run, run_with_input};
 
 /// The golden backup file, which contains the keys `city`, `empty` and `ff 00`.
-const GOLDEN: &[u8] = include_bytes!("../golden_backup/backup.hfb");
+const GOLDEN: &[u8] = include_bytes!("../../backup/tests/golden_backup/backup.hfb");
 
 fn path(dir: &TempDir, name: &str) -> String {
     dir.path().join(name).to_str().unwrap().to_owned()

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
-use server::clock::Clock;
+use support::clock::Clock;
 
 use crate::support::{Process, Run, free_ports, holdfast, run};
 

@@ -7,9 +7,9 @@ use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Once, OnceLock};
 
+use ctl::signals::is_ignored;
 use parking_lot::{ReentrantMutex, ReentrantMutexGuard};
 use rustix::process::{Pid, Signal, kill_process};
-use server::commands::signals::is_ignored;
 use socket2::{Domain, Socket, Type};
 use tempfile::TempDir;
 use tokio::signal::unix::SignalKind;

@@ -43,7 +43,7 @@ fn help_says_what_holdfast_is_and_groups_the_commands() {
 #[test]
 fn help_of_serve_names_every_setting_with_its_variable() {
     let help = run(&mut holdfast(&["serve", "--help"])).expect(0, &[]);
-    for setting in server::config::SETTINGS {
+    for setting in node::config::SETTINGS {
         assert!(help.text().contains(&format!("--{}", setting.flag)), "{}", setting.flag);
         assert!(help.text().contains(&setting.env_name()), "{}", setting.flag);
     }
@@ -67,7 +67,7 @@ fn shells_complete_what_is_shown_and_nothing_else() {
 #[test]
 fn version_names_the_release_and_the_feature_level() {
     let version = run(&mut holdfast(&["--version"])).expect(0, &[]);
-    let (text, level) = (version.text(), server::state_machine::SUPPORTED_LEVEL);
+    let (text, level) = (version.text(), state::SUPPORTED_LEVEL);
     assert!(text.starts_with(concat!("holdfast ", env!("CARGO_PKG_VERSION"), " (")), "{text}");
     assert!(text.ends_with(&format!("feature level {level})\n")), "{text}");
 }

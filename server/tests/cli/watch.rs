@@ -5,7 +5,7 @@ use std::process::Stdio;
 
 use rustix::process::Signal;
 use serde_json::{Value, json};
-use server::clock::Clock;
+use support::clock::Clock;
 
 use crate::history::node_with_history;
 use crate::support::{Node, Process, run_with_input};

@@ -13,8 +13,9 @@ use client::core::{Call, Micros};
 use protocol::{
     Condition, Error, ErrorCode, KeyRange, Lifetime, Login, Operation, Origin, Request, Response,
 };
-use server::login::{Caller, Proof, token_hash};
-use server::state_machine::{ADMIN_ROLE, Over, Record, Right, State, Verb, Verbs};
+use service::login::{Caller, Proof};
+use state::{ADMIN_ROLE, Over, Record, Right, State, Verb, Verbs};
+use support::password::token_hash;
 
 use super::chronicle::Chronicle;
 use super::client::Client;

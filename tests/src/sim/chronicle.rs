@@ -8,7 +8,7 @@ use std::fmt;
 
 use bytes::Bytes;
 use protocol::{ChangePosition, Event, Item, Watch};
-use server::state_machine::{ItemRef, OWN_KEYS, RevisionError, State};
+use state::{ItemRef, OWN_KEYS, RevisionError, State};
 
 use super::values::expand;
 

@@ -8,9 +8,9 @@ use bytes::BytesMut;
 use protocol::{
     Error, ErrorCode, HANDSHAKE_BODY_BYTES_MAX, Limits, Login, Request, Response, frame, kind,
 };
-use server::connection::{Budget, Conversation, Frames, Shared, answer_hello};
-use server::login::Caller;
-use server::replica::{Answer, ClientId, ReplyTo};
+use replica::{Answer, ClientId, ReplyTo};
+use service::connection::{Budget, Conversation, Frames, Shared, answer_hello};
+use service::login::Caller;
 
 use super::access;
 use super::network::{ConnId, Host, Network};

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use engine::Recovered;
 use protocol::ErrorCode;
 use raft::{Message, NodeId, Raft};
-use server::peer_message::PeerMessage;
-use server::replica::Answer;
+use replica::Answer;
+use replica::peer_message::PeerMessage;
 
 use super::atlas::Atlas;
 use super::chronicle::Chronicle;

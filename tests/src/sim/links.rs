@@ -10,13 +10,13 @@ use std::collections::BTreeMap;
 
 use bytes::{Bytes, BytesMut};
 use raft::{Lane, Link, LogIndex, NodeId};
-use server::founding::{Founder, Heard, Refusal, Search};
-use server::identity::Charter;
-use server::peer_message::{
+use replica::Input;
+use replica::founding::{Founder, Heard, Refusal, Search};
+use replica::identity::Charter;
+use replica::peer_message::{
     BODY_BYTES_MAX, HELLO_BYTES_MAX, Hello, Parts, PeerMessage, decode, encode, keep_alive,
 };
-use server::replica::Input;
-use server::roster::Roster;
+use replica::roster::Roster;
 
 use super::network::{ConnId, Host, Network, Port};
 use super::random::Random;

@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 
 use raft::{LogIndex, Membership, NodeId, Raft, RoleKind, Voters};
-use server::identity::Member;
-use server::roster::Roster;
+use replica::identity::Member;
+use replica::roster::Roster;
 
 /// Counts of membership events, by name.
 pub type Changes = BTreeMap<&'static str, u64>;

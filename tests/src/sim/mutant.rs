@@ -22,7 +22,7 @@ pub enum Mutant {
     Raft(raft::Mutant),
     /// A bug in the server.
     #[cfg(feature = "mutants")]
-    Server(server::Mutant),
+    Server(state::mutant::Mutant),
 }
 
 impl Mutant {
@@ -38,7 +38,7 @@ impl Mutant {
             all.extend(client::Mutant::ALL.map(Mutant::Client));
             all.extend(engine::Mutant::ALL.map(Mutant::Engine));
             all.extend(raft::Mutant::ALL.map(Mutant::Raft));
-            all.extend(server::Mutant::ALL.map(Mutant::Server));
+            all.extend(state::mutant::Mutant::ALL.map(Mutant::Server));
         }
         all
     }

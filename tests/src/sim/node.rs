@@ -14,20 +14,20 @@ use engine::{Engine, Identity, OnDamage, Recovered};
 use parking_lot::Mutex;
 use protocol::{LeaderHint, Limits};
 use raft::{Lane, Link, LogIndex, Membership, Micros, NodeId, RoleKind};
-use server::connection::{Seats, Shared};
-use server::edge::Clients;
-use server::founding::{Founder, Part};
-use server::identity::{Charter, Member};
-use server::inbox::Inbox;
-use server::log_store::MEMBERSHIP_KIND;
-use server::login::Doorkeeper;
-use server::peer_message::PeerMessage;
-use server::replica::{
+use replica::founding::{Founder, Part};
+use replica::identity::{Charter, Member};
+use replica::log_store::MEMBERSHIP_KIND;
+use replica::peer_message::PeerMessage;
+use replica::roster::Roster;
+use replica::{
     Answer, Finding, HistoryLimits, Input, Loader, Outbox, Renewals, Replica, ReplicaError,
     ReplicaOptions, ReplyTo,
 };
-use server::roster::Roster;
-use server::state_machine::State;
+use service::connection::{Seats, Shared};
+use service::edge::Clients;
+use service::inbox::Inbox;
+use service::login::Doorkeeper;
+use state::State;
 
 use self::memory::Bounds;
 use super::edge::Edge;

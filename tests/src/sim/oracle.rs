@@ -17,8 +17,8 @@
 use std::collections::BTreeMap;
 
 use raft::{AppendOutcome, Message, NodeId, Raft};
-use server::peer_message::PeerMessage;
-use server::replica::Finding;
+use replica::Finding;
+use replica::peer_message::PeerMessage;
 
 use super::members::Members;
 use super::trace::digest;

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use server::state_machine::State;
+use state::State;
 
 /// A session event observed between a node and a client.
 #[derive(Clone, Copy, Debug)]

@@ -16,7 +16,7 @@ use std::path::Path;
 use engine::disk::simulated::{OpKind, SimDisk, SimFaults};
 use engine::format::{BLOCK_BYTES, META_PATH, SEGMENT_HEADER_BYTES, slot_path};
 use engine::{Dumped, FrameView, SegmentKind};
-use server::state_machine::Flip;
+use state::Flip;
 
 use super::ground::Ground;
 use super::nemesis::Blow;

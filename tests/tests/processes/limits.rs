@@ -93,7 +93,7 @@ fn reads_of_large_values_that_are_taken_late_are_all_answered_and_delay_nobody()
 fn client_that_asks_little_and_much_by_turns_gets_every_answer() {
     run(async {
         let dir = tempfile::tempdir().unwrap();
-        let log = "HOLDFAST_LOG=info,server::connection::seats=trace";
+        let log = "HOLDFAST_LOG=info,service::connection::seats=trace";
         let program = script(&format!("export {log}\nexec {PROGRAM} \"$@\""), &dir);
         let mut cluster = Cluster::start(program, 1, &["--slot-bytes", "8MiB"]);
         cluster.leader().await;

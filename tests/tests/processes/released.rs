@@ -13,7 +13,7 @@ use tests::cluster::{Cluster, PATIENCE};
 use super::{PROGRAM, run};
 
 mod release_0_1_1;
-#[path = "../../../server/tests/golden/sha256.rs"]
+#[path = "../../../server/replica/tests/golden/sha256.rs"]
 mod sha256;
 
 fn golden(name: &str) -> PathBuf {

@@ -9,8 +9,8 @@ use std::time::Duration;
 use bench::random::Random;
 use bytes::Bytes;
 use engine::{Options, Status};
-use server::replica::Cleanable;
-use server::state_machine::{Loaded, State};
+use replica::Cleanable;
+use state::{Loaded, State};
 
 use crate::driver::{Driver, entry_of};
 
@@ -61,7 +61,7 @@ pub(crate) struct Store {
     keys: u64,
     numbers: u64,
     pace: Option<Pace>,
-    outcomes: Vec<server::state_machine::Applied>,
+    outcomes: Vec<state::Applied>,
 }
 
 impl Store {

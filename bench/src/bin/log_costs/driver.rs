@@ -11,7 +11,7 @@ use engine::{
     Append, CheckpointOrigin, Engine, Entry, Event, Identity, Options, Position, ReadError, Status,
     open,
 };
-use server::state_machine::{CommandRef, EntryBuilder, Origin, encode_command_ref};
+use state::{CommandRef, EntryBuilder, Origin, encode_command_ref};
 
 /// Bytes pushed to a checkpoint in one turn, as a replica does.
 const PIECE_BYTES: usize = 256 << 10;

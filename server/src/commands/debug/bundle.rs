@@ -8,17 +8,18 @@ use std::io::{ErrorKind, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
+use ctl::connect::{ConnectArgs, block_on};
+use ctl::outcome::{Exit, Failure};
+use ctl::output::Output;
+use ctl::status;
+use node::config::Loaded;
 use serde_json::{Value, json};
+use support::clock::Clock;
 
-use super::super::connect::{ConnectArgs, block_on};
 use super::super::doctor::{self, finding};
-use super::super::outcome::{Exit, Failure};
-use super::super::output::Output;
-use super::super::{member, status, wal};
+use super::super::{member, wal};
 use super::BundleArgs;
 use super::tar::Archive;
-use crate::clock::Clock;
-use crate::config::Loaded;
 
 /// The directory that the files unpack into.
 const DIRECTORY: &str = "holdfast-report";

@@ -6,6 +6,8 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use engine::disk::open::{Backend, Mount, medium_warning, mount};
+use node::config::NodeConfig;
+use node::descriptors::connections_allowed;
 use rustix::fs::statvfs;
 use rustix::process::{Resource, getrlimit};
 use rustix::system::uname;
@@ -14,8 +16,6 @@ use tokio::time::timeout;
 
 use super::finding::Finding;
 use super::writes::{Measured, existing, measure};
-use crate::config::NodeConfig;
-use crate::descriptors::connections_allowed;
 
 /// A median write latency at or above this value suggests a spinning disk or network storage.
 const SLOW_US: u64 = 10_000;

@@ -3,8 +3,9 @@
 use std::fs;
 use std::path::Path;
 
+use node::config::NodeConfig;
+
 use super::finding::Finding;
-use crate::config::NodeConfig;
 
 /// The memory that a node needs besides its configurable buffers and its keys: the 768 MiB of the
 /// manual's sizing guide, less the default sizes of the two caches.

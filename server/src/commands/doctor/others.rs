@@ -7,10 +7,11 @@ use std::net::{TcpStream, ToSocketAddrs};
 use std::thread;
 use std::time::Duration;
 
+use ctl::connect::Cluster;
+use node::config::NodeConfig;
+use support::clock::Clock;
+
 use super::finding::Finding;
-use crate::clock::Clock;
-use crate::commands::connect::Cluster;
-use crate::config::NodeConfig;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 

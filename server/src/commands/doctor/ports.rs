@@ -5,8 +5,9 @@ use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
 
+use node::config::NodeConfig;
+
 use super::finding::Finding;
-use crate::config::NodeConfig;
 
 /// The state code of a listening socket in `/proc/net/tcp`.
 const LISTENS: &str = "0A";

@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use engine::buffer::AlignedBuf;
+use engine::disk::Class;
 use engine::disk::open::{AnyDisk, Backend, open_disk};
-use engine::disk::{Class, Disk, Done, Op, OpenMode, Tag, WriteBuf, WriteSync};
+use engine::disk::{Disk, Done, Op, OpenMode, Tag, WriteBuf, WriteSync};
 use raft::Micros;
-
-use crate::clock::Clock;
+use support::clock::Clock;
 
 /// The size of the smallest log write.
 const BLOCK_BYTES: usize = 4096;

@@ -8,10 +8,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use ctl::connect::Cluster;
 use protocol::{NodeStatus, Role};
 use tokio::time::{Instant, sleep};
-
-use crate::commands::connect::Cluster;
 
 /// Interval between status polls of the other nodes.
 const ASK_EVERY: Duration = Duration::from_millis(200);

@@ -4,23 +4,24 @@ use std::fmt::Display;
 use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
+use ctl::connect::{ConnectArgs, block_on};
+use ctl::outcome::{Exit, Failure};
+use ctl::output::OutputArgs;
+use ctl::shell;
 use engine::disk::offline::OfflineDisk;
 use engine::disk::open::{Backend, open_disk};
 use engine::{DirLock, LookLock, Meta};
 use raft::{DoubtId, LogIndex};
+use replica::identity::Charter;
 use serde_json::json;
+use support::random::random;
 use tokio::time::Instant;
 
 use self::aside::OldLog;
 use super::copies::{self, Verdict};
 use super::owner::OwnerArgs;
 use super::report::Report;
-use crate::commands::connect::{ConnectArgs, block_on};
-use crate::commands::outcome::{Exit, Failure};
-use crate::commands::output::OutputArgs;
-use crate::commands::{lock_wait, shell};
-use crate::identity::Charter;
-use crate::node::random;
+use crate::commands::lock_wait;
 
 mod aside;
 

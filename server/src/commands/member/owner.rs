@@ -7,10 +7,9 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use ctl::outcome::Failure;
 use rustix::process::{Gid, Uid, geteuid};
 use rustix::thread::{capabilities, set_capabilities, set_thread_res_gid, set_thread_res_uid};
-
-use crate::commands::outcome::Failure;
 
 /// The flag of every command that writes to a data directory.
 #[derive(Clone, Copy, Debug, clap::Args)]

@@ -3,11 +3,10 @@
 use std::time::Duration;
 
 use client::{MemberStatus, Members};
+use ctl::hold::notice;
 use indicatif::{ProgressBar, ProgressStyle};
 use protocol::PeerState;
 use tokio::time::Instant;
-
-use crate::commands::hold::notice;
 
 /// How long a node may stay disconnected before a warning. A newly added node connects well within
 /// this time.

@@ -6,12 +6,12 @@
 use std::time::Duration;
 
 use client::{Client, MemberRole, MemberStatus, Members};
+use ctl::hold::notice;
+use ctl::outcome::Failure;
 use raft::{Quorums, VOTERS_MAX};
 use tokio::time::Instant;
 
 use super::{member, wait};
-use crate::commands::hold::notice;
-use crate::commands::outcome::Failure;
 
 /// How long a voter that has just started is given to connect to the leader.
 const CONNECT_GRACE: Duration = Duration::from_secs(1);

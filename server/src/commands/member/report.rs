@@ -1,9 +1,8 @@
 //! The result of a `member` command, in both output formats.
 
+use ctl::outcome::{Exit, Failure};
+use ctl::output::{Format, Output, OutputArgs};
 use serde_json::Value;
-
-use crate::commands::outcome::{Exit, Failure};
-use crate::commands::output::{Format, Output, OutputArgs};
 
 /// Describes a completed change.
 pub(super) struct Report {

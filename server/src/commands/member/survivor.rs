@@ -3,15 +3,15 @@
 
 use std::path::PathBuf;
 
+use ctl::outcome::{Exit, Failure};
+use ctl::output::OutputArgs;
+use node::survivor::{self, Survivor, SurvivorError};
 use serde_json::json;
 
 use super::offline::check_is_data;
 use super::owner::OwnerArgs;
 use super::report::Report;
 use crate::commands::lock_wait;
-use crate::commands::outcome::{Exit, Failure};
-use crate::commands::output::OutputArgs;
-use crate::survivor::{self, Survivor, SurvivorError};
 
 const ABOUT: &str = "\
 Create a single-node cluster for disaster recovery after quorum loss.

@@ -1,10 +1,9 @@
 //! Renders the member list as a table or as JSON.
 
 use client::{MemberRole, MemberStatus, Members};
+use ctl::table::Table;
 use protocol::PeerState;
 use serde_json::{Value, json};
-
-use crate::commands::table::Table;
 
 const HEADINGS: [&str; 6] = ["NODE", "ROLE", "LAG", "STATE", "CLIENTS", "PEERS"];
 

@@ -2,16 +2,17 @@
 
 use std::ops::ControlFlow;
 
+use ctl::outcome::{Exit, Failure};
+use ctl::output::{Format, Output};
 use engine::{
     Dumped, FrameView, HardState, HoleView, Position, RecordView, SegmentKind, SegmentView,
 };
+use replica::peer_message::kind_of;
 use serde_json::{Map, Value, json};
+use state::{CommandRef, EntryReader};
+use support::json::insert_bytes;
 
-use super::super::outcome::{Exit, Failure};
-use super::super::output::{Format, Output, insert_bytes};
 use super::{CommonArgs, Looked, State, kind_name, operations, unreadable};
-use crate::peer_message::kind_of;
-use crate::state_machine::{CommandRef, EntryReader};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {

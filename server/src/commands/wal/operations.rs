@@ -2,9 +2,8 @@
 
 use protocol::{Condition, Lifetime};
 use serde_json::{Map, Value};
-
-use crate::commands::output::insert_bytes;
-use crate::state_machine::{ConditionRef, Operation, Operations, Placed};
+use state::{ConditionRef, Operation, Operations, Placed};
+use support::json::insert_bytes;
 
 /// A summary of an operation. Values are shown only by their length.
 struct Named<'a> {

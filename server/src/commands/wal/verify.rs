@@ -2,14 +2,14 @@
 
 use std::fmt::Write;
 
+use ctl::outcome::{Exit, Failure};
+use ctl::output::{Format, Output};
 use engine::{
     CheckpointInfo, Damage, HeldSegment, Hole, HoleFate, Inspection, OpenError, SegmentKind,
     TornTail,
 };
 use serde_json::{Value, json};
 
-use super::super::outcome::{Exit, Failure};
-use super::super::output::{Format, Output};
 use super::{CommonArgs, Looked, State, kind_name};
 
 /// The advice for a corrupt log. Repair needs peers, and only a running node knows whether it has

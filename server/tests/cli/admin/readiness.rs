@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use client::{Client, ClientOptions, Tls};
 use protocol::ErrorCode;
-use server::connection::probe;
+use support::readiness_probe as probe;
 use tempfile::TempDir;
 
 use super::{get, watched};

@@ -14,9 +14,9 @@ const DEBUG_ALLOWED: &[(&str, &str)] = &[
     ("client/src/client.rs", "{response:?}"),
     ("client/src/core/sessions.rs", "{other:?}"),
     ("client/src/transaction.rs", "reply.results"),
-    ("server/src/commands/connect.rs", "{response:?}"),
-    ("server/src/commands/hold/renewal.rs", "{response:?}"),
-    ("server/src/commands/txn/report.rs", "{result:?}"),
+    ("server/ctl/src/connect.rs", "{response:?}"),
+    ("server/ctl/src/hold/renewal.rs", "{response:?}"),
+    ("server/ctl/src/txn/report.rs", "{result:?}"),
 ];
 
 /// One macro call or attribute.

@@ -5,7 +5,7 @@ use std::path::Path;
 use engine::HoleFate;
 use engine::format::META_PATH;
 use raft::{DoubtId, LogIndex, NodeId};
-use server::identity::Charter;
+use replica::identity::Charter;
 
 use super::Node;
 use crate::sim::rot::durable_copy;

@@ -1,0 +1,307 @@
+//! The backup file format: a header, blocks of records in key order, and a trailer.
+//! `docs/internals/backup-format.md` specifies the layout.
+//!
+//! The reader treats the file as untrusted: every part has a checksum, and the trailer records the
+//! totals. It holds one block in memory at a time, and allocates only as data arrives.
+#![deny(clippy::indexing_slicing)]
+
+use std::io::{self, Read, Write};
+
+use bytes::{Buf, BufMut, Bytes};
+use protocol::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+
+const MAGIC: [u8; 8] = *b"hfbackup";
+/// The format version that this release writes, and the only one that it reads.
+const VERSION: u32 = 1;
+const HEADER_BYTES: usize = 56;
+/// Size of a block header: the length of the records, the record count and the checksum.
+const HEAD_BYTES: usize = 12;
+const CHECKSUM_BYTES: usize = 4;
+/// Size of a record header: the key length, the value length and the expiry time.
+const RECORD_HEAD_BYTES: usize = 14;
+/// Size limit of a block. Only a block with a single record may exceed it.
+const BLOCK_BYTES: usize = 1 << 20;
+const BLOCK_BYTES_MAX: usize = RECORD_HEAD_BYTES + KEY_BYTES_MAX + VALUE_BYTES_MAX;
+const END_BYTES: usize = 16;
+
+const _: () = assert!(BLOCK_BYTES <= BLOCK_BYTES_MAX && END_BYTES <= BLOCK_BYTES);
+const _: () = assert!(KEY_BYTES_MAX <= u16::MAX as usize);
+
+/// The backup header, which identifies the source cluster and revision.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Header {
+    /// The id of the source cluster.
+    pub(crate) cluster: u128,
+    /// The revision at which the backup was taken.
+    pub(crate) revision: u64,
+    /// The highest fencing token that the cluster had granted.
+    pub(crate) token: u64,
+    /// When the backup started, in milliseconds since the Unix epoch.
+    pub(crate) made_ms: u64,
+}
+
+/// The key and byte counts of a backup.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Totals {
+    /// The number of keys.
+    pub(crate) keys: u64,
+    /// The total size of all keys and values.
+    pub(crate) bytes: u64,
+}
+
+impl Totals {
+    pub(crate) fn add(&mut self, record: &Record) {
+        self.keys += 1;
+        self.bytes += record.bytes() as u64;
+    }
+}
+
+/// One key and its value in a backup.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Record {
+    pub(crate) key: Bytes,
+    pub(crate) value: Bytes,
+    /// The expiry time in milliseconds since the Unix epoch, or 0 if the key has no TTL.
+    pub(crate) expires_ms: u64,
+}
+
+impl Record {
+    /// The combined size of the key and the value.
+    pub(crate) fn bytes(&self) -> usize {
+        self.key.len() + self.value.len()
+    }
+}
+
+/// An error from reading or validating a backup.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum BackupError {
+    #[error("not a holdfast backup")]
+    NotABackup,
+    #[error("the backup has format version {found}, but this release reads only version {VERSION}")]
+    Version { found: u32 },
+    #[error("the backup is truncated: it ends after {bytes} bytes")]
+    Cut { bytes: u64 },
+    #[error("the backup is corrupt: the block at byte {at} {problem}")]
+    Damaged { at: u64, problem: &'static str },
+    #[error("cannot read the backup: {0}")]
+    Read(#[from] io::Error),
+}
+
+/// Encodes records in the backup format.
+pub(crate) struct Writer<W> {
+    to: W,
+    /// The encoded records of the block being built.
+    records: Vec<u8>,
+    count: u32,
+    totals: Totals,
+}
+
+impl<W: Write> Writer<W> {
+    pub(crate) fn begin(mut to: W, header: &Header) -> io::Result<Writer<W>> {
+        let mut bytes = Vec::with_capacity(HEADER_BYTES);
+        bytes.put_slice(&MAGIC);
+        bytes.put_u32_le(VERSION);
+        bytes.put_u128_le(header.cluster);
+        bytes.put_u64_le(header.revision);
+        bytes.put_u64_le(header.token);
+        bytes.put_u64_le(header.made_ms);
+        bytes.put_u32_le(crc32fast::hash(&bytes));
+        to.write_all(&bytes)?;
+        Ok(Writer { to, records: Vec::new(), count: 0, totals: Totals::default() })
+    }
+
+    /// The totals of the records pushed so far.
+    pub(crate) fn totals(&self) -> Totals {
+        self.totals
+    }
+
+    /// Appends a record. Keys must be pushed in ascending order, and the key and value must be
+    /// within the protocol's size limits.
+    pub(crate) fn push(&mut self, record: &Record) -> io::Result<()> {
+        let Record { key, value, expires_ms } = record;
+        if self.records.len() + RECORD_HEAD_BYTES + record.bytes() > BLOCK_BYTES {
+            self.write_block()?;
+        }
+        self.records.put_u16_le(u16::try_from(key.len()).expect("a key has at most 4 KiB"));
+        self.records.put_u32_le(u32::try_from(value.len()).expect("a value has at most 8 MiB"));
+        self.records.put_u64_le(*expires_ms);
+        self.records.put_slice(key);
+        self.records.put_slice(value);
+        self.count += 1;
+        self.totals.add(record);
+        Ok(())
+    }
+
+    /// Writes the last block and the trailer, and returns the totals.
+    pub(crate) fn finish(mut self) -> io::Result<Totals> {
+        self.write_block()?;
+        self.records.put_u64_le(self.totals.keys);
+        self.records.put_u64_le(self.totals.bytes);
+        self.write_part()?;
+        self.to.flush()?;
+        Ok(self.totals)
+    }
+
+    fn write_block(&mut self) -> io::Result<()> {
+        if self.count > 0 { self.write_part() } else { Ok(()) }
+    }
+
+    fn write_part(&mut self) -> io::Result<()> {
+        let mut head = Vec::with_capacity(HEAD_BYTES);
+        head.put_u32_le(u32::try_from(self.records.len()).expect("a block has at most 9 MiB"));
+        head.put_u32_le(self.count);
+        head.put_u32_le(checksum(&head, &self.records));
+        self.to.write_all(&head)?;
+        self.to.write_all(&self.records)?;
+        self.records.clear();
+        self.count = 0;
+        Ok(())
+    }
+}
+
+fn checksum(head: &[u8], records: &[u8]) -> u32 {
+    let mut checksum = crc32fast::Hasher::new();
+    checksum.update(head);
+    checksum.update(records);
+    checksum.finalize()
+}
+
+/// Reads a backup, block by block.
+pub(crate) struct Reader<R> {
+    from: R,
+    /// The number of bytes read so far.
+    at: u64,
+    header: Header,
+    totals: Totals,
+    last_key: Bytes,
+}
+
+impl<R: Read> Reader<R> {
+    pub(crate) fn open(from: R) -> Result<Reader<R>, BackupError> {
+        let header = Header { cluster: 0, revision: 0, token: 0, made_ms: 0 };
+        let (totals, last_key) = (Totals::default(), Bytes::new());
+        let mut reader = Reader { from, at: 0, header, totals, last_key };
+        reader.header = reader.read_header()?;
+        Ok(reader)
+    }
+
+    pub(crate) fn header(&self) -> &Header {
+        &self.header
+    }
+
+    /// Returns the records of the next block, which is never empty, or `None` after validating the
+    /// trailer.
+    pub(crate) fn next(&mut self) -> Result<Option<Vec<Record>>, BackupError> {
+        let at = self.at;
+        let damaged = |problem| BackupError::Damaged { at, problem };
+        let head = self.take(HEAD_BYTES)?;
+        let (lengths, mut stated) = head.split_at(HEAD_BYTES - CHECKSUM_BYTES);
+        let mut fields = lengths;
+        let (bytes, count) = (fields.get_u32_le() as usize, fields.get_u32_le());
+        if bytes > BLOCK_BYTES_MAX {
+            return Err(damaged("exceeds the maximum block size"));
+        }
+        let records = self.take(bytes)?;
+        if checksum(lengths, &records) != stated.get_u32_le() {
+            return Err(damaged("fails its checksum"));
+        }
+        if count == 0 {
+            return self.check_end(at, &records).map(|()| None);
+        }
+        let records = self.decode(count, Bytes::from(records));
+        records.map(Some).ok_or_else(|| damaged("has malformed or unsorted records"))
+    }
+
+    /// Reads and validates the remaining blocks, passing the running totals to `each` after every
+    /// block.
+    pub(crate) fn read_all(&mut self, mut each: impl FnMut(Totals)) -> Result<Totals, BackupError> {
+        while self.next()?.is_some() {
+            each(self.totals);
+        }
+        Ok(self.totals)
+    }
+
+    fn read_header(&mut self) -> Result<Header, BackupError> {
+        let magic = self.take_some(MAGIC.len())?;
+        if !MAGIC.starts_with(&magic) {
+            return Err(BackupError::NotABackup);
+        }
+        if magic.len() < MAGIC.len() {
+            return Err(BackupError::Cut { bytes: self.at });
+        }
+        let rest = self.take(HEADER_BYTES - MAGIC.len())?;
+        let (fields, mut stated) = rest.split_at(rest.len() - CHECKSUM_BYTES);
+        if checksum(&magic, fields) != stated.get_u32_le() {
+            return Err(BackupError::Damaged { at: 0, problem: "fails its checksum" });
+        }
+        let mut fields = fields;
+        match fields.get_u32_le() {
+            VERSION => {}
+            found => return Err(BackupError::Version { found }),
+        }
+        Ok(Header {
+            cluster: fields.get_u128_le(),
+            revision: fields.get_u64_le(),
+            token: fields.get_u64_le(),
+            made_ms: fields.get_u64_le(),
+        })
+    }
+
+    /// Decodes a block. Returns `None` unless `bytes` holds exactly `count` records whose keys
+    /// continue in ascending order.
+    fn decode(&mut self, count: u32, mut bytes: Bytes) -> Option<Vec<Record>> {
+        let mut records = Vec::new();
+        for _ in 0..count {
+            let key_bytes = usize::from(bytes.try_get_u16_le().ok()?);
+            let value_bytes = bytes.try_get_u32_le().ok()? as usize;
+            let expires_ms = bytes.try_get_u64_le().ok()?;
+            if key_bytes + value_bytes > bytes.len() || value_bytes > VALUE_BYTES_MAX {
+                return None;
+            }
+            let (key, value) = (bytes.split_to(key_bytes), bytes.split_to(value_bytes));
+            if key <= self.last_key || key_bytes > KEY_BYTES_MAX {
+                return None;
+            }
+            self.last_key = key.clone();
+            let record = Record { key, value, expires_ms };
+            self.totals.add(&record);
+            records.push(record);
+        }
+        bytes.is_empty().then_some(records)
+    }
+
+    /// Validates the trailer, which starts at file offset `at`, and checks that no data follows it.
+    fn check_end(&mut self, at: u64, mut stated: &[u8]) -> Result<(), BackupError> {
+        let damaged = |problem| Err(BackupError::Damaged { at, problem });
+        let (Ok(keys), Ok(bytes)) = (stated.try_get_u64_le(), stated.try_get_u64_le()) else {
+            return damaged("is neither a data block nor a valid trailer");
+        };
+        if self.totals != (Totals { keys, bytes }) || !stated.is_empty() {
+            return damaged("has totals that do not match the records");
+        }
+        if !self.take_some(1)?.is_empty() {
+            return damaged("is the trailer, but more data follows it");
+        }
+        Ok(())
+    }
+
+    fn take(&mut self, bytes: usize) -> Result<Vec<u8>, BackupError> {
+        let taken = self.take_some(bytes)?;
+        if taken.len() < bytes { Err(BackupError::Cut { bytes: self.at }) } else { Ok(taken) }
+    }
+
+    /// Reads up to `bytes` bytes, returning fewer only at the end of the file. The buffer grows as
+    /// data arrives, so a corrupt length cannot cause a large allocation.
+    fn take_some(&mut self, bytes: usize) -> Result<Vec<u8>, BackupError> {
+        let mut taken = Vec::new();
+        self.from.by_ref().take(bytes as u64).read_to_end(&mut taken)?;
+        self.at += taken.len() as u64;
+        Ok(taken)
+    }
+}
+
+#[cfg(any(test, feature = "simulated"))]
+pub(crate) mod fuzzing;
+#[cfg(test)]
+#[expect(clippy::indexing_slicing, reason = "an out-of-bounds index fails the test")]
+mod tests;

@@ -1,0 +1,142 @@
+use std::path::Path;
+
+use super::fuzzing::{read, seal};
+use super::*;
+
+const HEADER: Header = Header {
+    cluster: 0x0102_0304_0506_0708_090A_0B0C_0D0E_0F10,
+    revision: 7,
+    token: 3,
+    made_ms: 1_700_000_000_000,
+};
+
+fn record(key: impl Into<Bytes>, value: impl Into<Bytes>) -> Record {
+    Record { key: key.into(), value: value.into(), expires_ms: 0 }
+}
+
+fn records() -> Vec<Record> {
+    let (city, odd) = (record("city", "Berlin"), record(&b"\xff\x00"[..], &b"\r\n\x00"[..]));
+    vec![city, Record { expires_ms: 1_700_000_060_000, ..record("empty", "") }, odd]
+}
+
+fn backup(records: &[Record]) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    let mut writer = Writer::begin(&mut bytes, &HEADER).unwrap();
+    for record in records {
+        writer.push(record).unwrap();
+    }
+    writer.finish().unwrap();
+    bytes
+}
+
+/// The error message from reading an invalid backup.
+fn refusal(bytes: &[u8]) -> String {
+    read(bytes).expect_err("the backup is invalid").to_string()
+}
+
+#[test]
+fn backups_are_read_as_they_were_written_whatever_their_blocks() {
+    let long = vec![b'x'; 700_000];
+    let longest = vec![b'y'; VALUE_BYTES_MAX];
+    let key = vec![b'k'; KEY_BYTES_MAX];
+    let many = vec![
+        record("a", long.clone()),
+        record("b", long),
+        record("c", ""),
+        record(key, longest),
+        record("z", "1"),
+    ];
+    for records in [Vec::new(), records(), many] {
+        let (header, found) = read(&backup(&records)).unwrap();
+        assert_eq!(header, HEADER);
+        assert_eq!(found, records);
+    }
+}
+
+/// `HOLDFAST_REWRITE_GOLDEN=1` regenerates the golden file. Review the diff afterwards.
+#[test]
+fn backups_keep_their_bytes() {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden_backup/backup.hfb");
+    let bytes = backup(&records());
+    if std::env::var_os("HOLDFAST_REWRITE_GOLDEN").is_some() {
+        std::fs::write(&path, &bytes).unwrap();
+    }
+    assert_eq!(std::fs::read(&path).unwrap(), bytes);
+    let document =
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/internals/backup-format.md");
+    let document = std::fs::read_to_string(document).unwrap();
+    let rows = bytes.chunks(16).map(|row| {
+        let row: Vec<String> = row.iter().map(|byte| format!("{byte:02x}")).collect();
+        row.join(" ") + "\n"
+    });
+    let dump: String = rows.collect();
+    assert!(document.contains(&dump), "the example should read\n{dump}");
+}
+
+#[test]
+fn every_cut_is_noticed_with_the_place() {
+    let bytes = backup(&records());
+    for end in 0..bytes.len() {
+        let expected = format!("the backup is truncated: it ends after {end} bytes");
+        assert_eq!(refusal(&bytes[..end]), expected);
+    }
+}
+
+#[test]
+fn every_flipped_bit_is_noticed() {
+    let bytes = backup(&records());
+    for bit in 0..bytes.len() * 8 {
+        let mut flipped = bytes.clone();
+        flipped[bit / 8] ^= 1 << (bit % 8);
+        let refused = refusal(&flipped);
+        // A flipped bit in a block length can point past the end of the file, which looks like
+        // truncation.
+        let is_named = ["not a holdfast backup", "corrupt: the block at byte", "truncated"];
+        assert!(is_named.iter().any(|named| refused.contains(named)), "{bit}: {refused}");
+    }
+}
+
+#[test]
+fn what_is_sound_by_itself_and_not_where_it_stands_is_refused() {
+    let (one, two) = (backup(&[record("a", "1")]), backup(&[record("a", "1"), record("b", "2")]));
+    let block = &one[HEADER_BYTES..one.len() - HEAD_BYTES - END_BYTES];
+    let end = &one[one.len() - HEAD_BYTES - END_BYTES..];
+    let header = &one[..HEADER_BYTES];
+    let at = HEADER_BYTES;
+    for (parts, expected) in [
+        (vec![header, end], format!("byte {at} has totals that do not match the records")),
+        (vec![header, block, block, end], "has malformed or unsorted records".to_owned()),
+        (vec![&one[..], b"\n"], "is the trailer, but more data follows it".to_owned()),
+        (
+            vec![&two[..two.len() - end.len()], end],
+            "has totals that do not match the records".to_owned(),
+        ),
+    ] {
+        let refused = refusal(&parts.concat());
+        assert!(refused.contains(&expected), "{refused}");
+    }
+}
+
+#[test]
+fn another_format_is_refused_by_its_number() {
+    let mut bytes = backup(&records());
+    bytes[8] = 2;
+    seal(&mut bytes);
+    assert_eq!(
+        refusal(&bytes),
+        "the backup has format version 2, but this release reads only version 1"
+    );
+}
+
+/// A corrupt length of 4 GiB must not allocate 4 GiB.
+#[test]
+fn lengths_beyond_the_limit_are_refused_before_anything_is_read() {
+    let bytes = backup(&[]);
+    let long = [&bytes[..HEADER_BYTES], &[0xff; 12][..]].concat();
+    assert!(refusal(&long).contains("exceeds the maximum block size"));
+}
+
+#[test]
+fn backup_decode_corpus_yields_keys_or_an_error() {
+    support::corpus::replay("backup_decode", 6, super::fuzzing::backup_decode);
+}

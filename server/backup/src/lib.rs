@@ -1,0 +1,147 @@
+//! `holdfast backup`: saves all keys of a cluster to one file, and verifies or restores that file.
+
+use std::fs::File;
+use std::io;
+use std::os::fd::AsFd;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::Subcommand;
+use ctl::outcome::{Exit, Failure};
+use serde_json::{Value, json};
+
+use self::format::{BackupError, Header, Reader, Totals};
+
+mod format;
+mod progress;
+mod restore;
+mod save;
+mod target;
+mod verify;
+
+const LONG_ABOUT: &str = "\
+Save, verify and restore backups.
+
+A backup is a consistent copy of all keys at one revision, taken while the cluster serves \
+requests. A backup includes users and roles, but not sessions, locks or ephemeral keys. For \
+disaster recovery, restore it into an empty cluster.
+
+If FILE is `-`, `save` writes to stdout, and `verify` and `restore` read from stdin.";
+
+const AFTER_HELP: &str = "\
+Examples:
+  holdfast backup save monday.hfb                    back up a running cluster
+  holdfast backup verify monday.hfb                  check the file for corruption
+  holdfast backup restore monday.hfb --endpoints new-1:7400
+  holdfast backup save - | zstd | aws s3 cp - s3://backups/monday.zst
+  aws s3 cp s3://backups/monday.zst - | zstd -d | holdfast backup restore -
+
+Exit codes: 1 if the backup is corrupt, 4 if the cluster to restore into is not empty.";
+
+/// How long a backup or restore keeps retrying after a cluster failure, for example during a leader
+/// election.
+const PATIENCE: Duration = Duration::from_mins(1);
+
+/// Save, verify and restore backups
+#[derive(Debug, clap::Args)]
+#[command(long_about = LONG_ABOUT, after_help = AFTER_HELP)]
+pub struct Args {
+    #[command(subcommand)]
+    action: Action,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// Save a consistent backup of all keys to a file
+    Save(save::Args),
+    /// Check a backup for corruption, and show its size and revision
+    Verify(verify::Args),
+    /// Restore a backup into an empty cluster
+    Restore(restore::Args),
+}
+
+#[cfg(any(test, feature = "simulated"))]
+pub use self::format::fuzzing::backup_decode;
+
+/// Runs `holdfast backup`.
+pub fn run(args: &Args) -> Result<Exit, Failure> {
+    match &args.action {
+        Action::Save(args) => save::run(args),
+        Action::Verify(args) => verify::run(args),
+        Action::Restore(args) => restore::run(args),
+    }
+}
+
+/// An open backup file, or stdin.
+struct Source {
+    file: File,
+    /// The name of the source in error messages.
+    name: String,
+}
+
+impl Source {
+    /// Opens the backup at `path`, or stdin if `path` is `-`.
+    fn open(path: &Path) -> Result<Source, Failure> {
+        let (name, opened) = if path == Path::new("-") {
+            ("stdin".to_owned(), io::stdin().as_fd().try_clone_to_owned().map(File::from))
+        } else {
+            (path.display().to_string(), File::open(path))
+        };
+        match opened {
+            Ok(file) => Ok(Source { file, name }),
+            Err(error) => Err(Failure::failed(format!("cannot read {name}: {error}"))),
+        }
+    }
+
+    /// Returns a reader that starts at the file's current offset.
+    fn reader(&self) -> Result<Reader<File>, Failure> {
+        let file = self.file.try_clone().map_err(BackupError::from);
+        file.and_then(Reader::open).map_err(|error| self.failure(&error))
+    }
+
+    fn failure(&self, error: &BackupError) -> Failure {
+        let failure = Failure::failed(format!("{}: {error}", self.name));
+        match error {
+            BackupError::NotABackup => failure.hint(
+                "if the file is compressed, decompress it: `zstd -dc FILE | holdfast \
+                     backup verify -`",
+            ),
+            BackupError::Version { .. } => {
+                failure.hint("use the holdfast release that wrote the backup")
+            }
+            BackupError::Cut { .. } | BackupError::Damaged { .. } => {
+                failure.hint("use another copy of this backup, or an older backup")
+            }
+            BackupError::Read(_) => failure,
+        }
+    }
+}
+
+/// Summarizes a backup as JSON.
+fn object(header: &Header, totals: Totals) -> Value {
+    json!({
+        "cluster": format!("{:032x}", header.cluster),
+        "revision": header.revision,
+        "fencing_token": header.token,
+        "made_ms": header.made_ms,
+        "keys": totals.keys,
+        "bytes": totals.bytes,
+    })
+}
+
+/// Formats a key count. Reserved keys are counted separately, because users do not see them in
+/// listings.
+fn counted(keys: u64, own_keys: u64) -> String {
+    match own_keys {
+        0 => format!("{keys} keys"),
+        _ => format!("{keys} keys (plus {own_keys} for users and roles)"),
+    }
+}
+
+/// The argument that names a backup.
+#[derive(Clone, Debug, clap::Args)]
+struct FileArgs {
+    /// The backup file; `-` is stdin or stdout
+    #[arg(value_name = "FILE")]
+    file: PathBuf,
+}

@@ -1,0 +1,340 @@
+//! `holdfast backup restore`: loads a backup into an empty cluster.
+
+use std::fs::File;
+use std::io::{Seek, SeekFrom, Write};
+use std::time::Duration;
+
+use client::{Client, Condition, Error, Expect, Lifetime, Operation, Session};
+use ctl::access::ReservedKeys;
+use ctl::connect::{ConnectArgs, block_on, shown};
+use ctl::outcome::{Exit, Failure};
+use ctl::output::{Format, Output, OutputArgs};
+use protocol::{ErrorCode, KEY_TTL_MS_MAX, KEY_TTL_MS_MIN};
+use serde_json::json;
+use state::{OWN_KEYS, Record as OwnKey, ahead_of};
+use support::clock::Clock;
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+use crate::format::{BackupError, Header, Reader, Record, Totals};
+use crate::progress::Progress;
+use crate::{FileArgs, PATIENCE, Source, counted};
+
+/// Maximum number of puts in flight. A session allows twice this number.
+const REQUESTS_MAX: usize = 512;
+const REQUESTS_BYTES_MAX: usize = 8 << 20;
+/// Number of blocks that the reader thread may buffer.
+const BLOCKS_AHEAD: usize = 2;
+
+/// Number of grant, role and token keys per transaction. This count fits the smallest request size
+/// limit that a cluster can have.
+const OWN_KEYS_AT_ONCE: usize = 10;
+
+/// Delay between retries while a new cluster is still forming.
+const PAUSE: Duration = Duration::from_millis(100);
+
+const LEFT_OVER: &str =
+    "if an interrupted restore left these keys, run `holdfast del --all` and restore again";
+const START_AGAIN: &str =
+    "the backup is partially restored; run `holdfast del --all` and restore again";
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    #[command(flatten)]
+    file: FileArgs,
+    /// Do not restore users, roles and tokens
+    #[arg(long)]
+    without_users: bool,
+    #[command(flatten)]
+    connect: ConnectArgs,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+pub(crate) fn run(args: &Args) -> Result<Exit, Failure> {
+    let source = Source::open(&args.file.file)?;
+    let failure = |error: BackupError| source.failure(&error);
+    let start = start_of(&source.file).map_err(failure)?;
+    let mut reader = source.reader()?;
+    let restored = block_on(async {
+        let client = args.connect.cluster()?.client;
+        let revision = go_on_behind(reader.header(), &client).await?;
+        let mut keys = None;
+        if let Some(start) = start {
+            // Verify a regular file in a first pass, so that no key is restored from a corrupt
+            // backup.
+            let progress = Progress::new("checked", None);
+            keys = Some(reader.read_all(|done| progress.show(done)).map_err(failure)?.keys);
+            (&source.file).seek(SeekFrom::Start(start)).map_err(|error| failure(error.into()))?;
+            reader = source.reader()?;
+        }
+        let mut puts = Puts::begin(&client, revision).await?;
+        puts.leaves_own = args.without_users;
+        let put_all = put_all(&source, reader, &mut puts, &Progress::new("restored", keys)).await;
+        put_all.map_err(|failure| cut_off(puts.done, failure))?;
+        Ok(puts.finish().await)
+    })?;
+    let Restored { totals, own_keys, users_note, revision } = restored;
+    if let Some(note) = users_note {
+        // A failed write to stderr cannot be reported anywhere.
+        writeln!(std::io::stderr().lock(), "note: {note}").ok();
+    }
+    let mut output = Output::stdout();
+    match args.output.format {
+        Format::Plain => {
+            let keys = counted(totals.keys - own_keys, own_keys);
+            output.line(&format!("restored {keys}"))?
+        }
+        Format::Json => output
+            .json(&json!({ "keys": totals.keys, "bytes": totals.bytes, "revision": revision }))?,
+    };
+    Ok(Exit::Done)
+}
+
+/// Returns the current offset of a regular file, or `None` for a stream, which can be read only
+/// once. Redirected stdin may start at a nonzero offset.
+fn start_of(mut file: &File) -> Result<Option<u64>, BackupError> {
+    let is_file = file.metadata()?.is_file();
+    Ok(if is_file { Some(file.stream_position()?) } else { None })
+}
+
+/// Advances the revision and the fencing token past any value that the source cluster may have
+/// issued after the backup. Returns the new revision.
+async fn go_on_behind(header: &Header, client: &Client) -> Result<u64, Failure> {
+    let number = ahead_of(header.revision.max(header.token), Clock::start().wall_ms() / 1_000);
+    let begun = Instant::now();
+    let error = loop {
+        match client.jump_ahead(number).await {
+            Ok(revision) => return Ok(revision),
+            // A new cluster rejects the request until all its members have connected.
+            Err(error) if is_young(&error) && begun.elapsed() < client.timeout() => {
+                sleep(PAUSE).await;
+            }
+            Err(error) => break error,
+        }
+    };
+    if let Error::Refused(refusal) = &error
+        && refusal.code == ErrorCode::NotEmpty
+    {
+        let message =
+            format!("{}; a backup can be restored only into an empty cluster", refusal.message);
+        return Err(Failure::new(Exit::ConditionFalse, message).hint(LEFT_OVER));
+    }
+    Err(error.into())
+}
+
+fn is_young(error: &Error) -> bool {
+    error.code() == ErrorCode::UpgradePending
+}
+
+async fn put_all(
+    source: &Source,
+    reader: Reader<File>,
+    puts: &mut Puts,
+    progress: &Progress,
+) -> Result<(), Failure> {
+    let (mut blocks, mut own) = (read_ahead(reader), Vec::new());
+    while let Some(block) = blocks.recv().await {
+        let block = match block {
+            Ok(block) => block,
+            Err(error) => {
+                // Wait for the puts in flight, so that the cluster's contents match the progress
+                // that the error reports.
+                puts.settle().await?;
+                return Err(source.failure(&error));
+            }
+        };
+        for record in block {
+            if *record.key < *OWN_KEYS {
+                puts.put(record).await?;
+            } else if !puts.leaves_own {
+                own.push(record);
+            }
+        }
+        progress.show(puts.done);
+    }
+    puts.settle().await?;
+    puts.put_own(own).await
+}
+
+/// Reads blocks on a separate thread, so that a slow input stream cannot block the session's
+/// keep-alives.
+fn read_ahead(mut reader: Reader<File>) -> mpsc::Receiver<Result<Vec<Record>, BackupError>> {
+    let (blocks, ahead) = mpsc::channel(BLOCKS_AHEAD);
+    std::thread::spawn(move || {
+        while let Some(block) = reader.next().transpose() {
+            let is_last = block.is_err();
+            if blocks.blocking_send(block).is_err() || is_last {
+                break;
+            }
+        }
+    });
+    ahead
+}
+
+/// Writes restored keys to the cluster through a bounded pipeline. The session makes each put
+/// exactly-once, even across a leader change.
+struct Puts {
+    session: Session,
+    under_way: JoinSet<Result<Put, Failure>>,
+    bytes: usize,
+    done: Totals,
+    own_keys: u64,
+    /// Whether to skip users, roles and tokens (`--without-users`).
+    leaves_own: bool,
+    /// Describes the cluster's users once those of the backup are restored.
+    users_note: Option<String>,
+    /// The highest revision seen in a response.
+    revision: u64,
+}
+
+struct Put {
+    bytes: usize,
+    revision: u64,
+}
+
+struct Restored {
+    totals: Totals,
+    /// How many of the restored keys are reserved keys for users and roles.
+    own_keys: u64,
+    users_note: Option<String>,
+    revision: u64,
+}
+
+impl Puts {
+    async fn begin(client: &Client, revision: u64) -> Result<Puts, Failure> {
+        let client = client.with_timeout(client.timeout().max(PATIENCE));
+        let session = client.session(PATIENCE, "backup restore").await?;
+        let (under_way, done) = (JoinSet::new(), Totals::default());
+        Ok(Puts {
+            session,
+            under_way,
+            bytes: 0,
+            done,
+            own_keys: 0,
+            leaves_own: false,
+            users_note: None,
+            revision,
+        })
+    }
+
+    async fn put(&mut self, record: Record) -> Result<(), Failure> {
+        let bytes = record.bytes();
+        while self.under_way.len() >= REQUESTS_MAX
+            || self.bytes > 0 && self.bytes + bytes > REQUESTS_BYTES_MAX
+        {
+            self.take_answer().await?;
+        }
+        self.bytes += bytes;
+        self.done.add(&record);
+        let session = self.session.clone();
+        self.under_way.spawn(async move {
+            let Record { key, value, expires_ms } = record;
+            let revision = if expires_ms == 0 {
+                let put = session.compare_and_set(key.clone(), Expect::Absent, Some(value)).await?;
+                put.swapped.then_some(put.revision)
+            } else {
+                let absent = Operation::Require(Condition::absent(key.clone()));
+                let put = Operation::put_for(life_until(expires_ms), key.clone(), value);
+                match session.transaction([absent, put]).await {
+                    Err(error) if error.code() == ErrorCode::ConditionFailed => None,
+                    put => Some(put?.revision),
+                }
+            };
+            revision.map(|revision| Put { bytes, revision }).ok_or_else(|| {
+                let message =
+                    format!("another client wrote key `{}` during the restore", shown(&key));
+                Failure::new(Exit::ConditionFalse, message)
+            })
+        });
+        Ok(())
+    }
+
+    /// Restores the reserved keys. All user records go last, in one transaction, because the first
+    /// user can enable authentication and lock this client out. Existing users remain, but the
+    /// backup overwrites users of the same name.
+    async fn put_own(&mut self, records: Vec<Record>) -> Result<(), Failure> {
+        self.own_keys = records.len() as u64;
+        if records.is_empty() {
+            return Ok(());
+        }
+        // Read the existing users first: the restore may enable authentication or replace this
+        // client's password.
+        let existing = ReservedKeys::read(self.session.client()).await?;
+        self.users_note = Some(users_note(existing, &records));
+        // User records sort after all other reserved keys.
+        let users = records.partition_point(|record| !record.key.starts_with(&OwnKey::users()));
+        let (others, users) = records.split_at(users);
+        for records in others.chunks(OWN_KEYS_AT_ONCE).chain([users]) {
+            for record in records {
+                self.done.add(record);
+            }
+            let puts = records.iter().map(|Record { key, value, expires_ms }| {
+                let (key, value) = (key.clone(), value.clone());
+                match expires_ms {
+                    0 => Operation::put(key, value),
+                    _ => Operation::put_for(life_until(*expires_ms), key, value),
+                }
+            });
+            if !records.is_empty() {
+                self.revision = self.session.transaction(puts).await?.revision;
+            }
+        }
+        Ok(())
+    }
+
+    async fn take_answer(&mut self) -> Result<(), Failure> {
+        if let Some(put) = self.under_way.join_next().await {
+            let put = put.map_err(|error| Failure::failed(error.to_string()))??;
+            self.bytes -= put.bytes;
+            self.revision = self.revision.max(put.revision);
+        }
+        Ok(())
+    }
+
+    /// Waits for all puts in flight.
+    async fn settle(&mut self) -> Result<(), Failure> {
+        while !self.under_way.is_empty() {
+            self.take_answer().await?;
+        }
+        Ok(())
+    }
+
+    async fn finish(self) -> Restored {
+        // All keys are restored. If the close fails, the session simply expires.
+        self.session.close().await.ok();
+        let Puts { done: totals, own_keys, users_note, revision, .. } = self;
+        Restored { totals, own_keys, users_note, revision }
+    }
+}
+
+/// Describes the result of adding the users and roles of a backup to those of the cluster.
+fn users_note(mut keys: ReservedKeys, restored: &[Record]) -> String {
+    let outcome = if keys.is_empty() {
+        "the cluster now has the users, passwords and tokens of the backup"
+    } else {
+        "the users, roles and tokens of the backup were merged with those of the cluster, and \
+         users that exist in both now have the password from the backup"
+    };
+    keys.extend(restored.iter().map(|record| record.key.clone()));
+    match keys.administrators().join(", ").as_str() {
+        "" => format!("{outcome}; administrators: none"),
+        names => format!("{outcome}; administrators: {names}"),
+    }
+}
+
+/// Converts an expiry time to a TTL. A key that has already expired gets the minimum TTL.
+fn life_until(expires_ms: u64) -> Lifetime {
+    let left_ms = expires_ms.saturating_sub(Clock::start().wall_ms());
+    Lifetime::Millis(left_ms.clamp(KEY_TTL_MS_MIN, KEY_TTL_MS_MAX))
+}
+
+fn cut_off(done: Totals, failure: Failure) -> Failure {
+    let message = format!("the restore failed after about {} keys: {}", done.keys, failure.message);
+    let hint = match &failure.hint {
+        Some(hint) => format!("{hint}; {START_AGAIN}"),
+        None => START_AGAIN.to_owned(),
+    };
+    Failure { message, ..failure }.hint(hint)
+}

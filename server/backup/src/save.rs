@@ -1,0 +1,164 @@
+//! `holdfast backup save`: writes all keys at one revision to a file or stream.
+
+#![expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "any other response type, present or future, is a server bug"
+)]
+
+use std::future::pending;
+use std::io::{self, Write};
+
+use bytes::Bytes;
+use client::{Client, Error, Expiry, KeyRange, RangeItem, RangePage, Scan};
+use ctl::connect::{ConnectArgs, block_on, needs_upgrade, unexpected};
+use ctl::outcome::{Exit, Failure};
+use ctl::output::{Format, Output, OutputArgs};
+use ctl::signals::{Signals, exit_of};
+use protocol::{ErrorCode, Request, Response};
+use state::OWN_KEYS;
+use support::clock::Clock;
+
+use crate::format::{Header, Record, Totals, Writer};
+use crate::progress::Progress;
+use crate::target::Target;
+use crate::{FileArgs, PATIENCE, counted, object};
+
+const NEEDS: &str =
+    "saving a backup requires the `backup` permission: `holdfast role grant ROLE backup`";
+const LEFT_OUT: &str =
+    "warning: users and roles are not in the backup: saving them requires the `backup` permission";
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    #[command(flatten)]
+    file: FileArgs,
+    /// Overwrite an existing file
+    #[arg(long)]
+    force: bool,
+    #[command(flatten)]
+    connect: ConnectArgs,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+pub(crate) fn run(args: &Args) -> Result<Exit, Failure> {
+    // Prompt before the temporary file exists and signals are caught, so that ctrl-C works.
+    args.connect.target()?;
+    let mut target = Target::open(&args.file.file, args.force)?;
+    let is_file = target.is_file();
+    let saved = block_on(async {
+        // Catch signals only when writing a file, so that the temporary file is removed. A stream
+        // needs no cleanup, and a blocked write to it would delay signal handling.
+        let mut signals = if is_file { Some(Signals::catch()?) } else { None };
+        let signal = async {
+            match &mut signals {
+                Some(signals) => signals.next().await,
+                None => pending().await,
+            }
+        };
+        let client = args.connect.cluster()?.client;
+        tokio::select! {
+            saved = save(&client, &mut target) => saved.map(Ok),
+            signal = signal => Ok(Err(exit_of(signal.as_raw()))),
+        }
+    })?;
+    let (header, totals, own_keys) = match saved {
+        Ok(saved) => saved,
+        Err(exit) => return Ok(exit),
+    };
+    target.commit()?;
+    if !is_file {
+        return Ok(Exit::Done);
+    }
+    let mut output = Output::stdout();
+    match args.output.format {
+        Format::Plain => {
+            let keys = counted(totals.keys - own_keys, own_keys);
+            output.line(&format!("saved {keys} at revision {}", header.revision))?
+        }
+        Format::Json => output.json(&object(&header, totals))?,
+    };
+    Ok(Exit::Done)
+}
+
+/// Writes the backup. Returns its header, its totals and the number of reserved keys.
+async fn save(client: &Client, target: &mut Target) -> Result<(Header, Totals, u64), Failure> {
+    let status = match client.call(Request::Status).await? {
+        Response::Status(status) => *status,
+        other => return Err(unexpected(&other)),
+    };
+    let token = greatest_token(client).await?;
+    // The count is a linearizable read, so it fails early without a quorum, before the longer
+    // timeout applies.
+    let keys = client.count(0, KeyRange::all()).await.map_err(Failure::from);
+    let keys = keys.map_err(|it| it.hint_if(ErrorCode::PermissionDenied, NEEDS))?.count;
+    let patient = client.with_timeout(client.timeout().max(PATIENCE));
+    let end = Some(Bytes::from_static(OWN_KEYS));
+    let mut pages = patient.pages(Scan::new(KeyRange { start: Bytes::new(), end }));
+    let mut page = pages.next().await?;
+    let revision = page.as_ref().map_or(status.revision, |page| page.revision);
+    let made_ms = Clock::start().wall_ms();
+    let header = Header { cluster: status.cluster_id, revision, token, made_ms };
+
+    let progress = Progress::new("saved", Some(keys));
+    let cannot_write = target.failure();
+    let mut writer = Writer::begin(target, &header).map_err(&cannot_write)?;
+    while let Some(RangePage { items, .. }) = page {
+        push(&mut writer, items).map_err(&cannot_write)?;
+        progress.show(writer.totals());
+        page = pages.next().await.map_err(|error| stopped(revision, error))?;
+    }
+    let keys = writer.totals().keys;
+    // Users and roles are stored in reserved keys, which sort after all other keys and need a
+    // permission to read.
+    let own = Scan { revision, ..Scan::new(KeyRange::from(OWN_KEYS)) };
+    let mut pages = patient.pages(own);
+    loop {
+        match pages.next().await {
+            Ok(Some(page)) => push(&mut writer, page.items).map_err(&cannot_write)?,
+            Ok(None) => break,
+            Err(error) if error.code() == ErrorCode::PermissionDenied => {
+                // A failed write to stderr cannot be reported anywhere.
+                writeln!(io::stderr().lock(), "{LEFT_OUT}").ok();
+                break;
+            }
+            // A cluster that is too old for this request has no users or roles.
+            Err(error) if needs_upgrade(&error) => break,
+            Err(error) => return Err(stopped(revision, error)),
+        }
+    }
+    let totals = writer.finish().map_err(&cannot_write)?;
+    Ok((header, totals, totals.keys - keys))
+}
+
+fn push(writer: &mut Writer<&mut Target>, items: Vec<RangeItem>) -> io::Result<()> {
+    for RangeItem { key, item } in items {
+        let expires_ms = match item.end() {
+            Expiry::Never => 0,
+            Expiry::Time(ms) => ms,
+            // Skip ephemeral keys: their sessions do not outlive the cluster.
+            Expiry::Session(_) => continue,
+        };
+        writer.push(&Record { key, value: item.value, expires_ms })?;
+    }
+    Ok(())
+}
+
+async fn greatest_token(client: &Client) -> Result<u64, Failure> {
+    match client.call(Request::Figures).await? {
+        Response::Figures(figures) => {
+            let token = figures.iter().find(|figure| figure.name == "fencing_token");
+            Ok(token.map_or(0, |token| token.value))
+        }
+        other => Err(unexpected(&other)),
+    }
+}
+
+fn stopped(revision: u64, error: Error) -> Failure {
+    if error.code() != ErrorCode::Compacted {
+        return error.into();
+    }
+    let message = format!("revision {revision} was compacted before the backup was complete");
+    Failure::failed(message)
+        .hint("retry; if it fails again, retain more history on all nodes: `serve --history 1h`")
+}

@@ -1,0 +1,39 @@
+//! `holdfast backup verify`: checks a backup for corruption and prints a summary.
+
+use ctl::date;
+use ctl::outcome::{Exit, Failure};
+use ctl::output::{Format, Output, OutputArgs};
+
+use crate::progress::Progress;
+use crate::{FileArgs, Source, object};
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    #[command(flatten)]
+    file: FileArgs,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+pub(crate) fn run(args: &Args) -> Result<Exit, Failure> {
+    let source = Source::open(&args.file.file)?;
+    let mut reader = source.reader()?;
+    let progress = Progress::new("read", None);
+    let totals = reader.read_all(|done| progress.show(done));
+    let totals = totals.map_err(|error| source.failure(&error))?;
+    drop(progress);
+    let header = reader.header();
+    let mut output = Output::stdout();
+    match args.output.format {
+        Format::Plain => output.line(&format!(
+            "{} keys, {} bytes, revision {}, cluster {:032x}, saved at {}",
+            totals.keys,
+            totals.bytes,
+            header.revision,
+            header.cluster,
+            date::utc(header.made_ms)
+        ))?,
+        Format::Json => output.json(&object(header, totals))?,
+    };
+    Ok(Exit::Done)
+}

@@ -1,0 +1,180 @@
+//! Finds a cluster's administrators, and protects the last one from accidental removal.
+//!
+//! A user is an administrator through the role `admin`, or through any role with the verb `admin`.
+//! This module predicts the effect of a change with the server's own [`Rights`], so every command
+//! that removes users, roles or permissions gets the same check.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use client::{Client, Condition, Operation};
+use state::{ADMIN_ROLE, Demand, Record, Rights, Verb};
+
+use super::{Records, changed_meanwhile, warn};
+use crate::outcome::Failure;
+
+/// The flag of commands that can remove the last administrator.
+#[derive(Clone, Copy, Debug, clap::Args)]
+pub(super) struct LastAdminArgs {
+    /// Proceed even if this removes the last administrator or disables authentication
+    #[arg(long)]
+    allow_no_admin: bool,
+}
+
+/// The keys that define a cluster's users, roles and tokens.
+#[derive(Clone, Debug)]
+pub struct ReservedKeys(BTreeSet<Bytes>);
+
+/// A change that takes permissions away.
+#[derive(Debug, Default)]
+pub(super) struct Removal {
+    pub(super) deleted: Vec<Bytes>,
+    /// Grants that replace deleted ones, with fewer verbs.
+    pub(super) added: Vec<Bytes>,
+}
+
+/// The protection that a removal would end.
+#[derive(Clone, Copy, Debug)]
+enum Loss {
+    Authentication,
+    LastAdministrator,
+}
+
+impl ReservedKeys {
+    /// Reads the keys of all users, roles and permissions.
+    pub async fn read(client: &Client) -> Result<ReservedKeys, Failure> {
+        Ok(ReservedKeys::of(&Records::read(client).await?))
+    }
+
+    fn of(records: &Records) -> ReservedKeys {
+        ReservedKeys(records.0.iter().map(|item| item.key.clone()).collect())
+    }
+
+    /// Whether the cluster has no reserved keys.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Adds keys that are about to be written.
+    pub fn extend(&mut self, keys: impl IntoIterator<Item = Bytes>) {
+        self.0.extend(keys);
+    }
+
+    /// The names of all administrators, sorted.
+    pub fn administrators(&self) -> Vec<&str> {
+        let rights = self.rights();
+        let is_admin = |user: &&str| {
+            rights.number_of(user).is_some_and(|id| rights.permits(id, &Demand::ADMIN))
+        };
+        self.users().filter(is_admin).collect()
+    }
+
+    fn rights(&self) -> Rights {
+        // The revision only affects user ids.
+        Rights::of(self.0.iter().map(|key| (&key[..], 0)))
+    }
+
+    fn records(&self) -> impl Iterator<Item = Record<'_>> {
+        self.0.iter().filter_map(|key| Record::of(key))
+    }
+
+    fn users(&self) -> impl Iterator<Item = &str> {
+        self.records()
+            .filter_map(|record| if let Record::User(name) = record { Some(name) } else { None })
+    }
+
+    /// The records that make one user an administrator, or any user's record if there is no
+    /// administrator. A removal requires them to exist when it is applied, so that two concurrent
+    /// removals cannot each rely on the user that the other one removes.
+    fn survivor(&self) -> Vec<Record<'_>> {
+        let admins = self.administrators();
+        let mut by_role = admins.iter().map(|user| Record::Member { user, role: ADMIN_ROLE });
+        if let Some(member) = by_role.find(|it| self.0.contains(&it.to_key()[..])) {
+            return vec![member];
+        }
+        let by_verb = self.records().find_map(|record| {
+            let Record::Grant { role, grant } = record else { return None };
+            let mut members = admins.iter().map(|user| Record::Member { user, role });
+            let member = members.find(|member| self.0.contains(&member.to_key()[..]))?;
+            grant.verbs.has(Verb::Admin).then(|| vec![member, record])
+        });
+        by_verb.unwrap_or_else(|| self.users().take(1).map(Record::User).collect())
+    }
+}
+
+impl Removal {
+    /// Applies the change to the cluster from which `records` were read, in one transaction.
+    pub(super) async fn apply(
+        self,
+        client: &Client,
+        records: &Records,
+        flags: LastAdminArgs,
+    ) -> Result<(), Failure> {
+        let before = ReservedKeys::of(records);
+        let mut after = before.clone();
+        for key in &self.deleted {
+            after.0.remove(key);
+        }
+        after.extend(self.added.iter().cloned());
+
+        let loss = Loss::between(&before, &after);
+        if let Some(loss) = loss.filter(|_| !flags.allow_no_admin) {
+            return Err(loss.refusal(&before.administrators()));
+        }
+        let survivor = if after.rights().has_users() { after.survivor() } else { Vec::new() };
+        let conditions = survivor
+            .into_iter()
+            .map(Record::to_key)
+            .filter(|key| before.0.contains(&key[..]))
+            .map(|key| Operation::Require(Condition::exists(key)));
+        let deletes = self.deleted.into_iter().map(Operation::delete);
+        let puts = self.added.into_iter().map(|key| Operation::put(key, ""));
+        let applied = client.transaction(conditions.chain(deletes).chain(puts)).await;
+        applied.map_err(|error| changed_meanwhile(error.into()))?;
+        if let Some(loss) = loss {
+            warn(loss.warning());
+        }
+        Ok(())
+    }
+}
+
+impl Loss {
+    fn between(before: &ReservedKeys, after: &ReservedKeys) -> Option<Loss> {
+        if !before.rights().has_users() {
+            return None;
+        }
+        if !after.rights().has_users() {
+            return Some(Loss::Authentication);
+        }
+        let is_last = !before.administrators().is_empty() && after.administrators().is_empty();
+        is_last.then_some(Loss::LastAdministrator)
+    }
+
+    fn refusal(self, administrators: &[&str]) -> Failure {
+        let removed = match administrators {
+            [] => "the last user".to_owned(),
+            names => format!("the last administrator ({})", names.join(", ")),
+        };
+        let consequence = match self {
+            Loss::Authentication => {
+                "disable authentication: every client that can connect would have full access"
+            }
+            Loss::LastAdministrator => "leave no user who can manage users and roles",
+        };
+        Failure::failed(format!("this would remove {removed} and {consequence}"))
+            .hint("give another user the role admin first, or pass --allow-no-admin")
+    }
+
+    fn warning(self) -> &'static str {
+        match self {
+            Loss::Authentication => {
+                "authentication is now disabled, and every client that can connect has full \
+                 access; `holdfast user add NAME --role admin` enables it again"
+            }
+            Loss::LastAdministrator => {
+                "the cluster has no administrator now, and authentication stays enabled; only \
+                 the certificate from `holdfast cert user admin` can manage users and roles"
+            }
+        }
+    }
+}

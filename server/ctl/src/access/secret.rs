@@ -1,0 +1,115 @@
+//! Reads passwords and tokens from files or the terminal. They are never taken from an argument,
+//! which every user of the machine can read.
+
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, IsTerminal, Read, Write};
+use std::os::fd::AsFd;
+use std::path::{Path, PathBuf};
+
+use client::{secret_in, secret_of};
+use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcgetpgrp, tcsetattr};
+
+use crate::outcome::Failure;
+
+const BYTES_MAX: u64 = 2_048;
+/// The file name that stands for standard input.
+pub const STDIN: &str = "-";
+
+/// Reads the first line of a file; `-` is standard input.
+pub fn from_file(path: &Path) -> Result<String, Failure> {
+    if path != Path::new(STDIN) {
+        return secret_in(path)
+            .map_err(|error| Failure::usage(format!("{}: {error}", path.display())));
+    }
+    // Unbuffered, so that the command of `holdfast lock` gets the remaining input.
+    let secret = duplicate(io::stdin()).and_then(|it| secret_of(BufReader::with_capacity(1, it)));
+    secret.map_err(|error| {
+        Failure::usage(format!("standard input: {error}")).hint(
+            "if the command reads its data from standard input, pass the secret in a file or \
+             as <(COMMAND)",
+        )
+    })
+}
+
+/// Reads a token like [`from_file`], and trims it. Only a password can contain spaces.
+pub fn token_from_file(path: &Path) -> Result<String, Failure> {
+    match from_file(path)?.trim() {
+        "" => Err(Failure::usage(format!("{}: its first line is blank", path.display()))),
+        token => Ok(token.to_owned()),
+    }
+}
+
+/// The file to read again on each reconnect. Standard input can be read only once.
+pub fn renewed_in(path: PathBuf) -> Option<PathBuf> {
+    (path != Path::new(STDIN)).then_some(path)
+}
+
+/// Prompts for a password at the terminal, with echo turned off.
+pub fn ask(question: &str) -> Result<String, Failure> {
+    let Some((input, output)) = open_terminal() else {
+        return Err(Failure::usage("cannot prompt for a password: no terminal is available").hint(
+            "pass --password-file to log in, or --new-password-file to set a password; `-` \
+                 reads standard input",
+        ));
+    };
+    let line = prompt(question, &input, &output)
+        .map_err(|error| Failure::failed(format!("cannot read from the terminal: {error}")))?;
+    match line.trim_end_matches(['\r', '\n']) {
+        "" => Err(Failure::usage("the password is empty")),
+        secret => Ok(secret.to_owned()),
+    }
+}
+
+/// Returns the input and output of the controlling terminal, which is available even if the
+/// standard streams are redirected.
+///
+/// Standard input takes precedence if it is a different terminal, as under `su -c`, `setsid`, or a
+/// program that answers prompts through its own pseudoterminal.
+fn open_terminal() -> Option<(File, File)> {
+    let stdin = io::stdin();
+    // `tcgetpgrp` fails on every terminal except the controlling one.
+    if stdin.is_terminal() && tcgetpgrp(&stdin).is_err() {
+        return Some((duplicate(stdin).ok()?, duplicate(io::stderr()).ok()?));
+    }
+    let terminal = File::options().read(true).write(true).open("/dev/tty").ok()?;
+    Some((terminal.try_clone().ok()?, terminal))
+}
+
+fn duplicate(stream: impl AsFd) -> io::Result<File> {
+    stream.as_fd().try_clone_to_owned().map(File::from)
+}
+
+fn prompt(question: &str, input: &File, mut output: &File) -> io::Result<String> {
+    // Turn echo off before prompting: the switch discards pending input, and a program may reply as
+    // soon as it sees the prompt.
+    let echo_off = EchoOff::begin(input)?;
+    output.write_all(format!("{question}: ").as_bytes())?;
+    let mut line = String::new();
+    let read = BufReader::new(input).take(BYTES_MAX).read_line(&mut line);
+    drop(echo_off);
+    writeln!(output)?;
+    read.map(|_| line)
+}
+
+/// A guard that turns terminal echo off, and restores the terminal's settings on drop.
+struct EchoOff<'a> {
+    terminal: &'a File,
+    before: Termios,
+}
+
+impl<'a> EchoOff<'a> {
+    fn begin(terminal: &'a File) -> io::Result<EchoOff<'a>> {
+        let before = tcgetattr(terminal)?;
+        let mut quiet = before.clone();
+        quiet.local_modes.remove(LocalModes::ECHO);
+        tcsetattr(terminal, OptionalActions::Flush, &quiet)?;
+        Ok(EchoOff { terminal, before })
+    }
+}
+
+impl Drop for EchoOff<'_> {
+    fn drop(&mut self) {
+        // Ignore errors, because the terminal may have been closed.
+        tcsetattr(self.terminal, OptionalActions::Now, &self.before).ok();
+    }
+}

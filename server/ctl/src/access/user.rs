@@ -1,0 +1,429 @@
+//! `holdfast user`: manages users, passwords and tokens.
+
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use client::{Condition, ErrorCode, KeyRange, Lifetime, Operation, Property, Relation};
+use serde_json::{Value, json};
+use state::{ADMIN_ROLE, Record};
+use support::password::PasswordHash;
+use support::password::token_hash;
+use support::random::random;
+
+use super::admins::{LastAdminArgs, Removal};
+use super::{
+    Records, Token, change, changed_meanwhile, check_name, confirm, missing, permissions, secret,
+    token_id, warn,
+};
+use crate::connect::{ConnectArgs, block_on, duration_arg, non_empty_arg};
+use crate::date::utc;
+use crate::outcome::{Exit, Failure};
+use crate::output::{Format, Output, OutputArgs};
+
+const LONG_ABOUT: &str = "\
+Manage users, passwords and tokens for authentication.
+
+Authentication is disabled until a user has the role `admin`. Without such a user, every client \
+that can connect has full access; with mTLS, that is every client with a valid certificate. Add \
+the other users first, so that applications already have their credentials.
+
+Once authentication is enabled, each client must log in with a password or a token, or present a \
+certificate that names a user. The client then has the permissions of that user's roles (see \
+`holdfast role`).
+
+The certificate from `holdfast cert user admin` always has full access. Use it to recover from \
+lost passwords.";
+
+const RIGHTS_HOLD: &str = "\
+authentication is now enabled; unauthenticated clients are disconnected, and their sessions \
+expire";
+const RIGHTS_WAIT: &str = "\
+authentication is still disabled, and every client has full access until a user has the role \
+admin";
+
+const AFTER_HELP: &str = "\
+Examples:
+  holdfast user add root --role admin          enable authentication; prompts for a password
+  holdfast user add app --role app --new-password-file app.password
+  holdfast user token app --ttl 90d            create a token for --token-file
+  holdfast user token app --revoke - <leaked   revoke the token in this file
+  holdfast user grant app reports              grant the role reports to the user app
+  holdfast user show app                       show the user's roles and permissions
+  holdfast user remove app                     remove the user and revoke its access
+  holdfast status --user root                  log in as root";
+
+/// Manage users, passwords and tokens for authentication
+#[derive(Debug, clap::Args)]
+#[command(long_about = LONG_ABOUT, after_help = AFTER_HELP)]
+pub struct Args {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Command {
+    /// Add a user
+    Add {
+        #[command(flatten)]
+        named: Named,
+        /// Grant this role to the new user; can be repeated
+        #[arg(long, value_name = "ROLE")]
+        role: Vec<String>,
+        #[command(flatten)]
+        password: PasswordArgs,
+        /// Set no password; the user authenticates with a certificate or a token
+        #[arg(long, conflicts_with = "new_password_file")]
+        no_password: bool,
+    },
+    /// Change a user's password
+    Password {
+        #[command(flatten)]
+        named: Named,
+        #[command(flatten)]
+        password: PasswordArgs,
+    },
+    /// Create or revoke an authentication token
+    Token {
+        #[command(flatten)]
+        named: Named,
+        /// The token's lifetime, for example 90d [default: no expiry]
+        #[arg(long, value_name = "TIME", value_parser = duration_arg)]
+        ttl: Option<Duration>,
+        /// Revoke a token instead: its id from `user show`, the token itself, or `-` to read
+        /// either from standard input
+        #[arg(long, value_name = "TOKEN", conflicts_with = "ttl", value_parser = non_empty_arg)]
+        revoke: Option<String>,
+    },
+    /// Grant a role to a user
+    Grant(RoleOf),
+    /// Revoke a role from a user
+    Revoke {
+        #[command(flatten)]
+        role_of: RoleOf,
+        #[command(flatten)]
+        last_admin: LastAdminArgs,
+    },
+    /// Remove a user and its tokens
+    Remove {
+        #[command(flatten)]
+        named: Named,
+        #[command(flatten)]
+        last_admin: LastAdminArgs,
+    },
+    /// List all users and their roles
+    List {
+        #[command(flatten)]
+        connect: ConnectArgs,
+        #[command(flatten)]
+        output: OutputArgs,
+    },
+    /// Show a user's roles, permissions and tokens
+    Show(Named),
+}
+
+#[derive(Debug, clap::Args)]
+struct Named {
+    /// The user name
+    #[arg(value_name = "NAME", value_parser = non_empty_arg)]
+    name: String,
+    #[command(flatten)]
+    connect: ConnectArgs,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+#[derive(Debug, clap::Args)]
+struct RoleOf {
+    #[command(flatten)]
+    named: Named,
+    /// The role name
+    #[arg(value_name = "ROLE", value_parser = non_empty_arg)]
+    role: String,
+}
+
+#[derive(Debug, clap::Args)]
+struct PasswordArgs {
+    /// Read the new password from the first line of FILE; `-` is stdin [default: prompt]
+    #[arg(long, value_name = "FILE")]
+    new_password_file: Option<PathBuf>,
+}
+
+impl PasswordArgs {
+    fn hash(&self) -> Result<Vec<u8>, Failure> {
+        let password = if let Some(path) = &self.new_password_file {
+            secret::from_file(path)?
+        } else {
+            let first = secret::ask("New password")?;
+            if first != secret::ask("Repeat the new password")? {
+                return Err(Failure::usage("the passwords do not match"));
+            }
+            first
+        };
+        // Control characters suggest a UTF-16 file. Without a byte-order mark, this check detects
+        // UTF-16 only if the text starts with a Latin-1 character.
+        if password.contains(char::is_control) {
+            warn("the new password contains control characters; check its encoding");
+        }
+        let salt = random().map_err(|error| Failure::failed(error.to_string()))?;
+        Ok(PasswordHash::new(&password, salt).to_bytes())
+    }
+}
+
+/// Runs `holdfast user`.
+pub fn run(args: Args) -> Result<Exit, Failure> {
+    match args.command {
+        Command::Add { named, role, password, no_password } => {
+            add(&named, &role, &password, no_password)
+        }
+        Command::Password { named, password } => {
+            let hash = password.hash()?;
+            let key = Record::User(&named.name).to_key();
+            of_user(&named, [Operation::put(key, hash)])?;
+            confirm(named.output, &json!({ "user": named.name, "password_changed": true }))
+        }
+        Command::Token { named, revoke: Some(given), .. } => revoke_token(&named, &given),
+        Command::Token { named, ttl, revoke: None } => token(&named, ttl),
+        Command::Grant(RoleOf { named, role }) => {
+            check_name("role", &role)?;
+            let read = async { Records::read(&named.connect.cluster()?.client).await };
+            let records = block_on(read)?;
+            let begins = records.is_open() && role == ADMIN_ROLE;
+            let member = Record::Member { user: &named.name, role: &role };
+            let mut changes = hold_rights(begins, true, &records);
+            changes.push(Operation::put(member.to_key(), ""));
+            of_user(&named, changes)?;
+            if begins {
+                note(RIGHTS_HOLD);
+            }
+            note_missing(&records, &role);
+            confirm(named.output, &json!({ "user": named.name, "role": role, "granted": true }))
+        }
+        Command::Revoke { role_of, last_admin } => revoke(&role_of, last_admin),
+        Command::Remove { named, last_admin } => remove(&named, last_admin),
+        Command::List { connect, output } => list(&connect, output.format),
+        Command::Show(named) => show(&named),
+    }
+}
+
+fn add(
+    Named { name, connect, output }: &Named,
+    roles: &[String],
+    password: &PasswordArgs,
+    no_password: bool,
+) -> Result<Exit, Failure> {
+    check_name("user", name)?;
+    roles.iter().try_for_each(|role| check_name("role", role))?;
+    block_on(async {
+        let client = connect.cluster()?.client;
+        let records = Records::read(&client).await?;
+        if records.users().any(|user| user == name) {
+            return Err(Failure::failed(format!("user {name} already exists")));
+        }
+        let is_admin = roles.iter().any(|role| role == ADMIN_ROLE);
+        let is_open = records.is_open();
+        let hash = if no_password { Vec::new() } else { password.hash()? };
+        let user = Record::User(name);
+        let members = roles.iter().map(|role| Record::Member { user: name, role }.to_key());
+        let operations = records
+            .keys_of_user(name)
+            .into_iter()
+            .map(Operation::delete)
+            .chain([Operation::put(user.to_key(), hash)])
+            .chain(members.map(|member| Operation::put(member, "")));
+        let operations = hold_rights(is_open, is_admin, &records).into_iter().chain(operations);
+        change(&client, user, false, operations).await.map_err(changed_meanwhile)?;
+        if is_open {
+            note(if is_admin { RIGHTS_HOLD } else { RIGHTS_WAIT });
+        }
+        for role in roles {
+            note_missing(&records, role);
+        }
+        confirm(*output, &json!({ "user": name, "roles": roles }))
+    })
+}
+
+/// Returns the operations that keep authentication disabled until the first administrator is added,
+/// and enable it then. Enforcing permissions without an administrator would lock out all users.
+fn hold_rights(is_open: bool, is_admin: bool, records: &Records) -> Vec<Operation> {
+    let key = Record::Preparation.to_key();
+    if !is_open {
+        return Vec::new();
+    }
+    if is_admin {
+        return vec![Operation::delete(key)];
+    }
+    // Another client may be adding the first administrator concurrently.
+    if records.users().next().is_some() {
+        return vec![Operation::Require(Condition::exists(key))];
+    }
+    let users = KeyRange::prefix(Record::users());
+    let nobody = Condition::every(users, Property::Version, Relation::Equal, 0);
+    vec![Operation::Require(nobody), Operation::put(key, "")]
+}
+
+fn note(text: &str) {
+    // A failed write to stderr cannot be reported anywhere.
+    writeln!(std::io::stderr().lock(), "note: {text}").ok();
+}
+
+/// Prints a note if `role` does not exist. Granting a role before creating it is allowed, but the
+/// name may be misspelled.
+fn note_missing(records: &Records, role: &str) {
+    if !records.roles().contains(&role) {
+        note(&format!(
+            "role {role} does not exist yet; create it with `holdfast role grant {role} VERBS --prefix PREFIX`"
+        ));
+    }
+}
+
+/// Applies `changes` in one transaction that fails if the user does not exist.
+fn of_user(
+    Named { name, connect, .. }: &Named,
+    changes: impl IntoIterator<Item = Operation>,
+) -> Result<Exit, Failure> {
+    check_name("user", name)?;
+    block_on(async {
+        let client = connect.cluster()?.client;
+        match change(&client, Record::User(name), true, changes).await {
+            Err(failure) if failure.exit == Exit::ConditionFalse => Err(missing("user", name)),
+            done => done.map(|()| Exit::Done),
+        }
+    })
+}
+
+fn revoke(RoleOf { named, role }: &RoleOf, last_admin: LastAdminArgs) -> Result<Exit, Failure> {
+    let Named { name, connect, output } = named;
+    check_name("user", name)?;
+    block_on(async {
+        let client = connect.cluster()?.client;
+        let records = Records::read(&client).await?;
+        if !records.users().any(|user| user == name) {
+            return Err(missing("user", name));
+        }
+        if !records.roles_of(name).contains(&role.as_str()) {
+            return Err(Failure::new(Exit::NotFound, format!("{name} has no role {role}")));
+        }
+        let deleted = vec![Record::Member { user: name, role }.to_key().into()];
+        Removal { deleted, added: Vec::new() }.apply(&client, &records, last_admin).await?;
+        confirm(*output, &json!({ "user": name, "role": role, "revoked": true }))
+    })
+}
+
+fn token(named: &Named, ttl: Option<Duration>) -> Result<Exit, Failure> {
+    let half = || random().map(u128::from_le_bytes);
+    let halves = half().and_then(|one| Ok([one, half()?]));
+    let [one, other] = halves.map_err(|error| Failure::failed(error.to_string()))?;
+    let token = format!("{one:032x}{other:032x}");
+    let hash = token_hash(&token);
+    let record = Record::Token { hash, user: &named.name };
+    let ttl_ms = ttl.map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX));
+    let life = ttl_ms.map_or(Lifetime::Endless, Lifetime::Millis);
+    let done = of_user(named, [Operation::put_for(life, record.to_key(), "")])?;
+    match named.output.format {
+        Format::Plain => Output::stdout().line(&token)?,
+        Format::Json => Output::stdout().json(
+            &json!({ "user": named.name, "token": token, "id": token_id(hash), "ttl_ms": ttl_ms }),
+        )?,
+    };
+    Ok(done)
+}
+
+/// Revokes the token that `given` identifies. Messages show only ids, never a token itself.
+fn revoke_token(Named { name, connect, output }: &Named, given: &str) -> Result<Exit, Failure> {
+    // Read the login secret first. If it and the token to revoke both come from standard input, the
+    // login secret is the first line.
+    connect.target()?;
+    let given = match given {
+        secret::STDIN => secret::token_from_file(Path::new(given))?,
+        _ => given.trim().to_owned(),
+    };
+    let hash = token_hash(&given);
+    let key = Record::Token { hash, user: name }.to_key();
+    let is_id = given.len() <= token_id(hash).len();
+    let id = if is_id { given } else { token_id(hash) };
+    block_on(async {
+        let client = connect.cluster()?.client;
+        let records = Records::read(&client).await?;
+        let is_wanted = |token: &Token| if is_id { token.id == id } else { token.key == key };
+        if let Some(token) = records.tokens_of(name).into_iter().find(is_wanted) {
+            return Ok(client.delete(token.key).await?);
+        }
+        let owner = records.iter().find_map(|record| {
+            let Record::Token { hash, user } = record else { return None };
+            (token_id(hash) == id).then_some(user)
+        });
+        let hint = match owner {
+            Some(user) => {
+                format!("the token belongs to {user}: `holdfast user token {user} --revoke {id}`")
+            }
+            None => format!("`holdfast user show {name}` lists the tokens of this user"),
+        };
+        Err(Failure::new(Exit::NotFound, format!("{name} has no token {id}")).hint(hint))
+    })?;
+    confirm(*output, &json!({ "user": name, "id": id, "revoked": true }))
+}
+
+fn remove(
+    Named { name, connect, output }: &Named,
+    last_admin: LastAdminArgs,
+) -> Result<Exit, Failure> {
+    block_on(async {
+        let client = connect.cluster()?.client;
+        let records = Records::read(&client).await?;
+        if !records.users().any(|user| user == name) {
+            return Err(missing("user", name));
+        }
+        let deleted = records.keys_of_user(name);
+        Removal { deleted, added: Vec::new() }.apply(&client, &records, last_admin).await?;
+        confirm(*output, &json!({ "user": name, "removed": true }))
+    })
+}
+
+fn list(connect: &ConnectArgs, format: Format) -> Result<Exit, Failure> {
+    let records = block_on(async { Records::read(&connect.cluster()?.client).await })?;
+    let mut output = Output::stdout();
+    if format == Format::Json {
+        let users =
+            records.users().map(|user| json!({ "user": user, "roles": records.roles_of(user) }));
+        output.json(&json!({ "users": users.collect::<Vec<Value>>() }))?;
+        return Ok(Exit::Done);
+    }
+    for user in records.users() {
+        let roles = records.roles_of(user).join(",");
+        output.line(format!("{user} {roles}").trim_end())?;
+    }
+    Ok(Exit::Done)
+}
+
+fn show(Named { name, connect, output: OutputArgs { format } }: &Named) -> Result<Exit, Failure> {
+    let records = block_on(async {
+        let client = connect.cluster()?.client;
+        Records::read(&client).await
+    });
+    let records = records.map_err(|failure| {
+        let hint = format!("{name} can check its own permissions with `holdfast can-i`");
+        failure.hint_if(ErrorCode::PermissionDenied, hint)
+    })?;
+    if !records.users().any(|user| user == name) {
+        return Err(missing("user", name));
+    }
+    let roles = records.roles_of(name);
+    let rights = roles.iter().flat_map(|role| permissions(&records, role, *format));
+    let (rights, tokens): (Vec<String>, _) = (rights.collect(), records.tokens_of(name));
+    let mut output = Output::stdout();
+    if *format == Format::Json {
+        let tokens = tokens.iter().map(|it| json!({ "token": it.id, "ends_ms": it.ends_ms }));
+        let tokens = tokens.collect::<Vec<Value>>();
+        output
+            .json(&json!({ "user": name, "roles": roles, "rights": rights, "tokens": tokens }))?;
+        return Ok(Exit::Done);
+    }
+    output.line(format!("roles {}", roles.join(",")).trim_end())?;
+    let tokens = tokens.iter().map(|Token { id, ends_ms, .. }| match ends_ms {
+        Some(ms) => format!("token {id}, expires {}", utc(*ms)),
+        None => format!("token {id}"),
+    });
+    rights.into_iter().chain(tokens).try_for_each(|line| output.line(&line).map(|_| ()))?;
+    Ok(Exit::Done)
+}

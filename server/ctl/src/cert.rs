@@ -1,0 +1,181 @@
+//! `holdfast cert`: creates a CA, and issues and inspects certificates.
+
+use std::io::Write;
+use std::path::PathBuf;
+
+use serde_json::json;
+use support::certificates::Certificate;
+use support::clock::Clock;
+
+use self::authority::Authority;
+use self::issue::{Files, Kind};
+use crate::date::utc;
+use crate::outcome::{Exit, Failure};
+use crate::output::{Format, Output, OutputArgs};
+use crate::shell::word;
+
+mod authority;
+mod issue;
+
+const LONG_ABOUT: &str = "\
+Create and inspect certificates for TLS and mutual TLS (mTLS).
+
+First create a certificate authority (CA), then issue one certificate for each node and each \
+user. You can also use an existing CA. All files are in PEM format.
+
+Keep ca.key secret and off the nodes: it can issue a certificate for any user or node. Nodes and \
+clients need only ca.crt and their own certificate and private key. Nodes and clients reload \
+these files automatically when you replace them.";
+
+const AFTER_HELP: &str = "\
+Examples:
+  holdfast cert ca                  create ca.crt and ca.key
+  holdfast cert node db1 10.0.0.1   create db1.crt and db1.key, for --tls-cert and --tls-key
+  holdfast cert user admin          create admin.crt and admin.key, for --cert and --key
+  holdfast cert show admin.crt      show the names, the issuer and the expiry date
+  holdfast serve --listen 10.0.0.1:7400 --tls-cert db1.crt --tls-key db1.key --tls-ca ca.crt
+  holdfast status --endpoints 10.0.0.1:7400 --cacert ca.crt --cert admin.crt --key admin.key";
+
+/// Create a CA, and issue and inspect certificates for TLS and mTLS
+#[derive(Debug, clap::Args)]
+#[command(long_about = LONG_ABOUT, after_help = AFTER_HELP)]
+pub struct Args {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Command {
+    /// Create a certificate authority (CA) that signs node and user certificates
+    #[command(visible_alias = "authority")]
+    Ca {
+        /// Validity period in days
+        #[arg(long, value_name = "N", default_value_t = 3650, value_parser = clap::value_parser!(u32).range(1..=36_500))]
+        days: u32,
+        #[command(flatten)]
+        place: Place,
+    },
+    /// Issue a node certificate
+    Node {
+        /// The node's host names and IP addresses; `localhost` is added if the CA permits it
+        #[arg(value_name = "HOST", required = true)]
+        hosts: Vec<String>,
+        #[command(flatten)]
+        issue: Issue,
+    },
+    /// Issue a client certificate that authenticates a user (mTLS)
+    User {
+        /// The user name
+        #[arg(value_name = "NAME")]
+        name: String,
+        #[command(flatten)]
+        issue: Issue,
+    },
+    /// Show a certificate's names, issuer and validity period
+    Show {
+        /// The PEM file
+        #[arg(value_name = "FILE")]
+        file: PathBuf,
+        #[command(flatten)]
+        output: OutputArgs,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+struct Place {
+    /// The directory of ca.crt, ca.key and the new files
+    #[arg(long, value_name = "DIR", default_value = ".")]
+    dir: PathBuf,
+    /// Overwrite existing files
+    #[arg(long)]
+    force: bool,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+#[derive(Debug, clap::Args)]
+struct Issue {
+    /// Validity period in days; the certificate expires no later than the CA
+    #[arg(long, value_name = "N", default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=36_500))]
+    days: u32,
+    /// Write the certificate even if it fails verification against ca.crt
+    #[arg(long)]
+    no_verify: bool,
+    #[command(flatten)]
+    place: Place,
+}
+
+/// Runs `holdfast cert`.
+pub fn run(args: Args) -> Result<Exit, Failure> {
+    let (files, output) = match args.command {
+        Command::Ca { days, place } => {
+            (issue::authority(days)?.write(&place.dir, "ca", place.force)?, place.output)
+        }
+        Command::Node { hosts, issue } => {
+            let name = hosts.first().expect("clap requires a host").clone();
+            (sign(&Kind::Node(hosts), &name, &issue)?, issue.place.output)
+        }
+        Command::User { name, issue } => {
+            (sign(&Kind::User(name.clone()), &name, &issue)?, issue.place.output)
+        }
+        Command::Show { file, output } => return show(&file, output.format),
+    };
+    let (cert, key) = (files.cert.display().to_string(), files.key.display().to_string());
+    match output.format {
+        Format::Plain => Output::stdout().line(&format!("{} {}", word(cert), word(key)))?,
+        Format::Json => Output::stdout().json(&json!({ "cert": cert, "key": key }))?,
+    };
+    Ok(Exit::Done)
+}
+
+fn sign(kind: &Kind, name: &str, options: &Issue) -> Result<Files, Failure> {
+    let Issue { days, no_verify, place } = options;
+    let issued = issue::sign(&Authority::read(&place.dir)?, kind, *days)?;
+    match &issued.defect {
+        Some(defect) if *no_verify => warn(defect),
+        Some(defect) => {
+            return Err(Failure::failed(defect)
+                .hint("nothing was written; --no-verify writes the certificate anyway"));
+        }
+        None => {}
+    }
+    issued.write(&place.dir, name, place.force)
+}
+
+fn warn(warning: impl std::fmt::Display) {
+    // A closed stderr cannot be reported anywhere.
+    writeln!(std::io::stderr().lock(), "warning: {warning}").ok();
+}
+
+fn show(file: &std::path::Path, format: Format) -> Result<Exit, Failure> {
+    let certificates =
+        Certificate::read_all(file).map_err(|error| Failure::failed(error.to_string()))?;
+    for problem in tls::Bundle::read(file).unwrap_or_default().ignored {
+        warn(problem.error);
+    }
+    let date = |seconds: i64| utc(u64::try_from(seconds).unwrap_or(0) * 1000);
+    let (mut output, now) = (Output::stdout(), Clock::start().wall_s());
+    for (place, certificate) in certificates.iter().enumerate() {
+        let Certificate { names, issuer, begins, ends, is_authority } = certificate;
+        if format == Format::Json {
+            output.json(&json!({
+                "names": names, "authority": is_authority, "issuer": issuer,
+                "begins": begins, "ends": ends,
+            }))?;
+            continue;
+        }
+        if place > 0 {
+            output.line("")?;
+        }
+        let what = match names.as_slice() {
+            _ if *is_authority => "(CA certificate)".to_owned(),
+            [] => "(no subject alternative name)".to_owned(),
+            names => names.join(", "),
+        };
+        output.line(&format!("names:   {what}"))?;
+        output.line(&format!("issuer:  {issuer}"))?;
+        let age = certificate.age(now);
+        output.line(&format!("valid:   {} to {} ({age})", date(*begins), date(*ends)))?;
+    }
+    Ok(Exit::Done)
+}

@@ -1,0 +1,238 @@
+//! Generates private keys and certificates, and writes them to files.
+
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, Write};
+use std::net::IpAddr;
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use rcgen::{
+    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair,
+    KeyUsagePurpose, SanType, date_time_ymd,
+};
+use support::certificates::USER_SCHEME;
+use support::clock::Clock;
+
+use super::authority::{Authority, pem};
+use crate::outcome::Failure;
+
+/// How far a new certificate is backdated, so that it is valid on a machine whose clock is behind.
+const SLACK: Duration = Duration::from_hours(1);
+const DAY: Duration = Duration::from_hours(24);
+/// Loopback names that are added to node certificates, so that local clients can connect.
+const OWN_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
+
+/// The subject of a certificate.
+pub(super) enum Kind {
+    /// A node with these host names and IP addresses.
+    Node(Vec<String>),
+    /// A client that authenticates as this user.
+    User(String),
+}
+
+/// A certificate and its key, in PEM.
+pub(super) struct Issued {
+    cert: String,
+    key: String,
+    /// The reason why the certificate fails verification, if it does.
+    pub(super) defect: Option<String>,
+}
+
+/// The paths of a certificate and its private key.
+pub(super) struct Files {
+    pub(super) cert: PathBuf,
+    pub(super) key: PathBuf,
+}
+
+/// Creates a self-signed CA certificate and its key.
+pub(super) fn authority(days: u32) -> Result<Issued, Failure> {
+    let key = KeyPair::generate().map_err(failed)?;
+    let mut params = params(days, "holdfast authority")?;
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    let cert = params.self_signed(&key).map_err(failed)?;
+    let issued = Issued { cert: cert.pem(), key: key.serialize_pem(), defect: None };
+    // A CA is usable if a certificate that it signs passes verification.
+    let trial = sign(&Authority::new(cert.into(), key), &Kind::User("trial".to_owned()), 1)?;
+    trial.defect.map_or(Ok(issued), |defect| Err(Failure::failed(defect)))
+}
+
+/// Generates a key and a certificate, and verifies the certificate as a TLS handshake would.
+pub(super) fn sign(ca: &Authority, kind: &Kind, days: u32) -> Result<Issued, Failure> {
+    let issued = sign_with(ca, kind, days, &OWN_HOSTS)?;
+    if issued.defect.is_none() {
+        return Ok(issued);
+    }
+    // Retry without the loopback names, which the CA's name constraints may forbid.
+    let plain = sign_with(ca, kind, days, &[])?;
+    Ok(if plain.defect.is_none() { plain } else { issued })
+}
+
+fn sign_with(ca: &Authority, kind: &Kind, days: u32, added: &[&str]) -> Result<Issued, Failure> {
+    let key = KeyPair::generate().map_err(failed)?;
+    let mut params = match kind {
+        Kind::Node(hosts) => {
+            let mut params = params(days, hosts.first().map_or("", String::as_str))?;
+            let others = added.iter().copied().filter(|own| !hosts.iter().any(|it| it == own));
+            let hosts = hosts.iter().map(String::as_str).chain(others);
+            params.subject_alt_names = hosts.map(host).collect::<Result<_, _>>()?;
+            params.extended_key_usages =
+                vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+            params
+        }
+        Kind::User(name) => {
+            let mut params = params(days, name)?;
+            let uri = format!("{USER_SCHEME}{name}").try_into().map_err(|_| not_a_name(name))?;
+            params.subject_alt_names = vec![SanType::URI(uri)];
+            params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+            params
+        }
+    };
+    if params.not_after.unix_timestamp() > ca.ends() {
+        params.not_after = date_time_ymd(1970, 1, 1) + seconds(ca.ends());
+    }
+    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+    params.use_authority_key_identifier_extension = true;
+    let cert = ca.sign(&params, &key).map_err(failed)?;
+    let verified = match kind {
+        Kind::Node(hosts) => tls::verify_issued_server(&cert, &ca.certificate, hosts),
+        Kind::User(_) => tls::verify_issued_client(&cert, &ca.certificate),
+    };
+    let rejection = verified.err().map(|why| format!("the new certificate {why}"));
+    let defect = ca.defect().map(str::to_owned).or(rejection);
+    Ok(Issued { cert: pem(&cert), key: key.serialize_pem(), defect })
+}
+
+fn params(days: u32, name: &str) -> Result<CertificateParams, Failure> {
+    let mut params = CertificateParams::new(Vec::new()).map_err(failed)?;
+    params.distinguished_name.push(DnType::CommonName, name);
+    let now = date_time_ymd(1970, 1, 1) + Duration::from_millis(Clock::start().wall_ms());
+    params.not_before = now - SLACK;
+    params.not_after = now + DAY * days;
+    Ok(params)
+}
+
+fn seconds(since_1970: i64) -> Duration {
+    Duration::from_secs(u64::try_from(since_1970).unwrap_or(0))
+}
+
+fn host(host: &str) -> Result<SanType, Failure> {
+    if let Ok(ip) = host.parse::<IpAddr>() {
+        return Ok(SanType::IpAddress(ip));
+    }
+    let is_letter = |byte: u8| byte.is_ascii_alphanumeric() || b"-._*".contains(&byte);
+    let name = host.to_owned().try_into().ok();
+    match name.filter(|_| !host.is_empty() && host.bytes().all(is_letter)) {
+        Some(name) => Ok(SanType::DnsName(name)),
+        None => Err(Failure::usage(format!("`{host}` is not a valid host name or IP address"))
+            .hint("give the host without a port, for example db1.example.com, 10.0.0.1 or ::1")),
+    }
+}
+
+fn not_a_name(name: &str) -> Failure {
+    Failure::usage(format!("`{name}` is not a valid certificate name")).hint(
+        "use printable ASCII characters without spaces or `/`, and do not start with `.` \
+             or `-`",
+    )
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "`map_err` passes the error by value")]
+fn failed(error: rcgen::Error) -> Failure {
+    Failure::failed(format!("cannot create the certificate: {error}"))
+}
+
+impl Issued {
+    /// Writes `NAME.crt` and `NAME.key`. Only the owner can read the key file.
+    pub(super) fn write(&self, dir: &Path, name: &str, force: bool) -> Result<Files, Failure> {
+        let is_sound =
+            |letter: char| !letter.is_control() && !letter.is_whitespace() && letter != '/';
+        if name.is_empty() || name.starts_with(['.', '-']) || !name.chars().all(is_sound) {
+            return Err(not_a_name(name));
+        }
+        let files =
+            Files { cert: dir.join(format!("{name}.crt")), key: dir.join(format!("{name}.key")) };
+        let existing = [&files.cert, &files.key].into_iter().find(|file| file.exists());
+        if let Some(existing) = existing.filter(|_| !force) {
+            return Err(Failure::failed(format!("{} already exists", existing.display())).hint(
+                "--force overwrites it; a new CA does not verify the certificates that the \
+                     old CA signed",
+            ));
+        }
+        if !dir.exists() {
+            let made = DirBuilder::new().recursive(true).mode(0o700).create(dir);
+            made.map_err(|error| Failure::failed(format!("{}: {error}", dir.display())))?;
+        }
+        for (path, text, mode) in [(&files.key, &self.key, 0o600), (&files.cert, &self.cert, 0o644)]
+        {
+            replace(path, text, mode)
+                .map_err(|error| Failure::failed(format!("{}: {error}", path.display())))?;
+        }
+        Ok(files)
+    }
+}
+
+/// Replaces `path` with a newly created file, so that the old permissions do not carry over and an
+/// open reader never sees a mix of old and new contents.
+fn replace(path: &Path, text: &str, mode: u32) -> io::Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        _ => {}
+    }
+    let mut file: File = File::options().write(true).create_new(true).mode(mode).open(path)?;
+    file.write_all(text.as_bytes())?;
+    file.sync_all()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
+    use support::certificates::Certificate;
+
+    use super::*;
+
+    fn issue(dir: &Path) -> [Files; 2] {
+        authority(10).unwrap().write(dir, "ca", false).unwrap();
+        let authority = Authority::read(dir).unwrap();
+        let hosts = vec!["db1.example.com".to_owned(), "10.0.0.1".to_owned()];
+        let node = sign(&authority, &Kind::Node(hosts), 365).unwrap();
+        let user = sign(&authority, &Kind::User("admin".to_owned()), 5).unwrap();
+        [node.write(dir, "db1", false).unwrap(), user.write(dir, "admin", false).unwrap()]
+    }
+
+    #[test]
+    fn certificates_say_for_whom_they_are_and_end_with_their_authority() {
+        let dir = tempfile::tempdir().unwrap();
+        let [node, user] = issue(dir.path());
+        let ca = Certificate::read(&dir.path().join("ca.crt")).unwrap();
+        let [node, user] = [node.cert, user.cert].map(|path| Certificate::read(&path).unwrap());
+        assert!(ca.is_authority && !node.is_authority && !user.is_authority);
+        assert_eq!(node.names, ["db1.example.com", "10.0.0.1", "localhost", "127.0.0.1", "::1"]);
+        assert_eq!(user.names, ["holdfast:admin"]);
+        assert_eq!(node.ends, ca.ends, "a certificate must not outlive its CA");
+        assert!(user.ends < ca.ends);
+    }
+
+    #[test]
+    fn keys_are_for_their_owner_alone_and_are_not_replaced_by_accident() {
+        let dir = tempfile::tempdir().unwrap();
+        let [node, _] = issue(dir.path());
+        assert_eq!(fs::metadata(&node.key).unwrap().permissions().mode() & 0o777, 0o600);
+        let before = fs::read(&node.key).unwrap();
+        let refused = authority(1).unwrap().write(dir.path(), "db1", false).err().unwrap();
+        assert!(refused.message.ends_with("already exists"), "{}", refused.message);
+        assert_eq!(fs::read(&node.key).unwrap(), before);
+    }
+
+    #[test]
+    fn what_no_certificate_can_be_for_is_refused() {
+        for bad in ["", "a b", "db1:7400", "http://db1"] {
+            assert!(host(bad).is_err(), "{bad}");
+        }
+        let issued = authority(1).unwrap();
+        for bad in ["", "a/b", "-x", ".x", "a b"] {
+            assert!(issued.write(Path::new("/nowhere"), bad, false).is_err(), "{bad}");
+        }
+    }
+}

@@ -1,0 +1,261 @@
+//! Connection flags, argument parsers and the async runtime that all client commands share.
+
+use std::ffi::OsString;
+use std::future::Future;
+use std::ops::RangeInclusive;
+use std::os::unix::ffi::OsStringExt;
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use clap::builder::{OsStringValueParser, TypedValueParser};
+use client::{Client, Error};
+use protocol::{Consistency, ErrorCode, Request, Response};
+use support::units::parse_duration;
+
+use crate::outcome::Failure;
+
+mod contexts;
+mod leading;
+mod target;
+
+pub use leading::settle_leading_options;
+pub use target::Target;
+
+const ENDPOINTS_HELP: &str = "Client addresses of cluster nodes; one is enough [env: \
+    HOLDFAST_ENDPOINTS] [default: 127.0.0.1:7400]";
+
+const PASSWORD_HELP: &str = "Read the password from the first line of this file, or from stdin \
+    if FILE is `-` [env: HOLDFAST_PASSWORD_FILE] [default: prompt]";
+const TOKEN_HELP: &str = "Authenticate with the token (from `holdfast user token`) on the first \
+    line of this file [env: HOLDFAST_TOKEN_FILE]";
+const CONTEXT_HELP: &str = "Use this cluster from contexts.toml. Flags override its settings; \
+    environment variables may add to them, but not contradict them [env: HOLDFAST_CONTEXT]";
+
+const EMPTY_ARGUMENT: &str = "must not be empty; is a variable not set?";
+
+/// The connection flags of every client command.
+#[derive(Clone, Debug, clap::Args)]
+pub struct ConnectArgs {
+    #[arg(long, value_name = "ADDR,…", help = ENDPOINTS_HELP)]
+    endpoints: Option<String>,
+    #[arg(
+        long,
+        value_name = "FILE",
+        help = "Use TLS, and verify nodes with this CA certificate [env: HOLDFAST_CACERT]"
+    )]
+    cacert: Option<PathBuf>,
+    #[arg(
+        long,
+        value_name = "FILE",
+        help = "Client certificate for mutual TLS (mTLS) [env: HOLDFAST_CERT]"
+    )]
+    cert: Option<PathBuf>,
+    #[arg(
+        long = "key",
+        value_name = "FILE",
+        help = "Private key of the client certificate [env: HOLDFAST_KEY]"
+    )]
+    key_file: Option<PathBuf>,
+    #[arg(long, value_name = "NAME", help = "Authenticate as this user [env: HOLDFAST_USER]")]
+    #[arg(value_parser = non_empty_arg)]
+    user: Option<String>,
+    #[arg(long, value_name = "FILE", help = PASSWORD_HELP)]
+    password_file: Option<PathBuf>,
+    #[arg(long, value_name = "FILE", help = TOKEN_HELP, conflicts_with = "user")]
+    token_file: Option<PathBuf>,
+    #[arg(long, value_name = "NAME", help = CONTEXT_HELP, value_parser = non_empty_arg)]
+    context: Option<String>,
+    /// Maximum time to wait for the cluster, for example 500ms or 5s
+    #[arg(long, value_name = "TIME", default_value = "5s", value_parser = duration_arg)]
+    pub timeout: Duration,
+    /// The result of the first call to [`ConnectArgs::target`], shared by all clones.
+    #[arg(skip)]
+    target: Arc<OnceLock<Result<Target, Failure>>>,
+}
+
+/// A client together with the endpoints that the user configured.
+#[derive(Clone)]
+pub struct Cluster {
+    /// The client for the cluster.
+    pub client: Client,
+    /// The configured endpoints, which may be a subset of the members.
+    pub endpoints: Vec<String>,
+}
+
+impl ConnectArgs {
+    /// Creates a client without sending anything. Must be called within a Tokio runtime.
+    pub fn cluster(&self) -> Result<Cluster, Failure> {
+        self.target()?.connect(self.timeout)
+    }
+
+    /// Whether `--endpoints` was passed on the command line.
+    pub fn names_endpoints(&self) -> bool {
+        self.endpoints.is_some()
+    }
+
+    /// The endpoints and credentials. Only the first call reads files or prompts, because a pipe
+    /// can be read only once.
+    ///
+    /// A command that catches signals calls this first, so that ctrl-C still ends the prompt.
+    pub fn target(&self) -> Result<&Target, Failure> {
+        self.target.get_or_init(|| Target::resolve(self)).as_ref().map_err(Failure::clone)
+    }
+}
+
+impl Cluster {
+    /// Sends a read. A linearizable read goes to the leader; a stale read tries the configured
+    /// endpoints in order until one succeeds.
+    pub async fn read(
+        &self,
+        consistency: Consistency,
+        request: Request,
+    ) -> Result<Response, Error> {
+        if consistency == Consistency::Linearizable {
+            return self.client.call(request).await;
+        }
+        let mut last = Error::NoEndpoints;
+        for endpoint in &self.endpoints {
+            match self.client.call_endpoint(endpoint, request.clone()).await {
+                Ok(response) => return Ok(response),
+                // Keep a "needs upgrade" error, which is more informative than a connection error.
+                Err(error) if !needs_upgrade(&last) => last = error,
+                Err(_) => {}
+            }
+        }
+        Err(last)
+    }
+}
+
+/// Whether the node or cluster is too old for the request. The caller may fall back to an older
+/// request type.
+pub fn needs_upgrade(error: &Error) -> bool {
+    matches!(error.code(), ErrorCode::UnsupportedVersion | ErrorCode::UpgradePending)
+}
+
+/// The `--revision` flag of commands that can read at a past revision.
+#[derive(Clone, Copy, Debug, clap::Args)]
+pub struct RevisionArgs {
+    /// Read at revision R [default: the current revision]
+    #[arg(long, value_name = "R", value_parser = revision_arg)]
+    revision: Option<u64>,
+}
+
+impl RevisionArgs {
+    /// The revision to put in a request; 0 means the current revision.
+    pub fn revision(self) -> u64 {
+        self.revision.unwrap_or(0)
+    }
+}
+
+/// Parses a positive revision number, for clap.
+pub fn revision_arg(text: &str) -> Result<u64, String> {
+    let revision = text.parse().ok().filter(|revision| *revision > 0);
+    revision.ok_or_else(|| {
+        "expected a revision, which is a positive integer; `put` prints the revision of each \
+         write"
+            .to_owned()
+    })
+}
+
+/// The `--stale` flag of read commands.
+#[derive(Clone, Copy, Debug, clap::Args)]
+pub struct FreshnessArgs {
+    /// Allow a stale read from the first reachable node; needs no quorum, but may be out of date
+    #[arg(long)]
+    stale: bool,
+}
+
+impl FreshnessArgs {
+    /// The read consistency that the flag selects.
+    pub fn consistency(self) -> Consistency {
+        if self.stale { Consistency::Stale } else { Consistency::Linearizable }
+    }
+}
+
+/// Parses a duration with a unit, such as `5s`, for clap.
+pub fn duration_arg(text: &str) -> Result<Duration, String> {
+    parse_duration(text).map_err(|allowed| format!("expected {allowed}"))
+}
+
+/// Parses a duration that must lie within `limits_ms`. `named` describes the range in the error
+/// message.
+pub fn duration_within(
+    text: &str,
+    limits_ms: RangeInclusive<u64>,
+    named: &str,
+) -> Result<Duration, String> {
+    let duration = duration_arg(text)?;
+    let ms = u64::try_from(duration.as_millis());
+    if ms.is_ok_and(|ms| limits_ms.contains(&ms)) {
+        Ok(duration)
+    } else {
+        Err(format!("the allowed range is {named}"))
+    }
+}
+
+/// The clap parser for keys and names. It rejects an empty argument, which is never valid and
+/// usually comes from an unset shell variable.
+pub fn word_parser() -> impl TypedValueParser<Value = OsString> {
+    OsStringValueParser::new().try_map(
+        |word| {
+            if word.is_empty() { Err(EMPTY_ARGUMENT) } else { Ok(word) }
+        },
+    )
+}
+
+/// Parses a text argument that must not be empty, for clap.
+pub fn non_empty_arg(text: &str) -> Result<String, &'static str> {
+    if text.is_empty() { Err(EMPTY_ARGUMENT) } else { Ok(text.to_owned()) }
+}
+
+/// Converts an argument to its raw bytes, which need not be UTF-8.
+pub fn bytes_of(argument: OsString) -> Bytes {
+    Bytes::from(argument.into_vec())
+}
+
+/// Formats bytes for display on one line, escaping control characters and invalid UTF-8.
+pub fn shown(bytes: &[u8]) -> String {
+    let mut text = String::new();
+    for chunk in bytes.utf8_chunks() {
+        for letter in chunk.valid().chars() {
+            match letter {
+                '"' | '\'' => text.push(letter),
+                _ => text.extend(letter.escape_debug()),
+            }
+        }
+        for byte in chunk.invalid() {
+            text.extend(byte.escape_ascii().map(char::from));
+        }
+    }
+    text
+}
+
+/// Runs a command's future to completion.
+///
+/// The runtime uses the current thread, because a child's parent-death signal is tied to the thread
+/// that spawned it.
+pub fn block_on<T>(future: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime
+        .map_err(|error| Failure::failed(format!("cannot start the async runtime: {error}")))?;
+    runtime.block_on(future)
+}
+
+/// The failure for a response whose type does not match the request.
+pub fn unexpected(response: &Response) -> Failure {
+    Failure::from(Error::UnexpectedReply { problem: format!("{response:?}") })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bytes_in_messages_cannot_disturb_a_terminal() {
+        assert_eq!(shown(b"a\x1b[2J\n"), "a\\u{1b}[2J\\n");
+        assert_eq!(shown("größe".as_bytes()), "größe");
+        assert_eq!(shown(b"{\"a\": '\xff\\'}"), r#"{"a": '\xff\\'}"#);
+    }
+}

@@ -1,0 +1,218 @@
+//! Formats watch events as text and JSON, and keeps a watch running across outages.
+
+use std::io::Write;
+use std::time::Duration;
+
+use client::{Client, Error, ErrorCode, Event, Watch, Watcher};
+use protocol::{Item, KeyRange};
+use serde_json::{Map, Value};
+use support::json::Values;
+use support::json::insert_bytes;
+use support::json::item_json;
+
+use crate::connect::shown;
+use crate::outcome::{Exit, Failure};
+
+/// Delay before a retry while the cluster is unavailable.
+const PAUSE: Duration = Duration::from_secs(1);
+
+const MISSED_HINT: &str = "resynchronize from the current state: run `holdfast watch --now`, or \
+    run `holdfast range -o json` and resume after the revision that it reports";
+
+/// Names the net effect of a revision on a key: `created`, `set` or `deleted`.
+pub fn verb(revision: u64, item: Option<&Item>) -> &'static str {
+    match item {
+        None => "deleted",
+        Some(item) if item.create_revision == revision => "created",
+        Some(_) => "set",
+    }
+}
+
+/// Names the effect of one event. A revision can change a key several times, and only the first
+/// change creates the key.
+fn verb_of(event: &Event) -> &'static str {
+    let item = event.item.as_ref();
+    if item.is_some_and(|item| item.version > 1) { "set" } else { verb(event.revision, item) }
+}
+
+/// Formats an event as tab-separated revision, change type, key and value, without a newline.
+pub fn line(event: &Event, values: Values) -> String {
+    let verb = verb_of(event);
+    let mut line = format!("{}\t{verb}\t{}", event.revision, shown(&event.key));
+    if let Some(item) = event.item.as_ref().filter(|_| values == Values::Shown) {
+        line.push('\t');
+        line.push_str(&shown(&item.value));
+    }
+    line
+}
+
+/// Converts an event to a JSON object without its revision, time and user.
+pub fn change(event: &Event, values: Values) -> Map<String, Value> {
+    let mut object = Map::new();
+    insert_bytes(&mut object, "key", &event.key);
+    if let Some(item) = &event.item {
+        object = item_json(&event.key, item, values);
+    }
+    let verb = verb_of(event);
+    object.insert("change".to_owned(), Value::from(verb));
+    if let Some(previous) = &event.previous {
+        let mut previous = item_json(&event.key, previous, values);
+        previous.remove("key");
+        object.insert("previous".to_owned(), Value::from(previous));
+    }
+    object
+}
+
+/// Converts an event to a JSON object that includes its revision, time and user.
+pub fn object(event: &Event, values: Values) -> Value {
+    let mut object = change(event, values);
+    object.insert("revision".to_owned(), Value::from(event.revision));
+    if event.time_ms > 0 {
+        object.insert("time_ms".to_owned(), Value::from(event.time_ms));
+    }
+    if !event.user.is_empty() {
+        object.insert("user".to_owned(), Value::from(event.user.as_str()));
+    }
+    Value::from(object)
+}
+
+/// A watch that keeps retrying while the cluster is unavailable.
+pub struct Follower {
+    watcher: Watcher,
+    /// Buffered events of a revision or initial snapshot that has not fully arrived yet.
+    begun: Vec<Event>,
+    /// Whether the cluster has responded at least once.
+    is_begun: bool,
+    /// Whether the last response reported that the login is no longer valid.
+    is_logged_out: bool,
+}
+
+impl Follower {
+    /// Starts a watch at the position that `watch` specifies. Fails if the cluster is unreachable.
+    pub async fn watch(client: &Client, watch: Watch) -> Result<Follower, Failure> {
+        let watcher = client.watch(watch).await.map_err(failure_of)?;
+        Ok(Follower { watcher, begun: Vec::new(), is_begun: true, is_logged_out: false })
+    }
+
+    /// Starts a watch whose first events are a snapshot of the keys in `range`.
+    pub fn mirror(client: &Client, range: KeyRange) -> Follower {
+        let watcher = client.mirror(range);
+        Follower { watcher, begun: Vec::new(), is_begun: false, is_logged_out: false }
+    }
+
+    /// Waits for the next batch of events.
+    pub async fn next(&mut self) -> Result<Vec<Event>, Failure> {
+        loop {
+            match self.watcher.next().await {
+                Ok(events) => {
+                    (self.is_begun, self.is_logged_out) = (true, false);
+                    return Ok(events);
+                }
+                Err(error) if !self.is_begun => return Err(failure_of(error)),
+                // Retry once: the next connection logs in with the current contents of the password
+                // or token file.
+                Err(error) if error.code() == ErrorCode::Unauthenticated && !self.is_logged_out => {
+                    self.is_logged_out = true;
+                }
+                Err(error) => outlast(failure_of(error)).await?,
+            }
+        }
+    }
+
+    /// Returns the next complete revisions, each with all its events. The initial snapshot counts
+    /// as one revision, even if it is empty. The result is empty once a non-waiting watch has
+    /// caught up.
+    pub async fn next_whole(&mut self) -> Result<Vec<Vec<Event>>, Failure> {
+        loop {
+            let is_state = self.watcher.upto().is_none();
+            let events = self.next().await?;
+            if events.is_empty() && !is_state {
+                return Ok(Vec::new());
+            }
+            self.begun.extend(events);
+            let Some(upto) = self.watcher.upto() else { continue };
+            if is_state {
+                return Ok(vec![std::mem::take(&mut self.begun)]);
+            }
+            let whole = self.begun.partition_point(|event| event.revision <= upto.revision);
+            let rest = self.begun.split_off(whole);
+            let whole = std::mem::replace(&mut self.begun, rest);
+            if !whole.is_empty() {
+                let same = |one: &Event, next: &Event| one.revision == next.revision;
+                return Ok(whole.chunk_by(same).map(<[Event]>::to_vec).collect());
+            }
+        }
+    }
+
+    /// The revision up to which all events have been received.
+    pub fn revision(&self) -> u64 {
+        self.watcher.upto().map_or(0, |upto| upto.revision)
+    }
+}
+
+/// Warns and pauses before a retry if the cluster is unavailable. Returns any other failure, which
+/// a retry would not fix.
+pub async fn outlast(failure: Failure) -> Result<(), Failure> {
+    if failure.exit != Exit::Unavailable {
+        return Err(failure);
+    }
+    // A failed write to stderr cannot be reported anywhere.
+    writeln!(std::io::stderr(), "warning: {}; still waiting", failure.message).ok();
+    tokio::time::sleep(PAUSE).await;
+    Ok(())
+}
+
+/// Converts a watch error to a failure. Compacted events are gone for good and every retry would
+/// fail, so the hint explains how to resynchronize.
+fn failure_of(error: Error) -> Failure {
+    let is_missed = error.code() == ErrorCode::Compacted;
+    let failure = Failure::from(error);
+    if is_missed { failure.hint(MISSED_HINT) } else { failure }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use serde_json::json;
+
+    use super::*;
+
+    fn event(item: Option<Item>, previous: Option<Item>) -> Event {
+        let (user, key) = ("ada".to_owned(), Bytes::from_static(b"a\tb"));
+        Event { revision: 9, time_ms: 5, user, key, item, previous }
+    }
+
+    fn item(create_revision: u64) -> Item {
+        let value = Bytes::from_static(b"two\nlines");
+        Item { value, create_revision, mod_revision: 9, version: 3, session: 0 }
+    }
+
+    #[test]
+    fn each_event_is_one_line_whatever_its_bytes_are() {
+        assert_eq!(line(&event(None, None), Values::Shown), "9\tdeleted\ta\\tb");
+        let first = Item { version: 1, ..item(9) };
+        assert_eq!(line(&event(Some(first), None), Values::Left), "9\tcreated\ta\\tb");
+        let set = line(&event(Some(item(2)), None), Values::Shown);
+        assert_eq!(set, "9\tset\ta\\tb\ttwo\\nlines");
+    }
+
+    /// Regression test: when a transaction put a new key twice, both events were reported as
+    /// `created`.
+    #[test]
+    fn second_put_in_the_revision_that_creates_a_key_sets_it() {
+        let second = event(Some(Item { version: 2, ..item(9) }), None);
+        assert_eq!(line(&second, Values::Left), "9\tset\ta\\tb");
+        assert_eq!(change(&second, Values::Left)["change"], "set");
+    }
+
+    #[test]
+    fn json_of_an_event_has_who_did_it_and_what_the_key_was_before() {
+        let deleted = object(&event(None, Some(item(2))), Values::Left);
+        let previous = json!({ "create_revision": 2, "mod_revision": 9, "version": 3 });
+        let expected = json!({
+            "key": "a\tb", "change": "deleted", "revision": 9, "time_ms": 5, "user": "ada",
+            "previous": previous,
+        });
+        assert_eq!(deleted, expected);
+    }
+}

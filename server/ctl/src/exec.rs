@@ -1,0 +1,165 @@
+//! Starts child processes that must not outlive their parent.
+//!
+//! The kernel kills a process when its parent exits only if the process itself has set a
+//! parent-death signal. A `dev` node sets the signal when it gets a hidden flag. An external
+//! command is started through a hidden subcommand, which sets the signal and then calls `exec`.
+
+use std::ffi::{CStr, OsString};
+use std::io;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::process::{Command, ExitStatus};
+
+use rustix::process::{
+    Pid, Signal, getpid, getppid, kill_process, set_parent_process_death_signal,
+};
+use rustix::thread::set_name;
+
+use crate::outcome::{Exit, Failure};
+use crate::signals::exit_of;
+use crate::terminal::Terminal;
+
+/// The name of the hidden subcommand that runs an external command.
+pub const NAME: &str = "__exec";
+
+/// The process name that `ps` shows.
+const PROCESS_NAME: &CStr = c"holdfast";
+
+/// The executable of this process. The link stays valid even if an upgrade has replaced or removed
+/// the file.
+const OWN_FILE: &str = "/proc/self/exe";
+
+/// Hidden flag that puts the command in the terminal's foreground.
+const TERMINAL_FLAG: &str = "--take-terminal";
+const INTERRUPTED_FLAG: &str = "--interrupted";
+const PARENT_FLAG: &str = "--die-with-parent";
+
+/// The hidden flag that ties the lifetime of this process to its parent.
+#[derive(Clone, Copy, Debug, clap::Args)]
+pub struct ParentArgs {
+    /// The PID of the parent process
+    #[arg(long = "die-with-parent", hide = true, value_name = "PID")]
+    parent: Option<i32>,
+}
+
+impl ParentArgs {
+    /// If the flag was given, asks the kernel to kill this process when the parent exits. Fails if
+    /// the parent has already exited.
+    pub fn die_with_parent(self) -> Result<(), Failure> {
+        let Some(parent) = self.parent else { return Ok(()) };
+        show_name(PROCESS_NAME);
+        set_parent_process_death_signal(Some(Signal::KILL)).map_err(|error| {
+            Failure::failed(format!(
+                "cannot set the parent-death signal for process {parent}: {error}"
+            ))
+        })?;
+        // The parent may have exited before the signal was set.
+        if getppid().map(Pid::as_raw_nonzero).is_some_and(|pid| pid.get() == parent) {
+            return Ok(());
+        }
+        Err(Failure::failed(format!("parent process {parent} has already exited")))
+    }
+}
+
+/// Replace this process with another command
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    #[command(flatten)]
+    parent: ParentArgs,
+    /// Put the command's process group in the terminal's foreground
+    #[arg(long)]
+    take_terminal: bool,
+    /// Terminate with SIGINT instead of running a command
+    #[arg(long)]
+    interrupted: bool,
+    #[arg(last = true, required_unless_present = "interrupted")]
+    command: Vec<OsString>,
+}
+
+/// Returns a `Command` that runs this executable, without arguments.
+pub fn own_program() -> Result<Command, Failure> {
+    if let Err(error) = std::fs::metadata(OWN_FILE) {
+        let message = format!("cannot start a holdfast subprocess: {OWN_FILE}: {error}");
+        return Err(Failure::failed(message).hint("check that /proc is mounted"));
+    }
+    let mut command = Command::new(OWN_FILE);
+    command.arg0("holdfast");
+    Ok(command)
+}
+
+/// Sets the process name for `ps` and `pkill`. A process started through `OWN_FILE` would otherwise
+/// be named `exe`.
+pub fn show_name(name: &CStr) {
+    // Ignore errors: the name is only cosmetic.
+    set_name(name).ok();
+}
+
+/// The arguments that make a child `holdfast` process die with this process.
+///
+/// The kernel tracks the thread that spawns the child, so that thread must live as long as the
+/// child should.
+pub fn parent_flag() -> [String; 2] {
+    [PARENT_FLAG.to_owned(), std::process::id().to_string()]
+}
+
+/// Whether an external command starts in the terminal's foreground.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Place {
+    /// In the background, or without a terminal.
+    Background,
+    /// The command's process group becomes the terminal's foreground group.
+    Foreground,
+}
+
+/// Builds a `Command` that runs an external program, which the kernel kills when this process
+/// exits.
+pub fn command(foreign: &[OsString], place: Place) -> Result<Command, Failure> {
+    let mut command = own_program()?;
+    command.arg(NAME).args(parent_flag());
+    if place == Place::Foreground {
+        command.arg(TERMINAL_FLAG);
+    }
+    command.arg("--").args(foreign);
+    Ok(command)
+}
+
+/// Converts the exit status of an external command to the exit code of this process.
+pub fn exit_after(status: io::Result<ExitStatus>) -> Result<Exit, Failure> {
+    let status =
+        status.map_err(|error| Failure::failed(format!("cannot wait for the command: {error}")))?;
+    if let Some(signal) = status.signal() {
+        return Ok(exit_of(signal));
+    }
+    let code = status.code().expect("a process that no signal killed has an exit code");
+    Ok(Exit::Of(u8::try_from(code).unwrap_or(u8::MAX)))
+}
+
+/// Terminates this process with SIGINT, by re-executing it to drop the signal handler. Returns only
+/// on failure.
+///
+/// A shell aborts a loop or script only if SIGINT killed the child, not if the child exited with
+/// code 130.
+pub fn end_interrupted() -> Result<(), Failure> {
+    let error = own_program()?.args([NAME, INTERRUPTED_FLAG]).exec();
+    Err(Failure::failed(format!("cannot terminate with SIGINT: {error}")))
+}
+
+/// Replaces this process with the external command. Returns only on failure, with the exit codes
+/// that shells use (126 and 127).
+pub fn run(args: &Args) -> Result<Exit, Failure> {
+    if args.interrupted {
+        kill_process(getpid(), Signal::INT).ok();
+        return Ok(exit_of(Signal::INT.as_raw()));
+    }
+    args.parent.die_with_parent()?;
+    // Take the terminal before the `exec`: the command may check immediately whether it is in the
+    // foreground.
+    if let Some(terminal) = Terminal::open().filter(|_| args.take_terminal) {
+        terminal.take();
+    }
+    let [program, arguments @ ..] = args.command.as_slice() else {
+        return Err(Failure::usage("no command was given"));
+    };
+    let error = Command::new(program).args(arguments).exec();
+    let exit = if error.kind() == io::ErrorKind::NotFound { Exit::Of(127) } else { Exit::Of(126) };
+    Err(Failure::new(exit, format!("cannot run {}: {error}", program.display())))
+}

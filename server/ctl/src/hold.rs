@@ -1,0 +1,290 @@
+//! Shared code of `lock`, `elect` and `session`: holds a resource in a session while a child
+//! command runs, or until this process is signaled.
+//!
+//! A separate supervisor process, shown as `session-keeper`, owns the session.
+
+use std::ffi::{OsStr, OsString};
+use std::io::Write;
+use std::os::unix::ffi::OsStringExt;
+use std::time::Duration;
+
+use bytes::Bytes;
+use client::Session;
+use protocol::{LABEL_BYTES_MAX, SESSION_TTL_MS_MAX, SESSION_TTL_MS_MIN, Wait};
+use rustix::process::{Signal, kill_current_process_group};
+use serde_json::json;
+
+use self::command::Job;
+use self::keeper::Keeper;
+use crate::connect::{ConnectArgs, Target, block_on, duration_arg, duration_within};
+use crate::exec;
+use crate::outcome::{Exit, Failure};
+use crate::output::{Format, Output, OutputArgs, reader_gone};
+use crate::signals::{Signals, exit_of};
+
+mod command;
+mod guard;
+mod keeper;
+mod process;
+mod renewal;
+mod started;
+
+/// The environment variable that passes the fencing token to the child command.
+const FENCE_VARIABLE: &str = "HOLDFAST_FENCE";
+
+/// The environment variable that passes the session id to the child command.
+pub(crate) const SESSION_VARIABLE: &str = "HOLDFAST_SESSION";
+
+/// The variables whose values are unique to one run. They identify the descendants of the child
+/// command.
+const NUMBER_VARIABLES: [&str; 2] = [FENCE_VARIABLE, SESSION_VARIABLE];
+
+/// The reason reported when a resource held without a command is released because stdout was
+/// closed.
+const UNREAD: &str = "the reader closed stdout";
+
+/// The hidden flag that runs this program as the supervisor process.
+const KEEPER_FLAG: &str = "--keeper";
+
+/// Signals that terminate a process by default. They are caught and forwarded to the child command.
+const ENDING: [Signal; 7] = [
+    Signal::INT,
+    Signal::TERM,
+    Signal::HUP,
+    Signal::QUIT,
+    Signal::USR1,
+    Signal::USR2,
+    Signal::ALARM,
+];
+
+/// Environment variables for the child command.
+pub(crate) type Variables = Vec<(&'static str, OsString)>;
+
+/// A resource that a session can hold, such as a lock or a leadership.
+pub(crate) trait Holding {
+    /// A guard that keeps the resource held until it is dropped or the session ends.
+    type Grip;
+
+    /// Acquires the resource, waiting as `wait` specifies. Returns a unique number (a fencing token
+    /// or session id) and the guard, or `None` if the resource was not available in time.
+    async fn take(
+        &self,
+        session: &Session,
+        wait: Wait,
+    ) -> client::Result<Option<(u64, Self::Grip)>>;
+
+    /// The names of the locks behind this resource.
+    fn locks(&self) -> Vec<Bytes>;
+
+    /// Whether a lock delay keeps the resource closed after its holder crashes or is disconnected.
+    fn has_delay(&self) -> bool {
+        false
+    }
+
+    /// Names the resource in messages, as a singular noun phrase.
+    fn title(&self) -> String;
+
+    /// Describes the consequence of losing the resource, for a hint.
+    fn loss(&self) -> &'static str {
+        "another client may acquire it soon"
+    }
+
+    /// The session label, which lock listings show.
+    fn label(&self) -> String;
+
+    /// The JSON field for the number that [`Holding::take`] returns.
+    fn number_field(&self) -> &'static str {
+        "token"
+    }
+
+    /// The environment for the child command. By default: the fencing token, the first lock name,
+    /// and all lock names, one per line.
+    fn variables(&self, number: u64) -> Variables {
+        let names = self.locks().into_iter().map(|name| OsString::from_vec(name.into()));
+        let names: Vec<OsString> = names.collect();
+        vec![
+            (FENCE_VARIABLE, number.to_string().into()),
+            ("HOLDFAST_LOCK", names[0].clone()),
+            ("HOLDFAST_LOCKS", names.join(OsStr::new("\n"))),
+        ]
+    }
+}
+
+/// The flags that `lock`, `elect` and `session` share.
+#[derive(Debug, clap::Args)]
+pub(crate) struct HoldArgs {
+    /// Session TTL, 1s to 24h: the session expires if the cluster receives no keep-alive for this
+    /// long
+    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = ttl_arg)]
+    ttl: Duration,
+    /// Run as the session keeper of the parent process
+    #[arg(long, hide = true)]
+    keeper: bool,
+    #[command(flatten)]
+    pub(crate) connect: ConnectArgs,
+    #[command(flatten)]
+    pub(crate) output: OutputArgs,
+    /// The command to run and its arguments, after `--` [default: hold until ctrl-C or SIGTERM]
+    #[arg(value_name = "COMMAND", last = true)]
+    command: Vec<OsString>,
+}
+
+/// The flags that limit how long to wait for a lock.
+#[derive(Clone, Copy, Default, Debug, clap::Args)]
+pub(crate) struct WaitArgs {
+    /// Maximum time to wait for the lock [default: no limit]
+    #[arg(long, value_name = "TIME", value_parser = wait_arg, conflicts_with = "try_once")]
+    wait: Option<Duration>,
+    /// Fail immediately if the lock is not available
+    #[arg(long = "try")]
+    try_once: bool,
+}
+
+fn ttl_arg(text: &str) -> Result<Duration, String> {
+    duration_within(text, SESSION_TTL_MS_MIN..=SESSION_TTL_MS_MAX, "1s to 24h")
+}
+
+fn wait_arg(text: &str) -> Result<Duration, String> {
+    let wait = duration_arg(text)?;
+    if wait.is_zero() {
+        Err("must be greater than zero; use --try to fail without waiting".to_owned())
+    } else {
+        Ok(wait)
+    }
+}
+
+impl WaitArgs {
+    /// The remaining wait after `waited` has already elapsed.
+    fn after(self, waited: Duration) -> Wait {
+        match self.wait {
+            _ if self.try_once => Wait::Try,
+            None => Wait::Forever,
+            Some(wait) => {
+                let left = wait.saturating_sub(waited).as_millis().max(1);
+                Wait::Millis(u64::try_from(left).unwrap_or(u64::MAX - 1))
+            }
+        }
+    }
+}
+
+/// Runs the child command while `holding` is held. Without a command, holds the resource until a
+/// signal arrives or the reader closes stdout.
+pub(crate) fn run(
+    holding: &impl Holding,
+    wait: WaitArgs,
+    args: &HoldArgs,
+) -> Result<Exit, Failure> {
+    if args.keeper {
+        return guard::run(holding, wait, args);
+    }
+    if args.command.is_empty() && std::env::args_os().any(|word| word == "--") {
+        return Err(Failure::usage("no command after `--`; is a variable not set?")
+            .hint("omit `--` to run without a command until ctrl-C or SIGTERM"));
+    }
+    // The supervisor has neither the standard input nor the terminal, so this process reads the
+    // secret.
+    let target = args.connect.target()?;
+    block_on(hold_and_run(holding, args, target))
+}
+
+async fn hold_and_run(
+    holding: &impl Holding,
+    args: &HoldArgs,
+    target: &Target,
+) -> Result<Exit, Failure> {
+    let mut signals = Signals::catch_all(&ENDING)?;
+    let mut keeper = Keeper::start(target).await?;
+    let number = tokio::select! {
+        number = keeper.number() => number,
+        signal = signals.next() => {
+            keeper.end().await;
+            return Ok(exit_of(signal.as_raw()));
+        }
+        () = reader_gone(), if args.command.is_empty() => {
+            keeper.end().await;
+            let message = format!("stopped waiting for {}: {UNREAD}", holding.title());
+            return Err(Failure::new(Exit::ConditionFalse, message));
+        }
+    };
+    let Some(number) = number else { return Ok(keeper.end().await.unwrap_or(Exit::Failed)) };
+    if args.command.is_empty() {
+        return hold_for_reader(holding, number, args.output.format, keeper, signals).await;
+    }
+    let mut job = match Job::start(&args.command, &holding.variables(number)) {
+        Ok(job) => job,
+        Err(failure) => {
+            keeper.end().await;
+            return Err(failure);
+        }
+    };
+    keeper.guard(job.group()).await;
+    let exit = job.wait(&mut signals, keeper.gone()).await?;
+    // If the session was lost, the supervisor has already stopped the command and reported the
+    // loss.
+    let problem = keeper.end().await;
+    if problem.is_none() && job.was_interrupted() {
+        // Only the command's group received the ctrl-C. Forward it to this process group, which may
+        // include a calling script.
+        kill_current_process_group(Signal::INT).ok();
+        exec::end_interrupted()?;
+    }
+    Ok(problem.unwrap_or(exit))
+}
+
+/// Prints the token or session id, and holds the resource until a signal arrives, the session is
+/// lost or stdout is closed.
+async fn hold_for_reader(
+    holding: &impl Holding,
+    number: u64,
+    format: Format,
+    mut keeper: Keeper,
+    mut signals: Signals,
+) -> Result<Exit, Failure> {
+    let title = holding.title();
+    let written = match format {
+        Format::Plain => Output::stdout().line(&number.to_string()),
+        Format::Json => Output::stdout().json(&json!({ (holding.number_field()): number })),
+    };
+    if let Err(failure) = written {
+        keeper.end().await;
+        return Err(failure);
+    }
+    notice(&format!("no command was given after `--`: holding {title} until ctrl-C or SIGTERM"));
+    tokio::select! {
+        _ = signals.next() => {}
+        () = keeper.gone() => {}
+        // Otherwise the resource would be held forever for a script that has exited.
+        () = reader_gone() => notice(&format!("releasing {title}: {UNREAD}")),
+    }
+    Ok(keeper.end().await.unwrap_or(Exit::Done))
+}
+
+/// Prints a non-fatal message to stderr.
+pub fn notice(text: &str) {
+    // A failed write to stderr cannot be reported anywhere.
+    writeln!(std::io::stderr().lock(), "{text}").ok();
+}
+
+/// Truncates a session label to the protocol's limit, at a character boundary.
+fn cut(label: &str) -> String {
+    label[..label.floor_char_boundary(LABEL_BYTES_MAX)].to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_to_live_out_of_range_are_refused() {
+        assert_eq!(ttl_arg("1s"), Ok(Duration::from_secs(1)));
+        assert_eq!(ttl_arg("24h"), Ok(Duration::from_hours(24)));
+        for bad in ["999ms", "25h", "10", ""] {
+            assert!(ttl_arg(bad).is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn waiting_for_no_time_is_not_waiting() {
+        assert!(wait_arg("0s").unwrap_err().contains("--try"));
+    }
+}

@@ -1,0 +1,300 @@
+//! The supervisor process: owns the session, and stops the child command before another client can
+//! acquire the resource.
+//!
+//! Once it has acquired the resource, the supervisor writes the token or session id to stdout. It
+//! reads three lines from stdin: the endpoints and credentials as JSON, the process group of the
+//! command, and an empty line when the command has exited. If stdin closes earlier, the parent
+//! `holdfast` process was killed.
+
+use std::mem;
+use std::os::fd::AsFd;
+use std::time::Duration;
+
+use client::{Client, Error, Session};
+use nix::sys::signal::{SigSet, Signal as Blocked};
+use rustix::process::{Pid, Signal};
+use support::clock::Clock;
+use tokio::io::{AsyncBufReadExt, BufReader, Lines};
+use tokio::net::unix::pipe::Receiver;
+use tokio::time::{sleep, timeout};
+
+use super::keeper::PROCESS_NAME;
+use super::renewal::Renewal;
+use super::started::Started;
+use super::{ENDING, HoldArgs, Holding, WaitArgs, cut, notice};
+use crate::connect::{Target, block_on};
+use crate::exec;
+use crate::locks::blocked_without_holder;
+use crate::outcome::{Exit, Failure};
+use crate::output::Output;
+use crate::signals::Signals;
+
+/// Interval between checks whether the command has exited.
+const LOOK_EVERY: Duration = Duration::from_millis(20);
+
+/// How long to wait for killed processes after the session is lost. A process that is blocked in
+/// the kernel dies only when its system call returns.
+const KILL_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Timeout of the final attempt to close a lost session.
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
+
+pub(super) fn run(
+    holding: &impl Holding,
+    wait: WaitArgs,
+    args: &HoldArgs,
+) -> Result<Exit, Failure> {
+    exec::show_name(PROCESS_NAME);
+    // The supervisor is a background process, so a terminal could stop it with SIGTTOU when it
+    // writes a message.
+    SigSet::from_iter([Blocked::SIGTTOU]).thread_block().ok();
+    block_on(async {
+        // Ignore termination signals. The parent process tells the supervisor through the pipe when
+        // to exit.
+        let _caught = Signals::catch_all(&ENDING)?;
+        let stdin = std::io::stdin().as_fd().try_clone_to_owned().and_then(Receiver::from_owned_fd);
+        let stdin = stdin.map_err(|error| {
+            Failure::failed(format!("the session keeper cannot read its stdin: {error}"))
+        })?;
+        let mut orders = Orders(BufReader::new(stdin).lines());
+        let Some(target) = orders.next().await else { return Ok(Exit::Done) };
+        // The parser's error could quote the secret.
+        let target: Target = serde_json::from_str(&target).map_err(|_| {
+            Failure::failed("the session keeper received invalid connection settings")
+        })?;
+        let client = target.connect(args.connect.timeout)?.client;
+        let Some(held) = take(&client, holding, wait, args, &mut orders).await? else {
+            return Ok(Exit::Done);
+        };
+        hold(held, holding, args, &mut orders).await
+    })
+}
+
+/// An acquired resource, with its session and its token or session id.
+struct Held<G> {
+    session: Session,
+    number: u64,
+    /// Releases the resource on drop, unless the session has already ended.
+    _grip: G,
+}
+
+/// The lines that the parent process sends to the supervisor's stdin.
+struct Orders(Lines<BufReader<Receiver>>);
+
+impl Orders {
+    /// Reads the next line. Returns `None` once the parent has closed the pipe or exited.
+    async fn next(&mut self) -> Option<String> {
+        self.0.next_line().await.ok().flatten()
+    }
+}
+
+/// Opens a session and waits for the resource. Returns `None` if the parent cancels or exits first.
+///
+/// If the session is lost while waiting, a new session rejoins the queue.
+async fn take<H: Holding>(
+    client: &Client,
+    holding: &H,
+    wait: WaitArgs,
+    args: &HoldArgs,
+    orders: &mut Orders,
+) -> Result<Option<Held<H::Grip>>, Failure> {
+    let clock = Clock::start();
+    let mut was_lost = false;
+    loop {
+        let waited = Duration::from_micros(clock.now().0);
+        let is_over = wait.wait.is_some_and(|wait| waited >= wait);
+        let opened = tokio::select! {
+            opened = client.session(args.ttl, cut(&holding.label())) => opened,
+            _ = orders.next() => return Ok(None),
+        };
+        let session = match opened.map_err(Failure::from) {
+            Ok(session) => session,
+            Err(failure) if was_lost && !is_over && failure.exit == Exit::Unavailable => continue,
+            Err(failure) => return Err(failure),
+        };
+        let taken = tokio::select! {
+            taken = holding.take(&session, wait.after(waited)) => taken,
+            _ = orders.next() => {
+                close(session).await;
+                return Ok(None);
+            }
+        };
+        match taken {
+            Ok(Some((number, grip))) => return Ok(Some(Held { session, number, _grip: grip })),
+            Ok(None) => {
+                close(session).await;
+                return Err(not_taken(client, holding, wait, args).await);
+            }
+            Err(Error::SessionLost { reason, .. }) if !wait.try_once => {
+                was_lost = true;
+                notice(&format!(
+                    "warning: lost the position in the wait queue: {reason}; rejoining the queue"
+                ));
+            }
+            Err(error) => {
+                // The lock may have been granted despite the error, so close the session to release
+                // it.
+                close(session).await;
+                return Err(error.into());
+            }
+        }
+    }
+}
+
+/// Holds the resource until the parent releases it. If the session is about to expire, stops the
+/// command first.
+async fn hold<H: Holding>(
+    held: Held<H::Grip>,
+    holding: &H,
+    args: &HoldArgs,
+    orders: &mut Orders,
+) -> Result<Exit, Failure> {
+    let mut renewal = match announce(&held).await {
+        Ok(renewal) => renewal,
+        Err(failure) => {
+            close(held.session).await;
+            return Err(failure);
+        }
+    };
+    let mut started = None;
+    if !args.command.is_empty() {
+        let Some(order) = orders.next().await else {
+            abandon(held, holding).await;
+            return Ok(Exit::Done);
+        };
+        let Some(group) = order.parse().ok().and_then(Pid::from_raw) else {
+            // The parent failed to start the command, or canceled it.
+            close(held.session).await;
+            return Ok(Exit::Done);
+        };
+        started = Some(Started::new(group, &holding.variables(held.number)));
+    }
+    let ended = async {
+        let is_killed = orders.next().await.is_none();
+        if is_killed && let Some(started) = &started {
+            // The parent `holdfast` process was killed. Its child died with it, but the child's
+            // descendants did not.
+            kill(started).await;
+        }
+        is_killed
+    };
+    let is_killed = tokio::select! {
+        is_killed = ended => is_killed,
+        reason = renewal.until_failing() => {
+            let title = holding.title();
+            notice(&format!("warning: {title} is lost: {reason}"));
+            let Some(started) = &started else {
+                // Without a command, the caller has until the session expires to stop its work.
+                return Err(Failure::new(Exit::Unavailable, format!("{title} was lost"))
+                    .hint(format!("{}: stop any work that depends on it", holding.loss())));
+            };
+            stop(started, renewal.left_to_stop()).await;
+            if started.is_running() {
+                // Dropping the session would close it, and the next holder would run concurrently
+                // with the surviving processes.
+                mem::forget(held);
+                let message =
+                    format!("{title} was lost, and the command's processes did not exit after \
+                        SIGKILL");
+                return Err(Failure::new(Exit::Unavailable, message).hint(format!(
+                    "a process may be blocked in the kernel; the session was left open and \
+                     expires within {} s",
+                    args.ttl.as_secs_f32()
+                )));
+            }
+            // Try to close the session, so that waiters need not wait for it to expire.
+            if let Some(held) = unless_delayed(held, holding) {
+                timeout(CLOSE_TIMEOUT, held.session.close()).await.ok();
+            }
+            let message = format!("{title} was lost, and the command was stopped");
+            return Err(Failure::new(Exit::Unavailable, message)
+                .hint("the command's work may be incomplete; check it before you retry"));
+        }
+    };
+    if is_killed {
+        abandon(held, holding).await;
+    } else {
+        // Closing the session releases everything that it holds.
+        close(held.session).await;
+    }
+    Ok(Exit::Done)
+}
+
+/// Cleans up after the parent process was killed and all of the command's processes have exited.
+async fn abandon<H: Holding>(held: Held<H::Grip>, holding: &H) {
+    if let Some(held) = unless_delayed(held, holding) {
+        close(held.session).await;
+    }
+}
+
+/// Returns `held` if a failed holder may close its session. With a lock delay the session is leaked
+/// instead, because only expiry triggers the delay.
+fn unless_delayed<H: Holding>(held: Held<H::Grip>, holding: &H) -> Option<Held<H::Grip>> {
+    if holding.has_delay() {
+        // Dropping the session would close it.
+        mem::forget(held);
+        return None;
+    }
+    Some(held)
+}
+
+/// Renews the session, and then sends the token or session id to the parent.
+async fn announce<G>(held: &Held<G>) -> Result<Renewal, Failure> {
+    let renewal = Renewal::start(&held.session).await?;
+    Output::stdout().line(&held.number.to_string())?;
+    Ok(renewal)
+}
+
+/// Sends SIGTERM to the command's processes, and SIGKILL once `left` has elapsed.
+async fn stop(started: &Started, left: Duration) {
+    if !left.is_zero() {
+        started.signal(Signal::TERM);
+        // A process stopped by ctrl-Z handles SIGTERM only after it resumes.
+        started.signal(Signal::CONT);
+        let ended = async {
+            while started.is_running() {
+                sleep(LOOK_EVERY).await;
+            }
+        };
+        timeout(left, ended).await.ok();
+    }
+    timeout(KILL_TIMEOUT, kill(started)).await.ok();
+}
+
+/// Sends SIGKILL until no process remains. A single round can miss a process that is just creating
+/// its own process group.
+async fn kill(started: &Started) {
+    while started.is_running() {
+        started.signal(Signal::KILL);
+        sleep(LOOK_EVERY).await;
+    }
+}
+
+async fn not_taken(
+    client: &Client,
+    holding: &impl Holding,
+    wait: WaitArgs,
+    args: &HoldArgs,
+) -> Failure {
+    let blocked = blocked_without_holder(client, holding.locks());
+    if let Ok(Some(failure)) = timeout(args.connect.timeout, blocked).await {
+        return failure;
+    }
+    let message = format!("{} is held by another session", holding.title());
+    let failure = Failure::new(Exit::ConditionFalse, message);
+    let others = "`holdfast locks why` shows the holder";
+    failure.hint(if wait.try_once {
+        format!("omit --try to wait for it; {others}")
+    } else {
+        others.to_owned()
+    })
+}
+
+/// Closes the session. If that fails, the cluster expires the session after its TTL.
+async fn close(session: Session) {
+    let ttl = session.ttl();
+    if let Err(error) = session.close().await {
+        let seconds = ttl.as_secs_f32();
+        notice(&format!("warning: {error}; the session expires within {seconds} s"));
+    }
+}

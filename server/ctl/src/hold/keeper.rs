@@ -1,0 +1,99 @@
+//! The parent's handle to the supervisor process, which owns the session.
+//!
+//! The supervisor keeps running when ctrl-Z stops the parent. If the parent is killed, the
+//! supervisor kills the command's processes.
+
+use std::ffi::{CStr, OsStr};
+use std::os::unix::ffi::OsStrExt;
+use std::process::Stdio;
+
+use rustix::process::Pid;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
+use tokio::process::{Child, ChildStdin, ChildStdout, Command};
+
+use super::{KEEPER_FLAG, NUMBER_VARIABLES, notice};
+use crate::connect::Target;
+use crate::exec;
+use crate::outcome::{Exit, Failure};
+
+/// The supervisor's process name. It does not contain `holdfast`, so that the supervisor survives
+/// `pkill -9 holdfast` and can still kill the command.
+pub(super) const PROCESS_NAME: &CStr = c"session-keeper";
+
+pub(super) struct Keeper {
+    process: Child,
+    orders: ChildStdin,
+    news: Lines<BufReader<ChildStdout>>,
+}
+
+impl Keeper {
+    /// Starts the supervisor with the arguments of this process. The target contains the secret, so
+    /// it goes through the pipe: other processes can read arguments and the environment.
+    pub(super) async fn start(target: &Target) -> Result<Keeper, Failure> {
+        let mut command = Command::from(exec::own_program()?);
+        let mut arguments: Vec<_> = std::env::args_os().skip(1).collect();
+        let options_end = arguments.iter().position(|argument| argument == "--");
+        arguments.insert(options_end.unwrap_or(arguments.len()), KEEPER_FLAG.into());
+        command
+            .arg0(OsStr::from_bytes(PROCESS_NAME.to_bytes()))
+            .args(arguments)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            // Use a separate process group, so that terminal signals do not reach the supervisor.
+            .process_group(0);
+        // With nested locks, the outer supervisor must not kill this supervisor, which has to
+        // outlive the command.
+        for variable in NUMBER_VARIABLES {
+            command.env_remove(variable);
+        }
+        let failed = |error| Failure::failed(format!("cannot start the session keeper: {error}"));
+        let mut process = command.spawn().map_err(failed)?;
+        let orders = process.stdin.take().expect("stdin is piped");
+        let news = BufReader::new(process.stdout.take().expect("stdout is piped")).lines();
+        let mut keeper = Keeper { process, orders, news };
+        keeper.tell(&serde_json::to_string(target).expect("a target consists of strings")).await;
+        Ok(keeper)
+    }
+
+    /// Waits until the supervisor has acquired the resource, and returns the token or session id.
+    /// Returns `None` if the supervisor reported an error and exited.
+    pub(super) async fn number(&mut self) -> Option<u64> {
+        self.news.next_line().await.ok()??.parse().ok()
+    }
+
+    /// Tells the supervisor which process group to stop if the session is lost.
+    pub(super) async fn guard(&mut self, group: Pid) {
+        self.tell(&group.as_raw_pid().to_string()).await;
+    }
+
+    /// Waits for the supervisor to exit, which it does not do on its own while it still holds the
+    /// resource.
+    pub(super) async fn gone(&mut self) {
+        while let Ok(Some(_)) = self.news.next_line().await {}
+    }
+
+    /// Tells the supervisor to release the resource or leave the wait queue, and waits for it to
+    /// exit. Returns the exit code of a failure, which has already been reported.
+    pub(super) async fn end(mut self) -> Option<Exit> {
+        self.tell("").await;
+        drop(self.orders);
+        let code = self.process.wait().await.ok().and_then(|status| status.code());
+        match code.and_then(|code| u8::try_from(code).ok()) {
+            Some(0) => None,
+            Some(code) => Some(Exit::Of(code)),
+            None => {
+                notice(
+                    "error: the session keeper process was killed\n\
+                     hint: stop any work that depends on the session, which expires after its \
+                     TTL (--ttl)",
+                );
+                Some(Exit::Unavailable)
+            }
+        }
+    }
+
+    async fn tell(&mut self, order: &str) {
+        // Ignore errors: the callers detect a dead supervisor when they wait for it.
+        self.orders.write_all(format!("{order}\n").as_bytes()).await.ok();
+    }
+}

@@ -1,0 +1,95 @@
+//! Tracks the time until which a session is guaranteed to be alive.
+//!
+//! The client library keeps sessions alive and reports a lost session, but by then its locks may
+//! already have new holders. The child command must be stopped earlier, so this module sends its
+//! own keep-alives and remembers the deadline that the last response guarantees.
+
+use std::time::Duration;
+
+use client::{Client, Error, Session};
+use protocol::{ErrorCode, Request, Response};
+use raft::Micros;
+use support::clock::Clock;
+use tokio::time::sleep;
+
+/// Number of keep-alives per session TTL.
+const RENEWALS_PER_TTL: u32 = 6;
+
+/// The command receives SIGTERM when the remaining session lifetime falls to the TTL divided by
+/// this value.
+const STOP_PART: u32 = 3;
+
+/// The command receives SIGKILL when the remaining session lifetime falls to the TTL divided by
+/// this value.
+const KILL_PART: u32 = 20;
+
+pub(super) struct Renewal {
+    client: Client,
+    session: u64,
+    ttl: Duration,
+    clock: Clock,
+    /// The earliest time at which the session can expire: the send time of the last acknowledged
+    /// keep-alive plus the TTL.
+    alive_until: Micros,
+}
+
+impl Renewal {
+    /// Sends the first keep-alive. The wait for the lock may have lasted until the session had
+    /// almost expired.
+    pub(super) async fn start(session: &Session) -> Result<Renewal, Error> {
+        let mut renewal = Renewal {
+            client: session.client().clone(),
+            session: session.id(),
+            ttl: session.ttl(),
+            clock: Clock::start(),
+            alive_until: Micros(0),
+        };
+        renewal.renew().await?;
+        Ok(renewal)
+    }
+
+    /// Sends keep-alives until they have failed for so long that the command must be stopped.
+    /// Returns the reason.
+    pub(super) async fn until_failing(&mut self) -> String {
+        let mut problem = "no keep-alive was acknowledged in time".to_owned();
+        loop {
+            let left = self.left().saturating_sub(self.ttl / STOP_PART);
+            if left.is_zero() {
+                return problem;
+            }
+            let pause = self.ttl / RENEWALS_PER_TTL;
+            self.client = self.client.with_timeout(left.min(pause));
+            match self.renew().await {
+                Ok(()) => sleep(pause).await,
+                Err(error) if error.code() == ErrorCode::SessionUnknown => {
+                    self.alive_until = Micros(0);
+                    return error.to_string();
+                }
+                Err(error) => {
+                    problem = error.to_string();
+                    sleep(pause / 10).await;
+                }
+            }
+        }
+    }
+
+    /// The time that the command may still run before it must be killed.
+    pub(super) fn left_to_stop(&self) -> Duration {
+        self.left().saturating_sub(self.ttl / KILL_PART)
+    }
+
+    fn left(&self) -> Duration {
+        Duration::from_micros(self.alive_until.0.saturating_sub(self.clock.now().0))
+    }
+
+    async fn renew(&mut self) -> Result<(), Error> {
+        let asked = self.clock.now();
+        let request = Request::SessionKeepAlive { session: self.session };
+        let response = self.client.call(request).await?;
+        let Response::SessionAlive { ttl_ms } = response else {
+            return Err(Error::UnexpectedReply { problem: format!("{response:?}") });
+        };
+        self.alive_until = Micros(asked.0.saturating_add(ttl_ms.saturating_mul(1000)));
+        Ok(())
+    }
+}

@@ -1,0 +1,35 @@
+//! The client commands of `holdfast`, one per file, and the connection, output and error handling
+//! that all commands share.
+//!
+//! These commands reach a cluster only through the client library. No server crate imports them.
+
+pub mod access;
+pub mod cert;
+pub mod compact;
+pub mod completions;
+pub mod connect;
+pub mod count;
+pub mod date;
+pub mod del;
+pub mod elect;
+pub mod events;
+pub mod exec;
+pub mod get;
+pub mod history;
+pub mod hold;
+pub mod lock;
+pub mod locks;
+pub mod outcome;
+pub mod output;
+pub mod put;
+pub mod range;
+pub mod session;
+pub mod shell;
+pub mod signals;
+pub mod status;
+pub mod table;
+pub mod tail;
+pub mod terminal;
+pub mod top;
+pub mod txn;
+pub mod watch;

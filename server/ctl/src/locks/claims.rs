@@ -1,0 +1,73 @@
+//! Formats the holders and waiters of a lock as text and JSON.
+
+use protocol::{LockClaimant, LockMode, LockStatus};
+
+use crate::connect::shown;
+use crate::date::utc;
+use crate::table::cell;
+
+pub(super) fn holders(lock: &LockStatus) -> impl Iterator<Item = &LockClaimant> {
+    lock.claims.iter().filter(|claim| claim.token != 0)
+}
+
+pub(super) fn waiters(lock: &LockStatus) -> impl Iterator<Item = &LockClaimant> {
+    lock.claims.iter().filter(|claim| claim.token == 0)
+}
+
+/// Summarizes a lock on one line: its name, a tab, and its state.
+pub(super) fn summary(lock: &LockStatus) -> String {
+    let how = match holders(lock).next() {
+        Some(first) if lock.holders > 1 => {
+            format!("held by {}, and {} more", words(first), lock.holders - 1)
+        }
+        Some(holder) => format!("held by {}", words(holder)),
+        None if lock.closed_until_ms > 0 => closed(lock),
+        None => "not held: the first waiter is also waiting for other locks".to_owned(),
+    };
+    let waiting = match lock.waiters {
+        0 => String::new(),
+        waiters => format!("; waiting: {waiters}"),
+    };
+    format!("{}\t{how}{waiting}", shown(&lock.name))
+}
+
+/// Describes the lock delay that follows the failure of a holder. The lock must be closed.
+pub(super) fn closed(lock: &LockStatus) -> String {
+    format!("closed until {}: lock delay after a holder failed", utc(lock.closed_until_ms))
+}
+
+/// Describes a claim: its session, start time, fencing token and mode.
+pub(super) fn words(claim: &LockClaimant) -> String {
+    let since = match claim.since_ms {
+        0 => String::new(),
+        since_ms => format!(" since {}", utc(since_ms)),
+    };
+    let token = match claim.token {
+        0 => String::new(),
+        token => format!(", token {token}"),
+    };
+    let mode = match claim.mode {
+        LockMode::Exclusive => String::new(),
+        LockMode::Shared => ", shared".to_owned(),
+        LockMode::Limited(holders) => format!(", one of at most {holders}"),
+    };
+    who(claim) + &since + &token + &mode
+}
+
+/// Names the session that owns a claim.
+pub(super) fn who(claim: &LockClaimant) -> String {
+    format!("session {} ({})", claim.session, shown(&claim.label))
+}
+
+/// Returns an `and N more` line if only `named` of `count` claims are listed.
+pub(super) fn more(count: u32, named: usize) -> Option<String> {
+    let left = (count as usize).saturating_sub(named);
+    (left > 0).then(|| format!("and {left} more"))
+}
+
+/// Formats a lock as a table row. The holder and token cells are empty if the lock is not held.
+pub(super) fn row(lock: &LockStatus) -> Vec<String> {
+    let holder = holders(lock).next();
+    let (who, token) = holder.map_or_else(Default::default, |it| (who(it), it.token.to_string()));
+    vec![cell(&lock.name), who, token, lock.holders.to_string(), lock.waiters.to_string()]
+}

@@ -1,0 +1,189 @@
+//! `holdfast locks why`: shows a lock's holders, its waiters, and the other locks that block those
+//! waiters.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use client::Client;
+use protocol::{KeyRange, LockClaimant, LockMode, LockStatus};
+use serde_json::{Map, Value};
+use support::json::insert_bytes;
+
+use super::Pages;
+use super::claims::{closed, holders, more, waiters, who, words};
+use crate::connect::shown;
+use crate::hold::notice;
+use crate::outcome::Failure;
+use crate::output::{Format, Output};
+
+/// Another lock that a waiter needs, and the reason why it is unavailable.
+struct Obstacle {
+    lock: Bytes,
+    because: String,
+}
+
+/// The obstacles of each waiting claim, keyed by session and sequence number.
+type Obstacles = BTreeMap<(u64, u64), Vec<Obstacle>>;
+
+pub(super) async fn explain(
+    client: &Client,
+    lock: LockStatus,
+    format: Format,
+) -> Result<(), Failure> {
+    let obstacles = obstacles_elsewhere(client, &lock).await;
+    let mut output = Output::stdout();
+    match format {
+        Format::Plain => output.write(text(&lock, &obstacles).as_bytes())?,
+        Format::Json => output.json(&json(&lock, &obstacles))?,
+    };
+    Ok(())
+}
+
+/// Finds the other locks that block the waiters of `lock`, on a best-effort basis. A claim does not
+/// list its other locks, so this scans all locks.
+async fn obstacles_elsewhere(client: &Client, lock: &LockStatus) -> Obstacles {
+    let mut obstacles: Obstacles = waiters(lock).map(|claim| (id(claim), Vec::new())).collect();
+    if obstacles.is_empty() {
+        return obstacles;
+    }
+    let mut pages = Pages::of(client.clone(), KeyRange::all());
+    loop {
+        let locks = match pages.next().await {
+            Ok(Some(locks)) => locks,
+            Ok(None) => return obstacles,
+            Err(Failure { message, .. }) => {
+                notice(&format!(
+                    "warning: {message}; cannot show which other locks block the waiters"
+                ));
+                return obstacles;
+            }
+        };
+        for other in locks.iter().filter(|other| other.name != lock.name) {
+            for claim in waiters(other) {
+                if let Some(of_claim) = obstacles.get_mut(&id(claim))
+                    && let Some(because) = obstacle(other, claim)
+                {
+                    of_claim.push(Obstacle { lock: other.name.clone(), because });
+                }
+            }
+        }
+    }
+}
+
+fn id(claim: &LockClaimant) -> (u64, u64) {
+    (claim.session, claim.sequence)
+}
+
+/// The reason why `lock` cannot be granted to the waiting `claim`, or `None` if this lock does not
+/// block the claim.
+fn obstacle(lock: &LockStatus, claim: &LockClaimant) -> Option<String> {
+    if lock.closed_until_ms > 0 {
+        return Some(closed(lock));
+    }
+    if let Some(holder) = holders(lock).next() {
+        let has_room = match claim.mode {
+            LockMode::Exclusive => false,
+            LockMode::Shared => holder.mode == LockMode::Shared,
+            LockMode::Limited(most) => lock.holders < most,
+        };
+        if !has_room {
+            return Some(format!("held by {}", words(holder)));
+        }
+    }
+    let first = waiters(lock).next().filter(|first| id(first) != id(claim))?;
+    Some(format!("{} is ahead in the queue", who(first)))
+}
+
+fn text(lock: &LockStatus, obstacles: &Obstacles) -> String {
+    let mut lines = Vec::new();
+    if lock.closed_until_ms > 0 {
+        lines.push(closed(lock));
+    }
+    lines.extend(holders(lock).map(|holder| format!("held by {}", words(holder))));
+    lines.extend(more(lock.holders, holders(lock).count()));
+    for waiter in waiters(lock) {
+        lines.push(format!("waiting: {}", words(waiter)));
+        lines.extend(
+            obstacles[&id(waiter)].iter().map(|Obstacle { lock, because }| {
+                format!("  also for `{}`: {because}", shown(lock))
+            }),
+        );
+    }
+    lines.extend(more(lock.waiters, waiters(lock).count()));
+    lines.into_iter().map(|line| line + "\n").collect()
+}
+
+fn json(lock: &LockStatus, obstacles: &Obstacles) -> Value {
+    let waiter = |claim| {
+        let mut object = support::json::claim_json(claim);
+        let also = obstacles[&id(claim)].iter().map(|Obstacle { lock, because }| {
+            let mut object = Map::new();
+            insert_bytes(&mut object, "lock", lock);
+            object.insert("because".to_owned(), because.as_str().into());
+            Value::from(object)
+        });
+        object.insert("also_waits_for".to_owned(), also.collect());
+        Value::from(object)
+    };
+    let mut object = support::json::lock_json(lock);
+    object.insert("waiters".to_owned(), waiters(lock).map(waiter).collect());
+    Value::from(object)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+    use std::time::Duration;
+
+    use client::ClientOptions;
+
+    use super::*;
+    use crate::connect::block_on;
+
+    fn claim(session: u64, token: u64, mode: LockMode) -> LockClaimant {
+        let label = Bytes::from_static(b"x");
+        LockClaimant { session, sequence: 1, label, token, mode, since_ms: 0 }
+    }
+
+    fn lock(claims: Vec<LockClaimant>) -> LockStatus {
+        let count = |is_held| claims.iter().filter(|claim| (claim.token != 0) == is_held).count();
+        let [holders, waiters] = [true, false].map(|held| u32::try_from(count(held)).unwrap());
+        LockStatus { name: Bytes::from_static(b"l"), closed_until_ms: 0, holders, waiters, claims }
+    }
+
+    /// Regression test: the command printed nothing when one of the other locks could not be read.
+    #[test]
+    fn what_is_known_is_told_although_the_other_locks_cannot_be_read() {
+        let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+        let endpoint = silent.local_addr().unwrap().to_string();
+        let lock = lock(vec![claim(1, 7, LockMode::Exclusive), claim(2, 0, LockMode::Exclusive)]);
+        let obstacles = block_on(async {
+            let client = Client::connect(&[endpoint], ClientOptions::default())?;
+            let client = client.with_timeout(Duration::from_millis(50));
+            Ok(obstacles_elsewhere(&client, &lock).await)
+        });
+        let text = text(&lock, &obstacles.unwrap());
+        assert_eq!(text, "held by session 1 (x), token 7\nwaiting: session 2 (x)\n");
+    }
+
+    #[test]
+    fn obstacle_is_a_holder_beside_whom_the_claim_cannot_be_or_whoever_comes_before() {
+        let (two, shared) = (LockMode::Limited(2), LockMode::Shared);
+        for (holder, mode, is_in_the_way) in [
+            (LockMode::Exclusive, shared, true),
+            (shared, LockMode::Exclusive, true),
+            (shared, shared, false),
+            (two, two, false),
+        ] {
+            let waiter = claim(2, 0, mode);
+            let lock = lock(vec![claim(1, 7, holder), waiter.clone()]);
+            assert_eq!(obstacle(&lock, &waiter).is_some(), is_in_the_way, "{mode:?} at {holder:?}");
+        }
+        let full = lock(vec![claim(1, 7, two), claim(2, 8, two), claim(3, 0, two)]);
+        assert!(obstacle(&full, &full.claims[2]).unwrap().starts_with("held by session 1 (x)"));
+        let queue = lock(vec![claim(1, 0, two), claim(2, 0, two)]);
+        assert_eq!(obstacle(&queue, &queue.claims[0]), None);
+        let because = obstacle(&queue, &queue.claims[1]);
+        assert_eq!(because.unwrap(), "session 1 (x) is ahead in the queue");
+    }
+}

@@ -1,0 +1,39 @@
+//! Nodes as JSON for programs.
+
+use serde_json::Value;
+use support::json::node_json;
+
+use super::survey::Node;
+
+/// One node as a JSON object, with its replication lag.
+pub(super) fn node(node: &Node) -> Value {
+    let status = node.status.as_ref().map_err(|silence| silence.why.as_str());
+    let mut object = node_json((node.id, &node.address), status, &node.figures);
+    object["lag"] = Value::from(node.lag().map(|(entries, _)| entries));
+    object
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::survey::tests::nodes;
+
+    #[test]
+    fn objects_say_what_the_table_says() {
+        let [leader, follower, down] =
+            nodes().iter().map(super::node).collect::<Vec<_>>().try_into().unwrap();
+        assert_eq!(leader["role"], "leader");
+        assert_eq!(leader["cluster_id"], "00000000000000000000000000000abc");
+        assert!(leader["lag"].is_null());
+        assert_eq!(leader["peers"][1]["connected"], false);
+        assert_eq!(
+            (&leader["history_revision"], &leader["history_ms"]),
+            (&12.into(), &150_000.into())
+        );
+        assert!(follower["history_revision"].is_null());
+        assert_eq!(follower["lag"], 3);
+        assert_eq!(follower["durable"], 88);
+        assert_eq!(down["reachable"], false);
+        assert_eq!(down["node"], 3);
+        assert_eq!(down["error"], "c:1 refused");
+    }
+}

@@ -1,0 +1,66 @@
+//! `holdfast status --node-ready`: the readiness probe of one node, for images without an HTTP
+//! client. It uses the metrics port, so it needs no certificate and no login.
+
+use std::io;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::time::Duration;
+
+use support::address::check_address;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use crate::outcome::{Exit, Failure};
+
+const VARIABLE: &str = "HOLDFAST_METRICS_LISTEN";
+
+/// A full disk does not make a node unready: it still serves reads and deletes.
+const PATH: &str = "/readyz?exclude=disk";
+
+const RESPONSE_BYTES_MAX: u64 = 16 << 10;
+
+/// Sends one readiness request to the node. `address` defaults to `HOLDFAST_METRICS_LISTEN`.
+pub(super) async fn probe(address: Option<&str>, limit: Duration) -> Result<Exit, Failure> {
+    let variable = || std::env::var(VARIABLE).ok().filter(|value| !value.is_empty());
+    let address = address.map(str::to_owned).or_else(variable).ok_or_else(|| {
+        Failure::usage("--node-ready needs the address of the node's metrics port")
+            .hint(format!("pass the value of --metrics-listen, or set {VARIABLE}"))
+    })?;
+    let address = check_address(&address)
+        .map_err(|allowed| Failure::usage(format!("--node-ready: `{address}` is not {allowed}")))?;
+    let response = timeout(limit, get(&address)).await;
+    let response = response.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
+    let response = response.map_err(|error| {
+        Failure::new(Exit::Unavailable, format!("no response from {address}: {error}"))
+            .hint("check that the node is running with this --metrics-listen address")
+    })?;
+    let response = String::from_utf8_lossy(&response);
+    let (head, body) = response.split_once("\r\n\r\n").unwrap_or_default();
+    match head.split(' ').nth(1) {
+        Some("200") => Ok(Exit::Done),
+        Some("503") => {
+            let reasons = body.lines().collect::<Vec<_>>().join("; ");
+            Err(Failure::new(Exit::Unavailable, format!("the node is not ready: {reasons}")))
+        }
+        _ => Err(Failure::failed(format!("{address} is not the metrics port of a holdfast node"))
+            .hint("pass the value of the node's --metrics-listen")),
+    }
+}
+
+async fn get(address: &str) -> io::Result<Vec<u8>> {
+    let mut stream = match address.parse::<SocketAddr>() {
+        // A node that listens on all addresses is reached on loopback. `[::]` includes IPv4, and
+        // containers often have no IPv6 loopback address.
+        Ok(any) if any.ip().is_unspecified() => {
+            let port = any.port();
+            let loopback: [SocketAddr; 2] =
+                [(Ipv4Addr::LOCALHOST, port).into(), (Ipv6Addr::LOCALHOST, port).into()];
+            TcpStream::connect(&loopback[..if any.is_ipv4() { 1 } else { 2 }]).await?
+        }
+        Ok(_) | Err(_) => TcpStream::connect(address).await?,
+    };
+    stream.write_all(format!("GET {PATH} HTTP/1.0\r\n\r\n").as_bytes()).await?;
+    let mut response = Vec::new();
+    stream.take(RESPONSE_BYTES_MAX).read_to_end(&mut response).await?;
+    Ok(response)
+}

@@ -1,0 +1,77 @@
+//! `holdfast status --ready`: checks whether the cluster can commit writes.
+//!
+//! The test write opens a session and closes it again. Opening a session needs no permission and
+//! changes no key, but it is committed like any other write, and rejected when the disks are full.
+//! An unauthenticated client cannot open a session, so it retries as a [`probe`].
+
+use std::time::Duration;
+
+use client::{Client, Error};
+use protocol::{ErrorCode, SESSION_TTL_MS_MIN};
+use support::readiness_probe as probe;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use crate::connect::ConnectArgs;
+use crate::outcome::{Exit, Failure};
+
+const SESSION_LABEL: &str = "holdfast status --ready";
+
+/// The pause between attempts.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// If an attempt had less time than this, its timeout does not override an earlier disk-full error.
+const ATTEMPT_MIN: Duration = Duration::from_secs(2);
+
+/// Waits until the cluster commits a write, for at most `--timeout`.
+pub(super) async fn wait(connect: &ConnectArgs) -> Result<Exit, Failure> {
+    let mut client = connect.cluster()?.client;
+    let mut is_probe = false;
+    let deadline = Instant::now() + connect.timeout;
+    let mut was_full = false;
+    loop {
+        let left = deadline.saturating_duration_since(Instant::now());
+        let attempt = client.with_timeout(left);
+        let written = if is_probe {
+            attempt.call(probe::request()).await.map(drop)
+        } else {
+            write(&attempt, deadline).await
+        };
+        let Err(error) = written else { return Ok(Exit::Done) };
+        if error.code() == ErrorCode::Unauthenticated && !is_probe {
+            client = connect.target()?.connect_as(probe::CLIENT_NAME, connect.timeout)?.client;
+            is_probe = true;
+            continue;
+        }
+        let is_full = error.code() == ErrorCode::ResourceExhausted;
+        let message = format!("the cluster is not ready: {error}");
+        let failure = Failure::from(error);
+        if !is_full && failure.exit != Exit::Unavailable {
+            return Err(failure);
+        }
+        was_full = is_full || (was_full && left < ATTEMPT_MIN);
+        if Instant::now() >= deadline {
+            return Err(if was_full { disk_full() } else { unavailable(message) });
+        }
+        sleep(RETRY_PAUSE).await;
+    }
+}
+
+async fn write(client: &Client, deadline: Instant) -> Result<(), Error> {
+    let ttl = Duration::from_millis(SESSION_TTL_MS_MIN);
+    let session = client.session(ttl, SESSION_LABEL).await?;
+    // The test write is already committed. If the close fails, the session simply expires.
+    timeout_at(deadline, session.close()).await.ok();
+    Ok(())
+}
+
+fn unavailable(message: String) -> Failure {
+    Failure::new(Exit::Unavailable, message)
+        .hint("`holdfast status` shows which nodes are reachable")
+}
+
+fn disk_full() -> Failure {
+    let message = "the cluster rejects writes: the disk is full on the leader or on a \
+                   majority of the nodes (resource_exhausted)";
+    Failure::new(Exit::Unavailable, message)
+        .hint("free disk space, raise --space-max or delete keys; reads and deletes still work")
+}

@@ -1,0 +1,95 @@
+//! Renders node status as a table.
+
+use protocol::NodeStatus;
+use support::json::role_name;
+
+use super::survey::Node;
+use crate::table::Table;
+
+const COLUMNS: [&str; 11] = [
+    "NODE", "ADDRESS", "ROLE", "TERM", "LEADER", "COMMIT", "APPLIED", "DURABLE", "REVISION",
+    "DISK", "LAG",
+];
+
+/// Renders one row per node, followed by the retained history and the errors of unreachable nodes.
+pub(super) fn table(nodes: &[Node]) -> String {
+    let mut text = Table::new(&COLUMNS).lines(nodes.iter().map(row).collect());
+    if let Some(history) = nodes.iter().find_map(history) {
+        text.extend(["\n", &history]);
+    }
+    for node in nodes {
+        if let Err(silence) = &node.status {
+            let node = node.id.map_or_else(String::new, |id| format!("node {id}: "));
+            text.extend(["\n", &node, &silence.why]);
+        }
+    }
+    if text.ends_with('\n') { text } else { text + "\n" }
+}
+
+/// Describes how much history a node retains. All nodes retain the same revisions.
+fn history(node: &Node) -> Option<String> {
+    let revision = node.figures.get("history_revision")?;
+    let age = match node.figures.get("history_ms")? / 1000 {
+        seconds @ ..120 => format!("{seconds} s"),
+        seconds => format!("{} min", seconds / 60),
+    };
+    Some(format!("history: {age} retained, oldest readable revision {revision}"))
+}
+
+fn row(node: &Node) -> Vec<String> {
+    let dash = || "-".to_owned();
+    let lag = node.lag().map_or_else(dash, |(entries, remark)| match remark {
+        Some(remark) => format!("{entries} ({remark})"),
+        None => entries.to_string(),
+    });
+    let id = node.id.map_or_else(dash, |id| id.to_string());
+    let address = if node.address.is_empty() { dash() } else { node.address.clone() };
+    let mut row = vec![id, address];
+    match &node.status {
+        Ok(status) => row.extend(cells(status)),
+        Err(silence) => {
+            row.push(silence.word().to_owned());
+            row.extend(std::iter::repeat_with(dash).take(COLUMNS.len() - 4));
+        }
+    }
+    row.push(lag);
+    row
+}
+
+fn cells(status: &NodeStatus) -> [String; 8] {
+    let leader = status.leader.as_ref().map_or_else(|| "-".to_owned(), |it| it.node.to_string());
+    let access = if status.disk.direct { "direct" } else { "buffered" };
+    [
+        role_name(status.role).to_owned(),
+        status.term.to_string(),
+        leader,
+        status.commit_index.to_string(),
+        status.applied_index.to_string(),
+        status.durable_index.to_string(),
+        status.revision.to_string(),
+        match status.disk.damaged {
+            0 => format!("{}/{access}", status.disk.backend),
+            damaged => format!("{}/{access}, {damaged} damaged", status.disk.backend),
+        },
+    ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::survey::tests::nodes;
+    use super::*;
+
+    #[test]
+    fn table_has_a_line_for_each_node_and_says_why_one_is_missing() {
+        let expected = "\
+NODE  ADDRESS  ROLE         TERM  LEADER  COMMIT  APPLIED  DURABLE  REVISION  DISK                     LAG
+1     a:1      leader       3     1       90      89       88       70        uring/direct             -
+2     b-too:1  follower     3     1       90      89       88       70        uring/direct, 1 damaged  3
+3     c:1      unreachable  -     -       -       -        -        -         -                        9 (disconnected)
+
+history: 2 min retained, oldest readable revision 12
+node 3: c:1 refused
+";
+        assert_eq!(table(&nodes()), expected);
+    }
+}

@@ -1,0 +1,95 @@
+//! Text tables whose columns are aligned by their display width in a terminal.
+
+use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
+
+use crate::connect::shown;
+
+/// The maximum display width of a key or value cell.
+const CELL_WIDTH_MAX: usize = 60;
+
+/// A table that can be printed incrementally.
+#[derive(Debug)]
+pub struct Table {
+    /// The column headings, or `None` once they have been printed.
+    headings: Option<Vec<String>>,
+    widths: Vec<usize>,
+}
+
+impl Table {
+    /// Creates an empty table with the given column headings.
+    pub fn new(headings: &[&str]) -> Table {
+        let headings: Vec<String> = headings.iter().map(|&heading| heading.to_owned()).collect();
+        Table { widths: vec![0; headings.len()], headings: Some(headings) }
+    }
+
+    /// Renders the next rows, preceded by the headings on the first call. Columns can grow from
+    /// page to page, but never shrink.
+    pub fn lines(&mut self, mut rows: Vec<Vec<String>>) -> String {
+        if rows.is_empty() {
+            return String::new();
+        }
+        rows.splice(0..0, self.headings.take());
+        for row in &rows {
+            for (width, cell) in self.widths.iter_mut().zip(row) {
+                *width = cell.width().max(*width);
+            }
+        }
+        rows.iter().map(|row| self.line(row)).collect()
+    }
+
+    fn line(&self, row: &[String]) -> String {
+        let mut line = String::new();
+        for (cell, width) in row.iter().zip(&self.widths) {
+            line.push_str(cell);
+            line.extend(std::iter::repeat_n(' ', width + 2 - cell.width()));
+        }
+        line.truncate(line.trim_end().len());
+        line + "\n"
+    }
+}
+
+/// Formats bytes as a table cell: escaped by [`shown`], and truncated if too wide.
+pub fn cell(bytes: &[u8]) -> String {
+    let mut text = shown(bytes);
+    if text.width() <= CELL_WIDTH_MAX {
+        return text;
+    }
+    let mut width = 0;
+    let end = text.char_indices().find(|(_, letter)| {
+        width += letter.width().unwrap_or(0);
+        width >= CELL_WIDTH_MAX
+    });
+    text.truncate(end.map_or(text.len(), |(end, _)| end));
+    text + "…"
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn rows(rows: &[[&str; 2]]) -> Vec<Vec<String>> {
+        rows.iter().map(|row| row.map(str::to_owned).to_vec()).collect()
+    }
+
+    #[test]
+    fn columns_are_as_wide_as_they_are_shown_and_grow_with_later_pages() {
+        let mut table = Table::new(&["KEY", "VALUE"]);
+        assert_eq!(table.lines(Vec::new()), "");
+        let first = table.lines(rows(&[["größe", "1"], ["東京", ""]]));
+        assert_eq!(first, "KEY    VALUE\ngröße  1\n東京\n");
+        assert_eq!(table.lines(rows(&[["a", "2"]])), "a      2\n");
+        assert_eq!(
+            table.lines(rows(&[["longer-key", "3"], ["b", "4"]])),
+            "longer-key  3\nb           4\n"
+        );
+    }
+
+    #[test]
+    fn long_cells_are_cut_to_one_width() {
+        assert_eq!(cell(b"a\tb\xff"), "a\\tb\\xff");
+        let (letters, wide) = (cell(&[b'x'; 5_000]), cell("東".repeat(5_000).as_bytes()));
+        assert_eq!(letters, "x".repeat(59) + "…");
+        assert_eq!(wide, "東".repeat(29) + "…");
+        assert_eq!(cell(&[b'x'; 60]), "x".repeat(60));
+    }
+}

@@ -1,0 +1,407 @@
+//! `holdfast tail`: streams the change feed of the whole cluster, for change data capture.
+
+use std::collections::VecDeque;
+use std::ffi::OsString;
+use std::pin::pin;
+use std::time::Duration;
+
+use bytes::Bytes;
+use client::{Client, Event, Watch};
+use protocol::KeyRange;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::io::Errno;
+use serde_json::{Map, Value, json};
+use support::json::Values;
+use support::json::insert_bytes;
+use tokio::task::yield_now;
+use tokio::time::{Interval, interval, sleep, timeout};
+
+use crate::connect::{ConnectArgs, block_on, bytes_of, revision_arg, shown, word_parser};
+use crate::events::{Follower, change};
+use crate::hold::notice;
+use crate::outcome::{Exit, Failure};
+use crate::output::{Output, OutputArgs, json_text, reader_gone, unread_bytes};
+use crate::signals::{Signals, exit_of};
+
+/// Interval at which a named reader's position is committed to the cluster.
+const KEEP_EVERY: Duration = Duration::from_secs(1);
+
+/// Interval for polling whether the stdout pipe is empty. The kernel has no notification for that.
+const DRAINED_LOOK_EVERY: Duration = Duration::from_millis(10);
+
+/// After a signal, `tail` stops waiting for a reader that reads nothing for this long.
+const READER_STALL_MAX: Duration = Duration::from_secs(5);
+
+/// `PIPE_BUF`: a writable pipe accepts this many bytes without blocking.
+const PIECE_BYTES: usize = 4096;
+
+/// How long to wait for stdout to become writable before handling signals and committing the
+/// position.
+const ROOM_WAIT: Timespec = Timespec { tv_sec: 0, tv_nsec: 50_000_000 };
+
+const LONG_ABOUT: &str = "\
+Streams the change feed of the whole cluster, for change data capture (CDC). Prints one JSON \
+line per revision, in revision order, and then waits for new changes:
+
+  {\"revision\":7,\"time_ms\":1766280000000,\"changes\":[{\"key\":\"city\",\"change\":\"created\",\"value\":\"Berlin\",…}]}
+
+All changes of one transaction are on one line, in execution order. If authentication is \
+enabled, \"user\" is the user who made the change. A user who has since been removed appears as \
+# followed by a numeric ID.
+
+With --as NAME, the cluster stores the position of that reader once per second and on exit. The \
+next `tail` with the same name resumes there, from any machine. Delivery is at least once: after \
+a crash, the last second of output may be repeated. An unknown name, for example after a \
+restore, starts at the next revision unless --from is given, and a note is printed to stderr.
+
+The saved position advances only past lines that the consumer has read from the pipe. Before it \
+exits, `tail` therefore waits until the pipe is empty or closed, also after SIGINT, SIGTERM or SIGHUP. If the \
+consumer then reads nothing for 5 s, or a second signal arrives, `tail` exits with a warning and \
+the next `tail` repeats the unread lines.
+
+The cluster retains changes that a named reader has not consumed for longer than other history: \
+until the unread changes outnumber the keys.";
+
+const AFTER_HELP: &str = "\
+Examples:
+  holdfast tail                        stream new changes
+  holdfast tail --from 1               start at revision 1, unless it was compacted
+  holdfast tail --from 7 --no-wait     print revision 7 up to the current one, then exit
+  holdfast tail --as search-index      resume at this reader's saved position
+  holdfast tail --readers              list the readers and their positions
+  holdfast tail --forget search-index  remove the reader and stop retaining changes for it";
+
+/// Stream the change feed as JSON lines
+#[derive(Debug, clap::Args)]
+#[command(long_about = LONG_ABOUT, after_help = AFTER_HELP)]
+#[command(mut_arg("format", |format| format.help("Output format; both print JSON lines")))]
+pub struct Args {
+    /// Start at this revision [default: the reader's saved position, or the next revision]
+    #[arg(long, value_name = "REV", value_parser = revision_arg)]
+    from: Option<u64>,
+    /// Save the position in the cluster under this reader name, and resume from it
+    #[arg(long = "as", value_name = "NAME", value_parser = word_parser())]
+    reader: Option<OsString>,
+    /// Exit after the revision that is current when the command starts
+    #[arg(long)]
+    no_wait: bool,
+    /// Exit after N revisions
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    limit: Option<u64>,
+    /// List the named readers and their positions, then exit
+    #[arg(long, conflicts_with_all = ["from", "reader", "no_wait", "limit", "forget"])]
+    readers: bool,
+    /// Remove a named reader and its position, then exit
+    #[arg(long, value_name = "NAME", value_parser = word_parser())]
+    #[arg(conflicts_with_all = ["from", "reader", "no_wait", "limit"])]
+    forget: Option<OsString>,
+    #[command(flatten)]
+    connect: ConnectArgs,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+/// Runs `holdfast tail`.
+pub fn run(args: &Args) -> Result<Exit, Failure> {
+    block_on(async {
+        let client = args.connect.cluster()?.client;
+        if args.readers {
+            return list(&client).await;
+        }
+        if let Some(reader) = args.forget.clone() {
+            return forget(&client, bytes_of(reader)).await;
+        }
+        Tail::begin(args, client).await?.run().await
+    })
+}
+
+async fn list(client: &Client) -> Result<Exit, Failure> {
+    let mut output = Output::stdout();
+    for place in client.readers().await? {
+        let mut object = Map::new();
+        insert_bytes(&mut object, "reader", &place.name);
+        object.insert("revision".to_owned(), Value::from(place.revision));
+        output.json(&Value::from(object))?;
+    }
+    Ok(Exit::Done)
+}
+
+async fn forget(client: &Client, reader: Bytes) -> Result<Exit, Failure> {
+    if place_of(client, &reader).await?.is_none() {
+        let message = format!("reader `{}` does not exist", shown(&reader));
+        return Err(Failure::new(Exit::NotFound, message));
+    }
+    client.commit_offset(reader, 0).await?;
+    Ok(Exit::Done)
+}
+
+async fn place_of(client: &Client, reader: &Bytes) -> Result<Option<u64>, Failure> {
+    let readers = client.readers().await?;
+    Ok(readers.into_iter().find(|place| place.name == *reader).map(|place| place.revision))
+}
+
+/// Fetches the current revision with a watch, which needs no permission beyond those of `tail`
+/// itself.
+async fn newest_revision(client: &Client) -> Result<u64, Failure> {
+    let now = Watch { wait: false, ..Watch::new(KeyRange::all()) };
+    Ok(Follower::watch(client, now).await?.revision())
+}
+
+/// The state of a running `tail`, which copies changes from a watch to stdout.
+struct Tail {
+    follower: Follower,
+    output: Output,
+    /// The number of revisions that `--limit` still allows.
+    left: u64,
+    /// The last revision to write: with `--no-wait`, the newest one at the start.
+    last: u64,
+    /// The line that is being written.
+    line: Option<Line>,
+    place: Place,
+}
+
+/// The output for one revision.
+struct Line {
+    revision: u64,
+    bytes: Vec<u8>,
+    /// The number of bytes already written to stdout.
+    written: usize,
+}
+
+/// The background work of `tail` during every wait: handling signals and committing the position.
+struct Duties {
+    signals: Signals,
+    keeps: Interval,
+}
+
+/// The reason why `tail` stops before the end of the feed.
+enum Stop {
+    /// A signal arrived, or the consumer closed stdout.
+    Asked(Exit),
+    Failed(Failure),
+}
+
+impl From<Failure> for Stop {
+    fn from(failure: Failure) -> Stop {
+        Stop::Failed(failure)
+    }
+}
+
+/// Tracks the revision up to which the consumer has read the output, and commits it to the cluster.
+struct Place {
+    client: Client,
+    /// The reader name from `--as`. Without a name, nothing is committed.
+    reader: Option<Bytes>,
+    revision: u64,
+    /// The revision last committed to the cluster.
+    kept: u64,
+    /// The total number of bytes written to stdout.
+    written: u64,
+    /// Pairs of output offset and revision: once the consumer has read up to the offset, the
+    /// position advances to the revision.
+    under_way: VecDeque<(u64, u64)>,
+}
+
+impl Tail {
+    async fn begin(args: &Args, client: Client) -> Result<Tail, Failure> {
+        let reader = args.reader.clone().map(bytes_of);
+        let known = match &reader {
+            Some(reader) => place_of(&client, reader).await?,
+            None => None,
+        };
+        let after = args.from.map(|revision| revision - 1).or(known);
+        let last = if args.no_wait { newest_revision(&client).await? } else { u64::MAX };
+        let watch = Watch {
+            after: after.map(Into::into),
+            wait: !args.no_wait,
+            ..Watch::new(KeyRange::all())
+        };
+        let follower = Follower::watch(&client, watch).await?;
+        // A new reader's position starts at the revision where the watch starts.
+        let (revision, kept) = (follower.revision(), known.unwrap_or(0));
+        if let (Some(reader), None) = (&reader, after) {
+            let (reader, first) = (shown(reader), revision + 1);
+            notice(&format!("reader `{reader}` is new: starting at revision {first}"));
+        }
+        let place =
+            Place { client, reader, revision, kept, written: 0, under_way: VecDeque::new() };
+        let left = args.limit.unwrap_or(u64::MAX);
+        Ok(Tail { follower, output: Output::stdout(), left, last, line: None, place })
+    }
+
+    async fn run(mut self) -> Result<Exit, Failure> {
+        let mut duties = Duties { signals: Signals::catch()?, keeps: interval(KEEP_EVERY) };
+        let written = tokio::select! {
+            biased;
+            () = reader_gone() => Ok(()),
+            written = self.write_all(&mut duties) => written,
+        };
+        // After a failed write the line cannot be continued, and a closed pipe cannot drain.
+        let can_drain = match &written {
+            Ok(()) | Err(Stop::Asked(Exit::Done)) => false,
+            Err(Stop::Asked(_)) => true,
+            Err(Stop::Failed(_)) => self.line.is_none(),
+        };
+        if can_drain && self.place.reader.is_some() {
+            tokio::select! {
+                biased;
+                () = reader_gone() => {}
+                () = self.drain_after_stop(&mut duties) => {}
+            }
+        }
+        let kept = self.place.keep().await;
+        match written {
+            Ok(()) => kept.map(|()| Exit::Done),
+            Err(Stop::Asked(exit)) => kept.map(|()| exit),
+            Err(Stop::Failed(failure)) => Err(failure),
+        }
+    }
+
+    async fn write_all(&mut self, duties: &mut Duties) -> Result<(), Stop> {
+        while self.follower.revision() < self.last {
+            let revisions = duties.during(self.follower.next_whole(), &mut self.place).await??;
+            if !self.write(&revisions, duties).await? {
+                break;
+            }
+        }
+        self.drain(duties).await
+    }
+
+    /// Writes one line per revision. Returns whether `tail` should continue.
+    async fn write(&mut self, revisions: &[Vec<Event>], duties: &mut Duties) -> Result<bool, Stop> {
+        for events in revisions {
+            let revision = events.first().map_or(0, |event| event.revision);
+            if revision > self.last {
+                break;
+            }
+            duties.during(yield_now(), &mut self.place).await?;
+            self.line = Some(Line { revision, bytes: (line(events) + "\n").into(), written: 0 });
+            self.finish_line(duties).await?;
+            self.left -= 1;
+            if self.left == 0 {
+                return Ok(false);
+            }
+        }
+        self.place.wrote(self.follower.revision().min(self.last));
+        Ok(!revisions.is_empty())
+    }
+
+    /// Writes the rest of the current line. Can be called again after a signal.
+    async fn finish_line(&mut self, duties: &mut Duties) -> Result<(), Stop> {
+        let Some(line) = &mut self.line else { return Ok(()) };
+        for piece in line.bytes[line.written..].chunks(PIECE_BYTES) {
+            while !has_room() {
+                duties.during(yield_now(), &mut self.place).await?;
+            }
+            if !self.output.write(piece)? {
+                return Err(Stop::Asked(Exit::Done));
+            }
+            line.written += piece.len();
+            self.place.written += piece.len() as u64;
+        }
+        self.place.wrote(line.revision);
+        self.line = None;
+        Ok(())
+    }
+
+    /// Waits until the reader has taken all output from the pipe, since unread lines do not advance
+    /// the saved position. Without `--as` there is no position and no wait.
+    async fn drain(&mut self, duties: &mut Duties) -> Result<(), Stop> {
+        self.finish_line(duties).await?;
+        while self.place.reader.is_some() && unread_bytes() > 0 {
+            duties.during(sleep(DRAINED_LOOK_EVERY), &mut self.place).await?;
+        }
+        Ok(())
+    }
+
+    /// Drains the pipe after a signal or an error, until another signal arrives or the consumer
+    /// stalls.
+    async fn drain_after_stop(&mut self, duties: &mut Duties) {
+        self.line.take_if(|line| line.written == 0);
+        if unread_bytes() > 0 {
+            notice(
+                "waiting for the reader to empty the pipe; send another signal to exit immediately",
+            );
+        }
+        loop {
+            let read = self.place.bytes_read();
+            match timeout(READER_STALL_MAX, self.drain(duties)).await {
+                Ok(Ok(())) => return,
+                Err(_) if self.place.bytes_read() > read => {}
+                Ok(Err(_)) | Err(_) => break,
+            }
+        }
+        notice("warning: not all output was read; the next `tail` with this name repeats the rest");
+    }
+}
+
+impl Duties {
+    /// Awaits a future while handling signals and periodically committing the position.
+    async fn during<T>(
+        &mut self,
+        awaited: impl Future<Output = T>,
+        place: &mut Place,
+    ) -> Result<T, Stop> {
+        let mut awaited = pin!(awaited);
+        loop {
+            tokio::select! {
+                biased;
+                signal = self.signals.next() => return Err(Stop::Asked(exit_of(signal.as_raw()))),
+                _ = self.keeps.tick() => {}
+                outcome = &mut awaited => return Ok(outcome),
+            }
+            match place.keep().await {
+                // The next tick retries the commit.
+                Err(failure) if failure.exit == Exit::Unavailable => {}
+                kept => kept?,
+            }
+            // Restart the interval, so that a slow commit cannot starve the awaited future.
+            self.keeps.reset();
+        }
+    }
+}
+
+impl Place {
+    /// Records that the bytes written so far contain all changes up to `revision`.
+    fn wrote(&mut self, revision: u64) {
+        self.under_way.push_back((self.written, revision));
+    }
+
+    /// How many of the written bytes have left the pipe.
+    fn bytes_read(&self) -> u64 {
+        self.written.saturating_sub(unread_bytes())
+    }
+
+    async fn keep(&mut self) -> Result<(), Failure> {
+        let arrived = self.bytes_read();
+        while let Some((_, revision)) = self.under_way.pop_front_if(|(end, _)| *end <= arrived) {
+            self.revision = revision;
+        }
+        if let Some(reader) = &self.reader
+            && self.kept != self.revision
+        {
+            self.client.commit_offset(reader.clone(), self.revision).await?;
+            self.kept = self.revision;
+        }
+        Ok(())
+    }
+}
+
+/// Waits briefly for stdout to become writable. Also returns `true` on an error, which the
+/// following write then reports.
+fn has_room() -> bool {
+    let stdout = rustix::stdio::stdout();
+    let ready = poll(&mut [PollFd::new(&stdout, PollFlags::OUT)], Some(&ROOM_WAIT));
+    ready != Ok(0) && ready != Err(Errno::INTR)
+}
+
+fn line(events: &[Event]) -> String {
+    let changes: Vec<_> = events.iter().map(|event| change(event, Values::Shown)).collect();
+    let (revision, time_ms, user) =
+        events.first().map_or((0, 0, ""), |event| (event.revision, event.time_ms, &event.user));
+    let mut line = json!({ "revision": revision, "time_ms": time_ms, "changes": changes });
+    if !user.is_empty() {
+        line["user"] = user.into();
+    }
+    json_text(&line)
+}

@@ -1,0 +1,110 @@
+//! `holdfast top`: shows the throughput and latency of every node, refreshed each second.
+
+use std::future::pending;
+use std::time::Duration;
+
+use serde_json::Value;
+use tokio::time::{Instant, sleep_until};
+
+use self::look::{Look, Rates};
+use self::screen::Screen;
+use crate::connect::{Cluster, ConnectArgs, block_on};
+use crate::outcome::{Exit, Failure};
+use crate::output::{Format, Output, OutputArgs};
+use crate::signals::Signals;
+use crate::status;
+
+mod look;
+mod screen;
+mod tables;
+
+const LONG_ABOUT: &str = "\
+Show live throughput, p50 and p99 latency, and replication lag for each node.
+
+The display refreshes every second until you press `q` or ctrl-C. If stdout is not a terminal, \
+each refresh is appended to the output.
+
+A request is counted by the node that responded to it. P50 is the median latency and P99 is the \
+99th percentile, measured from the request's arrival at the node's replica thread to the \
+response. Lock latency includes the wait for the lock. The DISK columns show durable log writes. \
+LAG is the replication lag in log entries, as reported by the leader.";
+
+const AFTER_HELP: &str = "\
+Examples:
+  holdfast top
+  holdfast top --once                      print one sample, for scripts
+  holdfast top -o json                     print one JSON array of nodes per second
+  holdfast top --endpoints 10.0.0.1:7400   discover the other nodes from this one";
+
+/// The refresh interval, over which rates are measured.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// Show live throughput, p99 latency and replication lag
+#[derive(Debug, clap::Args)]
+#[command(long_about = LONG_ABOUT, after_help = AFTER_HELP)]
+pub struct Args {
+    /// Sample for one second, print the result and exit
+    #[arg(long)]
+    once: bool,
+    #[command(flatten)]
+    connect: ConnectArgs,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+/// Runs `holdfast top`.
+pub fn run(args: &Args) -> Result<Exit, Failure> {
+    block_on(async {
+        // Resolve the credentials before catching signals, so that ctrl-C aborts a password prompt.
+        let cluster = args.connect.cluster()?;
+        let mut signals = Signals::catch()?;
+        let is_live = !args.once && args.output.format == Format::Plain;
+        let mut screen = if is_live { Screen::enter() } else { None };
+        let keys = screen.as_ref().map(|_| Screen::keys());
+        let quit = async {
+            match keys {
+                Some(keys) => keys.quit().await,
+                None => pending().await,
+            }
+        };
+        tokio::select! {
+            result = watch(args, &cluster, screen.as_mut()) => result,
+            _ = signals.next() => Ok(Exit::Done),
+            () = quit => Ok(Exit::Done),
+        }
+    })
+}
+
+/// Samples the nodes and prints their rates in a loop. Returns after one round with `--once`, or
+/// when stdout is closed.
+async fn watch(
+    args: &Args,
+    cluster: &Cluster,
+    mut screen: Option<&mut Screen>,
+) -> Result<Exit, Failure> {
+    let client = cluster.client.with_timeout(args.connect.timeout.min(INTERVAL));
+    let mut output = Output::stdout();
+    let mut before =
+        Look { at: Instant::now(), nodes: status::survey(&client, &cluster.endpoints).await };
+    status::somebody(&before.nodes)?;
+    loop {
+        sleep_until(before.at + INTERVAL).await;
+        let at = Instant::now();
+        let now = Look { at, nodes: status::survey(&client, &cluster.endpoints).await };
+        let rates: Vec<Rates> = now.since(&before);
+        let is_read = match (&mut screen, args.output.format) {
+            (Some(screen), _) => {
+                screen.show(&tables::text(&rates));
+                true
+            }
+            (None, Format::Plain) => output.write(tables::text(&rates).as_bytes())?,
+            (None, Format::Json) => {
+                output.json(&rates.iter().map(Rates::json).collect::<Value>())?
+            }
+        };
+        if args.once || !is_read {
+            return Ok(Exit::Done);
+        }
+        before = now;
+    }
+}

@@ -1,0 +1,138 @@
+//! `holdfast txn`: runs several reads and writes as one atomic transaction.
+
+use std::fs::File;
+use std::io::{self, IsTerminal, Read, Write};
+use std::path::PathBuf;
+
+use protocol::Operation;
+use support::text;
+
+use self::script::Script;
+use crate::connect::{ConnectArgs, block_on};
+use crate::outcome::{Exit, Failure};
+use crate::output::OutputArgs;
+
+mod json;
+mod line;
+mod report;
+mod script;
+
+const LONG_ABOUT: &str = "\
+Runs several reads and writes as one atomic transaction: either all of them take effect or none \
+does. The transaction is read from stdin or a file, in one of two formats.
+
+The `etcdctl txn` format has three blocks, separated by empty lines: the compares, the requests \
+to run if all compares are true, and the requests to run otherwise. Two consecutive empty lines \
+leave a block empty.
+
+  mod(\"seat/7\") = \"0\"
+
+  put seat/7 alice
+  put seats/last 7
+
+  get seat/7
+
+The JSON format supports more operations. A JSON transaction is a list of operations that run in \
+order, and each sees the writes of the earlier ones. An `if` is evaluated against the state \
+before the transaction. A `require` is evaluated at its position in the list, and aborts the \
+whole transaction if it is false.
+
+  [{\"require\": {\"lock\": \"printer\", \"token\": 7}},
+   {\"if\": [{\"key\": \"job\", \"version\": {\">\": 0}}],
+    \"then\": [{\"get\": {\"prefix\": \"job\", \"limit\": 10, \"order\": \"descending\"}}],
+    \"else\": [{\"put\": {\"key\": \"job\", \"value\": \"report.pdf\"}}]},
+   {\"add\": {\"key\": \"jobs\", \"amount\": 1}},
+   {\"del\": {\"from\": \"old/a\", \"to\": \"old/m\"}}]
+
+Select keys with `key`, `prefix`, `from` and `to`, or `\"all\": true`. A condition compares the \
+`value`, `version`, `create_revision` or `mod_revision` of every selected key. A condition tests \
+for equality unless you write {\"<\": …}, {\">\": …} or {\"!=\": …}. A `get` can filter by \
+minimum and maximum revision, for example with `mod_revision_min`. A `put` can set a TTL \
+(`\"ttl_ms\": 60000`) or attach the key to a `session`. Write binary data as hex in a field whose \
+name ends in `_hex`, as in the output of `-o json`.
+
+The exit code is 4 in two cases: a condition of a top-level `if` was false, so its else branch \
+ran (FAILURE, which is not an error); or a `require` was false, so nothing was changed.";
+
+const AFTER_HELP: &str = "\
+Examples:
+  holdfast txn < seat.txt
+  holdfast txn --file seat.json -o json     {\"results\":[…],\"revision\":12}
+  holdfast txn                              prompt for the three blocks
+  printf 'ver(\"k\") = \"0\"\\n\\nput k v\\n' | holdfast txn";
+
+/// Run an atomic transaction
+#[derive(Debug, clap::Args)]
+#[command(long_about = LONG_ABOUT, after_help = AFTER_HELP)]
+pub struct Args {
+    /// Read the transaction from this file [default: stdin]
+    #[arg(long, value_name = "FILE")]
+    file: Option<PathBuf>,
+    #[command(flatten)]
+    connect: ConnectArgs,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+/// Runs `holdfast txn`.
+pub fn run(args: &Args) -> Result<Exit, Failure> {
+    let operations =
+        if args.file.is_none() && io::stdin().is_terminal() { ask()? } else { read(args)? };
+    let asking = async {
+        let client = args.connect.cluster()?.client;
+        Ok(client.transaction(operations.iter().cloned()).await?)
+    };
+    let reply = block_on(asking)?;
+    report::write(&operations, &reply, args.output.format)
+}
+
+/// Prompts for the three blocks of a transaction at the terminal.
+fn ask() -> Result<Vec<Operation>, Failure> {
+    let lines = io::stdin().lines().map(|line| line.map_err(|error| unreadable("stdin", &error)));
+    let mut script = Script { name: "stdin", lines, number: 0 };
+    let operation = script.read(|what| {
+        // A failed write to stderr cannot be reported anywhere.
+        writeln!(io::stderr(), "{what}").ok();
+    })?;
+    Ok(vec![operation])
+}
+
+fn read(args: &Args) -> Result<Vec<Operation>, Failure> {
+    let mut bytes = Vec::new();
+    let (name, read) = match &args.file {
+        Some(path) => (
+            path.display().to_string(),
+            File::open(path).and_then(|mut file| file.read_to_end(&mut bytes)),
+        ),
+        None => ("stdin".to_owned(), io::stdin().read_to_end(&mut bytes)),
+    };
+    read.map_err(|error| unreadable(&name, &error))?;
+    let text = text::decode(&bytes).map_err(|error| Failure::usage(format!("{name}: {error}")))?;
+    if text.trim().is_empty() {
+        return Err(Failure::usage(format!("{name} is empty; expected a transaction")));
+    }
+    if text.trim_start().starts_with(['[', '{']) {
+        return json::operations(&name, &text);
+    }
+    let lines = text.lines().map(|line| Ok(line.to_owned()));
+    let mut script = Script { name: &name, lines, number: 0 };
+    let operation = script.read(|_| {})?;
+    script.end()?;
+    Ok(vec![operation])
+}
+
+fn unreadable(name: &str, error: &io::Error) -> Failure {
+    Failure::failed(format!("cannot read {name}: {error}"))
+}
+
+/// The maximum number of input characters that a parse error quotes.
+const SHOWN_CHARS: usize = 60;
+
+/// Builds a parse error that gives the location, the input found there, and what was expected.
+fn expected(place: &str, found: &str, fits: &str) -> Failure {
+    let found = match found.char_indices().nth(SHOWN_CHARS) {
+        Some((end, _)) => format!("{}…`", &found[..end]),
+        None => found.to_owned(),
+    };
+    Failure::usage(format!("{place}: found {found}, expected {fits}"))
+}

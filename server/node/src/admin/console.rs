@@ -1,0 +1,328 @@
+//! The console: a page that shows a node and its cluster in a browser, and the answers to what that page asks.
+//!
+//! Its reader sees what he may: keys and locks by the rights of whoever has shown a certificate or logs in, sessions and watches as an
+//! administrator. Everything is as this node has it, so that a node which has lost the others can be looked at, too.
+
+use std::sync::Arc;
+
+use base64ct::{Base64, Encoding};
+use bytes::Bytes;
+use hyper::StatusCode;
+use protocol::{
+    Consistency, Error, ErrorCode, Item, KeyRange, Login, RangeItem, Request, Response, Scan,
+};
+use replica::Input;
+use serde_json::{Map, Value, json};
+use service::connection::{self, Shared};
+use service::login::Caller;
+use support::certificates::Certificate;
+use support::json::Values;
+use support::json::insert_bytes;
+use support::json::item_json;
+use support::json::lock_json;
+use tls::Stream;
+use tokio::sync::oneshot;
+
+use super::Admin;
+use super::pages::Page;
+
+mod parameters;
+
+use parameters::Parameters;
+
+const PAGE: &str = include_str!("console/index.html");
+const STYLE: &str = include_str!("console/style.css");
+const SCRIPT: &str = include_str!("console/script.js");
+
+/// One answer lists no more than that.
+const ROWS_MAX: usize = 100;
+/// So much of a value is shown.
+const VALUE_BYTES_MAX: usize = 64 << 10;
+
+/// What somebody shows who asks.
+#[derive(Debug, Default)]
+pub(super) struct Visitor {
+    pub(super) certificate: Option<Certificate>,
+    /// The header of that name.
+    pub(super) authorization: Option<String>,
+    /// How he has come.
+    pub(super) way: Way,
+}
+
+/// How somebody has come to the port.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Way {
+    /// From this machine, without TLS.
+    #[default]
+    Local,
+    /// From another one, without TLS: everybody between can read along.
+    Open,
+    /// With TLS.
+    Tls,
+}
+
+impl Way {
+    pub(super) fn of(stream: &Stream) -> Way {
+        let from = stream.socket().peer_addr();
+        match stream {
+            Stream::Tls(_) => Way::Tls,
+            Stream::Plain(_) if from.is_ok_and(|from| from.ip().to_canonical().is_loopback()) => {
+                Way::Local
+            }
+            Stream::Plain(_) => Way::Open,
+        }
+    }
+}
+
+impl Visitor {
+    /// What he logs in with, if he does.
+    fn login(&self) -> Result<Option<Login>, Error> {
+        let Some(said) = &self.authorization else { return Ok(None) };
+        if self.way == Way::Open {
+            return Err(read_along());
+        }
+        let login = said.split_once(' ').and_then(|(scheme, said)| {
+            if scheme.eq_ignore_ascii_case("bearer") {
+                return Some(Login::Token(said.to_owned()));
+            }
+            let said =
+                Base64::decode_vec(said).ok().filter(|_| scheme.eq_ignore_ascii_case("basic"));
+            let said = String::from_utf8(said?).ok()?;
+            let (user, password) = said.split_once(':')?;
+            Some(Login::Password { user: user.to_owned(), password: password.to_owned() })
+        });
+        let message = "invalid Authorization header: expected `Basic` with a user and a password, or `Bearer` with a token";
+        login.map(Some).ok_or_else(|| Error::not_done(ErrorCode::BadRequest, message))
+    }
+}
+
+/// A file of the page.
+fn file(path: &str) -> Option<Page> {
+    let (content_type, text) = match path {
+        "/" => ("text/html; charset=utf-8", PAGE),
+        "/console.css" => ("text/css; charset=utf-8", STYLE),
+        "/console.js" => ("text/javascript; charset=utf-8", SCRIPT),
+        _ => return None,
+    };
+    Some(Page::new(StatusCode::OK, content_type, text.to_owned()))
+}
+
+impl Admin {
+    /// What the console has at this path.
+    pub(super) async fn console(&self, path: &str, query: &str, visitor: &Visitor) -> Option<Page> {
+        let Some(what) = path.strip_prefix("/console/") else { return file(path) };
+        match what {
+            // These contain no stored data, so they need no login, like `/metrics`.
+            "history" => {
+                let history = self.history.lock().json(self.clock.now().0);
+                return Some(Page::json(StatusCode::OK, &history));
+            }
+            "members" => return Some(self.members().await),
+            "keys" | "key" | "locks" | "sessions" | "watches" => {}
+            _ => return None,
+        }
+        Some(match self.look_up(what, &Parameters::of(query), visitor).await {
+            Ok(value) => Page::json(StatusCode::OK, &value),
+            Err(error) => Page::json(status_of(error.code), &json!({ "error": error.message })),
+        })
+    }
+
+    async fn look_up(
+        &self,
+        what: &str,
+        asked: &Parameters,
+        visitor: &Visitor,
+    ) -> Result<Value, Error> {
+        let starting = |why| Error::not_done(ErrorCode::Unavailable, why);
+        let shared = self.phase.read().shared().map_err(starting)?;
+        let (login, certificate) = (visitor.login()?, visitor.certificate.clone());
+        let caller = shared.identify(login, certificate, visitor.way == Way::Tls).await;
+        let caller = caller.map_err(|error| {
+            let is_asked = error.code == ErrorCode::Unauthenticated;
+            if is_asked && visitor.way == Way::Open { read_along() } else { error }
+        })?;
+        let (prefix, after) = (asked.bytes("prefix"), asked.bytes("after"));
+        let mut range = KeyRange::prefix(prefix.unwrap_or_default());
+        if let Some(after) = after {
+            range.start = range.start.max([&after[..], b"\0"].concat().into());
+        }
+        match what {
+            "keys" => self.keys(&shared, caller, range).await,
+            "key" => self.key(&shared, caller, asked.bytes("key").unwrap_or_default()).await,
+            "locks" => self.locks(&shared, caller, range).await,
+            _ => {
+                connection::check_admin(&shared, caller)?;
+                if what == "watches" {
+                    return watches(&shared).await;
+                }
+                Ok(sessions(&shared, asked.number("after")?))
+            }
+        }
+    }
+
+    /// Has a request answered from what this node knows.
+    async fn ask(
+        &self,
+        shared: &Arc<Shared>,
+        caller: Caller,
+        request: Request,
+    ) -> Result<Response, Error> {
+        connection::ask(shared, &self.node.budget, (self.next_client_id(), caller), request).await
+    }
+
+    async fn keys(
+        &self,
+        shared: &Arc<Shared>,
+        caller: Caller,
+        range: KeyRange,
+    ) -> Result<Value, Error> {
+        let limit = u32::try_from(ROWS_MAX).expect("it is small");
+        let scan =
+            Scan { consistency: Consistency::Stale, keys_only: true, limit, ..Scan::new(range) };
+        let response = self.ask(shared, caller, Request::Scan(scan)).await?;
+        let Response::Range { revision, items, more } = response else { return Err(other()) };
+        let item = |RangeItem { key, item }: &RangeItem| item_json(key, item, Values::Left);
+        let items: Vec<Map<String, Value>> = items.iter().map(item).collect();
+        Ok(json!({ "items": items, "more": more, "revision": revision }))
+    }
+
+    async fn key(&self, shared: &Arc<Shared>, caller: Caller, key: Bytes) -> Result<Value, Error> {
+        let get = Request::Get { consistency: Consistency::Stale, key: key.clone() };
+        let Response::Get { item, .. } = self.ask(shared, caller, get).await? else {
+            return Err(other());
+        };
+        let Some(item) = item else { return Ok(Value::Null) };
+        let value_bytes = item.value.len();
+        let item = Item { value: beginning(&item.value), ..item };
+        let mut object = item_json(&key, &item, Values::Shown);
+        object.insert("value_bytes".to_owned(), value_bytes.into());
+        object.insert("is_whole".to_owned(), (item.value.len() == value_bytes).into());
+        Ok(object.into())
+    }
+
+    async fn locks(
+        &self,
+        shared: &Arc<Shared>,
+        caller: Caller,
+        range: KeyRange,
+    ) -> Result<Value, Error> {
+        let limit = u32::try_from(ROWS_MAX).expect("it is small");
+        let locks = Request::Locks { consistency: Consistency::Stale, range, limit };
+        let Response::Locks { now_ms, locks, more } = self.ask(shared, caller, locks).await? else {
+            return Err(other());
+        };
+        let locks: Vec<Map<String, Value>> = locks.iter().map(lock_json).collect();
+        Ok(json!({ "locks": locks, "more": more, "now_ms": now_ms }))
+    }
+}
+
+/// As much of a value as is shown; text ends behind a letter.
+fn beginning(value: &Bytes) -> Bytes {
+    let end = match std::str::from_utf8(value) {
+        Ok(text) => text.floor_char_boundary(VALUE_BYTES_MAX),
+        Err(_) => value.len().min(VALUE_BYTES_MAX),
+    };
+    value.slice(..end)
+}
+
+/// Sessions with higher numbers than this.
+fn sessions(shared: &Shared, after: u64) -> Value {
+    let state = shared.state.read();
+    let mut rest = state.sessions_after(after);
+    let sessions = rest.by_ref().take(ROWS_MAX).map(|session| {
+        let mut object = Map::new();
+        object.insert("session".to_owned(), session.session.into());
+        insert_bytes(&mut object, "label", session.label);
+        object.insert("ttl_ms".to_owned(), session.ttl_ms.into());
+        object.insert("user".to_owned(), state.rights().name_of(session.user).into());
+        object
+    });
+    let sessions: Vec<Map<String, Value>> = sessions.collect();
+    json!({ "sessions": sessions, "more": rest.next().is_some() })
+}
+
+/// Which keys the clients of this node watch, and how many watch the same.
+async fn watches(shared: &Shared) -> Result<Value, Error> {
+    let (to, watches) = oneshot::channel();
+    shared.inbox.push(Input::Watches(to));
+    let stops = |_| Error::not_done(ErrorCode::ShuttingDown, "this node is shutting down");
+    let mut watches = watches.await.map_err(stops)?;
+    watches.sort_by(|(one, _), (other, _)| one.start.cmp(&other.start));
+    let rows = watches.iter().take(ROWS_MAX).map(|(range, count)| {
+        let mut object = Map::new();
+        insert_bytes(&mut object, "from", &range.start);
+        if let Some(end) = &range.end {
+            insert_bytes(&mut object, "to", end);
+        }
+        object.insert("count".to_owned(), (*count).into());
+        object
+    });
+    let rows: Vec<Map<String, Value>> = rows.collect();
+    Ok(json!({ "watches": rows, "more": watches.len() > ROWS_MAX }))
+}
+
+/// Nobody is asked for a password where others could read it.
+fn read_along() -> Error {
+    let message = "login without TLS is allowed only from the node's own host, because the password would cross the network unencrypted";
+    Error::not_done(ErrorCode::PermissionDenied, message)
+}
+
+/// An answer to something else, which the state does not give.
+fn other() -> Error {
+    Error::not_done(ErrorCode::Internal, "the node returned an unexpected response type")
+}
+
+fn status_of(code: ErrorCode) -> StatusCode {
+    if code == ErrorCode::Unauthenticated {
+        StatusCode::UNAUTHORIZED
+    } else if code == ErrorCode::PermissionDenied {
+        StatusCode::FORBIDDEN
+    } else if code == ErrorCode::BadRequest {
+        StatusCode::BAD_REQUEST
+    } else if code == ErrorCode::TooManyRequests {
+        StatusCode::TOO_MANY_REQUESTS
+    } else {
+        StatusCode::SERVICE_UNAVAILABLE
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn login(header: &str) -> Result<Option<Login>, ErrorCode> {
+        let authorization = Some(header.to_owned());
+        let visitor = Visitor { authorization, ..Visitor::default() };
+        visitor.login().map_err(|error| error.code)
+    }
+
+    #[test]
+    fn who_logs_in_does_so_as_browsers_and_scripts_do() {
+        let (user, password) = ("ada".to_owned(), "a:b é".to_owned());
+        let expected = Login::Password { user, password };
+        assert_eq!(login("Basic YWRhOmE6YiDDqQ=="), Ok(Some(expected)));
+        assert_eq!(login("bearer abc"), Ok(Some(Login::Token("abc".to_owned()))));
+        for bad in ["", "Basic", "Basic %", "Basic YWRh", "Digest YWRhOmE="] {
+            assert_eq!(login(bad), Err(ErrorCode::BadRequest), "{bad}");
+        }
+    }
+
+    #[test]
+    fn text_of_a_long_value_ends_behind_a_letter() {
+        let value = Bytes::from(format!("x{}", "é".repeat(VALUE_BYTES_MAX)));
+        let shown = beginning(&value);
+        assert!(std::str::from_utf8(&shown).is_ok() && shown.len() == VALUE_BYTES_MAX - 1);
+        assert_eq!(beginning(&Bytes::from(vec![0xff; 1 << 20])).len(), VALUE_BYTES_MAX);
+    }
+
+    /// A page that loads something from elsewhere shows nothing behind a firewall, and tells others who looks at it.
+    #[test]
+    fn page_needs_nothing_from_elsewhere() {
+        for text in [PAGE, STYLE, SCRIPT] {
+            for foreign in ["http://", "https://", "//cdn", "@import", "url(", "innerHTML"] {
+                let allowed = if foreign == "http://" { "http://www.w3.org/2000/svg" } else { "-" };
+                assert!(!text.replace(allowed, "").contains(foreign), "{foreign}");
+            }
+        }
+    }
+}

@@ -1,0 +1,134 @@
+//! Recent request rates and latencies, so that the console's plots are filled when it opens.
+//!
+//! One task samples the histograms that `/metrics` exports. Requests do no extra work for it, and
+//! it runs only on a node with an admin port.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use engine::Latencies;
+use serde_json::{Value, json};
+use service::counters::Class;
+
+use super::Admin;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// Four minutes.
+const SAMPLES_MAX: usize = 240;
+
+/// The request classes in the order of [`Class::ALL`], then durable log writes.
+const SERIES: [&str; 4] = ["read", "write", "lock", "disk"];
+
+/// The cumulative histogram of each series. `None` while the replica does not report.
+type Totals = [Option<Latencies>; SERIES.len()];
+
+/// The most recent samples, oldest first.
+#[derive(Debug, Default)]
+pub(super) struct History {
+    samples: VecDeque<Sample>,
+    /// The time and the totals at which the next sample starts.
+    start: Option<(u64, Totals)>,
+}
+
+/// The operations that completed in one interval. Times are on the node's monotonic clock.
+#[derive(Debug)]
+struct Sample {
+    start_us: u64,
+    end_us: u64,
+    series: [Point; SERIES.len()],
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+struct Point {
+    count: u64,
+    /// The upper bound of the bucket that holds the 99th percentile. The last bucket has none, so
+    /// its lower bound is used. `None` without operations.
+    p99_us: Option<u64>,
+}
+
+impl History {
+    fn record(&mut self, end_us: u64, totals: &Totals) {
+        let Some((start_us, before)) = self.start.replace((end_us, *totals)) else { return };
+        let series = std::array::from_fn(|index| match (&before[index], &totals[index]) {
+            (Some(before), Some(after)) => Point::between(before, after),
+            _ => Point::default(),
+        });
+        if self.samples.len() == SAMPLES_MAX {
+            self.samples.pop_front();
+        }
+        self.samples.push_back(Sample { start_us, end_us, series });
+    }
+
+    /// The body of `/console/history`. Samples carry their age, since clocks may differ.
+    pub(super) fn json(&self, now_us: u64) -> Value {
+        let sample = |sample: &Sample| {
+            let mut object = json!({
+                "age_ms": now_us.saturating_sub(sample.end_us) / 1_000,
+                "duration_ms": sample.end_us.saturating_sub(sample.start_us) / 1_000,
+            });
+            for (name, point) in SERIES.into_iter().zip(&sample.series) {
+                object[name] = json!({ "count": point.count, "p99_us": point.p99_us });
+            }
+            object
+        };
+        json!({ "samples": self.samples.iter().map(sample).collect::<Vec<Value>>() })
+    }
+}
+
+impl Point {
+    fn between(before: &Latencies, after: &Latencies) -> Point {
+        // The disk's histogram restarts at zero when the node reloads its state.
+        let pairs = || before.counts().iter().zip(after.counts());
+        let counts = || pairs().map(|(before, after)| after.saturating_sub(*before));
+        let count: u64 = counts().sum();
+        let mut seen = 0;
+        let bucket = counts().position(|in_bucket| {
+            seen += in_bucket;
+            seen > 0 && seen >= count - count / 100
+        });
+        let last_bounded = Latencies::BUCKETS - 2;
+        Point { count, p99_us: bucket.and_then(|it| Latencies::end_us(it.min(last_bounded))) }
+    }
+}
+
+/// Records one sample per interval until the runtime stops.
+pub(super) async fn sample(admin: Arc<Admin>) {
+    loop {
+        let disk = admin.report().await.ok().map(|report| report.engine.writes);
+        let [read, write, lock] =
+            Class::ALL.map(|class| Some(admin.node.tallies.requests.latencies(class)));
+        admin.history.lock().record(admin.clock.now().0, &[read, write, lock, disk]);
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn p99_covers_only_the_operations_of_the_interval() {
+        let mut before = Latencies::default();
+        (0..50).for_each(|_| before.note(1_000_000));
+        assert_eq!(Point::between(&before, &before), Point::default());
+        let mut after = before;
+        (0..99).for_each(|_| after.note(60));
+        after.note(60_000_000);
+        assert_eq!(Point::between(&before, &after), Point { count: 100, p99_us: Some(64) });
+        after.note(60_000_000);
+        assert_eq!(Point::between(&before, &after), Point { count: 101, p99_us: Some(1 << 23) });
+        assert_eq!(Point::between(&after, &Latencies::default()), Point::default());
+    }
+
+    #[test]
+    fn history_keeps_only_the_newest_samples() {
+        let mut history = History::default();
+        (0..=1_000).for_each(|second| history.record(second * 1_000_000, &[None; SERIES.len()]));
+        let json = history.json(1_000_000_000);
+        let samples = json["samples"].as_array().unwrap();
+        assert_eq!(samples.len(), SAMPLES_MAX);
+        assert_eq!(samples[0]["age_ms"], 239_000);
+        assert_eq!(samples[SAMPLES_MAX - 1]["duration_ms"], 1_000);
+    }
+}

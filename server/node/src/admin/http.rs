@@ -1,0 +1,220 @@
+//! One HTTP request over one stream.
+
+use std::convert::Infallible;
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use hyper::body::{Body, Frame, Incoming, SizeHint};
+use hyper::header::{
+    ALLOW, AUTHORIZATION, CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HOST,
+    REFERRER_POLICY, WWW_AUTHENTICATE, X_CONTENT_TYPE_OPTIONS,
+};
+use hyper::server::conn::http1::Builder;
+use hyper::service::service_fn;
+use hyper::{Method, Request, Response, StatusCode};
+use support::certificates::Certificate;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::time::timeout;
+
+use super::console::Visitor;
+use super::pages::Page;
+use super::stream::Stream;
+use super::{Admin, Door, Way, host};
+
+/// From the first byte of a connection to its last.
+const DEADLINE: Duration = Duration::from_secs(10);
+
+/// What a request may have: its first line and its headers together in bytes, and the headers in number.
+const HEAD_BYTES_MAX: usize = 16 << 10;
+const HEADERS_MAX: usize = 64;
+
+/// A page has only what comes from this port, and is part of no other.
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
+                      img-src 'self' data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
+
+/// Answers one request, and ends the connection: who watches a node asks every few seconds, and must not hold a place meanwhile.
+/// An error is for the log only.
+pub async fn serve(
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+    (way, certificate): (Way, Option<Certificate>),
+    admin: Arc<Admin>,
+    door: Door,
+) -> io::Result<()> {
+    let (admin, certificate) = (&*admin, &certificate);
+    let service = service_fn(move |request| async move {
+        Ok::<_, Infallible>(answer(admin, door, (way, certificate.clone()), &request).await)
+    });
+    let mut http = Builder::new();
+    http.keep_alive(false).header_read_timeout(None);
+    // Probes such as `nc -N` close their sending side after the request, and still read the response.
+    http.half_close(true);
+    http.max_buf_size(HEAD_BYTES_MAX).max_headers(HEADERS_MAX);
+    let served = timeout(DEADLINE, http.serve_connection(Stream(stream), service)).await;
+    served.map_err(|_| io::ErrorKind::TimedOut)?.map_err(io::Error::other)
+}
+
+async fn answer(
+    admin: &Admin,
+    door: Door,
+    (way, certificate): (Way, Option<Certificate>),
+    request: &Request<Incoming>,
+) -> Response<Whole> {
+    let hosts = request.headers().get_all(HOST).into_iter();
+    let mut hosts = hosts.map(|host| String::from_utf8_lossy(host.as_bytes()));
+    if door == Door::Admin
+        && let Some(host) = hosts.find(|host| !host::is_known(host, &admin.names))
+    {
+        return respond(Page::refusal(
+            StatusCode::MISDIRECTED_REQUEST,
+            &format!(
+                "unknown host `{host}`: use this node's IP address, or the host name in --admin-listen or --advertise"
+            ),
+        ));
+    }
+    if ![Method::GET, Method::HEAD].contains(request.method()) {
+        let text = "method not allowed: this port is read-only and accepts only GET and HEAD";
+        let mut response = respond(Page::refusal(StatusCode::METHOD_NOT_ALLOWED, text));
+        response.headers_mut().insert(ALLOW, "GET, HEAD".parse().expect("it is plain text"));
+        return response;
+    }
+    let uri = request.uri();
+    let authorization = request.headers().get(AUTHORIZATION);
+    let authorization =
+        authorization.map(|said| String::from_utf8_lossy(said.as_bytes()).into_owned());
+    let visitor = Visitor { certificate, authorization, way };
+    respond(admin.answer(door, uri.path(), uri.query().unwrap_or(""), &visitor).await)
+}
+
+fn respond(page: Page) -> Response<Whole> {
+    let mut response = Response::builder()
+        .status(page.status)
+        .header(CONTENT_TYPE, page.content_type)
+        .header(CACHE_CONTROL, "no-store")
+        .header(CONTENT_SECURITY_POLICY, POLICY)
+        .header(REFERRER_POLICY, "no-referrer")
+        .header(X_CONTENT_TYPE_OPTIONS, "nosniff");
+    if page.status == StatusCode::UNAUTHORIZED {
+        // A browser asks its user then.
+        response = response.header(WWW_AUTHENTICATE, "Basic realm=\"holdfast\", charset=\"UTF-8\"");
+    }
+    response.body(Whole(Some(page.text.into()))).expect("all parts are constants")
+}
+
+/// A body that is there.
+struct Whole(Option<Bytes>);
+
+impl Body for Whole {
+    type Data = Bytes;
+    type Error = Infallible;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        _: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        Poll::Ready(self.0.take().map(|bytes| Ok(Frame::data(bytes))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.0.is_none()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        SizeHint::with_exact(self.0.as_ref().map_or(0, |bytes| bytes.len() as u64))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use parking_lot::RwLock;
+    use service::connection::Budget;
+    use service::counters::Tallies;
+    use service::listener::Phase;
+    use support::certificates::FirstEnd;
+    use support::clock::Clock;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
+
+    use super::*;
+    use crate::config::NodeConfig;
+    use crate::metrics::Node;
+
+    /// What a node that opens its log answers to these bytes.
+    async fn ask(door: Door, request: &str) -> (io::Result<()>, String) {
+        let flags = [("admin-listen", "db-1.example.org:7420".to_owned())];
+        let config = NodeConfig::load(None, |_| None, &flags).unwrap();
+        let node = Node {
+            tallies: Arc::new(Tallies::default()),
+            budget: Arc::new(Budget::new(1 << 20)),
+            connections_max: 7,
+            data: config.data.clone(),
+            space_bytes_max: 0,
+            started_ms: 0,
+            certificate_end: FirstEnd::default(),
+        };
+        let phase = Arc::new(RwLock::new(Phase::Opening));
+        let admin = Arc::new(Admin::new(&config, phase, Clock::start(), node));
+        let (mut client, stream) = duplex(1 << 20);
+        client.write_all(request.as_bytes()).await.unwrap();
+        let served = serve(stream, (Way::Local, None), admin, door).await;
+        let mut answer = String::new();
+        client.read_to_string(&mut answer).await.unwrap();
+        (served, answer)
+    }
+
+    fn get(path: &str, host: &str) -> String {
+        format!("GET {path} HTTP/1.1\r\nHost: {host}\r\n\r\n")
+    }
+
+    #[tokio::test]
+    async fn node_that_opens_its_log_lives_and_is_not_ready() {
+        let (_, answer) = ask(Door::Metrics, &get("/livez", "probe")).await;
+        assert!(answer.starts_with("HTTP/1.1 200") && answer.ends_with("\r\n\r\nok\n"), "{answer}");
+        let (_, answer) = ask(Door::Metrics, &get("/readyz", "probe")).await;
+        let reason = "\r\n\r\nlog: this node is opening its log\n";
+        assert!(answer.starts_with("HTTP/1.1 503") && answer.ends_with(reason), "{answer}");
+        let (_, answer) = ask(Door::Metrics, &get("/metrics", "probe")).await;
+        assert!(answer.contains("\nholdfast_ready 0\n"), "{answer}");
+        assert!(answer.contains("\nholdfast_connections_max 7\n"), "{answer}");
+        assert!(!answer.contains("holdfast_keys"), "nobody knows that yet: {answer}");
+        let (_, answer) = ask(Door::Admin, &get("/status", "localhost")).await;
+        assert!(answer.starts_with("HTTP/1.1 503"), "{answer}");
+        assert!(answer.contains("\"error\":\"this node is opening its log\""), "{answer}");
+    }
+
+    /// A page on the web could have had a browser read from a node behind a firewall, by a name that means its address.
+    #[tokio::test]
+    async fn admin_port_answers_under_its_own_names_alone() {
+        for (host, status) in [("db-1.example.org:7420", 200), ("10.0.0.1", 200), ("evil.org", 421)]
+        {
+            let (_, answer) = ask(Door::Admin, &get("/livez", host)).await;
+            assert!(answer.starts_with(&format!("HTTP/1.1 {status}")), "{host}: {answer}");
+        }
+        let twice = "GET /livez HTTP/1.1\r\nHost: 10.0.0.1\r\nHost: evil.org\r\n\r\n";
+        assert!(ask(Door::Admin, twice).await.1.starts_with("HTTP/1.1 421"));
+    }
+
+    #[tokio::test]
+    async fn metrics_port_has_no_status_and_nothing_can_be_changed() {
+        let (_, answer) = ask(Door::Metrics, &get("/status", "probe")).await;
+        assert!(answer.starts_with("HTTP/1.1 404") && !answer.contains("/status"), "{answer}");
+        let post = "POST /livez HTTP/1.1\r\nHost: localhost\r\nContent-Length: 0\r\n\r\n";
+        assert!(ask(Door::Admin, post).await.1.starts_with("HTTP/1.1 405"));
+    }
+
+    #[tokio::test]
+    async fn head_of_a_request_is_bounded() {
+        let long = format!("GET /livez HTTP/1.1\r\nX: {}", "x".repeat(2 * HEAD_BYTES_MAX));
+        let (_, answer) = ask(Door::Metrics, &long).await;
+        assert!(answer.starts_with("HTTP/1.1 431"), "{answer}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn request_that_never_ends_gives_its_place_back() {
+        let (served, answer) = ask(Door::Metrics, "GET /livez HTTP/1.1\r\n").await;
+        assert_eq!(served.unwrap_err().kind(), io::ErrorKind::TimedOut);
+        assert_eq!(answer, "");
+    }
+}

@@ -1,0 +1,103 @@
+//! `/console/members`: the role and the replication lag of every member.
+//!
+//! Only the leader tracks replication, so a follower relays the request to it. Without the leader's
+//! view the page lists the members that this node knows, without their lag, so that an operator can
+//! still inspect an isolated node.
+
+use std::time::Duration;
+
+use hyper::StatusCode;
+use protocol::{MemberRole, MemberStatus, Members, NodeStatus, PeerState, PeerStatus, Response};
+use replica::{Answer, Input, MembersAsk, Nodes, ReplyTo};
+use serde_json::{Value, json};
+use support::json::role_name;
+use tokio::time::timeout;
+
+use super::Admin;
+use super::pages::Page;
+
+const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl Admin {
+    /// Needs no login, like `/status`, which shows the same lag on the leader.
+    pub(super) async fn members(&self) -> Page {
+        if let Ok(Some(members)) = timeout(LEADER_TIMEOUT, self.members_from_leader()).await {
+            return Page::json(StatusCode::OK, &leader_view(&members));
+        }
+        match self.report().await {
+            Ok(report) => Page::json(StatusCode::OK, &local_view(&report.status, &self.address)),
+            Err(error) => Page::json(StatusCode::SERVICE_UNAVAILABLE, &json!({ "error": error })),
+        }
+    }
+
+    async fn members_from_leader(&self) -> Option<Box<Members>> {
+        let shared = self.phase.read().shared().ok()?;
+        let presence = shared.clients.enter(self.next_client_id());
+        let (reply_to, nodes) = (ReplyTo::new(presence.client, 0), Nodes::default());
+        shared.inbox.push(Input::Members { reply_to, ask: MembersAsk::ListViaLeader, nodes });
+        loop {
+            presence.queue.ready().await;
+            let mut answers = Vec::new();
+            presence.queue.take(&mut answers);
+            // The timings of a slow request precede its answer.
+            answers.retain(|(_, answer)| !matches!(answer, Answer::Took(_)));
+            if let Some((_, answer)) = answers.pop() {
+                let Answer::Reply(response) = answer else { return None };
+                let Response::Members(members) = *response else { return None };
+                return Some(members);
+            }
+        }
+    }
+}
+
+fn leader_view(members: &Members) -> Value {
+    let member = |member: &MemberStatus| {
+        let PeerStatus { node, addr, lag_entries, connected, .. } = &member.peer;
+        let role = match member.role {
+            _ if *node == members.leader => "leader",
+            MemberRole::Voter => "follower",
+            MemberRole::Joining => "joining",
+            MemberRole::Learner => "learner",
+            MemberRole::Leaving => "leaving",
+        };
+        let state = match member.peer.state {
+            _ if member.in_doubt => "recovering",
+            PeerState::Unknown => "unknown",
+            PeerState::Probe => "probe",
+            PeerState::Replicate => "replicate",
+            PeerState::Snapshot => "snapshot",
+        };
+        json!({
+            "node": node,
+            "address": addr,
+            "role": role,
+            "connected": connected,
+            "lag": lag_entries,
+            "state": state,
+        })
+    };
+    json!({ "source": "leader", "members": members.members.iter().map(member).collect::<Vec<_>>() })
+}
+
+/// `connected` refers to this node's own connections.
+fn local_view(status: &NodeStatus, address: &str) -> Value {
+    let leader = status.leader.as_ref().map(|leader| leader.node);
+    let peers = status.peers.iter().map(|peer| {
+        let role = if leader == Some(peer.node) { "leader" } else { "unknown" };
+        (peer.node, peer.addr.as_str(), role, peer.connected)
+    });
+    let own = (status.node, address, role_name(status.role), true);
+    let mut members: Vec<_> = peers.chain([own]).collect();
+    members.sort_unstable();
+    let members = members.into_iter().map(|(node, address, role, connected)| {
+        json!({
+            "node": node,
+            "address": address,
+            "role": role,
+            "connected": connected,
+            "lag": null,
+            "state": "unknown",
+        })
+    });
+    json!({ "source": "local", "members": members.collect::<Vec<_>>() })
+}

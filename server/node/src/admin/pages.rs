@@ -1,0 +1,123 @@
+//! What there is to see at which path.
+
+use std::time::Duration;
+
+use hyper::StatusCode;
+use replica::{Input, Report};
+use serde_json::Value;
+use support::json::node_json;
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+use super::console::Visitor;
+use super::{Admin, Door, readiness};
+use crate::metrics::{self, Snapshot};
+
+pub(super) const TEXT: &str = "text/plain; charset=utf-8";
+const JSON: &str = "application/json";
+
+/// A replica that has not answered by then does not serve anybody.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A replica takes a turn with every tick of its clock, a second at most. One that has taken none for so long hangs.
+const TURN_US_MAX: u64 = 10_000_000;
+
+/// What somebody gets to see.
+pub(super) struct Page {
+    pub(super) status: StatusCode,
+    pub(super) content_type: &'static str,
+    pub(super) text: String,
+}
+
+impl Page {
+    pub(super) fn new(status: StatusCode, content_type: &'static str, text: String) -> Page {
+        Page { status, content_type, text }
+    }
+
+    pub(super) fn json(status: StatusCode, value: &Value) -> Page {
+        Page::new(status, JSON, format!("{value}\n"))
+    }
+
+    /// Why there is nothing to see.
+    pub(super) fn refusal(status: StatusCode, why: &str) -> Page {
+        Page::new(status, TEXT, format!("{why}\n"))
+    }
+}
+
+impl Admin {
+    /// The page at this path. Everything that the metrics port shows is for anybody.
+    pub(super) async fn answer(
+        &self,
+        door: Door,
+        path: &str,
+        query: &str,
+        visitor: &Visitor,
+    ) -> Page {
+        if door == Door::Admin
+            && let Some(page) = self.console(path, query, visitor).await
+        {
+            return page;
+        }
+        match path {
+            "/livez" => self.livez(),
+            "/readyz" => readiness::page(&self.readiness().await.1, query),
+            "/metrics" => {
+                let (report, checks) = self.readiness().await;
+                let is_ready = checks.iter().all(|check| check.problem.is_none());
+                let snapshot = Snapshot::take(self.node.clone(), report, is_ready);
+                Page::new(StatusCode::OK, metrics::CONTENT_TYPE, metrics::text(snapshot))
+            }
+            "/status" if door == Door::Admin => self.status().await,
+            _ => {
+                let more = if door == Door::Admin { ", /status, and the console at /" } else { "" };
+                let text = format!(
+                    "not found; the available paths are /livez, /readyz, /readyz?verbose, /readyz?exclude=CHECK, /metrics{more}"
+                );
+                Page::refusal(StatusCode::NOT_FOUND, &text)
+            }
+        }
+    }
+
+    /// Whether a restart would help: only if the replica hangs. One that opens its log or waits for others gets on.
+    fn livez(&self) -> Page {
+        let last = self.node.tallies.requests.last_turn();
+        let silent_us = self.clock.now().0.saturating_sub(last.0);
+        if self.phase.read().shared().is_ok() && silent_us > TURN_US_MAX {
+            let text = format!(
+                "the node's event loop has been stalled for {} s: the disk is unresponsive or the host is overloaded",
+                silent_us / 1_000_000
+            );
+            return Page::refusal(StatusCode::SERVICE_UNAVAILABLE, &text);
+        }
+        Page::new(StatusCode::OK, TEXT, "ok\n".to_owned())
+    }
+
+    async fn status(&self) -> Page {
+        let report = self.report().await.map(|report| (report.status, report.figures));
+        let status = if report.is_ok() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+        let (report, figures) = match report {
+            Ok((report, figures)) => (Ok(report), figures),
+            Err(error) => (Err(error), Vec::new()),
+        };
+        let figures = figures.into_iter().map(|figure| (figure.name, figure.value)).collect();
+        let report = report.as_ref().map_err(String::as_str);
+        Page::json(status, &node_json((Some(self.id), &self.address), report, &figures))
+    }
+
+    pub(super) async fn report(&self) -> Result<Box<Report>, String> {
+        let shared = self.phase.read().shared()?;
+        let (to, report) = oneshot::channel();
+        shared.inbox.push(Input::Report(to));
+        match timeout(REPORT_TIMEOUT, report).await {
+            Ok(Ok(mut report)) => {
+                report.status.connections = shared.clients.count() as u64;
+                Ok(report)
+            }
+            Ok(Err(_)) => Err("this node is shutting down".to_owned()),
+            Err(_) => Err(format!(
+                "the node's event loop did not respond within {} s: the disk is unresponsive or the host is overloaded",
+                REPORT_TIMEOUT.as_secs()
+            )),
+        }
+    }
+}

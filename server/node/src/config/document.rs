@@ -1,0 +1,74 @@
+//! `docs/reference/configuration.md` lists every setting as the help does. `HOLDFAST_REWRITE_GOLDEN=1` writes the list anew.
+
+use std::path::{Path, PathBuf};
+
+use super::{NodeConfig, SETTINGS, Setting};
+
+const BEGIN: &str = "<!-- settings: written by the tests -->\n";
+const END: &str = "<!-- end of settings -->\n";
+
+/// One line for each setting.
+fn table() -> String {
+    let mut table = "| flag | default | what it does |\n| --- | --- | --- |\n".to_owned();
+    for setting in SETTINGS {
+        let value = if setting.value_name.is_empty() { "" } else { " " };
+        let flag = format!("--{}{value}{}", setting.flag, setting.value_name);
+        let help = setting.help.split(" [default: ").next().expect("there is always a first part");
+        let line = [format!("`{flag}`"), setting.default_text().to_owned(), help.to_owned()];
+        let cells = line.map(|cell| cell.replace('|', "\\|"));
+        table.extend(["| ", &cells.join(" | "), " |\n"]);
+    }
+    table
+}
+
+#[test]
+fn document_lists_every_setting_as_the_help_does() {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/configuration.md");
+    let text = std::fs::read_to_string(&path).unwrap();
+    let (before, rest) = text.split_once(BEGIN).expect("the list begins there");
+    let (listed, after) = rest.split_once(END).expect("the list ends there");
+    if std::env::var_os("HOLDFAST_REWRITE_GOLDEN").is_some() {
+        let text = [before, BEGIN, &table(), END, after].concat();
+        return std::fs::write(&path, text).unwrap();
+    }
+    assert_eq!(listed, table(), "HOLDFAST_REWRITE_GOLDEN=1 writes it anew");
+}
+
+fn root() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
+}
+
+#[track_caller]
+fn load(text: &str) -> NodeConfig {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("node.toml");
+    std::fs::write(&path, text).unwrap();
+    NodeConfig::load(Some(&path), |_| None, &[]).unwrap()
+}
+
+/// An example that is refused teaches nothing.
+#[test]
+fn examples_of_the_documents_are_configurations() {
+    for page in ["reference/configuration.md", "operations/deploy.md"] {
+        let text = std::fs::read_to_string(root().join("docs").join(page)).unwrap();
+        let examples: Vec<&str> = text.split("```toml\n").skip(1).collect();
+        assert!(!examples.is_empty());
+        for example in examples {
+            load(example.split_once("```").unwrap().0);
+        }
+    }
+}
+
+#[test]
+fn file_of_the_packages_is_a_configuration_and_so_is_what_it_holds_as_a_remark() {
+    let text = std::fs::read_to_string(root().join("deploy/holdfast.toml")).unwrap();
+    assert_eq!(load(&text).data, Path::new("/var/lib/holdfast"));
+    let remarks = text.lines().filter_map(|line| line.strip_prefix("# "));
+    let is_example = |line: &&str| {
+        let key = line.split_once(" = ").map(|(key, _)| key);
+        *line == "[peers]"
+            || key.is_some_and(|key| key.parse::<u64>().is_ok() || Setting::by_key(key).is_some())
+    };
+    let example: Vec<&str> = remarks.filter(is_example).collect();
+    assert_eq!(load(&example.join("\n")).peers.len(), 3);
+}

@@ -1,0 +1,207 @@
+//! What a node is told in the end, as a file that tells another one the same.
+
+use std::fmt::Write;
+
+use serde_json::json;
+use support::text::visible;
+use toml::Value;
+
+use super::settings::{SETTINGS, Setting};
+use super::{Loaded, NodeConfig};
+
+impl Loaded {
+    /// All settings as a TOML file, each with a comment that says where it comes from.
+    pub fn to_file(&self) -> String {
+        let mut text = format!("# Effective configuration of node {}.\n\n", self.config.id);
+        for setting in SETTINGS.iter().filter(|setting| setting.flag != "peers") {
+            let line = match self.words(setting) {
+                Some(words) => format!("{} = {}", setting.key(), literal(&words)),
+                None => format!("# {}: {}", setting.key(), setting.default_text()),
+            };
+            put(&mut text, &line, &self.origin(setting));
+        }
+        if !self.config.peers.is_empty() {
+            let peers = Setting::by_flag("peers").expect("it is a setting");
+            put(&mut text, "\n[peers]", &self.origin(peers));
+            for (id, address) in &self.config.peers {
+                put(&mut text, &format!("{id} = {}", literal(address)), "");
+            }
+        }
+        text
+    }
+
+    /// All settings by key, each with its `value` and its `source`. An unset value is null.
+    pub fn to_json(&self) -> serde_json::Value {
+        let entry = |setting: &Setting| {
+            let value = match self.words(setting) {
+                _ if setting.flag == "peers" => json!(self.config.peers),
+                Some(words) if setting.value_name.is_empty() => json!(words == "true"),
+                None if setting.value_name.is_empty() => json!(false),
+                // The type depends on the setting, so that a size is a string with or without a unit.
+                Some(words) if matches!(setting.value_name, "N" | "MS") => {
+                    json!(words.parse::<u64>().ok())
+                }
+                words => json!(words),
+            };
+            (setting.key(), json!({ "value": value, "source": self.origin(setting) }))
+        };
+        serde_json::Value::Object(SETTINGS.iter().map(entry).collect())
+    }
+
+    /// The settings that were given, as `key=value` pairs, without the flags in `omitted`.
+    pub fn overrides(&self, omitted: &[&str]) -> String {
+        let settings = SETTINGS.iter().filter(|setting| !omitted.contains(&setting.flag));
+        let pair = |setting: &Setting| {
+            Some(format!("{}={}", setting.key(), visible(&self.given.get(setting.flag)?.value)))
+        };
+        settings.filter_map(pair).collect::<Vec<_>>().join(" ")
+    }
+
+    /// A value as its flag takes it; none if it is a default that no word stands for.
+    fn words(&self, setting: &Setting) -> Option<String> {
+        let given = self.given.get(setting.flag).map(|given| given.value.clone());
+        given.or_else(|| default_words(&self.config, setting.flag))
+    }
+
+    fn origin(&self, setting: &Setting) -> String {
+        let given = self.given.get(setting.flag);
+        given.map_or_else(|| "default".to_owned(), |given| visible(&given.origin.place(setting)))
+    }
+}
+
+fn put(text: &mut String, line: &str, origin: &str) {
+    let mark = if origin.is_empty() { "" } else { " # " };
+    writeln!(text, "{line}{mark}{origin}").expect("a string takes everything");
+}
+
+/// What a setting that nobody gave has come to. One that is missing here is shown in the words of its help.
+fn default_words(config: &NodeConfig, flag: &str) -> Option<String> {
+    Some(match flag {
+        "id" => config.id.to_string(),
+        "listen" => config.listen.clone(),
+        "peer-listen" => config.peer_listen.clone(),
+        "advertise" => config.advertise.clone(),
+        "data" => config.data.to_str()?.to_owned(),
+        "io" => config.io.to_string(),
+        "value-bytes-max" => size(config.value_bytes_max as u64),
+        "checkpoint-interval-bytes" => size(config.checkpoint_interval_bytes),
+        "slot-bytes" => size(config.slot_bytes),
+        "history" => format!("{}m", config.history.as_ref()?.age_ms / 60_000),
+        "inflight-frames-max" => config.inflight_frames_max.to_string(),
+        "connections-max" => config.connections_max.to_string(),
+        "client-bytes-max" => size(config.client_bytes_max),
+        "slow-request" => format!("{}ms", config.slow_request.as_millis()),
+        "log-format" => config.log_format.to_string(),
+        "tick-ms" => config.tick_ms.to_string(),
+        "heartbeat-ms" => config.heartbeat_ms.to_string(),
+        "election-timeout-ms" => config.election_timeout_ms.to_string(),
+        "client-threads" => config.client_threads.to_string(),
+        "spin-us" => config.spin_us.to_string(),
+        "recent-bytes-max" => size(config.recent_bytes_max as u64),
+        "cache-bytes-max" => size(config.cache_bytes_max as u64),
+        "clean-below-percent" => config.clean_below_percent.to_string(),
+        "clean-bytes-per-second" => size(config.clean_bytes_per_second),
+        "scrub-bytes-per-second" => size(config.scrub_bytes_per_second),
+        "recovery-threads" => config.recovery_threads.to_string(),
+        _ => return None,
+    })
+}
+
+/// In the largest unit in which it is whole.
+fn size(bytes: u64) -> String {
+    let units = [(30, "GiB"), (20, "MiB"), (10, "KiB")];
+    let unit = units.iter().find(|(shift, _)| bytes > 0 && bytes.is_multiple_of(1 << shift));
+    unit.map_or_else(|| bytes.to_string(), |(shift, name)| format!("{}{name}", bytes >> shift))
+}
+
+/// The words of a flag as TOML has them.
+fn literal(words: &str) -> String {
+    let number = words.parse::<i64>().ok().filter(|number| number.to_string() == words);
+    match (number, words) {
+        (Some(number), _) => number.to_string(),
+        (None, "true" | "false") => words.to_owned(),
+        (None, _) => Value::from(words).to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ffi::OsString;
+
+    use super::*;
+
+    fn load(file: &str, env: &[(&str, &str)], flags: &[(&str, &str)]) -> (String, Loaded) {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("node.toml");
+        std::fs::write(&path, file).unwrap();
+        let env = |name: &str| {
+            let found = env.iter().find(|(key, _)| *key == name);
+            found.map(|(_, value)| OsString::from(value))
+        };
+        let flags: Vec<(&str, String)> =
+            flags.iter().map(|(flag, value)| (*flag, (*value).to_owned())).collect();
+        let loaded = Loaded::from_places(Some(&path), env, &flags).unwrap();
+        (path.display().to_string(), loaded)
+    }
+
+    /// A line of what is written.
+    #[track_caller]
+    fn has(text: &str, line: &str) {
+        assert!(text.lines().any(|known| known == line), "`{line}` is not in:\n{text}");
+    }
+
+    #[test]
+    fn each_value_says_where_it_comes_from() {
+        let file = "data = '/d \"1\"'\nid = 2\n\n[peers]\n1 = 'a:1'\n2 = 'b:1'\n";
+        let env = [("HOLDFAST_TICK_MS", "5")];
+        let (path, loaded) = load(file, &env, &[("space-max", "20GiB"), ("lease-reads", "true")]);
+        let text = loaded.to_file();
+        has(&text, &format!("id = 2 # {path}, line 2"));
+        has(&text, &format!("data = '/d \"1\"' # {path}, line 1"));
+        has(&text, &format!("[peers] # {path}, line 4"));
+        has(&text, "2 = \"b:1\"");
+        has(&text, "tick_ms = 5 # HOLDFAST_TICK_MS");
+        has(&text, "space_max = \"20GiB\" # --space-max");
+        has(&text, "lease_reads = true # --lease-reads");
+        has(&text, "value_bytes_max = \"1MiB\" # default");
+        has(&text, "peer_listen = \"[::]:1\" # default");
+        has(&text, "# join: off # default");
+    }
+
+    #[test]
+    fn what_is_written_tells_another_node_the_same() {
+        let peers = "1=10.0.0.1:1,2=10.0.0.2:1";
+        let many = [("peers", peers), ("id", "2"), ("space-max", "1GiB"), ("history", "keep")];
+        for flags in [&[][..], &[("data", "/ä 'b' \"c\" \\")], &many, &[("history", "90s")]] {
+            let (_, loaded) = load("", &[], flags);
+            let (_, again) = load(&loaded.to_file(), &[], &[]);
+            assert_eq!(again.config, loaded.config);
+        }
+    }
+
+    /// It would be shown as if nobody knew what it is.
+    #[test]
+    fn default_of_every_setting_that_has_one_is_shown_as_a_value() {
+        let (_, loaded) = load("", &[], &[]);
+        let lines = loaded.to_file();
+        let unknown = lines.lines().filter_map(|line| line.strip_prefix("# ")?.split_once(':'));
+        let unknown: Vec<&str> = unknown.map(|(key, _)| key).collect();
+        let without_default = [
+            "admin_listen",
+            "metrics_listen",
+            "join",
+            "tls_cert",
+            "tls_key",
+            "tls_ca",
+            "tls_peer_ca",
+            "tls_peer_cert",
+            "tls_peer_key",
+            "tls_optional",
+            "tls_allow_invalid",
+            "insecure",
+            "space_max",
+            "lease_reads",
+        ];
+        assert_eq!(unknown, without_default);
+    }
+}

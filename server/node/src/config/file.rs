@@ -1,0 +1,144 @@
+//! The configuration file: TOML, one key per setting.
+
+use std::path::Path;
+
+use support::text;
+use support::toml_syntax::{self, line_at};
+use toml::Spanned;
+use toml::de::{DeTable, DeValue};
+
+use super::error::ConfigError;
+use super::layers::Layers;
+use super::origin::Origin;
+use super::settings::{SETTINGS, Setting};
+use super::variables::nearest;
+
+const ALLOWED: &str =
+    "an integer, a string, a boolean or, for peers, a table that maps IDs to addresses";
+
+/// Reads the file at `path` into the layers.
+pub(super) fn apply(path: &Path, layers: &mut Layers) {
+    let syntax = |message| ConfigError::Syntax { path: path.to_owned(), message };
+    let text = match std::fs::read(path).map(|bytes| text::decode(&bytes)) {
+        Ok(Ok(text)) => text,
+        Ok(Err(error)) => return layers.lose(syntax(error.to_string())),
+        Err(source) => return layers.lose(ConfigError::Read { path: path.to_owned(), source }),
+    };
+    // The line ends of old Macs, which TOML does not know.
+    let text = if text.contains('\n') { text } else { text.replace('\r', "\n") };
+    let (table, errors) = DeTable::parse_recoverable(&text);
+    let errors = toml_syntax::mistakes(&text, &errors);
+    let broken: Vec<usize> = errors.iter().map(|(line, _)| *line).collect();
+    for (line, message) in errors {
+        layers.lose(syntax(format!("line {line}: {message}")));
+    }
+    let mut entries: Vec<_> = table.get_ref().iter().collect();
+    entries.sort_by_key(|(key, _)| key.span().start);
+    for (key, value) in entries {
+        let line = line_at(&text, key.span().start);
+        // What is left of a broken line was not meant.
+        if !broken.contains(&line) {
+            File { path, text: &text }.take(line, key.get_ref(), value.get_ref(), layers);
+        }
+    }
+}
+
+struct File<'a> {
+    path: &'a Path,
+    text: &'a str,
+}
+
+impl File<'_> {
+    fn take(&self, line: usize, key: &str, value: &DeValue<'_>, layers: &mut Layers) {
+        let Some(setting) = Setting::by_key(key) else {
+            return self.unknown(line, key, value, layers);
+        };
+        if let DeValue::Table(table) = value
+            && setting.flag == "peers"
+            && !self.are_peers(setting, table, layers)
+        {
+            return;
+        }
+        let origin = Origin::File { path: self.path.to_owned(), line };
+        match as_text(value) {
+            Some(text) => layers.take(setting, origin, &text),
+            None => layers.refuse(setting, &origin, &shown(value), ALLOWED.to_owned()),
+        }
+    }
+
+    fn unknown(&self, line: usize, key: &str, value: &DeValue<'_>, layers: &mut Layers) {
+        let (path, key) = (self.path.to_owned(), key.to_owned());
+        if matches!(value, DeValue::Table(_)) {
+            return layers.lose(ConfigError::UnknownKey { path, line, key, meant: None });
+        }
+        let known: Vec<String> = SETTINGS.iter().map(Setting::key).collect();
+        let meant = nearest(known.iter().map(String::as_str), &key.to_lowercase());
+        let setting = meant.and_then(Setting::by_key);
+        let meant = meant.map(str::to_owned);
+        layers.misplaced(setting, ConfigError::UnknownKey { path, line, key, meant });
+    }
+
+    /// Looks at each node alone, so that a mistake is told with its own line.
+    fn are_peers(
+        &self,
+        setting: &'static Setting,
+        table: &DeTable<'_>,
+        layers: &mut Layers,
+    ) -> bool {
+        let mut are_sound = true;
+        let mut pairs: Vec<(&Spanned<_>, _)> = table.iter().collect();
+        pairs.sort_by_key(|(id, _)| id.span().start);
+        for (id, address) in pairs {
+            let line = line_at(self.text, id.span().start);
+            let (path, id) = (self.path.to_owned(), id.get_ref());
+            if let Some(below) = Setting::by_key(id) {
+                are_sound = false;
+                let mistake = ConfigError::BelowPeers { path, line, key: below.key() };
+                layers.misplaced(Some(below), mistake);
+                continue;
+            }
+            let DeValue::String(address) = address.get_ref() else { continue };
+            let pair = format!("{id}={address}");
+            if let Err(allowed) = setting.check(&pair) {
+                are_sound = false;
+                layers.refuse(setting, &Origin::File { path, line }, &pair, allowed);
+            }
+        }
+        are_sound
+    }
+}
+
+/// A value as the text that a flag would have. `{1 = "a", 2 = "b"}` reads `1=a,2=b`.
+fn as_text(value: &DeValue<'_>) -> Option<String> {
+    match value {
+        DeValue::String(text) => Some(text.to_string()),
+        DeValue::Integer(number) => Some(match number.radix() {
+            10 => number.as_str().to_owned(),
+            radix => u64::from_str_radix(number.as_str(), radix).ok()?.to_string(),
+        }),
+        DeValue::Table(table) => {
+            let pair = |(id, address): (&Spanned<_>, &Spanned<DeValue<'_>>)| {
+                Some(format!("{}={}", id.get_ref(), address.get_ref().as_str()?))
+            };
+            let pairs: Option<Vec<String>> = table.iter().map(pair).collect();
+            Some(pairs?.join(","))
+        }
+        DeValue::Boolean(switch) => Some(switch.to_string()),
+        DeValue::Float(_) | DeValue::Datetime(_) | DeValue::Array(_) => None,
+    }
+}
+
+/// A value that no setting takes.
+fn shown(value: &DeValue<'_>) -> String {
+    match value {
+        DeValue::Float(number) => number.to_string(),
+        DeValue::Datetime(time) => time.to_string(),
+        DeValue::Array(items) => {
+            let items: Vec<String> = items.iter().map(|item| shown(item.get_ref())).collect();
+            format!("[{}]", items.join(", "))
+        }
+        DeValue::String(_) | DeValue::Integer(_) | DeValue::Boolean(_) | DeValue::Table(_) => {
+            as_text(value).unwrap_or_else(|| "a table".to_owned())
+        }
+    }
+}

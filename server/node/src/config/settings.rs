@@ -1,0 +1,587 @@
+//! The table of settings, and the draft that they fill.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::ops::RangeInclusive;
+use std::path::{Path, PathBuf};
+use std::str::FromStr;
+use std::time::Duration;
+
+use engine::disk::offline::OfflineDisk;
+use replica::HistoryLimits;
+use service::connection::Budget;
+use support::address::{check_address, is_local, is_name, wildcard_of};
+use support::units::{parse_bytes, parse_duration};
+
+use super::tls_files::TlsFiles;
+use super::{IoBackend, LogFormat, MIB, NODES_MAX, NodeConfig};
+
+/// One setting of a node.
+#[derive(Debug)]
+pub struct Setting {
+    /// Its flag, without the dashes.
+    pub flag: &'static str,
+    /// What its value is called in the help; empty for a switch, which its flag alone turns on.
+    pub value_name: &'static str,
+    /// What it does and what it is when it is not given.
+    pub help: &'static str,
+    /// Parses the value into the draft; answers what is allowed if that does not work.
+    set: fn(&mut Draft, &str) -> Result<(), String>,
+}
+
+impl Setting {
+    /// The setting with this flag.
+    pub fn by_flag(flag: &str) -> Option<&'static Setting> {
+        SETTINGS.iter().find(|setting| setting.flag == flag)
+    }
+
+    /// The setting with this key in the file.
+    pub(super) fn by_key(key: &str) -> Option<&'static Setting> {
+        SETTINGS.iter().find(|setting| setting.key() == key)
+    }
+
+    /// Its key in the file.
+    pub fn key(&self) -> String {
+        self.flag.replace('-', "_")
+    }
+
+    /// Its environment variable.
+    pub fn env_name(&self) -> String {
+        format!("HOLDFAST_{}", self.key().to_uppercase())
+    }
+
+    /// Takes `value` into the draft; answers what is allowed if that does not work.
+    pub(super) fn set_in(&self, draft: &mut Draft, value: &str) -> Result<(), String> {
+        (self.set)(draft, value)
+    }
+
+    /// The same without a draft.
+    pub(super) fn check(&self, value: &str) -> Result<(), String> {
+        (self.set)(&mut Draft::default(), value)
+    }
+
+    /// What it is when it is not given, in words.
+    pub fn default_text(&self) -> &'static str {
+        let default = self.help.split_once(" [default: ");
+        default.map_or("off", |(_, default)| default.trim_end_matches(']'))
+    }
+}
+
+/// A configuration on its way: what depends on other settings is still open.
+pub(super) struct Draft {
+    config: NodeConfig,
+    id: Option<u64>,
+    peer_listen: Option<String>,
+    advertise: Option<String>,
+    slot_bytes: Option<u64>,
+    checkpoint_interval_bytes: Option<u64>,
+    tls: TlsFiles,
+}
+
+impl Default for Draft {
+    fn default() -> Draft {
+        let config = NodeConfig {
+            id: 1,
+            listen: "127.0.0.1:7400".to_owned(),
+            peer_listen: "127.0.0.1:7410".to_owned(),
+            admin_listen: None,
+            metrics_listen: None,
+            advertise: String::new(),
+            data: PathBuf::from("holdfast-data"),
+            peers: BTreeMap::new(),
+            join: false,
+            tls: None,
+            insecure: false,
+            io: IoBackend::Auto,
+            value_bytes_max: 1 << 20,
+            checkpoint_interval_bytes: 1 << 30,
+            slot_bytes: 64 << 20,
+            space_bytes_max: 0,
+            history: Some(HistoryLimits::default()),
+            inflight_frames_max: 4,
+            recent_bytes_max: 32 << 20,
+            cache_bytes_max: 256 << 20,
+            clean_below_percent: 60,
+            clean_bytes_per_second: 8 << 20,
+            scrub_bytes_per_second: 4 << 20,
+            connections_max: 10_000,
+            client_bytes_max: Budget::BYTES_MAX_DEFAULT,
+            slow_request: Duration::from_millis(500),
+            log_format: LogFormat::Text,
+            tick_ms: 10,
+            heartbeat_ms: 50,
+            lease_reads: false,
+            election_timeout_ms: 250,
+            client_threads: 0,
+            spin_us: 0,
+            recovery_threads: 0,
+        };
+        Draft {
+            config,
+            id: None,
+            peer_listen: None,
+            advertise: None,
+            slot_bytes: None,
+            checkpoint_interval_bytes: None,
+            tls: TlsFiles::default(),
+        }
+    }
+}
+
+impl Draft {
+    /// Fills what depends on other settings, and notes where that cannot be.
+    pub(super) fn finish(self, conflicts: &mut Vec<String>) -> NodeConfig {
+        let Draft { mut config, id, peer_listen, advertise, .. } = self;
+        if id.is_none() && !config.peers.is_empty() {
+            let ids = join(config.peers.keys());
+            conflicts.push(format!(
+                "--id is required with --peers: set it to this node's ID, one of {ids}"
+            ));
+        }
+        // Any of them will do to look for further mistakes.
+        let first = config.peers.keys().next().copied();
+        config.id = id.or(first).unwrap_or(config.id);
+        config.tls = self.tls.finish(conflicts);
+        if let Some(peer_listen) = peer_listen {
+            config.peer_listen = peer_listen;
+        } else if let Some(own) = config.peers.get(&config.id) {
+            conflicts.extend(unreachable(own, &config));
+            // What a name means to others it need not mean here: many hosts have their own name at a loopback address.
+            config.peer_listen = if is_name(own) { wildcard_of(own) } else { own.clone() };
+        }
+        config.advertise = advertise.unwrap_or_else(|| config.listen.clone());
+        let slot_bytes = self.slot_bytes.or_else(|| slot_bytes_of(&config.data));
+        if config.space_bytes_max > 0 {
+            // Space comes back by whole slots, after checkpoints: there must be several of both before it is used up.
+            let part = config.space_bytes_max / 32 / MIB * MIB;
+            config.slot_bytes = config.slot_bytes.min(part.max(8 * MIB));
+            let interval = (config.space_bytes_max / 8).max(slot_bytes.unwrap_or(8 * MIB));
+            config.checkpoint_interval_bytes = config.checkpoint_interval_bytes.min(interval);
+        }
+        let interval = self.checkpoint_interval_bytes;
+        config.checkpoint_interval_bytes = interval.unwrap_or(config.checkpoint_interval_bytes);
+        // Whoever gives only the interval has asked for no size that it must not be below.
+        let fitting = config.checkpoint_interval_bytes / MIB * MIB;
+        config.slot_bytes = slot_bytes.unwrap_or(config.slot_bytes.min(fitting));
+        if let Some(limits) = &mut config.history
+            && config.space_bytes_max > 0
+        {
+            limits.value_bytes = limits.value_bytes.min(config.space_bytes_max / 4);
+        }
+        config
+    }
+}
+
+/// The size that a data directory was created with; none if there is no directory yet, or the open will say what is wrong
+/// with it.
+fn slot_bytes_of(data: &Path) -> Option<u64> {
+    let disk = OfflineDisk::open(data, |_| {}).ok()?;
+    engine::read_meta(disk, data).ok().map(|meta| meta.slot_bytes)
+}
+
+/// Who is spoken of as "this machine" is reached by nobody on another one.
+fn unreachable(own: &str, config: &NodeConfig) -> Option<String> {
+    let elsewhere = config.peers.iter().find(|(_, address)| !is_local(address));
+    let (other, _) = elsewhere.filter(|_| is_local(own))?;
+    Some(format!(
+        "--peers: node {other} is on another machine and cannot reach node {} at the loopback \
+         address {own}; use an address that it can reach, or set --peer-listen if {own} is \
+         forwarded",
+        config.id
+    ))
+}
+
+/// All settings of a node, in the order of its help.
+pub const SETTINGS: &[Setting] = &[
+    Setting {
+        flag: "id",
+        value_name: "N",
+        help: "ID of this node, unique in the cluster and at least 1 [default: 1; required with \
+               --peers]",
+        set: |draft, text| number(text, 1..=u64::MAX).map(|id| draft.id = Some(id)),
+    },
+    Setting {
+        flag: "listen",
+        value_name: "ADDR",
+        help: "Address to listen on for client connections [default: 127.0.0.1:7400]",
+        set: |draft, text| check_address(text).map(|addr| draft.config.listen = addr),
+    },
+    Setting {
+        flag: "peer-listen",
+        value_name: "ADDR",
+        help: "Address to listen on for peer connections [default: this node's address in --peers, \
+               or all interfaces on that port if the address is a host name; 127.0.0.1:7410 \
+               without --peers]",
+        set: |draft, text| check_address(text).map(|addr| draft.peer_listen = Some(addr)),
+    },
+    Setting {
+        flag: "advertise",
+        value_name: "ADDR",
+        help: "Address that this node advertises to clients [default: --listen]",
+        set: |draft, text| check_address(text).map(|addr| draft.advertise = Some(addr)),
+    },
+    Setting {
+        flag: "admin-listen",
+        value_name: "ADDR",
+        help: "Address of the admin HTTP server, which serves the web console at /, and /livez, \
+               /readyz, /metrics and /status [default: disabled]",
+        set: |draft, text| check_address(text).map(|addr| draft.config.admin_listen = Some(addr)),
+    },
+    Setting {
+        flag: "metrics-listen",
+        value_name: "ADDR",
+        help: "Address of an HTTP server for health probes and Prometheus. Unlike --admin-listen, \
+               it never uses TLS and serves neither /status nor other sensitive data [default: \
+               disabled]",
+        set: |draft, text| check_address(text).map(|addr| draft.config.metrics_listen = Some(addr)),
+    },
+    Setting {
+        flag: "data",
+        value_name: "DIR",
+        help: "Data directory, created if it does not exist. Each node needs its own [default: \
+               holdfast-data]",
+        set: |draft, text| path(text).map(|dir| draft.config.data = dir),
+    },
+    Setting {
+        flag: "peers",
+        value_name: "ID=ADDR,…",
+        help: "IDs and peer addresses of all nodes in the cluster, including this one. Use the \
+               same list on every node [default: a single-node cluster]",
+        set: |draft, text| peers(text).map(|peers| draft.config.peers = peers),
+    },
+    Setting {
+        flag: "join",
+        value_name: "",
+        help: "Join the existing cluster in --peers instead of bootstrapping a new one. The node \
+               waits until `holdfast member add` adds it",
+        set: |draft, text| switch(text).map(|join| draft.config.join = join),
+    },
+    Setting {
+        flag: "tls-cert",
+        value_name: "FILE",
+        help: "This node's TLS certificate (PEM) for the client, peer and admin ports. `holdfast \
+               cert` creates one [default: no TLS]",
+        set: |draft, text| path(text).map(|file| draft.tls.cert = Some(file)),
+    },
+    Setting {
+        flag: "tls-key",
+        value_name: "FILE",
+        help: "Private key (PEM) for --tls-cert [default: no TLS]",
+        set: |draft, text| path(text).map(|file| draft.tls.key = Some(file)),
+    },
+    Setting {
+        flag: "tls-ca",
+        value_name: "FILE",
+        help: "CA certificate that verifies clients. The node accepts client certificates signed \
+               by this CA [default: no TLS]",
+        set: |draft, text| path(text).map(|file| draft.tls.ca = Some(file)),
+    },
+    Setting {
+        flag: "tls-peer-ca",
+        value_name: "FILE",
+        help: "CA certificate that verifies peers. Each peer's certificate must be valid for its \
+               host in --peers [default: --tls-ca]",
+        set: |draft, text| path(text).map(|file| draft.tls.peer_ca = Some(file)),
+    },
+    Setting {
+        flag: "tls-peer-cert",
+        value_name: "FILE",
+        help: "Separate TLS certificate for peer connections [default: --tls-cert]",
+        set: |draft, text| path(text).map(|file| draft.tls.peer_cert = Some(file)),
+    },
+    Setting {
+        flag: "tls-peer-key",
+        value_name: "FILE",
+        help: "Private key for --tls-peer-cert [default: --tls-key]",
+        set: |draft, text| path(text).map(|file| draft.tls.peer_key = Some(file)),
+    },
+    Setting {
+        flag: "tls-optional",
+        value_name: "",
+        help: "Also accept clients and peers without TLS. Use this while migrating a cluster to \
+               TLS one node at a time",
+        set: |draft, text| switch(text).map(|optional| draft.tls.is_optional = optional),
+    },
+    Setting {
+        flag: "tls-allow-invalid",
+        value_name: "",
+        help: "Use this node's own certificate files even if they fail verification, and only warn; certificates of clients and peers are still verified",
+        set: |draft, text| switch(text).map(|allows| draft.tls.allows_invalid = allows),
+    },
+    Setting {
+        flag: "insecure",
+        value_name: "",
+        help: "Allow listening on non-loopback addresses without TLS. Anyone who can reach the \
+               ports has full access",
+        set: |draft, text| switch(text).map(|insecure| draft.config.insecure = insecure),
+    },
+    Setting {
+        flag: "io",
+        value_name: "auto|uring|syscall",
+        help: "I/O backend for the log: uring (io_uring), syscall (plain system calls), or auto \
+               (io_uring if available) [default: auto]",
+        set: |draft, text| text.parse().map(|io| draft.config.io = io),
+    },
+    Setting {
+        flag: "value-bytes-max",
+        value_name: "BYTES",
+        help: "Maximum size of a value, up to 8MiB. Use the same limit on every node [default: \
+               1MiB]",
+        set: |draft, text| {
+            size(text, 1..=8 << 20).map(|bytes| {
+                draft.config.value_bytes_max = usize::try_from(bytes).expect("at most 8 MiB");
+            })
+        },
+    },
+    Setting {
+        flag: "checkpoint-interval-bytes",
+        value_name: "BYTES",
+        help: "Amount of log written between checkpoints. If twice the size of the last checkpoint \
+               is larger, that is the interval [default: 1GiB, or 1/8 of --space-max if that is \
+               smaller]",
+        set: |draft, text| {
+            size(text, 1 << 20..=1 << 40).map(|bytes| draft.checkpoint_interval_bytes = Some(bytes))
+        },
+    },
+    Setting {
+        flag: "slot-bytes",
+        value_name: "BYTES",
+        help: "Size of each log file, a multiple of 1MiB. It cannot be changed after the data \
+               directory is created [default: the size in the existing data directory; for a new \
+               one 64MiB, or less if --checkpoint-interval-bytes or --space-max is small]",
+        set: |draft, text| {
+            size(text, 1 << 20..=1 << 30).map(|bytes| draft.slot_bytes = Some(bytes))
+        },
+    },
+    Setting {
+        flag: "space-max",
+        value_name: "BYTES",
+        help: "Storage quota for the data directory. At the quota, the node rejects writes of new \
+               data as if the disk were full [default: no quota]",
+        set: |draft, text| {
+            size(text, 1..=u64::MAX).map(|bytes| draft.config.space_bytes_max = bytes)
+        },
+    },
+    Setting {
+        flag: "history",
+        value_name: "TIME|keep",
+        help: "How long old revisions stay readable before automatic compaction. History is also \
+               limited to 1,000,000 changes and to 1GiB of replaced values, or 1/4 of --space-max \
+               if that is smaller. `keep` retains history until `holdfast compact`. Use the same \
+               value on every node [default: 10m]",
+        set: |draft, text| history(text).map(|limits| draft.config.history = limits),
+    },
+    Setting {
+        flag: "inflight-frames-max",
+        value_name: "N",
+        help: "Maximum number of concurrent durable writes to the log [default: 4]",
+        set: |draft, text| {
+            number(text, 1..=64).map(|count| draft.config.inflight_frames_max = count)
+        },
+    },
+    Setting {
+        flag: "connections-max",
+        value_name: "N",
+        help: "Maximum number of client connections. The node lowers it if the open file limit is \
+               too low [default: 10000]",
+        set: |draft, text| {
+            number(text, 1..=1_000_000).map(|count| draft.config.connections_max = count)
+        },
+    },
+    Setting {
+        flag: "client-bytes-max",
+        value_name: "SIZE",
+        help: "Memory limit for client connections, in-flight requests and unread responses. At \
+               the limit the node rejects requests, starting with large ones [default: 512MiB]",
+        set: |draft, text| {
+            size(text, 16 << 20..=1 << 40).map(|bytes| draft.config.client_bytes_max = bytes)
+        },
+    },
+    Setting {
+        flag: "slow-request",
+        value_name: "TIME",
+        help: "Log requests that take longer than this, with a latency breakdown; 0s disables it \
+               [default: 500ms]",
+        set: |draft, text| parse_duration(text).map(|time| draft.config.slow_request = time),
+    },
+    Setting {
+        flag: "log-format",
+        value_name: "text|json",
+        help: "Format of log messages: text, or one JSON object per line [default: text]",
+        set: |draft, text| text.parse().map(|format| draft.config.log_format = format),
+    },
+    Setting {
+        flag: "tick-ms",
+        value_name: "MS",
+        help: "Raft tick interval in milliseconds [default: 10]",
+        set: |draft, text| number(text, 1..=1_000).map(|ms| draft.config.tick_ms = ms),
+    },
+    Setting {
+        flag: "heartbeat-ms",
+        value_name: "MS",
+        help: "Interval in milliseconds between the leader's heartbeats to each follower [default: \
+               50]",
+        set: |draft, text| number(text, 1..=60_000).map(|ms| draft.config.heartbeat_ms = ms),
+    },
+    Setting {
+        flag: "election-timeout-ms",
+        value_name: "MS",
+        help: "Election timeout in milliseconds. A follower starts an election after 1 to 1.5 \
+               times this period without a message from the leader. Without --lease-reads, it also \
+               starts one when its connection to the leader breaks [default: 250]",
+        set: |draft, text| {
+            number(text, 1..=600_000).map(|ms| draft.config.election_timeout_ms = ms)
+        },
+    },
+    Setting {
+        flag: "lease-reads",
+        value_name: "",
+        help: "Serve reads under a leader lease, without a quorum round trip for each read. Reads \
+               stay linearizable unless one node's clock runs 10% faster than another's or stops, \
+               as in a paused virtual machine. Use the same value on every node",
+        set: |draft, text| switch(text).map(|leases| draft.config.lease_reads = leases),
+    },
+    Setting {
+        flag: "client-threads",
+        value_name: "N",
+        help: "Number of threads that serve clients; 0 means one per core, up to 8 [default: 0]",
+        set: |draft, text| number(text, 0..=256).map(|count| draft.config.client_threads = count),
+    },
+    Setting {
+        flag: "spin-us",
+        value_name: "N",
+        help: "Busy-poll for this many microseconds after a request or peer message, unless other \
+               threads need the core. About 400 lowers the latency of a single client and uses up \
+               to one full core [default: 0]",
+        set: |draft, text| number(text, 0..=10_000).map(|us| draft.config.spin_us = us),
+    },
+    Setting {
+        flag: "recent-bytes-max",
+        value_name: "SIZE",
+        help: "Memory for caching the tail of the log, so that recent values and entries are read \
+               without disk I/O. The cache fills as the node writes; 0 keeps only data that is not \
+               yet durable [default: 32MiB]",
+        set: |draft, text| memory(text).map(|bytes| draft.config.recent_bytes_max = bytes),
+    },
+    Setting {
+        flag: "cache-bytes-max",
+        value_name: "SIZE",
+        help: "Memory for caching values of up to 256 KiB that were read from disk; 0 disables the \
+               cache [default: 256MiB]",
+        set: |draft, text| memory(text).map(|bytes| draft.config.cache_bytes_max = bytes),
+    },
+    Setting {
+        flag: "clean-below-percent",
+        value_name: "N",
+        help: "Garbage collection threshold, 0 to 70. Mostly empty log files are reclaimed while \
+               live data is below this percentage of the files that are kept only for their \
+               values; 0 disables garbage collection [default: 60]",
+        set: |draft, text| {
+            number(text, 0..=70).map(|percent| draft.config.clean_below_percent = percent)
+        },
+    },
+    Setting {
+        flag: "clean-bytes-per-second",
+        value_name: "SIZE",
+        help: "Rate at which garbage collection copies live values on an idle node. The rate rises \
+               with the write load [default: 8MiB]",
+        set: |draft, text| {
+            size(text, 0..=1 << 40).map(|bytes| draft.config.clean_bytes_per_second = bytes)
+        },
+    },
+    Setting {
+        flag: "scrub-bytes-per-second",
+        value_name: "SIZE",
+        help: "Rate at which the scrubber checks sealed log files and checkpoints for corruption, \
+               in at most one pass per hour; 0 disables the scrubber [default: 4MiB]",
+        set: |draft, text| {
+            size(text, 0..=1 << 40).map(|bytes| draft.config.scrub_bytes_per_second = bytes)
+        },
+    },
+    Setting {
+        flag: "recovery-threads",
+        value_name: "N",
+        help: "Number of threads that decode the checkpoint at startup; 0 means one per core, up \
+               to 8 [default: 0]",
+        set: |draft, text| number(text, 0..=256).map(|count| draft.config.recovery_threads = count),
+    },
+];
+
+fn history(text: &str) -> Result<Option<HistoryLimits>, String> {
+    if text == "keep" {
+        return Ok(None);
+    }
+    let age = parse_duration(text).map_err(|allowed| format!("{allowed}; or `keep`"))?;
+    let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
+    Ok(Some(HistoryLimits { age_ms, ..HistoryLimits::default() }))
+}
+
+/// A setting that is on or off.
+fn switch(text: &str) -> Result<bool, String> {
+    text.parse().map_err(|_| "true or false".to_owned())
+}
+
+fn number<T: FromStr + PartialOrd + Display>(
+    text: &str,
+    allowed: RangeInclusive<T>,
+) -> Result<T, String> {
+    let parsed = text.parse().ok().filter(|number| allowed.contains(number));
+    parsed.ok_or_else(|| format!("an integer from {} to {}", allowed.start(), allowed.end()))
+}
+
+fn size(text: &str, allowed: RangeInclusive<u64>) -> Result<u64, String> {
+    let bytes = parse_bytes(text)?;
+    if allowed.contains(&bytes) {
+        return Ok(bytes);
+    }
+    Err(format!("a size from {} to {} bytes", allowed.start(), allowed.end()))
+}
+
+/// How much memory something may take.
+fn memory(text: &str) -> Result<usize, String> {
+    usize::try_from(size(text, 0..=1 << 40)?).map_err(|error| error.to_string())
+}
+
+/// Refuses what a shell, or the program that set a variable, should have taken away: with it the path is another one, and a
+/// node that finds no data there begins an empty store.
+fn path(text: &str) -> Result<PathBuf, String> {
+    let is_quoted = text.starts_with(['"', '\'']) && text.ends_with(['"', '\'']);
+    let refused = if text.is_empty() {
+        "a path"
+    } else if text.contains(char::is_control) {
+        "a valid path: it contains control characters, such as a Windows line ending"
+    } else if is_quoted {
+        "a valid path: remove the quotes, which would become part of the file name"
+    } else if text.starts_with(['~', '$']) {
+        "a valid path: only a shell expands ~ and $; write the full path"
+    } else {
+        return Ok(PathBuf::from(text));
+    };
+    Err(refused.to_owned())
+}
+
+fn peers(text: &str) -> Result<BTreeMap<u64, String>, String> {
+    let mut peers = BTreeMap::new();
+    for pair in text.split(',') {
+        let (id, addr) = pair
+            .split_once('=')
+            .ok_or_else(|| format!("a list `ID=ADDR,ID=ADDR,…`; `{pair}` has no `=`"))?;
+        let id = number(id.trim(), 1..=u64::MAX)
+            .map_err(|allowed| format!("a list `ID=ADDR,…`; the ID `{id}` is not {allowed}"))?;
+        let addr = check_address(addr.trim())
+            .map_err(|allowed| format!("a list `ID=ADDR,…`; `{addr}` is not {allowed}"))?;
+        if peers.insert(id, addr).is_some() {
+            return Err(format!("a list of distinct nodes; ID {id} appears twice"));
+        }
+    }
+    if peers.len() > NODES_MAX {
+        return Err(format!("a list of at most {NODES_MAX} nodes; it has {}", peers.len()));
+    }
+    Ok(peers)
+}
+
+/// `1, 2, 3`.
+pub(super) fn join<T: Display>(items: impl IntoIterator<Item = T>) -> String {
+    let texts: Vec<String> = items.into_iter().map(|item| item.to_string()).collect();
+    texts.join(", ")
+}

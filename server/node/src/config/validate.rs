@@ -1,0 +1,145 @@
+//! The rules that settings must keep together.
+
+use std::collections::BTreeMap;
+
+use support::address::is_wildcard;
+
+use super::settings::join;
+use super::{MIB, NODES_MAX, NodeConfig};
+
+/// What a frame needs besides the longest value: its header, the longest key, the entry around them.
+const FRAME_SLACK_BYTES: u64 = 64 << 10;
+
+/// Rules that are broken, as sentences. They call settings by their flags.
+#[derive(Default)]
+struct Broken(Vec<String>);
+
+impl Broken {
+    fn require(&mut self, holds: bool, message: impl FnOnce() -> String) {
+        if !holds {
+            self.0.push(message());
+        }
+    }
+}
+
+impl NodeConfig {
+    /// Everything that does not fit together: which settings, and what would.
+    pub fn conflicts(&self) -> Vec<String> {
+        let mut broken = Broken::default();
+        self.check_peers(&mut broken);
+        self.check_addresses(&mut broken);
+        self.check_sizes(&mut broken);
+        self.check_times(&mut broken);
+        broken.0
+    }
+
+    fn check_peers(&self, broken: &mut Broken) {
+        broken.require(self.id != 0, || "--id: 0 is not a valid ID; IDs start at 1".to_owned());
+        broken.require(self.peers.len() <= NODES_MAX, || {
+            format!(
+                "--peers: a cluster has at most {NODES_MAX} nodes, but {} are listed",
+                self.peers.len()
+            )
+        });
+        broken.require(!self.join || !self.peers.is_empty(), || {
+            "--join requires --peers, listing the cluster's nodes and this node".to_owned()
+        });
+        broken.require(self.peers.is_empty() || self.peers.contains_key(&self.id), || {
+            let ids = join(self.peers.keys());
+            format!(
+                "--id {} is not in --peers, which lists {ids}; list every node, including this one",
+                self.id
+            )
+        });
+        let mut seen = BTreeMap::new();
+        for (id, addr) in &self.peers {
+            let other = seen.insert(addr, id);
+            broken.require(other.is_none(), || {
+                let other = other.expect("it was there");
+                format!("--peers: nodes {other} and {id} have the same address {addr}")
+            });
+            broken.require(!is_wildcard(addr), || {
+                format!(
+                    "--peers: {addr} is a wildcard address; give node {id} an address that its \
+                     peers can connect to"
+                )
+            });
+        }
+    }
+
+    fn check_addresses(&self, broken: &mut Broken) {
+        let listeners = self.listeners();
+        for (at, (flag, address)) in listeners.iter().enumerate() {
+            let taken = listeners[..at].iter().find(|(_, other)| other == address);
+            broken.require(taken.is_none(), || {
+                let other = taken.map_or("", |(other, _)| other);
+                format!("{other} and {flag} are both {address}; use different ports")
+            });
+        }
+        broken.require(self.peers.len() <= 1 || !is_wildcard(&self.advertise), || {
+            format!(
+                "clients cannot connect to the wildcard address {}; set --advertise to an address \
+                 that they can reach",
+                self.advertise
+            )
+        });
+    }
+
+    /// Where it listens, by flag.
+    pub fn listeners(&self) -> Vec<(&'static str, &str)> {
+        let always = [("--listen", &self.listen), ("--peer-listen", &self.peer_listen)];
+        let admin = self.admin_listen.iter().map(|address| ("--admin-listen", address));
+        let metrics = self.metrics_listen.iter().map(|address| ("--metrics-listen", address));
+        let all = always.into_iter().chain(admin).chain(metrics);
+        all.map(|(flag, address)| (flag, address.as_str())).collect()
+    }
+
+    fn check_sizes(&self, broken: &mut Broken) {
+        broken.require(self.slot_bytes.is_multiple_of(MIB) && self.slot_bytes > 0, || {
+            format!("--slot-bytes {} is not a multiple of 1MiB ({MIB} bytes)", self.slot_bytes)
+        });
+        let value_bytes = u64::try_from(self.value_bytes_max).unwrap_or(u64::MAX);
+        let frame_bytes = value_bytes.saturating_add(FRAME_SLACK_BYTES);
+        broken.require(frame_bytes <= self.slot_bytes / 4, || {
+            let needed = frame_bytes.saturating_mul(4).div_ceil(MIB);
+            format!(
+                "--value-bytes-max {value_bytes} is too large for --slot-bytes {}: a value and its \
+                 headers must fit in a quarter of a log file; set --slot-bytes and \
+                 --checkpoint-interval-bytes to at least {needed}MiB",
+                self.slot_bytes
+            )
+        });
+        let engine = engine::Options { slot_bytes: self.slot_bytes, ..engine::Options::default() };
+        let space_bytes_min = engine.space_bytes_min();
+        broken.require(
+            self.space_bytes_max == 0 || self.space_bytes_max >= space_bytes_min,
+            || {
+                format!(
+                    "--space-max {} is too small for --slot-bytes {}: the log needs at least \
+                 {space_bytes_min} bytes, plus space for the data",
+                    self.space_bytes_max, self.slot_bytes
+                )
+            },
+        );
+        broken.require(self.checkpoint_interval_bytes >= self.slot_bytes, || {
+            format!(
+                "--checkpoint-interval-bytes {} is less than --slot-bytes {}; the interval must \
+                 cover at least one log file, because space is freed one file at a time",
+                self.checkpoint_interval_bytes, self.slot_bytes
+            )
+        });
+    }
+
+    fn check_times(&self, broken: &mut Broken) {
+        broken.require(self.heartbeat_ms >= self.tick_ms, || {
+            format!("--heartbeat-ms {} is less than --tick-ms {}", self.heartbeat_ms, self.tick_ms)
+        });
+        broken.require(self.election_timeout_ms / 3 >= self.heartbeat_ms, || {
+            format!(
+                "--election-timeout-ms {} is less than 3 times --heartbeat-ms {}: one lost \
+                 heartbeat would trigger an election",
+                self.election_timeout_ms, self.heartbeat_ms
+            )
+        });
+    }
+}

@@ -1,0 +1,84 @@
+//! Whether a node would let everybody in who reaches its ports.
+//!
+//! One that listens to other machines without TLS does, and has to be told so with `--insecure`. Only what began with a release
+//! that had no TLS goes on as it was, with a warning, and so does a node that joins others: they have decided for it.
+
+use engine::disk::offline::OfflineDisk;
+use replica::identity::Charter;
+
+use crate::config::{NodeConfig, is_local};
+
+/// What to do about it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Exposure {
+    /// Nobody gets in unasked.
+    None,
+    /// It starts, and says this.
+    Warned(String),
+    /// It does not start.
+    Refused(String),
+}
+
+/// Looks at where a node is to listen, and at how its directory began.
+pub fn judge(config: &NodeConfig) -> Exposure {
+    // What `--metrics-listen` shows is for anybody.
+    let open: Vec<String> = config
+        .listeners()
+        .into_iter()
+        .filter(|(flag, address)| *flag != "--metrics-listen" && !is_local(address))
+        .map(|(flag, address)| format!("{flag} {address}"))
+        .collect();
+    let open = open.join(" and ");
+    match &config.tls {
+        _ if open.is_empty() => Exposure::None,
+        Some(tls) if tls.takes_both => Exposure::Warned(format!(
+            "--tls-optional: anyone who can reach {open} can connect without TLS; remove the flag \
+             once all nodes and clients have certificates"
+        )),
+        Some(_) => Exposure::None,
+        None if config.insecure || config.join || began_without_tls(config) => {
+            Exposure::Warned(format!(
+                "TLS is disabled: anyone who can reach {open} can connect, and traffic is not \
+                 encrypted; set --tls-cert, --tls-key and --tls-ca to require certificates"
+            ))
+        }
+        None => Exposure::Refused(format!(
+            "refusing to listen without TLS: {open} would be reachable from other machines"
+        )),
+    }
+}
+
+/// Whether the directory is that of a cluster from before there was TLS.
+fn began_without_tls(config: &NodeConfig) -> bool {
+    let Ok(disk) = OfflineDisk::open(&config.data, |_| {}) else { return false };
+    let Ok(meta) = engine::read_meta(disk, &config.data) else { return false };
+    Charter::decode(&meta.application).is_ok_and(|charter| !charter.is_guarded)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn config(flags: &[(&str, &str)]) -> NodeConfig {
+        let flags: Vec<(&str, String)> =
+            flags.iter().map(|(flag, value)| (*flag, (*value).to_owned())).collect();
+        NodeConfig::load(None, |_| None, &flags).unwrap()
+    }
+
+    const OPEN: (&str, &str) = ("listen", "10.0.0.1:7400");
+    const CERTIFICATES: [(&str, &str); 3] = [("tls-cert", "a"), ("tls-key", "b"), ("tls-ca", "c")];
+
+    #[test]
+    fn new_node_that_others_reach_needs_tls_or_the_word_for_doing_without() {
+        let data = tempfile::tempdir().unwrap();
+        let data = ("data", data.path().to_str().unwrap());
+        assert_eq!(judge(&config(&[data])), Exposure::None);
+        let Exposure::Refused(why) = judge(&config(&[data, OPEN])) else { panic!("it is open") };
+        assert!(why.contains("without TLS: --listen 10.0.0.1:7400 would be reachable"), "{why}");
+        assert!(matches!(judge(&config(&[data, OPEN, ("insecure", "true")])), Exposure::Warned(_)));
+        let [cert, key, ca] = CERTIFICATES;
+        assert_eq!(judge(&config(&[data, OPEN, cert, key, ca])), Exposure::None);
+        let both = config(&[data, OPEN, cert, key, ca, ("tls-optional", "true")]);
+        assert!(matches!(judge(&both), Exposure::Warned(_)));
+    }
+}

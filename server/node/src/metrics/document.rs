@@ -1,0 +1,92 @@
+//! `docs/reference/metrics.md` lists every metric as the code has it. `HOLDFAST_REWRITE_GOLDEN=1` writes the list anew.
+
+use std::fmt::Write;
+use std::path::Path;
+
+use engine::Latencies;
+
+use super::list::{Kind, METRICS, Metric};
+use super::text::seconds;
+
+const BEGIN: &str = "<!-- metrics: written by the tests -->\n";
+const END: &str = "<!-- end of metrics -->\n";
+
+/// What its name ends with.
+fn unit(metric: &Metric) -> &'static str {
+    let name = metric.name.trim_end_matches("_total").trim_end_matches("_max");
+    ["seconds", "bytes"].into_iter().find(|unit| name.ends_with(unit)).unwrap_or("")
+}
+
+/// One line for each metric, and the buckets of histograms.
+fn table() -> String {
+    let mut table =
+        "| metric | type | unit | labels | meaning |\n| --- | --- | --- | --- | --- |\n".to_owned();
+    for metric in METRICS {
+        let kind = match metric.kind {
+            Kind::Counter => "counter",
+            Kind::Gauge => "gauge",
+            Kind::Histogram => "histogram",
+        };
+        let (Metric { name, help, .. }, labels) = (metric, metric.labels.join(", "));
+        writeln!(table, "| `{name}` | {kind} | {} | {labels} | {help} |", unit(metric)).unwrap();
+    }
+    let ends = (0..Latencies::BUCKETS).filter_map(Latencies::end_us);
+    let ends: Vec<String> = ends.map(|us| seconds(us).to_string()).collect();
+    write!(
+        table,
+        "\nEvery histogram has the same buckets, which end at {} seconds.\n",
+        ends.join(", ")
+    )
+    .unwrap();
+    table
+}
+
+#[test]
+fn document_lists_every_metric_as_the_code_has_it() {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/metrics.md");
+    let text = std::fs::read_to_string(&path).unwrap();
+    let (before, rest) = text.split_once(BEGIN).expect("the list begins there");
+    let (listed, after) = rest.split_once(END).expect("the list ends there");
+    if std::env::var_os("HOLDFAST_REWRITE_GOLDEN").is_some() {
+        let text = [before, BEGIN, &table(), END, after].concat();
+        return std::fs::write(&path, text).unwrap();
+    }
+    assert_eq!(listed, table(), "HOLDFAST_REWRITE_GOLDEN=1 writes it anew");
+}
+
+/// Prometheus knows units and types by their names, and a dashboard finds nothing under a name that has changed.
+#[test]
+fn names_say_what_a_metric_is() {
+    for (at, metric) in METRICS.iter().enumerate() {
+        let name = metric.name;
+        assert!(name.starts_with("holdfast_"), "{name}");
+        assert!(name.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_'), "{name}");
+        assert_eq!(name.ends_with("_total"), metric.kind == Kind::Counter, "{name}");
+        assert!(metric.kind != Kind::Histogram || unit(metric) == "seconds", "{name}");
+        assert!(METRICS[..at].iter().all(|other| other.name != name), "{name} is there twice");
+    }
+}
+
+/// A metric that was renamed left an alert that never fires, and nobody notices that before it is needed.
+#[test]
+fn alerts_dashboard_and_document_name_only_metrics_that_there_are() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+    for file in [
+        "deploy/prometheus/alerts.yml",
+        "deploy/grafana/holdfast.json",
+        "docs/reference/metrics.md",
+    ] {
+        let text = std::fs::read_to_string(root.join(file)).unwrap();
+        let words = text.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
+        let named: Vec<&str> = words.filter(|word| word.starts_with("holdfast_")).collect();
+        assert!(named.len() > 10, "{file} names only {named:?}");
+        for name in named {
+            let is_it = |metric: &Metric| {
+                name == metric.name
+                    || metric.kind == Kind::Histogram
+                        && name.strip_suffix("_bucket") == Some(metric.name)
+            };
+            assert!(METRICS.iter().any(is_it), "{file}: there is no metric {name}");
+        }
+    }
+}

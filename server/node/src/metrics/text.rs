@@ -1,0 +1,85 @@
+//! Metrics as Prometheus reads them.
+
+use std::fmt::Error;
+
+use engine::Latencies;
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{DescriptorEncoder, MetricEncoder, NoLabelSet, prometheus_text};
+use prometheus_client::metrics::MetricType;
+use prometheus_client::registry::Registry;
+/// What [`text`] is.
+pub(crate) use prometheus_text::CONTENT_TYPE;
+
+use super::Snapshot;
+use super::list::{Kind, METRICS, Value};
+
+/// All metrics at one moment.
+pub(crate) fn text(snapshot: Snapshot) -> String {
+    let (mut registry, mut text) = (Registry::default(), String::new());
+    registry.register_collector(Box::new(snapshot));
+    prometheus_text::encode(&mut text, &registry).expect("a string takes everything");
+    text
+}
+
+impl Collector for Snapshot {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), Error> {
+        for metric in METRICS {
+            let samples = (metric.read)(self);
+            if samples.is_empty() {
+                continue;
+            }
+            let (name, kind) = match metric.kind {
+                // The encoder adds it.
+                Kind::Counter => (metric.name.trim_end_matches("_total"), MetricType::Counter),
+                Kind::Gauge => (metric.name, MetricType::Gauge),
+                Kind::Histogram => (metric.name, MetricType::Histogram),
+            };
+            let mut encoder = encoder.encode_descriptor(name, metric.help, None, kind)?;
+            for sample in samples {
+                if sample.labels.is_empty() {
+                    encode(&mut encoder, metric.kind, &sample.value)?;
+                } else {
+                    let labels = metric.labels.iter().copied().zip(&sample.labels);
+                    let labels: Vec<(&str, &String)> = labels.collect();
+                    encode(&mut encoder.encode_family(&labels)?, metric.kind, &sample.value)?;
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+fn encode(encoder: &mut MetricEncoder<'_>, kind: Kind, value: &Value) -> Result<(), Error> {
+    match (kind, value) {
+        (Kind::Counter, Value::Whole(count)) => {
+            encoder.encode_counter::<NoLabelSet, _, u64>(count, None)
+        }
+        (Kind::Counter, Value::Real(sum)) => {
+            encoder.encode_counter::<NoLabelSet, _, u64>(sum, None)
+        }
+        (_, Value::Whole(number)) => encoder.encode_gauge(number),
+        (_, Value::Real(number)) => encoder.encode_gauge(number),
+        (_, Value::Latencies(latencies)) => {
+            let sum = seconds(latencies.sum_us());
+            encoder.encode_histogram::<NoLabelSet>(
+                sum,
+                latencies.count(),
+                &buckets(latencies),
+                None,
+            )
+        }
+    }
+}
+
+/// The end of each bucket in seconds, and its count.
+fn buckets(latencies: &Latencies) -> Vec<(f64, u64)> {
+    let end = |bucket| Latencies::end_us(bucket).map_or(f64::INFINITY, seconds);
+    let counts = latencies.counts().iter().enumerate();
+    counts.map(|(bucket, count)| (end(bucket), *count)).collect()
+}
+
+/// Microseconds in the unit that Prometheus has for time.
+#[expect(clippy::cast_precision_loss, reason = "it is exact for 285 years")]
+pub(super) fn seconds(us: u64) -> f64 {
+    us as f64 / 1e6
+}

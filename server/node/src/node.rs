@@ -1,0 +1,855 @@
+//! A whole node: listeners, founding, the replica's thread, and how it all ends.
+
+use std::fmt;
+use std::io;
+use std::net::{IpAddr, TcpListener as StdListener};
+use std::ops::ControlFlow;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use engine::disk::open::{AnyDisk, OpenDiskError, medium_warning, open_disk};
+use engine::disk::signal::Signal;
+use engine::{DirLock, Engine, Identity, OnDamage, OpenError, Recovered};
+use parking_lot::{Mutex, RwLock};
+use protocol::Limits;
+use raft::{LogIndex, Membership, Micros, NodeId};
+use replica::founding::{Founder, Part, Refusal};
+use replica::identity::{Charter, Member};
+use replica::log_store::MEMBERSHIP_KIND;
+use replica::{Input, Loader, Renewals, Replica, ReplicaError, ReplicaOptions};
+use service::connection::{self, Budget, Seats, Shared};
+use service::counters::Tallies;
+use service::edge::{Clients, Closing};
+use service::inbox::Inbox;
+use service::listener::{self, Phase};
+use service::login::Doorkeeper;
+use state::bytes_reader::{Malformed, length_u32};
+use support::certificates::{self, FirstEnd};
+use support::clock::Clock;
+use support::random::random;
+use thiserror::Error;
+use tls::{FileError, Port};
+use tokio::net::TcpListener;
+use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::yield_now;
+
+use crate::admin::{self, Admin, Door};
+use crate::config::NodeConfig;
+use crate::descriptors;
+use crate::metrics::{self};
+use crate::notify::{self, Stage};
+use crate::outbox::NetworkOutbox;
+use crate::peer::{Links, PeerEvent};
+use crate::ports::Ports;
+use crate::shutdown::Stop;
+use crate::survivor;
+
+mod listeners;
+pub mod preflight;
+mod spin;
+mod turns;
+
+use listeners::{Listeners, look_up};
+use spin::Spin;
+
+/// How long a stopping node lets its connections write their last answers.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Why a node did not start, or stopped by itself.
+#[derive(Debug, Error)]
+#[non_exhaustive]
+pub enum NodeError {
+    /// A port is in use, or the address is not this machine's.
+    #[error("cannot listen on {address} ({flag}): {source}")]
+    Listen {
+        /// The address.
+        address: String,
+        /// Where it was configured.
+        flag: &'static str,
+        /// Why.
+        source: io::Error,
+    },
+    /// Nobody knows the name.
+    #[error("{flag} {address}: cannot resolve the host name: {source}")]
+    Resolve {
+        /// The address.
+        address: String,
+        /// Where it was configured.
+        flag: &'static str,
+        /// Why.
+        source: io::Error,
+    },
+    /// Other machines could not connect, and nothing would tell why.
+    #[error(
+        "{flag} {address} resolves to the loopback address {found}, which no other machine can \
+         reach"
+    )]
+    Loopback {
+        /// The address.
+        address: String,
+        /// Where it was configured.
+        flag: &'static str,
+        /// What the name stands for.
+        found: IpAddr,
+    },
+    /// A file with a certificate, a key or an authority.
+    #[error(transparent)]
+    Certificate(#[from] FileError),
+    /// The log, on opening.
+    #[error(transparent)]
+    Open(#[from] OpenError),
+    /// The chosen way to the disk.
+    #[error(transparent)]
+    Disk(#[from] OpenDiskError),
+    /// What makes this node a member, in META.
+    #[error("invalid META file in {path}: {source}")]
+    Charter {
+        /// The data directory.
+        path: PathBuf,
+        /// Why.
+        source: Malformed,
+    },
+    /// The configuration names other members than founded the cluster, and nobody has joined it since.
+    #[error(
+        "--peers lists nodes {configured}, but this node's cluster was bootstrapped with nodes \
+         {founded}; list exactly the members of the cluster"
+    )]
+    OtherPeers {
+        /// The ids of the configuration.
+        configured: Ids,
+        /// The ids of the founding membership.
+        founded: Ids,
+    },
+    /// A member cannot be reached.
+    #[error("the peer address of node {id} is unknown; add it to --peers")]
+    NoAddress {
+        /// The member.
+        id: u64,
+    },
+    /// `member force-new-cluster` was cut off between its steps.
+    #[error("the conversion of {path} to a single-node cluster was interrupted")]
+    CutOff {
+        /// The data directory.
+        path: PathBuf,
+    },
+    /// The cluster does not let this node in.
+    #[error(transparent)]
+    Refused(#[from] Refusal),
+    /// The replica ended.
+    #[error(transparent)]
+    Replica(#[from] ReplicaError),
+    /// An entry with the largest value must fit a quarter of a slot.
+    #[error(
+        "values of up to {value_bytes_max} bytes do not fit in log files of {slot_bytes} bytes: \
+         set --slot-bytes to more than four times --value-bytes-max, leaving space for headers, or \
+         lower --value-bytes-max"
+    )]
+    SlotTooSmall {
+        /// The configured slots.
+        slot_bytes: u64,
+        /// The configured values.
+        value_bytes_max: usize,
+    },
+    /// The operating system refused a thread, a runtime or randomness.
+    #[error("cannot start: {0}")]
+    System(#[from] io::Error),
+}
+
+/// Labels of nodes, in order.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Ids(pub Vec<u64>);
+
+impl fmt::Display for Ids {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let ids: Vec<String> = self.0.iter().map(ToString::to_string).collect();
+        f.write_str(&ids.join(", "))
+    }
+}
+
+/// Runs a node until it is asked to stop or cannot go on. A replica whose state is wrong is followed by another one, which
+/// loads it anew.
+pub fn run(config: &NodeConfig, stop: Stop) -> Result<(), NodeError> {
+    run_with(config, &Ports::open(config)?, stop)
+}
+
+/// Like [`run`], with certificates that are already loaded.
+pub fn run_with(config: &NodeConfig, ports: &Ports, stop: Stop) -> Result<(), NodeError> {
+    let listeners = Listeners::bind(config, &look_up)?;
+    run_as(config, (ports, listeners), stop, &Arc::new(RwLock::new(Phase::Opening)))
+}
+
+/// Runs a node on bound sockets, and publishes its progress in `phase`.
+fn run_as(
+    config: &NodeConfig,
+    (ports, listeners): (&Ports, Listeners),
+    stop: Stop,
+    phase: &Arc<RwLock<Phase>>,
+) -> Result<(), NodeError> {
+    let connections_max = descriptors::connections_max(config.connections_max);
+    let runtime = clients_runtime(config)?;
+    let slow_us = u64::try_from(config.slow_request.as_micros()).unwrap_or(u64::MAX);
+    let (clock, tallies) = (Clock::start(), Arc::new(Tallies::telling_from(slow_us)));
+    let budget = Arc::new(Budget::new(config.client_bytes_max));
+    let accepts = {
+        let _guard = runtime.enter();
+        let sockets = listeners.clients.into_iter().map(TcpListener::from_std);
+        let sockets = sockets.collect::<io::Result<_>>()?;
+        let (budget, tallies) = (Arc::clone(&budget), Arc::clone(&tallies));
+        let port = ports.clients.clone();
+        listener::accept(sockets, port, Arc::clone(phase), connections_max, budget, tallies)
+    };
+    let acceptor = runtime.spawn(accepts);
+    let certificate_end = FirstEnd::default();
+    runtime.spawn(certificates::mind(ports.credentials.clone(), certificate_end.clone(), clock));
+    runtime.spawn(connection::admit(Arc::clone(&budget), Arc::clone(&tallies), clock));
+    let node = metrics::Node {
+        tallies: Arc::clone(&tallies),
+        budget,
+        connections_max,
+        data: config.data.clone(),
+        space_bytes_max: config.space_bytes_max,
+        started_ms: clock.wall_ms(),
+        certificate_end,
+    };
+    let admin = Arc::new(Admin::new(config, Arc::clone(phase), clock, node));
+    let admin_sockets = listeners.admin.into_iter().map(|socket| (socket, Door::Admin));
+    let metrics_sockets = listeners.metrics.into_iter().map(|socket| (socket, Door::Metrics));
+    for (listener, door) in admin_sockets.chain(metrics_sockets) {
+        let _guard = runtime.enter();
+        let listener = TcpListener::from_std(listener)?;
+        let port = if door == Door::Admin { ports.admin.clone() } else { Port::default() };
+        runtime.spawn(admin::accept(listener, port, Arc::clone(&admin), door));
+    }
+    let mut stopping = Box::pin(async {
+        let asked = stop.asked().await;
+        tracing::info!("shutdown requested");
+        notify::tell(Stage::Stopping, "stopping; a leader transfers leadership first");
+        asked
+    });
+    let mut renewals = Renewals::default();
+    loop {
+        let peers =
+            listeners.peers.iter().map(StdListener::try_clone).collect::<io::Result<_>>()?;
+        let life = Life::spawn(config, (ports, peers), phase, renewals, (clock, &tallies))?;
+        let lived = runtime.block_on(life.run(&mut stopping))?;
+        if let Some(next) = lived.renewals() {
+            tracing::warn!(renewals = next.count, "reloading the in-memory state from disk");
+            renewals = next;
+            *phase.write() = Phase::Opening;
+            lived.close(&runtime)?;
+            continue;
+        }
+        acceptor.abort();
+        let result = lived.close(&runtime);
+        runtime.shutdown_background();
+        return result;
+    }
+}
+
+/// One replica's life: its thread, and what the main thread has in common with it.
+struct Life {
+    clients: Arc<Clients>,
+    inbox: Arc<Inbox>,
+    stops: Arc<AtomicBool>,
+    events: mpsc::UnboundedSender<PeerEvent>,
+    ended: oneshot::Receiver<Result<(), NodeError>>,
+    thread: Thread,
+}
+
+/// The replica's thread. It outlasts the replica: its links and clients have their last words to say.
+struct Thread {
+    handle: JoinHandle<()>,
+    /// Dropped to end it.
+    running: oneshot::Sender<()>,
+}
+
+/// The log of a replica that has ended, and after it the lock of its directory. They go last: a disk that stands still keeps
+/// the thread waiting, and nobody is to wait for an answer meanwhile.
+#[derive(Default)]
+struct Directory {
+    engine: Option<Engine<AnyDisk>>,
+    lock: Option<DirLock>,
+}
+
+/// What a replica has left.
+struct Lived {
+    clients: Arc<Clients>,
+    thread: Thread,
+    is_asked: bool,
+    result: Result<(), NodeError>,
+}
+
+impl Life {
+    fn spawn(
+        config: &NodeConfig,
+        (ports, peers): (&Ports, Vec<StdListener>),
+        phase: &Arc<RwLock<Phase>>,
+        renewals: Renewals,
+        (clock, tallies): (Clock, &Arc<Tallies>),
+    ) -> Result<Life, NodeError> {
+        let clients = Arc::new(Clients::counted(Arc::clone(tallies)));
+        let (events, heard) = mpsc::unbounded_channel();
+        let (inbox, stops) = (Arc::default(), Arc::default());
+        let replica = Starter {
+            stops: Arc::clone(&stops),
+            config: config.clone(),
+            ports: ports.clone(),
+            peers,
+            phase: Arc::clone(phase),
+            clients: Arc::clone(&clients),
+            inbox: Arc::clone(&inbox),
+            events: events.clone(),
+            heard,
+            entry_bytes_max: 0,
+            renewals,
+            clock,
+        };
+        let runtime = Builder::new_current_thread().enable_all().build()?;
+        let ((ends, ended), (running, released)) = (oneshot::channel(), oneshot::channel());
+        let handle = spawn("holdfast-replica", move || {
+            let mut directory = Directory::default();
+            // If the main thread is gone, the process is ending.
+            ends.send(runtime.block_on(replica.run(&mut directory))).ok();
+            runtime.block_on(async {
+                yield_now().await;
+                released.await.ok();
+            });
+            // The links end with it.
+            drop(runtime);
+            drop(directory);
+        })?;
+        Ok(Life { clients, inbox, stops, events, ended, thread: Thread { handle, running } })
+    }
+
+    /// Returns when the replica has ended, by itself or because that was asked for.
+    async fn run(
+        self,
+        stopping: &mut (impl Future<Output = io::Result<()>> + Unpin),
+    ) -> Result<Lived, NodeError> {
+        let Life { clients, inbox, stops, events, mut ended, thread } = self;
+        let (result, is_asked) = tokio::select! {
+            result = &mut ended => (result, false),
+            asked = stopping => {
+                asked?;
+                // It waits for its directory, or for the other founders, or it takes turns.
+                stops.store(true, Ordering::Relaxed);
+                events.send(PeerEvent::Stop).ok();
+                inbox.push(Input::Stop);
+                (ended.await, true)
+            }
+        };
+        let result = result.expect("the replica's thread says how it has ended unless it panics");
+        Ok(Lived { clients, thread, is_asked, result })
+    }
+}
+
+impl Lived {
+    /// What the next replica starts with, if there is to be one.
+    fn renewals(&self) -> Option<Renewals> {
+        match &self.result {
+            Err(NodeError::Replica(ReplicaError::Quarantined { renewals, .. })) => {
+                (!self.is_asked).then_some(*renewals)
+            }
+            _ => None,
+        }
+    }
+
+    /// Ends all connections. A state that was to be loaded anew is loaded by the next start.
+    fn close(self, runtime: &Runtime) -> Result<(), NodeError> {
+        let result = match self.result {
+            Err(NodeError::Replica(ReplicaError::Quarantined { .. })) => Ok(()),
+            result => result,
+        };
+        let closing = if result.is_ok() { Closing::Stopped } else { Closing::Failed };
+        runtime.block_on(self.clients.close(closing, CLOSE_TIMEOUT));
+        drop(self.thread.running);
+        join(self.thread.handle);
+        result
+    }
+}
+
+fn spawn<T: Send + 'static>(
+    name: &str,
+    main: impl FnOnce() -> T + Send + 'static,
+) -> io::Result<JoinHandle<T>> {
+    std::thread::Builder::new().name(name.to_owned()).spawn(main)
+}
+
+fn join<T>(thread: JoinHandle<T>) -> T {
+    thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+}
+
+fn clients_runtime(config: &NodeConfig) -> io::Result<Runtime> {
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let threads = if config.client_threads == 0 { cores.min(8) } else { config.client_threads };
+    Builder::new_multi_thread()
+        .worker_threads(threads)
+        .thread_name("holdfast-client")
+        .enable_all()
+        .build()
+}
+
+/// What the replica's thread starts with.
+struct Starter {
+    /// The node is asked to stop.
+    stops: Arc<AtomicBool>,
+    config: NodeConfig,
+    ports: Ports,
+    peers: Vec<StdListener>,
+    phase: Arc<RwLock<Phase>>,
+    clients: Arc<Clients>,
+    events: mpsc::UnboundedSender<PeerEvent>,
+    heard: mpsc::UnboundedReceiver<PeerEvent>,
+    inbox: Arc<Inbox>,
+    /// Known once the log's options are.
+    entry_bytes_max: u32,
+    /// From the replicas before this one.
+    renewals: Renewals,
+    /// The same for all replicas of this process.
+    clock: Clock,
+}
+
+impl Starter {
+    /// Opens, founds, recovers, serves. Returns when asked to stop, or with the reason why it cannot go on.
+    async fn run(mut self, directory: &mut Directory) -> Result<(), NodeError> {
+        notify::tell(Stage::Starting, "opening the log");
+        let path = self.config.data.clone();
+        let locked = DirLock::acquire_with(&path, &mut |wait| {
+            // At first often, then ever less.
+            if wait.seconds.is_power_of_two() {
+                tracing::warn!("{wait}");
+            }
+            if self.stops.load(Ordering::Relaxed) {
+                ControlFlow::Break(())
+            } else {
+                ControlFlow::Continue(())
+            }
+        });
+        directory.lock = match locked {
+            Err(_) if self.stops.load(Ordering::Relaxed) => return Ok(()),
+            locked => Some(locked?),
+        };
+        if let Some(warning) = medium_warning(&path) {
+            tracing::warn!(path = %path.display(), "{warning}");
+        }
+        let (mut disk, fallback) = open_disk(&path, self.config.io.backend())?;
+        if let Some(reason) = fallback {
+            tracing::warn!(reason, "io_uring is not available; using system calls");
+        }
+        let completed = Signal::new()?;
+        disk.signal(completed.clone())?;
+        let identity = identity(self.config.id)?;
+        let options = engine_options(&self.config)?;
+        self.entry_bytes_max = entry_bytes_max(&self.config, &options)?;
+        let mut loader = Loader::on_threads(recovery_threads(&self.config));
+        let opened = engine::open_with(disk, &path, options, identity, &mut loader)?;
+        let report = &opened.recovered.report;
+        if report.has_damage() {
+            tracing::error!(%report, "log opened; corruption detected");
+        } else {
+            tracing::info!(%report, "log opened");
+        }
+        let (log, recovered) = ((opened.engine, completed), (&opened.recovered, loader));
+        Box::pin(self.serve(log, recovered, directory)).await
+    }
+
+    async fn serve(
+        mut self,
+        (mut engine, completed): (Engine<AnyDisk>, Signal),
+        recovered: (&Recovered, Loader),
+        directory: &mut Directory,
+    ) -> Result<(), NodeError> {
+        let founder = Arc::new(Mutex::new(self.founder(&engine)?));
+        let links = Links::new(
+            Arc::clone(&founder),
+            self.config.advertise.clone(),
+            &self.ports,
+            Arc::clone(&self.inbox),
+            self.events.clone(),
+        );
+        if !self.stops.load(Ordering::Relaxed) {
+            // Each task also dials, but a peer is only ever dialled by one of them.
+            for listener in self.peers {
+                tokio::spawn(Arc::clone(&links).run(TcpListener::from_std(listener)?));
+            }
+        }
+        *self.phase.write() = Phase::Founding(Arc::clone(&founder));
+        // From here on clients are answered, if only with what this node waits for. The first nodes of a cluster wait for
+        // each other: whoever starts one after the other would wait for ever if this were not enough.
+        notify::tell(Stage::Ready, waits_for(&founder.lock()));
+        let Some(charter) = chartered(&mut engine, &self.config, &links, &mut self.heard).await?
+        else {
+            return Ok(());
+        };
+
+        notify::tell(Stage::Ready, LOADING);
+        let me = Member { id: NodeId(self.config.id), incarnation: engine.meta().incarnation };
+        if survivor::is_cut_off(&charter, me, LogIndex(recovered.0.last.index)) {
+            return Err(NodeError::CutOff { path: self.config.data.clone() });
+        }
+        let tallies = Arc::clone(&self.clients.tallies);
+        let outbox = NetworkOutbox::new(Arc::clone(&self.clients), links);
+        let options = replica_options(&self.config, &charter, self.entry_bytes_max)?;
+        let mut replica = Replica::new(options, engine, recovered, &charter, outbox)?;
+        replica.resume(self.renewals);
+        if replica.raft().membership_index() >= charter.admitted {
+            check_peers(&self.config, &charter, &founder.lock(), replica.raft().membership())?;
+        }
+        if self.config.peers.is_empty() && replica.raft().membership().members().len() > 1 {
+            tracing::warn!(
+                "the cluster now has other members: list them in --peers, or this node will \
+                 bootstrap a new cluster if it loses its data"
+            );
+        }
+        // Until now there was nobody to take turns.
+        tallies.requests.turn(self.clock.now());
+        let shared = Arc::new(Shared {
+            inbox: self.inbox,
+            seats: Seats::on(Handle::current()),
+            clients: self.clients,
+            founder,
+            state: replica.state(),
+            reader: replica.reader(),
+            known_from: replica.known_from(),
+            is_alone: replica.is_alone(),
+            time_ms: replica.time_ms(),
+            rights_changes: replica.rights_changes(),
+            doorkeeper: Doorkeeper::default(),
+            limits: Limits::with_value_bytes_max(self.config.value_bytes_max),
+            cluster_id: charter.founding.cluster_id(),
+            node: self.config.id,
+        });
+        *self.phase.write() = Phase::Serving(Arc::clone(&shared));
+        notify::tell(Stage::Ready, "serving; `holdfast status` shows the cluster");
+        let spin = Spin::new(self.config.spin_us);
+        // As a task it takes its place behind the links that have something for it.
+        let turns =
+            tokio::spawn(turns::drive(Box::new(replica), shared, completed, spin, self.clock));
+        let (result, engine) =
+            turns.await.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
+        directory.engine = Some(engine);
+        result
+    }
+
+    fn founder(&self, engine: &Engine<AnyDisk>) -> Result<Founder, NodeError> {
+        let meta = engine.meta();
+        let charter = charter_of(engine).map_err(|source| {
+            let path = self.config.data.clone();
+            NodeError::Charter { path, source }
+        })?;
+        let listed = self.config.peers.iter();
+        let part = Part {
+            me: Member { id: NodeId(self.config.id), incarnation: meta.incarnation },
+            address: self.config.peer_address().to_owned(),
+            listed: listed.map(|(id, address)| (NodeId(*id), address.clone())).collect(),
+            joins: self.config.join,
+        };
+        Ok(Founder::new(part, charter.as_ref()))
+    }
+}
+
+const LOADING: &str = "loading the state";
+
+/// What comes next for a node whose log is open, for its service manager.
+fn waits_for(founder: &Founder) -> &'static str {
+    if founder.known().is_some() {
+        LOADING
+    } else if founder.joins() {
+        "waiting to be added to the cluster: run `holdfast member add`"
+    } else {
+        "waiting for all initial members to bootstrap the cluster; `holdfast status` lists the \
+         missing nodes"
+    }
+}
+
+/// What makes this node a member, if it is one.
+fn charter_of(engine: &Engine<AnyDisk>) -> Result<Option<Charter>, Malformed> {
+    let stored = &engine.meta().application;
+    if stored.is_empty() { Ok(None) } else { Charter::decode(stored).map(Some) }
+}
+
+/// A member without an address would never be linked, and nothing would be sent to it. And where nobody has joined or
+/// left, another list than the founders' is a mistake.
+fn check_peers(
+    config: &NodeConfig,
+    charter: &Charter,
+    founder: &Founder,
+    membership: &Membership,
+) -> Result<(), NodeError> {
+    // One in doubt has lost what it knew of members that came later.
+    let is_founder = charter.admitted == LogIndex(0) && charter.doubt.is_none();
+    if *membership == charter.founding.membership() && is_founder {
+        let mut configured: Vec<u64> = config.peers.keys().copied().collect();
+        if configured.is_empty() {
+            configured.push(config.id);
+        }
+        let members = charter.founding.members().iter();
+        let founders: Vec<u64> = members.map(|member| member.id.0).collect();
+        if configured != founders {
+            return Err(NodeError::OtherPeers {
+                configured: Ids(configured),
+                founded: Ids(founders),
+            });
+        }
+    }
+    let others = membership.members().into_iter().filter(|id| id.0 != config.id);
+    let mut nowhere = others.filter(|id| founder.address(*id).is_none());
+    nowhere.next().map_or(Ok(()), |id| Err(NodeError::NoAddress { id: id.0 }))
+}
+
+/// The durable charter of this node, waiting for the peers if need be; `None` when asked to stop.
+async fn chartered(
+    engine: &mut Engine<AnyDisk>,
+    config: &NodeConfig,
+    links: &Links,
+    heard: &mut mpsc::UnboundedReceiver<PeerEvent>,
+) -> Result<Option<Charter>, NodeError> {
+    // The founder was made of it: it can be read.
+    if let Ok(Some(charter)) = charter_of(engine) {
+        let is_strict = config.tls.as_ref().is_some_and(|tls| !tls.takes_both);
+        if charter.is_guarded || !is_strict {
+            return Ok(Some(charter));
+        }
+        // It has been switched to TLS, and does not go back because somebody forgets the flags.
+        let charter = Charter { is_guarded: true, ..charter };
+        engine.set_application_meta(charter.encode()).map_err(ReplicaError::from)?;
+        return Ok(Some(charter));
+    }
+    let alone = links.founder.lock().alone();
+    let charter = match alone {
+        Some(charter) => {
+            if links.me() != NodeId(1) {
+                tracing::warn!(
+                    node = %links.me(),
+                    "bootstrapping a single-node cluster because --peers lists no other node; if \
+                     this node belongs to another cluster, stop it, empty its data directory, and \
+                     list all members in --peers"
+                );
+            }
+            charter
+        }
+        None => match heard.recv().await {
+            Some(PeerEvent::Found(charter)) => charter,
+            Some(PeerEvent::Fatal(refusal)) => return Err(refusal.into()),
+            Some(PeerEvent::Stop) | None => return Ok(None),
+        },
+    };
+    // Whoever joins others without TLS does as they do.
+    let is_guarded = config.tls.is_some() || !config.join;
+    let charter = Charter { is_guarded, ..charter };
+    engine.set_application_meta(charter.encode()).map_err(ReplicaError::from)?;
+    links.chartered(&charter);
+    tracing::info!(cluster = %charter.founding.cluster_id(), "this node is now a cluster member");
+    Ok(Some(charter))
+}
+
+fn identity(node: u64) -> io::Result<Identity> {
+    let incarnation = u128::from_le_bytes(random()?);
+    Ok(Identity { node, incarnation, log_id: u128::from_le_bytes(random()?) })
+}
+
+fn engine_options(config: &NodeConfig) -> io::Result<engine::Options> {
+    Ok(engine::Options {
+        slot_bytes: config.slot_bytes,
+        inflight_frames_max: config.inflight_frames_max,
+        tail_bytes_max: config.recent_bytes_max,
+        cache_bytes_max: config.cache_bytes_max,
+        clean_below_percent: config.clean_below_percent,
+        clean_bytes_per_second: config.clean_bytes_per_second,
+        scrub_bytes_per_second: config.scrub_bytes_per_second,
+        space_bytes_max: config.space_bytes_max,
+        marked_kind: Some(MEMBERSHIP_KIND),
+        // With peers, damaged entries are repaired; alone there is nobody to ask.
+        on_damage: if config.peers.len() > 1 { OnDamage::HandUp } else { OnDamage::Refuse },
+        seed: [u64::from_le_bytes(random()?), u64::from_le_bytes(random()?)],
+        ..engine::Options::default()
+    })
+}
+
+/// Threads that decode a checkpoint beside the one that reads it.
+fn recovery_threads(config: &NodeConfig) -> usize {
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    if config.recovery_threads == 0 { cores.min(8) } else { config.recovery_threads }
+}
+
+/// The largest entry that the log takes and that the largest value fits.
+fn entry_bytes_max(config: &NodeConfig, options: &engine::Options) -> Result<u32, NodeError> {
+    /// The largest key, and the headers of a command and an entry.
+    const AROUND_VALUE_BYTES: usize = 8 << 10;
+    let default_max = raft::Config::new(NodeId(config.id)).entry_bytes_max;
+    let (slot_bytes, value_bytes_max) = (config.slot_bytes, config.value_bytes_max);
+    let bytes_max = options.entry_bytes_max().min(default_max as usize);
+    if value_bytes_max + AROUND_VALUE_BYTES > bytes_max {
+        return Err(NodeError::SlotTooSmall { slot_bytes, value_bytes_max });
+    }
+    Ok(length_u32(bytes_max))
+}
+
+fn replica_options(
+    config: &NodeConfig,
+    charter: &Charter,
+    entry_bytes_max: u32,
+) -> io::Result<ReplicaOptions> {
+    let ticks = |ms: u64| u32::try_from((ms / config.tick_ms).max(1)).unwrap_or(u32::MAX);
+    let mut raft = raft::Config {
+        tick: Micros(config.tick_ms * 1000),
+        heartbeat_ticks: ticks(config.heartbeat_ms),
+        election_ticks: ticks(config.election_timeout_ms),
+        entry_bytes_max,
+        ..raft::Config::new(NodeId(config.id))
+    };
+    raft.lease = config.lease_reads.then(|| raft.lease_max());
+    Ok(ReplicaOptions {
+        raft,
+        checkpoint_interval_bytes: config.checkpoint_interval_bytes,
+        history: config.history,
+        advertise: config.advertise.clone(),
+        cluster_id: charter.founding.cluster_id(),
+        seed: u64::from_le_bytes(random()?),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read, Write};
+    use std::net::{Shutdown, TcpStream};
+    use std::path::Path;
+
+    use bytes::{Bytes, BytesMut};
+    use protocol::IfNotLeader;
+    use replica::{ClientId, Proposal, ReplyTo, Room};
+    use state::{Command, Flip, Origin, ValueRef, encode_command};
+
+    use super::*;
+
+    /// A config of a cluster of one on ports that the system chooses.
+    fn config(data: &Path) -> NodeConfig {
+        let flags = [
+            ("data", data.display().to_string()),
+            ("slot-bytes", "8MiB".to_owned()),
+            ("io", "syscall".to_owned()),
+        ];
+        let config = NodeConfig::load(None, |_| None, &flags).unwrap();
+        let any = "127.0.0.1:0".to_owned();
+        NodeConfig { listen: any.clone(), peer_listen: any, ..config }
+    }
+
+    /// The request came while nobody could take it yet: it was lost, the replica started, and the
+    /// main thread waited for its end for ever.
+    #[test]
+    fn node_that_is_asked_to_stop_while_its_log_opens_stops() {
+        let data = tempfile::tempdir().unwrap();
+        let config = config(data.path());
+        let (handle, stop) = Stop::manual();
+        handle.stop();
+        let (done, ended) = std::sync::mpsc::channel();
+        let node = spawn("node", move || done.send(run(&config, stop))).unwrap();
+        ended.recv_timeout(Duration::from_mins(1)).expect("the node stops").unwrap();
+        join(node).unwrap();
+    }
+
+    /// What connections share, as soon as the node serves a state that is not wrong.
+    fn serving(phase: &RwLock<Phase>) -> Arc<Shared> {
+        loop {
+            if let Phase::Serving(shared) = &*phase.read()
+                && !shared.state.read().is_quarantined()
+            {
+                return Arc::clone(shared);
+            }
+            std::thread::yield_now();
+        }
+    }
+
+    #[test]
+    fn node_whose_state_has_changed_in_memory_loads_it_anew_and_goes_on() {
+        let data = tempfile::tempdir().unwrap();
+        let (config, phase) = (config(data.path()), Arc::new(RwLock::new(Phase::Opening)));
+        let (handle, stop) = Stop::manual();
+        let seen = Arc::clone(&phase);
+        let listeners = Listeners::bind(&config, &look_up).unwrap();
+        let main = move || run_as(&config, (&Ports::default(), listeners), stop, &seen);
+        let node = spawn("node", main).unwrap();
+        let shared = serving(&phase);
+        while shared.clients.leader().is_none() {
+            std::thread::yield_now();
+        }
+        let (key, mut command) = (Bytes::from_static(b"key"), BytesMut::new());
+        let put = Command::Put { key: key.clone(), value: Bytes::from_static(b"value") };
+        encode_command(Origin::NONE, &put, &mut command);
+        shared.inbox.push(Input::Propose(Proposal {
+            reply_to: ReplyTo::new(ClientId(1), 1),
+            if_not_leader: IfNotLeader::Refuse,
+            command: command.freeze(),
+            room: Room::Needs,
+            wait: None,
+            level: 0,
+        }));
+        while !shared.state.write().flip(Flip::Value, 0) {
+            std::thread::yield_now();
+        }
+        while !shared.state.read().is_quarantined() {
+            std::thread::yield_now();
+        }
+        let state = Arc::clone(&serving(&phase).state);
+        while state.read().get(&key).is_none() {
+            std::thread::yield_now();
+        }
+        assert_eq!(state.read().get(&key).unwrap().value, ValueRef::Inline(b"value"));
+        handle.stop();
+        join(node).unwrap();
+    }
+
+    /// Without an address for a member a founded node started as usual and never sent it a word.
+    #[test]
+    fn founded_node_whose_peers_are_not_the_members_does_not_start() {
+        let data = tempfile::tempdir().unwrap();
+        let config = config(data.path());
+        let stopped = || Stop::manual().1;
+        run(&config, stopped()).unwrap();
+        let peers = [(1, "127.0.0.1:1".to_owned()), (2, "127.0.0.1:2".to_owned())];
+        let other = NodeConfig { peers: peers.clone().into(), ..config.clone() };
+        let refused = run(&other, stopped()).unwrap_err().to_string();
+        assert!(refused.contains("--peers lists nodes 1, 2") && refused.contains("with nodes 1;"));
+        let [own, _] = peers;
+        run(&NodeConfig { peers: [own].into(), ..config.clone() }, stopped()).unwrap();
+        run(&config, stopped()).unwrap();
+    }
+
+    /// With `--listen localhost:7400` a node listened on `::1` only, and refused IPv4 clients.
+    #[test]
+    fn every_listener_accepts_on_every_address_of_its_name() {
+        let data = tempfile::tempdir().unwrap();
+        let name = || "localhost:0".to_owned();
+        let config = NodeConfig {
+            listen: name(),
+            peer_listen: name(),
+            admin_listen: Some(name()),
+            metrics_listen: Some(name()),
+            ..config(data.path())
+        };
+        let two = |_: &str| Ok(vec![([127, 0, 0, 1], 0).into(), ([127, 0, 0, 2], 0).into()]);
+        let listeners = Listeners::bind(&config, &two).unwrap();
+        let Listeners { clients, peers, admin, metrics } = &listeners;
+        let sockets = [clients, peers, admin, metrics].into_iter().flatten();
+        let addresses: Vec<_> = sockets.map(|socket| socket.local_addr().unwrap()).collect();
+        assert_eq!(addresses.len(), 8);
+        let ((handle, stop), phase) = (Stop::manual(), Arc::new(RwLock::new(Phase::Opening)));
+        let main = move || run_as(&config, (&Ports::default(), listeners), stop, &phase);
+        let node = spawn("node", main).unwrap();
+        for address in addresses {
+            let mut stream = TcpStream::connect(address).unwrap();
+            stream.set_read_timeout(Some(Duration::from_mins(1))).unwrap();
+            stream.write_all(b"GET /livez HTTP/1.0\r\n\r\n").unwrap();
+            stream.shutdown(Shutdown::Write).ok();
+            // The node closes or resets a connection only after it has accepted it.
+            let ended = stream.read_to_end(&mut Vec::new()).map_err(|error| error.kind());
+            assert_ne!(ended, Err(io::ErrorKind::WouldBlock), "{address}");
+        }
+        handle.stop();
+        join(node).unwrap();
+    }
+}

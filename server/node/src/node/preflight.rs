@@ -1,0 +1,124 @@
+//! The checks before a node starts. `serve`, `config check` and `doctor` all call [`check`].
+//!
+//! Certificates are verified by the code that also verifies them at every reload.
+//!
+//! | severity | `serve` | `config check` | `doctor` |
+//! | --- | --- | --- | --- |
+//! | warning | logs it | prints it | `warning` |
+//! | error | exits with code 2 if the node is new; otherwise logs it | exits with code 2 | `bad` |
+//! | fatal | exits with code 2 | exits with code 2 | `bad` |
+
+use engine::OpenError;
+use engine::disk::offline::OfflineDisk;
+
+use super::NodeError;
+use super::listeners::{dry_run, look_up};
+use crate::config::{NodeConfig, unknown_variables};
+use crate::exposure::{self, Exposure};
+use crate::log_output;
+use crate::ports::{Ports, host_of};
+
+/// How serious an [`Issue`] is.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Severity {
+    /// The node works.
+    Warning,
+    /// The node can run, but TLS handshakes fail.
+    Error,
+    /// The node cannot run.
+    Fatal,
+}
+
+/// One result of the checks.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Issue {
+    /// The name of the check in the output of `doctor`.
+    pub check: &'static str,
+    pub severity: Severity,
+    pub message: String,
+    /// What to do about it.
+    pub hint: String,
+}
+
+/// The results of the checks.
+pub struct Report {
+    pub issues: Vec<Issue>,
+    /// The verified certificates. `None` only together with a fatal issue.
+    pub ports: Option<Ports>,
+    is_new: bool,
+}
+
+impl Report {
+    /// Whether an issue keeps the node from starting.
+    ///
+    /// A node with data starts despite certificate errors: it may be needed for the quorum, its
+    /// clients may verify less strictly, and it reloads corrected files without a restart.
+    pub fn prevents_start(&self, issue: &Issue) -> bool {
+        issue.severity == Severity::Fatal || issue.severity == Severity::Error && self.is_new
+    }
+}
+
+/// Checks the environment variables, the exposure to the network and the certificates.
+pub fn check(config: &NodeConfig) -> Report {
+    let mut issues = Vec::new();
+    let mut add = |check, severity, message: String, hint: &str| {
+        let issue = Issue { check, severity, message, hint: hint.to_owned() };
+        // Clients and peers usually share their files.
+        if !issues.contains(&issue) {
+            issues.push(issue);
+        }
+    };
+    for warning in unknown_variables(std::env::vars_os()) {
+        add("settings", Severity::Warning, warning, "unset the variable or correct its name");
+    }
+    if let Err(error) = log_output::filter() {
+        add("settings", Severity::Fatal, error, "set it to error, warn, info or debug");
+    }
+    let make = "`holdfast cert --help` shows how to create certificates for --tls-cert, --tls-key \
+        and --tls-ca";
+    match exposure::judge(config) {
+        Exposure::None => {}
+        Exposure::Warned(why) => add("exposure", Severity::Warning, why, make),
+        Exposure::Refused(why) => {
+            add("exposure", Severity::Fatal, why, &format!("{make}; --insecure runs without TLS"));
+        }
+    }
+    let show = "`holdfast cert show FILE` prints the contents of a certificate file";
+    let ports = Ports::open(config)
+        .inspect_err(|error| add("certificate", Severity::Fatal, error.to_string(), show))
+        .ok();
+    let allows_invalid = config.tls.as_ref().is_some_and(|tls| tls.allows_invalid);
+    let host = config.peers.get(&config.id).map_or("HOST", |address| host_of(address));
+    let replace = format!(
+        "correct the file, or create a certificate with `holdfast cert node {host}`; \
+         --tls-allow-invalid uses the files as they are"
+    );
+    let credentials = ports.iter().flat_map(|ports| &ports.credentials);
+    for problem in credentials.flat_map(tls::Credentials::problems) {
+        if allows_invalid || problem.severity == tls::Severity::Warning {
+            add("certificate", Severity::Warning, problem.error.to_string(), show);
+        } else {
+            add("certificate", Severity::Error, problem.error.to_string(), &replace);
+        }
+    }
+    Report { issues, ports, is_new: !config.data.join("META").exists() }
+}
+
+/// The errors that a start on this machine would run into when it binds its addresses and opens
+/// its data directory. Neither is touched, so a node may be running.
+pub fn startup_errors(config: &NodeConfig) -> Vec<NodeError> {
+    let mut errors = dry_run(config, &look_up);
+    errors.extend(directory_mismatch(config).map(NodeError::Open));
+    errors
+}
+
+fn directory_mismatch(config: &NodeConfig) -> Option<OpenError> {
+    let disk = OfflineDisk::open(&config.data, |_| {}).ok()?;
+    let meta = engine::read_meta(disk, &config.data).ok()?;
+    let dir = config.data.display().to_string();
+    if meta.node != config.id {
+        return Some(OpenError::WrongNode { dir, found: meta.node, expected: config.id });
+    }
+    let (found, expected) = (meta.slot_bytes, config.slot_bytes);
+    (found != expected).then_some(OpenError::WrongSlotBytes { dir, found, expected })
+}

@@ -1,0 +1,143 @@
+//! The replica's loop: everything that has arrived, one turn, and a wait when nothing is left.
+//!
+//! It is one task of a runtime with one thread, and the links to peers are others. So what a peer sends is received, appended
+//! and acknowledged without waking another thread, and one wait stands for sockets, the disk and the clock.
+
+use std::io::ErrorKind::WouldBlock;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use engine::Engine;
+use engine::disk::open::AnyDisk;
+use engine::disk::signal::Signal;
+use raft::Micros;
+use replica::Replica;
+use service::connection::Shared;
+use support::clock::Clock;
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
+use tokio::task::yield_now;
+use tokio::time::{Instant, Sleep, sleep};
+
+use super::NodeError;
+use super::spin::Spin;
+use crate::outbox::NetworkOutbox;
+
+/// A turn of the replica that takes this long is worth a word to the operator: heartbeats wait for its end.
+const SLOW_TURN_US: u64 = 100_000;
+/// After one such word there is no other for so long.
+const SLOW_TURN_PAUSE_US: u64 = 10_000_000;
+
+/// Gives the replica its turns until it has stopped. `completed` is the signal of its disk. How it has ended, and its log.
+pub(super) async fn drive(
+    mut replica: Box<Replica<AnyDisk, NetworkOutbox>>,
+    shared: Arc<Shared>,
+    completed: Signal,
+    spin: Spin,
+    clock: Clock,
+) -> (Result<(), NodeError>, Engine<AnyDisk>) {
+    let result = take_turns(&mut replica, &shared, completed, spin, clock).await;
+    // Its last words leave first: a large state takes a while to be dropped.
+    yield_now().await;
+    (result, replica.into_engine())
+}
+
+async fn take_turns(
+    replica: &mut Replica<AnyDisk, NetworkOutbox>,
+    shared: &Shared,
+    completed: Signal,
+    mut spin: Spin,
+    clock: Clock,
+) -> Result<(), NodeError> {
+    #[expect(
+        deprecated,
+        reason = "its successor is unsafe, and asks what a signal ensures: it owns its descriptor"
+    )]
+    let completed = AsyncFd::with_interest(completed, Interest::READABLE)?;
+    let (inbox, mut alarm) = (&shared.inbox, Alarm::new());
+    let (mut inputs, mut warns_from) = (Vec::new(), Micros(0));
+    loop {
+        // The turn looks at the disk: what was signalled until now is no reason for another one.
+        completed.try_io(Interest::READABLE, |_| Err::<(), _>(WouldBlock.into())).ok();
+        inbox.take(&mut inputs);
+        let began = clock.now();
+        shared.clients.tallies.requests.turn(began);
+        if !inputs.is_empty() {
+            spin.arrived(began);
+        }
+        replica.turn(began, clock.wall_ms(), &mut inputs)?;
+        let ended = clock.now();
+        warn_if_slow(began, ended, &mut warns_from);
+        if replica.is_stopped() {
+            return Ok(replica.ended()?);
+        }
+        let due = if inbox.is_empty() { replica.rest(ended) } else { None };
+        let Some(due) = due else {
+            // The links send what the turn has left them, and receive.
+            yield_now().await;
+            continue;
+        };
+        tokio::select! {
+            biased;
+            ready = completed.readable() => ready?.retain_ready(),
+            () = inbox.filled() => {}
+            () = alarm.by(due, ended) => {}
+            never = spin.run(clock), if spin.is_on(ended) => match never {},
+        }
+    }
+}
+
+fn warn_if_slow(began: Micros, ended: Micros, warns_from: &mut Micros) {
+    let took_us = ended.0 - began.0;
+    if took_us >= SLOW_TURN_US && ended >= *warns_from {
+        *warns_from = Micros(ended.0 + SLOW_TURN_PAUSE_US);
+        tracing::warn!(
+            took_ms = took_us / 1000,
+            "event loop stalled: peers received no messages from this node during the stall; the \
+             machine may be overloaded, swapping or paused; if this happens regularly, raise \
+             --election-timeout-ms"
+        );
+    }
+}
+
+/// A timer that may ring early: to set it anew for each wait costs a system call, a turn too many hardly anything.
+struct Alarm {
+    timer: Pin<Box<Sleep>>,
+    set_for: Option<Micros>,
+}
+
+impl Alarm {
+    fn new() -> Alarm {
+        Alarm { timer: Box::pin(sleep(Duration::ZERO)), set_for: None }
+    }
+
+    /// Rings at `due` or before.
+    async fn by(&mut self, due: Micros, now: Micros) {
+        if self.set_for.is_none_or(|set_for| due < set_for) {
+            self.set_for = Some(due);
+            self.timer.as_mut().reset(Instant::now() + Duration::from_micros(due.0 - now.0));
+        }
+        self.timer.as_mut().await;
+        self.set_for = None;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::timeout;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn alarm_rings_at_the_earliest_time_that_it_was_asked_for() {
+        let (mut alarm, began) = (Alarm::new(), Instant::now());
+        for due_ms in [90, 30] {
+            timeout(Duration::ZERO, alarm.by(Micros(due_ms * 1_000), Micros(0))).await.unwrap_err();
+        }
+        alarm.by(Micros(60_000), Micros(0)).await;
+        assert_eq!(began.elapsed().as_millis(), 30);
+        alarm.by(Micros(60_000), Micros(30_000)).await;
+        assert_eq!(began.elapsed().as_millis(), 60);
+    }
+}

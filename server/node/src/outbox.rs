@@ -1,0 +1,75 @@
+//! The replica's outbox in production: queues that the peer and client tasks empty.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use protocol::LeaderHint;
+use raft::{Lane, Link, LogIndex, NodeId};
+use replica::peer_message::PeerMessage;
+use replica::roster::Roster;
+use replica::{Answer, ClientId, Outbox, ReplyTo};
+use service::edge::{ClientOutbox, Clients};
+
+use crate::peer::{Links, PeerQueue};
+
+/// Routes messages to peer links and answers to client connections.
+pub struct NetworkOutbox {
+    clients: ClientOutbox,
+    links: Arc<Links>,
+    /// Caches the queues of `links`, so that a send takes no lock to find one.
+    peers: BTreeMap<NodeId, Arc<PeerQueue>>,
+    touched_peers: Vec<Arc<PeerQueue>>,
+}
+
+impl NetworkOutbox {
+    /// Delivers to `clients` and `links`.
+    pub fn new(clients: Arc<Clients>, links: Arc<Links>) -> NetworkOutbox {
+        let clients = ClientOutbox::new(clients);
+        NetworkOutbox { clients, links, peers: BTreeMap::new(), touched_peers: Vec::new() }
+    }
+}
+
+impl Outbox for NetworkOutbox {
+    fn send(&mut self, to: NodeId, link: Link, lane: Lane, message: PeerMessage) {
+        let queue = self.peers.entry(to).or_insert_with(|| self.links.queues.to(to));
+        queue.push(link, lane, message);
+        if !self.touched_peers.iter().any(|touched| Arc::ptr_eq(touched, queue)) {
+            self.touched_peers.push(Arc::clone(queue));
+        }
+    }
+
+    fn close(&mut self, peer: NodeId, link: Link) {
+        let queue = self.links.queues.to(peer);
+        queue.close(link);
+        // The link's task sees that it is no longer current, and closes its socket.
+        queue.wake();
+    }
+
+    fn answer(&mut self, to: ReplyTo, answer: Answer) {
+        self.clients.answer(to, answer);
+    }
+
+    fn slow_us(&self) -> u64 {
+        self.clients.slow_us()
+    }
+
+    fn is_there(&self, client: ClientId) -> bool {
+        self.clients.is_there(client)
+    }
+
+    fn leader(&mut self, leader: Option<LeaderHint>) {
+        self.links.follows(leader.as_ref().map(|leader| NodeId(leader.node)));
+        self.clients.leader(leader);
+    }
+
+    fn members(&mut self, index: LogIndex, roster: &Roster, in_force: Roster) {
+        self.links.members(index, roster, in_force);
+    }
+
+    fn flush(&mut self) {
+        for queue in self.touched_peers.drain(..) {
+            queue.wake();
+        }
+        self.clients.flush();
+    }
+}

@@ -1,0 +1,812 @@
+//! Links between nodes: one TCP connection a pair, dialled by the smaller label, or by whoever misses the other.
+//!
+//! A link begins with a hello each way, judged by the rules of `founding.rs`. Only two members of one cluster keep it; everyone
+//! else closes it and the dialler tries again. Whom a node dials follows the membership. Whoever has sent nothing for `KEEP_ALIVE_AFTER` says
+//! that it is there, as followers have nothing else to say to each other; so a link from which
+//! nothing comes for `SILENCE_MAX` is given up.
+
+mod outages;
+mod queue;
+mod resolver;
+
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use bytes::{Buf, Bytes, BytesMut};
+use outages::Outages;
+use parking_lot::Mutex;
+pub use queue::{PeerQueue, PeerQueues, Replaced};
+use raft::{Link, LogIndex, NodeId};
+use replica::Input;
+use replica::founding::{Founder, Heard, Refusal, Search};
+use replica::identity::Charter;
+use replica::peer_message::{
+    BODY_BYTES_MAX, COPIED_BYTES_MAX, HELLO_BYTES_MAX, Hello, KEEP_ALIVE_AFTER, Parts,
+    PeerFrameError, PeerMessage, decode, encode, encode_refusal, keep_alive,
+};
+use replica::roster::Roster;
+use resolver::{ResolveError, Resolver};
+use service::inbox::Inbox;
+use service::socket;
+use thiserror::Error;
+use tls::{Arrival, Port, Stream};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::ports::{Dialler, Ports, host_of};
+
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+/// A name may have several addresses, and the first ones be dead: by how much each is tried before
+/// the next.
+const HEAD_START: Duration = Duration::from_millis(100);
+const SILENCE_MAX: Duration = Duration::from_secs(5);
+/// A node that has been linked with no leader for so long looks for others, see [`Search`].
+const SEARCH_AFTER: Duration = Duration::from_secs(3);
+const RETRY_MIN: Duration = Duration::from_millis(20);
+const RETRY_MAX: Duration = Duration::from_millis(500);
+/// Peers, and strangers whose hello has not come yet; more are hung up on.
+const ACCEPTED_MAX: usize = 64;
+const READ_BYTES: usize = 256 << 10;
+// What is not copied out of a buffer keeps it: that should be a good part of it. A buffer that had to grow around the
+// first bytes of a long frame may be twice as large.
+const _: () = assert!(2 * COPIED_BYTES_MAX >= READ_BYTES);
+/// While a long frame comes in slowly, this often the replica is told that its sender is there.
+const PART_TOLD_EVERY: Duration = Duration::from_millis(10);
+/// One vectored write takes at most this many parts, and bytes beyond this wait for the next:
+/// heartbeats overtake them.
+const WRITE_PARTS_MAX: usize = 64;
+const WRITE_BYTES_TARGET: usize = 256 << 10;
+
+/// What the links tell whoever starts the node.
+#[derive(Debug)]
+pub enum PeerEvent {
+    /// This node is a member now; make its charter durable, then call [`Links::chartered`].
+    Found(Charter),
+    /// This node must not run.
+    Fatal(Refusal),
+    /// The node is asked to stop.
+    Stop,
+}
+
+/// Why a link ended.
+#[derive(Debug, Error)]
+enum LinkError {
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error(transparent)]
+    Frame(#[from] PeerFrameError),
+    #[error(transparent)]
+    Refusal(#[from] Refusal),
+    #[error(transparent)]
+    Unresolved(#[from] ResolveError),
+    #[error("the peer rejected the connection: {0}")]
+    Refused(String),
+    #[error("the peer's first message was not a handshake")]
+    NoHello,
+    #[error("the peer closed the connection")]
+    Closed,
+    #[error("no message from the peer for {} s", SILENCE_MAX.as_secs())]
+    Silent,
+    #[error("the peer connected without TLS, but this node has --tls-cert and requires it")]
+    Bare,
+    #[error(
+        "the certificate of node {peer} is not valid for its address {}",
+        hosts.join(" or ")
+    )]
+    Impostor { peer: NodeId, hosts: Vec<String> },
+    #[error("a newer connection to the peer replaced this one")]
+    Replaced,
+    #[error("this node or the peer is not a member yet")]
+    Unfounded,
+}
+
+impl From<Replaced> for LinkError {
+    fn from(_: Replaced) -> LinkError {
+        LinkError::Replaced
+    }
+}
+
+/// All links of a node.
+pub struct Links {
+    /// What is known of the founding; shared with whoever makes it durable.
+    pub founder: Arc<Mutex<Founder>>,
+    /// Where this node's clients reach it.
+    pub advertise: String,
+    /// Into the replica.
+    pub inbox: Arc<Inbox>,
+    /// Out of the replica.
+    pub queues: PeerQueues,
+    /// To whoever starts the node.
+    pub events: mpsc::UnboundedSender<PeerEvent>,
+    port: Port,
+    dialler: Dialler,
+    resolver: Resolver,
+    /// Whom some task is dialling.
+    dialled: Mutex<BTreeSet<NodeId>>,
+    outages: Mutex<Outages>,
+    /// The membership has changed.
+    changed: Notify,
+    next_link: AtomicU64,
+    led: Mutex<Led>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Led {
+    /// Who leads, as far as this node knows.
+    by: Option<NodeId>,
+    /// When it was last linked with a leader other than itself.
+    linked: Instant,
+}
+
+impl Links {
+    /// Links of a node that nothing runs yet for.
+    pub fn new(
+        founder: Arc<Mutex<Founder>>,
+        advertise: String,
+        ports: &Ports,
+        inbox: Arc<Inbox>,
+        events: mpsc::UnboundedSender<PeerEvent>,
+    ) -> Arc<Links> {
+        Arc::new(Links {
+            founder,
+            advertise,
+            inbox,
+            queues: PeerQueues::default(),
+            events,
+            port: ports.peers.clone(),
+            dialler: ports.dialler.clone(),
+            resolver: Resolver::of_system(),
+            dialled: Mutex::default(),
+            outages: Mutex::default(),
+            changed: Notify::new(),
+            next_link: AtomicU64::new(1),
+            led: Mutex::new(Led { by: None, linked: Instant::now() }),
+        })
+    }
+
+    /// The charter of this node is durable.
+    pub fn chartered(&self, charter: &Charter) {
+        self.founder.lock().chartered(charter);
+        self.changed.notify_one();
+    }
+
+    /// See [`Founder::members`].
+    pub fn members(&self, index: LogIndex, roster: &Roster, in_force: Roster) {
+        self.founder.lock().members(index, roster, in_force);
+        self.changed.notify_one();
+    }
+
+    /// Who leads now, as far as this node knows.
+    pub fn follows(&self, leader: Option<NodeId>) {
+        self.note_leader();
+        self.led.lock().by = leader;
+    }
+
+    /// Remembers the time if there is a leader that this node can hear. To know one is not enough: who has no vote never gives
+    /// up the last one, even if that has removed it.
+    fn note_leader(&self) {
+        let me = self.me();
+        let mut led = self.led.lock();
+        if led.by.is_some_and(|leader| leader != me && self.queues.to(leader).is_open()) {
+            led.linked = Instant::now();
+        }
+    }
+
+    fn search(&self) -> Search {
+        self.note_leader();
+        let led = *self.led.lock();
+        if led.linked.elapsed() < SEARCH_AFTER {
+            Search::Nobody
+        } else if led.by == Some(self.me()) {
+            Search::Members
+        } else {
+            Search::Everybody
+        }
+    }
+
+    /// Judges a hello; it may tell of members that this node did not know.
+    fn hear(&self, hello: &Hello) -> Result<Heard, Refusal> {
+        let heard = self.founder.lock().hear(hello);
+        self.changed.notify_one();
+        heard
+    }
+
+    /// Accepts and dials until the runtime ends.
+    pub async fn run(self: Arc<Links>, listener: TcpListener) {
+        let permits = Arc::new(Semaphore::new(ACCEPTED_MAX));
+        loop {
+            self.dial_new();
+            let accepted = tokio::select! {
+                accepted = listener.accept() => accepted,
+                () = self.changed.notified() => continue,
+                () = sleep(SEARCH_AFTER) => continue,
+            };
+            match accepted {
+                Ok((stream, from)) => {
+                    if let Ok(permit) = Arc::clone(&permits).try_acquire_owned() {
+                        tokio::spawn(Arc::clone(&self).accept(stream, from, permit));
+                    }
+                }
+                Err(error) => {
+                    tracing::warn!(%error, "cannot accept a peer connection");
+                    sleep(RETRY_MIN).await;
+                }
+            }
+        }
+    }
+
+    /// See [`Founder::dials`].
+    fn dials(&self) -> Vec<NodeId> {
+        let search = self.search();
+        self.founder.lock().dials(search, |peer| self.queues.to(peer).is_open())
+    }
+
+    /// Starts a task for everybody who is to be dialled and is not yet.
+    fn dial_new(self: &Arc<Links>) {
+        let mut dialled = self.dialled.lock();
+        for peer in self.dials() {
+            if dialled.insert(peer) {
+                tokio::spawn(Arc::clone(self).dial(peer));
+            }
+        }
+    }
+
+    /// Where a peer may be reached; empty if it is not to be dialled any more, which ends its task.
+    fn wanted(&self, peer: NodeId) -> Vec<String> {
+        let mut dialled = self.dialled.lock();
+        let is_wanted = self.dials().contains(&peer);
+        let addresses = if is_wanted { self.founder.lock().addresses(peer) } else { Vec::new() };
+        if addresses.is_empty() {
+            dialled.remove(&peer);
+        }
+        addresses
+    }
+
+    async fn dial(self: Arc<Links>, peer: NodeId) {
+        // Of two members that dial each other the one with the smaller id does it first, and more often: where both dial at
+        // the same moment, each may keep what the other has given up, and the next time must be another one for each.
+        let is_first = peer > self.me() || self.founder.lock().joins();
+        let (pause_min, pause_max) =
+            if is_first { (RETRY_MIN, RETRY_MAX) } else { (RETRY_MAX, 2 * RETRY_MAX) };
+        if !is_first {
+            sleep(pause_min).await;
+        }
+        let (mut pause, mut failures) = (pause_min, 0);
+        loop {
+            let addresses = self.wanted(peer);
+            if addresses.is_empty() {
+                return;
+            }
+            let address = &addresses[failures % addresses.len()];
+            let began = Instant::now();
+            let error = match self.reach(peer, address).await {
+                Ok((stream, input, hello)) => {
+                    failures = 0;
+                    self.note_address(peer, address);
+                    let Err(error) = self.link(stream, input, hello).await;
+                    error
+                }
+                Err(error) => {
+                    failures += 1;
+                    self.note_failure(peer, &addresses, began, &error);
+                    error
+                }
+            };
+            tracing::debug!(%peer, address, %error, "link");
+            self.report(&error);
+            // A link that lasted starts the back-off anew.
+            pause =
+                if began.elapsed() > RETRY_MAX { pause_min } else { (pause * 2).min(pause_max) };
+            sleep(pause).await;
+        }
+    }
+
+    /// A connection to a peer that is a member as this node is.
+    async fn reach(
+        &self,
+        peer: NodeId,
+        address: &str,
+    ) -> Result<(Stream, BytesMut, Hello), LinkError> {
+        let addresses = self.resolver.resolve(address).await?;
+        let connected = timeout(HANDSHAKE_TIMEOUT, self.connect(address, addresses)).await;
+        let mut stream = connected.map_err(|_| LinkError::Silent)??;
+        let mut input = BytesMut::new();
+        self.say_hello(&mut stream, peer).await?;
+        let hello = read_hello(&mut stream, &mut input).await?;
+        self.go_on(self.hear(&hello)?)?;
+        Ok((stream, input, hello))
+    }
+
+    fn note_address(&self, peer: NodeId, address: &str) {
+        if let Some(elsewhere) = self.founder.lock().reached(peer, address) {
+            tracing::warn!(
+                %peer,
+                "connected to the peer at {address} (from --peers), not at {elsewhere}, which the \
+                 member list keeps until the next membership change; set the peer's current \
+                 address in --peers on every node"
+            );
+        }
+    }
+
+    fn note_failure(&self, peer: NodeId, addresses: &[String], began: Instant, error: &LinkError) {
+        if matches!(error, LinkError::Unfounded) {
+            return; // It was reached.
+        }
+        if let Some(lasts) = self.outages.lock().failed(peer, began) {
+            let (address, seconds) = (addresses.join(" or "), lasts.as_secs());
+            tracing::warn!(
+                %peer,
+                address,
+                %error,
+                "peer unreachable for {seconds} s; still retrying"
+            );
+        }
+    }
+
+    async fn accept(
+        self: Arc<Links>,
+        stream: TcpStream,
+        from: SocketAddr,
+        _permit: OwnedSemaphorePermit,
+    ) {
+        let Err(error) = self.accept_one(stream).await;
+        tracing::debug!(%from, %error, "link");
+        self.report(&error);
+    }
+
+    async fn accept_one(&self, stream: TcpStream) -> Result<Infallible, LinkError> {
+        socket::prepare(&stream)?;
+        let arrived = timeout(HANDSHAKE_TIMEOUT, self.port.accept(stream)).await;
+        let Arrival::Taken(mut stream) = arrived.map_err(|_| LinkError::Silent)?? else {
+            return Err(LinkError::Bare);
+        };
+        let mut input = BytesMut::new();
+        let hello = match read_hello(&mut stream, &mut input).await {
+            Err(LinkError::Frame(PeerFrameError::Version { theirs })) => {
+                write_parts(&mut stream, &mut encode_refusal(theirs)).await?;
+                return Err(PeerFrameError::Version { theirs }.into());
+            }
+            hello => hello?,
+        };
+        if let Err(impostor) = self.check_certificate(&stream, &hello) {
+            let refused = PeerMessage::Refused { reason: impostor.to_string() };
+            write_message(&mut stream, &refused).await?;
+            return Err(impostor);
+        }
+        match self.hear(&hello) {
+            Ok(heard) => {
+                // The answer tells of the cluster even when the caller's link is not kept.
+                self.say_hello(&mut stream, hello.from.id).await?;
+                self.go_on(heard)?;
+                self.link(stream, input, hello).await
+            }
+            Err(refusal) if refusal.is_fatal_for(hello.from.id) => {
+                // It learns of its standing from our hello.
+                self.say_hello(&mut stream, hello.from.id).await?;
+                Err(refusal.into())
+            }
+            Err(refusal) => {
+                let refused = PeerMessage::Refused { reason: refusal.to_string() };
+                write_message(&mut stream, &refused).await?;
+                Err(refusal.into())
+            }
+        }
+    }
+
+    pub(crate) fn me(&self) -> NodeId {
+        self.founder.lock().me().id
+    }
+
+    /// Connects to a peer and begins to speak as both want to.
+    async fn connect(&self, address: &str, addresses: Vec<SocketAddr>) -> io::Result<Stream> {
+        let connect = async || {
+            let stream = connect(addresses.clone()).await?;
+            socket::prepare(&stream)?;
+            Ok::<_, io::Error>(stream)
+        };
+        match self.dialler.speak(address, connect().await?).await? {
+            Some(stream) => Ok(stream),
+            None => Ok(Stream::Plain(connect().await?)),
+        }
+    }
+
+    /// Whoever comes with a certificate must be the node that it says it is: the certificate is for a host at which that node
+    /// is reached, or says that it is if nobody knows it yet.
+    fn check_certificate(&self, stream: &Stream, hello: &Hello) -> Result<(), LinkError> {
+        let Some(certificate) = stream.certificate() else { return Ok(()) };
+        let peer = hello.from.id;
+        let mut addresses = self.founder.lock().addresses(peer);
+        if addresses.is_empty() {
+            addresses.push(hello.address.clone());
+        }
+        let hosts: Vec<String> =
+            addresses.iter().map(|address| host_of(address).to_owned()).collect();
+        if hosts.iter().any(|host| tls::is_for(certificate, host)) {
+            return Ok(());
+        }
+        Err(LinkError::Impostor { peer, hosts })
+    }
+
+    async fn say_hello(&self, stream: &mut Stream, to: NodeId) -> Result<(), LinkError> {
+        let hello = self.founder.lock().hello(to, &self.advertise);
+        write_message(stream, &PeerMessage::Hello(hello)).await
+    }
+
+    fn go_on(&self, heard: Heard) -> Result<(), LinkError> {
+        match heard {
+            Heard::Linked => Ok(()),
+            Heard::Later => Err(LinkError::Unfounded),
+            Heard::Found(charter) => {
+                self.tell(PeerEvent::Found(charter));
+                Err(LinkError::Unfounded)
+            }
+        }
+    }
+
+    fn report(&self, error: &LinkError) {
+        match error {
+            LinkError::Refusal(refusal) if refusal.is_fatal_for(self.me()) => {
+                if self.founder.lock().known().is_some() {
+                    tracing::error!(%refusal, "this node is stopping");
+                    self.inbox.push(Input::Stop);
+                } else {
+                    self.tell(PeerEvent::Fatal(refusal.clone()));
+                }
+            }
+            LinkError::Refusal(refusal) => tracing::warn!(%refusal, "rejected a peer connection"),
+            LinkError::Refused(reason) => tracing::warn!(reason, "a peer rejected this node"),
+            LinkError::Frame(error) => tracing::warn!(%error, "closed a peer connection"),
+            LinkError::Bare | LinkError::Impostor { .. } => {
+                tracing::warn!(%error, "rejected a peer connection");
+            }
+            LinkError::Io(_)
+            | LinkError::Unresolved(_)
+            | LinkError::NoHello
+            | LinkError::Closed
+            | LinkError::Silent
+            | LinkError::Replaced
+            | LinkError::Unfounded => {}
+        }
+    }
+
+    fn tell(&self, event: PeerEvent) {
+        // Nobody listens any more once the node runs; then the event has had its effect.
+        self.events.send(event).ok();
+    }
+
+    async fn link(
+        &self,
+        stream: Stream,
+        input: BytesMut,
+        hello: Hello,
+    ) -> Result<Infallible, LinkError> {
+        socket::keep_unsent_low(stream.socket());
+        let peer = hello.from.id;
+        let queue = &self.queues.to(peer);
+        let link = Link(self.next_link.fetch_add(1, Ordering::Relaxed));
+        queue.open(link);
+        tracing::info!(%peer, link = link.0, "peer connected");
+        if let Some(lasted) = self.outages.lock().linked(peer) {
+            tracing::info!(%peer, "peer reachable again after {} s", lasted.as_secs());
+        }
+        let (incarnation, advertise) = (hello.from.incarnation, hello.advertise);
+        let known = hello.known;
+        self.inbox.push(Input::PeerUp { peer, incarnation, known, link, advertise });
+        let Err(reason) = match stream {
+            Stream::Plain(mut stream) => {
+                let (read, write) = stream.split();
+                self.exchange((read, write), input, (peer, link), queue).await
+            }
+            Stream::Tls(stream) => {
+                self.exchange(tokio::io::split(stream), input, (peer, link), queue).await
+            }
+        };
+        self.note_leader();
+        queue.close(link);
+        self.inbox.push(Input::PeerLost { peer, link });
+        tracing::info!(%peer, link = link.0, %reason, "peer disconnected");
+        Err(reason)
+    }
+
+    async fn exchange(
+        &self,
+        (read, write): (impl AsyncRead + Unpin, impl AsyncWrite + Unpin),
+        input: BytesMut,
+        (peer, link): (NodeId, Link),
+        queue: &PeerQueue,
+    ) -> Result<Infallible, LinkError> {
+        tokio::select! {
+            ended = self.receive(read, input, peer, link) => ended,
+            ended = send(write, queue, link) => ended,
+        }
+    }
+
+    async fn receive(
+        &self,
+        mut read: impl AsyncRead + Unpin,
+        mut input: BytesMut,
+        from: NodeId,
+        link: Link,
+    ) -> Result<Infallible, LinkError> {
+        let mut inputs = Vec::new();
+        let mut told = Instant::now();
+        loop {
+            while let Some(message) = decode(&mut input, BODY_BYTES_MAX)? {
+                inputs.push(Input::Peer { from, link, message });
+            }
+            if !inputs.is_empty() {
+                told = Instant::now(); // A whole message says as much.
+            } else if !input.is_empty() && told.elapsed() >= PART_TOLD_EVERY {
+                told = Instant::now();
+                inputs.push(Input::PeerPart { from, link });
+            }
+            self.inbox.push_all(&mut inputs);
+            input.reserve(READ_BYTES);
+            let read = timeout(SILENCE_MAX, read.read_buf(&mut input)).await;
+            if read.map_err(|_| LinkError::Silent)?? == 0 {
+                return Err(LinkError::Closed);
+            }
+        }
+    }
+}
+
+/// Connects to the first of these addresses that answers.
+async fn connect(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
+    let mut attempts = JoinSet::new();
+    for (address, before) in addresses.into_iter().zip(0..) {
+        attempts.spawn(async move {
+            sleep(HEAD_START * before).await;
+            TcpStream::connect(address).await
+        });
+    }
+    let mut last = io::Error::other("the host name resolves to no address");
+    while let Some(attempt) = attempts.join_next().await {
+        match attempt.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic())) {
+            Ok(stream) => return Ok(stream),
+            Err(error) => last = error,
+        }
+    }
+    Err(last)
+}
+
+async fn read_hello(stream: &mut Stream, input: &mut BytesMut) -> Result<Hello, LinkError> {
+    let message = timeout(HANDSHAKE_TIMEOUT, async {
+        loop {
+            if let Some(message) = decode(input, HELLO_BYTES_MAX)? {
+                return Ok::<_, LinkError>(message);
+            }
+            if stream.read_buf(input).await? == 0 {
+                return Err(LinkError::Closed);
+            }
+        }
+    });
+    match message.await.map_err(|_| LinkError::Silent)?? {
+        PeerMessage::Hello(hello) => Ok(hello),
+        PeerMessage::Refused { reason } => Err(LinkError::Refused(reason)),
+        PeerMessage::Raft(_)
+        | PeerMessage::SnapshotPull { .. }
+        | PeerMessage::SnapshotChunk { .. }
+        | PeerMessage::SnapshotGone { .. }
+        | PeerMessage::ValuePull { .. }
+        | PeerMessage::Value { .. }
+        | PeerMessage::ValueLater { .. }
+        | PeerMessage::EntriesPull { .. }
+        | PeerMessage::Entries { .. }
+        | PeerMessage::Levels { .. }
+        | PeerMessage::StateHash { .. }
+        | PeerMessage::Relay { .. }
+        | PeerMessage::Relayed { .. } => Err(LinkError::NoHello),
+    }
+}
+
+async fn write_message(stream: &mut Stream, message: &PeerMessage) -> Result<(), LinkError> {
+    Ok(write_parts(stream, &mut encode(message)).await?)
+}
+
+async fn send(
+    mut write: impl AsyncWrite + Unpin,
+    queue: &PeerQueue,
+    link: Link,
+) -> Result<Infallible, LinkError> {
+    let mut parts = Parts::new();
+    loop {
+        let mut bytes = 0;
+        while bytes < WRITE_BYTES_TARGET && parts.len() < WRITE_PARTS_MAX {
+            let Some(message) = queue.pop(link)? else { break };
+            for part in encode(&message) {
+                bytes += part.len();
+                parts.push(part);
+            }
+        }
+        if parts.is_empty() {
+            if timeout(KEEP_ALIVE_AFTER, queue.ready()).await.is_ok() {
+                continue;
+            }
+            parts = keep_alive();
+        }
+        write_parts(&mut write, &mut parts).await?;
+    }
+}
+
+async fn write_parts(
+    write: &mut (impl AsyncWrite + Unpin),
+    parts: &mut Vec<Bytes>,
+) -> io::Result<()> {
+    let mut chain = PartsBuf { parts: std::mem::take(parts), at: 0 };
+    while chain.has_remaining() {
+        write.write_buf(&mut chain).await?;
+    }
+    write.flush().await?;
+    chain.parts.clear();
+    *parts = chain.parts;
+    Ok(())
+}
+
+/// Parts as one buffer, so that one system call writes many of them.
+struct PartsBuf {
+    parts: Vec<Bytes>,
+    at: usize,
+}
+
+impl Buf for PartsBuf {
+    fn remaining(&self) -> usize {
+        self.parts[self.at..].iter().map(Bytes::len).sum()
+    }
+
+    fn chunk(&self) -> &[u8] {
+        self.parts.get(self.at).map_or(&[], |part| part)
+    }
+
+    fn chunks_vectored<'a>(&'a self, into: &mut [io::IoSlice<'a>]) -> usize {
+        let parts = self.parts[self.at..].iter();
+        let pairs = into.iter_mut().zip(parts);
+        pairs.map(|(slice, part)| *slice = io::IoSlice::new(part)).count()
+    }
+
+    fn advance(&mut self, mut count: usize) {
+        while count > 0 {
+            let part = &mut self.parts[self.at];
+            let step = count.min(part.len());
+            part.advance(step);
+            count -= step;
+            self.skip_empty();
+        }
+    }
+}
+
+impl PartsBuf {
+    fn skip_empty(&mut self) {
+        while self.parts.get(self.at).is_some_and(Bytes::is_empty) {
+            self.at += 1;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use raft::SendId;
+    use replica::founding::Part;
+    use replica::identity::{Founding, Member};
+    use replica::roster::Card;
+    use tokio::time::advance;
+
+    use super::*;
+
+    const LOCAL: &str = "127.0.0.1:0";
+
+    /// Those of node 4, whose configuration lists nobody.
+    fn links() -> Arc<Links> {
+        let me = Member { id: NodeId(4), incarnation: 400 };
+        let part = Part { me, address: String::new(), listed: BTreeMap::new(), joins: false };
+        links_of(Founder::new(part, None))
+    }
+
+    fn links_of(founder: Founder) -> Arc<Links> {
+        let founder = Arc::new(Mutex::new(founder));
+        let (inbox, (events, _)) = (Inbox::default(), mpsc::unbounded_channel());
+        Links::new(founder, String::new(), &Ports::default(), Arc::new(inbox), events)
+    }
+
+    /// A learner was removed while it was away, and the others closed their links to it. It never stands, so it took the last
+    /// leader for its own, looked for nobody, and served what it had for ever.
+    #[tokio::test(start_paused = true)]
+    async fn member_looks_for_others_when_it_cannot_hear_its_leader() {
+        let links = links();
+        links.queues.to(NodeId(1)).open(Link(1));
+        links.follows(Some(NodeId(1)));
+        advance(2 * SEARCH_AFTER).await;
+        assert_eq!(links.search(), Search::Nobody);
+        links.queues.to(NodeId(1)).close(Link(1));
+        assert_eq!(links.search(), Search::Nobody);
+        advance(SEARCH_AFTER).await;
+        assert_eq!(links.search(), Search::Everybody);
+        links.follows(Some(links.me()));
+        assert_eq!(links.search(), Search::Members);
+    }
+
+    /// Two followers said nothing to each other, and their link was torn down and made anew every
+    /// five seconds for ever.
+    #[tokio::test]
+    async fn link_without_messages_is_not_silent() {
+        let listener = TcpListener::bind(LOCAL).await.unwrap();
+        let mut near = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let (mut far, _) = listener.accept().await.unwrap();
+        let queue = PeerQueue::default();
+        queue.open(Link(1));
+        let expected = keep_alive().concat();
+        let mut heard = vec![0; expected.len()];
+        let (_, write) = near.split();
+        tokio::select! {
+            read = timeout(SILENCE_MAX, far.read_exact(&mut heard)) => {
+                read.expect("the other side says that it is there").unwrap();
+            }
+            ended = send(write, &queue, Link(1)) => panic!("{ended:?}"),
+        }
+        assert_eq!(heard, expected);
+    }
+    /// All nodes of a cluster had moved, and the list of its members had their old addresses, where
+    /// others were by now.
+    #[tokio::test]
+    async fn peer_is_dialled_where_the_configuration_has_it_if_it_is_not_where_it_was() {
+        let (old, new) = tokio::join!(TcpListener::bind(LOCAL), TcpListener::bind(LOCAL));
+        let [old, new] = [old.unwrap(), new.unwrap()];
+        let address = |listener: &TcpListener| listener.local_addr().unwrap().to_string();
+        let [me, peer] = [1, 2].map(|id| Member { id: NodeId(id), incarnation: 7 });
+        let listed = BTreeMap::from([(peer.id, address(&new))]);
+        let part = Part { me, address: String::new(), listed, joins: false };
+        let founding = Founding::new(vec![me, peer]).unwrap();
+        let mut founder = Founder::new(part, Some(&Charter::of_founder(founding)));
+        let card = Card { member: peer, address: address(&old), becomes_voter: false };
+        let roster = founder.known().unwrap().roster.with(card);
+        founder.members(LogIndex(9), &roster, roster.clone());
+        let dialled = async {
+            drop(old.accept().await.unwrap()); // Whoever is there hangs up.
+            let (stream, _) = new.accept().await.unwrap();
+            read_hello(&mut Stream::Plain(stream), &mut BytesMut::new()).await.unwrap()
+        };
+        tokio::select! {
+            hello = dialled => assert_eq!((hello.from, hello.to), (me, peer.id)),
+            () = links_of(founder).dial(peer.id) => panic!("it goes on trying"),
+        }
+    }
+
+    /// A large entry came in slowly, and its receiver took the leader for dead.
+    #[tokio::test]
+    async fn replica_hears_of_a_long_message_before_its_end() {
+        let listener = TcpListener::bind(LOCAL).await.unwrap();
+        let mut near = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let (mut far, _) = listener.accept().await.unwrap();
+        let links = links();
+        let bytes = Bytes::from(vec![7; 1 << 20]);
+        let chunk =
+            PeerMessage::SnapshotChunk { send: SendId(1), offset: 0, total: 1 << 20, bytes };
+        let slowly = async {
+            for piece in encode(&chunk).concat().chunks(100).cycle() {
+                far.write_all(piece).await.unwrap();
+                sleep(PART_TOLD_EVERY).await;
+                let mut inputs = Vec::new();
+                links.inbox.take(&mut inputs);
+                if let Some(input) = inputs.pop() {
+                    return input;
+                }
+            }
+            unreachable!("it is sent again and again");
+        };
+        let (read, _) = near.split();
+        let heard = tokio::select! {
+            input = slowly => input,
+            ended = links.receive(read, BytesMut::new(), NodeId(1), Link(1)) => panic!("{ended:?}"),
+        };
+        assert!(matches!(heard, Input::PeerPart { from: NodeId(1), link: Link(1) }), "{heard:?}");
+    }
+}

@@ -1,0 +1,523 @@
+//! The last of its cluster goes on alone: from the data directory of a stopped member to a cluster of one.
+//!
+//! What the log holds is applied to the end, committed or not: whatever this node knows of is kept. What others had
+//! acknowledged without it is lost, and clients may have seen it. So nothing may come again that was given out then:
+//! revisions, fencing tokens and the numbers of sessions continue far ahead, and no session goes on.
+//!
+//! Three steps, each of which can be cut off and the whole be done again:
+//!
+//! 1. Everything is read and applied, in memory. Where that fails, the node has its log and its cluster as before. Its
+//!    files may have changed as by any start: a half of `META` mended, a damaged checkpoint moved aside, a slot made.
+//! 2. `META` names the new cluster, in which this node counts from the entry after its log's last one on. So a node that
+//!    is started now does not lead, and [`is_cut_off`] says why.
+//! 3. A checkpoint of the new state is written at that entry. It takes the place of the log, as a snapshot does that was
+//!    received from a peer, and the old bytes are given up only behind it.
+
+use std::io;
+use std::ops::ControlFlow;
+use std::path::Path;
+use std::time::Duration;
+
+use bytes::BytesMut;
+use engine::disk::open::{AnyDisk, Backend, OpenDiskError, open_disk};
+use engine::{
+    CheckpointError, CheckpointOrigin, DirLock, Engine, EngineError, Entry, Event, FaultyRange,
+    Identity, Location, LockWait, Meta, OnDamage, OpenError, Opened, Options, Position, ReadError,
+    Reading, Wanted,
+};
+use raft::{Kind, LogIndex, NodeId, SnapshotMeta};
+use replica::identity::{Charter, ClusterId, Founding, Member};
+use replica::log_store::{MEMBERSHIP_KIND, UnknownKind, log_id_of, position_of};
+use replica::peer_message::{encode_snapshot_meta, kind_of};
+use replica::{BodyError, Loader};
+use state::bytes_reader::{Malformed, length_u32};
+use state::{
+    ApplyError, Command, EntryBuilder, Loaded, Origin, State, ViewProgress, encode_command,
+};
+use support::clock::Clock;
+use support::random::random;
+use thiserror::Error;
+
+/// Entries are read so many bytes at a time.
+const READ_BYTES: usize = 4 << 20;
+
+/// Bytes of a checkpoint that are encoded at a time.
+const PIECE_BYTES: usize = 64 << 10;
+
+/// The log wants a turn now and then, whatever happens.
+const TURN_TIMEOUT: Duration = Duration::from_millis(10);
+
+/// Why there is no cluster of one.
+#[derive(Debug, Error)]
+#[non_exhaustive]
+pub enum SurvivorError {
+    /// The directory.
+    #[error(transparent)]
+    Open(#[from] OpenError),
+    /// The way to the disk.
+    #[error(transparent)]
+    Disk(#[from] OpenDiskError),
+    /// The log.
+    #[error(transparent)]
+    Engine(#[from] EngineError),
+    /// It never belonged to a cluster, or says so in words of another release.
+    #[error("META has no cluster membership that this release can read: {0}")]
+    Charter(#[from] Malformed),
+    /// Nothing would be left.
+    #[error("the log is empty: this node has no data to recover")]
+    Empty,
+    /// Only others have those entries.
+    #[error(
+        "log entries {first} to {last} are corrupt on this node; only another member can have \
+         a copy"
+    )]
+    Damaged {
+        /// The first of them.
+        first: u64,
+        /// The last of them.
+        last: u64,
+    },
+    /// The newest checkpoint.
+    #[error("cannot load the checkpoint: {0}")]
+    Checkpoint(#[from] BodyError),
+    /// An entry, or a value that an entry compares.
+    #[error("cannot apply log entry {index}: {source}")]
+    Read {
+        /// The entry.
+        index: u64,
+        /// Why.
+        source: ReadError,
+    },
+    /// It was written by a newer release.
+    #[error(transparent)]
+    Kind(#[from] UnknownKind),
+    /// Likewise.
+    #[error(transparent)]
+    Apply(#[from] ApplyError),
+    /// The new state could not be written.
+    #[error("cannot write the checkpoint of the new cluster: {0}")]
+    Write(#[from] CheckpointError),
+    /// No random numbers.
+    #[error("cannot generate random numbers: {0}")]
+    Random(#[from] io::Error),
+}
+
+/// The cluster of one.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Survivor {
+    /// Its only member.
+    pub node: u64,
+    /// Its id.
+    pub cluster: ClusterId,
+    /// The last entry that the node had.
+    pub last: u64,
+    /// How many keys there are.
+    pub keys: usize,
+    /// The revision from which it goes on.
+    pub revision: u64,
+}
+
+/// Makes a cluster of one of the data of a stopped member. Blocks; `on_wait` is that of [`DirLock::acquire_with`].
+pub fn go_on_alone(
+    dir: &Path,
+    on_wait: &mut dyn FnMut(&LockWait<'_>) -> ControlFlow<()>,
+) -> Result<Survivor, SurvivorError> {
+    let _lock = DirLock::acquire_with(dir, on_wait)?;
+    let Alone { meta, charter, at, mut state } = leave(dir)?;
+    replace_log(dir, &meta, &mut state, (at, &charter))?;
+    Ok(Survivor {
+        node: meta.node,
+        cluster: charter.founding.cluster_id(),
+        last: at.index - 1,
+        keys: state.keys(),
+        revision: state.revision(),
+    })
+}
+
+/// Whether [`go_on_alone`] was ended in between: `me` founded a cluster whose state begins behind a log that ends at
+/// `last`. One that was let in, or rebuilt, and has received nothing yet has an empty log.
+pub fn is_cut_off(charter: &Charter, me: Member, last: LogIndex) -> bool {
+    charter.founding.members() == [me] && last > LogIndex(0) && charter.admitted > last
+}
+
+/// A member of a new cluster, whose log is still the old one.
+struct Alone {
+    meta: Meta,
+    charter: Charter,
+    /// Where the new cluster begins.
+    at: Position,
+    state: State,
+}
+
+/// The first two steps.
+fn leave(dir: &Path) -> Result<Alone, SurvivorError> {
+    let meta = read_meta(dir)?;
+    let former = Charter::decode(&meta.application)?;
+    let (last, mut state) = read_all(dir, &meta)?;
+    let at = Position { index: last.index + 1, ..last };
+    end_sessions(&mut state, at.index)?;
+    state.jump_ahead(Clock::start().wall_ms() / 1000);
+
+    let incarnation = u128::from_le_bytes(random()?);
+    let founding = Founding::new(vec![Member { id: NodeId(meta.node), incarnation }])?;
+    let admitted = LogIndex(at.index);
+    let charter = Charter { founding, admitted, doubt: None, ..former };
+    let (disk, _) = open_disk(dir, Backend::Syscall)?;
+    engine::change_meta(disk, dir, |meta| {
+        meta.incarnation = incarnation;
+        meta.application = charter.encode();
+    })?;
+    Ok(Alone { meta, charter, at, state })
+}
+
+fn read_meta(dir: &Path) -> Result<Meta, SurvivorError> {
+    let (disk, _) = open_disk(dir, Backend::Syscall)?;
+    Ok(engine::read_meta(disk, dir)?)
+}
+
+/// The last entry, and the state after it.
+fn read_all(dir: &Path, meta: &Meta) -> Result<(Position, State), SurvivorError> {
+    let threads = std::thread::available_parallelism().map_or(1, usize::from);
+    let mut loader = Loader::on_threads(threads);
+    let (disk, _) = open_disk(dir, Backend::Syscall)?;
+    let Opened { engine, recovered } =
+        engine::open_with(disk, dir, options(meta)?, identity(meta), &mut loader)?;
+    let applied = recovered.checkpoint.map_or(0, |info| info.at.index);
+    if let Some((first, last)) = first_missing(&recovered.faulty, applied) {
+        return Err(SurvivorError::Damaged { first, last });
+    }
+    let last = recovered.last;
+    if last.index == 0 {
+        return Err(SurvivorError::Empty);
+    }
+    let mut state = match &recovered.checkpoint {
+        Some(info) => loader.finish(info.at.index)?.1,
+        None => State::new(),
+    };
+    let mut log = Log::new(engine);
+    log.replay(&mut state, last.index)?;
+    log.engine.close();
+    let term = last.term.max(recovered.hard_state.term);
+    Ok((Position { term, ..last }, state))
+}
+
+/// Damaged entries that the state needs: what the checkpoint at `applied` holds need not be read again.
+fn first_missing(faulty: &[FaultyRange], applied: u64) -> Option<(u64, u64)> {
+    let range = faulty.iter().find(|range| range.last > applied)?;
+    Some((range.first.max(applied + 1), range.last))
+}
+
+/// Claims of clients that the others have served meanwhile would stand in the way of everybody.
+fn end_sessions(state: &mut State, index: u64) -> Result<(), ApplyError> {
+    let (mut entry, mut encoded) = (EntryBuilder::new(), BytesMut::new());
+    entry.begin(state.time_ms());
+    for (session, ..) in state.sessions() {
+        encoded.clear();
+        encode_command(Origin::default(), &Command::SessionClose { session }, &mut encoded);
+        entry.push(&encoded);
+    }
+    if entry.count() == 0 {
+        state.set_applied_index(index);
+        return Ok(());
+    }
+    // No value lies in it, so nothing will ever look for its place.
+    let nowhere = Location::new(0, 0);
+    state.apply(index, &entry.finish(), nowhere, &Loaded::new(), &mut Vec::new())
+}
+
+/// The last step: writes the state down in the place of the log.
+fn replace_log(
+    dir: &Path,
+    meta: &Meta,
+    state: &mut State,
+    (at, charter): (Position, &Charter),
+) -> Result<(), SurvivorError> {
+    let (disk, _) = open_disk(dir, Backend::Syscall)?;
+    let mut log = Log::new(engine::open(disk, dir, options(meta)?, identity(meta))?.engine);
+    // What was being received is of the cluster that is no more.
+    log.engine.drop_parts();
+    let membership = charter.founding.membership();
+    log.write_checkpoint(state, &SnapshotMeta { last: log_id_of(at), membership })?;
+    log.engine.close();
+    Ok(())
+}
+
+fn options(meta: &Meta) -> Result<Options, SurvivorError> {
+    Ok(Options {
+        slot_bytes: meta.slot_bytes,
+        // The state that is read must go on to say where its values lie.
+        clean_below_percent: 0,
+        on_damage: OnDamage::HandUp,
+        marked_kind: Some(MEMBERSHIP_KIND),
+        seed: [u64::from_le_bytes(random()?), u64::from_le_bytes(random()?)],
+        ..Options::default()
+    })
+}
+
+fn identity(meta: &Meta) -> Identity {
+    Identity { node: meta.node, incarnation: meta.incarnation, log_id: meta.log_id }
+}
+
+/// An open log whose answers are waited for.
+struct Log {
+    engine: Engine<AnyDisk>,
+    clock: Clock,
+    events: Vec<Event>,
+}
+
+impl Log {
+    fn new(engine: Engine<AnyDisk>) -> Log {
+        Log { engine, clock: Clock::start(), events: Vec::new() }
+    }
+
+    /// Turns until `pick` takes an event.
+    fn until<T>(&mut self, pick: impl Fn(Event) -> Option<T>) -> Result<T, EngineError> {
+        loop {
+            self.engine.turn(self.clock.now().0, &mut self.events)?;
+            if let Some(picked) = self.events.drain(..).find_map(&pick) {
+                return Ok(picked);
+            }
+            self.engine.wait(Some(TURN_TIMEOUT));
+        }
+    }
+
+    /// Applies every entry up to `last`.
+    fn replay(&mut self, state: &mut State, last: u64) -> Result<(), SurvivorError> {
+        while state.applied_index() < last {
+            let first = state.applied_index() + 1;
+            self.engine.read_entries(0, first, last, READ_BYTES);
+            let entries = self.until(|event| {
+                if let Event::Entries { result, .. } = event { Some(result) } else { None }
+            })?;
+            let entries = entries.map_err(|source| SurvivorError::Read { index: first, source })?;
+            for entry in entries {
+                self.apply(state, &entry)?;
+            }
+            self.engine.forget_places_upto(state.applied_index());
+        }
+        Ok(())
+    }
+
+    fn apply(&mut self, state: &mut State, entry: &Entry) -> Result<(), SurvivorError> {
+        let Entry { index, kind, payload, .. } = entry;
+        if kind_of(*kind).ok_or(UnknownKind { index: *index, kind: *kind })? != Kind::Normal {
+            state.set_applied_index(*index);
+            return Ok(());
+        }
+        let loaded = self.load(state.compared(payload));
+        let loaded = loaded?.map_err(|source| SurvivorError::Read { index: *index, source })?;
+        let place = self.engine.place(*index).expect("what was read back lies in a frame");
+        Ok(state.apply(*index, payload, place, &loaded, &mut Vec::new())?)
+    }
+
+    /// Reads values that an entry compares.
+    fn load(&mut self, wanted: Vec<Wanted>) -> Result<Result<Loaded, ReadError>, EngineError> {
+        if wanted.is_empty() {
+            return Ok(Ok(Loaded::new()));
+        }
+        let locations: Vec<Location> = wanted.iter().map(|wanted| wanted.location).collect();
+        self.engine.read_values(0, wanted, Reading::Once);
+        let results = self.until(|event| {
+            if let Event::Values { results, .. } = event { Some(results) } else { None }
+        })?;
+        let values = locations.into_iter().zip(results);
+        Ok(values.map(|(location, value)| Ok((location, value?))).collect())
+    }
+
+    /// Returns when it is durable and verified.
+    fn write_checkpoint(
+        &mut self,
+        state: &mut State,
+        meta: &SnapshotMeta,
+    ) -> Result<(), SurvivorError> {
+        let origin = CheckpointOrigin::Installed;
+        let mut piece = Vec::new();
+        encode_snapshot_meta(meta, &mut piece);
+        piece.splice(..0, length_u32(piece.len()).to_le_bytes());
+        state.trim(u64::MAX);
+        state.view_begin();
+        let slots = self.engine.value_slots(state.view_slots().to_vec());
+        let bytes = state.view_bytes_estimate() + piece.len() as u64;
+        self.engine.checkpoint_begin(position_of(meta.last), origin, bytes, slots)?;
+        let (mut pushed, mut is_whole) = (0, false);
+        loop {
+            self.engine.turn(self.clock.now().0, &mut self.events)?;
+            for event in self.events.drain(..) {
+                if let Event::CheckpointFailed { error, .. } = event {
+                    return Err(error.into());
+                }
+                if matches!(event, Event::CheckpointDurable { .. }) {
+                    return Ok(());
+                }
+            }
+            let room = self.engine.checkpoint_room(origin);
+            if room == 0 {
+                self.engine.wait(Some(TURN_TIMEOUT));
+                continue;
+            }
+            let end = piece.len().min(pushed + room);
+            self.engine.checkpoint_push(origin, &piece[pushed..end]);
+            pushed = end;
+            if pushed == piece.len() && is_whole {
+                self.engine.checkpoint_finish(origin);
+            } else if pushed == piece.len() {
+                piece.clear();
+                pushed = 0;
+                is_whole = state.view_next(PIECE_BYTES, &mut piece) == ViewProgress::Done;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use engine::{Append, Check, Damage, HardState, Hole};
+    use replica::peer_message::kind_code;
+    use state::{ValueRef, Wait};
+
+    use super::*;
+    use crate::config::NodeConfig;
+    use crate::node::{self, NodeError};
+    use crate::shutdown::Stop;
+
+    const NODE: u64 = 2;
+    const LONG: &[u8] = &[b'v'; 1000];
+
+    fn alone(dir: &Path) -> Result<Survivor, SurvivorError> {
+        go_on_alone(dir, &mut |_| ControlFlow::Continue(()))
+    }
+
+    fn entry(index: u64, commands: &[(Origin, Command)]) -> Entry {
+        let (mut builder, mut encoded) = (EntryBuilder::new(), BytesMut::new());
+        builder.begin(index);
+        for (origin, command) in commands {
+            encoded.clear();
+            encode_command(*origin, command, &mut encoded);
+            builder.push(&encoded);
+        }
+        Entry { index, term: 3, kind: kind_code(Kind::Normal), payload: builder.finish() }
+    }
+
+    fn put(key: &'static str, value: &'static [u8]) -> (Origin, Command) {
+        let (key, value) = (Bytes::from(key), Bytes::from_static(value));
+        (Origin::default(), Command::Put { key, value })
+    }
+
+    /// A member of three, as a `kill -9` leaves it: with a session that holds a lock, and a value that lies in the log.
+    fn member_of_three(dir: &Path) {
+        let member = |id| Member { id: NodeId(id), incarnation: u128::from(id) };
+        let founding = Founding::new([1, NODE, 3].map(member).to_vec()).unwrap();
+        let identity = Identity { node: NODE, incarnation: member(NODE).incarnation, log_id: 9 };
+        let options = Options { slot_bytes: 8 << 20, ..Options::default() };
+        let _lock = DirLock::acquire(dir).unwrap();
+        let (disk, _) = open_disk(dir, Backend::Syscall).unwrap();
+        let mut log = Log::new(engine::open(disk, dir, options, identity).unwrap().engine);
+        log.engine.set_application_meta(Charter::of_founder(founding).encode()).unwrap();
+        let open = Command::SessionOpen { ttl_ms: 10_000, nonce: 1, label: Bytes::new() };
+        let held = Origin { session: 1, sequence: 1, lowest_unanswered: 1 };
+        let acquire = Command::acquire(Bytes::from("lock"), Wait::Try);
+        let entries = vec![
+            entry(1, &[put("short", b"1"), put("long", LONG)]),
+            entry(2, &[(Origin::default(), open), (held, acquire)]),
+            entry(3, &[put("short", b"2")]),
+        ];
+        let hard_state = Some(HardState { term: 4, vote: 3 });
+        log.engine.append(Append { write: 1, hard_state, entries, ..Append::default() });
+        log.until(|event| matches!(event, Event::Durable { .. }).then_some(())).unwrap();
+        log.engine.close();
+    }
+
+    /// Starts the node and stops it at once.
+    fn start(dir: &Path) -> Result<(), NodeError> {
+        let peers = "1=127.0.0.1:1,2=127.0.0.1:2,3=127.0.0.1:3";
+        let flags = [
+            ("id", NODE.to_string()),
+            ("peers", peers.to_owned()),
+            ("data", dir.display().to_string()),
+            ("slot-bytes", "8MiB".to_owned()),
+        ];
+        let config = NodeConfig::load(None, |_| None, &flags).unwrap();
+        let any = "127.0.0.1:0".to_owned();
+        let config = NodeConfig { listen: any.clone(), peer_listen: any, ..config };
+        let (handle, stop) = Stop::manual();
+        drop(handle);
+        node::run(&config, stop)
+    }
+
+    #[test]
+    fn survivor_keeps_what_it_has_and_gives_out_nothing_twice() {
+        let dir = tempfile::tempdir().unwrap();
+        let dir = dir.path();
+        member_of_three(dir);
+        let survivor = alone(dir).unwrap();
+        assert_eq!((survivor.node, survivor.last, survivor.keys), (NODE, 3, 2));
+        start(dir).unwrap();
+
+        let meta = read_meta(dir).unwrap();
+        let (last, state) = read_all(dir, &meta).unwrap();
+        assert!(last.index >= 4);
+        assert_eq!((state.sessions_count(), state.locks_count()), (0, 0));
+        assert!(state.revision() >= survivor.revision && survivor.revision > 1 << 40);
+        assert!(state.grants() > 1 << 40);
+        assert_eq!(state.get(b"short").unwrap().value, ValueRef::Inline(b"2"));
+        let ValueRef::At(location) = state.get(b"long").unwrap().value else {
+            panic!("it is long")
+        };
+        let (key, checksum) = (Bytes::from("long"), crc32fast::hash(LONG));
+        let wanted = Wanted { location, key, value_bytes: 1000, checksum };
+        let (disk, _) = open_disk(dir, Backend::Syscall).unwrap();
+        let options = options(&meta).unwrap();
+        let mut log = Log::new(engine::open(disk, dir, options, identity(&meta)).unwrap().engine);
+        assert_eq!(log.load(vec![wanted]).unwrap().unwrap()[&location], LONG);
+    }
+
+    /// Its log was that of the old cluster, and its id that of the new one.
+    #[test]
+    fn command_that_was_cut_off_starts_no_node_and_can_be_given_again() {
+        let dir = tempfile::tempdir().unwrap();
+        let dir = dir.path();
+        member_of_three(dir);
+        leave(dir).map(drop).unwrap();
+        assert!(matches!(start(dir), Err(NodeError::CutOff { .. })));
+        assert_eq!(alone(dir).unwrap().keys, 2);
+        start(dir).unwrap();
+    }
+
+    #[test]
+    fn each_copy_becomes_a_cluster_of_its_own() {
+        let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let clusters = dirs.each_ref().map(|dir| {
+            member_of_three(dir.path());
+            alone(dir.path()).unwrap().cluster
+        });
+        assert_ne!(clusters[0], clusters[1]);
+    }
+
+    #[test]
+    fn damaged_entries_that_the_checkpoint_holds_are_no_reason_to_refuse() {
+        let damage = Damage {
+            slot: 0,
+            offset: 4096,
+            seq: 5,
+            indices: Some((11, 14)),
+            check: Check::Magic,
+            proof: None,
+        };
+        let hole = Hole { damage, end: 8192, last_seq: 5 };
+        let (before, after) = (Position::default(), Position::default());
+        let faulty = [FaultyRange { first: 11, last: 14, terms: Vec::new(), before, after, hole }];
+        let missing = [10, 12, 14].map(|applied| first_missing(&faulty, applied));
+        assert_eq!(missing, [Some((11, 14)), Some((13, 14)), None]);
+    }
+
+    #[test]
+    fn directory_without_entries_is_refused() {
+        let dir = tempfile::tempdir().unwrap();
+        let dir = dir.path();
+        member_of_three(dir);
+        let (disk, _) = open_disk(dir, Backend::Syscall).unwrap();
+        engine::change_meta(disk, dir, |meta| meta.log_id += 1).unwrap();
+        assert!(matches!(alone(dir), Err(SurvivorError::Empty)));
+    }
+}

@@ -1,0 +1,353 @@
+//! Decides when to checkpoint the state, and writes checkpoints while entries are being applied.
+//!
+//! A checkpoint is a consistent view at one applied index. It starts when enough log has
+//! accumulated, and is streamed in small steps. It never covers an index that is not locally
+//! durable: the file is opened only once the view's index is durable.
+//!
+//! A checkpoint that is not urgent is rate-limited; see [`Pace`].
+
+use engine::disk::Disk;
+use engine::{CheckpointOrigin, Engine, Position, Room, ValueSlots};
+use raft::{Micros, SnapshotMeta};
+use state::bytes_reader::length_u32;
+use state::{Remains, State, ViewProgress};
+
+use crate::peer_message::encode_snapshot_meta;
+use crate::{Finding, Outbox, Replica};
+
+mod pace;
+
+use pace::Pace;
+
+/// Backoff after a failed checkpoint. The usual cause is a full disk, so an immediate retry would
+/// fail too.
+const RETRY_US: u64 = 1_000_000;
+
+/// Bytes streamed per turn: a few tenths of a millisecond of work.
+const TURN_BYTES_MAX: usize = 128 << 10;
+
+/// Tree nodes of a closed view that are freed per turn: a few tenths of a millisecond of work.
+const TURN_NODES_MAX: usize = 64;
+
+/// The checkpoint before shutdown is due after the interval divided by this. With less log between
+/// two checkpoints, a slightly lagging peer would need a snapshot.
+const LAST_INTERVAL_PART: u64 = 16;
+
+#[derive(Debug, Default)]
+enum Phase {
+    #[default]
+    Idle,
+    /// The view is open, but its index is not durable yet. Holds the view's position, the slots of
+    /// its values, and an upper bound on its size in bytes.
+    Viewing(SnapshotMeta, ValueSlots, u64),
+    /// The view is being streamed into the file.
+    Streaming,
+    /// The file is complete; the engine verifies and renames it.
+    Finishing,
+}
+
+/// The result of verifying the state while streaming it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[must_use]
+pub(crate) enum Streamed {
+    /// No corruption was found so far.
+    Sound,
+    /// The state does not match its hash. The file must not be finished.
+    Rotten,
+}
+
+/// Takes checkpoints of the local state.
+#[derive(Debug)]
+pub(crate) struct Checkpointer {
+    interval_bytes: u64,
+    phase: Phase,
+    wanted: bool,
+    /// Whether a checkpoint is needed to free disk space.
+    pressed: bool,
+    /// Whether the next checkpoint is the last one before shutdown.
+    is_next_last: bool,
+    /// The rate limiter of the running checkpoint; `None` if the checkpoint is urgent.
+    pace: Option<Pace>,
+    /// No checkpoint starts before this monotonic time.
+    retry_at: Micros,
+    buffer: Vec<u8>,
+    /// Trees of closed views and replaced states, which are freed in steps.
+    remains: Vec<Remains>,
+}
+
+impl Checkpointer {
+    /// Checkpoints every `interval_bytes` of log, or after twice the last checkpoint's size if that
+    /// is larger.
+    pub(crate) fn new(interval_bytes: u64) -> Checkpointer {
+        let (phase, retry_at) = (Phase::Idle, Micros(0));
+        let (buffer, remains) = (Vec::new(), Vec::new());
+        Checkpointer {
+            interval_bytes,
+            phase,
+            wanted: false,
+            pressed: false,
+            is_next_last: false,
+            pace: None,
+            retry_at,
+            buffer,
+            remains,
+        }
+    }
+
+    /// Requests a checkpoint soon, regardless of the interval.
+    pub(crate) fn want(&mut self) {
+        self.wanted = true;
+    }
+
+    /// Sets whether a checkpoint is needed to free disk space.
+    pub(crate) fn press(&mut self, pressed: bool) {
+        self.pressed = pressed;
+    }
+
+    /// Prepares for shutdown: the next checkpoint is due sooner, and none is rate-limited.
+    pub(crate) fn want_last(&mut self) {
+        self.is_next_last = true;
+    }
+
+    /// Withdraws the request for a last checkpoint, because shutdown has begun.
+    pub(crate) fn forgo_last(&mut self) {
+        self.is_next_last = false;
+    }
+
+    /// Whether the checkpointer has work to do now.
+    pub(crate) fn is_busy<D: Disk>(&self, engine: &Engine<D>, now: Micros) -> bool {
+        self.streamable_bytes(engine, now) > 0 || !self.remains.is_empty()
+    }
+
+    fn is_waited_for(&self) -> bool {
+        self.wanted || self.pressed || self.is_next_last
+    }
+
+    /// The number of bytes that may be streamed in this turn.
+    fn streamable_bytes<D: Disk>(&self, engine: &Engine<D>, now: Micros) -> usize {
+        let is_ahead = |pace: Pace| pace.is_ahead(now, engine.log_bytes_since_checkpoint());
+        let rests = || !self.is_waited_for() && self.pace.is_some_and(is_ahead);
+        if !matches!(self.phase, Phase::Streaming) || rests() {
+            return 0;
+        }
+        engine.checkpoint_room(CheckpointOrigin::Local).min(TURN_BYTES_MAX)
+    }
+
+    /// The log size at which the next checkpoint is due. A checkpoint should cost less than the
+    /// replay that it saves.
+    fn due_bytes<D: Disk>(&self, engine: &Engine<D>) -> u64 {
+        let last_bytes = engine.checkpoints().first().map_or(0, |info| info.body_bytes);
+        if self.is_next_last {
+            (self.interval_bytes / LAST_INTERVAL_PART).max(last_bytes)
+        } else {
+            self.interval_bytes.max(last_bytes.saturating_mul(2))
+        }
+    }
+
+    /// Whether a checkpoint is due by log size, on request, or to free space.
+    pub(crate) fn is_due<D: Disk>(&self, engine: &Engine<D>, now: Micros) -> bool {
+        if now < self.retry_at {
+            return false;
+        }
+        let is_long = engine.log_bytes_since_checkpoint() >= self.due_bytes(engine);
+        (self.wanted || self.pressed || is_long) && matches!(self.phase, Phase::Idle)
+    }
+
+    /// Starts a checkpoint by opening a view of the state. `meta` is the state's position.
+    pub(crate) fn begin<D: Disk>(
+        &mut self,
+        engine: &mut Engine<D>,
+        state: &mut State,
+        meta: SnapshotMeta,
+        now: Micros,
+    ) {
+        assert!(matches!(self.phase, Phase::Idle));
+        assert_eq!(state.applied_index(), meta.last.index.0);
+        // This is cheap, because every turn already trims part of the compacted history.
+        state.trim(u64::MAX);
+        let bytes = state.view_bytes_estimate();
+        let began = (now, engine.log_bytes_since_checkpoint());
+        self.pace =
+            (!self.is_waited_for()).then(|| Pace::new(bytes, began, self.due_bytes(engine)));
+        self.wanted = false;
+        self.pressed = false;
+        self.is_next_last = false;
+        state.view_begin();
+        let slots = engine.value_slots(state.view_slots().to_vec());
+        self.phase = Phase::Viewing(meta, slots, bytes);
+    }
+
+    /// Aborts the running checkpoint, because the state is about to be replaced or quarantined.
+    pub(crate) fn cancel<D: Disk>(&mut self, engine: &mut Engine<D>, state: &mut State) {
+        match std::mem::take(&mut self.phase) {
+            Phase::Idle => {}
+            Phase::Viewing(..) => self.end_view(state),
+            Phase::Streaming => {
+                engine.checkpoint_abort(CheckpointOrigin::Local);
+                self.end_view(state);
+            }
+            Phase::Finishing => engine.checkpoint_abort(CheckpointOrigin::Local),
+        }
+    }
+
+    fn end_view(&mut self, state: &mut State) {
+        self.remains.extend(state.view_end());
+    }
+
+    /// Schedules a replaced state to be freed in steps.
+    pub(crate) fn bury(&mut self, state: State) {
+        self.remains.extend(state.dismantle());
+    }
+
+    /// Schedules the tree nodes left by a large delete to be freed in steps.
+    pub(crate) fn bury_remains(&mut self, remains: Option<Remains>) {
+        self.remains.extend(remains);
+    }
+
+    /// Frees a few of the tree nodes that are scheduled to be dropped.
+    pub(crate) fn sweep(&mut self) {
+        if let Some(remains) = self.remains.last_mut()
+            && remains.work(TURN_NODES_MAX)
+        {
+            self.remains.pop();
+        }
+    }
+
+    /// Whether [`Checkpointer::work`] needs the state now.
+    pub(crate) fn is_active<D: Disk>(&self, engine: &Engine<D>, now: Micros) -> bool {
+        matches!(self.phase, Phase::Viewing(..)) || self.streamable_bytes(engine, now) > 0
+    }
+
+    /// Does one turn's share of the running checkpoint.
+    pub(crate) fn work<D: Disk>(
+        &mut self,
+        engine: &mut Engine<D>,
+        state: &mut State,
+        now: Micros,
+    ) -> Streamed {
+        self.open_file(engine, state, now);
+        self.stream(engine, state, now)
+    }
+
+    /// Opens the checkpoint file once the view's index is durable.
+    fn open_file<D: Disk>(&mut self, engine: &mut Engine<D>, state: &mut State, now: Micros) {
+        let Phase::Viewing(meta, slots, bytes) = &self.phase else { return };
+        if engine.durable().0.index < meta.last.index.0 {
+            return;
+        }
+        let at = Position { index: meta.last.index.0, term: meta.last.term.0 };
+        let (announced, slots) = (*bytes, slots.clone());
+        if let Err(error) = engine.checkpoint_begin(at, CheckpointOrigin::Local, announced, slots) {
+            tracing::warn!(%error, "checkpoint postponed");
+            self.failed(state, now);
+            return;
+        }
+        tracing::info!(index = at.index, bytes = announced, "checkpoint started");
+        let mut head = Vec::new();
+        encode_head(meta, &mut head);
+        engine.checkpoint_push(CheckpointOrigin::Local, &head);
+        self.phase = Phase::Streaming;
+    }
+
+    /// Streams as many bytes as the engine and the rate limiter allow.
+    fn stream<D: Disk>(
+        &mut self,
+        engine: &mut Engine<D>,
+        state: &mut State,
+        now: Micros,
+    ) -> Streamed {
+        let room = self.streamable_bytes(engine, now);
+        if room == 0 {
+            return Streamed::Sound;
+        }
+        self.buffer.clear();
+        let progress = state.view_next(room, &mut self.buffer);
+        engine.checkpoint_push(CheckpointOrigin::Local, &self.buffer);
+        self.remains.extend(state.view_remains());
+        if let Some(pace) = &mut self.pace {
+            pace.streamed(self.buffer.len());
+        }
+        if progress == ViewProgress::Done {
+            if !state.view_is_sound() {
+                return Streamed::Rotten;
+            }
+            engine.checkpoint_finish(CheckpointOrigin::Local);
+            self.end_view(state);
+            self.buffer = Vec::new();
+            self.phase = Phase::Finishing;
+        }
+        Streamed::Sound
+    }
+
+    /// Records that the checkpoint is durable.
+    pub(crate) fn done(&mut self) {
+        self.phase = Phase::Idle;
+    }
+
+    /// Records that the checkpoint failed, and starts the backoff.
+    pub(crate) fn failed(&mut self, state: &mut State, now: Micros) {
+        self.retry_at = Micros(now.0 + RETRY_US);
+        if matches!(self.phase, Phase::Viewing(..) | Phase::Streaming) {
+            self.end_view(state);
+        }
+        self.phase = Phase::Idle;
+    }
+}
+
+impl<D: Disk, O: Outbox> Replica<D, O> {
+    pub(crate) fn work_on_checkpoint(&mut self) {
+        if self.is_checkpoint_due() {
+            let membership = self.raft.membership_at(self.applied.index).cloned();
+            let membership = membership.expect("the log has the membership of the applied index");
+            let meta = SnapshotMeta { last: self.applied, membership };
+            self.checkpointer.begin(&mut self.engine, &mut self.state.write(), meta, self.now);
+            self.tally.checkpoint_begins(self.now);
+        }
+        self.checkpointer.sweep();
+        if self.checkpointer.is_active(&self.engine, self.now) {
+            let Replica { checkpointer, engine, state, now, .. } = self;
+            if checkpointer.work(engine, &mut state.write(), *now) == Streamed::Rotten {
+                self.quarantine(Finding::Rotten);
+            }
+        }
+    }
+
+    /// Whether a checkpoint is running, or the last one before shutdown is about to start.
+    pub(crate) fn has_checkpoint_to_finish(&self) -> bool {
+        let Checkpointer { phase, is_next_last, .. } = &self.checkpointer;
+        let is_next = *is_next_last && self.is_checkpoint_due();
+        (is_next || !matches!(phase, Phase::Idle)) && !self.engine.is_stuck()
+    }
+
+    /// Whether a checkpoint is due and nothing prevents it.
+    fn is_checkpoint_due(&self) -> bool {
+        !self.is_receiving()
+            && !self.is_quarantined()
+            && (!self.is_replaying() || self.engine.room() != Room::Plenty)
+            && self.checkpointer.is_due(&self.engine, self.now)
+            && self.applied.index.0 > self.newest_checkpoint()
+            && !self.state.read().is_within_entry()
+    }
+
+    pub(crate) fn handle_checkpoint(&mut self) {
+        if let [_, .., oldest] = self.engine.checkpoints() {
+            self.values.kept_from(oldest.at.index);
+        }
+        self.checkpointer.done();
+        self.tally.checkpoint_is_durable(self.now);
+        self.offer_waiting_snapshots();
+    }
+
+    /// The index of the newest checkpoint; 0 without one.
+    pub(crate) fn newest_checkpoint(&self) -> u64 {
+        self.engine.checkpoints().first().map_or(0, |info| info.at.index)
+    }
+}
+
+/// Appends the header of a checkpoint body: a u32 length, then the position and the membership.
+pub(crate) fn encode_head(meta: &SnapshotMeta, out: &mut Vec<u8>) {
+    let mut encoded = Vec::new();
+    encode_snapshot_meta(meta, &mut encoded);
+    out.extend_from_slice(&length_u32(encoded.len()).to_le_bytes());
+    out.extend_from_slice(&encoded);
+}

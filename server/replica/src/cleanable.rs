@@ -1,0 +1,96 @@
+//! Adapts the state to the engine's garbage collector.
+
+use engine::disk::Disk;
+use engine::tree::Hint;
+use engine::{Location, StoredValue, ValueIndex};
+use raft::Kind;
+use state::{EntryReader, INLINE_BYTES_MAX, NewItem, State};
+
+use crate::peer_message::kind_of;
+use crate::{Outbox, Replica};
+
+/// Lets [`engine::Engine::clean`] find and relocate the live values of a state.
+#[expect(missing_debug_implementations, reason = "a state is too large to print")]
+pub struct Cleanable<'a>(pub &'a mut State);
+
+impl ValueIndex for Cleanable<'_> {
+    /// Values of old revisions are not moved: their slot is freed once they are compacted.
+    fn live_bytes(&self, slot: u32) -> u64 {
+        self.0.live_bytes(slot)
+    }
+
+    fn values_of<'a>(&self, kind: u8, payload: &'a [u8], show: &mut dyn FnMut(StoredValue<'a>)) {
+        if kind_of(kind) != Some(Kind::Normal) {
+            return;
+        }
+        // The entry was applied, so it is known to decode.
+        let Ok(entry) = EntryReader::open(payload) else { return };
+        for item in entry.commands().flat_map(|decoded| decoded.new_items()) {
+            let NewItem { key, value, value_checksum: checksum, key_offset: start } = item;
+            if value.len() > INLINE_BYTES_MAX {
+                show(StoredValue { start, key, value, checksum });
+            }
+        }
+    }
+
+    fn is_live(&self, key: &[u8], at: Location, checksum: u32) -> bool {
+        self.0.lies_at(key, at, checksum)
+    }
+
+    fn retain_live(&self, place: Location, values: &mut Vec<StoredValue<'_>>) {
+        let mut hints = self.0.warm(values.len(), values.iter().map(|value| value.key)).into_iter();
+        values.retain(|value| {
+            let key = (value.key, hints.next().unwrap_or(Hint::NONE));
+            self.0.lies_at_hinted(key, place.plus(value.start), value.checksum)
+        });
+    }
+
+    fn relocate(&mut self, key: &[u8], from: Location, to: Location, checksum: u32) {
+        self.0.relocate(key, from, to, checksum);
+    }
+}
+
+impl<D: Disk, O: Outbox> Replica<D, O> {
+    /// Runs a step of the garbage collector, if it has work.
+    pub(crate) fn clean(&mut self) {
+        if !self.is_replaying() && self.engine.cleans(self.now.0) {
+            self.engine.clean(&mut Cleanable(&mut self.state.write()));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::BytesMut;
+    use state::{CommandRef, EntryBuilder, Loaded, Origin, encode_command_ref};
+
+    use super::*;
+    use crate::peer_message::kind_code;
+
+    /// With 50,000 keys or more, the index lookups are batched.
+    #[test]
+    fn of_the_values_of_an_entry_in_a_large_index_those_are_live_that_nothing_has_replaced() {
+        let (mut state, mut entries) = (State::new(), Vec::new());
+        for (slot, step) in [(1, 1), (2, 3)] {
+            let mut entry = EntryBuilder::new();
+            entry.begin(0);
+            for number in (0..50_000).step_by(step) {
+                let (key, mut command) = (format!("{number:05}"), BytesMut::new());
+                let put = CommandRef::Put { key: key.as_bytes(), value: &[7; 65] };
+                encode_command_ref(Origin::NONE, &put, &mut command);
+                entry.push(&command);
+            }
+            let (payload, place) = (entry.finish(), Location::new(slot, 0));
+            state.apply(slot.into(), &payload, place, &Loaded::new(), &mut Vec::new()).unwrap();
+            entries.push((payload, place));
+        }
+        let (index, (payload, place), mut values) =
+            (Cleanable(&mut state), &entries[0], Vec::new());
+        index.values_of(kind_code(Kind::Normal), payload, &mut |value| values.push(value));
+        index.retain_live(*place, &mut values);
+        let kept = (0..50_000)
+            .filter(|number| number % 3 != 0)
+            .map(|number| format!("{number:05}").into_bytes());
+        assert!(values.iter().map(|value| value.key.to_vec()).eq(kept));
+    }
+}

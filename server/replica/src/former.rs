@@ -1,0 +1,107 @@
+//! Remembers the locations of compared values after they are overwritten, for lagging peers.
+//!
+//! A peer that cannot read a value that an entry compares requests it by key and revision. This
+//! node may already have applied that entry and overwritten the key. The old value is still on
+//! disk, because the older retained checkpoint or the log after it references its slot. Its
+//! location is therefore kept until that checkpoint covers the entry too.
+//!
+//! Invariant: the slot of a recorded location has not been reused.
+
+use std::collections::VecDeque;
+
+use engine::{Location, Wanted};
+
+/// Maximum number of recorded locations (5 MiB). The oldest are evicted first.
+const COUNT_MAX: usize = 1 << 17;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct Place {
+    /// Index of the entry that compared the value.
+    index: u64,
+    /// The revision that wrote the value.
+    revision: u64,
+    location: Location,
+    /// Distinguishes keys that the same revision wrote.
+    key_checksum: u32,
+    value_bytes: u32,
+    checksum: u32,
+}
+
+/// The locations of compared values, ordered by entry index.
+#[derive(Debug, Default)]
+pub(crate) struct Former {
+    places: VecDeque<Place>,
+}
+
+impl Former {
+    /// Records that the entry at `index`, which is being applied, compares the value written at
+    /// `revision`.
+    pub(crate) fn note(&mut self, index: u64, revision: u64, wanted: &Wanted) {
+        if self.places.len() == COUNT_MAX {
+            self.places.pop_front();
+        }
+        let &Wanted { location, ref key, value_bytes, checksum } = wanted;
+        let key_checksum = crc32fast::hash(key);
+        self.places.push_back(Place {
+            index,
+            revision,
+            location,
+            key_checksum,
+            value_bytes,
+            checksum,
+        });
+    }
+
+    /// Returns the read request for the value of `key` at `revision`, if an entry compared it.
+    pub(crate) fn find(&self, key: &[u8], revision: u64) -> Option<Wanted> {
+        let key_checksum = crc32fast::hash(key);
+        let is_it =
+            |place: &&Place| (place.revision, place.key_checksum) == (revision, key_checksum);
+        let &Place { location, value_bytes, checksum, .. } =
+            self.places.iter().rev().find(is_it)?;
+        let key = bytes::Bytes::copy_from_slice(key);
+        Some(Wanted { location, key, value_bytes, checksum })
+    }
+
+    /// Forgets the values compared by entries up to `index`. Every retained checkpoint covers those
+    /// entries, so the slots may be reused.
+    pub(crate) fn forget_upto(&mut self, index: u64) {
+        let kept_from = self.places.partition_point(|place| place.index <= index);
+        self.places.drain(..kept_from);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+
+    fn wanted(key: &'static [u8], at: u64) -> Wanted {
+        let (location, key) = (Location::new(1, at), Bytes::from_static(key));
+        Wanted { location, key, value_bytes: 100, checksum: 7 }
+    }
+
+    #[test]
+    fn place_is_found_by_key_and_revision_until_every_checkpoint_is_past_its_entry() {
+        let mut former = Former::default();
+        former.note(10, 5, &wanted(b"a", 4096));
+        former.note(10, 5, &wanted(b"b", 8192));
+        former.note(12, 6, &wanted(b"a", 12288));
+        assert_eq!(former.find(b"b", 5), Some(wanted(b"b", 8192)));
+        assert_eq!((former.find(b"b", 6), former.find(b"c", 5)), (None, None));
+        former.forget_upto(11);
+        assert_eq!(former.find(b"a", 5), None);
+        assert_eq!(former.find(b"a", 6), Some(wanted(b"a", 12288)));
+    }
+
+    #[test]
+    fn the_oldest_places_go_when_there_are_too_many() {
+        let mut former = Former::default();
+        for index in 0..=COUNT_MAX as u64 {
+            former.note(index, index, &wanted(b"a", 4096));
+        }
+        assert_eq!((former.find(b"a", 0), former.places.len()), (None, COUNT_MAX));
+        assert!(former.find(b"a", 1).is_some());
+    }
+}

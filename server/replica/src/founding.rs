@@ -1,0 +1,771 @@
+//! Cluster bootstrap and peer admission, decided without I/O from the hello messages that nodes
+//! exchange.
+//!
+//! A node that is not yet a member collects the (ID, incarnation) of every configured peer. Once
+//! all peers have replied that they are not members either, the sorted list becomes the initial
+//! membership. A peer that is already a member replies with its membership, and a node that finds
+//! itself in that membership adopts it. A node started with `--join` never bootstraps a cluster: it
+//! waits until a membership includes it.
+//!
+//! Two members are both checked against the newer of their two memberships. A node that is absent
+//! from it under its current incarnation was removed or lost its disk, and must not vote again
+//! (P26). The exception is a node that was admitted after that membership. The exception is safe
+//! even if the peer does not know the new node or confuses it with the previous holder of its ID: a
+//! newly admitted node starts in recovery, and counts toward no quorum until it receives a barrier
+//! entry from its leader (docs/internals/raft.md, section 9).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use raft::{DoubtId, LogIndex, NodeId};
+use state::mutant::{self, Mutant};
+use thiserror::Error;
+
+use crate::Nodes;
+use crate::identity::{Charter, ClusterId, Founding, Member};
+use crate::peer_message::Hello;
+use crate::roster::{Card, Roster};
+
+/// Maximum number of nodes that are tracked as waiting to join.
+const JOINING_MAX: usize = 32;
+
+/// The outcome of a peer's hello.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Heard {
+    /// Both nodes are members of the same cluster and may exchange messages.
+    Linked,
+    /// At least one of the two nodes is not a member yet. Close the link and retry later.
+    Later,
+    /// This node has become a member. Persist the record, then call [`Founder::chartered`].
+    Found(Charter),
+}
+
+/// Which nodes a member dials in addition to the members with a larger ID.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Search {
+    /// No other nodes, because this node follows a leader.
+    Nobody,
+    /// All members, because a leader must also reach members that have lost its address.
+    Members,
+    /// All known nodes, because this node has had no leader for a while and may have missed a
+    /// membership change.
+    Everybody,
+}
+
+/// Why a peer handshake is rejected.
+#[derive(Clone, PartialEq, Eq, Debug, Error)]
+#[non_exhaustive]
+pub enum Refusal {
+    /// The caller dialed the wrong address.
+    #[error("expected node {wanted} at this address, but found node {here}; check --peers")]
+    WrongAddress {
+        /// The node that the caller expected.
+        wanted: NodeId,
+        /// The node at this address.
+        here: NodeId,
+    },
+    /// The caller has the same ID as this node.
+    #[error("duplicate node ID {id}; give each node a unique --id")]
+    Namesake {
+        /// The duplicate ID.
+        id: NodeId,
+    },
+    /// The caller is neither a member nor a configured peer.
+    #[error(
+        "node {id} is not a member of the cluster of node {here}; check --peers on both, or start it with --join"
+    )]
+    NotListed {
+        /// The calling node.
+        id: NodeId,
+        /// The rejecting node.
+        here: NodeId,
+    },
+    /// The two nodes belong to different clusters.
+    #[error(
+        "node {id} belongs to cluster {theirs}, but node {here} belongs to cluster {ours}: one of \
+         them has another cluster's data directory or a wrong --peers"
+    )]
+    WrongCluster {
+        /// The remote node.
+        id: NodeId,
+        /// The remote node's cluster.
+        theirs: ClusterId,
+        /// The rejecting node.
+        here: NodeId,
+        /// The rejecting node's cluster.
+        ours: ClusterId,
+    },
+    /// A member restarted with an empty data directory, or was replaced. Fatal for that member.
+    #[error(
+        "node {id} is a member with a different data directory: its directory was wiped or \
+         replaced, so it must not vote again; start it with --join and run `holdfast member \
+         replace {id}`"
+    )]
+    Wiped {
+        /// The wiped member.
+        id: NodeId,
+    },
+    /// A node was removed from the cluster. Fatal for that node.
+    #[error(
+        "node {id} has been removed from the cluster; to add it again, start it with --join and \
+         an empty --data, and run `holdfast member add {id}`"
+    )]
+    Removed {
+        /// The removed node.
+        id: NodeId,
+    },
+    /// A peer's cluster was bootstrapped without this node. Fatal for this node.
+    #[error(
+        "the cluster of node {peer} was bootstrapped without node {id}; check --peers, or start \
+         node {id} with --join and run `holdfast member add {id}`"
+    )]
+    FoundedWithoutUs {
+        /// The peer that is a member of that cluster.
+        peer: NodeId,
+        /// This node.
+        id: NodeId,
+    },
+}
+
+impl Refusal {
+    /// Whether `node` must exit, as opposed to only closing the link.
+    pub fn is_fatal_for(&self, node: NodeId) -> bool {
+        match self {
+            Refusal::Wiped { id }
+            | Refusal::Removed { id }
+            | Refusal::FoundedWithoutUs { id, .. } => *id == node,
+            Refusal::WrongAddress { .. }
+            | Refusal::Namesake { .. }
+            | Refusal::NotListed { .. }
+            | Refusal::WrongCluster { .. } => false,
+        }
+    }
+}
+
+/// A member's view of its cluster, as sent in a hello.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Known {
+    /// The initial membership, which identifies the cluster.
+    pub founding: Founding,
+    /// Index of the membership entry that admitted the sender; 0 for initial members.
+    pub admitted: LogIndex,
+    /// Index of the newest committed membership entry that the sender knows.
+    pub index: LogIndex,
+    /// The members as of `index`.
+    pub roster: Roster,
+}
+
+/// The local node's identity and peer configuration.
+#[derive(Clone, Debug)]
+pub struct Part {
+    /// This node's ID and incarnation.
+    pub me: Member,
+    /// The peer address that this node advertises.
+    pub address: String,
+    /// The configured peers and their addresses.
+    pub listed: BTreeMap<NodeId, String>,
+    /// Whether this node joins an existing cluster instead of bootstrapping one.
+    pub joins: bool,
+}
+
+/// Bootstraps the cluster, and decides which peers this node dials and accepts.
+#[derive(Clone, Debug)]
+pub struct Founder {
+    part: Part,
+    /// Incarnations of the configured peers that are not members yet either.
+    heard: BTreeMap<NodeId, u128>,
+    known: Option<Known>,
+    /// The newest membership in this node's log, committed or not. Supplies peer addresses.
+    in_force: Roster,
+    /// The view of the peer that reported this node's admission. Needed because a new member's log
+    /// is empty until the leader replicates to it.
+    told: Option<Known>,
+    /// The address at which each peer was last reached.
+    reached: BTreeMap<NodeId, String>,
+    /// Nodes that are waiting to join.
+    joining: BTreeMap<NodeId, Card>,
+}
+
+impl Founder {
+    /// Creates the gate. `charter` is the persisted membership record, if this node has one.
+    pub fn new(part: Part, charter: Option<&Charter>) -> Founder {
+        let mut founder = Founder {
+            part,
+            heard: BTreeMap::new(),
+            known: None,
+            in_force: Roster::default(),
+            told: None,
+            reached: BTreeMap::new(),
+            joining: BTreeMap::new(),
+        };
+        if let Some(charter) = charter {
+            founder.chartered(charter);
+        }
+        founder
+    }
+
+    /// This node's ID and incarnation.
+    pub fn me(&self) -> Member {
+        self.part.me
+    }
+
+    /// This node's view of the cluster, or `None` if it is not a member yet.
+    pub fn known(&self) -> Option<&Known> {
+        self.known.as_ref()
+    }
+
+    /// The configured peers that have not replied yet.
+    pub fn missing(&self) -> Vec<NodeId> {
+        self.others().map(|(id, _)| *id).filter(|id| !self.heard.contains_key(id)).collect()
+    }
+
+    /// Whether this node is still waiting to be added to a cluster.
+    pub fn joins(&self) -> bool {
+        self.part.joins && self.known.is_none()
+    }
+
+    /// The record of node `id`, if it has connected and is waiting to join.
+    pub fn joining(&self, id: NodeId) -> Option<&Card> {
+        self.joining.get(&id)
+    }
+
+    /// The most likely address of a member: the first of [`Founder::addresses`].
+    pub fn address(&self, id: NodeId) -> Option<&str> {
+        self.known_addresses(id).next()
+    }
+
+    /// All known addresses of a member, in order: where it was last reached, its address in the
+    /// membership, and its configured address. A member that has moved may have only the last.
+    pub fn addresses(&self, id: NodeId) -> Vec<String> {
+        let mut addresses: Vec<String> = Vec::new();
+        for address in self.known_addresses(id) {
+            if !addresses.iter().any(|known| known == address) {
+                addresses.push(address.to_owned());
+            }
+        }
+        addresses
+    }
+
+    fn known_addresses(&self, id: NodeId) -> impl Iterator<Item = &str> {
+        let reached = self.reached.get(&id).map(String::as_str);
+        let listed = self.part.listed.get(&id).map(String::as_str);
+        reached.into_iter().chain(self.address_of_member(id)).chain(listed)
+    }
+
+    fn address_of_member(&self, id: NodeId) -> Option<&str> {
+        let known = self.known.as_ref().map(|known| &known.roster);
+        let cards =
+            [Some(&self.in_force), known].into_iter().flatten().filter_map(|of| of.card(id));
+        // Initial members have an empty address in the membership.
+        let mut addresses = cards.map(|card| card.address.as_str()).filter(|at| !at.is_empty());
+        addresses.next()
+    }
+
+    /// Records that a member was reached at `address`. If the membership has a different address,
+    /// returns that address the first time.
+    pub fn reached(&mut self, id: NodeId, address: &str) -> Option<String> {
+        let before = self.reached.insert(id, address.to_owned());
+        let elsewhere = self.address_of_member(id).filter(|of_member| *of_member != address)?;
+        (before.as_deref() != Some(address)).then(|| elsewhere.to_owned())
+    }
+
+    /// The addresses of all known nodes, and the nodes that are waiting to join.
+    pub fn nodes(&self) -> Nodes {
+        let known = self.known.iter().flat_map(|known| known.roster.cards());
+        let ids = known.map(|card| card.member.id).chain(self.part.listed.keys().copied());
+        let mut addresses: BTreeMap<NodeId, String> =
+            ids.filter_map(|id| self.address(id).map(|address| (id, address.to_owned()))).collect();
+        addresses.insert(self.part.me.id, self.part.address.clone());
+        Nodes { addresses, joining: self.joining.values().cloned().collect() }
+    }
+
+    /// The nodes that this node dials.
+    ///
+    /// Of two members, the one with the smaller ID dials. A joining node dials every node it knows,
+    /// since none of them knows it. `search` adds nodes with smaller IDs unless they are already
+    /// linked: two nodes that dialed each other would replace each other's links forever.
+    pub fn dials(&self, search: Search, is_linked: impl Fn(NodeId) -> bool) -> Vec<NodeId> {
+        let me = self.part.me.id;
+        let asks_all = search == Search::Everybody || self.joins();
+        let looks = asks_all || search == Search::Members;
+        let known = self.known.iter().flat_map(|known| known.roster.cards());
+        let cards = known.chain(self.in_force.cards()).map(|card| card.member.id);
+        let listed = self.part.listed.keys().copied();
+        let listed = listed.filter(|_| asks_all || self.known.is_none());
+        let all: BTreeSet<NodeId> = cards.chain(listed).collect();
+        let is_ours = |id: &NodeId| *id > me || (looks && *id != me && !is_linked(*id));
+        all.into_iter().filter(is_ours).collect()
+    }
+
+    /// Returns the membership record for a single-node cluster, if no peers are configured.
+    pub fn alone(&self) -> Option<Charter> {
+        if self.known.is_some() || self.part.joins || self.others().next().is_some() {
+            return None;
+        }
+        self.complete()
+    }
+
+    /// Records that the membership record is durable. From now on, hellos announce this node as a
+    /// member.
+    pub fn chartered(&mut self, charter: &Charter) {
+        let (founding, admitted) = (charter.founding.clone(), charter.admitted);
+        let roster = Roster::of_founders(&founding);
+        let index = LogIndex(0);
+        self.known.get_or_insert(Known { founding, admitted, index, roster });
+        if let Some(told) = self.told.take().filter(|told| told.founding == charter.founding) {
+            self.learn(told.index, &told.roster);
+        }
+    }
+
+    /// Updates the view from this node's log. `roster` is the newest committed membership, from the
+    /// entry at `index`; `in_force` is the newest membership, committed or not.
+    pub fn members(&mut self, index: LogIndex, roster: &Roster, in_force: Roster) {
+        self.in_force = in_force;
+        self.learn(index, roster);
+    }
+
+    /// Adopts a committed membership, unless a newer one is already known.
+    fn learn(&mut self, index: LogIndex, roster: &Roster) {
+        let known = self.known.as_mut().filter(|known| known.index <= index);
+        if let Some(known) = known {
+            let is_news = index > known.index;
+            (known.index, known.roster) = (index, roster.clone());
+            // A waiting node that only shares a member's ID is dropped too; it will dial again.
+            self.joining.retain(|id, _| !is_news || known.roster.card(*id).is_none());
+        }
+    }
+
+    /// Builds the hello that this node sends to `to`.
+    pub fn hello(&self, to: NodeId, advertise: &str) -> Hello {
+        Hello {
+            from: self.part.me,
+            to,
+            advertise: advertise.to_owned(),
+            address: self.part.address.clone(),
+            joins: self.joins(),
+            known: self.known.clone(),
+        }
+    }
+
+    /// Validates a peer's hello and updates the view of the cluster.
+    pub fn hear(&mut self, hello: &Hello) -> Result<Heard, Refusal> {
+        let here = self.part.me.id;
+        if hello.to != here {
+            return Err(Refusal::WrongAddress { wanted: hello.to, here });
+        }
+        if hello.from.id == here {
+            return Err(Refusal::Namesake { id: here });
+        }
+        match (&self.known, &hello.known) {
+            (Some(ours), Some(theirs)) => {
+                judge((ours, self.part.me), (theirs, hello.from))?;
+                self.learn(theirs.index, &theirs.roster);
+                if self.part.listed.get(&hello.from.id) == Some(&hello.address) {
+                    // Configuration and peer agree on the address.
+                    self.reached.insert(hello.from.id, hello.address.clone());
+                }
+                Ok(Heard::Linked)
+            }
+            (Some(ours), None) => {
+                let standing = standing(ours, hello.from, None);
+                self.keep_waiting(hello, standing)
+            }
+            (None, Some(theirs)) => {
+                // The cluster's leader may not be among the configured peers.
+                self.in_force = theirs.roster.clone();
+                let heard = self.adopt(theirs, hello.from);
+                if matches!(heard, Ok(Heard::Found(_))) {
+                    self.told = Some(theirs.clone());
+                }
+                heard
+            }
+            (None, None) if hello.joins => Ok(Heard::Later),
+            (None, None) => self.collect(hello.from),
+        }
+    }
+
+    /// Handles the hello of a non-member: an initial member that has not learned of the bootstrap
+    /// yet, or a node that wants to join.
+    fn keep_waiting(
+        &mut self,
+        hello: &Hello,
+        standing: Result<(), Refusal>,
+    ) -> Result<Heard, Refusal> {
+        let Member { id, .. } = hello.from;
+        match standing {
+            Ok(()) => Ok(Heard::Later), // Our hello tells the peer that it is a member.
+            Err(_) if hello.joins => {
+                if self.joining.len() >= JOINING_MAX && !self.joining.contains_key(&id) {
+                    return Ok(Heard::Later);
+                }
+                let (member, address) = (hello.from, hello.address.clone());
+                self.joining.insert(id, Card { member, address, becomes_voter: true });
+                Ok(Heard::Later)
+            }
+            Err(Refusal::Removed { .. }) => Err(Refusal::NotListed { id, here: self.part.me.id }),
+            Err(refusal) => Err(refusal),
+        }
+    }
+
+    fn adopt(&self, theirs: &Known, peer: Member) -> Result<Heard, Refusal> {
+        let me = self.part.me;
+        match standing(theirs, me, None) {
+            Ok(()) => {
+                let is_founder = theirs.founding.incarnation_of(me.id) == Some(me.incarnation);
+                let admitted = if is_founder { LogIndex(0) } else { theirs.index };
+                let founding = theirs.founding.clone();
+                let doubt = (!is_founder).then(|| doubt_of(me));
+                Ok(Heard::Found(Charter { founding, admitted, doubt, is_guarded: true }))
+            }
+            Err(_) if self.part.joins => Ok(Heard::Later),
+            Err(Refusal::Removed { id }) => Err(Refusal::FoundedWithoutUs { peer: peer.id, id }),
+            Err(refusal) => Err(refusal),
+        }
+    }
+
+    fn collect(&mut self, peer: Member) -> Result<Heard, Refusal> {
+        if self.part.joins {
+            return Ok(Heard::Later);
+        }
+        if !self.part.listed.contains_key(&peer.id) {
+            return Err(Refusal::NotListed { id: peer.id, here: self.part.me.id });
+        }
+        // Keep the latest incarnation: a peer may be wiped and restarted before the bootstrap
+        // completes.
+        self.heard.insert(peer.id, peer.incarnation);
+        Ok(self.complete().map_or(Heard::Later, Heard::Found))
+    }
+
+    fn complete(&self) -> Option<Charter> {
+        if self.heard.len() < self.others().count() {
+            return None;
+        }
+        let heard = self.heard.iter();
+        let others = heard.map(|(id, incarnation)| Member { id: *id, incarnation: *incarnation });
+        let members = others.chain([self.part.me]).collect();
+        Founding::new(members).ok().map(Charter::of_founder)
+    }
+
+    fn others(&self) -> impl Iterator<Item = (&NodeId, &String)> {
+        self.part.listed.iter().filter(|(id, _)| **id != self.part.me.id)
+    }
+}
+
+/// The recovery ID of a newly admitted node. The node starts in recovery because peers that have
+/// not seen its admission may confuse it with the previous holder of its ID, and rely on that
+/// node's votes and acknowledgements.
+fn doubt_of(me: Member) -> DoubtId {
+    let half = u64::try_from(me.incarnation >> 64).expect("the upper half of a u128 fits in a u64");
+    DoubtId(half | 1)
+}
+
+/// Checks two members against the newer of their two memberships.
+fn judge((ours, me): (&Known, Member), (theirs, peer): (&Known, Member)) -> Result<(), Refusal> {
+    if ours.founding != theirs.founding {
+        return Err(Refusal::WrongCluster {
+            id: peer.id,
+            theirs: theirs.founding.cluster_id(),
+            here: me.id,
+            ours: ours.founding.cluster_id(),
+        });
+    }
+    let newest = if theirs.index > ours.index { theirs } else { ours };
+    standing(newest, peer, Some(theirs.admitted))?;
+    standing(newest, me, Some(ours.admitted))
+}
+
+/// Checks that `member` is in the membership of `known`, or was `admitted` after it.
+fn standing(known: &Known, member: Member, admitted: Option<LogIndex>) -> Result<(), Refusal> {
+    let is_news = admitted.is_some_and(|admitted| admitted > known.index);
+    match known.roster.card(member.id) {
+        Some(card) if card.member == member || mutant::is(Mutant::WipedAccepted) => Ok(()),
+        _ if is_news => Ok(()),
+        Some(_) => Err(Refusal::Wiped { id: member.id }),
+        None => Err(Refusal::Removed { id: member.id }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn nobody(_: NodeId) -> bool {
+        false
+    }
+
+    fn member(id: u64) -> Member {
+        Member { id: NodeId(id), incarnation: u128::from(id) * 100 }
+    }
+
+    fn part(me: Member, listed: impl IntoIterator<Item = u64>, joins: bool) -> Part {
+        let listed = listed.into_iter().map(|id| (NodeId(id), format!("n{id}:1"))).collect();
+        Part { me, address: format!("n{}:1", me.id), listed, joins }
+    }
+
+    fn founder(id: u64) -> Founder {
+        Founder::new(part(member(id), 1..=3, false), None)
+    }
+
+    fn joiner(me: Member) -> Founder {
+        Founder::new(part(me, [1, 2], true), None)
+    }
+
+    fn card(id: u64) -> Card {
+        Card { member: member(id), address: format!("n{id}:1"), becomes_voter: true }
+    }
+
+    fn hear(founder: &mut Founder, other: &Founder) -> Result<Heard, Refusal> {
+        let to = founder.me().id;
+        founder.hear(&other.hello(to, ""))
+    }
+
+    fn found(founder: &mut Founder, others: &[&Founder]) -> Charter {
+        let last = others.iter().map(|other| hear(founder, other).unwrap()).last();
+        let Some(Heard::Found(charter)) = last else { panic!("not bootstrapped: {last:?}") };
+        founder.chartered(&charter);
+        charter
+    }
+
+    /// Returns three nodes that have bootstrapped a cluster.
+    fn cluster() -> [Founder; 3] {
+        let mut all = [founder(1), founder(2), founder(3)];
+        let fresh = all.clone();
+        for founder in &mut all {
+            let me = founder.me().id;
+            let others: Vec<&Founder> = fresh.iter().filter(|other| other.me().id != me).collect();
+            found(founder, &others);
+        }
+        all
+    }
+
+    #[test]
+    fn all_three_found_the_same_cluster_once_each_has_heard_the_others() {
+        let (mut a, mut b, mut c) = (founder(1), founder(2), founder(3));
+        assert_eq!(hear(&mut a, &b), Ok(Heard::Later));
+        assert_eq!(a.missing(), [NodeId(3)]);
+        let first = found(&mut a, &[&c]);
+        let second = found(&mut b, &[&a]);
+        let third = found(&mut c, &[&a]);
+        assert!(first == second && second == third);
+        assert_eq!(hear(&mut a, &b), Ok(Heard::Linked));
+    }
+
+    #[test]
+    fn node_that_lost_its_disk_is_told_that_it_was_wiped() {
+        let [mut a, ..] = cluster();
+        let fresh = Member { id: NodeId(2), incarnation: 7 };
+        let mut wiped = Founder::new(part(fresh, 1..=3, false), None);
+        let refusal = hear(&mut wiped, &a).unwrap_err();
+        assert_eq!(refusal, Refusal::Wiped { id: NodeId(2) });
+        assert!(refusal.is_fatal_for(NodeId(2)));
+        assert_eq!(hear(&mut a, &wiped), Err(Refusal::Wiped { id: NodeId(2) }));
+    }
+
+    #[test]
+    fn unfounded_peer_that_restarts_empty_is_founded_with_its_last_incarnation() {
+        let (mut a, b, c) = (founder(1), founder(2), founder(3));
+        assert_eq!(hear(&mut a, &b), Ok(Heard::Later));
+        let restarted = Member { id: NodeId(2), incarnation: 8 };
+        let b2 = Founder::new(part(restarted, 1..=3, false), None);
+        assert_eq!(hear(&mut a, &b2), Ok(Heard::Later));
+        let charter = found(&mut a, &[&c]);
+        assert_eq!(charter.founding.incarnation_of(NodeId(2)), Some(8));
+    }
+
+    #[test]
+    fn node_of_another_cluster_is_refused_by_name() {
+        let mut a = Founder::new(part(member(1), [1, 2], false), None);
+        let mut b = founder(2);
+        found(&mut a, &[&b.clone()]);
+        found(&mut b, &[&founder(1), &founder(3)]);
+        let refusal = hear(&mut a, &b).unwrap_err();
+        assert!(matches!(refusal, Refusal::WrongCluster { .. }), "{refusal}");
+    }
+
+    #[test]
+    fn wrong_address_and_unlisted_caller_are_refused() {
+        let (mut a, b) = (founder(1), founder(2));
+        let lost = a.hear(&b.hello(NodeId(3), ""));
+        assert!(matches!(lost, Err(Refusal::WrongAddress { .. })));
+        let stranger = Founder::new(part(member(9), [1], false), None);
+        assert!(matches!(hear(&mut a, &stranger), Err(Refusal::NotListed { .. })));
+        let [mut a, ..] = cluster();
+        assert!(matches!(hear(&mut a, &stranger), Err(Refusal::NotListed { .. })));
+    }
+
+    #[test]
+    fn cluster_of_one_needs_nobody() {
+        let alone = Founder::new(part(member(1), [1], false), None);
+        assert_eq!(alone.alone().unwrap().founding.members(), [member(1)]);
+        assert!(founder(1).alone().is_none());
+        assert!(Founder::new(part(member(1), [], true), None).alone().is_none());
+    }
+
+    #[test]
+    fn joining_node_founds_nothing_and_waits_until_a_membership_names_it() {
+        let [mut a, mut b, _] = cluster();
+        let mut four = joiner(member(4));
+        assert_eq!(four.dials(Search::Nobody, nobody), [NodeId(1), NodeId(2)]);
+        assert_eq!(hear(&mut four, &founder(1)), Ok(Heard::Later));
+        assert_eq!(hear(&mut a, &four), Ok(Heard::Later));
+        assert_eq!(hear(&mut four, &a), Ok(Heard::Later));
+        let card = a.joining(NodeId(4)).unwrap().clone();
+        assert_eq!((card.member, card.address.as_str()), (member(4), "n4:1"));
+
+        let roster = a.known().unwrap().roster.with(card);
+        a.members(LogIndex(9), &roster, Roster::default());
+        assert_eq!(a.joining(NodeId(4)), None);
+        assert_eq!(
+            (a.dials(Search::Nobody, nobody), a.address(NodeId(4))),
+            (vec![NodeId(2), NodeId(3), NodeId(4)], Some("n4:1"))
+        );
+        let Ok(Heard::Found(charter)) = hear(&mut four, &a) else {
+            panic!("the node should be admitted")
+        };
+        assert_eq!(charter.admitted, LogIndex(9));
+        assert!(charter.doubt.is_some());
+        four.chartered(&charter);
+        assert_eq!(hear(&mut a, &four), Ok(Heard::Linked));
+        // Other members may not know of the admission yet, and the new node may have applied
+        // nothing.
+        assert_eq!(hear(&mut b, &four), Ok(Heard::Linked));
+        assert_eq!(hear(&mut four, &b), Ok(Heard::Linked));
+    }
+
+    /// Regression: adding a member stored all addresses in the membership. After all nodes moved,
+    /// they ignored their new `--peers` and could not elect a leader.
+    #[test]
+    fn configured_address_is_tried_beside_that_of_the_membership() {
+        let [mut a, two, _] = cluster();
+        let moved = Card { address: "old:1".to_owned(), ..card(2) };
+        a.members(LogIndex(9), &a.known().unwrap().roster.with(moved.clone()), Roster::default());
+        assert_eq!(a.addresses(NodeId(2)), ["old:1", "n2:1"]);
+        assert_eq!(a.addresses(NodeId(3)), ["n3:1"]);
+        let mut b = a.clone();
+        assert_eq!(a.reached(NodeId(2), "n2:1").as_deref(), Some("old:1"));
+        assert_eq!(a.reached(NodeId(2), "n2:1"), None);
+        assert_eq!(a.addresses(NodeId(2)), ["n2:1", "old:1"]);
+        assert_eq!(a.nodes().addresses[&NodeId(2)], "n2:1");
+        assert_eq!(a.reached(NodeId(3), "n3:1"), None);
+        assert_eq!(a.reached(NodeId(2), "old:1"), None);
+        // A peer's advertised address is trusted if it matches the configuration.
+        assert_eq!(hear(&mut b, &two), Ok(Heard::Linked));
+        assert_eq!(b.address(NodeId(2)), Some("n2:1"));
+    }
+
+    /// Regression: a new node with an empty log knew only the initial members, and its leader had a
+    /// larger ID, so neither dialed the other and the node never caught up.
+    #[test]
+    fn node_that_was_let_in_calls_members_of_whom_its_log_does_not_tell_yet() {
+        let [mut a, b, _] = cluster();
+        a.members(LogIndex(9), &Roster::default().with(card(4)).with(card(5)), Roster::default());
+        let mut four = joiner(member(4));
+        let Ok(Heard::Found(charter)) = hear(&mut four, &a) else {
+            panic!("the node should be admitted")
+        };
+        // While the record is being persisted, two nodes dial: a member that has not seen the
+        // admission, and a member of another cluster.
+        let mut foreign = Founder::new(part(member(7), [7], false), None);
+        foreign.chartered(&foreign.alone().unwrap());
+        for other in [b, foreign] {
+            assert_eq!(hear(&mut four, &other), Ok(Heard::Later));
+        }
+        four.chartered(&charter);
+        // An empty log yields the initial members without their addresses.
+        let founders = Roster::of_founders(&charter.founding);
+        four.members(
+            LogIndex(0),
+            &founders,
+            founders.with(Card { address: String::new(), ..card(5) }),
+        );
+        assert_eq!(four.dials(Search::Nobody, nobody), [NodeId(5)]);
+        assert_eq!(four.address(NodeId(5)), Some("n5:1"));
+    }
+
+    #[test]
+    fn removed_node_learns_of_it_from_whoever_knows_and_is_let_in_by_whoever_does_not() {
+        let [mut a, mut b, mut c] = cluster();
+        let roster = a.known().unwrap().roster.without(NodeId(3));
+        a.members(LogIndex(9), &roster, Roster::default());
+        let removed = Refusal::Removed { id: NodeId(3) };
+        assert!(removed.is_fatal_for(NodeId(3)));
+        assert_eq!(hear(&mut a, &c), Err(removed.clone()));
+        assert_eq!(hear(&mut c, &a), Err(removed));
+        assert_eq!(hear(&mut b, &c), Ok(Heard::Linked));
+    }
+
+    /// Regression: members stayed disconnected when neither side dialed. For example, node 3
+    /// restarted after nodes 4 and 5 had replaced 1 and 2; two removed nodes were linked only to
+    /// each other; or a new node 1 restarted before it had received any entries.
+    #[test]
+    fn member_that_follows_nobody_calls_everybody_it_has_heard_of() {
+        let [mut a, _, c] = cluster();
+        let is_two = |id| id == NodeId(2);
+        assert_eq!(c.dials(Search::Nobody, nobody), []);
+        assert_eq!(c.dials(Search::Everybody, nobody), [NodeId(1), NodeId(2)]);
+        assert_eq!(c.dials(Search::Members, is_two), [NodeId(1)]);
+        let card_of =
+            |id| Card { member: member(id), address: format!("n{id}:1"), becomes_voter: false };
+        a.members(LogIndex(9), &Roster::default().with(card_of(4)), Roster::default());
+        assert_eq!(a.dials(Search::Everybody, is_two), [NodeId(2), NodeId(3), NodeId(4)]);
+        // A leader does not dial configured nodes that are no longer members.
+        let mut five = joiner(member(5));
+        let roster = Roster::default().with(card_of(5)).with(card_of(4));
+        let known = Known { roster, ..a.known().unwrap().clone() };
+        five.chartered(&Charter::of_founder(known.founding.clone()));
+        five.members(known.index, &known.roster, known.roster.clone());
+        assert_eq!(five.dials(Search::Members, nobody), [NodeId(4)]);
+        assert_eq!(five.dials(Search::Everybody, nobody), [NodeId(1), NodeId(2), NodeId(4)]);
+    }
+
+    #[test]
+    fn node_with_our_own_id_is_refused() {
+        let [mut a, ..] = cluster();
+        let namesake =
+            Founder::new(part(Member { id: NodeId(1), incarnation: 5 }, 1..=3, false), None);
+        assert_eq!(hear(&mut a, &namesake), Err(Refusal::Namesake { id: NodeId(1) }));
+    }
+
+    /// Regression: node 1 bootstrapped a single-node cluster and was replaced. Its replacement had
+    /// an empty log, used the initial membership, and elected itself.
+    #[test]
+    fn successor_of_a_founder_doubts_what_that_one_had_promised() {
+        let mut a = founder(2);
+        found(&mut a, &[&founder(1), &founder(3)]);
+        let mut fresh = joiner(Member { id: NodeId(1), incarnation: 7 << 64 });
+        assert_eq!(hear(&mut a, &fresh), Ok(Heard::Later));
+        let card = a.joining(NodeId(1)).unwrap().clone();
+        a.members(LogIndex(9), &a.known().unwrap().roster.with(card), Roster::default());
+        let Ok(Heard::Found(charter)) = hear(&mut fresh, &a) else {
+            panic!("the node should be admitted")
+        };
+        assert_eq!(charter.doubt, Some(DoubtId(7)));
+        // An initial member has no earlier votes or acknowledgements, so it needs no recovery.
+        let Ok(Heard::Found(charter)) = hear(&mut founder(3), &a) else {
+            panic!("the node should be admitted")
+        };
+        assert_eq!(charter.doubt, None);
+    }
+
+    /// Regression: an added learner was still listed as waiting, as if another node had its ID.
+    #[test]
+    fn learner_that_was_let_in_does_not_wait_any_more() {
+        let [mut a, ..] = cluster();
+        assert_eq!(hear(&mut a, &joiner(member(4))), Ok(Heard::Later));
+        let card = Card { becomes_voter: false, ..a.joining(NodeId(4)).unwrap().clone() };
+        a.members(LogIndex(9), &a.known().unwrap().roster.with(card), Roster::default());
+        assert_eq!(a.joining(NodeId(4)), None);
+    }
+
+    #[test]
+    fn wiped_node_that_joins_waits_for_its_replacement() {
+        let [mut a, ..] = cluster();
+        let fresh = Member { id: NodeId(2), incarnation: 7 };
+        let mut wiped = joiner(fresh);
+        assert_eq!(hear(&mut a, &wiped), Ok(Heard::Later));
+        assert_eq!(hear(&mut wiped, &a), Ok(Heard::Later));
+        let card = a.joining(NodeId(2)).unwrap().clone();
+        let roster = a.known().unwrap().roster.with(card);
+        a.members(LogIndex(9), &roster, Roster::default());
+        assert!(matches!(hear(&mut wiped, &a), Ok(Heard::Found(_))));
+    }
+}

@@ -1,0 +1,209 @@
+//! What the fuzz target `peer_frames` runs: any bytes on a link to a peer, before its hello and after it.
+
+use std::collections::BTreeMap;
+
+use bytes::{Bytes, BytesMut};
+use protocol::{IfNotLeader, LeaderHint};
+use raft::{Lane, Link, LogIndex, NodeId};
+use state::{Command, Origin, encode_command};
+
+use crate::founding::{Founder, Heard, Part, Search};
+use crate::peer_message::{
+    BODY_BYTES_MAX, HELLO_BYTES_MAX, PeerMessage, decode, encode, encode_frame,
+};
+use crate::roster::Roster;
+use crate::simulated::{Node, charter, member};
+use crate::{Answer, ClientId, Input, Outbox, Proposal, ReplyTo, Room};
+
+/// Longer inputs say nothing that shorter ones do not.
+const BYTES_MAX: usize = 8_192;
+
+/// The first byte says in which state the link is.
+pub fn peer_frames(data: &[u8]) {
+    let Some((how, bytes)) = data.split_first() else { return };
+    let bytes = &bytes[..bytes.len().min(BYTES_MAX)];
+    match how % 4 {
+        0 => read_wire(bytes),
+        1 => say_hello(bytes),
+        _ => Linked::new().run(bytes),
+    }
+}
+
+/// What arrives is read up to the first error, and encodes to the bytes that it came from.
+fn read_wire(bytes: &[u8]) {
+    for bytes_max in [HELLO_BYTES_MAX, BODY_BYTES_MAX] {
+        let mut wire = BytesMut::from(bytes);
+        while let Ok(Some(message)) = decode(&mut wire, bytes_max) {
+            let read = &bytes[..bytes.len() - wire.len()];
+            assert!(read.ends_with(&encode(&message).concat()), "{message:?}");
+        }
+    }
+}
+
+/// A record at the front of the input: a kind, the length of a body (u16), and as much of that as there is.
+fn next_record<'a>(records: &mut &'a [u8]) -> Option<(u8, &'a [u8])> {
+    let [kind, low, high, rest @ ..] = records else { return None };
+    let body_bytes = usize::from(u16::from_le_bytes([*low, *high]));
+    let (body, rest) = rest.split_at(rest.len().min(body_bytes));
+    *records = rest;
+    Some((*kind, body))
+}
+
+/// The message that a frame of this kind with this body is, if it is one.
+fn message_of(kind: u8, body: &[u8]) -> Option<PeerMessage> {
+    let wire = encode_frame(kind, body, Vec::new()).concat();
+    let message = decode(&mut BytesMut::from(&wire[..]), BODY_BYTES_MAX).ok()??;
+    assert!(encode(&message).concat() == wire, "{message:?}");
+    Some(message)
+}
+
+/// Nodes in every state of their founding hear the same hellos.
+fn say_hello(mut records: &[u8]) {
+    const HELLO: u8 = 1;
+    let part = |joins| Part {
+        me: member(1),
+        address: "node-1:7401".to_owned(),
+        listed: (1..=3).map(|id| (NodeId(id), format!("node-{id}:7401"))).collect(),
+        joins,
+    };
+    let mut founders = [
+        Founder::new(part(false), None),
+        Founder::new(part(true), None),
+        Founder::new(part(false), Some(&charter(3))),
+    ];
+    while let Some((_, body)) = next_record(&mut records) {
+        let Some(PeerMessage::Hello(hello)) = message_of(HELLO, body) else { continue };
+        for founder in &mut founders {
+            if let Ok(Heard::Found(charter)) = founder.hear(&hello) {
+                founder.chartered(&charter);
+            }
+            assert!(
+                !founder.dials(Search::Everybody, |_| false).contains(&NodeId(1)),
+                "nobody dials itself"
+            );
+            founder.nodes();
+            let answer = encode(&PeerMessage::Hello(founder.hello(hello.from.id, "node-1:7400")));
+            let mut answer = BytesMut::from(&answer.concat()[..]);
+            let answer = decode(&mut answer, HELLO_BYTES_MAX);
+            assert!(
+                matches!(answer, Ok(Some(_))),
+                "others can read what this node says: {answer:?}"
+            );
+        }
+    }
+}
+
+/// What a node says to its peers.
+#[derive(Default)]
+struct Said {
+    closed: Vec<NodeId>,
+}
+
+impl Outbox for Said {
+    fn send(&mut self, _: NodeId, _: Link, _: Lane, message: PeerMessage) {
+        let mut wire = BytesMut::from(&encode(&message).concat()[..]);
+        assert_eq!(decode(&mut wire, BODY_BYTES_MAX), Ok(Some(message)));
+    }
+
+    fn close(&mut self, peer: NodeId, _: Link) {
+        self.closed.push(peer);
+    }
+
+    fn answer(&mut self, _: ReplyTo, _: Answer) {}
+
+    fn leader(&mut self, _: Option<LeaderHint>) {}
+
+    fn members(&mut self, _: LogIndex, _: &Roster, _: Roster) {}
+
+    fn flush(&mut self) {}
+}
+
+/// A founded node whose peers say anything.
+struct Linked {
+    node: Node<Said>,
+    links: BTreeMap<NodeId, Link>,
+    last_link: u64,
+    inputs: Vec<Input>,
+}
+
+impl Linked {
+    fn new() -> Linked {
+        let (node, links) = (Node::start(3, Said::default()), BTreeMap::new());
+        let mut linked = Linked { node, links, last_link: 0, inputs: Vec::new() };
+        linked.connect(NodeId(2));
+        linked.connect(NodeId(3));
+        linked
+    }
+
+    fn connect(&mut self, peer: NodeId) {
+        self.last_link += 1;
+        let link = Link(self.last_link);
+        if let Some(lost) = self.links.insert(peer, link) {
+            self.inputs.push(Input::PeerLost { peer, link: lost });
+        }
+        let (incarnation, advertise) = (member(peer.0).incarnation, format!("node-{peer}:7400"));
+        self.inputs.push(Input::PeerUp { peer, incarnation, known: None, link, advertise });
+    }
+
+    /// Until the input ends, or the node does: it may stop with an error, but not with a panic.
+    fn run(&mut self, mut records: &[u8]) {
+        while let Some((kind, body)) = next_record(&mut records) {
+            // The upper bits say who speaks, and whether the peer knows this node's term.
+            let from = NodeId(2 + u64::from(kind >> 6 & 1));
+            let mut turn_us = 1_000;
+            match kind & 63 {
+                0 => turn_us = 10_000 * u64::from(body.first().copied().unwrap_or(1)),
+                4 => self.propose(),
+                5 => self.inputs.push(Input::Read(reply_to())),
+                6 => self.connect(from),
+                kind_of_message => {
+                    let body = if kind & 128 == 0 { body.to_vec() } else { self.in_term(body) };
+                    let link = self.links[&from];
+                    let message = message_of(kind_of_message, &body);
+                    self.inputs.extend(message.map(|message| Input::Peer { from, link, message }));
+                }
+            }
+            if self.node.turn(turn_us, &mut self.inputs).is_err() {
+                return;
+            }
+            for peer in std::mem::take(&mut self.node.replica.outbox().closed) {
+                self.connect(peer);
+            }
+        }
+    }
+
+    /// The first byte of the body is how far its term is above the node's.
+    fn in_term(&self, body: &[u8]) -> Vec<u8> {
+        let Some((ahead, rest)) = body.split_first() else { return Vec::new() };
+        let term = self.node.replica.raft().term().0.saturating_add(u64::from(*ahead));
+        [&term.to_le_bytes(), rest].concat()
+    }
+
+    fn propose(&mut self) {
+        let (key, value) = (Bytes::from_static(b"key"), Bytes::from(vec![7; 100]));
+        let mut command = BytesMut::new();
+        encode_command(Origin::NONE, &Command::Put { key, value }, &mut command);
+        let (reply_to, command) = (reply_to(), command.freeze());
+        let proposal = Proposal {
+            reply_to,
+            if_not_leader: IfNotLeader::Relay,
+            command,
+            room: Room::Needs,
+            wait: None,
+            level: 0,
+        };
+        self.inputs.push(Input::Propose(proposal));
+    }
+}
+
+fn reply_to() -> ReplyTo {
+    ReplyTo::new(ClientId(1), 1)
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn peer_frames_corpus_does_not_panic() {
+        support::corpus::replay("peer_frames", 20, super::peer_frames);
+    }
+}

@@ -1,0 +1,339 @@
+//! The inputs and outputs of the replica's event loop.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use engine::disk::Disk;
+use engine::{Pin, ReadError, Wanted};
+use protocol::{
+    Certainty, ChangePosition, IfNotLeader, KeyRange, LeaderHint, MemberChange, NodeStatus,
+    Response, Watch,
+};
+use raft::{Lane, Link, LogIndex, Micros, NodeId};
+use state::Outcome;
+use tokio::sync::oneshot;
+
+use crate::answers::shutting_down;
+use crate::founding::Known;
+use crate::identity::Member;
+use crate::peer_message::PeerMessage;
+use crate::roster::{Card, Roster};
+use crate::values::Purpose;
+use crate::{Replica, ReportTo, Stop, Took};
+
+/// Identifies a client connection within one run of this node.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct ClientId(pub u64);
+
+/// The destination of a reply.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct ReplyTo {
+    /// The client connection.
+    pub client: ClientId,
+    /// The request ID that the connection assigned.
+    pub request: u64,
+    /// The request's arrival time, set by the replica; 0 if its latency is not measured.
+    pub since: Micros,
+}
+
+impl ReplyTo {
+    /// Creates the destination for the reply to `request`.
+    pub fn new(client: ClientId, request: u64) -> ReplyTo {
+        ReplyTo { client, request, since: Micros(0) }
+    }
+
+    /// Returns a copy with the arrival time set.
+    pub(crate) fn arrived(self, since: Micros) -> ReplyTo {
+        ReplyTo { since, ..self }
+    }
+}
+
+/// An input to the replica.
+#[derive(Debug)]
+pub enum Input {
+    /// A client's command, already encoded and validated.
+    Propose(Proposal),
+    /// A linearizable read: answered with [`Answer::ReadNow`] once this node may serve it.
+    Read(ReplyTo),
+    /// A client is paging through an old revision, which must not be compacted yet.
+    Scan {
+        /// The revision being read.
+        revision: u64,
+    },
+    /// A client waits for a change of these keys: answered with [`Answer::ReadOn`],
+    /// [`Answer::Waited`] or [`Answer::Progress`].
+    Watch {
+        /// The destination of the reply.
+        reply_to: ReplyTo,
+        /// Which keys, and the position that the client knows.
+        watch: Box<Watch>,
+        /// The keys have not changed between the client's position and this one.
+        after: ChangePosition,
+    },
+    /// Renews a session.
+    KeepAlive {
+        /// The destination of the reply.
+        reply_to: ReplyTo,
+        /// What to do if another node leads.
+        if_not_leader: IfNotLeader,
+        /// The session ID.
+        session: u64,
+    },
+    /// Reads values from disk for a read that found only their locations in the state.
+    Fetch {
+        /// The destination of the reply.
+        reply_to: ReplyTo,
+        /// The values to read.
+        wanted: Vec<Wanted>,
+        /// Keeps the values' slots from being reused. Must be taken before the locations are looked
+        /// up.
+        pin: Pin,
+    },
+    /// Requests this node's status.
+    Status(ReplyTo),
+    /// Requests this node's statistics.
+    Figures(ReplyTo),
+    /// Requests the full report for metrics and health checks.
+    Report(ReportTo),
+    /// Which keys are watched here, and by how many?
+    Watches(oneshot::Sender<Vec<(KeyRange, usize)>>),
+    /// A request to list or change the members. Only the leader serves it.
+    Members {
+        /// The destination of the reply.
+        reply_to: ReplyTo,
+        /// The request.
+        ask: MembersAsk,
+        /// The peer addresses and joining nodes that the transport knows.
+        nodes: Nodes,
+    },
+    /// A link to another member of the cluster was established.
+    PeerUp {
+        /// The peer's ID.
+        peer: NodeId,
+        /// The incarnation of the peer's data directory.
+        incarnation: u128,
+        /// The cluster view from the peer's hello.
+        known: Option<Known>,
+        /// The new link.
+        link: Link,
+        /// The peer's client address.
+        advertise: String,
+    },
+    /// A link was closed. Messages sent over it may be lost.
+    PeerLost {
+        /// The peer's ID.
+        peer: NodeId,
+        /// The closed link.
+        link: Link,
+    },
+    /// A message from a peer.
+    Peer {
+        /// The sender.
+        from: NodeId,
+        /// The link that delivered the message.
+        link: Link,
+        /// The message.
+        message: PeerMessage,
+    },
+    /// Part of a large message has arrived, which shows that its sender is alive.
+    PeerPart {
+        /// The sender.
+        from: NodeId,
+        /// The link that is delivering the message.
+        link: Link,
+    },
+    /// Starts a clean shutdown: reject new requests, make queued writes durable, and stop.
+    Stop,
+}
+
+/// An operator's request about the membership.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum MembersAsk {
+    /// Lists the members.
+    List,
+    /// Like `List`, but a node that is not the leader forwards the request.
+    ListViaLeader,
+    /// Changes the membership.
+    Change(MemberChange),
+    /// Transfers leadership, to the given node if there is one.
+    Transfer(Option<u64>),
+}
+
+/// What the peer transport knows about other nodes.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Nodes {
+    /// The peer address of each node.
+    pub addresses: BTreeMap<NodeId, String>,
+    /// The nodes that are waiting to join.
+    pub joining: Vec<Card>,
+}
+
+/// A command to append to the log.
+#[derive(Debug)]
+pub struct Proposal {
+    /// The destination of the reply.
+    pub reply_to: ReplyTo,
+    /// What to do if another node leads.
+    pub if_not_leader: IfNotLeader,
+    /// The command, encoded by `encode_command`.
+    pub command: Bytes,
+    /// Whether the command needs disk space.
+    pub room: Room,
+    /// Set for a lock acquire that may wait.
+    pub wait: Option<AcquireWait>,
+    /// The feature level that the state must have.
+    pub level: u16,
+}
+
+/// Whether a command adds data. Such commands are rejected first when the disk fills up.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Room {
+    /// The command stores data.
+    Needs,
+    /// The command only deletes data, releases a lock or closes a session.
+    Frees,
+}
+
+/// How long a lock acquire may stay in the lock's queue.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct AcquireWait {
+    /// The session that acquires the lock.
+    pub session: u64,
+    /// The request's sequence number within the session.
+    pub sequence: u64,
+    /// The lock's name.
+    pub name: Bytes,
+    /// The timeout in milliseconds; `None` waits forever.
+    pub wait_ms: Option<u64>,
+}
+
+/// A reply from the replica to a connection.
+#[derive(Debug)]
+pub enum Answer {
+    /// The command was applied.
+    Outcome(Outcome),
+    /// The connection may now serve this linearizable read from the local state.
+    ReadNow,
+    /// There may be something to tell to a client that waits for changes.
+    ReadOn {
+        /// Nothing up to there concerns it.
+        after: ChangePosition,
+    },
+    /// A client has waited for a change for long enough.
+    Waited {
+        /// Nothing up to there concerns it.
+        after: ChangePosition,
+    },
+    /// A watch must advance its position now, because the node stops serving it or compaction
+    /// approaches the position.
+    Progress {
+        /// The watched keys have not changed up to this moment.
+        upto: ChangePosition,
+    },
+    /// The session was renewed.
+    Alive {
+        /// The session's TTL in milliseconds, counted from when the request was sent.
+        ttl_ms: u64,
+    },
+    /// The fetched values, in request order.
+    Values(Vec<Result<Bytes, ReadError>>),
+    /// The latency breakdown of a slow request. The actual reply follows.
+    Took(Took),
+    /// This node's status.
+    Status(Box<NodeStatus>),
+    /// A response to pass to the client unchanged.
+    Reply(Box<Response>),
+    /// The request failed.
+    Error(protocol::Error),
+}
+
+/// The replica's output side. No method blocks; each peer's and client's queue is bounded by its
+/// window.
+pub trait Outbox {
+    /// Queues a message for a peer. The message is dropped if `link` is closed.
+    fn send(&mut self, to: NodeId, link: Link, lane: Lane, message: PeerMessage);
+    /// Closes a link, for example because the peer violated the protocol.
+    fn close(&mut self, peer: NodeId, link: Link);
+    /// Queues a reply. The reply is dropped if the client has disconnected.
+    fn answer(&mut self, to: ReplyTo, answer: Answer);
+    /// Whether the client is still connected.
+    fn is_there(&self, _client: ClientId) -> bool {
+        true
+    }
+    /// The latency, in microseconds, from which a reply is preceded by [`Answer::Took`].
+    fn slow_us(&self) -> u64 {
+        u64::MAX
+    }
+    /// Reports that the known leader or its client address changed.
+    fn leader(&mut self, leader: Option<LeaderHint>);
+    /// Reports the members. `roster` is the newest applied membership, as of `index`; `in_force` is
+    /// the newest one in the log.
+    fn members(&mut self, index: LogIndex, roster: &Roster, in_force: Roster);
+    /// Wakes the peers and clients for which output was queued.
+    fn flush(&mut self);
+}
+
+impl<D: Disk, O: Outbox> Replica<D, O> {
+    pub(crate) fn handle_input(&mut self, input: Input) {
+        match input {
+            Input::Propose(mut proposal) => {
+                proposal.reply_to = proposal.reply_to.arrived(self.arrived);
+                self.handle_proposal(proposal);
+            }
+            Input::Read(reply_to) | Input::KeepAlive { reply_to, .. } if self.stop != Stop::No => {
+                let error = shutting_down(Certainty::NotDone);
+                self.out.answer(reply_to, Answer::Error(error));
+            }
+            Input::Read(reply_to) => self.reads.open(reply_to.arrived(self.arrived)),
+            Input::Scan { revision } => self.scans.note(revision),
+            Input::Watch { reply_to, watch, after } => {
+                self.wait_for_change(reply_to, &watch, after);
+            }
+            Input::Fetch { reply_to, wanted, pin } => {
+                let reply_to = reply_to.arrived(self.arrived);
+                self.values.read(&mut self.engine, Purpose::Fetch(reply_to), wanted);
+                // The engine's read now keeps the slots from being reused.
+                drop(pin);
+            }
+            Input::KeepAlive { reply_to, if_not_leader, session } => {
+                if self.may_relay(if_not_leader) {
+                    self.relay_keep_alive(reply_to, session);
+                } else {
+                    self.reads.open_keep_alive(reply_to, session);
+                }
+            }
+            Input::Status(reply_to) => {
+                let status = Box::new(self.node_status());
+                self.out.answer(reply_to, Answer::Status(status));
+            }
+            Input::Figures(reply_to) => {
+                let figures = Response::Figures(self.figures());
+                self.out.answer(reply_to, Answer::Reply(Box::new(figures)));
+            }
+            // The requester may have stopped waiting.
+            Input::Report(to) => drop(to.send(Box::new(self.report()))),
+            Input::Watches(to) => drop(to.send(self.watches.ranges())),
+            Input::Members { reply_to, ask, nodes } => {
+                self.handle_members_ask(reply_to, ask, &nodes);
+            }
+            Input::PeerUp { peer, incarnation, known, link, advertise } => {
+                self.peers.up(Member { id: peer, incarnation }, known, link, advertise);
+                self.mind_members();
+                self.raft.peer_up(peer, link);
+                self.tell_levels(peer, link);
+                self.part_from_namesakes();
+                self.out.leader(self.leader_hint());
+            }
+            Input::PeerLost { peer, link } => {
+                self.peers.lost(peer, link);
+                self.raft.peer_lost(peer, link);
+                self.relays_lost(peer, link);
+            }
+            // Ignore peers, or a busy leader would keep this node's log from ever becoming idle.
+            Input::Peer { .. } | Input::PeerPart { .. } if self.stop == Stop::Settling => {}
+            Input::Peer { from, link, message } => self.handle_peer(from, link, message),
+            Input::PeerPart { from, link } => self.raft.receives_from(from, link),
+            Input::Stop => self.ask_stop(),
+        }
+    }
+}

@@ -1,0 +1,218 @@
+//! Client requests that a node forwards to the leader, and the leader's responses.
+
+use bytes::{Bytes, BytesMut};
+use protocol::frame::HEADER_BYTES;
+use protocol::{ErrorCode, Members, Response, kind};
+use raft::LogId;
+use state::bytes_reader::{Malformed, Reader};
+
+use super::{log_id, put_log_id, put_string, put_u64};
+use crate::Room;
+
+const COMMAND_THAT_NEEDS_ROOM: u8 = 0;
+const COMMAND_THAT_FREES: u8 = 1;
+const KEEP_ALIVE: u8 = 2;
+const SCAN: u8 = 3;
+const LIST_MEMBERS: u8 = 4;
+
+const PLACED: u8 = 0;
+const ALIVE: u8 = 1;
+const REFUSED: u8 = 2;
+const MEMBERS: u8 = 3;
+
+/// A client request that is forwarded to the leader.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Relay {
+    /// Proposes a command.
+    Command {
+        /// Whether the command needs disk space.
+        room: Room,
+        /// How long a lock acquire may wait, in milliseconds; 0 for other commands.
+        wait_ms: u64,
+        /// The command, encoded as in a log entry.
+        command: Bytes,
+    },
+    /// Renews a session.
+    KeepAlive {
+        /// The session ID.
+        session: u64,
+    },
+    /// Asks the leader to retain a revision that a client is paging through. There is no response.
+    /// Sent only to a leader that supports feature level 2.
+    Scan {
+        /// The revision to retain.
+        revision: u64,
+    },
+    /// Requests the member list with each member's replication lag. Sent only to a leader that
+    /// supports feature level 2.
+    Members,
+}
+
+/// The leader's response to a forwarded request.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Relayed {
+    /// The command is in the leader's log. The forwarding node learns the outcome by applying the
+    /// entry.
+    Placed {
+        /// The entry that holds the command.
+        entry: LogId,
+        /// The command's position within the entry.
+        position: u32,
+    },
+    /// The session was renewed.
+    Alive {
+        /// The session's TTL in milliseconds, counted from when the request was sent.
+        ttl_ms: u64,
+    },
+    /// The member list, encoded as in the client protocol.
+    Members(Box<Members>),
+    /// The request was rejected and definitely not executed.
+    Refused {
+        /// The error code.
+        code: ErrorCode,
+        /// Suggested retry delay in milliseconds; 0 if unknown.
+        retry_after_ms: u32,
+        /// The human-readable error message.
+        message: String,
+    },
+}
+
+impl Relay {
+    /// The size of the forwarded command; 0 for other requests.
+    pub fn command_bytes(&self) -> usize {
+        if let Relay::Command { command, .. } = self { command.len() } else { 0 }
+    }
+
+    /// Appends the request to `body`, and its command, uncopied, to `tail`.
+    pub(super) fn encode_into(&self, body: &mut Vec<u8>, tail: &mut Vec<Bytes>) {
+        match self {
+            Relay::Command { room, wait_ms, command } => {
+                body.push(match room {
+                    Room::Needs => COMMAND_THAT_NEEDS_ROOM,
+                    Room::Frees => COMMAND_THAT_FREES,
+                });
+                put_u64(body, *wait_ms);
+                tail.push(command.clone());
+            }
+            Relay::KeepAlive { session } => {
+                body.push(KEEP_ALIVE);
+                put_u64(body, *session);
+            }
+            Relay::Scan { revision } => {
+                body.push(SCAN);
+                put_u64(body, *revision);
+            }
+            Relay::Members => {
+                body.push(LIST_MEMBERS);
+                put_u64(body, 0);
+            }
+        }
+    }
+
+    /// Decodes the rest of `frame`, starting at the position of `reader`.
+    pub(super) fn decode(frame: &Bytes, mut reader: Reader<'_>) -> Result<Relay, Malformed> {
+        const WHAT: &str = "relayed request";
+        let (kind, number) = (reader.u8(WHAT)?, reader.u64(WHAT)?);
+        let room = match kind {
+            COMMAND_THAT_NEEDS_ROOM => Room::Needs,
+            COMMAND_THAT_FREES => Room::Frees,
+            KEEP_ALIVE => {
+                reader.finish(WHAT)?;
+                return Ok(Relay::KeepAlive { session: number });
+            }
+            SCAN => {
+                reader.finish(WHAT)?;
+                return Ok(Relay::Scan { revision: number });
+            }
+            LIST_MEMBERS if number == 0 => {
+                reader.finish(WHAT)?;
+                return Ok(Relay::Members);
+            }
+            _ => return Err(Malformed { what: WHAT }),
+        };
+        let command = frame.slice(frame.len() - reader.remaining()..);
+        Ok(Relay::Command { room, wait_ms: number, command })
+    }
+}
+
+impl Relayed {
+    pub(super) fn encode_into(&self, body: &mut Vec<u8>) {
+        match self {
+            Relayed::Placed { entry, position } => {
+                body.push(PLACED);
+                put_log_id(body, *entry);
+                body.extend_from_slice(&position.to_le_bytes());
+            }
+            Relayed::Alive { ttl_ms } => {
+                body.push(ALIVE);
+                put_u64(body, *ttl_ms);
+            }
+            Relayed::Members(members) => {
+                let mut frame = BytesMut::new();
+                Response::Members(members.clone()).encode_into(0, &mut frame);
+                body.push(MEMBERS);
+                body.extend_from_slice(&frame[HEADER_BYTES..]);
+            }
+            Relayed::Refused { code, retry_after_ms, message } => {
+                body.push(REFUSED);
+                body.extend_from_slice(&code.to_u16().to_le_bytes());
+                body.extend_from_slice(&retry_after_ms.to_le_bytes());
+                put_string(body, message);
+            }
+        }
+    }
+
+    pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Relayed, Malformed> {
+        const WHAT: &str = "response to a relayed request";
+        match reader.u8(WHAT)? {
+            PLACED => {
+                Ok(Relayed::Placed { entry: log_id(reader, WHAT)?, position: reader.u32(WHAT)? })
+            }
+            ALIVE => Ok(Relayed::Alive { ttl_ms: reader.u64(WHAT)? }),
+            MEMBERS => {
+                let body = Bytes::copy_from_slice(reader.bytes(reader.remaining(), WHAT)?);
+                let Ok(Response::Members(members)) = Response::decode(kind::MEMBER_LIST, body)
+                else {
+                    return Err(Malformed { what: WHAT });
+                };
+                Ok(Relayed::Members(members))
+            }
+            REFUSED => Ok(Relayed::Refused {
+                code: ErrorCode::from_u16(reader.u16(WHAT)?),
+                retry_after_ms: reader.u32(WHAT)?,
+                message: reader.string(WHAT)?.to_owned(),
+            }),
+            _ => Err(Malformed { what: WHAT }),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn member_list_request_and_response_have_fixed_bytes() {
+        let mut body = Vec::new();
+        Relay::Members.encode_into(&mut body, &mut Vec::new());
+        assert_eq!(body, [4, 0, 0, 0, 0, 0, 0, 0, 0]);
+        let frame = Bytes::from(body);
+        assert_eq!(Relay::decode(&frame, Reader::new(&frame)), Ok(Relay::Members));
+
+        let response = Relayed::Members(Box::new(Members {
+            leader: 7,
+            changing: false,
+            election_quorum: 2,
+            commit_quorum: 2,
+            members: Vec::new(),
+            waiting: Vec::new(),
+        }));
+        let mut body = Vec::new();
+        response.encode_into(&mut body);
+        assert_eq!(body, [3, 7, 0, 0, 0, 0, 0, 0, 0, 0, 2, 2, 0, 0, 0, 0, 0, 0, 0, 0]);
+        assert_eq!(Relayed::decode(&mut Reader::new(&body)), Ok(response));
+        for length in 0..body.len() {
+            assert!(Relayed::decode(&mut Reader::new(&body[..length])).is_err(), "{length}");
+        }
+    }
+}

@@ -1,0 +1,229 @@
+//! Linearizable reads. All reads of a turn share one heartbeat round of the leader.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use engine::disk::Disk;
+use protocol::ErrorCode;
+use raft::{LogIndex, Micros, ReadError, ReadReady, ReadToken, RoleKind};
+use state::mutant::{self, Mutant};
+
+use crate::peer_message::Relayed;
+use crate::{Answer, Asker, Outbox, Replica, ReplyTo};
+
+/// How long a confirmed read on a follower waits for entries while the leader is reachable.
+const ENTRIES_US: u64 = 2_000_000;
+
+/// A request that needs a read round.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Reader {
+    /// A read that the connection serves from the state itself.
+    State(ReplyTo),
+    /// A session keep-alive. The round proves that this node is still the leader.
+    KeepAlive(ReplyTo, u64),
+    /// A session keep-alive that another node forwarded.
+    Relayed(Asker, u64),
+}
+
+/// The reads that are waiting for confirmation or for entries to be applied.
+#[derive(Debug, Default)]
+pub(crate) struct Reads {
+    /// Reads that arrived in this turn. They share the next token.
+    open: Vec<Reader>,
+    next_token: u64,
+    asked: BTreeMap<ReadToken, Vec<Reader>>,
+    /// Confirmed reads, by read index and confirmation time. They are served once that index is
+    /// applied.
+    indexed: BTreeMap<(LogIndex, Micros), Vec<Reader>>,
+    failed: Vec<(Reader, ReadError)>,
+}
+
+impl Reads {
+    pub(crate) fn open(&mut self, reply_to: ReplyTo) {
+        self.open.push(Reader::State(reply_to));
+    }
+
+    pub(crate) fn open_keep_alive(&mut self, reply_to: ReplyTo, session: u64) {
+        self.open.push(Reader::KeepAlive(reply_to, session));
+    }
+
+    pub(crate) fn open_relayed(&mut self, asker: Asker, session: u64) {
+        self.open.push(Reader::Relayed(asker, session));
+    }
+
+    /// Assigns one token to all new reads, and passes it to the Raft core through `ask`.
+    pub(crate) fn ask(&mut self, ask: impl FnOnce(ReadToken) -> Result<(), ReadError>) {
+        if self.open.is_empty() {
+            return;
+        }
+        let readers = std::mem::take(&mut self.open);
+        self.next_token += 1;
+        let token = ReadToken(self.next_token);
+        match ask(token) {
+            Ok(()) => {
+                self.asked.insert(token, readers);
+            }
+            Err(error) => self.failed.extend(readers.into_iter().map(|reader| (reader, error))),
+        }
+    }
+
+    /// Records the Raft core's result for one token.
+    pub(crate) fn indexed(&mut self, ready: ReadReady, now: Micros) {
+        let Some(readers) = self.asked.remove(&ready.token) else { return };
+        match ready.outcome {
+            Ok(index) => self.indexed.entry((index, now)).or_default().extend(readers),
+            Err(error) => self.failed.extend(readers.into_iter().map(|reader| (reader, error))),
+        }
+    }
+
+    /// Removes the reads whose index is at most `applied`, and returns them with their confirmation
+    /// times.
+    pub(crate) fn served(&mut self, applied: LogIndex) -> Vec<(Reader, Micros)> {
+        let mut served = Vec::new();
+        while let Some(first) = self.indexed.first_entry() {
+            if first.key().0 > applied && !mutant::is(Mutant::ReadBeforeApplied) {
+                break;
+            }
+            let ((_, confirmed), readers) = first.remove_entry();
+            served.extend(readers.into_iter().map(|reader| (reader, confirmed)));
+        }
+        served
+    }
+
+    /// Fails the reads that were confirmed at or before `upto` and still wait for entries. Another
+    /// node may be able to serve them.
+    pub(crate) fn give_up_waiting(&mut self, upto: Micros) {
+        let late = self.indexed.extract_if(.., |(_, since), _| *since <= upto);
+        let error = ReadError::NotLeader { leader: None };
+        self.failed.extend(late.flat_map(|(_, readers)| readers).map(|reader| (reader, error)));
+    }
+
+    /// Removes and returns the failed reads.
+    pub(crate) fn failed(&mut self) -> Vec<(Reader, ReadError)> {
+        std::mem::take(&mut self.failed)
+    }
+
+    /// Removes and returns all reads, for shutdown.
+    pub(crate) fn drain(&mut self) -> Vec<Reader> {
+        let asked = std::mem::take(&mut self.asked).into_values().flatten();
+        let indexed = std::mem::take(&mut self.indexed).into_values().flatten();
+        let failed = std::mem::take(&mut self.failed).into_iter().map(|(reader, _)| reader);
+        let open = std::mem::take(&mut self.open).into_iter();
+        open.chain(asked).chain(indexed).chain(failed).collect()
+    }
+}
+
+/// Whether connections may serve reads without a read round. This is safe while no other member
+/// votes, because nothing can be committed without this node. The flag is cleared before another
+/// member can vote, and when the replica is dropped.
+#[derive(Debug, Default)]
+pub(crate) struct Alone(Arc<AtomicBool>);
+
+impl Alone {
+    pub(crate) fn shown(&self) -> Arc<AtomicBool> {
+        Arc::clone(&self.0)
+    }
+
+    fn tell(&self, is_alone: bool) {
+        if self.0.load(Ordering::Relaxed) != is_alone {
+            self.0.store(is_alone, Ordering::SeqCst);
+        }
+    }
+}
+
+impl Drop for Alone {
+    fn drop(&mut self) {
+        self.tell(false);
+    }
+}
+
+impl<D: Disk, O: Outbox> Replica<D, O> {
+    /// Updates the sole-voter flag. Must run before a member that was promoted in this turn is told
+    /// so.
+    pub(crate) fn mind_alone(&mut self) {
+        let is_sole_voter = self.raft.membership().is_sole_voter(self.raft.id());
+        // After applying an entry of its own term, a leader has applied all earlier commits.
+        let knows_all = self.raft.is_leader_ready() && self.applied.term == self.raft.term();
+        let is_alone = is_sole_voter && knows_all;
+        if is_alone || !mutant::is(Mutant::AloneForEver) {
+            self.alone.tell(is_alone);
+        }
+    }
+
+    pub(crate) fn ask_reads(&mut self) {
+        self.reads.ask(|token| self.raft.read(token));
+    }
+
+    pub(crate) fn serve_reads(&mut self) {
+        for (reader, confirmed) in self.reads.served(self.applied.index) {
+            let answer = match reader {
+                Reader::State(reply_to) => {
+                    self.account_read(reply_to, confirmed);
+                    Answer::ReadNow
+                }
+                Reader::KeepAlive(_, session) | Reader::Relayed(_, session) => {
+                    self.keep_alive(session)
+                }
+            };
+            self.answer_reader(reader, answer);
+        }
+        if self.raft.role() != RoleKind::Leader {
+            let patience = if self.raft.hears_a_leader() { ENTRIES_US } else { 0 };
+            self.reads.give_up_waiting(Micros(self.now.0.saturating_sub(patience)));
+        }
+        let failed = self.reads.failed();
+        for (reader, error) in failed.into_iter().filter(|_| !mutant::is(Mutant::ReadNotRefused)) {
+            let error = if error == ReadError::Full {
+                let message = "too many pending reads";
+                protocol::Error::not_done(ErrorCode::TooManyRequests, message)
+            } else {
+                self.not_leader()
+            };
+            self.answer_reader(reader, Answer::Error(error));
+        }
+    }
+
+    pub(crate) fn answer_reader(&mut self, reader: Reader, answer: Answer) {
+        match (reader, answer) {
+            (Reader::State(reply_to) | Reader::KeepAlive(reply_to, _), answer) => {
+                self.out.answer(reply_to, answer);
+            }
+            (Reader::Relayed(asker, _), Answer::Alive { ttl_ms }) => {
+                self.answer_asker(asker, Relayed::Alive { ttl_ms });
+            }
+            (Reader::Relayed(asker, _), Answer::Error(error)) => self.refuse_asker(asker, error),
+            (Reader::Relayed(..), answer) => {
+                unreachable!("invalid reply to a keep-alive: {answer:?}")
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ClientId;
+
+    /// Regression: a follower was partitioned after it had received the read index, and its reads
+    /// hung until the link was back.
+    #[test]
+    fn confirmed_reads_do_not_wait_for_entries_that_nobody_sends() {
+        let mut reads = Reads::default();
+        for request in [1, 2, 3] {
+            reads.open(ReplyTo::new(ClientId(1), request));
+            reads.ask(|_| Ok(()));
+            let (token, outcome) = (ReadToken(request), Ok(LogIndex(10 * request)));
+            reads.indexed(ReadReady { token, outcome }, Micros(request));
+        }
+        assert_eq!(reads.served(LogIndex(10)).len(), 1);
+        reads.give_up_waiting(Micros(2));
+        let request = |(reader, _)| {
+            let Reader::State(reply_to) = reader else { panic!("unexpected reader: {reader:?}") };
+            reply_to.request
+        };
+        let failed: Vec<u64> = reads.failed().into_iter().map(request).collect();
+        assert_eq!(failed, [2]);
+        assert_eq!(reads.served(LogIndex(30)).len(), 1, "each read gets one reply");
+    }
+}

@@ -1,0 +1,145 @@
+//! Executes the Raft core's output: its `Ready` and the events in it.
+
+use std::sync::atomic::Ordering;
+
+use engine::disk::Disk;
+use raft::{Event, More, RoleKind};
+use state::mutant::{self, Mutant};
+
+use crate::answers::leadership_lost;
+use crate::log_store::append_of;
+use crate::peer_message::PeerMessage;
+use crate::{Answer, Outbox, Replica, ReplicaError};
+
+impl<D: Disk, O: Outbox> Replica<D, O> {
+    pub(crate) fn carry_out(&mut self) -> Result<(), ReplicaError> {
+        if !self.is_replaying() {
+            // First apply entries that waited for a value or a log location. The core hands out no
+            // more until they are applied.
+            self.apply_committed()?;
+        }
+        loop {
+            self.mind_doubt()?;
+            let mut ready = std::mem::take(&mut self.ready);
+            let more = self.raft.ready(&mut ready);
+            if let Some(write) = ready.write.take() {
+                self.prefetch(&write.batches);
+                self.engine.append(append_of(write));
+            }
+            for envelope in ready.messages.drain(..) {
+                let message = PeerMessage::Raft(envelope.message);
+                self.out.send(envelope.to, envelope.link, envelope.lane, message);
+            }
+            self.committed.extend(ready.committed.drain(..));
+            if let Some(batch) = self.committed.back() {
+                self.way.committed(batch.last(), self.now);
+            }
+            if !self.is_replaying() {
+                self.apply_committed()?;
+            }
+            for read in ready.reads.drain(..) {
+                self.reads.indexed(read, self.now);
+            }
+            for load in ready.loads.drain(..) {
+                let bytes_max = load.bytes_max as usize;
+                self.engine.read_entries(load.id.0, load.first.0, load.last.0, bytes_max);
+            }
+            for order in ready.snapshots.drain(..) {
+                self.handle_snapshot_order(order);
+            }
+            for event in ready.events.drain(..) {
+                self.handle_raft_event(&event);
+            }
+            ready.clear();
+            self.ready = ready;
+            if more == More::No {
+                break;
+            }
+        }
+        self.space.handed_over();
+        self.serve_reads();
+        Ok(())
+    }
+
+    fn handle_raft_event(&mut self, event: &Event) {
+        match event {
+            Event::RoleChanged { role, term, leader } => {
+                tracing::info!(role = %role_name(*role), %term, leader = leader.map(|id| id.0), "role");
+                self.tally.leads(*leader);
+                if *role != RoleKind::Leader {
+                    self.leadership_over();
+                }
+                self.out.leader(self.leader_hint());
+            }
+            Event::LeaderReady { .. } => self.leadership_begins(),
+            Event::SteppedDown { term, cause } => {
+                tracing::warn!(%term, cause = %cause_name(*cause), "leader is stepping down");
+            }
+            Event::ProposalsLost { first } => {
+                let lost = self.waiters.lost(*first);
+                for reply_to in lost.into_iter().filter(|_| !mutant::is(Mutant::LostNotTold)) {
+                    self.out.answer(reply_to, Answer::Error(leadership_lost()));
+                }
+            }
+            Event::Truncated { from } => {
+                tracing::info!(%from, "log suffix replaced");
+                self.replay_upto = self.replay_upto.min(from.prev());
+                self.known_from.store(self.replay_upto.0.max(1), Ordering::Relaxed);
+            }
+            Event::MembershipChanged => self.part_from_namesakes(),
+            Event::TransferFailed { target } => {
+                tracing::warn!(to = %target, "leadership transfer failed");
+            }
+            Event::PeerForgot { peer, acknowledged, last } => {
+                tracing::warn!(
+                    %peer,
+                    "peer has lost acknowledged entries: it acknowledged up to index \
+                     {acknowledged}, but its log ends at {last}; it was rebuilt, an older copy of \
+                     its data directory was restored, or two processes are running with its ID on \
+                     copies of the directory; it does not count toward a quorum until it has \
+                     caught up; if it does not catch up, stop every process with its ID and run \
+                     `holdfast member rebuild`"
+                );
+            }
+            Event::DoubtEnded { .. } => {
+                tracing::info!("this node has caught up and can vote");
+            }
+        }
+    }
+
+    fn leadership_begins(&mut self) {
+        self.time.begin_leading(self.now);
+        if !mutant::is(Mutant::DeadlinesForgotten) {
+            self.deadlines.begin(self.state.read().sessions());
+        }
+    }
+
+    fn leadership_over(&mut self) {
+        self.time.end_leading();
+        self.deadlines.clear();
+        let queued = self.waiters.lost_queued();
+        for reply_to in queued.into_iter().filter(|_| !mutant::is(Mutant::QueueNotTold)) {
+            self.out.answer(reply_to, Answer::Error(leadership_lost()));
+        }
+    }
+}
+
+/// The value of the log field `role`.
+fn role_name(role: RoleKind) -> &'static str {
+    match role {
+        RoleKind::Follower => "Follower",
+        RoleKind::PreCandidate => "PreCandidate",
+        RoleKind::Candidate => "Candidate",
+        RoleKind::Leader => "Leader",
+    }
+}
+
+/// The value of the log field `cause`.
+fn cause_name(cause: raft::StepDownCause) -> &'static str {
+    match cause {
+        raft::StepDownCause::DiskStalled => "DiskStalled",
+        raft::StepDownCause::QuorumSilent => "QuorumSilent",
+        raft::StepDownCause::Removed => "Removed",
+        raft::StepDownCause::Damaged => "Damaged",
+    }
+}

@@ -1,0 +1,159 @@
+//! The report from which metrics and health checks are derived.
+
+use engine::disk::Disk;
+use protocol::{NodeStatus, Stat};
+use raft::{Micros, NodeId, RoleKind};
+use tokio::sync::oneshot;
+
+use crate::{Outbox, Replica, Stop};
+
+/// The destination of a report. The receiver may already be dropped.
+pub type ReportTo = oneshot::Sender<Box<Report>>;
+
+/// The status and counters of a replica at one point in time.
+#[derive(Debug)]
+pub struct Report {
+    /// The status that `holdfast status` shows.
+    pub status: NodeStatus,
+    /// Named statistics, as sent to clients.
+    pub figures: Vec<Stat>,
+    /// The storage engine's status.
+    pub engine: engine::Status,
+    /// The replica's counters.
+    pub tally: Tally,
+    /// Time since this process last completed a checkpoint, or since the replica started.
+    pub checkpoint_age: Micros,
+    /// The size of the newest checkpoint, in bytes.
+    pub checkpoint_bytes: u64,
+    /// Disk space used by the log and the checkpoints, in bytes.
+    pub used_bytes: u64,
+    /// Whether new data is rejected because the disk is full on this node or on a majority.
+    pub refuses_data: bool,
+    /// The number of queued lock acquires.
+    pub lock_waiters: u64,
+    /// The readiness checks, in the order in which a starting node passes them.
+    pub checks: Vec<Check>,
+}
+
+/// The result of one readiness check.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Check {
+    /// The check's one-word name.
+    pub name: &'static str,
+    /// Why the check failed; `None` if it passed.
+    pub problem: Option<String>,
+}
+
+impl Check {
+    /// Creates a result. `problem` is called only if `holds` is false.
+    pub fn new(name: &'static str, holds: bool, problem: impl FnOnce() -> String) -> Check {
+        Check { name, problem: (!holds).then(problem) }
+    }
+}
+
+/// Counters that a replica maintains for metrics.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Tally {
+    /// The number of commands applied.
+    pub commands: u64,
+    /// The number of times that a different node became leader.
+    pub leader_changes: u64,
+    last_leader: Option<NodeId>,
+    /// The number of local checkpoints that became durable.
+    pub checkpoints: u64,
+    /// The number of local checkpoints that failed.
+    pub checkpoints_failed: u64,
+    /// The duration of the last checkpoint.
+    pub checkpoint_took: Micros,
+    checkpoint_begun: Micros,
+    checkpoint_done: Micros,
+}
+
+impl Tally {
+    pub(crate) fn leads(&mut self, leader: Option<NodeId>) {
+        if leader.is_some() && leader != self.last_leader {
+            self.leader_changes += u64::from(self.last_leader.is_some());
+            self.last_leader = leader;
+        }
+    }
+
+    pub(crate) fn checkpoint_begins(&mut self, now: Micros) {
+        self.checkpoint_begun = now;
+    }
+
+    pub(crate) fn checkpoint_is_durable(&mut self, now: Micros) {
+        self.checkpoints += 1;
+        self.checkpoint_took = Micros(now.0.saturating_sub(self.checkpoint_begun.0));
+        self.checkpoint_done = now;
+    }
+}
+
+impl<D: Disk, O: Outbox> Replica<D, O> {
+    pub(crate) fn report(&self) -> Report {
+        let engine = self.engine.status();
+        let checkpoints = self.engine.checkpoints();
+        let slots_bytes = engine.slots as u64 * self.engine.meta().slot_bytes;
+        let kept_bytes: u64 = checkpoints.iter().map(|info| info.body_bytes).sum();
+        Report {
+            status: self.node_status(),
+            figures: self.figures(),
+            tally: self.tally,
+            checkpoint_age: Micros(self.now.0.saturating_sub(self.tally.checkpoint_done.0)),
+            checkpoint_bytes: checkpoints.first().map_or(0, |info| info.body_bytes),
+            used_bytes: slots_bytes + kept_bytes + engine.spare_bytes,
+            refuses_data: self.room() != engine::Room::Plenty,
+            lock_waiters: self.state.read().lock_waits() as u64,
+            checks: self.checks(),
+            engine,
+        }
+    }
+
+    /// Runs the checks that a node must pass to serve linearizable requests.
+    fn checks(&self) -> Vec<Check> {
+        let is_member = self.raft.membership().members().contains(&self.raft.id());
+        let leads = self.raft.role() == RoleKind::Leader;
+        let is_led = if leads {
+            self.raft.is_leader_ready()
+        } else {
+            self.raft.leader().is_some() && self.raft.hears_a_leader()
+        };
+        let is_loaded = !self.is_replaying() && !self.is_quarantined() && !self.is_receiving();
+        vec![
+            Check::new("running", self.stop == Stop::No && self.stops_by.is_none(), || {
+                "this node is shutting down".to_owned()
+            }),
+            Check::new("member", is_member, || {
+                "this node is not a member of the cluster; see `holdfast member --help` to add it"
+                    .to_owned()
+            }),
+            Check::new("leader", is_led, || self.why_nobody_leads()),
+            if is_loaded {
+                // A replaced or rebuilt node counts toward no quorum until its recovery has ended.
+                Check::new("state", self.raft.doubt().is_none(), || {
+                    "this node is catching up after it was added, replaced or rebuilt, and cannot vote yet".to_owned()
+                })
+            } else {
+                Check::new("state", false, || {
+                    "this node is loading its state: it is replaying its log or receiving a snapshot from a peer".to_owned()
+                })
+            },
+            Check::new("disk", self.room() == engine::Room::Plenty, || {
+                "writes that add data are rejected: the disk is full on this node or on a majority of nodes; free disk space or delete keys".to_owned()
+            }),
+        ]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn leader_that_comes_back_after_an_election_without_a_winner_is_no_other_one() {
+        let mut tally = Tally::default();
+        for leader in [None, Some(1), None, Some(1), Some(2), None, Some(1)] {
+            tally.leads(leader.map(NodeId));
+        }
+        assert_eq!(tally.leader_changes, 2);
+    }
+}

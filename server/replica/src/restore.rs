@@ -1,0 +1,229 @@
+//! Decodes the body of a checkpoint or snapshot: a header, then the state.
+
+use std::sync::mpsc::{Receiver, SyncSender};
+use std::thread::JoinHandle;
+
+use engine::{CheckpointInfo, CheckpointSink, Location, ValueBatch};
+use raft::SnapshotMeta;
+use state::bytes_reader::{Malformed, Reader};
+use state::{Arrived, RestoreError, Restorer, State};
+use thiserror::Error;
+
+use crate::peer_message::decode_snapshot_meta;
+
+/// Maximum header size: the position plus the largest membership.
+const HEAD_BYTES_MAX: usize = raft::CONTEXT_BYTES_MAX + 1024;
+
+/// A checkpoint or snapshot body cannot be decoded.
+#[derive(Debug, Error)]
+#[non_exhaustive]
+pub enum BodyError {
+    /// The header is malformed.
+    #[error(transparent)]
+    Head(#[from] Malformed),
+    /// The state is malformed.
+    #[error(transparent)]
+    State(#[from] RestoreError),
+    /// The body ends inside the header.
+    #[error("the state is truncated after {bytes} bytes, inside its header")]
+    Short {
+        /// The number of bytes received.
+        bytes: usize,
+    },
+    /// The index in the body differs from the expected index.
+    #[error("the state was captured at index {found}, but its file specifies index {wanted}")]
+    OtherPosition {
+        /// The index in the body.
+        found: u64,
+        /// The index that the file or the snapshot offer specifies.
+        wanted: u64,
+    },
+}
+
+/// An incremental decoder for a checkpoint or snapshot body.
+pub struct BodyReader {
+    head: Vec<u8>,
+    meta: Option<SnapshotMeta>,
+    restorer: Restorer,
+}
+
+impl BodyReader {
+    /// Creates a decoder for a local checkpoint.
+    pub fn new() -> BodyReader {
+        BodyReader { head: Vec::new(), meta: None, restorer: Restorer::new() }
+    }
+
+    /// Creates a decoder for a peer's snapshot; see [`Restorer::of_peer`].
+    pub fn of_peer(batch_bytes_max: usize) -> BodyReader {
+        BodyReader { restorer: Restorer::of_peer(batch_bytes_max), ..BodyReader::new() }
+    }
+
+    /// See [`Restorer::take_batch`].
+    pub fn take_batch(&mut self) -> Option<ValueBatch> {
+        self.restorer.take_batch()
+    }
+
+    /// See [`Restorer::placed`].
+    pub fn placed(&mut self, place: Location) {
+        self.restorer.placed(place);
+    }
+
+    /// See [`Restorer::seal`].
+    pub fn seal(&mut self) {
+        self.restorer.seal();
+    }
+
+    /// See [`Restorer::arrived`].
+    pub fn arrived(&mut self) -> Option<&mut Arrived> {
+        self.restorer.arrived()
+    }
+
+    /// See [`Restorer::resumes`].
+    pub fn resumes(&mut self, is_resuming: bool) {
+        self.restorer.resumes(is_resuming);
+    }
+
+    /// The state's log position and membership, once the header is decoded.
+    pub fn meta(&self) -> Option<&SnapshotMeta> {
+        self.meta.as_ref()
+    }
+
+    /// Decodes the next bytes of the body, which may be split anywhere.
+    pub fn push(&mut self, bytes: &[u8]) -> Result<(), BodyError> {
+        if self.meta.is_some() {
+            return Ok(self.restorer.push(bytes)?);
+        }
+        self.head.extend_from_slice(bytes);
+        let Some(length) = self.head.first_chunk::<4>() else { return Ok(()) };
+        let length = u32::from_le_bytes(*length) as usize;
+        if length > HEAD_BYTES_MAX {
+            return Err(Malformed { what: "checkpoint header" }.into());
+        }
+        if self.head.len() < 4 + length {
+            return Ok(());
+        }
+        let mut reader = Reader::new(&self.head[4..4 + length]);
+        self.meta = Some(decode_snapshot_meta(&mut reader)?);
+        reader.finish("checkpoint header")?;
+        let rest = self.head.split_off(4 + length);
+        self.restorer.pass_over(&std::mem::take(&mut self.head));
+        Ok(self.restorer.push(&rest)?)
+    }
+
+    /// Returns the state and its position. `index` is the index that the file or the offer
+    /// specifies.
+    pub fn finish(self, index: u64) -> Result<(SnapshotMeta, State), BodyError> {
+        let meta = self.meta.ok_or(BodyError::Short { bytes: self.head.len() })?;
+        let state = self.restorer.finish()?;
+        for found in [meta.last.index.0, state.applied_index()] {
+            if found != index {
+                return Err(BodyError::OtherPosition { found, wanted: index });
+            }
+        }
+        Ok((meta, state))
+    }
+}
+
+/// Decodes the checkpoint at startup, concurrently with log recovery if it may use threads.
+pub struct Loader {
+    /// The number of key-decoding threads; `None` to decode on the calling thread.
+    threads: Option<usize>,
+    index: u64,
+    /// Bytes buffered for the decoder.
+    piece: Vec<u8>,
+    reading: Reading,
+}
+
+enum Reading {
+    Nothing,
+    Inline(Box<BodyReader>, Result<(), BodyError>),
+    Worker { pieces: SyncSender<Vec<u8>>, thread: JoinHandle<Result<BodyReader, BodyError>> },
+}
+
+/// Bytes passed to the worker thread at a time.
+const PIECE_BYTES: usize = 1 << 20;
+/// Maximum number of buffers queued for the worker. The queue lets log recovery run during
+/// decoding, which takes about as long. The caches are still empty, so the memory is available.
+const PIECES_MAX: usize = 128;
+
+impl Loader {
+    /// Creates a loader with one reader thread, and `threads` more that decode keys.
+    pub fn on_threads(threads: usize) -> Loader {
+        Loader { threads: Some(threads), ..Loader::inline() }
+    }
+
+    /// Creates a loader that starts no thread.
+    pub fn inline() -> Loader {
+        Loader { threads: None, index: 0, piece: Vec::new(), reading: Reading::Nothing }
+    }
+
+    /// Returns the loaded state and its position.
+    ///
+    /// The engine must have streamed the checkpoint at `index` into this loader.
+    pub fn finish(mut self, index: u64) -> Result<(SnapshotMeta, State), BodyError> {
+        assert_eq!(self.index, index, "the engine loaded a different checkpoint");
+        self.hand_over();
+        let body = match self.reading {
+            Reading::Nothing => unreachable!("the engine has started the checkpoint"),
+            Reading::Inline(body, result) => {
+                result?;
+                *body
+            }
+            Reading::Worker { pieces, thread } => {
+                drop(pieces);
+                thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?
+            }
+        };
+        body.finish(index)
+    }
+
+    fn hand_over(&mut self) {
+        let piece = std::mem::take(&mut self.piece);
+        match &mut self.reading {
+            Reading::Nothing => {}
+            Reading::Inline(body, result) => {
+                if result.is_ok() {
+                    *result = body.push(&piece);
+                }
+            }
+            // The send fails if the worker stopped on an error, which `finish` reports.
+            Reading::Worker { pieces, .. } => drop(pieces.send(piece)),
+        }
+    }
+}
+
+impl CheckpointSink for Loader {
+    fn begin(&mut self, info: &CheckpointInfo) {
+        self.index = info.at.index;
+        self.piece.clear();
+        self.reading = if let Some(threads) = self.threads {
+            let (pieces, arrived) = std::sync::mpsc::sync_channel(PIECES_MAX);
+            let thread = std::thread::spawn(move || read_pieces(&arrived, threads));
+            Reading::Worker { pieces, thread }
+        } else {
+            Reading::Inline(Box::default(), Ok(()))
+        };
+    }
+
+    fn push(&mut self, body: &[u8]) {
+        self.piece.extend_from_slice(body);
+        if self.piece.len() >= PIECE_BYTES {
+            self.hand_over();
+        }
+    }
+}
+
+fn read_pieces(arrived: &Receiver<Vec<u8>>, threads: usize) -> Result<BodyReader, BodyError> {
+    let restorer = Restorer::on_threads(threads);
+    let mut body = BodyReader { restorer, ..BodyReader::new() };
+    for piece in arrived {
+        body.push(&piece)?;
+    }
+    Ok(body)
+}
+
+impl Default for BodyReader {
+    fn default() -> BodyReader {
+        BodyReader::new()
+    }
+}

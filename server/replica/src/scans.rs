@@ -1,0 +1,80 @@
+//! Tracks the old revisions that clients are paging through.
+//!
+//! All pages of a scan or a backup show one revision, so the leader must not compact it. Clients do
+//! not report the end of a scan: a scan expires when it requests no page for a while.
+
+use raft::Micros;
+
+/// An idle scan is remembered for at least this long, and at most twice this long.
+const PATIENCE_US: u64 = 60_000_000;
+/// How long a new leader waits to hear of scans that started before its election.
+const NEXT_PAGE_US: u64 = 5_000_000;
+
+/// The oldest revisions that were read recently.
+#[derive(Debug, Default)]
+pub(crate) struct Scans {
+    /// The oldest revision read in the current period.
+    lately: Option<u64>,
+    /// The oldest revision read in the previous period.
+    before: Option<u64>,
+    turns_at: Micros,
+    /// The oldest revision that was read since the last report to the leader.
+    unreported: Option<u64>,
+    /// The last time at which this node was not the leader.
+    listens_from: Micros,
+}
+
+impl Scans {
+    /// Records that a page of `revision` was requested.
+    pub(crate) fn note(&mut self, revision: u64) {
+        for oldest in [&mut self.lately, &mut self.unreported] {
+            *oldest = Some(oldest.map_or(revision, |oldest| oldest.min(revision)));
+        }
+    }
+
+    /// Returns the oldest revision that was read since the last call.
+    pub(crate) fn take_unreported(&mut self) -> Option<u64> {
+        self.unreported.take()
+    }
+
+    /// Records that this node is not the leader, and so is not told of other nodes' scans.
+    pub(crate) fn listen_anew(&mut self, now: Micros) {
+        self.listens_from = now;
+    }
+
+    /// Whether this node has led for long enough to have heard of every active scan.
+    pub(crate) fn are_known(&self, now: Micros) -> bool {
+        now.0 >= self.listens_from.0 + NEXT_PAGE_US
+    }
+
+    /// The oldest revision that is being read. Must be called regularly, because it also expires
+    /// scans.
+    pub(crate) fn oldest(&mut self, now: Micros) -> Option<u64> {
+        if now >= self.turns_at {
+            self.turns_at = Micros(now.0 + PATIENCE_US);
+            self.before = self.lately.take();
+        }
+        self.lately.into_iter().chain(self.before).min()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn scan_is_remembered_from_page_to_page_and_forgotten_when_none_follows() {
+        let mut scans = Scans::default();
+        let at = |part: u64| Micros(part * PATIENCE_US / 2);
+        assert_eq!(scans.oldest(at(0)), None);
+        for part in 1..9 {
+            scans.note(7);
+            scans.note(9);
+            assert_eq!(scans.oldest(at(part)), Some(7));
+        }
+        scans.note(9);
+        assert_eq!(scans.oldest(at(9)), Some(7), "a slow scan is still remembered");
+        assert_eq!(scans.oldest(at(12)), Some(9));
+        assert_eq!(scans.oldest(at(14)), None);
+    }
+}

@@ -1,0 +1,311 @@
+//! The leader's timers for session expiry and lock acquire timeouts.
+//!
+//! Deadlines are not replicated. Each takes effect only through a committed command that names its
+//! exact target (P42). Deadlines use a private clock that advances by at most [`STEP_US_MAX`] per
+//! tick, so a process pause delays them instead of expiring every session.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use engine::disk::Disk;
+use protocol::ErrorCode;
+use raft::Micros;
+use state::mutant::{self, Mutant};
+use state::{Command, Outcome};
+
+use crate::{Answer, Outbox, Replica};
+
+/// The most that one tick advances the deadline clock.
+const STEP_US_MAX: u64 = 100_000;
+
+/// An expiry that is not applied within this time is proposed again, since the log may have been
+/// full.
+const RETRY_US: u64 = 1_000_000;
+
+/// How often the leader checks for expired keys.
+const EXPIRY_US: u64 = 100_000;
+
+/// Maximum number of sessions expired per tick.
+const TICK_ENDED_MAX: usize = 1_000;
+
+#[derive(Clone, Copy, Debug)]
+struct Lifetime {
+    generation: u64,
+    full_us: u64,
+    deadline_us: u64,
+}
+
+/// The deadlines of sessions and queued acquires. Empty on followers.
+#[derive(Debug, Default)]
+pub(crate) struct Deadlines {
+    clock_us: u64,
+    last_tick: Option<Micros>,
+    sessions: BTreeMap<u64, Lifetime>,
+    due_sessions: BTreeSet<(u64, u64)>,
+    /// Sessions whose expiry is proposed but not applied. They can no longer be renewed.
+    expiring: BTreeSet<u64>,
+    waits: BTreeMap<(u64, u64), (u64, Bytes)>,
+    due_waits: BTreeSet<(u64, u64, u64)>,
+}
+
+impl Deadlines {
+    /// Discards all deadlines, when leadership ends.
+    pub(crate) fn clear(&mut self) {
+        *self = Deadlines::default();
+    }
+
+    /// Gives each session its full TTL, when leadership begins. `sessions` yields (ID, generation,
+    /// TTL in milliseconds). Existing acquire deadlines were set in this term and are kept.
+    pub(crate) fn begin(&mut self, sessions: impl Iterator<Item = (u64, u64, u64)>) {
+        for (session, generation, ttl_ms) in sessions {
+            self.open(self.clock_us, (session, generation, ttl_ms));
+        }
+    }
+
+    /// Whether some session has sent no keep-alive since this node became leader.
+    pub(crate) fn has_unheard(&self) -> bool {
+        self.sessions.values().any(|lifetime| lifetime.deadline_us == lifetime.full_us)
+    }
+
+    /// Starts the TTL of a newly opened session.
+    pub(crate) fn opened(&mut self, now: Micros, session: (u64, u64, u64)) {
+        self.open(self.clock_at(now), session);
+    }
+
+    /// The deadline clock at `now`. Includes the time since the last tick, so that a keep-alive is
+    /// never dated before it arrived.
+    fn clock_at(&self, now: Micros) -> u64 {
+        let gap = self.last_tick.map_or(0, |last| now.0.saturating_sub(last.0));
+        self.clock_us + gap.min(STEP_US_MAX)
+    }
+
+    fn open(&mut self, from_us: u64, (session, generation, ttl_ms): (u64, u64, u64)) {
+        self.ended(session);
+        let full_us = ttl_ms.saturating_mul(1000);
+        let deadline_us = from_us.saturating_add(full_us);
+        self.sessions.insert(session, Lifetime { generation, full_us, deadline_us });
+        self.due_sessions.insert((deadline_us, session));
+    }
+
+    /// Forgets a session that was closed or has expired.
+    pub(crate) fn ended(&mut self, session: u64) {
+        self.expiring.remove(&session);
+        if let Some(lifetime) = self.sessions.remove(&session) {
+            self.due_sessions.remove(&(lifetime.deadline_us, session));
+        }
+    }
+
+    /// Renews a session. Returns its TTL in milliseconds, or `None` if it is unknown or expiring.
+    pub(crate) fn keep_alive(&mut self, now: Micros, session: u64) -> Option<u64> {
+        let clock_us = self.clock_at(now);
+        if self.expiring.contains(&session) && !mutant::is(Mutant::KeptAliveWhileExpiring) {
+            return None;
+        }
+        let lifetime = self.sessions.get_mut(&session)?;
+        if mutant::is(Mutant::KeepAliveNotCounted) {
+            return Some(lifetime.full_us / 1000);
+        }
+        self.due_sessions.remove(&(lifetime.deadline_us, session));
+        lifetime.deadline_us = clock_us.saturating_add(lifetime.full_us);
+        self.due_sessions.insert((lifetime.deadline_us, session));
+        Some(lifetime.full_us / 1000)
+    }
+
+    /// Starts the timeout of a queued acquire.
+    pub(crate) fn wait(&mut self, session: u64, sequence: u64, name: Bytes, wait_ms: u64) {
+        self.wait_ended(session, sequence);
+        let deadline_us = self.clock_us.saturating_add(wait_ms.saturating_mul(1000));
+        self.waits.insert((session, sequence), (deadline_us, name));
+        self.due_waits.insert((deadline_us, session, sequence));
+    }
+
+    /// Cancels the timeout of an acquire that has left its queue.
+    pub(crate) fn wait_ended(&mut self, session: u64, sequence: u64) {
+        if let Some((deadline_us, _)) = self.waits.remove(&(session, sequence)) {
+            self.due_waits.remove(&(deadline_us, session, sequence));
+        }
+    }
+
+    /// Advances the clock, and calls `propose` for each deadline that is due.
+    pub(crate) fn tick(&mut self, now: Micros, mut propose: impl FnMut(Command)) {
+        self.clock_us = self.clock_at(now);
+        self.last_tick = Some(now);
+        for _ in 0..TICK_ENDED_MAX {
+            let due = pop_due(&mut self.due_sessions, self.clock_us, |key| key.0);
+            let Some((_, session)) = due else { break };
+            self.expire(session, &mut propose);
+        }
+        while let Some(wait) = pop_due(&mut self.due_waits, self.clock_us, |key| key.0) {
+            self.cancel((wait.1, wait.2), &mut propose);
+        }
+    }
+
+    fn expire(&mut self, session: u64, propose: &mut impl FnMut(Command)) {
+        let Some(lifetime) = self.sessions.get_mut(&session) else { return };
+        self.expiring.insert(session);
+        lifetime.deadline_us = self.clock_us + RETRY_US;
+        self.due_sessions.insert((lifetime.deadline_us, session));
+        propose(Command::SessionExpire { session, generation: lifetime.generation });
+    }
+
+    fn cancel(&mut self, (session, sequence): (u64, u64), propose: &mut impl FnMut(Command)) {
+        let Some((deadline_us, name)) = self.waits.get_mut(&(session, sequence)) else { return };
+        *deadline_us = self.clock_us + RETRY_US;
+        self.due_waits.insert((*deadline_us, session, sequence));
+        propose(Command::LockCancel { name: name.clone(), session, sequence });
+    }
+}
+
+impl<D: Disk, O: Outbox> Replica<D, O> {
+    /// Returns the command that removes expired keys, if any key has expired.
+    pub(crate) fn expiry(&mut self) -> Option<Command> {
+        if self.now < self.expiry_due {
+            return None;
+        }
+        self.expiry_due = Micros(self.now.0 + EXPIRY_US);
+        let state = self.state.read();
+        let now_ms = self.wall_ms.max(state.time_ms());
+        state.first_end_ms().filter(|ms| *ms <= now_ms).map(|_| Command::Expire)
+    }
+
+    /// Tracks opened and closed sessions on the leader. A new leader loads the sessions from the
+    /// state once it is ready.
+    pub(crate) fn note_session(&mut self, outcome: &Outcome) {
+        if !self.raft.is_leader_ready() {
+            return;
+        }
+        if let Outcome::SessionOpened { session, generation, ttl_ms } = outcome {
+            self.deadlines.opened(self.now, (*session, *generation, *ttl_ms));
+        }
+        if let Outcome::SessionClosed { session, existed: true } = outcome {
+            self.deadlines.ended(*session);
+        }
+    }
+
+    /// Renews a session after its read round. Leadership may end in the turn in which the round
+    /// completes; the deadlines are gone then, so the session must not be reported as unknown.
+    pub(crate) fn keep_alive(&mut self, session: u64) -> Answer {
+        if !self.raft.is_leader_ready() {
+            return Answer::Error(self.not_leader());
+        }
+        match self.deadlines.keep_alive(self.now, session) {
+            Some(ttl_ms) => Answer::Alive { ttl_ms },
+            None => Answer::Error(protocol::Error::not_done(
+                ErrorCode::SessionUnknown,
+                format!("session {session} has expired or is closing; open a new session"),
+            )),
+        }
+    }
+}
+
+/// Removes and returns the first element, if it is due.
+fn pop_due<T: Ord>(set: &mut BTreeSet<T>, now_us: u64, due_us: impl Fn(&T) -> u64) -> Option<T> {
+    set.first().is_some_and(|first| due_us(first) <= now_us).then(|| set.pop_first()).flatten()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn expired(deadlines: &mut Deadlines, now_us: u64) -> Vec<u64> {
+        let mut ended = Vec::new();
+        deadlines.tick(Micros(now_us), |command| {
+            let Command::SessionExpire { session, .. } = command else { panic!("{command:?}") };
+            ended.push(session);
+        });
+        ended
+    }
+
+    fn run(deadlines: &mut Deadlines, from_us: u64, to_us: u64) -> Vec<u64> {
+        (from_us..=to_us).step_by(10_000).flat_map(|now| expired(deadlines, now)).collect()
+    }
+
+    #[test]
+    fn session_expires_once_after_its_time_to_live() {
+        let mut deadlines = Deadlines::default();
+        deadlines.opened(Micros(0), (1, 1, 1000));
+        assert_eq!(run(&mut deadlines, 0, 990_000), [0; 0]);
+        assert_eq!(run(&mut deadlines, 1_000_000, 1_500_000), [1]);
+        assert_eq!(deadlines.keep_alive(Micros(1_500_000), 1), None);
+    }
+
+    #[test]
+    fn expiry_that_was_not_applied_is_proposed_again_until_it_is() {
+        let mut deadlines = Deadlines::default();
+        deadlines.opened(Micros(0), (1, 1, 1000));
+        assert_eq!(run(&mut deadlines, 0, 2_500_000), [1, 1]);
+        deadlines.ended(1);
+        assert_eq!(run(&mut deadlines, 2_510_000, 9_000_000), [0; 0]);
+    }
+
+    #[test]
+    fn keep_alive_gives_the_full_time_again() {
+        let mut deadlines = Deadlines::default();
+        deadlines.opened(Micros(0), (1, 1, 1000));
+        run(&mut deadlines, 0, 900_000);
+        assert_eq!(deadlines.keep_alive(Micros(900_000), 1), Some(1000));
+        assert_eq!(run(&mut deadlines, 910_000, 1_890_000), [0; 0]);
+        assert_eq!(run(&mut deadlines, 1_900_000, 2_000_000), [1]);
+    }
+
+    /// Regression: the deadline was counted from the previous tick, so a lock was reassigned just
+    /// before its holder's TTL ended.
+    #[test]
+    fn session_whose_owner_is_heard_between_two_ticks_lives_from_then_on() {
+        let mut deadlines = Deadlines::default();
+        deadlines.opened(Micros(0), (1, 1, 1000));
+        run(&mut deadlines, 0, 900_000);
+        assert_eq!(deadlines.keep_alive(Micros(909_000), 1), Some(1000));
+        assert_eq!(run(&mut deadlines, 910_000, 1_900_000), [0; 0]);
+        assert_eq!(run(&mut deadlines, 1_910_000, 2_000_000), [1]);
+    }
+
+    /// Otherwise the owner would be told that the session is alive just before it expires.
+    #[test]
+    fn session_whose_end_is_under_way_is_not_kept_alive() {
+        let mut deadlines = Deadlines::default();
+        deadlines.opened(Micros(0), (7, 1, 1_000));
+        assert_eq!(run(&mut deadlines, 0, 1_100_000), [7]);
+        assert_eq!(deadlines.keep_alive(Micros(1_100_000), 7), None);
+    }
+
+    /// A leader that was paused for longer than every TTL must not expire all sessions when it
+    /// resumes.
+    #[test]
+    fn pause_of_the_process_shifts_deadlines_instead_of_passing_them() {
+        let mut deadlines = Deadlines::default();
+        deadlines.opened(Micros(0), (1, 1, 1000));
+        run(&mut deadlines, 0, 500_000);
+        assert_eq!(expired(&mut deadlines, 60_000_000), [0; 0]);
+        assert_eq!(run(&mut deadlines, 60_010_000, 60_390_000), [0; 0]);
+        assert_eq!(run(&mut deadlines, 60_400_000, 60_500_000), [1]);
+    }
+
+    /// A new leader does not know when a session was last renewed. With less than the full TTL, a
+    /// session could expire early and a lock could have two holders.
+    #[test]
+    fn new_leader_gives_every_session_its_full_time() {
+        let mut deadlines = Deadlines::default();
+        deadlines.begin([(1, 1, 4_000), (2, 1, 4_000)].into_iter());
+        assert_eq!(run(&mut deadlines, 0, 3_000_000), [0; 0]);
+        let kept = deadlines.keep_alive(Micros(3_000_000), 1);
+        assert_eq!((kept, deadlines.has_unheard()), (Some(4_000), true));
+        assert_eq!(run(&mut deadlines, 3_010_000, 3_990_000), [0; 0]);
+        assert_eq!(run(&mut deadlines, 4_000_000, 4_500_000), [2]);
+        deadlines.ended(2);
+        assert!(!deadlines.has_unheard());
+    }
+
+    #[test]
+    fn queued_acquire_is_cancelled_by_name_when_its_wait_is_over() {
+        let mut deadlines = Deadlines::default();
+        deadlines.wait(4, 9, Bytes::from_static(b"lock"), 20);
+        let mut cancelled = Vec::new();
+        for now in [0, 10_000, 20_000, 30_000] {
+            deadlines.tick(Micros(now), |command| cancelled.push(command));
+        }
+        let cancel =
+            Command::LockCancel { name: Bytes::from_static(b"lock"), session: 4, sequence: 9 };
+        assert_eq!(cancelled, [cancel]);
+    }
+}

@@ -1,0 +1,64 @@
+//! A node's replica over a simulated disk, whose time the caller moves.
+
+use std::path::Path;
+
+use engine::disk::simulated::{SimDisk, SimFaults, SimHandle};
+use engine::{Identity, Options};
+use raft::{Micros, NodeId};
+
+use crate::identity::{Charter, Founding, Member};
+use crate::{HistoryLimits, Input, Loader, Outbox, Replica, ReplicaError, ReplicaOptions};
+
+/// A replica and its simulated disk.
+pub struct Node<O: Outbox> {
+    /// The replica under test.
+    pub replica: Replica<SimHandle, O>,
+    disk: SimDisk,
+    now_us: u64,
+}
+
+/// The member with this ID, whose incarnation equals the ID.
+pub fn member(id: u64) -> Member {
+    Member { id: NodeId(id), incarnation: u128::from(id) }
+}
+
+/// Nodes 1 to `count`.
+pub fn charter(count: u64) -> Charter {
+    let founding = Founding::new((1..=count).map(member).collect());
+    Charter::of_founder(founding.expect("a few nodes with ids of their own"))
+}
+
+impl<O: Outbox> Node<O> {
+    /// Node 1 of a cluster of `count`, at its first start.
+    pub fn start(count: u64, out: O) -> Node<O> {
+        let disk = SimDisk::new(1, SimFaults::none());
+        // What is durable has left the memory: reads go to the disk.
+        let (tail_bytes_max, cache_bytes_max) = (0, 0);
+        let options =
+            Options { slot_bytes: 1 << 20, tail_bytes_max, cache_bytes_max, ..Options::default() };
+        let entry_bytes_max = u32::try_from(options.entry_bytes_max()).expect("slots are small");
+        let identity = Identity { node: 1, incarnation: 1, log_id: 1 };
+        let (path, mut loader) = (Path::new("simulated"), Loader::inline());
+        let opened = engine::open_with(disk.handle(), path, options, identity, &mut loader);
+        let opened = opened.expect("an empty directory opens");
+        let (engine, recovered) = (opened.engine, opened.recovered);
+        let charter = charter(count);
+        let options = ReplicaOptions {
+            history: Some(HistoryLimits::default()),
+            raft: raft::Config { entry_bytes_max, ..raft::Config::new(NodeId(1)) },
+            checkpoint_interval_bytes: 1 << 20,
+            advertise: "node-1:7400".to_owned(),
+            cluster_id: charter.founding.cluster_id(),
+            seed: 1,
+        };
+        let replica = Replica::new(options, engine, (&recovered, loader), &charter, out);
+        Node { replica: replica.expect("an empty log recovers"), disk, now_us: 0 }
+    }
+
+    /// Time passes, and a turn takes what has arrived.
+    pub fn turn(&mut self, us: u64, inputs: &mut Vec<Input>) -> Result<(), ReplicaError> {
+        self.now_us += us;
+        self.disk.advance(self.now_us);
+        self.replica.turn(Micros(self.now_us), self.now_us / 1_000, inputs)
+    }
+}

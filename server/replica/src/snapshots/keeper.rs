@@ -1,0 +1,86 @@
+//! Persists the progress of a snapshot download in part files, so that a restart can resume it.
+//!
+//! The parts hold keys and value locations; the values are written once, on arrival. Parts are only
+//! an optimization: after a failed part no more are written, and the download continues.
+
+use engine::disk::Disk;
+use engine::{CheckpointOrigin, Engine, Position};
+use state::Arrived;
+
+/// A part covers at least half a slot, and at least the bytes before it divided by this, so that
+/// there are few parts.
+const PART_SHARE: u64 = 16;
+
+#[derive(Debug)]
+enum Phase {
+    Waiting,
+    /// A part is being written. Holds its bytes, and how many the engine has accepted.
+    Writing(Vec<u8>, usize),
+    /// The engine is verifying the part.
+    Ending,
+    /// A part failed, so no more are written.
+    Off,
+}
+
+/// Writes the part files of a snapshot download.
+#[derive(Debug)]
+pub(super) struct Keeper {
+    /// The snapshot offset that the parts cover.
+    kept: u64,
+    phase: Phase,
+}
+
+impl Keeper {
+    /// Creates a writer whose existing parts cover the snapshot up to offset `kept`.
+    pub(super) fn new(kept: u64) -> Keeper {
+        Keeper { kept, phase: Phase::Waiting }
+    }
+
+    /// Starts a part if one is due, and writes as much of it as the engine accepts.
+    pub(super) fn advance<D: Disk>(
+        &mut self,
+        engine: &mut Engine<D>,
+        at: Position,
+        arrived: &mut Arrived,
+    ) {
+        let part_bytes = (engine.meta().slot_bytes / 2).max(self.kept / PART_SHARE);
+        if matches!(self.phase, Phase::Waiting) && arrived.upto - self.kept >= part_bytes {
+            self.begin(engine, at, arrived.take());
+        }
+        let Phase::Writing(bytes, written) = &mut self.phase else { return };
+        let room = engine.checkpoint_room(CheckpointOrigin::Part);
+        let end = bytes.len().min(*written + room);
+        engine.checkpoint_push(CheckpointOrigin::Part, &bytes[*written..end]);
+        *written = end;
+        if end == bytes.len() {
+            engine.checkpoint_finish(CheckpointOrigin::Part);
+            self.phase = Phase::Ending;
+        }
+    }
+
+    fn begin<D: Disk>(&mut self, engine: &mut Engine<D>, at: Position, arrived: Arrived) {
+        let Arrived { bytes, slots, upto } = arrived;
+        let slots = engine.value_slots(slots.into_iter().collect());
+        let begun = engine.checkpoint_begin(at, CheckpointOrigin::Part, bytes.len() as u64, slots);
+        self.kept = upto;
+        self.phase = if begun.is_ok() { Phase::Writing(bytes, 0) } else { Phase::Off };
+    }
+
+    /// Records that the current part became durable or failed.
+    pub(super) fn ended(&mut self, is_durable: bool) {
+        if matches!(self.phase, Phase::Ending | Phase::Writing(..)) {
+            self.phase = if is_durable { Phase::Waiting } else { Phase::Off };
+        }
+    }
+
+    /// Whether parts are still being written.
+    pub(super) fn is_on(&self) -> bool {
+        !matches!(self.phase, Phase::Off)
+    }
+
+    /// Whether part data can be written now.
+    pub(super) fn is_busy<D: Disk>(&self, engine: &Engine<D>) -> bool {
+        matches!(self.phase, Phase::Writing(..))
+            && engine.checkpoint_room(CheckpointOrigin::Part) > 0
+    }
+}

@@ -1,0 +1,328 @@
+//! Receives a snapshot: decodes chunks into a state, writes values to value segments, and writes
+//! the state as a checkpoint.
+//!
+//! Invariants:
+//! - The state is assembled only after every value is durable, so its checkpoint never references
+//!   missing data.
+//! - Without a sender, the receiver only persists what it already has.
+//! - The receiver never waits for disk space, because it blocks the local checkpoints that would
+//!   free some.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use engine::disk::Disk;
+use engine::{CheckpointError, CheckpointOrigin, Engine, Location, Position, Room, ValueSlots};
+use raft::{InstallId, LogId, NodeId, SendId, SnapshotMeta};
+use state::{State, ViewProgress};
+
+use super::super::checkpoints::encode_head;
+use super::super::restore::BodyReader;
+use super::CHUNK_BYTES;
+use super::keeper::Keeper;
+
+/// No chunk is requested while more than this many value batches wait to become durable.
+const BATCHES_MAX: usize = 4;
+
+/// Bytes of the checkpoint that are written per turn.
+const TURN_BYTES_MAX: usize = 256 << 10;
+
+/// What a receiver needs next.
+#[derive(Debug, PartialEq, Eq)]
+pub(in super::super) enum Progress {
+    /// Wait for a chunk or for the disk.
+    Wait,
+    /// Request the chunk at this offset.
+    Pull(u64),
+    /// The disk is too full for the snapshot.
+    NoRoom(String),
+    /// The attempt cannot succeed.
+    Failed(String),
+}
+
+enum Phase {
+    /// Chunks are arriving. `is_asked` is set while a chunk request is outstanding.
+    Receiving {
+        is_asked: bool,
+    },
+    /// All chunks have arrived, but the last values are not durable yet.
+    Placing,
+    /// The state is complete, but the engine is still aborting an earlier attempt's checkpoint.
+    Beginning(State, ValueSlots),
+    /// The state is being written to the checkpoint.
+    Writing(State),
+    /// The engine is verifying and renaming the checkpoint.
+    Finishing(State),
+    Over,
+}
+
+/// Returns the reason if the disk is too full to receive a snapshot.
+pub(in super::super) fn lack_of_room<D: Disk>(engine: &Engine<D>) -> Option<String> {
+    (engine.room() == Room::Full).then(|| "the disk is full".to_owned())
+}
+
+/// The sender of a snapshot, and the local and remote IDs of the transfer.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(in super::super) struct Attempt {
+    pub(in super::super) id: InstallId,
+    pub(in super::super) from: NodeId,
+    pub(in super::super) send: SendId,
+}
+
+/// An incoming snapshot.
+pub(in super::super) struct Receiver {
+    pub(in super::super) meta: SnapshotMeta,
+    /// The current transfer; `None` while no peer is sending.
+    pub(in super::super) attempt: Option<Attempt>,
+    offset: u64,
+    total: Option<u64>,
+    value_bytes_max: usize,
+    body: BodyReader,
+    /// The engine's IDs of the value batches that are not durable yet.
+    batches: VecDeque<u64>,
+    keeper: Keeper,
+    phase: Phase,
+}
+
+impl Receiver {
+    /// Creates a receiver. `value_bytes_max` is the largest record that the local log accepts.
+    pub(in super::super) fn new(meta: SnapshotMeta, value_bytes_max: usize) -> Receiver {
+        Receiver {
+            meta,
+            attempt: None,
+            offset: 0,
+            total: None,
+            value_bytes_max,
+            body: BodyReader::of_peer(CHUNK_BYTES.min(value_bytes_max)),
+            batches: VecDeque::new(),
+            keeper: Keeper::new(0),
+            phase: Phase::Receiving { is_asked: false },
+        }
+    }
+
+    /// Restores a partial download from the part files of an earlier run. Blocks on disk I/O.
+    pub(in super::super) fn of_parts<D: Disk>(
+        engine: &mut Engine<D>,
+        value_bytes_max: usize,
+    ) -> Option<Receiver> {
+        let mut body = BodyReader::of_peer(CHUNK_BYTES.min(value_bytes_max));
+        body.resumes(true);
+        let mut result = Ok(());
+        let loaded = engine.load_parts(&mut |bytes| {
+            if result.is_ok() {
+                result = body.push(bytes);
+            }
+        });
+        body.resumes(false);
+        let offset = body.arrived().map_or(0, |arrived| arrived.take().upto);
+        let meta = body.meta().filter(|_| loaded.is_ok() && result.is_ok()).cloned();
+        let Some(meta) = meta else {
+            engine.drop_parts();
+            return None;
+        };
+        tracing::info!(
+            index = %meta.last.index,
+            bytes = offset,
+            "found a partially received snapshot"
+        );
+        let keeper = Keeper::new(offset);
+        Some(Receiver { offset, body, keeper, ..Receiver::new(meta, value_bytes_max) })
+    }
+
+    /// Resumes the download for a new attempt.
+    pub(in super::super) fn resume<D: Disk>(&mut self, engine: &mut Engine<D>) -> Progress {
+        if let Phase::Receiving { is_asked } = &mut self.phase {
+            *is_asked = false;
+        }
+        self.advance(engine)
+    }
+
+    /// The number of bytes received.
+    pub(in super::super) fn offset(&self) -> u64 {
+        self.offset
+    }
+
+    /// Whether the download can be kept for another sender to resume.
+    pub(in super::super) fn can_wait(&self) -> bool {
+        matches!(self.phase, Phase::Receiving { .. } | Phase::Placing)
+    }
+
+    /// Records that a part file became durable or failed.
+    pub(in super::super) fn part_ended(&mut self, is_durable: bool) {
+        self.keeper.ended(is_durable);
+    }
+
+    /// Persists the download's progress, for a restart.
+    pub(in super::super) fn keep<D: Disk>(&mut self, engine: &mut Engine<D>) {
+        if !self.can_wait() {
+            return;
+        }
+        let LogId { index, term } = self.meta.last;
+        let Some(arrived) = self.body.arrived() else { return };
+        if self.keeper.is_on() {
+            self.keeper.advance(engine, Position { index: index.0, term: term.0 }, arrived);
+        } else {
+            drop(arrived.take());
+        }
+    }
+
+    /// Handles a received chunk.
+    pub(in super::super) fn chunk<D: Disk>(
+        &mut self,
+        engine: &mut Engine<D>,
+        (offset, total, bytes): (u64, u64, Bytes),
+    ) -> Progress {
+        if offset != self.offset || !matches!(self.phase, Phase::Receiving { is_asked: true }) {
+            return Progress::Wait; // Ignore a duplicate response.
+        }
+        let end = offset.saturating_add(bytes.len() as u64);
+        if bytes.is_empty() || end > total || self.total.is_some_and(|known| known != total) {
+            return Progress::Failed("the sender's chunks are inconsistent".to_owned());
+        }
+        if let Some(reason) = lack_of_room(engine) {
+            return Progress::NoRoom(reason);
+        }
+        (self.total, self.offset) = (Some(total), end);
+        if let Err(error) = self.body.push(&bytes) {
+            return Progress::Failed(error.to_string());
+        }
+        self.phase = Phase::Receiving { is_asked: false };
+        if end == total {
+            self.body.seal();
+            self.phase = Phase::Placing;
+        }
+        while let Some(batch) = self.body.take_batch() {
+            if batch.len() > self.value_bytes_max {
+                return Progress::Failed("a value is too large for this node's log".to_owned());
+            }
+            self.batches.push_back(engine.append_values(batch));
+        }
+        self.advance(engine)
+    }
+
+    /// Records that a value batch is durable. Batches of earlier attempts are ignored.
+    pub(in super::super) fn placed(&mut self, id: u64, location: Location) {
+        if self.batches.front() == Some(&id) {
+            self.batches.pop_front();
+            self.body.placed(location);
+        }
+    }
+
+    /// Advances the install as far as the disk allows.
+    pub(in super::super) fn advance<D: Disk>(&mut self, engine: &mut Engine<D>) -> Progress {
+        self.keep(engine);
+        if self.attempt.is_none() {
+            return Progress::Wait;
+        }
+        if !self.batches.is_empty() && engine.values_starve() {
+            return Progress::NoRoom("no free log file for the snapshot's values".to_owned());
+        }
+        match std::mem::replace(&mut self.phase, Phase::Over) {
+            Phase::Receiving { is_asked: false } if self.batches.len() <= BATCHES_MAX => {
+                self.phase = Phase::Receiving { is_asked: true };
+                return Progress::Pull(self.offset);
+            }
+            Phase::Placing if self.batches.is_empty() => match self.restore() {
+                Ok(state) => {
+                    let slots = engine.value_slots(state.view_slots().to_vec());
+                    return self.begin(engine, state, slots);
+                }
+                Err(reason) => return Progress::Failed(reason),
+            },
+            Phase::Beginning(state, slots) => return self.begin(engine, state, slots),
+            Phase::Writing(state) => return self.write(engine, state),
+            phase @ (Phase::Receiving { .. }
+            | Phase::Placing
+            | Phase::Finishing(_)
+            | Phase::Over) => self.phase = phase,
+        }
+        Progress::Wait
+    }
+
+    fn restore(&mut self) -> Result<State, String> {
+        let body = std::mem::take(&mut self.body);
+        let (meta, mut state) =
+            body.finish(self.meta.last.index.0).map_err(|error| error.to_string())?;
+        if meta != self.meta {
+            return Err("the received snapshot does not match the one offered".to_owned());
+        }
+        state.view_begin();
+        Ok(state)
+    }
+
+    fn begin<D: Disk>(
+        &mut self,
+        engine: &mut Engine<D>,
+        state: State,
+        slots: ValueSlots,
+    ) -> Progress {
+        let at = Position { index: self.meta.last.index.0, term: self.meta.last.term.0 };
+        let (bytes, origin) = (state.view_bytes_estimate(), CheckpointOrigin::Installed);
+        match engine.checkpoint_begin(at, origin, bytes, slots.clone()) {
+            Err(CheckpointError::InProgress) => self.phase = Phase::Beginning(state, slots),
+            Err(error) => return Progress::Failed(error.to_string()),
+            Ok(()) => {
+                let mut head = Vec::new();
+                encode_head(&self.meta, &mut head);
+                engine.checkpoint_push(CheckpointOrigin::Installed, &head);
+                self.phase = Phase::Writing(state);
+            }
+        }
+        Progress::Wait
+    }
+
+    fn write<D: Disk>(&mut self, engine: &mut Engine<D>, mut state: State) -> Progress {
+        let origin = CheckpointOrigin::Installed;
+        let room = engine.checkpoint_room(origin).min(TURN_BYTES_MAX);
+        let mut bytes = Vec::new();
+        if room > 0 && state.view_next(room, &mut bytes) == ViewProgress::Done {
+            if !state.view_is_sound() {
+                self.phase = Phase::Writing(state);
+                return Progress::Failed("the snapshot was corrupted in memory".to_owned());
+            }
+            engine.checkpoint_push(origin, &bytes);
+            engine.checkpoint_finish(origin);
+            // This is cheap: the view shares all of its tree nodes with the state.
+            state.view_end();
+            self.phase = Phase::Finishing(state);
+            return Progress::Wait;
+        }
+        engine.checkpoint_push(origin, &bytes);
+        self.phase = Phase::Writing(state);
+        Progress::Wait
+    }
+
+    /// Whether the receiver has work to do now.
+    pub(in super::super) fn is_busy<D: Disk>(&self, engine: &Engine<D>) -> bool {
+        let is_keeping = self.keeper.is_busy(engine);
+        match &self.phase {
+            Phase::Receiving { .. } | Phase::Placing if self.attempt.is_none() => is_keeping,
+            Phase::Receiving { is_asked } => {
+                !is_asked && self.batches.len() <= BATCHES_MAX || is_keeping
+            }
+            Phase::Placing => self.batches.is_empty() || is_keeping,
+            Phase::Writing(_) => engine.checkpoint_room(CheckpointOrigin::Installed) > 0,
+            // These phases wait for an engine event, which wakes the loop.
+            Phase::Beginning(..) | Phase::Finishing(_) | Phase::Over => false,
+        }
+    }
+
+    /// Discards the files and values written so far.
+    pub(in super::super) fn abort<D: Disk>(&self, engine: &mut Engine<D>) {
+        if matches!(self.phase, Phase::Writing(_) | Phase::Finishing(_)) {
+            engine.checkpoint_abort(CheckpointOrigin::Installed);
+        }
+        engine.drop_parts();
+        engine.values_dropped();
+    }
+
+    /// Returns the snapshot's position and state.
+    ///
+    /// The engine must have reported the checkpoint as durable.
+    pub(in super::super) fn finish(self) -> (SnapshotMeta, State) {
+        let Phase::Finishing(state) = self.phase else {
+            unreachable!("the checkpoint is finished before it is durable")
+        };
+        (self.meta, state)
+    }
+}

@@ -1,0 +1,368 @@
+//! Sends snapshots. To answer a chunk request, the sender reads checkpoint bytes and then the
+//! values that they reference.
+//!
+//! If part of a checkpoint is unreadable both here and on peers, the checkpoint is retried only
+//! after a backoff. A newer checkpoint may not need the lost data, or a peer may supply it later.
+//!
+//! Invariant: an attempt has at most one read in flight, and buffers at most one chunk and one read
+//! of the checkpoint.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::{Bytes, BytesMut};
+use engine::disk::Disk;
+use engine::{CheckpointInfo, Engine, ReadError, Room, Wanted};
+use raft::{Lane, Link, Micros, NodeId, SendId};
+use state::{Expander, Piece};
+
+use super::super::input::Outbox;
+use super::super::peers::Peers;
+use super::super::values::{Purpose, Values};
+use super::{CHUNK_BYTES, CUT_OFF_US_MAX, Patience};
+use crate::peer_message::PeerMessage;
+
+/// Marks the IDs of checkpoint reads, to distinguish them from the Raft core's loads.
+const READ_ID_BIT: u64 = 1 << 63;
+
+/// Maximum number of values in one chunk. Each may need a separate disk read.
+const CHUNK_VALUES_MAX: usize = 1_024;
+
+#[derive(Debug)]
+struct Sending {
+    peer: NodeId,
+    link: Link,
+    info: CheckpointInfo,
+    stream: Stream,
+    /// Whether a requested chunk has not been sent yet.
+    wanted: bool,
+    is_reading: bool,
+    /// Set after a read failed. No more chunks are sent.
+    is_over: bool,
+    /// The last chunk and its offset, in case the receiver requests it again.
+    last: Option<(u64, Bytes)>,
+}
+
+/// The progress of an outgoing snapshot.
+#[derive(Debug, Default)]
+struct Stream {
+    /// Bytes of the checkpoint that were read.
+    read: u64,
+    /// Bytes of the snapshot that were sent, including those of earlier attempts.
+    given: u64,
+    /// Bytes that remain to be skipped because the receiver already has them.
+    had: u64,
+    expander: Expander,
+    pieces: VecDeque<Piece>,
+    pieces_bytes: u64,
+    /// The pieces of the next chunk, whose values are being read.
+    chunk: Vec<Piece>,
+}
+
+/// All outgoing snapshots.
+#[derive(Debug, Default)]
+pub(in super::super) struct Senders {
+    sending: BTreeMap<u64, Sending>,
+    /// Send orders that wait for a readable checkpoint.
+    waiting: Vec<(SendId, NodeId, Link)>,
+    /// Index of the newest unreadable checkpoint. No checkpoint up to it is sent during the
+    /// backoff.
+    spoiled: u64,
+    patience: Patience,
+    now: Micros,
+    reads: BTreeMap<u64, SendId>,
+    next_read: u64,
+    /// For each peer with an interrupted transfer, the pinned checkpoint and when the pin expires.
+    cut_off: BTreeMap<NodeId, (u64, Micros)>,
+}
+
+/// What a sender borrows from the replica.
+pub(in super::super) struct Means<'a, D: Disk, O: Outbox> {
+    pub(in super::super) engine: &'a mut Engine<D>,
+    pub(in super::super) values: &'a mut Values,
+    pub(in super::super) out: &'a mut O,
+}
+
+impl Senders {
+    /// Pins a checkpoint for the attempt: the one that the peer has partly received, or else the
+    /// newest. If none can be sent, queues the order and returns `None`.
+    pub(in super::super) fn begin<D: Disk>(
+        &mut self,
+        engine: &mut Engine<D>,
+        (send, peer, link): (SendId, NodeId, Link),
+    ) -> Option<CheckpointInfo> {
+        let begun = self.cut_off.remove(&peer).map(|(index, _)| index);
+        let newest = engine.checkpoints().first().map(|info| info.at.index);
+        let is_over = self.patience.is_over(self.now);
+        let may_go = |index: &u64| is_over || *index > self.spoiled;
+        let index = begun.filter(may_go).or(newest.filter(may_go));
+        let pinned = index.and_then(|index| engine.pin_checkpoint(index));
+        if let Some(index) = begun {
+            engine.unpin_checkpoint(index);
+        }
+        let Some(info) = pinned else {
+            self.waiting.push((send, peer, link));
+            return None;
+        };
+        let sending = Sending {
+            peer,
+            link,
+            info,
+            stream: Stream::default(),
+            wanted: false,
+            is_reading: false,
+            is_over: false,
+            last: None,
+        };
+        self.sending.insert(send.0, sending);
+        Some(info)
+    }
+
+    /// Removes and returns the orders that wait for a checkpoint.
+    pub(in super::super) fn take_waiting(&mut self) -> Vec<(SendId, NodeId, Link)> {
+        std::mem::take(&mut self.waiting)
+    }
+
+    /// Ends an attempt. If its link was lost, the checkpoint stays pinned for a while so that the
+    /// receiver can resume.
+    pub(in super::super) fn end<D: Disk>(
+        &mut self,
+        engine: &mut Engine<D>,
+        send: SendId,
+        (peers, now): (&Peers, Micros),
+    ) {
+        self.waiting.retain(|(waiting, _, _)| *waiting != send);
+        let Some(sending) = self.sending.remove(&send.0) else { return };
+        let Sending { peer, link, info, stream, .. } = sending;
+        if peers.link(peer) == Some(link) || stream.given == 0 {
+            return engine.unpin_checkpoint(info.at.index);
+        }
+        let kept = (info.at.index, Micros(now.0 + CUT_OFF_US_MAX));
+        if let Some((before, _)) = self.cut_off.insert(peer, kept) {
+            engine.unpin_checkpoint(before);
+        }
+    }
+
+    /// Whether an order is waiting and the backoff for an unreadable checkpoint has ended.
+    pub(in super::super) fn may_try_again(&mut self) -> bool {
+        self.spoiled > 0 && !self.waiting.is_empty() && self.patience.is_over(self.now)
+    }
+
+    /// Unpins the checkpoints of transfers that were not resumed in time, or of all interrupted
+    /// transfers if disk space is low.
+    pub(in super::super) fn tick<D: Disk>(&mut self, engine: &mut Engine<D>, now: Micros) {
+        self.now = now;
+        if engine.room() != Room::Plenty {
+            return self.forget(engine);
+        }
+        let is_over = |_: &NodeId, (_, until): &mut (u64, Micros)| now >= *until;
+        for (_, (index, _)) in self.cut_off.extract_if(.., is_over) {
+            engine.unpin_checkpoint(index);
+        }
+    }
+
+    /// Unpins the checkpoints of all interrupted transfers.
+    pub(in super::super) fn forget<D: Disk>(&mut self, engine: &mut Engine<D>) {
+        for (index, _) in std::mem::take(&mut self.cut_off).into_values() {
+            engine.unpin_checkpoint(index);
+        }
+    }
+
+    /// Handles a request for the chunk at `offset`: the next chunk, the previous one again, or a
+    /// resume offset at the start. Returns whether the request can be served.
+    pub(in super::super) fn pull<D: Disk, O: Outbox>(
+        &mut self,
+        means: &mut Means<'_, D, O>,
+        (from, send): (NodeId, SendId),
+        offset: u64,
+    ) -> bool {
+        let Some(sending) = self.sending.get_mut(&send.0) else { return false };
+        if sending.peer != from || sending.is_over {
+            return false;
+        }
+        if let Some((last, bytes)) = &sending.last
+            && *last == offset
+        {
+            let bytes = bytes.clone();
+            sending.give(send, offset, bytes, means.out);
+            return true;
+        }
+        let Stream { read, given, had, .. } = &mut sending.stream;
+        if *read == 0 && *given == 0 {
+            (*given, *had) = (offset, offset);
+        }
+        if offset != *given {
+            return false;
+        }
+        sending.wanted = true;
+        self.advance(means, send);
+        true
+    }
+
+    /// Handles a completed read of checkpoint bytes.
+    pub(in super::super) fn body_arrived<D: Disk, O: Outbox>(
+        &mut self,
+        means: &mut Means<'_, D, O>,
+        id: u64,
+        result: Result<Bytes, ReadError>,
+    ) {
+        let Some(send) = self.reads.remove(&id) else { return };
+        let Some(sending) = self.sending.get_mut(&send.0) else { return };
+        sending.is_reading = false;
+        let bytes = result.map_err(|error| error.to_string());
+        let taken = bytes.and_then(|bytes| sending.stream.take(&bytes).map_err(str::to_owned));
+        match taken {
+            Ok(()) => self.advance(means, send),
+            Err(error) => self.give_up(send, &error, means.out),
+        }
+    }
+
+    /// Handles a completed read of the next chunk's values.
+    pub(in super::super) fn values_arrived<O: Outbox>(
+        &mut self,
+        send: SendId,
+        values: Vec<Result<Bytes, ReadError>>,
+        out: &mut O,
+    ) {
+        let Some(sending) = self.sending.get_mut(&send.0) else { return };
+        sending.is_reading = false;
+        match values.into_iter().collect::<Result<Vec<Bytes>, ReadError>>() {
+            Ok(values) => sending.give_chunk(send, values, out),
+            Err(error) => self.give_up(send, &error.to_string(), out),
+        }
+    }
+
+    fn give_up(&mut self, send: SendId, error: &str, out: &mut impl Outbox) {
+        let Some(sending) = self.sending.get_mut(&send.0) else { return };
+        sending.give_up(send, error, out);
+        self.spoiled = self.spoiled.max(sending.info.at.index);
+        self.patience.begin(self.now);
+    }
+
+    /// Starts the next read for the requested chunk, or sends the chunk if it is complete.
+    fn advance<D: Disk, O: Outbox>(&mut self, means: &mut Means<'_, D, O>, send: SendId) {
+        let Some(sending) = self.sending.get_mut(&send.0) else { return };
+        if !sending.wanted || sending.is_reading {
+            return;
+        }
+        let (read, end) = (sending.stream.read, sending.info.body_bytes);
+        if sending.stream.pieces_bytes < CHUNK_BYTES as u64 && read < end {
+            self.next_read += 1;
+            let id = READ_ID_BIT | self.next_read;
+            self.reads.insert(id, send);
+            sending.is_reading = true;
+            means.engine.read_checkpoint(id, sending.info.at.index, read, CHUNK_BYTES);
+            return;
+        }
+        let wanted = sending.stream.take_chunk();
+        if wanted.is_empty() {
+            return sending.give_chunk(send, Vec::new(), means.out);
+        }
+        sending.is_reading = true;
+        means.values.read(means.engine, Purpose::Snapshot(send), wanted);
+    }
+}
+
+impl Sending {
+    fn give_chunk(&mut self, send: SendId, values: Vec<Bytes>, out: &mut impl Outbox) {
+        let offset = self.stream.given;
+        let bytes = self.stream.fill_chunk(values);
+        self.stream.given += bytes.len() as u64;
+        self.wanted = false;
+        self.last = Some((offset, bytes.clone()));
+        self.give(send, offset, bytes, out);
+    }
+
+    fn give(&self, send: SendId, offset: u64, bytes: Bytes, out: &mut impl Outbox) {
+        let located = self.stream.expander.located_bytes().unwrap_or(0);
+        let total = self.info.body_bytes + located;
+        let chunk = PeerMessage::SnapshotChunk { send, offset, total, bytes };
+        out.send(self.peer, self.link, Lane::Bulk, chunk);
+    }
+
+    fn give_up(&mut self, send: SendId, error: &str, out: &mut impl Outbox) {
+        tracing::warn!(error, peer = %self.peer, "cannot read a snapshot that a peer needs");
+        self.wanted = false;
+        self.is_over = true;
+        self.last = None;
+        out.send(self.peer, self.link, Lane::Bulk, PeerMessage::SnapshotGone { send });
+    }
+}
+
+impl Stream {
+    /// Consumes the next bytes of the checkpoint. The header at its start is passed on unchanged.
+    fn take(&mut self, bytes: &[u8]) -> Result<(), &'static str> {
+        let mut state = bytes;
+        if self.read == 0 {
+            let length = bytes.first_chunk::<4>().map(|length| u32::from_le_bytes(*length));
+            let head = length.and_then(|length| bytes.split_at_checked(4 + length as usize));
+            let (head, rest) = head.ok_or("the checkpoint's header is truncated")?;
+            self.pieces_bytes += head.len() as u64;
+            self.pieces.push_back(Piece::Bytes(head.to_vec()));
+            state = rest;
+        }
+        self.read += bytes.len() as u64;
+        let mut pieces = Vec::new();
+        let added = self.expander.push(state, &mut pieces);
+        self.pieces_bytes += added.map_err(|_| "the checkpoint's state cannot be decoded")?;
+        self.pieces.extend(pieces);
+        self.pass_over()
+    }
+
+    /// Skips the bytes that the receiver already has. A resume offset lies between two records.
+    fn pass_over(&mut self) -> Result<(), &'static str> {
+        while self.had > 0
+            && let Some(piece) = self.pieces.pop_front()
+        {
+            let length = match &piece {
+                Piece::Bytes(bytes) => bytes.len() as u64,
+                Piece::Value(value) => u64::from(value.value_bytes),
+            };
+            let passed = length.min(self.had);
+            self.had -= passed;
+            self.pieces_bytes -= passed;
+            match piece {
+                _ if passed == length => {}
+                Piece::Bytes(mut bytes) => {
+                    let at = usize::try_from(passed).expect("the offset is within the piece");
+                    self.pieces.push_front(Piece::Bytes(bytes.split_off(at)));
+                }
+                Piece::Value(_) => return Err("the receiver's resume offset is inside a value"),
+            }
+        }
+        Ok(())
+    }
+
+    /// Moves pieces into the next chunk until it is full. Returns the values that must be read.
+    fn take_chunk(&mut self) -> Vec<Wanted> {
+        let (mut bytes, mut wanted) = (0, Vec::new());
+        while bytes < CHUNK_BYTES
+            && wanted.len() < CHUNK_VALUES_MAX
+            && let Some(piece) = self.pieces.pop_front()
+        {
+            bytes += match &piece {
+                Piece::Bytes(bytes) => bytes.len(),
+                Piece::Value(value) => {
+                    wanted.push(value.clone());
+                    value.value_bytes as usize
+                }
+            };
+            self.chunk.push(piece);
+        }
+        self.pieces_bytes -= bytes as u64;
+        wanted
+    }
+
+    fn fill_chunk(&mut self, values: Vec<Bytes>) -> Bytes {
+        let mut values = values.into_iter();
+        let mut chunk = BytesMut::with_capacity(CHUNK_BYTES);
+        for piece in self.chunk.drain(..) {
+            match piece {
+                Piece::Bytes(bytes) => chunk.extend_from_slice(&bytes),
+                Piece::Value(_) => {
+                    chunk.extend_from_slice(&values.next().expect("one value for each piece"));
+                }
+            }
+        }
+        chunk.freeze()
+    }
+}

@@ -1,0 +1,137 @@
+//! The cluster time: the timestamp that entries carry. Keys with a TTL, tokens and lock delays
+//! expire by it.
+//!
+//! The cluster time is the leader's wall clock, except that it never goes back and never stops.
+//! If the last entry is ahead of the leader's wall clock, the leader advances that entry's
+//! timestamp with its monotonic clock.
+//!
+//! Invariant: a leader adds only the time that has passed during its own leadership. What a node
+//! measured before (its uptime, or drift accumulated as a follower) never enters an entry.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use raft::Micros;
+use state::mutant::{self, Mutant};
+
+/// A node logs a warning when the cluster time is further ahead of its wall clock than this.
+const AHEAD_MS: u64 = 10_000;
+
+#[derive(Default)]
+pub(crate) struct ReplicatedTime {
+    /// The greatest timestamp of any applied entry.
+    applied_ms: u64,
+    /// The timestamp that is advanced with the monotonic clock.
+    base_ms: u64,
+    /// When `base_ms` was current. `None` until the next turn.
+    base_at: Option<Micros>,
+    /// Whether this node leads and has applied all entries of earlier leaders.
+    is_leading: bool,
+    has_warned: bool,
+    /// The estimate of the cluster time that connections read.
+    shown: Arc<AtomicU64>,
+}
+
+impl ReplicatedTime {
+    /// Continues from the time of a state that was loaded from a checkpoint.
+    pub(crate) fn restored(time_ms: u64) -> ReplicatedTime {
+        ReplicatedTime { applied_ms: time_ms, base_ms: time_ms, ..ReplicatedTime::default() }
+    }
+
+    /// Records the timestamp of an applied entry or an installed snapshot. The time in the live
+    /// state is not used, because a bit flip in a leader's memory would spread to all members.
+    pub(crate) fn note(&mut self, now: Micros, entry_ms: u64) {
+        self.applied_ms = self.applied_ms.max(entry_ms);
+        // A leader that rebased on its own entries would lose their commit latency each time.
+        if !self.is_leading || entry_ms > self.estimate_ms(now) {
+            (self.base_ms, self.base_at) = (self.applied_ms, Some(now));
+        }
+    }
+
+    /// Records that this node leads from `now` on. The time continues from the last applied entry.
+    pub(crate) fn begin_leading(&mut self, now: Micros) {
+        let since = if mutant::is(Mutant::UptimeAddedToTime) { Micros(0) } else { now };
+        (self.base_ms, self.base_at, self.is_leading) = (self.applied_ms, Some(since), true);
+    }
+
+    pub(crate) fn end_leading(&mut self) {
+        self.is_leading = false;
+    }
+
+    /// Returns the timestamp for entries that are proposed now.
+    pub(crate) fn at(&mut self, now: Micros, wall_ms: u64) -> u64 {
+        self.base_at.get_or_insert(now);
+        let ms = wall_ms.max(self.estimate_ms(now));
+        let ahead_ms = ms - wall_ms;
+        if ahead_ms > AHEAD_MS && !self.has_warned {
+            tracing::warn!(
+                ahead_ms,
+                "cluster time is ahead of this node's clock: either a leader's clock was ahead, \
+                 or this node's clock is behind"
+            );
+        }
+        self.has_warned = ahead_ms > AHEAD_MS;
+        self.shown.store(ms, Ordering::Relaxed);
+        if self.is_leading { ms } else { wall_ms.max(self.applied_ms) }
+    }
+
+    fn estimate_ms(&self, now: Micros) -> u64 {
+        self.base_ms + now.0.saturating_sub(self.base_at.unwrap_or(now).0) / 1_000
+    }
+
+    /// The estimate of the cluster time as of the last turn.
+    pub(crate) fn shown(&self) -> Arc<AtomicU64> {
+        Arc::clone(&self.shown)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(seconds: u64) -> Micros {
+        Micros(seconds * 1_000_000)
+    }
+
+    /// Regression: a leader whose clock was a day behind its predecessor's stopped the cluster time
+    /// for a day.
+    #[test]
+    fn time_goes_on_where_the_clock_of_an_earlier_leader_was_ahead() {
+        let mut time = ReplicatedTime::default();
+        assert_eq!(time.at(at(0), 5_000), 5_000);
+        time.note(at(1), 90_000);
+        time.begin_leading(at(1));
+        assert_eq!(time.at(at(3), 8_000), 92_000);
+        time.note(at(4), 92_500);
+        // The time does not follow the wall clock backwards, but it follows it forwards.
+        assert_eq!(time.at(at(4), 1_000), 93_000);
+        assert_eq!(time.at(at(5), 99_000), 99_000);
+    }
+
+    /// Regression: after a state reload, the node added its uptime to the cluster time, and keys
+    /// expired early.
+    #[test]
+    fn reloaded_state_does_not_add_the_uptime() {
+        let mut time = ReplicatedTime::restored(50_000);
+        assert_eq!(time.at(at(3_600), 51_000), 51_000);
+        assert_eq!(time.shown().load(Ordering::Relaxed), 51_000);
+        time.begin_leading(at(3_601));
+        assert_eq!(time.at(at(3_602), 53_000), 53_000);
+    }
+
+    /// Regression: a follower whose monotonic clock ran fast added the accumulated drift when it
+    /// was elected.
+    #[test]
+    fn new_leader_continues_from_the_last_entry() {
+        let mut time = ReplicatedTime::default();
+        time.note(at(0), 1_000);
+        time.note(at(120), 101_000);
+        assert_eq!(
+            time.at(at(121), 0),
+            101_000,
+            "the previous leader's entries are not applied yet"
+        );
+        time.begin_leading(at(121));
+        assert_eq!(time.at(at(122), 0), 102_000);
+    }
+}

@@ -1,0 +1,152 @@
+//! Latency breakdown of slow requests.
+//!
+//! Each turn records the last index that was proposed, durable and committed, so the cost per turn
+//! is constant. The records are read only for a slow reply.
+
+use std::collections::VecDeque;
+
+use engine::disk::Disk;
+use raft::{LogIndex, Micros};
+
+use crate::{Answer, Outbox, Replica, ReplyTo};
+
+/// Maximum number of records per stage. A node that lags further has already reported slow
+/// requests.
+const TURNS_MAX: usize = 4_096;
+
+/// The latency of a request by stage, in microseconds.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Took {
+    /// Time until the event loop proposed the request.
+    pub turn: u64,
+    /// Time spent waiting for the local disk.
+    pub disk: u64,
+    /// Time until a quorum stored the entry or confirmed the leader.
+    pub peers: u64,
+    /// Time until the state had applied the entry or reached the read index.
+    pub applying: u64,
+}
+
+/// The times at which entries reached one stage, keyed by the last index of each group.
+#[derive(Debug, Default)]
+struct Reached(VecDeque<(LogIndex, Micros)>);
+
+impl Reached {
+    fn note(&mut self, upto: LogIndex, now: Micros) {
+        match self.0.back_mut() {
+            Some((last, _)) if *last >= upto => {}
+            Some((last, at)) if *at == now => *last = upto,
+            _ => {
+                if self.0.len() == TURNS_MAX {
+                    self.0.pop_front();
+                }
+                self.0.push_back((upto, now));
+            }
+        }
+    }
+
+    fn when(&self, index: LogIndex) -> Option<Micros> {
+        let at = self.0.partition_point(|(upto, _)| *upto < index);
+        self.0.get(at).map(|(_, at)| *at)
+    }
+
+    fn forget(&mut self, upto: LogIndex) {
+        while self.0.front().is_some_and(|(last, _)| *last <= upto) {
+            self.0.pop_front();
+        }
+    }
+}
+
+/// When each unapplied entry was proposed, became durable and was committed.
+#[derive(Debug, Default)]
+pub(crate) struct Way {
+    proposed: Reached,
+    durable: Reached,
+    committed: Reached,
+}
+
+impl Way {
+    pub(crate) fn proposed(&mut self, last: LogIndex, now: Micros) {
+        self.proposed.note(last, now);
+    }
+
+    pub(crate) fn durable(&mut self, last: LogIndex, now: Micros) {
+        self.durable.note(last, now);
+    }
+
+    pub(crate) fn committed(&mut self, last: LogIndex, now: Micros) {
+        self.committed.note(last, now);
+    }
+
+    /// Forgets the times of applied entries.
+    pub(crate) fn applied(&mut self, upto: LogIndex) {
+        for reached in [&mut self.proposed, &mut self.durable, &mut self.committed] {
+            reached.forget(upto);
+        }
+    }
+
+    /// The breakdown for a command in the entry at `index` that arrived at `since` and is applied
+    /// `now`.
+    fn took(&self, index: LogIndex, since: Micros, now: Micros) -> Took {
+        let committed = self.committed.when(index).unwrap_or(now);
+        // If another node proposed the entry, that time is attributed to the peers.
+        let proposed = self.proposed.when(index).unwrap_or(since);
+        // If a quorum committed the entry first, the request did not wait for the local disk.
+        let durable = self.durable.when(index).filter(|at| *at <= committed).unwrap_or(proposed);
+        let between = |from: Micros, to: Micros| to.0.saturating_sub(from.0);
+        Took {
+            turn: between(since, proposed),
+            disk: between(proposed, durable),
+            peers: between(durable, committed),
+            applying: between(committed, now),
+        }
+    }
+}
+
+impl<D: Disk, O: Outbox> Replica<D, O> {
+    /// Sends the latency breakdown of a command, if its reply is slow.
+    pub(crate) fn account_command(&mut self, reply_to: ReplyTo, index: LogIndex) {
+        if self.is_late(reply_to) {
+            let took = self.way.took(index, reply_to.since, self.now);
+            self.out.answer(reply_to, Answer::Took(took));
+        }
+    }
+
+    /// Sends the latency breakdown of a read that was confirmed at `confirmed`, if its reply is
+    /// slow.
+    pub(crate) fn account_read(&mut self, reply_to: ReplyTo, confirmed: Micros) {
+        if self.is_late(reply_to) {
+            let peers = confirmed.0.saturating_sub(reply_to.since.0);
+            let applying = self.now.0 - confirmed.0;
+            self.out.answer(reply_to, Answer::Took(Took { peers, applying, ..Took::default() }));
+        }
+    }
+
+    fn is_late(&self, reply_to: ReplyTo) -> bool {
+        self.now.0 - reply_to.since.0 >= self.out.slow_us() && reply_to.since.0 > 0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn time_of_a_command_is_shared_out_among_those_it_waited_for() {
+        let mut way = Way::default();
+        for index in [3, 5] {
+            way.proposed(LogIndex(index), Micros(200));
+        }
+        way.durable(LogIndex(4), Micros(300));
+        way.committed(LogIndex(5), Micros(700));
+        way.durable(LogIndex(5), Micros(800));
+        let took = |index| way.took(LogIndex(index), Micros(100), Micros(1_000));
+        assert_eq!(took(4), Took { turn: 100, disk: 100, peers: 400, applying: 300 });
+        // A quorum stored this entry before the local disk did.
+        assert_eq!(took(5), Took { turn: 100, disk: 0, peers: 500, applying: 300 });
+        way.applied(LogIndex(5));
+        assert!(
+            way.proposed.0.is_empty() && way.durable.0.is_empty() && way.committed.0.is_empty()
+        );
+    }
+}

@@ -1,0 +1,344 @@
+//! Reads values from disk: for compares in entries, for clients, and for snapshots.
+//!
+//! The outcome of an entry can depend on a value through a compare. Values of single keys are
+//! prefetched when the entry is appended, and the entry is applied only once all of them are
+//! loaded. An unreadable value is fetched from a peer. If no member has it, this node exits rather
+//! than risk a different outcome than its peers.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use engine::disk::Disk;
+use engine::{Engine, Location, ReadError, Reading, Wanted};
+use raft::{Lane, Link, NodeId, SendId};
+use state::{ItemRef, Loaded, State};
+
+use crate::former::Former;
+use crate::peer_message::PeerMessage;
+use crate::rescue::Read;
+use crate::{Answer, Outbox, Replica, ReplyTo, Stop};
+
+/// Maximum number of concurrent value reads for peers. Further requests are told to retry.
+const LENT_MAX: usize = 16;
+
+/// A client read of several values with at least this many bytes in total counts as a range scan.
+const SCAN_BYTES_MIN: usize = 64 << 10;
+
+/// Memory limit for prefetched compare values. Beyond it, an entry loads its values when it is
+/// applied (P39).
+const COMPARED_BYTES_MAX: u64 = 32 << 20;
+
+/// Why values are being read.
+#[derive(Debug)]
+pub(crate) enum Purpose {
+    /// Entries compare the value at this location.
+    Compare(Location),
+    /// A client reads the values.
+    Fetch(ReplyTo),
+    /// An outgoing snapshot includes the values.
+    Snapshot(SendId),
+    /// The values are in a corrupt slot and are being checked for repair.
+    Mend,
+    /// A peer cannot read the value. Holds the peer, its link and its request ID.
+    Peer(NodeId, Link, u64),
+}
+
+impl Purpose {
+    /// The cache policy for a read. Client reads tend to repeat and are cached, except for large
+    /// ranges. Compared values are about to be overwritten.
+    fn reading(&self, wanted: &[Wanted]) -> Reading {
+        let bytes: usize = wanted.iter().map(|wanted| wanted.value_bytes as usize).sum();
+        match self {
+            Purpose::Fetch(_) if wanted.len() == 1 || bytes < SCAN_BYTES_MIN => Reading::Again,
+            Purpose::Fetch(_)
+            | Purpose::Compare(_)
+            | Purpose::Snapshot(_)
+            | Purpose::Mend
+            | Purpose::Peer(..) => Reading::Once,
+        }
+    }
+
+    /// Whether unreadable values are fetched from peers.
+    fn is_rescued(&self) -> bool {
+        !matches!(self, Purpose::Peer(..))
+    }
+
+    /// Whether this node cannot make progress without the value.
+    pub(crate) fn is_needed(&self) -> bool {
+        matches!(self, Purpose::Compare(_))
+    }
+}
+
+/// A value that entries compare.
+#[derive(Debug)]
+struct Compared {
+    wanted: Wanted,
+    /// `None` while the read is in flight. An error matters only if the entry is applied, which may
+    /// never happen.
+    value: Option<Result<Bytes, ReadError>>,
+    /// Index of the last entry known to compare the value.
+    index: u64,
+}
+
+/// Whether `value` has the length and checksum of the requested value.
+pub(crate) fn is_wanted(wanted: &Wanted, value: &[u8]) -> bool {
+    wanted.value_bytes as usize == value.len() && wanted.checksum == crc32fast::hash(value)
+}
+
+/// The value reads in flight, and the values loaded for compares.
+#[derive(Debug, Default)]
+pub(crate) struct Values {
+    /// The purpose of each read and, if peers may be asked, the requested values.
+    reads: BTreeMap<u64, (Purpose, Vec<Wanted>)>,
+    next: u64,
+    compared: BTreeMap<Location, Compared>,
+    /// An upper bound on the bytes held in `compared`.
+    compared_bytes: u64,
+    former: Former,
+}
+
+impl Values {
+    /// Starts a read of values.
+    pub(crate) fn read<D: Disk>(
+        &mut self,
+        engine: &mut Engine<D>,
+        purpose: Purpose,
+        wanted: Vec<Wanted>,
+    ) {
+        let reading = purpose.reading(&wanted);
+        self.next += 1;
+        let again = if purpose.is_rescued() { wanted.clone() } else { Vec::new() };
+        self.reads.insert(self.next, (purpose, again));
+        engine.read_values(self.next, wanted, reading);
+    }
+
+    /// Completes the read `id`, and returns it with its results.
+    pub(crate) fn ended(
+        &mut self,
+        id: u64,
+        results: Vec<Result<Bytes, ReadError>>,
+    ) -> Option<Read> {
+        let (purpose, wanted) = self.reads.remove(&id)?;
+        Some(Read { purpose, wanted, results })
+    }
+
+    /// How many values are being read for peers.
+    pub(crate) fn lent(&self) -> usize {
+        self.reads.values().filter(|(purpose, _)| matches!(purpose, Purpose::Peer(..))).count()
+    }
+
+    /// Whether a client is waiting for values.
+    pub(crate) fn has_fetches(&self) -> bool {
+        self.reads.values().any(|(purpose, _)| matches!(purpose, Purpose::Fetch(_)))
+    }
+
+    /// Starts reading the values that the newly appended entry at `index` is expected to compare.
+    pub(crate) fn prefetch<D: Disk>(
+        &mut self,
+        engine: &mut Engine<D>,
+        state: &State,
+        index: u64,
+        payload: &[u8],
+    ) {
+        for wanted in state.compared_later(payload) {
+            if self.compared_bytes < COMPARED_BYTES_MAX && !engine.reader().has(&wanted) {
+                self.compare(engine, index, wanted);
+            }
+        }
+    }
+
+    /// Returns the values that the entry at `index` compares. If some are not loaded yet, starts
+    /// reading them and returns `None`.
+    pub(crate) fn loaded<D: Disk>(
+        &mut self,
+        engine: &mut Engine<D>,
+        state: &State,
+        index: u64,
+        payload: &[u8],
+    ) -> Result<Option<Loaded>, ReadError> {
+        let mut loaded = Loaded::new();
+        let mut is_complete = true;
+        let all = state.compared(payload);
+        for wanted in all.iter().cloned() {
+            let location = wanted.location;
+            let value = match engine.reader().recent(&wanted) {
+                Some(value) => Some(Ok(value)),
+                None => self.compare(engine, index, wanted),
+            };
+            match value {
+                Some(value) => drop(loaded.insert(location, value?)),
+                None => is_complete = false,
+            }
+        }
+        if !is_complete {
+            return Ok(None);
+        }
+        // An entry that takes several turns records its values only in the first.
+        let is_begun = state.is_within_entry();
+        for wanted in all.iter().filter(|_| !is_begun) {
+            let revision = state.get(&wanted.key).map_or(0, |item| item.mod_revision);
+            self.former.note(index, revision, wanted);
+        }
+        Ok(Some(loaded))
+    }
+
+    /// Returns the read request for the value of `key` at `revision`, even if an entry has since
+    /// compared and overwritten it.
+    pub(crate) fn of_revision(&self, state: &State, key: &[u8], revision: u64) -> Option<Wanted> {
+        let is_it = |item: &ItemRef<'_>| item.mod_revision == revision;
+        let past = || state.versions(key, revision + 1).next().and_then(|(_, item)| item);
+        let item = state.get(key).filter(is_it).or_else(|| past().filter(is_it));
+        item.and_then(|item| item.wanted(key)).or_else(|| self.former.find(key, revision))
+    }
+
+    /// Records that every retained checkpoint covers the entries up to `index`.
+    pub(crate) fn kept_from(&mut self, index: u64) {
+        self.former.forget_upto(index);
+    }
+
+    /// Returns a compared value if it is loaded. Otherwise starts reading it, unless a read is in
+    /// flight.
+    fn compare<D: Disk>(
+        &mut self,
+        engine: &mut Engine<D>,
+        index: u64,
+        wanted: Wanted,
+    ) -> Option<Result<Bytes, ReadError>> {
+        let location = wanted.location;
+        if let Some(compared) = self.compared.get_mut(&location)
+            && compared.wanted == wanted
+        {
+            compared.index = compared.index.max(index);
+            return compared.value.clone();
+        }
+        self.compared_bytes += u64::from(wanted.value_bytes);
+        let compared = Compared { wanted: wanted.clone(), value: None, index };
+        self.compared.insert(location, compared);
+        self.read(engine, Purpose::Compare(location), vec![wanted]);
+        None
+    }
+
+    /// Stores a loaded compare value. The value is dropped if its location has been reused since;
+    /// the newer request has its own read.
+    pub(crate) fn compare_arrived(&mut self, location: Location, value: Result<Bytes, ReadError>) {
+        let is_it = |compared: &Compared| {
+            compared.value.is_none()
+                && value.as_ref().map_or(true, |value| is_wanted(&compared.wanted, value))
+        };
+        if let Some(compared) = self.compared.get_mut(&location)
+            && is_it(compared)
+        {
+            compared.value = Some(value);
+        }
+    }
+
+    /// Releases the values compared by entries up to `index`.
+    pub(crate) fn applied(&mut self, index: u64) {
+        if !self.compared.is_empty() {
+            self.compared.retain(|_, compared| compared.index > index || compared.value.is_none());
+            let bytes = |compared: &Compared| u64::from(compared.wanted.value_bytes);
+            self.compared_bytes = self.compared.values().map(bytes).sum();
+        }
+    }
+}
+
+impl<D: Disk, O: Outbox> Replica<D, O> {
+    pub(crate) fn handle_values(&mut self, id: u64, results: Vec<Result<Bytes, ReadError>>) {
+        let Some(read) = self.values.ended(id, results) else { return };
+        let is_whole = read.results.iter().all(Result::is_ok);
+        if is_whole || read.wanted.is_empty() || self.stop == Stop::Settling {
+            self.deliver(read);
+        } else {
+            self.rescue(|rescues, means| rescues.begin(read, means));
+        }
+    }
+
+    pub(crate) fn deliver(&mut self, Read { purpose, mut results, .. }: Read) {
+        match purpose {
+            Purpose::Fetch(reply_to) => self.out.answer(reply_to, Answer::Values(results)),
+            Purpose::Snapshot(send) => self.senders.values_arrived(send, results, &mut self.out),
+            Purpose::Mend => {
+                self.mender.looked(results.iter().filter(|read| read.is_err()).count());
+            }
+            Purpose::Compare(location) => {
+                let value = results.pop().expect("each value to compare is read alone");
+                // During shutdown no peer can confirm that the value is lost, so leave the entry to
+                // the next start.
+                if value.is_ok() || self.stop != Stop::Settling {
+                    self.values.compare_arrived(location, value);
+                }
+            }
+            Purpose::Peer(peer, link, id) => {
+                let value = results.pop().and_then(Result::ok);
+                let message = PeerMessage::Value { id, value };
+                self.out.send(peer, link, Lane::Bulk, message);
+            }
+        }
+    }
+
+    /// Serves a peer's request for the value of `key` at `revision`.
+    pub(crate) fn lend_value(
+        &mut self,
+        (peer, link, id): (NodeId, Link, u64),
+        key: &[u8],
+        revision: u64,
+    ) {
+        let state = Arc::clone(&self.state);
+        let state = state.read();
+        let is_behind = revision > state.revision() || state.is_quarantined();
+        if is_behind || self.values.lent() >= LENT_MAX {
+            // The peer will retry.
+            return self.out.send(peer, link, Lane::Bulk, PeerMessage::ValueLater { id });
+        }
+        let purpose = Purpose::Peer(peer, link, id);
+        match self.values.of_revision(&state, key, revision) {
+            Some(wanted) => self.values.read(&mut self.engine, purpose, vec![wanted]),
+            None => self.deliver(Read { purpose, wanted: Vec::new(), results: Vec::new() }),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use bytes::BytesMut;
+    use engine::disk::simulated::{SimDisk, SimFaults};
+    use engine::{Identity, Options};
+    use state::{Command, EntryBuilder, Expect, Origin, encode_command};
+
+    use super::*;
+
+    fn entry(command: &Command) -> Bytes {
+        let (mut builder, mut encoded) = (EntryBuilder::new(), BytesMut::new());
+        encode_command(Origin::NONE, command, &mut encoded);
+        builder.begin(1);
+        builder.push(&encoded);
+        builder.finish()
+    }
+
+    /// Regression: while a node waited for a missing value, it prefetched values for all later
+    /// entries without limit.
+    #[test]
+    fn values_for_entries_that_wait_take_no_more_than_a_stated_amount_of_memory() {
+        let disk = SimDisk::new(1, SimFaults::none());
+        let identity = Identity { node: 1, incarnation: 1, log_id: 1 };
+        let opened = engine::open(disk.handle(), Path::new("sim"), Options::default(), identity);
+        let (mut engine, mut state) = (opened.unwrap().engine, State::new());
+        let mut values = Values::default();
+        let value = Bytes::from(vec![7; 1 << 20]);
+        for index in 1..=40_u32 {
+            let key = Bytes::from(index.to_le_bytes().to_vec());
+            let put = entry(&Command::Put { key: key.clone(), value: value.clone() });
+            let place = Location::new(index, 1 << 16);
+            state.apply(index.into(), &put, place, &Loaded::new(), &mut Vec::new()).unwrap();
+            let expect = Expect::Value(value.clone());
+            let compare = entry(&Command::CompareAndSet { key, expect, value: None });
+            values.prefetch(&mut engine, &state, 40, &compare);
+        }
+        assert_eq!(values.reads.len(), 32);
+        values.applied(40);
+        assert_eq!(values.compared_bytes, 32 << 20, "the reads are still in flight");
+    }
+}

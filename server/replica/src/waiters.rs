@@ -1,0 +1,189 @@
+//! Tracks the clients that wait for the outcomes of commands.
+//!
+//! Every proposal gets exactly one reply (P38): its outcome, "not executed" if another leader's
+//! entry took its index, or "unknown" if leadership was lost first. Commands that this node
+//! forwarded to the leader are tracked here too.
+
+use std::collections::BTreeMap;
+
+use raft::{LogId, LogIndex, Term};
+use state::mutant::{self, Mutant};
+
+use crate::input::{AcquireWait, ReplyTo};
+
+/// The client of one command.
+#[derive(Debug)]
+pub(crate) struct Waiter {
+    /// `None` if the client is connected to another node.
+    pub(crate) reply_to: Option<ReplyTo>,
+    pub(crate) wait: Option<AcquireWait>,
+}
+
+/// The clients that waited for a log index that is now committed.
+#[derive(Debug, Default)]
+pub(crate) struct Decided {
+    /// The waiters of the committed entry, by position. `None` for commands without a waiter.
+    pub(crate) applied: Vec<Option<Waiter>>,
+    /// Clients whose entry was replaced, so that their commands were definitely not executed.
+    pub(crate) replaced: Vec<ReplyTo>,
+}
+
+/// All clients that wait for the outcome of a command.
+#[derive(Debug, Default)]
+pub(crate) struct Waiters {
+    /// The waiters of each entry. The key includes the term, because different leaders may propose
+    /// entries at the same index.
+    pending: BTreeMap<(LogIndex, Term), Vec<Option<Waiter>>>,
+    /// Acquires that were applied and are in a lock's queue, by (session, sequence).
+    queued: BTreeMap<(u64, u64), ReplyTo>,
+}
+
+impl Waiters {
+    /// Registers the waiters of an entry that this node proposed.
+    pub(crate) fn proposed(&mut self, id: LogId, waiters: Vec<Option<Waiter>>) {
+        self.pending.insert((id.index, id.term), waiters);
+    }
+
+    /// Registers the waiter of a forwarded command.
+    ///
+    /// The caller must have checked that `position` is possible in an entry.
+    pub(crate) fn placed(&mut self, id: LogId, position: u32, waiter: Waiter) {
+        let waiters = self.pending.entry((id.index, id.term)).or_default();
+        let at = position as usize;
+        waiters.resize_with(waiters.len().max(at + 1), || None);
+        waiters[at] = Some(waiter);
+    }
+
+    /// Removes the waiters up to the committed entry `id`.
+    pub(crate) fn committed(&mut self, id: LogId) -> Decided {
+        let mut decided = Decided::default();
+        while let Some(first) = self.pending.first_entry()
+            && first.key().0 <= id.index
+        {
+            let (at, waiters) = first.remove_entry();
+            if at == (id.index, id.term) || mutant::is(Mutant::ReplacedToldDone) {
+                decided.applied = waiters;
+            } else {
+                decided.replaced.extend(clients(waiters));
+            }
+        }
+        decided
+    }
+
+    /// Registers the client of a queued acquire.
+    ///
+    /// The acquire must not have a waiting client already.
+    pub(crate) fn queue(&mut self, session: u64, sequence: u64, reply_to: ReplyTo) {
+        let earlier = self.queued.insert((session, sequence), reply_to);
+        assert!(earlier.is_none(), "the previous waiter must be answered first");
+    }
+
+    /// Whether any proposed entry has not been decided.
+    pub(crate) fn has_pending(&self) -> bool {
+        !self.pending.is_empty()
+    }
+
+    /// Removes and returns the client of a queued acquire.
+    pub(crate) fn unqueue(&mut self, session: u64, sequence: u64) -> Option<ReplyTo> {
+        self.queued.remove(&(session, sequence))
+    }
+
+    /// Removes the clients of the entries from `first` on, whose commit is unknown after leadership
+    /// was lost.
+    pub(crate) fn lost(&mut self, first: LogIndex) -> Vec<ReplyTo> {
+        let lost = self.pending.split_off(&(first, Term(0)));
+        lost.into_values().flat_map(clients).collect()
+    }
+
+    /// Removes the clients of the entries up to `last`, which a snapshot has replaced.
+    pub(crate) fn passed(&mut self, last: LogIndex) -> Vec<ReplyTo> {
+        let later = self.pending.split_off(&(last.next(), Term(0)));
+        let passed = std::mem::replace(&mut self.pending, later).into_values().flat_map(clients);
+        passed.filter(|_| !mutant::is(Mutant::PassedNotTold)).collect()
+    }
+
+    /// Removes the clients of an entry after a timeout.
+    pub(crate) fn given_up(&mut self, id: LogId) -> Vec<ReplyTo> {
+        self.pending.remove(&(id.index, id.term)).into_iter().flat_map(clients).collect()
+    }
+
+    /// Removes the clients of all queued acquires, which must retry with the next leader.
+    pub(crate) fn lost_queued(&mut self) -> Vec<ReplyTo> {
+        std::mem::take(&mut self.queued).into_values().collect()
+    }
+}
+
+/// The local clients among an entry's waiters.
+fn clients(waiters: Vec<Option<Waiter>>) -> impl Iterator<Item = ReplyTo> {
+    waiters.into_iter().flatten().filter_map(|waiter| waiter.reply_to)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ClientId;
+
+    fn id(term: u64, index: u64) -> LogId {
+        LogId { term: Term(term), index: LogIndex(index) }
+    }
+
+    fn waiter(request: u64) -> Waiter {
+        Waiter { reply_to: Some(ReplyTo::new(ClientId(1), request)), wait: None }
+    }
+
+    /// Commits `id`. Returns the requests that get its outcome, and the requests whose entry was
+    /// replaced.
+    fn decided(waiters: &mut Waiters, id: LogId) -> (Vec<u64>, Vec<u64>) {
+        let Decided { applied, replaced } = waiters.committed(id);
+        let requests = |clients: Vec<ReplyTo>| clients.iter().map(|to| to.request).collect();
+        (requests(clients(applied).collect()), requests(replaced))
+    }
+
+    /// Regression: a former leader that installed a snapshot never replied to clients whose entries
+    /// the snapshot covered.
+    #[test]
+    fn whoever_waits_for_what_a_snapshot_holds_is_told() {
+        let mut waiters = Waiters::default();
+        for index in 5..9 {
+            waiters.proposed(id(3, index), vec![Some(waiter(index)), None]);
+        }
+        let mut passed = || -> Vec<u64> {
+            waiters.passed(LogIndex(7)).iter().map(|reply_to| reply_to.request).collect()
+        };
+        assert_eq!((passed(), passed()), (vec![5, 6, 7], vec![]));
+        assert!(waiters.has_pending());
+    }
+
+    #[test]
+    fn entry_replaced_by_another_leader_is_told_from_an_applied_one() {
+        let mut waiters = Waiters::default();
+        waiters.proposed(id(2, 5), vec![Some(waiter(1))]);
+        waiters.proposed(id(2, 6), vec![Some(waiter(2))]);
+        assert_eq!(decided(&mut waiters, id(1, 4)), (vec![], vec![]));
+        assert_eq!(decided(&mut waiters, id(2, 5)), (vec![1], vec![]));
+        assert_eq!(decided(&mut waiters, id(3, 6)), (vec![], vec![2]));
+        assert_eq!(decided(&mut waiters, id(3, 7)), (vec![], vec![]));
+    }
+
+    /// A node forwarded commands to the previous leader, then became leader with a shorter log.
+    #[test]
+    fn entry_of_this_node_and_one_that_it_waits_for_may_have_one_index() {
+        let mut waiters = Waiters::default();
+        waiters.placed(id(2, 6), 3, waiter(1));
+        waiters.placed(id(2, 6), 1, waiter(2));
+        waiters.proposed(id(3, 5), vec![Some(waiter(3))]);
+        waiters.proposed(id(3, 6), vec![Some(waiter(4))]);
+        assert_eq!(decided(&mut waiters, id(3, 5)), (vec![3], vec![]));
+        assert_eq!(decided(&mut waiters, id(3, 6)), (vec![4], vec![2, 1]));
+    }
+
+    #[test]
+    fn lost_leadership_answers_only_what_is_not_committed() {
+        let mut waiters = Waiters::default();
+        waiters.proposed(id(2, 5), vec![Some(waiter(1)), None]);
+        waiters.proposed(id(2, 6), vec![Some(waiter(2))]);
+        let lost = waiters.lost(LogIndex(6));
+        assert_eq!(lost.iter().map(|to| to.request).collect::<Vec<_>>(), [2]);
+        assert_eq!(decided(&mut waiters, id(2, 5)), (vec![1], vec![]));
+    }
+}

@@ -1,0 +1,89 @@
+//! Rolling upgrade and rollback from a release that supports only the first feature level.
+
+use bytes::Bytes;
+use replica::ReplicaError;
+use replica::peer_message::PeerMessage;
+use state::{Command, FIRST_LEVEL, HISTORY_LEVEL, Origin, Outcome, SUPPORTED_LEVEL, State};
+
+use crate::contents::Set;
+use crate::nodes::Nodes;
+
+const NEXT_LEVEL: u16 = HISTORY_LEVEL;
+
+/// Restarts a node as a release that supports feature levels up to `supported`.
+fn restart(nodes: &mut Nodes, id: u64, supported: u16) {
+    nodes.kill(id);
+    nodes.start(id, |replica| replica.support_levels_upto(supported));
+}
+
+/// Checks that the cluster accepts a write, then gives the leader time to raise the feature level.
+fn put(nodes: &mut Nodes) {
+    let leader = nodes.leader();
+    let (key, value) = (Bytes::from("key"), Bytes::from("value"));
+    let put = nodes.propose(leader, Origin::NONE, &Command::Put { key, value });
+    assert!(matches!(put, Outcome::Put { .. }), "{put:?}");
+    nodes.pass(2_000);
+    nodes.level();
+}
+
+fn levels(nodes: &Nodes) -> Vec<u16> {
+    nodes.ids().into_iter().map(|id| nodes.read(id, State::level)).collect()
+}
+
+#[test]
+fn level_rises_when_every_member_supports_it_and_older_releases_are_refused_from_then_on() {
+    let mut nodes = Nodes::of(&Set::unpack("6152b35/plain"));
+    for id in nodes.ids() {
+        nodes.start(id, |replica| replica.support_levels_upto(FIRST_LEVEL));
+    }
+    put(&mut nodes);
+    for upgraded in [1, 2] {
+        restart(&mut nodes, upgraded, NEXT_LEVEL);
+        put(&mut nodes);
+        assert_eq!(levels(&nodes), [FIRST_LEVEL; 3]);
+    }
+    // Force an upgraded node to lead, because only such a leader could raise the level too early.
+    nodes.kill(3);
+    nodes.leader();
+    nodes.start(3, |replica| replica.support_levels_upto(FIRST_LEVEL));
+    put(&mut nodes);
+    assert_ne!(nodes.leader(), 3);
+    assert_eq!(levels(&nodes), [FIRST_LEVEL; 3]);
+    // No data in a newer format has been written, so a node can roll back to the old release.
+    restart(&mut nodes, 1, FIRST_LEVEL);
+    put(&mut nodes);
+    restart(&mut nodes, 3, NEXT_LEVEL);
+    put(&mut nodes);
+    assert_eq!(levels(&nodes), [FIRST_LEVEL; 3]);
+    restart(&mut nodes, 1, NEXT_LEVEL);
+    nodes.run_until(|nodes| (levels(nodes) == [NEXT_LEVEL; 3]).then_some(()));
+    put(&mut nodes);
+
+    restart(&mut nodes, 2, FIRST_LEVEL);
+    let refused = nodes.run_until(|nodes| nodes.ended.remove(&2));
+    assert!(matches!(refused, ReplicaError::Level { .. }));
+    assert!(refused.to_string().contains("start this node with the release"), "{refused}");
+    put(&mut nodes);
+    nodes.start(2, |replica| replica.support_levels_upto(NEXT_LEVEL));
+    put(&mut nodes);
+    assert_eq!(levels(&nodes), [NEXT_LEVEL; 3]);
+}
+
+/// Covers a node that was offline during the upgrade or has just joined.
+#[test]
+fn node_that_is_too_old_for_its_cluster_hears_of_it_before_its_log_tells() {
+    let mut nodes = Nodes::of(&Set::unpack("6152b35/plain"));
+    nodes.start_all();
+    nodes.level();
+    let level = SUPPORTED_LEVEL + 1;
+    nodes.tell(1, 2, PeerMessage::Levels { state: level, supported: level });
+    let refused = nodes.run_until(|nodes| nodes.ended.remove(&1));
+    assert!(matches!(refused, ReplicaError::Level { supported: SUPPORTED_LEVEL, .. }));
+}
+
+#[test]
+fn level_that_rises_too_early_is_noticed() {
+    state::mutant::Mutant::LevelOfAny.assert_caught_by(
+        "levels::level_rises_when_every_member_supports_it_and_older_releases_are_refused_from_then_on",
+    );
+}

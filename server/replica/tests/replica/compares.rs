@@ -1,0 +1,162 @@
+//! Entries that compare values that are corrupt on the local disk.
+
+use bytes::Bytes;
+use replica::Answer;
+use state::{Command, Expect, Origin, Outcome};
+
+use crate::cluster::Cluster;
+use crate::rot::rot;
+use crate::space::put;
+
+/// A value that is too large to inline, so that each disk holds exactly one copy.
+pub(crate) fn value(name: &str) -> Bytes {
+    Bytes::from(format!("{name}{}", "-of-which-each-node-has-one-copy".repeat(3)))
+}
+
+/// Returns a cluster whose nodes have these values only on disk, before their checkpoints, and its
+/// leader.
+pub(crate) fn stored(names: &[&'static str]) -> (Cluster, u64) {
+    let (mut cluster, leader) = Cluster::led_with_short_logs();
+    for name in names {
+        let command = Command::Put { key: Bytes::from_static(name.as_bytes()), value: value(name) };
+        let request = cluster.propose(leader, Origin::NONE, &command);
+        assert!(matches!(cluster.answer(leader, request), Answer::Outcome(Outcome::Put { .. })));
+    }
+    (0..60).for_each(|number| assert!(put(&mut cluster, leader, number)));
+    let index = cluster.node(leader).raft().commit_index().0;
+    cluster.run_until(|cluster| {
+        let mut nodes = (1..=3).map(|id| cluster.node(id).engine().checkpoints().len());
+        nodes.all(|count| count == 2).then_some(())
+    });
+    (1..=3).for_each(|id| cluster.restart(id));
+    let leader = cluster.run_until(Cluster::ready_leader);
+    assert!(cluster.node(leader).raft().commit_index().0 >= index);
+    (cluster, leader)
+}
+
+/// Submits a compare-and-set on the original value, and returns the request ID.
+fn swap(cluster: &mut Cluster, leader: u64, name: &'static str) -> u64 {
+    let (key, expect) = (Bytes::from_static(name.as_bytes()), Expect::Value(value(name)));
+    let value = Some(Bytes::from_static(b"replaced"));
+    cluster.propose(leader, Origin::NONE, &Command::CompareAndSet { key, expect, value })
+}
+
+fn check_swapped(cluster: &mut Cluster, leader: u64, requests: impl IntoIterator<Item = u64>) {
+    for request in requests {
+        let answer = cluster.answer(leader, request);
+        let swapped =
+            matches!(answer, Answer::Outcome(Outcome::CompareAndSet { swapped: true, .. }));
+        assert!(swapped, "{answer:?}");
+    }
+}
+
+/// Waits until all nodes have applied every entry, and asserts that their states are equal.
+pub(crate) fn check_equal(cluster: &mut Cluster) {
+    let leader = cluster.run_until(Cluster::ready_leader);
+    let index = cluster.node(leader).raft().commit_index().0;
+    let mut hash = |id| {
+        cluster.run_until(|cluster| {
+            let state = cluster.node(id).state();
+            let state = state.read();
+            (state.applied_index() >= index).then(|| state.hash())
+        })
+    };
+    let hashes = [1, 2, 3].map(&mut hash);
+    assert!(hashes.iter().all(|hash| *hash == hashes[0]), "{hashes:x?}");
+}
+
+/// Regression: two nodes each had a different corrupt value and exited at every start, although
+/// each value was intact on two disks.
+#[test]
+fn values_that_rotted_on_different_nodes_are_compared_with_what_the_peers_have() {
+    let (mut cluster, leader) = stored(&["a", "b"]);
+    rot(&mut cluster, leader, &value("a"));
+    rot(&mut cluster, leader % 3 + 1, &value("b"));
+    let requests = ["a", "b"].map(|name| swap(&mut cluster, leader, name));
+    check_swapped(&mut cluster, leader, requests);
+    check_equal(&mut cluster);
+}
+
+#[test]
+fn two_values_that_one_entry_compares_are_brought_both() {
+    let (mut cluster, leader) = stored(&["a", "b"]);
+    let follower = leader % 3 + 1;
+    for name in ["a", "b"] {
+        rot(&mut cluster, follower, &value(name));
+    }
+    let requests = ["a", "b"].map(|name| swap(&mut cluster, leader, name));
+    check_swapped(&mut cluster, leader, requests);
+    check_equal(&mut cluster);
+}
+
+/// By the time the lagging node requests the value, its peers have overwritten the key.
+#[test]
+fn node_that_was_away_gets_the_value_that_an_entry_compares_after_the_others_have_applied_it() {
+    let (mut cluster, leader) = stored(&["a"]);
+    let away = leader % 3 + 1;
+    cluster.cut_off(away);
+    let request = swap(&mut cluster, leader, "a");
+    check_swapped(&mut cluster, leader, [request]);
+    assert!(put(&mut cluster, leader, 1));
+    rot(&mut cluster, away, &value("a"));
+    cluster.reconnect(away);
+    check_equal(&mut cluster);
+}
+
+/// The restarted node replays the entry before it is connected, and must wait for peers that have
+/// already applied it.
+#[test]
+fn value_that_a_replay_needs_is_waited_for() {
+    let (mut cluster, leader) = stored(&["a"]);
+    let follower = leader % 3 + 1;
+    let request = swap(&mut cluster, leader, "a");
+    check_swapped(&mut cluster, leader, [request]);
+    check_equal(&mut cluster);
+    rot(&mut cluster, follower, &value("a"));
+    cluster.restart(follower);
+    check_equal(&mut cluster);
+}
+
+/// A leader that waits for a value serves no client, so it must transfer leadership.
+#[test]
+fn leader_that_lacks_a_value_hands_over_while_who_could_give_it_is_away() {
+    let (mut cluster, leader) = stored(&["a"]);
+    let (second, third) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    rot(&mut cluster, leader, &value("a"));
+    rot(&mut cluster, second, &value("a"));
+    cluster.cut_off(third);
+    swap(&mut cluster, leader, "a");
+    (0..3_000).for_each(|_| cluster.step());
+    cluster.reconnect(third);
+    check_equal(&mut cluster);
+}
+
+/// The node must neither skip the entry nor wait forever.
+#[test]
+fn node_ends_when_every_member_has_said_that_the_value_is_lost() {
+    let (mut cluster, leader) = stored(&["a"]);
+    (1..=3).for_each(|id| rot(&mut cluster, id, &value("a")));
+    swap(&mut cluster, leader, "a");
+    let ended = (0..5_000).find_map(|_| cluster.try_step().err());
+    let message = ended.expect("a node exits").to_string();
+    assert!(message.contains("no other member still has"), "{message}");
+}
+
+/// Regression: a stopping node ignores peers, so the pending fetch made both the shutdown and the
+/// next start fail.
+#[test]
+fn node_that_waits_for_a_value_stops_when_it_is_asked_to() {
+    let (mut cluster, leader) = stored(&["a"]);
+    let follower = leader % 3 + 1;
+    cluster.cut_off(follower);
+    let request = swap(&mut cluster, leader, "a");
+    check_swapped(&mut cluster, leader, [request]);
+    rot(&mut cluster, follower, &value("a"));
+    cluster.reconnect(follower);
+    cluster.run_until(|cluster| {
+        let raft = cluster.node(follower).raft();
+        (raft.commit_index() > raft.applied_index()).then_some(())
+    });
+    cluster.push(follower, replica::Input::Stop);
+    cluster.run_until(|cluster| cluster.node(follower).is_stopped().then_some(()));
+}

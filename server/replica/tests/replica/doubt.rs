@@ -1,0 +1,116 @@
+//! Recovering nodes, which may have lost acknowledged entries and count toward no quorum until a
+//! leader has caught them up.
+
+use std::io::ErrorKind;
+
+use engine::EngineError;
+use engine::disk::simulated::OpKind;
+use protocol::{Certainty, ErrorCode, MemberChange};
+use raft::{Link, LogIndex, Message, Micros, NodeId, Round};
+use replica::peer_message::PeerMessage;
+use replica::{Answer, Input, MembersAsk, ReplicaError};
+
+use crate::cluster::Cluster;
+
+fn remove(cluster: &mut Cluster, leader: u64, node: u64) -> Answer {
+    let request = cluster.ask(leader, MembersAsk::Change(MemberChange::Remove { node }));
+    cluster.answer(leader, request)
+}
+
+/// Regression: a recovering node counted as reachable, so a removal could leave the cluster unable
+/// to elect a leader.
+#[test]
+fn member_is_not_removed_while_one_of_those_left_is_in_doubt() {
+    let (mut cluster, leader) = Cluster::led();
+    let (rebuilt, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    cluster.rebuild(rebuilt);
+    cluster.run_until(|cluster| {
+        let mut peers = cluster.node(leader).raft().peers();
+        peers.any(|peer| peer.id == NodeId(rebuilt) && peer.is_in_doubt).then_some(())
+    });
+    let Answer::Error(error) = remove(&mut cluster, leader, other) else {
+        panic!("the removal was accepted")
+    };
+    assert_eq!((error.code, error.certainty), (ErrorCode::BadRequest, Certainty::NotDone));
+    let names_it = error.message.contains(&format!("node {rebuilt} is unreachable or cannot vote"));
+    assert!(names_it, "{}", error.message);
+    cluster.run_until(|cluster| cluster.node(rebuilt).raft().doubt().is_none().then_some(()));
+    cluster.put(leader);
+    (0..100).for_each(|_| cluster.step());
+    assert!(matches!(remove(&mut cluster, leader, other), Answer::Reply(_)));
+}
+
+/// Returns a cluster with a rebuilt node whose disk failed while it recorded the end of its
+/// recovery.
+fn with_end_of_doubt_cut_short() -> (Cluster, u64) {
+    let attempt = |renames| {
+        let (mut cluster, leader) = Cluster::led();
+        let rebuilt = leader % 3 + 1;
+        cluster.rebuild(rebuilt);
+        // Earlier renames belong to the node's first slots.
+        cluster.disk(rebuilt).fail_after(OpKind::Rename, renames, ErrorKind::PermissionDenied);
+        let error = (0..1_000).find_map(|_| cluster.try_step().err())?;
+        error.to_string().contains("META").then_some((cluster, rebuilt))
+    };
+    (0..20).find_map(attempt).expect("one of the renames records the end of recovery")
+}
+
+/// A leader that counts this node must be able to rely on it after a crash too.
+#[test]
+fn node_counts_no_sooner_than_the_end_of_its_doubt_is_durable() {
+    let (mut cluster, rebuilt) = with_end_of_doubt_cut_short();
+    let messages = cluster.node(rebuilt).outbox().messages();
+    assert!(!messages.iter().any(|(_, message)| counts(message)), "{messages:?}");
+    cluster.restart(rebuilt);
+    assert!(cluster.node(rebuilt).raft().doubt().is_some());
+    cluster.run_until(|cluster| cluster.node(rebuilt).raft().doubt().is_none().then_some(()));
+    cluster.restart(rebuilt);
+    assert!(cluster.node(rebuilt).raft().doubt().is_none());
+}
+
+/// Regression: recording the end of recovery failed on a full disk, and the process exited at every
+/// start.
+#[test]
+fn node_on_a_full_disk_doubts_on_until_there_is_space_to_write_that_it_does_not() {
+    let (mut cluster, leader) = Cluster::led();
+    let rebuilt = leader % 3 + 1;
+    cluster.rebuild(rebuilt);
+    let used = cluster.disk(rebuilt).used_bytes();
+    cluster.disk(rebuilt).set_capacity(Some(used));
+    cluster.run_until(|cluster| cluster.node(rebuilt).raft().can_end_doubt().then_some(()));
+    (0..300).for_each(|_| cluster.step());
+    cluster.put(leader);
+    assert!(cluster.node(rebuilt).raft().doubt().is_some());
+    cluster.disk(rebuilt).set_capacity(None);
+    cluster.run_until(|cluster| cluster.node(rebuilt).raft().doubt().is_none().then_some(()));
+    cluster.restart(rebuilt);
+    assert!(cluster.node(rebuilt).raft().doubt().is_none());
+}
+
+/// Regression: the node continued without recording that it had lost entries, caught up, restarted,
+/// and voted.
+#[test]
+fn node_without_space_to_write_that_it_doubts_stops() {
+    let (mut cluster, leader) = Cluster::led();
+    let follower = leader % 3 + 1;
+    let used = cluster.disk(follower).used_bytes();
+    cluster.disk(follower).set_capacity(Some(used));
+    let raft = cluster.node(leader).raft();
+    let (term, commit, round) = (raft.term(), raft.commit_index(), Round(0));
+    let match_index = LogIndex(raft.last_index().0 + 1);
+    let beat = Message::Heartbeat { term, commit, match_index, round, sent_at: Micros(0) };
+    let (from, link, message) = (NodeId(leader), Link(1), PeerMessage::Raft(beat));
+    cluster.push(follower, Input::Peer { from, link, message });
+    let stopped = cluster.try_step();
+    assert!(matches!(stopped, Err(ReplicaError::Engine(EngineError::NoSpace))), "{stopped:?}");
+}
+
+fn counts(message: &PeerMessage) -> bool {
+    let PeerMessage::Raft(
+        Message::AppendReply { report, .. } | Message::HeartbeatReply { report, .. },
+    ) = message
+    else {
+        return false;
+    };
+    report.doubt.is_none()
+}

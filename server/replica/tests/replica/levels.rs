@@ -1,0 +1,52 @@
+//! Commands that a leader rejects because a member's release may be too old.
+
+use bytes::{Bytes, BytesMut};
+use protocol::{ErrorCode, IfNotLeader};
+use raft::RoleKind;
+use replica::{Answer, Input, Proposal, Room};
+use state::{Command, HISTORY_LEVEL, Origin, Outcome, encode_command};
+
+use crate::cluster::Cluster;
+
+/// Proposes a command that needs the history feature level.
+fn propose(cluster: &mut Cluster, leader: u64) -> Answer {
+    let mut command = BytesMut::new();
+    let place = Command::KeepPlace { reader: Bytes::from_static(b"reader"), revision: 1 };
+    encode_command(Origin::NONE, &place, &mut command);
+    let (reply_to, command) = (cluster.reply_to(), command.freeze());
+    let (room, wait, level) = (Room::Needs, None, HISTORY_LEVEL);
+    cluster.push(
+        leader,
+        Input::Propose(Proposal {
+            reply_to,
+            if_not_leader: IfNotLeader::Refuse,
+            command,
+            room,
+            wait,
+            level,
+        }),
+    );
+    cluster.answer(leader, reply_to.request)
+}
+
+/// Regression: after a cluster-wide power failure, a new leader that was still replaying reported a
+/// pending upgrade, which `holdfast tail --as` and transactions treat as a permanent error.
+#[test]
+fn leader_that_has_just_started_takes_nobody_for_too_old() {
+    let (mut cluster, leader) = Cluster::led();
+    cluster.run_until(|cluster| cluster.node(leader).state().read().retained());
+    cluster.put(leader);
+    (1..=3).for_each(|id| cluster.restart(id));
+    let leads = |cluster: &mut Cluster, id: u64| cluster.node(id).raft().role() == RoleKind::Leader;
+    let leader = cluster.run_until(|cluster| (1..=3).find(|id| leads(cluster, *id)));
+    let mut refusals = 0;
+    let answer = loop {
+        let answer = propose(&mut cluster, leader);
+        if !matches!(&answer, Answer::Error(error) if error.code == ErrorCode::Unavailable) {
+            break answer;
+        }
+        refusals += 1;
+    };
+    assert!(matches!(answer, Answer::Outcome(Outcome::PlaceKept)), "{answer:?}");
+    assert!(refusals > 0, "the leader had applied its log before it was asked");
+}

@@ -1,0 +1,91 @@
+//! Corrupt values are fetched from peers and rewritten.
+
+use bytes::Bytes;
+use engine::Location;
+use state::{Command, Origin};
+
+use crate::cluster::Cluster;
+use crate::compares::{check_equal, stored, value};
+use crate::rot::rot;
+use crate::space::put;
+
+/// The location of a key's value on a node.
+fn place(cluster: &mut Cluster, id: u64, key: &[u8]) -> Location {
+    let state = cluster.node(id).state();
+    let state = state.read();
+    state.get(key).and_then(|item| item.wanted(key)).expect("the value is not inline").location
+}
+
+/// Partitions a follower until it needs a snapshot, and returns its ID.
+fn leave_behind(cluster: &mut Cluster, leader: u64) -> u64 {
+    let away = leader % 3 + 1;
+    cluster.cut_off(away);
+    let last = cluster.node(away).raft().last_index();
+    for number in 100.. {
+        assert!(put(cluster, leader, number));
+        if cluster.node(leader).engine().status().log_start.index > last.0 {
+            return away;
+        }
+    }
+    unreachable!("the log is purged at some time")
+}
+
+/// Regression: the leader aborted the snapshot and the follower requested it again immediately, 400
+/// times in 30 seconds.
+#[test]
+fn snapshot_is_sent_with_a_value_that_the_leader_gets_from_another_node() {
+    let (mut cluster, leader) = stored(&["a"]);
+    let away = leave_behind(&mut cluster, leader);
+    let before = place(&mut cluster, leader, b"a");
+    rot(&mut cluster, leader, &value("a"));
+    // Ignore the offers made during the partition.
+    let offers = cluster.node(leader).outbox().offers();
+    cluster.reconnect(away);
+    check_equal(&mut cluster);
+    assert_eq!(cluster.node(leader).outbox().offers(), offers + 1);
+    cluster.run_until(|cluster| (place(cluster, leader, b"a") != before).then_some(()));
+}
+
+#[test]
+fn snapshot_that_nobody_can_complete_is_tried_ever_less_and_sent_when_it_does_without_the_value() {
+    let (mut cluster, leader) = stored(&["a"]);
+    let away = leave_behind(&mut cluster, leader);
+    (1..=3).for_each(|id| rot(&mut cluster, id, &value("a")));
+    cluster.reconnect(away);
+    (0..9_000).for_each(|_| cluster.step());
+    let offers = cluster.node(leader).outbox().offers();
+    assert!((2..8).contains(&offers), "{offers} within nine seconds");
+    let key = Bytes::from_static(b"a");
+    let request = cluster.propose(leader, Origin::NONE, &Command::Delete { key });
+    cluster.answer(leader, request);
+    // Old revisions reference the value until they are compacted.
+    let revision = cluster.node(leader).state().read().revision() + 1;
+    let request =
+        cluster.propose(leader, Origin::NONE, &Command::Compact { revision, by_leader: true });
+    cluster.answer(leader, request);
+    check_equal(&mut cluster);
+}
+
+/// No client reads the value, so without repair it would be lost when the next disk fails.
+#[test]
+fn value_in_whose_slot_the_scrubber_finds_damage_is_written_anew() {
+    let (mut cluster, leader) = stored(&["a", "b"]);
+    let follower = leader % 3 + 1;
+    let before = ["a", "b"].map(|key| place(&mut cluster, follower, key.as_bytes()));
+    for name in ["a", "b"] {
+        rot(&mut cluster, follower, &value(name));
+    }
+    // Peers supply a current value even if its revision was compacted.
+    let revision = cluster.node(leader).state().read().revision() + 1;
+    let compact = Command::Compact { revision, by_leader: true };
+    let request = cluster.propose(leader, Origin::NONE, &compact);
+    cluster.answer(leader, request);
+    cluster.scrub();
+    cluster.restart(follower);
+    cluster.run_until(|cluster| {
+        let now = ["a", "b"].map(|key| place(cluster, follower, key.as_bytes()));
+        (now[0] != before[0] && now[1] != before[1]).then_some(())
+    });
+    cluster.restart(follower);
+    check_equal(&mut cluster);
+}

@@ -1,0 +1,176 @@
+//! Corrupt entry payloads on all three nodes. As long as one node has each entry, all nodes serve
+//! it without operator action.
+
+use std::collections::BTreeMap;
+use std::ops::{ControlFlow, Range};
+use std::path::Path;
+
+use bytes::Bytes;
+use engine::Dumped;
+use engine::disk::simulated::{SimDisk, SimImage};
+use replica::{Answer, Input};
+use state::{Command, Origin};
+
+use crate::cluster::Cluster;
+
+const KEYS: u64 = 40;
+const VALUE_BYTES: usize = 300;
+
+/// A small random number generator, seeded per case.
+struct Random(u64);
+
+impl Random {
+    fn below(&mut self, end: u64) -> u64 {
+        self.0 ^= self.0 << 13;
+        self.0 ^= self.0 >> 7;
+        self.0 ^= self.0 << 17;
+        (self.0 >> 11) % end
+    }
+}
+
+/// An idle cluster whose disks can be restored to their current contents.
+struct Ground {
+    cluster: Cluster,
+    images: BTreeMap<u64, SimImage>,
+    /// For each node and entry index, the file and byte range of the entry's payload.
+    payloads: BTreeMap<u64, BTreeMap<u64, (String, Range<u64>)>>,
+}
+
+fn key(number: u64) -> Bytes {
+    Bytes::from(format!("key-{number}"))
+}
+
+fn value(number: u64) -> Bytes {
+    Bytes::from(vec![u8::try_from(number).expect("the number is small"); VALUE_BYTES])
+}
+
+impl Ground {
+    /// Entries are written while the disks are slow, so that many of them share a frame.
+    fn new((mut cluster, leader): (Cluster, u64)) -> Ground {
+        for first in (0..KEYS).step_by(10) {
+            (1..=3).for_each(|id| cluster.disk(id).stall(20_000));
+            let put = |number| {
+                let command = Command::Put { key: key(number), value: value(number) };
+                let request = cluster.propose(leader, Origin::NONE, &command);
+                cluster.step();
+                request
+            };
+            let requests: Vec<u64> = (first..first + 10).map(put).collect();
+            for request in requests {
+                assert!(matches!(cluster.answer(leader, request), Answer::Outcome(_)));
+            }
+        }
+        cluster.run_until(|cluster| {
+            let last = cluster.node(leader).raft().last_index();
+            let mut nodes = 1..=3;
+            let is_at_rest = |node: &crate::cluster::Node| {
+                node.raft().applied_index() == last && node.engine().is_idle()
+            };
+            nodes.all(|id| is_at_rest(cluster.node(id))).then_some(())
+        });
+        let images = (1..=3).map(|id| (id, cluster.disk(id).snapshot())).collect();
+        let payloads = (1..=3).map(|id| (id, payloads_on(cluster.disk(id)))).collect();
+        Ground { cluster, images, payloads }
+    }
+
+    /// Flips bits in payloads, on at most two nodes per entry. Returns the number of corrupted
+    /// copies.
+    fn damage(&mut self, random: &mut Random) -> usize {
+        let entries: Vec<u64> = self.payloads[&1].keys().copied().collect();
+        let Ground { cluster, images, payloads } = self;
+        for (id, image) in images {
+            cluster.disk(*id).kill();
+            cluster.disk(*id).restore(image);
+        }
+        // First corrupt three adjacent entries, one per node; then random entries.
+        let first = random.below(entries.len() as u64 - 2);
+        let mut hits: Vec<(u64, u64)> = (1..=3).map(|id| (id, first + id - 1)).collect();
+        for _ in 0..random.below(entries.len() as u64) {
+            let (entry, spared) = (random.below(entries.len() as u64), 1 + random.below(3));
+            if hits.iter().all(|(_, hit)| *hit != entry) {
+                hits.extend((1..=3).filter(|id| *id != spared).map(|id| (id, entry)));
+            }
+        }
+        for (id, entry) in &hits {
+            let index = entries[usize::try_from(*entry).expect("the number is small")];
+            let (file, place) = &payloads[id][&index];
+            for _ in 0..=random.below(3) {
+                let bit = place.start * 8 + random.below((place.end - place.start) * 8);
+                cluster.disk(*id).flip_bit(file, bit);
+            }
+        }
+        hits.len()
+    }
+
+    /// Restarts all nodes, and asserts that they elect a leader and each serve every value.
+    fn check(&mut self, what: &str) {
+        (1..=3).for_each(|id| self.cluster.restart(id));
+        let leader = self.cluster.run_until(Cluster::ready_leader);
+        let request = self.cluster.put(leader);
+        assert!(matches!(self.cluster.answer(leader, request), Answer::Outcome(_)), "{what}");
+        for id in 1..=3 {
+            let reply_to = self.cluster.reply_to();
+            self.cluster.push(id, Input::Read(reply_to));
+            let answer = self.cluster.answer(id, reply_to.request);
+            assert!(matches!(answer, Answer::ReadNow), "{what}: {answer:?}");
+            let (reply_to, node) = (self.cluster.reply_to(), self.cluster.node(id));
+            let (pin, state) = (node.reader().pin(), node.state());
+            let wanted = (0..KEYS).map(|number| {
+                let state = state.read();
+                let item = state.get(&key(number)).expect("the key exists");
+                item.wanted(&key(number)).expect("the value is not inline")
+            });
+            let fetch = Input::Fetch { reply_to, wanted: wanted.collect(), pin };
+            self.cluster.push(id, fetch);
+            let answer = self.cluster.answer(id, reply_to.request);
+            let Answer::Values(values) = answer else { panic!("{what}: {answer:?}") };
+            for (number, found) in (0..KEYS).zip(values) {
+                assert_eq!(found.ok(), Some(value(number)), "{what}: node {id}, key {number}");
+            }
+        }
+    }
+}
+
+fn payloads_on(disk: &SimDisk) -> BTreeMap<u64, (String, Range<u64>)> {
+    let copy = SimDisk::new(0, engine::disk::simulated::SimFaults::none());
+    copy.restore(&disk.snapshot());
+    let (mut file, mut payloads) = (String::new(), BTreeMap::new());
+    let shown = engine::dump(copy.handle(), Path::new("simulated"), &mut |dumped| {
+        if let Dumped::Segment(segment) = &dumped {
+            file = engine::format::slot_path(segment.slot);
+        }
+        if let Dumped::Record(record) = &dumped
+            && record.kind == "entry"
+            && !record.payload.is_empty()
+        {
+            let place = record.offset..record.offset + record.payload.len() as u64;
+            payloads.insert(record.at.index, (file.clone(), place));
+        }
+        ControlFlow::Continue(())
+    });
+    shown.expect("the disk is intact");
+    payloads
+}
+
+fn damage_everywhere(led: fn() -> (Cluster, u64), seeds: Range<u64>) {
+    let mut ground = Ground::new(led());
+    let mut hits = 0;
+    for seed in seeds.clone() {
+        hits += ground.damage(&mut Random(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1));
+        ground.check(&format!("seed {seed}"));
+    }
+    assert!(hits as u64 > 5 * (seeds.end - seeds.start), "{hits}");
+}
+
+/// Regression: one flipped bit per node, in different entries of one frame, marked the whole frame
+/// corrupt everywhere and took the cluster down permanently.
+#[test]
+fn damage_in_other_entries_of_the_same_frames_on_all_nodes_takes_nothing_from_anybody() {
+    damage_everywhere(Cluster::led, 0..30);
+}
+
+#[test]
+#[ignore = "long: scripts/soak runs it"]
+fn five_hundred_cases_of_damage_on_all_nodes_are_served_without_an_operator() {
+    damage_everywhere(Cluster::led, 0..500);
+}

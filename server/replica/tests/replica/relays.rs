@@ -1,0 +1,312 @@
+//! Requests that a follower forwards to the leader, and their replies after failures.
+
+use bytes::Bytes;
+use protocol::{Certainty, ErrorCode, IfNotLeader};
+use raft::{Link, LogId, NodeId, RoleKind, Term};
+use replica::peer_message::{PeerMessage, Relay, Relayed};
+use replica::{Answer, Input, Room};
+use state::{Command, Outcome};
+
+use crate::cluster::Cluster;
+use crate::{origin, with_held_lock};
+
+/// Returns a cluster with forwarding enabled, its leader, and a follower.
+fn relaying() -> (Cluster, u64, u64) {
+    let (mut cluster, leader) = Cluster::led();
+    cluster.relay();
+    (cluster, leader, leader % 3 + 1)
+}
+
+fn is_relayed(message: &PeerMessage) -> bool {
+    matches!(message, PeerMessage::Relayed { .. })
+}
+
+fn certainty(answer: &Answer) -> (ErrorCode, Certainty) {
+    let Answer::Error(error) = answer else { panic!("{answer:?}") };
+    (error.code, error.certainty)
+}
+
+/// The length of the lock's queue in a node's state.
+fn waiters(cluster: &mut Cluster, id: u64) -> Option<usize> {
+    cluster.node(id).state().read().lock(b"lock").map(|lock| lock.waiters)
+}
+
+/// Runs until the node is about to receive the position of its forwarded command, and withholds the
+/// entry itself.
+fn place_alone(cluster: &mut Cluster, id: u64) {
+    loop {
+        let places = cluster.hold_back(id, is_relayed);
+        if !places.is_empty() {
+            cluster.hold_back(id, |message| matches!(message, PeerMessage::Raft(_)));
+            return cluster.push_all(id, places);
+        }
+        cluster.step();
+    }
+}
+
+const UNKNOWN: (ErrorCode, Certainty) = (ErrorCode::Unavailable, Certainty::Unknown);
+const NOT_DONE: (ErrorCode, Certainty) = (ErrorCode::Unavailable, Certainty::NotDone);
+
+#[test]
+fn client_of_a_follower_is_answered_when_that_has_applied_its_write() {
+    let (mut cluster, leader, follower) = relaying();
+    let request = cluster.put(follower);
+    let revision = cluster.run_until(|cluster| {
+        let revision = cluster.node(follower).state().read().revision();
+        let is_answered = cluster.node(follower).outbox().has_answered(request);
+        assert!(!is_answered || revision > 1, "the reply came before the write was applied");
+        is_answered.then_some(revision)
+    });
+    let answer = cluster.answer(follower, request);
+    assert!(matches!(answer, Answer::Outcome(Outcome::Put { revision: of }) if of == revision));
+    assert_eq!(cluster.node(leader).state().read().revision(), revision);
+}
+
+/// The leader responds once per turn, and a small cluster may apply the entry before the response
+/// arrives.
+#[test]
+fn outcome_is_found_when_the_place_comes_after_the_entry_was_applied() {
+    let (mut cluster, _, follower) = relaying();
+    let request = cluster.put(follower);
+    let mut held = Vec::new();
+    while cluster.node(follower).state().read().revision() == 1 {
+        cluster.step();
+        held.extend(cluster.hold_back(follower, is_relayed));
+    }
+    assert!(!cluster.node(follower).outbox().has_answered(request));
+    cluster.push_all(follower, held);
+    let answer = cluster.answer(follower, request);
+    assert!(matches!(answer, Answer::Outcome(Outcome::Put { .. })), "{answer:?}");
+}
+
+#[test]
+fn acquire_that_got_its_lock_before_its_place_was_known_is_told_so() {
+    let (mut cluster, leader, waiter) = with_held_lock();
+    cluster.relay();
+    let follower = leader % 3 + 1;
+    let request = cluster.acquire(follower, origin(waiter), 60_000);
+    let mut held = Vec::new();
+    let mut until = |cluster: &mut Cluster, count: usize| {
+        while waiters(cluster, follower) != Some(count) {
+            cluster.step();
+            held.extend(cluster.hold_back(follower, is_relayed));
+        }
+    };
+    until(&mut cluster, 1);
+    let holder =
+        cluster.node(leader).state().read().lock(b"lock").expect("the lock is held").session;
+    cluster.propose_freeing(leader, &Command::SessionClose { session: holder });
+    until(&mut cluster, 0);
+    cluster.push_all(follower, held);
+    let answer = cluster.answer(follower, request);
+    assert!(matches!(answer, Answer::Outcome(Outcome::Granted { .. })), "{answer:?}");
+}
+
+#[test]
+fn link_that_breaks_before_the_place_is_known_leaves_the_outcome_unknown() {
+    let (mut cluster, leader, follower) = relaying();
+    let request = cluster.put(follower);
+    cluster.step();
+    let peer = NodeId(leader);
+    cluster.push(follower, Input::PeerLost { peer, link: Link(1) });
+    cluster.step();
+    assert_eq!(certainty(&cluster.answer(follower, request)), UNKNOWN);
+}
+
+/// The old leader appends the command and is partitioned. The next leader commits a different entry
+/// at that index.
+#[test]
+fn command_whose_entry_is_replaced_was_not_done() {
+    let (mut cluster, leader, follower) = relaying();
+    let other = 6 - leader - follower;
+    let request = cluster.put(follower);
+    place_alone(&mut cluster, follower);
+    cluster.hold_back(other, |message| matches!(message, PeerMessage::Raft(_)));
+    cluster.cut_off(leader);
+    let answer = cluster.answer(follower, request);
+    let Answer::Error(error) = answer else { panic!("{answer:?}") };
+    assert_eq!(error.certainty, Certainty::NotDone, "{error}");
+    assert_eq!(cluster.node(follower).state().read().revision(), 1);
+}
+
+#[test]
+fn leader_that_stops_refuses_and_its_followers_do_not_pass_for_stopping() {
+    let (mut cluster, leader, follower) = relaying();
+    cluster.push(leader, Input::Stop);
+    cluster.step();
+    let request = cluster.put(follower);
+    assert_eq!(certainty(&cluster.answer(follower, request)), NOT_DONE);
+}
+
+/// The command may have been executed, but this node will not learn the outcome soon.
+#[test]
+fn client_of_a_follower_that_is_far_behind_does_not_wait_for_ever() {
+    let (mut cluster, leader, follower) = relaying();
+    let request = cluster.put(follower);
+    let mut steps = 0;
+    while !cluster.node(follower).outbox().has_answered(request) {
+        cluster.step();
+        steps += 1;
+        // Deliver heartbeats but no entries.
+        cluster.hold_back(follower, |message| {
+            matches!(message, PeerMessage::Raft(raft::Message::Append { .. }))
+        });
+    }
+    assert_eq!(certainty(&cluster.answer(follower, request)), UNKNOWN);
+    assert!((4_900..5_200).contains(&steps), "{steps} milliseconds");
+    assert!(cluster.node(leader).state().read().revision() > 1, "the put was executed");
+}
+
+#[test]
+fn snapshot_that_holds_the_entry_leaves_the_outcome_unknown() {
+    let (mut cluster, leader) = Cluster::led_with_short_logs();
+    cluster.relay();
+    let follower = leader % 3 + 1;
+    let request = cluster.put(follower);
+    place_alone(&mut cluster, follower);
+    cluster.step();
+    cluster.cut_off(follower);
+    let value = Bytes::from(vec![7; 100 << 10]);
+    for _ in 0..60 {
+        let put = Command::Put { key: Bytes::from_static(b"large"), value: value.clone() };
+        let large = cluster.propose(leader, state::Origin::NONE, &put);
+        cluster.answer(leader, large);
+    }
+    cluster.reconnect(follower);
+    assert_eq!(certainty(&cluster.answer(follower, request)).1, Certainty::Unknown);
+}
+
+/// Regression: a snapshot skipped the entry that granted the lock, so the client waited forever for
+/// a lock that it held.
+#[test]
+fn snapshot_that_passes_over_a_grant_has_its_client_ask_again() {
+    let (mut cluster, leader) = Cluster::led_with_short_logs();
+    cluster.relay();
+    let follower = leader % 3 + 1;
+    let (holder, waiter) = (cluster.open_session(leader, 1), cluster.open_session(leader, 2));
+    let held = cluster.acquire(leader, origin(holder), 0);
+    cluster.answer(leader, held);
+    let request = cluster.acquire(follower, origin(waiter), 60_000);
+    cluster.run_until(|cluster| (waiters(cluster, follower) == Some(1)).then_some(()));
+    cluster.step();
+    let value = Bytes::from(vec![7; 100 << 10]);
+    let put = Command::Put { key: Bytes::from_static(b"large"), value };
+    let close = Command::SessionClose { session: holder };
+    for command in std::iter::once(&close).chain(std::iter::repeat_n(&put, 60)) {
+        let done = cluster.propose(leader, state::Origin::NONE, command);
+        while !cluster.node(leader).outbox().has_answered(done) {
+            cluster.step();
+            // Deliver heartbeats but no entries.
+            cluster.hold_back(follower, |message| {
+                matches!(message, PeerMessage::Raft(raft::Message::Append { .. }))
+            });
+        }
+    }
+    let expected = (ErrorCode::LeadershipLost, Certainty::Unknown);
+    assert_eq!(certainty(&cluster.answer(follower, request)), expected);
+}
+
+#[test]
+fn acquire_waits_at_a_follower_for_as_long_as_it_says() {
+    let (mut cluster, leader, waiter) = with_held_lock();
+    cluster.relay();
+    let follower = leader % 3 + 1;
+    let request = cluster.acquire(follower, origin(waiter), 50);
+    let answer = cluster.answer(follower, request);
+    assert!(matches!(answer, Answer::Outcome(Outcome::NotAcquired)), "{answer:?}");
+}
+
+/// The acquire's timeout was tracked by the lost leader.
+#[test]
+fn acquire_that_waits_at_a_follower_is_sent_to_the_next_leader_by_its_client() {
+    let (mut cluster, leader, waiter) = with_held_lock();
+    cluster.relay();
+    let follower = leader % 3 + 1;
+    let request = cluster.acquire(follower, origin(waiter), 60_000);
+    cluster.run_until(|cluster| (waiters(cluster, follower) == Some(1)).then_some(()));
+    cluster.step();
+    cluster.cut_off(leader);
+    let expected = (ErrorCode::LeadershipLost, Certainty::Unknown);
+    assert_eq!(certainty(&cluster.answer(follower, request)), expected);
+}
+
+#[test]
+fn acquire_that_is_sent_again_to_another_node_is_answered_there_alone() {
+    let (mut cluster, leader, waiter) = with_held_lock();
+    cluster.relay();
+    let follower = leader % 3 + 1;
+    let first = cluster.acquire(follower, origin(waiter), 100);
+    cluster.run_until(|cluster| (waiters(cluster, follower) == Some(1)).then_some(()));
+    let second = cluster.acquire(leader, origin(waiter), 100);
+    assert_eq!(certainty(&cluster.answer(follower, first)), UNKNOWN);
+    let answer = cluster.answer(leader, second);
+    assert!(matches!(answer, Answer::Outcome(Outcome::NotAcquired)), "{answer:?}");
+}
+
+#[test]
+fn keep_alive_through_a_follower_costs_no_entry() {
+    let (mut cluster, leader, follower) = relaying();
+    let session = cluster.open_session(follower, 1);
+    let last = cluster.node(leader).raft().last_index();
+    let keep_alive = |cluster: &mut Cluster, session| {
+        let (reply_to, if_not_leader) = (cluster.reply_to(), IfNotLeader::Relay);
+        cluster.push(follower, Input::KeepAlive { reply_to, if_not_leader, session });
+        cluster.answer(follower, reply_to.request)
+    };
+    let answer = keep_alive(&mut cluster, session);
+    assert!(matches!(answer, Answer::Alive { ttl_ms: 60_000 }), "{answer:?}");
+    let expected = (ErrorCode::SessionUnknown, Certainty::NotDone);
+    assert_eq!(certainty(&keep_alive(&mut cluster, session + 1)), expected);
+    assert_eq!(cluster.node(leader).raft().last_index(), last);
+}
+
+/// An older leader would reject the request as malformed and close the link.
+#[test]
+fn leader_of_an_older_release_is_asked_for_nothing() {
+    let mut cluster = Cluster::new();
+    (1..=3).for_each(|id| cluster.node(id).support_levels_upto(0));
+    let leader = cluster.run_until(Cluster::ready_leader);
+    cluster.relay();
+    let follower = leader % 3 + 1;
+    let request = cluster.put(follower);
+    let Answer::Error(error) = cluster.answer(follower, request) else {
+        panic!("the put was executed")
+    };
+    assert_eq!(error.leader.map(|leader| leader.node), Some(leader));
+}
+
+#[test]
+fn command_that_is_none_closes_the_link_of_the_peer_that_relays_it() {
+    let (mut cluster, leader, follower) = relaying();
+    let relay =
+        Relay::Command { room: Room::Needs, wait_ms: 0, command: Bytes::from_static(b"put") };
+    let (from, message) = (NodeId(follower), PeerMessage::Relay { id: 1, relay });
+    cluster.push(leader, Input::Peer { from, link: Link(1), message });
+    cluster.step();
+    assert_eq!(cluster.node(leader).outbox().closed(), [from]);
+}
+
+/// The reported position has an older term than the entry that is committed at its index.
+#[test]
+fn place_in_an_entry_of_another_term_is_not_taken_for_its_own() {
+    let (mut cluster, leader, follower) = relaying();
+    let request = cluster.put(follower);
+    let mut places = Vec::new();
+    while places.is_empty() {
+        cluster.step();
+        places = cluster.hold_back(follower, is_relayed);
+    }
+    for input in &mut places {
+        if let Input::Peer { message: PeerMessage::Relayed { relayed, .. }, .. } = input
+            && let Relayed::Placed { entry: LogId { term, .. }, .. } = relayed
+        {
+            *term = Term(term.0 - 1);
+        }
+    }
+    cluster.push_all(follower, places);
+    assert_eq!(cluster.node(leader).raft().role(), RoleKind::Leader);
+    let Answer::Error(error) = cluster.answer(follower, request) else {
+        panic!("the put was executed")
+    };
+    assert_eq!(error.certainty, Certainty::NotDone);
+}

@@ -1,0 +1,141 @@
+//! A node detects a corrupt in-memory state, stops using it and reloads it. Other nodes are
+//! unaffected.
+
+use bytes::Bytes;
+use raft::LogIndex;
+use replica::{Answer, Finding, ReplicaError};
+use state::{Command, Flip, Origin, Outcome, Wait};
+
+use crate::cluster::Cluster;
+
+/// Milliseconds allowed for one verification pass over a small state plus a leadership transfer.
+const PASS_MS: usize = 600;
+
+/// Returns a cluster with some keys and a lock, and its leader.
+fn filled() -> (Cluster, u64) {
+    let (mut cluster, leader) = Cluster::led_with_short_logs();
+    put(&mut cluster, leader, 100);
+    let session = cluster.open_session(leader, 1);
+    let acquire = Command::acquire(Bytes::from_static(b"lock"), Wait::Try);
+    let origin = Origin { session, sequence: 1, lowest_unanswered: 1 };
+    let held = cluster.propose(leader, origin, &acquire);
+    assert!(matches!(cluster.answer(leader, held), Answer::Outcome(Outcome::Granted { .. })));
+    (cluster, leader)
+}
+
+/// Puts `keys` keys, each in a separate entry.
+fn put(cluster: &mut Cluster, leader: u64, keys: u64) {
+    for key in 0..keys {
+        let key = Bytes::from(format!("{key:03}"));
+        let value = Bytes::from(vec![7; 30]);
+        let request = cluster.propose(leader, Origin::NONE, &Command::Put { key, value });
+        assert!(matches!(cluster.answer(leader, request), Answer::Outcome(_)));
+    }
+}
+
+/// Flips a bit in the node's state, as soon as the state has an item of that kind.
+fn flip(cluster: &mut Cluster, id: u64, flip: Flip) {
+    cluster.run_until(|cluster| cluster.node(id).state().write().flip(flip, 5).then_some(()));
+}
+
+/// Runs until the replica has stopped, and returns the elapsed milliseconds.
+fn ended(cluster: &mut Cluster, id: u64) -> usize {
+    let mut steps = 0;
+    cluster.run_until(|cluster| {
+        steps += 1;
+        cluster.node(id).is_stopped().then_some(())
+    });
+    steps
+}
+
+/// Waits until all nodes have applied every entry and hold the same state.
+fn assert_same_states(cluster: &mut Cluster) {
+    cluster.run_until(|cluster| {
+        let looks = [1, 2, 3].map(|id| {
+            let state = cluster.node(id).state();
+            let state = state.read();
+            (state.applied_index(), state.hash(), state.recompute_hash())
+        });
+        (looks[0] == looks[1] && looks[1] == looks[2] && looks[0].1 == looks[0].2).then_some(())
+    });
+}
+
+#[test]
+fn flipped_bit_is_found_within_one_pass_and_mended() {
+    for what in [Flip::Key, Flip::Value, Flip::Session, Flip::Lock] {
+        for is_leader in [false, true] {
+            let (mut cluster, leader) = filled();
+            let id = if is_leader { leader } else { leader % 3 + 1 };
+            flip(&mut cluster, id, what);
+            let took_ms = ended(&mut cluster, id);
+            assert!(took_ms < PASS_MS, "{what:?}: {took_ms} milliseconds");
+            assert!(cluster.node(id).state().read().is_quarantined());
+            assert_eq!(cluster.renew(id), Finding::Rotten);
+            let leader = cluster.run_until(Cluster::ready_leader);
+            assert!(!is_leader || leader != id, "a quarantined leader transfers leadership");
+            put(&mut cluster, leader, 10);
+            assert_same_states(&mut cluster);
+        }
+    }
+}
+
+/// Corruption that is consistent with the node's own hash is detected by comparing hashes with
+/// peers.
+#[test]
+fn node_that_a_majority_contradicts_loads_its_state_anew() {
+    for is_leader in [false, true] {
+        let (mut cluster, leader) = filled();
+        let id = if is_leader { leader } else { leader % 3 + 1 };
+        flip(&mut cluster, id, Flip::Time);
+        put(&mut cluster, leader, 64);
+        ended(&mut cluster, id);
+        assert!(matches!(cluster.renew(id), Finding::Minority(_)));
+        let leader = cluster.run_until(Cluster::ready_leader);
+        put(&mut cluster, leader, 10);
+        assert_same_states(&mut cluster);
+    }
+}
+
+/// A node whose checkpoint or log is wrong would otherwise reload the same state forever.
+#[test]
+fn node_that_is_contradicted_again_stops_and_says_what_to_do() {
+    let (mut cluster, leader) = filled();
+    let id = leader % 3 + 1;
+    for _ in 0..2 {
+        flip(&mut cluster, id, Flip::Time);
+        put(&mut cluster, leader, 64);
+        ended(&mut cluster, id);
+        if matches!(cluster.node(id).ended(), Err(ReplicaError::Quarantined { .. })) {
+            cluster.renew(id);
+        }
+    }
+    let error = cluster.node(id).ended().unwrap_err();
+    assert!(matches!(error, ReplicaError::Minority { .. }));
+    assert!(error.to_string().contains("holdfast member rebuild"), "{error}");
+}
+
+#[test]
+fn two_that_contradict_each_other_without_a_third_both_load_their_states_anew() {
+    let (mut cluster, leader) = filled();
+    let (other, third) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    cluster.cut_off(third);
+    flip(&mut cluster, other, Flip::Time);
+    put(&mut cluster, leader, 64);
+    for id in [leader, other] {
+        ended(&mut cluster, id);
+    }
+    for id in [leader, other] {
+        assert!(matches!(cluster.renew(id), Finding::Split(_)));
+    }
+    cluster.reconnect(third);
+    let leader = cluster.run_until(Cluster::ready_leader);
+    put(&mut cluster, leader, 64);
+    assert_same_states(&mut cluster);
+    assert!(cluster.node(leader).raft().commit_index() > LogIndex(128));
+}
+
+#[test]
+fn node_that_goes_on_with_a_wrong_state_is_noticed() {
+    state::mutant::Mutant::WrongStateKept
+        .assert_caught_by("self_check::node_that_a_majority_contradicts_loads_its_state_anew");
+}

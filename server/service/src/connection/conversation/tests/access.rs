@@ -1,0 +1,144 @@
+//! Users and permissions, on a node whose state may lag.
+
+use protocol::KeyRange;
+use state::{OWN_KEYS, Over, Record, Refused, Right, Verb, Verbs};
+
+use super::*;
+use crate::login::Proof;
+
+fn grant_key() -> Vec<u8> {
+    let verbs = Verbs::of([Verb::Read, Verb::Write]);
+    let grant = Right { verbs, over: Over::Keys, start: b"", end: None };
+    Record::Grant { role: "r", grant }.to_key()
+}
+
+/// A connection to a node that holds the key `k` and these keys.
+fn connection_with(keys: &[Vec<u8>], caller: Caller) -> Conversation<Heard> {
+    let keys = keys.iter().cloned().chain([b"k".to_vec()]);
+    let node = node_after(keys.map(|key| (key, Vec::new())));
+    let budget = Arc::new(Budget::new(Budget::BYTES_MAX_DEFAULT));
+    Conversation::begin(&node, ClientId(1), Heard::default(), budget).with_caller(caller)
+}
+
+/// A connection of the user `u`, whose role has no permissions yet, to a follower.
+fn connection_of_user() -> Conversation<Heard> {
+    let records = [Record::User("u"), Record::Member { user: "u", role: "r" }];
+    let caller = Caller::User { name: "u".to_owned(), proof: Proof::Password { revision: 2 } };
+    connection_with(&records.map(Record::to_key), caller)
+}
+
+fn send(connection: &mut Conversation<Heard>, request: Request) {
+    let if_not_leader = protocol::IfNotLeader::Relay;
+    let header = Header { kind: request.kind(), if_not_leader, request_id: 1, body_bytes: 10 };
+    connection.ask(header, request);
+    connection.hand_on();
+}
+
+/// Applies a put of a reserved key, as the replica does.
+fn apply(connection: &Conversation<Heard>, key: &[u8]) {
+    change(connection, key, 1);
+    connection.shared.rights_changes.fetch_add(1, Ordering::Release);
+}
+
+fn error_code(connection: &mut Conversation<Heard>) -> ErrorCode {
+    let Some((_, Response::Error(error))) = connection.wire.0.pop() else { panic!("no error") };
+    error.code
+}
+
+fn count(keys: &[Vec<u8>], range: KeyRange) -> u64 {
+    let mut connection = connection_with(keys, Caller::Nobody);
+    send(&mut connection, Request::Count { consistency: Consistency::Stale, revision: 0, range });
+    let Some((_, Response::Counted { count, .. })) = connection.wire.0.pop() else { panic!() };
+    count
+}
+
+/// Before the first administrator existed, `range` showed password hashes and `del --all` deleted
+/// all users.
+#[test]
+fn users_are_hidden_from_ranges_before_authentication_is_enabled() {
+    let users = [Record::Preparation.to_key(), Record::User("u").to_key()];
+    assert_eq!(count(&users, KeyRange::all()), 1);
+    assert_eq!(count(&[grant_key()], KeyRange::from("b")), 1);
+    assert_eq!(count(&users, KeyRange::from(OWN_KEYS)), 2, "`user list` and backups read them");
+}
+
+#[test]
+fn application_key_in_the_reserved_range_stays_visible_until_there_are_users() {
+    let key = vec![0xff; 40];
+    assert_eq!(count(std::slice::from_ref(&key), KeyRange::all()), 2);
+    assert_eq!(count(&[key, grant_key()], KeyRange::all()), 1);
+}
+
+/// A lagging follower denied, with a final error, a permission that had just been granted.
+#[test]
+fn denial_is_final_only_if_the_permissions_were_current() {
+    for (is_granted, code) in [(false, ErrorCode::PermissionDenied), (true, ErrorCode::Unavailable)]
+    {
+        let mut connection = connection_of_user();
+        let operations = vec![Operation::get("k")];
+        send(&mut connection, Request::Transaction { origin: protocol::Origin::NONE, operations });
+        assert!(connection.wire.0.is_empty());
+        if is_granted {
+            apply(&connection, &grant_key());
+        }
+        confirm(&mut connection);
+        assert_eq!(error_code(&mut connection), code);
+    }
+}
+
+#[test]
+fn command_rejected_for_its_credential_is_retried_only_if_the_login_is_still_valid() {
+    for (is_revoked, code) in [(false, ErrorCode::Unavailable), (true, ErrorCode::Unauthenticated)]
+    {
+        let mut connection = connection_of_user();
+        send(&mut connection, Request::Delete { origin: protocol::Origin::NONE, key: "k".into() });
+        let mut inputs = Vec::new();
+        connection.shared.inbox.take(&mut inputs);
+        let [Input::Propose(proposal)] = &inputs[..] else { panic!("{inputs:?}") };
+        if is_revoked {
+            apply(&connection, &Record::User("u").to_key());
+        }
+        let rejected = Answer::Outcome(Outcome::Forbidden(Refused::Credential));
+        connection.shared.clients.answer(proposal.reply_to, rejected);
+        connection.take_answers();
+        assert_eq!((error_code(&mut connection), connection.is_stranger), (code, is_revoked));
+    }
+}
+
+/// A lagging follower rejected, with a final error, a token that had just been created.
+#[tokio::test(start_paused = true)]
+async fn login_is_rejected_finally_only_by_a_node_that_is_current() {
+    let cases = [
+        (Some(false), ErrorCode::Unauthenticated),
+        (Some(true), ErrorCode::Unavailable),
+        (None, ErrorCode::Unavailable),
+    ];
+    for (has_changed, code) in cases {
+        let connection = connection_of_user();
+        let shared = &connection.shared;
+        let rejection = Error::not_done(ErrorCode::Unauthenticated, "unknown token");
+        let replica = async {
+            let Some(has_changed) = has_changed else { return };
+            if has_changed {
+                apply(&connection, &grant_key());
+            }
+            shared.clients.answer(ReplyTo::new(ClientId(2), 0), Answer::ReadNow);
+            shared.clients.wake(ClientId(2));
+        };
+        let (error, ()) =
+            tokio::join!(biased; shared.confirm_rejection(ClientId(2), rejection), replica);
+        assert_eq!(error.code, code, "{has_changed:?}");
+    }
+}
+
+/// A watch that moved to a lagging follower ended there for a permission that it had been granted.
+#[test]
+fn watch_is_denied_only_after_the_node_has_caught_up() {
+    let mut connection = connection_of_user();
+    begin_history(&connection);
+    send(&mut connection, Request::Watch(Watch::after(KeyRange::key("k"), 2)));
+    assert!(connection.wire.0.is_empty());
+    confirm(&mut connection);
+    connection.answer_reads();
+    assert_eq!(error_code(&mut connection), ErrorCode::PermissionDenied);
+}

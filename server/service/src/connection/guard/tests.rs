@@ -1,0 +1,157 @@
+//! Reads at the door: every kind of query against every right, on both sides of each border of the right's range.
+
+use bytes::Bytes;
+use protocol::{Scan, Watch};
+use state::{Over, Record, Right, Verbs};
+
+use super::*;
+use crate::login::Proof;
+use crate::queries::{Count, Transcript};
+
+/// A right, which is over the names from `b` to before `d` if it has any.
+type Need = (Verb, Over);
+
+const READ_KEYS: Need = (Verb::Read, Over::Keys);
+const WATCH_KEYS: Need = (Verb::Watch, Over::Keys);
+const READ_LOCKS: Need = (Verb::Read, Over::Locks);
+const TAIL: Need = (Verb::Tail, Over::Keys);
+const RIGHTS: [Need; 6] = [
+    READ_KEYS,
+    WATCH_KEYS,
+    READ_LOCKS,
+    TAIL,
+    (Verb::Write, Over::Keys),
+    (Verb::Write, Over::Locks),
+];
+
+/// Names, and whether they are within a right.
+const NAMES: [(&str, bool); 4] = [("az", false), ("b", true), ("cz", true), ("d", false)];
+
+/// The same of ranges.
+fn ranges() -> [(KeyRange, bool); 7] {
+    [
+        (KeyRange::between("b", "d"), true),
+        (KeyRange::key("c"), true),
+        (KeyRange::between("az", "d"), false),
+        (KeyRange::between("b", "d\0"), false),
+        (KeyRange::key("d"), false),
+        (KeyRange::from("b"), false),
+        (KeyRange::all(), false),
+    ]
+}
+
+/// That of the user `u`, who has this right alone.
+fn guard_with((verb, over): Need) -> Guard {
+    let (start, end) = if verb.has_names() {
+        (b"b".as_slice(), Some(b"d".as_slice()))
+    } else {
+        (b"".as_slice(), None)
+    };
+    let grant = Right { verbs: Verbs::of([verb]), over, start, end };
+    let records = [
+        Record::User("u"),
+        Record::Member { user: "u", role: "r" },
+        Record::Grant { role: "r", grant },
+    ];
+    let keys = records.map(Record::to_key);
+    let rights = Rights::of(keys.iter().map(|key| (key.as_slice(), 7)));
+    let user = rights.number_of("u").unwrap();
+    let granted = rights.of_user(user).cloned();
+    let caller = Caller::User { name: "u".to_owned(), proof: Proof::Password { revision: 7 } };
+    Guard { rights: Arc::new(rights), is_open: false, granted, user, ..Guard::new(caller) }
+}
+
+/// An operation by itself, and in each branch of one `if` and of two, always behind one that is no read.
+fn placed(operation: Operation) -> Vec<Vec<Operation>> {
+    let behind = |operation: Operation| vec![Operation::put("x", ""), operation];
+    let branches = |inner: &Operation| {
+        [(behind(inner.clone()), vec![]), (vec![], behind(inner.clone()))]
+            .map(|(then, otherwise)| Operation::If { conditions: vec![], then, otherwise })
+    };
+    let once = branches(&operation);
+    let twice: Vec<Operation> = once.iter().flat_map(branches).collect();
+    [operation].into_iter().chain(once).chain(twice).map(behind).collect()
+}
+
+/// Each of the kinds has a row. A kind that is not named does not compile.
+macro_rules! assert_rows {
+    ($rows:ident: $($kind:pat_param),+) => {
+        for (row, ..) in &$rows {
+            let ($($kind)|+) = row;
+        }
+        $(assert!($rows.iter().any(|(row, ..)| matches!(row, $kind)), "no row: {}", stringify!($kind));)+
+    };
+}
+
+/// Every query, the right that it needs, and whether it stays within that right's names.
+fn queries() -> Vec<(Query, Need, bool)> {
+    let mut queries = vec![(Query::Readers, TAIL, true)];
+    for (name, is_within) in NAMES {
+        let name = Bytes::from(name);
+        queries.extend([
+            (Query::get(name.clone(), 0), READ_KEYS, is_within),
+            (Query::get(name.clone(), 5), READ_KEYS, is_within),
+            (Query::History { key: name.clone(), before: 0, limit: 0 }, READ_KEYS, is_within),
+            (Query::Lock { name }, READ_LOCKS, is_within),
+        ]);
+    }
+    for (range, is_within) in ranges() {
+        let scan = Scan::new(range.clone());
+        let count = Count { range: range.clone(), revision: 0, counted: 0 };
+        queries.extend([
+            (Query::Scan(scan.clone()), READ_KEYS, is_within),
+            (Query::Count(count), READ_KEYS, is_within),
+            (Query::Watch(Watch::new(range.clone())), WATCH_KEYS, is_within),
+            (Query::Locks { range, limit: 0 }, READ_LOCKS, is_within),
+        ]);
+        for operations in placed(Operation::Read(scan)) {
+            let transcript = Transcript {
+                operations: operations.into(),
+                revision: 1,
+                changed: true,
+                branches: 0,
+            };
+            queries.push((Query::Transaction(transcript), READ_KEYS, is_within));
+        }
+    }
+    assert_rows!(queries:
+        Query::Get { .. }, Query::Scan(_), Query::Count(_), Query::History { .. }, Query::Watch(_),
+        Query::Transaction(_), Query::Readers, Query::Locks { .. }, Query::Lock { .. }
+    );
+    queries
+}
+
+fn refusal_of((verb, over): Need) -> Error {
+    let refused = if over == Over::Locks { Refused::Lock(verb) } else { Refused::Keys(verb) };
+    Error::not_done(
+        ErrorCode::PermissionDenied,
+        format!("permission denied: user u may not {refused}"),
+    )
+}
+
+#[test]
+fn query_is_answered_only_with_its_right_over_all_that_it_names() {
+    for right in RIGHTS {
+        let guard = guard_with(right);
+        for (query, need, is_within) in queries() {
+            let expected = if right == need && is_within { Ok(()) } else { Err(refusal_of(need)) };
+            assert_eq!(guard.check_query(&query), expected, "{query:?} with {right:?}");
+            if let Query::Transaction(transcript) = &query {
+                let before = guard.check_reads(&transcript.operations);
+                assert_eq!(before, expected, "{query:?} with {right:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn every_query_is_answered_without_users_and_to_administrators_but_none_without_a_login() {
+    let (open, admin) = (Guard::default(), guard_with((Verb::Admin, Over::Keys)));
+    let nobody = Guard { is_open: false, ..Guard::default() };
+    for (query, ..) in queries() {
+        assert_eq!(open.check_query(&query), Ok(()), "{query:?}");
+        assert_eq!(admin.check_query(&query), Ok(()), "{query:?}");
+        let refused = nobody.check_query(&query).map_err(|error| error.code);
+        assert_eq!(refused, Err(ErrorCode::Unauthenticated), "{query:?}");
+    }
+}

@@ -1,0 +1,107 @@
+//! `holdfast status --ready` with a node's certificate, which names no user.
+//!
+//! Health checks next to a node often have no other identity. Such a client is not logged in, and
+//! its requests never reach a [`Conversation`](super::Conversation). It learns only whether a test
+//! write commits. The write is a constant that changes nothing, and carries no user's permissions.
+
+use std::io;
+use std::time::Duration;
+
+use bytes::BytesMut;
+use protocol::{Error, ErrorCode, Frame, Hello, IfNotLeader, Login, Request, Response, Welcome};
+use replica::{Answer, ClientId, Input, Proposal, ReplyTo};
+use support::certificates::{Certificate, USER_SCHEME};
+use support::readiness_probe::{CLIENT_NAME, request};
+use tls::Stream;
+use tokio::io::AsyncWriteExt;
+use tokio::time::{sleep, timeout};
+
+use super::{First, Guard, Shared, greet, read_hello};
+use crate::listener::{Place, Standing};
+use crate::requests::{Plan, plan};
+
+/// A probe connection is closed after this time.
+const LIFETIME: Duration = Duration::from_secs(30);
+
+/// Limits the rate of test writes on one connection.
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// Whether the client asks to be a probe, and may be one: it is on this machine, and the TLS
+/// handshake has verified a certificate that was not issued to a user.
+pub(super) fn is_probe(stream: &Stream, first: &First) -> bool {
+    let Ok(Frame { header, body }) = first else { return false };
+    let is_local = || match (stream.socket().peer_addr(), stream.socket().local_addr()) {
+        (Ok(from), Ok(to)) => from.ip() == to.ip() || from.ip().to_canonical().is_loopback(),
+        _ => false,
+    };
+    let is_of_node = |Certificate { names, .. }| {
+        !names.is_empty() && !names.iter().any(|name| name.starts_with(USER_SCHEME))
+    };
+    Hello::decode(header.kind, body.clone()).is_ok_and(|hello| hello.client == CLIENT_NAME)
+        && matches!(Login::of_hello(body.clone()), Ok(None))
+        && is_local()
+        && stream.certificate().and_then(Certificate::of).is_some_and(is_of_node)
+}
+
+/// Serves a probe connection until either side closes it.
+pub(super) async fn serve(
+    (mut stream, mut input): (Stream, BytesMut),
+    first: First,
+    (id, mut place): (ClientId, Place),
+    shared: &Shared,
+) -> io::Result<()> {
+    let admitted = place.settle(Standing::Nobody);
+    // Without a leader's address the client stays with this node, which relays the write.
+    let welcome = |hello: &Hello| {
+        admitted.clone()?;
+        Ok(Welcome { leader: None, ..shared.welcome(hello)? })
+    };
+    if !greet(&mut stream, first, welcome).await? {
+        return Ok(());
+    }
+    let requests = async {
+        let mut number = 0;
+        // A probe's requests are no larger than a hello.
+        while let Ok(Some(Frame { header, body })) = read_hello(&mut stream, &mut input).await? {
+            number += 1;
+            let response = match Request::decode(header.kind, body) {
+                Ok(Request::Ping) => Response::Pong,
+                Ok(asked) if asked == request() => write(shared, ReplyTo::new(id, number)).await,
+                Ok(_) | Err(_) => {
+                    let message = "a readiness probe can send no other request";
+                    Response::Error(Error::not_done(ErrorCode::Unauthenticated, message))
+                }
+            };
+            let mut output = BytesMut::new();
+            response.encode_into(header.request_id, &mut output);
+            stream.write_all(&output).await?;
+            stream.flush().await?;
+            sleep(PAUSE).await;
+        }
+        Ok(())
+    };
+    timeout(LIFETIME, requests).await.unwrap_or(Ok(()))
+}
+
+async fn write(shared: &Shared, reply_to: ReplyTo) -> Response {
+    let mut command = BytesMut::new();
+    let Ok(Plan::Write { room, wait, level, .. }) =
+        plan(request(), &Guard::default(), &mut command)
+    else {
+        unreachable!("the test write is a valid write")
+    };
+    let (presence, command) = (shared.clients.enter(reply_to.client), command.freeze());
+    let if_not_leader = IfNotLeader::Relay;
+    let proposal = Proposal { reply_to, if_not_leader, command, room, wait, level };
+    shared.inbox.push(Input::Propose(proposal));
+    let mut closing = shared.clients.closing();
+    let answer = tokio::select! {
+        answer = presence.answer() => answer,
+        _ = super::closed(&mut closing) => Answer::Error(super::shutting_down()),
+    };
+    if let Answer::Error(error) = answer {
+        return Response::Error(error);
+    }
+    // With users, the state machine rejects the write. Its entry was committed all the same.
+    Response::CompareAndSet { revision: 0, swapped: false, mod_revision: 0 }
+}

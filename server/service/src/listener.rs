@@ -1,0 +1,181 @@
+//! Accepts client connections, within limits.
+
+use std::future::poll_fn;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::Poll;
+use std::time::Duration;
+
+use parking_lot::{Mutex, RwLock};
+use protocol::{Error, ErrorCode};
+use replica::founding::Founder;
+use replica::{Check, ClientId};
+use tls::Port;
+use tokio::net::{TcpListener, TcpStream};
+
+use crate::audit;
+use crate::connection::{self, Budget, Shared};
+use crate::counters::{Refused, Tallies};
+
+mod places;
+
+use places::Places;
+pub use places::{Place, Standing};
+
+/// After a failed accept: out of file descriptors passes only when connections end.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+
+/// What a node tells clients.
+pub enum Phase {
+    /// Its log is being opened.
+    Opening,
+    /// The cluster is being formed; after that the state is loaded.
+    Founding(Arc<Mutex<Founder>>),
+    /// It serves.
+    Serving(Arc<Shared>),
+}
+
+impl Phase {
+    /// What connections share, or why there are none yet.
+    pub fn shared(&self) -> Result<Arc<Shared>, String> {
+        match self {
+            Phase::Opening => Err("this node is opening its log".to_owned()),
+            Phase::Founding(founder) => Err(founding_reason(&founder.lock())),
+            Phase::Serving(shared) => Ok(Arc::clone(shared)),
+        }
+    }
+
+    /// What a node must be before it has a replica that can say the rest.
+    pub fn checks(&self) -> Vec<Check> {
+        let reason = || self.shared().err().unwrap_or_default();
+        let mut checks = vec![Check::new("log", !matches!(self, Phase::Opening), reason)];
+        if let Phase::Founding(founder) = self {
+            let is_member = founder.lock().known().is_some();
+            checks.push(Check::new(if is_member { "state" } else { "member" }, false, reason));
+        }
+        checks
+    }
+}
+
+fn founding_reason(founder: &Founder) -> String {
+    if founder.known().is_some() {
+        return "this node is loading its state".to_owned();
+    }
+    if founder.joins() {
+        let id = founder.me().id;
+        return format!(
+            "this node is waiting to join the cluster: run `holdfast member add {id}`, or `member \
+             replace {id}` if it replaces a member with that ID"
+        );
+    }
+    let missing: Vec<String> = founder.missing().iter().map(ToString::to_string).collect();
+    if missing.is_empty() {
+        return "the cluster is bootstrapping".to_owned();
+    }
+    format!("the cluster is bootstrapping: waiting for nodes {}", missing.join(", "))
+}
+
+/// Accepts clients on all `listeners`, which share one connection limit. Never returns.
+pub async fn accept(
+    mut listeners: Vec<TcpListener>,
+    port: Port,
+    phase: Arc<RwLock<Phase>>,
+    connections_max: usize,
+    budget: Arc<Budget>,
+    tallies: Arc<Tallies>,
+) {
+    let places = Arc::new(Places::new(connections_max, Arc::clone(&tallies)));
+    let next = AtomicU64::new(1);
+    loop {
+        let stream = match accept_any(&mut listeners).await {
+            Ok(stream) => stream,
+            Err(error) => {
+                tracing::warn!(%error, "cannot accept a client connection");
+                tokio::time::sleep(ACCEPT_PAUSE).await;
+                continue;
+            }
+        };
+        let id = ClientId(next.fetch_add(1, Ordering::Relaxed));
+        let (phase, port, budget) = (Arc::clone(&phase), port.clone(), Arc::clone(&budget));
+        let tallies = Arc::clone(&tallies);
+        let from = stream.peer_addr().ok();
+        places.serve(id, move |place| async move {
+            let served = serve(stream, (id, place), &port, (&phase, budget), &tallies).await;
+            if let Err(error) = served {
+                if let Some((why, from)) = tls::refusal(&error).zip(from) {
+                    audit::refused("nobody", format_args!("connection from {from}: {why}"));
+                }
+                tracing::debug!(%error, client = id.0, "client connection closed");
+            }
+        });
+    }
+}
+
+/// Rotates the listeners, so that a busy one does not starve the others.
+async fn accept_any(listeners: &mut [TcpListener]) -> io::Result<TcpStream> {
+    listeners.rotate_left(listeners.len().min(1));
+    poll_fn(|context| {
+        let mut polls = listeners.iter().map(|listener| listener.poll_accept(context));
+        polls.find(Poll::is_ready).unwrap_or(Poll::Pending).map_ok(|(stream, _)| stream)
+    })
+    .await
+}
+
+async fn serve(
+    stream: TcpStream,
+    client: (ClientId, Place),
+    port: &Port,
+    (phase, budget): (&RwLock<Phase>, Arc<Budget>),
+    tallies: &Tallies,
+) -> io::Result<()> {
+    // Apart: what a handshake takes is free again when it is over.
+    let entered = Box::pin(connection::enter(stream, port)).await?;
+    let Some(stream) = entered else { return Ok(()) };
+    let shared = phase.read().shared();
+    match shared {
+        Ok(shared) => connection::serve(stream, client, shared, budget).await,
+        Err(reason) => {
+            tallies.connections.refuse(Refused::Starting);
+            connection::refuse(stream, Error::not_done(ErrorCode::Unavailable, reason)).await
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raft::NodeId;
+    use replica::founding::{Heard, Part};
+    use replica::identity::Member;
+
+    use super::*;
+
+    fn member(id: u64) -> Member {
+        Member { id: NodeId(id), incarnation: u128::from(id) }
+    }
+
+    /// A founded node that loaded its state used to say that it waited for the others, and a node
+    /// that did wait named those that had been missing when it started.
+    #[test]
+    fn node_that_cannot_serve_yet_says_what_it_waits_for_now() {
+        let founder = |id| {
+            let listed = (1..=3).map(|id| (NodeId(id), String::new())).collect();
+            let part = Part { me: member(id), address: String::new(), listed, joins: false };
+            Founder::new(part, None)
+        };
+        let others = founder;
+        let founder = Arc::new(Mutex::new(founder(1)));
+        let phase = Phase::Founding(Arc::clone(&founder));
+        let reason = || phase.shared().err().expect("it does not serve");
+        assert!(reason().ends_with("waiting for nodes 2, 3"), "{}", reason());
+        let mut founding = None;
+        for (id, then) in [(2, "waiting for nodes 3"), (3, "is bootstrapping")] {
+            let hello = others(id).hello(NodeId(1), "");
+            founding = Some(founder.lock().hear(&hello).unwrap());
+            assert!(reason().ends_with(then), "{}", reason());
+        }
+        let Some(Heard::Found(charter)) = founding else { panic!("{founding:?}") };
+        founder.lock().chartered(&charter);
+        assert_eq!(reason(), "this node is loading its state");
+    }
+}

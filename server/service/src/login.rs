@@ -1,0 +1,464 @@
+//! Who a client is: by its certificate, a password or a token.
+//!
+//! Passwords are slow to check on purpose. That is done by two threads at most, off those that serve, and only for users that there
+//! are; whoever was found right once is known by a quick hash from then on, and after wrong ones a user is asked to wait.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use aws_lc_rs::digest::{SHA256, digest};
+use parking_lot::{Mutex, RwLock};
+use protocol::{Error, ErrorCode, Login};
+use state::{ADMINISTRATOR, ADMINISTRATOR_NAME, Credential, Record, State, ValueRef};
+use support::certificates::{Certificate, USER_SCHEME};
+use support::password::{PasswordHash, token_hash};
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep_until, timeout};
+
+use crate::audit;
+
+const HASHING_MAX: usize = 2;
+/// So many wrong passwords in a row are free.
+const FAILURES_FREE: u32 = 4;
+const PAUSE_MAX: Duration = Duration::from_mins(1);
+/// Users and passwords that are remembered, each.
+const REMEMBERED_MAX: usize = 10_000;
+
+/// Nobody waits longer for a turn to have a password checked.
+const TURN_TIMEOUT: Duration = Duration::from_secs(5);
+/// Whoever is refused hears so after this time. A node that follows hears a little later of new users than the one that leads,
+/// and nobody can tell by the time whether there is such a user.
+pub const REFUSAL: Duration = Duration::from_millis(250);
+
+/// Who a client has shown to be.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub enum Caller {
+    /// Nobody in particular.
+    #[default]
+    Nobody,
+    /// An administrator, by certificate.
+    Administrator,
+    /// A user, as long as the proof holds.
+    User {
+        /// What people call it.
+        name: String,
+        /// How it has shown that.
+        proof: Proof,
+    },
+}
+
+/// What makes a client a user. It counts for no longer than it would let the client in again.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Proof {
+    /// A certificate with these names. It was looked at when the client connected.
+    Certificate {
+        /// The client is the first of them that is a user.
+        names: Vec<String>,
+    },
+    /// The password that was set by this revision.
+    Password {
+        /// The revision.
+        revision: u64,
+    },
+    /// A token, which has this key.
+    Token {
+        /// The key.
+        key: Vec<u8>,
+    },
+}
+
+impl Caller {
+    /// Whose certificate that is.
+    pub fn of_certificate(Certificate { names, .. }: Certificate) -> Caller {
+        if names.contains(&format!("{USER_SCHEME}{ADMINISTRATOR_NAME}")) {
+            return Caller::Administrator;
+        }
+        let names = names.iter().map(|name| name.strip_prefix(USER_SCHEME).unwrap_or(name));
+        let names: Vec<String> = names.map(str::to_owned).collect();
+        let first = names.first().cloned();
+        first.map_or(Caller::Nobody, |name| Caller::User {
+            name,
+            proof: Proof::Certificate { names },
+        })
+    }
+
+    /// Its number; 0 if it is nobody, or no longer anybody.
+    pub fn number(&mut self, state: &State) -> u64 {
+        let rights = state.rights();
+        let (name, proof) = match self {
+            Caller::Nobody => return 0,
+            Caller::Administrator => return ADMINISTRATOR,
+            Caller::User { name, proof } => (name, proof),
+        };
+        let holds = match proof {
+            Proof::Certificate { names } => {
+                if let Some(known) = names.iter().find(|name| rights.number_of(name).is_some()) {
+                    name.clone_from(known);
+                }
+                true
+            }
+            Proof::Password { revision } => {
+                let user = state.get(&Record::User(name).to_key());
+                user.is_some_and(|user| user.mod_revision == *revision)
+            }
+            Proof::Token { key } => state.get(key).is_some(),
+        };
+        rights.number_of(name).filter(|_| holds).unwrap_or(0)
+    }
+
+    /// The id that its commands carry, so that they are rejected once the proof is revoked.
+    pub fn credential(&self) -> Credential {
+        let Caller::User { name, proof } = self else { return Credential::NONE };
+        match proof {
+            Proof::Certificate { .. } => Credential::CERTIFICATE,
+            Proof::Password { revision } => Credential::of_password(name, *revision),
+            Proof::Token { key } => Credential::of_token(key),
+        }
+    }
+
+    /// The owner of a token, if the state knows the token.
+    pub fn of_token(token: &str, state: &State) -> Option<Caller> {
+        let prefix = [&Record::tokens()[..], &token_hash(token)].concat();
+        let key = state.scan(&prefix, None).next()?.0.to_vec();
+        match Record::of(&key) {
+            Some(Record::Token { user, .. }) if key.starts_with(&prefix) => {
+                let name = user.to_owned();
+                Some(Caller::User { name, proof: Proof::Token { key } })
+            }
+            _ => None,
+        }
+    }
+
+    /// What people call it.
+    pub fn name(&self) -> &str {
+        match self {
+            Caller::Nobody => "nobody",
+            Caller::Administrator => ADMINISTRATOR_NAME,
+            Caller::User { name, .. } => name,
+        }
+    }
+}
+
+fn sha256(parts: &[&[u8]]) -> [u8; 32] {
+    digest(&SHA256, &parts.concat()).as_ref().try_into().expect("SHA-256 has 32 bytes")
+}
+
+/// Looks at what clients log in with.
+#[derive(Debug)]
+pub struct Doorkeeper {
+    hashing: Arc<Semaphore>,
+    /// Hashes of what was found right: of the user's record and the password.
+    known: Mutex<BTreeSet<[u8; 32]>>,
+    failures: Mutex<BTreeMap<String, Failures>>,
+}
+
+impl Default for Doorkeeper {
+    fn default() -> Doorkeeper {
+        Doorkeeper {
+            hashing: Arc::new(Semaphore::new(HASHING_MAX)),
+            known: Mutex::default(),
+            failures: Mutex::default(),
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Failures {
+    count: u32,
+    last: Instant,
+    /// A hash of the last wrong password.
+    tried: [u8; 32],
+}
+
+impl Failures {
+    /// How long the next try has to wait.
+    fn pause(&self) -> Duration {
+        let over = (self.count + 1).saturating_sub(FAILURES_FREE);
+        let pause = Duration::from_secs(1 << over.min(6)).min(PAUSE_MAX);
+        if over == 0 { Duration::ZERO } else { pause.saturating_sub(self.last.elapsed()) }
+    }
+}
+
+impl Doorkeeper {
+    /// Who logs in so. Where not all users are known yet, nobody is told that he is none.
+    pub async fn admit(
+        &self,
+        login: Login,
+        state: &RwLock<State>,
+        knows_users: bool,
+    ) -> Result<Caller, Error> {
+        let refused_at = Instant::now() + REFUSAL;
+        let (user, password) = match login {
+            Login::Token(token) => {
+                let caller = by_token(&token, state, refused_at).await;
+                return caller
+                    .map_err(|refused| if knows_users { refused } else { not_known_yet() });
+            }
+            Login::Password { user, password } => (user, password),
+        };
+        let look = || Stored::of(&state.read(), &user);
+        let first = look();
+        let checked = if let Some(stored) = &first {
+            self.check(&user, &password, stored).await
+        } else {
+            let tried = sha256(&[user.as_bytes(), password.as_bytes()]);
+            let may_try = self.check_repeated(&user, tried).and_then(|()| self.pause_of(&user));
+            may_try.and_then(|()| Err(self.note_failure(&user, tried)))
+        };
+        let Err(refused) = checked else { return Ok(caller(user, first)) };
+        if refused.code != ErrorCode::Unauthenticated {
+            return Err(refused);
+        }
+        sleep_until(refused_at).await;
+        let second = look();
+        if let Some(stored) = second.as_ref().filter(|_| second != first) {
+            self.check(&user, &password, stored).await?;
+            return Ok(caller(user, second));
+        }
+        if !knows_users {
+            self.failures.lock().remove(&user);
+            return Err(not_known_yet());
+        }
+        Err(refused)
+    }
+
+    async fn check(&self, user: &str, password: &str, stored: &Stored) -> Result<(), Error> {
+        let quick = sha256(&[&stored.hash.to_bytes(), password.as_bytes()]);
+        let is_known = || self.known.lock().contains(&quick);
+        if is_known() {
+            return Ok(());
+        }
+        self.check_repeated(user, quick)?;
+        self.pause_of(user)?;
+        let turn = Arc::clone(&self.hashing).acquire_owned();
+        let Ok(turn) = timeout(TURN_TIMEOUT, turn).await else {
+            return Err(busy("too many concurrent logins; try again later", TURN_TIMEOUT));
+        };
+        // Others may have shown the same password meanwhile, or too many wrong ones.
+        if is_known() {
+            return Ok(());
+        }
+        self.pause_of(user)?;
+        let (hash, password) = (stored.hash.clone(), password.to_owned());
+        let checked = tokio::task::spawn_blocking(move || {
+            // It goes on also when its client has gone, and takes its turn until it is over.
+            let _turn = turn;
+            hash.is_of(&password)
+        });
+        let checked = checked.await;
+        if !checked.is_ok_and(|is_right| is_right) {
+            return Err(self.note_failure(user, quick));
+        }
+        self.failures.lock().remove(user);
+        let mut known = self.known.lock();
+        if known.len() >= REMEMBERED_MAX {
+            known.pop_first();
+        }
+        known.insert(quick);
+        Ok(())
+    }
+
+    /// Refuses the last wrong password again without counting it: a job that nobody has told of the new one would keep out whoever
+    /// has it.
+    fn check_repeated(&self, user: &str, tried: [u8; 32]) -> Result<(), Error> {
+        let is_repeated = self.failures.lock().get(user).is_some_and(|last| last.tried == tried);
+        if is_repeated { Err(wrong(WRONG)) } else { Ok(()) }
+    }
+
+    /// Refuses while a user has to wait after wrong passwords.
+    fn pause_of(&self, user: &str) -> Result<(), Error> {
+        let pause = self.failures.lock().get(user).map_or(Duration::ZERO, Failures::pause);
+        if pause.is_zero() {
+            return Ok(());
+        }
+        Err(busy(&format!("too many wrong passwords for {user}; try again later"), pause))
+    }
+
+    /// Answers what to say. `tried` is a hash of the password.
+    fn note_failure(&self, user: &str, tried: [u8; 32]) -> Error {
+        let mut failures = self.failures.lock();
+        let count = failures.get(user).map_or(0, |failures| failures.count) + 1;
+        if failures.len() >= REMEMBERED_MAX && !failures.contains_key(user) {
+            // Not the first by name: then whoever guesses could have a count forgotten.
+            let oldest = failures.iter().min_by_key(|(_, failures)| failures.last);
+            let oldest = oldest.map(|(user, _)| user.clone());
+            oldest.and_then(|user| failures.remove(&user));
+        }
+        failures.insert(user.to_owned(), Failures { count, last: Instant::now(), tried });
+        audit::refused(user, format_args!("{WRONG}, {count} in a row"));
+        wrong(WRONG)
+    }
+}
+
+/// What the cluster knows of a user's password.
+#[derive(Clone, PartialEq, Eq, Debug)]
+struct Stored {
+    hash: PasswordHash,
+    /// Since when.
+    revision: u64,
+}
+
+impl Stored {
+    fn of(state: &State, user: &str) -> Option<Stored> {
+        let item = state.get(&Record::User(user).to_key())?;
+        match item.value {
+            ValueRef::Inline(bytes) => {
+                let revision = item.mod_revision;
+                PasswordHash::of(bytes).map(|hash| Stored { hash, revision })
+            }
+            ValueRef::At(_) => None,
+        }
+    }
+}
+
+fn caller(name: String, stored: Option<Stored>) -> Caller {
+    let revision = stored.map_or(0, |stored| stored.revision);
+    Caller::User { name, proof: Proof::Password { revision } }
+}
+
+async fn by_token(
+    token: &str,
+    state: &RwLock<State>,
+    refused_at: Instant,
+) -> Result<Caller, Error> {
+    let look = || Caller::of_token(token, &state.read());
+    if let Some(caller) = look() {
+        return Ok(caller);
+    }
+    sleep_until(refused_at).await;
+    look().ok_or_else(|| {
+        audit::refused("unknown", "unknown or expired token");
+        wrong("the token is unknown, expired or revoked")
+    })
+}
+
+/// To a client that may be a user as soon as this node has read its log.
+pub fn not_known_yet() -> Error {
+    let message =
+        "this node has just started and has not loaded all users yet; retry, or use another node";
+    Error::not_done(ErrorCode::Unavailable, message)
+}
+
+/// The retryable error for a request that this node judged by outdated users or permissions.
+pub fn permissions_changed() -> Error {
+    let message = "users or permissions changed while the request was in flight; retry it";
+    Error::not_done(ErrorCode::Unavailable, message)
+}
+
+const WRONG: &str = "wrong user or password";
+
+fn busy(message: &str, pause: Duration) -> Error {
+    let ms = u32::try_from(pause.as_millis()).unwrap_or(u32::MAX);
+    Error::not_done(ErrorCode::TooManyRequests, message).with_retry_after_ms(ms)
+}
+
+fn wrong(message: &str) -> Error {
+    Error::not_done(ErrorCode::Unauthenticated, message)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use bytes::BytesMut;
+    use engine::Location;
+    use state::{CommandRef, EntryBuilder, Loaded, Origin, encode_command_ref};
+    use tokio::task::JoinSet;
+
+    use super::*;
+
+    /// What a state holds after its next entry.
+    fn put(state: &RwLock<State>, record: Record<'_>, value: &[u8]) {
+        let (mut command, mut entry) = (BytesMut::new(), EntryBuilder::new());
+        let put = CommandRef::Put { key: &record.to_key(), value };
+        encode_command_ref(Origin::NONE, &put, &mut command);
+        entry.begin(0);
+        entry.push(&command);
+        let mut state = state.write();
+        let (index, place) = (state.applied_index() + 1, Location::new(0, 0));
+        state.apply(index, &entry.finish(), place, &Loaded::new(), &mut Vec::new()).unwrap();
+    }
+
+    fn with_user() -> Arc<RwLock<State>> {
+        let state = Arc::new(RwLock::new(State::new()));
+        put(&state, Record::User("u"), &PasswordHash::new("right", [1; 16]).to_bytes());
+        state
+    }
+
+    fn password(text: &str) -> Login {
+        Login::Password { user: "u".to_owned(), password: text.to_owned() }
+    }
+
+    #[tokio::test]
+    async fn login_ends_with_the_password_or_the_token_that_it_was_made_with() {
+        let (state, keeper) = (with_user(), Doorkeeper::default());
+        let token = Record::Token { hash: token_hash("t"), user: "u" };
+        put(&state, token, b"");
+        let mut by_password = keeper.admit(password("right"), &state, true).await.unwrap();
+        let mut by_token = keeper.admit(Login::Token("t".to_owned()), &state, true).await.unwrap();
+        let number = state.read().rights().number_of("u").unwrap();
+        assert_eq!(by_password.number(&state.read()), number);
+        assert_eq!(by_token.number(&state.read()), number);
+        put(&state, Record::User("u"), &PasswordHash::new("other", [2; 16]).to_bytes());
+        assert_eq!(by_password.number(&state.read()), 0);
+        assert_eq!(by_token.number(&state.read()), number);
+        assert_eq!(keeper.admit(password("right"), &state, true).await.unwrap_err().message, WRONG);
+    }
+
+    /// All that had come before the first was found wrong were tried, however many they were.
+    #[tokio::test]
+    async fn guesses_at_once_are_counted_as_those_in_a_row() {
+        let (state, keeper) = (with_user(), Arc::new(Doorkeeper::default()));
+        let mut guesses = JoinSet::new();
+        for guess in 0..40 {
+            let (state, keeper) = (Arc::clone(&state), Arc::clone(&keeper));
+            guesses.spawn(async move {
+                keeper.admit(password(&guess.to_string()), &state, true).await.unwrap_err().code
+            });
+        }
+        let refused = guesses.join_all().await;
+        let tried = refused.iter().filter(|code| **code == ErrorCode::Unauthenticated).count();
+        assert!(tried <= FAILURES_FREE as usize + 1 + HASHING_MAX, "{tried}");
+        assert!(refused.contains(&ErrorCode::TooManyRequests));
+    }
+
+    /// After a change of the password one forgotten job kept out whoever had the new one, for a minute each time.
+    #[tokio::test]
+    async fn same_wrong_password_again_counts_once() {
+        let (state, keeper) = (with_user(), Doorkeeper::default());
+        let stranger = || Login::Password { user: "v".to_owned(), password: "old".to_owned() };
+        for _ in 0..2 * FAILURES_FREE {
+            // Nobody can tell by it whether there is such a user.
+            for login in [password("old"), stranger()] {
+                assert_eq!(keeper.admit(login, &state, true).await.unwrap_err().message, WRONG);
+            }
+        }
+        assert_eq!(keeper.admit(password("right"), &state, true).await.unwrap().name(), "u");
+    }
+
+    /// A follower that had not heard of a new user refused it.
+    #[tokio::test]
+    async fn user_that_is_added_a_moment_later_gets_in() {
+        let (state, keeper) = (Arc::new(RwLock::new(State::new())), Doorkeeper::default());
+        let login = keeper.admit(password("right"), &state, true);
+        let add = async {
+            put(&state, Record::User("u"), &PasswordHash::new("right", [1; 16]).to_bytes());
+        };
+        let (caller, ()) = tokio::join!(login, add);
+        assert_eq!(caller.unwrap().name(), "u");
+    }
+
+    /// The log held the user, but the checkpoint did not: a right password was a wrong one until the log was read.
+    #[tokio::test]
+    async fn node_that_still_reads_its_log_calls_no_password_wrong() {
+        let (state, keeper) = (with_user(), Doorkeeper::default());
+        for login in [password("new"), Login::Token("new".to_owned())] {
+            for _ in 0..2 * FAILURES_FREE {
+                let refused = keeper.admit(login.clone(), &state, false).await.unwrap_err();
+                assert_eq!(refused.code, ErrorCode::Unavailable);
+            }
+        }
+        assert_eq!(keeper.admit(password("right"), &state, true).await.unwrap().name(), "u");
+    }
+}

@@ -1,0 +1,476 @@
+//! Reads: what they look for in the state, and the replies that come of it.
+//!
+//! A read looks the state up once. What is in memory is answered then and there; values that must come from the disk make
+//! it a [`Fetch`], which is answered when they have come, from what was seen at that one look. A read that has to pass many
+//! keys by looks on later, so that applying never waits long for it: the revision that it reads stays as it is.
+
+use bytes::Bytes;
+use engine::Reader;
+use engine::tree::Hint;
+use protocol::{
+    ChangePosition, ConsumerOffset, Error, ErrorCode, HistoryReply, Item, ItemRef, KeyChange,
+    KeyRange, LockHolder, RangeItem, RangeReply, Response, Scan, Watch,
+};
+use state::bytes_reader::length_u32;
+use state::mutant::{self, Mutant};
+use state::{ItemRef as StoredItem, LockView, Order, RevisionError, Seen, State, ValueRef};
+
+use crate::wire::Wire;
+
+mod events;
+mod locks;
+mod page;
+mod transcript;
+
+pub use page::Fetch;
+use page::Page;
+pub use transcript::Transcript;
+
+/// Versions and changes that one look goes through, and keys that it passes by: some milliseconds of work.
+const LOOK_COST_MAX: usize = 8_192;
+
+/// A question that the state answers. A revision of 0 is the newest.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Query {
+    /// One key.
+    Get {
+        /// The key.
+        key: Bytes,
+        /// As it was then.
+        revision: u64,
+        /// Where the key probably is.
+        hint: Hint,
+    },
+    /// One page of keys.
+    Scan(Scan),
+    /// How many keys there are.
+    Count(Count),
+    /// One page of a key's versions.
+    History {
+        /// The key.
+        key: Bytes,
+        /// Only those of lower revisions; 0 is all.
+        before: u64,
+        /// At most so many; 0 is no limit but the page's size.
+        limit: u32,
+    },
+    /// What became of keys.
+    Watch(Watch),
+    /// What a transaction did.
+    Transaction(Transcript),
+    /// Where readers that come back are.
+    Readers,
+    /// One page of locks with all of their claims.
+    Locks {
+        /// Their names.
+        range: KeyRange,
+        /// At most so many; 0 is no limit but the page's size.
+        limit: u32,
+    },
+    /// One lock.
+    Lock {
+        /// Its name.
+        name: Bytes,
+    },
+}
+
+/// A count that may take several looks.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Count {
+    /// What is left to be counted.
+    pub range: KeyRange,
+    /// As it was then.
+    pub revision: u64,
+    /// Keys that were counted before.
+    pub counted: u64,
+}
+
+/// What came of a look.
+#[derive(Debug)]
+pub enum Looked {
+    /// The reply is written.
+    Answered,
+    /// This is the reply.
+    Found(Response),
+    /// These values are missing.
+    Lacks(Fetch),
+    /// This is left to be looked for.
+    Unfinished(Query),
+    /// There is nothing to tell yet.
+    Waits(Watch),
+}
+
+impl Query {
+    /// For one key as it was at a revision.
+    pub fn get(key: Bytes, revision: u64) -> Query {
+        Query::Get { key, revision, hint: Hint::NONE }
+    }
+}
+
+/// What reads look at: the state, and the values that are in memory.
+#[derive(Clone, Copy)]
+pub struct View<'a> {
+    /// Guarded by whoever reads.
+    pub state: &'a State,
+    /// Of the same node.
+    pub reader: &'a Reader,
+    /// The cluster's time, in milliseconds since 1970.
+    pub now_ms: u64,
+}
+
+impl View<'_> {
+    /// Answers a query from memory, or says what it lacks. What need not be copied for its reply is written to `wire`.
+    pub fn answer(&self, request_id: u64, query: &Query, wire: &mut impl Wire) -> Looked {
+        if self.state.is_quarantined() {
+            let message = "this node's in-memory state failed verification and is being reloaded";
+            return Looked::Found(Response::Error(if let Query::Transaction(transcript) = query {
+                transcript::forgotten(transcript.revision, message)
+            } else {
+                Error::not_done(ErrorCode::Unavailable, message)
+            }));
+        }
+        let looked = match query {
+            Query::Get { key, revision, hint } => {
+                self.answer_get(request_id, (key, *hint), *revision, wire)
+            }
+            Query::Scan(scan) if scan.keys_only => self.answer_keys(request_id, scan, wire),
+            Query::Scan(scan) => self.answer_scan(scan),
+            Query::Count(count) => self.answer_count(count),
+            Query::History { key, before, limit } => Ok(self.answer_history(key, *before, *limit)),
+            Query::Watch(watch) => self.answer_watch(watch),
+            Query::Transaction(transcript) => Ok(self.answer_transaction(transcript)),
+            Query::Readers => Ok(Looked::Found(self.answer_readers())),
+            Query::Lock { name } => Ok(Looked::Found(self.answer_lock(name))),
+            Query::Locks { range, limit } => Ok(Looked::Found(locks::page(self, range, *limit))),
+        };
+        looked.unwrap_or_else(|error| Looked::Found(Response::Error(refusal(&error))))
+    }
+
+    /// Passes the value to `take` if it is in memory.
+    fn value<R>(
+        &self,
+        key: &[u8],
+        item: &StoredItem<'_>,
+        take: impl FnOnce(&[u8]) -> R,
+    ) -> Option<R> {
+        match item.value {
+            ValueRef::Inline(value) => Some(take(value)),
+            ValueRef::At(location) => {
+                let value = (item.value_bytes, item.checksum);
+                self.reader.with_recent(location, key, value, take)
+            }
+        }
+    }
+
+    /// The next item of a page. If its value is not in memory, the page lacks it.
+    fn see(&self, key: &[u8], item: &StoredItem<'_>, page: &mut Page) -> Item {
+        let value = self.value(key, item, Bytes::copy_from_slice);
+        page.note_item(if value.is_none() { item.wanted(key) } else { None });
+        to_item(item, value.unwrap_or_default())
+    }
+
+    /// The same, without the value.
+    fn see_key(item: &StoredItem<'_>, page: &mut Page) -> Item {
+        page.note_item(None);
+        to_item(item, Bytes::new())
+    }
+
+    fn answer_get(
+        &self,
+        request_id: u64,
+        (key, hint): (&[u8], Hint),
+        revision: u64,
+        wire: &mut impl Wire,
+    ) -> Result<Looked, RevisionError> {
+        let revision = self.state.readable(revision)?;
+        let item = self.state.get_hinted(key, hint, revision);
+        let revision = revision + u64::from(mutant::is(Mutant::ReadPostdated));
+        let Some(item) = item else {
+            wire.got(request_id, revision, None);
+            return Ok(Looked::Answered);
+        };
+        let answer = |value: &[u8]| wire.got(request_id, revision, Some(item_ref(&item, value)));
+        if self.value(key, &item, answer).is_some() {
+            return Ok(Looked::Answered);
+        }
+        let mut page = Page::of(1);
+        page.take(RangeReply::item_bytes(key, item.value_bytes as usize));
+        let item = Some(self.see(key, &item, &mut page));
+        Ok(page.finish(Response::Get { revision, item }, self.reader))
+    }
+
+    fn answer_keys(
+        &self,
+        request_id: u64,
+        scan: &Scan,
+        wire: &mut impl Wire,
+    ) -> Result<Looked, RevisionError> {
+        let revision = self.state.readable(scan.revision)?;
+        let (mut page, mut looked) = (Page::of(scan.limit), Looked::Answered);
+        wire.keys(request_id, revision, |tell| {
+            let ended = walk(self.state, (scan, revision.into()), &mut 0, |key, item| {
+                if !page.take(RangeReply::item_bytes(key, 0)) {
+                    return false;
+                }
+                tell(key, item_ref(&item, &[]));
+                true
+            });
+            if let Walked::Passed(key) = &ended
+                && page.is_empty()
+            {
+                looked = Looked::Unfinished(Query::Scan(scan.after_page(revision, key)));
+                return None;
+            }
+            Some(!matches!(ended, Walked::All))
+        });
+        Ok(looked)
+    }
+
+    fn answer_scan(&self, scan: &Scan) -> Result<Looked, RevisionError> {
+        let revision = self.state.readable(scan.revision)?;
+        let (mut page, mut items) = (Page::of(scan.limit), Vec::new());
+        let ended = walk(self.state, (scan, revision.into()), &mut 0, |key, item| {
+            if !page.take(RangeReply::item_bytes(key, item.value_bytes as usize)) {
+                return false;
+            }
+            let item = self.see(key, &item, &mut page);
+            items.push(RangeItem { key: Bytes::copy_from_slice(key), item });
+            true
+        });
+        if let Walked::Passed(key) = &ended
+            && items.is_empty()
+        {
+            return Ok(Looked::Unfinished(Query::Scan(scan.after_page(revision, key))));
+        }
+        let more = !matches!(ended, Walked::All);
+        Ok(page.finish(Response::Range { revision, items, more }, self.reader))
+    }
+
+    fn answer_count(&self, count: &Count) -> Result<Looked, RevisionError> {
+        let Count { range, revision, mut counted } = count.clone();
+        let revision = self.state.readable(revision)?;
+        let (start, end) = (&range.start[..], range.end.as_deref());
+        if revision == self.state.revision() {
+            counted += self.state.count(start, end);
+        } else {
+            let mut cost = 0;
+            for seen in self.state.scan_at((start, end), Order::Ascending, revision.into()) {
+                if cost > LOOK_COST_MAX {
+                    let range = KeyRange { start: Bytes::copy_from_slice(seen.key), ..range };
+                    return Ok(Looked::Unfinished(Query::Count(Count {
+                        range,
+                        revision,
+                        counted,
+                    })));
+                }
+                cost += seen.cost;
+                counted += u64::from(seen.item.is_some());
+            }
+        }
+        Ok(Looked::Found(Response::Counted { revision, count: counted }))
+    }
+
+    fn answer_history(&self, key: &[u8], before: u64, limit: u32) -> Looked {
+        let (mut page, mut changes, mut more) = (Page::of(limit), Vec::new(), false);
+        for (revision, item) in self.state.versions(key, before) {
+            let value_bytes = item.map(|item| item.value_bytes as usize);
+            if !page.take(HistoryReply::change_bytes(value_bytes)) {
+                more = true;
+                break;
+            }
+            let item = item.map(|item| self.see(key, &item, &mut page));
+            changes.push(KeyChange { revision, item });
+        }
+        let (revision, compacted) = (self.state.revision(), self.state.oldest_revision());
+        page.finish(Response::History { revision, compacted, changes, more }, self.reader)
+    }
+
+    fn answer_readers(&self) -> Response {
+        let place =
+            |(name, revision)| ConsumerOffset { name: Bytes::copy_from_slice(name), revision };
+        let readers = self.state.readers().map(place).collect();
+        Response::Readers { revision: self.state.revision(), readers }
+    }
+
+    fn answer_lock(&self, name: &[u8]) -> Response {
+        let lock = self.state.lock(name);
+        let holder = |lock: LockView| LockHolder { session: lock.session, token: lock.token };
+        Response::LockState {
+            revision: self.state.revision(),
+            holder: lock.map(holder),
+            waiters: length_u32(self.state.lock_waiters(name)),
+        }
+    }
+}
+
+/// How a walk has ended.
+enum Walked {
+    /// Behind the last key.
+    All,
+    /// At a key that was not taken.
+    Full,
+    /// Behind this key: that was enough for one look.
+    Passed(Vec<u8>),
+}
+
+/// Shows the keys that a scan asks for until one is not taken. `cost` is what looks have cost so far that share a bound.
+fn walk(
+    state: &State,
+    (scan, at): (&Scan, ChangePosition),
+    cost: &mut usize,
+    mut take: impl FnMut(&[u8], StoredItem<'_>) -> bool,
+) -> Walked {
+    let order = match scan.order {
+        protocol::Order::Ascending => Order::Ascending,
+        protocol::Order::Descending => Order::Descending,
+    };
+    let range = (&scan.range.start[..], scan.range.end.as_deref());
+    let mut last = None;
+    for Seen { key, item, cost: own } in state.scan_at(range, order, at) {
+        if *cost > LOOK_COST_MAX
+            && let Some(last) = last
+        {
+            return Walked::Passed(<[u8]>::to_vec(last));
+        }
+        let is_asked =
+            |item: &StoredItem<'_>| scan.filter.contains(item.create_revision, item.mod_revision);
+        match item.filter(is_asked) {
+            Some(item) if !take(key, item) => return Walked::Full,
+            Some(_) => *cost += own,
+            None => *cost += own.max(1),
+        }
+        last = Some(key);
+    }
+    Walked::All
+}
+
+/// Whether the answer to a query holds more than so many bytes of keys and values.
+pub fn answer_exceeds(state: &State, query: &Query, bytes_max: usize) -> bool {
+    let mut left = Some(bytes_max);
+    let mut take = |bytes: usize| {
+        left = left.and_then(|left| left.checked_sub(bytes));
+        left.is_some()
+    };
+    match query {
+        Query::Get { key, revision, .. } => {
+            let item = state.readable(*revision).ok().and_then(|at| state.get_at(key, at));
+            take(item.map_or(0, |item| item.value_bytes as usize));
+        }
+        Query::Scan(scan) => {
+            let mut limit = if scan.limit == 0 { u32::MAX } else { scan.limit };
+            if let Ok(revision) = state.readable(scan.revision) {
+                walk(state, (scan, revision.into()), &mut 0, |key, item| {
+                    limit -= 1;
+                    let value_bytes = if scan.keys_only { 0 } else { item.value_bytes as usize };
+                    take(RangeReply::item_bytes(key, value_bytes)) && limit > 0
+                });
+            }
+        }
+        Query::History { key, before, limit } => {
+            let limit = if *limit == 0 { usize::MAX } else { *limit as usize };
+            let versions = state.versions(key, *before).take(limit);
+            let bytes = versions.map(|(_, item)| item.map(|item| item.value_bytes as usize));
+            bytes.map(HistoryReply::change_bytes).all(&mut take);
+        }
+        Query::Watch(watch) => {
+            events::lengths(state, watch).all(&mut take);
+        }
+        // What a transaction tells is bounded, and must be told.
+        Query::Count(_)
+        | Query::Readers
+        | Query::Lock { .. }
+        | Query::Locks { .. }
+        | Query::Transaction(_) => {}
+    }
+    left.is_none()
+}
+
+fn refusal(error: &RevisionError) -> Error {
+    let code = match error {
+        RevisionError::Future { .. } => ErrorCode::FutureRevision,
+        RevisionError::Compacted { .. } => ErrorCode::Compacted,
+        RevisionError::NoHistory => ErrorCode::UpgradePending,
+    };
+    Error::not_done(code, error.to_string())
+}
+
+fn to_item(item: &StoredItem<'_>, value: Bytes) -> Item {
+    let StoredItem { create_revision, mod_revision, version, end, .. } = *item;
+    Item { value, create_revision, mod_revision, version, session: end.to_word() }
+}
+
+fn item_ref<'a>(item: &StoredItem<'_>, value: &'a [u8]) -> ItemRef<'a> {
+    let StoredItem { create_revision, mod_revision, version, end, .. } = *item;
+    ItemRef { value, create_revision, mod_revision, version, session: end.to_word() }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::BytesMut;
+    use engine::disk::simulated::{SimDisk, SimFaults};
+    use protocol::{Operation, OperationResult};
+    use state::{Command, EntryBuilder, Loaded, Origin, encode_command};
+
+    use super::*;
+    use crate::connection::Frames;
+
+    /// What a read lacks of keys that are numbered, with values of these lengths. A long one is not in memory.
+    fn look(values: impl IntoIterator<Item = usize>, query: &Query) -> Fetch {
+        let identity = engine::Identity { node: 1, incarnation: 1, log_id: 1 };
+        let options = engine::Options { slot_bytes: 1 << 20, ..engine::Options::default() };
+        let dir = std::path::Path::new("simulated");
+        let disk = SimDisk::new(1, SimFaults::none());
+        let opened = engine::open(disk.handle(), dir, options, identity).unwrap();
+        let reader = opened.engine.reader();
+        let mut state = State::new();
+        let mut entry = EntryBuilder::new();
+        entry.begin(1);
+        for (number, value_bytes) in values.into_iter().enumerate() {
+            let (key, value) = (format!("{number:04}").into(), vec![7; value_bytes].into());
+            let mut command = BytesMut::new();
+            let origin = Origin { session: 0, sequence: 0, lowest_unanswered: 0 };
+            encode_command(origin, &Command::Put { key, value }, &mut command);
+            entry.push(&command);
+        }
+        let place = engine::Location::new(0, 1 << 16);
+        let payload = entry.finish();
+        state.apply(1, &payload, place, &Loaded::new(), &mut Vec::new()).unwrap();
+        let view = View { state: &state, reader: &reader, now_ms: 0 };
+        let looked = view.answer(9, query, &mut Frames::new(BytesMut::new()));
+        let Looked::Lacks(fetch) = looked else { panic!("values are not in memory: {looked:?}") };
+        fetch
+    }
+
+    /// A page of a million short values once asked the disk for all of them, a block each.
+    #[test]
+    fn a_page_ends_before_it_needs_too_many_values_from_the_disk() {
+        let mut fetch = look([65; 1_500], &Query::Scan(Scan::new(KeyRange::all())));
+        // What it may hold counts the blocks around the values, so that few such reads go on at once.
+        assert_eq!(fetch.bytes(), 1_024 * (RangeReply::item_bytes(b"0000", 65) + (8 << 10)));
+        assert_eq!(fetch.take_wanted().0.len(), 1_024);
+        let reply = fetch.finish(vec![Ok(Bytes::new()); 1_024]);
+        assert!(
+            matches!(&reply, Response::Range { items, more: true, .. } if items.len() == 1_024)
+        );
+    }
+
+    #[test]
+    fn values_from_the_disk_come_to_the_items_that_lack_them() {
+        let read = |keys_only| Operation::Read(Scan { keys_only, ..Scan::new(KeyRange::all()) });
+        let operations = [read(true), read(false), read(false)].into();
+        let transcript = Transcript { operations, revision: 5, changed: false, branches: 0 };
+        let mut fetch = look([1, 100, 0, 200], &Query::Transaction(transcript));
+        let (wanted, _) = fetch.take_wanted();
+        let lengths: Vec<u32> = wanted.iter().map(|wanted| wanted.value_bytes).collect();
+        assert_eq!(lengths, [100, 200, 100, 200]);
+        let values = lengths.iter().map(|length| Ok(vec![8; *length as usize].into()));
+        let reply = fetch.finish(values.collect());
+        let Response::Transaction { results, .. } = reply else { panic!("{reply:?}") };
+        let lengths = results.iter().map(|result| {
+            let OperationResult::Read { items, .. } = result else { panic!("{result:?}") };
+            items.iter().map(|it| it.item.value.len()).collect()
+        });
+        let expected = [vec![0; 4], vec![1, 100, 0, 200], vec![1, 100, 0, 200]];
+        assert_eq!(lengths.collect::<Vec<Vec<usize>>>(), expected);
+    }
+}

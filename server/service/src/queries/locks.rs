@@ -1,0 +1,61 @@
+//! Who holds which lock, and who waits for it.
+
+use bytes::Bytes;
+use protocol::{
+    KeyRange, LOCK_CLAIMS_SHOWN_MAX, LockClaimant, LockStatus, RANGE_PAGE_BYTES_MAX, Response,
+};
+use state::bytes_reader::length_u32;
+use state::{Claim, Holder, Lock, LockTerms, State, Waiter};
+
+use super::{Page, View};
+
+/// What a page takes at most, unless its first lock takes more: little enough to be answered also when memory is short, and some
+/// tenths of a millisecond of work.
+const PAGE_BYTES_MAX: usize = 64 << 10;
+/// What a lock and a claim take besides their names.
+const LOCK_BYTES: usize = 24;
+const CLAIM_BYTES: usize = 40;
+
+pub(super) fn page(view: &View<'_>, range: &KeyRange, limit: u32) -> Response {
+    let (mut page, mut locks, mut more) = (Page::of(limit), Vec::new(), false);
+    page.reserve(RANGE_PAGE_BYTES_MAX - PAGE_BYTES_MAX);
+    for (name, lock) in view.state.locks(&range.start) {
+        if range.end.as_ref().is_some_and(|end| name >= &end[..]) {
+            break;
+        }
+        let status = status_of(view.state, name, lock);
+        let claim_bytes = status.claims.iter().map(|claim| CLAIM_BYTES + claim.label.len());
+        if !page.take(LOCK_BYTES + name.len() + claim_bytes.sum::<usize>()) {
+            more = true;
+            break;
+        }
+        locks.push(status);
+    }
+    Response::Locks { now_ms: view.now_ms, locks, more }
+}
+
+fn status_of(state: &State, name: &[u8], lock: &Lock) -> LockStatus {
+    let claimant = |claim: Claim, token, terms: LockTerms, since_ms| {
+        let Claim { session, sequence } = claim;
+        let label = state.session(session).map_or(&[][..], |session| session.label);
+        let label = Bytes::copy_from_slice(label);
+        LockClaimant { session, sequence, label, token, mode: terms.mode, since_ms }
+    };
+    let holders = lock.holders.iter().take(LOCK_CLAIMS_SHOWN_MAX);
+    let holders = holders.map(|holder| {
+        let Holder { claim, token, terms, since_ms } = *holder;
+        claimant(claim, token, terms, since_ms)
+    });
+    let waiters = lock.queue().waiters.iter().take(LOCK_CLAIMS_SHOWN_MAX);
+    let waiters = waiters.map(|waiter| {
+        let Waiter { claim, terms, since_ms, .. } = *waiter;
+        claimant(claim, 0, terms, since_ms)
+    });
+    LockStatus {
+        name: Bytes::copy_from_slice(name),
+        closed_until_ms: lock.queue().closed_until_ms,
+        holders: length_u32(lock.holders.len()),
+        waiters: length_u32(lock.queue().waiters.len()),
+        claims: holders.chain(waiters).collect(),
+    }
+}

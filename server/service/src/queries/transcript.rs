@@ -1,0 +1,209 @@
+//! What a client is told of its transaction.
+//!
+//! The state keeps of a transaction only that it was carried out, and which lists its `if`s chose. The rest is read here, on
+//! the node that answers: how many keys an operation has removed, and what it has made of a number, from the changes of the
+//! transaction's revision; and what a read has seen, from the state between two of these changes.
+
+use std::iter::Peekable;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use protocol::{
+    Certainty, ChangePosition, Error, ErrorCode, Operation, OperationResult, RangeItem, RangeReply,
+    Response, SEQUENTIAL_DIGITS, Scan, Tally,
+};
+use state::{ChangeRef, RevisionError, sequential_key};
+
+use super::{Looked, Page, View, Walked, walk};
+
+/// The longest of a result's own fields.
+const RESULT_BYTES: usize = 9;
+
+/// A transaction that was carried out.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Transcript {
+    /// What the client has asked for.
+    pub operations: Arc<[Operation]>,
+    /// The store's revision after it.
+    pub revision: u64,
+    /// Whether that is its own.
+    pub changed: bool,
+    /// For each `if`, in the order of the request, whether its conditions held.
+    pub branches: u64,
+}
+
+impl Transcript {
+    /// What an operation did that needs no look at the changes: the name of a sequential key follows from the revision.
+    fn made_by(&self, operation: &Operation) -> OperationResult {
+        let Operation::PutSequential { prefix, .. } = operation else {
+            return OperationResult::Done;
+        };
+        OperationResult::Created(sequential_key(prefix, self.revision).into())
+    }
+}
+
+/// What results take at most, besides what reads have found.
+fn results_bytes(operations: &[Operation]) -> usize {
+    let bytes = |operation: &Operation| match operation {
+        Operation::If { then, otherwise, .. } => {
+            RESULT_BYTES + results_bytes(then).max(results_bytes(otherwise))
+        }
+        Operation::PutSequential { prefix, .. } => RESULT_BYTES + prefix.len() + SEQUENTIAL_DIGITS,
+        Operation::Require(_)
+        | Operation::Put { .. }
+        | Operation::Delete(_)
+        | Operation::Add { .. }
+        | Operation::Advance { .. }
+        | Operation::Read(_) => RESULT_BYTES,
+    };
+    operations.iter().map(bytes).sum()
+}
+
+/// Follows a transaction through the changes that it made.
+struct Teller<'v, I: Iterator<Item = ChangeRef<'v>>> {
+    view: &'v View<'v>,
+    transcript: &'v Transcript,
+    changes: Peekable<I>,
+    /// How many of them are behind.
+    passed: u64,
+    /// The number of the next `if`.
+    branch: u32,
+    /// All reads share one.
+    page: Page,
+    /// What all looks of its reads have cost.
+    cost: usize,
+}
+
+impl View<'_> {
+    pub(super) fn answer_transaction(&self, transcript: &Transcript) -> Looked {
+        let revision = transcript.revision;
+        match self.tell(transcript) {
+            Ok((results, page)) => {
+                page.finish(Response::Transaction { revision, results }, self.reader)
+            }
+            Err(error) => Looked::Found(Response::Error(forgotten(revision, &error.to_string()))),
+        }
+    }
+
+    /// What the operations did.
+    fn tell(&self, transcript: &Transcript) -> Result<(Vec<OperationResult>, Page), RevisionError> {
+        let is_silent = |operation: &Operation| {
+            matches!(
+                operation,
+                Operation::Put { .. }
+                    | Operation::PutSequential { .. }
+                    | Operation::Advance { .. }
+                    | Operation::Require(_)
+            )
+        };
+        if transcript.operations.iter().all(is_silent) {
+            let told = transcript.operations.iter().map(|operation| transcript.made_by(operation));
+            return Ok((told.collect(), Page::of(0)));
+        }
+        let own = transcript.revision;
+        let before = ChangePosition::from(own - 1);
+        let changes =
+            if transcript.changed { Some(self.state.changes_after(before)?) } else { None };
+        let changes = changes.into_iter().flatten().take_while(|change| change.revision == own);
+        let (changes, mut page) = (changes.peekable(), Page::of(0));
+        page.reserve(results_bytes(&transcript.operations));
+        let mut teller =
+            Teller { view: self, transcript, changes, passed: 0, branch: 0, page, cost: 0 };
+        let told = teller.tell_all(&transcript.operations)?;
+        Ok((told, teller.page))
+    }
+}
+
+impl<'v, I: Iterator<Item = ChangeRef<'v>>> Teller<'v, I> {
+    fn tell_all(
+        &mut self,
+        operations: &[Operation],
+    ) -> Result<Vec<OperationResult>, RevisionError> {
+        operations.iter().map(|operation| self.tell(operation)).collect()
+    }
+
+    fn tell(&mut self, operation: &Operation) -> Result<OperationResult, RevisionError> {
+        Ok(match operation {
+            Operation::Require(_) => OperationResult::Done,
+            Operation::Put { .. } | Operation::Advance { .. } => {
+                self.pass(|_| true);
+                OperationResult::Done
+            }
+            Operation::Add { .. } => {
+                let after = self.pass(|_| true).and_then(|change| change.after);
+                let number = after.and_then(|item| item.number());
+                // Without a number that was another request, which had the same sequence and is taken for this one.
+                number.map_or(OperationResult::Done, OperationResult::Added)
+            }
+            Operation::PutSequential { .. } => {
+                self.pass(|_| true);
+                self.transcript.made_by(operation)
+            }
+            // Until something is set there, whatever follows finds nothing left in the range.
+            Operation::Delete(range) => {
+                let is_own =
+                    |change: &ChangeRef<'_>| change.after.is_none() && range.contains(change.key);
+                let mut deleted = 0;
+                while self.pass(is_own).is_some() {
+                    deleted += 1;
+                }
+                OperationResult::Deleted(deleted)
+            }
+            Operation::Read(scan) => self.read(scan)?,
+            Operation::If { then, otherwise, .. } => {
+                let held = self.transcript.branches >> self.branch & 1 == 1;
+                self.branch += 1;
+                let results = if held {
+                    let results = self.tell_all(then)?;
+                    self.branch += Tally::of(otherwise).branches;
+                    results
+                } else {
+                    self.branch += Tally::of(then).branches;
+                    self.tell_all(otherwise)?
+                };
+                OperationResult::If { held, results }
+            }
+        })
+    }
+
+    /// The next change, if it is this one.
+    fn pass(&mut self, is_it: impl Fn(&ChangeRef<'_>) -> bool) -> Option<ChangeRef<'v>> {
+        let change = self.changes.next_if(|change| is_it(change))?;
+        self.passed += 1;
+        Some(change)
+    }
+
+    /// What a read has seen between the last change and the next.
+    fn read(&mut self, scan: &Scan) -> Result<OperationResult, RevisionError> {
+        let (view, revision) = (self.view, self.transcript.revision);
+        let at = if self.changes.peek().is_none() {
+            ChangePosition::from(revision)
+        } else {
+            ChangePosition { revision: revision - 1, changes: self.passed }
+        };
+        view.state.readable(at.revision)?;
+        self.page.limit(scan.limit);
+        let (page, mut items) = (&mut self.page, Vec::new());
+        let ended = walk(view.state, (scan, at), &mut self.cost, |key, item| {
+            let value_bytes = if scan.keys_only { 0 } else { item.value_bytes as usize };
+            if !page.take(RangeReply::item_bytes(key, value_bytes)) {
+                return false;
+            }
+            let item = if scan.keys_only {
+                View::see_key(&item, page)
+            } else {
+                view.see(key, &item, page)
+            };
+            items.push(RangeItem { key: Bytes::copy_from_slice(key), item });
+            true
+        });
+        Ok(OperationResult::Read { items, more: !matches!(ended, Walked::All) })
+    }
+}
+
+/// The transaction was carried out, but what it saw cannot be told.
+pub(super) fn forgotten(revision: u64, reason: &str) -> Error {
+    let message =
+        format!("the transaction was applied at or before revision {revision}, but {reason}");
+    Error::new(ErrorCode::Compacted, Certainty::Done, message)
+}

@@ -1,0 +1,466 @@
+//! Between the wire and the state: requests into commands or [queries](crate::queries), outcomes into replies.
+
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+use protocol::{
+    Certainty, Consistency, Error, ErrorCode, KeyRange, Operation, Request, Response, Scan,
+    TRANSACTION_KEYS_MAX, TRANSACTION_RANGE_VALUES_BYTES_MAX, TRANSACTION_RANGE_VALUES_MAX, Watch,
+};
+use replica::{AcquireWait, MembersAsk, Room};
+use state::{
+    CommandRef, ExpectRef, LockTerms, Origin, Outcome, Undone, Wait, encode_command_ref,
+    encode_lock_names, encode_operations,
+};
+
+use crate::connection::{Guard, Work};
+use crate::queries::{Count, Query};
+
+mod own_keys;
+
+use own_keys::leave_out_own_keys;
+
+// An entry with a command beyond the state's limits would stop every replica: whatever the protocol lets through is within them.
+const _: () = assert!(protocol::KEY_BYTES_MAX <= state::KEY_BYTES_MAX);
+const _: () = assert!(protocol::LABEL_BYTES_MAX <= state::KEY_BYTES_MAX);
+const _: () = assert!(protocol::LABEL_BYTES_MAX <= state::READER_BYTES_MAX);
+const _: () = assert!(protocol::VALUE_BYTES_MAX <= state::VALUE_BYTES_MAX);
+
+/// What a connection does with a request.
+#[derive(Debug)]
+pub enum Plan {
+    /// Through the log.
+    Write {
+        /// Whether it needs room.
+        room: Room,
+        /// For an acquire that may wait.
+        wait: Option<AcquireWait>,
+        /// The feature level that the state must have.
+        level: u16,
+        /// Of a transaction: what its answer is made of.
+        operations: Option<Arc<[Operation]>>,
+    },
+    /// From the state, once that may be read.
+    Read(Query, Consistency),
+    /// Of a session's owner.
+    KeepAlive {
+        /// The session.
+        session: u64,
+    },
+    /// About this node.
+    Status,
+    /// What this node counts.
+    Figures,
+    /// About the members.
+    Members(MembersAsk),
+    /// At once.
+    Ping,
+}
+
+/// What a node has to do for a request, if its client can be told to come back when there is less to do. Who keeps a session alive,
+/// gives something back or looks after the cluster cannot: all of that makes things better. A stale read waits for nobody.
+pub fn work_that_can_wait(request: &Request) -> Option<Work> {
+    let can_wait = match request {
+        Request::Get { consistency, .. }
+        | Request::GetAt { consistency, .. }
+        | Request::Range { consistency, .. }
+        | Request::Scan(Scan { consistency, .. })
+        | Request::Count { consistency, .. }
+        | Request::History { consistency, .. }
+        | Request::Locks { consistency, .. }
+        | Request::LockQuery { consistency, .. } => {
+            return (*consistency == Consistency::Linearizable).then_some(Work::Read);
+        }
+        Request::Put { .. }
+        | Request::CompareAndSet { value: Some(_), .. }
+        | Request::SessionOpen { .. } => true,
+        Request::Transaction { operations, .. } => operations.iter().any(Operation::stores),
+        Request::LockAcquire { wait, .. } | Request::LockClaim { wait, .. } => {
+            *wait != protocol::Wait::NO_LONGER
+        }
+        Request::Ping
+        | Request::Status
+        | Request::Figures
+        | Request::Members
+        | Request::ChangeMembers(_)
+        | Request::Transfer { .. }
+        | Request::Delete { .. }
+        | Request::DeleteRange { .. }
+        | Request::CompareAndSet { value: None, .. }
+        | Request::Compact { .. }
+        | Request::JumpAhead { .. }
+        // Who waits for a change costs nothing until there is one.
+        | Request::Watch(_)
+        | Request::KeepPlace { .. }
+        | Request::Readers { .. }
+        | Request::SessionKeepAlive { .. }
+        | Request::SessionClose { .. }
+        | Request::LockRelease { .. } => false,
+    };
+    can_wait.then_some(Work::Write)
+}
+
+/// Decides what to do, and encodes what goes through the log into `command`.
+///
+/// The request has been validated by the protocol's limits; the state machine's own are held against it here, because
+/// an entry with a command beyond them would stop every replica.
+pub fn plan(mut request: Request, guard: &Guard, command: &mut BytesMut) -> Result<Plan, Error> {
+    if guard.hides_reserved_keys() {
+        leave_out_own_keys(&mut request);
+    }
+    plan_into(request, &mut Draft { guard, bytes: command })
+}
+
+fn plan_into(request: Request, command: &mut Draft<'_>) -> Result<Plan, Error> {
+    Ok(match request {
+        Request::Ping => Plan::Ping,
+        Request::Status => Plan::Status,
+        Request::Members => Plan::Members(MembersAsk::List),
+        Request::ChangeMembers(change) => plan_members(command.guard, MembersAsk::Change(change))?,
+        Request::Transfer { node } => plan_members(command.guard, MembersAsk::Transfer(node))?,
+        Request::SessionKeepAlive { session } => Plan::KeepAlive { session },
+        Request::Get { consistency, key } => Plan::Read(Query::get(key, 0), consistency),
+        Request::Range { consistency, range, limit, keys_only } => {
+            Plan::Read(Query::Scan(Scan { limit, keys_only, ..Scan::new(range) }), consistency)
+        }
+        Request::GetAt { consistency, revision, key } => {
+            Plan::Read(Query::get(key, revision), consistency)
+        }
+        Request::Scan(scan) => {
+            let consistency = scan.consistency;
+            Plan::Read(Query::Scan(scan), consistency)
+        }
+        Request::Count { consistency, revision, range } => {
+            Plan::Read(Query::Count(Count { range, revision, counted: 0 }), consistency)
+        }
+        Request::History { consistency, key, before, limit } => {
+            Plan::Read(Query::History { key, before, limit }, consistency)
+        }
+        // Whoever waits for what comes after a moment needs no round: a change that happened has happened. That nothing has,
+        // or up to where, is an answer like any other.
+        Request::Watch(watch) => {
+            // A slice of what was read would keep all of that in memory for as long as the watch waits.
+            let end = watch.range.end.as_deref().map(Bytes::copy_from_slice);
+            let range = KeyRange { start: Bytes::copy_from_slice(&watch.range.start), end };
+            let watch = Watch { range, ..watch };
+            let only_waits = watch.after.is_some() && watch.wait;
+            let consistency =
+                if only_waits { Consistency::Stale } else { Consistency::Linearizable };
+            Plan::Read(Query::Watch(watch), consistency)
+        }
+        Request::Figures => Plan::Figures,
+        Request::Compact { revision } => {
+            let compact = CommandRef::Compact { revision, by_leader: false };
+            plan_write(protocol::Origin::NONE, Room::Frees, &compact, command)?
+        }
+        Request::JumpAhead { number } => {
+            let jump = CommandRef::JumpAhead { number };
+            plan_write(protocol::Origin::NONE, Room::Needs, &jump, command)?
+        }
+        Request::KeepPlace { reader, revision } => {
+            let keep = CommandRef::KeepPlace { reader: &reader, revision };
+            let room = if revision == 0 { Room::Frees } else { Room::Needs };
+            plan_write(protocol::Origin::NONE, room, &keep, command)?
+        }
+        Request::Readers { consistency } => Plan::Read(Query::Readers, consistency),
+        Request::LockQuery { consistency, name } => Plan::Read(Query::Lock { name }, consistency),
+        Request::LockAcquire { origin, name, wait } => {
+            plan_acquire(origin, &[name], LockTerms::PLAIN, wait, command)?
+        }
+        Request::LockClaim { origin, mut names, mode, delay_ms, wait } => {
+            names.sort_unstable();
+            plan_acquire(origin, &names, LockTerms { mode, delay_ms }, wait, command)?
+        }
+        Request::Locks { consistency, range, limit } => {
+            Plan::Read(Query::Locks { range, limit }, consistency)
+        }
+        Request::LockRelease { origin: protocol::Origin::NONE, name, token } => {
+            let revoke = CommandRef::LockRevoke { name: &name, token };
+            plan_write(protocol::Origin::NONE, Room::Frees, &revoke, command)?
+        }
+        Request::Put { origin, key, value } => {
+            let put = CommandRef::Put { key: &key, value: &value };
+            plan_write(origin, Room::Needs, &put, command)?
+        }
+        Request::Delete { origin, key } => {
+            plan_write(origin, Room::Frees, &CommandRef::Delete { key: &key }, command)?
+        }
+        Request::DeleteRange { origin, range } => {
+            let KeyRange { start, end } = &range;
+            let delete = CommandRef::DeleteRange { start, end: end.as_deref() };
+            plan_write(origin, Room::Frees, &delete, command)?
+        }
+        Request::CompareAndSet { origin, key, expect, value } => {
+            let room = if value.is_some() { Room::Needs } else { Room::Frees };
+            let (expect, value) = (expect_of(&expect), value.as_deref());
+            let swap = CommandRef::CompareAndSet { key: &key, expect, value };
+            plan_write(origin, room, &swap, command)?
+        }
+        Request::Transaction { origin, operations } => {
+            plan_transaction(origin, operations, command)?
+        }
+        Request::SessionOpen { nonce, ttl_ms, label } => {
+            let open = CommandRef::SessionOpen { ttl_ms, nonce, label: &label };
+            plan_write(protocol::Origin::NONE, Room::Needs, &open, command)?
+        }
+        Request::SessionClose { session } => {
+            let close = CommandRef::SessionClose { session };
+            plan_write(protocol::Origin::NONE, Room::Frees, &close, command)?
+        }
+        Request::LockRelease { origin, name, token } => {
+            let release = CommandRef::LockRelease { name: &name, token };
+            plan_write(origin, Room::Frees, &release, command)?
+        }
+    })
+}
+
+/// Where a command is written to, if its sender may send it.
+struct Draft<'a> {
+    guard: &'a Guard,
+    bytes: &'a mut BytesMut,
+}
+
+fn plan_members(guard: &Guard, ask: MembersAsk) -> Result<Plan, Error> {
+    guard.check_admin().map(|()| Plan::Members(ask))
+}
+
+fn plan_write(
+    origin: protocol::Origin,
+    room: Room,
+    command: &CommandRef<'_>,
+    out: &mut Draft<'_>,
+) -> Result<Plan, Error> {
+    out.guard.check_command(command)?;
+    let origin = origin_of(origin);
+    let checked = command.check(origin);
+    checked.map_err(|error| Error::not_done(ErrorCode::BadRequest, error.to_string()))?;
+    encode_command_ref(origin, command, out.bytes);
+    Ok(Plan::Write { room, wait: None, level: command.level(), operations: None })
+}
+
+fn plan_transaction(
+    origin: protocol::Origin,
+    operations: Vec<Operation>,
+    command: &mut Draft<'_>,
+) -> Result<Plan, Error> {
+    command.guard.check_reads(&operations)?;
+    let room = if operations.iter().any(Operation::stores) { Room::Needs } else { Room::Frees };
+    let encoded = encode_operations(&operations);
+    let transaction = CommandRef::Transaction { operations: &encoded };
+    plan_write(origin, room, &transaction, command)?;
+    let operations = Some(operations.into());
+    Ok(Plan::Write { room, wait: None, level: transaction.level(), operations })
+}
+
+fn plan_acquire(
+    origin: protocol::Origin,
+    names: &[Bytes],
+    terms: LockTerms,
+    wait: protocol::Wait,
+    command: &mut Draft<'_>,
+) -> Result<Plan, Error> {
+    // The time of the last sending counts, whatever an earlier one said.
+    let (in_queue, wait_ms) = match wait {
+        protocol::Wait::Try => (Wait::Try, 0),
+        protocol::Wait::Millis(wait_ms) => (Wait::Queue, wait_ms),
+        protocol::Wait::Forever => (Wait::Queue, u64::MAX),
+    };
+    // Both a place in the queue and a grant are stored. If a withdrawal was refused, the lock would go to somebody who has stopped
+    // waiting.
+    let room = if wait == protocol::Wait::NO_LONGER { Room::Frees } else { Room::Needs };
+    let (name, others) = names.split_first().expect("the protocol wants at least one");
+    let others = encode_lock_names(others.iter().map(Bytes::as_ref));
+    let acquire = CommandRef::LockAcquire { name, others: &others, terms, wait: in_queue };
+    plan_write(origin, room, &acquire, command)?;
+    let (session, sequence) = (origin.session, origin.sequence);
+    // A slice of what was read would keep all of that in memory for as long as the acquire waits.
+    let name = Bytes::copy_from_slice(name);
+    let wait = AcquireWait { session, sequence, name, wait_ms: Some(wait_ms) };
+    Ok(Plan::Write { room, wait: Some(wait), level: acquire.level(), operations: None })
+}
+
+fn origin_of(origin: protocol::Origin) -> Origin {
+    Origin {
+        session: origin.session,
+        sequence: origin.sequence,
+        lowest_unanswered: origin.lowest_unanswered,
+    }
+}
+
+fn expect_of(expect: &protocol::Expect) -> ExpectRef<'_> {
+    match expect {
+        protocol::Expect::Absent => ExpectRef::Absent,
+        protocol::Expect::Value(value) => ExpectRef::Value(value),
+        protocol::Expect::Revision(revision) => ExpectRef::Revision(*revision),
+    }
+}
+
+/// The reply to a command.
+pub fn reply_of(outcome: Outcome) -> Response {
+    match outcome {
+        Outcome::Put { revision } => Response::Put { revision },
+        Outcome::Deleted { revision, deleted } => Response::Deleted { revision, deleted },
+        Outcome::CompareAndSet { revision, swapped, mod_revision } => {
+            Response::CompareAndSet { revision, swapped, mod_revision }
+        }
+        // Other transactions are answered by a look at the state.
+        Outcome::Transaction { .. } => reply_of(Outcome::SequenceReused),
+        Outcome::TransactionUndone { operation, why, .. } => undone(operation, why),
+        Outcome::Compacted { revision } => Response::Compacted { revision },
+        Outcome::RevisionAhead { revision } => {
+            let message = format!(
+                "the requested revision is in the future; the current revision is {revision}"
+            );
+            refused(ErrorCode::FutureRevision, Certainty::NotDone, &message)
+        }
+        Outcome::JumpedAhead { revision } => Response::JumpedAhead { revision },
+        Outcome::NotEmpty { keys, locks } => {
+            let message = format!("the cluster holds {keys} keys and {locks} locks");
+            refused(ErrorCode::NotEmpty, Certainty::NotDone, &message)
+        }
+        Outcome::PlaceKept => Response::PlaceKept,
+        Outcome::TooManyReaders => {
+            let message = format!(
+                "the limit of {} change feed readers is reached; remove one with `holdfast tail \
+                 --forget`",
+                state::READERS_MAX
+            );
+            refused(ErrorCode::TooLarge, Certainty::NotDone, &message)
+        }
+        Outcome::Forbidden(forbidden) => refused(
+            ErrorCode::PermissionDenied,
+            Certainty::NotDone,
+            &format!("permission denied: the user may not {forbidden}"),
+        ),
+        Outcome::SequenceReused => refused(
+            ErrorCode::SequenceReused,
+            Certainty::NotDone,
+            "the session has already used this sequence number for a different request",
+        ),
+        Outcome::SessionOpened { session, generation, ttl_ms } => {
+            Response::SessionOpened { session, generation, ttl_ms }
+        }
+        Outcome::SessionClosed { existed, .. } => Response::SessionClosed { existed },
+        Outcome::Granted { token } => Response::LockGranted { token },
+        Outcome::NotAcquired | Outcome::Cancelled { .. } => Response::LockNotAcquired,
+        Outcome::Released | Outcome::Revoked { .. } => Response::LockReleased,
+        Outcome::NotHolder => refused(
+            ErrorCode::NotHolder,
+            Certainty::NotDone,
+            "the session does not hold the lock with this token",
+        ),
+        Outcome::LimitDiffers => refused(
+            ErrorCode::LimitDiffers,
+            Certainty::NotDone,
+            "other holders or waiters use another limit for this semaphore; all clients must \
+             specify the same limit",
+        ),
+        Outcome::SessionUnknown => refused(
+            ErrorCode::SessionUnknown,
+            Certainty::NotDone,
+            "no such session; open a new session",
+        ),
+        Outcome::SessionEnded => refused(
+            ErrorCode::SessionExpired,
+            Certainty::NotDone,
+            "the session ended while the acquire was queued",
+        ),
+        Outcome::SequenceStale => refused(
+            ErrorCode::SequenceStale,
+            Certainty::Unknown,
+            "the client has already acknowledged this sequence number, so its response was \
+             discarded",
+        ),
+        Outcome::SequenceTooFar => refused(
+            ErrorCode::SequenceTooFar,
+            Certainty::NotDone,
+            "the sequence number is too far ahead of the session's oldest pending request",
+        ),
+        Outcome::Queued => unreachable!("a queued acquire is answered when it is granted"),
+    }
+}
+
+fn undone(operation: u32, why: Undone) -> Response {
+    let (code, why) = match why {
+        Undone::ConditionFailed => (ErrorCode::ConditionFailed, "its condition is false"),
+        Undone::NotHolder => (ErrorCode::NotHolder, "the lock is not held with this token"),
+        Undone::NotANumber => (ErrorCode::NotACounter, "the key's value is not an integer"),
+        Undone::Overflow => (ErrorCode::NotACounter, "the result would overflow a 64-bit integer"),
+        Undone::SessionUnknown => {
+            (ErrorCode::ConditionFailed, "there is no session to attach the ephemeral key to")
+        }
+        Undone::KeyExists => {
+            (ErrorCode::ConditionFailed, "a key with that name and sequence number already exists")
+        }
+        Undone::TokenPassed => {
+            (ErrorCode::TokenPassed, "the fencing register holds a higher token")
+        }
+        Undone::TooManyKeys => {
+            let message = format!(
+                "the transaction was aborted: its deletes and range conditions cover more than \
+                 {TRANSACTION_KEYS_MAX} keys; use smaller ranges, or delete the range outside a \
+                 transaction, where there is no limit"
+            );
+            return refused(ErrorCode::TooLarge, Certainty::NotDone, &message);
+        }
+        Undone::TooManyValues => {
+            let message = format!(
+                "the transaction was aborted: the ranges whose values it compares contain more \
+                 than {TRANSACTION_RANGE_VALUES_MAX} keys or {TRANSACTION_RANGE_VALUES_BYTES_MAX} \
+                 bytes of values; use smaller ranges, or compare their revisions"
+            );
+            return refused(ErrorCode::TooLarge, Certainty::NotDone, &message);
+        }
+    };
+    let message = format!("operation {operation} (counted from 0) aborted the transaction: {why}");
+    refused(code, Certainty::NotDone, &message)
+}
+
+fn refused(code: ErrorCode, certainty: Certainty, message: &str) -> Response {
+    Response::Error(Error::new(code, certainty, message))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn room_of(request: Request) -> Room {
+        match plan(request, &Guard::default(), &mut BytesMut::new()) {
+            Ok(Plan::Write { room, .. }) => room,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// Acquires counted among what frees room, and filled the last of a full disk. Then their withdrawals were refused there, too,
+    /// and locks were granted to who had stopped waiting.
+    #[test]
+    fn what_stores_needs_room_and_what_releases_deletes_or_ends_does_not() {
+        let origin = protocol::Origin { session: 1, sequence: 1, lowest_unanswered: 1 };
+        let bytes = || Bytes::from_static(b"b");
+        let compare = |value| Request::CompareAndSet {
+            origin,
+            key: bytes(),
+            expect: protocol::Expect::Absent,
+            value,
+        };
+        let acquire = |wait| Request::LockAcquire { origin, name: bytes(), wait };
+        let stores = [
+            Request::Put { origin, key: bytes(), value: bytes() },
+            compare(Some(bytes())),
+            Request::SessionOpen { nonce: 1, ttl_ms: 10_000, label: bytes() },
+            acquire(protocol::Wait::Try),
+            acquire(protocol::Wait::Millis(2)),
+            acquire(protocol::Wait::Forever),
+        ];
+        let frees = [
+            Request::Delete { origin, key: bytes() },
+            Request::DeleteRange { origin, range: KeyRange::all() },
+            compare(None),
+            Request::SessionClose { session: 1 },
+            acquire(protocol::Wait::Millis(1)),
+            Request::LockRelease { origin, name: bytes(), token: 1 },
+        ];
+        assert!(stores.into_iter().all(|request| room_of(request) == Room::Needs));
+        assert!(frees.into_iter().all(|request| room_of(request) == Room::Frees));
+    }
+}

@@ -1,0 +1,83 @@
+//! The cluster's own keys stand behind all others. Whoever asks for all keys means those of programs.
+
+use bytes::Bytes;
+use protocol::{Condition, KeyRange, Operation, Request};
+use state::OWN_KEYS;
+
+/// Ends ranges that begin before the cluster's own keys in front of them.
+#[inline]
+pub(super) fn leave_out_own_keys(request: &mut Request) {
+    match request {
+        Request::Range { range, .. }
+        | Request::Count { range, .. }
+        | Request::DeleteRange { range, .. } => shorten(range),
+        Request::Scan(scan) => shorten(&mut scan.range),
+        Request::Watch(watch) => shorten(&mut watch.range),
+        Request::Transaction { operations, .. } => of_operations(operations),
+        Request::Ping
+        | Request::Status
+        | Request::Figures
+        | Request::Members
+        | Request::ChangeMembers(_)
+        | Request::Transfer { .. }
+        | Request::Put { .. }
+        | Request::Delete { .. }
+        | Request::CompareAndSet { .. }
+        | Request::Compact { .. }
+        | Request::JumpAhead { .. }
+        | Request::KeepPlace { .. }
+        | Request::Get { .. }
+        | Request::GetAt { .. }
+        | Request::History { .. }
+        | Request::Readers { .. }
+        | Request::SessionOpen { .. }
+        | Request::SessionKeepAlive { .. }
+        | Request::SessionClose { .. }
+        | Request::LockAcquire { .. }
+        | Request::LockClaim { .. }
+        | Request::LockRelease { .. }
+        | Request::LockQuery { .. }
+        | Request::Locks { .. } => {}
+    }
+}
+
+fn of_operations(operations: &mut [Operation]) {
+    for operation in operations {
+        match operation {
+            Operation::If { conditions, then, otherwise } => {
+                conditions.iter_mut().for_each(of_condition);
+                of_operations(then);
+                of_operations(otherwise);
+            }
+            Operation::Require(condition) => of_condition(condition),
+            Operation::Delete(range) => shorten(range),
+            Operation::Read(scan) => shorten(&mut scan.range),
+            Operation::Put { .. }
+            | Operation::Add { .. }
+            | Operation::PutSequential { .. }
+            | Operation::Advance { .. } => {}
+        }
+    }
+}
+
+fn of_condition(condition: &mut Condition) {
+    match condition {
+        Condition::Values { start, end, .. } | Condition::Number { start, end, .. } => {
+            if let Some(own) = shortened(start, end.as_ref()) {
+                *end = Some(own);
+            }
+        }
+        Condition::Value { .. } | Condition::Holds { .. } => {}
+    }
+}
+
+fn shorten(range: &mut KeyRange) {
+    if let Some(own) = shortened(&range.start, range.end.as_ref()) {
+        range.end = Some(own);
+    }
+}
+
+fn shortened(start: &Bytes, end: Option<&Bytes>) -> Option<Bytes> {
+    let goes_beyond = end.is_none_or(|end| **end > *OWN_KEYS);
+    (**start < *OWN_KEYS && goes_beyond).then(|| Bytes::from_static(OWN_KEYS))
+}

@@ -1,0 +1,200 @@
+//! Measures the memory and time that keys, history, sessions and locks cost. Keys have 24 bytes,
+//! and values are stored in the log.
+//!
+//! Run `cargo run --release -p holdfast-state --example state_costs -- 1000000`. The program
+//! creates that many keys and overwrites each in random order, first without history and then with
+//! it. It then deletes all keys with one command. Finally, it opens as many sessions, acquires one
+//! lock in each, and expires them all.
+
+use std::{env, fs};
+
+use bytes::BytesMut;
+use engine::Location;
+use mimalloc::MiMalloc;
+use state::{
+    Checked, CommandRef, EntryBuilder, HISTORY_LEVEL, Loaded, LockTerms, Origin, Portion, Progress,
+    Source, State, Wait, encode_command_ref, encode_raise,
+};
+use support::clock::Clock;
+
+/// The allocator that a node uses.
+#[global_allocator]
+static ALLOCATOR: MiMalloc = MiMalloc;
+
+/// Commands per entry, typical of a loaded node.
+const ENTRY_COMMANDS: usize = 256;
+
+/// The apply budget of a node, in keys per event-loop iteration.
+const TURN_KEYS: u64 = 4_096;
+
+fn main() {
+    let count = env::args()
+        .nth(1)
+        .map_or(1_000_000, |n| n.parse().expect("the argument is the number of keys"));
+    let numbers = shuffled(count);
+    let mut state = State::new();
+    let before = resident_bytes();
+    let put_ns = put_all(&mut state, &numbers);
+    let key_bytes = (resident_bytes() - before).div_ceil(count.into());
+    eprintln!("a new key: {key_bytes} bytes, {put_ns} ns");
+    let begun = Clock::start();
+    while state.check(512) == Checked::More {}
+    eprintln!("a key of a pass: {} ns", per(begun, count));
+    eprintln!("a change without history: {} ns", put_all(&mut state, &numbers));
+    let raise = encode_raise(1, HISTORY_LEVEL);
+    apply(&mut state, &raise);
+    let (before, revision) = (resident_bytes(), state.revision() + 1);
+    let put_ns = put_all(&mut state, &numbers);
+    let change_bytes = resident_bytes().saturating_sub(before).div_ceil(count.into());
+    eprintln!("a change with history: {change_bytes} bytes, {put_ns} ns");
+    let begun = Clock::start();
+    for &number in &numbers {
+        state.get_at(&key(number), revision).expect("the key existed at that revision");
+    }
+    eprintln!("a read of the past: {} ns", per(begun, count));
+    let begun = Clock::start();
+    let all = state::Keep { since_ms: u64::MAX, changes: 0, value_bytes: 0 };
+    let floor = state.compactable(&all).expect("history is enabled");
+    let compact = CommandRef::Compact { revision: floor, by_leader: true };
+    apply(&mut state, &entry(&[compact]));
+    state.trim(u64::MAX);
+    eprintln!("a change that is dropped: {} ns", per(begun, count));
+    delete_all(&mut state, count);
+    hold_locks(&mut state, count.into());
+}
+
+/// Opens `count` sessions, acquires one lock in each, and then expires all sessions.
+fn hold_locks(state: &mut State, count: u64) {
+    let label = b"worker-0123456789";
+    let ttl_ms = 30_000;
+    let before = resident_bytes();
+    let open =
+        |nonce: u64| (Origin::NONE, CommandRef::SessionOpen { ttl_ms, nonce: nonce.into(), label });
+    let ns = run_all(state, count, |number, take| take(open(number)));
+    let opened = resident_bytes();
+    eprintln!("a session: {} bytes, {ns} ns", (opened - before).div_ceil(count));
+    let ns = run_all(state, count, |session, take| {
+        let (name, terms) =
+            (key(u32::try_from(session).expect("the count fits in a u32")), LockTerms::PLAIN);
+        let origin = Origin { session, sequence: 1, lowest_unanswered: 1 };
+        take((
+            origin,
+            CommandRef::LockAcquire { name: &name, others: b"", terms, wait: Wait::Try },
+        ));
+    });
+    eprintln!("its lock: {} bytes, {ns} ns", (resident_bytes() - opened).div_ceil(count));
+    assert_eq!(state.locks_count() as u64, count);
+    let expire = |session| (Origin::NONE, CommandRef::SessionExpire { session, generation: 1 });
+    let ns = run_all(state, count, |session, take| take(expire(session)));
+    eprintln!("the end of both: {ns} ns");
+}
+
+/// Applies one command for each number in `1..=count`. Returns the mean time per command in
+/// nanoseconds.
+fn run_all(
+    state: &mut State,
+    count: u64,
+    command: impl Fn(u64, &mut dyn FnMut((Origin, CommandRef<'_>))),
+) -> u64 {
+    let (mut ns, mut first) = (0, 1);
+    while first <= count {
+        let next = (first + ENTRY_COMMANDS as u64).min(count + 1);
+        let mut builder = EntryBuilder::new();
+        builder.begin(1);
+        for number in first..next {
+            command(number, &mut |(origin, command)| {
+                let mut encoded = BytesMut::new();
+                encode_command_ref(origin, &command, &mut encoded);
+                builder.push(&encoded);
+            });
+        }
+        let payload = builder.finish();
+        let begun = Clock::start();
+        apply(state, &payload);
+        ns += begun.now().0 * 1_000;
+        first = next;
+    }
+    ns / count
+}
+
+/// Deletes all keys with one command, applied in budgeted steps as on a node.
+fn delete_all(state: &mut State, count: u32) {
+    let payload = entry(&[CommandRef::DeleteRange { start: b"", end: None }]);
+    let index = state.applied_index() + 1;
+    let source = Source { payload: &payload, place: Location::new(0, 0), loaded: &Loaded::new() };
+    let (begun, mut longest_us, mut outcomes) = (Clock::start(), 0, Vec::new());
+    loop {
+        let (turn, mut portion) = (Clock::start(), Portion::of(TURN_KEYS));
+        let progress = state.apply_portion(index, &source, &mut portion, &mut outcomes);
+        longest_us = longest_us.max(turn.now().0);
+        if progress.expect("the entry is valid") == Progress::Whole {
+            break;
+        }
+    }
+    let ns = per(begun, count);
+    eprintln!("a deleted key: {ns} ns, in portions of which the longest took {longest_us} us");
+}
+
+/// Puts every key. Returns the mean time per put in nanoseconds.
+fn put_all(state: &mut State, numbers: &[u32]) -> u64 {
+    let mut ns = 0;
+    for some in numbers.chunks(ENTRY_COMMANDS) {
+        let keys: Vec<[u8; 24]> = some.iter().map(|number| key(*number)).collect();
+        let puts = keys.iter().map(|key| CommandRef::Put { key, value: &[7; 100] });
+        let payload = entry(&puts.collect::<Vec<_>>());
+        let begun = Clock::start();
+        apply(state, &payload);
+        ns += begun.now().0 * 1_000;
+    }
+    ns / numbers.len() as u64
+}
+
+fn apply(state: &mut State, payload: &[u8]) {
+    let index = state.applied_index() + 1;
+    let slot = u32::try_from(index / 1_000).expect("the slot fits in a u32");
+    let (place, nothing) = (Location::new(slot, 1 << 16), Loaded::new());
+    state.apply(index, payload, place, &nothing, &mut Vec::new()).expect("the entry is valid");
+}
+
+fn entry(commands: &[CommandRef<'_>]) -> bytes::Bytes {
+    let mut builder = EntryBuilder::new();
+    builder.begin(1);
+    for command in commands {
+        let mut encoded = BytesMut::new();
+        encode_command_ref(Origin::NONE, command, &mut encoded);
+        builder.push(&encoded);
+    }
+    builder.finish()
+}
+
+fn per(begun: Clock, count: u32) -> u64 {
+    begun.now().0 * 1_000 / u64::from(count)
+}
+
+/// Returns a deterministic pseudo-random permutation of `0..count`.
+fn shuffled(count: u32) -> Vec<u32> {
+    let mut numbers = (0..count).collect::<Vec<_>>();
+    let mut random = 0x9e37_79b9_7f4a_7c15_u64;
+    for at in (1..numbers.len()).rev() {
+        random ^= random << 13;
+        random ^= random >> 7;
+        random ^= random << 17;
+        let other = random % (at as u64 + 1);
+        numbers.swap(at, usize::try_from(other).expect("the index fits in a usize"));
+    }
+    numbers
+}
+
+fn key(number: u32) -> [u8; 24] {
+    format!("key-{number:020}").into_bytes().try_into().expect("the key has 24 bytes")
+}
+
+fn resident_bytes() -> u64 {
+    let status = fs::read_to_string("/proc/self/status").expect("procfs is available");
+    let line = status
+        .lines()
+        .find(|line| line.starts_with("VmRSS:"))
+        .expect("the status has a VmRSS line");
+    let kib = line.split_whitespace().nth(1).and_then(|n| n.parse::<u64>().ok());
+    kib.expect("VmRSS is a number") * 1024
+}

@@ -1,0 +1,203 @@
+//! The change list: every put and delete, in the order of execution.
+//!
+//! The list only grows at its end and shrinks at its start, so it is a queue of chunks, and
+//! appending needs no search. Clones share the chunks copy-on-write.
+//!
+//! Invariants:
+//! - Revisions never decrease along the list, so the changes of one revision are adjacent.
+//! - Every chunk except the last is full.
+//! - A change contains the item before and after, so it can be read without other changes.
+
+use std::collections::VecDeque;
+
+use triomphe::Arc;
+
+use crate::item::{Item, ItemRef};
+use crate::key::Key;
+
+/// Changes per chunk. Cloning the list copies one pointer per chunk, and the next append copies one
+/// chunk.
+const CHUNK_CHANGES: usize = 128;
+
+/// A put or delete of one key.
+#[derive(Clone, Debug)]
+pub(crate) struct Change {
+    pub(crate) key: Key,
+    /// The previous item; a tombstone if the key did not exist.
+    pub(crate) before: Item,
+    /// The new item; a tombstone for a delete. Its `mod_revision` is the revision of the change.
+    pub(crate) after: Item,
+}
+
+/// A borrowed view of a put or delete.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ChangeRef<'a> {
+    /// The revision of the change.
+    pub revision: u64,
+    /// The key that changed.
+    pub key: &'a [u8],
+    /// The previous item, or `None` if the key did not exist.
+    pub before: Option<ItemRef<'a>>,
+    /// The new item, or `None` if the key was deleted.
+    pub after: Option<ItemRef<'a>>,
+}
+
+impl Change {
+    pub(crate) fn to_ref(&self) -> ChangeRef<'_> {
+        fn held(item: &Item) -> Option<ItemRef<'_>> {
+            (!item.is_absent()).then(|| item.to_ref())
+        }
+        ChangeRef {
+            revision: self.revision(),
+            key: self.key.as_slice(),
+            before: held(&self.before),
+            after: held(&self.after),
+        }
+    }
+
+    pub(crate) fn revision(&self) -> u64 {
+        self.after.mod_revision
+    }
+}
+
+#[derive(Clone, Debug)]
+struct Chunk {
+    /// The revision of the chunk's first change.
+    revision: u64,
+    changes: Arc<Vec<Change>>,
+}
+
+/// The retained changes, addressed by number. Numbering starts at the first change that this
+/// `State` saw, so numbers differ between nodes.
+#[derive(Clone, Default, Debug)]
+pub(crate) struct Changes {
+    chunks: VecDeque<Chunk>,
+    /// The number of the first change in the first chunk, which may already be dropped.
+    first_in_chunks: u64,
+    /// The number of the first change that has not been dropped.
+    first: u64,
+    /// The number that the next change will get.
+    end: u64,
+}
+
+impl Changes {
+    pub(crate) fn first(&self) -> u64 {
+        self.first
+    }
+
+    pub(crate) fn end(&self) -> u64 {
+        self.end
+    }
+
+    pub(crate) fn push(&mut self, change: Change) {
+        let has_room = |chunk: &Chunk| chunk.changes.len() < CHUNK_CHANGES;
+        if !self.chunks.back().is_some_and(has_room) {
+            let changes = Arc::new(Vec::with_capacity(CHUNK_CHANGES));
+            self.chunks.push_back(Chunk { revision: change.revision(), changes });
+        }
+        let last = self.chunks.back_mut().expect("the last chunk has free space");
+        Arc::make_mut(&mut last.changes).push(change);
+        self.end += 1;
+    }
+
+    /// Drops the oldest change.
+    ///
+    /// Requires: the list is not empty.
+    pub(crate) fn drop_first(&mut self) {
+        assert!(self.first < self.end);
+        self.first += 1;
+        if self.first - self.first_in_chunks == CHUNK_CHANGES as u64 {
+            self.chunks.pop_front();
+            self.first_in_chunks = self.first;
+        }
+    }
+
+    /// Removes and returns the newest change.
+    ///
+    /// Requires: the list is not empty.
+    pub(crate) fn pop(&mut self) -> Change {
+        let last = self.chunks.back_mut().expect("the list is not empty");
+        let change = Arc::make_mut(&mut last.changes).pop().expect("no chunk is empty");
+        if last.changes.is_empty() {
+            self.chunks.pop_back();
+        }
+        self.end -= 1;
+        change
+    }
+
+    /// Frees one chunk of a list that is being discarded. Returns `false` if no chunk was left.
+    pub(crate) fn drop_chunk(&mut self) -> bool {
+        self.chunks.pop_front().is_some()
+    }
+
+    pub(crate) fn get(&self, number: u64) -> Option<&Change> {
+        if number < self.first {
+            return None;
+        }
+        let (chunk, place) = self.place(number);
+        self.chunks.get(chunk)?.changes.get(place)
+    }
+
+    pub(crate) fn get_mut(&mut self, number: u64) -> Option<&mut Change> {
+        if number < self.first {
+            return None;
+        }
+        let (chunk, place) = self.place(number);
+        Arc::make_mut(&mut self.chunks.get_mut(chunk)?.changes).get_mut(place)
+    }
+
+    pub(crate) fn last(&self) -> Option<&Change> {
+        self.get(self.end.checked_sub(1)?)
+    }
+
+    /// Iterates over the changes from `number` on, in order.
+    pub(crate) fn from(&self, number: u64) -> impl Iterator<Item = &Change> {
+        let (chunk, place) = self.place(number.max(self.first));
+        let chunks = self.chunks.iter().skip(chunk);
+        chunks.flat_map(|chunk| chunk.changes.iter()).skip(place)
+    }
+
+    /// Returns the number of the first change at or after `revision`.
+    pub(crate) fn first_of(&self, revision: u64) -> u64 {
+        let after = self.chunks.partition_point(|chunk| chunk.revision < revision);
+        // The preceding chunk starts below `revision`, but may end with changes at or after it.
+        let Some(chunk) = after.checked_sub(1) else { return self.first };
+        let changes = &self.chunks[chunk].changes;
+        let place = changes.partition_point(|change| change.revision() < revision);
+        (self.first_in_chunks + (chunk * CHUNK_CHANGES + place) as u64).max(self.first)
+    }
+
+    /// Returns the number of the change that produced `item` for `key`, searching below the number
+    /// `end`.
+    ///
+    /// Requires: the change is in the list.
+    pub(crate) fn find(&self, key: &[u8], item: &Item, end: u64) -> u64 {
+        /// Sub-revisions wrap around at this modulus.
+        const PLACES: u64 = 1 << 16;
+        let mut number = self.first_of(item.mod_revision) + item.writes.place();
+        let mut found = None;
+        while number < end && self.begins_before(number, item.mod_revision) {
+            let change = self.get(number).filter(|change| change.revision() == item.mod_revision);
+            match change {
+                Some(change) if change.key.as_slice() == key => found = Some(number),
+                Some(_) => {}
+                None => break,
+            }
+            number += PLACES;
+        }
+        found.expect("the change that produced the item is retained")
+    }
+
+    /// Returns whether change `number` can belong to `revision`, judging only by its chunk's first
+    /// revision.
+    fn begins_before(&self, number: u64, revision: u64) -> bool {
+        self.chunks.get(self.place(number).0).is_some_and(|chunk| chunk.revision <= revision)
+    }
+
+    /// Returns the chunk index of a change and its offset within the chunk.
+    fn place(&self, number: u64) -> (usize, usize) {
+        let number = usize::try_from(number - self.first_in_chunks)
+            .expect("a count of in-memory items fits in a usize");
+        (number / CHUNK_CHANGES, number % CHUNK_CHANGES)
+    }
+}

@@ -1,0 +1,196 @@
+//! The memory self-check, which detects corruption of the in-memory state.
+//!
+//! The state hash is a sum that each mutation updates incrementally, so a bit flip in an item does
+//! not affect it. A verification pass therefore recomputes the sum in key order, a few items at a
+//! time. Mutations continue meanwhile, and update the pass's sum too if the pass has already
+//! visited their key. The two sums are equal at the end of a pass unless an item or a sum is
+//! corrupt, so the first complete pass after a bit flip detects it.
+//!
+//! Scalars and history are not verified. Only comparison with other replicas can detect a wrong
+//! scalar, and no command's outcome depends on history.
+
+use std::mem;
+
+use engine::tree::Tree;
+
+use crate::State;
+
+/// The result of one step of a verification pass.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Checked {
+    /// The pass has more items to verify.
+    More,
+    /// The pass is complete and found no corruption.
+    Sound,
+    /// The state is corrupt and must not be used.
+    Rotten,
+}
+
+/// A verification pass, which recomputes the hash sum of one table.
+///
+/// Invariant: `sum` is the sum of the items below `next` as the pass saw them, adjusted by every
+/// later mutation of those items.
+#[derive(Clone, Default)]
+pub(crate) struct Pass {
+    /// The first key that the pass has not visited. Empty before the first step.
+    next: Vec<u8>,
+    sum: u128,
+}
+
+impl Pass {
+    pub(crate) fn next(&self) -> &[u8] {
+        &self.next
+    }
+
+    /// Records that a mutation of `key` has changed the table's hash sum by `by`.
+    #[inline]
+    pub(crate) fn changed(&mut self, key: &[u8], by: u128) {
+        if !self.next.is_empty() && key < self.next() {
+            self.sum = self.sum.wrapping_add(by);
+        }
+    }
+
+    /// Verifies items until their total weight reaches `weight_max`. `items` starts at the first
+    /// unvisited key. `weigh` returns an item's hash and weight, or `None` if the item is
+    /// internally inconsistent. `total` is the incrementally maintained sum.
+    ///
+    /// Requires: `weight_max` is not 0.
+    pub(crate) fn advance<'a, I>(
+        &mut self,
+        (total, weight_max): (u128, usize),
+        items: impl Iterator<Item = (&'a [u8], I)>,
+        weigh: impl Fn(&[u8], I) -> Option<(u128, usize)>,
+    ) -> Checked {
+        let mut weight = 0;
+        for (key, item) in items {
+            if weight >= weight_max {
+                // A corrupt key could make the pass loop forever.
+                let ascends = self.next() < key;
+                key.clone_into(&mut self.next);
+                return if ascends { Checked::More } else { Checked::Rotten };
+            }
+            let Some((hash, more)) = weigh(key, item) else { return Checked::Rotten };
+            self.sum = self.sum.wrapping_add(hash);
+            weight += more;
+        }
+        self.next.clear();
+        if mem::take(&mut self.sum) == total { Checked::Sound } else { Checked::Rotten }
+    }
+}
+
+/// The incrementally maintained hash sum of a table, with its verification pass.
+#[derive(Clone, Default)]
+pub(crate) struct Sum {
+    total: u128,
+    pass: Pass,
+}
+
+impl Sum {
+    pub(crate) fn total(&self) -> u128 {
+        self.total
+    }
+
+    pub(crate) fn add(&mut self, key: &[u8], hash: u128) {
+        self.total = self.total.wrapping_add(hash);
+        self.pass.changed(key, hash);
+    }
+
+    pub(crate) fn subtract(&mut self, key: &[u8], hash: u128) {
+        self.add(key, hash.wrapping_neg());
+    }
+
+    /// Continues the verification pass over `table`. `weigh` returns an item's hash and weight.
+    pub(crate) fn check<V: Clone>(
+        &mut self,
+        table: &Tree<V>,
+        weight_max: usize,
+        weigh: impl Fn(&[u8], &V) -> (u128, usize),
+    ) -> Checked {
+        let items = table.range(self.pass.next(), None);
+        self.pass.advance((self.total, weight_max), items, |key, item| Some(weigh(key, item)))
+    }
+}
+
+/// The table that the verification pass is visiting.
+#[derive(Clone, Copy, Default)]
+enum Kind {
+    #[default]
+    Keys,
+    Sessions,
+    Locks,
+}
+
+/// The progress of the memory self-check, and whether the state is quarantined.
+#[derive(Clone, Default)]
+pub(crate) struct Check {
+    kind: Kind,
+    is_quarantined: bool,
+}
+
+impl State {
+    /// Verifies about `items_max` more items. After the last item, the next call starts a new pass.
+    ///
+    /// Requires: `items_max` is not 0.
+    pub fn check(&mut self, items_max: usize) -> Checked {
+        let (checked, next) = match self.check.kind {
+            Kind::Keys => (self.store.keys.check(items_max), Kind::Sessions),
+            Kind::Sessions => (self.sessions.check(items_max), Kind::Locks),
+            Kind::Locks => (self.locks.check(items_max), Kind::Keys),
+        };
+        if checked != Checked::Sound {
+            return checked;
+        }
+        self.check.kind = next;
+        if matches!(next, Kind::Keys) { Checked::Sound } else { Checked::More }
+    }
+
+    /// Marks the state as corrupt, so that the node stops serving reads from it.
+    pub fn quarantine(&mut self) {
+        self.check.is_quarantined = true;
+    }
+
+    /// Returns whether the state is marked as corrupt and must not be read.
+    pub fn is_quarantined(&self) -> bool {
+        self.check.is_quarantined
+    }
+}
+
+/// The target of an injected bit flip, for tests.
+#[cfg(any(test, feature = "simulated"))]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Flip {
+    /// The expiry of a key.
+    Key,
+    /// The `mod_revision` of a key, which then lies far in the future.
+    Revision,
+    /// An inline value.
+    Value,
+    /// The TTL of a session.
+    Session,
+    /// The ticket counter of a lock, which clients cannot observe.
+    Lock,
+    /// The cluster time, which the verification pass does not cover.
+    Time,
+}
+
+#[cfg(any(test, feature = "simulated"))]
+impl State {
+    /// Flips one bit of one item without updating the hash, as faulty memory would. Returns `false`
+    /// if no suitable item exists.
+    pub fn flip(&mut self, flip: Flip, choice: usize) -> bool {
+        if self.is_within_entry() {
+            // An incremental delete works on a copy-on-write clone of the store, and the flip would
+            // reach only one of the two copies.
+            return false;
+        }
+        match flip {
+            Flip::Key | Flip::Revision | Flip::Value => self.store.keys.flip(flip, choice),
+            Flip::Session => self.sessions.flip(choice),
+            Flip::Lock => self.locks.flip(choice),
+            Flip::Time => {
+                self.time_ms ^= 1 << 45;
+                true
+            }
+        }
+    }
+}

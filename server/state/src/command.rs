@@ -1,0 +1,482 @@
+//! The commands that clients and the leader submit to the state machine, and their limits.
+
+use bytes::Bytes;
+use protocol::{LOCK_DELAY_MS_MAX, LOCK_SET_MAX, LockMode};
+
+use crate::readers::READER_BYTES_MAX;
+use crate::{FIRST_LEVEL, HISTORY_LEVEL};
+
+/// The maximum length of a key, lock name or session label, in bytes.
+pub const KEY_BYTES_MAX: usize = 4 << 10;
+/// The maximum length of a value, in bytes. A server may be configured with a lower limit.
+pub const VALUE_BYTES_MAX: usize = 8 << 20;
+/// The minimum TTL of a session, in milliseconds. A shorter requested TTL is raised to it.
+pub const SESSION_TTL_MS_MIN: u64 = 1_000;
+/// The maximum TTL of a session, in milliseconds. A longer requested TTL is lowered to it.
+pub const SESSION_TTL_MS_MAX: u64 = 24 * 60 * 60 * 1_000;
+/// The highest target of a [revision bump](Command::JumpAhead). Counters that start there cannot
+/// overflow in practice.
+pub const NUMBER_MAX: u64 = 1 << 62;
+/// The size of a session's deduplication window: the number of usable sequence numbers, starting at
+/// the lowest unanswered one.
+pub const SESSION_WINDOW: u64 = 1_024;
+
+/// Identifies a request by its session and sequence number.
+///
+/// A command with a session is executed at most once: a retry with the same sequence number
+/// receives the cached response.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Origin {
+    /// The session ID, or 0 for none. Without a session, the sequence number is only echoed in the
+    /// outcome.
+    pub session: u64,
+    /// The sequence number of the request within its session, starting at 1.
+    pub sequence: u64,
+    /// The lowest sequence number for which the client has no response, at most `sequence`. The
+    /// state machine discards cached responses and withdraws queued acquires below it.
+    pub lowest_unanswered: u64,
+}
+
+impl Origin {
+    /// No session. Such a command is not deduplicated, so it must never be retried.
+    pub const NONE: Origin = Origin { session: 0, sequence: 0, lowest_unanswered: 0 };
+}
+
+/// The precondition of a compare-and-set.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Expect<B = Bytes> {
+    /// The key does not exist.
+    Absent,
+    /// The key exists and has exactly this value.
+    Value(B),
+    /// The key's `mod_revision` equals this revision; 0 means that the key does not exist.
+    Revision(u64),
+}
+
+/// The behavior of an acquire when the lock is not available.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Wait {
+    /// Fail immediately with [`NotAcquired`](super::Outcome::NotAcquired).
+    Try,
+    /// Wait in the lock's queue until the acquire is granted or cancelled, or its session ends.
+    Queue,
+}
+
+/// The mode and lock delay of an acquire.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct LockTerms {
+    /// Exclusive, shared or semaphore.
+    pub mode: LockMode,
+    /// The lock delay: how long the lock stays unavailable after the holder's session expires, in
+    /// milliseconds.
+    pub delay_ms: u32,
+}
+
+impl LockTerms {
+    /// An exclusive lock without a lock delay. Encodes as 0.
+    pub const PLAIN: LockTerms = LockTerms { mode: LockMode::Exclusive, delay_ms: 0 };
+
+    /// Encodes the terms for entries, snapshots and hashes.
+    pub(crate) fn to_word(self) -> u64 {
+        u64::from(self.mode.to_word()) | u64::from(self.delay_ms) << 32
+    }
+
+    /// The inverse of [`LockTerms::to_word`].
+    pub(crate) fn from_word(word: u64) -> LockTerms {
+        let [a, b, c, d, delay @ ..] = word.to_le_bytes();
+        let mode = LockMode::from_word(u32::from_le_bytes([a, b, c, d]));
+        LockTerms { mode, delay_ms: u32::from_le_bytes(delay) }
+    }
+
+    pub(crate) fn is_valid(self) -> bool {
+        self.mode.is_valid() && self.delay_ms <= LOCK_DELAY_MS_MAX
+    }
+}
+
+/// The names of the locks of one acquire, in ascending order. Each name in `others` has a `u16`
+/// length prefix.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LockNames<'a> {
+    pub(crate) first: &'a [u8],
+    pub(crate) others: &'a [u8],
+}
+
+impl<'a> LockNames<'a> {
+    /// Iterates over the names. Stops early if `others` is malformed.
+    pub(crate) fn iter(self) -> impl Iterator<Item = &'a [u8]> {
+        let mut rest = self.others;
+        let others = std::iter::from_fn(move || {
+            let (length, after) = rest.split_first_chunk()?;
+            let (name, after) = after.split_at_checked(u16::from_le_bytes(*length).into())?;
+            rest = after;
+            Some(name)
+        });
+        std::iter::once(self.first).chain(others)
+    }
+
+    fn is_sound(self) -> bool {
+        if self.others.is_empty() {
+            return (1..=KEY_BYTES_MAX).contains(&self.first.len());
+        }
+        let others = self.iter().skip(1);
+        others.map(|name| 2 + name.len()).sum::<usize>() == self.others.len()
+            && self.iter().all(|name| (1..=KEY_BYTES_MAX).contains(&name.len()))
+            && self.iter().is_sorted_by(|name, next| name < next)
+            && self.iter().count() <= LOCK_SET_MAX
+    }
+}
+
+/// Encodes the additional lock names of a multi-lock acquire.
+///
+/// Requires: the names are in ascending order and within the length limit.
+pub fn encode_lock_names<'a>(others: impl IntoIterator<Item = &'a [u8]>) -> Bytes {
+    let mut bytes = Vec::new();
+    for name in others {
+        let length = u16::try_from(name.len()).expect("a validated name is at most 4 KiB");
+        bytes.extend_from_slice(&length.to_le_bytes());
+        bytes.extend_from_slice(name);
+    }
+    bytes.into()
+}
+
+/// A request to the state machine from a client or the leader. `Command` owns its bytes;
+/// [`CommandRef`] borrows them from an entry or a request.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Command<B = Bytes> {
+    /// Sets a key.
+    Put {
+        /// The key, 1 to [`KEY_BYTES_MAX`] bytes.
+        key: B,
+        /// The new value, at most [`VALUE_BYTES_MAX`] bytes.
+        value: B,
+    },
+    /// Deletes a key.
+    Delete {
+        /// The key, 1 to [`KEY_BYTES_MAX`] bytes.
+        key: B,
+    },
+    /// Deletes all keys in a range.
+    DeleteRange {
+        /// The inclusive start of the range; empty to start at the first key.
+        start: B,
+        /// The exclusive end of the range; `None` is unbounded.
+        end: Option<B>,
+    },
+    /// Sets or deletes a key if a precondition holds.
+    CompareAndSet {
+        /// The key, 1 to [`KEY_BYTES_MAX`] bytes.
+        key: B,
+        /// The precondition on the key.
+        expect: Expect<B>,
+        /// The new value, or `None` to delete the key.
+        value: Option<B>,
+    },
+    /// Executes operations atomically. Requires [`HISTORY_LEVEL`](super::HISTORY_LEVEL).
+    Transaction {
+        /// The operations, encoded by [`encode_operations`](super::encode_operations).
+        operations: B,
+    },
+    /// Discards the history before a revision.
+    Compact {
+        /// The oldest revision that stays readable.
+        revision: u64,
+        /// Whether the leader sent the command to enforce retention. The leader may name the next
+        /// revision, which keeps only the current versions.
+        by_leader: bool,
+    },
+    /// Bumps the counters of a state without keys and locks, so that it issues no revision, fencing
+    /// token or session ID up to `number`. Earlier revisions become unreadable.
+    JumpAhead {
+        /// The target of the bump, at most [`NUMBER_MAX`].
+        number: u64,
+    },
+    /// Commits the offset of a change feed consumer. Compaction retains the consumer's unread
+    /// changes, within limits.
+    KeepPlace {
+        /// The consumer's name, 1 to [`READER_BYTES_MAX`] bytes.
+        reader: B,
+        /// The last revision that the consumer has read completely; 0 deletes the consumer.
+        revision: u64,
+    },
+    /// Deletes the keys whose TTL has passed at the entry's time, and ends the lock delays that are
+    /// due. Only the leader sends it.
+    Expire,
+    /// Opens a session, or returns the live session that an earlier attempt with the same nonce
+    /// opened.
+    SessionOpen {
+        /// The requested TTL in milliseconds. The outcome reports the effective TTL.
+        ttl_ms: u64,
+        /// A random number that the client chooses for this session and reuses in retries.
+        nonce: u128,
+        /// A human-readable label of at most [`KEY_BYTES_MAX`] bytes; may be empty.
+        label: B,
+    },
+    /// Closes a session at its owner's request.
+    SessionClose {
+        /// The ID of the session to close.
+        session: u64,
+    },
+    /// Expires a session whose deadline has passed. Only the leader sends it.
+    SessionExpire {
+        /// The ID of the session to expire.
+        session: u64,
+        /// The generation whose deadline passed. The command does nothing if the session has a
+        /// different generation.
+        generation: u64,
+    },
+    /// Acquires one or more locks. The acquire creates one claim, identified by its session and
+    /// sequence number. Locks are not reentrant: claims of the same session also exclude each
+    /// other.
+    LockAcquire {
+        /// The lock's name, 1 to [`KEY_BYTES_MAX`] bytes.
+        name: B,
+        /// Additional locks to acquire atomically, encoded by [`encode_lock_names`].
+        others: B,
+        /// The mode and the lock delay.
+        terms: LockTerms,
+        /// Whether to wait if the lock is not available.
+        wait: Wait,
+    },
+    /// Releases a lock that the sender's session holds.
+    LockRelease {
+        /// The lock's name, 1 to [`KEY_BYTES_MAX`] bytes.
+        name: B,
+        /// The fencing token of the grant to release.
+        token: u64,
+    },
+    /// Forcibly releases a grant, regardless of which session holds it.
+    LockRevoke {
+        /// The lock's name, 1 to [`KEY_BYTES_MAX`] bytes.
+        name: B,
+        /// The fencing token of the grant to revoke.
+        token: u64,
+    },
+    /// Withdraws a queued acquire. Only the leader sends it.
+    LockCancel {
+        /// The lock's name, 1 to [`KEY_BYTES_MAX`] bytes.
+        name: B,
+        /// The session of the queued acquire.
+        session: u64,
+        /// The sequence number of the queued acquire.
+        sequence: u64,
+    },
+}
+
+/// An [`Expect`] that borrows its value.
+pub type ExpectRef<'a> = Expect<&'a [u8]>;
+
+/// A [`Command`] that borrows its bytes, so that an entry decodes without copying.
+pub type CommandRef<'a> = Command<&'a [u8]>;
+
+/// A command violates a limit. This is a client error, and the command was not executed.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum CommandError {
+    /// A key or name is empty.
+    #[error("the {what} is empty; it must have at least one byte")]
+    Empty {
+        /// The name of the empty field.
+        what: &'static str,
+    },
+    /// A field exceeds its length limit.
+    #[error("the {what} has {bytes} bytes, more than the limit of {max}")]
+    TooLong {
+        /// The name of the field.
+        what: &'static str,
+        /// The length of the field, in bytes.
+        bytes: usize,
+        /// The maximum length, in bytes.
+        max: usize,
+    },
+    /// A number exceeds its limit.
+    #[error("the number {number} is above the limit of {max}")]
+    TooHigh {
+        /// The rejected number.
+        number: u64,
+        /// The maximum allowed.
+        max: u64,
+    },
+    /// The lock names of an acquire are unsorted, duplicated or too many, or its mode or lock delay
+    /// is out of range.
+    #[error(
+        "the lock names of an acquire request are not sorted and unique, or the request exceeds a \
+         limit"
+    )]
+    LockTerms,
+    /// A lock command has no session.
+    #[error("locks require a session; open one and send the command in it")]
+    SessionRequired,
+}
+
+impl Command {
+    /// Creates an acquire of one exclusive lock without a lock delay.
+    pub fn acquire(name: Bytes, wait: Wait) -> Command {
+        Command::LockAcquire { name, others: Bytes::new(), terms: LockTerms::PLAIN, wait }
+    }
+
+    /// Borrows the command.
+    pub fn to_ref(&self) -> CommandRef<'_> {
+        match self {
+            Command::Put { key, value } => CommandRef::Put { key, value },
+            Command::Delete { key } => CommandRef::Delete { key },
+            Command::DeleteRange { start, end } => {
+                CommandRef::DeleteRange { start, end: end.as_deref() }
+            }
+            Command::CompareAndSet { key, expect, value } => {
+                let expect = match expect {
+                    Expect::Absent => ExpectRef::Absent,
+                    Expect::Value(bytes) => ExpectRef::Value(bytes),
+                    Expect::Revision(revision) => ExpectRef::Revision(*revision),
+                };
+                CommandRef::CompareAndSet { key, expect, value: value.as_deref() }
+            }
+            Command::Transaction { operations } => CommandRef::Transaction { operations },
+            Command::Compact { revision, by_leader } => {
+                CommandRef::Compact { revision: *revision, by_leader: *by_leader }
+            }
+            Command::JumpAhead { number } => CommandRef::JumpAhead { number: *number },
+            Command::KeepPlace { reader, revision } => {
+                CommandRef::KeepPlace { reader, revision: *revision }
+            }
+            Command::Expire => CommandRef::Expire,
+            Command::SessionOpen { ttl_ms, nonce, label } => {
+                CommandRef::SessionOpen { ttl_ms: *ttl_ms, nonce: *nonce, label }
+            }
+            Command::SessionClose { session } => CommandRef::SessionClose { session: *session },
+            Command::SessionExpire { session, generation } => {
+                CommandRef::SessionExpire { session: *session, generation: *generation }
+            }
+            Command::LockAcquire { name, others, terms, wait } => {
+                CommandRef::LockAcquire { name, others, terms: *terms, wait: *wait }
+            }
+            Command::LockRevoke { name, token } => CommandRef::LockRevoke { name, token: *token },
+            Command::LockRelease { name, token } => CommandRef::LockRelease { name, token: *token },
+            Command::LockCancel { name, session, sequence } => {
+                CommandRef::LockCancel { name, session: *session, sequence: *sequence }
+            }
+        }
+    }
+
+    /// Checks the command's limits. Call this on every client command before encoding it, because
+    /// one invalid command makes its whole entry invalid.
+    pub fn check(&self, origin: Origin) -> Result<(), CommandError> {
+        self.to_ref().check(origin)
+    }
+}
+
+impl<'a> CommandRef<'a> {
+    /// For a single-key write, returns the key and the new value, which is `None` for a delete.
+    pub fn change(&self) -> Option<(&'a [u8], Option<&'a [u8]>)> {
+        match *self {
+            CommandRef::Put { key, value } => Some((key, Some(value))),
+            CommandRef::Delete { key } => Some((key, None)),
+            CommandRef::CompareAndSet { key, value, .. } => Some((key, value)),
+            CommandRef::DeleteRange { .. }
+            | CommandRef::Transaction { .. }
+            | CommandRef::Compact { .. }
+            | CommandRef::JumpAhead { .. }
+            | CommandRef::KeepPlace { .. }
+            | CommandRef::Expire
+            | CommandRef::SessionOpen { .. }
+            | CommandRef::SessionClose { .. }
+            | CommandRef::SessionExpire { .. }
+            | CommandRef::LockAcquire { .. }
+            | CommandRef::LockRelease { .. }
+            | CommandRef::LockRevoke { .. }
+            | CommandRef::LockCancel { .. } => None,
+        }
+    }
+
+    /// Returns the lowest feature level at which the log may contain this command.
+    pub fn level(&self) -> u16 {
+        match self {
+            CommandRef::LockAcquire { others, terms, .. }
+                if !others.is_empty() || *terms != LockTerms::PLAIN =>
+            {
+                HISTORY_LEVEL
+            }
+            CommandRef::Put { .. }
+            | CommandRef::Delete { .. }
+            | CommandRef::DeleteRange { .. }
+            | CommandRef::CompareAndSet { .. }
+            | CommandRef::SessionOpen { .. }
+            | CommandRef::SessionClose { .. }
+            | CommandRef::SessionExpire { .. }
+            | CommandRef::LockAcquire { .. }
+            | CommandRef::LockRelease { .. }
+            | CommandRef::LockCancel { .. } => FIRST_LEVEL,
+            CommandRef::Transaction { .. }
+            | CommandRef::Compact { .. }
+            | CommandRef::JumpAhead { .. }
+            | CommandRef::KeepPlace { .. }
+            | CommandRef::Expire
+            | CommandRef::LockRevoke { .. } => HISTORY_LEVEL,
+        }
+    }
+
+    /// See [`Command::check`].
+    pub fn check(&self, origin: Origin) -> Result<(), CommandError> {
+        match *self {
+            CommandRef::Put { key, value } => {
+                check_name("key", key)?;
+                at_most("value", value, VALUE_BYTES_MAX)
+            }
+            CommandRef::Delete { key } => check_name("key", key),
+            CommandRef::DeleteRange { start, end } => {
+                at_most("start of the range", start, KEY_BYTES_MAX)?;
+                at_most("end of the range", end.unwrap_or_default(), KEY_BYTES_MAX)
+            }
+            CommandRef::CompareAndSet { key, expect, value } => {
+                check_name("key", key)?;
+                if let ExpectRef::Value(expected) = expect {
+                    at_most("expected value", expected, VALUE_BYTES_MAX)?;
+                }
+                at_most("value", value.unwrap_or_default(), VALUE_BYTES_MAX)
+            }
+            CommandRef::JumpAhead { number } if number > NUMBER_MAX => {
+                Err(CommandError::TooHigh { number, max: NUMBER_MAX })
+            }
+            CommandRef::KeepPlace { reader, .. } => {
+                check_name("reader name", reader)?;
+                at_most("reader name", reader, READER_BYTES_MAX)
+            }
+            CommandRef::SessionOpen { label, .. } => at_most("label", label, KEY_BYTES_MAX),
+            // The entry decoder validates the individual operations.
+            CommandRef::Transaction { operations } => {
+                at_most("transaction", operations, VALUE_BYTES_MAX)
+            }
+            CommandRef::Compact { .. }
+            | CommandRef::JumpAhead { .. }
+            | CommandRef::Expire
+            | CommandRef::SessionClose { .. }
+            | CommandRef::SessionExpire { .. } => Ok(()),
+            CommandRef::LockAcquire { .. } | CommandRef::LockRelease { .. }
+                if origin.session == 0 =>
+            {
+                Err(CommandError::SessionRequired)
+            }
+            CommandRef::LockAcquire { name, others, terms, .. } => {
+                check_name("lock name", name)?;
+                let is_sound = LockNames { first: name, others }.is_sound() && terms.is_valid();
+                if is_sound { Ok(()) } else { Err(CommandError::LockTerms) }
+            }
+            CommandRef::LockRelease { name, .. }
+            | CommandRef::LockRevoke { name, .. }
+            | CommandRef::LockCancel { name, .. } => check_name("lock name", name),
+        }
+    }
+}
+
+fn check_name(what: &'static str, name: &[u8]) -> Result<(), CommandError> {
+    if name.is_empty() {
+        return Err(CommandError::Empty { what });
+    }
+    at_most(what, name, KEY_BYTES_MAX)
+}
+
+fn at_most(what: &'static str, part: &[u8], max: usize) -> Result<(), CommandError> {
+    if part.len() > max {
+        return Err(CommandError::TooLong { what, bytes: part.len(), max });
+    }
+    Ok(())
+}

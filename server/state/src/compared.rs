@@ -1,0 +1,98 @@
+//! Evaluates value comparisons, and determines which values must be loaded from the log before an
+//! entry is applied.
+//!
+//! The state before the entry determines that set. A value that an earlier command of the entry
+//! writes is in the entry itself, and a transaction that compares the values of a range is always
+//! the first command.
+
+use engine::Wanted;
+use protocol::{
+    Condition, Relation, TRANSACTION_RANGE_VALUES_BYTES_MAX, TRANSACTION_RANGE_VALUES_MAX,
+};
+
+use crate::Source;
+use crate::entry::{Decoded, EntryReader};
+use crate::item::Item;
+use crate::keys::Keys;
+use crate::operation::ConditionRef;
+use crate::value::ValueRef;
+
+/// Whether to include the values that range comparisons need. A few bytes of a command can refer to
+/// a thousand such values.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Ranges {
+    With,
+    Without,
+}
+
+/// Returns the values that must be loaded before the entry is applied.
+pub(crate) fn wanted(keys: &Keys, payload: &[u8], ranges: Ranges) -> Vec<Wanted> {
+    let mut wanted = Vec::new();
+    for command in EntryReader::comparing(payload) {
+        // A transaction that exceeds the range limits is aborted, so it needs no values.
+        if ranges == Ranges::Without || count_in_ranges(keys, command.conditions()).is_some() {
+            add_wanted(keys, &command, ranges, &mut wanted);
+        }
+    }
+    wanted
+}
+
+fn add_wanted(keys: &Keys, command: &Decoded<'_>, ranges: Ranges, wanted: &mut Vec<Wanted>) {
+    for condition in command.conditions() {
+        let mut add = |key, item: &Item, relation, other| {
+            let is_needed = needs_bytes(item, (relation, other));
+            wanted.extend(is_needed.then(|| item.to_ref().wanted(key)).flatten());
+        };
+        match condition {
+            Condition::Value { key, relation, value } => {
+                keys.item(key).into_iter().for_each(|item| add(key, item, relation, value));
+            }
+            Condition::Values { start, end, relation, value } if ranges == Ranges::With => {
+                keys.range(start, end).for_each(|(key, item)| add(key, item, relation, value));
+            }
+            Condition::Values { .. } | Condition::Number { .. } | Condition::Holds { .. } => {}
+        }
+    }
+}
+
+/// Counts the keys in the ranges whose values `conditions` compare. Returns `None` if they exceed
+/// the count or byte limit. The result does not depend on where values are stored.
+pub(crate) fn count_in_ranges<'a>(
+    keys: &Keys,
+    conditions: impl Iterator<Item = ConditionRef<'a>>,
+) -> Option<usize> {
+    let ranges = conditions.filter_map(|condition| {
+        let Condition::Values { start, end, .. } = condition else { return None };
+        Some(keys.range(start, end))
+    });
+    let mut bytes = 0;
+    ranges.flatten().try_fold(0, |count, (_, item)| {
+        bytes += item.value.bytes() as usize;
+        let fits =
+            count < TRANSACTION_RANGE_VALUES_MAX && bytes <= TRANSACTION_RANGE_VALUES_BYTES_MAX;
+        fits.then_some(count + 1)
+    })
+}
+
+/// Returns whether `relation` holds between the item's value and `other`.
+pub(crate) fn compares(
+    key: &[u8],
+    item: &Item,
+    (relation, other): (Relation, &[u8]),
+    source: &Source<'_>,
+) -> bool {
+    if !needs_bytes(item, (relation, other)) {
+        return relation == Relation::NotEqual;
+    }
+    let value = match item.value.to_ref() {
+        ValueRef::Inline(value) => value,
+        ValueRef::At(location) => source.value_at(key, location, item.value.bytes()),
+    };
+    relation.holds(value, other)
+}
+
+/// Returns whether the comparison needs the value's bytes. Length and checksum decide most equality
+/// tests.
+fn needs_bytes(item: &Item, (relation, other): (Relation, &[u8])) -> bool {
+    relation.is_order() || item.resembles(other)
+}

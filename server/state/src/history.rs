@@ -1,0 +1,436 @@
+//! MVCC history: enough to read every key at any revision since the floor, the oldest readable
+//! revision.
+//!
+//! A read walks backwards from the key's current version, change by change, until it reaches the
+//! requested revision. A compaction command raises the floor. Compacted changes are freed later, in
+//! steps; reads cannot observe that, because they are checked against the floor first.
+//!
+//! Invariants:
+//! - `kept_from` is the floor or the revision after it. All changes from that revision on are
+//!   retained, so a watch may start there. `first_kept` is the number of the first such change,
+//!   which may not exist yet.
+//! - `gone` has a tombstone for every absent key that was deleted since `kept_from`, and possibly
+//!   some older ones.
+//! - `superseded` totals the values that a change in the list has overwritten or deleted.
+
+use std::collections::VecDeque;
+
+use engine::tree::{Range, Tree};
+use protocol::ChangePosition;
+
+use crate::changes::{Change, Changes};
+use crate::item::{Item, hash_key};
+use crate::key::Key;
+use crate::keys::SlotBytes;
+use crate::mutant::{self, Mutant};
+use crate::snapshot::records;
+
+#[derive(Clone)]
+pub(crate) struct History {
+    floor: u64,
+    kept_from: u64,
+    first_kept: u64,
+    changes: Changes,
+    gone: Gone,
+    stamps: Stamps,
+    superseded: Superseded,
+    /// An upper bound on the size of the changes in a checkpoint.
+    encoded_bytes: u64,
+}
+
+/// Tombstones of deleted keys.
+pub(crate) type Gone = Tree<Item>;
+
+/// The resolution of revision times: consecutive revisions of one user within this interval share a
+/// record.
+const TIME_STEP_MS: u64 = 100;
+
+/// The time of a revision and the user who caused it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Stamp {
+    /// The cluster time, in milliseconds.
+    pub ms: u64,
+    /// The user ID, or 0 for unauthenticated commands and for the cluster's own actions.
+    pub user: u64,
+}
+
+/// The extent of the retained history.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Retained {
+    /// The oldest revision that can be read.
+    pub revision: u64,
+    /// The cluster time of the oldest retained change in milliseconds, or `None` if no change is
+    /// recorded.
+    pub ms: Option<u64>,
+    /// The number of retained changes.
+    pub changes: u64,
+}
+
+/// The retention limits of the history.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Keep {
+    /// Changes before this cluster time, in milliseconds, may be compacted.
+    pub since_ms: u64,
+    /// The maximum number of retained changes.
+    pub changes: u64,
+    /// The maximum size of the values that only old revisions reference, in bytes.
+    pub value_bytes: u64,
+}
+
+/// The time and user of the retained revisions, run-length encoded.
+pub(crate) type Stamps = VecDeque<Stamped>;
+
+/// A run of revisions with the same time and user. It starts at `revision` and ends where the next
+/// run starts.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Stamped {
+    pub(crate) revision: u64,
+    pub(crate) stamp: Stamp,
+}
+
+/// Size totals of the values in the log that only old revisions reference.
+#[derive(Clone, Default)]
+struct Superseded {
+    /// The bytes that superseded values occupy in each log slot.
+    slots: SlotBytes,
+    /// The sum over `slots`.
+    slot_bytes: u64,
+    /// The bytes that superseded values add when a checkpoint is expanded into a snapshot.
+    located_bytes: u64,
+}
+
+impl Superseded {
+    fn add(&mut self, key: &[u8], item: &Item) {
+        if let Some(location) = item.location() {
+            let bytes = item.footprint(key);
+            self.slots.add(location, bytes);
+            self.slot_bytes += bytes;
+            self.located_bytes += records::located_bytes(item.value.bytes());
+        }
+    }
+
+    fn subtract(&mut self, key: &[u8], item: &Item) {
+        if let Some(location) = item.location() {
+            let bytes = item.footprint(key);
+            self.slots.subtract(location, bytes);
+            self.slot_bytes -= bytes;
+            self.located_bytes -= records::located_bytes(item.value.bytes());
+        }
+    }
+}
+
+impl History {
+    /// Creates an empty history whose oldest readable revision is `floor`.
+    pub(crate) fn new(floor: u64, kept_from: u64) -> History {
+        History {
+            floor,
+            kept_from,
+            first_kept: 0,
+            changes: Changes::default(),
+            gone: Gone::new(),
+            stamps: Stamps::new(),
+            superseded: Superseded::default(),
+            encoded_bytes: 0,
+        }
+    }
+
+    /// Returns the oldest revision that can be read.
+    pub(crate) fn floor(&self) -> u64 {
+        self.floor
+    }
+
+    /// Returns the first revision whose changes are all retained.
+    pub(crate) fn kept_from(&self) -> u64 {
+        self.kept_from
+    }
+
+    /// Returns the number of changes, including compacted ones that are not yet trimmed.
+    pub(crate) fn len(&self) -> u64 {
+        self.changes.end() - self.changes.first()
+    }
+
+    pub(crate) fn changes(&self) -> &Changes {
+        &self.changes
+    }
+
+    /// Computes a hash of all readable changes.
+    pub(crate) fn hash(&self) -> u128 {
+        let changes = self.changes.from(self.first_kept);
+        let hash = |change: &Change| change.after.hash(hash_key(change.key.as_slice()));
+        changes.map(hash).fold(0, u128::wrapping_add)
+    }
+
+    pub(crate) fn change_mut(&mut self, number: u64) -> Option<&mut Change> {
+        self.changes.get_mut(number)
+    }
+
+    pub(crate) fn stamps(&self) -> &Stamps {
+        &self.stamps
+    }
+
+    /// Returns the time and user of a revision, if they are still retained.
+    pub(crate) fn stamp_of(&self, revision: u64) -> Option<Stamp> {
+        let later = self.stamps.partition_point(|stamped| stamped.revision <= revision);
+        later.checked_sub(1).map(|last| self.stamps[last].stamp)
+    }
+
+    /// Returns the bytes that superseded values occupy in each log slot.
+    pub(crate) fn slots(&self) -> &SlotBytes {
+        &self.superseded.slots
+    }
+
+    pub(crate) fn encoded_bytes_max(&self) -> u64 {
+        self.encoded_bytes
+    }
+
+    /// Returns the bytes that superseded values add when a checkpoint is expanded into a snapshot.
+    pub(crate) fn located_bytes(&self) -> u64 {
+        self.superseded.located_bytes
+    }
+
+    pub(crate) fn into_parts(self) -> (Changes, Gone) {
+        (self.changes, self.gone)
+    }
+
+    pub(crate) fn retained(&self) -> Retained {
+        let first = self.stamps.front().map(|stamped| stamped.stamp.ms);
+        Retained { revision: self.floor, ms: first, changes: self.len() }
+    }
+
+    /// Returns the revision to compact to so that the history meets the retention limits, or `None`
+    /// if it already does. `next` is the current revision plus one.
+    pub(crate) fn compactable(&self, keep: &Keep, next: u64) -> Option<u64> {
+        // The state at `since_ms` must stay readable; it is the revision before the first later
+        // one.
+        let later = self.stamps.partition_point(|stamped| stamped.stamp.ms < keep.since_ms);
+        let by_age = self.stamps.get(later).map_or(next, |stamped| stamped.revision - 1);
+        let by_count = match self.len().saturating_sub(keep.changes) {
+            0 => 0,
+            many => self.changes.get(self.changes.first() + many).map_or(next, Change::revision),
+        };
+        // Compact half of the revisions at a time. Wait for trimming first, because untrimmed
+        // values still count.
+        let has_too_much = self.superseded.slot_bytes > keep.value_bytes && self.untrimmed() == 0;
+        let by_bytes = if has_too_much { self.kept_from.midpoint(next + 1) } else { 0 };
+        let kept_from = by_age.max(by_count).max(by_bytes);
+        (kept_from > self.kept_from).then_some(kept_from)
+    }
+
+    /// Appends a change.
+    pub(crate) fn add(&mut self, key: &[u8], before: Option<Item>, after: Item) {
+        let key = Key::new(key);
+        let before = match before {
+            Some(item) => {
+                self.superseded.add(key.as_slice(), &item);
+                item
+            }
+            None => self.take_gone(&key),
+        };
+        if after.is_absent() {
+            self.gone.insert(key.as_slice(), after.clone());
+        }
+        let change = Change { key, before, after };
+        self.encoded_bytes += records::change_bytes_max(&change);
+        self.changes.push(change);
+    }
+
+    /// Removes the last change and its effects on the history. Returns the key and its previous
+    /// item.
+    pub(crate) fn undo(&mut self) -> (Key, Option<Item>) {
+        let change = self.changes.pop();
+        self.encoded_bytes -= records::change_bytes_max(&change);
+        let Change { key, before, after } = change;
+        if after.is_absent() {
+            self.gone.remove(key.as_slice());
+        }
+        if !before.is_absent() {
+            self.superseded.subtract(key.as_slice(), &before);
+            return (key, Some(before));
+        }
+        if before.mod_revision > 0 {
+            self.gone.insert(key.as_slice(), before);
+        }
+        (key, None)
+    }
+
+    /// Removes and returns the tombstone of a key that is being created. If the delete is
+    /// compacted, the key counts as never having existed.
+    fn take_gone(&mut self, key: &Key) -> Item {
+        let gone = if self.gone.is_empty() { None } else { self.gone.remove(key.as_slice()) };
+        gone.filter(|gone| gone.mod_revision >= self.kept_from)
+            .unwrap_or_else(|| Item::absent(0, 0))
+    }
+
+    /// Records the time and user of a revision, unless the current run already covers them.
+    pub(crate) fn note(&mut self, stamped: Stamped) {
+        // The first retained revision always starts a run, so the result does not depend on how far
+        // trimming has progressed.
+        let is_first = stamped.revision <= self.kept_from;
+        let Stamp { ms, user } = stamped.stamp;
+        let is_other = |Stamped { stamp: last, .. }: &Stamped| {
+            last.user != user || ms.saturating_sub(last.ms) >= TIME_STEP_MS
+        };
+        if is_first || self.stamps.back().is_none_or(is_other) {
+            self.stamps.push_back(stamped);
+        }
+    }
+
+    /// Makes the revisions below `revision` unreadable and their changes eligible for trimming. The
+    /// revision `newest` always stays readable. Returns the new floor.
+    pub(crate) fn compact(&mut self, revision: u64, newest: u64) -> u64 {
+        self.kept_from = self.kept_from.max(revision);
+        self.first_kept = self.changes.first_of(self.kept_from);
+        self.floor = self.floor.max(revision.min(newest));
+        self.floor
+    }
+
+    /// Returns the number of compacted changes that are not yet freed.
+    pub(crate) fn untrimmed(&self) -> u64 {
+        self.first_kept - self.changes.first()
+    }
+
+    /// Frees up to `changes_max` compacted changes.
+    pub(crate) fn trim(&mut self, changes_max: u64) {
+        for _ in 0..changes_max.min(self.untrimmed()) {
+            let first =
+                self.changes.get(self.changes.first()).expect("an untrimmed change is in the list");
+            if !first.before.is_absent() {
+                self.superseded.subtract(first.key.as_slice(), &first.before);
+            }
+            if first.after.is_absent()
+                && self
+                    .gone
+                    .get(first.key.as_slice())
+                    .is_some_and(|gone| gone.is_same_version(&first.after))
+            {
+                self.gone.remove(first.key.as_slice());
+            }
+            self.encoded_bytes -= records::change_bytes_max(first);
+            self.changes.drop_first();
+        }
+        while self.stamps.get(1).is_some_and(|second| second.revision <= self.kept_from) {
+            self.stamps.pop_front();
+        }
+    }
+
+    /// Updates the value location in the change that produced the key's current item.
+    pub(crate) fn relocated(&mut self, key: &[u8], item: &Item) {
+        if item.mod_revision < self.kept_from {
+            return;
+        }
+        let number = self.changes.find(key, item, self.changes.end());
+        let change = self.change_mut(number).expect("`find` returned an existing change");
+        change.after.value = item.value.clone();
+    }
+
+    /// Returns the item of a key at a readable position, given its current item `newest`, and the
+    /// number of versions and changes visited.
+    ///
+    /// The search runs from both ends: backwards over the key's versions, which is fast for a key
+    /// that rarely changes, and forwards over all changes to the key's next one, which is fast for
+    /// a key that changes often.
+    pub(crate) fn as_of<'a>(
+        &'a self,
+        key: &[u8],
+        newest: Option<&'a Item>,
+        at: ChangePosition,
+    ) -> (Option<&'a Item>, usize) {
+        let (version, looked_at) = self.version_at(key, newest, at);
+        (version.filter(|item| !item.is_absent()), looked_at)
+    }
+
+    /// Like [`History::as_of`], but returns the tombstone of a deleted key.
+    fn version_at<'a>(
+        &'a self,
+        key: &[u8],
+        newest: Option<&'a Item>,
+        at: ChangePosition,
+    ) -> (Option<&'a Item>, usize) {
+        let revision = at.revision + u64::from(mutant::is(Mutant::PastTooNew));
+        let end = self.changes.first_of(revision + 1) + at.changes;
+        // Within one revision, changes are ordered by their numbers.
+        let is_made = |item: &Item, before: u64| {
+            item.mod_revision <= revision
+                || at.changes > 0
+                    && item.mod_revision == revision + 1
+                    && self.changes.find(key, item, before) < end
+        };
+        let mut versions = self.all_versions(key, newest);
+        let newest = versions.next();
+        if newest.is_none_or(|newest| is_made(newest, versions.end)) {
+            return (newest, 1);
+        }
+        let later = self.changes.from(end);
+        for (looked_at, later) in (2..).zip(later) {
+            if later.key.as_slice() == key {
+                return (Some(&later.before), 2 * looked_at);
+            }
+            let earlier = versions.next();
+            if earlier.is_none_or(|earlier| is_made(earlier, versions.end)) {
+                return (earlier, 2 * looked_at);
+            }
+        }
+        unreachable!("a key that is newer than the position has a later change");
+    }
+
+    /// Iterates backwards over the versions of a key below the revision `before` (0: all versions).
+    /// Yields one item per change since the floor, and then the item at the floor.
+    pub(crate) fn versions<'a, 'k>(
+        &'a self,
+        key: &'k [u8],
+        newest: Option<&'a Item>,
+        before: u64,
+    ) -> Versions<'a, 'k> {
+        if before == 0 {
+            return self.all_versions(key, newest);
+        }
+        let first = if before > self.floor {
+            self.version_at(key, newest, (before - 1).into()).0
+        } else {
+            None
+        };
+        Versions { newest: first, ..self.all_versions(key, None) }
+    }
+
+    fn all_versions<'a, 'k>(&'a self, key: &'k [u8], newest: Option<&'a Item>) -> Versions<'a, 'k> {
+        let newest = newest.or_else(|| self.gone.get(key));
+        Versions { history: self, key, newest, last: None, end: self.changes.end() }
+    }
+
+    /// Iterates over the tombstones in a range: all absent keys that were deleted since the floor,
+    /// and possibly older ones.
+    pub(crate) fn gone<'a>(&'a self, start: &[u8], end: Option<&[u8]>) -> Range<'a, Item> {
+        self.gone.range(start, end)
+    }
+}
+
+/// The iterator that [`History::versions`] returns.
+pub(crate) struct Versions<'a, 'k> {
+    history: &'a History,
+    key: &'k [u8],
+    /// The first item to yield.
+    newest: Option<&'a Item>,
+    /// The most recently yielded item.
+    last: Option<&'a Item>,
+    /// The change that produced `last` is the key's latest change below this number.
+    end: u64,
+}
+
+impl<'a> Iterator for Versions<'a, '_> {
+    type Item = &'a Item;
+
+    fn next(&mut self) -> Option<&'a Item> {
+        let History { floor, kept_from, changes, .. } = self.history;
+        let item = match self.last {
+            None => self.newest.take()?,
+            Some(last) if last.mod_revision <= *floor => return None,
+            Some(last) => {
+                self.end = changes.find(self.key, last, self.end);
+                &changes.get(self.end)?.before
+            }
+        };
+        self.last = Some(item);
+        // If the delete is compacted, the key counts as never having existed.
+        Some(item).filter(|item| !item.is_absent() || item.mod_revision >= *kept_from)
+    }
+}

@@ -1,0 +1,216 @@
+//! An item: the value or value location of a key, with its revisions, version and expiry.
+//!
+//! Short values are stored inline in the index, and longer ones stay in the log. There, a command's
+//! value directly follows its key, and a location points to the first byte of the key. Locations
+//! are node-local and not part of the state hash.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use engine::{Location, Wanted, value_footprint};
+use protocol::Expiry;
+
+use crate::hash::{Domain, ItemHash};
+use crate::mutant::{self, Mutant};
+use crate::value::{Digest, Stored, ValueRef};
+
+/// The maximum length of a value that is stored inline in the index. Including overhead, such a
+/// value needs no more memory than a location.
+pub const INLINE_BYTES_MAX: usize = 64;
+
+/// The values that were loaded for an entry's comparisons, by location.
+pub type Loaded = BTreeMap<Location, Bytes>;
+
+/// A borrowed view of a key's value and metadata.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ItemRef<'a> {
+    /// The value, or its location in the log.
+    pub value: ValueRef<'a>,
+    /// The length of the value, in bytes.
+    pub value_bytes: u32,
+    /// The CRC-32 of the value, copied from the command that wrote it.
+    pub checksum: u32,
+    /// The revision at which the key was most recently created.
+    pub create_revision: u64,
+    /// The revision of the key's last modification.
+    pub mod_revision: u64,
+    /// The number of puts since the key was created, starting at 1.
+    pub version: u64,
+    /// The key's expiry: never, at a cluster time, or with a session.
+    pub end: Expiry,
+}
+
+impl ItemRef<'_> {
+    /// Parses the value as a decimal integer. A value that is not inline is too long to be one.
+    pub fn number(&self) -> Option<i64> {
+        let ValueRef::Inline(value) = self.value else { return None };
+        std::str::from_utf8(value).ok()?.parse().ok()
+    }
+
+    /// Returns the request that reads the value from the log, or `None` if the value is inline.
+    pub fn wanted(&self, key: &[u8]) -> Option<Wanted> {
+        let ValueRef::At(location) = self.value else { return None };
+        let key = Bytes::copy_from_slice(key);
+        Some(Wanted { location, key, value_bytes: self.value_bytes, checksum: self.checksum })
+    }
+}
+
+/// A key's version and sub-revision, packed into one word. The sub-revision is the position of the
+/// key's last change within its revision.
+///
+/// A revision may have more than 65,536 changes, so the sub-revision is stored modulo 65,536.
+/// Changes with the same sub-revision are distinguished by their keys.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Writes(pub(super) u64);
+
+const VERSION_BITS: u32 = 48;
+
+impl Writes {
+    pub(crate) fn new(version: u64, place: u64) -> Writes {
+        Writes(version | place << VERSION_BITS)
+    }
+
+    /// Returns the version, which is 0 for a tombstone.
+    pub(crate) fn version(self) -> u64 {
+        self.0 & ((1 << VERSION_BITS) - 1)
+    }
+
+    /// Returns the sub-revision modulo 65,536.
+    pub(crate) fn place(self) -> u64 {
+        self.0 >> VERSION_BITS
+    }
+}
+
+/// The value and metadata of a key. An item with version 0 is a tombstone, whose `mod_revision` is
+/// that of the delete.
+#[derive(Clone, Debug)]
+pub(crate) struct Item {
+    pub(crate) value: Stored,
+    pub(crate) create_revision: u64,
+    pub(crate) mod_revision: u64,
+    pub(crate) writes: Writes,
+    /// The expiry, encoded by [`Expiry::to_word`].
+    pub(crate) end: u64,
+}
+
+// The leaves of the index are sized for 48-byte items.
+const _: () = assert!(size_of::<Item>() == 48);
+
+/// A value that a command writes, with the log location of its key.
+#[derive(Clone, Copy)]
+pub(crate) struct NewValue<'a> {
+    pub(crate) bytes: &'a [u8],
+    pub(crate) checksum: u32,
+    pub(crate) place: Location,
+    /// The key's new expiry, or `None` to keep the current one.
+    pub(crate) end: Option<Expiry>,
+}
+
+impl Item {
+    /// Creates the tombstone for a delete at this revision and sub-revision. (0, 0) stands for a
+    /// key without a known delete.
+    pub(crate) fn absent(revision: u64, place: u64) -> Item {
+        Item {
+            value: Stored::Missing(Digest::default()),
+            create_revision: 0,
+            mod_revision: revision,
+            writes: Writes::new(0, place),
+            end: 0,
+        }
+    }
+
+    /// Creates the item for a put at this revision and sub-revision. `before` is the key's previous
+    /// item.
+    pub(crate) fn set(
+        before: Option<&Item>,
+        (revision, place): (u64, u64),
+        value: NewValue<'_>,
+    ) -> Item {
+        let digest = Digest::new(value.bytes.len(), value.checksum)
+            .expect("the command's value length was validated");
+        let found = match before.and_then(Item::location) {
+            _ if value.bytes.len() <= INLINE_BYTES_MAX => ValueRef::Inline(value.bytes),
+            Some(former) if mutant::is(Mutant::FormerPlaceKept) => ValueRef::At(former),
+            _ => ValueRef::At(value.place),
+        };
+        Item {
+            value: Stored::new(digest, found),
+            create_revision: before.map_or(revision, |item| item.create_revision),
+            mod_revision: revision,
+            writes: Writes::new(before.map_or(1, |item| item.writes.version() + 1), place),
+            end: value.end.map_or_else(|| before.map_or(0, |item| item.end), Expiry::to_word),
+        }
+    }
+
+    pub(crate) fn is_absent(&self) -> bool {
+        self.writes.version() == 0
+    }
+
+    pub(crate) fn to_ref(&self) -> ItemRef<'_> {
+        ItemRef {
+            value: self.value.to_ref(),
+            value_bytes: self.value.bytes(),
+            checksum: self.value.checksum(),
+            create_revision: self.create_revision,
+            mod_revision: self.mod_revision,
+            version: self.writes.version(),
+            end: Expiry::from_word(self.end),
+        }
+    }
+
+    /// Hashes the item. `key` is a hasher that has already absorbed the key.
+    pub(crate) fn hash(&self, key: ItemHash) -> u128 {
+        let value = u64::from(self.value.bytes()) | u64::from(self.value.checksum()) << 32;
+        key.words([value, self.create_revision, self.mod_revision, self.writes.0, self.end])
+            .finish()
+    }
+
+    /// Returns whether an inline value matches its length and checksum. The state hash covers only
+    /// the checksum, so it cannot detect a corrupt value.
+    pub(crate) fn is_sound(&self) -> bool {
+        match self.value.to_ref() {
+            ValueRef::Inline(bytes) => self.resembles(bytes),
+            ValueRef::At(_) => true,
+        }
+    }
+
+    /// Returns whether the same change produced both items.
+    pub(crate) fn is_same_version(&self, other: &Item) -> bool {
+        let version = |item: &Item| (item.mod_revision, item.writes, item.value.digest());
+        version(self) == version(other)
+    }
+
+    /// Returns whether this is a restored change whose value must be taken from the key's current
+    /// item.
+    pub(crate) fn lacks_value(&self) -> bool {
+        matches!(self.value, Stored::Missing(_)) && self.value.bytes() > 0
+    }
+
+    /// Returns the location of the value if it is stored in the log.
+    pub(crate) fn location(&self) -> Option<Location> {
+        match self.value.to_ref() {
+            ValueRef::Inline(_) => None,
+            ValueRef::At(location) => Some(location),
+        }
+    }
+
+    pub(crate) fn lies_at(&self, location: Location, checksum: u32) -> bool {
+        self.location() == Some(location) && self.value.checksum() == checksum
+    }
+
+    /// Returns the bytes that the key and value occupy in their log slot.
+    pub(crate) fn footprint(&self, key: &[u8]) -> u64 {
+        value_footprint(key.len(), self.value.bytes() as usize) as u64
+    }
+
+    /// Returns whether the value has the length and checksum of `expected`. If so, only comparing
+    /// the bytes can decide equality.
+    pub(crate) fn resembles(&self, expected: &[u8]) -> bool {
+        self.value.bytes() as usize == expected.len()
+            && self.value.checksum() == crc32fast::hash(expected)
+    }
+}
+
+pub(crate) fn hash_key(key: &[u8]) -> ItemHash {
+    ItemHash::new(Domain::Key).bytes(key)
+}

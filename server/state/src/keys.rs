@@ -1,0 +1,493 @@
+//! The index of current keys, with incrementally maintained totals.
+
+use std::mem;
+
+use engine::Location;
+use engine::tree::{self, Hint, Range, Tree};
+use protocol::Expiry;
+
+#[cfg(any(test, feature = "simulated"))]
+use crate::check::Flip;
+use crate::check::{Checked, Pass};
+use crate::hash::ItemHash;
+use crate::item::{Item, NewValue, hash_key};
+use crate::mortal::Mortal;
+use crate::remains::Remains;
+use crate::snapshot::records;
+use crate::value::ValueRef;
+
+/// Returns the exclusive end of the range of keys with this prefix, or `None` if the range is
+/// unbounded.
+pub fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
+    let last = prefix.iter().rposition(|&byte| byte != u8::MAX)?;
+    let mut end = prefix[..=last].to_vec();
+    end[last] += 1;
+    Some(end)
+}
+
+/// A set of keys that are deleted in one revision.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Doomed<'a> {
+    /// The keys in `start..end`; an end of `None` is unbounded.
+    Range(&'a [u8], Option<&'a [u8]>),
+    /// The keys whose expiry is in `first..=last`.
+    Mortal(Expiry, Expiry),
+}
+
+impl Doomed<'_> {
+    /// Selects the ephemeral keys of a session.
+    pub(crate) fn of_session(session: u64) -> Self {
+        Doomed::Mortal(Expiry::Session(session), Expiry::Session(session))
+    }
+
+    /// Selects the keys whose TTL has passed at `now_ms`.
+    pub(crate) fn due(now_ms: u64) -> Self {
+        Doomed::Mortal(Expiry::Time(0), Expiry::Time(now_ms))
+    }
+}
+
+/// Totals of the current keys. Invariant: every field is the sum over all items.
+#[derive(Clone, Default)]
+struct Totals {
+    /// The sum of the items' hashes.
+    hash: u128,
+    /// The size of the items in a checkpoint, in bytes.
+    encoded_bytes: u64,
+    /// The bytes that values in the log add when a checkpoint is expanded into a snapshot.
+    located_bytes: u64,
+    /// The bytes that current keys and values occupy in each log slot.
+    live: SlotBytes,
+}
+
+/// A byte count per log slot.
+#[derive(Clone, Default)]
+pub(crate) struct SlotBytes(Vec<u64>);
+
+impl SlotBytes {
+    pub(crate) fn of(&self, slot: u32) -> u64 {
+        self.0.get(slot as usize).copied().unwrap_or(0)
+    }
+
+    pub(crate) fn add(&mut self, location: Location, bytes: u64) {
+        let slot = location.slot() as usize;
+        if slot >= self.0.len() {
+            self.0.resize(slot + 1, 0);
+        }
+        self.0[slot] += bytes;
+    }
+
+    /// Requires: at least `bytes` were added to the location's slot.
+    pub(crate) fn subtract(&mut self, location: Location, bytes: u64) {
+        self.0[location.slot() as usize] -= bytes;
+    }
+
+    fn merge(&mut self, other: &SlotBytes) {
+        if other.0.len() > self.0.len() {
+            self.0.resize(other.0.len(), 0);
+        }
+        for (bytes, more) in self.0.iter_mut().zip(&other.0) {
+            *bytes += more;
+        }
+    }
+
+    /// Iterates over the slots with a nonzero count.
+    pub(crate) fn slots(&self) -> impl Iterator<Item = u32> {
+        (0..).zip(&self.0).filter(|(_, bytes)| **bytes > 0).map(|(slot, _)| slot)
+    }
+}
+
+impl Totals {
+    fn add(&mut self, key: &[u8], hash: ItemHash, item: &Item) {
+        self.hash = self.hash.wrapping_add(item.hash(hash));
+        self.encoded_bytes += records::item_bytes(key.len(), item);
+        if let Some(location) = item.location() {
+            self.located_bytes += records::located_bytes(item.value.bytes());
+            self.live.add(location, item.footprint(key));
+        }
+    }
+
+    fn subtract(&mut self, key: &[u8], hash: ItemHash, item: &Item) {
+        self.hash = self.hash.wrapping_sub(item.hash(hash));
+        self.encoded_bytes -= records::item_bytes(key.len(), item);
+        if let Some(location) = item.location() {
+            self.located_bytes -= records::located_bytes(item.value.bytes());
+            self.live.subtract(location, item.footprint(key));
+        }
+    }
+
+    /// Accounts for replacing a key's item. Returns the difference in the hash sum.
+    #[inline]
+    fn replace(&mut self, key: &[u8], before: Option<&Item>, after: Option<&Item>) -> u128 {
+        let (hash, sum) = (hash_key(key), self.hash);
+        if let Some(before) = before {
+            self.subtract(key, hash, before);
+        }
+        if let Some(after) = after {
+            self.add(key, hash, after);
+        }
+        self.hash.wrapping_sub(sum)
+    }
+
+    fn merge(&mut self, other: &Totals) {
+        self.hash = self.hash.wrapping_add(other.hash);
+        self.encoded_bytes += other.encoded_bytes;
+        self.located_bytes += other.located_bytes;
+        self.live.merge(&other.live);
+    }
+}
+
+/// The current keys, with their totals, verification pass and expiry index.
+#[derive(Clone)]
+pub(crate) struct Keys {
+    tree: Tree<Item>,
+    totals: Totals,
+    pass: Pass,
+    mortal: Mortal,
+}
+
+impl Keys {
+    pub(crate) fn new() -> Keys {
+        KeysBuilder::new(0).finish().0
+    }
+
+    pub(crate) fn len(&self) -> u64 {
+        self.tree.len()
+    }
+
+    pub(crate) fn sum(&self) -> u128 {
+        self.totals.hash
+    }
+
+    pub(crate) fn recompute_sum(&self) -> u128 {
+        let hash = |(key, item): (&[u8], &Item)| item.hash(hash_key(key));
+        self.tree.iter().map(hash).fold(0, u128::wrapping_add)
+    }
+
+    /// Continues the verification pass over the keys; see [`super::check`].
+    pub(crate) fn check(&mut self, keys_max: usize) -> Checked {
+        let weigh =
+            |key: &[u8], item: &Item| item.is_sound().then(|| (item.hash(hash_key(key)), 1));
+        let items = self.tree.range(self.pass.next(), None);
+        self.pass.advance((self.totals.hash, keys_max), items, weigh)
+    }
+
+    /// See [`super::State::flip`].
+    #[cfg(any(test, feature = "simulated"))]
+    pub(crate) fn flip(&mut self, flip: Flip, choice: usize) -> bool {
+        let is_value = flip == Flip::Value;
+        let has_value = |item: &Item| matches!(item.value.to_ref(), ValueRef::Inline(bytes) if !bytes.is_empty());
+        let items = self.tree.iter().filter(|(_, item)| !is_value || has_value(item));
+        let keys: Vec<Vec<u8>> = items.map(|(key, _)| key.to_vec()).collect();
+        let Some(key) = keys.get(choice % keys.len().max(1)) else { return false };
+        let item = self.tree.get_mut(key).expect("the lookup above found it");
+        match item.value.to_ref() {
+            ValueRef::Inline(bytes) if is_value => {
+                let mut flipped = bytes.to_vec();
+                flipped[0] ^= 1;
+                item.value.place(ValueRef::Inline(&flipped));
+            }
+            _ if flip == Flip::Revision => item.mod_revision ^= 1 << 62,
+            ValueRef::Inline(_) | ValueRef::At(_) => item.end ^= 1 << (choice % 64),
+        }
+        true
+    }
+
+    pub(crate) fn encoded_bytes(&self) -> u64 {
+        self.totals.encoded_bytes
+    }
+
+    pub(crate) fn located_bytes(&self) -> u64 {
+        self.totals.located_bytes
+    }
+
+    /// Returns the bytes that current values occupy in each log slot.
+    pub(crate) fn live(&self) -> &SlotBytes {
+        &self.totals.live
+    }
+
+    /// Returns whether the key's current value has this checksum and is stored at `location`.
+    pub(crate) fn lies_at(
+        &self,
+        (key, hint): (&[u8], Hint),
+        location: Location,
+        checksum: u32,
+    ) -> bool {
+        self.tree.get_hinted(key, hint).is_some_and(|item| item.lies_at(location, checksum))
+    }
+
+    /// Moves the key's value to `to` if it is still at `from`. Returns the item if it moved.
+    pub(crate) fn relocate(
+        &mut self,
+        key: &[u8],
+        from: Location,
+        to: Location,
+        checksum: u32,
+    ) -> Option<&Item> {
+        if !self.lies_at((key, Hint::NONE), from, checksum) {
+            return None;
+        }
+        let item = self.tree.get_mut(key).expect("the lookup above found it");
+        let bytes = item.footprint(key);
+        item.value.place(ValueRef::At(to));
+        self.totals.live.subtract(from, bytes);
+        self.totals.live.add(to, bytes);
+        Some(item)
+    }
+
+    /// Returns a copy-on-write clone of the index in constant time.
+    pub(crate) fn view(&self) -> Tree<Item> {
+        self.tree.clone()
+    }
+
+    pub(crate) fn warm(&self, keys: &[&[u8]]) -> Vec<Hint> {
+        self.tree.warm(keys)
+    }
+
+    pub(crate) fn mortal(&self) -> &Mortal {
+        &self.mortal
+    }
+
+    pub(crate) fn mortal_mut(&mut self) -> &mut Mortal {
+        &mut self.mortal
+    }
+
+    pub(crate) fn dismantle(self) -> Remains {
+        self.mortal.dismantle().with(self.tree)
+    }
+
+    pub(crate) fn item(&self, key: &[u8]) -> Option<&Item> {
+        self.tree.get(key)
+    }
+
+    pub(crate) fn item_hinted(&self, key: &[u8], hint: Hint) -> Option<&Item> {
+        self.tree.get_hinted(key, hint)
+    }
+
+    /// Returns the revision of the key's last modification, or 0 if the key does not exist.
+    pub(crate) fn mod_revision(&self, key: &[u8]) -> u64 {
+        self.tree.get(key).map_or(0, |item| item.mod_revision)
+    }
+
+    pub(crate) fn count(&self, start: &[u8], end: Option<&[u8]>) -> u64 {
+        self.tree.count(start, end)
+    }
+
+    pub(crate) fn range<'a>(&'a self, start: &[u8], end: Option<&[u8]>) -> Range<'a, Item> {
+        self.tree.range(start, end)
+    }
+
+    pub(crate) fn count_doomed(&self, doomed: Doomed<'_>) -> u64 {
+        match doomed {
+            Doomed::Range(start, end) => self.count(start, end),
+            Doomed::Mortal(first, last) => self.mortal.count(first, last),
+        }
+    }
+
+    /// Returns the first `keys_max` keys of a delete set, each with its expiry.
+    pub(crate) fn doomed(&self, doomed: Doomed<'_>, keys_max: u64) -> Vec<(Expiry, Box<[u8]>)> {
+        let keys_max = usize::try_from(keys_max).unwrap_or(usize::MAX);
+        match doomed {
+            Doomed::Range(start, end) => {
+                let keys = self.range(start, end).take(keys_max);
+                keys.map(|(key, item)| (Expiry::from_word(item.end), key.into())).collect()
+            }
+            Doomed::Mortal(first, last) => {
+                let keys = self.mortal.range(first, last).take(keys_max);
+                keys.map(|(end, key)| (end, key.into())).collect()
+            }
+        }
+    }
+
+    /// Sets a key at the revision and sub-revision `at`. Returns the previous and the new item.
+    pub(crate) fn put(
+        &mut self,
+        (key, hint): (&[u8], Hint),
+        at: (u64, u64),
+        value: NewValue<'_>,
+    ) -> (Option<Item>, Item) {
+        let item = self.tree.get_mut_hinted(key, hint);
+        let after = Item::set(item.as_deref(), at, value);
+        self.pass.changed(key, self.totals.replace(key, item.as_deref(), Some(&after)));
+        let end = item.as_ref().map_or(0, |item| item.end);
+        change_end(&mut self.mortal, key, end, after.end);
+        if let Some(item) = item {
+            return (Some(mem::replace(item, after.clone())), after);
+        }
+        self.tree.add(key, after.clone());
+        (None, after)
+    }
+
+    /// Reverts a key to its item before a change; `None` removes the key.
+    pub(crate) fn undo(&mut self, key: &[u8], before: Option<Item>) {
+        let Some(before) = before else {
+            self.remove(key).expect("the change being undone created the key");
+            return;
+        };
+        let item = self.tree.get_mut(key);
+        self.pass.changed(key, self.totals.replace(key, item.as_deref(), Some(&before)));
+        let end = item.as_ref().map_or(0, |item| item.end);
+        change_end(&mut self.mortal, key, end, before.end);
+        match item {
+            Some(item) => *item = before,
+            None => self.tree.add(key, before),
+        }
+    }
+
+    pub(crate) fn remove(&mut self, key: &[u8]) -> Option<Item> {
+        let item = self.tree.remove(key)?;
+        self.pass.changed(key, self.totals.replace(key, Some(&item), None));
+        change_end(&mut self.mortal, key, item.end, 0);
+        Some(item)
+    }
+}
+
+/// Updates the expiry index when a key's encoded expiry changes. 0 means that the key never expires
+/// or does not exist.
+#[inline]
+fn change_end(mortal: &mut Mortal, key: &[u8], before: u64, after: u64) {
+    if before == after {
+        return;
+    }
+    if before != 0 {
+        mortal.remove(before, key);
+    }
+    if after != 0 {
+        mortal.insert(after, key);
+    }
+}
+
+/// Builds [`Keys`] from items in ascending key order.
+pub(crate) struct KeysBuilder {
+    tree: tree::Builder<Item>,
+    totals: Totals,
+    mortal: Mortal,
+    count: u64,
+    /// `recent` counts the keys whose `mod_revision` is at least this revision.
+    recent_from: u64,
+    recent: u64,
+    last: Vec<u8>,
+}
+
+impl KeysBuilder {
+    /// Creates a builder that also counts the keys modified at or after `recent_from`.
+    pub(crate) fn new(recent_from: u64) -> KeysBuilder {
+        let (tree, totals, mortal) = Default::default();
+        KeysBuilder { tree, totals, mortal, count: 0, recent_from, recent: 0, last: Vec::new() }
+    }
+
+    /// Returns whether `key` sorts after all keys added so far.
+    fn takes(&self, key: &[u8]) -> bool {
+        self.count == 0 || *self.last < *key
+    }
+
+    /// Appends a key. Fails unless it sorts after all keys added so far.
+    pub(crate) fn push(&mut self, key: &[u8], item: Item) -> Result<(), NotAscending> {
+        if !self.takes(key) {
+            return Err(NotAscending);
+        }
+        self.totals.add(key, hash_key(key), &item);
+        change_end(&mut self.mortal, key, 0, item.end);
+        self.recent += u64::from(item.mod_revision >= self.recent_from);
+        self.tree.push(key, item);
+        self.last.clear();
+        self.last.extend_from_slice(key);
+        self.count += 1;
+        Ok(())
+    }
+
+    /// Appends a chunk of keys that another thread has built. Fails unless they sort after all keys
+    /// added so far.
+    pub(crate) fn push_stretch(&mut self, stretch: KeysStretch) -> Result<(), NotAscending> {
+        let KeysStretch { run, totals, mortal, first, last, count, recent, .. } = stretch;
+        if !self.takes(&first) {
+            return Err(NotAscending);
+        }
+        self.totals.merge(&totals);
+        for (key, end) in mortal {
+            self.mortal.insert(end, &key);
+        }
+        self.tree.push_run(run);
+        self.last = last;
+        self.count += count;
+        self.recent += recent;
+        Ok(())
+    }
+
+    /// Returns the keys, and how many of them were modified at or after `recent_from`.
+    pub(crate) fn finish(self) -> (Keys, u64) {
+        let KeysBuilder { tree, totals, mortal, recent, .. } = self;
+        (Keys { tree: tree.finish(), totals, pass: Pass::default(), mortal }, recent)
+    }
+}
+
+/// A key does not sort after its predecessor.
+#[derive(Debug)]
+pub(crate) struct NotAscending;
+
+/// A chunk of consecutive keys that can be built on any thread.
+pub(crate) struct KeysStretch {
+    run: tree::Run<Item>,
+    totals: Totals,
+    /// The chunk's expiring keys, each with its encoded expiry.
+    mortal: Vec<(Box<[u8]>, u64)>,
+    /// The position of the chunk's first key among all keys of the checkpoint.
+    pub(crate) first_key: u64,
+    pub(crate) count: u64,
+    /// `recent` counts the keys whose `mod_revision` is at least this revision.
+    recent_from: u64,
+    recent: u64,
+    first: Vec<u8>,
+    last: Vec<u8>,
+}
+
+impl KeysStretch {
+    pub(crate) fn new(first_key: u64, recent_from: u64) -> KeysStretch {
+        KeysStretch {
+            run: tree::Run::new(),
+            totals: Totals::default(),
+            mortal: Vec::new(),
+            first_key,
+            count: 0,
+            recent_from,
+            recent: 0,
+            first: Vec::new(),
+            last: Vec::new(),
+        }
+    }
+
+    /// Returns whether `key` sorts after all keys in the chunk.
+    pub(crate) fn takes(&self, key: &[u8]) -> bool {
+        self.count == 0 || *self.last < *key
+    }
+
+    /// Appends a key.
+    ///
+    /// Requires: `key` sorts after all keys in the chunk.
+    pub(crate) fn push(&mut self, key: &[u8], item: Item) {
+        if self.count == 0 {
+            self.first.extend_from_slice(key);
+        }
+        self.totals.add(key, hash_key(key), &item);
+        if item.end != 0 {
+            self.mortal.push((key.into(), item.end));
+        }
+        self.recent += u64::from(item.mod_revision >= self.recent_from);
+        self.run.push(key, item);
+        self.last.clear();
+        self.last.extend_from_slice(key);
+        self.count += 1;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn prefix_end_is_the_first_key_after_the_prefix() {
+        assert_eq!(prefix_end(b"ab"), Some(b"ac".to_vec()));
+        assert_eq!(prefix_end(b"a\xff\xff"), Some(b"b".to_vec()));
+        assert_eq!(prefix_end(b"\xff\xff"), None);
+        assert_eq!(prefix_end(b""), None);
+    }
+}

@@ -1,0 +1,654 @@
+//! Exclusive locks, shared locks and semaphores, with FIFO queues and a fencing token per grant.
+//!
+//! Each acquire creates a *claim*, identified by its session and sequence number. Locks are not
+//! reentrant: a session that acquires a lock that it already holds waits or fails like any other,
+//! so mutual exclusion also holds between the tasks of one client. A claim may cover several locks.
+//! It then waits in the queue of each and is granted all of them atomically. All queues are in
+//! acquire order, so the oldest waiter is first in all of its queues, and waiters cannot deadlock
+//! each other.
+//!
+//! A lock exists only while it is held, awaited or closed. A lock is *closed* during the lock delay
+//! that follows the expiry of a holder's session.
+//!
+//! Invariants:
+//! - The tickets in a queue ascend and are below `next_ticket`.
+//! - `claims` contains exactly the claims of all holders and waiters, each with its locks and its
+//!   status in them.
+//! - The tokens of a lock's holders ascend.
+//! - A claim that is first in all of its queues is blocked only by holders or by a lock delay.
+//! - `closed` contains exactly the closed locks.
+//! - `grants` is the greatest token ever granted.
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::slice;
+
+use engine::tree::Tree;
+use protocol::LockMode;
+use smallvec::SmallVec;
+
+use crate::check::{Checked, Sum};
+use crate::command::{LockNames, LockTerms, Wait};
+use crate::hash::{Domain, ItemHash};
+use crate::key::Key;
+use crate::mutant::{self, Mutant};
+use crate::outcome::Outcome;
+
+/// A summary of a held lock.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct LockView {
+    /// The session of the lock's first holder.
+    pub session: u64,
+    /// The sequence number of the first holder's acquire.
+    pub sequence: u64,
+    /// The fencing token of the first holder's grant.
+    pub token: u64,
+    /// The number of queued acquires.
+    pub waiters: usize,
+}
+
+/// Identifies one acquire request.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Claim {
+    /// The session that sent the acquire.
+    pub session: u64,
+    /// The sequence number of the acquire within its session.
+    pub sequence: u64,
+}
+
+/// The holders, waiters and lock delay of one lock.
+#[derive(Clone, Default, Debug)]
+pub struct Lock {
+    /// The holders, in the order of their grants.
+    pub holders: SmallVec<[Holder; 1]>,
+    /// Boxed and optional because most locks have no queue, and a million locks should take little
+    /// memory.
+    queue: Option<Box<Queue>>,
+}
+
+/// The waiters and the lock delay of a lock.
+#[derive(Clone, Default, Debug)]
+pub struct Queue {
+    /// The queued acquires, in FIFO order.
+    pub waiters: VecDeque<Waiter>,
+    /// The cluster time in milliseconds at which the lock delay of an expired holder ends, or 0 if
+    /// there is none. The lock is not granted before then.
+    pub closed_until_ms: u64,
+    pub(crate) next_ticket: u64,
+}
+
+static NO_QUEUE: Queue = Queue { waiters: VecDeque::new(), closed_until_ms: 0, next_ticket: 0 };
+
+/// A granted claim.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Holder {
+    /// The acquire that was granted.
+    pub claim: Claim,
+    /// The fencing token, shared by all locks of the claim.
+    pub token: u64,
+    /// The mode and lock delay of the acquire.
+    pub terms: LockTerms,
+    /// The cluster time of the grant in milliseconds, or 0 if unknown.
+    pub since_ms: u64,
+}
+
+/// A queued claim.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Waiter {
+    /// The acquire that is waiting.
+    pub claim: Claim,
+    pub(crate) ticket: u64,
+    /// The mode and lock delay of the acquire.
+    pub terms: LockTerms,
+    /// The cluster time at which the acquire was queued in milliseconds, or 0 if unknown.
+    pub since_ms: u64,
+}
+
+/// The grant of a previously queued claim.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Grant {
+    pub(crate) claim: Claim,
+    pub(crate) token: u64,
+}
+
+/// The effects of a session's end on locks, in the order of the session's acquires.
+pub(crate) struct Ended {
+    /// The session's queued claims, which were withdrawn.
+    pub(crate) withdrawn: Vec<Claim>,
+    /// The grants to waiters that the session's claims had blocked.
+    pub(crate) grants: Vec<Grant>,
+}
+
+/// The reason why a session ends.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum End {
+    /// The owner closed the session, so its locks are free immediately.
+    Closed,
+    /// The session expired. Its owner may still be running, so lock delays apply.
+    Died,
+}
+
+/// The status of a claim in one of its locks.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Standing {
+    /// The claim holds the lock with this fencing token.
+    Holds(u64),
+    /// The claim is queued with this ticket.
+    Waits(u64),
+}
+
+/// The locks of a claim with its status in each, ordered by lock name.
+#[derive(Clone)]
+enum Places {
+    /// Most claims cover one lock, and storing it inline keeps a million claims small.
+    One((Key, Standing)),
+    Many(Vec<(Key, Standing)>),
+}
+
+/// A list of lock names, usually of length one.
+type Names = SmallVec<[Key; 1]>;
+
+/// The lock table. Invariant: `sum` is the sum of the hashes of all locks, holders and waiters.
+#[derive(Clone)]
+pub(crate) struct Locks {
+    pub(crate) table: Tree<Lock>,
+    claims: BTreeMap<Claim, Places>,
+    /// The locks that are in their lock delay, ordered by the time at which it ends.
+    closed: BTreeSet<(u64, Key)>,
+    /// The total length of all queues.
+    pub(crate) waits: usize,
+    pub(crate) grants: u64,
+    sum: Sum,
+}
+
+impl Places {
+    fn as_slice(&self) -> &[(Key, Standing)] {
+        match self {
+            Places::One(place) => slice::from_ref(place),
+            Places::Many(places) => places,
+        }
+    }
+
+    fn push(&mut self, place: (Key, Standing)) {
+        match self {
+            Places::One(first) => *self = Places::Many(vec![first.clone(), place]),
+            Places::Many(places) => places.push(place),
+        }
+    }
+
+    fn names(&self) -> Names {
+        self.as_slice().iter().map(|(name, _)| name.clone()).collect()
+    }
+}
+
+impl FromIterator<(Key, Standing)> for Places {
+    fn from_iter<I: IntoIterator<Item = (Key, Standing)>>(places: I) -> Places {
+        let mut places = places.into_iter();
+        let first = places.next().expect("a claim has at least one lock");
+        match places.next() {
+            None => Places::One(first),
+            Some(second) => Places::Many([first, second].into_iter().chain(places).collect()),
+        }
+    }
+}
+
+impl Lock {
+    pub(crate) fn new(holders: SmallVec<[Holder; 1]>, queue: Queue) -> Lock {
+        let is_needed = queue.next_ticket > 0 || queue.closed_until_ms > 0;
+        Lock { holders, queue: is_needed.then(|| Box::new(queue)) }
+    }
+
+    /// Returns the lock's waiters and lock delay.
+    pub fn queue(&self) -> &Queue {
+        self.queue.as_deref().unwrap_or(&NO_QUEUE)
+    }
+
+    fn queue_mut(&mut self) -> &mut Queue {
+        self.queue.get_or_insert_default()
+    }
+
+    /// Returns whether `mode` is compatible with the semaphore limit of the existing holders and
+    /// waiters.
+    fn agrees_with(&self, mode: LockMode) -> bool {
+        let holder = self.holders.first().map(|holder| holder.terms.mode);
+        let present = holder.or_else(|| Some(self.queue().waiters.front()?.terms.mode));
+        present.is_none_or(|present| present.agrees_with(mode))
+    }
+
+    /// Returns whether a claim with `mode` can be granted in addition to the current holders.
+    ///
+    /// Requires: [`Lock::agrees_with`] accepts `mode`.
+    fn has_room(&self, mode: LockMode) -> bool {
+        let is_open = self.queue().closed_until_ms == 0 || mutant::is(Mutant::ClosedLockGranted);
+        let Some(first) = self.holders.first() else { return is_open };
+        is_open
+            && match mode {
+                LockMode::Exclusive => false,
+                LockMode::Shared => {
+                    first.terms.mode == mode || mutant::is(Mutant::SharedBesideExclusive)
+                }
+                LockMode::Limited(holders) => self.holders.len() < holders as usize,
+            }
+    }
+
+    fn holder(&self, token: u64) -> Option<&Holder> {
+        let at = self.holders.binary_search_by_key(&token, |holder| holder.token).ok()?;
+        self.holders.get(at)
+    }
+
+    /// Returns whether the lock has no holder, waiter or lock delay, so that it can be removed.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.holders.is_empty()
+            && self.queue().waiters.is_empty()
+            && self.queue().closed_until_ms == 0
+    }
+}
+
+impl Locks {
+    pub(crate) fn new() -> Locks {
+        let (claims, closed) = (BTreeMap::new(), BTreeSet::new());
+        Locks { table: Tree::new(), claims, closed, waits: 0, grants: 0, sum: Sum::default() }
+    }
+
+    pub(crate) fn sum(&self) -> u128 {
+        self.sum.total()
+    }
+
+    /// Continues the verification pass over the locks; see [`super::check`].
+    pub(crate) fn check(&mut self, items_max: usize) -> Checked {
+        self.sum.check(&self.table, items_max, |name, lock| {
+            (hash_whole(name, lock), 1 + lock.holders.len() + lock.queue().waiters.len())
+        })
+    }
+
+    /// See [`super::State::flip`].
+    #[cfg(any(test, feature = "simulated"))]
+    pub(crate) fn flip(&mut self, choice: usize) -> bool {
+        let names: Vec<Key> = self.table.iter().map(|(name, _)| Key::new(name)).collect();
+        let Some(name) = names.get(choice % names.len().max(1)) else { return false };
+        self.table.get_mut(name).expect("the lookup above found it").queue_mut().next_ticket ^=
+            1 << 40;
+        true
+    }
+
+    pub(crate) fn recompute_sum(&self) -> u128 {
+        let hash = |(name, lock): (&[u8], &Lock)| hash_whole(name, lock);
+        self.table.iter().map(hash).fold(0, u128::wrapping_add)
+    }
+
+    pub(crate) fn view(&self, name: &[u8]) -> Option<LockView> {
+        let lock = self.table.get(name)?;
+        let Holder { claim: Claim { session, sequence }, token, .. } = *lock.holders.first()?;
+        Some(LockView { session, sequence, token, waiters: lock.queue().waiters.len() })
+    }
+
+    pub(crate) fn is_held(&self, name: &[u8], token: u64) -> bool {
+        self.table.get(name).is_some_and(|lock| lock.holder(token).is_some())
+    }
+
+    pub(crate) fn waiters(&self) -> impl Iterator<Item = (Claim, &[u8])> {
+        self.table.iter().flat_map(|(name, lock)| {
+            lock.queue().waiters.iter().map(move |waiter| (waiter.claim, name))
+        })
+    }
+
+    /// Returns the number of queued claims, counting a multi-lock claim once.
+    pub(crate) fn waiting(&self) -> usize {
+        let mut claims = self.waiters().map(|(claim, _)| claim).collect::<Vec<_>>();
+        claims.sort_unstable();
+        claims.dedup();
+        claims.len()
+    }
+
+    /// Returns the cluster time at which the earliest lock delay ends.
+    pub(crate) fn first_opening(&self) -> Option<u64> {
+        self.closed.first().map(|(ms, _)| *ms)
+    }
+
+    pub(crate) fn acquire(
+        &mut self,
+        names: LockNames<'_>,
+        claim: Claim,
+        (terms, wait): (LockTerms, Wait),
+        now_ms: u64,
+    ) -> Outcome {
+        let mut is_free = true;
+        for name in names.iter() {
+            let Some(lock) = self.table.get(name) else { continue };
+            if !lock.agrees_with(terms.mode) {
+                return Outcome::LimitDiffers;
+            }
+            is_free &= lock.queue().waiters.is_empty() && lock.has_room(terms.mode);
+        }
+        if is_free {
+            self.grants += 1;
+            let holder = Holder { claim, token: self.grants, terms, since_ms: now_ms };
+            let places = names.iter().map(Key::new).map(|name| {
+                self.change(&name, |lock| add_holder(lock, &name, holder));
+                (name, Standing::Holds(holder.token))
+            });
+            let places = places.collect();
+            self.claims.insert(claim, places);
+            return Outcome::Granted { token: self.grants };
+        }
+        if wait == Wait::Try && mutant::is(Mutant::TriedLockGranted) {
+            return Outcome::Granted { token: self.grants };
+        }
+        if wait == Wait::Try {
+            return Outcome::NotAcquired;
+        }
+        let places = names.iter().map(Key::new).map(|name| {
+            let mut waiter = Waiter { claim, ticket: 0, terms, since_ms: now_ms };
+            self.change(&name, |lock| {
+                let queue = lock.queue_mut();
+                waiter.ticket = queue.next_ticket;
+                queue.next_ticket += 1;
+                queue.waiters.push_back(waiter);
+                hash_waiter(&name, waiter)
+            });
+            self.waits += 1;
+            (name, Standing::Waits(waiter.ticket))
+        });
+        let places = places.collect();
+        self.claims.insert(claim, places);
+        Outcome::Queued
+    }
+
+    /// Releases all locks that were granted with `token`. Returns the holder's session and the
+    /// resulting grants. Fails if `name` is not held with that token, or if `session` is given and
+    /// is not the holder.
+    pub(crate) fn release(
+        &mut self,
+        name: &[u8],
+        session: Option<u64>,
+        token: u64,
+        now_ms: u64,
+    ) -> Result<(u64, Vec<Grant>), NotHolder> {
+        let holder = self.table.get(name).and_then(|lock| lock.holder(token));
+        let claim = holder.ok_or(NotHolder)?.claim;
+        if session.is_some_and(|session| claim.session != session) {
+            return Err(NotHolder);
+        }
+        let left = self.end(claim, 0);
+        Ok((claim.session, self.pass_on(left, now_ms)))
+    }
+
+    /// Removes a claim from all of its queues and returns the resulting grants. Returns `None` if
+    /// the claim does not wait for the lock `name`.
+    pub(crate) fn withdraw(
+        &mut self,
+        name: &[u8],
+        claim: Claim,
+        now_ms: u64,
+    ) -> Option<Vec<Grant>> {
+        let places = self.claims.get(&claim)?.as_slice();
+        let waits = |(own, standing): &(Key, Standing)| {
+            own.as_slice() == name && matches!(standing, Standing::Waits(_))
+        };
+        places.iter().any(waits).then(|| self.withdraw_all([claim], now_ms))
+    }
+
+    /// Removes all `claims` from their queues, and only then grants the waiters that they blocked.
+    ///
+    /// Requires: all `claims` are queued.
+    pub(crate) fn withdraw_all(
+        &mut self,
+        claims: impl IntoIterator<Item = Claim>,
+        now_ms: u64,
+    ) -> Vec<Grant> {
+        let left = claims.into_iter().flat_map(|claim| self.end(claim, 0)).collect();
+        self.pass_on(left, now_ms)
+    }
+
+    /// Ends every claim of a session. Grants follow only after all claims are removed, so that no
+    /// lock passes to the ending session.
+    pub(crate) fn end_session(&mut self, session: u64, end: End, now_ms: u64) -> Ended {
+        let [first, last] = [0, u64::MAX].map(|sequence| Claim { session, sequence });
+        let own = self.claims.range(first..=last);
+        let waits = |places: &Places| matches!(places.as_slice(), [(_, Standing::Waits(_)), ..]);
+        let own = own.map(|(claim, places)| (*claim, waits(places))).collect::<Vec<_>>();
+        let died_ms = if end == End::Died { now_ms } else { 0 };
+        let (mut withdrawn, mut held, mut left) = (Vec::new(), Names::new(), Names::new());
+        for (claim, waits) in own {
+            if !waits {
+                held.extend(self.end(claim, died_ms));
+            } else if !mutant::is(Mutant::WaiterOutlivesSession) {
+                left.extend(self.end(claim, 0));
+                withdrawn.push(claim);
+            }
+        }
+        held.extend(left);
+        Ended { withdrawn, grants: self.pass_on(held, now_ms) }
+    }
+
+    /// Ends the lock delays that are due at `now_ms` and returns the resulting grants.
+    pub(crate) fn open(&mut self, now_ms: u64) -> Vec<Grant> {
+        let mut names = Names::new();
+        while self.first_opening().is_some_and(|ms| ms <= now_ms)
+            && let Some((_, name)) = self.closed.pop_first()
+        {
+            self.change(&name, |lock| {
+                lock.queue_mut().closed_until_ms = 0;
+                0
+            });
+            names.push(name);
+        }
+        self.pass_on(names, now_ms)
+    }
+
+    /// Adds a lock from a snapshot.
+    ///
+    /// Requires: no lock with this name exists.
+    pub(crate) fn restore(&mut self, name: &[u8], lock: Lock) {
+        self.sum.add(name, hash_whole(name, &lock));
+        self.waits += lock.queue().waiters.len();
+        let holders =
+            lock.holders.iter().map(|holder| (holder.claim, Standing::Holds(holder.token)));
+        let waiters = lock
+            .queue()
+            .waiters
+            .iter()
+            .map(|waiter| (waiter.claim, Standing::Waits(waiter.ticket)));
+        for (claim, standing) in holders.chain(waiters) {
+            let place = (Key::new(name), standing);
+            match self.claims.entry(claim) {
+                Entry::Vacant(entry) => drop(entry.insert(Places::One(place))),
+                Entry::Occupied(entry) => entry.into_mut().push(place),
+            }
+        }
+        if lock.queue().closed_until_ms > 0 {
+            self.closed.insert((lock.queue().closed_until_ms, Key::new(name)));
+        }
+        self.table.add(name, lock);
+    }
+
+    /// Returns the fencing token of a granted claim, 0 for a queued claim, or `None` for an unknown
+    /// claim. Consults only the claim's first lock.
+    pub(crate) fn token_of(&self, claim: Claim) -> Option<u64> {
+        let (_, standing) = self.claims.get(&claim)?.as_slice().first()?;
+        Some(if let Standing::Holds(token) = standing { *token } else { 0 })
+    }
+
+    /// Grants the locks in `names`, in that order, to as many waiters as possible.
+    fn pass_on(&mut self, mut names: Names, now_ms: u64) -> Vec<Grant> {
+        let (mut grants, mut at) = (Vec::new(), 0);
+        while let Some(name) = names.get(at).cloned() {
+            at += 1;
+            while let Some(claim) = self.next_of(&name) {
+                self.grants += u64::from(!mutant::is(Mutant::TokenRepeats));
+                let token = self.grants;
+                let own = self.claims.get(&claim).expect("every waiter has a claim").names();
+                own.iter().for_each(|own| self.promote(own, token, now_ms));
+                let places = own.iter().map(|own| (own.clone(), Standing::Holds(token)));
+                self.claims.insert(claim, places.collect());
+                // The grant may have unblocked the next waiter in the claim's other queues.
+                names.extend(own.into_iter().filter(|own| *own != name));
+                grants.push(Grant { claim, token });
+            }
+        }
+        grants
+    }
+
+    /// Returns the first waiter of a lock if all of the waiter's locks can be granted to it now.
+    fn next_of(&self, name: &[u8]) -> Option<Claim> {
+        let Waiter { claim, terms, .. } = *self.table.get(name)?.queue().waiters.front()?;
+        let is_next = |name: &[u8]| {
+            self.table.get(name).is_some_and(|lock| {
+                lock.queue().waiters.front().is_some_and(|first| first.claim == claim)
+                    && lock.has_room(terms.mode)
+            })
+        };
+        let mut places = self.claims.get(&claim)?.as_slice().iter();
+        let is_free = is_next(name)
+            && (mutant::is(Mutant::SetGrantedInPart) || places.all(|(name, _)| is_next(name)));
+        is_free.then_some(claim)
+    }
+}
+
+/// Mutations of a single lock that keep the hash sum up to date.
+impl Locks {
+    /// Applies `change` to a lock and updates the hash sum. `change` returns the hash difference of
+    /// the holders and waiters that [`hash_lock`] does not cover. Creates the lock if it is
+    /// missing, and removes it if it becomes idle.
+    fn change(&mut self, name: &[u8], change: impl FnOnce(&mut Lock) -> u128) {
+        let own = |lock: &Lock| if lock.is_idle() { 0 } else { hash_lock(name, lock) };
+        let changed = |lock: &mut Lock| {
+            let before = own(lock);
+            change(lock).wrapping_sub(before).wrapping_add(own(lock))
+        };
+        let added = if let Some(lock) = self.table.get_mut(name) {
+            let added = changed(lock);
+            if lock.is_idle() {
+                self.table.remove(name);
+            }
+            added
+        } else {
+            let mut lock = Lock::default();
+            let added = changed(&mut lock);
+            if !lock.is_idle() {
+                self.table.add(name, lock);
+            }
+            added
+        };
+        self.sum.add(name, added);
+    }
+
+    /// Grants a lock to its first waiter.
+    fn promote(&mut self, name: &[u8], token: u64, now_ms: u64) {
+        self.waits -= 1;
+        self.change(name, |lock| {
+            let waiter = lock.queue_mut().waiters.pop_front().expect("the queue has a waiter");
+            let Waiter { claim, terms, .. } = waiter;
+            let holder = Holder { claim, token, terms, since_ms: now_ms };
+            add_holder(lock, name, holder).wrapping_sub(hash_waiter(name, waiter))
+        });
+    }
+
+    /// Removes a claim from all of its locks, and returns those that have waiters. If `died_ms` is
+    /// not 0, the holder's session expired at that time and its lock delay starts.
+    ///
+    /// Requires: the claim exists.
+    fn end(&mut self, claim: Claim, died_ms: u64) -> Names {
+        let places = self.claims.remove(&claim).expect("the claim exists");
+        let mut left = Names::new();
+        for (name, standing) in places.as_slice() {
+            let is_waited_for = match standing {
+                Standing::Holds(token) => self.let_go(name, *token, died_ms),
+                Standing::Waits(ticket) => self.leave_queue(name, *ticket),
+            };
+            if is_waited_for {
+                left.push(name.clone());
+            }
+        }
+        left
+    }
+
+    /// Removes the holder with `token` from one lock. Returns whether the lock has waiters.
+    fn let_go(&mut self, name: &[u8], token: u64, died_ms: u64) -> bool {
+        let (mut closed, mut is_waited_for) = (None, false);
+        self.change(name, |lock| {
+            let at = lock.holders.binary_search_by_key(&token, |holder| holder.token);
+            let at = at.expect("a granted claim is among the lock's holders");
+            // The first holder is hashed with the lock. If it leaves, the second holder loses its
+            // separate hash.
+            let apart = lock.holders.get(at.max(1)).map_or(0, |apart| hash_holder(name, *apart));
+            let delay_ms = u64::from(lock.holders.remove(at).terms.delay_ms);
+            if died_ms > 0 && delay_ms > 0 {
+                let until_ms = lock.queue().closed_until_ms.max(died_ms + delay_ms);
+                closed = Some((lock.queue().closed_until_ms, until_ms));
+                lock.queue_mut().closed_until_ms = until_ms;
+            }
+            is_waited_for = !lock.queue().waiters.is_empty();
+            apart.wrapping_neg()
+        });
+        if let Some((before_ms, until_ms)) = closed {
+            self.closed.remove(&(before_ms, Key::new(name)));
+            self.closed.insert((until_ms, Key::new(name)));
+        }
+        is_waited_for
+    }
+
+    /// Removes a waiter from one queue. Returns whether other waiters remain.
+    fn leave_queue(&mut self, name: &[u8], ticket: u64) -> bool {
+        self.waits -= 1;
+        let mut is_waited_for = false;
+        self.change(name, |lock| {
+            let waiters = &mut lock.queue_mut().waiters;
+            let at = waiters.binary_search_by_key(&ticket, |waiter| waiter.ticket);
+            let waiter = waiters.remove(at.expect("a waiter is in its lock's queue"));
+            is_waited_for = !waiters.is_empty();
+            hash_waiter(name, waiter.expect("the search returned a valid index")).wrapping_neg()
+        });
+        is_waited_for
+    }
+}
+
+/// Adds a holder and returns its separate hash. That is 0 for the first holder, which is hashed
+/// with the lock.
+fn add_holder(lock: &mut Lock, name: &[u8], holder: Holder) -> u128 {
+    lock.holders.push(holder);
+    if lock.holders.len() > 1 { hash_holder(name, holder) } else { 0 }
+}
+
+/// The lock is not held with the given token.
+pub(crate) struct NotHolder;
+
+/// Hashes a lock with its first holder. Fields that the first release lacks are absorbed only if
+/// one of them is nonzero.
+fn hash_lock(name: &[u8], lock: &Lock) -> u128 {
+    let mut words = [0, 0, 0, lock.queue().next_ticket];
+    let mut later = [lock.queue().closed_until_ms, 0, 0];
+    if let Some(Holder { claim, token, terms, since_ms }) = lock.holders.first() {
+        words = [claim.session, claim.sequence, *token, lock.queue().next_ticket];
+        later = [lock.queue().closed_until_ms, terms.to_word(), *since_ms];
+    }
+    hash(Domain::Lock, name, words, later)
+}
+
+/// Hashes a holder other than the first.
+fn hash_holder(name: &[u8], holder: Holder) -> u128 {
+    let Holder { claim: Claim { session, sequence }, token, terms, since_ms } = holder;
+    hash(Domain::Holder, name, [session, sequence, token], [terms.to_word(), since_ms])
+}
+
+fn hash_waiter(name: &[u8], waiter: Waiter) -> u128 {
+    let Waiter { claim: Claim { session, sequence }, ticket, terms, since_ms } = waiter;
+    hash(Domain::Waiter, name, [session, sequence, ticket], [terms.to_word(), since_ms])
+}
+
+fn hash<const N: usize, const M: usize>(
+    domain: Domain,
+    name: &[u8],
+    words: [u64; N],
+    later: [u64; M],
+) -> u128 {
+    let hash = ItemHash::new(domain).bytes(name).words(words);
+    if later == [0; M] { hash.finish() } else { hash.words(later).finish() }
+}
+
+/// Hashes a lock with all of its holders and waiters.
+pub(crate) fn hash_whole(name: &[u8], lock: &Lock) -> u128 {
+    let holders = lock.holders.iter().skip(1).map(|holder| hash_holder(name, *holder));
+    let waiters = lock.queue().waiters.iter().map(|waiter| hash_waiter(name, *waiter));
+    holders.chain(waiters).fold(hash_lock(name, lock), u128::wrapping_add)
+}

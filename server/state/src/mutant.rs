@@ -1,0 +1,226 @@
+//! Mutation testing: deliberate one-line bugs in the state machine, the replica and the network
+//! layer, each of which the simulator or a test must catch.
+//!
+//! With the feature `mutants`, [`Mutant::choose`] or the environment variable
+//! `HOLDFAST_SERVER_MUTANT` enables one mutant for the whole process. Without the feature, every
+//! check is `false` at compile time.
+
+#[cfg(feature = "mutants")]
+use std::sync::OnceLock;
+
+/// A deliberate bug. A number such as P44 refers to `docs/internals/pitfalls.md`.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[non_exhaustive]
+pub enum Mutant {
+    /// Sessions do not cache responses, so a retried command is executed twice (P44).
+    AnswerForgotten,
+    /// Snapshots omit the cached responses of sessions (P44).
+    SnapshotWithoutAnswers,
+    /// Snapshots omit the locks (P46).
+    SnapshotWithoutLocks,
+    /// A snapshot's header has a different applied index than its contents (P20).
+    IndexApart,
+    /// A change does not increment the revision, so the next change reuses it (P50).
+    RevisionReused,
+    /// A transaction continues although a required condition is false.
+    RequirementIgnored,
+    /// The state machine skips all permission checks.
+    RightsIgnored,
+    /// A fencing register accepts a token that is lower than its current one (P43).
+    RegisterFalls,
+    /// A node-local log location leaks into the replicated state (P41).
+    LocalPlaceInState,
+    /// An expiry ends a session that was reopened after the leader proposed the expiry (P42).
+    ExpiryIgnoresGeneration,
+    /// A lock that passes to the next waiter reuses the previous fencing token (P43).
+    TokenRepeats,
+    /// A non-blocking acquire succeeds although the lock is held (P43).
+    TriedLockGranted,
+    /// A shared acquire succeeds although the lock is held exclusively (P43).
+    SharedBesideExclusive,
+    /// A multi-lock acquire is granted as soon as one of its locks is free (P43).
+    SetGrantedInPart,
+    /// A lock whose holder died is granted before the lock delay has passed (P43).
+    ClosedLockGranted,
+    /// A queued acquire stays in the lock's queue after its session has ended (P42).
+    WaiterOutlivesSession,
+    /// An overwritten key keeps the location of its previous value (P15).
+    FormerPlaceKept,
+    /// A read reports a newer revision than the one that it observed (P48).
+    ReadPostdated,
+    /// A read is served as soon as its read index is known, before that index is applied (P30).
+    ReadBeforeApplied,
+    /// A former sole voter keeps serving reads without confirming its leadership (P30).
+    AloneForEver,
+    /// A client whose entry was overwritten receives the outcome of the replacing entry (P37).
+    ReplacedToldDone,
+    /// A deposed leader reports its pending proposals as not done instead of unknown (P38).
+    LostToldNotDone,
+    /// A deposed leader does not reply to clients with pending proposals (P38).
+    LostNotTold,
+    /// A stopping node reports its pending proposals as not done instead of unknown (P38).
+    StopToldNotDone,
+    /// A lock waiter is not notified of its grant (P38).
+    GrantNotTold,
+    /// A lock waiter is not notified that the node has lost leadership (P38).
+    QueueNotTold,
+    /// A client gets no reply if an installed snapshot covers its pending entry (P38).
+    PassedNotTold,
+    /// A keep-alive succeeds although the session's expiry is already proposed (P42).
+    KeptAliveWhileExpiring,
+    /// A new leader does not set the deadlines of existing sessions (P42).
+    DeadlinesForgotten,
+    /// A keep-alive is acknowledged but does not extend the session's deadline (P42).
+    KeepAliveNotCounted,
+    /// A node that cannot serve a read does not reject it (P38).
+    ReadNotRefused,
+    /// A node that restarts with an empty disk is accepted as its previous incarnation (P26).
+    WipedAccepted,
+    /// A newly added member stops when it replays a membership that predates its admission.
+    AdmissionForgotten,
+    /// A learner is promoted to voter while it is still recovering (P25).
+    DoubtfulPromoted,
+    /// A removed member that does not receive the log stays connected and never learns of its
+    /// removal.
+    RemovedNotTold,
+    /// A replaced member stays connected, and its messages are attributed to its successor (P26).
+    NamesakeKept,
+    /// A node requests corrupt entries on a connection that still has an outstanding request (P24).
+    AskedWhileOwed,
+    /// The leader raises the feature level as soon as any member supports a higher one.
+    LevelOfAny,
+    /// A read at a past revision also sees the following revision (P48).
+    PastTooNew,
+    /// A different request that reuses a sequence number receives the cached response of the first
+    /// (P44).
+    SequenceNotCompared,
+    /// A node keeps using a state that has failed verification (P52).
+    WrongStateKept,
+    /// A new watch misses the changes that were applied since the client's cursor (P49).
+    WaiterArmedLate,
+    /// A page of changes that ends within a revision reports the whole revision as delivered (P49).
+    RestOfRevisionSkipped,
+    /// Reads observe the intermediate state of a large delete.
+    DeleteSeenInPart,
+    /// A request that was forwarded to a lost leader is reported as not done, so the client sends
+    /// it again (P45).
+    RelayedToldNotDone,
+    /// A follower acknowledges a keep-alive without consulting the leader (P42).
+    KeptAliveByFollower,
+    /// A new leader adds the uptime of its process to the cluster time.
+    UptimeAddedToTime,
+    /// A command is applied although its token or password has been revoked.
+    CredentialNotChecked,
+    /// A lagging node denies a request based on its own, outdated permissions.
+    DenialNotConfirmed,
+}
+
+#[cfg(feature = "mutants")]
+impl Mutant {
+    /// All mutants.
+    pub const ALL: [Mutant; 49] = [
+        Mutant::AnswerForgotten,
+        Mutant::SnapshotWithoutAnswers,
+        Mutant::SnapshotWithoutLocks,
+        Mutant::IndexApart,
+        Mutant::RevisionReused,
+        Mutant::RequirementIgnored,
+        Mutant::RightsIgnored,
+        Mutant::RegisterFalls,
+        Mutant::LocalPlaceInState,
+        Mutant::ExpiryIgnoresGeneration,
+        Mutant::TokenRepeats,
+        Mutant::TriedLockGranted,
+        Mutant::SharedBesideExclusive,
+        Mutant::SetGrantedInPart,
+        Mutant::ClosedLockGranted,
+        Mutant::WaiterOutlivesSession,
+        Mutant::FormerPlaceKept,
+        Mutant::ReadPostdated,
+        Mutant::ReadBeforeApplied,
+        Mutant::AloneForEver,
+        Mutant::ReplacedToldDone,
+        Mutant::LostToldNotDone,
+        Mutant::LostNotTold,
+        Mutant::StopToldNotDone,
+        Mutant::GrantNotTold,
+        Mutant::QueueNotTold,
+        Mutant::PassedNotTold,
+        Mutant::KeptAliveWhileExpiring,
+        Mutant::DeadlinesForgotten,
+        Mutant::KeepAliveNotCounted,
+        Mutant::ReadNotRefused,
+        Mutant::WipedAccepted,
+        Mutant::AdmissionForgotten,
+        Mutant::DoubtfulPromoted,
+        Mutant::RemovedNotTold,
+        Mutant::NamesakeKept,
+        Mutant::AskedWhileOwed,
+        Mutant::LevelOfAny,
+        Mutant::PastTooNew,
+        Mutant::SequenceNotCompared,
+        Mutant::WrongStateKept,
+        Mutant::WaiterArmedLate,
+        Mutant::RestOfRevisionSkipped,
+        Mutant::DeleteSeenInPart,
+        Mutant::RelayedToldNotDone,
+        Mutant::KeptAliveByFollower,
+        Mutant::UptimeAddedToTime,
+        Mutant::CredentialNotChecked,
+        Mutant::DenialNotConfirmed,
+    ];
+
+    /// Enables this mutant for the whole process.
+    ///
+    /// Requires: the process has not yet checked for a mutant or chosen a different one.
+    pub fn choose(self) {
+        let chosen = CHOSEN.get_or_init(|| Some(self));
+        assert_eq!(*chosen, Some(self), "the mutant must be chosen once, before its first use");
+    }
+
+    /// Runs `test` of the current test binary in two child processes. Asserts that it fails with
+    /// this mutant and passes without.
+    pub fn assert_caught_by(self, test: &str) {
+        let fails = |mutant: Option<Mutant>| {
+            let program = std::env::current_exe().expect("the test binary has a path");
+            let mut command = std::process::Command::new(program);
+            command.args(["--exact", test]).env_remove(VARIABLE);
+            command.envs(mutant.map(|mutant| (VARIABLE, format!("{mutant:?}"))));
+            let output = command.output().expect("the test binary can be started");
+            let said = String::from_utf8_lossy(&output.stdout).into_owned();
+            assert!(said.contains("running 1 test"), "there is no test {test}");
+            !output.status.success()
+        };
+        assert!(fails(Some(self)), "{self:?} survives: {test} passes");
+        assert!(!fails(None), "{test} fails without a mutant");
+    }
+}
+
+#[cfg(feature = "mutants")]
+const VARIABLE: &str = "HOLDFAST_SERVER_MUTANT";
+
+/// The mutant of this process, fixed by [`Mutant::choose`] or by the first check.
+#[cfg(feature = "mutants")]
+static CHOSEN: OnceLock<Option<Mutant>> = OnceLock::new();
+
+/// Returns the mutant that the environment variable names.
+#[cfg(feature = "mutants")]
+fn named() -> Option<Mutant> {
+    let name = std::env::var(VARIABLE).ok()?;
+    let named = Mutant::ALL.into_iter().find(|mutant| format!("{mutant:?}") == name);
+    Some(named.unwrap_or_else(|| panic!("{VARIABLE} names no mutant: {name}")))
+}
+
+/// Returns whether `mutant` is enabled in this process.
+#[cfg(feature = "mutants")]
+#[inline]
+pub fn is(mutant: Mutant) -> bool {
+    *CHOSEN.get_or_init(named) == Some(mutant)
+}
+
+/// Always `false`: without the feature `mutants`, no mutant can be enabled.
+#[cfg(not(feature = "mutants"))]
+#[inline]
+pub const fn is(_: Mutant) -> bool {
+    false
+}

@@ -1,0 +1,616 @@
+//! The encoding of a transaction's operations. Each operation starts at a multiple of 16 bytes, and
+//! an `if` is directly followed by its conditions and branches. `docs/internals/state-format.md`
+//! specifies the layout.
+//!
+//! The encoding is canonical. Reads are not encoded: they change nothing, so only the node that
+//! replies evaluates them.
+#![deny(clippy::indexing_slicing)]
+
+use bytes::{BufMut, Bytes, BytesMut};
+use protocol::{
+    Condition, KeyRange, Lifetime, Property, Relation, SEQUENTIAL_DIGITS,
+    SEQUENTIAL_VALUE_BYTES_MAX,
+};
+
+use crate::bytes_reader::length_u32;
+use crate::codec::Reader;
+use crate::command::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use crate::entry::COMMAND_ALIGN_BYTES;
+use crate::item::INLINE_BYTES_MAX;
+
+/// The size of the operation header, which precedes the key.
+pub const OPERATION_HEADER_BYTES: usize = 32;
+
+const _: () = assert!(OPERATION_HEADER_BYTES.is_multiple_of(COMMAND_ALIGN_BYTES));
+
+const IF: u8 = 1;
+const CONDITION: u8 = 2;
+const REQUIRE: u8 = 3;
+const PUT: u8 = 4;
+const DELETE: u8 = 5;
+const ADD: u8 = 6;
+const PUT_SEQUENTIAL: u8 = 7;
+const ADVANCE: u8 = 8;
+
+const TARGET_VALUE: u8 = 0;
+const TARGET_VERSION: u8 = 1;
+const TARGET_CREATE_REVISION: u8 = 2;
+const TARGET_MOD_REVISION: u8 = 3;
+const TARGET_LOCK: u8 = 4;
+const TARGET_VALUES: u8 = 5;
+const TARGET_MASK: u8 = 0x0F;
+const RELATION_SHIFT: u32 = 4;
+const RELATION_MASK: u8 = 0x30;
+/// Flag in the variant byte: the range has no upper bound.
+const OPEN: u8 = 0x80;
+
+/// A condition that borrows its keys and values.
+pub type ConditionRef<'a> = Condition<&'a [u8]>;
+
+/// A borrowed operation of a transaction. `number` is the operation's position in the client's
+/// request, counted from 0, with each `if` before its contents.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Operation<'a> {
+    /// Executes one of two branches.
+    If {
+        /// A list that contains only [`Operation::Condition`].
+        conditions: Operations<'a>,
+        /// The branch to execute if all conditions hold.
+        then: Operations<'a>,
+        /// The branch to execute if a condition fails.
+        otherwise: Operations<'a>,
+    },
+    /// A condition of an `if`.
+    Condition(ConditionRef<'a>),
+    /// Aborts the transaction unless a condition holds.
+    Require {
+        /// The condition that must hold.
+        condition: ConditionRef<'a>,
+        /// The position of the operation in the client's request.
+        number: u32,
+    },
+    /// Sets a key.
+    Put {
+        /// The key to set.
+        key: &'a [u8],
+        /// The new value.
+        value: &'a [u8],
+        /// The key's new lifetime.
+        life: Lifetime,
+        /// The position of the operation in the client's request.
+        number: u32,
+    },
+    /// Deletes all keys in a range.
+    Delete {
+        /// The inclusive start of the range.
+        start: &'a [u8],
+        /// The exclusive end of the range; `None` is unbounded.
+        end: Option<&'a [u8]>,
+    },
+    /// Adds to the integer value of a key.
+    Add {
+        /// The key of the counter.
+        key: &'a [u8],
+        /// The signed amount to add.
+        amount: i64,
+        /// The position of the operation in the client's request.
+        number: u32,
+    },
+    /// Creates a key that consists of a prefix and the transaction's revision.
+    PutSequential {
+        /// The part of the key before the revision.
+        prefix: &'a [u8],
+        /// The value. It must fit inline, because the log does not contain the complete key before
+        /// it.
+        value: &'a [u8],
+        /// The new key's lifetime.
+        life: Lifetime,
+        /// The position of the operation in the client's request.
+        number: u32,
+    },
+    /// Raises a fencing register to `token`, and aborts the transaction if the register is already
+    /// higher.
+    Advance {
+        /// The key of the register.
+        key: &'a [u8],
+        /// The fencing token to store.
+        token: u64,
+        /// The position of the operation in the client's request.
+        number: u32,
+    },
+}
+
+// A value in the log is found by the key that precedes it. A sequential key is not in the log, so
+// its value must be inline.
+const _: () = assert!(SEQUENTIAL_VALUE_BYTES_MAX as usize <= INLINE_BYTES_MAX);
+
+/// An operation with its position in the entry.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Placed<'a> {
+    /// The decoded operation.
+    pub operation: Operation<'a>,
+    /// The CRC-32 of the operation's value.
+    pub value_checksum: u32,
+    /// The offset of the key in the entry's payload. The value follows the key.
+    pub key_offset: usize,
+}
+
+/// A list of encoded operations.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Operations<'a> {
+    bytes: &'a [u8],
+    /// The offset of `bytes` in the entry's payload.
+    offset: usize,
+}
+
+impl<'a> Operations<'a> {
+    /// Wraps encoded operations that start at `offset` in the entry's payload.
+    pub fn new(bytes: &'a [u8], offset: usize) -> Operations<'a> {
+        Operations { bytes, offset }
+    }
+
+    /// Returns the encoded operations.
+    pub fn as_bytes(&self) -> &'a [u8] {
+        self.bytes
+    }
+
+    /// Returns whether the operations are canonically encoded and within the limits.
+    pub(crate) fn is_sound(self) -> bool {
+        self.check(false, &mut 0).is_some()
+    }
+
+    /// Validates the list recursively. `branches` counts the `if` operations seen so far.
+    fn check(self, are_conditions: bool, branches: &mut u32) -> Option<()> {
+        let mut rest = self;
+        while !rest.bytes.is_empty() {
+            let (placed, after) = rest.split_first()?;
+            let is_condition = matches!(placed.operation, Operation::Condition(_));
+            let is_sound = placed.operation.keeps_limits() && rest.begins_with(&placed.operation);
+            if !is_sound || is_condition != are_conditions {
+                return None;
+            }
+            if let Operation::If { conditions, then, otherwise } = placed.operation {
+                *branches += 1;
+                if *branches > protocol::TRANSACTION_BRANCHES_MAX {
+                    return None;
+                }
+                conditions.check(true, branches)?;
+                then.check(false, branches)?;
+                otherwise.check(false, branches)?;
+            }
+            rest = after;
+        }
+        Some(())
+    }
+
+    /// Splits off the first operation. Returns `None` if it is truncated or has an unknown type.
+    fn split_first(self) -> Option<(Placed<'a>, Operations<'a>)> {
+        let header = Header::read(&mut Reader::new(self.bytes))?;
+        let (own, after) = self.split_at(header.bytes.into())?;
+        let (_, body) = own.split_at(OPERATION_HEADER_BYTES as u64)?;
+        let (key, rest) = body.split_at(header.key_bytes.into())?;
+        let (value, rest) = rest.split_at(header.value_bytes.into())?;
+        let operation = header.to_operation(key.bytes, value.bytes, rest)?;
+        let (value_checksum, key_offset) = (header.value_checksum, body.offset);
+        Some((Placed { operation, value_checksum, key_offset }, after))
+    }
+
+    /// Returns whether the list starts with the canonical header and padding of `operation`.
+    fn begins_with(self, operation: &Operation<'_>) -> bool {
+        let header = Header::of(operation);
+        let parts = Parts::of(operation).bytes();
+        let padding = self.bytes.get(OPERATION_HEADER_BYTES + parts..header.bytes as usize);
+        let is_list = matches!(operation, Operation::If { .. });
+        Header::read(&mut Reader::new(self.bytes)) == Some(header)
+            && padding.is_some_and(|padding| is_list || padding.iter().all(|byte| *byte == 0))
+    }
+
+    fn split_at(self, bytes: u64) -> Option<(Operations<'a>, Operations<'a>)> {
+        let (first, rest) = self.bytes.split_at_checked(usize::try_from(bytes).ok()?)?;
+        let rest = Operations { bytes: rest, offset: self.offset + first.len() };
+        Some((Operations { bytes: first, offset: self.offset }, rest))
+    }
+
+    /// Iterates over the top-level operations in order.
+    ///
+    /// Requires: the operations are valid.
+    pub fn iter(self) -> impl Iterator<Item = Placed<'a>> + use<'a> {
+        let mut rest = self;
+        std::iter::from_fn(move || {
+            let (first, after) = rest.split_first()?;
+            rest = after;
+            Some(first)
+        })
+    }
+
+    /// Iterates over all operations in encoding order, including nested ones. Stops at malformed
+    /// bytes.
+    pub fn walk(self) -> impl Iterator<Item = Placed<'a>> + use<'a> {
+        let mut rest = self;
+        std::iter::from_fn(move || {
+            let (first, mut after) = rest.split_first()?;
+            if matches!(first.operation, Operation::If { .. }) {
+                (_, after) = rest.split_at(OPERATION_HEADER_BYTES as u64)?;
+            }
+            rest = after;
+            Some(first)
+        })
+    }
+
+    /// Iterates over the conditions of all `if` and `require` operations, in encoding order.
+    pub(crate) fn conditions(self) -> impl Iterator<Item = ConditionRef<'a>> + use<'a> {
+        self.walk().filter_map(|placed| {
+            let (Operation::Condition(condition) | Operation::Require { condition, .. }) =
+                placed.operation
+            else {
+                return None;
+            };
+            Some(condition)
+        })
+    }
+
+    /// Returns whether any condition compares the values of a range.
+    pub(crate) fn compares_ranges(self) -> bool {
+        self.conditions().any(|condition| matches!(condition, Condition::Values { .. }))
+    }
+}
+
+impl Operation<'_> {
+    fn keeps_limits(&self) -> bool {
+        let is_key = |key: &[u8]| (1..=KEY_BYTES_MAX).contains(&key.len());
+        // The successor of a maximum-length key is one byte longer, and must be usable as a range
+        // end.
+        let is_bound = |bound: &[u8]| bound.len() <= KEY_BYTES_MAX + 1;
+        match self {
+            Operation::If { .. } => true,
+            Operation::Condition(condition) | Operation::Require { condition, .. } => {
+                match condition {
+                    Condition::Value { key, value, .. } => {
+                        is_key(key) && value.len() <= VALUE_BYTES_MAX
+                    }
+                    Condition::Values { start, end, value, .. } => {
+                        is_bound(start)
+                            && end.is_none_or(is_bound)
+                            && value.len() <= VALUE_BYTES_MAX
+                    }
+                    Condition::Number { start, end, .. } => {
+                        is_bound(start) && end.is_none_or(is_bound)
+                    }
+                    Condition::Holds { lock, .. } => is_key(lock),
+                }
+            }
+            Operation::Put { key, value, .. } => is_key(key) && value.len() <= VALUE_BYTES_MAX,
+            Operation::Delete { start, end } => is_bound(start) && end.is_none_or(is_bound),
+            Operation::Add { key, .. } => is_key(key),
+            Operation::PutSequential { prefix, value, .. } => {
+                prefix.len() + SEQUENTIAL_DIGITS <= KEY_BYTES_MAX
+                    && value.len() <= SEQUENTIAL_VALUE_BYTES_MAX as usize
+            }
+            Operation::Advance { key, token, .. } => is_key(key) && i64::try_from(*token).is_ok(),
+        }
+    }
+}
+
+/// The fixed-size header of an operation.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Header {
+    /// The length of the whole operation, including nested operations.
+    bytes: u32,
+    kind: u8,
+    variant: u8,
+    key_bytes: u16,
+    value_bytes: u32,
+    value_checksum: u32,
+    arguments: [u64; 2],
+}
+
+/// The raw fields of an encoded operation.
+struct Parts<'a> {
+    kind: u8,
+    variant: u8,
+    key: &'a [u8],
+    value: &'a [u8],
+    /// The end of a range whose values are compared. The first argument holds its length.
+    appendix: &'a [u8],
+    arguments: [u64; 2],
+}
+
+const NO_PARTS: Parts<'static> =
+    Parts { kind: 0, variant: 0, key: &[], value: &[], appendix: &[], arguments: [0, 0] };
+
+impl<'a> Parts<'a> {
+    fn of(operation: &Operation<'a>) -> Parts<'a> {
+        match *operation {
+            Operation::If { conditions, then, otherwise } => {
+                let bytes =
+                    |operations: Operations<'_>| u64::from(length_u32(operations.bytes.len()));
+                let arguments = [bytes(conditions) | bytes(then) << 32, bytes(otherwise)];
+                Parts { kind: IF, arguments, ..NO_PARTS }
+            }
+            Operation::Condition(condition) => Parts::of_condition(CONDITION, condition, 0),
+            Operation::Require { condition, number } => {
+                Parts::of_condition(REQUIRE, condition, number)
+            }
+            Operation::Put { key, value, life, number } => {
+                let arguments = [life.to_word(), number.into()];
+                Parts { kind: PUT, key, value, arguments, ..NO_PARTS }
+            }
+            Operation::Delete { start, end } => {
+                let (variant, value) = bounds(end);
+                Parts { kind: DELETE, variant, key: start, value, ..NO_PARTS }
+            }
+            Operation::Add { key, amount, number } => {
+                let arguments = [amount.cast_unsigned(), number.into()];
+                Parts { kind: ADD, key, arguments, ..NO_PARTS }
+            }
+            Operation::PutSequential { prefix, value, life, number } => {
+                let arguments = [life.to_word(), number.into()];
+                Parts { kind: PUT_SEQUENTIAL, key: prefix, value, arguments, ..NO_PARTS }
+            }
+            Operation::Advance { key, token, number } => {
+                let arguments = [token, number.into()];
+                Parts { kind: ADVANCE, key, arguments, ..NO_PARTS }
+            }
+        }
+    }
+
+    fn of_condition(kind: u8, condition: ConditionRef<'a>, operation: u32) -> Parts<'a> {
+        let relation_bits = |relation| {
+            let bits = match relation {
+                Relation::Equal => 0,
+                Relation::NotEqual => 1,
+                Relation::Less => 2,
+                Relation::Greater => 3,
+            };
+            bits << RELATION_SHIFT
+        };
+        let parts = |variant, key, value, first| Parts {
+            kind,
+            variant,
+            key,
+            value,
+            arguments: [first, operation.into()],
+            ..NO_PARTS
+        };
+        match condition {
+            Condition::Value { key, relation, value } => {
+                parts(TARGET_VALUE | relation_bits(relation), key, value, 0)
+            }
+            Condition::Values { start, end, relation, value } => {
+                let (open, appendix) = bounds(end);
+                let variant = TARGET_VALUES | relation_bits(relation) | open;
+                Parts { appendix, ..parts(variant, start, value, appendix.len() as u64) }
+            }
+            Condition::Number { start, end, property, relation, number } => {
+                let target = match property {
+                    Property::Version => TARGET_VERSION,
+                    Property::CreateRevision => TARGET_CREATE_REVISION,
+                    Property::ModRevision => TARGET_MOD_REVISION,
+                };
+                let (open, end) = bounds(end);
+                parts(target | relation_bits(relation) | open, start, end, number)
+            }
+            Condition::Holds { lock, token } => parts(TARGET_LOCK, lock, &[], token),
+        }
+    }
+
+    /// Returns the length of the variable-size fields, without header and padding.
+    fn bytes(&self) -> usize {
+        self.key.len() + self.value.len() + self.appendix.len()
+    }
+}
+
+/// Encodes the end of a range as a variant flag and its bytes.
+fn bounds(end: Option<&[u8]>) -> (u8, &[u8]) {
+    end.map_or((OPEN, &[]), |end| (0, end))
+}
+
+impl Header {
+    fn of(operation: &Operation<'_>) -> Header {
+        let parts @ Parts { kind, variant, key, value, arguments, .. } = Parts::of(operation);
+        let within = if let Operation::If { conditions, then, otherwise } = operation {
+            conditions.bytes.len() + then.bytes.len() + otherwise.bytes.len()
+        } else {
+            parts.bytes().next_multiple_of(COMMAND_ALIGN_BYTES)
+        };
+        Header {
+            bytes: length_u32(OPERATION_HEADER_BYTES + within),
+            kind,
+            variant,
+            key_bytes: u16::try_from(key.len()).unwrap_or(u16::MAX),
+            value_bytes: length_u32(value.len()),
+            value_checksum: crc32fast::hash(value),
+            arguments,
+        }
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Option<Header> {
+        let header = Header {
+            bytes: reader.u32()?,
+            kind: reader.u8()?,
+            variant: reader.u8()?,
+            key_bytes: reader.u16()?,
+            value_bytes: reader.u32()?,
+            value_checksum: reader.u32()?,
+            arguments: [reader.u64()?, reader.u64()?],
+        };
+        (header.bytes as usize >= OPERATION_HEADER_BYTES).then_some(header)
+    }
+
+    fn write(&self, out: &mut BytesMut) {
+        out.put_u32_le(self.bytes);
+        out.put_u8(self.kind);
+        out.put_u8(self.variant);
+        out.put_u16_le(self.key_bytes);
+        out.put_u32_le(self.value_bytes);
+        out.put_u32_le(self.value_checksum);
+        self.arguments.iter().for_each(|argument| out.put_u64_le(*argument));
+    }
+
+    /// Builds the operation from this header. `rest` holds the bytes after the value. Returns
+    /// `None` for an unknown kind or variant.
+    fn to_operation<'a>(
+        self,
+        key: &'a [u8],
+        value: &'a [u8],
+        rest: Operations<'a>,
+    ) -> Option<Operation<'a>> {
+        let [first, second] = self.arguments;
+        let number = || u32::try_from(second).ok();
+        let operation = match self.kind {
+            IF => {
+                let (conditions, rest) = rest.split_at(first & u64::from(u32::MAX))?;
+                let (then, rest) = rest.split_at(first >> 32)?;
+                let (otherwise, rest) = rest.split_at(second)?;
+                if !rest.bytes.is_empty() {
+                    return None;
+                }
+                Operation::If { conditions, then, otherwise }
+            }
+            CONDITION => Operation::Condition(self.to_condition(key, value, rest)?),
+            REQUIRE => Operation::Require {
+                condition: self.to_condition(key, value, rest)?,
+                number: number()?,
+            },
+            PUT => {
+                Operation::Put { key, value, life: Lifetime::from_word(first), number: number()? }
+            }
+            DELETE => Operation::Delete { start: key, end: self.end(value) },
+            ADD => Operation::Add { key, amount: first.cast_signed(), number: number()? },
+            PUT_SEQUENTIAL => {
+                let life = Lifetime::from_word(first);
+                Operation::PutSequential { prefix: key, value, life, number: number()? }
+            }
+            ADVANCE => Operation::Advance { key, token: first, number: number()? },
+            _ => return None,
+        };
+        Some(operation)
+    }
+
+    fn to_condition<'a>(
+        self,
+        key: &'a [u8],
+        value: &'a [u8],
+        rest: Operations<'a>,
+    ) -> Option<ConditionRef<'a>> {
+        let relation = match (self.variant & RELATION_MASK) >> RELATION_SHIFT {
+            0 => Relation::Equal,
+            1 => Relation::NotEqual,
+            2 => Relation::Less,
+            _ => Relation::Greater,
+        };
+        let property = match self.variant & TARGET_MASK {
+            TARGET_VALUE => return Some(Condition::Value { key, relation, value }),
+            TARGET_VALUES => {
+                let end = self.end(rest.split_at(self.first())?.0.bytes);
+                return Some(Condition::Values { start: key, end, relation, value });
+            }
+            TARGET_VERSION => Property::Version,
+            TARGET_CREATE_REVISION => Property::CreateRevision,
+            TARGET_MOD_REVISION => Property::ModRevision,
+            TARGET_LOCK => return Some(Condition::Holds { lock: key, token: self.first() }),
+            _ => return None,
+        };
+        let (end, number) = (self.end(value), self.first());
+        Some(Condition::Number { start: key, end, property, relation, number })
+    }
+
+    fn first(self) -> u64 {
+        let [first, _] = self.arguments;
+        first
+    }
+
+    fn end(self, value: &[u8]) -> Option<&[u8]> {
+        (self.variant & OPEN == 0).then_some(value)
+    }
+}
+
+/// Encodes the operations of a request for a transaction command.
+///
+/// Requires: the operations are within the protocol's limits.
+pub fn encode_operations(operations: &[protocol::Operation]) -> Bytes {
+    let mut writer = Writer { out: BytesMut::new(), number: 0 };
+    writer.write_all(operations);
+    writer.out.freeze()
+}
+
+struct Writer {
+    out: BytesMut,
+    /// The position of the next operation in the client's request.
+    number: u32,
+}
+
+impl Writer {
+    fn write_all(&mut self, operations: &[protocol::Operation]) -> usize {
+        let start = self.out.len();
+        for operation in operations {
+            let number = self.number;
+            self.number += 1;
+            match operation {
+                protocol::Operation::If { conditions, then, otherwise } => {
+                    self.write_if(conditions, then, otherwise);
+                }
+                protocol::Operation::Require(condition) => {
+                    self.write(&Operation::Require { condition: condition.as_ref(), number });
+                }
+                protocol::Operation::Put { key, value, life } => {
+                    self.write(&Operation::Put { key, value, life: *life, number });
+                }
+                protocol::Operation::Delete(KeyRange { start, end }) => {
+                    self.write(&Operation::Delete { start, end: end.as_deref() });
+                }
+                protocol::Operation::Add { key, amount } => {
+                    self.write(&Operation::Add { key, amount: *amount, number });
+                }
+                protocol::Operation::PutSequential { prefix, value, life } => {
+                    self.write(&Operation::PutSequential { prefix, value, life: *life, number });
+                }
+                protocol::Operation::Advance { key, token } => {
+                    self.write(&Operation::Advance { key, token: *token, number });
+                }
+                protocol::Operation::Read(_) => {}
+            }
+        }
+        self.out.len() - start
+    }
+
+    fn write_if(
+        &mut self,
+        conditions: &[Condition],
+        then: &[protocol::Operation],
+        otherwise: &[protocol::Operation],
+    ) {
+        let start = self.out.len();
+        self.out.put_bytes(0, OPERATION_HEADER_BYTES);
+        for condition in conditions {
+            self.write(&Operation::Condition(condition.as_ref()));
+        }
+        let conditions = self.out.len() - start - OPERATION_HEADER_BYTES;
+        let (then, otherwise) = (self.write_all(then), self.write_all(otherwise));
+        let list = |bytes: usize| u64::from(length_u32(bytes));
+        let header = Header {
+            bytes: length_u32(self.out.len() - start),
+            kind: IF,
+            variant: 0,
+            key_bytes: 0,
+            value_bytes: 0,
+            value_checksum: crc32fast::hash(&[]),
+            arguments: [list(conditions) | list(then) << 32, list(otherwise)],
+        };
+        let mut bytes = BytesMut::with_capacity(OPERATION_HEADER_BYTES);
+        header.write(&mut bytes);
+        let (_, own) = self.out.split_at_mut(start);
+        own.iter_mut().zip(bytes).for_each(|(byte, written)| *byte = written);
+    }
+
+    fn write(&mut self, operation: &Operation<'_>) {
+        let (header, start) = (Header::of(operation), self.out.len());
+        let Parts { key, value, appendix, .. } = Parts::of(operation);
+        self.out.reserve(header.bytes as usize);
+        header.write(&mut self.out);
+        self.out.put_slice(key);
+        self.out.put_slice(value);
+        self.out.put_slice(appendix);
+        self.out.put_bytes(0, start + header.bytes as usize - self.out.len());
+    }
+}

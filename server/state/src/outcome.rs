@@ -1,0 +1,266 @@
+//! The outcomes of commands.
+
+use crate::rights::Refused;
+
+/// An outcome, with the identity of the request that it answers.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Applied {
+    /// The session of the command's origin, or 0.
+    pub session: u64,
+    /// The sequence number of the command's origin.
+    pub sequence: u64,
+    /// The position of the command in its entry, from 0, or [`RESOLVED`] if this outcome resolves
+    /// an acquire that an earlier command queued.
+    pub position: u32,
+    /// The result of the command.
+    pub outcome: Outcome,
+}
+
+/// The [`Applied::position`] of a queued acquire's deferred outcome. Only the session and sequence
+/// number identify such a request.
+pub const RESOLVED: u32 = u32::MAX;
+
+/// The result of a command, or the reason why it was not executed.
+///
+/// A `revision` field is the store's revision after the command, whether or not the command
+/// incremented it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Outcome {
+    /// The key was set.
+    Put {
+        /// The revision of this change.
+        revision: u64,
+    },
+    /// The matching keys, if any, were deleted.
+    Deleted {
+        /// The store's revision after the delete.
+        revision: u64,
+        /// The number of deleted keys.
+        deleted: u64,
+    },
+    /// The precondition was evaluated, and the key was changed if it held.
+    CompareAndSet {
+        /// The store's revision after the command.
+        revision: u64,
+        /// Whether the precondition held.
+        swapped: bool,
+        /// The key's `mod_revision` after the command, or 0 if the key does not exist.
+        mod_revision: u64,
+    },
+    /// The transaction committed.
+    Transaction {
+        /// The store's revision after the transaction.
+        revision: u64,
+        /// Whether the transaction set or deleted a key. If so, it created `revision`.
+        changed: bool,
+        /// One bit per `if`, in encoding order, set if its conditions held.
+        branches: u64,
+    },
+    /// An operation failed, and the transaction was rolled back.
+    TransactionUndone {
+        /// The store's revision, which is unchanged.
+        revision: u64,
+        /// The position of the failed operation in the client's request, from 0. Meaningless for
+        /// [`Undone::TooManyKeys`] and [`Undone::TooManyValues`].
+        operation: u32,
+        /// The reason for the abort.
+        why: Undone,
+    },
+    /// The history was compacted.
+    Compacted {
+        /// The oldest revision that can be read.
+        revision: u64,
+    },
+    /// The requested revision is in the future, and nothing was done.
+    RevisionAhead {
+        /// The store's current revision.
+        revision: u64,
+    },
+    /// The counters were bumped, so all future values exceed the requested number.
+    JumpedAhead {
+        /// The store's revision after the bump.
+        revision: u64,
+    },
+    /// A revision bump was rejected because the state has keys or locks.
+    NotEmpty {
+        /// The number of keys, excluding reserved keys.
+        keys: u64,
+        /// The number of locks.
+        locks: u64,
+    },
+    /// The consumer's offset was stored or deleted.
+    PlaceKept,
+    /// The maximum number of consumers is reached, and nothing was done.
+    TooManyReaders,
+    /// The session is open.
+    SessionOpened {
+        /// The session ID, which is never reused.
+        session: u64,
+        /// The session's generation. A retried open increments it, which invalidates any expiry
+        /// proposed earlier.
+        generation: u64,
+        /// The session's effective TTL, in milliseconds.
+        ttl_ms: u64,
+    },
+    /// The result of a close or an expiry.
+    SessionClosed {
+        /// The session that the command named.
+        session: u64,
+        /// Whether this command ended the session.
+        existed: bool,
+    },
+    /// The lock was granted to the sender's claim.
+    Granted {
+        /// The fencing token of this grant, greater than every earlier token of any lock.
+        token: u64,
+    },
+    /// The lock was not available, and the acquire did not wait or was withdrawn.
+    NotAcquired,
+    /// The acquire was rejected because the lock's holders or waiters use a different semaphore
+    /// limit.
+    LimitDiffers,
+    /// The acquire is queued. Its final outcome follows with position [`RESOLVED`].
+    Queued,
+    /// The lock was released.
+    Released,
+    /// The grant was revoked from its holder.
+    Revoked {
+        /// The session that held the lock.
+        session: u64,
+    },
+    /// The session does not hold the lock with the given token.
+    NotHolder,
+    /// The result of cancelling a queued acquire.
+    Cancelled {
+        /// Whether the acquire was still queued, so that this command withdrew it.
+        existed: bool,
+    },
+    /// The session does not exist or has ended, and the command was not executed.
+    SessionUnknown,
+    /// The session ended while this acquire was queued.
+    SessionEnded,
+    /// The sequence number is below the session's window, so it is no longer known whether the
+    /// command was executed.
+    SequenceStale,
+    /// The sequence number is at least [`SESSION_WINDOW`](super::SESSION_WINDOW) above the lowest
+    /// unanswered one, and the command was not executed.
+    SequenceTooFar,
+    /// The session has already used the sequence number for a different request, and this one was
+    /// not executed.
+    SequenceReused,
+    /// The user lacks permission, and the command was not executed.
+    Forbidden(Refused),
+}
+
+/// The reason why a transaction was aborted. Sessions persist the discriminant.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Undone {
+    /// A required condition is false.
+    ConditionFailed = 0,
+    /// A required lock is not held with the given token.
+    NotHolder = 1,
+    /// The key's value is not an integer.
+    NotANumber = 2,
+    /// The result does not fit in an `i64`.
+    Overflow = 3,
+    /// The deletes and conditions cover more than [`protocol::TRANSACTION_KEYS_MAX`] keys.
+    TooManyKeys = 4,
+    /// The session of an ephemeral key does not exist.
+    SessionUnknown = 5,
+    /// The sequential key already exists.
+    KeyExists = 6,
+    /// The fencing register already holds a higher token.
+    TokenPassed = 7,
+    /// The compared ranges contain more than [`protocol::TRANSACTION_RANGE_VALUES_MAX`] values, or
+    /// too many bytes.
+    TooManyValues = 8,
+}
+
+impl Undone {
+    /// All variants, indexed by discriminant.
+    const ALL: [Undone; 9] = [
+        Undone::ConditionFailed,
+        Undone::NotHolder,
+        Undone::NotANumber,
+        Undone::Overflow,
+        Undone::TooManyKeys,
+        Undone::SessionUnknown,
+        Undone::KeyExists,
+        Undone::TokenPassed,
+        Undone::TooManyValues,
+    ];
+}
+
+impl Outcome {
+    /// Encodes the outcome for a session's window as a 32-bit tag and two words. Returns `None` for
+    /// outcomes that are never cached: those of rejected commands and of commands that bypass the
+    /// window.
+    pub(crate) fn to_words(self) -> Option<[u64; 3]> {
+        match self {
+            Outcome::Put { revision } => Some([1, revision, 0]),
+            Outcome::Deleted { revision, deleted } => Some([2, revision, deleted]),
+            Outcome::CompareAndSet { revision, swapped: false, mod_revision } => {
+                Some([3, revision, mod_revision])
+            }
+            Outcome::CompareAndSet { revision, swapped: true, mod_revision } => {
+                Some([4, revision, mod_revision])
+            }
+            Outcome::Granted { token } => Some([5, token, 0]),
+            Outcome::NotAcquired => Some([6, 0, 0]),
+            Outcome::Queued => Some([7, 0, 0]),
+            Outcome::Released => Some([8, 0, 0]),
+            Outcome::NotHolder => Some([9, 0, 0]),
+            Outcome::LimitDiffers => Some([13, 0, 0]),
+            Outcome::Transaction { revision, changed, branches } => {
+                Some([if changed { 10 } else { 11 }, revision, branches])
+            }
+            Outcome::TransactionUndone { revision, operation, why } => {
+                Some([12, revision, u64::from(operation) | (why as u64) << 32])
+            }
+            Outcome::Compacted { .. }
+            | Outcome::RevisionAhead { .. }
+            | Outcome::JumpedAhead { .. }
+            | Outcome::NotEmpty { .. }
+            | Outcome::PlaceKept
+            | Outcome::TooManyReaders
+            | Outcome::Revoked { .. }
+            | Outcome::SessionOpened { .. }
+            | Outcome::SessionClosed { .. }
+            | Outcome::Cancelled { .. }
+            | Outcome::SessionUnknown
+            | Outcome::SessionEnded
+            | Outcome::SequenceStale
+            | Outcome::SequenceTooFar
+            | Outcome::SequenceReused
+            | Outcome::Forbidden(_) => None,
+        }
+    }
+
+    /// The inverse of [`Outcome::to_words`]. Returns `None` for words that it never produces.
+    pub(crate) fn from_words(words: [u64; 3]) -> Option<Outcome> {
+        let [tag, first, second] = words;
+        let outcome = match tag {
+            1 => Outcome::Put { revision: first },
+            2 => Outcome::Deleted { revision: first, deleted: second },
+            3 | 4 => {
+                Outcome::CompareAndSet { revision: first, swapped: tag == 4, mod_revision: second }
+            }
+            5 => Outcome::Granted { token: first },
+            6 => Outcome::NotAcquired,
+            7 => Outcome::Queued,
+            8 => Outcome::Released,
+            9 => Outcome::NotHolder,
+            13 => Outcome::LimitDiffers,
+            10 | 11 => {
+                Outcome::Transaction { revision: first, changed: tag == 10, branches: second }
+            }
+            12 => Outcome::TransactionUndone {
+                revision: first,
+                operation: u32::try_from(second & u64::from(u32::MAX)).ok()?,
+                why: *Undone::ALL.get(usize::try_from(second >> 32).ok()?)?,
+            },
+            _ => return None,
+        };
+        (outcome.to_words() == Some(words)).then_some(outcome)
+    }
+}

@@ -1,0 +1,40 @@
+//! Frees the trees of a closed view or a replaced state in steps, because dropping a large tree
+//! takes long.
+
+use std::fmt;
+
+use engine::tree::Tree;
+
+use crate::changes::Changes;
+
+/// Frees at most the given number of nodes, and returns whether the structure is completely freed.
+type Part = Box<dyn FnMut(usize) -> bool + Send>;
+
+/// Data structures that remain to be freed in steps.
+#[derive(Default)]
+pub struct Remains(Vec<Part>);
+
+impl fmt::Debug for Remains {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Remains")
+    }
+}
+
+impl Remains {
+    pub(crate) fn with<V: Clone + Send + Sync + 'static>(mut self, tree: Tree<V>) -> Remains {
+        let mut nodes = tree.dismantle();
+        self.0.push(Box::new(move |nodes_max| nodes.work(nodes_max)));
+        self
+    }
+
+    pub(crate) fn with_changes(mut self, mut changes: Changes) -> Remains {
+        self.0.push(Box::new(move |chunks_max| !(0..chunks_max).all(|_| changes.drop_chunk())));
+        self
+    }
+
+    /// Frees at most `nodes_max` nodes of each structure. Returns whether everything is freed.
+    pub fn work(&mut self, nodes_max: usize) -> bool {
+        while self.0.pop_if(|part| part(nodes_max)).is_some() {}
+        self.0.is_empty()
+    }
+}

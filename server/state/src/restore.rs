@@ -1,0 +1,530 @@
+//! Restores a state from untrusted snapshot bytes that arrive in pieces of any size.
+//!
+//! A record is decoded once it is complete, and memory grows with the bytes received, never with a
+//! declared length. The restorer validates everything that the state machine relies on: order,
+//! limits, value checksums, that every claim has a session, and finally the state hash.
+//!
+//! A local checkpoint contains the locations of its large values. A peer's snapshot contains the
+//! values themselves. The restorer collects them into batches, which the caller writes to this
+//! node's value segments, and adds an item once its batch has a location.
+#![deny(clippy::indexing_slicing)]
+
+use engine::{Location, ValueBatch};
+use protocol::Expiry;
+
+use crate::history::History;
+use crate::item::Item;
+use crate::key::Key;
+use crate::keys::KeysBuilder;
+use crate::snapshot::records::{
+    Counts, Framing, Header, HeaderError, Kind, Past, Place, Problem, SNAPSHOT_VERSION,
+    SNAPSHOT_VERSION_MIN,
+};
+use crate::{FIRST_LEVEL, State};
+
+mod arrived;
+mod decoders;
+mod history;
+mod items;
+mod locks;
+mod placing;
+pub use arrived::Arrived;
+use decoders::{Bounds, Decoders, Wait};
+use history::HistoryBuilder;
+use items::{Values, decode_item, decode_reader, decode_session, decode_stamp, fits_store};
+use placing::{Placing, Ready};
+
+/// A snapshot is invalid or corrupt. The caller should fetch it again or use another one.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum RestoreError {
+    /// The data does not start with the snapshot magic number.
+    #[error("the data is not a state snapshot")]
+    Magic,
+    /// The snapshot has an unsupported version.
+    #[error(
+        "snapshot version {found} is outside the supported range {SNAPSHOT_VERSION_MIN} to \
+         {SNAPSHOT_VERSION}; it was written by a different release"
+    )]
+    Version {
+        /// The version in the header.
+        found: u32,
+    },
+    /// The header does not match its checksum.
+    #[error("the snapshot header is corrupt: its checksum does not match")]
+    HeaderChecksum,
+    /// The header contains an impossible counter or revision.
+    #[error("the snapshot header contains an invalid counter or revision")]
+    Counter,
+    /// The sessions and the lock queues disagree on the number of queued acquires.
+    #[error("{count} acquire requests in the snapshot are queued in a session but not on any lock")]
+    Queued {
+        /// The difference between the two counts.
+        count: usize,
+    },
+    /// Ephemeral keys belong to a session that does not exist.
+    #[error("the snapshot has ephemeral keys of session {session}, which does not exist")]
+    Orphans {
+        /// The ID of the missing session.
+        session: u64,
+    },
+    /// The snapshot ends before its last item.
+    #[error("the snapshot is truncated: at least {missing} items are missing")]
+    Truncated {
+        /// The number of missing or incomplete items.
+        missing: u64,
+    },
+    /// Bytes follow the last item.
+    #[error("the snapshot has trailing bytes after its last item")]
+    Trailing,
+    /// An item is invalid.
+    #[error("{kind} {number} of the snapshot is invalid: {problem}")]
+    Item {
+        /// The kind of the item.
+        kind: &'static str,
+        /// The position of the item among those of its kind, from 0.
+        number: u64,
+        /// The reason why the item is invalid.
+        problem: &'static str,
+    },
+    /// The total size of the large values differs from the header.
+    #[error(
+        "the snapshot's large values add {found} bytes to a checkpoint, but its header specifies \
+         {stated}"
+    )]
+    LocatedBytes {
+        /// The total in the header.
+        stated: u64,
+        /// The total over the restored items.
+        found: u64,
+    },
+    /// The items are inconsistent with each other.
+    #[error("the items of the snapshot are inconsistent: {0}")]
+    Items(&'static str),
+    /// All items are valid, but the state hash differs from the header.
+    #[error("the restored state has hash {found:032x}, but the snapshot specifies {stated:032x}")]
+    Hash {
+        /// The hash in the header.
+        stated: u128,
+        /// The hash of the restored state.
+        found: u128,
+    },
+}
+
+/// The limit for restored counters. No real counter reaches it, and a higher one could overflow.
+const COUNTER_MAX: u64 = 1 << 63;
+
+/// Builds a state from a snapshot.
+pub struct Restorer {
+    /// Received bytes that do not yet form a complete record.
+    buffer: Vec<u8>,
+    header: Option<Header>,
+    /// The number of records still expected.
+    left: Counts,
+    state: State,
+    /// `None` before the header and after the last key.
+    keys: Option<KeysBuilder>,
+    /// The number of restored keys that were modified within the retained history.
+    recent: u64,
+    history: Option<HistoryBuilder>,
+    origin: Origin,
+    /// Threads that decode the keys of a checkpoint, if enabled.
+    decoders: Option<Decoders>,
+    /// The first error, which every later call reports again.
+    failure: Option<RestoreError>,
+}
+
+/// The source of the bytes being restored.
+enum Origin {
+    /// A local checkpoint, in which large values are locations.
+    Checkpoint,
+    /// A peer's snapshot, whose large values must be written to local storage.
+    Peer(Placing),
+}
+
+impl Default for Restorer {
+    fn default() -> Restorer {
+        Restorer::new()
+    }
+}
+
+impl Restorer {
+    /// Creates a restorer for a local checkpoint.
+    pub fn new() -> Restorer {
+        Restorer {
+            buffer: Vec::new(),
+            header: None,
+            left: Counts::default(),
+            state: State::new(),
+            keys: None,
+            recent: 0,
+            history: None,
+            origin: Origin::Checkpoint,
+            decoders: None,
+            failure: None,
+        }
+    }
+
+    /// Creates a restorer for a local checkpoint that decodes keys on `threads` threads, or on the
+    /// caller's thread if that is 0.
+    pub fn on_threads(threads: usize) -> Restorer {
+        let decoders = (threads > 0).then(|| Decoders::start(threads));
+        Restorer { decoders, ..Restorer::new() }
+    }
+
+    /// Creates a restorer for a peer's snapshot. Large values are collected into batches of about
+    /// `batch_bytes_max` bytes.
+    pub fn of_peer(batch_bytes_max: usize) -> Restorer {
+        Restorer { origin: Origin::Peer(Placing::new(batch_bytes_max)), ..Restorer::new() }
+    }
+
+    /// Sets whether the next bytes replay what [`Restorer::arrived`] returned before a restart,
+    /// instead of coming from the peer.
+    pub fn resumes(&mut self, is_resuming: bool) {
+        if let Origin::Peer(placing) = &mut self.origin {
+            placing.is_resuming = is_resuming;
+        }
+    }
+
+    /// Returns the part of a peer's snapshot that is received and stored, or `None` when restoring
+    /// a checkpoint.
+    pub fn arrived(&mut self) -> Option<&mut Arrived> {
+        match &mut self.origin {
+            Origin::Checkpoint => None,
+            Origin::Peer(placing) => Some(&mut placing.arrived),
+        }
+    }
+
+    /// Records bytes of the snapshot stream for resumption without decoding them, such as bytes
+    /// that precede the state.
+    pub fn pass_over(&mut self, bytes: &[u8]) {
+        if let Some(arrived) = self.arrived() {
+            arrived.add(bytes);
+        }
+    }
+
+    /// Takes the next full batch of values, which the caller must write to a value segment.
+    pub fn take_batch(&mut self) -> Option<ValueBatch> {
+        match &mut self.origin {
+            Origin::Checkpoint => None,
+            Origin::Peer(placing) => placing.full.pop_front(),
+        }
+    }
+
+    /// Reports the location at which the oldest pending batch was written.
+    pub fn placed(&mut self, place: Location) {
+        if let Origin::Peer(placing) = &mut self.origin {
+            placing.give_place(place);
+        }
+        if let Err(problem) = self.add_ready() {
+            self.failure.get_or_insert(RestoreError::Items(problem));
+        }
+    }
+
+    /// Marks the end of the input, which turns the remaining values into a final batch.
+    pub fn seal(&mut self) {
+        if let Origin::Peer(placing) = &mut self.origin {
+            placing.end_batch();
+        }
+    }
+
+    /// Returns whether every value has a location.
+    pub fn is_placed(&self) -> bool {
+        match &self.origin {
+            Origin::Checkpoint => true,
+            Origin::Peer(placing) => placing.is_done(),
+        }
+    }
+
+    /// Consumes the next bytes. After an error, every later call returns the same error.
+    pub fn push(&mut self, bytes: &[u8]) -> Result<(), RestoreError> {
+        if self.failure.is_none() {
+            let mut buffer = std::mem::take(&mut self.buffer);
+            buffer.extend_from_slice(bytes);
+            let mut rest = buffer.as_slice();
+            let taken = self.take_all(&mut rest).and_then(|()| self.take_stretches(Wait::No));
+            self.failure = taken.err();
+            // Keep the incomplete record in the same buffer, because a large value arrives in many
+            // pieces.
+            let taken_bytes = buffer.len() - rest.len();
+            buffer.drain(..taken_bytes);
+            self.buffer = buffer;
+        }
+        self.failure.clone().map_or(Ok(()), Err)
+    }
+
+    /// Finishes the restore, verifies the state hash against the header, and returns the state.
+    ///
+    /// Requires: every value has a location.
+    pub fn finish(mut self) -> Result<State, RestoreError> {
+        if let Some(failure) = self.failure {
+            return Err(failure);
+        }
+        assert!(self.is_placed(), "every batch must have a location before `finish`");
+        self.take_last_stretches()?;
+        self.end_keys();
+        let Some(header) = self.header else {
+            return Err(RestoreError::Truncated { missing: 1 });
+        };
+        match self.left.sum() {
+            0 => {}
+            missing => return Err(RestoreError::Truncated { missing }),
+        }
+        if !self.buffer.is_empty() {
+            return Err(RestoreError::Trailing);
+        }
+        let waiting = self.state.locks.waiting();
+        match self.state.sessions.queued_count().abs_diff(waiting) {
+            0 => {}
+            count => return Err(RestoreError::Queued { count }),
+        }
+        let (mortal, sessions) = (self.state.store.keys.mortal(), &self.state.sessions);
+        let owned = mortal.range(Expiry::Session(1), Expiry::Session(u64::MAX >> 1));
+        for (end, _) in owned {
+            if let Expiry::Session(session) = end
+                && sessions.view(session).is_none()
+            {
+                return Err(RestoreError::Orphans { session });
+            }
+        }
+        let store = &mut self.state.store;
+        let history = self.history.map(|history| history.finish(self.recent)).transpose();
+        store.history = history.map_err(RestoreError::Items)?;
+        let superseded = store.history.as_ref().map_or(0, History::located_bytes);
+        let (stated, found) = (header.located_bytes, store.keys.located_bytes() + superseded);
+        if stated != found {
+            return Err(RestoreError::LocatedBytes { stated, found });
+        }
+        match self.state.hash() {
+            found if found == header.hash => Ok(self.state),
+            found => Err(RestoreError::Hash { stated: header.hash, found }),
+        }
+    }
+
+    /// Flushes the decoder threads and waits for all remaining keys.
+    fn take_last_stretches(&mut self) -> Result<(), RestoreError> {
+        let bounds = self.bounds();
+        if let Some(decoders) = &mut self.decoders {
+            decoders.end(bounds);
+        }
+        self.take_stretches(Wait::Yes)
+    }
+
+    /// Moves the keys into the store after the last one has been added.
+    fn end_keys(&mut self) {
+        if let Some(keys) = self.keys.take() {
+            (self.state.store.keys, self.recent) = keys.finish();
+        }
+    }
+
+    fn bounds(&self) -> Bounds {
+        let past = self.header.and_then(|header| header.past);
+        let recent_from = past.map_or(u64::MAX, |past| past.kept_from);
+        Bounds { revision: self.state.store.revision, recent_from }
+    }
+
+    /// Appends the chunks of keys that the decoder threads have finished.
+    fn take_stretches(&mut self, wait: Wait) -> Result<(), RestoreError> {
+        let Some((decoders, keys)) = self.decoders.as_mut().zip(self.keys.as_mut()) else {
+            return Ok(());
+        };
+        while let Some(decoded) = decoders.next(wait) {
+            let added = decoded.and_then(|stretch| {
+                let number = stretch.first_key;
+                keys.push_stretch(stretch).map_err(|_| (number, OUT_OF_ORDER))
+            });
+            added.map_err(|(number, problem)| RestoreError::Item {
+                kind: Kind::Key.name(),
+                number,
+                problem,
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Consumes all complete records, and leaves `rest` at the first incomplete one.
+    fn take_all(&mut self, rest: &mut &[u8]) -> Result<(), RestoreError> {
+        while !rest.is_empty() {
+            let Some(header) = self.header else {
+                let Some(bytes) = self.take_header(rest)? else { break };
+                *rest = rest.get(bytes..).unwrap_or_default();
+                continue;
+            };
+            let Some(kind) = self.left.next_kind() else { return Err(RestoreError::Trailing) };
+            let number = header.counts.of(kind) - self.left.of(kind);
+            let refuse = |kind: Kind| {
+                let kind = kind.name();
+                move |problem| RestoreError::Item { kind, number, problem }
+            };
+            let place = header.framing().find(&self.left, rest).map_err(refuse(kind))?;
+            let Some(place) = place else { break };
+            let Some(record) = rest.get(..place.head_bytes + place.bytes) else { break };
+            if kind == Kind::Change {
+                self.take_last_stretches()?;
+            }
+            self.take_record(record, place).map_err(refuse(place.kind))?;
+            self.left.take(place.kind);
+            *rest = rest.get(record.len()..).unwrap_or_default();
+        }
+        Ok(())
+    }
+
+    /// Consumes the header and returns its length, or `None` if it is incomplete.
+    fn take_header(&mut self, bytes: &[u8]) -> Result<Option<usize>, RestoreError> {
+        let header = Header::decode(bytes).map_err(|error| match error {
+            HeaderError::Magic => RestoreError::Magic,
+            HeaderError::Version(found) => RestoreError::Version { found },
+            HeaderError::Checksum => RestoreError::HeaderChecksum,
+        })?;
+        let Some(header) = header else { return Ok(None) };
+        let Header { applied_index, time_ms, revision, grants, sessions_opened, .. } = header;
+        let counters = [applied_index, time_ms, revision, grants, sessions_opened];
+        let is_past_sound = match header.past {
+            None => header.level == FIRST_LEVEL && header.counts.readers == 0,
+            Some(Past { floor, kept_from }) => {
+                header.level > FIRST_LEVEL
+                    && floor <= revision
+                    && matches!(kept_from.checked_sub(floor), Some(0 | 1))
+            }
+        };
+        if counters.into_iter().any(|counter| counter > COUNTER_MAX) || !is_past_sound {
+            return Err(RestoreError::Counter);
+        }
+        let state = &mut self.state;
+        state.level = header.level;
+        state.applied_index = applied_index;
+        state.time_ms = time_ms;
+        state.store.revision = revision;
+        state.locks.grants = grants;
+        state.sessions.opened = sessions_opened;
+        self.history = header.past.map(|past| HistoryBuilder::new(past, revision));
+        self.left = header.counts;
+        self.header = Some(header);
+        self.keys = Some(KeysBuilder::new(self.bounds().recent_from));
+        self.pass_over(bytes.get(..header.bytes()).unwrap_or_default());
+        Ok(Some(header.bytes()))
+    }
+
+    fn take_record(&mut self, record: &[u8], place: Place) -> Result<(), Problem> {
+        let (_, body) = record.split_at_checked(place.head_bytes).expect("the record is complete");
+        match place.kind {
+            Kind::Reader => self.take_reader(body)?,
+            Kind::Session => self.take_session(body)?,
+            Kind::Lock => self.take_lock(body)?,
+            Kind::Key | Kind::Former | Kind::Change => return self.take_item(place.kind, body),
+            Kind::Stamp => return self.take_stamp(body),
+        }
+        self.pass_over(record);
+        Ok(())
+    }
+
+    fn take_reader(&mut self, record: &[u8]) -> Result<(), Problem> {
+        let (name, revision) = decode_reader(record)?;
+        let State { readers, store, .. } = &mut self.state;
+        if revision > store.revision {
+            return Err("its position is beyond the current revision");
+        }
+        if readers.last().is_some_and(|last| *last >= name) {
+            return Err(OUT_OF_ORDER);
+        }
+        readers.insert(name, revision);
+        Ok(())
+    }
+
+    fn take_session(&mut self, record: &[u8]) -> Result<(), Problem> {
+        let (id, session) = decode_session(record)?;
+        let sessions = &mut self.state.sessions;
+        if sessions.from(id).next().is_some() {
+            return Err(OUT_OF_ORDER);
+        }
+        if id == 0 || id > sessions.opened {
+            return Err("its ID was never assigned");
+        }
+        if session.nonce != 0 && sessions.has_nonce(session.nonce) {
+            return Err("another session has the same nonce");
+        }
+        sessions.restore(id, session);
+        Ok(())
+    }
+
+    fn take_lock(&mut self, record: &[u8]) -> Result<(), Problem> {
+        let framing = self.header.map_or(Framing::Bare, |header| header.framing());
+        let (name, lock) = locks::decode_lock(framing, record)?;
+        let State { locks, sessions, .. } = &mut self.state;
+        if locks.table.iter().next_back().is_some_and(|(last, _)| *last >= *name) {
+            return Err(OUT_OF_ORDER);
+        }
+        locks::check_claims(&lock, locks, sessions)?;
+        locks.restore(&name, lock);
+        Ok(())
+    }
+
+    fn take_item(&mut self, kind: Kind, record: &[u8]) -> Result<(), Problem> {
+        let bounds = self.bounds();
+        if let Some(decoders) = &mut self.decoders
+            && kind == Kind::Key
+        {
+            decoders.take(record, bounds);
+            return Ok(());
+        }
+        let values = match &self.origin {
+            Origin::Peer(placing) if !placing.is_resuming => Values::Here,
+            Origin::Peer(_) | Origin::Checkpoint => Values::Located,
+        };
+        let decoded = decode_item(kind, record, values)?;
+        fits_store(&decoded.item, bounds.revision)?;
+        match &mut self.origin {
+            Origin::Checkpoint if kind == Kind::Key => self.add_key(decoded.key, decoded.item),
+            Origin::Checkpoint => self.add(Ready::Item(kind, Key::new(decoded.key), decoded.item)),
+            Origin::Peer(placing) => {
+                placing.add(kind, decoded);
+                self.add_ready()
+            }
+        }
+    }
+
+    fn take_stamp(&mut self, record: &[u8]) -> Result<(), Problem> {
+        let stamp = decode_stamp(record)?;
+        match &mut self.origin {
+            Origin::Checkpoint => self.add(Ready::Stamp(stamp)),
+            Origin::Peer(placing) => {
+                placing.add_stamp(stamp);
+                self.add_ready()
+            }
+        }
+    }
+
+    /// Adds the queued records that no longer wait for a value location.
+    fn add_ready(&mut self) -> Result<(), Problem> {
+        let framing = self.header.map_or(Framing::Bare, |header| header.framing());
+        while let Origin::Peer(placing) = &mut self.origin
+            && let Some(ready) = placing.next(framing)
+        {
+            self.add(ready)?;
+        }
+        Ok(())
+    }
+
+    fn add_key(&mut self, key: &[u8], item: Item) -> Result<(), Problem> {
+        let keys = self.keys.as_mut().ok_or(OUT_OF_ORDER)?;
+        keys.push(key, item).map_err(|_| OUT_OF_ORDER)
+    }
+
+    fn add(&mut self, ready: Ready) -> Result<(), Problem> {
+        if let Ready::Item(Kind::Key, key, item) = ready {
+            return self.add_key(key.as_slice(), item);
+        }
+        self.end_keys();
+        let history = self.history.as_mut().ok_or("the snapshot header declares no history")?;
+        match ready {
+            Ready::Item(Kind::Former, key, item) => history.add_former(key, item),
+            Ready::Item(_, key, item) => history.add_change(&self.state.store.keys, &key, item),
+            Ready::Stamp(stamp) => {
+                history.add_stamp(stamp);
+                Ok(())
+            }
+        }
+    }
+}
+
+const OUT_OF_ORDER: Problem = "it is out of order";

@@ -1,0 +1,56 @@
+//! The received and stored prefix of a peer's snapshot, in checkpoint format. A node that persists
+//! it can resume the download after a restart.
+#![deny(clippy::indexing_slicing)]
+
+use std::collections::BTreeSet;
+
+use super::super::history::Stamp;
+use super::super::item::Item;
+use super::super::snapshot::records::{
+    Framing, Kind, encode_item, encode_newest, encode_stamp, located_bytes,
+};
+
+/// The progress of a snapshot download since the last call of [`Arrived::take`].
+#[derive(Debug, Default)]
+pub struct Arrived {
+    /// The newly received records, in checkpoint format.
+    pub bytes: Vec<u8>,
+    /// The log slots that store the values of those records.
+    pub slots: BTreeSet<u32>,
+    /// The offset in the snapshot stream up to which everything is stored.
+    pub upto: u64,
+}
+
+impl Arrived {
+    /// Appends bytes that are identical in a checkpoint and in a snapshot.
+    pub(super) fn add(&mut self, bytes: &[u8]) {
+        self.bytes.extend_from_slice(bytes);
+        self.upto += bytes.len() as u64;
+    }
+
+    pub(super) fn add_stamp(&mut self, framing: Framing, stamp: Stamp) {
+        let mut record = Vec::new();
+        framing.put(Kind::Stamp, &mut record, |out| encode_stamp(stamp, out));
+        self.add(&record);
+    }
+
+    /// Appends an item that is inline or whose value already has a location.
+    pub(super) fn add_item(&mut self, framing: Framing, kind: Kind, key: &[u8], item: &Item) {
+        let before = self.bytes.len();
+        // Only a change that shares its value with the key's current item has no value.
+        let encode = if item.lacks_value() { encode_newest } else { encode_item };
+        framing.put(kind, &mut self.bytes, |out| encode(key, item, out));
+        self.upto += (self.bytes.len() - before) as u64;
+        if let Some(location) = item.location() {
+            self.upto += located_bytes(item.value.bytes());
+            self.slots.insert(location.slot());
+        }
+    }
+
+    /// Takes the accumulated records and slots for the caller to persist. The offset is preserved.
+    #[must_use]
+    pub fn take(&mut self) -> Arrived {
+        let upto = self.upto;
+        Arrived { upto, ..std::mem::replace(self, Arrived { upto, ..Arrived::default() }) }
+    }
+}

@@ -1,0 +1,171 @@
+//! Rebuilds the history from snapshot records. A change record omits the key's previous item, which
+//! is taken from the key's preceding change.
+#![deny(clippy::indexing_slicing)]
+
+use std::hash::{BuildHasher, RandomState};
+
+use hashbrown::HashTable;
+
+use super::super::history::{History, Stamp, Stamped};
+use super::super::item::Item;
+use super::super::key::Key;
+use super::super::keys::Keys;
+use super::super::snapshot::records::{Past, Problem};
+
+pub(super) struct HistoryBuilder {
+    history: History,
+    /// The store's revision, which no change may exceed.
+    revision: u64,
+    /// The time and user of the next change, if they differ from those of the previous change.
+    stamp: Option<Stamp>,
+    /// The previous item of the next change's key, if that change is the key's first.
+    former: Option<(Key, Item)>,
+    /// The keys that have a change so far. The table is never iterated, so its random order cannot
+    /// affect the result.
+    seen: HashTable<Seen>,
+    hasher: RandomState,
+    /// The number of changes that produced a key's current item.
+    newest: u64,
+    /// The number of keys whose latest change so far does not match their current state.
+    open: u64,
+}
+
+/// A key that has a change. The key's bytes are stored in its latest change.
+struct Seen {
+    hash: u64,
+    /// The number of the key's latest change so far.
+    last: u64,
+    /// The `mod_revision` of the key's current item, cached so that most changes need no index
+    /// lookup.
+    newest_revision: Option<u64>,
+}
+
+impl HistoryBuilder {
+    pub(super) fn new(past: Past, revision: u64) -> HistoryBuilder {
+        HistoryBuilder {
+            history: History::new(past.floor, past.kept_from),
+            revision,
+            stamp: None,
+            former: None,
+            seen: HashTable::new(),
+            hasher: RandomState::new(),
+            newest: 0,
+            open: 0,
+        }
+    }
+
+    pub(super) fn add_stamp(&mut self, stamp: Stamp) {
+        self.stamp = Some(stamp);
+    }
+
+    pub(super) fn add_former(&mut self, key: Key, item: Item) -> Result<(), Problem> {
+        if item.mod_revision >= self.history.kept_from() {
+            return Err("its revision must be older than the retained history, but is not");
+        }
+        match self.former.replace((key, item)) {
+            None => Ok(()),
+            Some(_) => Err("two previous versions are adjacent; a change must follow each one"),
+        }
+    }
+
+    /// Validates and appends a change. `keys` must contain all keys of the snapshot.
+    pub(super) fn add_change(
+        &mut self,
+        keys: &Keys,
+        key: &Key,
+        mut after: Item,
+    ) -> Result<(), Problem> {
+        let number = self.check_place(&after)?;
+        let (last, newest_revision) = self.see(keys, key, number);
+        let as_newest = |item: &Item| {
+            let found = newest_revision.filter(|revision| *revision == item.mod_revision);
+            found.and_then(|_| keys.item(key.as_slice())).filter(|it| it.is_same_version(item))
+        };
+        let is_open = |item: &Item| match newest_revision {
+            Some(_) => as_newest(item).is_none(),
+            None => !item.is_absent(),
+        };
+        match as_newest(&after) {
+            Some(newest) => {
+                after.value = newest.value.clone();
+                self.newest += 1;
+            }
+            None if after.lacks_value() => {
+                return Err("it omits its value but does not match the key's current version");
+            }
+            None => self.open += u64::from(is_open(&after)),
+        }
+        let last = last.and_then(|last| self.history.changes().get(last)).map(|last| &last.after);
+        self.open -= u64::from(last.is_some_and(is_open));
+        let before = match (self.former.take(), last) {
+            (None, last) => last.filter(|item| !item.is_absent()).cloned(),
+            (Some((former, item)), None) if former == *key => Some(item),
+            (Some(_), _) => return Err("the previous version of its key is recorded twice"),
+        };
+        if !follows(before.as_ref(), &after) {
+            return Err(
+                "its version or create revision is inconsistent with the key's previous version",
+            );
+        }
+        if let Some(stamp) = self.stamp.take() {
+            self.history.note(Stamped { revision: after.mod_revision, stamp });
+        }
+        self.history.add(key.as_slice(), before, after);
+        Ok(())
+    }
+
+    /// Records change `number` as the latest of its key. Returns the number of the key's previous
+    /// change and [`Seen::newest_revision`].
+    fn see(&mut self, keys: &Keys, key: &Key, number: u64) -> (Option<u64>, Option<u64>) {
+        let (hash, changes) = (self.hasher.hash_one(key.as_slice()), self.history.changes());
+        let is_it = |seen: &Seen| {
+            seen.hash == hash && changes.get(seen.last).is_some_and(|last| last.key == *key)
+        };
+        if let Some(seen) = self.seen.find_mut(hash, is_it) {
+            return (Some(std::mem::replace(&mut seen.last, number)), seen.newest_revision);
+        }
+        let newest_revision = keys.item(key.as_slice()).map(|item| item.mod_revision);
+        self.seen
+            .insert_unique(hash, Seen { hash, last: number, newest_revision }, |seen| seen.hash);
+        (None, newest_revision)
+    }
+
+    /// Checks that the revision and sub-revision of `after` follow the last change. Returns the
+    /// number that the change will get.
+    fn check_place(&self, after: &Item) -> Result<u64, Problem> {
+        let changes = self.history.changes();
+        let (number, revision) = (changes.end(), after.mod_revision);
+        if !(self.history.kept_from()..=self.revision).contains(&revision)
+            || changes.last().is_some_and(|last| last.revision() > revision)
+        {
+            return Err("its revision is out of order");
+        }
+        let before = changes.last().filter(|last| last.revision() == revision);
+        let place = before.map_or(0, |before| (before.after.writes.place() + 1) & 0xFFFF);
+        if after.writes.place() != place {
+            return Err("its position among the changes of its revision is wrong");
+        }
+        Ok(number)
+    }
+
+    /// Returns the history if its changes end in the current keys. `recent` is the number of
+    /// current keys that were modified within the history.
+    pub(super) fn finish(self, recent: u64) -> Result<History, Problem> {
+        if self.former.is_some() || self.open > 0 || self.newest != recent {
+            return Err("the latest changes in the history do not match the current keys");
+        }
+        Ok(self.history)
+    }
+}
+
+/// Returns whether one put or delete can turn `before` into `after`.
+fn follows(before: Option<&Item>, after: &Item) -> bool {
+    match before {
+        None => after.writes.version() == 1 && after.create_revision == after.mod_revision,
+        Some(_) if after.is_absent() => true,
+        Some(before) => {
+            after.writes.version() == before.writes.version() + 1
+                && after.create_revision == before.create_revision
+        }
+    }
+}

@@ -1,0 +1,121 @@
+//! Batches the large values of a peer's snapshot for writing to this node's value segments.
+//!
+//! All records after an item whose value has no location yet are queued behind it, so records are
+//! added in the order of their arrival.
+
+use std::collections::VecDeque;
+
+use engine::{Location, ValueBatch, value_footprint};
+
+use super::super::history::Stamp;
+use super::super::item::{INLINE_BYTES_MAX, Item};
+use super::super::key::Key;
+use super::super::snapshot::records::{Framing, Kind};
+use super::super::value::ValueRef;
+use super::arrived::Arrived;
+use super::items::DecodedItem;
+
+pub(super) struct Placing {
+    batch_bytes_max: usize,
+    /// The batch that is being filled; `number` is its ordinal.
+    batch: ValueBatch,
+    number: u64,
+    /// Full batches that the caller has not taken yet.
+    pub(super) full: VecDeque<ValueBatch>,
+    /// The number of batches that have a location.
+    placed: u64,
+    /// The queued records in order, starting with the first whose value has no location.
+    waiting: VecDeque<Waiting>,
+    pub(super) arrived: Arrived,
+    /// Whether the current input replays records that were received before a restart.
+    pub(super) is_resuming: bool,
+}
+
+/// A record that is queued until it and all earlier records have their value locations.
+pub(super) enum Ready {
+    Item(Kind, Key, Item),
+    /// The time and user of the changes that follow.
+    Stamp(Stamp),
+}
+
+struct Waiting {
+    ready: Ready,
+    /// The number of the batch that holds the value and the offset in it, until the batch has a
+    /// location.
+    value: Option<(u64, usize)>,
+}
+
+impl Placing {
+    pub(super) fn new(batch_bytes_max: usize) -> Placing {
+        Placing {
+            batch_bytes_max,
+            batch: ValueBatch::default(),
+            number: 0,
+            full: VecDeque::new(),
+            placed: 0,
+            waiting: VecDeque::new(),
+            arrived: Arrived::default(),
+            is_resuming: false,
+        }
+    }
+
+    pub(super) fn is_done(&self) -> bool {
+        self.waiting.is_empty()
+    }
+
+    /// Queues an item, and appends its value to the current batch if it is large.
+    pub(super) fn add(&mut self, kind: Kind, decoded: DecodedItem<'_>) {
+        let DecodedItem { key, item, value } = decoded;
+        let checksum = item.value.checksum();
+        let is_long = value.len() > INLINE_BYTES_MAX;
+        let value = is_long.then(|| self.add_value(key, value, checksum));
+        self.waiting.push_back(Waiting { ready: Ready::Item(kind, Key::new(key), item), value });
+    }
+
+    pub(super) fn add_stamp(&mut self, stamp: Stamp) {
+        self.waiting.push_back(Waiting { ready: Ready::Stamp(stamp), value: None });
+    }
+
+    /// Appends a value to the current batch. Returns the batch number and the offset of the key in
+    /// the batch.
+    fn add_value(&mut self, key: &[u8], value: &[u8], checksum: u32) -> (u64, usize) {
+        let bytes = value_footprint(key.len(), value.len());
+        if self.batch.len() + bytes > self.batch_bytes_max {
+            self.end_batch();
+        }
+        (self.number, self.batch.push(key, value, checksum))
+    }
+
+    pub(super) fn end_batch(&mut self) {
+        if !self.batch.is_empty() {
+            self.full.push_back(std::mem::take(&mut self.batch));
+            self.number += 1;
+        }
+    }
+
+    /// Assigns locations to the values of the oldest pending batch, which was written at `place`.
+    pub(super) fn give_place(&mut self, place: Location) {
+        for waiting in &mut self.waiting {
+            if let Some((number, start)) = waiting.value
+                && number == self.placed
+                && let Ready::Item(_, _, item) = &mut waiting.ready
+            {
+                item.value.place(ValueRef::At(place.plus(start)));
+                waiting.value = None;
+            }
+        }
+        self.placed += 1;
+    }
+
+    /// Dequeues the next record, unless it still waits for a location.
+    pub(super) fn next(&mut self, framing: Framing) -> Option<Ready> {
+        let waiting = self.waiting.pop_front_if(|waiting| waiting.value.is_none())?;
+        match &waiting.ready {
+            Ready::Item(kind, key, item) => {
+                self.arrived.add_item(framing, *kind, key.as_slice(), item);
+            }
+            Ready::Stamp(stamp) => self.arrived.add_stamp(framing, *stamp),
+        }
+        Some(waiting.ready)
+    }
+}

@@ -1,0 +1,380 @@
+//! Sessions and their deduplication windows.
+//!
+//! This module knows no deadlines. The leader tracks them, and expires a session with a command
+//! that names the session's generation.
+//!
+//! A session's window starts at the lowest sequence number for which the client has no response.
+//! The window caches the outcome of every executed command, so that a retry is answered without
+//! being executed again.
+//!
+//! Invariants:
+//! - A session ID is never reused, because the counter is part of the state.
+//! - `window[i]` is the outcome of sequence number `lowest + i`, and `i < SESSION_WINDOW`.
+//! - An outcome is `Queued` exactly while its claim is in a lock's queue.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use engine::tree::{self, Hint, Tree};
+use smallvec::SmallVec;
+
+use crate::check::{Checked, Sum};
+use crate::command::{Origin, SESSION_TTL_MS_MAX, SESSION_TTL_MS_MIN, SESSION_WINDOW};
+use crate::hash::{Domain, ItemHash, low_word};
+use crate::mutant::{self, Mutant};
+use crate::outcome::Outcome;
+
+/// A borrowed view of a session.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct SessionView<'a> {
+    /// The session ID.
+    pub session: u64,
+    /// The session's generation, which an expiry must match.
+    pub generation: u64,
+    /// The session's TTL, in milliseconds.
+    pub ttl_ms: u64,
+    /// The label that the client chose.
+    pub label: &'a [u8],
+    /// The ID of the user who opened the session, or 0 if it was opened without authentication.
+    pub user: u64,
+}
+
+#[derive(Clone)]
+pub(crate) struct Session {
+    pub(crate) generation: u64,
+    pub(crate) ttl_ms: u64,
+    pub(crate) nonce: u128,
+    pub(crate) lowest: u64,
+    pub(crate) label: Box<[u8]>,
+    pub(crate) user: u64,
+    pub(crate) window: VecDeque<Option<Answer>>,
+}
+
+/// The cached response to an executed command.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Answer {
+    pub(crate) outcome: Outcome,
+    /// The fingerprint of the request, or 0 if unknown, as at the first feature level.
+    pub(crate) fingerprint: u32,
+}
+
+impl Answer {
+    /// Encodes the response. The fingerprint occupies the upper half of the outcome's tag word.
+    pub(crate) fn to_words(self) -> [u64; 3] {
+        let words = self.outcome.to_words();
+        let [tag, first, second] = words.expect("only outcomes of executed commands are recorded");
+        [tag | u64::from(self.fingerprint) << 32, first, second]
+    }
+
+    /// The inverse of [`Answer::to_words`]. Returns `None` for words that it never produces.
+    pub(crate) fn from_words([tag, first, second]: [u64; 3]) -> Option<Answer> {
+        let outcome = Outcome::from_words([tag & u64::from(u32::MAX), first, second])?;
+        let fingerprint = u32::try_from(tag >> 32).expect("the upper half fits in a u32");
+        Some(Answer { outcome, fingerprint })
+    }
+}
+
+impl Session {
+    fn view(&self, id: u64) -> SessionView<'_> {
+        let Session { generation, ttl_ms, ref label, user, .. } = *self;
+        SessionView { session: id, generation, ttl_ms, label, user }
+    }
+
+    /// Iterates over the cached responses, each with its sequence number.
+    pub(crate) fn answers(&self) -> impl Iterator<Item = (u64, Answer)> {
+        // The sum cannot overflow for an occupied position, because a command carried that sequence
+        // number.
+        let numbered = (0..).zip(&self.window);
+        numbered.filter_map(|(offset, answer)| Some((self.lowest + offset, (*answer)?)))
+    }
+
+    fn hash(&self, id: u64) -> u128 {
+        let words = [id, self.generation, self.ttl_ms];
+        let nonce = [low_word(self.nonce), low_word(self.nonce >> 64)];
+        let hash = ItemHash::new(Domain::Session).words(words).words(nonce).bytes(&self.label);
+        if self.user == 0 { hash.finish() } else { hash.words([self.user]).finish() }
+    }
+
+    pub(crate) fn hash_with_window(&self, id: u64) -> u128 {
+        let answers = self.answers().map(|(sequence, answer)| hash_answer(id, sequence, answer));
+        let sum = answers.fold(self.hash(id), u128::wrapping_add);
+        sum.wrapping_add(hash_lowest(id, self.lowest))
+    }
+
+    /// Advances the window to `origin.lowest_unanswered`. Appends the sequence numbers of evicted
+    /// queued acquires to `withdrawn`, and returns the difference in the hash sum.
+    fn advance(&mut self, origin: Origin, withdrawn: &mut Vec<u64>) -> u128 {
+        let Origin { session: id, lowest_unanswered, .. } = origin;
+        let mut moved =
+            hash_lowest(id, lowest_unanswered).wrapping_sub(hash_lowest(id, self.lowest));
+        for sequence in self.lowest..lowest_unanswered {
+            let Some(answer) = self.window.pop_front() else { break };
+            let Some(answer) = answer else { continue };
+            moved = moved.wrapping_sub(hash_answer(id, sequence, answer));
+            if answer.outcome == Outcome::Queued {
+                withdrawn.push(sequence);
+            }
+        }
+        self.lowest = lowest_unanswered;
+        moved
+    }
+
+    /// Locates a sequence number relative to the window.
+    fn place(&self, sequence: u64) -> Place {
+        match sequence.checked_sub(self.lowest) {
+            None => Place::Below,
+            Some(offset) if offset < SESSION_WINDOW => {
+                Place::At(usize::try_from(offset).expect("the offset is below the window size"))
+            }
+            Some(_) => Place::Above,
+        }
+    }
+}
+
+enum Place {
+    Below,
+    At(usize),
+    Above,
+}
+
+/// Encodes a session ID as a key of the session table.
+#[expect(clippy::big_endian_bytes, reason = "big-endian bytes sort like the numbers")]
+fn key_of(id: u64) -> [u8; 8] {
+    id.to_be_bytes()
+}
+
+/// The inverse of [`key_of`].
+#[expect(clippy::big_endian_bytes, reason = "the inverse of the big-endian encoding")]
+pub(crate) fn id_of(key: &[u8]) -> u64 {
+    u64::from_be_bytes(key.try_into().expect("a session key has eight bytes"))
+}
+
+fn hash_lowest(id: u64, lowest: u64) -> u128 {
+    ItemHash::new(Domain::Lowest).words([id, lowest]).finish()
+}
+
+fn hash_answer(id: u64, sequence: u64, answer: Answer) -> u128 {
+    ItemHash::new(Domain::Answer).words([id, sequence]).words(answer.to_words()).finish()
+}
+
+/// The result of looking up a command in its session's window.
+pub(crate) enum Admission {
+    /// The command is new: execute it and record its outcome.
+    Execute,
+    /// Reply with this outcome and do not execute the command.
+    Answered(Outcome),
+}
+
+/// The session table.
+///
+/// Invariants:
+/// - `sum` is the sum of the hashes of all sessions, including their windows.
+/// - `nonces` contains the nonzero nonce of every live session.
+#[derive(Clone)]
+pub(crate) struct Sessions {
+    pub(crate) table: Tree<Session>,
+    nonces: BTreeMap<u128, u64>,
+    pub(crate) opened: u64,
+    sum: Sum,
+}
+
+impl Sessions {
+    pub(crate) fn new() -> Sessions {
+        Sessions { table: Tree::new(), nonces: BTreeMap::new(), opened: 0, sum: Sum::default() }
+    }
+
+    pub(crate) fn sum(&self) -> u128 {
+        self.sum.total()
+    }
+
+    /// Continues the verification pass over the sessions; see [`super::check`].
+    pub(crate) fn check(&mut self, items_max: usize) -> Checked {
+        self.sum.check(&self.table, items_max, |key, session| {
+            (session.hash_with_window(id_of(key)), 1 + session.window.len())
+        })
+    }
+
+    /// See [`super::State::flip`].
+    #[cfg(any(test, feature = "simulated"))]
+    pub(crate) fn flip(&mut self, choice: usize) -> bool {
+        let ids: Vec<u64> = self.iter().map(|view| view.session).collect();
+        let Some(id) = ids.get(choice % ids.len().max(1)) else { return false };
+        self.table.get_mut(&key_of(*id)).expect("the lookup above found it").ttl_ms ^= 1;
+        true
+    }
+
+    pub(crate) fn recompute_sum(&self) -> u128 {
+        let hash = |(key, session): (&[u8], &Session)| session.hash_with_window(id_of(key));
+        self.table.iter().map(hash).fold(0, u128::wrapping_add)
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = SessionView<'_>> {
+        self.from(0)
+    }
+
+    /// Iterates over the sessions whose ID is at least `id`.
+    pub(crate) fn from(&self, id: u64) -> impl Iterator<Item = SessionView<'_>> {
+        self.table.range(&key_of(id), None).map(|(key, session)| session.view(id_of(key)))
+    }
+
+    pub(crate) fn view(&self, id: u64) -> Option<SessionView<'_>> {
+        self.table.get(&key_of(id)).map(|session| session.view(id))
+    }
+
+    pub(crate) fn open(&mut self, ttl_ms: u64, nonce: u128, label: &[u8], user: u64) -> Outcome {
+        if let Some(&id) = self.nonces.get(&nonce) {
+            return self.open_again(id);
+        }
+        let session = Session {
+            generation: 1,
+            ttl_ms: ttl_ms.clamp(SESSION_TTL_MS_MIN, SESSION_TTL_MS_MAX),
+            nonce,
+            lowest: 1,
+            label: label.into(),
+            user,
+            window: VecDeque::new(),
+        };
+        let ttl_ms = session.ttl_ms;
+        let id = self.opened + 1;
+        self.opened = id;
+        self.restore(id, session);
+        Outcome::SessionOpened { session: id, generation: 1, ttl_ms }
+    }
+
+    fn open_again(&mut self, id: u64) -> Outcome {
+        let session =
+            self.table.get_mut(&key_of(id)).expect("every nonce belongs to a live session");
+        self.sum.subtract(&key_of(id), session.hash(id));
+        session.generation += 1;
+        self.sum.add(&key_of(id), session.hash(id));
+        let Session { generation, ttl_ms, .. } = *session;
+        Outcome::SessionOpened { session: id, generation, ttl_ms }
+    }
+
+    /// Removes a session and returns whether it existed. The caller must end the session's lock
+    /// claims.
+    pub(crate) fn end(&mut self, id: u64) -> bool {
+        let Some(session) = self.table.remove(&key_of(id)) else { return false };
+        self.nonces.remove(&session.nonce);
+        self.sum.subtract(&key_of(id), session.hash_with_window(id));
+        true
+    }
+
+    /// Prefetches the sessions and then their windows. Returns one hint per ID.
+    pub(crate) fn warm(&self, ids: impl Iterator<Item = u64>) -> Vec<Hint> {
+        let keys: SmallVec<[_; 64]> = ids.map(key_of).collect();
+        let keys: SmallVec<[_; 64]> = keys.iter().map(|key| &key[..]).collect();
+        let hints = self.table.warm(&keys);
+        let find = |(key, hint): (&&[u8], &Hint)| self.table.get_hinted(key, *hint);
+        let sessions: SmallVec<[_; 64]> = keys.iter().zip(&hints).filter_map(find).collect();
+        let firsts = sessions.iter().filter_map(|session| *session.window.front()?);
+        tree::touch(firsts.map(|answer| answer.fingerprint as usize));
+        hints
+    }
+
+    /// Advances the session's window and looks up a command in it. Appends the sequence numbers of
+    /// evicted queued acquires to `withdrawn`.
+    pub(crate) fn admit(
+        &mut self,
+        (origin, hint): (Origin, Hint),
+        fingerprint: u32,
+        withdrawn: &mut Vec<u64>,
+    ) -> Admission {
+        let Some(session) = self.table.get_mut_hinted(&key_of(origin.session), hint) else {
+            return Admission::Answered(Outcome::SessionUnknown);
+        };
+        if origin.lowest_unanswered > session.lowest {
+            self.sum.add(&key_of(origin.session), session.advance(origin, withdrawn));
+        }
+        match session.place(origin.sequence) {
+            Place::Below => Admission::Answered(Outcome::SequenceStale),
+            Place::Above => Admission::Answered(Outcome::SequenceTooFar),
+            Place::At(place) => match session.window.get(place) {
+                Some(Some(answer)) if answer.fingerprint.min(fingerprint) == 0 => {
+                    Admission::Answered(answer.outcome)
+                }
+                Some(Some(answer)) if answer.fingerprint != fingerprint => {
+                    Admission::Answered(Outcome::SequenceReused)
+                }
+                Some(Some(answer)) => Admission::Answered(answer.outcome),
+                _ => Admission::Execute,
+            },
+        }
+    }
+
+    /// Caches the response to an executed command.
+    ///
+    /// Requires: [`admit`](Sessions::admit) returned [`Admission::Execute`] for it.
+    pub(crate) fn record(&mut self, (origin, hint): (Origin, Hint), answer: Answer) {
+        let session = self
+            .table
+            .get_mut_hinted(&key_of(origin.session), hint)
+            .expect("an admitted command has a live session");
+        let Place::At(place) = session.place(origin.sequence) else {
+            panic!("an admitted sequence number is in the window");
+        };
+        if mutant::is(Mutant::AnswerForgotten) && answer.outcome != Outcome::Queued {
+            return;
+        }
+        // Allocate exactly, because many sessions only ever acquire one lock.
+        if session.window.capacity() == 0 {
+            session.window.reserve_exact(place + 1);
+        }
+        while session.window.len() <= place {
+            session.window.push_back(None);
+        }
+        let before = session.window[place].replace(answer);
+        assert_eq!(before, None, "a command is executed once");
+        let hash = hash_answer(origin.session, origin.sequence, answer);
+        self.sum.add(&key_of(origin.session), hash);
+    }
+
+    /// Replaces a cached `Queued` with the acquire's final outcome.
+    ///
+    /// Requires: the claim was queued until now, and its session is live.
+    pub(crate) fn resolve(&mut self, id: u64, sequence: u64, outcome: Outcome) {
+        let session = self.table.get_mut(&key_of(id)).expect("a waiter has a live session");
+        let Place::At(place) = session.place(sequence) else {
+            panic!("a waiter's sequence number is in the window");
+        };
+        let queued = session.window[place].expect("a waiter's acquire was executed");
+        assert_eq!(queued.outcome, Outcome::Queued, "only a queued acquire can be resolved");
+        let resolved = Answer { outcome, ..queued };
+        session.window[place] = Some(resolved);
+        let queued = hash_answer(id, sequence, queued);
+        let resolved = hash_answer(id, sequence, resolved);
+        self.sum.add(&key_of(id), resolved.wrapping_sub(queued));
+    }
+
+    /// Counts the queued acquires by scanning all windows.
+    pub(crate) fn queued_count(&self) -> usize {
+        let answers = self.table.iter().flat_map(|(_, session)| session.answers());
+        answers.filter(|(_, answer)| answer.outcome == Outcome::Queued).count()
+    }
+
+    /// Returns whether the session has a queued acquire with this sequence number.
+    pub(crate) fn is_queued(&self, id: u64, sequence: u64) -> bool {
+        let Some(session) = self.table.get(&key_of(id)) else {
+            return false;
+        };
+        let Place::At(place) = session.place(sequence) else {
+            return false;
+        };
+        let answer = session.window.get(place).copied().flatten();
+        answer.is_some_and(|answer| answer.outcome == Outcome::Queued)
+    }
+
+    pub(crate) fn has_nonce(&self, nonce: u128) -> bool {
+        self.nonces.contains_key(&nonce)
+    }
+
+    /// Inserts a new session or one from a snapshot.
+    ///
+    /// Requires: no session with this ID exists.
+    pub(crate) fn restore(&mut self, id: u64, session: Session) {
+        self.sum.add(&key_of(id), session.hash_with_window(id));
+        if session.nonce != 0 {
+            self.nonces.insert(session.nonce, id);
+        }
+        self.table.add(&key_of(id), session);
+    }
+}

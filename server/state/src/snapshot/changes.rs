@@ -1,0 +1,135 @@
+//! Encodes the retained changes of a view as records.
+
+use std::mem;
+use std::ops::ControlFlow;
+
+use engine::tree::Tree;
+
+use super::super::changes::{Change, Changes};
+use super::super::history::{History, Stamped, Stamps};
+use super::super::item::Item;
+use super::records::{self, Framing, Kind};
+
+/// A point-in-time copy of the history, and the position of the stream in it.
+#[derive(Clone, Default)]
+pub(super) struct ChangesView {
+    kept_from: u64,
+    changes: Changes,
+    stamps: Stamps,
+    /// The number of the next change to encode.
+    next: u64,
+    /// The index of the first element of `stamps` that is not yet encoded.
+    next_stamp: usize,
+    /// The revision of the last encoded change.
+    last_revision: u64,
+    latest: Latest,
+}
+
+/// A bitmap of the retained revisions that are the `mod_revision` of a current key.
+///
+/// The encoder must know for each change whether it is its key's latest. Looking up every key would
+/// cost about as much as the original writes.
+#[derive(Clone, Default)]
+struct Latest(Vec<u64>);
+
+impl Latest {
+    /// Sets the bit for the revision `kept_from + offset`.
+    fn add(&mut self, offset: u64) {
+        let (word, bit) = Latest::place(offset);
+        if word >= self.0.len() {
+            self.0.resize(word + 1, 0);
+        }
+        self.0[word] |= bit;
+    }
+
+    fn contains(&self, offset: u64) -> bool {
+        let (word, bit) = Latest::place(offset);
+        self.0.get(word).is_some_and(|bits| bits & bit != 0)
+    }
+
+    fn place(offset: u64) -> (usize, u64) {
+        let word = usize::try_from(offset / 64).expect("there are no more revisions than changes");
+        (word, 1 << (offset % 64))
+    }
+}
+
+impl ChangesView {
+    pub(super) fn of(history: Option<&History>) -> ChangesView {
+        let Some(history) = history else { return ChangesView::default() };
+        let changes = history.changes().clone();
+        let next = changes.first();
+        let stamps = history.stamps().clone();
+        ChangesView { kept_from: history.kept_from(), changes, stamps, next, ..Default::default() }
+    }
+
+    /// Records the `mod_revision` of a current key. Every key passes through here before the
+    /// changes are streamed.
+    pub(super) fn pass_key(&mut self, item: &Item) {
+        // There are no more retained revisions than changes. A greater offset is corruption and
+        // must not cause a large allocation.
+        let revisions_max = self.changes.end() - self.changes.first();
+        if let Some(offset) = item.mod_revision.checked_sub(self.kept_from)
+            && offset <= revisions_max
+        {
+            self.latest.add(offset);
+        }
+    }
+
+    pub(super) fn into_changes(self) -> Changes {
+        self.changes
+    }
+
+    /// Encodes changes until `out` reaches `limit`. Returns `Continue` after the last change.
+    pub(super) fn stream(
+        &mut self,
+        keys: &Tree<Item>,
+        limit: usize,
+        out: &mut Vec<u8>,
+    ) -> ControlFlow<()> {
+        let mut changes = self.changes.from(self.next).peekable();
+        while let Some(change) = changes.next() {
+            if out.len() >= limit {
+                return ControlFlow::Break(());
+            }
+            let revision = change.revision();
+            let is_made = |stamped: &&Stamped| stamped.revision <= revision;
+            let stamps = self.stamps.range(self.next_stamp..).take_while(is_made);
+            let (passed, last) =
+                stamps.fold((0, None), |(passed, _), stamped| (passed + 1, Some(stamped.stamp)));
+            if let Some(stamp) = last {
+                Framing::Headed.put(Kind::Stamp, out, |out| records::encode_stamp(stamp, out));
+            }
+            self.next_stamp += passed;
+            let is_first = mem::replace(&mut self.last_revision, revision) != revision;
+            let is_only = is_first && changes.peek().is_none_or(|next| next.revision() != revision);
+            let is_newest = || {
+                let key = change.key.as_slice();
+                let is_it = |item: &Item| item.is_same_version(&change.after);
+                self.latest.contains(revision - self.kept_from)
+                    && (is_only || keys.get(key).is_some_and(is_it))
+            };
+            encode_change(change, self.kept_from, is_newest, out);
+            self.next += 1;
+        }
+        ControlFlow::Continue(())
+    }
+}
+
+/// Encodes a change. The key's previous item is written first, unless an earlier retained change
+/// provides it.
+fn encode_change(
+    change: &Change,
+    kept_from: u64,
+    is_newest: impl FnOnce() -> bool,
+    out: &mut Vec<u8>,
+) {
+    let Change { key, before, after } = change;
+    let key = key.as_slice();
+    if !before.is_absent() && before.mod_revision < kept_from {
+        Framing::Headed.put(Kind::Former, out, |out| records::encode_item(key, before, out));
+    }
+    // Repeating an inline value is cheaper than looking up the key.
+    let has_value = after.location().is_none() || !is_newest();
+    let encode = if has_value { records::encode_item } else { records::encode_newest };
+    Framing::Headed.put(Kind::Change, out, |out| encode(key, after, out));
+}

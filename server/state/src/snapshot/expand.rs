@@ -1,0 +1,129 @@
+//! Expands a local checkpoint into a snapshot for a peer by replacing value locations with the
+//! values.
+#![deny(clippy::indexing_slicing)]
+
+use bytes::Bytes;
+use engine::{Location, Wanted};
+
+use super::super::codec::Reader;
+use super::records::{
+    Counts, Framing, Header, ITEM_HEADER_BYTES, Place, VALUE_HERE, VALUE_LOCATED,
+};
+
+/// A piece of an expanded snapshot.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Piece {
+    /// Bytes to send unchanged.
+    Bytes(Vec<u8>),
+    /// A value that the caller must read from the log and send.
+    Value(Wanted),
+}
+
+/// Incrementally turns a checkpoint into the pieces of a snapshot. The caller has verified the
+/// checkpoint's bytes, so a decoding error indicates a bug in the encoder.
+#[derive(Debug, Default)]
+pub struct Expander {
+    buffer: Vec<u8>,
+    /// `None` until the header is decoded.
+    left: Option<Left>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Left {
+    framing: Framing,
+    /// The number of records still expected.
+    counts: Counts,
+    /// The total bytes that expansion adds.
+    located_bytes: u64,
+}
+
+/// The checkpoint cannot be decoded.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("the checkpoint's state cannot be decoded")]
+pub struct NotAState;
+
+impl Expander {
+    /// Returns how many bytes longer the snapshot is than the checkpoint, or `None` before the
+    /// header is decoded.
+    pub fn located_bytes(&self) -> Option<u64> {
+        self.left.map(|left| left.located_bytes)
+    }
+
+    /// Consumes the next bytes of the checkpoint and appends the pieces of all complete records.
+    /// Returns the expanded size of those records.
+    pub fn push(&mut self, bytes: &[u8], pieces: &mut Vec<Piece>) -> Result<u64, NotAState> {
+        let mut buffer = std::mem::take(&mut self.buffer);
+        buffer.extend_from_slice(bytes);
+        let mut rest = buffer.as_slice();
+        let mut added = 0;
+        while !rest.is_empty() {
+            let Some((taken, bytes)) = self.take_next(rest, pieces)? else { break };
+            rest = rest.get(taken..).ok_or(NotAState)?;
+            added += bytes;
+        }
+        self.buffer = rest.to_vec();
+        Ok(added)
+    }
+
+    /// Expands the header or record at the start of `rest`. Returns its sizes before and after
+    /// expansion, or `None` if it is incomplete.
+    fn take_next(
+        &mut self,
+        rest: &[u8],
+        pieces: &mut Vec<Piece>,
+    ) -> Result<Option<(usize, u64)>, NotAState> {
+        let Some(left) = &mut self.left else {
+            let Some(header) = Header::decode(rest).map_err(|_| NotAState)? else {
+                return Ok(None);
+            };
+            let (framing, counts) = (header.framing(), header.counts);
+            self.left = Some(Left { framing, counts, located_bytes: header.located_bytes });
+            let bytes = rest.get(..header.bytes()).ok_or(NotAState)?;
+            return Ok(Some((bytes.len(), put(bytes, pieces))));
+        };
+        let place = left.framing.find(&left.counts, rest).map_err(|_| NotAState)?;
+        let Some(place) = place else { return Ok(None) };
+        let Some(record) = rest.get(..place.head_bytes + place.bytes) else { return Ok(None) };
+        left.counts.take(place.kind);
+        let bytes = if place.kind.is_item() {
+            put_item(record, place, pieces).ok_or(NotAState)?
+        } else {
+            put(record, pieces)
+        };
+        Ok(Some((record.len(), bytes)))
+    }
+}
+
+fn put_item(record: &[u8], place: Place, pieces: &mut Vec<Piece>) -> Option<u64> {
+    let (head, item) = record.split_at_checked(place.head_bytes)?;
+    let mut reader = Reader::new(item);
+    let key_bytes = reader.u32()? as usize;
+    let (value_bytes, checksum, form) = (reader.u32()?, reader.u32()?, reader.u32()?);
+    if form != VALUE_LOCATED {
+        return Some(put(record, pieces));
+    }
+    let (lengths, after) = item.split_at_checked(12)?;
+    let (_, after) = after.split_at_checked(4)?;
+    let (middle, location) = after.split_at_checked(ITEM_HEADER_BYTES - 16 + key_bytes)?;
+    let key = middle.get(ITEM_HEADER_BYTES - 16..)?;
+    let location = Location::from_u64(Reader::new(location).u64()?)?;
+    let mut bytes = 0;
+    if let Some((kind, _)) = head.split_first_chunk::<4>() {
+        let whole = u32::try_from(ITEM_HEADER_BYTES + key_bytes).ok()?.checked_add(value_bytes)?;
+        bytes += put(kind, pieces) + put(&whole.to_le_bytes(), pieces);
+    }
+    bytes += put(lengths, pieces) + put(&VALUE_HERE.to_le_bytes(), pieces) + put(middle, pieces);
+    let key = Bytes::copy_from_slice(key);
+    pieces.push(Piece::Value(Wanted { location, key, value_bytes, checksum }));
+    Some(bytes + u64::from(value_bytes))
+}
+
+/// Appends bytes to the last piece, or starts a new one after a value. Returns their length.
+fn put(bytes: &[u8], pieces: &mut Vec<Piece>) -> u64 {
+    if let Some(Piece::Bytes(last)) = pieces.last_mut() {
+        last.extend_from_slice(bytes);
+    } else {
+        pieces.push(Piece::Bytes(bytes.to_vec()));
+    }
+    bytes.len() as u64
+}

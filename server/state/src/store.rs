@@ -1,0 +1,372 @@
+//! The versioned key-value store. [`Edit`] is the only way to modify keys.
+//!
+//! Invariants:
+//! - The revision increases by one for each [`Edit`] that changes a key. Only a revision bump
+//!   increases it otherwise.
+//! - The first feature level keeps no history, so that its state matches that of the first release.
+
+use std::sync::{Arc, OnceLock};
+use std::{iter, mem};
+
+use engine::Location;
+use engine::tree::Hint;
+use protocol::ChangePosition;
+
+use crate::changes::Change;
+use crate::history::{History, Stamp, Stamped};
+use crate::item::{Item, ItemRef, NewValue};
+use crate::keys::{Doomed, Keys};
+use crate::mutant::{self, Mutant};
+use crate::remains::Remains;
+use crate::rights::{OWN_KEYS, Rights};
+
+#[derive(Clone)]
+pub(crate) struct Store {
+    pub(crate) revision: u64,
+    pub(crate) keys: Keys,
+    pub(crate) history: Option<History>,
+    rights: Cached,
+}
+
+/// The access control table, built on first use and invalidated when a reserved key changes.
+#[derive(Clone, Default)]
+struct Cached {
+    rights: OnceLock<Arc<Rights>>,
+    changes: u64,
+}
+
+/// The order in which a scan visits keys.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Order {
+    /// Lexicographic byte order.
+    Ascending,
+    /// Reverse lexicographic byte order.
+    Descending,
+}
+
+/// A key that a scan has visited.
+#[derive(Clone, Copy, Debug)]
+pub struct Seen<'a> {
+    /// The visited key.
+    pub key: &'a [u8],
+    /// The item at the scanned revision, or `None` if the key was absent.
+    pub item: Option<ItemRef<'a>>,
+    /// The number of versions and changes visited to find the item; 0 in a scan of the current
+    /// revision.
+    pub cost: usize,
+}
+
+/// The reason why a revision cannot be read.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum RevisionError {
+    /// The revision is in the future.
+    #[error("revision {revision} is in the future; the current revision is {newest}")]
+    Future {
+        /// The requested revision.
+        revision: u64,
+        /// The store's current revision.
+        newest: u64,
+    },
+    /// The revision has been compacted.
+    #[error("revision {revision} has been compacted; the oldest available revision is {oldest}")]
+    Compacted {
+        /// The requested revision.
+        revision: u64,
+        /// The oldest available revision.
+        oldest: u64,
+    },
+    /// The feature level keeps no history.
+    #[error("revision history is unavailable until every member runs a release that supports it")]
+    NoHistory,
+}
+
+/// The revision of a new store. No change has this revision.
+const FIRST_REVISION: u64 = 1;
+
+impl Store {
+    pub(crate) fn new() -> Store {
+        let (keys, rights) = (Keys::new(), Cached::default());
+        Store { revision: FIRST_REVISION, keys, history: None, rights }
+    }
+
+    /// Returns the access control table, and rebuilds it if a reserved key has changed.
+    pub(crate) fn rights(&self) -> &Arc<Rights> {
+        self.rights.rights.get_or_init(|| {
+            let own = || self.keys.range(OWN_KEYS, None);
+            let rights = Rights::of(own().map(|(key, item)| (key, item.create_revision)));
+            Arc::new(rights.with_credentials(own().map(|(key, item)| (key, item.mod_revision))))
+        })
+    }
+
+    /// Returns the number of writes to reserved keys since this store was created.
+    pub(crate) fn rights_changes(&self) -> u64 {
+        self.rights.changes
+    }
+
+    /// Starts recording history, if it is not already on.
+    pub(crate) fn begin_history(&mut self) {
+        // The changes of the current revision were not recorded, unless the store is new and has
+        // none.
+        let kept_from =
+            if self.revision == FIRST_REVISION { FIRST_REVISION } else { self.revision + 1 };
+        self.history.get_or_insert_with(|| History::new(self.revision, kept_from));
+    }
+
+    /// Starts the changes of the next revision, with its time and user.
+    pub(crate) fn edit(&mut self, stamp: Stamp) -> Edit<'_> {
+        self.go_on(stamp, 0)
+    }
+
+    /// Resumes an edit. `changes` is the count that [`Edit::pause`] returned.
+    pub(crate) fn go_on(&mut self, stamp: Stamp, changes: u64) -> Edit<'_> {
+        Edit { store: self, stamp, changes }
+    }
+
+    /// Checks that `revision` can be read and returns it, resolving 0 to the current revision.
+    pub(crate) fn readable(&self, revision: u64) -> Result<u64, RevisionError> {
+        let newest = self.revision;
+        if revision == 0 || revision == newest {
+            return Ok(newest);
+        }
+        if revision > newest {
+            return Err(RevisionError::Future { revision, newest });
+        }
+        let oldest = self.history.as_ref().ok_or(RevisionError::NoHistory)?.floor();
+        if revision < oldest {
+            return Err(RevisionError::Compacted { revision, oldest });
+        }
+        Ok(revision)
+    }
+
+    /// Iterates over the changes after a position, in order. Fails if some of them have been
+    /// compacted.
+    pub(crate) fn changes_after(
+        &self,
+        after: ChangePosition,
+    ) -> Result<impl Iterator<Item = &Change>, RevisionError> {
+        let revision = after.revision.saturating_add(1);
+        let history = self.history.as_ref().ok_or(RevisionError::NoHistory)?;
+        let oldest = history.kept_from();
+        if revision.max(FIRST_REVISION + 1) < oldest {
+            return Err(RevisionError::Compacted { revision, oldest });
+        }
+        let changes = history.changes();
+        let (first, next) =
+            (changes.first_of(revision), changes.first_of(revision.saturating_add(1)));
+        Ok(changes.from(first.saturating_add(after.changes).min(next)))
+    }
+
+    /// Returns the oldest revision that can be read.
+    pub(crate) fn oldest_revision(&self) -> u64 {
+        self.history.as_ref().map_or(self.revision, History::floor)
+    }
+
+    /// Returns the item of a key at a revision.
+    ///
+    /// Requires: the revision is readable.
+    pub(crate) fn get_at(&self, key: &[u8], hint: Hint, revision: u64) -> Option<ItemRef<'_>> {
+        let newest = self.keys.item_hinted(key, hint);
+        match &self.history {
+            Some(history) if revision < self.revision => {
+                history.as_of(key, newest, revision.into()).0
+            }
+            _ => newest,
+        }
+        .map(Item::to_ref)
+    }
+
+    /// See [`State::versions`](super::State::versions).
+    pub(crate) fn versions<'a>(
+        &'a self,
+        key: &'a [u8],
+        before: u64,
+    ) -> impl Iterator<Item = (u64, Option<ItemRef<'a>>)> {
+        let newest = self.keys.item(key);
+        let versions: Box<dyn Iterator<Item = &'a Item> + 'a> = match &self.history {
+            Some(history) => Box::new(history.versions(key, newest, before)),
+            None => Box::new(
+                newest.into_iter().filter(move |item| before == 0 || item.mod_revision < before),
+            ),
+        };
+        let mut later = 0;
+        versions
+            .filter(move |item| mem::replace(&mut later, item.mod_revision) != item.mod_revision)
+            .map(|item| (item.mod_revision, (!item.is_absent()).then(|| item.to_ref())))
+    }
+
+    /// See [`State::scan_at`](super::State::scan_at).
+    ///
+    /// Requires: the revision is readable.
+    pub(crate) fn scan_at<'a>(
+        &'a self,
+        (start, end): (&[u8], Option<&[u8]>),
+        order: Order,
+        at: ChangePosition,
+    ) -> Box<dyn Iterator<Item = Seen<'a>> + 'a> {
+        let newest = self.keys.range(start, end);
+        let history = self.history.as_ref().filter(|_| at.revision < self.revision);
+        let Some(history) = history else {
+            let newest = newest.map(|(key, item)| Seen { key, item: Some(item.to_ref()), cost: 0 });
+            return match order {
+                Order::Ascending => Box::new(newest),
+                Order::Descending => Box::new(newest.rev()),
+            };
+        };
+        let newest = newest.map(|(key, item)| (key, Some(item)));
+        let gone = history.gone(start, end).map(|(key, _)| (key, None));
+        let as_of = move |(key, newest): (&'a [u8], Option<&'a Item>)| {
+            let (item, cost) = history.as_of(key, newest, at);
+            Seen { key, item: item.map(Item::to_ref), cost }
+        };
+        match order {
+            Order::Ascending => Box::new(merged(newest, gone, |a, b| a < b).map(as_of)),
+            Order::Descending => {
+                Box::new(merged(newest.rev(), gone.rev(), |a, b| a > b).map(as_of))
+            }
+        }
+    }
+
+    /// Converts the store for dropping in steps, because dropping a large store is slow.
+    pub(crate) fn dismantle(self) -> Remains {
+        let Store { keys, history, .. } = self;
+        let (changes, gone) = history.map(History::into_parts).unwrap_or_default();
+        keys.dismantle().with(gone).with_changes(changes)
+    }
+
+    /// Records that the key's current value has moved to `to`, provided that it is still at `from`.
+    pub(crate) fn relocate(&mut self, key: &[u8], from: Location, to: Location, checksum: u32) {
+        let item = self.keys.relocate(key, from, to, checksum);
+        if let Some((history, item)) = self.history.as_mut().zip(item) {
+            history.relocated(key, item);
+        }
+    }
+}
+
+/// The changes of one revision. Dropping an edit without [`Edit::finish`] or [`Edit::undo`] leaves
+/// the store inconsistent.
+#[must_use]
+pub(crate) struct Edit<'a> {
+    store: &'a mut Store,
+    /// The time and user of the revision.
+    stamp: Stamp,
+    /// The number of changes so far.
+    changes: u64,
+}
+
+impl Edit<'_> {
+    pub(crate) fn put(&mut self, key: &[u8], hint: Hint, value: NewValue<'_>) {
+        self.note_own(key);
+        let (before, after) = self.store.keys.put((key, hint), self.next_place(), value);
+        if let Some(history) = &mut self.store.history {
+            history.add(key, before, after);
+        }
+        self.changes += 1;
+    }
+
+    /// Deletes a key and returns whether it existed.
+    pub(crate) fn delete(&mut self, key: &[u8]) -> bool {
+        let Some(before) = self.store.keys.remove(key) else {
+            return false;
+        };
+        self.note_own(key);
+        let (revision, place) = self.next_place();
+        if let Some(history) = &mut self.store.history {
+            history.add(key, Some(before), Item::absent(revision, place));
+        }
+        self.changes += 1;
+        true
+    }
+
+    /// Deletes up to `keys_max` keys of a delete set and returns their number.
+    pub(crate) fn delete_first(&mut self, doomed: Doomed<'_>, keys_max: u64) -> u64 {
+        let keys = self.store.keys.doomed(doomed, keys_max);
+        for (end, key) in &keys {
+            let was_there = self.delete(key);
+            match doomed {
+                Doomed::Range(..) => assert!(was_there, "the lookup above found it"),
+                // After a bit flip, the key may be missing or have a different expiry. Remove the
+                // index entry anyway, so that the delete terminates.
+                Doomed::Mortal(..) => self.store.keys.mortal_mut().remove(end.to_word(), key),
+            }
+        }
+        keys.len() as u64
+    }
+
+    /// Returns the cluster time of the revision, in milliseconds.
+    pub(crate) fn ms(&self) -> u64 {
+        self.stamp.ms
+    }
+
+    /// Returns the revision that this edit creates.
+    pub(crate) fn revision(&self) -> u64 {
+        self.store.revision + 1
+    }
+
+    /// Returns the keys, including this edit's changes so far.
+    pub(crate) fn keys(&self) -> &Keys {
+        &self.store.keys
+    }
+
+    pub(crate) fn is_changed(&self) -> bool {
+        self.changes > 0
+    }
+
+    /// Rolls back all changes in reverse order.
+    ///
+    /// Requires: the store keeps history.
+    pub(crate) fn undo(self) {
+        let Store { keys, history, .. } = self.store;
+        let history = history.as_mut().expect("transactions require history");
+        for _ in 0..self.changes {
+            let (key, before) = history.undo();
+            keys.undo(key.as_slice(), before);
+        }
+    }
+
+    /// Suspends the edit and returns the number of changes so far. The store must not be read until
+    /// the edit is resumed and finished.
+    pub(crate) fn pause(self) -> u64 {
+        self.changes
+    }
+
+    /// Commits the edit and returns the store's revision, which is incremented if a key changed.
+    pub(crate) fn finish(self) -> u64 {
+        let Store { revision, history, .. } = self.store;
+        if self.changes > 0 && !mutant::is(Mutant::RevisionReused) {
+            *revision += 1;
+            if let Some(history) = history {
+                history.note(Stamped { revision: *revision, stamp: self.stamp });
+            }
+        }
+        *revision
+    }
+
+    /// Invalidates the access control table if `key` is reserved.
+    fn note_own(&mut self, key: &[u8]) {
+        if key >= OWN_KEYS {
+            let changes = self.store.rights.changes + 1;
+            self.store.rights = Cached { rights: OnceLock::new(), changes };
+        }
+    }
+
+    fn next_place(&self) -> (u64, u64) {
+        // Sub-revisions are stored modulo 65,536; see `Writes`.
+        (self.revision(), self.changes & 0xFFFF)
+    }
+}
+
+type Entry<'a> = (&'a [u8], Option<&'a Item>);
+
+/// Merges two sorted iterators with disjoint keys.
+fn merged<'a>(
+    a: impl Iterator<Item = Entry<'a>>,
+    b: impl Iterator<Item = Entry<'a>>,
+    comes_first: fn(&[u8], &[u8]) -> bool,
+) -> impl Iterator<Item = Entry<'a>> {
+    let (mut a, mut b) = (a.peekable(), b.peekable());
+    iter::from_fn(move || match (a.peek(), b.peek()) {
+        (Some((first, _)), Some((second, _))) if comes_first(second, first) => b.next(),
+        (Some(_), _) => a.next(),
+        (None, _) => b.next(),
+    })
+}

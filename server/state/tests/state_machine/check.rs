@@ -1,0 +1,111 @@
+//! The memory self-check detects bit flips while the state keeps changing.
+
+use state::{Checked, Flip, Outcome, State, Wait};
+
+use crate::harness::{Node, acquire, delete, from, put, waiting_from};
+
+const FLIPS: [Flip; 4] = [Flip::Key, Flip::Value, Flip::Session, Flip::Lock];
+
+/// Creates a state with up to 100 keys and five sessions, of which one holds a lock and the others
+/// wait for it.
+fn filled() -> Node {
+    let mut node = Node::new();
+    for number in 0..100 {
+        change(&mut node, number);
+    }
+    for nonce in 1..=5 {
+        let session = node.open(nonce);
+        let outcome = node.run(waiting_from(session, 1, 1), acquire("lock", Wait::Queue)).0;
+        assert!(matches!(outcome, Outcome::Granted { .. } | Outcome::Queued));
+    }
+    node
+}
+
+/// Puts or deletes one of 100 keys, in an order that hits both sides of the verification pass.
+fn change(node: &mut Node, number: u64) {
+    let key = format!("{:02}", number * 37 % 100);
+    let command = if number % 7 == 6 { delete(&key) } else { put(&key, "a value") };
+    node.run(from(0, 0), command);
+}
+
+/// Runs a verification pass to its end, with a write after every step.
+fn pass(node: &mut Node, items_max: usize) -> Checked {
+    for number in 0.. {
+        match node.state.check(items_max) {
+            Checked::More => change(node, number),
+            end => return end,
+        }
+    }
+    unreachable!("a verification pass terminates")
+}
+
+#[test]
+fn pass_beside_changes_finds_nothing_where_nothing_is() {
+    let mut node = filled();
+    for items_max in 1..20 {
+        assert_eq!(pass(&mut node, items_max), Checked::Sound);
+    }
+}
+
+#[test]
+fn flipped_bit_is_found_by_the_next_whole_pass() {
+    for flip in FLIPS {
+        for choice in 0..40 {
+            let mut node = filled();
+            // Advance the pass, so that it may already have visited the flipped item.
+            for _ in 0..choice {
+                assert_ne!(node.state.check(3), Checked::Rotten);
+            }
+            assert!(node.state.flip(flip, choice));
+            let found = (0..2).any(|_| finish(&mut node.state) == Checked::Rotten);
+            assert!(found, "{flip:?} {choice}");
+        }
+    }
+}
+
+fn finish(state: &mut State) -> Checked {
+    loop {
+        let checked = state.check(3);
+        if checked != Checked::More {
+            return checked;
+        }
+    }
+}
+
+/// An overwrite subtracts the corrupt item's hash instead of the original one, so the incremental
+/// sum stays wrong.
+#[test]
+fn flipped_bit_is_found_after_its_key_was_set_again() {
+    for choice in 0..10 {
+        let mut node = filled();
+        assert!(node.state.flip(Flip::Key, choice));
+        for number in 0..100 {
+            let key = format!("{number:02}");
+            let mut out = Vec::new();
+            let payload = crate::harness::entry(1, &[(from(0, 0), put(&key, "another"))]);
+            let index = node.state.applied_index() + 1;
+            node.apply_payload(index, &payload, &mut out).unwrap();
+        }
+        assert_eq!(finish(&mut node.state), Checked::Rotten, "{choice}");
+    }
+}
+
+#[test]
+fn flipped_bit_is_seen_by_the_checkpoint_that_holds_it() {
+    let streams = |node: &mut Node| {
+        node.state.view_begin();
+        let mut out = Vec::new();
+        while node.state.view_next(1_000, &mut out) == state::ViewProgress::More {}
+        let is_sound = node.state.view_is_sound();
+        node.state.view_end();
+        is_sound
+    };
+    // Regression test: a flipped revision made the checkpoint allocate all available memory.
+    for flip in FLIPS.into_iter().chain([Flip::Revision]) {
+        let mut node = filled();
+        node.raise(1);
+        assert!(streams(&mut node));
+        assert!(node.state.flip(flip, 3));
+        assert!(!streams(&mut node), "{flip:?}");
+    }
+}

@@ -1,0 +1,60 @@
+//! Replays the committed corpora of the state machine's fuzz targets on the stable compiler.
+//! \n`HOLDFAST_REWRITE_GOLDEN=1` adds one seed for each kind of input to the inputs that fuzzing
+//! has found.
+
+use state::encode_raise;
+use support::corpus as inputs;
+
+use crate::generator::{Clients, Spread};
+use crate::harness::{Node, checkpoint, entry, snapshot};
+use crate::{fuzzing, golden};
+
+const SPREAD: Spread = Spread { keys: 8, sessions: 4, locks: 3, tokens: 12 };
+
+/// Replays the corpus of `target`, which must contain `seeds`.
+fn replay(target: &str, seeds: &[(&str, Vec<u8>)], run: fn(&[u8])) {
+    if std::env::var_os("HOLDFAST_REWRITE_GOLDEN").is_some() {
+        std::fs::create_dir_all(inputs::dir(target)).unwrap();
+        for (name, bytes) in seeds {
+            std::fs::write(inputs::dir(target).join(name), bytes).unwrap();
+        }
+    }
+    inputs::replay(target, seeds.len(), run);
+}
+
+fn led_by(first: u8, bytes: &[u8]) -> Vec<u8> {
+    [&[first], bytes].concat()
+}
+
+#[test]
+fn corpus_of_snapshot_decode_gives_a_sound_state_or_an_error() {
+    let empty = Node::new();
+    let mut some = Node::new();
+    let mut clients = Clients::new(3, SPREAD);
+    while some.state.waiters().count() < 2 || some.state.keys() < 4 {
+        some.apply(&clients.entry(4));
+    }
+    let seeds = [
+        ("own-empty", led_by(0, &checkpoint(&empty.state))),
+        ("own", led_by(0, &checkpoint(&some.state))),
+        ("own-in-pieces", led_by(7 << 2, &checkpoint(&some.state))),
+        ("peers-empty", led_by(1, &snapshot(&empty))),
+        ("peers", led_by(1, &snapshot(&some))),
+        ("peers-in-pieces", led_by(60 << 2 | 1, &snapshot(&some))),
+    ];
+    replay("snapshot_decode", &seeds, fuzzing::snapshot_decode);
+}
+
+#[test]
+fn corpus_of_state_machine_gives_what_the_model_gives() {
+    let choices: Vec<u8> =
+        (0..600_u32).map(|at| u8::try_from(at * at * 31 % 251).unwrap()).collect();
+    let seeds = [
+        ("few", led_by(0, &choices)),
+        ("many", led_by(1, &choices)),
+        ("entry", led_by(2, &entry(9, &golden::every_command()))),
+        ("entry-of-one", led_by(2, &golden::one_put())),
+        ("entry-of-none", led_by(2, &encode_raise(9, 1))),
+    ];
+    replay("state_machine", &seeds, fuzzing::state_machine);
+}

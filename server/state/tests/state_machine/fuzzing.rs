@@ -1,0 +1,156 @@
+//! The bodies of the fuzz targets `snapshot_decode` and `state_machine`, shared with the corpus
+//! replay tests.
+
+use bytes::{Bytes, BytesMut};
+use state::{
+    EntryBuilder, EntryReader, Expander, RestoreError, Restorer, State, encode_command_ref,
+    encode_raise,
+};
+
+use crate::generator::{Clients, Random, Spread};
+use crate::harness::{Arrival, Node, checkpoint, forge_header, snapshot};
+use crate::trial::Trial;
+
+const FEW: Spread = Spread { keys: 8, sessions: 4, locks: 3, tokens: 12 };
+const MANY: Spread = Spread { keys: 250, sessions: 40, locks: 20, tokens: 100 };
+
+/// The input length limit. Longer inputs add no coverage.
+const BYTES_MAX: usize = 4_096;
+
+/// Restores arbitrary bytes as a local checkpoint or a peer's snapshot. The result must be an
+/// error, or a state that has a correct hash and serializes to the same bytes.
+///
+/// The first byte selects the source, whether the header's checksum and hash are forged to match,
+/// and the piece size.
+pub(crate) fn snapshot_decode(data: &[u8]) {
+    let Some((how, bytes)) = data.split_first() else { return };
+    let (is_own, is_sealed) = (how & 1 == 0, how & 2 == 0);
+    let piece_bytes = match how >> 2 {
+        0 => usize::MAX,
+        count => usize::from(count),
+    };
+    let read = |bytes: &[u8]| {
+        if is_own { read_own(bytes, piece_bytes) } else { read_peers(bytes, piece_bytes) }
+    };
+    let mut bytes = bytes.to_vec();
+    if is_sealed && let Some(stated) = bytes.get(88..104).filter(|_| bytes.len() >= 112) {
+        let stated = u128::from_le_bytes(stated.try_into().unwrap());
+        forge_header(&mut bytes, stated);
+        // Like an attacker, use each error to correct the header.
+        if let Err(RestoreError::LocatedBytes { found, .. }) = read(&bytes) {
+            bytes[80..88].copy_from_slice(&found.to_le_bytes());
+            forge_header(&mut bytes, stated);
+        }
+        if let Err(RestoreError::Hash { found, .. }) = read(&bytes) {
+            forge_header(&mut bytes, found);
+            assert_eq!(read(&bytes), Ok(()), "only the hash was wrong");
+        }
+    }
+    read(&bytes).ok();
+}
+
+fn read_own(bytes: &[u8], piece_bytes: usize) -> Result<(), RestoreError> {
+    let (mut expander, mut restorer) = (Expander::default(), Restorer::new());
+    let mut is_state = true;
+    for piece in bytes.chunks(piece_bytes) {
+        is_state = is_state && expander.push(piece, &mut Vec::new()).is_ok();
+        restorer.push(piece)?;
+    }
+    let state = restorer.finish()?;
+    assert!(is_state, "a restorable checkpoint must be expandable");
+    check_state(&state);
+    assert!(checkpoint(&state) == bytes);
+    Ok(())
+}
+
+fn read_peers(bytes: &[u8], piece_bytes: usize) -> Result<(), RestoreError> {
+    let mut arrival = Arrival::new();
+    for piece in bytes.chunks(piece_bytes) {
+        arrival.push(piece)?;
+    }
+    let node = arrival.finish()?;
+    check_state(&node.state);
+    assert!(snapshot(&node) == bytes);
+    assert!(snapshot(&read_with_a_restart(bytes, piece_bytes)) == bytes);
+    go_on(node);
+    Ok(())
+}
+
+/// Restores a valid snapshot with a process restart halfway through.
+fn read_with_a_restart(bytes: &[u8], piece_bytes: usize) -> Node {
+    let mut arrival = Arrival::new();
+    for piece in bytes[..bytes.len() / 2].chunks(piece_bytes) {
+        arrival.push(piece).unwrap();
+    }
+    let upto = arrival.restart();
+    for piece in bytes[upto..].chunks(piece_bytes) {
+        arrival.push(piece).unwrap();
+    }
+    arrival.finish().unwrap()
+}
+
+fn check_state(state: &State) {
+    assert_eq!(state.hash(), state.recompute_hash());
+}
+
+/// Checks that a restored state can apply further entries and take a snapshot.
+fn go_on(mut node: Node) {
+    let mut clients = Clients::new(1, FEW);
+    for _ in 0..10 {
+        clients.look_at(&node.state);
+        node.apply(&clients.entry(6));
+    }
+    snapshot(&node);
+}
+
+/// Uses the bytes either to choose commands for a node, a replica and the model, which must agree,
+/// or as a raw entry.
+pub(crate) fn state_machine(data: &[u8]) {
+    let Some((mode, bytes)) = data.split_first() else { return };
+    let bytes = &bytes[..bytes.len().min(BYTES_MAX)];
+    let spread = match mode % 3 {
+        0 => FEW,
+        1 => MANY,
+        _ => return apply_any(bytes),
+    };
+    let mut trial = Trial::new(Clients::choosing(Random::of_bytes(bytes), spread));
+    while !trial.clients.random.is_over() {
+        trial.step();
+    }
+    trial.finish();
+}
+
+/// Checks that an arbitrary payload is applied completely or not at all, and that its encoding is
+/// canonical.
+fn apply_any(payload: &[u8]) {
+    let mut node = Node::new();
+    let mut clients = Clients::new(2, FEW);
+    for _ in 0..10 {
+        node.apply(&clients.entry(6));
+    }
+    let (hash, applied) = (node.state.hash(), node.state.applied_index());
+    let mut out = Vec::new();
+    let result = node.apply_payload(applied + 1, &Bytes::copy_from_slice(payload), &mut out);
+    assert_eq!(node.state.hash(), node.state.recompute_hash());
+    if result.is_ok() {
+        assert!(written_again(payload) == payload);
+    } else {
+        assert!(out.is_empty());
+        assert_eq!((node.state.hash(), node.state.applied_index()), (hash, applied));
+    }
+}
+
+fn written_again(payload: &[u8]) -> Bytes {
+    let reader = EntryReader::open(payload).unwrap();
+    if let Some(level) = reader.raises_to() {
+        return encode_raise(reader.time_ms(), level);
+    }
+    let mut builder = EntryBuilder::new();
+    builder.begin(reader.time_ms());
+    for decoded in reader.commands() {
+        let mut encoded = BytesMut::new();
+        encode_command_ref(decoded.origin, &decoded.command, &mut encoded);
+        builder.push(&encoded);
+    }
+    builder.finish()
+}

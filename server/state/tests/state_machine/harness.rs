@@ -1,0 +1,293 @@
+//! Test helpers around a `State`. After every entry, they compare the incremental hash with a
+//! recomputed one.
+
+use bytes::{Bytes, BytesMut};
+use engine::{Location, Wanted};
+use state::{
+    Applied, ApplyError, Command, EntryBuilder, Expander, Expect, FIRST_LEVEL, ItemRef, Loaded,
+    Origin, Outcome, Piece, RESOLVED, RestoreError, Restorer, State, ValueRef, ViewProgress, Wait,
+    encode_command, encode_raise,
+};
+
+pub(crate) fn bytes(text: &str) -> Bytes {
+    Bytes::copy_from_slice(text.as_bytes())
+}
+
+pub(crate) fn entry(now_ms: u64, commands: &[(Origin, Command)]) -> Bytes {
+    let mut builder = EntryBuilder::new();
+    builder.begin(now_ms);
+    for (origin, command) in commands {
+        let mut encoded = BytesMut::new();
+        encode_command(*origin, command, &mut encoded);
+        builder.push(&encoded);
+    }
+    builder.finish()
+}
+
+/// Returns the origin of a client that has received all responses before `sequence`.
+pub(crate) fn from(session: u64, sequence: u64) -> Origin {
+    Origin { session, sequence, lowest_unanswered: sequence }
+}
+
+/// Returns the origin of a client that still waits for the responses from `lowest_unanswered` on.
+pub(crate) fn waiting_from(session: u64, sequence: u64, lowest_unanswered: u64) -> Origin {
+    Origin { session, sequence, lowest_unanswered }
+}
+
+pub(crate) fn put(key: &str, value: &str) -> Command {
+    Command::Put { key: bytes(key), value: bytes(value) }
+}
+
+pub(crate) fn delete(key: &str) -> Command {
+    Command::Delete { key: bytes(key) }
+}
+
+pub(crate) fn compare_and_set(key: &str, expect: Expect, value: Option<&str>) -> Command {
+    Command::CompareAndSet { key: bytes(key), expect, value: value.map(bytes) }
+}
+
+pub(crate) fn acquire(name: &str, wait: Wait) -> Command {
+    Command::acquire(bytes(name), wait)
+}
+
+pub(crate) fn release(name: &str, token: u64) -> Command {
+    Command::LockRelease { name: bytes(name), token }
+}
+
+pub(crate) fn late(session: u64, sequence: u64, outcome: Outcome) -> Applied {
+    Applied { session, sequence, position: RESOLVED, outcome }
+}
+
+/// A fake log that stores each payload in its own slot.
+#[derive(Clone, Default)]
+pub(crate) struct Shelf {
+    payloads: Vec<Bytes>,
+}
+
+impl Shelf {
+    pub(crate) fn put(&mut self, payload: &Bytes) -> Location {
+        self.payloads.push(payload.clone());
+        Location::new(u32::try_from(self.payloads.len() - 1).unwrap(), 0)
+    }
+
+    pub(crate) fn read(&self, wanted: &Wanted) -> Bytes {
+        let payload = &self.payloads[wanted.location.slot() as usize];
+        let start = usize::try_from(wanted.location.offset()).unwrap();
+        let (key, value) = (wanted.key.len(), wanted.value_bytes as usize);
+        assert_eq!(payload[start..start + key], wanted.key);
+        let value = payload.slice(start + key..start + key + value);
+        assert_eq!(crc32fast::hash(&value), wanted.checksum);
+        value
+    }
+}
+
+#[derive(Clone, Default)]
+pub(crate) struct Node {
+    pub(crate) state: State,
+    pub(crate) shelf: Shelf,
+}
+
+impl Node {
+    pub(crate) fn new() -> Node {
+        Node::default()
+    }
+
+    pub(crate) fn apply(&mut self, commands: &[(Origin, Command)]) -> Vec<Applied> {
+        self.apply_at(1_001 + self.state.applied_index(), commands)
+    }
+
+    /// Applies an entry whose leader time is `ms`.
+    pub(crate) fn apply_at(&mut self, ms: u64, commands: &[(Origin, Command)]) -> Vec<Applied> {
+        let mut out = Vec::new();
+        let index = self.state.applied_index() + 1;
+        let payload = entry(ms, commands);
+        self.apply_payload(index, &payload, &mut out).unwrap();
+        assert_eq!(self.state.hash(), self.state.recompute_hash());
+        assert_eq!(self.state.lock_waits(), self.state.waiters().count());
+        out
+    }
+
+    /// Stores an entry in the fake log, loads the values that it compares, and applies it.
+    pub(crate) fn apply_payload(
+        &mut self,
+        index: u64,
+        payload: &Bytes,
+        out: &mut Vec<Applied>,
+    ) -> Result<(), ApplyError> {
+        let place = self.shelf.put(payload);
+        let compared = self.state.compared(payload);
+        let loaded = compared.iter().map(|wanted| (wanted.location, self.shelf.read(wanted)));
+        let loaded: Loaded = loaded.collect();
+        self.state.apply(index, payload, place, &loaded, out)
+    }
+
+    /// Applies one command. Returns its outcome and the outcomes of the queued acquires that it
+    /// resolved.
+    pub(crate) fn run(&mut self, origin: Origin, command: Command) -> (Outcome, Vec<Applied>) {
+        let mut applied = self.apply(&[(origin, command)]);
+        let own = applied.remove(0);
+        assert_eq!((own.session, own.sequence), (origin.session, origin.sequence));
+        assert_eq!(own.position, 0);
+        (own.outcome, applied)
+    }
+
+    /// Applies one command that must not resolve any queued acquire.
+    pub(crate) fn outcome(&mut self, origin: Origin, command: Command) -> Outcome {
+        let (outcome, late) = self.run(origin, command);
+        assert_eq!(late, []);
+        outcome
+    }
+
+    pub(crate) fn open(&mut self, nonce: u128) -> u64 {
+        let command = Command::SessionOpen { ttl_ms: 10_000, nonce, label: bytes("test") };
+        match self.outcome(Origin::NONE, command) {
+            Outcome::SessionOpened { session, .. } => session,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    pub(crate) fn value(&self, key: &str) -> Option<Bytes> {
+        self.value_of(key.as_bytes())
+    }
+
+    pub(crate) fn value_of(&self, key: &[u8]) -> Option<Bytes> {
+        Some(self.value_in(key, &self.state.get(key)?))
+    }
+
+    pub(crate) fn value_in(&self, key: &[u8], item: &ItemRef<'_>) -> Bytes {
+        match item.value {
+            ValueRef::Inline(value) => Bytes::copy_from_slice(value),
+            ValueRef::At(_) => self.shelf.read(&item.wanted(key).unwrap()),
+        }
+    }
+
+    /// Raises the feature level.
+    pub(crate) fn raise(&mut self, level: u16) {
+        let index = self.state.applied_index() + 1;
+        self.apply_payload(index, &encode_raise(1_000 + index, level), &mut Vec::new()).unwrap();
+    }
+
+    pub(crate) fn all_keys(&self) -> Vec<String> {
+        let mut keys = Vec::new();
+        let more = self.state.range(b"", None, usize::MAX, usize::MAX, |key, _| {
+            keys.push(String::from_utf8(key.to_vec()).unwrap());
+        });
+        assert!(!more);
+        keys
+    }
+}
+
+/// Frees all compacted changes, as a replica does before it takes a checkpoint.
+pub(crate) fn trim(state: &mut State) {
+    while state.untrimmed() > 0 {
+        state.trim(3);
+    }
+}
+
+/// Returns the complete checkpoint of a state, streamed from a clone.
+pub(crate) fn checkpoint(state: &State) -> Vec<u8> {
+    let mut state = state.clone();
+    state.view_end();
+    trim(&mut state);
+    let estimate = state.view_bytes_estimate();
+    let mut out = Vec::new();
+    state.view_begin();
+    while state.view_next(usize::MAX >> 1, &mut out) == ViewProgress::More {}
+    let has_history = state.level() > FIRST_LEVEL;
+    assert!(if has_history { estimate >= out.len() as u64 } else { estimate == out.len() as u64 });
+    out
+}
+
+/// Expands a checkpoint into a peer snapshot, feeding it in pieces of `piece_bytes`.
+pub(crate) fn expand(checkpoint: &[u8], shelf: &Shelf, piece_bytes: usize) -> Vec<u8> {
+    let (mut expander, mut pieces, mut bytes) = (Expander::default(), Vec::new(), 0);
+    for piece in checkpoint.chunks(piece_bytes) {
+        bytes += expander.push(piece, &mut pieces).unwrap();
+    }
+    let mut snapshot = Vec::new();
+    for piece in pieces {
+        match piece {
+            Piece::Bytes(bytes) => snapshot.extend_from_slice(&bytes),
+            Piece::Value(wanted) => snapshot.extend_from_slice(&shelf.read(&wanted)),
+        }
+    }
+    assert_eq!(snapshot.len() as u64, bytes);
+    let located = expander.located_bytes().unwrap();
+    assert_eq!(snapshot.len() as u64, checkpoint.len() as u64 + located);
+    snapshot
+}
+
+/// Returns the snapshot that the node would send to a peer.
+pub(crate) fn snapshot(node: &Node) -> Vec<u8> {
+    expand(&checkpoint(&node.state), &node.shelf, usize::MAX)
+}
+
+/// Creates a node from a peer snapshot.
+pub(crate) fn restore(snapshot: &[u8]) -> Node {
+    try_restore([snapshot]).unwrap()
+}
+
+pub(crate) fn try_restore<'a>(
+    pieces: impl IntoIterator<Item = &'a [u8]>,
+) -> Result<Node, RestoreError> {
+    let mut arrival = Arrival::new();
+    for piece in pieces {
+        arrival.push(piece)?;
+    }
+    arrival.finish()
+}
+
+/// A snapshot download in progress.
+pub(crate) struct Arrival {
+    restorer: Restorer,
+    shelf: Shelf,
+}
+
+impl Arrival {
+    pub(crate) fn new() -> Arrival {
+        Arrival { restorer: Restorer::of_peer(300), shelf: Shelf::default() }
+    }
+
+    pub(crate) fn push(&mut self, piece: &[u8]) -> Result<(), RestoreError> {
+        self.restorer.push(piece)?;
+        self.place();
+        Ok(())
+    }
+
+    fn place(&mut self) {
+        while let Some(mut batch) = self.restorer.take_batch() {
+            self.restorer.placed(self.shelf.put(&batch.take()));
+        }
+    }
+
+    /// Simulates a restart that resumes from the persisted progress. Returns the offset at which
+    /// the download continues.
+    pub(crate) fn restart(&mut self) -> usize {
+        let kept = self.restorer.arrived().unwrap().take();
+        self.restorer = Restorer::of_peer(300);
+        self.restorer.resumes(true);
+        self.restorer.push(&kept.bytes).unwrap();
+        self.restorer.resumes(false);
+        let arrived = self.restorer.arrived().unwrap();
+        assert_eq!((arrived.upto, &arrived.bytes), (kept.upto, &kept.bytes));
+        usize::try_from(kept.upto).unwrap()
+    }
+
+    pub(crate) fn finish(mut self) -> Result<Node, RestoreError> {
+        self.restorer.seal();
+        self.place();
+        Ok(Node { state: self.restorer.finish()?, shelf: self.shelf })
+    }
+}
+
+/// Overwrites the header's hash and recomputes its checksum, as an attacker would.
+pub(crate) fn forge_header(bytes: &mut [u8], hash: u128) {
+    bytes[88..104].copy_from_slice(&hash.to_le_bytes());
+    let end = if bytes[8] == 2 { 104 } else { 128 };
+    // A truncated header is rejected without a checksum.
+    if let Some((covered, rest)) = bytes.split_at_mut_checked(end)
+        && let Some(checksum) = rest.first_chunk_mut()
+    {
+        *checksum = crc32fast::hash(covered).to_le_bytes();
+    }
+}

@@ -1,0 +1,564 @@
+//! A reference model of the state machine, as simple as possible: vectors and linear searches,
+//! without window arithmetic, hashes or views.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use protocol::{Condition, Expiry, Property};
+use state::{
+    Applied, Command, ConditionRef, Expect, Operation, Operations, Origin, Outcome, Placed,
+    RESOLVED, SESSION_TTL_MS_MAX, SESSION_TTL_MS_MIN, SESSION_WINDOW, Undone,
+};
+
+use crate::model_locks::{Grants, ModelLocks};
+use crate::portions::Step;
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct ModelItem {
+    pub(crate) value: Bytes,
+    pub(crate) create_revision: u64,
+    pub(crate) mod_revision: u64,
+    pub(crate) version: u64,
+    pub(crate) end: Expiry,
+}
+
+#[derive(Clone)]
+struct ModelSession {
+    id: u64,
+    generation: u64,
+    ttl_ms: u64,
+    nonce: u128,
+    lowest: u64,
+    answers: Vec<Answer>,
+}
+
+#[derive(Clone)]
+struct Answer {
+    sequence: u64,
+    outcome: Outcome,
+    /// The original command, stored at feature levels that detect reused sequence numbers.
+    command: Option<Command>,
+}
+
+#[derive(Clone)]
+pub(crate) struct Model {
+    pub(crate) revision: u64,
+    /// The time of the last entry.
+    pub(crate) time_ms: u64,
+    pub(crate) keys: BTreeMap<Bytes, ModelItem>,
+    pub(crate) locks: ModelLocks,
+    /// The oldest readable revision; `None` at the first feature level.
+    pub(crate) floor: Option<u64>,
+    /// The first revision whose changes are retained.
+    kept_from: u64,
+    /// A copy of all keys at each revision since history began, including compacted revisions.
+    pub(crate) past: BTreeMap<u64, BTreeMap<Bytes, ModelItem>>,
+    /// Every delete as (revision, key), including keys that the same revision created.
+    removed: BTreeSet<(u64, Bytes)>,
+    /// The revision and keys before the last entry and after each of its commands.
+    pub(crate) steps: Vec<Step>,
+    sessions: Vec<ModelSession>,
+    opened: u64,
+    /// The offset of each consumer.
+    pub(crate) readers: BTreeMap<Bytes, u64>,
+    late: Vec<Applied>,
+}
+
+impl Model {
+    pub(crate) fn new() -> Model {
+        Model {
+            revision: 1,
+            time_ms: 0,
+            keys: BTreeMap::new(),
+            locks: ModelLocks::default(),
+            floor: None,
+            kept_from: 0,
+            past: BTreeMap::new(),
+            removed: BTreeSet::new(),
+            steps: Vec::new(),
+            sessions: Vec::new(),
+            opened: 0,
+            readers: BTreeMap::new(),
+            late: Vec::new(),
+        }
+    }
+
+    pub(crate) fn apply(&mut self, commands: &[(Origin, Command)]) -> Vec<Applied> {
+        let mut out = Vec::new();
+        self.steps = vec![(self.revision, self.keys.clone())];
+        for (position, (origin, command)) in (0..).zip(commands) {
+            let outcome = self.execute(*origin, command);
+            self.steps.push((self.revision, self.keys.clone()));
+            let Origin { session, sequence, .. } = *origin;
+            out.push(Applied { session, sequence, position, outcome });
+            out.append(&mut self.late);
+            if self.floor.is_some() {
+                self.past.insert(self.revision, self.keys.clone());
+            }
+        }
+        out
+    }
+
+    /// Raises the feature level above the first, which starts the history.
+    pub(crate) fn begin_history(&mut self) {
+        if self.floor.is_none() {
+            self.floor = Some(self.revision);
+            self.kept_from = if self.revision == 1 { 1 } else { self.revision + 1 };
+            self.past.insert(self.revision, self.keys.clone());
+        }
+    }
+
+    /// Returns the item of a key at a past or current revision.
+    pub(crate) fn get_at(&self, key: &Bytes, revision: u64) -> Option<&ModelItem> {
+        self.past.get(&revision)?.get(key)
+    }
+
+    /// Returns the readable versions of a key, newest first, with `None` for a delete.
+    pub(crate) fn versions(&self, key: &Bytes) -> Vec<(u64, Option<&ModelItem>)> {
+        let mut versions = Vec::new();
+        let floor = self.floor.unwrap_or(self.revision);
+        for revision in (floor..=self.revision).rev() {
+            match self.get_at(key, revision) {
+                Some(item) if item.mod_revision == revision || revision == floor => {
+                    versions.push((item.mod_revision, Some(item)));
+                }
+                None if self.removed.contains(&(revision, key.clone()))
+                    && revision >= self.kept_from =>
+                {
+                    versions.push((revision, None));
+                }
+                _ => {}
+            }
+        }
+        versions
+    }
+
+    pub(crate) fn sessions(&self) -> Vec<(u64, u64, u64)> {
+        self.sessions.iter().map(|s| (s.id, s.generation, s.ttl_ms)).collect()
+    }
+
+    fn execute(&mut self, origin: Origin, command: &Command) -> Outcome {
+        match command {
+            Command::Compact { revision, by_leader }
+                if *revision > self.revision + u64::from(*by_leader) =>
+            {
+                return Outcome::RevisionAhead { revision: self.revision };
+            }
+            Command::Compact { revision, .. } => {
+                self.floor = self.floor.map(|floor| floor.max(*revision.min(&self.revision)));
+                self.kept_from = self.kept_from.max(*revision);
+                return Outcome::Compacted { revision: self.floor.unwrap_or(self.revision) };
+            }
+            Command::Expire => {
+                let time_ms = self.time_ms;
+                let is_due =
+                    |item: &ModelItem| matches!(item.end, Expiry::Time(ms) if ms <= time_ms);
+                let due = self.keys.iter().filter(|(_, item)| is_due(item));
+                let due: BTreeSet<_> = due.map(|(key, _)| key.clone()).collect();
+                let deleted = self.delete(|key| due.contains(key));
+                let grants = self.locks.open(time_ms);
+                self.grant(grants);
+                return deleted;
+            }
+            Command::JumpAhead { .. } if !self.keys.is_empty() || !self.locks.seen().is_empty() => {
+                let (keys, locks) = (self.keys.len() as u64, self.locks.seen().len() as u64);
+                return Outcome::NotEmpty { keys, locks };
+            }
+            Command::JumpAhead { number } => {
+                for given_out in [&mut self.revision, &mut self.locks.grants, &mut self.opened] {
+                    *given_out = *number.max(given_out);
+                }
+                self.floor = self.floor.map(|_| self.revision);
+                self.kept_from = self.revision + 1;
+                return Outcome::JumpedAhead { revision: self.revision };
+            }
+            Command::KeepPlace { revision, .. } if *revision > self.revision => {
+                return Outcome::RevisionAhead { revision: self.revision };
+            }
+            Command::KeepPlace { reader, revision } => {
+                self.readers.insert(reader.clone(), *revision);
+                self.readers.retain(|_, revision| *revision > 0);
+                return Outcome::PlaceKept;
+            }
+            Command::SessionOpen { ttl_ms, nonce, .. } => return self.open(*ttl_ms, *nonce),
+            Command::SessionClose { session } => return self.end(*session, None),
+            Command::SessionExpire { session, generation } => {
+                let alive = self.sessions().iter().any(|s| (s.0, s.1) == (*session, *generation));
+                let died_ms = Some(self.time_ms);
+                return if alive { self.end(*session, died_ms) } else { closed(*session, false) };
+            }
+            Command::LockCancel { name, session, sequence } => {
+                let claim = (*session, *sequence);
+                let existed = self.locks.waits(name, claim);
+                if existed {
+                    let grants = self.locks.withdraw(&[claim]);
+                    self.answer_late(claim, Outcome::NotAcquired);
+                    self.grant(grants);
+                }
+                return Outcome::Cancelled { existed };
+            }
+            Command::LockRevoke { name, token } => return self.release(name, None, *token),
+            _ => {}
+        }
+        if origin.session == 0 {
+            return self.perform(origin, command);
+        }
+        if let Some(answer) = self.look_up(origin, command) {
+            return answer;
+        }
+        let outcome = self.perform(origin, command);
+        let command = self.floor.is_some().then(|| command.clone());
+        let answer = Answer { sequence: origin.sequence, outcome, command };
+        self.session_mut(origin.session).unwrap().answers.push(answer);
+        outcome
+    }
+
+    fn session_mut(&mut self, id: u64) -> Option<&mut ModelSession> {
+        self.sessions.iter_mut().find(|session| session.id == id)
+    }
+
+    fn look_up(&mut self, origin: Origin, command: &Command) -> Option<Outcome> {
+        let Some(session) = self.session_mut(origin.session) else {
+            return Some(Outcome::SessionUnknown);
+        };
+        let lowest = session.lowest.max(origin.lowest_unanswered);
+        session.lowest = lowest;
+        let mut gone = session.answers.clone();
+        gone.retain(|answer| answer.sequence < lowest && answer.outcome == Outcome::Queued);
+        gone.sort_by_key(|answer| answer.sequence);
+        session.answers.retain(|answer| answer.sequence >= lowest);
+        let answers = session.answers.clone();
+        let gone: Vec<_> = gone.iter().map(|answer| (origin.session, answer.sequence)).collect();
+        let grants = self.locks.withdraw(&gone);
+        self.late.extend(gone.into_iter().map(|claim| late(claim, Outcome::NotAcquired)));
+        self.grant(grants);
+        if origin.sequence < lowest {
+            return Some(Outcome::SequenceStale);
+        }
+        if origin.sequence - lowest >= SESSION_WINDOW {
+            return Some(Outcome::SequenceTooFar);
+        }
+        let answer = answers.iter().find(|answer| answer.sequence == origin.sequence)?;
+        let is_other = answer.command.as_ref().is_some_and(|first| !is_repeated(first, command));
+        let is_other = is_other && self.floor.is_some();
+        Some(if is_other { Outcome::SequenceReused } else { answer.outcome })
+    }
+
+    fn perform(&mut self, origin: Origin, command: &Command) -> Outcome {
+        match command {
+            Command::Put { key, value } => {
+                self.put(key, value);
+                Outcome::Put { revision: self.revision }
+            }
+            Command::Delete { key } => self.delete(|other| other == key),
+            Command::DeleteRange { start, end } => {
+                self.delete(|key| key >= start && end.as_ref().is_none_or(|end| key < end))
+            }
+            Command::CompareAndSet { key, expect, value } => {
+                let item = self.keys.get(key);
+                let swapped = match expect {
+                    Expect::Absent | Expect::Revision(0) => item.is_none(),
+                    Expect::Value(value) => item.is_some_and(|item| item.value == *value),
+                    Expect::Revision(at) => item.is_some_and(|item| item.mod_revision == *at),
+                };
+                match value {
+                    Some(value) if swapped => self.put(key, value),
+                    None if swapped => drop(self.delete(|other| other == key)),
+                    _ => {}
+                }
+                let mod_revision = self.keys.get(key).map_or(0, |item| item.mod_revision);
+                Outcome::CompareAndSet { revision: self.revision, swapped, mod_revision }
+            }
+            Command::Transaction { operations } => self.transact(Operations::new(operations, 0)),
+            Command::LockAcquire { name, others, terms, wait } => {
+                let names = names_of(name, others);
+                self.locks.acquire((origin.session, origin.sequence), names, *terms, *wait)
+            }
+            Command::LockRelease { name, token } => {
+                self.release(name, Some(origin.session), *token)
+            }
+            _ => unreachable!(),
+        }
+    }
+
+    fn put(&mut self, key: &Bytes, value: &Bytes) {
+        self.set(key, value);
+        self.revision += 1;
+    }
+
+    /// Sets a key in the next revision and clears its expiry.
+    fn set(&mut self, key: &Bytes, value: &Bytes) {
+        self.change(key, value).end = Expiry::Never;
+    }
+
+    /// Sets a key in the next revision and keeps its expiry.
+    fn change(&mut self, key: &Bytes, value: &Bytes) -> &mut ModelItem {
+        let revision = self.revision + 1;
+        let fresh = ModelItem {
+            value: Bytes::new(),
+            create_revision: revision,
+            mod_revision: 0,
+            version: 0,
+            end: Expiry::Never,
+        };
+        let item = self.keys.entry(key.clone()).or_insert(fresh);
+        item.value = value.clone();
+        item.mod_revision = revision;
+        item.version += 1;
+        item
+    }
+
+    fn transact(&mut self, operations: Operations<'_>) -> Outcome {
+        let before = (self.keys.clone(), self.removed.clone());
+        let mut chosen = Vec::new();
+        self.choose(operations, &mut chosen);
+        let branches = (0..).zip(&chosen).map(|(at, held)| u64::from(*held) << at).sum();
+        let mut chosen = chosen.into_iter();
+        let mut changed = false;
+        match self.carry_out(operations, &mut chosen, &mut changed) {
+            Ok(()) => {
+                self.revision += u64::from(changed);
+                Outcome::Transaction { revision: self.revision, changed, branches }
+            }
+            Err((operation, why)) => {
+                (self.keys, self.removed) = before;
+                Outcome::TransactionUndone { revision: self.revision, operation, why }
+            }
+        }
+    }
+
+    /// Evaluates the conditions of every `if` in pre-order.
+    fn choose(&self, operations: Operations<'_>, chosen: &mut Vec<bool>) {
+        for placed in operations.iter() {
+            if let Operation::If { conditions, then, otherwise } = placed.operation {
+                let holds = |placed: Placed<'_>| match placed.operation {
+                    Operation::Condition(condition) => self.holds(&condition),
+                    other => panic!("{other:?}"),
+                };
+                chosen.push(conditions.iter().all(holds));
+                self.choose(then, chosen);
+                self.choose(otherwise, chosen);
+            }
+        }
+    }
+
+    fn holds(&self, condition: &ConditionRef<'_>) -> bool {
+        match *condition {
+            Condition::Value { key, relation, value } => {
+                self.keys.get(key).is_some_and(|item| relation.holds(&item.value[..], value))
+            }
+            Condition::Values { start, end, relation, value } => {
+                let within = |key: &[u8]| key >= start && end.is_none_or(|end| key < end);
+                let items: Vec<_> = self.keys.iter().filter(|(key, _)| within(key)).collect();
+                !items.is_empty()
+                    && items.iter().all(|(_, item)| relation.holds(&item.value[..], value))
+            }
+            Condition::Number { start, end, property, relation, number } => {
+                let within = |key: &[u8]| key >= start && end.is_none_or(|end| key < end);
+                let items = self.keys.iter().filter(|(key, _)| within(key));
+                let numbers: Vec<_> = items
+                    .map(|(_, item)| match property {
+                        Property::Version => item.version,
+                        Property::CreateRevision => item.create_revision,
+                        Property::ModRevision => item.mod_revision,
+                    })
+                    .collect();
+                let numbers = if numbers.is_empty() { vec![0] } else { numbers };
+                numbers.iter().all(|stored| relation.holds(stored, &number))
+            }
+            Condition::Holds { lock, token } => {
+                let is_it = |(_, held): &((u64, u64), u64)| *held == token;
+                self.locks.seen().iter().any(|seen| seen.0 == lock && seen.1.iter().any(is_it))
+            }
+        }
+    }
+
+    fn carry_out(
+        &mut self,
+        operations: Operations<'_>,
+        chosen: &mut impl Iterator<Item = bool>,
+        changed: &mut bool,
+    ) -> Result<(), (u32, Undone)> {
+        for placed in operations.iter() {
+            match placed.operation {
+                Operation::If { then, otherwise, .. } => {
+                    let held = chosen.next().unwrap();
+                    // Skip the decisions of the `if` operations in the branch that is not taken.
+                    let nested = |list: Operations<'_>| {
+                        list.walk().filter(|p| matches!(p.operation, Operation::If { .. })).count()
+                    };
+                    if held {
+                        self.carry_out(then, chosen, changed)?;
+                        chosen.by_ref().take(nested(otherwise)).for_each(drop);
+                    } else {
+                        chosen.by_ref().take(nested(then)).for_each(drop);
+                        self.carry_out(otherwise, chosen, changed)?;
+                    }
+                }
+                Operation::Condition(_) => panic!("a condition occurs outside an `if`"),
+                Operation::Require { condition, number } => {
+                    let is_lock = matches!(condition, Condition::Holds { .. });
+                    let why = if is_lock { Undone::NotHolder } else { Undone::ConditionFailed };
+                    if !self.holds(&condition) {
+                        return Err((number, why));
+                    }
+                }
+                Operation::Put { key, value, life, number } => {
+                    let end = life.end(self.time_ms);
+                    if let Expiry::Session(session) = end
+                        && self.session_mut(session).is_none()
+                    {
+                        return Err((number, Undone::SessionUnknown));
+                    }
+                    let (key, value) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
+                    self.change(&key, &value).end = end;
+                    *changed = true;
+                }
+                Operation::Delete { start, end } => {
+                    let within =
+                        |key: &Bytes| **key >= *start && end.is_none_or(|end| **key < *end);
+                    *changed |= self.remove(within) > 0;
+                }
+                Operation::Add { key, amount, number } => {
+                    let stored = self.keys.get(key).map(|item| item.value.to_vec());
+                    let stored = String::from_utf8(stored.unwrap_or(b"0".to_vec())).unwrap();
+                    let stored: i64 = stored.parse().map_err(|_| (number, Undone::NotANumber))?;
+                    let sum = stored.checked_add(amount).ok_or((number, Undone::Overflow))?;
+                    self.change(&Bytes::copy_from_slice(key), &sum.to_string().into());
+                    *changed = true;
+                }
+                Operation::PutSequential { prefix, value, life, number } => {
+                    let end = life.end(self.time_ms);
+                    let name = format!("{}{:020}", prefix.escape_ascii(), self.revision + 1);
+                    let name = Bytes::from(name);
+                    if self.keys.contains_key(&name) {
+                        return Err((number, Undone::KeyExists));
+                    }
+                    if let Expiry::Session(session) = end
+                        && self.session_mut(session).is_none()
+                    {
+                        return Err((number, Undone::SessionUnknown));
+                    }
+                    self.change(&name, &Bytes::copy_from_slice(value)).end = end;
+                    *changed = true;
+                }
+                Operation::Advance { key, token, number } => {
+                    let seen = self.keys.get(key).map(|item| item.value.to_vec());
+                    let seen = String::from_utf8(seen.unwrap_or(b"0".to_vec())).unwrap();
+                    let seen: i64 = seen.parse().map_err(|_| (number, Undone::NotANumber))?;
+                    if token.cast_signed() < seen {
+                        return Err((number, Undone::TokenPassed));
+                    }
+                    self.change(&Bytes::copy_from_slice(key), &token.to_string().into());
+                    *changed = true;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn delete(&mut self, doomed: impl Fn(&Bytes) -> bool) -> Outcome {
+        let deleted = self.remove(doomed);
+        self.revision += u64::from(deleted > 0);
+        Outcome::Deleted { revision: self.revision, deleted }
+    }
+
+    /// Deletes the matching keys in the next revision.
+    fn remove(&mut self, doomed: impl Fn(&Bytes) -> bool) -> u64 {
+        let removed: Vec<_> = self.keys.keys().filter(|key| doomed(key)).cloned().collect();
+        for key in &removed {
+            self.keys.remove(key);
+            self.removed.insert((self.revision + 1, key.clone()));
+        }
+        removed.len() as u64
+    }
+
+    fn open(&mut self, ttl_ms: u64, nonce: u128) -> Outcome {
+        let known = self.sessions.iter_mut().find(|session| nonce != 0 && session.nonce == nonce);
+        if let Some(session) = known {
+            session.generation += 1;
+            let ModelSession { id, generation, ttl_ms, .. } = *session;
+            return Outcome::SessionOpened { session: id, generation, ttl_ms };
+        }
+        self.opened += 1;
+        let ttl_ms = ttl_ms.clamp(SESSION_TTL_MS_MIN, SESSION_TTL_MS_MAX);
+        self.sessions.push(ModelSession {
+            id: self.opened,
+            generation: 1,
+            ttl_ms,
+            nonce,
+            lowest: 1,
+            answers: Vec::new(),
+        });
+        Outcome::SessionOpened { session: self.opened, generation: 1, ttl_ms }
+    }
+
+    fn end(&mut self, id: u64, died_ms: Option<u64>) -> Outcome {
+        let before = self.sessions.len();
+        self.sessions.retain(|session| session.id != id);
+        if self.sessions.len() == before {
+            return closed(id, false);
+        }
+        let owned = |item: &ModelItem| item.end == Expiry::Session(id);
+        let owned: Vec<_> = self.keys.iter().filter(|(_, item)| owned(item)).collect();
+        let owned: Vec<_> = owned.into_iter().map(|(key, _)| key.clone()).collect();
+        self.delete(|key| owned.contains(key));
+        let (withdrawn, grants) = self.locks.end_session(id, died_ms);
+        for claim in withdrawn {
+            self.late.push(late(claim, Outcome::SessionEnded));
+        }
+        self.grant(grants);
+        closed(id, true)
+    }
+
+    fn release(&mut self, name: &Bytes, session: Option<u64>, token: u64) -> Outcome {
+        let Some((holder, grants)) = self.locks.release(name, session, token) else {
+            return Outcome::NotHolder;
+        };
+        self.grant(grants);
+        if session.is_some() { Outcome::Released } else { Outcome::Revoked { session: holder } }
+    }
+
+    fn grant(&mut self, grants: Grants) {
+        for (claim, token) in grants {
+            self.answer_late(claim, Outcome::Granted { token });
+        }
+    }
+
+    fn answer_late(&mut self, claim: (u64, u64), outcome: Outcome) {
+        self.late.push(late(claim, outcome));
+        let session = self.session_mut(claim.0).unwrap();
+        let answer = session.answers.iter_mut().find(|answer| answer.sequence == claim.1);
+        answer.unwrap().outcome = outcome;
+    }
+}
+
+/// Returns whether `again` is a retry of `first`. A retried acquire may have a different wait mode.
+fn is_repeated(first: &Command, again: &Command) -> bool {
+    match (first, again) {
+        (Command::LockAcquire { wait, .. }, Command::LockAcquire { name, others, terms, .. }) => {
+            let (name, others) = (name.clone(), others.clone());
+            *first == Command::LockAcquire { name, others, terms: *terms, wait: *wait }
+        }
+        _ => first == again,
+    }
+}
+
+/// Decodes all lock names of an acquire.
+fn names_of(name: &Bytes, others: &Bytes) -> Vec<Bytes> {
+    let mut names = vec![name.clone()];
+    let mut rest = others.clone();
+    while !rest.is_empty() {
+        let length = rest.split_to(2);
+        names.push(rest.split_to(usize::from(length[0]) + 256 * usize::from(length[1])));
+    }
+    names
+}
+
+fn late((session, sequence): (u64, u64), outcome: Outcome) -> Applied {
+    Applied { session, sequence, position: RESOLVED, outcome }
+}
+
+fn closed(session: u64, existed: bool) -> Outcome {
+    Outcome::SessionClosed { session, existed }
+}

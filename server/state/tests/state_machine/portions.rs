@@ -1,0 +1,76 @@
+//! Applying an entry in steps must give the same result as applying it at once, and reads between
+//! steps must see each command completely or not at all.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use state::{Applied, Checked, Command, Loaded, Origin, Portion, Progress, Source};
+
+use crate::generator::Random;
+use crate::harness::*;
+use crate::model::ModelItem;
+use crate::trial::to_model;
+
+/// A revision and all keys at that revision.
+pub(crate) type Step = (u64, BTreeMap<Bytes, ModelItem>);
+
+/// Applies an entry with random small budgets. `steps` are the model's states before the entry and
+/// after each command.
+pub(crate) fn apply(
+    node: &mut Node,
+    commands: &[(Origin, Command)],
+    steps: &[Step],
+    random: &mut Random,
+) -> Vec<Applied> {
+    let index = node.state.applied_index() + 1;
+    let payload = entry(1_000 + index, commands);
+    let place = node.shelf.put(&payload);
+    let (mut out, mut last) = (Vec::new(), 0);
+    loop {
+        let compared = node.state.compared(&payload);
+        let loaded = compared.iter().map(|wanted| (wanted.location, node.shelf.read(wanted)));
+        let loaded: Loaded = loaded.collect();
+        let source = Source { payload: &payload, place, loaded: &loaded };
+        let mut portion = Portion::of(1 + random.below(4));
+        let progress = node.state.apply_portion(index, &source, &mut portion, &mut out).unwrap();
+        node.state.take_remains();
+        assert_eq!(node.state.hash(), node.state.recompute_hash());
+        if progress == Progress::Whole {
+            assert!(!node.state.is_within_entry());
+            return out;
+        }
+        assert!(node.state.is_within_entry() && out.is_empty());
+        assert_eq!(node.state.applied_index(), index - 1);
+        last += place_among(node, &steps[last..]);
+        move_a_value(node, random);
+        assert_ne!(node.state.check(1 + random.below_usize(5)), Checked::Rotten);
+    }
+}
+
+/// Returns the index of the step that the node's state matches, and checks that all read methods
+/// agree with it.
+fn place_among(node: &Node, steps: &[Step]) -> usize {
+    let state = &node.state;
+    let (mut keys, revision) = (BTreeMap::new(), state.revision());
+    state.range(b"", None, usize::MAX, usize::MAX, |key, item| {
+        keys.insert(Bytes::copy_from_slice(key), to_model(node, key, &item));
+    });
+    let found = steps.iter().position(|step| *step == (revision, keys.clone()));
+    assert_eq!(state.count(b"", None), keys.len() as u64);
+    assert!(state.changes_after(revision.into()).map_or(0, Iterator::count) == 0);
+    found.expect("reads never see a partial command")
+}
+
+/// Relocates a random value, as the garbage collector does.
+fn move_a_value(node: &mut Node, random: &mut Random) {
+    let long = node.state.scan(b"", None).filter_map(|(key, item)| item.wanted(key));
+    let long = long.collect::<Vec<_>>();
+    if long.is_empty() {
+        return;
+    }
+    let wanted = &long[random.below_usize(long.len())];
+    let value = node.shelf.read(wanted);
+    let to = node.shelf.put(&Bytes::from([&wanted.key[..], &value[..]].concat()));
+    node.state.relocate(&wanted.key, wanted.location, to, wanted.checksum);
+    assert!(node.state.lies_at(&wanted.key, to, wanted.checksum));
+}

@@ -1,0 +1,414 @@
+//! Permission checks during apply: every command from every kind of sender, with and without each
+//! required permission.
+
+use bytes::{Bytes, BytesMut};
+use protocol::{Condition, KeyRange, Lifetime, Operation, Relation};
+use state::{
+    ADMIN_ROLE, ADMINISTRATOR, CREDENTIAL_LEVEL, Command, Credential, EntryBuilder, EntryError,
+    Expect, HISTORY_LEVEL, LockTerms, Origin, Outcome, Over, Record, Refused, Right, Verb, Verbs,
+    Wait, encode_command, encode_lock_names, sign_command, strip_credential,
+};
+
+use crate::golden::check;
+use crate::harness::*;
+use crate::transactions::transaction;
+
+/// A required permission: a verb on one name, or on a prefix if the name ends in a slash.
+type Need = (Verb, Over, &'static str);
+
+const READ: Verb = Verb::Read;
+const WRITE: Verb = Verb::Write;
+const KEYS: Over = Over::Keys;
+const LOCKS: Over = Over::Locks;
+
+fn signed(user: u64, origin: Origin, command: &Command) -> BytesMut {
+    signed_with((user, Credential::NONE), origin, command)
+}
+
+fn signed_with(
+    (user, credential): (u64, Credential),
+    origin: Origin,
+    command: &Command,
+) -> BytesMut {
+    let mut encoded = BytesMut::new();
+    encode_command(origin, command, &mut encoded);
+    if user != 0 {
+        sign_command(user, credential, &mut encoded);
+    }
+    encoded
+}
+
+/// Applies a command on behalf of a user.
+fn run(node: &mut Node, user: u64, origin: Origin, command: &Command) -> Outcome {
+    apply(node, &signed(user, origin, command)).unwrap()
+}
+
+fn entry_of(command: &[u8]) -> Bytes {
+    let mut entry = EntryBuilder::new();
+    entry.begin(1_000);
+    entry.push(command);
+    entry.finish()
+}
+
+fn apply(node: &mut Node, command: &[u8]) -> Result<Outcome, EntryError> {
+    let (index, mut out) = (node.state.applied_index() + 1, Vec::new());
+    node.apply_payload(index, &entry_of(command), &mut out).map_err(|error| error.source)?;
+    assert_eq!(node.state.hash(), node.state.recompute_hash());
+    Ok(out.first().unwrap().outcome)
+}
+
+fn set(node: &mut Node, record: Record<'_>) {
+    let put = Command::Put { key: record.to_key().into(), value: bytes("") };
+    assert!(matches!(run(node, ADMINISTRATOR, Origin::NONE, &put), Outcome::Put { .. }));
+}
+
+/// Returns a node with one user who has these permissions, and the user's ID.
+fn node(needs: &[Need]) -> (Node, u64) {
+    let mut node = Node::new();
+    node.raise(HISTORY_LEVEL);
+    node.outcome(Origin::NONE, put("a", "1"));
+    set(&mut node, Record::User("u"));
+    set(&mut node, Record::Member { user: "u", role: "r" });
+    for (verb, over, name) in needs {
+        let names = if name.ends_with('/') { KeyRange::prefix(*name) } else { one(name) };
+        let verbs = Verbs::of([*verb]);
+        let grant = if verb.has_names() {
+            Right { verbs, over: *over, start: name.as_bytes(), end: names.end.as_deref() }
+        } else {
+            Right { verbs, over: *over, start: b"", end: None }
+        };
+        set(&mut node, Record::Grant { role: "r", grant });
+    }
+    let user = node.state.rights().number_of("u").unwrap();
+    (node, user)
+}
+
+fn is_forbidden(outcome: Outcome) -> bool {
+    matches!(outcome, Outcome::Forbidden(_))
+}
+
+fn one(key: &str) -> KeyRange {
+    KeyRange::key(bytes(key))
+}
+
+#[test]
+fn signed_commands_and_sessions_of_users_keep_their_bytes() {
+    let (mut node, user) = node(&[(READ, KEYS, "a"), (WRITE, LOCKS, "l"), (Verb::Tail, KEYS, "")]);
+    let open = Command::SessionOpen { ttl_ms: 10_000, nonce: 5, label: bytes("golden") };
+    let mut entry = EntryBuilder::new();
+    entry.begin(1_700_000_000_000);
+    entry.push(&signed(user, Origin::NONE, &open));
+    entry.push(&signed(user, from(1, 1), &acquire("l", Wait::Try)));
+    entry.push(&signed(user, from(1, 2), &put("a", "2")));
+    let entry = entry.finish();
+    check("entry_signed.bin", &entry);
+    let (index, mut applied) = (node.state.applied_index() + 1, Vec::new());
+    node.apply_payload(index, &entry, &mut applied).unwrap();
+    let outcomes: Vec<Outcome> = applied.iter().map(|applied| applied.outcome).collect();
+    assert!(
+        matches!(outcomes[..], [Outcome::SessionOpened { session: 1, .. }, Outcome::Granted { .. }, refused] if is_forbidden(refused)),
+        "{outcomes:?}"
+    );
+    assert_eq!(node.state.session(1).map(|session| session.user), Some(user));
+    check("snapshot_users.bin", &snapshot(&node));
+}
+
+#[test]
+fn each_revision_says_who_made_it_also_behind_a_snapshot() {
+    let (mut node, user) = node(&[(WRITE, KEYS, "a"), (WRITE, KEYS, "b")]);
+    let first = node.state.revision() + 1;
+    // These revisions are close enough in time that consecutive ones of one user share a metadata
+    // record.
+    let senders = [user, user, ADMINISTRATOR, user, ADMINISTRATOR];
+    for (sender, key) in senders.into_iter().zip(["a", "b", "a", "b", "a"]) {
+        assert!(!is_forbidden(run(&mut node, sender, Origin::NONE, &put(key, "2"))));
+    }
+    for node in [&node, &restore(&snapshot(&node))] {
+        let made = (first..).take(senders.len()).map(|revision| node.state.stamp_of(revision).user);
+        assert_eq!(made.collect::<Vec<_>>(), senders);
+    }
+}
+
+/// Asserts that each variant in the first list has a row. A variant that is in neither list fails
+/// to compile.
+macro_rules! assert_rows {
+    ($rows:ident have [$($kind:pat_param),+] but not [$($without:pat_param),*]) => {
+        for (row, _) in &$rows {
+            let ($($kind)|+ $(| $without)*) = row;
+        }
+        $(assert!($rows.iter().any(|(row, _)| matches!(row, $kind)), "no row: {}", stringify!($kind));)+
+    };
+}
+
+/// Returns every kind of condition with its required permissions.
+fn conditions() -> Vec<(Condition, Vec<Need>)> {
+    let conditions = vec![
+        (Condition::value("a", "1"), vec![(READ, KEYS, "a")]),
+        (Condition::every_value(one("a"), Relation::Equal, "1"), vec![(READ, KEYS, "a")]),
+        (Condition::exists("a"), vec![(READ, KEYS, "a")]),
+        (Condition::holds("l", 1), vec![(READ, LOCKS, "l")]),
+    ];
+    assert_rows!(conditions have [
+        Condition::Value { .. }, Condition::Values { .. }, Condition::Number { .. },
+        Condition::Holds { .. }
+    ] but not []);
+    conditions
+}
+
+/// Returns every kind of replicated operation with its required permissions.
+fn operations() -> Vec<(Operation, Vec<Need>)> {
+    let mut operations = vec![
+        (Operation::put("a", "2"), vec![(WRITE, KEYS, "a")]),
+        (Operation::put_for(Lifetime::Millis(5), "a", "2"), vec![(WRITE, KEYS, "a")]),
+        (Operation::put_sequential(Lifetime::Endless, "q/", "2"), vec![(WRITE, KEYS, "q/")]),
+        (Operation::Delete(one("a")), vec![(WRITE, KEYS, "a")]),
+        (Operation::add("a", 1), vec![(WRITE, KEYS, "a"), (READ, KEYS, "a")]),
+        (Operation::advance("a", 9), vec![(WRITE, KEYS, "a")]),
+    ];
+    for (condition, needs) in conditions() {
+        operations.push((Operation::Require(condition.clone()), needs.clone()));
+        // A condition needs its permission even after a false condition, where it is never
+        // evaluated.
+        let conditions = vec![Condition::exists("z"), condition];
+        let needs = [needs, vec![(READ, KEYS, "z")]].concat();
+        operations.push((Operation::If { conditions, then: vec![], otherwise: vec![] }, needs));
+    }
+    assert_rows!(operations have [
+        Operation::If { .. }, Operation::Require(_), Operation::Put { .. }, Operation::Delete(_),
+        Operation::Add { .. }, Operation::PutSequential { .. }, Operation::Advance { .. }
+    ] but not [
+        // Reads are not part of the command; `connection/guard/tests.rs` covers them.
+        Operation::Read(_)
+    ]);
+    operations
+}
+
+/// Returns the operation alone, and nested in each branch of one and of two `if` operations.
+fn placed(operation: Operation) -> Vec<Operation> {
+    let branches = |inner: &Operation| {
+        [(vec![inner.clone()], vec![]), (vec![], vec![inner.clone()])]
+            .map(|(then, otherwise)| Operation::If { conditions: vec![], then, otherwise })
+    };
+    let once = branches(&operation);
+    let twice: Vec<Operation> = once.iter().flat_map(branches).collect();
+    [operation].into_iter().chain(once).chain(twice).collect()
+}
+
+/// Returns every command that clients send with its required permissions.
+fn commands() -> Vec<(Command, Vec<Need>)> {
+    let mut commands: Vec<(Command, Vec<Need>)> = Vec::new();
+    for (operation, needs) in operations() {
+        for operation in placed(operation) {
+            commands.push((transaction(&[operation]), needs.clone()));
+        }
+    }
+    let KeyRange { start, end } = one("a");
+    let others = encode_lock_names([b"m".as_slice()]);
+    let (terms, wait) = (LockTerms::PLAIN, Wait::Try);
+    commands.extend([
+        (put("a", "2"), vec![(WRITE, KEYS, "a")]),
+        (delete("a"), vec![(WRITE, KEYS, "a")]),
+        (Command::DeleteRange { start, end }, vec![(WRITE, KEYS, "a")]),
+        (compare_and_set("a", Expect::Absent, None), vec![(WRITE, KEYS, "a"), (READ, KEYS, "a")]),
+        (acquire("l", Wait::Try), vec![(WRITE, LOCKS, "l")]),
+        (
+            Command::LockAcquire { name: bytes("l"), others, terms, wait },
+            vec![(WRITE, LOCKS, "l"), (WRITE, LOCKS, "m")],
+        ),
+        (release("l", 1), vec![]),
+        (Command::KeepPlace { reader: bytes("x"), revision: 1 }, vec![(Verb::Tail, KEYS, "x")]),
+        (Command::Compact { revision: 1, by_leader: false }, vec![(Verb::Admin, KEYS, "x")]),
+        (Command::JumpAhead { number: 1 }, vec![(Verb::Admin, KEYS, "x")]),
+        (Command::LockRevoke { name: bytes("l"), token: 1 }, vec![(Verb::Admin, KEYS, "x")]),
+        (Command::SessionOpen { ttl_ms: 1_000, nonce: 9, label: bytes("") }, vec![]),
+        (Command::SessionClose { session: 9 }, vec![]),
+    ]);
+    assert_rows!(commands have [
+        Command::Put { .. }, Command::Delete { .. }, Command::DeleteRange { .. },
+        Command::CompareAndSet { .. }, Command::Transaction { .. }, Command::Compact { .. },
+        Command::JumpAhead { .. }, Command::KeepPlace { .. }, Command::SessionOpen { .. },
+        Command::SessionClose { .. }, Command::LockAcquire { .. }, Command::LockRelease { .. },
+        Command::LockRevoke { .. }
+    ] but not [
+        // Only the leader issues these commands.
+        Command::Expire, Command::SessionExpire { .. }, Command::LockCancel { .. }
+    ]);
+    commands
+}
+
+/// Returns an origin for the command. For lock commands, opens a session that the sender owns.
+fn origin(node: &mut Node, user: u64, command: &Command) -> Origin {
+    if !matches!(command, Command::LockAcquire { .. } | Command::LockRelease { .. }) {
+        return Origin::NONE;
+    }
+    let open = Command::SessionOpen { ttl_ms: 10_000, nonce: 1, label: bytes("") };
+    let Outcome::SessionOpened { session, .. } = run(node, user, Origin::NONE, &open) else {
+        panic!("every user may open a session")
+    };
+    from(session, 1)
+}
+
+#[test]
+fn command_is_carried_out_only_with_each_right_that_it_needs() {
+    for (command, needs) in commands() {
+        let (mut all, user) = node(&needs);
+        let origin_of = |node: &mut Node, user| origin(node, user, &command);
+        for missing in 0..needs.len() {
+            let mut fewer = needs.clone();
+            fewer.remove(missing);
+            let (mut node, user) = node(&fewer);
+            let origin = origin_of(&mut node, user);
+            let before = node.state.revision();
+            assert!(is_forbidden(run(&mut node, user, origin, &command)), "{command:?} {fewer:?}");
+            assert_eq!(node.state.revision(), before, "the revision must not change");
+        }
+        let mut for_admin = all.clone();
+        let origin = origin_of(&mut for_admin, ADMINISTRATOR);
+        assert!(!is_forbidden(run(&mut for_admin, ADMINISTRATOR, origin, &command)), "{command:?}");
+        if origin == Origin::NONE {
+            for nobody in [0, user + 100] {
+                assert!(is_forbidden(run(&mut all.clone(), nobody, origin, &command)));
+            }
+        }
+        let origin = origin_of(&mut all, user);
+        assert!(!is_forbidden(run(&mut all, user, origin, &command)), "{command:?} {needs:?}");
+    }
+}
+
+#[cfg(feature = "mutants")]
+#[test]
+fn rights_that_bind_nobody_are_noticed() {
+    state::mutant::Mutant::RightsIgnored
+        .assert_caught_by("rights::command_is_carried_out_only_with_each_right_that_it_needs");
+}
+
+#[test]
+fn session_is_its_users_alone_also_behind_a_snapshot() {
+    let (mut node, user) = node(&[(WRITE, KEYS, "a")]);
+    set(&mut node, Record::User("v"));
+    set(&mut node, Record::Member { user: "v", role: "r" });
+    let other = node.state.rights().number_of("v").unwrap();
+    let session = origin(&mut node, user, &release("l", 1)).session;
+    let close = Command::SessionClose { session };
+    let mut restored = restore(&snapshot(&node));
+    assert_eq!(restored.state.hash(), node.state.hash());
+    for node in [&mut node, &mut restored] {
+        assert!(is_forbidden(run(node, other, from(session, 1), &put("a", "2"))));
+        // Regression test: another user's command advanced the window past the owner's unanswered
+        // requests.
+        let ahead = Origin { session, sequence: 5_000, lowest_unanswered: 5_000 };
+        assert!(is_forbidden(run(node, other, ahead, &put("a", "2"))));
+        assert!(is_forbidden(run(node, other, Origin::NONE, &close)));
+        let tied = transaction(&[Operation::put_for(Lifetime::Session(session), "a", "2")]);
+        assert!(
+            is_forbidden(run(node, other, Origin::NONE, &tied)),
+            "the session belongs to another user"
+        );
+        assert!(!is_forbidden(run(node, user, Origin::NONE, &tied)));
+        let done = run(node, user, from(session, 1), &put("a", "2"));
+        assert!(matches!(done, Outcome::Put { .. }), "{done:?}");
+        assert!(
+            is_forbidden(run(node, other, from(session, 1), &put("a", "2"))),
+            "the cached response must not leak"
+        );
+        let closed = Outcome::SessionClosed { session, existed: true };
+        assert_eq!(run(node, user, Origin::NONE, &close), closed);
+    }
+}
+
+#[test]
+fn administrators_end_the_sessions_of_others() {
+    let (mut node, user) = node(&[]);
+    set(&mut node, Record::User("root"));
+    set(&mut node, Record::Member { user: "root", role: ADMIN_ROLE });
+    let root = node.state.rights().number_of("root").unwrap();
+    let session = origin(&mut node, user, &release("l", 1)).session;
+    let closed = run(&mut node, root, Origin::NONE, &Command::SessionClose { session });
+    assert_eq!(closed, Outcome::SessionClosed { session, existed: true });
+}
+
+/// Users may already exist during a restore, because they come from the backup or one of them runs
+/// the restore.
+#[test]
+fn numbers_jump_ahead_where_there_are_users_and_nothing_else() {
+    let (mut node, _) = node(&[]);
+    let jump = Command::JumpAhead { number: 1 << 40 };
+    let one = Outcome::NotEmpty { keys: 1, locks: 0 };
+    assert_eq!(run(&mut node, ADMINISTRATOR, Origin::NONE, &jump), one);
+    run(&mut node, ADMINISTRATOR, Origin::NONE, &delete("a"));
+    let ahead = Outcome::JumpedAhead { revision: 1 << 40 };
+    assert_eq!(run(&mut node, ADMINISTRATOR, Origin::NONE, &jump), ahead);
+}
+
+/// The response is lost, and the permission is revoked before the client retries.
+#[test]
+fn what_was_done_is_told_although_the_right_to_it_has_gone() {
+    let (mut node, user) = node(&[(WRITE, KEYS, "a")]);
+    let origin = from(origin(&mut node, user, &release("l", 1)).session, 1);
+    let done = run(&mut node, user, origin, &put("a", "2"));
+    let member = Record::Member { user: "u", role: "r" }.to_key();
+    run(&mut node, ADMINISTRATOR, Origin::NONE, &Command::Delete { key: member.into() });
+    assert_eq!(run(&mut node, user, origin, &put("a", "2")), done);
+    assert!(is_forbidden(run(&mut node, user, from(origin.session, 2), &put("a", "2"))));
+}
+
+#[test]
+fn without_users_nobody_is_asked_and_the_last_one_takes_the_question_along() {
+    let (mut node, _) = node(&[]);
+    assert!(is_forbidden(run(&mut node, 0, Origin::NONE, &put("a", "2"))));
+    let key = Record::User("u").to_key().into();
+    run(&mut node, ADMINISTRATOR, Origin::NONE, &Command::Delete { key });
+    assert!(matches!(run(&mut node, 0, Origin::NONE, &put("a", "2")), Outcome::Put { .. }));
+}
+
+const TOKEN: Record<'static> = Record::Token { hash: [7; 32], user: "u" };
+
+/// Regression test: a revoked token or an old password could still write through a lagging
+/// follower.
+#[test]
+fn command_is_rejected_once_its_credential_is_revoked() {
+    let (mut node, user) = node(&[(WRITE, KEYS, "a")]);
+    node.raise(CREDENTIAL_LEVEL);
+    set(&mut node, TOKEN);
+    let revision = node.state.get(&Record::User("u").to_key()).unwrap().mod_revision;
+    let (password, token) =
+        (Credential::of_password("u", revision), Credential::of_token(&TOKEN.to_key()));
+    let accepted = |node: &mut Node| {
+        [password, token, Credential::CERTIFICATE, Credential::NONE].map(|credential| {
+            let outcome =
+                apply(node, &signed_with((user, credential), Origin::NONE, &put("a", "2")));
+            outcome.unwrap() != Outcome::Forbidden(Refused::Credential)
+        })
+    };
+    assert_eq!(accepted(&mut node), [true, true, true, false]);
+    set(&mut node, Record::User("u"));
+    assert_eq!(accepted(&mut node), [false, true, true, false]);
+    let mut node = restore(&snapshot(&node));
+    assert_eq!(accepted(&mut node), [false, true, true, false]);
+    run(&mut node, ADMINISTRATOR, Origin::NONE, &Command::Delete { key: TOKEN.to_key().into() });
+    assert_eq!(accepted(&mut node), [false, false, true, false]);
+}
+
+#[test]
+fn credential_is_written_only_from_its_feature_level_on() {
+    let (mut node, user) = node(&[(WRITE, KEYS, "a")]);
+    let command = signed_with((user, Credential::CERTIFICATE), Origin::NONE, &put("a", "2"));
+    assert_eq!(apply(&mut node, &command), Err(EntryError::TooEarly { position: 0 }));
+    assert_eq!(*strip_credential(&command), *signed(user, Origin::NONE, &put("a", "2")));
+    assert!(matches!(apply(&mut node, &strip_credential(&command)), Ok(Outcome::Put { .. })));
+    // The last bytes of an unsigned command belong to its value.
+    let unsigned = signed(0, Origin::NONE, &put("a", "fifteen bytes!!"));
+    assert_eq!(*strip_credential(&unsigned), *unsigned);
+}
+
+#[test]
+fn commands_with_credentials_keep_their_bytes() {
+    let mut entry = EntryBuilder::new();
+    entry.begin(1_700_000_000_005);
+    let (password, token) =
+        (Credential::of_password("u", 3), Credential::of_token(&TOKEN.to_key()));
+    for credential in [password, token, Credential::CERTIFICATE] {
+        entry.push(&signed_with((0x1234, credential), Origin::NONE, &put("a", "2")));
+    }
+    check("entry_credentials.bin", &entry.finish());
+}

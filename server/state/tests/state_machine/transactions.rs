@@ -1,0 +1,353 @@
+//! Transactions: the state that conditions see, the order of operations, and rollback.
+
+use bytes::Bytes;
+use protocol::{
+    ChangePosition, Condition, KeyRange, Lifetime, Operation, Property, Relation,
+    TRANSACTION_KEYS_MAX, TRANSACTION_RANGE_VALUES_BYTES_MAX, TRANSACTION_RANGE_VALUES_MAX,
+};
+use state::{
+    Command, EntryError, EntryReader, HISTORY_LEVEL, Order, Origin, Outcome, Portion, Progress,
+    Source, Undone, Wait, encode_operations,
+};
+
+use crate::harness::*;
+
+fn node() -> Node {
+    let mut node = Node::new();
+    node.raise(HISTORY_LEVEL);
+    node
+}
+
+pub(crate) fn transaction(operations: &[Operation]) -> Command {
+    Command::Transaction { operations: encode_operations(operations) }
+}
+
+fn run(node: &mut Node, operations: &[Operation]) -> Outcome {
+    node.outcome(Origin::NONE, transaction(operations))
+}
+
+fn choose(condition: Condition, then: Operation, otherwise: Operation) -> Operation {
+    Operation::If { conditions: vec![condition], then: vec![then], otherwise: vec![otherwise] }
+}
+
+/// A transaction cannot be paused, so it has a key limit that a plain range delete does not have.
+#[test]
+fn transaction_over_too_many_keys_is_undone_as_a_whole() {
+    let mut node = node();
+    let key = |number: u64| format!("{number:06}");
+    let puts = (0..=TRANSACTION_KEYS_MAX).map(|number| (Origin::NONE, put(&key(number), "1")));
+    let payload = entry(1, &puts.collect::<Vec<_>>());
+    let index = node.state.applied_index() + 1;
+    node.apply_payload(index, &payload, &mut Vec::new()).unwrap();
+    let revision = node.state.revision();
+    let from = |number| KeyRange { start: key(number).into(), end: None };
+    let (property, relation) = (Property::Version, Relation::Equal);
+    let is_new = |first| {
+        let KeyRange { start, end } = from(first);
+        Condition::Number { start, end, property, relation, number: 1 }
+    };
+    let half = TRANSACTION_KEYS_MAX / 2;
+    let all = [Operation::put("a", "1"), Operation::Delete(from(0))];
+    let looks_twice = [Operation::Require(is_new(half)), Operation::Delete(from(half))];
+    let chooses = [choose(is_new(0), Operation::put("a", "1"), Operation::put("a", "2"))];
+    for operations in [&all[..], &looks_twice, &chooses] {
+        let why = Undone::TooManyKeys;
+        let undone = Outcome::TransactionUndone { revision, operation: 0, why };
+        assert_eq!(run(&mut node, operations), undone);
+        assert_eq!(node.state.count(b"", None), TRANSACTION_KEYS_MAX + 1);
+    }
+    let outcome = run(&mut node, &[Operation::Delete(from(1))]);
+    assert_eq!(
+        outcome,
+        Outcome::Transaction { revision: revision + 1, changed: true, branches: 0 }
+    );
+    assert_eq!(node.all_keys(), [key(0)]);
+}
+
+fn require_values(prefix: &'static str, relation: Relation, value: &str) -> Operation {
+    Operation::Require(Condition::every_value(KeyRange::prefix(prefix), relation, bytes(value)))
+}
+
+fn why_undone(outcome: Outcome) -> Option<Undone> {
+    let Outcome::TransactionUndone { why, .. } = outcome else { return None };
+    Some(why)
+}
+
+#[test]
+fn condition_on_the_values_of_a_range_holds_when_there_are_some_and_it_does_for_each() {
+    let mut node = node();
+    // These values are too long to be inline, so they must be loaded.
+    let [low, middle, high] = ["a", "b", "c"].map(|letter| letter.repeat(100));
+    for (key, value) in [("j/1", &middle), ("j/2", &middle), ("k", &high)] {
+        node.outcome(Origin::NONE, put(key, value));
+    }
+    let set = |value: &str| Operation::put("j/3", bytes(value));
+    for (operations, is_met) in [
+        (vec![require_values("j/", Relation::Equal, &middle)], true),
+        (vec![require_values("j/", Relation::Greater, &low)], true),
+        (vec![require_values("j/", Relation::Less, &high)], true),
+        (vec![require_values("j/", Relation::NotEqual, &middle)], false),
+        (vec![require_values("", Relation::Equal, &middle)], false),
+        (vec![require_values("none/", Relation::NotEqual, "")], false),
+        (vec![set(&low), require_values("j/", Relation::Greater, &low)], false),
+        (vec![set(&middle), require_values("j/", Relation::Equal, &middle)], true),
+    ] {
+        let expected = (!is_met).then_some(Undone::ConditionFailed);
+        assert_eq!(why_undone(run(&mut node, &operations)), expected, "{operations:?}");
+    }
+}
+
+/// Values are loaded before the entry is applied, so the limit applies to the state before the
+/// transaction, even if it first deletes keys.
+#[test]
+fn transaction_that_compares_too_many_values_is_undone_and_has_none_loaded() {
+    let mut node = node();
+    let (short, long) = ("v".repeat(100), "v".repeat(TRANSACTION_RANGE_VALUES_BYTES_MAX / 4));
+    let many = (0..=TRANSACTION_RANGE_VALUES_MAX).map(|at| put(&format!("many/{at}"), &short));
+    let large = (0..5).map(|at| put(&format!("large/{at}"), &long));
+    node.apply(&many.chain(large).map(|put| (Origin::NONE, put)).collect::<Vec<_>>());
+    for prefix in ["many/", "large/"] {
+        let one_less = Operation::delete(format!("{prefix}0"));
+        let operations = [one_less, require_values(prefix, Relation::Greater, "")];
+        let payload = entry(1, &[(Origin::NONE, transaction(&operations))]);
+        assert_eq!(node.state.compared(&payload), []);
+        assert_eq!(why_undone(run(&mut node, &operations)), Some(Undone::TooManyValues));
+        run(&mut node, &operations[..1]);
+        assert_eq!(why_undone(run(&mut node, &operations)), None);
+    }
+}
+
+/// Regression test: range values were looked up when an entry was appended, and again for each
+/// apply step of a following delete.
+#[test]
+fn values_of_a_range_are_asked_for_when_their_transaction_is_next_and_at_no_other_time() {
+    let mut node = node();
+    let puts = (0..10).map(|at| (Origin::NONE, put(&format!("j/{at}"), &"v".repeat(100))));
+    node.apply(&puts.collect::<Vec<_>>());
+    let compare = transaction(&[require_values("j/", Relation::Less, "w")]);
+    let payload = entry(1, &[(Origin::NONE, compare), (Origin::NONE, delete("j/0"))]);
+    assert_eq!(node.state.compared_later(&payload), []);
+    let wanted = node.state.compared(&payload);
+    assert_eq!(wanted.len(), 10);
+    let loaded = wanted.iter().map(|wanted| (wanted.location, node.shelf.read(wanted))).collect();
+    let source = Source { payload: &payload, place: node.shelf.put(&payload), loaded: &loaded };
+    let index = node.state.applied_index() + 1;
+    let progress = node.state.apply_portion(index, &source, &mut Portion::of(5), &mut Vec::new());
+    assert_eq!(progress, Ok(Progress::Part));
+    assert_eq!(node.state.compared(&payload), []);
+}
+
+/// An earlier delete in the entry could shrink a range that was too large to load, and the
+/// comparison would then lack its values.
+#[test]
+fn transaction_that_compares_the_values_of_a_range_is_the_first_of_its_entry() {
+    let compare = (Origin::NONE, transaction(&[require_values("j/", Relation::Less, "v")]));
+    let other = (Origin::NONE, delete("j/1"));
+    assert!(EntryReader::open(&entry(1, &[compare.clone(), other.clone()])).is_ok());
+    let refused = EntryReader::open(&entry(1, &[other, compare])).err();
+    assert_eq!(refused, Some(EntryError::NotFirst { position: 1 }));
+}
+
+/// This matches etcd's semantics, on which its users rely.
+#[test]
+fn conditions_see_the_state_before_the_transaction_even_in_an_if_behind_a_put() {
+    let mut node = node();
+    let is_new = || Condition::absent("a");
+    let inner = choose(is_new(), Operation::put("inner", "new"), Operation::put("inner", "old"));
+    let outcome = run(&mut node, &[Operation::put("a", "1"), inner]);
+    assert_eq!(outcome, Outcome::Transaction { revision: 2, changed: true, branches: 1 });
+    assert_eq!(node.value("inner").unwrap(), "new");
+}
+
+#[test]
+fn requirement_sees_what_was_done_before_it_and_one_that_fails_leaves_nothing() {
+    let mut node = node();
+    let long = "long ".repeat(40);
+    node.outcome(Origin::NONE, put("kept", &long));
+    node.outcome(Origin::NONE, put("gone", "1"));
+    node.outcome(Origin::NONE, delete("gone"));
+    let mut untouched = node.clone();
+    let operations = [
+        Operation::put("kept", "short"),
+        Operation::Require(Condition::value("kept", "short")),
+        Operation::put("gone", &*long.leak()),
+        Operation::delete("kept"),
+        Operation::add("count", 5),
+        Operation::Require(Condition::exists("kept")),
+        Operation::put("never", "1"),
+    ];
+    let undone = |operation, why| Outcome::TransactionUndone { revision: 4, operation, why };
+    assert_eq!(run(&mut node, &operations), undone(5, Undone::ConditionFailed));
+    run(&mut untouched, &[]);
+    assert_eq!(node.state.hash(), untouched.state.hash());
+    assert_eq!(snapshot(&node), snapshot(&untouched));
+    let outcome = run(&mut node, &operations[..5]);
+    assert_eq!(outcome, Outcome::Transaction { revision: 5, changed: true, branches: 0 });
+    assert_eq!(node.all_keys(), ["count", "gone"]);
+}
+
+#[cfg(feature = "mutants")]
+#[test]
+fn a_requirement_that_binds_nobody_is_noticed() {
+    state::mutant::Mutant::RegisterFalls
+        .assert_caught_by("transactions::register_refuses_a_token_that_a_later_one_has_passed");
+    state::mutant::Mutant::RequirementIgnored.assert_caught_by(
+        "transactions::requirement_sees_what_was_done_before_it_and_one_that_fails_leaves_nothing",
+    );
+}
+
+#[test]
+fn numbers_are_text_that_a_put_can_set_and_a_get_can_read() {
+    let mut node = node();
+    node.outcome(Origin::NONE, put("seven", "7"));
+    run(&mut node, &[Operation::add("seven", -9), Operation::add("new", 3)]);
+    assert_eq!(
+        (node.value("seven").unwrap(), node.value("new").unwrap()),
+        ("-2".into(), "3".into())
+    );
+    let undone = |why| Outcome::TransactionUndone { revision: 4, operation: 0, why };
+    let long = "9".repeat(100);
+    for (value, amount, why) in [
+        ("seven", 1, Undone::NotANumber),
+        ("", 1, Undone::NotANumber),
+        (long.as_str(), 1, Undone::NotANumber),
+        ("9223372036854775807", 1, Undone::Overflow),
+        ("-9223372036854775808", -1, Undone::Overflow),
+    ] {
+        let mut node = node.clone();
+        node.outcome(Origin::NONE, put("seven", value));
+        assert_eq!(run(&mut node, &[Operation::add("seven", amount)]), undone(why), "{value}");
+    }
+}
+
+/// A holder that was paused beyond its session's TTL must not overwrite the work of the next
+/// holder.
+#[test]
+fn write_under_a_token_that_was_passed_on_is_refused() {
+    let mut node = node();
+    let (first, second) = (node.open(1), node.open(2));
+    node.outcome(from(first, 1), acquire("l", Wait::Queue));
+    node.outcome(from(second, 1), acquire("l", Wait::Queue));
+    let write =
+        |token| [Operation::Require(Condition::holds("l", token)), Operation::put("a", "1")];
+    assert!(matches!(run(&mut node, &write(1)), Outcome::Transaction { changed: true, .. }));
+    node.run(Origin::NONE, Command::SessionExpire { session: first, generation: 1 });
+    let why = Undone::NotHolder;
+    let refused = Outcome::TransactionUndone { revision: 2, operation: 0, why };
+    assert_eq!(run(&mut node, &write(1)), refused);
+    assert!(matches!(run(&mut node, &write(2)), Outcome::Transaction { changed: true, .. }));
+}
+
+#[test]
+fn condition_on_a_range_holds_when_it_does_for_each_key_and_absent_ones_count_as_zero() {
+    let mut node = node();
+    for key in ["j/1", "j/2", "j/2", "k"] {
+        node.outcome(Origin::NONE, put(key, "x"));
+    }
+    let every = |prefix, relation, number| {
+        Condition::every(KeyRange::prefix(prefix), Property::Version, relation, number)
+    };
+    for (condition, is_met) in [
+        (every("j/", Relation::Greater, 0), true),
+        (every("j/", Relation::Equal, 1), false),
+        (every("j/", Relation::Less, 3), true),
+        (every("none/", Relation::Equal, 0), true),
+        (every("none/", Relation::Greater, 0), false),
+        (
+            Condition::Value { key: "none".into(), relation: Relation::NotEqual, value: "".into() },
+            false,
+        ),
+        (
+            Condition::Value { key: "k".into(), relation: Relation::Greater, value: "w".into() },
+            true,
+        ),
+        (Condition::unchanged("none", 0), true),
+        (Condition::unchanged("k", 5), true),
+        (Condition::holds("nobody", 1), false),
+    ] {
+        let outcome = run(&mut node, &[Operation::Require(condition.clone())]);
+        assert_eq!(matches!(outcome, Outcome::Transaction { .. }), is_met, "{condition:?}");
+    }
+}
+
+/// The reads of a transaction are evaluated after it is applied, possibly after later revisions.
+#[test]
+fn state_between_two_changes_of_a_revision_can_be_read() {
+    let mut node = node();
+    node.outcome(Origin::NONE, put("b", "0"));
+    let operations = [
+        Operation::put("a", "1"),
+        Operation::Delete(KeyRange::all()),
+        Operation::put("a", "2"),
+        Operation::put("c", "3"),
+        Operation::put("a", "4"),
+    ];
+    run(&mut node, &operations);
+    node.outcome(Origin::NONE, put("a", "5"));
+    let seen = |changes| {
+        let at = ChangePosition { revision: 2, changes };
+        let keys = node.state.scan_at((b"", None), Order::Ascending, at);
+        let text = |bytes: Bytes| String::from_utf8(bytes.to_vec()).unwrap();
+        let keys = keys.filter_map(|seen| {
+            let value = node.value_in(seen.key, &seen.item?);
+            Some(text(Bytes::copy_from_slice(seen.key)) + &text(value))
+        });
+        keys.collect::<String>()
+    };
+    let all: Vec<_> = (0..=6).map(seen).collect();
+    assert_eq!(all, ["b0", "a1b0", "b0", "", "a2", "a2c3", "a4c3"]);
+}
+
+#[test]
+fn sequence_of_a_transaction_answers_again_and_changes_nothing() {
+    let mut node = node();
+    let session = node.open(1);
+    let count = transaction(&[Operation::add("count", 1)]);
+    let first = node.outcome(from(session, 1), count.clone());
+    assert_eq!(node.outcome(from(session, 1), count), first);
+    assert_eq!(node.value("count").unwrap(), "1");
+    let other = transaction(&[Operation::add("count", 2)]);
+    assert_eq!(node.outcome(from(session, 1), other), Outcome::SequenceReused);
+}
+
+/// Regression test: several puts in one revision made the version exceed the revision, so the
+/// checkpoint was rejected and the node did not start.
+#[test]
+fn key_that_a_transaction_sets_many_times_survives_a_snapshot() {
+    let mut node = node();
+    let outcome = run(&mut node, &[1, 1, 1].map(|one| Operation::add("count", one)));
+    assert!(matches!(outcome, Outcome::Transaction { revision: 2, .. }), "{outcome:?}");
+    assert_eq!(snapshot(&restore(&snapshot(&node))), snapshot(&node));
+}
+
+/// A range read returns sequential keys in creation order, regardless of which client created them.
+#[test]
+fn keys_with_a_number_sort_as_they_were_made() {
+    let mut node = node();
+    let make = |value: &'static str| Operation::put_sequential(Lifetime::Endless, "queue/", value);
+    for value in ["first", "second"] {
+        run(&mut node, &[make(value)]);
+        run(&mut node, &[Operation::put("other", "")]);
+    }
+    let keys = node.state.scan(b"queue/", None).map(|(key, _)| key.to_vec()).collect::<Vec<_>>();
+    assert_eq!(keys, [b"queue/00000000000000000002", b"queue/00000000000000000004"]);
+    assert_eq!(node.value("queue/00000000000000000004").unwrap(), "second");
+    // Two sequential puts with the same prefix in one transaction would create the same key.
+    let twice = run(&mut node, &[make("third"), make("fourth")]);
+    let why = Undone::KeyExists;
+    assert_eq!(twice, Outcome::TransactionUndone { revision: 5, operation: 1, why });
+}
+
+/// A paused holder must not use an external resource after the next holder has raised the register.
+#[test]
+fn register_refuses_a_token_that_a_later_one_has_passed() {
+    let mut node = node();
+    let advance = |token| [Operation::advance("printer", token), Operation::put("job", "mine")];
+    for token in [5, 5, 9] {
+        assert!(matches!(run(&mut node, &advance(token)), Outcome::Transaction { .. }));
+    }
+    let why = Undone::TokenPassed;
+    let late = run(&mut node, &advance(5));
+    assert_eq!(late, Outcome::TransactionUndone { revision: 4, operation: 0, why });
+    assert_eq!(node.value("printer").unwrap(), "9");
+}

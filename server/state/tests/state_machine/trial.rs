@@ -1,0 +1,206 @@
+//! Runs a node, a replica that is occasionally restored from the node's snapshots and checkpoints,
+//! and the reference model. All three must agree after every entry.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use protocol::Expiry;
+use state::{
+    Applied, Checked, Claim, FIRST_LEVEL, ItemRef, Order, Restorer, RevisionError, ViewProgress,
+};
+
+use crate::generator::{Clients, Random};
+use crate::harness::{Node, checkpoint, restore, snapshot, trim};
+use crate::model::{Model, ModelItem};
+use crate::portions;
+
+pub(crate) struct Trial {
+    pub(crate) clients: Clients,
+    model: Model,
+    node: Node,
+    replica: Node,
+    view: Option<Streamed>,
+    /// Chooses the replica's apply budgets.
+    sizes: Random,
+}
+
+/// A view that is streamed while entries are applied.
+struct Streamed {
+    expected: Vec<u8>,
+    bytes: Vec<u8>,
+}
+
+impl Trial {
+    pub(crate) fn new(clients: Clients) -> Trial {
+        let (node, replica) = (Node::new(), Node::new());
+        Trial { clients, model: Model::new(), node, replica, view: None, sizes: Random::new(1) }
+    }
+
+    /// Applies a random entry to the node, the replica and the model, and returns its outcomes.
+    pub(crate) fn step(&mut self) -> Vec<Applied> {
+        self.clients.look_at(&self.node.state);
+        if self.clients.random.below(40) == 0 {
+            self.raise();
+        }
+        let commands = self.clients.entry(6);
+        self.model.time_ms = 1_001 + self.node.state.applied_index();
+        let expected = self.model.apply(&commands);
+        assert_eq!(self.node.apply(&commands), expected);
+        assert_same(&self.node, &self.model);
+        assert_same_past(&self.node, &self.model, &mut self.clients.random);
+        assert_changes_lead_on(&self.node, &self.model, &mut self.clients.random);
+        match self.clients.random.below(20) {
+            0 | 1 => self.replica = restore(&snapshot(&self.node)),
+            2 => self.replica = reopen(&self.node),
+            _ => {
+                let Trial { replica, model, sizes, .. } = self;
+                assert_eq!(portions::apply(replica, &commands, &model.steps, sizes), expected);
+            }
+        }
+        assert_eq!(self.replica.state.hash(), self.node.state.hash());
+        assert_eq!(self.replica.state.hash_history(), self.node.state.hash_history());
+        self.check();
+        self.stream();
+        expected
+    }
+
+    /// Raises the feature level, which may already be raised.
+    fn raise(&mut self) {
+        self.model.begin_history();
+        for node in [&mut self.node, &mut self.replica] {
+            node.raise(FIRST_LEVEL + 1);
+        }
+    }
+
+    fn check(&mut self) {
+        let items_max = 1 + self.clients.random.below_usize(20);
+        assert_ne!(self.node.state.check(items_max), Checked::Rotten);
+    }
+
+    fn stream(&mut self) {
+        let bytes_max = 1 + self.clients.random.below_usize(2_000);
+        let state = &mut self.node.state;
+        let view = self.view.get_or_insert_with(|| {
+            let expected = checkpoint(state);
+            trim(state);
+            state.view_begin();
+            Streamed { expected, bytes: Vec::new() }
+        });
+        if state.view_next(bytes_max, &mut view.bytes) == ViewProgress::Done {
+            assert!(view.bytes == view.expected, "the view must match the state at its start");
+            assert!(state.view_is_sound());
+            state.view_end();
+            self.view = None;
+        }
+    }
+
+    pub(crate) fn finish(self) {
+        assert_eq!(snapshot(&self.replica), snapshot(&self.node));
+    }
+}
+
+/// Returns the node as it would be after a restart from a checkpoint.
+fn reopen(node: &Node) -> Node {
+    let mut restorer = Restorer::new();
+    restorer.push(&checkpoint(&node.state)).unwrap();
+    Node { state: restorer.finish().unwrap(), shelf: node.shelf.clone() }
+}
+
+fn assert_same(node: &Node, model: &Model) {
+    let state = &node.state;
+    assert_eq!(state.revision(), model.revision);
+    assert_eq!(state.sessions().collect::<Vec<_>>(), model.sessions());
+    let readers = state.readers().map(|(name, revision)| (Bytes::copy_from_slice(name), revision));
+    assert_eq!(readers.collect::<BTreeMap<_, _>>(), model.readers);
+    let mut keys = Vec::new();
+    state.range(b"", None, usize::MAX, usize::MAX, |key, item| {
+        keys.push((Bytes::copy_from_slice(key), to_model(node, key, &item)));
+    });
+    assert!(keys.iter().map(|(key, item)| (key, item)).eq(&model.keys));
+    let times = model.keys.values().filter_map(|item| match item.end {
+        Expiry::Time(ms) => Some(ms),
+        Expiry::Never | Expiry::Session(_) => None,
+    });
+    let openings = model.locks.closed.values().copied();
+    assert_eq!(state.first_end_ms(), times.chain(openings).min());
+    let seen = state.locks(b"").map(|(name, lock)| {
+        let of = |claim: Claim| (claim.session, claim.sequence);
+        let holders = lock.holders.iter().map(|holder| (of(holder.claim), holder.token));
+        let waiters = lock.queue().waiters.iter().map(|waiter| of(waiter.claim));
+        let name = Bytes::copy_from_slice(name);
+        (name, holders.collect(), waiters.collect(), lock.queue().closed_until_ms)
+    });
+    assert_eq!(seen.collect::<Vec<_>>(), model.locks.seen());
+}
+
+pub(crate) fn to_model(node: &Node, key: &[u8], item: &ItemRef<'_>) -> ModelItem {
+    let value = node.value_in(key, item);
+    assert_eq!(item.checksum, crc32fast::hash(&value));
+    let ItemRef { create_revision, mod_revision, version, end, .. } = *item;
+    ModelItem { value, create_revision, mod_revision, version, end }
+}
+
+/// Checks that reads of past revisions match the model.
+fn assert_same_past(node: &Node, model: &Model, random: &mut Random) {
+    let (state, newest) = (&node.state, model.revision);
+    let Some(floor) = model.floor else {
+        let refused = state.readable(newest - 1);
+        assert!(newest == 1 || refused == Err(RevisionError::NoHistory), "{refused:?}");
+        return;
+    };
+    let (oldest, revision) = (floor, newest + 1);
+    assert_eq!(state.retained().unwrap().revision, oldest);
+    assert_eq!(state.readable(revision), Err(RevisionError::Future { revision, newest }));
+    if let Some(revision) = (1..oldest).next_back() {
+        assert_eq!(state.readable(revision), Err(RevisionError::Compacted { revision, oldest }));
+    }
+    let revision = state.readable(oldest + random.below(newest - oldest + 1)).unwrap();
+    let expected = &model.past[&revision];
+    for order in [Order::Ascending, Order::Descending] {
+        let items = state.scan_at((b"", None), order, revision.into());
+        let items = items.filter_map(|seen| {
+            Some((Bytes::copy_from_slice(seen.key), to_model(node, seen.key, &seen.item?)))
+        });
+        let mut items: Vec<_> = items.collect();
+        if order == Order::Descending {
+            items.reverse();
+        }
+        assert!(items.iter().map(|(key, item)| (key, item)).eq(expected), "{revision} {order:?}");
+    }
+    let keys: BTreeSet<_> = model.past.values().flat_map(BTreeMap::keys).collect();
+    let Some(&key) = keys.iter().nth(random.below_usize(keys.len().max(1))) else { return };
+    let item = state.get_at(key, revision).map(|item| to_model(node, key, &item));
+    assert_eq!(item.as_ref(), expected.get(key));
+    let before = random.below(newest + 2);
+    let versions = state.versions(key, before);
+    let versions = versions.map(|(at, item)| (at, item.map(|item| to_model(node, key, &item))));
+    let versions: Vec<_> = versions.collect();
+    let mut expected = model.versions(key);
+    expected.retain(|(at, _)| before == 0 || *at < before && before > floor);
+    assert!(versions.iter().map(|(at, item)| (*at, item.as_ref())).eq(expected), "before {before}");
+}
+
+/// Checks that replaying the changes from any retained revision reproduces every later state.
+fn assert_changes_lead_on(node: &Node, model: &Model, random: &mut Random) {
+    let Some(floor) = model.floor else { return };
+    let first = floor + 1 + random.below(model.revision - floor + 1);
+    let Ok(changes) = node.state.changes_after((first - 1).into()) else {
+        panic!("the changes of revision {first} must be retained");
+    };
+    let (mut keys, mut at) = (model.past[&(first - 1)].clone(), first - 1);
+    for change in changes {
+        if change.revision > at {
+            assert_eq!(keys, model.past[&at], "revision {at}");
+            assert_eq!(change.revision, at + 1);
+            at = change.revision;
+        }
+        let key = Bytes::copy_from_slice(change.key);
+        let before = change.before.map(|item| to_model(node, change.key, &item));
+        assert_eq!(keys.get(&key), before.as_ref());
+        match change.after.map(|item| to_model(node, change.key, &item)) {
+            Some(item) => keys.insert(key, item),
+            None => keys.remove(&key),
+        };
+    }
+    assert_eq!((&keys, at), (&model.keys, model.revision));
+}

@@ -1,0 +1,198 @@
+//! What stands in a certificate.
+
+use std::fmt;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::time::Duration;
+
+use tls::{CertificateDer, Credentials, FileError};
+use x509_parser::extensions::GeneralName;
+use x509_parser::prelude::{FromDer, X509Certificate};
+
+use crate::clock::Clock;
+
+/// How often an idle node checks for renewed files and updates the expiry metric.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The names of users stand in certificates behind this, as a URI.
+pub const USER_SCHEME: &str = "holdfast:";
+
+/// What a certificate says.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Certificate {
+    /// For whom it is: the names and addresses of a node, or a user.
+    pub names: Vec<String>,
+    /// Who has signed it.
+    pub issuer: String,
+    /// From when on it holds, in seconds since 1970.
+    pub begins: i64,
+    /// Until when.
+    pub ends: i64,
+    /// Whether it may sign others.
+    pub is_authority: bool,
+}
+
+impl Certificate {
+    /// Reads the first certificate of a PEM file.
+    pub fn read(path: &Path) -> Result<Certificate, FileError> {
+        Ok(Certificate::read_all(path)?.swap_remove(0))
+    }
+
+    /// Reads all certificates of a PEM file, of which there is at least one.
+    pub fn read_all(path: &Path) -> Result<Vec<Certificate>, FileError> {
+        let damaged =
+            || FileError { path: path.to_owned(), problem: "malformed certificate".to_owned() };
+        let certificates = tls::certificates(path)?;
+        certificates.iter().map(|it| Certificate::of(it).ok_or_else(damaged)).collect()
+    }
+
+    /// How it stands with it at a time, in seconds since 1970.
+    pub fn age(&self, now: i64) -> Age {
+        if now < self.begins {
+            return Age::Early;
+        }
+        match self.ends - now {
+            ..0 => Age::Ended,
+            left if now > self.renewal_due() => Age::Due { left },
+            left => Age::Good { left },
+        }
+    }
+
+    /// When it should be renewed, in seconds since 1970. Lifetimes range from hours to years.
+    fn renewal_due(&self) -> i64 {
+        self.ends - DUE_SECONDS.min((self.ends - self.begins) / 5)
+    }
+
+    /// What these bytes say.
+    pub fn of(certificate: &CertificateDer<'_>) -> Option<Certificate> {
+        let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
+        let extension = parsed.subject_alternative_name().ok()?;
+        let names = extension.iter().flat_map(|names| &names.value.general_names);
+        Some(Certificate {
+            names: names.filter_map(name_of).collect(),
+            issuer: parsed.issuer().to_string(),
+            begins: parsed.validity().not_before.timestamp(),
+            ends: parsed.validity().not_after.timestamp(),
+            is_authority: parsed.is_ca(),
+        })
+    }
+}
+
+/// Another one is due in the last two weeks, or in the last fifth of a shorter time.
+const DUE_SECONDS: i64 = 14 * 86_400;
+
+/// How a certificate stands with the time.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Age {
+    /// It does not hold yet.
+    Early,
+    /// It holds for so many more seconds.
+    Good {
+        /// Until its end.
+        left: i64,
+    },
+    /// The same, and another one should be made.
+    Due {
+        /// Until its end.
+        left: i64,
+    },
+    /// Nobody takes it any more.
+    Ended,
+}
+
+impl fmt::Display for Age {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match *self {
+            Age::Early => f.write_str("not valid yet"),
+            Age::Ended => f.write_str("expired"),
+            Age::Good { left } | Age::Due { left } if left < 2 * 86_400 => {
+                write!(f, "expires in {} hours", left / 3_600)
+            }
+            Age::Good { left } | Age::Due { left } => {
+                write!(f, "expires in {} days", left / 86_400)
+            }
+        }
+    }
+}
+
+/// When the first of the certificates ends that a node shows, in seconds since 1970; 0 if it shows none.
+#[derive(Clone, Debug, Default)]
+pub struct FirstEnd {
+    end: Arc<AtomicI64>,
+    renewal: Arc<AtomicI64>,
+}
+
+impl FirstEnd {
+    /// When that is.
+    pub fn seconds(&self) -> i64 {
+        self.end.load(Ordering::Relaxed)
+    }
+
+    /// When the first of the certificates is due for renewal; 0 without certificates.
+    pub fn renewal_seconds(&self) -> i64 {
+        self.renewal.load(Ordering::Relaxed)
+    }
+}
+
+/// Reloads changed files, publishes when the certificates in use expire, and warns once a day
+/// about those that expire soon.
+pub async fn mind(credentials: Vec<Credentials>, first_end: FirstEnd, clock: Clock) {
+    let mut warned_on = None;
+    while !credentials.is_empty() {
+        let certificates = in_use(&credentials);
+        let ends = certificates.iter().map(|(_, _, certificate)| certificate.ends).min();
+        let due = certificates.iter().map(|(_, _, certificate)| certificate.renewal_due()).min();
+        first_end.renewal.store(due.unwrap_or(0), Ordering::Relaxed);
+        first_end.end.store(ends.unwrap_or(0), Ordering::Relaxed);
+        let now = clock.wall_s();
+        let today = Some(now / 86_400);
+        let has_warned = warned_on == today;
+        for (file, position, certificate) in certificates {
+            let age = certificate.age(now);
+            if !matches!(age, Age::Good { .. }) && !has_warned {
+                warned_on = today;
+                tracing::warn!(file = %file.display(), intermediate = position > 0, "certificate \
+                    {age}: replace the file; the node reloads it without a restart");
+            }
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+        for credentials in &credentials {
+            credentials.refresh().await;
+        }
+    }
+}
+
+/// The certificates that handshakes depend on, each with its file and its position in the chain.
+/// After a rejected reload they differ from what the files contain.
+pub fn in_use(credentials: &[Credentials]) -> Vec<(&Path, usize, Certificate)> {
+    let mut all = Vec::new();
+    for credentials in credentials {
+        let Some(file) = credentials.file() else { continue };
+        for (position, der) in credentials.in_use().iter().enumerate() {
+            let entry = Certificate::of(der).map(|certificate| (file, position, certificate));
+            all.extend(entry.filter(|entry| !all.contains(entry)));
+        }
+    }
+    all
+}
+
+fn name_of(name: &GeneralName<'_>) -> Option<String> {
+    match name {
+        GeneralName::DNSName(name) | GeneralName::RFC822Name(name) | GeneralName::URI(name) => {
+            Some((*name).to_owned())
+        }
+        GeneralName::IPAddress(bytes) => match *bytes {
+            [a, b, c, d] => Some(std::net::Ipv4Addr::new(*a, *b, *c, *d).to_string()),
+            bytes => {
+                <[u8; 16]>::try_from(bytes).ok().map(|it| std::net::Ipv6Addr::from(it).to_string())
+            }
+        },
+        GeneralName::OtherName(..)
+        | GeneralName::X400Address(_)
+        | GeneralName::DirectoryName(_)
+        | GeneralName::EDIPartyName(_)
+        | GeneralName::RegisteredID(_)
+        | GeneralName::Invalid(..) => None,
+    }
+}

@@ -1,0 +1,182 @@
+//! JSON objects that both the command line and the admin port emit. Scripts rely on the field names.
+
+use std::collections::BTreeMap;
+
+use protocol::{
+    Expiry, Item, LockClaimant, LockMode, LockStatus, NodeStatus, PeerState, PeerStatus, Role,
+};
+use serde_json::{Map, Value, json};
+
+/// Those that nodes count and that an object shows under the same names.
+const FIGURES: [&str; 5] =
+    ["history_revision", "history_ms", "history_changes", "state_passes", "state_renewals"];
+
+/// Whether an item's value is part of its JSON.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Values {
+    /// It is.
+    Shown,
+    /// It is not, as it was not asked for.
+    Left,
+}
+
+impl Values {
+    /// The column headings of a table of items.
+    pub fn headings(self) -> &'static [&'static str] {
+        match self {
+            Values::Shown => &["KEY", "REVISION", "VERSION", "VALUE"],
+            Values::Left => &["KEY", "REVISION", "VERSION"],
+        }
+    }
+}
+
+/// A key and its item as a JSON object.
+pub fn item_json(key: &[u8], item: &Item, values: Values) -> Map<String, Value> {
+    let mut object = Map::new();
+    insert_bytes(&mut object, "key", key);
+    if values == Values::Shown {
+        insert_bytes(&mut object, "value", &item.value);
+    }
+    for (name, number) in [
+        ("create_revision", item.create_revision),
+        ("mod_revision", item.mod_revision),
+        ("version", item.version),
+    ] {
+        object.insert(name.to_owned(), Value::from(number));
+    }
+    match item.end() {
+        Expiry::Never => {}
+        Expiry::Session(session) => drop(object.insert("session".to_owned(), session.into())),
+        Expiry::Time(ms) => drop(object.insert("expires_ms".to_owned(), ms.into())),
+    }
+    object
+}
+
+/// A lock with its holders and waiters.
+pub fn lock_json(lock: &LockStatus) -> Map<String, Value> {
+    let mut object = Map::new();
+    insert_bytes(&mut object, "name", &lock.name);
+    let list = |claims: &mut dyn Iterator<Item = &LockClaimant>| -> Value {
+        claims.map(|it| Value::from(claim_json(it))).collect()
+    };
+    if lock.closed_until_ms > 0 {
+        object.insert("closed_until_ms".to_owned(), lock.closed_until_ms.into());
+    }
+    let fields = [
+        ("holder_count", json!(lock.holders)),
+        ("waiter_count", json!(lock.waiters)),
+        ("holders", list(&mut lock.claims.iter().filter(|claim| claim.token != 0))),
+        ("waiters", list(&mut lock.claims.iter().filter(|claim| claim.token == 0))),
+    ];
+    object.extend(fields.map(|(name, value)| (name.to_owned(), value)));
+    object
+}
+
+/// One holder or waiter of a lock.
+pub fn claim_json(claim: &LockClaimant) -> Map<String, Value> {
+    let mut object = Map::new();
+    insert_bytes(&mut object, "label", &claim.label);
+    let mode = match claim.mode {
+        LockMode::Exclusive => "exclusive",
+        LockMode::Shared => "shared",
+        LockMode::Limited(_) => "limited",
+    };
+    object.insert("session".to_owned(), claim.session.into());
+    object.insert("since_ms".to_owned(), claim.since_ms.into());
+    object.insert("mode".to_owned(), mode.into());
+    if claim.token != 0 {
+        object.insert("token".to_owned(), claim.token.into());
+    }
+    if let LockMode::Limited(holders) = claim.mode {
+        object.insert("limit".to_owned(), holders.into());
+    }
+    object
+}
+
+/// A node's status, or the reason why it is unreachable. `reachable` tells which fields exist.
+/// The caller fills in `lag` if it has the leader's view.
+pub fn node_json(
+    (id, address): (Option<u64>, &str),
+    status: Result<&NodeStatus, &str>,
+    figures: &BTreeMap<String, u64>,
+) -> Value {
+    let mut object = match status {
+        Ok(status) => status_json(status),
+        Err(error) => json!({ "reachable": false, "node": id, "error": error }),
+    };
+    for name in FIGURES {
+        if let Some(value) = figures.get(name) {
+            object[name] = Value::from(*value);
+        }
+    }
+    object["address"] = Value::from(address);
+    object["lag"] = Value::Null;
+    object
+}
+
+fn status_json(status: &NodeStatus) -> Value {
+    json!({
+        "reachable": true,
+        "node": status.node,
+        "cluster_id": format!("{:032x}", status.cluster_id),
+        "version": status.version,
+        "role": role_name(status.role),
+        "term": status.term,
+        "leader": status.leader.as_ref().map(|leader| leader.node),
+        "leader_address": status.leader.as_ref().map(|leader| leader.addr.as_str()),
+        "commit": status.commit_index,
+        "applied": status.applied_index,
+        "last": status.last_index,
+        "durable": status.durable_index,
+        "revision": status.revision,
+        "keys": status.keys,
+        "sessions": status.sessions,
+        "locks": status.locks,
+        "connections": status.connections,
+        "disk": {
+            "backend": status.disk.backend,
+            "direct": status.disk.direct,
+            "damaged": status.disk.damaged,
+        },
+        "peers": status.peers.iter().map(peer).collect::<Vec<Value>>(),
+    })
+}
+
+fn peer(peer: &PeerStatus) -> Value {
+    let state = match peer.state {
+        PeerState::Unknown => "unknown",
+        PeerState::Probe => "probe",
+        PeerState::Replicate => "replicate",
+        PeerState::Snapshot => "snapshot",
+    };
+    json!({
+        "node": peer.node,
+        "address": peer.addr,
+        "match": peer.match_index,
+        "lag": peer.lag_entries,
+        "state": state,
+        "connected": peer.connected,
+    })
+}
+
+/// The name of a role.
+pub fn role_name(role: Role) -> &'static str {
+    match role {
+        Role::Follower => "follower",
+        Role::Candidate => "candidate",
+        Role::Leader => "leader",
+    }
+}
+
+/// Adds bytes as a field: `name` with a string if they are UTF-8, else `name_hex` with their hex digits.
+pub fn insert_bytes(object: &mut Map<String, Value>, name: &str, bytes: &[u8]) {
+    match std::str::from_utf8(bytes) {
+        Ok(text) => object.insert(name.to_owned(), Value::from(text)),
+        Err(_) => object.insert(format!("{name}_hex"), Value::from(hex(bytes))),
+    };
+}
+
+fn hex(bytes: &[u8]) -> String {
+    let digit = |nibble: u8| char::from(b"0123456789abcdef"[usize::from(nibble)]);
+    bytes.iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 15)]).collect()
+}

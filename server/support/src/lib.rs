@@ -1,0 +1,18 @@
+//! Small, self-contained modules that both the server and the command line use.
+//!
+//! A module belongs here only if crates on both sides need it.
+
+pub mod address;
+pub mod certificates;
+pub mod clock;
+#[cfg(feature = "simulated")]
+pub mod corpus;
+pub mod json;
+pub mod latency;
+pub mod password;
+pub mod process;
+pub mod random;
+pub mod readiness_probe;
+pub mod text;
+pub mod toml_syntax;
+pub mod units;

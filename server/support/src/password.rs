@@ -1,0 +1,66 @@
+//! How passwords are kept.
+
+use argon2::{Algorithm, Argon2, Params, Version};
+use aws_lc_rs::constant_time::verify_slices_are_equal;
+use aws_lc_rs::digest::{SHA256, digest};
+
+/// What a password is held against: in the value of its user's key.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct PasswordHash {
+    memory_kib: u32,
+    passes: u8,
+    salt: [u8; 16],
+    hash: [u8; 32],
+}
+
+impl PasswordHash {
+    const VERSION: u8 = 1;
+    /// What is advised against machines that guess: 19 MiB, twice.
+    const MEMORY_KIB: u32 = 19 << 10;
+    const PASSES: u8 = 2;
+
+    /// That of a new password.
+    pub fn new(password: &str, salt: [u8; 16]) -> PasswordHash {
+        let (memory_kib, passes) = (Self::MEMORY_KIB, Self::PASSES);
+        let hash = derive(password, &salt, memory_kib, passes).expect("these parameters are sound");
+        PasswordHash { memory_kib, passes, salt, hash }
+    }
+
+    /// As the key holds it.
+    pub fn to_bytes(&self) -> Vec<u8> {
+        let memory = self.memory_kib.to_le_bytes();
+        [&[Self::VERSION][..], &memory, &[self.passes], &self.salt, &self.hash].concat()
+    }
+
+    /// The inverse of [`PasswordHash::to_bytes`].
+    pub fn of(bytes: &[u8]) -> Option<PasswordHash> {
+        let (version, rest) = bytes.split_first()?;
+        let (memory, rest) = rest.split_first_chunk()?;
+        let (passes, rest) = rest.split_first()?;
+        let (salt, rest) = rest.split_first_chunk()?;
+        let memory_kib = u32::from_le_bytes(*memory);
+        // Whoever may write it could have others compute for hours.
+        let is_sound = *version == Self::VERSION && memory_kib <= 1 << 20 && *passes <= 16;
+        let (passes, salt, hash) = (*passes, *salt, rest.try_into().ok()?);
+        is_sound.then_some(PasswordHash { memory_kib, passes, salt, hash })
+    }
+
+    /// Whether it is that of this password. Takes some hundredths of a second.
+    pub fn is_of(&self, password: &str) -> bool {
+        let derived = derive(password, &self.salt, self.memory_kib, self.passes);
+        derived.is_some_and(|derived| verify_slices_are_equal(&derived, &self.hash).is_ok())
+    }
+}
+
+/// The hash under which the cluster stores a token.
+pub fn token_hash(token: &str) -> [u8; 32] {
+    digest(&SHA256, token.as_bytes()).as_ref().try_into().expect("SHA-256 has 32 bytes")
+}
+
+fn derive(password: &str, salt: &[u8], memory_kib: u32, passes: u8) -> Option<[u8; 32]> {
+    let params = Params::new(memory_kib, passes.into(), 1, Some(32)).ok()?;
+    let mut hash = [0; 32];
+    let argon2 = Argon2::new(Algorithm::Argon2id, Version::V0x13, params);
+    argon2.hash_password_into(password.as_bytes(), salt, &mut hash).ok()?;
+    Some(hash)
+}

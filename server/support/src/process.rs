@@ -1,0 +1,62 @@
+//! What the system says of this process.
+
+use std::fs;
+
+use rustix::process::{Resource, getrlimit};
+use rustix::time::{ClockId, clock_gettime};
+
+/// This process at one moment. What cannot be found out is 0.
+#[derive(Clone, Copy, PartialEq, Debug, Default)]
+pub struct Process {
+    /// Processor time of all threads.
+    pub cpu_seconds: f64,
+    /// Resident set size.
+    pub resident_bytes: u64,
+    /// Open file descriptors.
+    pub open_files: u64,
+    /// The soft limit on file descriptors.
+    pub open_files_max: u64,
+}
+
+impl Process {
+    /// Samples the process.
+    pub fn look() -> Process {
+        let cpu = clock_gettime(ClockId::ProcessCPUTime);
+        Process {
+            cpu_seconds: std::time::Duration::try_from(cpu).unwrap_or_default().as_secs_f64(),
+            resident_bytes: resident_bytes(),
+            // The look itself has one open.
+            open_files: fs::read_dir("/proc/self/fd").map_or(0, |open| open.count() as u64 - 1),
+            open_files_max: getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX),
+        }
+    }
+}
+
+/// What it has in memory.
+pub fn resident_bytes() -> u64 {
+    resident_in(&fs::read_to_string("/proc/self/status").unwrap_or_default())
+}
+
+fn resident_in(status: &str) -> u64 {
+    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
+    let kib = line.and_then(|line| line.trim().strip_suffix(" kB")?.trim().parse().ok());
+    kib.unwrap_or(0) * 1024
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn memory_is_read_from_the_status_of_a_process() {
+        assert_eq!(resident_in("VmHWM:\t  9 kB\nVmRSS:\t    2048 kB\nRssAnon:\t 1 kB\n"), 2 << 20);
+        assert_eq!(resident_in(""), 0);
+    }
+
+    #[test]
+    fn process_that_runs_has_memory_files_and_time() {
+        let process = Process::look();
+        assert!(process.cpu_seconds > 0.0 && process.resident_bytes > 0);
+        assert!(process.open_files > 0 && process.open_files <= process.open_files_max);
+    }
+}

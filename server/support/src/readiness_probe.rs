@@ -1,0 +1,17 @@
+//! The constants that `holdfast status --ready` and a node agree on for a readiness probe.
+
+use bytes::Bytes;
+use protocol::{Expect, Origin, Request};
+
+/// The client name in the hello of a probe.
+pub const CLIENT_NAME: &str = "holdfast readiness probe";
+
+/// The test write. Its condition is never true.
+pub fn request() -> Request {
+    Request::CompareAndSet {
+        origin: Origin::NONE,
+        key: Bytes::from_static(b"holdfast/status/ready"),
+        expect: Expect::Revision(u64::MAX),
+        value: Some(Bytes::from_static(b"ready")),
+    }
+}

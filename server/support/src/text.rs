@@ -1,0 +1,105 @@
+//! The text of a file that people write, however an editor or a shell saved it.
+
+/// The bytes are no text that can be told for certain.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum TextError {
+    /// Most likely of a Windows code page: which one, and so which letters, nobody can tell.
+    #[error(
+        "line {line}: the byte {byte:#04X} is not valid UTF-8 (the file may use a Windows code \
+         page); save the file as UTF-8"
+    )]
+    NotUtf8 {
+        /// Counted from 1.
+        line: usize,
+        /// The first that cannot be.
+        byte: u8,
+    },
+    /// As from a download or a copy that was cut off.
+    #[error(
+        "the file starts with a UTF-16 byte order mark but is not valid UTF-16; save the file as \
+         UTF-8"
+    )]
+    NotUtf16,
+}
+
+/// UTF-8, or UTF-16 as `>` of Windows PowerShell writes it; either with or without a byte-order mark.
+pub fn decode(bytes: &[u8]) -> Result<String, TextError> {
+    // Such a file begins with an ASCII character: where its other half is, is the order.
+    match bytes {
+        [0xEF, 0xBB, 0xBF, rest @ ..] => decode_utf8(rest),
+        [0xFF, 0xFE, rest @ ..] => decode_utf16(rest, u16::from_le_bytes),
+        [0xFE, 0xFF, rest @ ..] => decode_utf16(rest, u16::from_be_bytes),
+        [first, 0, ..] if *first != 0 => decode_utf16(bytes, u16::from_le_bytes),
+        [0, second, ..] if *second != 0 => decode_utf16(bytes, u16::from_be_bytes),
+        _ => decode_utf8(bytes),
+    }
+}
+
+/// A carriage return that came with a value would overwrite the message.
+pub fn visible(value: &str) -> String {
+    let shown = |letter: char| {
+        if letter.is_control() { letter.escape_default().collect() } else { letter.to_string() }
+    };
+    value.chars().map(shown).collect::<Vec<String>>().concat()
+}
+
+fn decode_utf8(bytes: &[u8]) -> Result<String, TextError> {
+    let text = std::str::from_utf8(bytes).map_err(|error| {
+        let (before, rest) = bytes.split_at(error.valid_up_to());
+        let line = before.split(|byte| *byte == b'\n').count();
+        TextError::NotUtf8 { line, byte: rest[0] }
+    })?;
+    Ok(text.to_owned())
+}
+
+fn decode_utf16(bytes: &[u8], order: fn([u8; 2]) -> u16) -> Result<String, TextError> {
+    let (pairs, rest) = bytes.as_chunks::<2>();
+    let units: Vec<u16> = pairs.iter().map(|pair| order(*pair)).collect();
+    let text = String::from_utf16(&units).map_err(|_| TextError::NotUtf16)?;
+    if rest.is_empty() { Ok(text) } else { Err(TextError::NotUtf16) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TEXT: &str = "id = 1\ndata = '/dätä'\n";
+
+    fn utf16(order: fn(u16) -> [u8; 2]) -> Vec<u8> {
+        TEXT.encode_utf16().flat_map(order).collect()
+    }
+
+    #[test]
+    fn text_is_the_same_in_each_encoding_that_can_be_told() {
+        let (little, big) = (utf16(u16::to_le_bytes), utf16(u16::to_be_bytes));
+        let marked = |mark: &[u8], bytes: &[u8]| [mark, bytes].concat();
+        for bytes in [
+            TEXT.as_bytes().to_vec(),
+            marked(&[0xEF, 0xBB, 0xBF], TEXT.as_bytes()),
+            marked(&[0xFF, 0xFE], &little),
+            marked(&[0xFE, 0xFF], &big),
+            little,
+            big,
+        ] {
+            assert_eq!(decode(&bytes).as_deref(), Ok(TEXT), "{bytes:x?}");
+        }
+        assert_eq!(decode(b"").as_deref(), Ok(""));
+    }
+
+    /// "Stream did not contain valid UTF-8" named neither the place nor what to do.
+    #[test]
+    fn code_page_is_refused_with_the_line_and_the_byte() {
+        let windows = b"id = 1\ndata = '/d\xE4t\xE4'\n";
+        let refused = decode(windows).unwrap_err();
+        assert_eq!(refused, TextError::NotUtf8 { line: 2, byte: 0xE4 });
+        assert!(refused.to_string().contains("0xE4") && refused.to_string().contains("UTF-8"));
+    }
+
+    #[test]
+    fn utf16_that_was_cut_off_is_refused() {
+        let mut bytes = utf16(u16::to_le_bytes);
+        bytes.pop();
+        assert_eq!(decode(&bytes), Err(TextError::NotUtf16));
+        assert_eq!(decode(&[0xFF, 0xFE, 0x00, 0xD8]), Err(TextError::NotUtf16));
+    }
+}
