@@ -1,5 +1,6 @@
 //! Fuzzes the backup decoder with arbitrary bytes.
-//! \n`server/src/fuzzing.rs` replays the committed corpus.
+//!
+//! `server/backup/src/format/tests.rs` replays the committed corpus.
 
 #![no_main]
 

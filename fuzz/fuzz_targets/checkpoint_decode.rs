@@ -1,6 +1,7 @@
 //! Fuzzes checkpoint files: decodes arbitrary bytes, or opens a directory whose newest checkpoint
 //! is patched. Nothing may panic, and a corrupt checkpoint must be quarantined or rejected.
-//! \n`engine/tests/log/corpus.rs` replays the committed corpus.
+//!
+//! `engine/tests/log/corpus.rs` replays the committed corpus.
 
 #![no_main]
 

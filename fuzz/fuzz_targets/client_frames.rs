@@ -1,7 +1,8 @@
 //! Fuzzes a client connection, from the handshake on, with arbitrary bytes split at arbitrary
 //! points. Each request must get one complete response, and a disconnected client must leave no
 //! state behind.
-//! \n`server/src/fuzzing.rs` replays the committed corpus.
+//!
+//! `server/service/src/native/fuzzing.rs` replays the committed corpus.
 
 #![no_main]
 

@@ -1,7 +1,9 @@
 //! Fuzzes a simulated cluster with faults chosen by the input. No response may be wrong, no
 //! acknowledged write may be lost, and the cluster must recover afterwards.
-//! \n`tests/tests/sim.rs` replays the committed corpus.
-//! \n`holdfast-sim --input FILE --trace` prints a trace of one input.
+//!
+//! `tests/tests/sim.rs` replays the committed corpus.
+//!
+//! `holdfast-sim --input FILE --trace` prints a trace of one input.
 
 #![no_main]
 

@@ -1,6 +1,7 @@
 //! Fuzzes the client protocol's decoders for frames, the handshake, requests and replies. Decoding
 //! must not panic, and decoded messages must re-encode to the same bytes.
-//! \n`protocol/tests/wire/corpus.rs` replays the committed corpus.
+//!
+//! `protocol/tests/wire/corpus.rs` replays the committed corpus.
 
 #![no_main]
 

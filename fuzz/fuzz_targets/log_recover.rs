@@ -1,7 +1,8 @@
 //! Fuzzes log recovery with patched slots, or with a script of writes and power losses checked by
 //! an oracle, optionally with garbage collection. Recovery must not panic, invent data or lose an
 //! acknowledged write.
-//! \n`engine/tests/log/corpus.rs` replays the committed corpus.
+//!
+//! `engine/tests/log/corpus.rs` replays the committed corpus.
 
 #![no_main]
 

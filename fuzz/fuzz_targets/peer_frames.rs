@@ -1,7 +1,8 @@
 //! Fuzzes a peer connection with arbitrary bytes. Decoded messages must re-encode to the same
 //! bytes, handshakes are tried in every bootstrap state, and a connected node must survive any peer
 //! message.
-//! \n`server/src/fuzzing.rs` replays the committed corpus.
+//!
+//! `server/replica/src/fuzzing.rs` replays the committed corpus.
 
 #![no_main]
 

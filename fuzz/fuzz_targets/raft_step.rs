@@ -1,6 +1,7 @@
 //! Fuzzes the Raft core. The input either drives a cluster that is checked after every step, or
 //! supplies the messages that a single node receives.
-//! \n`raft/tests/model.rs` replays the committed corpus.
+//!
+//! `raft/tests/model.rs` replays the committed corpus.
 
 #![no_main]
 

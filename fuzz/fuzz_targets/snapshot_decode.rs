@@ -1,7 +1,8 @@
 //! Fuzzes the decoder for the state in a checkpoint or snapshot, with arbitrary bytes in chunks of
 //! any size. The result must be an error, or a state with a correct hash that re-encodes to the
 //! same bytes.
-//! \n`server/state/tests/state_machine/corpus.rs` replays the committed corpus.
+//!
+//! `server/state/tests/state_machine/corpus.rs` replays the committed corpus.
 
 #![no_main]
 #![allow(dead_code, reason = "each target uses a part of what they share")]

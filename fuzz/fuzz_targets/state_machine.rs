@@ -1,6 +1,7 @@
 //! Fuzzes the state machine. The input is either a raw entry or client operations applied to a
 //! node, a replica and a naive model, whose outcomes, hashes and snapshots must agree.
-//! \n`server/state/tests/state_machine/corpus.rs` replays the committed corpus.
+//!
+//! `server/state/tests/state_machine/corpus.rs` replays the committed corpus.
 
 #![no_main]
 #![allow(dead_code, reason = "each target uses a part of what they share")]

@@ -1,7 +1,8 @@
 //! Fuzzes the engine against a model: appends, truncations, checkpoints, snapshot installs, garbage
 //! collection, power losses, kills and bit flips, interleaved with reads of entries, values and
 //! checkpoints.
-//! \n`engine/tests/log/corpus.rs` replays the committed corpus.
+//!
+//! `engine/tests/log/corpus.rs` replays the committed corpus.
 
 #![no_main]
 

@@ -1,5 +1,6 @@
 //! Histories of client requests and responses, stored as one JSON object per line.
-//! \n`holdfast-bench --history`, the simulator and the process tests write histories, and the
+//!
+//! `holdfast-bench --history`, the simulator and the process tests write histories, and the
 //! checkers in [`crate::check`] verify them. A line has `client` (one request at a time), `seq`,
 //! `op`, `key`, `args`, `call_ns`, `return_ns` (one monotonic clock for all clients; absent when
 //! unknown), `outcome` (`ok`; `fail`: certainly not executed; `unknown`), `result`, `revision`,

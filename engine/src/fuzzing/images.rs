@@ -15,7 +15,8 @@
 //! | I9 | Has each retained checkpoint's values at their recorded locations, despite garbage collection | `World::check_values` |
 //! | I10 | Recovers identically after a power loss during the open | [`Explorer::cut_in_open`] |
 //! | I9, I8 | Still passes after free slots are reused | [`Explorer::go_on`] |
-//! \n`log.rs` asserts I1 to I3, and each recovery checks them for every frame. The `damage` and
+//!
+//! `log.rs` asserts I1 to I3, and each recovery checks them for every frame. The `damage` and
 //! `faults` tests cover I7 and I11.
 
 use std::fmt;

@@ -1,5 +1,6 @@
 //! Replays the corpus of the `frame_decode` fuzz target on a stable compiler.
-//! \n`HOLDFAST_REWRITE_GOLDEN=1` adds one seed per sample message to the corpus.
+//!
+//! `HOLDFAST_REWRITE_GOLDEN=1` adds one seed per sample message to the corpus.
 
 use std::path::PathBuf;
 use std::{env, fs};

@@ -1,5 +1,6 @@
 //! Checks that the wire format is stable, with one golden file per message.
-//! \n`HOLDFAST_REWRITE_GOLDEN=1 cargo test -p holdfast-protocol --test wire golden` rewrites the
+//!
+//! `HOLDFAST_REWRITE_GOLDEN=1 cargo test -p holdfast-protocol --test wire golden` rewrites the
 //! files. Review the change, and update `docs/reference/protocol.md` in the same commit.
 
 use std::collections::BTreeSet;

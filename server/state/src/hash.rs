@@ -4,7 +4,8 @@
 //! old item and adds the new one. Two 64-bit lanes absorb the same words, each with a folded
 //! multiplication. The key is public: the hash detects divergence caused by bugs or corruption, and
 //! does not resist an attacker.
-//! \n`docs/internals/state-format.md` lists the words that each kind of item absorbs. Changing them
+//!
+//! `docs/internals/state-format.md` lists the words that each kind of item absorbs. Changing them
 //! requires a new format version.
 
 /// Nothing-up-my-sleeve constants: words from the fractional part of pi.

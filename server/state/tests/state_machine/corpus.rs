@@ -1,5 +1,6 @@
 //! Replays the committed corpora of the state machine's fuzz targets on the stable compiler.
-//! \n`HOLDFAST_REWRITE_GOLDEN=1` adds one seed for each kind of input to the inputs that fuzzing
+//!
+//! `HOLDFAST_REWRITE_GOLDEN=1` adds one seed for each kind of input to the inputs that fuzzing
 //! has found.
 
 use state::encode_raise;

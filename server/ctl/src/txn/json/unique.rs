@@ -1,5 +1,6 @@
 //! A JSON parser that rejects duplicate fields.
-//! \n`serde_json` keeps only the last of two fields with the same name, which would silently drop
+//!
+//! `serde_json` keeps only the last of two fields with the same name, which would silently drop
 //! the first of two puts in one object.
 
 use std::fmt;
