@@ -1,4 +1,4 @@
-//! Pictures in SVG: panels of lines on logarithmic axes, two abreast below one legend.
+//! SVG line charts with logarithmic axes. Panels are laid out in two columns below a shared legend.
 
 use std::path::Path;
 use std::{fmt, fs};
@@ -18,43 +18,43 @@ const BOTTOM: f64 = PANEL_HEIGHT - 50.0;
 const COLOURS: [&str; 7] =
     ["#0072b2", "#d55e00", "#009e73", "#cc79a7", "#e69f00", "#56b4e9", "#333"];
 
-/// A picture.
+/// A chart with several panels and one legend.
 #[derive(Debug)]
 pub struct Chart {
-    /// What the lines are called, the same in each panel.
+    /// The name of each line, shared by all panels.
     pub legend: Vec<String>,
-    /// The panels, row by row.
+    /// The panels in row-major order.
     pub panels: Vec<Panel>,
 }
 
-/// One pair of axes.
+/// A plot with one pair of axes.
 #[derive(Debug)]
 pub struct Panel {
-    /// What is shown upwards.
+    /// The title, which names the quantity on the y axis.
     pub title: String,
-    /// What is shown to the right.
+    /// The label of the x axis.
     pub caption: String,
-    /// The marks to the right.
+    /// The tick marks of the x axis.
     pub x: Marks,
-    /// The marks upwards.
+    /// The tick marks of the y axis.
     pub y: Marks,
-    /// The points of each line, in the order of the legend. Those that are not above 0 are left out.
+    /// The points of each line, in legend order. Points with a non-positive coordinate are omitted.
     pub lines: Vec<Vec<(f64, f64)>>,
 }
 
-/// How an axis is marked.
+/// The tick marks of an axis.
 #[derive(Debug)]
 pub enum Marks {
-    /// With round numbers.
+    /// Ticks at round numbers.
     Counts,
-    /// With round times; the values are microseconds.
+    /// Ticks at round durations. Values are in microseconds.
     Times,
-    /// At these values, with these names.
+    /// Ticks at the given values, with the given labels.
     Named(Vec<(f64, String)>),
 }
 
 impl Chart {
-    /// Writes the picture to a file.
+    /// Writes the chart to an SVG file.
     pub fn save(&self, path: &Path) -> Result<(), Error> {
         fs::write(path, self.to_string()).map_err(Error::file(path))
     }
@@ -113,7 +113,7 @@ impl fmt::Display for Panel {
     }
 }
 
-/// An axis that reaches from its lowest mark to its highest.
+/// A logarithmic axis that spans from its lowest tick to its highest.
 struct Axis {
     marks: Vec<(f64, String)>,
     ends: (f64, f64),
@@ -138,7 +138,7 @@ impl Axis {
     }
 }
 
-/// Round values from the last that is not above `low` to the first that is not below `high`.
+/// Returns the shortest sequence of round values that encloses `low..=high`.
 fn round_values_around((low, high): (f64, f64)) -> Vec<f64> {
     let steps: &[f64] = if high / low > 100.0 { &[1.0] } else { &[1.0, 2.0, 5.0] };
     let all = (-3..12).flat_map(|power| steps.iter().map(move |step| step * 10_f64.powi(power)));

@@ -1,15 +1,15 @@
-//! The load generator's only reader of time.
+//! The load generator's only access to real time.
 
 use std::time::{Duration, Instant};
 
-/// Nanoseconds since the program began: one monotonic clock for all connections.
+/// A monotonic clock. All connections of a run share one, so that their timestamps are comparable.
 #[derive(Debug, Clone, Copy)]
 pub struct Clock {
     start: Instant,
 }
 
 impl Clock {
-    /// A clock that begins now.
+    /// Creates a clock that starts at zero now.
     #[expect(
         clippy::disallowed_methods,
         reason = "a load generator measures real time; this is the only place"
@@ -18,19 +18,19 @@ impl Clock {
         Clock { start: Instant::now() }
     }
 
-    /// The time since the start.
+    /// The time since the clock started.
     pub fn elapsed(&self) -> Duration {
         self.start.elapsed()
     }
 
-    /// Nanoseconds since the start.
+    /// Nanoseconds since the clock started.
     pub fn now_ns(&self) -> u64 {
-        u64::try_from(self.start.elapsed().as_nanos()).expect("it runs for less than 500 years")
+        u64::try_from(self.start.elapsed().as_nanos()).expect("a run lasts less than 500 years")
     }
 }
 
-/// Lets time pass.
-#[expect(clippy::disallowed_methods, reason = "for schedules, and for what other processes do")]
+/// Blocks the calling thread for `time`.
+#[expect(clippy::disallowed_methods, reason = "used for schedules and to poll other processes")]
 pub fn pause(time: Duration) {
     std::thread::sleep(time);
 }

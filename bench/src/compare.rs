@@ -1,6 +1,7 @@
-//! holdfast beside its rivals: the same works in alternating rounds.
+//! The `compare` command: runs the same workloads on holdfast and other systems in alternating
+//! rounds.
 //!
-//! All servers are started once and stay up, so that a round costs little more than its seconds.
+//! All servers start once and stay up, so a round takes little more than its measured time.
 
 use std::path::PathBuf;
 
@@ -22,7 +23,8 @@ mod yardstick;
 /// Options of `compare`.
 #[derive(Debug, Clone, Args)]
 pub struct CompareOptions {
-    /// What is run: an operation as for `run --op`, connections, requests in flight on each, and for an open loop a rate; may be repeated
+    /// Workload: an operation as for `run --op`, connections, requests in flight per connection
+    /// and, for an open loop, a rate; may be repeated
     #[arg(
         long,
         value_name = "OP:CxP[@RATE]",
@@ -31,23 +33,24 @@ pub struct CompareOptions {
     )]
     work: Vec<Work>,
 
-    /// Rounds; in each everybody does every work once
+    /// Number of rounds; in each, every system runs every workload once
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..))]
     rounds: u16,
 
-    /// Nodes of each cluster
+    /// Nodes per cluster
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = nodes_count)]
     nodes: usize,
 
-    /// The server; may be repeated to compare builds, and ratios are those of the first [default: beside this program]
+    /// Server binary; repeat to compare builds, with ratios for the first [default: next to this
+    /// program]
     #[arg(long, value_name = "PATH", value_parser = program)]
     holdfast: Vec<PathBuf>,
 
-    /// With --tls: each build takes part without TLS, too
+    /// With --tls, also run each build without TLS
     #[arg(long, requires = "tls")]
     plain_too: bool,
 
-    /// Who else takes part
+    /// Other systems to compare with
     #[arg(
         long,
         value_name = "NAME,…",
@@ -56,40 +59,41 @@ pub struct CompareOptions {
     )]
     rivals: Vec<Rival>,
 
-    /// None of them does
+    /// Do not run etcd, ZooKeeper or Redis
     #[arg(long, conflicts_with = "rivals")]
     no_rivals: bool,
 
     #[command(flatten)]
     programs: Programs,
 
-    /// Takes part in closed loops of puts: called as `PROGRAM DIR SECONDS CxP` with whole seconds, it prints `CxP: N puts/s`
+    /// External benchmark for closed-loop puts; called as `PROGRAM DIR SECONDS CxP` with whole
+    /// seconds, it must print `CxP: N puts/s`
     #[arg(long, value_name = "PROGRAM", value_parser = program)]
     yardstick: Option<PathBuf>,
 
-    /// Draw latency over throughput to this file
+    /// Write a chart of latency against throughput to this file
     #[arg(long, value_name = "FILE", value_parser = output_file)]
     pub svg: Option<PathBuf>,
 
-    /// Where and how long.
+    /// Options shared by all commands that start servers.
     #[command(flatten)]
     pub stage: Stage,
 }
 
-/// Somebody who takes part.
+/// A system that takes part in the comparison.
 enum Entrant {
     Servers(Box<Servers>),
     Yardstick(PathBuf),
 }
 
-/// All who do, by their names, and what is to be said about them.
+/// The named systems in a comparison, with report notes on their setup.
 #[derive(Default)]
 struct Field {
     entrants: Vec<(String, Entrant)>,
     notes: Vec<String>,
 }
 
-/// Makes the comparison.
+/// Starts all systems and runs the comparison.
 pub fn run(options: &CompareOptions) -> Result<Comparison, Error> {
     let CompareOptions { work: works, stage, rounds, nodes, .. } = options;
     stage.check()?;
@@ -186,7 +190,7 @@ impl Entrant {
         match self {
             Entrant::Servers(servers) => {
                 if round == 0 && servers.target() == Target::Zookeeper {
-                    // Java compiles what it has run for a while.
+                    // An unmeasured first run warms up the JIT compiler.
                     Sample::of(servers.measure(work))?;
                 }
                 Sample::of(servers.measure(work))

@@ -1,7 +1,8 @@
-//! What one operation costs each thread, and what that allows a node that has a machine to itself.
+//! The `cost` command: measures each thread's cost per operation, and derives the throughput limit
+//! of a node on a dedicated machine.
 //!
-//! Each work is run three times, because tracing takes processor time: once for what `/proc` tells, once to count system calls,
-//! and once, briefly, to add up the bytes of the sockets.
+//! Tracing uses CPU time, so each workload runs three times: untraced for the `/proc` counters,
+//! then briefly to count system calls, and briefly again to count socket bytes.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -23,15 +24,15 @@ mod perf;
 mod report;
 mod threads;
 
-/// How long a run lasts at most that is traced, in nanoseconds.
+/// Maximum duration of a traced run, in nanoseconds.
 const TRACED_NS_MAX: u64 = 1_000_000_000;
-/// What the generator's own process is called.
+/// The name of the load generator's process in the report.
 const LOAD: &str = "load";
 
 /// Options of `cost`.
 #[derive(Debug, Clone, Args)]
 pub struct CostOptions {
-    /// What is run, as for `compare`
+    /// Workloads, as for `compare`
     #[arg(
         long,
         value_name = "OP:CxP[@RATE]",
@@ -40,24 +41,24 @@ pub struct CostOptions {
     )]
     work: Vec<Work>,
 
-    /// Nodes of the clusters on which it is run
+    /// Cluster sizes to measure
     #[arg(long, value_name = "N,…", value_delimiter = ',', default_value = "1,3", value_parser = nodes_count)]
     nodes: Vec<usize>,
 
-    /// The server [default: beside this program]
+    /// Server binary [default: next to this program]
     #[arg(long, value_name = "PATH", value_parser = program)]
     holdfast: Option<PathBuf>,
 
-    /// Do without `perf`, and so without system calls and the bytes of sockets
+    /// Do not run `perf`; omits system calls and socket bytes
     #[arg(long)]
     no_perf: bool,
 
-    /// Where and how long.
+    /// Options shared by all commands that start servers.
     #[command(flatten)]
     pub stage: Stage,
 }
 
-/// Measures the costs.
+/// Measures the per-operation costs of every workload on every cluster size.
 pub fn run(options: &CostOptions) -> Result<Costs, Error> {
     let stage = &options.stage;
     stage.check()?;
@@ -91,11 +92,11 @@ pub fn run(options: &CostOptions) -> Result<Costs, Error> {
     Ok(costs)
 }
 
-/// The runs of one work, and what they have found.
+/// Runs one workload and collects its per-thread costs.
 struct Probe<'a> {
     servers: &'a mut Servers,
     work: Work,
-    /// The role of each process, by its id.
+    /// The role of each process, by PID.
     roles: BTreeMap<u32, String>,
     threads: BTreeMap<Tid, ThreadCost>,
 }
@@ -113,7 +114,8 @@ impl Probe<'_> {
         Ok(Probe { servers, work, roles, threads: BTreeMap::new() })
     }
 
-    /// Takes what `/proc` tells; answers operations a second.
+    /// Runs the workload untraced and records each thread's `/proc` counters per operation. Returns
+    /// operations/s.
     fn account(&mut self) -> Result<f64, Error> {
         let plan = Plan { warmup_ns: 0, ..self.servers.plan(self.work) };
         let before = threads::read(self.roles.keys())?;
@@ -159,7 +161,7 @@ impl Probe<'_> {
         Ok(())
     }
 
-    /// Answers how many operations were done.
+    /// Runs the workload for at most `TRACED_NS_MAX`. Returns the number of completed operations.
     fn run_briefly(&mut self) -> Result<u64, Error> {
         let plan = self.servers.plan(self.work);
         let measured_ns = plan.measured_ns.min(TRACED_NS_MAX);

@@ -1,7 +1,8 @@
-//! Many who watch, beside a load of puts on other keys: is everybody told every change, once and in order, and what does that
-//! cost the puts?
+//! The `watch` command: checks that many watchers receive every event exactly once and in order,
+//! and measures their effect on a put load on other keys.
 //!
-//! Rounds alternate: in one somebody watches, in the next nobody does. The changes that are followed are made in both.
+//! Each round runs the load once without watchers and once with them. The watched keys change in
+//! both runs.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -25,42 +26,42 @@ use crate::run;
 use crate::tally::Tally;
 
 const FOLLOWED: &str = "followed/";
-/// How many keys change there.
+/// Number of keys under the watched prefix.
 const FOLLOWED_KEYS: u64 = 100;
-/// How long those who follow may take for what is left when the last change was made.
+/// Timeout for requests and for a watcher's next event. Also the TTL of the writer's session.
 const PATIENCE: Duration = Duration::from_mins(1);
-/// What somebody asks for who then takes nothing.
+/// Number of watches that each non-reading client requests.
 const UNREAD_WATCHES: usize = 64;
 
-/// What came of it.
+/// The results of `watch`. Serialized as the JSON output.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct CrowdReport {
-    /// How many wait for changes that never come.
+    /// Number of watchers on ranges that never change.
     pub idle: u32,
-    /// How many are told every change.
+    /// Number of watchers that receive every change of the watched keys.
     pub followers: u32,
-    /// How many ask for everything and read nothing.
+    /// Number of clients that watch all keys and never read.
     pub deaf: u32,
-    /// Puts a second while nobody watches, round by round.
+    /// Puts per second without watchers, for each round.
     pub alone: Vec<f64>,
-    /// Puts a second while they do.
+    /// Puts per second with watchers, for each round.
     pub watched: Vec<f64>,
-    /// The second by the first: the median of the rounds.
+    /// Throughput with watchers divided by throughput without, as the median over rounds.
     pub ratio: f64,
-    /// Changes that followers were told, all together.
+    /// Total number of events delivered to active watchers.
     pub told: u64,
-    /// Half of them after so long, from before the change was asked for, in microseconds.
+    /// Median latency from sending a put to receiving its event, in microseconds.
     pub p50_us: f64,
-    /// 99 in 100.
+    /// p99 latency from sending a put to receiving its event, in microseconds.
     pub p99_us: f64,
-    /// Changes that some follower was not told.
+    /// Number of events that were not delivered, summed over watchers.
     pub lost: u64,
-    /// Changes that came twice or too late, or to somebody who does not follow them.
+    /// Number of events that were duplicated, out of order, or delivered to the wrong watcher.
     pub misplaced: u64,
 }
 
 impl CrowdReport {
-    /// Whether everybody was told what there was to tell.
+    /// Whether every event was delivered exactly once and in order.
     pub fn is_sound(&self) -> bool {
         self.lost == 0 && self.misplaced == 0
     }
@@ -83,7 +84,7 @@ impl fmt::Display for CrowdReport {
     }
 }
 
-/// Makes all rounds that `plan` describes.
+/// Runs all rounds of `plan`.
 pub fn run(plan: &CrowdPlan) -> Result<CrowdReport, Error> {
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
@@ -104,7 +105,7 @@ pub fn run(plan: &CrowdPlan) -> Result<CrowdReport, Error> {
         deaf: plan.deaf,
         alone,
         watched,
-        ratio: median(ratios).expect("there is a round"),
+        ratio: median(ratios).expect("there is at least one round"),
         told: all.lateness.ops(),
         p50_us: all.lateness.quantile_us(0.5),
         p99_us: all.lateness.quantile_us(0.99),
@@ -113,7 +114,7 @@ pub fn run(plan: &CrowdPlan) -> Result<CrowdReport, Error> {
     })
 }
 
-/// One load of puts, and what was heard meanwhile.
+/// Runs the put load once. Returns its throughput and the watchers' delivery statistics.
 fn round(runtime: &Runtime, plan: &CrowdPlan) -> Result<(f64, Heard), Error> {
     let clock = Clock::start();
     let crowd = runtime.block_on(Crowd::gather(plan, clock))?;
@@ -121,7 +122,7 @@ fn round(runtime: &Runtime, plan: &CrowdPlan) -> Result<(f64, Heard), Error> {
     let writer = runtime.spawn(change(plan.clone(), clock, stopped));
     let report = run::run(plan.load.clone())?;
     stop.send_replace(true);
-    let changes = runtime.block_on(writer).expect("writing does not panic")?;
+    let changes = runtime.block_on(writer).expect("the writer task does not panic")?;
     Ok((report.ops_per_s, runtime.block_on(crowd.finish(&changes))))
 }
 
@@ -129,7 +130,8 @@ fn connect(plan: &CrowdPlan) -> Result<Client, Error> {
     Ok(Client::connect(&plan.load.endpoints, ClientOptions::default())?.with_timeout(PATIENCE))
 }
 
-/// Changes the followed keys at a steady rate until it is told to stop. Answers the revisions. Each value says when it was sent.
+/// Writes the watched keys at a fixed rate until `stopped` is set. Each value holds its send time.
+/// Returns the revisions of the writes.
 async fn change(
     plan: CrowdPlan,
     clock: Clock,
@@ -158,7 +160,8 @@ async fn change(
     Ok(revisions)
 }
 
-/// Lets another node lead, again and again. Where none can, the next try may find one.
+/// Transfers leadership at a fixed interval. Errors are ignored, because a later attempt may
+/// succeed.
 async fn hand_over(client: Client, every: Option<Duration>) {
     let Some(every) = every else { return };
     loop {
@@ -167,18 +170,18 @@ async fn hand_over(client: Client, every: Option<Duration>) {
     }
 }
 
-/// All who watch.
+/// All watchers of one run.
 struct Crowd {
-    /// The last change, once it is known.
+    /// The revision of the last write, published when the writer has stopped.
     last: watch::Sender<Option<u64>>,
     followers: Vec<JoinHandle<Vec<u64>>>,
     idle: JoinSet<()>,
-    /// They hold their connections open.
+    /// Connections that never read, held here to keep them open.
     deaf: Vec<client::Connection>,
     heard: Arc<Mutex<Heard>>,
 }
 
-/// What was heard.
+/// Statistics on the delivery of watch events.
 #[derive(Clone, Default)]
 struct Heard {
     lateness: Tally,
@@ -187,7 +190,8 @@ struct Heard {
 }
 
 impl Heard {
-    /// Notes what a follower was told, by its revision, where these changes were made.
+    /// Counts lost and misplaced events by comparing the revisions that one watcher received with
+    /// the revisions written.
     fn compare(&mut self, told: &[u64], changes: &BTreeSet<u64>) {
         let once: BTreeSet<u64> = told.iter().copied().collect();
         self.lost += changes.difference(&once).count() as u64;
@@ -203,7 +207,7 @@ impl Heard {
 }
 
 impl Crowd {
-    /// Returns when everybody watches.
+    /// Starts all watchers, and returns once their watches are established.
     async fn gather(plan: &CrowdPlan, clock: Clock) -> Result<Crowd, Error> {
         let (last, _) = watch::channel(None);
         let heard = Arc::new(Mutex::new(Heard::default()));
@@ -222,10 +226,10 @@ impl Crowd {
             begun.spawn(async move { client.watch(Watch::new(range)).await });
         }
         while let Some(watcher) = begun.join_next().await {
-            let mut watcher = watcher.expect("asking does not panic")?;
+            let mut watcher = watcher.expect("starting a watch does not panic")?;
             let heard = Arc::clone(&heard);
             idle.spawn(async move {
-                // Nothing ever changes there.
+                // An idle watcher's range never changes, so any event is an error.
                 if watcher.next().await.is_ok() {
                     heard.lock().misplaced += 1;
                 }
@@ -237,12 +241,13 @@ impl Crowd {
         Ok(Crowd { last, followers, idle, deaf, heard })
     }
 
-    /// Compares what followers were told with the changes that were made.
+    /// Waits for the active watchers to finish, and checks their events against the written
+    /// revisions.
     async fn finish(self, changes: &BTreeSet<u64>) -> Heard {
         let Crowd { last, followers, idle, deaf, heard } = self;
         last.send_replace(changes.last().copied());
         for follower in followers {
-            let told = follower.await.expect("following does not panic");
+            let told = follower.await.expect("a watcher task does not panic");
             heard.lock().compare(&told, changes);
         }
         drop((idle, deaf));
@@ -250,7 +255,8 @@ impl Crowd {
     }
 }
 
-/// Takes all changes, until the last one that is made has come or nothing comes any more.
+/// Receives events until the last written revision arrives, or the watch fails or times out.
+/// Returns the received revisions.
 async fn follow(
     mut watcher: Watcher,
     mut last: watch::Receiver<Option<u64>>,
@@ -266,7 +272,7 @@ async fn follow(
         let events = tokio::select! {
             events = timeout(PATIENCE, watcher.next()) => events,
             changed = last.changed() => {
-                changed.expect("the crowd outlives its followers");
+                changed.expect("the sender outlives the watcher tasks");
                 continue;
             }
         };
@@ -279,13 +285,13 @@ async fn follow(
     }
 }
 
-/// When the change was asked for.
+/// The send time of the put that caused `event`, which the writer stored in the value.
 fn sent_ns(event: &Event) -> u64 {
     let value = event.item.as_ref().map(|item| String::from_utf8_lossy(&item.value).into_owned());
-    value.and_then(|value| value.parse().ok()).expect("the writer writes nothing else")
+    value.and_then(|value| value.parse().ok()).expect("every watched value is a timestamp")
 }
 
-/// A client that wants to know everything, and whose program stands still.
+/// Opens a connection that watches all keys and never reads, like a hung client.
 async fn ask_and_read_nothing(plan: &CrowdPlan) -> Result<client::Connection, Error> {
     let newest = connect(plan)?.get(FOLLOWED).await?.revision;
     let mut connection =
@@ -294,7 +300,7 @@ async fn ask_and_read_nothing(plan: &CrowdPlan) -> Result<client::Connection, Er
     for _ in 0..UNREAD_WATCHES {
         connection.submit(&watch);
     }
-    // That is enough for all of it to be sent.
+    // The timeout is long enough to send all watch requests.
     let sent = timeout(Duration::from_millis(100), connection.exchange(&mut Vec::new())).await;
     sent.unwrap_or(Ok(()))?;
     Ok(connection)

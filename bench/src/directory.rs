@@ -1,8 +1,8 @@
-//! Who leads, as far as any connection has heard.
+//! Caches the leader's address for all connections of a run.
 
 use parking_lot::Mutex;
 
-/// The endpoints and the leader, shared by all connections.
+/// The configured endpoints and the last known leader, shared by all connections.
 #[derive(Debug)]
 pub struct Directory {
     endpoints: Vec<String>,
@@ -16,7 +16,7 @@ struct Known {
 }
 
 impl Directory {
-    /// A directory that knows no leader. Requires: at least one endpoint.
+    /// Creates a cache with no known leader. Requires: at least one endpoint.
     pub fn new(endpoints: Vec<String>) -> Directory {
         assert!(!endpoints.is_empty());
         Directory { endpoints, known: Mutex::new(Known::default()) }
@@ -27,7 +27,8 @@ impl Directory {
         self.endpoints.join(",")
     }
 
-    /// Where to connect: the leader if one is known, else the endpoints in turn.
+    /// Returns the address to connect to: the known leader, or else the next endpoint in
+    /// round-robin order.
     pub fn candidate(&self) -> String {
         let mut known = self.known.lock();
         if let Some(leader) = &known.leader {
@@ -38,7 +39,7 @@ impl Directory {
         candidate
     }
 
-    /// Somebody says that `addr` leads; it need not be one of the endpoints.
+    /// Records `addr` as the leader. The address need not be a configured endpoint.
     pub fn learn(&self, addr: &str) {
         let mut known = self.known.lock();
         if known.leader.as_deref() != Some(addr) {
@@ -46,7 +47,7 @@ impl Directory {
         }
     }
 
-    /// `addr` does not lead, or cannot be reached.
+    /// Forgets the leader if it is `addr`, which has lost leadership or is unreachable.
     pub fn forget(&self, addr: &str) {
         let mut known = self.known.lock();
         if known.leader.as_deref() == Some(addr) {

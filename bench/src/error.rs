@@ -1,128 +1,129 @@
-//! What ends a run.
+//! Errors that end a run, and failures of single operations.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
-/// Why a run could not be made, or its figures not be trusted.
+/// An error that prevents a run or invalidates its results.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The options do not make sense together. The caller's mistake.
+    /// The command-line options are invalid or inconsistent.
     #[error("{0}")]
     Usage(String),
-    /// No leader could be reached at the start.
+    /// No leader was reachable at startup.
     #[error("no leader can be reached at {endpoints}: {problem}; is the cluster up?")]
     Unreachable {
         /// The endpoints, separated by commas.
         endpoints: String,
-        /// The last problem.
+        /// The error from the last connection attempt.
         problem: String,
     },
-    /// The keys could not be written or read back before or after the run.
+    /// A phase such as writing or reading back the keys stopped making progress.
     #[error("{what} made no progress for {seconds} s; last error: {problem}")]
     Stuck {
-        /// What was to be done.
+        /// The phase that stalled.
         what: &'static str,
-        /// For how long nothing had been done, in seconds.
+        /// Seconds without progress.
         seconds: u64,
-        /// The last problem.
+        /// The last error before the timeout.
         problem: String,
     },
-    /// No operation was done.
+    /// No operation succeeded in the measurement window.
     #[error("no operation was done in the time that counts; errors: {errors:?}")]
     NothingDone {
-        /// The errors by code.
+        /// Error counts by code.
         errors: BTreeMap<String, u64>,
     },
-    /// The history could not be written or read.
+    /// The history file could not be written or read.
     #[error("history {path}: {source}", path = path.display())]
     History {
-        /// Its file.
+        /// The path of the history file.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// The history is not one.
+    /// The history file is malformed.
     #[error("{path}: {source}", path = path.display())]
     BadHistory {
-        /// Its file.
+        /// The path of the history file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The parse error.
         source: tests::history::HistoryError,
     },
-    /// The report could not be written.
+    /// The report could not be written to stdout.
     #[error("standard output: {0}")]
     Output(#[source] io::Error),
-    /// A client of the cluster has failed for good.
+    /// The client library returned an error that it does not retry.
     #[error("{0}")]
     Client(#[from] client::Error),
-    /// What a process takes could not be read.
+    /// A process's statistics could not be read from `/proc`.
     #[error("process {pid}: {source}; is it the leader's, on this machine?")]
     Process {
-        /// Its id.
+        /// The process ID.
         pid: u32,
-        /// What the system said.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// A server or another program that the generator starts did not do its part.
+    /// A server or another program that the load generator started has failed.
     #[error("{name}: {problem}")]
     Program {
-        /// What it is called.
+        /// The name of the program.
         name: String,
-        /// What went wrong, and the last that it printed.
+        /// A description of the failure, with the program's last lines of output.
         problem: String,
     },
-    /// There is no port for a server.
+    /// Not enough ports are free for the servers.
     #[error("no port can be listened at on {host}; is the loopback interface up?")]
     NoPorts {
-        /// The address that was tried.
+        /// The loopback address on which binding failed.
         host: Ipv4Addr,
     },
-    /// A file or a directory could not be made.
+    /// A file or directory could not be created or written.
     #[error("{path}: {source}", path = path.display())]
     File {
-        /// Which.
+        /// The path of the file or directory.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// The runtime could not be started.
+    /// The Tokio runtime or the open-loop timer failed.
     #[error("the runtime cannot start: {0}")]
     Runtime(#[source] io::Error),
 }
 
 impl Error {
-    /// Makes an error about `path` of what the system said.
+    /// Returns a function that wraps an I/O error on `path`, for use with `map_err`.
     pub fn file(path: &Path) -> impl FnOnce(io::Error) -> Error {
         |source| Error::File { path: path.to_owned(), source }
     }
 
-    /// What the program exits with: 2 for options that make no sense, else 1.
+    /// The process exit code: 2 for usage errors, otherwise 1.
     pub fn exit_code(&self) -> u8 {
         if matches!(self, Error::Usage(_)) { 2 } else { 1 }
     }
 }
 
-/// Why one operation has no answer.
+/// The reason why one operation failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Failure {
-    /// The error's code: the server's, or `disconnected` or `no_answer`.
+    /// The server's error code, or a client-side code such as `disconnected` or `no_answer`.
     pub code: String,
-    /// Whether it may have been done.
+    /// Whether the operation may have taken effect.
     pub is_unknown: bool,
-    /// The error's message.
+    /// A description of the error.
     pub message: String,
 }
 
 impl Failure {
-    /// The connection broke, or was given up, while the answer was awaited.
+    /// A failure with unknown outcome: the connection broke or was closed while the request was in
+    /// flight.
     pub fn lost(code: &str, message: &str) -> Failure {
         Failure { code: code.to_owned(), is_unknown: true, message: message.to_owned() }
     }
 
-    /// The server's refusal.
+    /// A failure from the server's error response.
     pub fn refused(error: &protocol::Error) -> Failure {
         Failure {
             code: error.code.to_string(),
@@ -131,7 +132,7 @@ impl Failure {
         }
     }
 
-    /// An answer that does not belong to the request.
+    /// A failure from a response whose type does not match the request.
     pub fn unexpected(response: &protocol::Response) -> Failure {
         Failure {
             code: "unexpected_reply".to_owned(),

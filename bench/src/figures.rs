@@ -1,6 +1,7 @@
-//! The arithmetic of reports.
+//! Statistics and number formatting for reports.
 
-/// The middle value, or the mean of the two in the middle; `None` of nothing.
+/// Returns the median, or `None` if there are no values. For an even count, averages the two middle
+/// values.
 pub fn median(values: impl IntoIterator<Item = f64>) -> Option<f64> {
     let mut values: Vec<f64> = values.into_iter().collect();
     values.sort_by(f64::total_cmp);
@@ -8,24 +9,24 @@ pub fn median(values: impl IntoIterator<Item = f64>) -> Option<f64> {
     Some(values[last / 2].midpoint(values[last.div_ceil(2)]))
 }
 
-/// The lowest value and the highest.
+/// Returns the minimum and the maximum of `values`.
 pub fn extremes(values: impl Iterator<Item = f64>) -> (f64, f64) {
     values.fold((f64::MAX, f64::MIN), |(low, high), value| (low.min(value), high.max(value)))
 }
 
-/// A count, to calculate with.
-#[expect(clippy::cast_precision_loss, reason = "no figure has more than 15 digits that matter")]
+/// Converts a count to floating point.
+#[expect(clippy::cast_precision_loss, reason = "reports need fewer than 15 significant digits")]
 pub fn real(count: u64) -> f64 {
     count as f64
 }
 
-/// The nearest count.
-#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "it saturates")]
+/// Rounds to the nearest integer, saturating at the bounds of `u64`.
+#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "the cast saturates")]
 pub fn whole(value: f64) -> u64 {
     value.round() as u64
 }
 
-/// A figure to three digits, for people: `0.457`, `12.3`, `456 k`.
+/// Formats a number with three digits: `0.457`, `12.3`, `456 k`.
 pub fn short(value: f64) -> String {
     match value {
         0.0 => "0".to_owned(),
@@ -39,7 +40,7 @@ pub fn short(value: f64) -> String {
     }
 }
 
-/// Microseconds to three digits, in the unit that suits them.
+/// Formats a duration in microseconds with three digits, as µs, ms or s.
 pub fn time(us: f64) -> String {
     match us {
         ..999.5 => format!("{} µs", short(us)),

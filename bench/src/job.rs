@@ -1,59 +1,63 @@
-//! What a lane does with its connection: operations, one slot each.
+//! The interface between a worker, which owns a connection, and the job that generates its
+//! requests.
 
 use protocol::Response;
 
 use crate::error::Failure;
 use crate::link::Link;
 
-/// What a job wants of a free slot.
+/// A job's decision for a free request slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Next {
-    /// The request `id` is queued; it should have started at `start_ns`.
+    /// The job queued a request.
     Sent {
-        /// The request's id on the connection.
+        /// The request's ID on the connection.
         id: u64,
-        /// When it should have started.
+        /// The request's scheduled start, in nanoseconds.
         start_ns: u64,
     },
-    /// This slot has nothing to do now.
+    /// This slot has no request to send now.
     Rest,
-    /// No slot has anything to do now.
+    /// No slot has a request to send now.
     AllRest,
 }
 
-/// A request that ended.
+/// A request that has succeeded or failed.
 #[derive(Debug)]
 pub struct Done {
-    /// The slot that it had.
+    /// The slot that issued the request.
     pub slot: u32,
-    /// When it should have started, in nanoseconds.
+    /// The request's scheduled start, in nanoseconds.
     pub start_ns: u64,
-    /// When it was sent, in nanoseconds.
+    /// The time at which the request was sent, in nanoseconds.
     pub sent_ns: u64,
-    /// When it ended, in nanoseconds.
+    /// The time at which the request completed, in nanoseconds.
     pub end_ns: u64,
-    /// The node that was asked.
+    /// The ID of the node that received the request.
     pub node: u64,
-    /// Its answer (never [`Response::Error`]), or why there is none.
+    /// The response, which is never [`Response::Error`], or the reason for the failure.
     pub result: Result<Response, Failure>,
 }
 
-/// Work for the slots of one lane.
+/// Generates the requests of one worker. Each slot has at most one operation in flight.
 pub trait Job {
-    /// Queues the next operation of `slot`, which is free.
+    /// Queues the next request for the free slot `slot`.
     fn next(&mut self, slot: u32, now: u64, link: &mut dyn Link) -> Next;
 
-    /// Takes what came of an operation. Answers how many operations that completes, for the progress line.
+    /// Handles a completed request. Returns the number of operations that it completes, for
+    /// progress reporting.
     fn finished(&mut self, done: Done) -> u64;
 
-    /// Whether there is nothing left to do. Asked only while nothing is in flight, or no connection can be had.
+    /// Whether the job has finished. Called only while no request is in flight or the worker cannot
+    /// connect.
     fn is_over(&self, now: u64) -> bool;
 
-    /// Queues a request beside the operations, such as a keep-alive, if one is due: its slot and id.
+    /// Queues a session keep-alive if one is due. Returns its slot and request ID. A keep-alive
+    /// does not occupy the slot.
     fn upkeep(&mut self, _now: u64, _link: &mut dyn Link) -> Option<(u32, u64)> {
         None
     }
 
-    /// Takes what came of such a request.
+    /// Handles the result of a keep-alive request.
     fn kept_up(&mut self, _slot: u32, _result: Result<Response, Failure>) {}
 }

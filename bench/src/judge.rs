@@ -1,4 +1,4 @@
-//! The verdict on a history that a run has written.
+//! The `check` command: checks a recorded history for linearizability and mutual exclusion.
 
 use std::fs::File;
 use std::io::BufReader;
@@ -9,18 +9,18 @@ use tests::history::{self, Op, Record};
 use crate::error::Error;
 use crate::options::CheckOptions;
 
-/// A history's verdict, and how many operations it has.
+/// The result of checking a history.
 #[derive(Debug)]
 pub struct Judgement {
-    /// Operations in the history.
+    /// Number of operations in the history.
     pub operations: usize,
-    /// Those of which the outcome is unknown.
+    /// Number of operations with an unknown outcome.
     pub unknown: usize,
-    /// The verdict.
+    /// Whether the history is legal, illegal or undecided.
     pub verdict: Verdict,
 }
 
-/// Reads a history and judges its operations on keys and on locks, whichever it has.
+/// Reads the history in `file`, and checks its key operations and its lock operations.
 pub fn judge(options: &CheckOptions) -> Result<Judgement, Error> {
     let path = options.file.clone();
     let file = File::open(&path).map_err(|source| Error::History { path: path.clone(), source })?;

@@ -1,9 +1,9 @@
-//! One connection after another, with a fixed number of slots for requests in flight.
+//! A worker drives one connection with a fixed number of request slots.
 //!
-//! A lane finds the leader, keeps its slots busy with a [`Job`], and comes back when the leader is lost: an error
-//! that names another leader, or says that there is none, makes it leave once its requests have been answered; a
-//! connection that breaks, or a request without an answer in time, at once, and the outcome of what was in flight
-//! is unknown.
+//! The worker finds the leader, fills its slots with requests from a [`Job`], and reconnects when
+//! it loses the leader. After an error that indicates a leader change, the worker waits for its
+//! outstanding responses before it disconnects. After a broken connection or a request timeout, it
+//! disconnects immediately, and all requests in flight have an unknown outcome.
 
 use std::future::poll_fn;
 use std::io;
@@ -26,47 +26,50 @@ use crate::link::{self, Found, Link};
 use crate::options::Target;
 use crate::pending::{Entry, Pending, Ticket};
 
-/// How soon a lane looks at the time when that is what it waits for, in nanoseconds.
+/// Timer interval while a worker is idle, backing off or draining, in nanoseconds.
 const LOOK_SOON_NS: u64 = 20_000_000;
-/// How soon at the latest when it waits for answers or the pacer: seldom, because there may be thousands of lanes.
+/// Longest timer interval while a worker waits for responses or the pacer, in nanoseconds. The
+/// interval is long because there can be thousands of workers.
 const LOOK_LATE_NS: u64 = 1_000_000_000;
-/// How long one node may take to shake hands.
+/// Timeout for connecting to one node, including the handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a lane waits after an attempt to connect that led nowhere.
+/// Delay after a failed connection attempt.
 const RETRY_AFTER: Duration = Duration::from_millis(10);
-/// How long the first connection may take, in nanoseconds.
+/// How long a worker keeps trying to make its first connection, in nanoseconds.
 const PATIENCE_NS: u64 = 10_000_000_000;
-/// How long a lane that leaves waits for its last answers, in nanoseconds.
+/// How long a worker waits for outstanding responses before it leaves a former leader, in
+/// nanoseconds.
 const LEAVE_NS: u64 = 500_000_000;
-/// How long a lane rests when the server asks for patience without saying how much, in milliseconds.
+/// Backoff after a retryable error that specifies no retry delay, in milliseconds.
 const REST_MS: u32 = 10;
 
-/// What all lanes share.
+/// Configuration and counters shared by all workers of a run.
 #[derive(Debug)]
 pub struct Shared {
-    /// The clock of all times.
+    /// The clock for all timestamps of the run.
     pub clock: Clock,
-    /// What is driven.
+    /// The system under test.
     pub target: Target,
-    /// Who leads.
+    /// The endpoints and the last known leader.
     pub directory: Directory,
-    /// What the nodes are spoken to with.
+    /// The client's TLS configuration, if TLS is enabled.
     pub tls: Option<Tls>,
-    /// Nanoseconds after which a request is given up.
+    /// Request timeout in nanoseconds.
     pub timeout_ns: u64,
-    /// Operations done since the program began.
+    /// Number of operations completed in all phases of the run.
     pub ops: AtomicU64,
-    /// Connections made after the first of each lane.
+    /// Number of reconnections, summed over workers.
     pub reconnects: AtomicU64,
 }
 
-/// One connection after another.
+/// Runs jobs on a connection to the leader, and reconnects as needed.
 pub struct Lane {
     shared: Arc<Shared>,
-    /// Only in an open loop, where requests leave when they are due, also when the server asks for patience.
+    /// The pacer's wake-up signal, set only in an open loop. An open loop sends requests on
+    /// schedule and ignores backoff.
     wake: Option<Arc<Notify>>,
     link: Option<Box<dyn Link>>,
-    /// The address and the id of the node that was connected to last.
+    /// The address of the most recently connected node.
     addr: String,
     node: u64,
     is_first: bool,
@@ -81,7 +84,8 @@ pub struct Lane {
 }
 
 impl Lane {
-    /// A lane with `inflight` slots that has not connected yet. In an open loop `wake` makes it look for work.
+    /// Creates an unconnected worker with `inflight` request slots. In an open loop, `wake` signals
+    /// that an operation is due.
     pub fn new(shared: Arc<Shared>, wake: Option<Arc<Notify>>, inflight: u32) -> Lane {
         Lane {
             shared,
@@ -101,10 +105,11 @@ impl Lane {
         }
     }
 
-    /// Works on `job` until it is over.
+    /// Runs `job` to completion.
     ///
     /// # Errors
-    /// When no leader can be found to begin with. Later the lane goes on trying until the job is over.
+    /// Fails if the first connection finds no leader. After that, the worker keeps reconnecting
+    /// until the job finishes.
     pub async fn run(&mut self, job: &mut impl Job) -> Result<(), Error> {
         loop {
             if self.pending.is_empty() && job.is_over(self.shared.clock.now_ns()) {
@@ -126,15 +131,15 @@ impl Lane {
         }
     }
 
-    /// Connects before there is work, so that the work's figures do not show it.
+    /// Connects in advance, so that connection setup is not measured.
     ///
     /// # Errors
-    /// When no leader can be found.
+    /// Fails if no leader can be found.
     pub async fn open(&mut self) -> Result<(), Error> {
         self.connect(|_| false).await.map(drop)
     }
 
-    /// Connects to the leader; false when there was nothing left to do before.
+    /// Connects to the leader. Returns `false` if the job finishes before a connection succeeds.
     async fn connect(&mut self, is_over: impl Fn(u64) -> bool) -> Result<bool, Error> {
         let began = self.shared.clock.now_ns();
         loop {
@@ -154,7 +159,8 @@ impl Lane {
         }
     }
 
-    /// Connects to `addr` if it leads; notes who does otherwise.
+    /// Connects to `addr` if that node is the leader, and updates the leader cache with the
+    /// outcome.
     async fn try_connect(&mut self, addr: &str) -> Result<(), String> {
         let directory = &self.shared.directory;
         let connect = link::connect(self.shared.target, addr, self.shared.tls.as_ref());
@@ -188,7 +194,7 @@ impl Lane {
         self.link = Some(link);
     }
 
-    /// Gives every free slot something to do.
+    /// Queues due keep-alives, then a request for each free slot.
     fn submit(&mut self, job: &mut impl Job, now: u64) {
         let Some(link) = self.link.as_deref_mut() else { return };
         if self.leaving_since.is_some() || now < self.paused_until {
@@ -219,7 +225,7 @@ impl Lane {
         self.free.append(&mut self.resting);
     }
 
-    /// Sets the timer, unless it runs and is soon enough.
+    /// Arms the timer, unless it is already set to fire early enough.
     fn plan_look(&mut self, now: u64) {
         let is_idle = self.pending.is_empty() && self.wake.is_none();
         let after_ns = if is_idle || self.leaving_since.is_some() || now < self.paused_until {
@@ -233,7 +239,7 @@ impl Lane {
         }
     }
 
-    /// Sends, and waits until replies have arrived or it is time to look round.
+    /// Sends the queued requests, and waits for replies, a pacer wake-up or the timer.
     async fn wait(&mut self) -> io::Result<()> {
         let Some(link) = &mut self.link else { return Ok(()) };
         let mut woken = pin!(self.wake.as_deref().map(Notify::notified));
@@ -284,7 +290,7 @@ impl Lane {
         }
     }
 
-    /// Leaves, or rests, as an error demands.
+    /// Starts draining the connection or backs off, depending on the error code.
     fn react(&mut self, error: &protocol::Error, now: u64) {
         if means_leave(error.code) {
             self.shared.directory.forget(&self.addr);
@@ -298,7 +304,7 @@ impl Lane {
         }
     }
 
-    /// Drops the connection when it is being left and has nothing more to say, or says nothing any more.
+    /// Closes the connection once draining has finished or the oldest request has timed out.
     fn leave_if_due(&mut self, job: &mut impl Job, now: u64) {
         if let Some(since) = self.leaving_since {
             if self.pending.is_empty() || now - since > LEAVE_NS {
@@ -311,7 +317,7 @@ impl Lane {
         }
     }
 
-    /// Drops the connection; what was in flight on it may or may not be done.
+    /// Closes the connection, and fails every request in flight with an unknown outcome.
     fn lose(&mut self, job: &mut impl Job, code: &str, message: &str) {
         let now = self.shared.clock.now_ns();
         if self.leaving_since.is_none() {
@@ -326,7 +332,7 @@ impl Lane {
     }
 }
 
-/// Whether another node may do better.
+/// Whether the error calls for retrying on another node.
 fn means_leave(code: ErrorCode) -> bool {
     matches!(
         code,
@@ -338,7 +344,7 @@ fn means_leave(code: ErrorCode) -> bool {
     )
 }
 
-/// Whether the same node may do better later.
+/// Whether the error calls for retrying on the same node after a delay.
 fn means_rest(code: ErrorCode) -> bool {
     matches!(code, ErrorCode::TooManyRequests | ErrorCode::ResourceExhausted | ErrorCode::Internal)
 }

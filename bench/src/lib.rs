@@ -1,12 +1,16 @@
-//! The load generator: drives a cluster with a closed or an open loop, measures, and records histories.
+//! The holdfast load generator: drives a cluster in a closed or open loop, measures throughput and
+//! latency, and records histories.
 //!
-//! A run is a fixed number of [`lane`]s, one task and one connection each; a lane keeps a number of slots busy
-//! with a [`job`]: preparing keys ([`sweep`]), the load on keys ([`load`]) or on locks ([`locks`]), a whole data set ([`whole`]). Nothing is
-//! shared while the load runs but the counts and who leads. A [`link`] speaks to holdfast or a rival. [`run`] puts it together.
+//! The crate is layered, and each layer imports only from the layers listed after it:
 //!
-//! [`compare`], [`cost`], [`scale`] and [`tail`] make many runs, against servers that they start on a [`stage`].
+//! - `cli` parses the command line.
+//! - `harness` starts temporary clusters and runs experiments on them.
+//! - `load` generates load on a running cluster.
+//! - `targets` implements the client protocols of holdfast, etcd, ZooKeeper and Redis.
+//! - `report` holds results, and formats them as tables and charts.
 //!
-//! Beside it is [`shared_log`], by which threads append to a log alone.
+//! [`shared_log`] is independent of the layers. It lets several threads append to one log, for the
+//! component benchmarks.
 
 #![forbid(unsafe_code)]
 

@@ -1,7 +1,7 @@
-//! One connection to whatever is driven.
+//! Client connections to the systems under test.
 //!
-//! Jobs speak holdfast's requests and answers. The link to a rival translates them, so that every target is given its work,
-//! and timed, by the same code.
+//! Jobs use holdfast's request and response types. The links to other systems translate them, so
+//! the same code generates and times the load for every target.
 
 use std::io;
 use std::task::{Context, Poll};
@@ -21,46 +21,48 @@ mod protobuf;
 mod redis;
 mod zookeeper;
 
-/// A connection to a leader. The ids of its requests grow by one.
+/// A pipelined connection to a leader. Request IDs are consecutive.
 pub trait Link: Send {
-    /// Queues a put; answers its id.
+    /// Queues a put and returns its request ID.
     fn submit_put(&mut self, key: &[u8], value: &[u8]) -> u64;
 
-    /// Queues a get; answers its id.
+    /// Queues a get and returns its request ID.
     fn submit_get(&mut self, key: &[u8]) -> u64;
 
-    /// Queues another request; answers its id.
+    /// Queues any other request and returns its request ID.
     ///
-    /// Requires: a rival is asked only about sessions and locks, and for ranges if it [has](Target::has) them.
+    /// Requires: for targets other than holdfast, `request` is a session or lock request, or a
+    /// range read if the target supports ranges.
     fn submit(&mut self, request: &Request) -> u64;
 
-    /// Sends what is queued and appends the replies that have arrived; ready with at least one. An error ends the link.
+    /// Sends queued requests and appends received replies to `replies`. Ready once at least one
+    /// reply has arrived. After an error, the link is unusable.
     fn poll_exchange(
         &mut self,
         cx: &mut Context<'_>,
         replies: &mut Vec<Reply>,
     ) -> Poll<io::Result<()>>;
 
-    /// The node's id, for histories.
+    /// The ID of the connected node, which is recorded in histories.
     fn node(&self) -> u64 {
         0
     }
 
-    /// How many requests the node takes at a time.
+    /// The maximum number of requests in flight that the node accepts.
     fn inflight_max(&self) -> usize {
         usize::MAX
     }
 }
 
-/// What was found at an address.
+/// The role of the node that a connection attempt reached.
 pub enum Found {
-    /// The leader.
+    /// The node is the leader, and the link is ready for requests.
     Leader(Box<dyn Link>),
-    /// Another node, with the leader's address if it tells that.
+    /// The node is not the leader. Holds the leader's address if the node reported one.
     Follower(Option<String>),
 }
 
-/// Connects to `addr` and asks whether it leads. Only holdfast is spoken to in TLS.
+/// Connects to `addr` and checks whether that node is the leader. `tls` applies only to holdfast.
 pub async fn connect(target: Target, addr: &str, tls: Option<&Tls>) -> io::Result<Found> {
     let found = match target {
         Target::Holdfast => return holdfast::connect(addr, tls).await,
@@ -81,7 +83,8 @@ fn malformed(what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("malformed {what}"))
 }
 
-/// A rival's value. Only histories look at revisions and tokens, and rivals have no histories: all of them are 0.
+/// Wraps a value from another system in an `Item`. The metadata is 0, because only histories use it
+/// and only holdfast runs record histories.
 fn item(value: Bytes) -> Item {
     Item { value, create_revision: 0, mod_revision: 0, version: 0, session: 0 }
 }
@@ -90,16 +93,18 @@ fn got(value: Option<Bytes>) -> Response {
     Response::Get { revision: 0, item: value.map(item) }
 }
 
-/// The answer to a request about a session, for a rival to which a session is no more than a name.
-#[expect(clippy::wildcard_enum_match_arm, reason = "the plan lets no other request reach a rival")]
+/// Synthesizes the response to a session request, for targets where a session is only a client-side
+/// ID.
+#[expect(clippy::wildcard_enum_match_arm, reason = "the plan excludes all other requests")]
 fn nominal_session(request: &Request) -> Response {
     match *request {
         Request::SessionOpen { nonce, ttl_ms, .. } => {
-            let session = u64::try_from(nonce % u128::from(u64::MAX)).expect("it is a remainder");
+            let session = u64::try_from(nonce % u128::from(u64::MAX))
+                .expect("the remainder is below u64::MAX");
             Response::SessionOpened { session, generation: 0, ttl_ms }
         }
         Request::SessionKeepAlive { .. } => Response::SessionAlive { ttl_ms: 0 },
         Request::SessionClose { .. } => Response::SessionClosed { existed: true },
-        _ => unreachable!("a rival is not asked for {request:?}"),
+        _ => unreachable!("unsupported request for this target: {request:?}"),
     }
 }

@@ -1,4 +1,4 @@
-//! The load on keys: puts, gets, ranges and mixes of them.
+//! The key-value job: puts, gets, range reads and mixes of them.
 
 use std::sync::Arc;
 
@@ -17,18 +17,19 @@ use crate::random::Random;
 use crate::scribe::{Asked, Scribe, Told};
 use crate::tally::Meter;
 
-/// One lane's load.
+/// Generates one worker's key-value operations.
 #[derive(Debug)]
 pub struct Load {
     op: OpKind,
     keys: u64,
     mix: Arc<Mix>,
-    /// What each slot does when its answer has come.
+    /// The follow-up action of each slot, taken when its response arrives.
     sequels: Vec<Sequel>,
     pace: Pace,
     random: Random,
     values: Arc<Values>,
-    /// Keys that have been read and are still to be written, and when each operation should have started.
+    /// The key number and scheduled start of each read-modify-write operation that still needs its
+    /// write.
     unwritten: Vec<(u64, u64)>,
     meter: Meter,
     recorded: Option<Recorded>,
@@ -38,23 +39,24 @@ pub struct Load {
 enum Sequel {
     None,
     NoteInserted,
-    /// Writes the key that was read, as the second half of the same operation.
+    /// Writes the key that was just read, as the second half of a read-modify-write operation.
     Write(u64),
 }
 
-/// What a recorded load remembers besides.
+/// Additional state of a job that records a history.
 #[derive(Debug)]
 struct Recorded {
     scribe: Scribe,
     value_bytes: usize,
-    /// What each slot has asked, and for which key.
+    /// The key index and invocation of each slot's operation in flight.
     asked: Vec<Option<(usize, Asked)>>,
-    /// What this lane last saw in each key: what a compare-and-set expects.
+    /// The last value that this worker observed for each key, used as the expected value of a
+    /// compare-and-set.
     seen: Vec<Option<String>>,
 }
 
 impl Load {
-    /// The load of lane `lane`, without a record.
+    /// Creates the job for worker number `worker`, without history recording.
     pub fn new(
         plan: &Plan,
         lane: u32,
@@ -77,7 +79,7 @@ impl Load {
         }
     }
 
-    /// The same load, every operation of which `scribe` records.
+    /// Enables history recording for every operation of this job.
     #[must_use]
     pub fn recorded(self, plan: &Plan, scribe: Scribe) -> Load {
         let recorded = Recorded {
@@ -89,7 +91,7 @@ impl Load {
         Load { recorded: Some(recorded), ..self }
     }
 
-    /// Counts what is left, and gives the scribe back.
+    /// Counts scheduled operations that never started as errors, and returns the recorder.
     pub fn finish(self) -> Option<Scribe> {
         self.meter.tally().add_errors("never_started", self.pace.unstarted());
         self.recorded.map(|recorded| recorded.scribe)
@@ -161,7 +163,8 @@ impl Job for Load {
 }
 
 impl Recorded {
-    /// The next operation of a slot: a kind, and a value that nobody else writes.
+    /// Chooses and records the next operation of `slot`, and returns its request. Every written
+    /// value is unique.
     fn ask(
         &mut self,
         slot: u32,
@@ -197,7 +200,7 @@ impl Recorded {
     fn tell(&mut self, done: Done) {
         let Done { slot, sent_ns, end_ns, node, result, .. } = done;
         let (index, asked) =
-            self.asked[slot as usize].take().expect("the slot had an operation under way");
+            self.asked[slot as usize].take().expect("the slot has an operation in flight");
         let (reply, revision) = match result.and_then(|response| reply(&asked.op, response)) {
             Ok((reply, revision)) => (Ok(reply), Some(revision)),
             Err(failure) => (Err(failure), None),
@@ -210,7 +213,8 @@ impl Recorded {
     }
 }
 
-/// The range ends where its limit does: etcd would count every key behind it.
+/// Builds a range read of `limit` keys. The range has an explicit end, because etcd would otherwise
+/// count all later keys.
 fn range(index: u64, limit: u32) -> Request {
     let bound = |index| Bytes::copy_from_slice(&key(index));
     let (start, end) = (bound(index), (limit > 0).then(|| bound(index + u64::from(limit))));
@@ -222,7 +226,8 @@ fn range(index: u64, limit: u32) -> Request {
     }
 }
 
-/// The request of a recorded operation. Without a session, so that nothing is done twice behind the history's back.
+/// Builds the request for a recorded operation. The request has no session, so no retry happens
+/// that the history does not show.
 fn request(op: &Op, key: &[u8]) -> Request {
     let key = Bytes::copy_from_slice(key);
     let origin = Origin::NONE;
@@ -238,7 +243,7 @@ fn request(op: &Op, key: &[u8]) -> Request {
     }
 }
 
-/// The answer as the history has it, with its revision.
+/// Converts a response to a history reply and its revision.
 fn reply(op: &Op, response: Response) -> Result<(Reply, u64), Failure> {
     match (op, response) {
         (Op::Put { .. }, Response::Put { revision }) => Ok((Reply::Put, revision)),
@@ -256,7 +261,7 @@ fn reply(op: &Op, response: Response) -> Result<(Reply, u64), Failure> {
     }
 }
 
-/// Notes what the key holds after `op`, if that is known.
+/// Updates the last observed value of a key, if `op` and its reply determine the value.
 fn note(seen: &mut Option<String>, op: &Op, reply: &Reply) {
     match (op, reply) {
         (Op::Put { value }, _) | (Op::Cas { value, .. }, Reply::Cas { swapped: true }) => {

@@ -1,9 +1,9 @@
-//! The load on locks: acquire one, release it. Every slot has a session of its own, so that slots exclude each
-//! other.
+//! The lock job: repeatedly acquires and releases locks. Each slot has its own session, so slots
+//! exclude each other.
 //!
-//! One operation is an acquire and its release; its latency runs from the call of the one to the answer of the
-//! other. A slot that does not know whether it holds a lock closes its session, which releases everything, and
-//! opens another.
+//! One operation is an acquire plus its release, and its latency runs from the start of the acquire
+//! to the release response. A slot that cannot tell whether it holds a lock closes its session,
+//! which releases all its locks, and opens a new one.
 
 use bytes::Bytes;
 use protocol::{ErrorCode, LockMode, Origin, Request, Response, SESSION_TTL_MS_DEFAULT, Wait};
@@ -19,10 +19,10 @@ use crate::random::Random;
 use crate::scribe::{Asked, Scribe, Told};
 use crate::tally::Meter;
 
-/// How often a session is kept alive, in nanoseconds: three times within its time to live.
+/// Interval between session keep-alives, in nanoseconds: a third of the session TTL.
 const KEEP_ALIVE_NS: u64 = SESSION_TTL_MS_DEFAULT * 1_000_000 / 3;
 
-/// One lane's load on locks.
+/// Generates one worker's lock operations.
 #[derive(Debug)]
 pub struct Locks {
     keys: u64,
@@ -30,21 +30,21 @@ pub struct Locks {
     pace: Pace,
     random: Random,
     seats: Vec<Seat>,
-    /// Sessions that are there or may be: what has to end before the load does.
+    /// Number of sessions that are or may be open. The job closes them before it finishes.
     open_count: usize,
-    /// Where the search for a session that is due begins.
+    /// The slot at which the scan for due keep-alives resumes.
     upkeep_at: usize,
     upkeep_due_ns: u64,
     meter: Meter,
     scribe: Option<Scribe>,
 }
 
-/// One slot.
+/// The session and lock state of one request slot.
 #[derive(Debug, Default)]
 struct Seat {
     session: Option<Session>,
     state: State,
-    /// When the operation should have started, in nanoseconds.
+    /// The scheduled start of the current operation, in nanoseconds.
     start_ns: u64,
     asked: Option<Asked>,
 }
@@ -57,28 +57,29 @@ struct Session {
     is_being_kept: bool,
 }
 
-/// What a slot is at.
+/// A slot's position in the cycle of session and lock requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 enum State {
-    /// Nothing; with a session, ready for an operation.
+    /// The slot is idle. If it has a session, it can start an operation.
     #[default]
     Free,
     /// The session is being opened.
     Opening,
-    /// A lock is being acquired.
+    /// An acquire of the given lock number is in flight.
     Acquiring(u64),
-    /// A lock is held, under a token.
+    /// The slot holds a lock. The fields are the lock number and the fencing token.
     Holding(u64, u64),
-    /// The lock is being released.
+    /// A release is in flight. The fields are the lock number and the fencing token.
     Releasing(u64, u64),
-    /// It is not known what the session holds: it must be closed.
+    /// The session may or may not hold a lock, so the slot must close it.
     Unsure,
     /// The session is being closed.
     Closing,
 }
 
 impl Locks {
-    /// The load of lane `lane`, which goes on closing its sessions until its pace gives up; `scribe` records it.
+    /// Creates the job for worker number `worker`. After the measurement, the job closes its
+    /// sessions until the schedule's deadline.
     pub fn new(plan: &Plan, lane: u32, pace: Pace, meter: Meter, scribe: Option<Scribe>) -> Locks {
         Locks {
             keys: plan.keys,
@@ -94,12 +95,12 @@ impl Locks {
         }
     }
 
-    /// Counts what is left.
+    /// Counts scheduled operations that never started as errors.
     pub fn finish(self) {
         self.meter.tally().add_errors("never_started", self.pace.unstarted());
     }
 
-    /// The next request of a slot; `None` when it has nothing to do.
+    /// Advances the state of `slot` and returns its next request, or `None` if the slot is idle.
     fn request(&mut self, slot: u32, now: u64) -> Option<Request> {
         let is_ending = self.pace.is_over(now);
         let seat = &mut self.seats[slot as usize];
@@ -154,7 +155,7 @@ impl Locks {
         };
     }
 
-    /// The session of `slot` is gone, and whatever it held.
+    /// Resets `slot` after its session has ended, which released all of the session's locks.
     fn end_session(&mut self, slot: u32) {
         let seat = &mut self.seats[slot as usize];
         seat.session = None;
@@ -170,7 +171,7 @@ impl Locks {
                 seat.session = Some(Session { id, sequence: 0, kept_ns, is_being_kept: false });
                 seat.state = State::Free;
             }
-            // Should it be there nevertheless, it holds nothing and will expire.
+            // If the session was opened despite the error, it holds no locks and will expire.
             Ok(_) | Err(_) => self.end_session(slot),
         }
     }
@@ -183,7 +184,7 @@ impl Locks {
         }
     }
 
-    /// What the answer to an acquire makes of a slot; answers the failure that counts, if it is one.
+    /// Updates `slot` with the result of an acquire. Returns the failure to count, if any.
     fn acquired(
         &mut self,
         slot: u32,
@@ -207,7 +208,7 @@ impl Locks {
         Some(failure)
     }
 
-    /// What the answer to a release makes of a slot; answers the failure that counts, if it is one.
+    /// Updates `slot` with the result of a release. Returns the failure to count, if any.
     fn released(
         &mut self,
         slot: u32,
@@ -326,7 +327,8 @@ impl Job for Locks {
         None
     }
 
-    /// A session that turns out to be gone is noticed by the slot's next request, which is refused.
+    /// Ignores the result: if the session has expired, the slot's next request fails and reveals
+    /// that.
     fn kept_up(&mut self, slot: u32, _result: Result<Response, Failure>) {
         if let Some(session) = &mut self.seats[slot as usize].session {
             session.is_being_kept = false;

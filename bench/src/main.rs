@@ -57,7 +57,7 @@ fn main() -> ExitCode {
 
 fn allow_many_connections() {
     let limit = getrlimit(Resource::Nofile);
-    // If it stays low, the connection that is one too many says so.
+    // If raising the file limit fails, the first connection beyond the limit reports the error.
     setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }).ok();
 }
 

@@ -1,17 +1,17 @@
-//! What is written: keys of 24 bytes, and values cut out of a pool of random bytes.
+//! Generates test data: 24-byte keys, and values sliced from a pool of random bytes.
 
 use crate::random::Random;
 
-/// Bytes of every key.
+/// The length of every key in bytes.
 pub const KEY_BYTES: usize = 24;
 
-/// What every key begins with.
+/// The prefix of every key.
 const KEY_PREFIX: &[u8] = b"bench/";
 
-/// How many different values the pool gives.
+/// Number of distinct values in the pool.
 const VALUES_COUNT: u64 = 4096;
 
-/// The key number `index`: the prefix and the number in decimal.
+/// Returns key number `index`: the prefix followed by the zero-padded decimal number.
 pub fn key(index: u64) -> [u8; KEY_BYTES] {
     let mut key = [b'0'; KEY_BYTES];
     let (prefix, digits) = key.split_at_mut(KEY_PREFIX.len());
@@ -28,7 +28,8 @@ pub fn key(index: u64) -> [u8; KEY_BYTES] {
     key
 }
 
-/// Random bytes from which values are cut, so that a value costs nothing to make.
+/// A pool of random bytes. Values are slices of the pool, so generating one needs no allocation or
+/// copy.
 #[derive(Debug)]
 pub struct Values {
     pool: Vec<u8>,
@@ -36,7 +37,7 @@ pub struct Values {
 }
 
 impl Values {
-    /// Values of `value_bytes` bytes.
+    /// Creates a pool for values of `value_bytes` bytes.
     pub fn new(value_bytes: usize, seed: u64) -> Values {
         let mut random = Random::new(seed, u64::MAX);
         let words = (value_bytes as u64 + VALUES_COUNT).div_ceil(u64::from(u64::BITS / 8));
@@ -44,7 +45,7 @@ impl Values {
         Values { pool, value_bytes }
     }
 
-    /// One of the values.
+    /// Returns a random value from the pool.
     pub fn draw(&self, random: &mut Random) -> &[u8] {
         let start = random.below(VALUES_COUNT);
         let start = usize::try_from(start).expect("the pool fits in memory");
@@ -52,7 +53,7 @@ impl Values {
     }
 }
 
-/// The value of key number `index` in the data set of a seed.
+/// Replaces `value` with the deterministic value of key number `index` in the data set for `seed`.
 pub fn value_of(index: u64, seed: u64, value_bytes: usize, value: &mut Vec<u8>) {
     let mut random = Random::new(seed, index);
     value.clear();
@@ -62,7 +63,8 @@ pub fn value_of(index: u64, seed: u64, value_bytes: usize, value: &mut Vec<u8>) 
     value.truncate(value_bytes);
 }
 
-/// The text of a value that nobody else writes: the client's number, its operation's number, and a filling.
+/// Returns a value that is unique in a history: the client ID and sequence number, padded to at
+/// least `value_bytes`.
 pub fn unique_value(client: u64, seq: u64, value_bytes: usize) -> String {
     let mut value = format!("{client}-{seq}");
     while value.len() < value_bytes {

@@ -1,4 +1,4 @@
-//! Which operation comes next, and on which key: the plain loads, and the workloads A to F of YCSB.
+//! Chooses the next operation and key, for the uniform workloads and for YCSB workloads A to F.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -6,25 +6,26 @@ use crate::options::OpKind;
 use crate::random::Random;
 use crate::zipf::Zipf;
 
-/// A prime above any number of keys: multiplying by it spreads the popular ones over all, one to one.
+/// A prime larger than any key count. Multiplying by it modulo the key count is a permutation that
+/// scatters the popular keys.
 const SPREAD: u128 = (1 << 61) - 1;
 
-/// One operation, on the key with this number.
+/// One operation, with the number of the key that it accesses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Access {
-    /// Read it.
+    /// Reads the key.
     Get(u64),
-    /// Write it.
+    /// Writes the key.
     Put(u64),
-    /// Write it for the first time.
+    /// Writes a new key.
     Insert(u64),
-    /// Read so many keys from it on; with 0 as many as a page holds.
+    /// Reads up to the given number of keys, starting at the key. A limit of 0 reads one full page.
     Range(u64, u32),
-    /// Read it, and write it when the answer is there.
+    /// Reads the key, then writes it once the response arrives.
     Modify(u64),
 }
 
-/// The operations of a run, shared by its lanes.
+/// The operation mix of a run, shared by all workers.
 #[derive(Debug)]
 pub struct Mix {
     op: OpKind,
@@ -36,13 +37,13 @@ pub struct Mix {
 }
 
 impl Mix {
-    /// Operations of the kind `op` on `keys` keys.
+    /// Creates the mix for workload `op` over `keys` keys.
     pub fn new(op: OpKind, keys: u64, range_limit: u32) -> Mix {
         let (inserts_begun, inserts_done) = Default::default();
         Mix { op, keys, range_limit, zipf: Zipf::new(keys), inserts_begun, inserts_done }
     }
 
-    /// The next operation. Requires: the kind is not that of locks.
+    /// Chooses the next operation. Requires: the workload is not [`OpKind::Lock`].
     pub fn draw(&self, random: &mut Random) -> Access {
         match (self.op, random.below(100)) {
             (OpKind::Put, _) | (OpKind::Mixed, ..50) => Access::Put(random.below(self.keys)),
@@ -63,23 +64,23 @@ impl Mix {
                 let length = 1 + random.below(u64::from(self.range_limit.max(1)));
                 Access::Range(self.popular(random), length.try_into().expect("the limit fits"))
             }
-            (OpKind::Lock, _) => unreachable!("locks are another load"),
+            (OpKind::Lock, _) => unreachable!("the lock workload does not use a mix"),
         }
     }
 
-    /// An insert is done: reads of the latest keys move on.
+    /// Records a completed insert, which shifts later reads of the latest keys.
     pub fn note_inserted(&self) {
         self.inserts_done.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// How many keys have been added.
+    /// Number of completed inserts.
     pub fn inserted(&self) -> u64 {
         self.inserts_done.load(Ordering::Relaxed)
     }
 
     fn popular(&self, random: &mut Random) -> u64 {
         let index = u128::from(self.zipf.draw(random)) * SPREAD % u128::from(self.keys);
-        u64::try_from(index).expect("it is below the number of keys")
+        u64::try_from(index).expect("the index is below the key count")
     }
 }
 
@@ -87,7 +88,7 @@ impl Mix {
 mod tests {
     use super::*;
 
-    /// Gets, puts, inserts, ranges and modifications in a hundred.
+    /// Returns the percentages of gets, puts, inserts, range reads and read-modify-writes.
     fn percents(op: OpKind) -> [u32; 5] {
         let (mix, mut random, mut counts) = (Mix::new(op, 1000, 100), Random::new(1, 0), [0; 5]);
         for _ in 0..100_000 {

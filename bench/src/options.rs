@@ -1,4 +1,5 @@
-//! The command line, and what it means together.
+//! The command line: defines the options, validates them, and converts them to plans for the lower
+//! layers.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -14,61 +15,63 @@ use crate::scale::ScaleOptions;
 use crate::tail::TailOptions;
 use crate::whole::Act;
 
-/// Drives a cluster and measures it.
+/// Generates load on a cluster and measures its performance.
 #[derive(Debug, Parser)]
 #[command(name = "holdfast-bench", version, max_term_width = 100)]
 pub struct Cli {
-    /// What to do.
+    /// The command to run.
     #[command(subcommand)]
     pub command: Command,
 }
 
-/// What to do.
+/// A subcommand of `holdfast-bench`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Put a load on a cluster and report throughput and latency
+    /// Run a workload on a cluster and report throughput and latency
     #[command(after_help = RUN_HELP)]
     Run(RunOptions),
-    /// Start holdfast, etcd, ZooKeeper and Redis, and give them the same work in alternating rounds
+    /// Start holdfast, etcd, ZooKeeper and Redis, and run the same workloads in alternating rounds
     Compare(CompareOptions),
-    /// Start holdfast: what does one operation cost each of its threads?
+    /// Start holdfast and measure each thread's cost per operation
     Cost(CostOptions),
-    /// Start holdfast: how fast is it with more connections, requests in flight, bytes, keys or nodes?
+    /// Start holdfast and vary connections, concurrency, value size, keys or nodes
     Scale(ScaleOptions),
-    /// Start holdfast: how slow are the slowest operations while it has other things to do?
+    /// Start holdfast and measure tail latency during background work and failures
     Tail(TailOptions),
-    /// Have many watch beside a load of puts: what does that cost, and is everybody told everything?
+    /// Measure the effect of many watchers on a put load, and check event delivery
     ///
-    /// Exits with 0 when every follower was told every change, once and in order, with 1 when not.
+    /// Exits with 0 if every active watcher received every event exactly once and in order,
+    /// otherwise with 1.
     #[command(after_help = WATCH_HELP)]
     Watch(CrowdOptions),
-    /// Have clients beside a load that behave badly: how much slower does it get, and how much memory does the node take?
+    /// Measure latency and the leader's memory with idle, slow and unresponsive clients
     #[command(after_help = STRAIN_HELP)]
     Strain(StrainOptions),
-    /// Put keys until stdin ends, as a program does: did it notice that somebody worked on the cluster?
+    /// Put keys until stdin closes, and report whether maintenance affected the client
     ///
-    /// Exits with 0 when no put failed and all of them are there, with 1 when not.
+    /// Exits with 0 if no put failed and no key is missing, otherwise with 1.
     Steady(SteadyOptions),
-    /// Have many sessions: what do they cost the leader, and how long does a put take while many end at once?
+    /// Measure the leader's cost of session keep-alives, and put latency during mass session expiry
     #[command(after_help = SESSIONS_HELP)]
     Sessions(SessionsOptions),
     /// Write every key of a data set once, in order
     #[command(after_help = WHOLE_HELP)]
     Fill(WholeOptions),
-    /// Read a data set back that `fill` wrote, in order, and compare every byte
+    /// Read back a data set that `fill` wrote, and compare every byte
     ///
-    /// Exits with 0 when all of it is there, with 1 when not.
+    /// Exits with 0 if the data set is intact, otherwise with 1.
     Verify(WholeOptions),
-    /// Check a history that `run --history` wrote: is it linearizable, do its locks exclude each other?
+    /// Check a history from `run --history` for linearizability and mutual exclusion
     ///
-    /// Exits with 0 when it is, with 1 when it is not or when nothing could be shown.
+    /// Exits with 0 if the history is legal, and with 1 if it is illegal or the check is
+    /// inconclusive.
     Check(CheckOptions),
 }
 
-/// Where the cluster is.
+/// Options that locate a running cluster.
 #[derive(Debug, Clone, Args)]
 pub struct ClusterOptions {
-    /// Nodes to begin with, host:port, separated by commas; the leader is found from any of them
+    /// Comma-separated host:port addresses of nodes; any node can redirect to the leader
     #[arg(
         long,
         env = "HOLDFAST_ENDPOINTS",
@@ -80,7 +83,7 @@ pub struct ClusterOptions {
 }
 
 impl ClusterOptions {
-    /// The endpoints without blanks; each must be `host:port`.
+    /// Returns the trimmed, non-empty endpoints. Fails unless each has the form `host:port`.
     fn endpoints(&self) -> Result<Vec<String>, Error> {
         let trimmed = self.endpoints.iter().map(|endpoint| endpoint.trim().to_owned());
         let endpoints: Vec<String> = trimmed.filter(|endpoint| !endpoint.is_empty()).collect();
@@ -103,26 +106,25 @@ Examples:
   holdfast-bench run --op put --connections 64 --inflight 64
       closed loop: each of 64 connections keeps 64 requests in flight
   holdfast-bench run --op get --connections 8 --rate 20000 --json
-      open loop: 20,000 requests a second, whatever the cluster does; latency counts from when a request
-      should have started
+      open loop: 20,000 requests/s regardless of responses; latency counts from the scheduled start
   holdfast-bench run --op mixed --connections 8 --inflight 4 --keys 5 --history run.jsonl
   holdfast-bench check run.jsonl
-      32 clients put, get, delete and compare-and-set five keys; then the history is judged
+      32 clients put, get, delete and compare-and-set five keys; then the history is checked
 
 A run writes, and with --history first deletes, the keys under `bench/`.";
 
-/// What the nodes are spoken to with.
+/// Client TLS options.
 #[derive(Debug, Clone, Args)]
 pub struct TlsOptions {
-    /// The authorities that sign for the nodes, as PEM: the load speaks TLS
+    /// CA certificates that verify the nodes, in PEM; enables TLS
     #[arg(long, value_name = "FILE")]
     cacert: Option<PathBuf>,
 
-    /// The certificate that is shown to the nodes, as PEM
+    /// Client certificate, in PEM
     #[arg(long, value_name = "FILE", requires_all = ["cacert", "key"])]
     cert: Option<PathBuf>,
 
-    /// Its private key
+    /// Private key of the client certificate
     #[arg(long, value_name = "FILE", requires = "cert")]
     key: Option<PathBuf>,
 }
@@ -146,7 +148,7 @@ pub struct SteadyOptions {
     #[command(flatten)]
     tls: TlsOptions,
 
-    /// Tasks, each with one put at a time
+    /// Concurrent tasks, each with one put in flight
     #[arg(long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     tasks: u32,
 
@@ -155,19 +157,19 @@ pub struct SteadyOptions {
     pub json: bool,
 }
 
-/// Options of `steady`, checked.
+/// The validated parameters of `steady`.
 #[derive(Debug, Clone)]
 pub struct SteadyPlan {
-    /// Nodes to begin with.
+    /// The addresses used to find the cluster.
     pub endpoints: Vec<String>,
-    /// What they are spoken to with.
+    /// The client's TLS configuration, if TLS is enabled.
     pub tls: Option<Tls>,
-    /// Tasks.
+    /// Number of concurrent tasks, each with one put in flight.
     pub tasks: u32,
 }
 
 impl SteadyOptions {
-    /// Checks the options together.
+    /// Validates the options and converts them to a plan.
     pub fn plan(self) -> Result<SteadyPlan, Error> {
         let SteadyOptions { cluster, tls, tasks, .. } = self;
         Ok(SteadyPlan { endpoints: cluster.endpoints()?, tls: tls.tls(), tasks })
@@ -177,7 +179,7 @@ impl SteadyOptions {
 /// Options of `run`.
 #[derive(Debug, Clone, Args)]
 pub struct RunOptions {
-    /// What to drive
+    /// The system under test
     #[arg(long, value_enum, default_value_t = Target::Holdfast)]
     pub target: Target,
 
@@ -187,15 +189,15 @@ pub struct RunOptions {
     #[command(flatten)]
     tls: TlsOptions,
 
-    /// The operation
+    /// The operation to run
     #[arg(long, value_enum, default_value_t = OpKind::Put)]
     pub op: OpKind,
 
-    /// A workload of YCSB, a to f: short for --op ycsb-a and so on
+    /// YCSB workload, a to f; short for --op ycsb-a and so on
     #[arg(long, value_name = "LETTER", conflicts_with = "op", value_parser = workload)]
     pub workload: Option<OpKind>,
 
-    /// Do not write the keys before they are read: they are there
+    /// Skip writing the keys before a read workload, because they already exist
     #[arg(long)]
     pub no_fill: bool,
 
@@ -207,35 +209,36 @@ pub struct RunOptions {
     #[arg(long, value_name = "P", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub inflight: u32,
 
-    /// Bytes of a value [default: 256; with --history as many as make it unique]
+    /// Value size in bytes [default: 256; with --history, just long enough to be unique]
     #[arg(long, value_name = "V")]
     pub value_bytes: Option<usize>,
 
-    /// Different keys (or locks), chosen uniformly but by YCSB [default: 100000; with --history 5]
+    /// Number of keys or locks, chosen uniformly except in YCSB workloads [default: 100000; with
+    /// --history 5]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=1_000_000_000_000))]
     pub keys: Option<u64>,
 
-    /// Seconds that are measured
+    /// Seconds to measure
     #[arg(long, value_name = "S", default_value_t = 10.0)]
     pub seconds: f64,
 
-    /// Seconds before that, which are not [default: 1; with --history 0]
+    /// Seconds of warm-up before the measurement [default: 1; with --history 0]
     #[arg(long, value_name = "S")]
     pub warmup: Option<f64>,
 
-    /// Operations a second of all connections together (open loop); without it, as many as are answered
+    /// Total operations per second, for an open loop; without this option the loop is closed
     #[arg(long, value_name = "R", value_parser = clap::value_parser!(u64).range(1..=100_000_000))]
     pub rate: Option<u64>,
 
-    /// Items of a range at most
+    /// Maximum items per range read
     #[arg(long, value_name = "N", default_value_t = 100)]
     pub range_limit: u32,
 
-    /// Seconds after which a request without an answer is given up, and its connection with it
+    /// Request timeout in seconds; a timeout also closes the connection
     #[arg(long, value_name = "S", default_value_t = 5.0)]
     pub timeout: f64,
 
-    /// Seed of all random choices
+    /// Seed for all random choices
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
 
@@ -247,7 +250,7 @@ pub struct RunOptions {
     #[arg(long)]
     pub json: bool,
 
-    /// Write every operation to this file, as one JSON object a line, for `check`
+    /// Record every operation in this file, one JSON object per line, for `check`
     #[arg(long, value_name = "FILE")]
     pub history: Option<PathBuf>,
 }
@@ -255,68 +258,68 @@ pub struct RunOptions {
 const WATCH_HELP: &str = "\
 Examples:
   holdfast-bench watch --connections 8 --inflight 64 --seconds 4
-      rounds with 10,000 watchers, 100 of which are told 200 changes a second, and rounds without
+      compare runs without and with 10,000 watchers, 100 of which receive 200 events/s
   holdfast-bench watch --connections 1 --idle 0 --deaf 10 --transfer 3
-      beside clients that read nothing, while another node comes to lead every three seconds";
+      add clients that never read, and transfer leadership every 3 s";
 
-/// Options of `watch`: those of `run`, for the load of puts, and these.
+/// Options of `watch`, which include the options of `run` for the put load.
 #[derive(Debug, Clone, Args)]
 pub struct CrowdOptions {
     #[command(flatten)]
     load: RunOptions,
 
-    /// Watchers each of a range of its own, where nothing happens
+    /// Watchers that each watch a separate range that never changes
     #[arg(long, value_name = "N", default_value_t = 9_900)]
     pub idle: u32,
 
-    /// Watchers that all follow the same keys
+    /// Active watchers, which all watch the same changing keys
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub followers: u32,
 
-    /// Clients that ask for every change of all keys and read nothing
+    /// Clients that watch all keys and never read
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub deaf: u32,
 
-    /// Clients that the watchers share
+    /// Number of clients over which the watchers are spread
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub clients: u32,
 
-    /// Changes of the followed keys a second
+    /// Writes per second to the watched keys
     #[arg(long, value_name = "R", default_value_t = 200, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub changes: u32,
 
-    /// Rounds, each once without watchers and once with them
+    /// Number of rounds, each with one run without watchers and one with them
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     pub rounds: u32,
 
-    /// Let another node lead every so many seconds
+    /// Transfer leadership every S seconds
     #[arg(long, value_name = "S")]
     pub transfer: Option<f64>,
 }
 
-/// Options of `watch`, checked.
+/// The validated parameters of `watch`.
 #[derive(Debug, Clone)]
 pub struct CrowdPlan {
-    /// The load of puts.
+    /// The put load whose throughput is measured.
     pub load: Plan,
-    /// Watchers of ranges where nothing happens.
+    /// Number of watchers on ranges that never change.
     pub idle: u32,
-    /// Watchers that are told every change of the followed keys.
+    /// Number of watchers that receive every change of the watched keys.
     pub followers: u32,
-    /// Clients that read nothing.
+    /// Number of clients that watch all keys and never read.
     pub deaf: u32,
-    /// Clients that the watchers share.
+    /// Number of clients over which the watchers are spread.
     pub clients: u32,
-    /// Changes a second.
+    /// Writes per second to the watched keys.
     pub changes: u32,
-    /// Rounds.
+    /// Number of rounds, each with one run without watchers and one with them.
     pub rounds: u32,
-    /// How often another node comes to lead.
+    /// Interval between leadership transfers, if any.
     pub transfer: Option<Duration>,
 }
 
 impl CrowdOptions {
-    /// Checks the options together.
+    /// Validates the options and converts them to a plan.
     pub fn plan(self) -> Result<CrowdPlan, Error> {
         self.load.require_holdfast()?;
         if self.load.workload.unwrap_or(self.load.op) != OpKind::Put
@@ -337,65 +340,65 @@ impl CrowdOptions {
 const STRAIN_HELP: &str = "\
 Examples:
   holdfast-bench strain --connections 8 --rate 5000 --seconds 20
-      beside clients that say nothing, send a byte a second, do not finish, or do not read
+      with clients that are silent, send one byte per second, leave a request unfinished or never read
   holdfast-bench strain --idle 10000 --silent 0 --slow 0 --unfinished 0 --deaf 0
-      beside 10,000 that only are there
+      with 10,000 idle clients only
 
-The nodes must let so many in (--connections-max), and both sides have as many files open (ulimit -n). \
-Strain only clusters of your own.";
+The connection limit (--connections-max) and both sides' file limits (ulimit -n) must be high enough. \
+Run this only against your own clusters.";
 
-/// Options of `strain`: those of `run`, for the load, and these.
+/// Options of `strain`, which include the options of `run` for the measured load.
 #[derive(Debug, Clone, Args)]
 pub struct StrainOptions {
     #[command(flatten)]
     load: RunOptions,
 
-    /// Clients that say hello, and nothing more
+    /// Clients that send the handshake and nothing else
     #[arg(long, value_name = "N", default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(0..=100_000))]
     pub idle: u32,
 
-    /// Clients that connect, and say nothing
+    /// Clients that connect and send nothing
     #[arg(long, value_name = "N", default_value_t = 500, value_parser = clap::value_parser!(u32).range(0..=100_000))]
     pub silent: u32,
 
-    /// Clients that send a byte a second
+    /// Clients that send one byte per second
     #[arg(long, value_name = "N", default_value_t = 500, value_parser = clap::value_parser!(u32).range(0..=100_000))]
     pub slow: u32,
 
-    /// Clients that do not finish a put of 1 MiB
+    /// Clients that never finish sending a 1 MiB put
     #[arg(long, value_name = "N", default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(0..=100_000))]
     pub unfinished: u32,
 
-    /// Clients that ask for all keys again and again, and read nothing
+    /// Clients that repeatedly scan all keys and never read the responses
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(0..=100_000))]
     pub deaf: u32,
 
-    /// Rounds, each once alone and once beside them
+    /// Number of rounds, each with one run without misbehaving clients and one with them
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     pub rounds: u32,
 }
 
-/// Options of `strain`, checked.
+/// The validated parameters of `strain`.
 #[derive(Debug, Clone)]
 pub struct StrainPlan {
-    /// The load that is measured.
+    /// The load whose latency is measured.
     pub load: Plan,
-    /// Clients that say hello, and nothing more.
+    /// Number of clients that send the handshake and nothing else.
     pub idle: u32,
-    /// Clients that say nothing.
+    /// Number of clients that connect and send nothing.
     pub silent: u32,
-    /// Clients that send a byte a second.
+    /// Number of clients that send one byte per second.
     pub slow: u32,
-    /// Clients that do not finish a request.
+    /// Number of clients that never finish sending a request.
     pub unfinished: u32,
-    /// Clients that read nothing.
+    /// Number of clients that never read their responses.
     pub deaf: u32,
-    /// Rounds.
+    /// Number of rounds, each with one run without misbehaving clients and one with them.
     pub rounds: u32,
 }
 
 impl StrainOptions {
-    /// Checks the options together.
+    /// Validates the options and converts them to a plan.
     pub fn plan(self) -> Result<StrainPlan, Error> {
         self.load.require_holdfast()?;
         if self.load.history.is_some() || self.load.tls.cacert.is_some() {
@@ -410,7 +413,7 @@ const WHOLE_HELP: &str = "\
 Examples:
   holdfast-bench fill --keys 20000000 --value-bytes 1024
   holdfast-bench verify --keys 20000000 --value-bytes 1024
-      20 GB, and whether each byte of it is there; both print the rate of every tenth";
+      write 20 GB, then verify every byte; both commands print the rate for each tenth of the keys";
 
 /// Options of `fill` and `verify`.
 #[derive(Debug, Clone, Args)]
@@ -418,11 +421,11 @@ pub struct WholeOptions {
     #[command(flatten)]
     cluster: ClusterOptions,
 
-    /// Keys of the data set
+    /// Number of keys in the data set
     #[arg(long, value_name = "N", default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(10..=1_000_000_000_000))]
     pub keys: u64,
 
-    /// Bytes of a value
+    /// Value size in bytes
     #[arg(long, value_name = "V", default_value_t = 1024)]
     pub value_bytes: usize,
 
@@ -434,11 +437,11 @@ pub struct WholeOptions {
     #[arg(long, value_name = "P", value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub inflight: Option<u32>,
 
-    /// Seconds after which a request without an answer is given up, and its connection with it
+    /// Request timeout in seconds; a timeout also closes the connection
     #[arg(long, value_name = "S", default_value_t = 30.0)]
     pub timeout: f64,
 
-    /// Seed of all values
+    /// Seed from which all values are derived
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
 
@@ -447,31 +450,31 @@ pub struct WholeOptions {
     pub json: bool,
 }
 
-/// Options of `fill` or `verify`, checked.
+/// The validated parameters of `fill` or `verify`.
 #[derive(Debug, Clone)]
 pub struct WholePlan {
-    /// What to do.
+    /// Whether to write or verify the data set.
     pub act: Act,
-    /// Nodes to begin with.
+    /// The addresses used to find the leader.
     pub endpoints: Vec<String>,
-    /// Keys of the data set.
+    /// Number of keys in the data set.
     pub keys: u64,
-    /// Bytes of a value.
+    /// Value size in bytes.
     pub value_bytes: usize,
-    /// Connections.
+    /// Number of connections.
     pub lanes: u32,
     /// Requests in flight per connection.
     pub inflight: u32,
-    /// Nanoseconds after which a request is given up.
+    /// Request timeout in nanoseconds.
     pub timeout_ns: u64,
-    /// Seed of all values.
+    /// The seed from which all values are derived.
     pub seed: u64,
-    /// Print one JSON line instead of a table.
+    /// Whether to print one JSON line instead of a table.
     pub json: bool,
 }
 
 impl WholeOptions {
-    /// Checks the options together.
+    /// Validates the options and converts them to a plan.
     pub fn plan(self, act: Act) -> Result<WholePlan, Error> {
         let inflight = self.inflight.unwrap_or(if act == Act::Fill { 256 } else { 4 });
         Ok(WholePlan {
@@ -491,9 +494,9 @@ impl WholeOptions {
 const SESSIONS_HELP: &str = "\
 Examples:
   holdfast-bench sessions --sessions 1000000 --leader-pid PID
-      what a million sessions cost; `dev` shows the number of each node's process
+      measure the cost of a million sessions; `holdfast dev` shows each node's PID
   holdfast-bench sessions --sessions 1000 --ending 100000
-      how long a put takes while 100,000 sessions end at once";
+      measure put latency while 100,000 sessions expire together";
 
 /// Options of `sessions`.
 #[derive(Debug, Clone, Args)]
@@ -501,19 +504,19 @@ pub struct SessionsOptions {
     #[command(flatten)]
     cluster: ClusterOptions,
 
-    /// Sessions that are kept alive, each every 30 seconds
+    /// Long-lived sessions, each with a keep-alive every 30 seconds
     #[arg(long, value_name = "N", default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(1..=100_000_000))]
     sessions: u32,
 
-    /// Further sessions that end at once
+    /// Additional sessions that expire together
     #[arg(long, value_name = "N", default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     ending: u32,
 
-    /// The leader's process on this machine, to tell what keeping sessions alive takes of its processor time
+    /// PID of the leader on this machine, to measure the CPU time of keep-alives
     #[arg(long, value_name = "PID")]
     leader_pid: Option<u32>,
 
-    /// Seconds for which that is measured, once with keep-alives and once without
+    /// Seconds to measure the leader's CPU time, once with keep-alives and once without
     #[arg(long, value_name = "S", default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=3_600))]
     seconds: u32,
 
@@ -522,25 +525,25 @@ pub struct SessionsOptions {
     json: bool,
 }
 
-/// Options of `sessions`, checked.
+/// The validated parameters of `sessions`.
 #[derive(Debug, Clone)]
 pub struct SessionsPlan {
-    /// Nodes to begin with.
+    /// The addresses used to find the leader.
     pub endpoints: Vec<String>,
-    /// Sessions that are kept alive.
+    /// Number of long-lived sessions.
     pub sessions: u32,
-    /// Sessions that end at once.
+    /// Number of additional sessions that expire together.
     pub ending: u32,
-    /// The leader's process.
+    /// The leader's PID, if its CPU time is to be measured.
     pub leader_pid: Option<u32>,
-    /// How long its processor time is measured.
+    /// Seconds for which the leader's CPU time is measured.
     pub seconds: u32,
-    /// Print one JSON line instead of a table.
+    /// Whether to print one JSON line instead of a table.
     pub json: bool,
 }
 
 impl SessionsOptions {
-    /// Checks the options together.
+    /// Validates the options and converts them to a plan.
     pub fn plan(self) -> Result<SessionsPlan, Error> {
         let endpoints = self.cluster.endpoints()?;
         let SessionsOptions { sessions, ending, leader_pid, seconds, json, .. } = self;
@@ -551,33 +554,33 @@ impl SessionsOptions {
 /// Options of `check`.
 #[derive(Debug, Clone, Args)]
 pub struct CheckOptions {
-    /// The history
+    /// The history file
     pub file: PathBuf,
 
-    /// The least number of operations that must have been done
+    /// Minimum number of successful operations that the history must contain
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub ops_min: usize,
 
-    /// Pass keys that are not read after their last write
+    /// Accept keys that are not read after their last write
     #[arg(long)]
     pub no_final_reads: bool,
 }
 
-/// What can be driven.
+/// A system that the load generator can drive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Target {
     /// A holdfast cluster
     Holdfast,
-    /// etcd, by gRPC; linearizable reads
+    /// etcd over gRPC, with linearizable reads
     Etcd,
-    /// ZooKeeper; its reads ask no majority, so they are not linearizable
+    /// ZooKeeper; reads do not consult a quorum, so they are not linearizable
     Zookeeper,
     /// Redis; durable only if it runs with `appendfsync always`
     Redis,
 }
 
 impl Target {
-    /// Whether it can do operations of this kind.
+    /// Whether the target supports the operations of `op`.
     pub fn has(self, op: OpKind) -> bool {
         matches!(self, Target::Holdfast | Target::Etcd) || !op.has_ranges()
     }
@@ -589,46 +592,46 @@ impl fmt::Display for Target {
     }
 }
 
-/// What one operation is.
+/// The operation, or mix of operations, that a run performs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum OpKind {
     /// Write a key
     Put,
     /// Read a key (linearizable)
     Get,
-    /// Read the keys from a random one on (linearizable)
+    /// Read a range that starts at a random key (linearizable)
     Range,
     /// Half puts, half gets; with --history puts, gets, deletes and compare-and-sets
     Mixed,
-    /// Acquire a lock and release it, each request in flight with a session of its own
+    /// Acquire and release a lock, with one session per request in flight
     Lock,
-    /// Half gets, half puts, of popular keys
+    /// 50% gets and 50% puts, on Zipfian keys
     #[value(alias = "a")]
     YcsbA,
-    /// 95 % gets, 5 % puts, of popular keys
+    /// 95% gets and 5% puts, on Zipfian keys
     #[value(alias = "b")]
     YcsbB,
-    /// Gets of popular keys
+    /// Only gets, on Zipfian keys
     #[value(alias = "c")]
     YcsbC,
-    /// 95 % gets of the latest keys, 5 % new keys
+    /// 95% gets of the latest keys and 5% inserts
     #[value(alias = "d")]
     YcsbD,
-    /// 95 % short ranges from popular keys on, 5 % new keys
+    /// 95% short ranges that start at Zipfian keys, and 5% inserts
     #[value(alias = "e")]
     YcsbE,
-    /// Half gets, half a get and then a put, of popular keys
+    /// 50% gets and 50% read-modify-writes, on Zipfian keys
     #[value(alias = "f")]
     YcsbF,
 }
 
 impl OpKind {
-    /// Whether it reads ranges.
+    /// Whether the workload includes range reads.
     pub fn has_ranges(self) -> bool {
         matches!(self, OpKind::Range | OpKind::YcsbE)
     }
 
-    /// Whether it adds keys.
+    /// Whether the workload inserts new keys.
     pub fn has_inserts(self) -> bool {
         matches!(self, OpKind::YcsbD | OpKind::YcsbE)
     }
@@ -640,49 +643,49 @@ impl fmt::Display for OpKind {
     }
 }
 
-/// A run's options, checked.
+/// The validated parameters of one run.
 #[derive(Debug, Clone)]
 pub struct Plan {
-    /// What is driven.
+    /// The system under test.
     pub target: Target,
-    /// Nodes to begin with.
+    /// The addresses used to find the leader.
     pub endpoints: Vec<String>,
-    /// What they are spoken to with.
+    /// The client's TLS configuration, if TLS is enabled.
     pub tls: Option<Tls>,
-    /// What one operation is.
+    /// The operation or mix of operations to run.
     pub op: OpKind,
-    /// Connections.
+    /// Number of connections, each driven by one worker.
     pub lanes: u32,
     /// Requests in flight per connection.
     pub inflight: u32,
-    /// Bytes of a value.
+    /// Value size in bytes.
     pub value_bytes: usize,
-    /// Different keys.
+    /// Number of distinct keys or locks.
     pub keys: u64,
-    /// Whether they have been written already.
+    /// Whether the keys already exist, so that the run need not write them first.
     pub is_filled: bool,
-    /// Nanoseconds measured.
+    /// Duration of the measurement in nanoseconds.
     pub measured_ns: u64,
-    /// Nanoseconds before that.
+    /// Duration of the warm-up in nanoseconds.
     pub warmup_ns: u64,
-    /// Operations a second, in an open loop.
+    /// Operations per second for an open loop, or `None` for a closed loop.
     pub rate: Option<u64>,
-    /// Items of a range at most.
+    /// Maximum items per range read.
     pub range_limit: u32,
-    /// Nanoseconds after which a request is given up.
+    /// Request timeout in nanoseconds.
     pub timeout_ns: u64,
-    /// Seed of all random choices.
+    /// The seed for all random choices.
     pub seed: u64,
-    /// Threads of the load generator.
+    /// Number of load generator threads.
     pub threads: u32,
-    /// Print one JSON line instead of a table.
+    /// Whether to print one JSON line instead of a table.
     pub json: bool,
-    /// Where every operation goes.
+    /// The file in which to record every operation, if any.
     pub history: Option<PathBuf>,
 }
 
 impl RunOptions {
-    /// Checks the options together.
+    /// Validates the options and converts them to a plan.
     pub fn plan(self) -> Result<Plan, Error> {
         let (target, op) = (self.target, self.workload.unwrap_or(self.op));
         let is_recorded = self.history.is_some();
@@ -737,7 +740,7 @@ fn workload(letter: &str) -> Result<OpKind, &'static str> {
     OpKind::from_str(&format!("ycsb-{letter}"), true).map_err(|_| "the workloads are a to f")
 }
 
-/// Writes a value as it is called on the command line.
+/// Writes the command-line name of an enum value.
 pub(crate) fn write_name(value: &impl ValueEnum, f: &mut fmt::Formatter<'_>) -> fmt::Result {
     f.write_str(value.to_possible_value().expect("no value is hidden").get_name())
 }
@@ -746,7 +749,7 @@ pub(crate) fn usage(message: impl Into<String>) -> Error {
     Error::Usage(message.into())
 }
 
-/// A length that the protocol takes.
+/// Checks a value size against the protocol's limit.
 pub(crate) fn value_bytes(given: usize) -> Result<usize, Error> {
     let max = protocol::VALUE_BYTES_MAX;
     if given > max {
@@ -755,7 +758,8 @@ pub(crate) fn value_bytes(given: usize) -> Result<usize, Error> {
     Ok(given)
 }
 
-/// Seconds as nanoseconds; at most a hundred days.
+/// Converts the value of `option` from seconds to nanoseconds. Rejects negative values and more
+/// than 100 days.
 #[expect(clippy::cast_possible_truncation, reason = "the range was checked")]
 #[expect(clippy::cast_sign_loss, reason = "the range was checked")]
 pub(crate) fn ns(option: &str, seconds: f64, must_be_positive: bool) -> Result<u64, Error> {
@@ -773,7 +777,7 @@ mod tests {
     fn plan(arguments: &[&str]) -> Result<Plan, Error> {
         let words = ["holdfast-bench", "run"].iter().chain(arguments);
         let Command::Run(options) = Cli::try_parse_from(words).unwrap().command else {
-            unreachable!("the word was run")
+            unreachable!("the subcommand is run")
         };
         options.plan()
     }

@@ -1,34 +1,35 @@
-//! When operations start.
+//! Decides when operations start.
 //!
-//! In a closed loop a slot starts its next operation when the last has been answered. In an open loop operations
-//! start when the schedule says, whatever the cluster does; one that finds no free slot waits, and its latency
-//! is counted from when it *should* have started. So a stall of the cluster shows in every operation that
-//! it held up, not only in those that were under way (no coordinated omission).
+//! In a closed loop, a slot starts its next operation as soon as the previous one completes. In an
+//! open loop, operations start on a fixed schedule regardless of responses. An operation that finds
+//! no free slot waits, and its latency counts from its *scheduled* start. A cluster stall therefore
+//! shows in every operation that it delayed, which avoids coordinated omission.
 
-/// The time that counts, `from..until`, and what follows, in nanoseconds of the run's clock.
+/// The measurement window `from..until` and the final deadline, in nanoseconds on the run's clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Window {
     /// The end of the warm-up.
     pub from: u64,
-    /// The end of the run.
+    /// The end of the measurement.
     pub until: u64,
-    /// When operations that an open loop still owes are given up.
+    /// The time at which overdue and unfinished operations are abandoned.
     pub deadline: u64,
 }
 
 impl Window {
-    /// Whether `at` counts.
+    /// Whether `at` is within the measurement window.
     pub fn contains(&self, at: u64) -> bool {
         (self.from..self.until).contains(&at)
     }
 
-    /// How long the operations that count took, if the last was done at `last_done`: an open loop may overrun its end.
+    /// The measured duration, extended to `last_done` if an open loop completed its last operation
+    /// after the window.
     pub fn measured_ns(&self, last_done: u64) -> u64 {
         self.until.max(last_done) - self.from
     }
 }
 
-/// The starts of one lane's operations.
+/// The start times of one worker's operations.
 #[derive(Debug, Clone)]
 pub struct Pace {
     begin: u64,
@@ -36,7 +37,8 @@ pub struct Pace {
     open: Option<Share>,
 }
 
-/// One lane's share of an open loop: every `lanes`th operation, beginning with number `next`.
+/// One worker's share of an open loop: operation number `next`, and further operations at a stride
+/// of `workers`.
 #[derive(Debug, Clone, Copy)]
 struct Share {
     rate: u64,
@@ -45,19 +47,20 @@ struct Share {
 }
 
 impl Pace {
-    /// As fast as the answers come.
+    /// Creates a closed-loop schedule, which starts an operation whenever a slot is free.
     pub fn closed(begin: u64, window: Window) -> Pace {
         Pace { begin, window, open: None }
     }
 
-    /// `rate` operations a second, of all `lanes` together; this is lane number `lane`. Requires: `rate > 0`.
+    /// Creates the share of worker number `worker` in an open loop of `rate` operations/s over
+    /// `workers` workers. Requires: `rate > 0`.
     pub fn open(begin: u64, window: Window, rate: u64, lane: u64, lanes: u64) -> Pace {
         assert!(rate > 0);
         assert!(lane < lanes);
         Pace { begin, window, open: Some(Share { rate, lanes, next: lane }) }
     }
 
-    /// The start of the next operation, if one may start now.
+    /// Takes the next operation if it may start at `now`, and returns its scheduled start.
     pub fn take(&mut self, now: u64) -> Option<u64> {
         let Some(share) = &mut self.open else {
             return (now < self.window.until).then_some(now);
@@ -81,28 +84,29 @@ impl Pace {
         }
     }
 
-    /// Whether it is too late to finish what has begun.
+    /// Whether the deadline for finishing started operations has passed.
     pub fn is_given_up(&self, now: u64) -> bool {
         now >= self.window.deadline
     }
 
-    /// How many operations were due in the window and have not started.
+    /// Number of operations that were scheduled in the window but have not started.
     pub fn unstarted(&self) -> u64 {
         let Some(share) = self.open else { return 0 };
-        let numbers = (share.next..).step_by(usize::try_from(share.lanes).expect("lanes are few"));
+        let numbers = (share.next..)
+            .step_by(usize::try_from(share.lanes).expect("the worker count fits in usize"));
         let due = numbers.map(|number| due_ns(self.begin, number, share.rate));
         let due = due.take_while(|due| *due < self.window.until);
         due.filter(|due| self.window.contains(*due)).count() as u64
     }
 
-    /// Whether an operation with this start and this answer counts. In an open loop the start decides, or slow
-    /// operations would drop out at the end.
+    /// Whether an operation belongs to the measurement. A closed loop decides by completion time.
+    /// An open loop decides by start time, so that slow operations near the end are not dropped.
     pub fn counts(&self, start: u64, end: u64) -> bool {
         self.window.contains(if self.open.is_some() { start } else { end })
     }
 }
 
-/// When operation `number` of an open loop is due, in nanoseconds.
+/// The scheduled start of operation `number` in an open loop, in nanoseconds.
 pub fn due_ns(begin: u64, number: u64, rate: u64) -> u64 {
     let after = u128::from(number) * 1_000_000_000 / u128::from(rate);
     begin + u64::try_from(after).expect("a run lasts for less than 500 years")
@@ -158,7 +162,8 @@ mod tests {
     #[test]
     fn operations_that_never_started_are_counted() {
         let mut pace = Pace::open(0, WINDOW, 4, 1, 2);
-        assert_eq!(pace.unstarted(), 2); // Of 0.25, 0.75, 1.25 and 1.75 s, those in the window.
+        // Due at 0.25, 0.75, 1.25 and 1.75 s; the last two are in the window.
+        assert_eq!(pace.unstarted(), 2);
         assert_eq!(starts(&mut pace, SECOND + SECOND / 2).len(), 3);
         assert_eq!(pace.unstarted(), 1);
         assert!(!pace.is_over(WINDOW.deadline - 1));

@@ -1,7 +1,8 @@
-//! Wakes lanes when an operation of an open loop is due.
+//! Wakes workers when open-loop operations are due.
 //!
-//! The runtime's timers count milliseconds. A timer of the kernel counts nanoseconds, and is waited for together with the
-//! sockets, so that no thread has to wake another.
+//! Tokio's timers have millisecond resolution, so the pacer uses a `timerfd` with nanosecond
+//! resolution. The runtime polls the timer together with the sockets, which avoids cross-thread
+//! wake-ups.
 
 use std::convert::Infallible;
 use std::io;
@@ -20,10 +21,12 @@ use tokio::sync::Notify;
 use crate::clock::Clock;
 use crate::pace::due_ns;
 
-/// The shortest wait, in nanoseconds: what comes due within it leaves together.
+/// Minimum timer interval in nanoseconds. Operations that become due within one interval are sent
+/// together.
 const GRAIN_NS: u64 = 50_000;
 
-/// Wakes the lanes `wakes` in turn, `rate` times a second in all, from `begin` on. Ends only with an error.
+/// Notifies `wakes` in round-robin order, `rate` times per second in total, starting at `begin`.
+/// Returns only on error.
 pub async fn wake_in_turn(
     clock: Clock,
     begin: u64,
@@ -31,19 +34,21 @@ pub async fn wake_in_turn(
     wakes: &[Arc<Notify>],
 ) -> io::Result<Infallible> {
     let timer = timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::CLOEXEC)?;
-    #[expect(deprecated, reason = "sound with a descriptor that it owns; its successor is unsafe")]
+    #[expect(deprecated, reason = "sound for an owned descriptor; the replacement is unsafe")]
     let timer = AsyncFd::with_interest(timer, Interest::READABLE)?;
     let mut number = 0;
     loop {
         let now = clock.now_ns();
         let first = number;
         while due_ns(begin, number, rate) <= now && number - first < wakes.len() as u64 {
-            let lane = usize::try_from(number % wakes.len() as u64).expect("lanes fit in memory");
+            let lane = usize::try_from(number % wakes.len() as u64)
+                .expect("the worker index fits in usize");
             wakes[lane].notify_one();
             number += 1;
         }
         if number - first == wakes.len() as u64 {
-            // All lanes are awake; each takes whatever is due.
+            // Every worker is awake and will take all its due operations, so skip the remaining
+            // wake-ups.
             number = number.max(due_count(begin, now, rate));
         }
         wait(&timer, due_ns(begin, number, rate).saturating_sub(now).max(GRAIN_NS)).await?;
@@ -53,13 +58,13 @@ pub async fn wake_in_turn(
 async fn wait(timer: &AsyncFd<OwnedFd>, ns: u64) -> io::Result<()> {
     let it_value = Duration::from_nanos(ns).try_into().map_err(io::Error::other)?;
     let once = Itimerspec { it_interval: Timespec::default(), it_value };
-    // Setting a timer forgets that it has run out before, so it is never read.
+    // Arming the timer clears earlier expirations, so the descriptor never needs to be read.
     timerfd_settime(timer, TimerfdTimerFlags::empty(), &once)?;
     timer.readable().await?.clear_ready();
     Ok(())
 }
 
-/// How many operations were due before `now`.
+/// Number of operations that were due before `now`.
 fn due_count(begin: u64, now: u64, rate: u64) -> u64 {
     let product = u128::from(now.saturating_sub(begin)) * u128::from(rate) / 1_000_000_000;
     u64::try_from(product).expect("a run has fewer than 2^64 operations")

@@ -1,28 +1,29 @@
-//! Requests in flight on one connection, found by their ids.
+//! Tracks the requests in flight on one connection by request ID.
 
 use std::collections::VecDeque;
 
-/// Whose request it is.
+/// The slot and purpose of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Ticket {
     /// The operation of a slot.
     Slot(u32),
-    /// A request beside the operation of a slot, such as a keep-alive.
+    /// A keep-alive for a slot's session, which does not occupy the slot.
     Upkeep(u32),
 }
 
 /// A request in flight.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Entry {
-    /// Whose request it is.
+    /// The slot and purpose of the request.
     pub ticket: Ticket,
-    /// When it should have started, in nanoseconds.
+    /// The request's scheduled start, in nanoseconds.
     pub start_ns: u64,
-    /// When it was sent, in nanoseconds.
+    /// The time at which the request was sent, in nanoseconds.
     pub sent_ns: u64,
 }
 
-/// The requests in flight. Ids grow by one, so the entry of an id lies at its distance from the oldest.
+/// The requests in flight. IDs are consecutive, so an entry's position is its ID minus the oldest
+/// ID.
 #[derive(Debug, Default)]
 pub struct Pending {
     oldest: u64,
@@ -31,7 +32,7 @@ pub struct Pending {
 }
 
 impl Pending {
-    /// Adds request `id`. Requires: ids come in order, without gaps unless nothing is in flight.
+    /// Adds request `id`. Requires: `id` follows the previous ID, unless no request is in flight.
     pub fn insert(&mut self, id: u64, entry: Entry) {
         if self.entries.is_empty() {
             self.oldest = id;
@@ -41,7 +42,7 @@ impl Pending {
         self.count += 1;
     }
 
-    /// Takes request `id` out, if it is in flight.
+    /// Removes and returns request `id`, if it is in flight.
     pub fn remove(&mut self, id: u64) -> Option<Entry> {
         let at = usize::try_from(id.checked_sub(self.oldest)?).ok()?;
         let entry = self.entries.get_mut(at)?.take()?;
@@ -50,7 +51,7 @@ impl Pending {
         Some(entry)
     }
 
-    /// Takes any one request out.
+    /// Removes and returns the oldest request.
     pub fn pop(&mut self) -> Option<Entry> {
         let entry = self.entries.pop_front()?;
         self.oldest += 1;
@@ -59,23 +60,23 @@ impl Pending {
         Some(entry.expect("the front is in flight"))
     }
 
-    /// How many are in flight.
+    /// Number of requests in flight.
     pub fn len(&self) -> usize {
         self.count
     }
 
-    /// Whether none is.
+    /// Whether no request is in flight.
     pub fn is_empty(&self) -> bool {
         self.count == 0
     }
 
-    /// When the oldest was sent.
+    /// The send time of the oldest request in flight, in nanoseconds.
     pub fn oldest_sent_ns(&self) -> Option<u64> {
         let front = self.entries.front()?;
         Some(front.expect("the front is in flight").sent_ns)
     }
 
-    /// Keeps the front one that is in flight.
+    /// Pops completed entries, to keep the invariant that the front entry is in flight.
     fn drop_answered(&mut self) {
         while self.entries.front().is_some_and(Option::is_none) {
             self.entries.pop_front();

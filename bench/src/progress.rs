@@ -1,4 +1,4 @@
-//! A line on the terminal while the run goes on, and the longest gap in which nothing got done.
+//! Shows progress on the terminal, and measures the longest gap without a completed operation.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -10,12 +10,13 @@ use tokio::time::{MissedTickBehavior, interval};
 use crate::lane::Shared;
 use crate::pace::Window;
 
-/// How often the counter is looked at.
+/// Interval at which the operation counter is sampled.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
-/// How many looks make a new line.
+/// Number of samples between updates of the progress line.
 const LOOKS_PER_LINE: u64 = 10;
 
-/// Shows how many keys a phase before or after the run has done. Nothing is shown where there is no terminal.
+/// Shows a progress bar for a phase that visits every key. The bar is hidden if stderr is not a
+/// terminal.
 pub async fn show_keys(shared: Arc<Shared>, what: &'static str, keys: u64) {
     let bar = ProgressBar::new(keys);
     let style = ProgressStyle::with_template("{msg} {wide_bar} {pos}/{len} keys");
@@ -24,14 +25,14 @@ pub async fn show_keys(shared: Arc<Shared>, what: &'static str, keys: u64) {
     let before = shared.ops.load(Ordering::Relaxed);
     let mut look = interval(LOOK_EVERY);
     look.set_missed_tick_behavior(MissedTickBehavior::Skip);
-    // Ends with its task, which the phase aborts when it is done.
+    // The caller aborts this task when the phase ends.
     loop {
         look.tick().await;
         bar.set_position(shared.ops.load(Ordering::Relaxed) - before);
     }
 }
 
-/// When each tenth of `keys` was done, in nanoseconds.
+/// Returns the time at which each tenth of `keys` was completed, in nanoseconds.
 pub async fn tenths(shared: Arc<Shared>, keys: u64) -> Vec<u64> {
     let mut times = Vec::new();
     let mut look = interval(LOOK_EVERY);
@@ -45,8 +46,8 @@ pub async fn tenths(shared: Arc<Shared>, keys: u64) -> Vec<u64> {
     times
 }
 
-/// Watches the run until the end of `window`. Answers the longest time within it without an operation done, in
-/// nanoseconds.
+/// Shows progress until `window` ends. Returns the longest gap in the window without a completed
+/// operation, in nanoseconds.
 pub async fn watch(shared: Arc<Shared>, window: Window) -> u64 {
     let bar = ProgressBar::new_spinner();
     let mut look = interval(LOOK_EVERY);
@@ -69,7 +70,7 @@ pub async fn watch(shared: Arc<Shared>, window: Window) -> u64 {
     }
 }
 
-/// The longest time between two looks at which the count had grown.
+/// Tracks the longest interval in which the operation count did not grow.
 #[derive(Debug, Default)]
 struct Gaps {
     last: Option<(u64, u64)>,
@@ -86,7 +87,7 @@ impl Gaps {
     }
 }
 
-/// The text of the line, once in a while.
+/// Produces the text of the progress line every `SAMPLES_PER_LINE` samples.
 #[derive(Debug, Default)]
 struct Line {
     looks: u64,

@@ -1,18 +1,19 @@
-//! A small seeded generator: the same seed gives the same load.
+//! A small seeded random number generator, so that the same seed reproduces the same load.
 
 /// A splitmix64 generator.
 #[derive(Debug, Clone)]
 pub struct Random(u64);
 
 impl Random {
-    /// The generator of lane `lane` of a run with seed `seed`.
+    /// Creates the generator for stream number `stream` of `seed`. Each worker uses a separate
+    /// stream.
     pub fn new(seed: u64, lane: u64) -> Random {
         let mut random = Random(seed);
         let base = random.next_u64();
         Random(base ^ lane.wrapping_mul(0x9e6c_63d0_876a_3f6b))
     }
 
-    /// Any number.
+    /// Returns a uniformly distributed 64-bit number.
     pub fn next_u64(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut x = self.0;
@@ -21,7 +22,8 @@ impl Random {
         x ^ (x >> 31)
     }
 
-    /// A number below `bound`, all equally likely (but for 1 in 2^64 / `bound`). Requires: `bound > 0`.
+    /// Returns a number in `0..bound`, uniform up to a bias of `bound` / 2^64. Requires:
+    /// `bound > 0`.
     pub fn below(&mut self, bound: u64) -> u64 {
         assert!(bound > 0);
         let product = u128::from(self.next_u64()) * u128::from(bound);

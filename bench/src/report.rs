@@ -1,4 +1,6 @@
-//! What a run found out, for people and for programs.
+//! Benchmark results, and their formatting as text, JSON, Markdown tables and SVG charts.
+//!
+//! This layer does not know how results are measured.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -8,76 +10,79 @@ use serde::Serialize;
 use crate::options::Plan;
 use crate::tally::Tally;
 
-/// The figures of one run; the JSON line.
+/// The results of one run. Serialized as the JSON output.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Report {
-    /// What was driven.
+    /// The name of the system under test.
     pub target: String,
-    /// What one operation was.
+    /// The name of the operation or mix of operations.
     pub op: String,
-    /// TCP connections.
+    /// Number of TCP connections.
     pub connections: u32,
     /// Requests in flight per connection.
     pub inflight: u32,
-    /// Bytes of a value; in a recorded run at least (they are as long as makes them unique).
+    /// Value size in bytes. With a history, this is a minimum, because values must be unique.
     pub value_bytes: usize,
-    /// Different keys.
+    /// Number of distinct keys at the start of the run.
     pub keys: u64,
-    /// Keys that were added behind those, in the warm-up too.
+    /// Number of keys inserted, including during the warm-up.
     pub inserted: u64,
-    /// Seconds measured; in an open loop that overran its end, up to the last operation done.
+    /// Measured duration in seconds. An open loop that overruns its window is measured up to its
+    /// last completed operation.
     pub seconds: f64,
-    /// Operations a second asked for; absent in a closed loop.
+    /// The requested operations per second of an open loop. Absent for a closed loop.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rate: Option<u64>,
-    /// Operations done.
+    /// Number of successful operations in the measurement.
     pub ops: u64,
-    /// The same with those of the warm-up, and those that were under way at the end.
+    /// Number of successful operations, including the warm-up and operations still in flight when
+    /// the window ended.
     pub ops_in_all: u64,
-    /// Operations done a second.
+    /// Successful operations per second.
     pub ops_per_s: f64,
-    /// Latencies of operations done, in microseconds.
+    /// Mean latency of successful operations, in microseconds.
     pub mean_us: f64,
-    /// Half of the operations took at most this.
+    /// Median latency in microseconds.
     pub p50_us: f64,
-    /// 99 in 100.
+    /// p99 latency in microseconds.
     pub p99_us: f64,
-    /// 999 in 1,000.
+    /// p99.9 latency in microseconds.
     pub p999_us: f64,
-    /// All of them.
+    /// Maximum latency in microseconds.
     pub max_us: f64,
-    /// The longest time in which no operation ended, in milliseconds, to some 20 ms.
+    /// The longest gap without a completed operation, in milliseconds, with a resolution of about
+    /// 20 ms.
     pub gap_ms_max: f64,
-    /// Operations that failed, or may have.
+    /// Number of operations that failed or have an unknown outcome.
     pub errors: u64,
-    /// Those of which it is not known whether they were done.
+    /// Number of errors with an unknown outcome.
     pub unknown: u64,
-    /// The errors by code.
+    /// Error counts by code.
     pub errors_by_code: BTreeMap<String, u64>,
-    /// Connections made again.
+    /// Number of reconnections.
     pub reconnects: u64,
-    /// Items that ranges answered, a second; absent for other operations.
+    /// Items returned by range reads per second. Absent for workloads without ranges.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub items_per_s: Option<f64>,
 }
 
-/// What is counted of a run beside its tally.
+/// The measurements of a run that are not in its [`Counters`].
 #[derive(Debug, Clone, Copy)]
 pub struct Course {
-    /// The time in which the operations that count were done.
+    /// Duration of the measurement in nanoseconds.
     pub measured_ns: u64,
-    /// Operations done, in the time that counts or not.
+    /// Number of successful operations, inside or outside the measurement window.
     pub ops_in_all: u64,
-    /// Keys added.
+    /// Number of keys inserted.
     pub inserted: u64,
-    /// Connections made again.
+    /// Number of reconnections.
     pub reconnects: u64,
-    /// The longest time in which no operation ended.
+    /// The longest gap without a completed operation, in nanoseconds.
     pub gap_ns: u64,
 }
 
 impl Report {
-    /// The report of a run of `plan`.
+    /// Builds the report for a run of `plan`.
     pub fn new(plan: &Plan, tally: &Tally, course: Course) -> Report {
         let Course { measured_ns, ops_in_all, inserted, reconnects, gap_ns } = course;
         let seconds = seconds(measured_ns);
@@ -155,13 +160,13 @@ fn us(us: f64) -> String {
     }
 }
 
-/// To a tenth.
+/// Computes a rate, rounded to one decimal place.
 #[expect(clippy::cast_precision_loss, reason = "counts below 2^53 are exact")]
 fn per_second(count: u64, seconds: f64) -> f64 {
     (count as f64 / seconds * 10.0).round() / 10.0
 }
 
-/// To a thousandth.
+/// Converts nanoseconds to seconds, rounded to three decimal places.
 fn seconds(ns: u64) -> f64 {
     (seconds_of(ns) * 1000.0).round() / 1000.0
 }

@@ -1,4 +1,4 @@
-//! The same run several times, and what its rounds come to.
+//! Orders repeated runs into rounds, and aggregates their results.
 
 use serde::Serialize;
 
@@ -7,31 +7,34 @@ use crate::figures::{median, short, time};
 use crate::report::Report;
 use crate::table::cell;
 
-/// The figures of one round, or the medians of several; `None` where there are none.
+/// The results of one round, or the aggregate of several. A metric is `None` if it was not
+/// measured.
 #[derive(Debug, Clone, Copy, PartialEq, Default, Serialize)]
 pub struct Sample {
-    /// Operations done a second.
+    /// Successful operations per second.
     pub ops_per_s: Option<f64>,
-    /// Half of the operations took at most this, in microseconds.
+    /// Median latency in microseconds.
     pub p50_us: Option<f64>,
-    /// 99 in 100.
+    /// p99 latency in microseconds.
     pub p99_us: Option<f64>,
-    /// 999 in 1,000.
+    /// p99.9 latency in microseconds.
     pub p999_us: Option<f64>,
-    /// All of them, of several rounds too.
+    /// Maximum latency in microseconds. An aggregate holds the maximum over all rounds.
     pub max_us: Option<f64>,
-    /// Operations that failed, or may have; of several rounds the sum.
+    /// Number of operations that failed or have an unknown outcome. An aggregate holds the sum over
+    /// all rounds.
     pub errors: u64,
 }
 
-/// One of the figures of a sample.
+/// Selects one metric of a sample.
 pub type Figure = fn(&Sample) -> Option<f64>;
 
 impl Sample {
-    /// The heads of [`Sample::cells`].
+    /// The column headers for [`Sample::cells`].
     pub const HEADS: [&str; 4] = ["ops/s", "p50", "p99", "errors"];
 
-    /// What a run came to. One that got nothing done is a result too, and no reason to lose the other rounds.
+    /// Converts the result of a run. A run without a successful operation counts as zero
+    /// throughput, so that it does not abort the other rounds.
     pub fn of(run: Result<Report, Error>) -> Result<Sample, Error> {
         match run {
             Ok(report) => Ok(Sample {
@@ -49,12 +52,13 @@ impl Sample {
         }
     }
 
-    /// A rate, of which no more is known.
+    /// Creates a sample that has only a throughput.
     pub fn of_rate(ops_per_s: f64) -> Sample {
         Sample { ops_per_s: Some(ops_per_s), ..Sample::default() }
     }
 
-    /// The medians of `rounds`, but the longest latency of all and the sum of the errors.
+    /// Aggregates `rounds` into medians, except that it takes the maximum of `max_us` and the sum
+    /// of `errors`.
     pub fn median(rounds: &[Sample]) -> Sample {
         let of = |figure: Figure| median(rounds.iter().filter_map(figure));
         Sample {
@@ -67,7 +71,7 @@ impl Sample {
         }
     }
 
-    /// What every table shows of it.
+    /// Formats the columns common to all tables: throughput, p50, p99 and errors.
     pub fn cells(&self) -> [String; 4] {
         [
             cell(self.ops_per_s, short),
@@ -77,7 +81,7 @@ impl Sample {
         ]
     }
 
-    /// Tells on standard error that a round is done.
+    /// Prints the result of a round to stderr.
     pub fn announce(&self, round: usize, what: &str) {
         let [rate, p50, p99, errors] = self.cells();
         eprintln!(
@@ -87,14 +91,18 @@ impl Sample {
     }
 }
 
-/// A figure of `above` by that of `below` in the same round, where they have met the same state of the machine: the median.
+/// Returns the median of the per-round ratios `above / below` of one metric. Pairing by round
+/// cancels out host noise.
 pub fn ratio(above: &[Sample], below: &[Sample], figure: Figure) -> Option<f64> {
     let ratios = above.iter().zip(below).filter_map(|(a, b)| Some(figure(a)? / figure(b)?));
     median(ratios.filter(|ratio| ratio.is_finite()))
 }
 
-/// The order in which `count` things take their turns in a round. An odd round is the one before it backwards, so that nobody
-/// always follows the same other. Only pairs of rounds rotate: with two things, rotating would undo the reversal.
+/// Returns the order in which `count` participants run in a round.
+///
+/// An odd round reverses the previous round, so that no participant always follows the same one.
+/// The order rotates only after each pair of rounds, because with two participants a rotation would
+/// undo the reversal.
 pub fn turns(round: usize, count: usize) -> impl Iterator<Item = usize> {
     (0..count).map(move |turn| {
         let place = if round.is_multiple_of(2) { turn } else { count - 1 - turn };

@@ -1,4 +1,5 @@
-//! One run: connect, prepare the keys, load, read the keys back if a history is kept, report.
+//! Executes one run: prepares the keys, connects, applies the load, reads the keys back if a
+//! history is recorded, and builds the report.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -25,24 +26,26 @@ use crate::scribe::{HistoryFile, Scribe};
 use crate::sweep::{Act, Sweep};
 use crate::tally::{Meter, Tally};
 
-/// Connections that prepare the keys, and the requests and bytes in flight on each at most.
+/// Number of connections that prepare the keys.
 const FILL_LANES: u32 = 4;
 const FILL_INFLIGHT_MAX: usize = 256;
 const FILL_BYTES_MAX: usize = 4 << 20;
-/// How many lanes connect at a time: more would overflow the queue of a listener.
+/// Maximum number of concurrent connection attempts. More could overflow the server's listen
+/// backlog.
 const CONNECTING_MAX: usize = 32;
 
-/// Makes the run that `plan` describes, on a runtime of its own.
+/// Executes the run that `plan` describes on a new runtime.
 pub fn run(plan: Plan) -> Result<Report, Error> {
     runtime(plan.threads)?.block_on(Run::new(plan)?.make())
 }
 
-/// Writes every key of `plan` once, for runs that then need not.
+/// Writes every key of `plan` once, so that later runs can skip this step.
 pub fn write_keys(plan: Plan) -> Result<(), Error> {
     runtime(plan.threads)?.block_on(Run::new(plan)?.write_keys())
 }
 
-/// A runtime with so many threads; with one, that is the caller's.
+/// Builds a runtime with `threads` worker threads. With one thread, tasks run on the calling
+/// thread.
 pub fn runtime(threads: u32) -> Result<tokio::runtime::Runtime, Error> {
     let mut runtime = match threads {
         1 => tokio::runtime::Builder::new_current_thread(),
@@ -51,7 +54,7 @@ pub fn runtime(threads: u32) -> Result<tokio::runtime::Runtime, Error> {
     runtime.worker_threads(threads as usize).enable_all().build().map_err(Error::Runtime)
 }
 
-/// A lane between two phases, with what it keeps.
+/// A worker with the state that it keeps between the phases of a run.
 struct Worker {
     number: u32,
     lane: Lane,
@@ -110,7 +113,7 @@ impl Run {
             ops_in_all: self.shared.ops.load(Ordering::Relaxed) - ops_before,
             inserted: self.mix.inserted(),
             reconnects: self.shared.reconnects.load(Ordering::Relaxed),
-            gap_ns: watch.await.expect("watching does not panic"),
+            gap_ns: watch.await.expect("the progress task does not panic"),
         };
         self.read_back(workers).await?;
         if let Some(history) = &self.history {
@@ -123,7 +126,7 @@ impl Run {
         Ok(Report::new(&self.plan, &tally, course))
     }
 
-    /// Wakes the lanes of an open loop for as long as it can.
+    /// Runs the pacer of an open loop. Returns only if the pacer fails, and never in a closed loop.
     async fn keep_pace(&self, begin: u64) -> Error {
         let Some(rate) = self.plan.rate else { return std::future::pending().await };
         let Err(error) = pacer::wake_in_turn(self.shared.clock, begin, rate, &self.wakes).await;
@@ -148,7 +151,8 @@ impl Run {
         join(tasks).await
     }
 
-    /// Writes the keys that will be read. A history begins with no keys at all.
+    /// Writes the keys that the workload will read. For a recorded run, deletes the keys instead,
+    /// because a history starts from an empty state.
     async fn prepare(&self) -> Result<(), Error> {
         if self.plan.op == OpKind::Lock {
             Ok(())
@@ -166,10 +170,11 @@ impl Run {
         self.fill("writing", |lane| Act::Put(Arc::clone(&self.values), random(lane))).await
     }
 
-    /// Goes over all keys with lanes of its own, enough of them to take little time whatever the load is like.
+    /// Applies an action to every key. Dedicated workers keep this phase fast regardless of the
+    /// run's concurrency.
     async fn fill(&self, what: &'static str, act: impl Fn(u32) -> Act) -> Result<(), Error> {
         let inflight = (FILL_BYTES_MAX / self.plan.value_bytes.max(1)).clamp(1, FILL_INFLIGHT_MAX);
-        let inflight = u32::try_from(inflight).expect("it is limited");
+        let inflight = u32::try_from(inflight).expect("the value is clamped");
         let sweeps = (0..FILL_LANES).map(|number| {
             let lane = Lane::new(Arc::clone(&self.shared), None, inflight);
             let worker = Worker { number, lane, scribe: None };
@@ -178,14 +183,15 @@ impl Run {
         self.sweep(what, sweeps.collect()).await
     }
 
-    /// Reads every key once more, so that the history shows what the last writes left.
+    /// Reads every key after the load, so that the history includes the effect of the last writes.
     async fn read_back(&self, workers: Vec<Worker>) -> Result<(), Error> {
         if self.history.is_none() || self.plan.op == OpKind::Lock {
             return Ok(());
         }
         let Plan { lanes, inflight, .. } = *self.plan;
         let sweeps = workers.into_iter().map(|mut worker| {
-            let scribe = worker.scribe.take().expect("with a history every worker has a scribe");
+            let scribe =
+                worker.scribe.take().expect("every worker of a recorded run has a recorder");
             let sweep = self.new_sweep(Act::Get(scribe), worker.number, lanes, inflight);
             (worker, sweep)
         });
@@ -253,7 +259,7 @@ async fn load_locks(mut worker: Worker, mut locks: Locks) -> Result<Worker, Erro
     Ok(worker)
 }
 
-/// What all tasks answer, or the first error, which ends the others.
+/// Collects the results of all tasks. The first error is returned and aborts the remaining tasks.
 async fn join<T: 'static>(mut tasks: JoinSet<Result<T, Error>>) -> Result<Vec<T>, Error> {
     let mut results = Vec::new();
     while let Some(result) = tasks.join_next().await {

@@ -1,4 +1,5 @@
-//! Throughput and latency while one thing grows: connections, requests in flight, values, keys or nodes.
+//! The `scale` command: measures throughput and latency while varying connections, requests in
+//! flight, value size, keys or nodes.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -18,21 +19,24 @@ use crate::work::{Shape, Work};
 
 pub mod axis;
 
-/// Room for the most connections that a load may have, while those of the one before are still being closed.
+/// Server flags that allow the maximum number of connections while the previous run's connections
+/// are still closing.
 const FLAGS: [&str; 1] = ["--connections-max=20000"];
 
 /// Options of `scale`.
 #[derive(Debug, Clone, Args)]
 pub struct ScaleOptions {
-    /// What grows: connections, inflight, value-bytes, keys or nodes, with points of its own or those given; may be repeated [default: all]
+    /// Parameter to vary: connections, inflight, value-bytes, keys or nodes, optionally with its
+    /// points; may be repeated [default: all]
     #[arg(long, value_name = "NAME[=N,…]")]
     axis: Vec<Points>,
 
-    /// The operations
+    /// The operations to measure
     #[arg(long, value_name = "OP,…", value_delimiter = ',', default_value = "put,get")]
     op: Vec<OpKind>,
 
-    /// Connections, and requests in flight on each [default: 30x33; 1x1 where one of the two grows]
+    /// Connections and requests in flight per connection [default: 30x33; 1x1 if either is the
+    /// axis]
     #[arg(long, value_name = "CxP")]
     shape: Option<Shape>,
 
@@ -40,51 +44,52 @@ pub struct ScaleOptions {
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..))]
     rounds: u16,
 
-    /// Nodes of the cluster
+    /// Nodes in the cluster
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = nodes_count)]
     nodes: usize,
 
-    /// The server [default: beside this program]
+    /// Server binary [default: next to this program]
     #[arg(long, value_name = "PATH", value_parser = program)]
     holdfast: Option<PathBuf>,
 
-    /// Draw each axis to `scale-NAME.svg` in this directory
+    /// Write a chart of each axis to `scale-NAME.svg` in this directory
     #[arg(long, value_name = "DIR")]
     pub svg_dir: Option<PathBuf>,
 
-    /// Where and how long.
+    /// Options shared by all commands that start servers.
     #[command(flatten)]
     pub stage: Stage,
 }
 
-/// The figures along one axis; one JSON line.
+/// The results along one axis. Serialized as one line of the JSON output.
 #[derive(Debug, Serialize)]
 pub struct Curve {
-    /// What grew.
+    /// The parameter that was varied.
     pub axis: Axis,
-    /// Each point of each operation.
+    /// One row for each operation and point.
     pub rows: Vec<Row>,
-    /// The method.
+    /// Notes on the method and the server configuration.
     pub notes: Vec<String>,
 }
 
-/// One operation at one point.
+/// The results of one operation at one point of an axis.
 #[derive(Debug, Serialize)]
 pub struct Row {
-    /// The point.
+    /// The value of the varied parameter.
     pub at: u32,
-    /// What was done.
+    /// The workload.
     pub work: Work,
-    /// On how many keys.
+    /// The number of keys.
     pub keys: u64,
-    /// On how many nodes.
+    /// The number of nodes in the cluster.
     pub nodes: usize,
-    /// The medians of the rounds.
+    /// The medians over all rounds.
     #[serde(flatten)]
     pub median: Sample,
 }
 
-/// Measures one axis after the other, as they are asked for.
+/// Returns an iterator that measures one axis per item, so that the caller can print results as
+/// they arrive.
 pub fn run(options: &ScaleOptions) -> Result<impl Iterator<Item = Result<Curve, Error>>, Error> {
     options.stage.check()?;
     let mut axes = options.axis.clone();
@@ -137,7 +142,7 @@ fn measure_point(
 }
 
 impl Curve {
-    /// Throughput and three latencies along the axis, with a line for each operation.
+    /// Plots throughput and p50, p99 and p99.9 latency along the axis, with a line per operation.
     pub fn chart(&self) -> Chart {
         let lines: Vec<&[Row]> = self.rows.chunk_by(|a, b| a.work.op == b.work.op).collect();
         let panel = |title: &str, y, figure: Figure| {

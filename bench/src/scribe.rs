@@ -1,4 +1,4 @@
-//! Writing the history: every operation, as it ends.
+//! Records a history: writes each operation to a file when it completes.
 
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 
 use crate::error::{Error, Failure};
 
-/// The file, shared by all lanes.
+/// The history file, shared by all workers.
 #[derive(Debug)]
 pub struct HistoryFile {
     path: PathBuf,
@@ -18,14 +18,14 @@ pub struct HistoryFile {
 }
 
 impl HistoryFile {
-    /// Creates the file, or empties it.
+    /// Creates or truncates the history file.
     pub fn create(path: &Path) -> Result<HistoryFile, Error> {
         let file = File::create(path);
         let file = file.map_err(|source| Error::History { path: path.to_owned(), source })?;
         Ok(HistoryFile { path: path.to_owned(), out: Mutex::new(Ok(BufWriter::new(file))) })
     }
 
-    /// Writes one record. An error is kept for [`HistoryFile::finish`].
+    /// Writes one record. The first error is stored and returned by [`HistoryFile::finish`].
     fn write(&self, record: &Record) {
         let mut out = self.out.lock();
         let result = match &mut *out {
@@ -37,7 +37,7 @@ impl HistoryFile {
         }
     }
 
-    /// Writes what is buffered; answers the first error of all.
+    /// Flushes the file. Returns the first error of any write.
     pub fn finish(&self) -> Result<(), Error> {
         let mut out = self.out.lock();
         let result = match &mut *out {
@@ -48,7 +48,7 @@ impl HistoryFile {
     }
 }
 
-/// One lane's hand on the file. Each of its slots is a client.
+/// Records one worker's operations. Each slot of the worker is a separate client in the history.
 #[derive(Debug, Clone)]
 pub struct Scribe {
     file: Arc<HistoryFile>,
@@ -56,39 +56,40 @@ pub struct Scribe {
     sequences: Vec<u64>,
 }
 
-/// An operation that a client has called.
+/// An operation that a client has invoked and that has not been recorded yet.
 #[derive(Debug, Clone)]
 pub struct Asked {
     client: u64,
     seq: u64,
     key: String,
-    /// What was asked.
+    /// The operation and its arguments.
     pub op: Op,
 }
 
-/// What came of it.
+/// The result and timing of an operation.
 #[derive(Debug)]
 pub struct Told {
-    /// The answer, or why there is none.
+    /// The reply, or the reason for the failure.
     pub reply: Result<Reply, Failure>,
-    /// The revision that came with the answer.
+    /// The revision in the response, if any.
     pub revision: Option<u64>,
-    /// The node that was asked.
+    /// The ID of the node that received the request.
     pub node: u64,
-    /// When it was asked, in nanoseconds.
+    /// The time at which the request was sent, in nanoseconds.
     pub call_ns: u64,
-    /// When the answer came, in nanoseconds.
+    /// The time at which the request completed, in nanoseconds.
     pub return_ns: u64,
 }
 
 impl Scribe {
-    /// The scribe of lane `lane`, with `inflight` clients.
+    /// Creates the recorder for worker number `worker`, which has `inflight` clients.
     pub fn new(file: Arc<HistoryFile>, lane: u32, inflight: u32) -> Scribe {
         let first_client = u64::from(lane) * u64::from(inflight);
         Scribe { file, first_client, sequences: vec![0; inflight as usize] }
     }
 
-    /// The client of `slot` calls an operation on `key`, which `op` makes of client and sequence number.
+    /// Begins an operation on `key` for the client of `slot`. `op` builds the operation from the
+    /// client ID and sequence number.
     pub fn ask(&mut self, slot: u32, key: &[u8], op: impl FnOnce(u64, u64) -> Op) -> Asked {
         let client = self.first_client + u64::from(slot);
         let seq = &mut self.sequences[slot as usize];
@@ -101,7 +102,7 @@ impl Scribe {
         }
     }
 
-    /// Writes what came of an operation.
+    /// Writes a completed operation to the history.
     pub fn tell(&self, asked: Asked, told: Told) {
         let Told { reply, revision, node, call_ns, return_ns } = told;
         let (outcome, error) = match reply {

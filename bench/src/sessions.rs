@@ -1,4 +1,5 @@
-//! Many sessions: what does it cost the leader to hear from each of them, and how long does a put take while many end at once?
+//! The `sessions` command: measures the leader's CPU cost of keep-alives, and put latency while
+//! many sessions expire together.
 
 use std::fmt;
 use std::fs;
@@ -15,40 +16,41 @@ use crate::clock::Clock;
 use crate::error::Error;
 use crate::options::SessionsPlan;
 
-/// How often each session is kept alive, in seconds.
+/// Interval between the keep-alives of one session, in seconds.
 const KEEP_ALIVE_EVERY_S: u32 = 30;
-/// So often a second those are kept alive whose turn it is.
+/// Number of keep-alive batches sent per second.
 const TURNS_PER_S: u32 = 100;
-/// With more a slow leader would turn some away.
+/// Limit on requests in flight. A slow leader would reject some requests above this limit.
 const INFLIGHT_MAX: usize = 500;
-/// So many are opened in a millisecond on a slow machine.
+/// A conservative estimate of the sessions opened per millisecond, used to choose TTLs.
 const OPENED_PER_MS: u64 = 10;
-/// How long sessions may take to end behind their time before the run is given up.
+/// Seconds to wait beyond the TTL for sessions to expire before the run fails.
 const PATIENCE_S: u64 = 60;
 
-/// What came of it.
+/// The results of `sessions`. Serialized as the JSON output.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct SessionsReport {
-    /// How many there were.
+    /// Number of long-lived sessions.
     pub sessions: u32,
-    /// How many were opened a second.
+    /// Sessions opened per second.
     pub opened_per_s: f64,
-    /// How much of one core the leader took to be told every 30 seconds that each of them lives; only if its process was named.
+    /// The leader's CPU usage, in cores, for one keep-alive per session every 30 seconds. `None`
+    /// without the leader's PID.
     pub keep_alive_cores: Option<f64>,
-    /// What came of the others.
+    /// The results of the mass expiry.
     pub ending: EndingReport,
 }
 
-/// What came of sessions that ended at once.
+/// The results of letting many sessions expire together.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct EndingReport {
-    /// How many there were.
+    /// Number of sessions that expired.
     pub sessions: u32,
-    /// From the first end to the last, in milliseconds.
+    /// Time from the first expiry to the last, in milliseconds.
     pub took_ms: f64,
-    /// The longest that a put took before, one after the other, in milliseconds.
+    /// Maximum latency of sequential puts before the expiry, in milliseconds.
     pub put_ms_max: f64,
-    /// The same meanwhile.
+    /// Maximum latency of sequential puts during the expiry, in milliseconds.
     pub put_beside_ms_max: f64,
 }
 
@@ -65,7 +67,7 @@ impl fmt::Display for SessionsReport {
     }
 }
 
-/// Does what `plan` describes.
+/// Runs the session measurements of `plan` on a new runtime.
 pub fn run(plan: &SessionsPlan) -> Result<SessionsReport, Error> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.map_err(Error::Runtime)?.block_on(measure(plan))
@@ -77,7 +79,8 @@ async fn measure(plan: &SessionsPlan) -> Result<SessionsReport, Error> {
     let mut connection = Connection::connect(&leader, &Hello::new("holdfast-bench")).await?;
 
     let clock = Clock::start();
-    // Longer than it takes to open them. The others live until everything is done, and not for long if the run fails.
+    // The short TTL must exceed the time to open the expiring sessions. The long TTL covers the
+    // whole run, but not much more, so that a failed run's sessions soon expire.
     let ending_ttl_ms = 10_000 + u64::from(plan.ending) / OPENED_PER_MS;
     let measured_ms = 2_000 * u64::from(plan.seconds) + 1_000 * PATIENCE_S;
     let lasting_ttl_ms =
@@ -90,7 +93,7 @@ async fn measure(plan: &SessionsPlan) -> Result<SessionsReport, Error> {
     };
     let others = client.status(&leader).await?.sessions;
     let ending = open(&mut connection, plan.ending, ending_ttl_ms).await?;
-    // From now on they have the same time left.
+    // One keep-alive each gives the expiring sessions nearly the same deadline.
     ask_all(&mut connection, ending.into_iter().map(is_alive)).await?;
     let all = others + u64::from(plan.ending);
     let give_up_ns = clock.now_ns() + ending_ttl_ms * 1_000_000 + PATIENCE_S * 1_000_000_000;
@@ -100,7 +103,7 @@ async fn measure(plan: &SessionsPlan) -> Result<SessionsReport, Error> {
     Ok(SessionsReport { sessions: plan.sessions, opened_per_s, keep_alive_cores, ending })
 }
 
-/// Where the leader is, by the first node that answers.
+/// Returns the leader's address, as reported by the first endpoint that knows it.
 pub(crate) async fn find_leader(client: &Client, endpoints: &[String]) -> Result<String, Error> {
     let mut problem = String::new();
     for endpoint in endpoints {
@@ -114,7 +117,7 @@ pub(crate) async fn find_leader(client: &Client, endpoints: &[String]) -> Result
     Err(Error::Unreachable { endpoints: endpoints.join(","), problem })
 }
 
-/// Opens so many sessions. Returns their numbers.
+/// Opens `sessions` sessions and returns their IDs.
 async fn open(connection: &mut Connection, sessions: u32, ttl_ms: u64) -> Result<Vec<u64>, Error> {
     let label = Bytes::from_static(b"holdfast-bench");
     let open =
@@ -122,7 +125,7 @@ async fn open(connection: &mut Connection, sessions: u32, ttl_ms: u64) -> Result
     let answers = ask_all(connection, open).await?;
     let numbers = answers.iter().map(|answer| {
         let Response::SessionOpened { session, .. } = answer else {
-            unreachable!("an open is answered with {answer:?}")
+            unreachable!("unexpected response to a session open: {answer:?}")
         };
         *session
     });
@@ -133,7 +136,8 @@ fn is_alive(session: u64) -> Request {
     Request::SessionKeepAlive { session }
 }
 
-/// Keeps the sessions alive for so many seconds. Returns how many cores the process took for that, beyond what it takes anyway.
+/// Measures the CPU usage of process `pid` for `seconds` without keep-alives and for `seconds` with
+/// them. Returns the difference in cores.
 async fn keep_alive(
     connection: &mut Connection,
     sessions: &[u64],
@@ -157,22 +161,22 @@ async fn keep_alive(
     Ok((busy - idle) / f64::from(seconds))
 }
 
-/// What a process has taken of the processor.
+/// Returns the user and system CPU time of a process, in seconds.
 fn processor_seconds(pid: u32) -> Result<f64, Error> {
     let unreadable = |source| Error::Process { pid, source };
     let text = fs::read_to_string(format!("/proc/{pid}/stat")).map_err(unreadable)?;
-    // Its name, which may hold anything, ends with the last bracket; its own time and that of the kernel are the 12th and 13th
-    // field behind that.
+    // The process name can contain any character and ends at the last parenthesis. `utime` and
+    // `stime` are the 12th and 13th fields after the name.
     let mut fields = text.rsplit(')').next().into_iter().flat_map(str::split_whitespace).skip(11);
     let mut ticks = || fields.next()?.parse::<u32>().ok();
     let (Some(own), Some(kernel)) = (ticks(), ticks()) else {
         return Err(unreadable(io::Error::new(ErrorKind::InvalidData, "its times are no numbers")));
     };
-    // Programs are told hundredths of a second, whatever the kernel's own tick is.
+    // `/proc` reports times in hundredths of a second, regardless of the kernel's tick rate.
     Ok((f64::from(own) + f64::from(kernel)) / 100.0)
 }
 
-/// Puts the same key again and again until of `all` sessions no more than the `others` are left.
+/// Times sequential puts of one key until the session count has dropped from `all` to `others`.
 async fn put_until_they_end(
     client: &Client,
     leader: &str,
@@ -193,7 +197,7 @@ async fn put_until_they_end(
         let first_ended_ns = *first_ended_ns.get_or_insert(begun_ns);
         if left <= others {
             let took_ms = ms_since(clock, first_ended_ns);
-            let sessions = u32::try_from(all - others).expect("as many as were opened");
+            let sessions = u32::try_from(all - others).expect("the session count fits in u32");
             return Ok(EndingReport { sessions, took_ms, put_ms_max, put_beside_ms_max });
         }
     }
@@ -205,7 +209,8 @@ fn ms_since(clock: Clock, ns: u64) -> f64 {
     Duration::from_nanos(clock.now_ns() - ns).as_secs_f64() * 1_000.0
 }
 
-/// Asks for everything, as much at a time as the node takes. Returns the answers.
+/// Sends all requests, pipelined up to the in-flight limit. Returns the responses, or the first
+/// error.
 async fn ask_all(
     connection: &mut Connection,
     requests: impl Iterator<Item = Request>,

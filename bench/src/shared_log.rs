@@ -1,19 +1,21 @@
-//! A log that many threads append to. Each waits until its entry is durable; one of them at a time drives the engine.
+//! A log with group commit for many appending threads. Each thread waits until its entry is
+//! durable, and one waiting thread at a time, the driver, runs the engine.
 //!
 //! ```text
-//! append   queue the entry; nobody drives? then drive, else sleep on the round
-//! drive    take what is queued: that is a round, one write; until it is durable: turn, wait
-//!          name a driver for what has been queued meanwhile, then wake everybody of the round
+//! append   queue the entry; become the driver if there is none, else sleep on the batch
+//! drive    take the queued entries as one batch and one write; turn and wait until durable;
+//!          appoint a driver for the entries queued meanwhile; wake the batch's threads
 //! ```
 //!
 //! Invariants:
-//! - What is queued belongs to the newest round; if anything is queued, somebody drives or is asked to.
-//! - A driver's own entry is in the round that it drives, so it drives one round and returns. It stays longer only while
-//!   the disk's operations in flight are tied to its thread ([`Disk::may_move`]).
-//! - A round sleeps on a word of its own. It is woken by one system call, outside of every lock, and nobody takes a lock
-//!   after it: whoever wakes finds the outcome in the word.
-//! - The first error ends the round, everything queued and every later append with it. What was in the round has an
-//!   unknown outcome.
+//! - Queued entries belong to the newest batch. If any entry is queued, a driver is active or
+//!   appointed.
+//! - A driver's own entry is in the batch that it drives, so it returns after one batch. It stays
+//!   longer only while disk operations in flight are tied to its thread ([`Disk::may_move`]).
+//! - Each batch has its own futex word, which also holds the outcome. On success, one system call
+//!   wakes all threads of the batch, and they return without taking a lock.
+//! - The first error fails the current batch, all queued entries and every later append. Entries of
+//!   the failed batch have an unknown outcome.
 
 use std::fmt;
 use std::sync::Arc;
@@ -26,15 +28,17 @@ use engine::{Append, Engine, EngineError, Entry, Event, Opened};
 use parking_lot::Mutex;
 use rustix::thread::futex;
 
-/// How long a driver whom the disk holds back looks away from what is queued.
+/// How long an idle driver waits for disk operations tied to its thread before it checks the queue
+/// again.
 const TIED_WAIT: Duration = Duration::from_millis(1);
 
-/// What a [`SharedLog`] needs from its owner. A closure that tells the time is enough.
+/// The clock and event handler that a [`SharedLog`] needs from its owner. A closure that returns
+/// the time implements this trait.
 pub trait Surroundings {
-    /// Microseconds on a clock that never goes back.
+    /// Returns the time in microseconds on a monotonic clock.
     fn now_us(&mut self) -> u64;
 
-    /// The engine reports something else than a durable write. Called by whichever thread drives.
+    /// Handles an engine event other than a durable write. Called on the current driver's thread.
     fn on_event(&mut self, event: Event) {
         drop(event);
     }
@@ -46,13 +50,15 @@ impl<F: FnMut() -> u64> Surroundings for F {
     }
 }
 
-/// An engine that many threads append to, in one term, each waiting for its own entries.
+/// An engine that many threads append to within one term. Each thread waits for its own entries.
 ///
-/// It needs no thread of its own: the threads that wait drive the engine, one at a time. While nobody appends nothing
-/// moves: jobs of the engine, as checkpoints, go on with the next append or in [`SharedLog::with_engine`].
+/// The log has no thread of its own: the waiting threads take turns driving the engine. Background
+/// jobs such as checkpoints therefore advance only during an append or in
+/// [`SharedLog::with_engine`].
 ///
-/// Any disk will do; one that [may move](Disk::may_move) at any time is the fastest, for the driver changes
-/// with every round. For the real backends that is the one of system calls.
+/// Any disk works, but the driver changes with every batch, so a disk that [can move between
+/// threads](Disk::may_move) at any time is fastest. Among the real backends, that is the system
+/// call backend.
 pub struct SharedLog<D: Disk, S> {
     queue: Mutex<Queue>,
     driver: Mutex<Driver<D, S>>,
@@ -60,17 +66,17 @@ pub struct SharedLog<D: Disk, S> {
     term: u64,
 }
 
-/// What waits for the next round.
+/// The entries that wait for the next batch.
 struct Queue {
     entries: Vec<Entry>,
     last_index: u64,
     round: Arc<Round>,
-    /// Somebody drives or has been asked to.
+    /// Whether a driver is active or has been appointed.
     is_driven: bool,
     failed: Option<EngineError>,
 }
 
-/// Held by whoever drives.
+/// The engine and its write state, locked by the current driver.
 struct Driver<D: Disk, S> {
     engine: Engine<D>,
     surroundings: S,
@@ -92,10 +98,10 @@ impl<D: Disk, S> fmt::Debug for SharedLog<D, S> {
 }
 
 impl<D: Disk, S: Surroundings> SharedLog<D, S> {
-    /// Goes on after what the open has recovered. Every entry gets `term`.
+    /// Continues the log after the recovered entries. Every new entry gets `term`.
     ///
-    /// Requires: nothing was appended to the engine since its open; an entry has at most
-    /// [`engine::Options::entry_bytes_max`] bytes with the options of that open.
+    /// Requires: nothing has been appended since the engine was opened. Payloads are limited to the
+    /// [`engine::Options::entry_bytes_max`] with which the engine was opened.
     pub fn new(opened: Opened<D>, term: u64, surroundings: S) -> SharedLog<D, S> {
         let Opened { engine, recovered } = opened;
         let queue = Queue {
@@ -111,21 +117,24 @@ impl<D: Disk, S: Surroundings> SharedLog<D, S> {
         SharedLog { queue, driver, payload_bytes_max, term }
     }
 
-    /// Appends an entry and waits until it is durable. Gives its index.
+    /// Appends an entry, waits until it is durable, and returns its index.
     ///
-    /// Errors: final, for everybody; whether the entry is in the log shows at the next open.
+    /// An error is permanent and affects all threads. Only the next recovery shows whether the
+    /// entry is in the log.
     ///
-    /// Requires: `payload` is not larger than an entry may be.
+    /// Requires: `payload` does not exceed the entry size limit.
     pub fn append(&self, kind: u8, payload: Bytes) -> Result<u64, EngineError> {
         assert!(payload.len() <= self.payload_bytes_max, "the entry is too large");
         self.append_each(kind, [payload])
     }
 
-    /// Appends entries with consecutive indices and waits until all are durable. Gives the last one's index.
+    /// Appends entries with consecutive indices, waits until all are durable, and returns the last
+    /// index.
     ///
-    /// Errors: as for [`SharedLog::append`]; some of the first entries may be in the log without the rest.
+    /// Errors are as for [`SharedLog::append`]. After an error, the log may contain a prefix of the
+    /// entries.
     ///
-    /// Requires: there is a payload, and none is larger than an entry may be.
+    /// Requires: `payloads` is not empty, and no payload exceeds the entry size limit.
     pub fn append_all(&self, kind: u8, payloads: Vec<Bytes>) -> Result<u64, EngineError> {
         let largest = payloads.iter().map(Bytes::len).max().expect("there is a payload");
         assert!(largest <= self.payload_bytes_max, "an entry is too large");
@@ -161,19 +170,20 @@ impl<D: Disk, S: Surroundings> SharedLog<D, S> {
         }
     }
 
-    /// Uses the engine between two rounds: to look at it, to begin a checkpoint or to feed one.
+    /// Runs `f` on the engine between two batches, for example to read its status or to begin or
+    /// feed a checkpoint.
     ///
-    /// Requires: the caller neither appends to the engine nor calls its `turn` or `wait`.
+    /// Requires: `f` neither appends to the engine nor calls its `turn` or `wait`.
     pub fn with_engine<R>(&self, f: impl FnOnce(&mut Engine<D>) -> R) -> R {
         f(&mut self.driver.lock().engine)
     }
 
-    /// The engine, when nobody appends any more. For a clean stop call its `turn` until it is idle.
+    /// Returns the engine. For a clean shutdown, call its `turn` until it is idle.
     pub fn into_engine(self) -> Engine<D> {
         self.driver.into_inner().engine
     }
 
-    /// Drives one round, and on while the disk is tied to this thread.
+    /// Drives one batch, and continues for as long as disk operations are tied to this thread.
     fn drive(&self) {
         let mut driver = self.driver.lock();
         loop {
@@ -215,15 +225,15 @@ impl<D: Disk, S: Surroundings> SharedLog<D, S> {
     }
 
     fn failure(&self) -> EngineError {
-        self.queue.lock().failed.clone().expect("a round fails with an error")
+        self.queue.lock().failed.clone().expect("a failed batch stores its error")
     }
 }
 
-/// What a driver does after a round.
+/// The driver's next step after a batch.
 enum Next {
-    /// The disk is tied to its thread.
+    /// Keep driving, because disk operations are tied to this thread.
     Stay,
-    /// Another one drives the round that waits, if there is one.
+    /// Stop driving, and appoint a driver for the waiting batch if there is one.
     Leave(Option<Arc<Round>>),
 }
 
@@ -242,7 +252,7 @@ impl<D: Disk, S: Surroundings> Driver<D, S> {
         Ok(())
     }
 
-    /// Nobody waits, but the disk is tied to this thread: gives its operations some time.
+    /// Lets disk operations tied to this thread make progress while no entry is queued.
     fn rest(&mut self) -> Result<(), EngineError> {
         self.engine.wait(Some(TIED_WAIT));
         self.turn().map(|_| ())
@@ -267,10 +277,12 @@ const WANTS_DRIVER: u32 = 1;
 const DURABLE: u32 = 2;
 const FAILED: u32 = 3;
 
-/// Everybody whose entries go out together sleeps here.
+/// The futex word on which all threads of one batch sleep.
 ///
-/// The word goes from *waiting* to *wants driver* once, when nobody else drives, back to *waiting* by the one who takes it,
-/// and to its end once. A sleeper sleeps only while it is *waiting*, which the kernel checks: no wake-up is lost.
+/// The word changes from `WAITING` to `WANTS_DRIVER` at most once, when the previous driver leaves.
+/// The thread that becomes the driver resets it to `WAITING`. Finally it changes to `DURABLE` or
+/// `FAILED`. The kernel lets a thread sleep only while the word is `WAITING`, so no wake-up is
+/// lost.
 #[derive(Default)]
 struct Round(AtomicU32);
 
@@ -294,13 +306,15 @@ impl Round {
                         return Woken::ToDrive;
                     }
                 }
-                // Interrupted or changed meanwhile: the word is looked at again, whatever woke us.
+                // The loop rereads the futex word, so interrupts and spurious wake-ups are
+                // harmless.
                 _ => drop(futex::wait(&self.0, futex::Flags::PRIVATE, WAITING, None)),
             }
         }
     }
 
-    /// One of them is to drive: who is not asleep yet, or the one who is woken.
+    /// Appoints one thread of this batch as the driver: either one that is not asleep yet, or the
+    /// one that is woken.
     fn name_driver(&self) {
         self.0.store(WANTS_DRIVER, Ordering::Release);
         self.wake(1);
@@ -313,7 +327,7 @@ impl Round {
 
     fn wake(&self, count: u32) {
         let woken = futex::wake(&self.0, futex::Flags::PRIVATE, count);
-        woken.expect("waking on a word of our own cannot fail");
+        woken.expect("waking a valid private futex cannot fail");
     }
 }
 
@@ -344,7 +358,8 @@ mod tests {
         }
     }
 
-    /// `threads` threads append `each` entries one after the other. Every index that they got, sorted.
+    /// Appends `each` entries sequentially on each of `threads` threads. Returns all assigned
+    /// indices, sorted.
     fn indices<D: Disk + Send, S: Surroundings + Send>(
         log: &SharedLog<D, S>,
         threads: u64,
@@ -390,7 +405,8 @@ mod tests {
         check_real(|dir| Some(AnyDisk::Syscall(SyscallDisk::open(dir, options).unwrap())));
     }
 
-    /// Its operations in flight are tied to their thread: a driver that left too early would end the log with an error.
+    /// `io_uring` operations are tied to their thread, so the log would fail if a driver left too
+    /// early.
     #[test]
     fn threads_get_dense_indices_and_find_their_entries_again_through_the_ring() {
         check_real(|dir| Some(open_disk(dir, Backend::Uring).ok()?.0));
@@ -431,7 +447,7 @@ mod tests {
         }
     }
 
-    /// Counts the checkpoints that it is told of.
+    /// Counts the events for durable checkpoints.
     struct Counting(Arc<AtomicU64>);
 
     impl Surroundings for Counting {

@@ -1,4 +1,6 @@
-//! Servers that the generator starts itself, and loads on them: what the commands share that need no cluster to be there.
+//! Starts temporary clusters and runs experiments on them: `compare`, `cost`, `scale` and `tail`.
+//!
+//! The servers and their files are removed when the load generator exits.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -20,46 +22,48 @@ pub mod machine;
 pub mod rivals;
 pub mod site;
 
-/// How long a server may take to say whether it leads.
+/// Timeout for checking whether one server is the leader.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 const REQUEST_TIMEOUT_NS: u64 = 15_000_000_000;
 
-/// Where servers are started, and what is common to all loads on them.
+/// The options shared by all commands that start servers: data directory, server flags and run
+/// parameters.
 #[derive(Debug, Clone, Args)]
 pub struct Stage {
-    /// A directory on the disk under test; what is made in it is removed again
+    /// Directory on the disk under test; files created in it are removed afterwards
     #[arg(long, default_value = ".")]
     pub dir: PathBuf,
 
-    /// holdfast speaks TLS, to clients and between its nodes
+    /// Enable TLS for holdfast's client and peer connections
     #[arg(long)]
     pub tls: bool,
 
-    /// One more word for `holdfast serve`, such as --serve-flag=--io=syscall; may be repeated
+    /// Extra argument for `holdfast serve`, such as --serve-flag=--io=syscall; may be repeated
     #[arg(long, value_name = "WORD", allow_hyphen_values = true)]
     pub serve_flag: Vec<String>,
 
-    /// Bytes of a value
+    /// Value size in bytes
     #[arg(long, value_name = "V", default_value_t = 256)]
     pub value_bytes: usize,
 
-    /// Different keys (or locks); all are written before the first run
+    /// Number of keys or locks; all keys are written before the first run
     #[arg(long, value_name = "N", default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..=1_000_000_000_000))]
     pub keys: u64,
 
-    /// Seconds that each run is measured
+    /// Seconds to measure each run
     #[arg(long, value_name = "S", default_value_t = 3.0)]
     pub seconds: f64,
 
-    /// Seconds before that, which are not
+    /// Seconds of warm-up before each measurement
     #[arg(long, value_name = "S", default_value_t = 0.5)]
     pub warmup: f64,
 
-    /// Seconds of puts that a new cluster gets before its first run: until its memory and its files have stopped growing it is slower
+    /// Seconds of puts before a new cluster's first run; a cluster is slower until its memory and
+    /// files stop growing
     #[arg(long, value_name = "S", default_value_t = 0.0)]
     pub age: f64,
 
-    /// Seconds at most that a run waits for processors and disks to fall idle after the one before
+    /// Maximum seconds to wait for idle CPUs and disks before each run
     #[arg(long, value_name = "S", default_value_t = 1.0)]
     pub settle: f64,
 
@@ -73,19 +77,19 @@ pub struct Stage {
 }
 
 impl Stage {
-    /// Refuses options that make no sense, before anything is started.
+    /// Validates the options. Call this before starting any server.
     pub fn check(&self) -> Result<(), Error> {
         ns("--settle", self.settle, false)?;
         ns("--age", self.age, false)?;
         self.plan(Target::Holdfast, Vec::new(), None).map(drop)
     }
 
-    /// Waits until what the last run has left to do is done.
+    /// Waits up to `--settle` seconds for background work from the previous run to finish.
     pub fn settle(&self) {
         machine::wait_until_idle(Duration::from_secs_f64(self.settle));
     }
 
-    /// How figures were made, in a sentence.
+    /// Describes the measurement method in one sentence, for reports.
     pub fn method(&self) -> String {
         let Stage { seconds, warmup, keys, value_bytes, age, .. } = self;
         let aged = if *age > 0.0 {
@@ -129,21 +133,21 @@ impl Stage {
     }
 }
 
-/// The nodes of one target, counted from 0. They run until this is dropped.
+/// The running nodes of one target, numbered from 0. Dropping this value kills them.
 #[derive(Debug)]
 pub struct Servers {
-    /// Their processes and files.
+    /// The nodes' processes and files.
     pub site: Site,
-    /// How they are set up, for a report.
+    /// A description of the nodes' version and configuration, for reports.
     pub setup: String,
-    /// What all runs against them share.
+    /// The plan from which each run's plan is derived.
     common: Plan,
-    /// Keys that runs have added.
+    /// Number of keys that earlier runs have inserted.
     inserted: u64,
 }
 
 impl Servers {
-    /// Waits for a leader among the nodes that were started at `site`, and writes the keys.
+    /// Waits until the nodes in `sandbox` have elected a leader, then writes the keys.
     fn fill(site: Site, setup: String, common: Plan) -> Result<Servers, Error> {
         let mut servers = Servers { site, setup, common, inserted: 0 };
         servers.leader()?;
@@ -151,7 +155,7 @@ impl Servers {
         Ok(servers)
     }
 
-    /// Gives them the puts that the stage asks for.
+    /// Warms up a new cluster with `--age` seconds of puts.
     fn aged(mut self, stage: &Stage) -> Result<Servers, Error> {
         let measured_ns = ns("--age", stage.age, false)?;
         if measured_ns > 0 {
@@ -160,17 +164,17 @@ impl Servers {
         Ok(self)
     }
 
-    /// What they are.
+    /// The system that these nodes run.
     pub fn target(&self) -> Target {
         self.common.target
     }
 
-    /// Waits until a node leads; answers which.
+    /// Waits for a leader and returns its node number.
     pub fn leader(&mut self) -> Result<usize, Error> {
         self.leader_but(None)
     }
 
-    /// Waits until a node leads that is not `former`; answers which.
+    /// Waits for a leader other than `former` and returns its node number.
     pub fn leader_but(&mut self, former: Option<usize>) -> Result<usize, Error> {
         let (runtime, Plan { target, endpoints, tls, .. }) = (run::runtime(1)?, &self.common);
         let leads = async |addr: &str| {
@@ -183,7 +187,8 @@ impl Servers {
         })
     }
 
-    /// The plan of the next run. Each has another seed, or it would find in a cache just what the last has read.
+    /// Builds the plan for the next run. Each run gets a new seed, so that it does not just hit
+    /// what the previous run cached.
     pub fn plan(&mut self, work: Work) -> Plan {
         let Work { op, shape: Shape { connections: lanes, inflight }, rate } = work;
         let keys = self.common.keys + if op.has_inserts() { self.inserted } else { 0 };
@@ -191,19 +196,19 @@ impl Servers {
         Plan { op, lanes, inflight, keys, rate, ..self.common.clone() }
     }
 
-    /// Makes one run of `work`.
+    /// Runs a workload once and returns its report.
     pub fn measure(&mut self, work: Work) -> Result<Report, Error> {
         let plan = self.plan(work);
         self.run(plan)
     }
 
-    /// Makes a closed loop of puts for so many nanoseconds, without a warm-up.
+    /// Runs a closed loop of puts for `measured_ns` nanoseconds, without a warm-up.
     pub fn put_for(&mut self, shape: Shape, measured_ns: u64) -> Result<Report, Error> {
         let plan = self.plan(Work { op: OpKind::Put, shape, rate: None });
         self.run(Plan { warmup_ns: 0, measured_ns, ..plan })
     }
 
-    /// Makes a run, which counts only if all nodes have survived it.
+    /// Runs `plan`. Fails if a node has exited by the end of the run.
     pub fn run(&mut self, plan: Plan) -> Result<Report, Error> {
         let report = run::run(plan);
         self.site.require_alive()?;
@@ -211,7 +216,7 @@ impl Servers {
     }
 }
 
-/// Where a program is: a bare name is looked for in `PATH`.
+/// Resolves the path of a program. A bare name is searched for in `PATH`.
 pub fn locate(program: &Path) -> Option<PathBuf> {
     if program.components().count() > 1 {
         return program.is_file().then(|| program.to_owned());
@@ -219,19 +224,20 @@ pub fn locate(program: &Path) -> Option<PathBuf> {
     env::split_paths(&env::var_os("PATH")?).map(|dir| dir.join(program)).find(|path| path.is_file())
 }
 
-/// Reads an option that names a program.
+/// Parses an option that names an existing program.
 pub fn program(text: &str) -> Result<PathBuf, &'static str> {
     locate(Path::new(text)).ok_or("there is no such program")
 }
 
-/// Reads an option that names a file to be written, so that no measurement is made in vain.
+/// Parses an option that names an output file. Checks the directory up front, so that a bad path
+/// does not waste a measurement.
 pub fn output_file(text: &str) -> Result<PathBuf, &'static str> {
     let path = std::path::absolute(text).ok().filter(|path| !path.is_dir());
     path.filter(|path| path.parent().is_some_and(Path::is_dir))
         .ok_or("expected a file in a directory that is there")
 }
 
-/// Reads an option that counts nodes.
+/// Parses a node count from 1 to 7.
 pub fn nodes_count(text: &str) -> Result<usize, String> {
     crate::work::number(text, &(1..=7))
 }

@@ -1,6 +1,7 @@
-//! A program that goes on while the cluster is worked on: did a request fail, how long did the longest take, and is everything there?
+//! The `steady` command: writes continuously during cluster maintenance, and reports failed puts,
+//! the maximum latency and missing keys.
 //!
-//! It uses the client that programs use, which finds another node by itself.
+//! The command uses the regular client library, which fails over to another node automatically.
 
 use std::io::{copy, sink, stdin};
 use std::sync::Arc;
@@ -16,23 +17,23 @@ use crate::clock::Clock;
 use crate::error::Error;
 use crate::options::SteadyPlan;
 
-/// What came of it.
+/// The results of `steady`. Serialized as the JSON output.
 #[derive(Clone, PartialEq, Debug, Default, Serialize)]
 pub struct SteadyReport {
-    /// Keys that were put, one after the other by each task.
+    /// Number of successful puts, each to a new key.
     pub puts: u64,
-    /// Puts that failed.
+    /// Number of failed puts.
     pub failed: u64,
-    /// Why the first of them did.
+    /// The error message of the first failed put.
     pub first_failure: Option<String>,
-    /// The longest time that a put took, in milliseconds.
+    /// Maximum put latency in milliseconds.
     pub longest_ms: f64,
-    /// Keys that were put and are not there.
+    /// Number of acknowledged keys that are missing at the end.
     pub missing: u64,
 }
 
 impl SteadyReport {
-    /// Whether nobody has noticed anything.
+    /// Whether at least one put succeeded, no put failed and no key is missing.
     pub fn is_sound(&self) -> bool {
         self.failed == 0 && self.missing == 0 && self.puts > 0
     }
@@ -48,7 +49,7 @@ impl fmt::Display for SteadyReport {
     }
 }
 
-/// Puts until stdin ends.
+/// Puts keys until stdin closes, then counts the stored keys.
 pub fn run(plan: &SteadyPlan) -> Result<SteadyReport, Error> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(Error::Runtime)?;
@@ -64,7 +65,7 @@ async fn go_on(plan: &SteadyPlan) -> Result<SteadyReport, Error> {
     client.delete_range(KeyRange::prefix(prefix.to_string())).await?;
     let (stop, mut stopped) = watch::channel(false);
     thread::spawn(move || {
-        // However it ends.
+        // A read error stops the run just as end of input does.
         copy(&mut stdin(), &mut sink()).ok();
         stop.send_replace(true);
     });

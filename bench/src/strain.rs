@@ -1,6 +1,7 @@
-//! Clients that behave badly, beside a load: how much slower does it get, and how much memory does the node take?
+//! The `strain` command: measures how misbehaving clients affect the latency of a load and the
+//! leader's memory.
 //!
-//! Rounds alternate: in one the load is alone, in the next the others are there.
+//! Each round runs the load once without the misbehaving clients and once with them.
 
 use std::fmt;
 use std::io;
@@ -23,33 +24,34 @@ use crate::options::StrainPlan;
 use crate::run;
 use crate::sessions::find_leader;
 
-/// An upload that is not finished.
+/// Value size of the put that slow and unfinished clients never complete.
 const UPLOAD_BYTES: usize = 1 << 20;
-/// Pages that somebody asks for who reads none.
+/// Number of pages that a non-reading client requests.
 const UNREAD_PAGES: u64 = 64;
-/// How soon a client comes back that was closed upon.
+/// Delay before a client reconnects after its connection has closed.
 const BACK_AFTER: Duration = Duration::from_millis(200);
-/// How long a client does not read before it connects anew.
+/// How long a non-reading client holds its connection before it reconnects.
 const DEAF_FOR: Duration = Duration::from_mins(1);
-/// How long all of them may take to come.
+/// How long to wait for the next misbehaving client to connect.
 const PATIENCE: Duration = Duration::from_mins(1);
 
-/// What came of it.
+/// The results of `strain`. Serialized as the JSON output.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct StrainReport {
-    /// How many were connected that behave badly, in the last round.
+    /// Number of misbehaving clients that connected in the last round.
     pub clients: u32,
-    /// 99 in 100 operations took at most this while the load was alone, in microseconds, round by round.
+    /// p99 latency without misbehaving clients for each round, in microseconds.
     pub alone_p99_us: Vec<f64>,
-    /// The same beside the others.
+    /// p99 latency with misbehaving clients for each round, in microseconds.
     pub beside_p99_us: Vec<f64>,
-    /// The second by the first: the median of the rounds.
+    /// p99 latency with misbehaving clients divided by p99 without, as the median over rounds.
     pub ratio: f64,
-    /// Operations that failed beside them, or may have.
+    /// Number of operations that failed or had an unknown outcome while misbehaving clients were
+    /// connected.
     pub errors: u64,
-    /// The leader's memory before they came for the first time, in bytes.
+    /// The leader's memory before the first misbehaving client connected, in bytes.
     pub memory_before: u64,
-    /// The most that it had when they were there.
+    /// The leader's highest sampled memory with misbehaving clients, in bytes.
     pub memory_beside: u64,
 }
 
@@ -68,22 +70,22 @@ impl fmt::Display for StrainReport {
     }
 }
 
-/// How a client behaves.
+/// The way in which a client misbehaves.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Manner {
-    /// It says hello, and nothing more.
+    /// Sends the handshake and nothing else.
     Idle,
-    /// It says nothing.
+    /// Connects and sends nothing.
     Silent,
-    /// It sends a byte a second.
+    /// Sends one byte per second.
     Slow,
-    /// It does not finish a large request.
+    /// Sends a large request without its last byte.
     Unfinished,
-    /// It asks for much and reads nothing.
+    /// Requests many pages and never reads the responses.
     Deaf,
 }
 
-/// Makes all rounds that `plan` describes.
+/// Runs all rounds of `plan`.
 pub fn run(plan: &StrainPlan) -> Result<StrainReport, Error> {
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
@@ -114,7 +116,8 @@ pub fn run(plan: &StrainPlan) -> Result<StrainReport, Error> {
         report.errors += beside.errors;
     }
     let rounds = report.beside_p99_us.iter().zip(&report.alone_p99_us);
-    report.ratio = median(rounds.map(|(beside, alone)| beside / alone)).expect("there is a round");
+    report.ratio =
+        median(rounds.map(|(beside, alone)| beside / alone)).expect("there is at least one round");
     Ok(report)
 }
 
@@ -137,7 +140,8 @@ fn memory(runtime: &Runtime, plan: &StrainPlan, leader: &str) -> Result<u64, Err
     Ok(figures.get("memory_bytes").copied().unwrap_or(0))
 }
 
-/// Returns when all of them have done their worst, or found no place, and how many have. They go on until they are dropped.
+/// Starts the misbehaving clients, and waits until each has sent its initial data or failed.
+/// Returns the number that connected, and their tasks, which run until dropped.
 async fn gather(plan: &StrainPlan, leader: &str) -> (u32, JoinSet<()>) {
     let (told, mut tells) = unbounded_channel();
     let mut crowd = JoinSet::new();
@@ -157,14 +161,14 @@ async fn gather(plan: &StrainPlan, leader: &str) -> (u32, JoinSet<()>) {
 async fn misbehave(manner: Manner, leader: String, told: UnboundedSender<()>) {
     let mut told = Some(told);
     loop {
-        // That it is closed upon is what it is here for.
+        // The server is expected to close these connections, so errors are ignored.
         connect(manner, &leader, &mut told).await.ok();
         told = None;
         sleep(BACK_AFTER).await;
     }
 }
 
-/// One connection until it ends; `told` hears when everything is sent.
+/// Runs one misbehaving connection until it ends. Signals `ready` once the initial data is sent.
 async fn connect(
     manner: Manner,
     leader: &str,
@@ -204,7 +208,8 @@ async fn connect(
         sleep(Duration::from_secs(1)).await;
     }
     if manner == Manner::Deaf {
-        // Who does not read does not see either that it is over.
+        // A client that never reads cannot see the server close the connection, so it reconnects
+        // after a fixed time.
         sleep(DEAF_FOR).await;
         return Ok(());
     }

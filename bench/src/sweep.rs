@@ -1,4 +1,4 @@
-//! Once over all keys: delete them, write them, or read them, each until it is done.
+//! A job that deletes, writes or reads every key once, and retries each key until it succeeds.
 
 use std::sync::Arc;
 
@@ -12,30 +12,31 @@ use crate::material::{Values, key};
 use crate::random::Random;
 use crate::scribe::{Asked, Scribe, Told};
 
-/// How long a sweep may go without getting a key done, in seconds.
+/// Seconds without progress after which a sweep fails.
 const STUCK_SECONDS: u64 = 30;
 
-/// What is done with each key.
+/// The operation that a sweep applies to each key.
 #[derive(Debug, Clone)]
 pub enum Act {
-    /// Delete it.
+    /// Deletes the key.
     Delete,
-    /// Write it.
+    /// Writes a random value to the key.
     Put(Arc<Values>, Random),
-    /// Read it, and record that.
+    /// Reads the key and records the read in the history.
     Get(Scribe),
 }
 
-/// One lane's part of a sweep.
+/// One worker's share of a sweep.
 #[derive(Debug)]
 pub struct Sweep {
     act: Act,
     next: u64,
     step: usize,
     keys: u64,
-    /// Keys to be tried again.
+    /// Keys whose request failed and must be retried.
     again: Vec<u64>,
-    /// The key of each slot, and its record.
+    /// The key number of each slot's request in flight, with its invocation if the request is
+    /// recorded.
     under_way: Vec<Option<(u64, Option<Asked>)>>,
     progress_ns: u64,
     problem: String,
@@ -43,7 +44,8 @@ pub struct Sweep {
 }
 
 impl Sweep {
-    /// Every `lanes`th of `keys` keys, from number `lane`. `now` is the time in nanoseconds.
+    /// Creates a sweep over the keys below `keys`, starting at `worker` with a stride of `workers`.
+    /// `now` is in nanoseconds.
     pub fn new(act: Act, keys: u64, lane: u32, lanes: u32, inflight: u32, now: u64) -> Sweep {
         Sweep {
             act,
@@ -58,10 +60,10 @@ impl Sweep {
         }
     }
 
-    /// Whether every key was done.
+    /// Checks that the sweep has processed every key.
     ///
     /// # Errors
-    /// When nothing got done for half a minute.
+    /// Fails if the sweep made no progress for 30 seconds.
     pub fn finish(self) -> Result<(), Error> {
         let what = match self.act {
             Act::Delete => "deleting the keys",
@@ -121,7 +123,7 @@ impl Job for Sweep {
     fn finished(&mut self, done: Done) -> u64 {
         let Done { slot, sent_ns, end_ns, node, result, .. } = done;
         let (index, asked) =
-            self.under_way[slot as usize].take().expect("the slot had a key under way");
+            self.under_way[slot as usize].take().expect("the slot has a request in flight");
         let answer = match result {
             Ok(Response::Put { .. } | Response::Deleted { .. }) => Ok((Reply::Put, None)),
             Ok(Response::Get { revision, item }) => {

@@ -1,23 +1,23 @@
-//! Tables in Markdown that can also be read as they are.
+//! Markdown tables, aligned so that they are also readable as plain text.
 
 use std::fmt;
 
-/// A table whose first columns name a row and whose others hold figures.
+/// A table with left-aligned label columns followed by right-aligned numeric columns.
 #[derive(Debug)]
 pub struct Table {
     names_count: usize,
-    /// The first is the head.
+    /// All rows, starting with the header.
     rows: Vec<Vec<String>>,
 }
 
 impl Table {
-    /// A table without rows.
+    /// Creates an empty table with the given headers for the label columns and the numeric columns.
     pub fn new(names: &[&str], figures: &[&str]) -> Table {
         let head = names.iter().chain(figures).map(ToString::to_string).collect();
         Table { names_count: names.len(), rows: vec![head] }
     }
 
-    /// Adds a row. Requires: a cell for each column.
+    /// Adds a row. Requires: one cell per column.
     pub fn push(&mut self, cells: impl IntoIterator<Item = String>) {
         let row: Vec<String> = cells.into_iter().collect();
         assert!(row.len() == self.rows[0].len());
@@ -48,12 +48,12 @@ impl fmt::Display for Table {
     }
 }
 
-/// A figure, or a dash where there is none.
+/// Formats a value, or a dash if the value is missing.
 pub fn cell(figure: Option<f64>, format: fn(f64) -> String) -> String {
     figure.map_or_else(|| "–".to_owned(), format)
 }
 
-/// Writes the list that follows a table.
+/// Writes `notes` as a bullet list, to follow a table.
 pub fn write_notes(notes: &[String], f: &mut fmt::Formatter<'_>) -> fmt::Result {
     notes.iter().try_for_each(|note| writeln!(f, "- {note}"))
 }

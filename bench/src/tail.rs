@@ -1,6 +1,7 @@
-//! The slowest operations of an open loop, on a cluster that does nothing else and on one that does.
+//! The `tail` command: measures open-loop tail latency with and without background work or
+//! failures.
 //!
-//! Every run has a new cluster, so that none pays for what another has left behind.
+//! Every run uses a new cluster, so that leftover work from one run cannot affect another.
 
 use std::path::PathBuf;
 use std::thread;
@@ -23,21 +24,21 @@ use crate::work::Work;
 mod event;
 mod report;
 
-/// How much of the measured time passes before the event.
+/// The fraction of the measured time that passes before the event starts.
 const LEAD_SHARE: f64 = 0.1;
 
 /// Options of `tail`.
 #[derive(Debug, Clone, Args)]
 pub struct TailOptions {
-    /// The load, as for `compare`; a rate is taken for its peak, which is measured otherwise
+    /// Workload, as for `compare`; a rate gives the peak throughput, which is otherwise measured
     #[arg(long, value_name = "OP:CxP[@PEAK]", default_value = "put:4x256")]
     work: Work,
 
-    /// The rates of the open loop, in percent of the peak
+    /// Open-loop rates, in percent of the peak throughput
     #[arg(long, value_name = "N,…", value_delimiter = ',', default_value = "50,70", value_parser = clap::value_parser!(u8).range(1..=100))]
     percent: Vec<u8>,
 
-    /// What happens beside the load; a run with nothing is always made
+    /// Events to trigger during the load; a baseline run without an event is always included
     #[arg(
         long,
         value_name = "NAME,…",
@@ -46,41 +47,41 @@ pub struct TailOptions {
     )]
     event: Vec<Event>,
 
-    /// Rounds; each has every event at every rate once
+    /// Number of rounds; each runs every event at every rate once
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..))]
     rounds: u16,
 
-    /// The server [default: beside this program]
+    /// Server binary [default: next to this program]
     #[arg(long, value_name = "PATH", value_parser = program)]
     holdfast: Option<PathBuf>,
 
-    /// Draw the quantiles to this file
+    /// Write a chart of the latency percentiles to this file
     #[arg(long, value_name = "FILE", value_parser = output_file)]
     pub svg: Option<PathBuf>,
 
-    /// Where and how long.
+    /// Options shared by all commands that start servers.
     #[command(flatten)]
     pub stage: Stage,
 }
 
-/// One run.
+/// The results of one run with one event.
 #[derive(Debug, Clone, Copy)]
 struct Trial {
     sample: Sample,
-    /// Whether the event was seen to be done before the load was.
+    /// Whether the event was observed to complete before the load ended.
     is_covered: bool,
-    /// Checkpoints that the leader took in the measured time.
+    /// Number of checkpoints that the leader completed during the measurement.
     checkpoints: u64,
 }
 
-/// The moments of a run, from the start of its load.
+/// The key times of a run, relative to the start of its load.
 #[derive(Debug, Clone, Copy)]
 struct Schedule {
     /// The end of the warm-up.
     from: Duration,
     /// The start of the event.
     lead: Duration,
-    /// The end of the measured time.
+    /// The end of the measurement.
     until: Duration,
 }
 
@@ -90,8 +91,12 @@ impl Schedule {
         Schedule { from: at(0.0), lead: at(LEAD_SHARE), until: at(1.0) }
     }
 
-    /// Answers whether the event was done in time, and the checkpoints of the measured time; `cause` answers when it was done.
-    /// An event that overruns delays the second count, but only those can whose nodes take no checkpoints of their own accord.
+    /// Triggers the event on time. `trigger` returns the time at which the event completed. Returns
+    /// whether the event completed within the measurement, and the number of checkpoints during the
+    /// measurement.
+    ///
+    /// An event that overruns delays the final checkpoint count. That is harmless, because only
+    /// events whose nodes take no automatic checkpoints can overrun.
     fn follow<S>(
         self,
         scene: &mut S,
@@ -108,7 +113,7 @@ impl Schedule {
     }
 }
 
-/// Measures the tails.
+/// Measures tail latency for every event at every rate.
 pub fn run(options: &TailOptions) -> Result<Tails, Error> {
     let TailOptions { work, stage, .. } = options;
     stage.check()?;
@@ -149,7 +154,8 @@ fn start(options: &TailOptions, event: Event) -> Result<Holdfast, Error> {
     Holdfast::start(&options.stage, options.holdfast.as_deref(), NODES, event.flags())
 }
 
-/// The rate of the closed loop, and how the cluster is set up.
+/// Returns the peak closed-loop throughput, given or measured, and a description of the cluster's
+/// configuration.
 fn find_peak(options: &TailOptions) -> Result<(u64, String), Error> {
     let mut servers = start(options, Event::Nothing)?.servers;
     options.stage.settle();
@@ -165,7 +171,7 @@ fn measure(options: &TailOptions, work: Work, event: Event) -> Result<Trial, Err
     let schedule = Schedule::new(warmup, seconds);
     let mut scene = Scene::new(start(options, event)?, keys)?;
     scene.prepare(event, schedule.lead)?;
-    // Keys that expire do not wait.
+    // The keys' TTLs are already running, so the expiry run must start immediately.
     if event != Event::Expiry {
         options.stage.settle();
     }

@@ -1,4 +1,4 @@
-//! What is counted: latencies in a histogram, errors by their code.
+//! The counters of a run: a latency histogram, and error counts by code.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,24 +6,25 @@ use std::sync::Arc;
 use hdrhistogram::Histogram;
 use parking_lot::{Mutex, MutexGuard};
 
-/// Latencies above this, in nanoseconds, are counted as this: a day.
+/// The histogram's upper bound of one day, in nanoseconds. Larger latencies are clamped.
 const LATENCY_NS_MAX: u64 = 24 * 3600 * 1_000_000_000;
 
-/// How many latencies a lane gathers before it takes the lock of the tally.
+/// Number of latencies that a worker buffers before it locks the shared counters.
 const GATHERED_MAX: usize = 128;
 
-/// The counts of a run.
+/// The latencies and error counts of a run.
 #[derive(Debug, Clone)]
 pub struct Tally {
-    /// Latencies of operations that were done, in nanoseconds, to three digits.
+    /// Latencies of successful operations in nanoseconds, with three significant digits.
     latency_ns: Histogram<u64>,
-    /// Operations that were not done, or may or may not be, by the code of the error.
+    /// Number of operations that failed or have an unknown outcome, by error code.
     pub errors: BTreeMap<String, u64>,
-    /// How many of the errors left it unknown whether the operation was done.
+    /// Number of errors with an unknown outcome.
     pub unknown: u64,
-    /// Items that ranges answered.
+    /// Number of items returned by range reads.
     pub items: u64,
-    /// When the last operation that a [`Meter`] counted was done, in nanoseconds of the run's clock.
+    /// The completion time of the last operation that a [`Meter`] recorded, in nanoseconds on the
+    /// run's clock.
     pub last_done_ns: u64,
 }
 
@@ -41,7 +42,7 @@ impl Default for Tally {
 }
 
 impl Tally {
-    /// Counts an operation that was done.
+    /// Records a successful operation.
     pub fn done(&mut self, latency_ns: u64) {
         self.latency_ns.saturating_record(latency_ns);
     }
@@ -70,17 +71,17 @@ impl Tally {
         self.last_done_ns = self.last_done_ns.max(other.last_done_ns);
     }
 
-    /// Operations done.
+    /// Number of successful operations.
     pub fn ops(&self) -> u64 {
         self.latency_ns.len()
     }
 
-    /// All errors.
+    /// Total number of errors.
     pub fn errors_count(&self) -> u64 {
         self.errors.values().sum()
     }
 
-    /// The latency that `share` (0 to 1) of the operations do not exceed, in microseconds; 0 without operations.
+    /// The latency at `quantile` (0 to 1) in microseconds, or 0 if no operation was recorded.
     pub fn quantile_us(&self, share: f64) -> f64 {
         us(self.latency_ns.value_at_quantile(share))
     }
@@ -96,7 +97,8 @@ impl Tally {
     }
 }
 
-/// One lane's hand on the tally of all. A histogram takes 300 KiB: one for each lane would push everything else out of the caches.
+/// Buffers one worker's latencies for the shared counters. A histogram takes 300 KiB, so one per
+/// worker would thrash the CPU caches.
 #[derive(Debug)]
 pub struct Meter {
     tally: Arc<Mutex<Tally>>,
@@ -105,12 +107,12 @@ pub struct Meter {
 }
 
 impl Meter {
-    /// A meter that has added everything to `tally` when it is dropped.
+    /// Creates a meter that flushes to `counters` when its buffer fills and when it is dropped.
     pub fn new(tally: Arc<Mutex<Tally>>) -> Meter {
         Meter { tally, gathered_ns: Vec::with_capacity(GATHERED_MAX), last_done_ns: 0 }
     }
 
-    /// Counts an operation that was done.
+    /// Records a successful operation.
     pub fn done(&mut self, start_ns: u64, end_ns: u64) {
         self.gathered_ns.push(end_ns - start_ns);
         self.last_done_ns = self.last_done_ns.max(end_ns);
@@ -119,14 +121,15 @@ impl Meter {
         }
     }
 
-    /// The tally itself, for what is counted seldom.
+    /// Locks the shared counters, for infrequent updates.
     pub fn tally(&self) -> MutexGuard<'_, Tally> {
         self.tally.lock()
     }
 
     fn hand_in(&mut self) {
         let mut tally = self.tally.lock();
-        // What left in one write and was answered in one read has one latency.
+        // Requests sent in one write and answered in one read have equal latencies, so they are
+        // recorded together.
         for same in self.gathered_ns.chunk_by(u64::eq) {
             tally.latency_ns.saturating_record_n(same[0], same.len() as u64);
         }
@@ -141,7 +144,7 @@ impl Drop for Meter {
     }
 }
 
-/// Nanoseconds as microseconds with one digit.
+/// Converts nanoseconds to microseconds, truncated to one decimal place.
 #[expect(clippy::cast_precision_loss, reason = "tenths of microseconds below 2^53 are exact")]
 fn us(ns: u64) -> f64 {
     (ns / 100) as f64 / 10.0

@@ -1,7 +1,8 @@
-//! A data set that can be told from its seed: every key written once, in order, or read back in order and compared.
+//! The `fill` and `verify` commands: write a data set derived from a seed in key order, or read it
+//! back and compare it.
 //!
-//! It answers what a load on random keys cannot: is everything there, byte for byte, and does the last tenth go as fast
-//! as the first?
+//! Unlike a load on random keys, this shows whether every byte is intact and whether throughput
+//! drops as the data set grows.
 
 use std::fmt;
 use std::sync::Arc;
@@ -22,39 +23,40 @@ use crate::material::{key, value_of};
 use crate::options::{Target, WholePlan};
 use crate::progress;
 
-/// How long a lane may go without getting anything done, in seconds.
+/// Seconds without progress after which a worker fails.
 const STUCK_SECONDS: u64 = 60;
 
-/// Keys that one slot reads on its own, page after page. Written are single keys, so that all of them come in order.
+/// Number of consecutive keys that one slot verifies, page by page. Writes claim one key at a time,
+/// so that keys arrive in order.
 const STRETCH_KEYS: u64 = 4_096;
 
-/// What is done with the keys.
+/// The operation to perform on the data set.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Act {
-    /// Write them.
+    /// Writes every key.
     Fill,
-    /// Read them and compare.
+    /// Reads every key and compares its value.
     Verify,
 }
 
-/// What came of it.
+/// The results of `fill` or `verify`. Serialized as the JSON output.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct WholeReport {
-    /// Keys that were written, or read back as they should be.
+    /// Number of keys that were written, or read back with the expected value.
     pub keys: u64,
-    /// Bytes of each value.
+    /// Value size in bytes.
     pub value_bytes: usize,
-    /// Keys that are missing or hold something else; the first of them.
+    /// Number of keys that are missing or have an unexpected value.
     pub wrong: u64,
-    /// Which was the first.
+    /// The lowest key number that is missing or has an unexpected value.
     pub first_wrong: Option<u64>,
-    /// How long it took.
+    /// Elapsed time in seconds.
     pub seconds: f64,
-    /// Keys a second.
+    /// Keys processed per second.
     pub keys_per_s: f64,
-    /// MiB of keys and values a second.
+    /// MiB of keys and values processed per second.
     pub mib_per_s: f64,
-    /// Keys a second in each tenth of the work.
+    /// Keys per second in each tenth of the data set.
     pub tenths: Vec<f64>,
 }
 
@@ -71,14 +73,14 @@ impl fmt::Display for WholeReport {
     }
 }
 
-/// What all slots share.
+/// The data set's parameters and the progress through it, shared by all workers.
 #[derive(Debug)]
 struct Work {
     act: Act,
     keys: u64,
     value_bytes: usize,
     seed: u64,
-    /// The first key of the next stretch.
+    /// The first key number that no slot has claimed yet.
     next: AtomicU64,
     wrong: AtomicU64,
     first_wrong: AtomicU64,
@@ -101,14 +103,14 @@ impl Work {
     }
 }
 
-/// Keys `at..end`, in order.
+/// The consecutive key numbers `at..end`, claimed by one slot.
 #[derive(Clone, Copy, Debug)]
 struct Stretch {
     at: u64,
     end: u64,
 }
 
-/// One lane's part.
+/// One worker's job of writing or verifying the data set.
 struct Part {
     work: Arc<Work>,
     slots: Vec<Option<Stretch>>,
@@ -140,13 +142,14 @@ impl Part {
         Ok(())
     }
 
-    /// Compares a page with the keys that should be in it. Says up to where it reaches.
+    /// Compares a page with the expected keys and values. Returns the first key number that the
+    /// page does not cover.
     fn compare(&mut self, stretch: Stretch, items: &[RangeItem], more: bool) -> u64 {
         let mut items = items.iter().peekable();
         let mut index = stretch.at;
         while index < stretch.end {
             let expected = key(index);
-            // What nobody wrote between two keys is passed over.
+            // Skip keys that are not part of the data set.
             while items.next_if(|found| found.key[..] < expected[..]).is_some() {}
             if items.peek().is_none() && more {
                 return index;
@@ -201,7 +204,7 @@ impl Job for Part {
 
     fn finished(&mut self, done: Done) -> u64 {
         let slot = done.slot as usize;
-        let stretch = self.slots[slot].expect("the slot had a stretch under way");
+        let stretch = self.slots[slot].expect("the slot has claimed a key range");
         let reached = done.result.and_then(|response| self.take(stretch, &response));
         match reached {
             Ok(reached) => {
@@ -211,7 +214,8 @@ impl Job for Part {
                 reached - stretch.at
             }
             Err(failure) => {
-                // Written again, a key holds the same as before.
+                // The slot retries its request. A retried put is safe because it writes the same
+                // value.
                 self.problem = format!("{}: {}", failure.code, failure.message);
                 0
             }
@@ -225,7 +229,7 @@ impl Job for Part {
     }
 }
 
-/// Goes over all keys, on a runtime of its own.
+/// Writes or verifies the whole data set on a new runtime.
 pub fn run(plan: &WholePlan) -> Result<WholeReport, Error> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.map_err(Error::Runtime)?.block_on(go_over(plan))
@@ -268,11 +272,11 @@ async fn go_over(plan: &WholePlan) -> Result<WholeReport, Error> {
     }
     keys.abort();
     let ended = shared.clock.now_ns();
-    let tenths = tenths.await.expect("watching does not panic");
+    let tenths = tenths.await.expect("the progress task does not panic");
     Ok(report(plan, &work, (began, ended), &tenths))
 }
 
-#[expect(clippy::cast_precision_loss, reason = "rates are for people")]
+#[expect(clippy::cast_precision_loss, reason = "rates are approximate")]
 fn report(
     plan: &WholePlan,
     work: &Work,

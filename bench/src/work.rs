@@ -1,4 +1,4 @@
-//! A load in one word, such as `put:30x33`.
+//! Parses and formats workload specifications such as `put:30x33`.
 
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -9,29 +9,29 @@ use serde::{Serialize, Serializer};
 
 use crate::options::OpKind;
 
-/// How many connections a load may have.
+/// The allowed number of connections.
 pub const CONNECTIONS: RangeInclusive<u32> = 1..=10_000;
-/// How many requests each may have in flight.
+/// The allowed number of requests in flight per connection.
 pub const INFLIGHT: RangeInclusive<u32> = 1..=100_000;
 const RATES: RangeInclusive<u64> = 1..=100_000_000;
 
-/// Connections, and requests in flight on each: `30x33`.
+/// The number of connections and of requests in flight on each, written as `30x33`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Shape {
-    /// Connections.
+    /// Number of connections.
     pub connections: u32,
-    /// Requests in flight on each.
+    /// Requests in flight per connection.
     pub inflight: u32,
 }
 
-/// `OP:CxP` is a closed loop, `OP:CxP@RATE` an open one.
+/// A workload, written as `OP:CxP` for a closed loop or `OP:CxP@RATE` for an open loop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Work {
-    /// What one operation is.
+    /// The operation or mix of operations to run.
     pub op: OpKind,
-    /// How many are under way at most.
+    /// The number of connections and of requests in flight on each.
     pub shape: Shape,
-    /// Operations a second, in an open loop.
+    /// Operations per second for an open loop, or `None` for a closed loop.
     pub rate: Option<u64>,
 }
 
@@ -79,7 +79,7 @@ impl Serialize for Work {
     }
 }
 
-/// The number in `text`, or what would have been allowed.
+/// Parses a number within `allowed`. The error states the allowed range.
 pub(crate) fn number<N: FromStr + PartialOrd + fmt::Display>(
     text: &str,
     allowed: &RangeInclusive<N>,
@@ -90,7 +90,7 @@ pub(crate) fn number<N: FromStr + PartialOrd + fmt::Display>(
     })
 }
 
-/// The value with this name, or the names that there are.
+/// Parses an enum value by its command-line name. The error lists the valid names.
 pub(crate) fn named<T: ValueEnum + fmt::Display>(name: &str) -> Result<T, String> {
     T::from_str(name, true).map_err(|_| {
         let names: Vec<String> = T::value_variants().iter().map(T::to_string).collect();

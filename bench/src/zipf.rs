@@ -1,15 +1,15 @@
-//! Ranks of which the first are drawn far more often than the others.
+//! Samples a Zipfian distribution, in which low ranks are far more frequent than high ranks.
 
 use crate::figures::{real, whole};
 use crate::random::Random;
 
-/// Rank `r`, from 1, is drawn in proportion to `r^-SKEW`. This is the skew of YCSB.
+/// YCSB's default skew. Rank `r`, counted from 1, is drawn in proportion to `r^-SKEW`.
 const SKEW: f64 = 0.99;
 
-/// Zipf's distribution, drawn by inverting the integral of `x^-SKEW`.
+/// A Zipfian distribution, sampled by inverting the integral of `x^-SKEW`.
 ///
-/// A rank has the area from half below it to half above it. That is within 2.2 % of its weight from the second on; the first,
-/// for which it is not, is given exactly its own.
+/// Rank `r` gets the area from `r - 0.5` to `r + 0.5`, which is within 2.2% of its true weight for
+/// `r >= 2`. The approximation is worse for rank 1, so that rank gets its exact weight.
 #[derive(Debug, Clone, Copy)]
 pub struct Zipf {
     count: u64,
@@ -18,14 +18,14 @@ pub struct Zipf {
 }
 
 impl Zipf {
-    /// A distribution over `count` ranks. Requires: `count > 0`.
+    /// Creates a distribution over `count` ranks. Requires: `count > 0`.
     pub fn new(count: u64) -> Zipf {
         assert!(count > 0);
         let area_upto = |x: f64| x.powf(1.0 - SKEW) / (1.0 - SKEW);
         Zipf { count, area_start: area_upto(1.5) - 1.0, area_end: area_upto(real(count) + 0.5) }
     }
 
-    /// A rank, counted from 0.
+    /// Draws a zero-based rank.
     pub fn draw(&self, random: &mut Random) -> u64 {
         let share = real(random.next_u64()) / real(u64::MAX);
         let area = self.area_start + share * (self.area_end - self.area_start);

@@ -1,5 +1,5 @@
-//! Whole runs against nodes that are made up: what the generator does when a leader moves, breaks off or falls
-//! silent, and that what it reports is what happened.
+//! End-to-end runs against fake nodes. The tests check how the load generator handles leader
+//! changes, disconnects and timeouts, and that its reports are accurate.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -26,7 +26,7 @@ use tests::check::Verdict;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-/// What a made-up node does with a request, the `number`th of all it gets, from 1.
+/// A fake node's reaction to a request.
 enum Answer {
     Reply(Response),
     Silence,
@@ -35,7 +35,7 @@ enum Answer {
 
 type Behaviour = Arc<dyn Fn(u64, Request) -> Answer + Send + Sync>;
 
-/// The runtime on which made-up nodes live, until it is dropped.
+/// The runtime for fake nodes. Dropping it stops them.
 struct Nodes(tokio::runtime::Runtime);
 
 impl Nodes {
@@ -45,10 +45,11 @@ impl Nodes {
         Nodes(runtime.build().expect("the test machine can start threads"))
     }
 
-    /// A node that says in its welcome that `leader` leads, or that it leads itself.
+    /// Starts a fake node whose welcome names `leader` as the leader, or the node itself if
+    /// `leader` is `None`.
     fn start(&self, leader: Option<SocketAddr>, behaviour: Behaviour) -> SocketAddr {
         let listener = self.0.block_on(TcpListener::bind("127.0.0.1:0")).expect("a port is free");
-        let addr = listener.local_addr().expect("it is bound");
+        let addr = listener.local_addr().expect("the listener is bound");
         let node = u64::from(addr.port());
         let leader = leader.unwrap_or(addr);
         let leader = LeaderHint { node: u64::from(leader.port()), addr: leader.to_string() };
@@ -69,7 +70,7 @@ impl Nodes {
     }
 }
 
-/// Serves one connection until it ends, whoever ends it.
+/// Serves one connection until either side closes it.
 async fn serve(
     mut stream: TcpStream,
     welcome: Welcome,
@@ -103,12 +104,12 @@ async fn next_frame(stream: &mut TcpStream, input: &mut BytesMut) -> Option<prot
     }
 }
 
-/// A store of one node, which several made-up nodes may share.
+/// An in-memory key-value store with a revision, which several fake nodes can share.
 #[derive(Default)]
 struct Store(Mutex<(u64, BTreeMap<Bytes, Bytes>)>);
 
 impl Store {
-    #[expect(clippy::wildcard_enum_match_arm, reason = "a request that no run should make fails")]
+    #[expect(clippy::wildcard_enum_match_arm, reason = "an unexpected request fails the test")]
     fn answer(&self, request: Request) -> Response {
         let (revision, keys) = &mut *self.0.lock();
         match request {
@@ -145,9 +146,9 @@ impl Store {
                 Response::CompareAndSet { revision: *revision, swapped, mod_revision: *revision }
             }
             Request::Range { range, .. } => {
-                let end = range.end.expect("no run reads without an end");
+                let end = range.end.expect("every range has an end");
                 let mut found = keys.range(range.start..end);
-                // Small pages, so that a stretch takes several.
+                // Small pages force the verifier to paginate.
                 let items = found.by_ref().take(7).map(|(key, value)| RangeItem {
                     key: key.clone(),
                     item: Item {
@@ -161,12 +162,12 @@ impl Store {
                 let items = items.collect();
                 Response::Range { revision: *revision, items, more: found.next().is_some() }
             }
-            other => panic!("no run of these tests asks for {other:?}"),
+            other => panic!("unexpected request: {other:?}"),
         }
     }
 }
 
-/// A node that answers everything.
+/// Returns a behaviour that answers every request from `store`.
 fn obliging(store: &Arc<Store>) -> Behaviour {
     let store = Arc::clone(store);
     Arc::new(move |_, request| Answer::Reply(store.answer(request)))
@@ -175,20 +176,20 @@ fn obliging(store: &Arc<Store>) -> Behaviour {
 fn run(endpoint: SocketAddr, options: &[&str]) -> Result<Report, Error> {
     let endpoint = endpoint.to_string();
     let words = ["holdfast-bench", "run", "--endpoints", &endpoint, "--warmup", "0"];
-    let cli = Cli::try_parse_from(words.iter().chain(options)).expect("the options are good");
-    let Command::Run(options) = cli.command else { unreachable!("the word was run") };
+    let cli = Cli::try_parse_from(words.iter().chain(options)).expect("the options are valid");
+    let Command::Run(options) = cli.command else { unreachable!("the subcommand is run") };
     bench::run::run(options.plan()?)
 }
 
-/// Fills or verifies a thousand keys with values of ten bytes.
+/// Fills or verifies 1,000 keys with 10-byte values.
 fn go_over(endpoint: SocketAddr, act: Act) -> Result<WholeReport, Error> {
     let endpoint = endpoint.to_string();
     let word = if act == Act::Fill { "fill" } else { "verify" };
     let words = ["holdfast-bench", word, "--endpoints", &endpoint, "--keys", "1000"];
     let words = words.into_iter().chain(["--value-bytes", "10"]);
-    let cli = Cli::try_parse_from(words).expect("the options are good");
+    let cli = Cli::try_parse_from(words).expect("the options are valid");
     let (Command::Fill(options) | Command::Verify(options)) = cli.command else {
-        unreachable!("the word was another")
+        unreachable!("the subcommand is fill or verify")
     };
     bench::whole::run(&options.plan(act)?)
 }
@@ -203,7 +204,7 @@ fn verdict(history: &Path) -> (usize, Verdict) {
 fn the_leader_that_an_endpoint_names_is_the_one_that_is_driven() {
     let nodes = Nodes::new();
     let leader = nodes.start(None, obliging(&Arc::default()));
-    let refuse: Behaviour = Arc::new(|_, request| panic!("a follower was asked for {request:?}"));
+    let refuse: Behaviour = Arc::new(|_, request| panic!("a follower received {request:?}"));
     let follower = nodes.start(Some(leader), refuse);
     let report = run(follower, &["--op", "put", "--seconds", "0.2", "--inflight", "3"]).unwrap();
     assert!(report.ops > 0);
@@ -255,7 +256,7 @@ fn what_was_in_flight_on_a_broken_connection_is_unknown_and_the_history_stays_le
     let store: Arc<Store> = Arc::default();
     let breaking: Behaviour = Arc::new(move |number, request| {
         let reply = store.answer(request);
-        // Five deletes come first; the forty-fifth request is done and never answered.
+        // The run starts with five deletes. Request 45 is applied but never answered.
         if number == 45 { Answer::HangUp } else { Answer::Reply(reply) }
     });
     let node = nodes.start(None, breaking);
@@ -279,7 +280,7 @@ fn a_lie_of_the_cluster_is_found_in_the_history() {
         let before = store.0.lock().1.clone();
         let reply = store.answer(request);
         if number > 5 {
-            store.0.lock().1 = before; // Acknowledged, and lost.
+            store.0.lock().1 = before; // The write is acknowledged but lost.
         }
         Answer::Reply(reply)
     });
@@ -309,7 +310,7 @@ fn a_silent_node_is_given_up_after_the_timeout() {
     let report = run(node, &options).unwrap();
     assert!(report.ops > 5, "{report:?}");
     assert_eq!(report.errors_by_code.keys().collect::<Vec<_>>(), ["no_answer"]);
-    // On a busy machine other answers may come too late as well.
+    // On a busy machine, other responses may time out as well.
     assert!(report.unknown >= 3 && report.unknown == report.errors, "{report:?}");
     assert!(report.reconnects >= 1, "{report:?}");
 }
@@ -339,13 +340,13 @@ fn keys_are_written_before_they_are_read() {
     assert!(store.1.values().all(|value| value.len() == 10));
 }
 
-/// The times to live of the sessions that are there, by their numbers, and how often one was kept alive.
+/// The TTL of each open session by ID, and the total number of keep-alives.
 #[derive(Default)]
 struct Sessions(Mutex<(BTreeMap<u64, u64>, u32)>);
 
 impl Sessions {
-    /// One that is about to end does so at the next put.
-    #[expect(clippy::wildcard_enum_match_arm, reason = "a request that no run should make fails")]
+    /// Handles a request. Each put expires one session that has a short TTL.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "an unexpected request fails the test")]
     fn answer(&self, number: u64, request: Request) -> Response {
         let (sessions, kept) = &mut *self.0.lock();
         match request {
@@ -367,7 +368,7 @@ impl Sessions {
                 ending.and_then(|session| sessions.remove(&session));
                 Response::Put { revision: number }
             }
-            other => panic!("no run with sessions asks for {other:?}"),
+            other => panic!("unexpected request: {other:?}"),
         }
     }
 }
@@ -382,13 +383,17 @@ fn sessions_are_kept_alive_and_closed_and_those_that_end_at_once_are_waited_for(
     let words = ["holdfast-bench", "sessions", "--endpoints", &endpoint, "--leader-pid", &pid];
     let words = words.into_iter().chain(["--sessions", "3000", "--ending", "5", "--seconds", "1"]);
     let Command::Sessions(options) = Cli::try_parse_from(words).unwrap().command else {
-        unreachable!("the word was sessions")
+        unreachable!("the subcommand is sessions")
     };
     let report = bench::sessions::run(&options.plan().unwrap()).unwrap();
     assert_eq!((report.sessions, report.ending.sessions), (3_000, 5));
     assert!(report.keep_alive_cores.is_some());
     let (left, kept) = &*sessions.0.lock();
-    assert_eq!(*kept, 100 + 5, "each every 30 seconds, and those that end once");
+    assert_eq!(
+        *kept,
+        100 + 5,
+        "one keep-alive per session every 30 s, plus one per expiring session"
+    );
     assert_eq!(left.len(), 0);
 }
 
@@ -396,7 +401,7 @@ fn status(sessions: u64) -> NodeStatus {
     NodeStatus {
         node: 1,
         cluster_id: 7,
-        version: "made up".to_owned(),
+        version: "fake".to_owned(),
         role: Role::Leader,
         term: 1,
         leader: None,
@@ -434,6 +439,6 @@ fn an_open_loop_that_falls_behind_reports_the_rate_it_achieved() {
     });
     let options = ["--op", "put", "--rate", "100", "--seconds", "0.05"];
     let report = run(nodes.start(None, slow), &options).unwrap();
-    // A busy machine can only lower it.
+    // A busy machine can only lower the achieved rate.
     assert!(report.ops_per_s <= 50.0, "{report:?}");
 }

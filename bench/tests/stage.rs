@@ -1,4 +1,5 @@
-//! The commands that start servers: what they leave behind, what they say when a server fails, and whole runs with real ones.
+//! Tests of the commands that start servers: cleanup, error reporting, and complete runs with real
+//! servers.
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Read};
@@ -10,14 +11,16 @@ use tempfile::TempDir;
 
 const BENCH: &str = env!("CARGO_BIN_EXE_holdfast-bench");
 
-/// A directory to work in, with the one that servers are given.
+/// A temporary working directory, with a `disk` subdirectory for the servers' data.
 struct Place(TempDir);
 
 impl Place {
     fn new() -> Place {
-        let place =
-            Place(tempfile::tempdir_in(tests::cluster::clusters_dir()).expect("it is writable"));
-        fs::create_dir(place.path("disk")).expect("it is writable");
+        let place = Place(
+            tempfile::tempdir_in(tests::cluster::clusters_dir())
+                .expect("the directory is writable"),
+        );
+        fs::create_dir(place.path("disk")).expect("the directory is writable");
         place
     }
 
@@ -25,7 +28,8 @@ impl Place {
         self.0.path().join(name)
     }
 
-    /// Writes a program. A shell does that: one that is open for writing while another test forks could not be started.
+    /// Creates an executable script. A shell writes the file, because a write descriptor inherited
+    /// by another test's fork would make executing it fail.
     fn script(&self, name: &str, body: &str) {
         let write = r#"printf '#!/bin/sh\n%s\n' "$1" >"$0" && chmod +x "$0""#;
         let status = Command::new("sh").args(["-c", write]).arg(self.path(name)).arg(body).status();
@@ -38,44 +42,50 @@ impl Place {
         command
     }
 
-    /// The exit code and the complaint of a command that fails.
+    /// Runs a command that should fail. Returns its exit code and stderr.
     fn refusal(&self, words: &str) -> (Option<i32>, String) {
-        let output = self.command(words).output().expect("it was built");
+        let output = self.command(words).output().expect("the load generator starts");
         self.assert_nothing_is_left();
         (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
     }
 
-    /// The report of a short run with real nodes.
+    /// Runs a short benchmark with real nodes and returns its JSON report.
     fn report(&self, words: &str) -> Value {
         let node = Path::new(BENCH).with_file_name("holdfast-node");
         assert!(node.exists(), "{} is not built; test the whole workspace", node.display());
         let mut command =
             self.command(&format!("{words} --json --keys 20 --seconds 1 --warmup 0 --settle 0"));
-        let output = command.arg("--holdfast").arg(node).output().expect("it was built");
+        let output =
+            command.arg("--holdfast").arg(node).output().expect("the load generator starts");
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         self.assert_nothing_is_left();
-        serde_json::from_slice(&output.stdout).expect("it is one line of JSON")
+        serde_json::from_slice(&output.stdout).expect("the output is one line of JSON")
     }
 
-    /// Starts a generator whose server is the script `serve`; answers it, and what the script writes to the FIFO `pipe`.
+    /// Starts a load generator whose server is the script `serve`. Returns the process and a reader
+    /// of the FIFO `pipe`, to which the script can write.
     fn start_with_pipe(&self, serve: &str) -> (Child, BufReader<File>) {
         self.script("server", &format!("[ $1 = serve ] || exit 0; {serve}"));
         let path = self.path("pipe");
-        assert!(Command::new("mkfifo").arg(&path).status().expect("it is installed").success());
-        // Opening both ways waits for nobody. The generator holds that end, so the pipe ends with it if no server ever writes.
-        let held = File::options().read(true).write(true).open(&path).expect("it was made");
-        let pipe = BufReader::new(File::open(&path).expect("it was made"));
+        assert!(Command::new("mkfifo").arg(&path).status().expect("mkfifo is installed").success());
+        // Opening a FIFO for reading and writing does not block. The generator holds this
+        // descriptor, so the reader sees EOF when the generator exits even if no server writes.
+        let held = File::options().read(true).write(true).open(&path).expect("the FIFO exists");
+        let pipe = BufReader::new(File::open(&path).expect("the FIFO exists"));
         let mut command = self.command("compare --no-rivals --nodes 1 --holdfast ./server");
-        (command.stdout(held).stderr(Stdio::piped()).spawn().expect("it was built"), pipe)
+        (
+            command.stdout(held).stderr(Stdio::piped()).spawn().expect("the load generator starts"),
+            pipe,
+        )
     }
 
     fn assert_nothing_is_left(&self) {
-        assert_eq!(fs::read_dir(self.path("disk")).expect("it is there").count(), 0);
+        assert_eq!(fs::read_dir(self.path("disk")).expect("the directory exists").count(), 0);
     }
 }
 
 fn assert_all_worked(rows: &Value, count: usize) {
-    let rows = rows.as_array().expect("they are a list");
+    let rows = rows.as_array().expect("the rows are an array");
     assert_eq!(rows.len(), count);
     for row in rows {
         assert!(row["ops_per_s"].as_f64() > Some(0.0), "{row}");
@@ -117,7 +127,7 @@ fn a_generator_that_is_killed_leaves_no_server_no_child_of_one_and_no_file() {
     generator.kill().unwrap();
     pipe.read_to_string(&mut said).unwrap();
     assert_eq!(said, "up\n");
-    // Its standard error stays open until those who clean up have ended.
+    // The generator's stderr stays open until the cleanup shells have exited.
     generator.wait_with_output().unwrap();
     place.assert_nothing_is_left();
 }

@@ -1,6 +1,7 @@
-//! What a durable append costs through the log, beside raw durable writes of the same size to the same disk in the same
-//! run: entries of 1, 64 and 1,024 commands of 256 bytes, one at a time and 64 at a time; and what threads that each wait
-//! for their own entry get out of one log together.
+//! Benchmarks durable log appends against raw durable writes of the same size on the same disk.
+//!
+//! Entries hold 1, 64 or 1,024 commands of 256 bytes, and are appended one at a time or 64 at a
+//! time. A second group measures threads that share one log and each wait for their own entry.
 
 use std::time::{Duration, Instant};
 
@@ -17,10 +18,10 @@ use support::{Node, Raw, checkpoint_if_due, micros_since, noise, now, on_threads
 
 const COMMAND_BYTES: usize = 256;
 const COMMANDS: [usize; 3] = [1, 64, 1024];
-/// Logical writers whose entries are queued at once and awaited together.
+/// Number of logical writers, whose entries are queued together and awaited together.
 const WRITERS: usize = 64;
 const THREADS: [usize; 2] = [1, 64];
-/// A thread looks for a due checkpoint after as many entries.
+/// Number of entries that a thread appends between checks for a due checkpoint.
 const CHECK_EVERY: u64 = 512;
 const BACKENDS: [(Backend, &str); 2] = [(Backend::Uring, "uring"), (Backend::Syscall, "syscall")];
 
@@ -28,7 +29,7 @@ fn dir() -> tempfile::TempDir {
     tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("the target directory is writable")
 }
 
-/// The frame of one entry of this payload.
+/// Size in bytes of a frame that holds one entry with a payload of `payload` bytes.
 fn frame_bytes(payload: usize) -> usize {
     (128 + 32 + payload.next_multiple_of(16)).next_multiple_of(4096)
 }
@@ -39,7 +40,7 @@ fn bench_append(criterion: &mut Criterion) {
         let Some(mut node) = Node::new(log_dir.path(), backend, Options::default()) else {
             continue;
         };
-        let mut raw = Raw::new(raw_dir.path(), backend, 4096).expect("the node could use it");
+        let mut raw = Raw::new(raw_dir.path(), backend, 4096).expect("the backend is available");
         for commands in COMMANDS {
             let payload = noise(commands * COMMAND_BYTES);
             let mut group = criterion.benchmark_group(format!("{name}/{commands}-commands"));
@@ -69,7 +70,7 @@ fn bench_append(criterion: &mut Criterion) {
 fn bench_waiting_threads(criterion: &mut Criterion) {
     let dir = dir();
     let options = SyscallOptions { inline_commits: true, ..SyscallOptions::default() };
-    let disk = SyscallDisk::open(dir.path(), options).expect("the directory is ours");
+    let disk = SyscallDisk::open(dir.path(), options).expect("the directory is not locked");
     let opened = open_new(AnyDisk::Syscall(disk), dir.path(), Options::default());
     let started = now();
     let log = SharedLog::new(opened, 1, move || micros_since(started));
@@ -84,7 +85,8 @@ fn bench_waiting_threads(criterion: &mut Criterion) {
     group.finish();
 }
 
-/// How long it takes until each thread has made as many entries durable, one at a time.
+/// Measures how long `threads` threads take to append `entries` durable entries each, one at a
+/// time.
 fn append_by_threads<F: FnMut() -> u64 + Send>(
     log: &SharedLog<AnyDisk, F>,
     threads: usize,
@@ -94,7 +96,7 @@ fn append_by_threads<F: FnMut() -> u64 + Send>(
     let started: Instant = now();
     on_threads(threads, |_| {
         for entry in 0..entries {
-            log.append(0, payload.clone()).expect("a sound disk");
+            log.append(0, payload.clone()).expect("disk I/O succeeds");
             if entry % CHECK_EVERY == 0 {
                 log.with_engine(checkpoint_if_due);
             }

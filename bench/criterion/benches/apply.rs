@@ -1,5 +1,5 @@
-//! What applying costs: entries of 64 puts over 100 k keys, with and without sessions and an open
-//! view, and how fast a view streams and a snapshot is restored.
+//! Benchmarks the state machine: applying entries of 64 puts over 100,000 keys, with and without
+//! sessions or an open view, streaming a view, and restoring a snapshot.
 
 use bytes::{Bytes, BytesMut};
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
@@ -12,7 +12,7 @@ const VALUE_BYTES: usize = 256;
 const COMMANDS_PER_ENTRY: u64 = 64;
 const PIECE_BYTES: usize = 256 << 10;
 
-/// Spreads consecutive numbers over the keys.
+/// Maps consecutive numbers to keys scattered over the key space.
 fn key(number: u64) -> Bytes {
     Bytes::from(format!("key-{:020}", number.wrapping_mul(0x9E37_79B9_7F4A_7C15) % KEYS))
 }
@@ -35,11 +35,11 @@ fn apply(state: &mut State, payload: &Bytes) {
     let mut out = Vec::with_capacity(64);
     let (place, loaded) = (Location::new(0, 4096), Loaded::new());
     let index = state.applied_index() + 1;
-    state.apply(index, payload, place, &loaded, &mut out).expect("a sound entry");
+    state.apply(index, payload, place, &loaded, &mut out).expect("the entry is valid");
     black_box(&out);
 }
 
-/// All keys `0..KEYS`, set once.
+/// Builds a state in which every key in `0..KEYS` has been written once.
 fn full_state() -> State {
     let mut state = State::new();
     let mut builder = EntryBuilder::new();
@@ -68,23 +68,25 @@ fn applying(criterion: &mut Criterion) {
     let mut state = full_state();
     let mut next = plain.iter().cycle();
     group.bench_function("overwrite", |bencher| {
-        bencher.iter(|| apply(&mut state, next.next().expect("a cycle")));
+        bencher.iter(|| apply(&mut state, next.next().expect("a cycle never ends")));
     });
 
     state.view_begin();
     group.bench_function("overwrite_under_a_view", |bencher| {
-        bencher.iter(|| apply(&mut state, next.next().expect("a cycle")));
+        bencher.iter(|| apply(&mut state, next.next().expect("a cycle never ends")));
     });
     state.view_end();
 
     group.bench_function("decode_only", |bencher| {
         bencher.iter(|| {
-            let reader = state::EntryReader::open(next.next().expect("a cycle"));
-            reader.expect("a sound entry").commands().count()
+            let reader =
+                state::EntryReader::open(next.next().expect("a cycle never ends"));
+            reader.expect("the entry is valid").commands().count()
         });
     });
 
-    // 64 sessions, each with 32 requests unanswered; sequences go on where they ended.
+    // Uses 64 sessions with 32 unacknowledged requests each. Sequence numbers continue across
+    // iterations.
     open_sessions(&mut state);
     let mut number = 0;
     group.bench_function("overwrite_in_sessions", |bencher| {
@@ -166,9 +168,9 @@ fn snapshots(criterion: &mut Criterion) {
         bencher.iter(|| {
             let mut restorer = Restorer::new();
             for piece in snapshot.chunks(PIECE_BYTES) {
-                restorer.push(piece).expect("a sound snapshot");
+                restorer.push(piece).expect("the snapshot is valid");
             }
-            restorer.finish().expect("a sound snapshot")
+            restorer.finish().expect("the snapshot is valid")
         });
     });
     group.finish();

@@ -1,4 +1,4 @@
-//! What a message costs to write and to read, one kind at a time.
+//! Benchmarks encoding and decoding of client protocol messages, by message type.
 
 use std::hint::black_box;
 
@@ -11,7 +11,7 @@ use protocol::{
 
 const KEY: [u8; 24] = [b'k'; 24];
 const VALUE: [u8; 256] = [b'v'; 256];
-/// How many messages travel together: what a busy connection reads at once.
+/// Messages per batch: roughly the number that a busy connection receives in one read.
 const BATCH: u64 = 64;
 const ITEM: ItemRef<'static> =
     ItemRef { value: &VALUE, create_revision: 2, mod_revision: 9, version: 3, session: 0 };
@@ -41,7 +41,7 @@ fn bench_batch(
             || BytesMut::from(&wire[..]),
             |mut arrived| {
                 while let Some(frame) =
-                    frame::decode(&mut arrived, cap).expect("the frames are sound")
+                    frame::decode(&mut arrived, cap).expect("the frames are valid")
                 {
                     decode(frame.header.kind, frame.body);
                 }
@@ -54,11 +54,11 @@ fn bench_batch(
 }
 
 fn request(kind: u8, body: Bytes) {
-    black_box(Request::decode(kind, body).expect("the request is sound"));
+    black_box(Request::decode(kind, body).expect("the request is valid"));
 }
 
 fn response(kind: u8, body: Bytes) {
-    black_box(Response::decode(kind, body).expect("the reply is sound"));
+    black_box(Response::decode(kind, body).expect("the reply is valid"));
 }
 
 fn codec(criterion: &mut Criterion) {

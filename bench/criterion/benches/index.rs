@@ -1,6 +1,8 @@
-//! What the index costs beside a plain `BTreeMap`: 24-byte keys with 48-byte values, looked for in random order.
+//! Benchmarks the index against a plain `BTreeMap`, with 24-byte keys and 48-byte values looked up
+//! in random order.
 //!
-//! "warmed" takes sixteen keys at a time down the tree before it changes them, as one that applies a group does.
+//! The "warmed" cases prefetch the tree paths of 16 keys before updating them, as the state machine
+//! does when it applies a batch.
 
 use std::collections::BTreeMap;
 use std::hint::black_box;
@@ -31,7 +33,7 @@ fn key(n: u64) -> Key {
     key
 }
 
-/// A million keys below `end` without order, the same in every run.
+/// Returns a million pseudo-random keys below `end`. Every run gets the same keys.
 fn keys(end: u64) -> Vec<Key> {
     let mut random = 0x9e37_79b9_7f4a_7c15_u64;
     let numbers = (0..1_000_000).map(|_| {
@@ -49,10 +51,10 @@ fn tree(size: u64) -> Tree<Value> {
     builder.finish()
 }
 
-/// Times one operation a key, round and round.
+/// Benchmarks `operation` on one key per iteration, cycling through `keys`.
 fn each(b: &mut Bencher<'_>, keys: &[Key], mut operation: impl FnMut(&Key)) {
     let mut keys = keys.iter().cycle();
-    b.iter(|| operation(keys.next().expect("a cycle has no end")));
+    b.iter(|| operation(keys.next().expect("a cycle never ends")));
 }
 
 fn change(tree: &mut Tree<Value>, key: &Key) {
@@ -76,7 +78,7 @@ fn update(c: &mut Criterion) {
         group.bench_function(format!("tree warmed, {GROUP} updates, {name}"), |b| {
             let mut groups = keys.chunks(GROUP).cycle();
             b.iter(|| {
-                let keys = groups.next().expect("a cycle has no end");
+                let keys = groups.next().expect("a cycle never ends");
                 let hints = tree.warm(&keys.iter().map(Key::as_slice).collect::<Vec<_>>());
                 for (key, hint) in keys.iter().zip(hints) {
                     tree.get_mut_hinted(key, hint).expect("the key is present")[0] += 1;
@@ -144,7 +146,7 @@ fn others(c: &mut Criterion) {
     });
 }
 
-/// How long so many steps take, each of nodes that nobody else holds.
+/// Measures `steps` incremental steps of freeing a tree whose nodes are not shared.
 fn dismantled(size: u64, steps: u64) -> Duration {
     let mut spent = Duration::ZERO;
     let mut remains = tree(size).dismantle();

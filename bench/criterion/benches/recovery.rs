@@ -1,7 +1,8 @@
-//! How fast an open gets through what it must read, beside reading the same bytes raw: the log's slots and a
-//! checkpoint, one after the other with direct reads of 1 MiB, eight in flight.
+//! Benchmarks recovery against raw reads of the same files. The raw reads cover the log slots or a
+//! checkpoint sequentially, with direct reads of 1 MiB and eight reads in flight.
 //!
-//! The log holds 1 GiB in entries of 64 commands of 256 bytes, none of them in a checkpoint; the checkpoint 512 MiB.
+//! The log holds 1 GiB in entries of 64 commands of 256 bytes, and has no checkpoint. The
+//! checkpoint benchmark uses 512 MiB.
 
 use std::collections::VecDeque;
 use std::path::Path;
@@ -29,15 +30,15 @@ fn now() -> Instant {
     Instant::now()
 }
 
-/// Opens the directory; each open has salts of its own.
+/// Opens the engine in `dir`. Each call must pass a different `salt`.
 fn open_engine(dir: &Path, backend: Backend, salt: u64) -> Option<Opened<AnyDisk>> {
     let (disk, _) = open_disk(dir, backend).ok()?;
     let options = Options { seed: [1, salt], ..Options::default() };
     let identity = Identity { node: 1, incarnation: 1, log_id: 1 };
-    Some(open(disk, dir, options, identity).expect("a sound directory"))
+    Some(open(disk, dir, options, identity).expect("the data directory is valid"))
 }
 
-/// An engine and the loop around it.
+/// An engine with a minimal event loop.
 struct Node {
     engine: Engine<AnyDisk>,
     started: Instant,
@@ -52,9 +53,10 @@ impl Node {
     }
 
     fn turn(&mut self) {
-        let now_us = u64::try_from(self.started.elapsed().as_micros()).expect("a short bench");
+        let now_us = u64::try_from(self.started.elapsed().as_micros())
+            .expect("the elapsed time fits in u64");
         let mut events = Vec::new();
-        self.engine.turn(now_us, &mut events).expect("a sound disk");
+        self.engine.turn(now_us, &mut events).expect("disk I/O succeeds");
         for event in events {
             if let Event::Durable { write } = event {
                 self.durable = write;
@@ -71,7 +73,7 @@ impl Node {
         }
     }
 
-    /// Fills the log, each entry in a frame of its own, as under little load.
+    /// Fills the log with one entry per frame, as a lightly loaded node does.
     fn fill_log(&mut self) {
         let payload = Bytes::from(vec![7; ENTRY_BYTES]);
         for write in 1..=LOG_BYTES / ENTRY_BYTES as u64 {
@@ -83,13 +85,13 @@ impl Node {
         self.turn_until(|node| node.engine.is_idle());
     }
 
-    /// Writes a checkpoint of this body in pieces of 64 KiB.
+    /// Writes a checkpoint of `BODY_BYTES` bytes by pushing `body` repeatedly.
     fn checkpoint(&mut self, body: &[u8]) {
         let origin = CheckpointOrigin::Installed;
         self.last.index += 1;
         let begun =
             self.engine.checkpoint_begin(self.last, origin, BODY_BYTES, ValueSlots::default());
-        begun.expect("none is in progress");
+        begun.expect("no checkpoint is in progress");
         let (mut pushed, target) = (0, self.checkpoints + 1);
         while pushed < BODY_BYTES {
             let room = self.engine.checkpoint_room(origin).min(body.len());
@@ -107,7 +109,7 @@ impl Node {
     }
 }
 
-/// The files of a part of the data directory, to be read raw.
+/// The files in one subdirectory of the data directory, opened for raw reads.
 struct Raw {
     disk: AnyDisk,
     files: Vec<(FileId, u64)>,
@@ -118,11 +120,13 @@ impl Raw {
     fn new(dir: &Path, part: &str, backend: Backend) -> Option<Raw> {
         let (mut disk, _) = open_disk(dir, backend).ok()?;
         let mut files = Vec::new();
-        for name in disk.list(part).expect("it is there") {
+        for name in disk.list(part).expect("the directory exists") {
             let op = Op::Open { path: format!("{part}/{name}"), mode: OpenMode::Existing };
             disk.submit(Class::Read, Tag(0), op);
             let done = next(&mut disk, &mut VecDeque::new());
-            let Done::Opened { file, bytes } = done else { unreachable!("an open completes so") };
+            let Done::Opened { file, bytes } = done else {
+                unreachable!("an open completes with `Done::Opened`")
+            };
             files.push((file, bytes));
         }
         Some(Raw { disk, files, spare: Vec::new() })
@@ -132,7 +136,7 @@ impl Raw {
         self.files.iter().map(|(_, bytes)| bytes).sum()
     }
 
-    /// Reads everything once.
+    /// Reads every file once.
     fn read(&mut self) {
         let pieces = self.files.iter().flat_map(|(file, bytes)| {
             (0..*bytes).step_by(READ_BYTES).map(|offset| (*file, offset))
@@ -158,7 +162,7 @@ impl Raw {
 fn next(disk: &mut AnyDisk, waiting: &mut VecDeque<Completion>) -> Done {
     loop {
         if let Some(completion) = waiting.pop_front() {
-            return completion.result.expect("a sound disk");
+            return completion.result.expect("disk I/O succeeds");
         }
         let mut completions = Vec::new();
         disk.poll(&mut completions);
@@ -183,7 +187,8 @@ fn bench_raw(criterion: &mut Criterion, group: &str, dir: &Path, part: &str, bac
 
 fn bench_log(criterion: &mut Criterion) {
     let dir = dir();
-    Node::new(open_engine(dir.path(), Backend::Auto, 1).expect("either can be used")).fill_log();
+    Node::new(open_engine(dir.path(), Backend::Auto, 1).expect("some backend is available"))
+        .fill_log();
     for (backend, name) in BACKENDS {
         bench_raw(criterion, &format!("{name}/log"), dir.path(), "seg", backend);
         let mut opens = 1;

@@ -1,8 +1,8 @@
-//! What the core costs: from proposal to commit, without disk and network.
+//! Benchmarks the Raft core from proposal to commit, without disk or network.
 //!
-//! A batch is 64 commands of 256 bytes: once as 64 entries of one command, once as one entry of 64
-//! commands, which is how the server uses it. `cluster` is the work of all three nodes, `leader`
-//! that of the leader alone. Time per element is time per command.
+//! A batch is 64 commands of 256 bytes, proposed either as 64 entries or, as the server does, as
+//! one entry. `cluster` measures the work of all three nodes, and `leader` only the leader's. Time
+//! per element is time per command.
 
 use std::hint::black_box;
 
@@ -24,13 +24,13 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// Three members of which the first leads.
+    /// Creates a three-member cluster and elects the first member.
     fn new() -> Cluster {
         let voters: Vec<NodeId> = (1..=3).map(NodeId).collect();
         let stored = || Stored::founding(Membership::of_voters(voters.iter().copied()));
         let recover = |&id: &NodeId| Raft::recover(Config::new(id), stored(), id.0);
         let nodes: Result<Vec<Raft>, _> = voters.iter().map(recover).collect();
-        let nodes = nodes.expect("a founding state is sound");
+        let nodes = nodes.expect("the bootstrap state is valid");
         let mut cluster = Cluster { nodes, out: Ready::default(), wire: Vec::new() };
         for node in &mut cluster.nodes {
             let me = node.id();
@@ -43,7 +43,7 @@ impl Cluster {
         cluster
     }
 
-    /// Takes what a node has to say; its disk and its state machine answer at once.
+    /// Handles the `Ready` output of one node. Disk writes and applies complete immediately.
     fn turn(&mut self, at: usize) {
         let node = &mut self.nodes[at];
         node.ready(&mut self.out);
@@ -58,14 +58,14 @@ impl Cluster {
         }
     }
 
-    /// Until nothing is left to say.
+    /// Delivers messages until no node has more to send.
     fn run(&mut self) {
         (0..3).for_each(|at| self.turn(at));
         while !self.wire.is_empty() {
             for (from, envelope) in std::mem::take(&mut self.wire) {
                 let to = (0..3).find(|&at| self.nodes[at].id() == envelope.to);
                 let node = &mut self.nodes[to.expect("a member")];
-                node.step(from, envelope.link, envelope.message).expect("a sound message");
+                node.step(from, envelope.link, envelope.message).expect("the message is valid");
             }
             (0..3).for_each(|at| self.turn(at));
         }
@@ -73,11 +73,11 @@ impl Cluster {
 
     fn propose(&mut self, payloads: &[Bytes]) {
         for payload in payloads {
-            self.nodes[LEADER].propose(payload.clone()).expect("it leads and has room");
+            self.nodes[LEADER].propose(payload.clone()).expect("the leader accepts proposals");
         }
     }
 
-    /// The leader's part of it: its followers acknowledge without having been asked.
+    /// Runs only the leader's side of a commit, with synthesized follower acknowledgements.
     fn lead(&mut self, payloads: &[Bytes]) {
         self.propose(payloads);
         let leader = &mut self.nodes[LEADER];
@@ -86,11 +86,11 @@ impl Cluster {
         let write = self.out.write.as_ref().expect("entries to write").number;
         for from in [2, 3] {
             let reply = acknowledge(leader, leader.last_index());
-            leader.step(NodeId(from), Link(1), reply).expect("a sound message");
+            leader.step(NodeId(from), Link(1), reply).expect("the message is valid");
         }
         leader.wrote(write);
         leader.ready(&mut self.out);
-        let committed = self.out.committed.last().expect("all is acknowledged").last();
+        let committed = self.out.committed.last().expect("all entries are acknowledged").last();
         leader.applied(committed);
     }
 }
@@ -133,7 +133,7 @@ fn idle(criterion: &mut Criterion) {
     });
     criterion.bench_function("step/read_round_of_one", |bencher| {
         bencher.iter(|| {
-            cluster.nodes[LEADER].read(ReadToken(1)).expect("it leads");
+            cluster.nodes[LEADER].read(ReadToken(1)).expect("the node is the leader");
             cluster.run();
         });
     });

@@ -1,5 +1,5 @@
-//! What it costs to read values of 1 KiB by location: from recent frames in memory, and from the disk one at a time, 32 at
-//! once, 1,000 neighbours at once as a scan reads them, and 1,000 scattered ones.
+//! Benchmarks reads of 1 KiB values by location: from recent frames in memory, and from disk in
+//! batches of 1, 32 and 1,000 scattered values or 1,000 adjacent values, as in a scan.
 
 use std::hint::black_box;
 use std::path::Path;
@@ -12,9 +12,9 @@ use engine::{Append, Engine, Entry, Event, Identity, Options, Reading, Wanted, o
 
 const KEY_BYTES: usize = 32;
 const VALUE_BYTES: usize = 1024;
-/// Values of one entry, which makes one frame.
+/// Values per entry. Each entry is written as one frame.
 const VALUES_PER_ENTRY: usize = 64;
-/// More than is kept in memory.
+/// Number of entries, chosen to exceed the engine's in-memory cache.
 const ENTRIES: u64 = 2_000;
 
 struct Store {
@@ -32,7 +32,8 @@ fn now() -> Instant {
 
 impl Store {
     fn filled() -> Store {
-        let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("it is writable");
+        let dir =
+            tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("the directory is writable");
         let (disk, _) = open_disk(dir.path(), Backend::Auto).expect("some backend works");
         let options = Options { seed: [1, 2], ..Options::default() };
         let identity = Identity { node: 1, incarnation: 1, log_id: 1 };
@@ -55,7 +56,7 @@ impl Store {
         while !self.events.drain(..).any(|event| matches!(event, Event::Durable { .. })) {
             self.turn();
         }
-        let place = self.engine.place(index).expect("it is durable");
+        let place = self.engine.place(index).expect("the entry is durable");
         for number in 0..VALUES_PER_ENTRY {
             let start = number * (KEY_BYTES + VALUE_BYTES);
             let value = &payload[start + KEY_BYTES..][..VALUE_BYTES];
@@ -69,8 +70,9 @@ impl Store {
     }
 
     fn turn(&mut self) {
-        let now_us = u64::try_from(self.started.elapsed().as_micros()).expect("a short bench");
-        self.engine.turn(now_us, &mut self.events).expect("a sound disk");
+        let now_us = u64::try_from(self.started.elapsed().as_micros())
+            .expect("the elapsed time fits in u64");
+        self.engine.turn(now_us, &mut self.events).expect("disk I/O succeeds");
         if self.events.is_empty() {
             self.engine.wait(Some(Duration::from_millis(10)));
         }
@@ -92,7 +94,7 @@ impl Store {
     }
 }
 
-/// So many values of the older half, spread over all of it.
+/// Picks `count` values scattered over the older half of the log.
 fn scattered(values: &[Wanted], from: usize, count: usize) -> Vec<Wanted> {
     let half = values.len() / 2;
     (0..count).map(|n| values[(from + n * 7_919) % half].clone()).collect()

@@ -1,4 +1,4 @@
-//! What a comparison found: a table and a picture.
+//! The results of `compare`, as a table and a chart.
 
 use std::fmt;
 
@@ -12,43 +12,43 @@ use crate::rounds::{Figure, Sample, ratio};
 use crate::table::{Table, cell, write_notes};
 use crate::work::Work;
 
-/// The figures of a comparison; the JSON line.
+/// The results of a comparison. Serialized as the JSON output.
 #[derive(Debug, Serialize)]
 pub struct Comparison {
-    /// Nodes of each cluster.
+    /// Nodes per cluster.
     pub nodes: usize,
-    /// Who took part; ratios are those of the first.
+    /// The names of the compared systems. Ratios compare the first system with each of the others.
     pub names: Vec<String>,
-    /// Each work by each who can do it.
+    /// One row for each workload and each system that supports it.
     pub rows: Vec<Row>,
-    /// Durable writes of 4 KiB a second, one at a time, in each round.
+    /// The disk's rate of sequential durable 4 KiB writes per second, measured in each round.
     pub disk_writes_per_s: Vec<f64>,
-    /// The method, how each was set up, and who was left out.
+    /// Notes on the method, each system's configuration, and skipped systems.
     pub notes: Vec<String>,
 }
 
-/// One work by one who takes part.
+/// The results of one workload on one system.
 #[derive(Debug, Serialize)]
 pub struct Row {
-    /// What was done.
+    /// The workload.
     pub work: Work,
-    /// By whom.
+    /// The name of the system.
     pub name: String,
-    /// The medians of the rounds.
+    /// The medians over all rounds.
     #[serde(flatten)]
     pub median: Sample,
-    /// The first one's throughput by this one's: the median of the rounds.
+    /// The first system's throughput divided by this system's, as the median over rounds.
     pub ops_ratio: Option<f64>,
-    /// The same of their p50.
+    /// The first system's p50 latency divided by this system's, as the median over rounds.
     pub p50_ratio: Option<f64>,
-    /// The same of their p99.
+    /// The first system's p99 latency divided by this system's, as the median over rounds.
     pub p99_ratio: Option<f64>,
-    /// Each round.
+    /// The results of each round.
     pub rounds: Vec<Sample>,
 }
 
 impl Row {
-    /// The rows of a work, from the rounds of each of `names`.
+    /// Builds the rows of one workload. `samples[i]` holds the rounds of system `names[i]`.
     pub(super) fn all(work: Work, names: &[String], samples: &[Vec<Sample>]) -> Vec<Row> {
         let rows = names.iter().zip(samples).enumerate().map(|(index, (name, rounds))| {
             let of = |figure| ratio(&samples[0], rounds, figure).filter(|_| index > 0);
@@ -67,7 +67,8 @@ impl Row {
 }
 
 impl Comparison {
-    /// Latency over throughput: two panels for each operation, a line for each who tells latencies, a point for each work.
+    /// Plots latency against throughput, with p50 and p99 panels per operation, a line per system
+    /// that reports latency, and a point per workload.
     pub fn chart(&self) -> Chart {
         let mut rows: Vec<&Row> =
             self.rows.iter().filter(|row| row.median.p50_us.is_some()).collect();

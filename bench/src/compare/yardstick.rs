@@ -1,4 +1,5 @@
-//! A program that brings its own servers and its own load of puts, and tells only a rate.
+//! Runs an external benchmark that starts its own servers and put load, and reports only
+//! throughput.
 
 use std::path::Path;
 use std::process::Command;
@@ -19,7 +20,7 @@ pub(super) fn describe(program: &Path, stage: &Stage) -> String {
     format!("yardstick: `{name}` for {seconds} s, with nodes, values and a load of its own.")
 }
 
-/// Puts a second.
+/// Runs the external benchmark. Returns its throughput in puts/s.
 pub(super) fn measure(program: &Path, stage: &Stage, shape: Shape) -> Result<f64, Error> {
     let (name, seconds) = (program.display().to_string(), stage.seconds.ceil());
     let mut site = Site::create(&stage.dir, &name)?;

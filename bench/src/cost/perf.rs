@@ -1,4 +1,5 @@
-//! What only the kernel's tracepoints tell, by way of `perf`: system calls, and bytes through sockets, with a ring or without.
+//! Counts system calls and socket bytes with `perf` and kernel tracepoints, which also cover
+//! `io_uring` sockets.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -12,7 +13,7 @@ const SYSTEM_CALL: &str = "raw_syscalls:sys_enter";
 const SENT: &str = "sock:sock_send_length";
 const RECEIVED: &str = "sock:sock_recv_length";
 
-/// A count for each thread that has one.
+/// Event counts by thread ID. Threads without a count are absent.
 pub(super) type Counts = BTreeMap<Tid, u64>;
 
 #[derive(Debug, Default)]
@@ -21,17 +22,17 @@ pub(super) struct SocketBytes {
     pub(super) received: Counts,
 }
 
-/// `perf` while it watches.
-///
-/// It does so for as long as a `cat` runs: the first echo says that it has begun, and the end of the input ends it, also when
-/// this program is killed.
+/// A running `perf` process.
+/// \n`perf` traces for as long as its child `cat` runs. The first echo from `cat` shows that
+/// tracing has begun. Closing the input ends tracing, so `perf` also exits if the load generator is
+/// killed.
 pub(super) struct Perf {
     child: Child,
     file: PathBuf,
 }
 
 impl Perf {
-    /// Begins what [`Perf::system_calls`] ends.
+    /// Starts counting system calls. [`Perf::system_calls`] returns the result.
     pub(super) fn count_system_calls<'a>(
         dir: &Path,
         pids: impl Iterator<Item = &'a u32>,
@@ -39,7 +40,7 @@ impl Perf {
         Perf::start(&["stat", "--per-thread", "-x", ";", "-e", SYSTEM_CALL], dir, pids)
     }
 
-    /// Begins what [`Perf::socket_bytes`] ends.
+    /// Starts recording socket traffic. [`Perf::socket_bytes`] returns the result.
     pub(super) fn record_sockets<'a>(
         dir: &Path,
         pids: impl Iterator<Item = &'a u32>,
@@ -76,8 +77,8 @@ impl Perf {
     }
 
     fn echo(&mut self) -> io::Result<()> {
-        self.child.stdin.as_mut().expect("it is piped").write_all(b"\n")?;
-        self.child.stdout.as_mut().expect("it is piped").read_exact(&mut [0])
+        self.child.stdin.as_mut().expect("the stream is piped").write_all(b"\n")?;
+        self.child.stdout.as_mut().expect("the stream is piped").read_exact(&mut [0])
     }
 
     fn stop(self) -> io::Result<PathBuf> {
@@ -86,7 +87,8 @@ impl Perf {
     }
 }
 
-/// What a command has printed, or the beginning of its complaint.
+/// Returns a command's stdout or, if the command failed, an error with the first two lines of its
+/// stderr.
 fn printed(output: &Output) -> io::Result<String> {
     if !output.status.success() {
         let complaint = String::from_utf8_lossy(&output.stderr);
@@ -96,7 +98,7 @@ fn printed(output: &Output) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// Lines of `NAME-TID;COUNT;…`.
+/// Parses `perf stat` lines of the form `NAME-TID;COUNT;…`.
 fn parse_counts(text: &str) -> io::Result<Counts> {
     let count = |line: &str| {
         let mut fields = line.split(';');
@@ -109,7 +111,7 @@ fn parse_counts(text: &str) -> io::Result<Counts> {
     Ok(counts)
 }
 
-/// Lines of `TID EVENT: … length = BYTES, …`.
+/// Parses `perf script` lines of the form `TID EVENT: … length = BYTES, …`.
 fn parse_events(text: &str) -> io::Result<SocketBytes> {
     let event = |line: &str| -> Option<(Tid, u64)> {
         let length = line.split_once("length = ")?.1.split(',').next()?;

@@ -1,4 +1,4 @@
-//! The costs, as tables.
+//! The results of `cost`, as tables.
 
 use std::fmt;
 
@@ -9,7 +9,7 @@ use crate::figures::{short, time};
 use crate::table::{Table, cell, write_notes};
 use crate::work::Work;
 
-/// A thread with less than this share of its process's time has no row of its own.
+/// A thread needs at least this share of its process's CPU time to get a table row.
 const SHARE_MIN: f64 = 0.01;
 
 const LIMITS: &str = "\
@@ -18,55 +18,55 @@ const LIMITS: &str = "\
 - Bytes to the device include the files that a growing log writes ahead of need.
 - Not seen are the kernel's own threads, and threads that end during a run; on loopback a sender also pays for the delivery.";
 
-/// All costs; the JSON line.
+/// The results of `cost`. Serialized as the JSON output.
 #[derive(Debug, Serialize)]
 pub struct Costs {
-    /// Each work on each cluster.
+    /// One case for each workload and cluster size.
     pub cases: Vec<Case>,
-    /// The method, and why figures are missing.
+    /// Notes on the method, and the reasons for missing measurements.
     pub notes: Vec<String>,
 }
 
-/// One work on one cluster.
+/// The costs of one workload on one cluster.
 #[derive(Debug, Serialize)]
 pub struct Case {
-    /// What was done.
+    /// The workload.
     pub work: Work,
-    /// On how many nodes.
+    /// The number of nodes in the cluster.
     pub nodes: usize,
-    /// Operations a second, while nothing was traced.
+    /// Operations per second in the untraced run.
     pub ops_per_s: f64,
-    /// The thread of a node that took most processor time.
+    /// The server thread that used the most CPU time.
     pub busiest: Option<String>,
-    /// Operations a second at which that one would fill a core.
+    /// The throughput at which the busiest thread would saturate a core.
     pub bound_ops_per_s: Option<f64>,
-    /// Every thread, process by process.
+    /// The costs of all threads, grouped by process.
     pub threads: Vec<ThreadCost>,
 }
 
-/// What one operation costs one thread; `None` where that could not be had.
+/// One thread's cost per operation. A field is `None` if it could not be measured.
 #[derive(Debug, Default, Serialize)]
 pub struct ThreadCost {
-    /// The role of its process.
+    /// The role of the thread's process: load generator, leader or follower.
     pub process: String,
-    /// Its name.
+    /// The name of the thread.
     pub thread: String,
-    /// Processor time, the kernel's on its behalf included.
+    /// User and system CPU time per operation, in microseconds.
     pub processor_us: Option<f64>,
-    /// System calls.
+    /// System calls per operation.
     pub system_calls: Option<f64>,
-    /// Context switches, voluntary or not.
+    /// Voluntary and involuntary context switches per operation.
     pub switches: Option<f64>,
-    /// Bytes written to the device.
+    /// Bytes written to the block device per operation.
     pub device_bytes: Option<f64>,
-    /// Bytes written to sockets.
+    /// Bytes written to sockets per operation.
     pub sent_bytes: Option<f64>,
-    /// Bytes read from sockets.
+    /// Bytes read from sockets per operation.
     pub received_bytes: Option<f64>,
 }
 
 impl Costs {
-    /// Adds a note, unless it is there.
+    /// Adds a note unless the report already contains it.
     pub(super) fn note(&mut self, note: String) {
         if !self.notes.contains(&note) {
             self.notes.push(note);
@@ -107,7 +107,7 @@ impl Case {
         let busiest = threads.iter().find(|cost| cost.process != LOAD && cost.weight() > 0.0);
         let bound_ops_per_s = busiest.map(|cost| 1e6 / cost.weight());
         let busiest = busiest.map(|cost| format!("{}: {}", cost.process, cost.thread));
-        // The way of a request: the load, the leader, the followers.
+        // Reverse alphabetical order follows the path of a request: load, leader, followers.
         threads.sort_by(|a, b| b.process.cmp(&a.process));
         Case { work, nodes, ops_per_s, busiest, bound_ops_per_s, threads }
     }
@@ -135,7 +135,7 @@ impl ThreadCost {
     }
 }
 
-/// The sums of some threads of one process.
+/// Formats a table row with the summed costs of `threads`, which belong to one process.
 fn row(name: &str, threads: &[ThreadCost]) -> [String; 8] {
     let sum = |figure: fn(&ThreadCost) -> Option<f64>| threads.iter().map(figure).sum();
     [

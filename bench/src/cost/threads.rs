@@ -1,14 +1,14 @@
-//! What the kernel counts for every thread anyway.
+//! Reads per-thread counters from `/proc`, which needs no tracing.
 
 use std::collections::BTreeMap;
 use std::fs;
 
 use crate::error::Error;
 
-/// The id of a thread.
+/// A kernel thread ID.
 pub(super) type Tid = u32;
 
-/// A thread's counts since its start; `None` where the kernel keeps none.
+/// A thread's cumulative counters. A counter is `None` if the kernel does not provide it.
 #[derive(Debug, PartialEq)]
 pub(super) struct Thread {
     pub(super) pid: u32,
@@ -18,14 +18,14 @@ pub(super) struct Thread {
     pub(super) device_bytes: Option<u64>,
 }
 
-/// All threads of these processes.
+/// Reads the counters of every thread of the given processes.
 pub(super) fn read<'a>(
     pids: impl Iterator<Item = &'a u32>,
 ) -> Result<BTreeMap<Tid, Thread>, Error> {
     let mut threads = BTreeMap::new();
     for &pid in pids {
         let tasks = fs::read_dir(format!("/proc/{pid}/task"));
-        // A thread may end at any moment.
+        // A thread can exit at any time, so unreadable entries are skipped.
         for task in tasks.map_err(|source| Error::Process { pid, source })?.flatten() {
             let tid = task.file_name().to_string_lossy().parse::<Tid>().ok();
             let thread = Thread::parse(pid, |file| {

@@ -1,6 +1,7 @@
-//! etcd, by the gRPC API of its version 3.
+//! Client for the etcd v3 gRPC API.
 //!
-//! Reads are linearizable, which is its default. A session is a lease, a lock one of its lock service.
+//! Reads are linearizable, which is etcd's default. Sessions map to leases, and locks use etcd's
+//! lock service.
 
 use std::io;
 use std::task::{Context, Poll};
@@ -79,7 +80,7 @@ impl Link for Etcd {
         })
     }
 
-    #[expect(clippy::wildcard_enum_match_arm, reason = "the plan lets no other request reach etcd")]
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the plan excludes all other requests")]
     fn submit(&mut self, request: &Request) -> u64 {
         match request {
             Request::Range { range, limit, .. } => {
@@ -106,11 +107,11 @@ impl Link for Etcd {
                 self.call(LOCK, &fields, |_| Ok(Response::LockGranted { token: 0 }))
             }
             Request::LockRelease { origin, name, .. } => {
-                // The key by which a lease holds a lock.
+                // etcd names the key of a held lock `<name>/<lease ID in hex>`.
                 let key = [name, format!("/{:x}", origin.session).as_bytes()].concat();
                 self.call(UNLOCK, &[Field::Bytes(1, &key)], |_| Ok(Response::LockReleased))
             }
-            _ => unreachable!("etcd is not asked for {request:?}"),
+            _ => unreachable!("unsupported request for etcd: {request:?}"),
         }
     }
 

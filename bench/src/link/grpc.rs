@@ -1,4 +1,9 @@
-//! Calls of gRPC with one message each way, on one connection of HTTP/2.
+//! A minimal gRPC client for calls with one request and one response message, on one HTTP/2
+//! connection.
+//!
+//! The client sits directly on `h2` instead of using `tonic`, for two reasons: the load generator
+//! must stay cheaper than the server that it measures, and `tonic` would add about a minute to
+//! every cold build.
 
 use std::io;
 use std::pin::Pin;
@@ -16,15 +21,15 @@ use tokio::net::tcp::OwnedWriteHalf;
 use super::protobuf::{Field, Message};
 use super::{dial, malformed};
 
-/// Before each message: a byte that says whether it is compressed, and its length.
+/// Size of the gRPC message prefix: a compression flag and a 32-bit length.
 const PREFIX_BYTES: usize = 5;
-/// So wide that the server never waits for leave to send.
+/// HTTP/2 receive window, large enough that flow control never blocks the server.
 const WINDOW_BYTES: u32 = 1 << 30;
 
-/// The server's message, or its refusal.
+/// The response message of a call, or the error that the server returned.
 pub(super) type Answer = Result<Message, protocol::Error>;
 
-/// A connection, which ends when it and all its calls are dropped.
+/// An HTTP/2 connection, which closes once the channel and all its calls are dropped.
 pub(super) struct Channel {
     sender: SendRequest<Bytes>,
     authority: Authority,
@@ -39,7 +44,7 @@ impl Channel {
             .initial_connection_window_size(WINDOW_BYTES)
             .handshake(tokio::io::join(read, Unvectored(write)));
         let (sender, connection) = handshake.await.map_err(io::Error::other)?;
-        // Its errors reach the calls.
+        // The calls report connection errors, so the task's result is not needed.
         tokio::spawn(connection);
         Ok(Channel { sender, authority })
     }
@@ -66,7 +71,8 @@ impl Channel {
     }
 }
 
-/// The body of the answer, and the headers that end it.
+/// Sends one request. Returns the response body and the trailers, or the headers if there are no
+/// trailers.
 async fn exchange(
     sender: SendRequest<Bytes>,
     head: http::Request<()>,
@@ -104,7 +110,7 @@ fn decode(body: &Bytes, status: &HeaderMap) -> io::Result<Answer> {
         Some("0") | None => return Err(malformed("answer of gRPC")),
         Some("3") => ErrorCode::BadRequest,
         Some("4") => ErrorCode::Timeout,
-        // Of what a load names, only a lease can be not found.
+        // In these workloads, `NOT_FOUND` can only refer to a lease.
         Some("5") => ErrorCode::SessionUnknown,
         Some("8") => ErrorCode::ResourceExhausted,
         Some("14") => ErrorCode::Unavailable,
@@ -113,8 +119,9 @@ fn decode(body: &Bytes, status: &HeaderMap) -> io::Result<Answer> {
     Ok(Err(protocol::Error::unknown(code, header("grpc-message").unwrap_or_default())))
 }
 
-/// Hides that a socket takes vectored writes. To one that does, `h2` writes every body of 256 bytes and more with a system call
-/// of its own; for others it gathers those below 1 KiB.
+/// Hides a socket's support for vectored writes, to save system calls. With vectored writes, `h2`
+/// uses a separate system call for every body of 256 bytes or more. Without them, it coalesces
+/// bodies below 1 KiB.
 struct Unvectored(OwnedWriteHalf);
 
 impl AsyncWrite for Unvectored {

@@ -1,4 +1,4 @@
-//! The link to holdfast, which has nothing to translate.
+//! Implements [`Link`] for holdfast's native connection, which needs no translation.
 
 use std::io;
 use std::task::{Context, Poll};

@@ -1,5 +1,5 @@
-//! The link to a server that answers in the order in which it was asked: one write for all that is queued, one read for all
-//! that has arrived.
+//! A pipelined link to a server that responds in request order. One write sends all queued
+//! requests, and one read receives all available responses.
 
 use std::collections::VecDeque;
 use std::io;
@@ -14,14 +14,14 @@ use tokio::net::TcpStream;
 
 use super::{Link, malformed};
 
-/// How many bytes a read has room for.
+/// Capacity to reserve in the read buffer.
 const READ_BYTES: usize = 64 * 1024;
 
-/// The bytes of such a server's protocol, without any io.
+/// The sans-I/O encoder and decoder of an in-order protocol.
 pub(super) trait Dialect: Send {
-    /// What is remembered of a request until its answer comes.
+    /// The state kept for a request until its response arrives.
     type Asked: Send;
-    /// One answer.
+    /// A response frame from the server.
     type Message;
 
     fn put(&mut self, key: &[u8], value: &[u8], out: &mut BytesMut) -> Self::Asked;
@@ -30,10 +30,10 @@ pub(super) trait Dialect: Send {
 
     fn other(&mut self, request: &Request, out: &mut BytesMut) -> Self::Asked;
 
-    /// Takes the first message off `input`, if it is whole.
+    /// Removes the first message from `input`. Returns `None` if the message is incomplete.
     fn split(input: &mut BytesMut) -> io::Result<Option<Self::Message>>;
 
-    /// What a message means as the answer to `asked`.
+    /// Interprets `message` as the response to `pending`. May write a follow-up request to `out`.
     fn interpret(
         &mut self,
         asked: Self::Asked,
@@ -42,12 +42,12 @@ pub(super) trait Dialect: Send {
     ) -> io::Result<Step<Self::Asked>>;
 }
 
-/// What an answer leads to.
+/// The outcome of handling one response message.
 #[derive(Debug, PartialEq)]
 pub(super) enum Step<Asked> {
-    /// The request has ended.
+    /// The request is complete.
     Done(Response),
-    /// It takes another message, which is queued.
+    /// The request needs another round trip, and the follow-up message is queued.
     Again(Asked),
 }
 
@@ -108,7 +108,8 @@ impl<D: Dialect> Link for Pipeline<D> {
     ) -> Poll<io::Result<()>> {
         let before = replies.len();
         while replies.len() == before {
-            // A full socket must not keep us from reading: the server may be waiting for that.
+            // Keep reading while the send buffer is full, because the server may be blocked on
+            // writing to us.
             while !self.out.is_empty()
                 && let Poll::Ready(written) = Pin::new(&mut self.stream).poll_write(cx, &self.out)
             {
@@ -121,7 +122,8 @@ impl<D: Dialect> Link for Pipeline<D> {
     }
 }
 
-/// One step of a handshake: sends what `encode` writes, and waits for the answer.
+/// Performs one handshake round trip: sends the bytes that `encode` writes and waits for the
+/// response.
 pub(super) async fn ask<D: Dialect>(
     stream: &mut TcpStream,
     encode: impl FnOnce(&mut BytesMut),

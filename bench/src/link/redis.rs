@@ -1,7 +1,7 @@
-//! Redis, in RESP 2.
+//! Client for Redis, using RESP2.
 //!
-//! A lock is a key that is set if it is absent, and deleted by a script if it still names its holder. Nobody can wait for
-//! one: who finds it taken asks again at once.
+//! A lock is a key set with `SET NX`. A script deletes the key if it still names the holder. Locks
+//! have no wait queue, so a client that finds a lock held retries immediately.
 
 use std::io;
 
@@ -17,7 +17,7 @@ const LOCK_TTL_MS: &[u8] = b"10000";
 const LINE_END: &[u8] = b"\r\n";
 
 struct Redis {
-    /// By what the server knows [`UNLOCK_SCRIPT`].
+    /// The SHA-1 digest under which the server has cached [`UNLOCK_SCRIPT`].
     unlock_digest: Bytes,
 }
 

@@ -1,8 +1,11 @@
-//! ZooKeeper, in its own protocol: big-endian records behind their length.
+//! Client for ZooKeeper's native protocol, which uses length-prefixed big-endian records.
 //!
-//! A key is a znode below `/bench`, which a put creates if setting it finds none. A get is answered from the memory of the
-//! server that is asked, without a word to the others: it is not linearizable. A lock is one ephemeral znode of the
-//! connection's session, which is less work than a queue of sequential ones; who finds it taken asks again at once.
+//! A key is a znode under `/bench`. A put sets the znode, and creates it if it does not exist. The
+//! connected server answers a get from memory without consulting a quorum, so reads are not
+//! linearizable.
+//!
+//! A lock is one ephemeral znode owned by the connection's session, which is cheaper than a queue
+//! of sequential znodes. A client that finds a lock held retries immediately.
 
 use std::io;
 
@@ -38,7 +41,7 @@ struct Zookeeper {
     last_xid: i32,
 }
 
-/// The path and the value of a znode, encoded: what setting and creating it begin with.
+/// The encoded path and value of a znode: the common prefix of `setData` and `create` requests.
 #[derive(Debug, PartialEq)]
 struct Znode(BytesMut);
 
@@ -66,7 +69,8 @@ pub(super) async fn connect(addr: &str) -> io::Result<Found> {
     }
 }
 
-/// A server tells its role only on a connection that is good for nothing else.
+/// Whether the server at `addr` is the leader. The `srvr` command that reports the role needs a
+/// separate connection.
 async fn leads(addr: &str) -> io::Result<bool> {
     let (mut stream, mut text) = (dial(addr).await?, String::new());
     stream.write_all(b"srvr").await?;
@@ -79,7 +83,7 @@ async fn leads(addr: &str) -> io::Result<bool> {
 
 impl Zookeeper {
     fn request(&mut self, op: i32, out: &mut BytesMut, body: impl FnOnce(&mut BytesMut)) {
-        // Negative numbers have meanings of their own.
+        // Negative xids are reserved, so the counter wraps to 1.
         self.last_xid = self.last_xid % i32::MAX + 1;
         put_counted(out, |out| {
             out.put_i32(self.last_xid);
@@ -98,7 +102,7 @@ impl Zookeeper {
     fn create(&mut self, znode: &Znode, mode: i32, out: &mut BytesMut) {
         self.request(OP_CREATE, out, |out| {
             out.put_slice(&znode.0);
-            out.put_i32(1); // Entries of the access list.
+            out.put_i32(1); // Number of ACL entries.
             out.put_i32(ALL_PERMISSIONS);
             put_buffer(b"world", out);
             put_buffer(b"anyone", out);
@@ -211,7 +215,7 @@ fn open_session(out: &mut BytesMut) {
     });
 }
 
-/// Writes `body` behind its length.
+/// Writes `body` with a 32-bit length prefix.
 fn put_counted(out: &mut BytesMut, body: impl FnOnce(&mut BytesMut)) {
     let start = out.len();
     out.put_i32(0);
@@ -231,14 +235,14 @@ fn put_path(key: &[u8], out: &mut BytesMut) {
     });
 }
 
-/// Takes the header off an answer; answers its error code.
+/// Removes the reply header from `message` and returns its error code.
 fn take_code(message: &mut Bytes) -> io::Result<i32> {
     let (_xid, _zxid) = (message.try_get_i32()?, message.try_get_i64()?);
     Ok(message.try_get_i32()?)
 }
 
 fn first_buffer(mut body: Bytes) -> io::Result<Bytes> {
-    // No value at all has the length -1.
+    // A null buffer has length -1, and is treated as empty.
     let bytes = usize::try_from(body.try_get_i32()?).unwrap_or(0);
     if body.len() < bytes {
         return Err(malformed("value"));

@@ -1,4 +1,4 @@
-//! What can grow, and what a run is like at each point.
+//! The parameters that `scale` can vary, and the run configuration at each point.
 
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -13,34 +13,34 @@ use crate::work::{CONNECTIONS, INFLIGHT, Shape, named, number};
 
 const KIB: u32 = 1 << 10;
 const MIB: u32 = 1 << 20;
-/// As values grow, keys and requests in flight get fewer so as to stay within these.
+/// Limit on the size of the data set. Larger values use fewer keys to stay within it.
 const STORED_BYTES_MAX: u32 = 128 * MIB;
 const INFLIGHT_BYTES_MAX: u32 = 16 * MIB;
 
-/// What grows.
+/// A parameter that `scale` varies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Axis {
-    /// Connections.
+    /// Number of connections.
     Connections,
-    /// Requests in flight on each.
+    /// Requests in flight per connection.
     Inflight,
-    /// Bytes of a value.
+    /// Value size in bytes.
     ValueBytes,
-    /// Keys.
+    /// Number of keys.
     Keys,
-    /// Nodes.
+    /// Number of nodes.
     Nodes,
 }
 
-/// An axis and where it is measured: `keys`, or `keys=1000,50000`.
+/// An axis and the points to measure on it, parsed from `keys` or `keys=1000,50000`.
 #[derive(Debug, Clone)]
 pub(super) struct Points {
     pub(super) axis: Axis,
     pub(super) at: Vec<u32>,
 }
 
-/// All that an axis may change.
+/// The parameters of a run that an axis can change.
 pub(super) struct Setting {
     pub(super) stage: Stage,
     pub(super) nodes: usize,
@@ -59,7 +59,8 @@ impl Axis {
         Points { axis: self, at }
     }
 
-    /// Whether it changes the load alone, so that one cluster serves all points.
+    /// Whether the axis changes only the load's concurrency, so that one cluster can serve all
+    /// points.
     pub(super) fn is_of_the_shape(self) -> bool {
         matches!(self, Axis::Connections | Axis::Inflight)
     }
@@ -86,7 +87,7 @@ impl Axis {
         setting
     }
 
-    /// A point, exactly and in the largest unit that allows that.
+    /// Formats a point in the largest unit that represents it exactly.
     pub(super) fn label(self, at: u32) -> String {
         let units = if self == Axis::ValueBytes {
             [(MIB, " MiB"), (KIB, " KiB"), (1, " B")]
@@ -94,7 +95,7 @@ impl Axis {
             [(1_000_000, " M"), (1_000, " k"), (1, "")]
         };
         let unit = units.into_iter().find(|(size, _)| at.is_multiple_of(*size));
-        let (size, name) = unit.expect("one divides everything");
+        let (size, name) = unit.expect("the last unit is 1");
         format!("{}{name}", at / size)
     }
 

@@ -1,4 +1,4 @@
-//! Starting holdfast.
+//! Starts and restarts holdfast nodes.
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddrV4, TcpStream};
@@ -15,15 +15,15 @@ use crate::options::{Target, usage};
 
 const METRICS_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A cluster that has a leader and its keys.
+/// A running holdfast cluster that has elected a leader and holds the benchmark's keys.
 #[derive(Debug)]
 pub struct Holdfast {
-    /// Its nodes.
+    /// The cluster's nodes.
     pub servers: Servers,
     recipe: Recipe,
 }
 
-/// What it takes to start a node.
+/// The binary, options and addresses needed to start a node.
 #[derive(Debug)]
 struct Recipe {
     program: PathBuf,
@@ -34,7 +34,8 @@ struct Recipe {
 }
 
 impl Holdfast {
-    /// Starts `nodes` nodes of `program`, or else of the `holdfast` beside this program, with `flags` beside those of the stage.
+    /// Starts `nodes` nodes of `program`, which defaults to the `holdfast` next to this executable.
+    /// Each node gets `flags` and the `--serve-flag` arguments.
     pub fn start(
         stage: &Stage,
         program: Option<&Path>,
@@ -64,24 +65,24 @@ impl Holdfast {
         })
     }
 
-    /// Kills a node if it runs, and starts it with other flags.
+    /// Kills a node if it is running, and starts it with `flags`.
     pub fn restart(&mut self, node: usize, flags: &[&str]) -> Result<(), Error> {
         self.recipe.start(&mut self.servers.site, node, flags)
     }
 
-    /// Where clients reach a node.
+    /// The client address of a node.
     pub fn endpoint(&self, node: usize) -> String {
         self.recipe.clients[node].to_string()
     }
 
-    /// A client of the cluster. Requires: the caller runs within a runtime.
+    /// Creates a client for the cluster. Requires: the caller runs within a Tokio runtime.
     pub fn client(&self) -> Result<Client, Error> {
         let mut options = ClientOptions::default();
         options.tls.clone_from(&self.servers.common.tls);
         Ok(Client::connect(&self.servers.common.endpoints, options)?)
     }
 
-    /// How many checkpoints a node has taken since its start.
+    /// Number of checkpoints that a node has completed since it started.
     pub fn checkpoints(&self, node: usize) -> Result<u64, Error> {
         let count =
             read_metric(self.recipe.metrics[node], r#"holdfast_checkpoints_total{result="ok"}"#);
@@ -129,7 +130,8 @@ fn program_beside_this() -> Result<PathBuf, Error> {
     beside.filter(|path| path.is_file()).ok_or_else(missing)
 }
 
-/// Makes an authority, one certificate for all nodes, and the load's, which it answers.
+/// Creates a CA, one certificate for all nodes, and a client certificate. Returns the client's TLS
+/// configuration.
 fn make_certificates(site: &mut Site, program: &Path) -> Result<Tls, Error> {
     let dir = site.dir().to_owned();
     for words in [&["authority"][..], &["node", &own_host().to_string()], &["user", "admin"]] {

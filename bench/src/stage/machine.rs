@@ -1,4 +1,4 @@
-//! The machine itself: what its disk can do at all, and whether it is idle.
+//! Probes the host: measures the disk's baseline write rate, and detects when the machine is idle.
 
 use std::fs::{self, File};
 use std::io;
@@ -18,13 +18,13 @@ const BLOCK_BYTES: usize = 4096;
 const FILE_BYTES: usize = 8 << 20;
 const FLOOR_TIME: Duration = Duration::from_millis(200);
 
-/// The machine is idle when all its processors have worked for at most so many hundredths of a second in this time, and
-/// so little was written.
+/// The machine is idle if, within `IDLE_TIME`, all CPUs together are busy for at most this many 10
+/// ms ticks and at most `IDLE_KIB_MAX` are written.
 const IDLE_TICKS_MAX: u64 = 2;
 const IDLE_KIB_MAX: u64 = 256;
 const IDLE_TIME: Duration = Duration::from_millis(80);
 
-/// Durable writes of 4 KiB a second in `dir`: one at a time, over a file that has been written before.
+/// Measures sequential durable 4 KiB writes per second to a pre-written file in `dir`.
 pub fn disk_floor(dir: &Path) -> Result<f64, Error> {
     let site = Site::create(dir, "the disk")?;
     let path = site.data(0);
@@ -38,7 +38,7 @@ fn write_durably(path: &Path) -> io::Result<f64> {
     let open = |flags: OFlags| {
         File::options().write(true).custom_flags(flags.bits().cast_signed()).open(path)
     };
-    // Not every file system takes direct writes.
+    // Not every file system supports `O_DIRECT`.
     let file = open(OFlags::DIRECT).or_else(|_| open(OFlags::empty()))?;
     file.sync_all()?;
     let block = &noise[noise.as_ptr().align_offset(BLOCK_BYTES)..][..BLOCK_BYTES];
@@ -51,7 +51,7 @@ fn write_durably(path: &Path) -> io::Result<f64> {
     Ok(real(count) / clock.elapsed().as_secs_f64())
 }
 
-/// Waits until processors and disks are idle, or `patience` is over.
+/// Waits until CPUs and disks are idle, or until `timeout` has elapsed.
 pub fn wait_until_idle(patience: Duration) {
     let clock = Clock::start();
     while clock.elapsed() < patience {
@@ -63,13 +63,13 @@ pub fn wait_until_idle(patience: Duration) {
     }
 }
 
-/// The time of programs, of nice ones and of the kernel; 0 where that is not told.
+/// Total user, nice and system CPU time in ticks, or 0 if `/proc/stat` is unavailable.
 fn busy_ticks() -> u64 {
     let text = fs::read_to_string("/proc/stat").unwrap_or_default();
     text.split_whitespace().skip(1).take(3).filter_map(|ticks| ticks.parse::<u64>().ok()).sum()
 }
 
-/// What has gone to all disks; 0 where that is not told.
+/// Total KiB written to all disks, or 0 if `/proc/vmstat` is unavailable.
 fn written_kib() -> u64 {
     let text = fs::read_to_string("/proc/vmstat").unwrap_or_default();
     text.lines().find_map(|line| line.strip_prefix("pgpgout ")?.parse().ok()).unwrap_or(0)

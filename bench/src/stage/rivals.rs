@@ -1,4 +1,5 @@
-//! Starting etcd, ZooKeeper and Redis, each so that a write is durable before it is answered.
+//! Starts etcd, ZooKeeper and Redis, each configured to make a write durable before acknowledging
+//! it.
 
 use std::fs;
 use std::net::SocketAddrV4;
@@ -12,10 +13,10 @@ use super::{Servers, Stage, locate};
 use crate::error::Error;
 use crate::options::Target;
 
-/// With its default of 2 GiB a long comparison would end in refusals.
+/// Raises etcd's storage quota, because a long comparison would exceed the default of 2 GiB.
 const ETCD_FLAGS: [&str; 1] = ["--quota-backend-bytes=8589934592"];
 const ZOOKEEPER_HEAP: &str = "-Xmx2g";
-/// Its guide advises fewer snapshots where they share a device with the log. The default
+/// ZooKeeper's guide advises fewer snapshots when they share a device with the log. The default
 /// `globalOutstandingLimit` of 1,000 would throttle workloads with more requests in flight.
 const ZOOKEEPER_SETTINGS: [&str; 8] = [
     "tickTime=2000",
@@ -29,19 +30,19 @@ const ZOOKEEPER_SETTINGS: [&str; 8] = [
 ];
 const REDIS_FLAGS: [&str; 6] = ["--appendonly", "yes", "--appendfsync", "always", "--save", ""];
 
-/// What holdfast is compared with.
+/// A system that holdfast is compared with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Rival {
-    /// As many nodes as holdfast
+    /// etcd, with as many nodes as holdfast
     Etcd,
-    /// As many nodes as holdfast
+    /// ZooKeeper, with as many nodes as holdfast
     Zookeeper,
-    /// Always one node
+    /// Redis, always with one node
     Redis,
 }
 
 impl Rival {
-    /// What a load calls it.
+    /// The load target that corresponds to this system.
     pub fn target(self) -> Target {
         match self {
             Rival::Etcd => Target::Etcd,
@@ -51,24 +52,25 @@ impl Rival {
     }
 }
 
-/// Where the rivals are; by default where Debian's packages put them.
+/// The paths of the other systems' servers. The defaults match Debian's packages.
 #[derive(Debug, Clone, Args)]
 pub struct Programs {
-    /// The server of etcd
+    /// The etcd server binary
     #[arg(long, value_name = "PATH", default_value = "etcd")]
     etcd: PathBuf,
 
-    /// ZooKeeper's jar, or the directory with all its jars; `java` runs it
+    /// ZooKeeper's jar, or a directory with all its jars; run with `java`
     #[arg(long, value_name = "PATH", default_value = "/usr/share/java/zookeeper.jar")]
     zookeeper: PathBuf,
 
-    /// The server of Redis
+    /// The Redis server binary
     #[arg(long, value_name = "PATH", default_value = "redis-server")]
     redis: PathBuf,
 }
 
 impl Programs {
-    /// What a rival lacks to be started, if anything.
+    /// Describes the missing program that prevents `rival` from starting, or returns `None` if it
+    /// is installed.
     pub fn missing(&self, rival: Rival) -> Option<String> {
         let lacks = |path: &Path, package| {
             format!("there is no `{}` (Debian's package is {package})", path.display())
@@ -84,7 +86,7 @@ impl Programs {
         locate(program).is_none().then(|| lacks(program, package))
     }
 
-    /// Starts a rival, and writes its keys.
+    /// Starts the nodes of `rival` and writes the benchmark's keys.
     pub fn start(&self, rival: Rival, stage: &Stage, nodes: usize) -> Result<Servers, Error> {
         let mut site = Site::create(&stage.dir, &rival.target().to_string())?;
         let clients = free_addresses(if rival == Rival::Redis { 1 } else { nodes })?;
@@ -112,7 +114,8 @@ impl Programs {
                 format!("--initial-advertise-peer-urls=http://{peer}"),
                 format!("--initial-cluster={}", members.join(",")),
             ]);
-            // Under load it would spend its time on warnings about slow requests.
+            // Log only errors, because etcd under load would spend its time on warnings about slow
+            // requests.
             site.start(node, command.args(["--logger=zap", "--log-level=error"]).args(ETCD_FLAGS))?;
         }
         Ok(format!(
@@ -156,12 +159,13 @@ impl Programs {
         let class_path = if jars.is_dir() {
             jars.join("*").into_os_string()
         } else {
-            // Debian's jar names all that it needs but a logger, without which it fails in silence.
+            // The manifest of Debian's jar lists every dependency except a logger, without which
+            // ZooKeeper fails silently.
             [jars.as_os_str(), jars.with_file_name("slf4j-simple.jar").as_os_str()]
                 .join(":".as_ref())
         };
         let mut command = Command::new("java");
-        // A virtual machine that is killed would leave the file of its counters behind.
+        // Without `-XX:-UsePerfData`, a killed JVM would leave its performance counter file behind.
         command.args([ZOOKEEPER_HEAP, "-XX:-UsePerfData", "-cp"]).arg(class_path);
         command.arg("-Dorg.slf4j.simpleLogger.defaultLogLevel=error");
         command.arg(format!("org.apache.zookeeper.{class}"));

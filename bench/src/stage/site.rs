@@ -1,8 +1,10 @@
-//! A directory and the processes that work in it, none of which outlives this program, however it ends.
+//! A temporary directory and child processes that are cleaned up however the load generator exits.
 //!
-//! Two shells see to that, because nothing in a process runs after SIGKILL. The first leads the process group that all children
-//! join, and their children with them; it reads a pipe from this program, and kills the group when that closes. The second reads
-//! a pipe from the first, and then removes the directory. Neither is in the terminal's group, so ctrl-C does not reach them.
+//! A process cannot clean up after SIGKILL, so two helper shells do. The first leads the process
+//! group that all children and their descendants join. It reads a pipe from the load generator, and
+//! kills the group when the pipe closes. The second reads a pipe from the first, and removes the
+//! directory when that pipe closes. Neither shell is in the terminal's process group, so Ctrl-C
+//! does not reach them.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -18,19 +20,20 @@ use crate::clock::{Clock, pause};
 use crate::error::Error;
 
 const KILLER: &str = "trap '' HUP INT TERM; read line; kill -s KILL 0";
-/// A process that is dying may still make a file.
+/// The script that removes the directory. It retries once, because a dying process can still create
+/// a file.
 const SWEEPER: &str =
     r#"trap '' HUP INT TERM; read line; rm -rf "$1" || { sleep 1; rm -rf "$1"; }"#;
 
 const PATIENCE: Duration = Duration::from_mins(1);
 const POLL: Duration = Duration::from_millis(20);
-/// How much of a log an error shows.
+/// Number of trailing log lines to include in an error.
 const LAST_LINES: usize = 8;
-/// Below the ports that the kernel hands out by itself.
+/// The first port to try. The range lies below the kernel's ephemeral ports.
 const PORT_FIRST: u16 = 21_000;
 const PORTS_COUNT: u16 = 10_000;
 
-/// A directory, and processes by their numbers.
+/// A temporary directory and the numbered child processes that run in it.
 #[derive(Debug)]
 pub struct Site {
     name: String,
@@ -41,7 +44,8 @@ pub struct Site {
 }
 
 impl Site {
-    /// Makes a new directory in `parent`. Errors call what runs there `name`.
+    /// Creates a temporary directory in `parent`. `name` identifies the sandbox's processes in
+    /// errors.
     pub fn create(parent: &Path, name: &str) -> Result<Site, Error> {
         let dir = tempfile::Builder::new().prefix("holdfast-bench-").tempdir_in(parent);
         let dir = dir.map_err(Error::file(parent))?;
@@ -51,7 +55,7 @@ impl Site {
             spawn(shell.stdin(input).stdout(Stdio::piped()))
         };
         let mut killer = shell(KILLER, Stdio::piped())?;
-        let sweeper = shell(SWEEPER, killer.stdout.take().expect("it is piped").into())?;
+        let sweeper = shell(SWEEPER, killer.stdout.take().expect("the stream is piped").into())?;
         Ok(Site {
             name: name.to_owned(),
             dir: dir.keep(),
@@ -61,23 +65,24 @@ impl Site {
         })
     }
 
-    /// The directory.
+    /// The path of the temporary directory.
     pub fn dir(&self) -> &Path {
         &self.dir
     }
 
-    /// Where a process is to keep its data.
+    /// The data directory for process `number`.
     pub fn data(&self, number: usize) -> PathBuf {
         self.dir.join(number.to_string())
     }
 
-    /// Starts a process, in place of the one that had its number.
+    /// Starts `command` as process `number`, after killing any previous process with that number.
     pub fn start(&mut self, number: usize, command: &mut Command) -> Result<(), Error> {
         self.kill(number);
         let path = self.log_path(number);
         let log = File::create(&path).map_err(Error::file(&path))?;
         command.stdout(log.try_clone().map_err(Error::file(&path))?).stderr(log);
-        // A report says how servers are set up; variables would change that behind its back.
+        // Remove configuration variables, which would make the servers differ from the setup that
+        // the report describes.
         for (name, _) in std::env::vars_os() {
             if ["HOLDFAST_", "ETCD_"].iter().any(|start| name.to_string_lossy().starts_with(start))
             {
@@ -89,12 +94,13 @@ impl Site {
         Ok(())
     }
 
-    /// Runs a command to its end, which is expected after `takes`; answers what it has printed.
+    /// Runs a command to completion and returns its output. `takes` is the expected duration, to
+    /// which the timeout is added.
     pub fn run(&mut self, command: &mut Command, takes: Duration) -> Result<String, Error> {
         let (number, clock) = (usize::MAX, Clock::start());
         self.start(number, command)?;
         let problem = loop {
-            match self.children.get_mut(&number).expect("it was started").try_wait() {
+            match self.children.get_mut(&number).expect("the process was started").try_wait() {
                 Ok(None) if clock.elapsed() < takes + PATIENCE => pause(POLL),
                 Ok(None) => break Some("does not end".to_owned()),
                 Ok(Some(status)) => break (!status.success()).then(|| format!("ended, {status}")),
@@ -108,31 +114,31 @@ impl Site {
         }
     }
 
-    /// The first line that a command prints.
+    /// Runs a command and returns the first line of its output.
     pub fn first_line(&mut self, command: &mut Command) -> Result<String, Error> {
         Ok(self.run(command, Duration::ZERO)?.lines().next().unwrap_or_default().to_owned())
     }
 
-    /// Ends a process with SIGKILL, if it runs.
+    /// Kills process `number` with SIGKILL, if it is running.
     pub fn kill(&mut self, number: usize) {
         if let Some(mut child) = self.children.remove(&number) {
-            // It may have ended already.
+            // The process may have exited already.
             child.kill().ok();
             child.wait().ok();
         }
     }
 
-    /// The number and the id of each process.
+    /// Returns the number and PID of each process.
     pub fn pids(&self) -> impl Iterator<Item = (usize, u32)> {
         self.children.iter().map(|(number, child)| (*number, child.id()))
     }
 
-    /// What a process has printed since its last start.
+    /// Returns the stdout and stderr of process `number` since its last start.
     pub fn log(&self, number: usize) -> String {
         String::from_utf8_lossy(&fs::read(self.log_path(number)).unwrap_or_default()).into_owned()
     }
 
-    /// Fails if a process has ended by itself.
+    /// Fails if any process has exited unexpectedly.
     pub fn require_alive(&mut self) -> Result<(), Error> {
         let mut children = self.children.iter_mut();
         match children.find_map(|(number, child)| Some((*number, child.try_wait().ok()??))) {
@@ -141,7 +147,8 @@ impl Site {
         }
     }
 
-    /// Looks again and again until `look` finds something, for a minute at most and while all processes live.
+    /// Calls `poll` until it returns a value. Fails after one minute, or as soon as a process
+    /// exits.
     pub fn wait_for<T>(
         &mut self,
         what: &str,
@@ -178,19 +185,20 @@ impl Drop for Site {
         while let Some(&number) = self.children.keys().next() {
             self.kill(number);
         }
-        // Waiting closes the pipe first.
+        // `wait` first closes the shell's stdin, which triggers the cleanup.
         self.killer.wait().ok();
         self.sweeper.wait().ok();
     }
 }
 
-/// A loopback address made of the id of this process, so that two of them never choose the same port.
+/// A loopback address derived from this process's PID, so that concurrent load generators never
+/// compete for a port.
 pub fn own_host() -> Ipv4Addr {
     let [low, middle, high, _] = std::process::id().to_le_bytes();
     Ipv4Addr::new(127, high | 0x80, middle, low)
 }
 
-/// Addresses of [`own_host`] at which nobody listens.
+/// Returns `count` addresses on [`own_host`] with unused ports.
 pub fn free_addresses(count: usize) -> Result<Vec<SocketAddrV4>, Error> {
     static NEXT: AtomicU16 = AtomicU16::new(0);
     let ports =

@@ -1,4 +1,4 @@
-//! What a cluster is made to do beside its load, and how it is seen to be done.
+//! The events that `tail` triggers during a run, and the checks that detect their completion.
 
 use std::fmt;
 use std::time::Duration;
@@ -19,17 +19,18 @@ use crate::work::Shape;
 
 pub(super) const NODES: usize = 3;
 
-/// A node that takes no checkpoint and does not clean. Its history is as short as that of a busy one, or it alone would
-/// wait for fresh memory all the time.
+/// Flags for a node without checkpoints or garbage collection. Its history is as short as a busy
+/// node's, because a growing history would add page faults to only one side of the comparison.
 const CALM: [&str; 4] = [
     "--slot-bytes=16MiB",
     "--checkpoint-interval-bytes=64GiB",
     "--clean-below-percent=0",
     "--history=1s",
 ];
-/// The same with a history to be dropped.
+/// Flags for a node without checkpoints or garbage collection that keeps its whole history, for the
+/// compaction event.
 const KEEPING: [&str; 4] = [CALM[0], CALM[1], CALM[2], "--history=keep"];
-/// One that takes checkpoints and cleans as often as it will.
+/// Flags for a node that takes checkpoints and collects garbage as often as possible.
 const BUSY: [&str; 4] = [
     "--slot-bytes=16MiB",
     "--checkpoint-interval-bytes=32MiB",
@@ -37,39 +38,39 @@ const BUSY: [&str; 4] = [
     "--history=1s",
 ];
 
-/// After so many checkpoints the log no longer reaches back to before the first.
+/// After this many checkpoints, the log no longer contains entries from before the first of them.
 const CHECKPOINTS_TO_FORGET: u64 = 3;
-/// Puts that prepare an event come in bursts of this length, and of this number at most.
+/// Duration of one burst of puts that prepares an event, in nanoseconds.
 const BURST_NS: u64 = 500_000_000;
 const BURSTS_MAX: u64 = 1_200;
 
 const EXPIRING_PREFIX: &str = "bench/expiring/";
-/// Keys that are to expire are written so many at a time, and each is allowed so long, in microseconds.
+/// Number of expiring keys written per transaction.
 const EXPIRING_BATCH: u64 = 2_000;
 const EXPIRING_US: u64 = 10;
 
-/// What happens beside the load.
+/// The background work or failure that occurs during a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Event {
-    /// No checkpoint and no cleaning
+    /// Baseline without checkpoints or garbage collection
     Nothing,
-    /// All nodes take checkpoints and clean all the time
+    /// All nodes continuously take checkpoints and collect garbage
     Checkpoint,
-    /// A follower comes back that the log no longer reaches, and is sent a snapshot
+    /// A follower rejoins with so much lag that it needs a snapshot
     Snapshot,
-    /// The whole history is dropped at once
+    /// The whole history is compacted
     Compaction,
-    /// As many further keys as there are expire at the same moment
+    /// An additional --keys keys expire together
     Expiry,
-    /// The leader hands over to another node
+    /// The leader transfers leadership
     Transfer,
     /// The leader is killed
     Failover,
 }
 
 impl Event {
-    /// What its cluster is started with.
+    /// The server flags for this event's cluster.
     pub(super) fn flags(self) -> &'static [&'static str] {
         match self {
             Event::Checkpoint | Event::Snapshot => &BUSY,
@@ -78,16 +79,26 @@ impl Event {
         }
     }
 
+    /// Describes the event for the notes of a report.
     pub(super) fn describe(self) -> String {
-        let value = self.to_possible_value().expect("no event is hidden");
-        let help = value.get_help().expect("each has its comment").to_string().to_lowercase();
+        let action = match self {
+            Event::Nothing => "no checkpoint and no cleaning",
+            Event::Checkpoint => "all nodes take checkpoints and clean all the time",
+            Event::Snapshot => {
+                "a follower comes back that the log no longer reaches, and is sent a snapshot"
+            }
+            Event::Compaction => "the whole history is dropped at once",
+            Event::Expiry => "as many further keys as there are expire at the same moment",
+            Event::Transfer => "the leader hands over to another node",
+            Event::Failover => "the leader is killed",
+        };
         if self == Event::Checkpoint {
             return format!(
-                "{self}: {help}, by `{}`; a node does not tell how much it has cleaned.",
+                "{self}: {action}, by `{}`; a node does not tell how much it has cleaned.",
                 BUSY.join(" ")
             );
         }
-        format!("{self}: {help}.")
+        format!("{self}: {action}.")
     }
 }
 
@@ -97,15 +108,15 @@ impl fmt::Display for Event {
     }
 }
 
-/// A cluster, and a hand on it.
+/// A cluster, with the client and state needed to trigger an event on it.
 pub(super) struct Scene {
     pub(super) cluster: Holdfast,
     client: Client,
     runtime: Runtime,
     leader: usize,
-    /// The follower that is left behind for a snapshot.
+    /// The follower that is made to lag so that it needs a snapshot.
     laggard: usize,
-    /// The keys of the load.
+    /// Number of keys that the load uses.
     keys: u64,
 }
 
@@ -116,7 +127,8 @@ impl Scene {
         Ok(Scene { cluster, client, runtime, leader, laggard: (leader + 1) % NODES, keys })
     }
 
-    /// Does what must be done before the load. Keys expire `lead` after this returns.
+    /// Prepares `event` before the load starts. For an expiry, the keys expire `lead` after this
+    /// call returns.
     pub(super) fn prepare(&mut self, event: Event, lead: Duration) -> Result<(), Error> {
         match event {
             Event::Nothing | Event::Checkpoint | Event::Transfer | Event::Failover => Ok(()),
@@ -126,7 +138,7 @@ impl Scene {
         }
     }
 
-    /// Makes the event happen, and waits until it is done.
+    /// Triggers `event` and waits until it has completed.
     pub(super) fn cause(&mut self, event: Event) -> Result<(), Error> {
         match event {
             Event::Nothing | Event::Checkpoint => Ok(()),
@@ -144,7 +156,7 @@ impl Scene {
         }
     }
 
-    /// How many checkpoints the leader has taken.
+    /// Number of checkpoints that the leader has completed.
     pub(super) fn checkpoints(&self) -> Result<u64, Error> {
         self.cluster.checkpoints(self.leader)
     }
@@ -161,7 +173,7 @@ impl Scene {
         for (node, before) in others.into_iter().zip(before) {
             self.put_until_checkpoint(node, before + CHECKPOINTS_TO_FORGET)?;
         }
-        // The snapshot is to be all that happens.
+        // Restart without background work, so that the run measures only the snapshot.
         others.iter().try_for_each(|node| self.cluster.restart(*node, &CALM))?;
         self.leader = self.cluster.servers.leader()?;
         Ok(())

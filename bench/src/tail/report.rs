@@ -1,4 +1,4 @@
-//! The tails, as a table and a picture.
+//! The results of `tail`, as a table and a chart.
 
 use std::fmt;
 
@@ -16,7 +16,7 @@ const LEGEND: &str = "\
 - Medians of the rounds; errors and the leader's checkpoints are sums; the ratio is to the p99.9 with nothing in the same round.
 - Covered are the rounds in which the event was seen to be done within the run; only they enter the p99.9 and its ratio. A longer `--seconds` covers more.";
 
-/// What is drawn, at even distances on a logarithmic axis.
+/// The plotted percentiles, with x positions that are evenly spaced on a logarithmic axis.
 const QUANTILES: [(f64, &str, Figure); 4] = [
     (1.0, "p50", |of| of.p50_us),
     (2.0, "p99", |of| of.p99_us),
@@ -24,36 +24,36 @@ const QUANTILES: [(f64, &str, Figure); 4] = [
     (8.0, "max", |of| of.max_us),
 ];
 
-/// All tails; the JSON line.
+/// The results of `tail`. Serialized as the JSON output.
 #[derive(Debug, Serialize)]
 pub struct Tails {
-    /// The load.
+    /// The workload.
     pub work: Work,
-    /// Its rate in a closed loop.
+    /// The workload's peak throughput in a closed loop.
     pub peak_ops_per_s: u64,
-    /// Each event at each rate.
+    /// One row for each rate and event.
     pub rows: Vec<Row>,
-    /// The method.
+    /// Notes on the method, the server configuration and the events.
     pub notes: Vec<String>,
 }
 
-/// One event at one rate.
+/// The results of one event at one rate.
 #[derive(Debug, Serialize)]
 pub struct Row {
-    /// The rate, in percent of the peak.
+    /// The open-loop rate, in percent of the peak throughput.
     pub percent: u8,
-    /// What happened.
+    /// The event that occurred during the runs.
     pub event: Event,
-    /// The medians of the rounds; for the p99.9, of those that are covered.
+    /// The medians over all rounds. The p99.9 uses only rounds that covered the event.
     #[serde(flatten)]
     pub median: Sample,
-    /// The p99.9 by that with nothing: the median of the covered rounds.
+    /// The p99.9 divided by the baseline's p99.9, as the median over rounds that covered the event.
     pub p999_ratio: Option<f64>,
-    /// Checkpoints of the leader, in the measured time of all rounds.
+    /// The leader's checkpoints during the measurement, summed over rounds.
     pub checkpoints: u64,
-    /// Rounds in which the event was done before the load.
+    /// Number of rounds in which the event completed before the load ended.
     pub covered: usize,
-    /// Each round.
+    /// The results of each round.
     pub rounds: Vec<Sample>,
 }
 
@@ -76,7 +76,7 @@ impl Row {
 }
 
 impl Tails {
-    /// Latency by quantile: a panel for each rate, a line for each event.
+    /// Plots latency by percentile, with a panel per rate and a line per event.
     pub fn chart(&self) -> Chart {
         let rates: Vec<&[Row]> = self.rows.chunk_by(|a, b| a.percent == b.percent).collect();
         let line = |row: &Row| {

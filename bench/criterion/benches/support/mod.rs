@@ -1,7 +1,8 @@
-//! What measures the log needs in more than one place: an engine with the loop around it, raw writes beside it, threads
-//! that wait.
+//! Helpers shared by the log benchmarks: an engine with an event loop, raw writes as a baseline,
+//! and worker threads.
 //!
-//! The log is recycled by small checkpoints, as in a running node, so that it writes to used slots.
+//! Small checkpoints recycle the log, as in a running node, so that appends go to previously used
+//! slots.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use engine::{
     ValueSlots, open,
 };
 
-/// A checkpoint follows when the log has grown by this much.
+/// Log growth in bytes that triggers a checkpoint.
 const INTERVAL_BYTES: u64 = 128 << 20;
 const RAW_FILE_BYTES: u64 = 64 << 20;
 const CHUNK_BYTES: usize = 1 << 20;
@@ -28,10 +29,10 @@ pub(crate) fn now() -> Instant {
 
 /// Microseconds since `started`.
 pub(crate) fn micros_since(started: Instant) -> u64 {
-    u64::try_from(started.elapsed().as_micros()).expect("a short bench")
+    u64::try_from(started.elapsed().as_micros()).expect("the elapsed time fits in u64")
 }
 
-/// Bytes that no file system or device can shorten.
+/// Returns `bytes` incompressible bytes.
 pub(crate) fn noise(bytes: usize) -> Bytes {
     let mut state = 0x9e37_79b9_7f4a_7c15_u64;
     let mut next = || {
@@ -41,14 +42,14 @@ pub(crate) fn noise(bytes: usize) -> Bytes {
     (0..bytes).map(|_| next()).collect()
 }
 
-/// A new engine in the empty directory of `disk`.
+/// Creates an engine in the empty directory of `disk`.
 pub(crate) fn open_new(disk: AnyDisk, dir: &Path, mut options: Options) -> Opened<AnyDisk> {
     options.seed = [1, 2];
     let identity = Identity { node: 1, incarnation: 1, log_id: 1 };
     open(disk, dir, options, identity).expect("a new directory")
 }
 
-/// Begins a checkpoint at the last durable entry when the log has grown enough.
+/// Takes a checkpoint at the last durable entry if the log has grown by more than `INTERVAL_BYTES`.
 pub(crate) fn checkpoint_if_due(engine: &mut Engine<AnyDisk>) {
     let origin = CheckpointOrigin::Local;
     if engine.log_bytes_since_checkpoint() > INTERVAL_BYTES
@@ -61,7 +62,7 @@ pub(crate) fn checkpoint_if_due(engine: &mut Engine<AnyDisk>) {
     }
 }
 
-/// An engine and the loop around it.
+/// An engine with a minimal event loop.
 pub(crate) struct Node {
     pub(crate) engine: Engine<AnyDisk>,
     started: Instant,
@@ -72,7 +73,7 @@ pub(crate) struct Node {
 }
 
 impl Node {
-    /// In an empty directory; none where the backend cannot be had.
+    /// Creates a node in an empty directory. Returns `None` if the backend is unavailable.
     pub(crate) fn new(dir: &Path, backend: Backend, options: Options) -> Option<Node> {
         let (disk, _) = open_disk(dir, backend).ok()?;
         let Opened { engine, .. } = open_new(disk, dir, options);
@@ -92,14 +93,14 @@ impl Node {
         self.engine.append(Append { write: self.write, entries, ..Append::default() });
     }
 
-    /// Writes that are queued or in flight.
+    /// Number of writes that are queued or in flight.
     pub(crate) fn outstanding(&self) -> u64 {
         self.write - self.durable
     }
 
     pub(crate) fn turn(&mut self) {
         let now_us = micros_since(self.started);
-        self.engine.turn(now_us, &mut self.events).expect("a sound disk");
+        self.engine.turn(now_us, &mut self.events).expect("disk I/O succeeds");
         for event in self.events.drain(..) {
             if let Event::Durable { write } = event {
                 self.durable = write;
@@ -107,7 +108,8 @@ impl Node {
         }
     }
 
-    /// Until something completes, or until the engine asks for a turn: mostly never, which spares a timer.
+    /// Blocks until I/O completes or the engine's next deadline. Usually there is no deadline,
+    /// which saves a timer.
     pub(crate) fn wait(&mut self) {
         let now_us = micros_since(self.started);
         let left = |due_us: u64| Duration::from_micros(due_us.saturating_sub(now_us));
@@ -128,7 +130,7 @@ impl Node {
     }
 }
 
-/// A pre-written file, and durable writes to one place of it after the other.
+/// A pre-written file that receives sequential durable writes, as a baseline for the log.
 pub(crate) struct Raw {
     disk: AnyDisk,
     file: FileId,
@@ -138,12 +140,15 @@ pub(crate) struct Raw {
 }
 
 impl Raw {
-    /// In an empty directory, writing `bytes` at a time; none where the backend cannot be had.
+    /// Creates the file in an empty directory, for writes of `bytes` bytes. Returns `None` if the
+    /// backend is unavailable.
     pub(crate) fn new(dir: &Path, backend: Backend, bytes: usize) -> Option<Raw> {
         let (mut disk, _) = open_disk(dir, backend).ok()?;
         let path = "raw".to_owned();
         let opened = run(&mut disk, Op::Open { path, mode: OpenMode::CreateNew });
-        let Done::Opened { file, .. } = opened else { unreachable!("an open completes so") };
+        let Done::Opened { file, .. } = opened else {
+            unreachable!("an open completes with `Done::Opened`")
+        };
         run(&mut disk, Op::Allocate { file, bytes: RAW_FILE_BYTES });
         let chunk = frame_of_noise(CHUNK_BYTES);
         for offset in (0..RAW_FILE_BYTES).step_by(CHUNK_BYTES) {
@@ -155,17 +160,18 @@ impl Raw {
         Some(Raw { disk, file, frame, offset: 0, completions: Vec::new() })
     }
 
-    /// From now on `bytes` at a time. Nothing may be in flight.
+    /// Sets the size of later writes. Requires: no write is in flight.
     pub(crate) fn resize(&mut self, bytes: usize) {
         self.frame = frame_of_noise(bytes);
     }
 
-    /// How many bytes it writes at a time.
+    /// Size of each write in bytes.
     pub(crate) fn frame_bytes(&self) -> usize {
         self.frame.as_slice().len()
     }
 
-    /// Hands over `submitted` writes, then waits for a completion; gives how many have come.
+    /// Submits `submitted` writes and waits for at least one completion. Returns the number of
+    /// completions.
     pub(crate) fn write(&mut self, submitted: usize) -> usize {
         for _ in 0..submitted {
             self.submit();
@@ -177,7 +183,7 @@ impl Raw {
         }
         let count = self.completions.len();
         for end in self.completions.drain(..) {
-            end.result.expect("a sound disk");
+            end.result.expect("disk I/O succeeds");
         }
         count
     }
@@ -207,17 +213,20 @@ fn run(disk: &mut AnyDisk, op: Op) -> Done {
     loop {
         disk.poll(&mut completions);
         match completions.pop() {
-            Some(done) => return done.result.expect("a sound disk"),
+            Some(done) => return done.result.expect("disk I/O succeeds"),
             None => disk.wait(None),
         }
     }
 }
 
-/// `count` threads, each of which runs its share to the end.
+/// Runs `task` on `count` threads, passing each its index, and collects the results.
 pub(crate) fn on_threads<T: Send>(count: usize, share: impl Fn(usize) -> T + Sync) -> Vec<T> {
     std::thread::scope(|scope| {
         let share = &share;
         let threads: Vec<_> = (0..count).map(|number| scope.spawn(move || share(number))).collect();
-        threads.into_iter().map(|thread| thread.join().expect("a thread of the bench")).collect()
+        threads
+            .into_iter()
+            .map(|thread| thread.join().expect("benchmark threads do not panic"))
+            .collect()
     })
 }

@@ -1,7 +1,7 @@
-//! The log beside two other logs and beside the disk itself: the same appends through each, in one run.
+//! Compares holdfast's log with raft-engine, okaywal and raw disk writes, using the same appends.
 //!
-//! Every system is opened once and kept; a round runs each kind of work through one system after the other, so the
-//! figures of one round share the machine's mood. What is compared are the ratios of each round, by their median.
+//! Every system is opened once. A round runs each workload on all systems in succession, so that
+//! they see similar host noise. The report shows the median of the per-round ratios.
 
 #![forbid(unsafe_code)]
 
@@ -23,29 +23,30 @@ mod support;
 use table::Table;
 use work::{Bench, Work};
 
-/// How much longer than the others the first round is.
+/// Length of the warm-up round, as a multiple of a measured round.
 const WARM_UP_LENGTHS: u32 = 5;
 
-/// Appends through holdfast's log, raft-engine and okaywal, beside raw durable writes.
+/// Compares appends to holdfast's log, raft-engine and okaywal with raw durable writes.
 #[derive(Debug, Parser)]
 #[command(name = "append-rivals", max_term_width = 100)]
 struct Cli {
-    /// Rounds to measure; one of five times the length goes before them, so that every log has come round its files
+    /// Measured rounds; a warm-up round five times as long runs first, so that every log recycles
+    /// its files
     #[arg(long, default_value_t = 5)]
     rounds: usize,
-    /// How long each system does each kind of work in a round
+    /// Milliseconds that each system runs each workload per round
     #[arg(long, default_value_t = 1000)]
     millis: u64,
-    /// Where the logs are written, in a directory of its own that is removed again
+    /// Parent of the temporary directory for the logs
     #[arg(long, default_value = ".")]
     dir: PathBuf,
-    /// How holdfast and the raw writes reach the disk
+    /// I/O backend for holdfast and the raw writes
     #[arg(long, value_enum, default_value_t = Io::Auto)]
     io: Io,
-    /// Only these kinds of work
+    /// Workloads to run
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = Work::ALL)]
     only: Vec<Work>,
-    /// Leave the other logs out
+    /// Skip raft-engine and okaywal
     #[arg(long)]
     alone: bool,
 }
@@ -91,12 +92,12 @@ fn run(cli: &Cli) -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }
 
-#[expect(clippy::print_stdout, reason = "it is a command")]
+#[expect(clippy::print_stdout, reason = "this is the program's output")]
 fn print(text: &str) {
     println!("{text}");
 }
 
-/// A directory below `dir`.
+/// Creates the subdirectory `name` in `dir`.
 fn below(dir: &Path, name: &str) -> std::io::Result<PathBuf> {
     let path = dir.join(name);
     std::fs::create_dir(&path)?;

@@ -1,4 +1,5 @@
-//! The other logs, set up as their own documents advise and so that both recycle their files.
+//! Adapters for raft-engine and okaywal, configured as their documentation advises and to recycle
+//! their files.
 
 use std::io;
 use std::path::Path;
@@ -12,20 +13,20 @@ use okaywal::{
 use protobuf::well_known_types::BytesValue;
 use raft_engine::{Config, LogBatch, MessageExt, ReadableSize};
 
-/// As large as a slot of holdfast's.
+/// Size of a log file, equal to a holdfast slot.
 const FILE_BYTES: u32 = 64 << 20;
-/// Old files are given up when the log has grown by this much.
+/// Log growth in bytes that triggers a purge of old files.
 const INTERVAL_BYTES: u64 = 128 << 20;
 
-/// Something that makes a batch of entries durable.
+/// A third-party log that appends batches of entries durably.
 pub(crate) trait Rival: Sync {
-    /// Appends `count` entries of writer `writer` as one batch and waits until they are durable.
+    /// Appends `count` entries as one batch and waits until they are durable.
     fn append(&self, writer: &mut Writer, payload: &Bytes, count: usize);
 }
 
-/// One thread's side of a rival.
+/// Per-thread state for appending to a third-party log.
 pub(crate) struct Writer {
-    /// Its group in raft-engine.
+    /// The writer's Raft group in raft-engine.
     group: u64,
     index: u64,
     batch: LogBatch,
@@ -33,13 +34,14 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    /// Writers of one engine differ in their number.
+    /// Creates a writer. Writers that share an engine must have distinct numbers.
     pub(crate) fn new(number: u64) -> Writer {
         Writer { group: number + 1, index: 0, batch: LogBatch::default(), entries: Vec::new() }
     }
 }
 
-/// raft-engine: each writer appends to a group of its own, as each index belongs to one group.
+/// Adapter for raft-engine. Log indices are per Raft group, so each writer appends to a separate
+/// group.
 pub(crate) struct Raft {
     engine: raft_engine::Engine,
     bytes: AtomicU64,
@@ -50,7 +52,8 @@ struct Indexed;
 impl MessageExt for Indexed {
     type Entry = BytesValue;
 
-    /// The first eight bytes of a payload are its index, so that the entry is as long as everybody else's.
+    /// Reads the index from the first eight bytes of the payload, which keeps entries the same size
+    /// as in the other logs.
     fn index(entry: &BytesValue) -> u64 {
         let first = entry.value.first_chunk().copied().unwrap_or_default();
         u64::from_le_bytes(first)
@@ -64,7 +67,7 @@ impl Raft {
             dir: dir.display().to_string(),
             target_file_size: size(FILE_BYTES.into()),
             purge_threshold: size(INTERVAL_BYTES),
-            // Noise cannot be compressed.
+            // Compression is disabled because the payload is random.
             batch_compression_threshold: size(0),
             enable_log_recycle: true,
             prefill_for_recycle: true,
@@ -74,7 +77,8 @@ impl Raft {
         Ok(Raft { engine: raft_engine::Engine::open(config)?, bytes: AtomicU64::new(0) })
     }
 
-    /// Gives up what is durable when enough has been written; whoever crosses the line does it.
+    /// Compacts all groups and purges old files if this write crosses a multiple of
+    /// `INTERVAL_BYTES`.
     fn purge_if_due(&self, written: u64) {
         let before = self.bytes.fetch_add(written, Ordering::Relaxed);
         if before / INTERVAL_BYTES == (before + written) / INTERVAL_BYTES {
@@ -85,7 +89,7 @@ impl Raft {
                 self.engine.compact_to(group, last);
             }
         }
-        self.engine.purge_expired_files().expect("a sound disk");
+        self.engine.purge_expired_files().expect("disk I/O succeeds");
     }
 }
 
@@ -103,12 +107,13 @@ impl Rival for Raft {
             entry.value.extend_from_slice(&payload[8..]);
         }
         batch.add_entries::<Indexed>(*group, entries).expect("entries in order");
-        let written = self.engine.write(batch, true).expect("a sound disk");
+        let written = self.engine.write(batch, true).expect("disk I/O succeeds");
         self.purge_if_due(written as u64);
     }
 }
 
-/// okaywal: a batch is one entry of as many chunks, which it makes durable as a whole.
+/// Adapter for okaywal. A batch becomes one log entry with a chunk per payload, committed
+/// atomically.
 pub(crate) struct Okay {
     log: WriteAheadLog,
 }
@@ -147,10 +152,10 @@ impl Okay {
 
 impl Rival for Okay {
     fn append(&self, _: &mut Writer, payload: &Bytes, count: usize) {
-        let mut entry = self.log.begin_entry().expect("a sound disk");
+        let mut entry = self.log.begin_entry().expect("disk I/O succeeds");
         for _ in 0..count {
-            entry.write_chunk(payload).expect("a sound disk");
+            entry.write_chunk(payload).expect("disk I/O succeeds");
         }
-        entry.commit().expect("a sound disk");
+        entry.commit().expect("disk I/O succeeds");
     }
 }

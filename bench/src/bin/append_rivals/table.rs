@@ -1,22 +1,23 @@
-//! Figures of rounds, and one table of medians and ratios.
+//! Collects per-round measurements and formats their medians and ratios as a table.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
 use crate::work::{System, Work};
 
-/// What one system did in one kind of work of one round.
+/// The throughput of one system on one workload in one round.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Figure {
     pub(crate) work: Work,
     pub(crate) system: System,
-    /// Entries a second, or writes a second times the entries that such a write would hold.
+    /// Entries per second. For raw writes, writes per second times the entries that a write would
+    /// hold.
     pub(crate) rate: f64,
-    /// Bytes that reached the device a second, where they are known.
+    /// Bytes per second written to the device, or 0 if unknown.
     pub(crate) bytes: f64,
 }
 
-/// All rounds.
+/// The measurements of all rounds.
 #[derive(Default)]
 pub(crate) struct Table {
     rounds: Vec<Round>,
@@ -29,7 +30,7 @@ impl Table {
         self.rounds.push(round.into_iter().map(|f| ((f.work, f.system), f)).collect());
     }
 
-    /// One value of each round.
+    /// Extracts one value from each round that has it.
     fn of_rounds(&self, value: impl Fn(&Round) -> Option<f64>) -> Vec<f64> {
         self.rounds.iter().filter_map(value).collect()
     }

@@ -1,4 +1,4 @@
-//! The kinds of work, each through every system that can do it.
+//! The append workloads, and the code that runs them on each system.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -21,12 +21,13 @@ const WRITERS: usize = 64;
 const BATCHES: usize = 16;
 const BATCH: usize = 64;
 const FRAME_BYTES: usize = 4096;
-/// Half of what is outstanding in batches: one half is encoded while the other is on its way.
+/// Frame size limit for batches: half of the outstanding bytes, so that one half is encoded while
+/// the other is in flight.
 const HALF_BYTES: usize = 160 << 10;
-/// A thread looks for a due checkpoint after as many entries.
+/// Number of entries that a thread appends between checks for a due checkpoint.
 const CHECK_EVERY: u64 = 512;
 
-/// What is to be done.
+/// An append workload.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, clap::ValueEnum)]
 pub(crate) enum Work {
     /// One writer, one entry at a time.
@@ -35,11 +36,11 @@ pub(crate) enum Work {
     Threads,
     /// 64 entries queued at once and awaited together by one thread.
     Together,
-    /// Batches of 64 entries, 16 of them outstanding all the time; the other logs take them from 16 threads.
+    /// 16 outstanding batches of 64 entries; the other logs use 16 threads.
     Batches,
 }
 
-/// Who does it.
+/// A system under test.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum System {
     Raw,
@@ -70,7 +71,7 @@ impl Work {
         }
     }
 
-    /// Threads of a log that is called by threads, and how many entries each hands over at once.
+    /// Returns the thread count and the batch size for logs with a blocking API.
     fn shape(self) -> (usize, usize) {
         match self {
             Work::One => (1, 1),
@@ -91,7 +92,7 @@ impl System {
     }
 }
 
-/// Time since the log was opened.
+/// Measures the time since the log was opened.
 struct Clock(Instant);
 
 impl Surroundings for Clock {
@@ -102,7 +103,7 @@ impl Surroundings for Clock {
 
 type Failure = Box<dyn std::error::Error>;
 
-/// Every system, open.
+/// All systems under test, opened once and reused in every round.
 pub(crate) struct Bench {
     length: Duration,
     payload: Bytes,
@@ -112,7 +113,7 @@ pub(crate) struct Bench {
     shared: SharedLog<AnyDisk, Clock>,
     raft: Raft,
     okay: Okay,
-    /// What the engine last did in each kind of work.
+    /// The engine's statistics from the latest run of each workload.
     seen: Vec<(Work, Seen)>,
 }
 
@@ -121,7 +122,8 @@ impl Bench {
         let missing = "the backend cannot be had here";
         let halves = Options { frame_bytes_max: HALF_BYTES, ..Options::default() };
         let shared = below(dir, "shared")?;
-        // The driver changes with every round, which system calls do not mind; and a driver always waits.
+        // The driving thread changes with every batch, which the system call backend permits. The
+        // driver blocks anyway, so it commits inline.
         let syscalls = SyscallOptions { inline_commits: true, ..SyscallOptions::default() };
         let disk = AnyDisk::Syscall(SyscallDisk::open(&shared, syscalls)?);
         let opened = open_new(disk, &shared, Options::default());
@@ -138,12 +140,12 @@ impl Bench {
         })
     }
 
-    /// How long each system does each kind of work from now on.
+    /// Sets how long each system runs each workload in later rounds.
     pub(crate) fn set_length(&mut self, length: Duration) {
         self.length = length;
     }
 
-    /// All systems that do this work, each at another place of the order in every round.
+    /// Runs a workload on every system that supports it. The order of systems rotates with `round`.
     pub(crate) fn round(&mut self, work: Work, round: usize, is_alone: bool) -> Vec<Figure> {
         let mut systems = work.systems().to_vec();
         systems.retain(|system| !is_alone || *system <= System::Holdfast);
@@ -162,13 +164,14 @@ impl Bench {
         Figure { work, system, rate, bytes }
     }
 
-    /// What the last round saw of the engine.
+    /// Formats the engine's statistics from the last round.
     pub(crate) fn notes(&self) -> String {
         let notes = self.seen.iter().map(|(work, seen)| format!("{}: {seen}\n", work.name()));
         notes.collect()
     }
 
-    /// Durable writes like those that the engine last made for this work: (entries that they would hold, bytes) a second.
+    /// Measures raw durable writes with the size and concurrency of the engine's latest run of this
+    /// workload. Returns equivalent entries/s and bytes/s.
     fn raw(&mut self, work: Work) -> (f64, f64) {
         let (bytes, in_flight, entries) = match self.seen.iter().find(|(of, _)| *of == work) {
             Some((_, seen)) => (seen.frame_bytes(), seen.in_flight(), seen.entries_per_frame()),
@@ -184,11 +187,11 @@ impl Bench {
         while missing < in_flight {
             missing += raw.write(0);
         }
-        #[expect(clippy::cast_precision_loss, reason = "figures for reading")]
+        #[expect(clippy::cast_precision_loss, reason = "rates are approximate")]
         (writes * entries, writes * bytes as f64)
     }
 
-    /// (entries, bytes of frames) a second.
+    /// Measures holdfast's log. Returns entries/s and frame bytes/s.
     fn holdfast(&mut self, work: Work) -> (f64, f64) {
         let before = self.status(work);
         let mut looks = Looks::default();
@@ -213,7 +216,7 @@ impl Bench {
         }
     }
 
-    /// Entries that are queued together and awaited.
+    /// Measures entries/s when `count` entries are queued together and then awaited.
     fn at_once(&mut self, count: usize) -> f64 {
         let (node, payload) = (&mut self.node, &self.payload);
         repeat(self.length, || {
@@ -227,7 +230,7 @@ impl Bench {
         of_threads(self.length, WRITERS, |_| {
             let mut appended = 0;
             move || {
-                self.shared.append(0, self.payload.clone()).expect("a sound disk");
+                self.shared.append(0, self.payload.clone()).expect("disk I/O succeeds");
                 appended += 1;
                 if appended % CHECK_EVERY == 0 {
                     self.shared.with_engine(checkpoint_if_due);
@@ -268,8 +271,8 @@ impl Bench {
     }
 }
 
-/// How often a second, counting what each call says that it has done.
-#[expect(clippy::cast_precision_loss, reason = "figures for reading")]
+/// Calls `once` repeatedly for `length`. Returns the sum of its results per second.
+#[expect(clippy::cast_precision_loss, reason = "rates are approximate")]
 fn repeat(length: Duration, mut once: impl FnMut() -> u64) -> f64 {
     let (started, mut count) = (now(), 0);
     while started.elapsed() < length {
@@ -278,7 +281,7 @@ fn repeat(length: Duration, mut once: impl FnMut() -> u64) -> f64 {
     count as f64 / started.elapsed().as_secs_f64()
 }
 
-/// The same by many threads, each with a closure of its own.
+/// Runs `repeat` on `threads` threads, each with its own closure, and sums their rates.
 fn of_threads<F: FnMut() -> u64>(
     length: Duration,
     threads: usize,
@@ -287,7 +290,7 @@ fn of_threads<F: FnMut() -> u64>(
     on_threads(threads, |number| repeat(length, writer(number))).into_iter().sum()
 }
 
-/// How many frames were in flight when it was looked.
+/// Samples of the number of frames in flight.
 #[derive(Clone, Copy, Default)]
 struct Looks {
     frames: usize,
@@ -301,14 +304,14 @@ impl Looks {
     }
 }
 
-/// What the engine's counters say of one kind of work.
+/// The engine's counters before and after one workload.
 struct Seen {
     before: Status,
     after: Status,
     looks: Looks,
 }
 
-#[expect(clippy::cast_precision_loss, reason = "figures for reading")]
+#[expect(clippy::cast_precision_loss, reason = "rates are approximate")]
 impl Seen {
     fn frames(&self) -> u64 {
         (self.after.frames - self.before.frames).max(1)
@@ -330,13 +333,13 @@ impl Seen {
         self.entries() as f64 / self.frames() as f64
     }
 
-    /// The average frame in whole blocks, rounded up.
+    /// Mean frame size, rounded up to whole blocks.
     fn frame_bytes(&self) -> usize {
         let bytes = usize::try_from(self.bytes() / self.frames()).expect("a frame fits memory");
         bytes.next_multiple_of(FRAME_BYTES)
     }
 
-    /// The average number in flight, rounded up.
+    /// Mean number of frames in flight, rounded up.
     fn in_flight(&self) -> usize {
         self.looks.frames.div_ceil(self.looks.count.max(1)).max(1)
     }

@@ -1,4 +1,5 @@
-//! What the cleaner costs: random overwrites of a state whose values lie in the log, with the cleaner beside them.
+//! Measures the write amplification of garbage collection under random overwrites of values stored
+//! in the log.
 
 use std::collections::VecDeque;
 use std::fmt::Write as _;
@@ -14,46 +15,46 @@ use state::{Loaded, State};
 
 use crate::driver::{Driver, entry_of};
 
-/// What is live: so many bytes of values.
+/// Total size of the live values.
 const LIVE_BYTES: u64 = 2 << 30;
 const KEY_BYTES: u64 = 24;
-/// Log bytes between two checkpoints, and the size of one.
+/// Log bytes between two checkpoints.
 const INTERVAL_BYTES: u64 = 256 << 20;
 const CHECKPOINT_KEY_BYTES: u64 = 80;
-/// Entries in flight.
+/// Maximum number of entries in flight.
 const INFLIGHT: usize = 8;
-/// Steps of the cleaner in one turn.
+/// Maximum garbage collection steps per event-loop iteration.
 const STEPS_MAX: usize = 8;
 
-/// How fast users write.
+/// Limits the rate of user writes.
 struct Pace {
     from_us: u64,
-    /// How many values had been written then.
+    /// Number of values that had been written at `from_us`.
     from: u64,
     values_per_second: u64,
 }
 
 impl Pace {
-    /// Whether the value of this number is not due yet.
+    /// Whether it is too early to write value `number`.
     fn holds(&self, number: u64, now_us: u64) -> bool {
         (number - self.from) > (now_us - self.from_us) * self.values_per_second / 1_000_000
     }
 }
 
-/// What is written.
+/// Parameters of the overwrite workload.
 #[derive(Clone, Copy)]
 pub(crate) struct Load {
     pub(crate) value_bytes: usize,
-    /// Bytes of values in an entry.
+    /// Total value bytes per entry.
     pub(crate) entry_bytes: usize,
-    /// Four of five writes go to one of five keys.
+    /// Whether 80% of the writes go to 20% of the keys.
     pub(crate) is_skewed: bool,
 }
 
-/// A state on a log, under random overwrites.
+/// A state machine that stores its values in the log and receives random overwrites.
 pub(crate) struct Store {
     state: State,
-    /// Appended and not applied: the payloads, oldest first.
+    /// Payloads that are appended but not yet applied, oldest first.
     pending: VecDeque<Bytes>,
     applied: u64,
     random: Random,
@@ -90,7 +91,7 @@ impl Store {
         }
     }
 
-    /// The next entry: each key once, and then any.
+    /// Builds the next entry. Entries first write every key once, then overwrite random keys.
     pub(crate) fn entry(&mut self) -> Bytes {
         let Load { value_bytes, entry_bytes, .. } = self.load;
         let keys = (0..entry_bytes / value_bytes).map(|_| {
@@ -102,13 +103,13 @@ impl Store {
         payload
     }
 
-    /// Applies what has a place, and takes a checkpoint if one is due.
+    /// Applies the durable entries, and begins a checkpoint if one is due.
     pub(crate) fn advance(&mut self, driver: &mut Driver) -> io::Result<()> {
         while let Some(payload) = self.pending.front()
             && self.applied < driver.engine.status().durable.index
         {
             let index = self.applied + 1;
-            let place = driver.engine.place(index).expect("it is durable");
+            let place = driver.engine.place(index).expect("the entry is durable");
             let loaded = Loaded::new();
             let applied = self.state.apply(index, payload, place, &loaded, &mut self.outcomes);
             applied.map_err(io::Error::other)?;
@@ -123,7 +124,7 @@ impl Store {
         Ok(())
     }
 
-    /// Lets the cleaner go on.
+    /// Runs up to `STEPS_MAX` garbage collection steps.
     pub(crate) fn clean(&mut self, driver: &mut Driver) {
         for _ in 0..STEPS_MAX {
             let now_us = driver.now_us();
@@ -134,13 +135,13 @@ impl Store {
         }
     }
 
-    /// The slots in which something is live.
+    /// Returns the slots that contain live values.
     fn slots(&self, driver: &Driver) -> Vec<u32> {
         let slots = u32::try_from(driver.status().slots).expect("slots are numbered in 32 bits");
         (0..slots).filter(|slot| self.state.live_bytes(*slot) > 0).collect()
     }
 
-    /// One entry more, and everything that goes with it.
+    /// Runs one event-loop iteration: append, apply, collect garbage, wait.
     fn step(&mut self, driver: &mut Driver) -> io::Result<()> {
         while self.pending.len() < INFLIGHT && !self.is_early(driver) {
             let payload = self.entry();
@@ -158,7 +159,8 @@ impl Store {
         self.pace.as_ref().is_some_and(|pace| pace.holds(self.numbers, driver.now_us()))
     }
 
-    /// Until every key has been written, and then `times` as often.
+    /// Writes every key once, then overwrites until the total reaches `1 + times` times the key
+    /// count.
     pub(crate) fn fill(&mut self, driver: &mut Driver, times: u64) -> io::Result<()> {
         while self.numbers < self.keys * (1 + times) {
             self.step(driver)?;
@@ -167,16 +169,17 @@ impl Store {
     }
 }
 
-/// What is measured.
+/// Parameters of a garbage collection measurement.
 pub(crate) struct Plan {
     pub(crate) below_percent: u8,
     pub(crate) load: Load,
-    /// How many bytes of keys and values, and how many in a second.
+    /// Bytes of keys and values to write during the measurement.
     pub(crate) bytes: u64,
     pub(crate) bytes_per_second: u64,
 }
 
-/// Overwrites everything twice, and then as much as was asked for.
+/// Fills the store, overwrites twice its size to reach a steady state, then measures `plan.bytes`
+/// of writes.
 pub(crate) fn measure(dir: &Path, plan: &Plan) -> io::Result<String> {
     let options = Options { clean_below_percent: plan.below_percent, ..Options::default() };
     let mut driver = Driver::with(dir, &options)?;
@@ -200,7 +203,7 @@ pub(crate) fn measure(dir: &Path, plan: &Plan) -> io::Result<String> {
     Ok(table((&before, &driver.status()), (written, seconds), (live, slots / looks)))
 }
 
-#[expect(clippy::cast_precision_loss, reason = "ratios are for people")]
+#[expect(clippy::cast_precision_loss, reason = "ratios are approximate")]
 fn table(
     (before, after): (&Status, &Status),
     (written, seconds): (u64, u64),
@@ -216,6 +219,6 @@ fn table(
     let (all, log, moved) = (ratio(log + moved), ratio(log), ratio(moved));
     let (rate, all_slots) = (written / 1_000_000 / seconds, after.slots);
     write!(table, "{share:.3} | {all:.3} | {log:.3} | {moved:.3} | {rate} | {slots} | {all_slots}")
-        .expect("a string takes all");
+        .expect("writing to a String cannot fail");
     table
 }

@@ -1,4 +1,4 @@
-//! An engine and the loop around it, with entries of puts.
+//! An engine with a minimal event loop, and builders for entries of puts.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,7 +13,7 @@ use engine::{
 };
 use state::{CommandRef, EntryBuilder, Origin, encode_command_ref};
 
-/// Bytes pushed to a checkpoint in one turn, as a replica does.
+/// Checkpoint bytes pushed per event-loop iteration, as in a replica.
 const PIECE_BYTES: usize = 256 << 10;
 
 #[expect(clippy::disallowed_methods, reason = "a measurement reads the clock")]
@@ -27,7 +27,7 @@ struct Checkpoint {
     is_finished: bool,
 }
 
-/// One engine in a directory of its own, which goes with it.
+/// An engine in a scratch directory that is removed on drop.
 pub(crate) struct Driver {
     pub(crate) engine: Engine<AnyDisk>,
     dir: PathBuf,
@@ -36,7 +36,7 @@ pub(crate) struct Driver {
     pub(crate) durable: u64,
     pub(crate) last: Position,
     events: Vec<Event>,
-    /// Values that were asked for.
+    /// Results of completed value reads, one list per request.
     pub(crate) values: Vec<Vec<Result<Bytes, ReadError>>>,
     checkpoint: Option<Checkpoint>,
     piece: Vec<u8>,
@@ -71,16 +71,17 @@ impl Driver {
         })
     }
 
-    /// The directory, for whoever asks which device it lies on.
+    /// The engine's data directory.
     pub(crate) fn dir(&self) -> &Path {
         &self.dir
     }
 
     pub(crate) fn now_us(&self) -> u64 {
-        u64::try_from(self.started.elapsed().as_micros()).expect("a short measurement")
+        u64::try_from(self.started.elapsed().as_micros()).expect("the elapsed time fits in u64")
     }
 
-    /// Queues one entry; the number that `durable` reaches when it is.
+    /// Queues one entry. Returns its write number: the entry is durable once `durable` reaches that
+    /// number.
     pub(crate) fn append(&mut self, payload: &Bytes) -> u64 {
         self.write += 1;
         self.last.index += 1;
@@ -90,7 +91,7 @@ impl Driver {
         self.write
     }
 
-    /// Moves everything on, the checkpoint too.
+    /// Runs one event-loop iteration, and feeds the checkpoint in progress.
     pub(crate) fn turn(&mut self) -> io::Result<()> {
         self.push();
         let now_us = self.now_us();
@@ -125,7 +126,8 @@ impl Driver {
         Ok(())
     }
 
-    /// Begins a checkpoint of so many bytes whose values lie in these slots, unless one is in progress or nothing is new.
+    /// Begins a checkpoint of `bytes` bytes that references values in `slots`. Does nothing if a
+    /// checkpoint is in progress or the log has no new entries.
     pub(crate) fn begin_checkpoint(&mut self, bytes: u64, slots: Vec<u32>) {
         let slots = self.engine.value_slots(slots);
         let (at, origin) = (self.engine.status().durable, CheckpointOrigin::Local);
@@ -169,12 +171,13 @@ impl Drop for Driver {
     }
 }
 
-/// An entry of puts: keys of 24 bytes from number `first` on, and values of so many bytes.
+/// Builds an entry of `commands` puts to consecutive 24-byte keys, starting at `first` and wrapping
+/// at `keys`.
 pub(crate) fn entry(first: u64, commands: u64, keys: u64, value_bytes: usize) -> Bytes {
     entry_of((first..first + commands).map(|number| number % keys), value_bytes)
 }
 
-/// An entry of puts of these keys.
+/// Builds an entry with one put for each key number in `keys`.
 pub(crate) fn entry_of(keys: impl Iterator<Item = u64>, value_bytes: usize) -> Bytes {
     let mut builder = EntryBuilder::new();
     let (mut encoded, mut value) = (BytesMut::new(), Vec::new());
@@ -194,7 +197,7 @@ pub(crate) fn entry_of(keys: impl Iterator<Item = u64>, value_bytes: usize) -> B
     builder.finish()
 }
 
-/// Which slot each key's value lies in, and so which slots are needed.
+/// Tracks the slot that holds each key's value, to tell which slots are live.
 #[derive(Default)]
 pub(crate) struct Live {
     slot_of: BTreeMap<u64, u32>,
@@ -204,7 +207,7 @@ pub(crate) struct Live {
 impl Live {
     pub(crate) fn put(&mut self, key: u64, slot: u32) {
         if let Some(before) = self.slot_of.insert(key, slot) {
-            *self.keys_in.get_mut(&before).expect("a key lies in a slot") -= 1;
+            *self.keys_in.get_mut(&before).expect("the key's previous slot is tracked") -= 1;
         }
         *self.keys_in.entry(slot).or_default() += 1;
     }

@@ -1,4 +1,5 @@
-//! Latency of appends in an open loop, with and without bulk work beside them: checkpoints, a cold scan, a scrub.
+//! Measures open-loop append latency with and without background work: checkpoints, cold scans or
+//! garbage collection.
 
 use std::collections::VecDeque;
 use std::fmt::Write as _;
@@ -17,17 +18,18 @@ use crate::scan::{Scan, Shape};
 
 const COMMANDS: u64 = 64;
 const VALUE_BYTES: usize = 256;
-/// A body that takes longer than a round, or is followed by the next.
+/// Size of a background checkpoint. When one completes, the next begins immediately.
 const CHECKPOINT_BYTES: u64 = 512 << 20;
-/// Entries in flight when the peak is measured.
+/// Entries in flight while peak throughput is measured.
 const PEAK_INFLIGHT: u64 = 64;
 const PEAK_US: u64 = 2_000_000;
-/// What is overwritten while the cleaner is the matter.
+/// The overwrite workload for measuring garbage collection.
 const CLEAN_LOAD: Load = Load { value_bytes: 1_024, entry_bytes: 64 << 10, is_skewed: false };
-/// Log bytes after which a small checkpoint recycles the slots, in the half without a large one.
+/// Log growth that triggers a small checkpoint, which recycles slots when no large checkpoint is
+/// running.
 const INTERVAL_BYTES: u64 = 256 << 20;
 
-/// Quantiles in microseconds.
+/// Latency percentiles in microseconds.
 #[derive(Clone, Copy)]
 struct Latency {
     p50: u64,
@@ -35,18 +37,18 @@ struct Latency {
     p999: u64,
 }
 
-/// What goes on beside the appends in one half of a round.
+/// The background work that runs during the second phase of each round.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub(crate) enum Beside {
-    /// One checkpoint of 512 MiB after the other
+    /// Back-to-back checkpoints of 512 MiB
     Checkpoint,
-    /// A cold scan at full speed: uncached values of 256 bytes by location, in the order of the log
+    /// A cold scan at full speed: uncached 256-byte values, read by location in log order
     Scan,
-    /// The same values in no order
+    /// A cold scan of 256-byte values in random order
     Scattered,
-    /// The same with values of 1 MiB
+    /// A cold scan of 1 MiB values
     Large,
-    /// Random overwrites in both halves, and the cleaner at full pace in one
+    /// Garbage collection at full speed; both phases of a round use random overwrites
     Clean,
 }
 
@@ -61,14 +63,15 @@ impl Beside {
     }
 }
 
-/// Half a round.
+/// The phase of a round: without or with background work.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Half {
     Alone,
     Beside,
 }
 
-/// Paired rounds, and their medians.
+/// Runs paired phases without and with background work. Returns a table of the rounds and their
+/// medians.
 pub(crate) fn measure(
     dir: &Path,
     rounds: usize,
@@ -101,7 +104,8 @@ pub(crate) fn measure(
         let (values, bytes) = (after.0 - before.0, after.1 - before.1);
         line(&mut table, &round.to_string(), alone, beside, ratio(&(alone, beside)));
         let (values, mib) = (values / seconds, (bytes / seconds) >> 20);
-        writeln!(table, " | {values} values/s, {mib} MiB/s").expect("a string takes all");
+        writeln!(table, " | {values} values/s, {mib} MiB/s")
+            .expect("writing to a String cannot fail");
         pairs.push((alone, beside));
     }
     let median = |value: &dyn Fn(&Latency) -> u64| {
@@ -119,30 +123,31 @@ pub(crate) fn measure(
     let mut ratios: Vec<f64> = pairs.iter().map(ratio).collect();
     ratios.sort_unstable_by(f64::total_cmp);
     let middle = ratios[ratios.len() / 2];
-    writeln!(table, "\nmedian of the ratios: {middle:.2}").expect("a string takes all");
+    writeln!(table, "\nmedian of the ratios: {middle:.2}")
+        .expect("writing to a String cannot fail");
     Ok(table)
 }
 
-/// The bulk work of a measurement.
+/// The state of the background work.
 struct Bulk {
-    /// Without one it is checkpoints.
+    /// The scan to run. If `scan` and `store` are both `None`, the background work is checkpoints.
     scan: Option<Scan>,
-    /// Whose values the appends overwrite, if the cleaner is the matter.
+    /// The store that the appends overwrite when garbage collection is measured.
     store: Option<Store>,
 }
 
 impl Bulk {
-    /// What the next append is, if not the same as ever.
+    /// Returns the next payload to append: the store's next entry, or else the fixed `payload`.
     fn payload(&mut self, payload: &Bytes) -> Bytes {
         self.store.as_mut().map_or_else(|| payload.clone(), Store::entry)
     }
 
-    /// What goes with appends in both halves.
+    /// Applies durable entries to the store, if there is one. Runs in both phases.
     fn apply(&mut self, driver: &mut Driver) -> io::Result<()> {
         self.store.as_mut().map_or(Ok(()), |store| store.advance(driver))
     }
 
-    /// A small checkpoint now and then lets the slots be used anew.
+    /// Begins a small checkpoint if one is due, so that slots can be reused.
     fn recycle(&self, driver: &mut Driver) {
         if self.store.is_none() && driver.engine.log_bytes_since_checkpoint() > INTERVAL_BYTES {
             driver.begin_checkpoint(4_096, self.slots());
@@ -167,26 +172,28 @@ impl Bulk {
         self.scan.as_mut().map_or(Ok(()), |scan| scan.end(driver))
     }
 
-    /// Values and bytes that were read, or moved.
+    /// Returns the values and bytes that the scan has read or, without a scan, that garbage
+    /// collection has moved.
     fn read(&self, driver: &Driver) -> (u64, u64) {
         let moved = (driver.status().values_moved, driver.status().moved_bytes);
         self.scan.as_ref().map_or(moved, |scan| (scan.values, scan.bytes))
     }
 }
 
-#[expect(clippy::cast_precision_loss, reason = "ratios are for people")]
+#[expect(clippy::cast_precision_loss, reason = "ratios are approximate")]
 fn ratio((alone, beside): &(Latency, Latency)) -> f64 {
     beside.p999 as f64 / alone.p999 as f64
 }
 
-/// All but the end of a line.
+/// Appends a table row without its last column and newline.
 fn line(table: &mut String, name: &str, alone: Latency, beside: Latency, ratio: f64) {
     let cell = |latency: Latency| format!("{}, {}, {}", latency.p50, latency.p99, latency.p999);
     let (alone, beside) = (cell(alone), cell(beside));
-    write!(table, "{name} | {alone} | {beside} | {ratio:.2}").expect("a string takes all");
+    write!(table, "{name} | {alone} | {beside} | {ratio:.2}")
+        .expect("writing to a String cannot fail");
 }
 
-/// Entries a second in a closed loop, once slots have been made.
+/// Measures closed-loop throughput in entries/s. The first two of three passes only allocate slots.
 fn peak(driver: &mut Driver, payload: &Bytes, bulk: &mut Bulk) -> io::Result<u64> {
     let mut counted = (0, 0);
     for _ in 0..3 {
@@ -207,7 +214,8 @@ fn peak(driver: &mut Driver, payload: &Bytes, bulk: &mut Bulk) -> io::Result<u64
     Ok(counted.0 * 1_000_000 / counted.1)
 }
 
-/// Appends at a fixed rate, whatever the log does; latency counts from when an append was due.
+/// Appends at a fixed rate regardless of completions. Latency counts from each append's scheduled
+/// start.
 fn open_loop(
     driver: &mut Driver,
     payload: &Bytes,
@@ -238,8 +246,8 @@ fn open_loop(
         bulk.apply(driver)?;
         let now_us = driver.now_us();
         while due.front().is_some_and(|(write, _)| *write <= driver.durable) {
-            let (_, due_us) = due.pop_front().expect("it was just seen");
-            histogram.record(now_us - due_us).expect("it grows as it must");
+            let (_, due_us) = due.pop_front().expect("the queue is not empty");
+            histogram.record(now_us - due_us).expect("the histogram resizes automatically");
         }
         driver.wait(Duration::from_micros(due_us(sent).saturating_sub(driver.now_us())));
     }

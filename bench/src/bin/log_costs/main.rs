@@ -1,6 +1,7 @@
-//! What the log writes for each byte of its users, and what bulk work costs the appends beside it.
+//! Measures the log's write amplification, and the effect of background work on append latency.
 //!
-//! `cargo run --release -p bench --bin log-costs -- space` and `… -- latency`.
+//! Run `cargo run --release -p bench --bin log-costs --
+//! space`, or `clean` or `latency` in place of `space`.
 
 #![forbid(unsafe_code)]
 
@@ -16,11 +17,11 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 
-/// Measures the log of one directory, driven inline.
+/// Measures write amplification and append latency of the log, without a server.
 #[derive(Debug, Parser)]
 #[command(name = "log-costs", version, max_term_width = 100)]
 struct Cli {
-    /// Where the log is made; removed afterwards
+    /// Directory for the log; deleted before and after the run
     #[arg(long, global = true, default_value = "target/log-costs")]
     dir: PathBuf,
 
@@ -30,42 +31,44 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Bytes of frames, padding, slots and checkpoints for each byte of keys and values, and what the device counts
+    /// Measure bytes of frames, padding, pre-writes and checkpoints per user byte, and compare with
+    /// the device's counters
     Space {
-        /// MiB of keys and values at each number of commands a frame
+        /// MiB of keys and values to write for each frame size
         #[arg(long, default_value_t = 1024)]
         mib: u64,
     },
-    /// What the cleaner adds: bytes of the log and of moved values for each byte of keys and values, at some use of space
+    /// Measure the write amplification of garbage collection at a given space utilization
     Clean {
-        /// The cleaner's target, in hundredths
+        /// The garbage collector's target utilization, in percent
         #[arg(long, default_value_t = 50)]
         below_percent: u8,
-        /// Four of five writes go to one of five keys; else to all alike
+        /// Send 80% of the writes to 20% of the keys, instead of uniformly
         #[arg(long)]
         skewed: bool,
-        /// The length of a value
+        /// Value size in bytes
         #[arg(long, default_value_t = 4096)]
         value_bytes: usize,
-        /// Bytes of values in an entry, of which 8 are in flight
+        /// Value bytes per entry; 8 entries are in flight
         #[arg(long, default_value_t = 256 << 10)]
         entry_bytes: usize,
-        /// MiB of keys and values that are measured
+        /// MiB of keys and values to write during the measurement
         #[arg(long, default_value_t = 4096)]
         mib: u64,
-        /// MB of keys and values that are written in a second
+        /// Write rate in MB/s of keys and values
         #[arg(long, default_value_t = 150)]
         mb_per_second: u64,
     },
-    /// Latency of appends at half of the peak, with and without bulk work beside them all the time
+    /// Measure append latency at half of peak throughput, with and without continuous background
+    /// work
     Latency {
-        /// Which bulk work
+        /// The background work
         #[arg(long, value_enum, default_value = "checkpoint")]
         beside: latency::Beside,
-        /// Paired rounds
+        /// Number of rounds, each with one phase without and one with background work
         #[arg(long, default_value_t = 5)]
         rounds: usize,
-        /// Seconds of each half of a round
+        /// Seconds per phase
         #[arg(long, default_value_t = 10)]
         seconds: u64,
     },

@@ -1,4 +1,4 @@
-//! A scan of values that are in no cache, as fast as the engine gives them.
+//! Background work that reads uncached values as fast as the engine returns them.
 
 use std::io;
 
@@ -7,37 +7,38 @@ use engine::{Location, Reading, Wanted};
 
 use crate::driver::Driver;
 
-/// What is scanned lies in as many slots as these entries fill.
+/// Number of entries that the scan reads.
 const ENTRIES: u64 = 512;
-/// One entry a frame.
+/// Payload size of an entry. Each entry is written as one frame.
 const ENTRY_BYTES: usize = VALUE_STRIDE * 3_840;
-/// More than the engine keeps of the newest frames.
+/// Filler appended after the scanned entries, to evict them from the engine's cache of recent
+/// frames.
 const BEHIND_BYTES: usize = 40 << 20;
 const KEY_BYTES: usize = 16;
-/// From one value to the next in an entry, key and value.
+/// Size of a key plus its value, which is the distance between values in an entry.
 const VALUE_STRIDE: usize = 272;
-/// Requests that wait for the engine at any time, as of so many clients.
+/// Number of concurrent read requests, simulating as many clients.
 const OUTSTANDING: usize = 16;
 
-/// Which values one request asks for.
+/// The values that one read request covers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Shape {
-    /// So many of 256 bytes that lie one behind the other.
+    /// Adjacent values of 256 bytes.
     Ordered,
-    /// So many of 256 bytes anywhere.
+    /// Scattered values of 256 bytes.
     Scattered,
-    /// One that fills an entry.
+    /// One value that fills an entry.
     Large,
 }
 
-/// The values, and how far they have been read.
+/// The locations of the values to scan, and the scan's progress.
 pub(crate) struct Scan {
     shape: Shape,
     places: Vec<Location>,
     payload: Bytes,
-    /// The checksum of the value at each place in the payload, all entries having the same.
+    /// The checksum of each value in the payload. All entries have the same payload.
     checksums: Vec<u32>,
-    /// That of one value as long as the entry.
+    /// The checksum of the single value that [`Shape::Large`] reads.
     checksum: u32,
     slots: Vec<u32>,
     next: u64,
@@ -47,7 +48,7 @@ pub(crate) struct Scan {
 }
 
 impl Scan {
-    /// Writes what is to be scanned, and a checkpoint that keeps its slots.
+    /// Writes the entries to scan, and begins a checkpoint that keeps their slots live.
     pub(crate) fn prepare(driver: &mut Driver, shape: Shape) -> io::Result<Scan> {
         let payload: Vec<u8> =
             (0..ENTRY_BYTES).map(|at| u8::try_from(at / 7 % 251).expect("below 251")).collect();
@@ -56,7 +57,7 @@ impl Scan {
         let append = |driver: &mut Driver| {
             let write = driver.append(&payload);
             driver.wait_for(write)?;
-            let place = driver.engine.place(driver.last.index).expect("it is durable");
+            let place = driver.engine.place(driver.last.index).expect("the entry is durable");
             driver.engine.forget_places_upto(driver.last.index);
             io::Result::Ok(place)
         };
@@ -86,12 +87,12 @@ impl Scan {
         })
     }
 
-    /// The slots that checkpoints must keep for it.
+    /// The slots that every checkpoint must keep live for the scan.
     pub(crate) fn slots(&self) -> Vec<u32> {
         self.slots.clone()
     }
 
-    /// Asks for as much as may be outstanding.
+    /// Counts completed reads, and submits new ones until `OUTSTANDING` are in flight.
     pub(crate) fn advance(&mut self, driver: &mut Driver) -> io::Result<()> {
         for results in driver.values.drain(..) {
             self.outstanding -= 1;
@@ -110,7 +111,7 @@ impl Scan {
         Ok(())
     }
 
-    /// Waits for what is outstanding.
+    /// Waits for the outstanding reads and discards their results.
     pub(crate) fn end(&mut self, driver: &mut Driver) -> io::Result<()> {
         while driver.values.len() < self.outstanding {
             driver.wait(std::time::Duration::from_millis(10));
@@ -131,7 +132,7 @@ impl Scan {
         };
         let first = self.next;
         self.next += count;
-        // A step without a common divisor with the number of values comes to each of them.
+        // A step that is coprime with the number of values visits every value.
         let step = if self.shape == Shape::Scattered { 1_000_003 } else { 1 };
         let number = |at: u64| at.wrapping_mul(step) % total;
         (first..first + count).map(|at| self.wanted(number(at), per_entry)).collect()
@@ -165,9 +166,9 @@ fn checksum_after_key(bytes: &[u8]) -> u32 {
 }
 
 fn length(bytes: usize) -> u32 {
-    u32::try_from(bytes).expect("about a mebibyte")
+    u32::try_from(bytes).expect("a value is at most about 1 MiB")
 }
 
 fn index(number: u64) -> usize {
-    usize::try_from(number).expect("it counts what is in memory")
+    usize::try_from(number).expect("the index refers to data in memory")
 }

@@ -1,4 +1,4 @@
-//! Bytes written for each byte of keys and values.
+//! Measures write amplification: bytes written per byte of keys and values.
 
 use std::fmt::Write as _;
 use std::io;
@@ -13,18 +13,18 @@ const KEYS: u64 = 100_000;
 const KEY_BYTES: u64 = 24;
 const VALUE_BYTES: usize = 1024;
 const COMMANDS: [u64; 4] = [1, 8, 64, 256];
-/// Log bytes between two checkpoints, and the size of one: what 100,000 keys take.
+/// Log bytes between two checkpoints.
 const INTERVAL_BYTES: u64 = 256 << 20;
 const CHECKPOINT_BYTES: u64 = KEYS * 80;
 
-/// What was written so far.
+/// Cumulative counts of bytes written, by purpose.
 #[derive(Clone, Copy)]
 struct Written {
     frames: u64,
     padding: u64,
     prewritten: u64,
     checkpoints: u64,
-    /// By the device, for whatever reason.
+    /// Bytes that the block device has written, including other processes' writes.
     device: u64,
 }
 
@@ -42,18 +42,20 @@ impl Written {
     }
 }
 
-/// Overwrites keys one after the other, one entry a frame.
+/// Overwrites keys sequentially with one entry per frame. Returns a table with a row per frame
+/// size.
 pub(crate) fn measure(dir: &Path, user_bytes: u64) -> io::Result<String> {
     let mut driver = Driver::new(dir)?;
     let mut live = Live::default();
     let mut next = 0;
-    // Until slots recycle.
+    // Warm up until the log recycles its slots.
     run(&mut driver, &mut live, &mut next, 64, 8 * INTERVAL_BYTES)?;
     let mut table = String::from(
         "commands a frame | log / user | padding / log | pre-written / log | checkpoints / log | counters / device\n",
     );
     for commands in COMMANDS {
-        // Until frames of this size hold every key: padding among live values takes slots, too.
+        // First rewrite every key at this frame size, because padding between live values also
+        // occupies slots.
         settle(&mut driver, &mut live, &mut next, commands)?;
         let before = Written::look(&driver)?;
         let user = run(&mut driver, &mut live, &mut next, commands, user_bytes)?;
@@ -63,7 +65,7 @@ pub(crate) fn measure(dir: &Path, user_bytes: u64) -> io::Result<String> {
     Ok(table)
 }
 
-#[expect(clippy::cast_precision_loss, reason = "ratios are for people")]
+#[expect(clippy::cast_precision_loss, reason = "ratios are approximate")]
 fn line(table: &mut String, commands: u64, user: u64, before: &Written, after: &Written) {
     let log = (after.frames - before.frames) as f64;
     let padding = (after.padding - before.padding) as f64;
@@ -78,7 +80,8 @@ fn line(table: &mut String, commands: u64, user: u64, before: &Written, after: &
         (log + prewritten + checkpoints) / device,
     ];
     let ratios: Vec<String> = ratios.iter().map(|ratio| format!("{ratio:.3}")).collect();
-    writeln!(table, "{commands} | {}", ratios.join(" | ")).expect("a string takes all");
+    writeln!(table, "{commands} | {}", ratios.join(" | "))
+        .expect("writing to a String cannot fail");
 }
 
 /// Overwrites every key four times.
@@ -90,7 +93,8 @@ fn settle(driver: &mut Driver, live: &mut Live, next: &mut u64, commands: u64) -
     Ok(())
 }
 
-/// Writes until so many bytes of keys and values are durable; how many they were.
+/// Writes at least `user_bytes` of keys and values, or a tenth of that with small frames. Returns
+/// the bytes written.
 fn run(
     driver: &mut Driver,
     live: &mut Live,
@@ -99,7 +103,7 @@ fn run(
     user_bytes: u64,
 ) -> io::Result<u64> {
     let mut user = 0;
-    // Small frames take long: a tenth of the bytes is enough to tell their ratio.
+    // Small frames are slow, and a tenth of the bytes is enough to measure their ratio.
     let wanted = if commands < 64 { user_bytes / 10 } else { user_bytes };
     while user < wanted {
         step(driver, live, next, commands)?;
@@ -112,12 +116,12 @@ fn run(
     Ok(user)
 }
 
-/// One durable entry, and the checkpoint that may be due after it.
+/// Appends one entry, waits until it is durable, and begins a checkpoint if one is due.
 fn step(driver: &mut Driver, live: &mut Live, next: &mut u64, commands: u64) -> io::Result<()> {
     let payload = entry(*next, commands, KEYS, VALUE_BYTES);
     let write = driver.append(&payload);
     driver.wait_for(write)?;
-    let place = driver.engine.place(driver.last.index).expect("it is durable");
+    let place = driver.engine.place(driver.last.index).expect("the entry is durable");
     (*next..*next + commands).for_each(|number| live.put(number % KEYS, place.slot()));
     driver.engine.forget_places_upto(driver.last.index);
     *next += commands;
@@ -127,7 +131,8 @@ fn step(driver: &mut Driver, live: &mut Live, next: &mut u64, commands: u64) -> 
     Ok(())
 }
 
-/// Bytes that the device of this directory has written since it was there, by its own count of sectors.
+/// Returns the total bytes written to the block device that holds `dir`, from its sector count in
+/// sysfs.
 fn device_bytes(dir: &Path) -> io::Result<u64> {
     let device = std::fs::metadata(dir)?.dev();
     let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
