@@ -4,7 +4,7 @@ use std::path::Path;
 use std::{fmt, fs};
 
 use crate::error::Error;
-use crate::figures::{extremes, real, short, time};
+use crate::stats::{min_max, short, time, to_f64};
 
 const COLUMNS: usize = 2;
 const PANEL_WIDTH: f64 = 460.0;
@@ -35,16 +35,16 @@ pub struct Panel {
     /// The label of the x axis.
     pub caption: String,
     /// The tick marks of the x axis.
-    pub x: Marks,
+    pub x: Ticks,
     /// The tick marks of the y axis.
-    pub y: Marks,
+    pub y: Ticks,
     /// The points of each line, in legend order. Points with a non-positive coordinate are omitted.
     pub lines: Vec<Vec<(f64, f64)>>,
 }
 
 /// The tick marks of an axis.
 #[derive(Debug)]
-pub enum Marks {
+pub enum Ticks {
     /// Ticks at round numbers.
     Counts,
     /// Ticks at round durations. Values are in microseconds.
@@ -62,13 +62,16 @@ impl Chart {
 
 impl fmt::Display for Chart {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let rows = |count: usize| real(count.div_ceil(COLUMNS) as u64);
+        let rows = |count: usize| to_f64(count.div_ceil(COLUMNS) as u64);
         let corner = |index: usize, height: f64| {
-            (real((index % COLUMNS) as u64) * PANEL_WIDTH, real((index / COLUMNS) as u64) * height)
+            (
+                to_f64((index % COLUMNS) as u64) * PANEL_WIDTH,
+                to_f64((index / COLUMNS) as u64) * height,
+            )
         };
         let top = (rows(self.legend.len()) + 0.5) * LEGEND_LINE_HEIGHT;
         let (width, height) =
-            (real(COLUMNS as u64) * PANEL_WIDTH, top + rows(self.panels.len()) * PANEL_HEIGHT);
+            (to_f64(COLUMNS as u64) * PANEL_WIDTH, top + rows(self.panels.len()) * PANEL_HEIGHT);
         writeln!(f, "<svg xmlns='http://www.w3.org/2000/svg' viewBox='0 0 {width} {height}'")?;
         writeln!(f, " width='{width}' font-family='sans-serif' font-size='12'>")?;
         writeln!(f, "<rect width='100%' height='100%' fill='white'/>")?;
@@ -89,23 +92,24 @@ impl fmt::Display for Panel {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let is_shown = |(x, y): &&(f64, f64)| *x > 0.0 && *y > 0.0;
         let points = self.lines.iter().flatten().filter(is_shown);
-        let across = Axis::new(&self.x, points.clone().map(|point| point.0), (LEFT, RIGHT));
-        let up = Axis::new(&self.y, points.map(|point| point.1), (BOTTOM, TOP));
+        let x_axis = Axis::new(&self.x, points.clone().map(|point| point.0), (LEFT, RIGHT));
+        let y_axis = Axis::new(&self.y, points.map(|point| point.1), (BOTTOM, TOP));
         text(f, (LEFT.midpoint(RIGHT), TOP - 16.0), "middle", &self.title)?;
         text(f, (LEFT.midpoint(RIGHT), BOTTOM + 34.0), "middle", &self.caption)?;
-        for (value, name) in &across.marks {
-            let x = across.place(*value);
+        for (value, name) in &x_axis.ticks {
+            let x = x_axis.position(*value);
             line(f, &[(x, TOP), (x, BOTTOM)], "#ddd")?;
             text(f, (x, BOTTOM + 14.0), "middle", name)?;
         }
-        for (value, name) in &up.marks {
-            let y = up.place(*value);
+        for (value, name) in &y_axis.ticks {
+            let y = y_axis.position(*value);
             line(f, &[(LEFT, y), (RIGHT, y)], "#ddd")?;
             text(f, (LEFT - 8.0, y), "end", name)?;
         }
         for (points, colour) in self.lines.iter().zip(COLOURS.iter().cycle()) {
             let points = points.iter().filter(is_shown);
-            let points: Vec<_> = points.map(|(x, y)| (across.place(*x), up.place(*y))).collect();
+            let points: Vec<_> =
+                points.map(|(x, y)| (x_axis.position(*x), y_axis.position(*y))).collect();
             line(f, &points, colour)?;
             points.iter().try_for_each(|point| dot(f, *point, colour))?;
         }
@@ -115,24 +119,24 @@ impl fmt::Display for Panel {
 
 /// A logarithmic axis that spans from its lowest tick to its highest.
 struct Axis {
-    marks: Vec<(f64, String)>,
+    ticks: Vec<(f64, String)>,
     ends: (f64, f64),
 }
 
 impl Axis {
-    fn new(marks: &Marks, values: impl Iterator<Item = f64>, ends: (f64, f64)) -> Axis {
-        let round = round_values_around(extremes(values)).into_iter();
-        let mark = |value, name: String| (value, name.replace(".00 ", " ").replace(".0 ", " "));
-        let marks = match marks {
-            Marks::Counts => round.map(|value| mark(value, short(value))).collect(),
-            Marks::Times => round.map(|value| mark(value, time(value))).collect(),
-            Marks::Named(marks) => marks.clone(),
+    fn new(ticks: &Ticks, values: impl Iterator<Item = f64>, ends: (f64, f64)) -> Axis {
+        let round = round_values_around(min_max(values)).into_iter();
+        let tick = |value, name: String| (value, name.replace(".00 ", " ").replace(".0 ", " "));
+        let ticks = match ticks {
+            Ticks::Counts => round.map(|value| tick(value, short(value))).collect(),
+            Ticks::Times => round.map(|value| tick(value, time(value))).collect(),
+            Ticks::Named(ticks) => ticks.clone(),
         };
-        Axis { marks, ends }
+        Axis { ticks, ends }
     }
 
-    fn place(&self, value: f64) -> f64 {
-        let (low, high) = extremes(self.marks.iter().map(|mark| mark.0));
+    fn position(&self, value: f64) -> f64 {
+        let (low, high) = min_max(self.ticks.iter().map(|tick| tick.0));
         let share = if low < high { (value / low).ln() / (high / low).ln() } else { 0.5 };
         self.ends.0 + share * (self.ends.1 - self.ends.0)
     }
@@ -167,16 +171,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn marks_are_round_and_enclose_the_values() {
+    fn ticks_are_round_and_enclose_the_values() {
         assert_eq!(round_values_around((30.0, 200.0)), [20.0, 50.0, 100.0, 200.0]);
         assert_eq!(round_values_around((3.0, 900.0)), [1.0, 10.0, 100.0, 1000.0]);
     }
 
     #[test]
-    fn no_point_one_point_and_zero_make_a_sound_picture() {
+    fn empty_single_and_zero_points_render_valid_svg() {
         let panels = [vec![], vec![(10.0, 10.0)], vec![(0.0, 0.0), (3.0, 4.0)]].map(|points| {
             let (title, caption) = Default::default();
-            Panel { title, caption, x: Marks::Counts, y: Marks::Times, lines: vec![points] }
+            Panel { title, caption, x: Ticks::Counts, y: Ticks::Times, lines: vec![points] }
         });
         let svg = Chart { legend: vec!["a<&".to_owned()], panels: panels.into() }.to_string();
         assert!(!svg.contains("NaN") && !svg.contains("inf"), "{svg}");

@@ -9,13 +9,13 @@ use clap::Args;
 
 pub use self::report::{Comparison, Row};
 use crate::error::Error;
+use crate::harness::holdfast::Holdfast;
+use crate::harness::machine::disk_write_rate;
+use crate::harness::rivals::{Programs, Rival};
+use crate::harness::{Harness, Servers, parse_node_count, parse_output_file, parse_program};
 use crate::options::Target;
-use crate::rounds::{Sample, turns};
-use crate::stage::holdfast::Holdfast;
-use crate::stage::machine::disk_floor;
-use crate::stage::rivals::{Programs, Rival};
-use crate::stage::{Servers, Stage, nodes_count, output_file, program};
-use crate::work::Work;
+use crate::rounds::{Sample, round_order};
+use crate::workload::Workload;
 
 mod report;
 mod yardstick;
@@ -31,19 +31,19 @@ pub struct CompareOptions {
         value_delimiter = ',',
         default_value = "put:1x1,put:30x33,get:1x1,get:30x33,lock:30x33"
     )]
-    work: Vec<Work>,
+    work: Vec<Workload>,
 
     /// Number of rounds; in each, every system runs every workload once
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..))]
     rounds: u16,
 
     /// Nodes per cluster
-    #[arg(long, value_name = "N", default_value_t = 3, value_parser = nodes_count)]
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = parse_node_count)]
     nodes: usize,
 
     /// Server binary; repeat to compare builds, with ratios for the first [default: next to this
     /// program]
-    #[arg(long, value_name = "PATH", value_parser = program)]
+    #[arg(long, value_name = "PATH", value_parser = parse_program)]
     holdfast: Vec<PathBuf>,
 
     /// With --tls, also run each build without TLS
@@ -68,88 +68,94 @@ pub struct CompareOptions {
 
     /// External benchmark for closed-loop puts; called as `PROGRAM DIR SECONDS CxP` with whole
     /// seconds, it must print `CxP: N puts/s`
-    #[arg(long, value_name = "PROGRAM", value_parser = program)]
+    #[arg(long, value_name = "PROGRAM", value_parser = parse_program)]
     yardstick: Option<PathBuf>,
 
     /// Write a chart of latency against throughput to this file
-    #[arg(long, value_name = "FILE", value_parser = output_file)]
+    #[arg(long, value_name = "FILE", value_parser = parse_output_file)]
     pub svg: Option<PathBuf>,
 
     /// Options shared by all commands that start servers.
     #[command(flatten)]
-    pub stage: Stage,
+    pub harness: Harness,
 }
 
 /// A system that takes part in the comparison.
-enum Entrant {
+enum Participant {
     Servers(Box<Servers>),
     Yardstick(PathBuf),
 }
 
 /// The named systems in a comparison, with report notes on their setup.
 #[derive(Default)]
-struct Field {
-    entrants: Vec<(String, Entrant)>,
+struct Participants {
+    systems: Vec<(String, Participant)>,
     notes: Vec<String>,
 }
 
 /// Starts all systems and runs the comparison.
 pub fn run(options: &CompareOptions) -> Result<Comparison, Error> {
-    let CompareOptions { work: works, stage, rounds, nodes, .. } = options;
-    stage.check()?;
-    let Field { mut entrants, mut notes } = Field::start(options)?;
-    let mut samples = vec![vec![Vec::new(); entrants.len()]; works.len()];
-    let mut floors = Vec::new();
+    let CompareOptions { work: workloads, harness, rounds, nodes, .. } = options;
+    harness.check()?;
+    let Participants { systems: mut participants, mut notes } = Participants::start(options)?;
+    let mut samples = vec![vec![Vec::new(); participants.len()]; workloads.len()];
+    let mut disk_rates = Vec::new();
     for round in 0..usize::from(*rounds) {
-        stage.settle();
-        floors.push(disk_floor(&stage.dir)?);
-        for (work, samples) in works.iter().zip(&mut samples) {
-            for turn in turns(round, entrants.len()) {
-                let (name, entrant) = &mut entrants[turn];
-                if entrant.can_do(*work) {
-                    let sample = entrant.measure(stage, *work, round)?;
+        harness.wait_until_idle();
+        disk_rates.push(disk_write_rate(&harness.dir)?);
+        for (work, samples) in workloads.iter().zip(&mut samples) {
+            for index in round_order(round, participants.len()) {
+                let (name, participant) = &mut participants[index];
+                if participant.supports(*work) {
+                    let sample = participant.measure(harness, *work, round)?;
                     sample.announce(round, &format!("{work}, {name}"));
-                    samples[turn].push(sample);
+                    samples[index].push(sample);
                 }
             }
         }
     }
-    let names: Vec<String> = entrants.into_iter().map(|(name, _)| name).collect();
-    let rows = works.iter().zip(&samples).flat_map(|(work, all)| Row::all(*work, &names, all));
-    notes.insert(0, stage.method());
-    Ok(Comparison { nodes: *nodes, rows: rows.collect(), names, disk_writes_per_s: floors, notes })
+    let names: Vec<String> = participants.into_iter().map(|(name, _)| name).collect();
+    let rows = workloads.iter().zip(&samples).flat_map(|(work, all)| Row::all(*work, &names, all));
+    notes.insert(0, harness.method());
+    Ok(Comparison {
+        nodes: *nodes,
+        rows: rows.collect(),
+        names,
+        disk_writes_per_s: disk_rates,
+        notes,
+    })
 }
 
-impl Field {
-    fn start(options: &CompareOptions) -> Result<Field, Error> {
-        let mut field = Field::default();
-        field.start_builds(options, &options.stage)?;
+impl Participants {
+    fn start(options: &CompareOptions) -> Result<Participants, Error> {
+        let mut all = Participants::default();
+        all.start_builds(options, &options.harness)?;
         if options.plain_too {
-            field.start_builds(options, &Stage { tls: false, ..options.stage.clone() })?;
+            all.start_builds(options, &Harness { tls: false, ..options.harness.clone() })?;
         }
         if let Some(program) = &options.yardstick {
-            field.notes.push(yardstick::describe(program, &options.stage));
-            field.entrants.push(("yardstick".to_owned(), Entrant::Yardstick(program.clone())));
+            all.notes.push(yardstick::describe(program, &options.harness));
+            all.systems.push(("yardstick".to_owned(), Participant::Yardstick(program.clone())));
         }
         if !options.no_rivals {
-            options.rivals.iter().try_for_each(|rival| field.start_rival(options, *rival))?;
+            options.rivals.iter().try_for_each(|rival| all.start_rival(options, *rival))?;
         }
-        Ok(field)
+        Ok(all)
     }
 
-    fn start_builds(&mut self, options: &CompareOptions, stage: &Stage) -> Result<(), Error> {
+    fn start_builds(&mut self, options: &CompareOptions, harness: &Harness) -> Result<(), Error> {
         let builds = &options.holdfast;
         for index in 0..builds.len().max(1) {
             let number = if builds.len() > 1 { format!(" {}", index + 1) } else { String::new() };
-            let name = format!("holdfast{number}{}", if stage.tls { " TLS" } else { "" });
+            let name = format!("holdfast{number}{}", if harness.tls { " TLS" } else { "" });
             let program = builds.get(index).map(PathBuf::as_path);
-            self.enter(name, || Ok(Holdfast::start(stage, program, options.nodes, &[])?.servers))?;
+            self.add(name, || Ok(Holdfast::start(harness, program, options.nodes, &[])?.servers))?;
         }
         Ok(())
     }
 
     fn start_rival(&mut self, options: &CompareOptions, rival: Rival) -> Result<(), Error> {
-        let (CompareOptions { programs, stage, nodes, .. }, target) = (options, rival.target());
+        let (CompareOptions { programs, harness, nodes, .. }, target) = (options, rival.target());
         if let Some(why) = programs.missing(rival) {
             let note = format!("{target} is left out: {why}.");
             eprintln!("{note}");
@@ -157,14 +163,14 @@ impl Field {
             return Ok(());
         }
         let alone = if rival == Rival::Redis && *nodes > 1 { " (1 node)" } else { "" };
-        self.enter(format!("{target}{alone}"), || programs.start(rival, stage, *nodes))?;
-        if options.work.iter().any(|work| !target.has(work.op)) {
+        self.add(format!("{target}{alone}"), || programs.start(rival, harness, *nodes))?;
+        if options.work.iter().any(|work| !target.supports(work.op)) {
             self.notes.push(format!("{target} has no ranges, and is left out of works with them."));
         }
         Ok(())
     }
 
-    fn enter(
+    fn add(
         &mut self,
         name: String,
         start: impl FnOnce() -> Result<Servers, Error>,
@@ -172,31 +178,36 @@ impl Field {
         eprintln!("starting {name} and writing its keys");
         let servers = start()?;
         self.notes.push(format!("{name}: {}", servers.setup));
-        self.entrants.push((name, Entrant::Servers(Box::new(servers))));
+        self.systems.push((name, Participant::Servers(Box::new(servers))));
         Ok(())
     }
 }
 
-impl Entrant {
-    fn can_do(&self, work: Work) -> bool {
+impl Participant {
+    fn supports(&self, work: Workload) -> bool {
         match self {
-            Entrant::Servers(servers) => servers.target().has(work.op),
-            Entrant::Yardstick(_) => yardstick::can_do(work),
+            Participant::Servers(servers) => servers.target().supports(work.op),
+            Participant::Yardstick(_) => yardstick::supports(work),
         }
     }
 
-    fn measure(&mut self, stage: &Stage, work: Work, round: usize) -> Result<Sample, Error> {
-        stage.settle();
+    fn measure(
+        &mut self,
+        harness: &Harness,
+        work: Workload,
+        round: usize,
+    ) -> Result<Sample, Error> {
+        harness.wait_until_idle();
         match self {
-            Entrant::Servers(servers) => {
+            Participant::Servers(servers) => {
                 if round == 0 && servers.target() == Target::Zookeeper {
                     // An unmeasured first run warms up the JIT compiler.
                     Sample::of(servers.measure(work))?;
                 }
                 Sample::of(servers.measure(work))
             }
-            Entrant::Yardstick(program) => {
-                yardstick::measure(program, stage, work.shape).map(Sample::of_rate)
+            Participant::Yardstick(program) => {
+                yardstick::measure(program, harness, work.shape).map(Sample::of_rate)
             }
         }
     }

@@ -13,12 +13,12 @@ use self::perf::Perf;
 pub use self::report::{Case, Costs, ThreadCost};
 use self::threads::{Thread, Tid};
 use crate::error::Error;
-use crate::figures::real;
+use crate::harness::holdfast::Holdfast;
+use crate::harness::{Harness, Servers, parse_node_count, parse_program};
 use crate::options::{Plan, usage};
 use crate::rounds::Sample;
-use crate::stage::holdfast::Holdfast;
-use crate::stage::{Servers, Stage, nodes_count, program};
-use crate::work::Work;
+use crate::stats::to_f64;
+use crate::workload::Workload;
 
 mod perf;
 mod report;
@@ -39,14 +39,14 @@ pub struct CostOptions {
         value_delimiter = ',',
         default_value = "put:30x33,get:30x33,lock:30x33"
     )]
-    work: Vec<Work>,
+    work: Vec<Workload>,
 
     /// Cluster sizes to measure
-    #[arg(long, value_name = "N,…", value_delimiter = ',', default_value = "1,3", value_parser = nodes_count)]
+    #[arg(long, value_name = "N,…", value_delimiter = ',', default_value = "1,3", value_parser = parse_node_count)]
     nodes: Vec<usize>,
 
     /// Server binary [default: next to this program]
-    #[arg(long, value_name = "PATH", value_parser = program)]
+    #[arg(long, value_name = "PATH", value_parser = parse_program)]
     holdfast: Option<PathBuf>,
 
     /// Do not run `perf`; omits system calls and socket bytes
@@ -55,31 +55,32 @@ pub struct CostOptions {
 
     /// Options shared by all commands that start servers.
     #[command(flatten)]
-    pub stage: Stage,
+    pub harness: Harness,
 }
 
 /// Measures the per-operation costs of every workload on every cluster size.
 pub fn run(options: &CostOptions) -> Result<Costs, Error> {
-    let stage = &options.stage;
-    stage.check()?;
-    if stage.threads > 1 {
+    let harness = &options.harness;
+    harness.check()?;
+    if harness.threads > 1 {
         return Err(usage(format!(
             "--threads {}: they would end before their cost is read; use one",
-            stage.threads
+            harness.threads
         )));
     }
-    let mut costs = Costs { cases: Vec::new(), notes: vec![stage.method()] };
+    let mut costs = Costs { cases: Vec::new(), notes: vec![harness.method()] };
     for &nodes in &options.nodes {
-        let mut servers = Holdfast::start(stage, options.holdfast.as_deref(), nodes, &[])?.servers;
+        let mut servers =
+            Holdfast::start(harness, options.holdfast.as_deref(), nodes, &[])?.servers;
         costs.note(servers.setup.clone());
         for &work in &options.work {
             eprintln!("{work} on a cluster of {nodes}");
-            stage.settle();
+            harness.wait_until_idle();
             let mut probe = Probe::warmed_up(&mut servers, work)?;
-            let ops_per_s = probe.account()?;
+            let ops_per_s = probe.read_counters()?;
             if !options.no_perf {
                 probe.count_system_calls(&mut costs)?;
-                probe.add_up_sockets(&mut costs)?;
+                probe.count_socket_bytes(&mut costs)?;
             }
             costs.cases.push(Case::new(
                 work,
@@ -95,35 +96,35 @@ pub fn run(options: &CostOptions) -> Result<Costs, Error> {
 /// Runs one workload and collects its per-thread costs.
 struct Probe<'a> {
     servers: &'a mut Servers,
-    work: Work,
+    work: Workload,
     /// The role of each process, by PID.
     roles: BTreeMap<u32, String>,
     threads: BTreeMap<Tid, ThreadCost>,
 }
 
 impl Probe<'_> {
-    fn warmed_up(servers: &mut Servers, work: Work) -> Result<Probe<'_>, Error> {
+    fn warmed_up(servers: &mut Servers, work: Workload) -> Result<Probe<'_>, Error> {
         let plan = servers.plan(work);
         Sample::of(servers.run(Plan { measured_ns: 0, ..plan }))?;
         let leader = servers.leader()?;
         let role = |node| {
             if node == leader { "leader".to_owned() } else { format!("follower {}", node + 1) }
         };
-        let nodes = servers.site.pids().map(|(node, pid)| (pid, role(node)));
+        let nodes = servers.sandbox.pids().map(|(node, pid)| (pid, role(node)));
         let roles = nodes.chain([(std::process::id(), LOAD.to_owned())]).collect();
         Ok(Probe { servers, work, roles, threads: BTreeMap::new() })
     }
 
     /// Runs the workload untraced and records each thread's `/proc` counters per operation. Returns
     /// operations/s.
-    fn account(&mut self) -> Result<f64, Error> {
+    fn read_counters(&mut self) -> Result<f64, Error> {
         let plan = Plan { warmup_ns: 0, ..self.servers.plan(self.work) };
         let before = threads::read(self.roles.keys())?;
         let report = self.servers.run(plan)?;
         for (tid, after) in threads::read(self.roles.keys())? {
             let each = |count: fn(&Thread) -> Option<u64>| {
                 let grown = count(&after)?.checked_sub(before.get(&tid).map_or(Some(0), count)?)?;
-                Some(real(grown) / real(report.ops_in_all))
+                Some(to_f64(grown) / to_f64(report.ops_in_all))
             };
             let cost = ThreadCost {
                 process: self.roles[&after.pid].clone(),
@@ -139,22 +140,22 @@ impl Probe<'_> {
     }
 
     fn count_system_calls(&mut self, costs: &mut Costs) -> Result<(), Error> {
-        let perf = Perf::count_system_calls(self.servers.site.dir(), self.roles.keys());
+        let perf = Perf::count_system_calls(self.servers.sandbox.dir(), self.roles.keys());
         let ops = self.run_briefly()?;
         match perf.and_then(Perf::system_calls) {
-            Ok(calls) => self.enter(&calls, ops, |cost| &mut cost.system_calls),
+            Ok(calls) => self.record_per_op(&calls, ops, |cost| &mut cost.system_calls),
             Err(why) => costs.note(format!("System calls could not be counted: perf: {why}")),
         }
         Ok(())
     }
 
-    fn add_up_sockets(&mut self, costs: &mut Costs) -> Result<(), Error> {
-        let perf = Perf::record_sockets(self.servers.site.dir(), self.roles.keys());
+    fn count_socket_bytes(&mut self, costs: &mut Costs) -> Result<(), Error> {
+        let perf = Perf::record_sockets(self.servers.sandbox.dir(), self.roles.keys());
         let ops = self.run_briefly()?;
         match perf.and_then(Perf::socket_bytes) {
             Ok(bytes) => {
-                self.enter(&bytes.sent, ops, |cost| &mut cost.sent_bytes);
-                self.enter(&bytes.received, ops, |cost| &mut cost.received_bytes);
+                self.record_per_op(&bytes.sent, ops, |cost| &mut cost.sent_bytes);
+                self.record_per_op(&bytes.received, ops, |cost| &mut cost.received_bytes);
             }
             Err(why) => costs.note(format!("Bytes of sockets could not be counted: perf: {why}")),
         }
@@ -168,14 +169,14 @@ impl Probe<'_> {
         Ok(self.servers.run(Plan { warmup_ns: 0, measured_ns, ..plan })?.ops_in_all)
     }
 
-    fn enter(
+    fn record_per_op(
         &mut self,
         counts: &perf::Counts,
         ops: u64,
         field: fn(&mut ThreadCost) -> &mut Option<f64>,
     ) {
         for (tid, cost) in &mut self.threads {
-            *field(cost) = Some(real(counts.get(tid).copied().unwrap_or(0)) / real(ops));
+            *field(cost) = Some(to_f64(counts.get(tid).copied().unwrap_or(0)) / to_f64(ops));
         }
     }
 }

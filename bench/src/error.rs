@@ -124,7 +124,7 @@ impl Failure {
     }
 
     /// A failure from the server's error response.
-    pub fn refused(error: &protocol::Error) -> Failure {
+    pub fn rejected(error: &protocol::Error) -> Failure {
         Failure {
             code: error.code.to_string(),
             is_unknown: error.certainty != protocol::Certainty::NotDone,

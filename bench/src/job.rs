@@ -17,14 +17,14 @@ pub enum Next {
         start_ns: u64,
     },
     /// This slot has no request to send now.
-    Rest,
+    Idle,
     /// No slot has a request to send now.
-    AllRest,
+    AllIdle,
 }
 
 /// A request that has succeeded or failed.
 #[derive(Debug)]
-pub struct Done {
+pub struct Completed {
     /// The slot that issued the request.
     pub slot: u32,
     /// The request's scheduled start, in nanoseconds.
@@ -46,7 +46,7 @@ pub trait Job {
 
     /// Handles a completed request. Returns the number of operations that it completes, for
     /// progress reporting.
-    fn finished(&mut self, done: Done) -> u64;
+    fn finished(&mut self, done: Completed) -> u64;
 
     /// Whether the job has finished. Called only while no request is in flight or the worker cannot
     /// connect.
@@ -54,10 +54,10 @@ pub trait Job {
 
     /// Queues a session keep-alive if one is due. Returns its slot and request ID. A keep-alive
     /// does not occupy the slot.
-    fn upkeep(&mut self, _now: u64, _link: &mut dyn Link) -> Option<(u32, u64)> {
+    fn submit_keep_alive(&mut self, _now: u64, _link: &mut dyn Link) -> Option<(u32, u64)> {
         None
     }
 
     /// Handles the result of a keep-alive request.
-    fn kept_up(&mut self, _slot: u32, _result: Result<Response, Failure>) {}
+    fn keep_alive_finished(&mut self, _slot: u32, _result: Result<Response, Failure>) {}
 }

@@ -55,7 +55,7 @@ pub trait Link: Send {
 }
 
 /// The role of the node that a connection attempt reached.
-pub enum Found {
+pub enum Connected {
     /// The node is the leader, and the link is ready for requests.
     Leader(Box<dyn Link>),
     /// The node is not the leader. Holds the leader's address if the node reported one.
@@ -63,7 +63,7 @@ pub enum Found {
 }
 
 /// Connects to `addr` and checks whether that node is the leader. `tls` applies only to holdfast.
-pub async fn connect(target: Target, addr: &str, tls: Option<&Tls>) -> io::Result<Found> {
+pub async fn connect(target: Target, addr: &str, tls: Option<&Tls>) -> io::Result<Connected> {
     let found = match target {
         Target::Holdfast => return holdfast::connect(addr, tls).await,
         Target::Etcd => etcd::connect(addr).await,
@@ -89,14 +89,14 @@ fn item(value: Bytes) -> Item {
     Item { value, create_revision: 0, mod_revision: 0, version: 0, session: 0 }
 }
 
-fn got(value: Option<Bytes>) -> Response {
+fn get_response(value: Option<Bytes>) -> Response {
     Response::Get { revision: 0, item: value.map(item) }
 }
 
 /// Synthesizes the response to a session request, for targets where a session is only a client-side
 /// ID.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the plan excludes all other requests")]
-fn nominal_session(request: &Request) -> Response {
+fn session_response(request: &Request) -> Response {
     match *request {
         Request::SessionOpen { nonce, ttl_ms, .. } => {
             let session = u64::try_from(nonce % u128::from(u64::MAX))

@@ -6,102 +6,102 @@ use bytes::Bytes;
 use protocol::{Consistency, Expect, KeyRange, Origin, Request, Response};
 use tests::history::{Op, Reply};
 
+use crate::counters::Meter;
+use crate::data::{Values, key, unique_value};
 use crate::error::Failure;
-use crate::job::{Done, Job, Next};
+use crate::job::{Completed, Job, Next};
 use crate::link::Link;
-use crate::material::{Values, key, unique_value};
 use crate::mix::{Access, Mix};
 use crate::options::{OpKind, Plan};
-use crate::pace::Pace;
 use crate::random::Random;
-use crate::scribe::{Asked, Scribe, Told};
-use crate::tally::Meter;
+use crate::recorder::{Completion, Invocation, Recorder};
+use crate::schedule::Schedule;
 
 /// Generates one worker's key-value operations.
 #[derive(Debug)]
-pub struct Load {
+pub struct KvJob {
     op: OpKind,
     keys: u64,
     mix: Arc<Mix>,
     /// The follow-up action of each slot, taken when its response arrives.
-    sequels: Vec<Sequel>,
-    pace: Pace,
+    follow_ups: Vec<FollowUp>,
+    schedule: Schedule,
     random: Random,
     values: Arc<Values>,
     /// The key number and scheduled start of each read-modify-write operation that still needs its
     /// write.
-    unwritten: Vec<(u64, u64)>,
+    pending_writes: Vec<(u64, u64)>,
     meter: Meter,
-    recorded: Option<Recorded>,
+    recording: Option<Recording>,
 }
 
 #[derive(Debug, Clone, Copy)]
-enum Sequel {
+enum FollowUp {
     None,
-    NoteInserted,
+    RecordInsert,
     /// Writes the key that was just read, as the second half of a read-modify-write operation.
     Write(u64),
 }
 
 /// Additional state of a job that records a history.
 #[derive(Debug)]
-struct Recorded {
-    scribe: Scribe,
+struct Recording {
+    recorder: Recorder,
     value_bytes: usize,
     /// The key index and invocation of each slot's operation in flight.
-    asked: Vec<Option<(usize, Asked)>>,
+    invocations: Vec<Option<(usize, Invocation)>>,
     /// The last value that this worker observed for each key, used as the expected value of a
     /// compare-and-set.
     seen: Vec<Option<String>>,
 }
 
-impl Load {
+impl KvJob {
     /// Creates the job for worker number `worker`, without history recording.
     pub fn new(
         plan: &Plan,
-        lane: u32,
-        pace: Pace,
+        worker: u32,
+        schedule: Schedule,
         meter: Meter,
         mix: Arc<Mix>,
         values: Arc<Values>,
-    ) -> Load {
-        Load {
+    ) -> KvJob {
+        KvJob {
             op: plan.op,
             keys: plan.keys,
             mix,
-            sequels: vec![Sequel::None; plan.inflight as usize],
-            pace,
-            random: Random::new(plan.seed, u64::from(lane)),
+            follow_ups: vec![FollowUp::None; plan.inflight as usize],
+            schedule,
+            random: Random::new(plan.seed, u64::from(worker)),
             values,
-            unwritten: Vec::new(),
+            pending_writes: Vec::new(),
             meter,
-            recorded: None,
+            recording: None,
         }
     }
 
     /// Enables history recording for every operation of this job.
     #[must_use]
-    pub fn recorded(self, plan: &Plan, scribe: Scribe) -> Load {
-        let recorded = Recorded {
-            scribe,
+    pub fn with_recorder(self, plan: &Plan, recorder: Recorder) -> KvJob {
+        let recording = Recording {
+            recorder,
             value_bytes: plan.value_bytes,
-            asked: vec![None; plan.inflight as usize],
+            invocations: vec![None; plan.inflight as usize],
             seen: vec![None; usize::try_from(self.keys).expect("a history's keys fit in memory")],
         };
-        Load { recorded: Some(recorded), ..self }
+        KvJob { recording: Some(recording), ..self }
     }
 
     /// Counts scheduled operations that never started as errors, and returns the recorder.
-    pub fn finish(self) -> Option<Scribe> {
-        self.meter.tally().add_errors("never_started", self.pace.unstarted());
-        self.recorded.map(|recorded| recorded.scribe)
+    pub fn finish(self) -> Option<Recorder> {
+        self.meter.counters().add_errors("never_started", self.schedule.unstarted());
+        self.recording.map(|recording| recording.recorder)
     }
 
     fn submit(&mut self, slot: u32, access: Access, link: &mut dyn Link) -> u64 {
-        self.sequels[slot as usize] = match access {
-            Access::Get(_) | Access::Put(_) | Access::Range(..) => Sequel::None,
-            Access::Insert(_) => Sequel::NoteInserted,
-            Access::Modify(index) => Sequel::Write(index),
+        self.follow_ups[slot as usize] = match access {
+            Access::Get(_) | Access::Put(_) | Access::Range(..) => FollowUp::None,
+            Access::Insert(_) => FollowUp::RecordInsert,
+            Access::Modify(index) => FollowUp::Write(index),
         };
         match access {
             Access::Get(index) | Access::Modify(index) => link.submit_get(&key(index)),
@@ -113,15 +113,15 @@ impl Load {
     }
 }
 
-impl Job for Load {
+impl Job for KvJob {
     fn next(&mut self, slot: u32, now: u64, link: &mut dyn Link) -> Next {
-        if let Some((index, start_ns)) = self.unwritten.pop() {
+        if let Some((index, start_ns)) = self.pending_writes.pop() {
             return Next::Sent { id: self.submit(slot, Access::Put(index), link), start_ns };
         }
-        let Some(start_ns) = self.pace.take(now) else { return Next::AllRest };
-        let id = if let Some(recorded) = &mut self.recorded {
+        let Some(start_ns) = self.schedule.take(now) else { return Next::AllIdle };
+        let id = if let Some(recording) = &mut self.recording {
             let index = self.random.below(self.keys);
-            link.submit(&recorded.ask(slot, index, &key(index), self.op, &mut self.random))
+            link.submit(&recording.invoke(slot, index, &key(index), self.op, &mut self.random))
         } else {
             let access = self.mix.draw(&mut self.random);
             self.submit(slot, access, link)
@@ -129,43 +129,46 @@ impl Job for Load {
         Next::Sent { id, start_ns }
     }
 
-    fn finished(&mut self, done: Done) -> u64 {
-        let Done { slot, start_ns, end_ns, .. } = done;
-        match (self.sequels[slot as usize], &done.result) {
-            (Sequel::None, _) | (_, Err(_)) => {}
-            (Sequel::NoteInserted, Ok(_)) => self.mix.note_inserted(),
-            (Sequel::Write(index), Ok(_)) => {
-                self.unwritten.push((index, start_ns));
+    fn finished(&mut self, done: Completed) -> u64 {
+        let Completed { slot, start_ns, end_ns, .. } = done;
+        match (self.follow_ups[slot as usize], &done.result) {
+            (FollowUp::None, _) | (_, Err(_)) => {}
+            (FollowUp::RecordInsert, Ok(_)) => self.mix.record_insert(),
+            (FollowUp::Write(index), Ok(_)) => {
+                self.pending_writes.push((index, start_ns));
                 return 0;
             }
         }
-        let counts = self.pace.counts(start_ns, end_ns);
+        let counts = self.schedule.counts(start_ns, end_ns);
         match &done.result {
             Ok(response) if counts => {
                 self.meter.done(start_ns, end_ns);
                 if let Response::Range { items, .. } = response {
-                    self.meter.tally().items += items.len() as u64;
+                    self.meter.counters().items += items.len() as u64;
                 }
             }
-            Err(failure) if counts => self.meter.tally().failed(&failure.code, failure.is_unknown),
+            Err(failure) if counts => {
+                self.meter.counters().failed(&failure.code, failure.is_unknown)
+            }
             Ok(_) | Err(_) => {}
         }
         let ops = u64::from(done.result.is_ok());
-        if let Some(recorded) = &mut self.recorded {
-            recorded.tell(done);
+        if let Some(recording) = &mut self.recording {
+            recording.complete(done);
         }
         ops
     }
 
     fn is_over(&self, now: u64) -> bool {
-        self.pace.is_over(now) && (self.unwritten.is_empty() || self.pace.is_given_up(now))
+        self.schedule.is_over(now)
+            && (self.pending_writes.is_empty() || self.schedule.is_past_deadline(now))
     }
 }
 
-impl Recorded {
+impl Recording {
     /// Chooses and records the next operation of `slot`, and returns its request. Every written
     /// value is unique.
-    fn ask(
+    fn invoke(
         &mut self,
         slot: u32,
         index: u64,
@@ -183,7 +186,7 @@ impl Recorded {
         };
         let index = usize::try_from(index).expect("a history's keys fit in memory");
         let expect = self.seen[index].clone();
-        let asked = self.scribe.ask(slot, key, |client, seq| {
+        let invocation = self.recorder.invoke(slot, key, |client, seq| {
             let value = unique_value(client, seq, value_bytes);
             match draw {
                 0..4 => Op::Put { value },
@@ -192,24 +195,24 @@ impl Recorded {
                 _ => Op::Del,
             }
         });
-        let request = request(&asked.op, key);
-        self.asked[slot as usize] = Some((index, asked));
+        let request = request(&invocation.op, key);
+        self.invocations[slot as usize] = Some((index, invocation));
         request
     }
 
-    fn tell(&mut self, done: Done) {
-        let Done { slot, sent_ns, end_ns, node, result, .. } = done;
-        let (index, asked) =
-            self.asked[slot as usize].take().expect("the slot has an operation in flight");
-        let (reply, revision) = match result.and_then(|response| reply(&asked.op, response)) {
+    fn complete(&mut self, done: Completed) {
+        let Completed { slot, sent_ns, end_ns, node, result, .. } = done;
+        let (index, invocation) =
+            self.invocations[slot as usize].take().expect("the slot has an operation in flight");
+        let (reply, revision) = match result.and_then(|response| reply(&invocation.op, response)) {
             Ok((reply, revision)) => (Ok(reply), Some(revision)),
             Err(failure) => (Err(failure), None),
         };
         if let Ok(reply) = &reply {
-            note(&mut self.seen[index], &asked.op, reply);
+            update_seen(&mut self.seen[index], &invocation.op, reply);
         }
-        let told = Told { reply, revision, node, call_ns: sent_ns, return_ns: end_ns };
-        self.scribe.tell(asked, told);
+        let completion = Completion { reply, revision, node, call_ns: sent_ns, return_ns: end_ns };
+        self.recorder.complete(invocation, completion);
     }
 }
 
@@ -262,7 +265,7 @@ fn reply(op: &Op, response: Response) -> Result<(Reply, u64), Failure> {
 }
 
 /// Updates the last observed value of a key, if `op` and its reply determine the value.
-fn note(seen: &mut Option<String>, op: &Op, reply: &Reply) {
+fn update_seen(seen: &mut Option<String>, op: &Op, reply: &Reply) {
     match (op, reply) {
         (Op::Put { value }, _) | (Op::Cas { value, .. }, Reply::Cas { swapped: true }) => {
             *seen = Some(value.clone());

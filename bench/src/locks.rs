@@ -9,52 +9,52 @@ use bytes::Bytes;
 use protocol::{ErrorCode, LockMode, Origin, Request, Response, SESSION_TTL_MS_DEFAULT, Wait};
 use tests::history::{Op, Reply};
 
+use crate::counters::Meter;
+use crate::data::key;
 use crate::error::Failure;
-use crate::job::{Done, Job, Next};
+use crate::job::{Completed, Job, Next};
 use crate::link::Link;
-use crate::material::key;
 use crate::options::Plan;
-use crate::pace::Pace;
 use crate::random::Random;
-use crate::scribe::{Asked, Scribe, Told};
-use crate::tally::Meter;
+use crate::recorder::{Completion, Invocation, Recorder};
+use crate::schedule::Schedule;
 
 /// Interval between session keep-alives, in nanoseconds: a third of the session TTL.
 const KEEP_ALIVE_NS: u64 = SESSION_TTL_MS_DEFAULT * 1_000_000 / 3;
 
 /// Generates one worker's lock operations.
 #[derive(Debug)]
-pub struct Locks {
+pub struct LockJob {
     keys: u64,
     wait: Wait,
-    pace: Pace,
+    schedule: Schedule,
     random: Random,
-    seats: Vec<Seat>,
+    slots: Vec<Slot>,
     /// Number of sessions that are or may be open. The job closes them before it finishes.
     open_count: usize,
     /// The slot at which the scan for due keep-alives resumes.
-    upkeep_at: usize,
-    upkeep_due_ns: u64,
+    keep_alive_cursor: usize,
+    keep_alive_due_ns: u64,
     meter: Meter,
-    scribe: Option<Scribe>,
+    recorder: Option<Recorder>,
 }
 
 /// The session and lock state of one request slot.
 #[derive(Debug, Default)]
-struct Seat {
+struct Slot {
     session: Option<Session>,
     state: State,
     /// The scheduled start of the current operation, in nanoseconds.
     start_ns: u64,
-    asked: Option<Asked>,
+    invocation: Option<Invocation>,
 }
 
 #[derive(Debug)]
 struct Session {
     id: u64,
     sequence: u64,
-    kept_ns: u64,
-    is_being_kept: bool,
+    renewed_ns: u64,
+    is_renewing: bool,
 }
 
 /// A slot's position in the cycle of session and lock requests.
@@ -72,64 +72,70 @@ enum State {
     /// A release is in flight. The fields are the lock number and the fencing token.
     Releasing(u64, u64),
     /// The session may or may not hold a lock, so the slot must close it.
-    Unsure,
+    Unknown,
     /// The session is being closed.
     Closing,
 }
 
-impl Locks {
+impl LockJob {
     /// Creates the job for worker number `worker`. After the measurement, the job closes its
     /// sessions until the schedule's deadline.
-    pub fn new(plan: &Plan, lane: u32, pace: Pace, meter: Meter, scribe: Option<Scribe>) -> Locks {
-        Locks {
+    pub fn new(
+        plan: &Plan,
+        worker: u32,
+        schedule: Schedule,
+        meter: Meter,
+        recorder: Option<Recorder>,
+    ) -> LockJob {
+        LockJob {
             keys: plan.keys,
             wait: Wait::Millis((plan.timeout_ns / 2_000_000).max(1)),
-            pace,
-            random: Random::new(plan.seed, u64::from(lane)),
-            seats: (0..plan.inflight).map(|_| Seat::default()).collect(),
+            schedule,
+            random: Random::new(plan.seed, u64::from(worker)),
+            slots: (0..plan.inflight).map(|_| Slot::default()).collect(),
             open_count: 0,
-            upkeep_at: 0,
-            upkeep_due_ns: 0,
+            keep_alive_cursor: 0,
+            keep_alive_due_ns: 0,
             meter,
-            scribe,
+            recorder,
         }
     }
 
     /// Counts scheduled operations that never started as errors.
     pub fn finish(self) {
-        self.meter.tally().add_errors("never_started", self.pace.unstarted());
+        self.meter.counters().add_errors("never_started", self.schedule.unstarted());
     }
 
     /// Advances the state of `slot` and returns its next request, or `None` if the slot is idle.
     fn request(&mut self, slot: u32, now: u64) -> Option<Request> {
-        let is_ending = self.pace.is_over(now);
-        let seat = &mut self.seats[slot as usize];
-        match (seat.state, &mut seat.session) {
+        let is_ending = self.schedule.is_over(now);
+        let entry = &mut self.slots[slot as usize];
+        match (entry.state, &mut entry.session) {
             (State::Free, None) if is_ending => None,
             (State::Free, None) => {
-                seat.state = State::Opening;
+                entry.state = State::Opening;
                 self.open_count += 1;
                 let label = Bytes::from_static(b"holdfast-bench");
                 let nonce = u128::from(self.random.next_u64()) << 64 | u128::from(now);
                 Some(Request::SessionOpen { nonce, ttl_ms: SESSION_TTL_MS_DEFAULT, label })
             }
-            (State::Unsure, Some(session)) => {
-                seat.state = State::Closing;
+            (State::Unknown, Some(session)) => {
+                entry.state = State::Closing;
                 Some(Request::SessionClose { session: session.id })
             }
             (State::Free, Some(session)) if is_ending => {
-                seat.state = State::Closing;
+                entry.state = State::Closing;
                 Some(Request::SessionClose { session: session.id })
             }
             (State::Free, Some(session)) => {
-                seat.start_ns = self.pace.take(now)?;
+                entry.start_ns = self.schedule.take(now)?;
                 let lock = self.random.below(self.keys);
-                seat.state = State::Acquiring(lock);
+                entry.state = State::Acquiring(lock);
                 let name = Bytes::copy_from_slice(&key(lock));
                 Some(Request::LockAcquire { origin: session.next_origin(), name, wait: self.wait })
             }
             (State::Holding(lock, token), Some(session)) => {
-                seat.state = State::Releasing(lock, token);
+                entry.state = State::Releasing(lock, token);
                 let name = Bytes::copy_from_slice(&key(lock));
                 Some(Request::LockRelease { origin: session.next_origin(), name, token })
             }
@@ -137,19 +143,19 @@ impl Locks {
         }
     }
 
-    fn note_asked(&mut self, slot: u32) {
-        let seat = &mut self.seats[slot as usize];
-        let Some(scribe) = &mut self.scribe else { return };
-        seat.asked = match seat.state {
+    fn record_invocation(&mut self, slot: u32) {
+        let entry = &mut self.slots[slot as usize];
+        let Some(recorder) = &mut self.recorder else { return };
+        entry.invocation = match entry.state {
             State::Acquiring(lock) => {
                 let op = Op::Lock(LockMode::Exclusive);
-                Some(scribe.ask(slot, &key(lock), |_, _| op))
+                Some(recorder.invoke(slot, &key(lock), |_, _| op))
             }
             State::Releasing(lock, token) => {
                 let op = Op::Unlock { token: Some(token) };
-                Some(scribe.ask(slot, &key(lock), |_, _| op))
+                Some(recorder.invoke(slot, &key(lock), |_, _| op))
             }
-            State::Free | State::Opening | State::Holding(..) | State::Unsure | State::Closing => {
+            State::Free | State::Opening | State::Holding(..) | State::Unknown | State::Closing => {
                 None
             }
         };
@@ -157,19 +163,19 @@ impl Locks {
 
     /// Resets `slot` after its session has ended, which released all of the session's locks.
     fn end_session(&mut self, slot: u32) {
-        let seat = &mut self.seats[slot as usize];
-        seat.session = None;
-        seat.state = State::Free;
+        let entry = &mut self.slots[slot as usize];
+        entry.session = None;
+        entry.state = State::Free;
         self.open_count -= 1;
     }
 
     fn opened(&mut self, slot: u32, sent_ns: u64, result: &Result<Response, Failure>) {
-        let seat = &mut self.seats[slot as usize];
+        let entry = &mut self.slots[slot as usize];
         match result {
             &Ok(Response::SessionOpened { session: id, .. }) => {
-                let kept_ns = sent_ns;
-                seat.session = Some(Session { id, sequence: 0, kept_ns, is_being_kept: false });
-                seat.state = State::Free;
+                let renewed_ns = sent_ns;
+                entry.session = Some(Session { id, sequence: 0, renewed_ns, is_renewing: false });
+                entry.state = State::Free;
             }
             // If the session was opened despite the error, it holds no locks and will expire.
             Ok(_) | Err(_) => self.end_session(slot),
@@ -180,7 +186,7 @@ impl Locks {
         match result {
             Ok(_) => self.end_session(slot),
             Err(failure) if ends_session(failure) => self.end_session(slot),
-            Err(_) => self.seats[slot as usize].state = State::Unsure,
+            Err(_) => self.slots[slot as usize].state = State::Unknown,
         }
     }
 
@@ -191,17 +197,17 @@ impl Locks {
         lock: u64,
         result: Result<Response, Failure>,
     ) -> Option<Failure> {
-        let seat = &mut self.seats[slot as usize];
+        let entry = &mut self.slots[slot as usize];
         let failure = match result {
             Ok(Response::LockGranted { token }) => {
-                seat.state = State::Holding(lock, token);
+                entry.state = State::Holding(lock, token);
                 return None;
             }
             Ok(Response::LockNotAcquired) => not_acquired(),
             Ok(other) => Failure::unexpected(&other),
             Err(failure) => failure,
         };
-        seat.state = if failure.is_unknown { State::Unsure } else { State::Free };
+        entry.state = if failure.is_unknown { State::Unknown } else { State::Free };
         if ends_session(&failure) {
             self.end_session(slot);
         }
@@ -215,19 +221,19 @@ impl Locks {
         held: (u64, u64),
         result: Result<Response, Failure>,
     ) -> Option<Failure> {
-        let seat = &mut self.seats[slot as usize];
+        let entry = &mut self.slots[slot as usize];
         let failure = match result {
             Ok(Response::LockReleased) => {
-                seat.state = State::Free;
+                entry.state = State::Free;
                 return None;
             }
             Ok(other) => Failure::unexpected(&other),
             Err(failure) => failure,
         };
         let is_lost = failure.code == ErrorCode::NotHolder.name();
-        seat.state = match () {
+        entry.state = match () {
             () if is_lost => State::Free,
-            () if failure.is_unknown => State::Unsure,
+            () if failure.is_unknown => State::Unknown,
             () => State::Holding(held.0, held.1),
         };
         if ends_session(&failure) {
@@ -236,9 +242,9 @@ impl Locks {
         Some(failure)
     }
 
-    fn record(&mut self, done: &Done) {
-        let Some(asked) = self.seats[done.slot as usize].asked.take() else { return };
-        let reply = match (&asked.op, &done.result) {
+    fn record(&mut self, done: &Completed) {
+        let Some(invocation) = self.slots[done.slot as usize].invocation.take() else { return };
+        let reply = match (&invocation.op, &done.result) {
             (_, &Ok(Response::LockGranted { token })) => Ok(Reply::Lock { token }),
             (&Op::Unlock { token: Some(token) }, Ok(Response::LockReleased)) => {
                 Ok(Reply::Unlock { token })
@@ -247,9 +253,10 @@ impl Locks {
             (_, Ok(other)) => Err(Failure::unexpected(other)),
             (_, Err(failure)) => Err(failure.clone()),
         };
-        let Some(scribe) = &self.scribe else { return };
-        let Done { node, sent_ns: call_ns, end_ns: return_ns, .. } = *done;
-        scribe.tell(asked, Told { reply, revision: None, node, call_ns, return_ns });
+        let Some(recorder) = &self.recorder else { return };
+        let Completed { node, sent_ns: call_ns, end_ns: return_ns, .. } = *done;
+        recorder
+            .complete(invocation, Completion { reply, revision: None, node, call_ns, return_ns });
     }
 }
 
@@ -261,19 +268,19 @@ impl Session {
     }
 }
 
-impl Job for Locks {
+impl Job for LockJob {
     fn next(&mut self, slot: u32, now: u64, link: &mut dyn Link) -> Next {
-        let Some(request) = self.request(slot, now) else { return Next::Rest };
-        self.note_asked(slot);
+        let Some(request) = self.request(slot, now) else { return Next::Idle };
+        self.record_invocation(slot);
         Next::Sent { id: link.submit(&request), start_ns: now }
     }
 
-    fn finished(&mut self, done: Done) -> u64 {
+    fn finished(&mut self, done: Completed) -> u64 {
         self.record(&done);
-        let Done { slot, sent_ns, end_ns, result, .. } = done;
-        let seat = &self.seats[slot as usize];
-        let start_ns = seat.start_ns;
-        let failure = match seat.state {
+        let Completed { slot, sent_ns, end_ns, result, .. } = done;
+        let entry = &self.slots[slot as usize];
+        let start_ns = entry.start_ns;
+        let failure = match entry.state {
             State::Opening => {
                 self.opened(slot, sent_ns, &result);
                 return 0;
@@ -287,51 +294,53 @@ impl Job for Locks {
                 Some(failure) => Some(failure),
             },
             State::Releasing(lock, token) => self.released(slot, (lock, token), result),
-            state @ (State::Free | State::Holding(..) | State::Unsure) => {
+            state @ (State::Free | State::Holding(..) | State::Unknown) => {
                 unreachable!("a slot with a request in flight is not {state:?}")
             }
         };
-        let counts = self.pace.counts(start_ns, end_ns);
+        let counts = self.schedule.counts(start_ns, end_ns);
         match &failure {
             None if counts => self.meter.done(start_ns, end_ns),
-            Some(failure) if counts => self.meter.tally().failed(&failure.code, failure.is_unknown),
+            Some(failure) if counts => {
+                self.meter.counters().failed(&failure.code, failure.is_unknown)
+            }
             None | Some(_) => {}
         }
         u64::from(failure.is_none())
     }
 
     fn is_over(&self, now: u64) -> bool {
-        self.pace.is_over(now) && (self.open_count == 0 || self.pace.is_given_up(now))
+        self.schedule.is_over(now) && (self.open_count == 0 || self.schedule.is_past_deadline(now))
     }
 
-    fn upkeep(&mut self, now: u64, link: &mut dyn Link) -> Option<(u32, u64)> {
-        if now < self.upkeep_due_ns {
+    fn submit_keep_alive(&mut self, now: u64, link: &mut dyn Link) -> Option<(u32, u64)> {
+        if now < self.keep_alive_due_ns {
             return None;
         }
-        while let Some(seat) = self.seats.get_mut(self.upkeep_at) {
-            let slot = u32::try_from(self.upkeep_at).expect("slots are counted in 32 bits");
-            self.upkeep_at += 1;
-            if seat.state == State::Closing {
+        while let Some(entry) = self.slots.get_mut(self.keep_alive_cursor) {
+            let slot = u32::try_from(self.keep_alive_cursor).expect("slots are counted in 32 bits");
+            self.keep_alive_cursor += 1;
+            if entry.state == State::Closing {
                 continue;
             }
-            let Some(session) = &mut seat.session else { continue };
-            if now >= session.kept_ns + KEEP_ALIVE_NS && !session.is_being_kept {
-                session.is_being_kept = true;
-                session.kept_ns = now;
+            let Some(session) = &mut entry.session else { continue };
+            if now >= session.renewed_ns + KEEP_ALIVE_NS && !session.is_renewing {
+                session.is_renewing = true;
+                session.renewed_ns = now;
                 let request = Request::SessionKeepAlive { session: session.id };
                 return Some((slot, link.submit(&request)));
             }
         }
-        self.upkeep_at = 0;
-        self.upkeep_due_ns = now + KEEP_ALIVE_NS / 8;
+        self.keep_alive_cursor = 0;
+        self.keep_alive_due_ns = now + KEEP_ALIVE_NS / 8;
         None
     }
 
     /// Ignores the result: if the session has expired, the slot's next request fails and reveals
     /// that.
-    fn kept_up(&mut self, slot: u32, _result: Result<Response, Failure>) {
-        if let Some(session) = &mut self.seats[slot as usize].session {
-            session.is_being_kept = false;
+    fn keep_alive_finished(&mut self, slot: u32, _result: Result<Response, Failure>) {
+        if let Some(session) = &mut self.slots[slot as usize].session {
+            session.is_renewing = false;
         }
     }
 }

@@ -6,21 +6,21 @@ use std::fmt::Display;
 use std::io::{self, Write};
 use std::process::ExitCode;
 
+use bench::checker::{CheckResult, check_history};
 use bench::compare::{self, CompareOptions};
 use bench::cost::{self, CostOptions};
-use bench::crowd;
+use bench::dataset::{self, Action};
 use bench::error::Error;
-use bench::judge::{Judgement, judge};
 use bench::options::{
-    CheckOptions, Cli, Command, CrowdOptions, RunOptions, SessionsOptions, SteadyOptions,
-    StrainOptions, WholeOptions,
+    CheckOptions, Cli, Command, DatasetOptions, RunOptions, SessionsOptions, SteadyOptions,
+    StrainOptions, WatchOptions,
 };
 use bench::run::run;
 use bench::scale::{self, ScaleOptions};
 use bench::sessions;
 use bench::tail::{self, TailOptions};
-use bench::whole::{self, Act};
-use bench::{steady, strain};
+use bench::watchers;
+use bench::{bad_clients, steady};
 use clap::Parser;
 use mimalloc::MiMalloc;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -31,7 +31,7 @@ use tests::check::Verdict;
 static ALLOCATOR: MiMalloc = MiMalloc;
 
 fn main() -> ExitCode {
-    allow_many_connections();
+    raise_file_limit();
     let result = match Cli::parse().command {
         Command::Run(options) => run_and_report(options),
         Command::Compare(options) => compare_and_report(&options),
@@ -40,11 +40,11 @@ fn main() -> ExitCode {
         Command::Tail(options) => tail_and_report(&options),
         Command::Watch(options) => watch_and_report(options),
         Command::Strain(options) => strain_and_report(options),
-        Command::Steady(options) => go_on_and_report(options),
-        Command::Sessions(options) => hold_and_report(options),
+        Command::Steady(options) => steady_and_report(options),
+        Command::Sessions(options) => sessions_and_report(options),
         Command::Check(options) => check_and_report(&options),
-        Command::Fill(options) => go_over_and_report(options, Act::Fill),
-        Command::Verify(options) => go_over_and_report(options, Act::Verify),
+        Command::Fill(options) => dataset_and_report(options, Action::Fill),
+        Command::Verify(options) => dataset_and_report(options, Action::Verify),
     };
     match result {
         Ok(code) => code,
@@ -55,7 +55,7 @@ fn main() -> ExitCode {
     }
 }
 
-fn allow_many_connections() {
+fn raise_file_limit() {
     let limit = getrlimit(Resource::Nofile);
     // If raising the file limit fails, the first connection beyond the limit reports the error.
     setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }).ok();
@@ -64,13 +64,13 @@ fn allow_many_connections() {
 fn run_and_report(options: RunOptions) -> Result<ExitCode, Error> {
     let plan = options.plan()?;
     let json = plan.json;
-    tell(&run(plan)?, json)?;
+    print_report(&run(plan)?, json)?;
     Ok(ExitCode::SUCCESS)
 }
 
 fn compare_and_report(options: &CompareOptions) -> Result<ExitCode, Error> {
     let report = compare::run(options)?;
-    tell(&report, options.stage.json)?;
+    print_report(&report, options.harness.json)?;
     if let Some(path) = &options.svg {
         report.chart().save(path)?;
     }
@@ -79,7 +79,7 @@ fn compare_and_report(options: &CompareOptions) -> Result<ExitCode, Error> {
 
 fn tail_and_report(options: &TailOptions) -> Result<ExitCode, Error> {
     let report = tail::run(options)?;
-    tell(&report, options.stage.json)?;
+    print_report(&report, options.harness.json)?;
     if let Some(path) = &options.svg {
         report.chart().save(path)?;
     }
@@ -87,7 +87,7 @@ fn tail_and_report(options: &TailOptions) -> Result<ExitCode, Error> {
 }
 
 fn cost_and_report(options: &CostOptions) -> Result<ExitCode, Error> {
-    tell(&cost::run(options)?, options.stage.json)?;
+    print_report(&cost::run(options)?, options.harness.json)?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -98,7 +98,7 @@ fn scale_and_report(options: &ScaleOptions) -> Result<ExitCode, Error> {
     }
     for curve in curves {
         let curve = curve?;
-        tell(&curve, options.stage.json)?;
+        print_report(&curve, options.harness.json)?;
         if let Some(dir) = &options.svg_dir {
             curve.chart().save(&dir.join(format!("scale-{}.svg", curve.axis)))?;
         }
@@ -106,41 +106,41 @@ fn scale_and_report(options: &ScaleOptions) -> Result<ExitCode, Error> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn watch_and_report(options: CrowdOptions) -> Result<ExitCode, Error> {
+fn watch_and_report(options: WatchOptions) -> Result<ExitCode, Error> {
     let plan = options.plan()?;
-    let report = crowd::run(&plan)?;
-    tell(&report, plan.load.json)?;
-    Ok(if report.is_sound() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    let report = watchers::run(&plan)?;
+    print_report(&report, plan.load.json)?;
+    Ok(if report.is_success() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 fn strain_and_report(options: StrainOptions) -> Result<ExitCode, Error> {
     let plan = options.plan()?;
-    tell(&strain::run(&plan)?, plan.load.json)?;
+    print_report(&bad_clients::run(&plan)?, plan.load.json)?;
     Ok(ExitCode::SUCCESS)
 }
 
-fn go_on_and_report(options: SteadyOptions) -> Result<ExitCode, Error> {
+fn steady_and_report(options: SteadyOptions) -> Result<ExitCode, Error> {
     let json = options.json;
     let report = steady::run(&options.plan()?)?;
-    tell(&report, json)?;
-    Ok(if report.is_sound() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    print_report(&report, json)?;
+    Ok(if report.is_success() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-fn hold_and_report(options: SessionsOptions) -> Result<ExitCode, Error> {
+fn sessions_and_report(options: SessionsOptions) -> Result<ExitCode, Error> {
     let plan = options.plan()?;
-    tell(&sessions::run(&plan)?, plan.json)?;
+    print_report(&sessions::run(&plan)?, plan.json)?;
     Ok(ExitCode::SUCCESS)
 }
 
-fn go_over_and_report(options: WholeOptions, act: Act) -> Result<ExitCode, Error> {
-    let plan = options.plan(act)?;
-    let report = whole::run(&plan)?;
-    tell(&report, plan.json)?;
+fn dataset_and_report(options: DatasetOptions, action: Action) -> Result<ExitCode, Error> {
+    let plan = options.plan(action)?;
+    let report = dataset::run(&plan)?;
+    print_report(&report, plan.json)?;
     Ok(if report.wrong == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 fn check_and_report(options: &CheckOptions) -> Result<ExitCode, Error> {
-    let Judgement { operations, unknown, verdict } = judge(options)?;
+    let CheckResult { operations, unknown, verdict } = check_history(options)?;
     let file = options.file.display();
     match verdict {
         Verdict::Ok => {
@@ -159,7 +159,7 @@ fn check_and_report(options: &CheckOptions) -> Result<ExitCode, Error> {
 }
 
 /// Prints a report as one JSON line or as a table.
-fn tell(report: &(impl Display + Serialize), json: bool) -> Result<(), Error> {
+fn print_report(report: &(impl Display + Serialize), json: bool) -> Result<(), Error> {
     if json {
         return print(&serde_json::to_string(report).expect("a report is plain data"));
     }

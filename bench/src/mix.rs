@@ -69,7 +69,7 @@ impl Mix {
     }
 
     /// Records a completed insert, which shifts later reads of the latest keys.
-    pub fn note_inserted(&self) {
+    pub fn record_insert(&self) {
         self.inserts_done.fetch_add(1, Ordering::Relaxed);
     }
 
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn each_workload_has_its_shares() {
+    fn ycsb_workloads_have_the_specified_operation_mix() {
         assert_eq!(percents(OpKind::YcsbA), [50, 50, 0, 0, 0]);
         assert_eq!(percents(OpKind::YcsbB), [95, 5, 0, 0, 0]);
         assert_eq!(percents(OpKind::YcsbC), [100, 0, 0, 0, 0]);
@@ -120,7 +120,7 @@ mod tests {
             let (latest, access) = (mix.inserted(), mix.draw(&mut random));
             if access != Access::Get(latest) {
                 assert_eq!(access, Access::Insert(latest + 1));
-                mix.note_inserted();
+                mix.record_insert();
             }
         }
     }

@@ -10,10 +10,10 @@ use client::Tls;
 
 use crate::compare::CompareOptions;
 use crate::cost::CostOptions;
+use crate::dataset::Action;
 use crate::error::Error;
 use crate::scale::ScaleOptions;
 use crate::tail::TailOptions;
-use crate::whole::Act;
 
 /// Generates load on a cluster and measures its performance.
 #[derive(Debug, Parser)]
@@ -43,7 +43,7 @@ pub enum Command {
     /// Exits with 0 if every active watcher received every event exactly once and in order,
     /// otherwise with 1.
     #[command(after_help = WATCH_HELP)]
-    Watch(CrowdOptions),
+    Watch(WatchOptions),
     /// Measure latency and the leader's memory with idle, slow and unresponsive clients
     #[command(after_help = STRAIN_HELP)]
     Strain(StrainOptions),
@@ -55,12 +55,12 @@ pub enum Command {
     #[command(after_help = SESSIONS_HELP)]
     Sessions(SessionsOptions),
     /// Write every key of a data set once, in order
-    #[command(after_help = WHOLE_HELP)]
-    Fill(WholeOptions),
+    #[command(after_help = DATASET_HELP)]
+    Fill(DatasetOptions),
     /// Read back a data set that `fill` wrote, and compare every byte
     ///
     /// Exits with 0 if the data set is intact, otherwise with 1.
-    Verify(WholeOptions),
+    Verify(DatasetOptions),
     /// Check a history from `run --history` for linearizability and mutual exclusion
     ///
     /// Exits with 0 if the history is legal, and with 1 if it is illegal or the check is
@@ -194,7 +194,7 @@ pub struct RunOptions {
     pub op: OpKind,
 
     /// YCSB workload, a to f; short for --op ycsb-a and so on
-    #[arg(long, value_name = "LETTER", conflicts_with = "op", value_parser = workload)]
+    #[arg(long, value_name = "LETTER", conflicts_with = "op", value_parser = parse_workload)]
     pub workload: Option<OpKind>,
 
     /// Skip writing the keys before a read workload, because they already exist
@@ -264,7 +264,7 @@ Examples:
 
 /// Options of `watch`, which include the options of `run` for the put load.
 #[derive(Debug, Clone, Args)]
-pub struct CrowdOptions {
+pub struct WatchOptions {
     #[command(flatten)]
     load: RunOptions,
 
@@ -299,7 +299,7 @@ pub struct CrowdOptions {
 
 /// The validated parameters of `watch`.
 #[derive(Debug, Clone)]
-pub struct CrowdPlan {
+pub struct WatchPlan {
     /// The put load whose throughput is measured.
     pub load: Plan,
     /// Number of watchers on ranges that never change.
@@ -318,9 +318,9 @@ pub struct CrowdPlan {
     pub transfer: Option<Duration>,
 }
 
-impl CrowdOptions {
+impl WatchOptions {
     /// Validates the options and converts them to a plan.
-    pub fn plan(self) -> Result<CrowdPlan, Error> {
+    pub fn plan(self) -> Result<WatchPlan, Error> {
         self.load.require_holdfast()?;
         if self.load.workload.unwrap_or(self.load.op) != OpKind::Put
             || self.load.history.is_some()
@@ -330,10 +330,11 @@ impl CrowdOptions {
                 "the load beside watchers is one of puts, without --history and certificates";
             return Err(usage(message));
         }
-        let every = self.transfer.map(|every| ns("--transfer", every, true)).transpose()?;
-        let CrowdOptions { load, idle, followers, deaf, clients, changes, rounds, .. } = self;
+        let every =
+            self.transfer.map(|every| seconds_to_ns("--transfer", every, true)).transpose()?;
+        let WatchOptions { load, idle, followers, deaf, clients, changes, rounds, .. } = self;
         let (load, transfer) = (load.plan()?, every.map(Duration::from_nanos));
-        Ok(CrowdPlan { load, idle, followers, deaf, clients, changes, rounds, transfer })
+        Ok(WatchPlan { load, idle, followers, deaf, clients, changes, rounds, transfer })
     }
 }
 
@@ -409,7 +410,7 @@ impl StrainOptions {
     }
 }
 
-const WHOLE_HELP: &str = "\
+const DATASET_HELP: &str = "\
 Examples:
   holdfast-bench fill --keys 20000000 --value-bytes 1024
   holdfast-bench verify --keys 20000000 --value-bytes 1024
@@ -417,7 +418,7 @@ Examples:
 
 /// Options of `fill` and `verify`.
 #[derive(Debug, Clone, Args)]
-pub struct WholeOptions {
+pub struct DatasetOptions {
     #[command(flatten)]
     cluster: ClusterOptions,
 
@@ -452,9 +453,9 @@ pub struct WholeOptions {
 
 /// The validated parameters of `fill` or `verify`.
 #[derive(Debug, Clone)]
-pub struct WholePlan {
+pub struct DatasetPlan {
     /// Whether to write or verify the data set.
-    pub act: Act,
+    pub action: Action,
     /// The addresses used to find the leader.
     pub endpoints: Vec<String>,
     /// Number of keys in the data set.
@@ -462,7 +463,7 @@ pub struct WholePlan {
     /// Value size in bytes.
     pub value_bytes: usize,
     /// Number of connections.
-    pub lanes: u32,
+    pub connections: u32,
     /// Requests in flight per connection.
     pub inflight: u32,
     /// Request timeout in nanoseconds.
@@ -473,18 +474,18 @@ pub struct WholePlan {
     pub json: bool,
 }
 
-impl WholeOptions {
+impl DatasetOptions {
     /// Validates the options and converts them to a plan.
-    pub fn plan(self, act: Act) -> Result<WholePlan, Error> {
-        let inflight = self.inflight.unwrap_or(if act == Act::Fill { 256 } else { 4 });
-        Ok(WholePlan {
-            act,
+    pub fn plan(self, action: Action) -> Result<DatasetPlan, Error> {
+        let inflight = self.inflight.unwrap_or(if action == Action::Fill { 256 } else { 4 });
+        Ok(DatasetPlan {
+            action,
             endpoints: self.cluster.endpoints()?,
             keys: self.keys,
-            value_bytes: value_bytes(self.value_bytes)?,
-            lanes: self.connections,
+            value_bytes: check_value_bytes(self.value_bytes)?,
+            connections: self.connections,
             inflight,
-            timeout_ns: ns("--timeout", self.timeout, true)?,
+            timeout_ns: seconds_to_ns("--timeout", self.timeout, true)?,
             seed: self.seed,
             json: self.json,
         })
@@ -581,7 +582,7 @@ pub enum Target {
 
 impl Target {
     /// Whether the target supports the operations of `op`.
-    pub fn has(self, op: OpKind) -> bool {
+    pub fn supports(self, op: OpKind) -> bool {
         matches!(self, Target::Holdfast | Target::Etcd) || !op.has_ranges()
     }
 }
@@ -655,7 +656,7 @@ pub struct Plan {
     /// The operation or mix of operations to run.
     pub op: OpKind,
     /// Number of connections, each driven by one worker.
-    pub lanes: u32,
+    pub connections: u32,
     /// Requests in flight per connection.
     pub inflight: u32,
     /// Value size in bytes.
@@ -692,7 +693,7 @@ impl RunOptions {
         if target != Target::Holdfast && (is_recorded || self.tls.cacert.is_some()) {
             return Err(usage(format!("{target} is driven without --history and certificates")));
         }
-        if !target.has(op) {
+        if !target.supports(op) {
             return Err(usage(format!("{target} has no ranges; use another --op than {op}")));
         }
         if is_recorded && !matches!(op, OpKind::Put | OpKind::Get | OpKind::Mixed | OpKind::Lock) {
@@ -701,26 +702,26 @@ impl RunOptions {
             ));
         }
         let value_bytes =
-            value_bytes(self.value_bytes.unwrap_or(if is_recorded { 0 } else { 256 }))?;
+            check_value_bytes(self.value_bytes.unwrap_or(if is_recorded { 0 } else { 256 }))?;
         Ok(Plan {
             target,
             endpoints: self.cluster.endpoints()?,
             tls: self.tls.tls(),
             op,
-            lanes: self.connections,
+            connections: self.connections,
             inflight: self.inflight,
             value_bytes,
             keys: self.keys.unwrap_or(if is_recorded { 5 } else { 100_000 }),
             is_filled: self.no_fill,
-            measured_ns: ns("--seconds", self.seconds, true)?,
-            warmup_ns: ns(
+            measured_ns: seconds_to_ns("--seconds", self.seconds, true)?,
+            warmup_ns: seconds_to_ns(
                 "--warmup",
                 self.warmup.unwrap_or(if is_recorded { 0.0 } else { 1.0 }),
                 false,
             )?,
             rate: self.rate,
             range_limit: self.range_limit,
-            timeout_ns: ns("--timeout", self.timeout, true)?,
+            timeout_ns: seconds_to_ns("--timeout", self.timeout, true)?,
             seed: self.seed,
             threads: self.threads,
             json: self.json,
@@ -736,7 +737,7 @@ impl RunOptions {
     }
 }
 
-fn workload(letter: &str) -> Result<OpKind, &'static str> {
+fn parse_workload(letter: &str) -> Result<OpKind, &'static str> {
     OpKind::from_str(&format!("ycsb-{letter}"), true).map_err(|_| "the workloads are a to f")
 }
 
@@ -750,7 +751,7 @@ pub(crate) fn usage(message: impl Into<String>) -> Error {
 }
 
 /// Checks a value size against the protocol's limit.
-pub(crate) fn value_bytes(given: usize) -> Result<usize, Error> {
+pub(crate) fn check_value_bytes(given: usize) -> Result<usize, Error> {
     let max = protocol::VALUE_BYTES_MAX;
     if given > max {
         return Err(usage(format!("--value-bytes {given} exceeds the limit of {max}")));
@@ -762,7 +763,11 @@ pub(crate) fn value_bytes(given: usize) -> Result<usize, Error> {
 /// than 100 days.
 #[expect(clippy::cast_possible_truncation, reason = "the range was checked")]
 #[expect(clippy::cast_sign_loss, reason = "the range was checked")]
-pub(crate) fn ns(option: &str, seconds: f64, must_be_positive: bool) -> Result<u64, Error> {
+pub(crate) fn seconds_to_ns(
+    option: &str,
+    seconds: f64,
+    must_be_positive: bool,
+) -> Result<u64, Error> {
     let is_good = (0.0..=8_640_000.0).contains(&seconds) && (seconds > 0.0 || !must_be_positive);
     if !is_good {
         return Err(usage(format!("{option} {seconds} is not a sensible number of seconds")));
@@ -782,35 +787,35 @@ mod tests {
         options.plan()
     }
 
-    fn refusal(arguments: &[&str]) -> String {
+    fn error_of(arguments: &[&str]) -> String {
         plan(arguments).unwrap_err().to_string()
     }
 
     #[test]
-    fn what_a_rival_cannot_do_is_refused_by_name() {
+    fn unsupported_option_error_names_the_target() {
         assert!(
-            refusal(&["--target", "redis", "--workload", "e"]).starts_with("redis has no ranges")
+            error_of(&["--target", "redis", "--workload", "e"]).starts_with("redis has no ranges")
         );
-        assert!(refusal(&["--target", "etcd", "--history", "x"]).starts_with("etcd is driven"));
+        assert!(error_of(&["--target", "etcd", "--history", "x"]).starts_with("etcd is driven"));
         assert_eq!(plan(&["--target", "etcd", "--workload", "E"]).unwrap().op, OpKind::YcsbE);
     }
 
     #[test]
-    fn bad_options_are_refused() {
-        assert_eq!(refusal(&["--endpoints", "a:1,b"]), "endpoint `b` is not host:port");
-        assert!(refusal(&["--endpoints", " ,"]).starts_with("no endpoints"));
-        assert!(refusal(&["--seconds", "0"]).contains("--seconds 0"));
-        assert!(refusal(&["--warmup", "NaN"]).contains("--warmup NaN"));
-        assert!(refusal(&["--value-bytes", "8388609"]).contains("exceeds"));
-        assert!(refusal(&["--op", "range", "--history", "x"]).contains("ranges"));
+    fn invalid_options_are_rejected() {
+        assert_eq!(error_of(&["--endpoints", "a:1,b"]), "endpoint `b` is not host:port");
+        assert!(error_of(&["--endpoints", " ,"]).starts_with("no endpoints"));
+        assert!(error_of(&["--seconds", "0"]).contains("--seconds 0"));
+        assert!(error_of(&["--warmup", "NaN"]).contains("--warmup NaN"));
+        assert!(error_of(&["--value-bytes", "8388609"]).contains("exceeds"));
+        assert!(error_of(&["--op", "range", "--history", "x"]).contains("ranges"));
     }
 
     #[test]
-    fn a_history_has_few_keys_and_no_warmup_unless_told() {
+    fn recorded_run_defaults_to_few_keys_and_no_warmup() {
         let recorded = plan(&["--history", "x"]).unwrap();
         assert_eq!((recorded.keys, recorded.warmup_ns, recorded.value_bytes), (5, 0, 0));
-        let told = plan(&["--history", "x", "--keys", "9", "--warmup", "2"]).unwrap();
-        assert_eq!((told.keys, told.warmup_ns), (9, 2_000_000_000));
+        let explicit = plan(&["--history", "x", "--keys", "9", "--warmup", "2"]).unwrap();
+        assert_eq!((explicit.keys, explicit.warmup_ns), (9, 2_000_000_000));
         let plain = plan(&[]).unwrap();
         assert_eq!((plain.keys, plain.warmup_ns, plain.value_bytes), (100_000, 1_000_000_000, 256));
     }

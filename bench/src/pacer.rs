@@ -19,15 +19,15 @@ use tokio::io::unix::AsyncFd;
 use tokio::sync::Notify;
 
 use crate::clock::Clock;
-use crate::pace::due_ns;
+use crate::schedule::due_ns;
 
 /// Minimum timer interval in nanoseconds. Operations that become due within one interval are sent
 /// together.
-const GRAIN_NS: u64 = 50_000;
+const INTERVAL_NS_MIN: u64 = 50_000;
 
 /// Notifies `wakes` in round-robin order, `rate` times per second in total, starting at `begin`.
 /// Returns only on error.
-pub async fn wake_in_turn(
+pub async fn wake_round_robin(
     clock: Clock,
     begin: u64,
     rate: u64,
@@ -41,9 +41,9 @@ pub async fn wake_in_turn(
         let now = clock.now_ns();
         let first = number;
         while due_ns(begin, number, rate) <= now && number - first < wakes.len() as u64 {
-            let lane = usize::try_from(number % wakes.len() as u64)
+            let worker = usize::try_from(number % wakes.len() as u64)
                 .expect("the worker index fits in usize");
-            wakes[lane].notify_one();
+            wakes[worker].notify_one();
             number += 1;
         }
         if number - first == wakes.len() as u64 {
@@ -51,7 +51,7 @@ pub async fn wake_in_turn(
             // wake-ups.
             number = number.max(due_count(begin, now, rate));
         }
-        wait(&timer, due_ns(begin, number, rate).saturating_sub(now).max(GRAIN_NS)).await?;
+        wait(&timer, due_ns(begin, number, rate).saturating_sub(now).max(INTERVAL_NS_MIN)).await?;
     }
 }
 
@@ -75,10 +75,10 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn every_lane_is_woken_again_and_again() {
+    async fn every_worker_is_woken_repeatedly() {
         let wakes: Vec<Arc<Notify>> = (0..3).map(|_| Arc::new(Notify::new())).collect();
         let woken = wakes.clone();
-        tokio::spawn(async move { wake_in_turn(Clock::start(), 0, 1000, &woken).await });
+        tokio::spawn(async move { wake_round_robin(Clock::start(), 0, 1000, &woken).await });
         for wake in &wakes {
             wake.notified().await;
             wake.notified().await;
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn the_count_of_what_was_due_matches_when_it_is_due() {
+    fn due_count_is_consistent_with_due_time() {
         for number in [0, 1, 2, 999, 1_000_003] {
             let due = due_ns(5, number, 7);
             assert!(due_count(5, due, 7) <= number && number <= due_count(5, due + 1, 7));

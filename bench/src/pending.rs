@@ -4,18 +4,18 @@ use std::collections::VecDeque;
 
 /// The slot and purpose of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Ticket {
+pub enum Purpose {
     /// The operation of a slot.
     Slot(u32),
     /// A keep-alive for a slot's session, which does not occupy the slot.
-    Upkeep(u32),
+    KeepAlive(u32),
 }
 
 /// A request in flight.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Entry {
     /// The slot and purpose of the request.
-    pub ticket: Ticket,
+    pub purpose: Purpose,
     /// The request's scheduled start, in nanoseconds.
     pub start_ns: u64,
     /// The time at which the request was sent, in nanoseconds.
@@ -47,7 +47,7 @@ impl Pending {
         let at = usize::try_from(id.checked_sub(self.oldest)?).ok()?;
         let entry = self.entries.get_mut(at)?.take()?;
         self.count -= 1;
-        self.drop_answered();
+        self.pop_completed();
         Some(entry)
     }
 
@@ -55,7 +55,7 @@ impl Pending {
     pub fn pop(&mut self) -> Option<Entry> {
         let entry = self.entries.pop_front()?;
         self.oldest += 1;
-        self.drop_answered();
+        self.pop_completed();
         self.count -= 1;
         Some(entry.expect("the front is in flight"))
     }
@@ -77,7 +77,7 @@ impl Pending {
     }
 
     /// Pops completed entries, to keep the invariant that the front entry is in flight.
-    fn drop_answered(&mut self) {
+    fn pop_completed(&mut self) {
         while self.entries.front().is_some_and(Option::is_none) {
             self.entries.pop_front();
             self.oldest += 1;
@@ -90,11 +90,11 @@ mod tests {
     use super::*;
 
     fn entry(slot: u32) -> Entry {
-        Entry { ticket: Ticket::Slot(slot), start_ns: 0, sent_ns: u64::from(slot) }
+        Entry { purpose: Purpose::Slot(slot), start_ns: 0, sent_ns: u64::from(slot) }
     }
 
     #[test]
-    fn answers_in_any_order_find_their_requests_once() {
+    fn out_of_order_responses_match_their_requests_once() {
         let mut pending = Pending::default();
         for id in 2..6u32 {
             pending.insert(u64::from(id), entry(id));
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_can_be_taken_out_and_the_ids_start_anew() {
+    fn ids_can_restart_after_draining() {
         let mut pending = Pending::default();
         for id in 2..5u32 {
             pending.insert(u64::from(id), entry(id));

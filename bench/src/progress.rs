@@ -7,13 +7,13 @@ use std::time::Duration;
 use indicatif::{ProgressBar, ProgressStyle};
 use tokio::time::{MissedTickBehavior, interval};
 
-use crate::lane::Shared;
-use crate::pace::Window;
+use crate::schedule::Window;
+use crate::worker::Shared;
 
 /// Interval at which the operation counter is sampled.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
 /// Number of samples between updates of the progress line.
-const LOOKS_PER_LINE: u64 = 10;
+const SAMPLES_PER_LINE: u64 = 10;
 
 /// Shows a progress bar for a phase that visits every key. The bar is hidden if stderr is not a
 /// terminal.
@@ -23,11 +23,11 @@ pub async fn show_keys(shared: Arc<Shared>, what: &'static str, keys: u64) {
     bar.set_style(style.expect("the template is well formed"));
     bar.set_message(what);
     let before = shared.ops.load(Ordering::Relaxed);
-    let mut look = interval(LOOK_EVERY);
-    look.set_missed_tick_behavior(MissedTickBehavior::Skip);
+    let mut ticker = interval(SAMPLE_INTERVAL);
+    ticker.set_missed_tick_behavior(MissedTickBehavior::Skip);
     // The caller aborts this task when the phase ends.
     loop {
-        look.tick().await;
+        ticker.tick().await;
         bar.set_position(shared.ops.load(Ordering::Relaxed) - before);
     }
 }
@@ -35,9 +35,9 @@ pub async fn show_keys(shared: Arc<Shared>, what: &'static str, keys: u64) {
 /// Returns the time at which each tenth of `keys` was completed, in nanoseconds.
 pub async fn tenths(shared: Arc<Shared>, keys: u64) -> Vec<u64> {
     let mut times = Vec::new();
-    let mut look = interval(LOOK_EVERY);
+    let mut ticker = interval(SAMPLE_INTERVAL);
     while times.len() < 10 {
-        look.tick().await;
+        ticker.tick().await;
         let (now, done) = (shared.clock.now_ns(), shared.ops.load(Ordering::Relaxed));
         while times.len() < 10 && done >= keys * (times.len() as u64 + 1) / 10 {
             times.push(now);
@@ -48,22 +48,22 @@ pub async fn tenths(shared: Arc<Shared>, keys: u64) -> Vec<u64> {
 
 /// Shows progress until `window` ends. Returns the longest gap in the window without a completed
 /// operation, in nanoseconds.
-pub async fn watch(shared: Arc<Shared>, window: Window) -> u64 {
+pub async fn monitor(shared: Arc<Shared>, window: Window) -> u64 {
     let bar = ProgressBar::new_spinner();
-    let mut look = interval(LOOK_EVERY);
-    look.set_missed_tick_behavior(MissedTickBehavior::Skip);
+    let mut ticker = interval(SAMPLE_INTERVAL);
+    ticker.set_missed_tick_behavior(MissedTickBehavior::Skip);
     let (mut gaps, mut line) = (Gaps::default(), Line::default());
     loop {
-        look.tick().await;
+        ticker.tick().await;
         let (now, ops) = (shared.clock.now_ns(), shared.ops.load(Ordering::Relaxed));
         if window.contains(now) {
-            gaps.look(now, ops);
+            gaps.sample(now, ops);
         }
         if now >= window.until {
             bar.finish_and_clear();
             return gaps.longest;
         }
-        if let Some(text) = line.look(now, ops, window) {
+        if let Some(text) = line.sample(now, ops, window) {
             bar.set_message(text);
             bar.tick();
         }
@@ -78,7 +78,7 @@ struct Gaps {
 }
 
 impl Gaps {
-    fn look(&mut self, now: u64, ops: u64) {
+    fn sample(&mut self, now: u64, ops: u64) {
         let (since, before) = *self.last.get_or_insert((now, ops));
         self.longest = self.longest.max(now - since);
         if ops != before {
@@ -90,14 +90,14 @@ impl Gaps {
 /// Produces the text of the progress line every `SAMPLES_PER_LINE` samples.
 #[derive(Debug, Default)]
 struct Line {
-    looks: u64,
+    samples: u64,
     last: (u64, u64),
 }
 
 impl Line {
-    fn look(&mut self, now: u64, ops: u64, window: Window) -> Option<String> {
-        self.looks += 1;
-        if !self.looks.is_multiple_of(LOOKS_PER_LINE) {
+    fn sample(&mut self, now: u64, ops: u64, window: Window) -> Option<String> {
+        self.samples += 1;
+        if !self.samples.is_multiple_of(SAMPLES_PER_LINE) {
             return None;
         }
         let (since, before) = std::mem::replace(&mut self.last, (now, ops));
@@ -113,19 +113,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_longest_gap_reaches_from_the_last_growth_to_the_look_that_saw_the_next() {
+    fn gap_spans_two_samples_that_saw_progress() {
         let mut gaps = Gaps::default();
         for (now, ops) in [(10, 0), (20, 5), (30, 5), (40, 5), (50, 9), (60, 10)] {
-            gaps.look(now, ops);
+            gaps.sample(now, ops);
         }
         assert_eq!(gaps.longest, 30);
     }
 
     #[test]
-    fn a_gap_that_does_not_end_counts() {
+    fn unfinished_gap_is_counted() {
         let mut gaps = Gaps::default();
         for (now, ops) in [(10, 0), (20, 5), (30, 5), (90, 5)] {
-            gaps.look(now, ops);
+            gaps.sample(now, ops);
         }
         assert_eq!(gaps.longest, 70);
     }

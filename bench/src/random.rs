@@ -7,10 +7,10 @@ pub struct Random(u64);
 impl Random {
     /// Creates the generator for stream number `stream` of `seed`. Each worker uses a separate
     /// stream.
-    pub fn new(seed: u64, lane: u64) -> Random {
+    pub fn new(seed: u64, stream: u64) -> Random {
         let mut random = Random(seed);
         let base = random.next_u64();
-        Random(base ^ lane.wrapping_mul(0x9e6c_63d0_876a_3f6b))
+        Random(base ^ stream.wrapping_mul(0x9e6c_63d0_876a_3f6b))
     }
 
     /// Returns a uniformly distributed 64-bit number.
@@ -36,9 +36,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lanes_draw_different_numbers_and_the_same_seed_the_same() {
-        let draw = |seed, lane| {
-            let mut random = Random::new(seed, lane);
+    fn streams_differ_and_seeds_are_reproducible() {
+        let draw = |seed, stream| {
+            let mut random = Random::new(seed, stream);
             [random.next_u64(), random.next_u64()]
         };
         assert_eq!(draw(1, 2), draw(1, 2));

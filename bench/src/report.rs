@@ -7,8 +7,8 @@ use std::fmt;
 
 use serde::Serialize;
 
+use crate::counters::Counters;
 use crate::options::Plan;
-use crate::tally::Tally;
 
 /// The results of one run. Serialized as the JSON output.
 #[derive(Debug, Clone, PartialEq, Serialize)]
@@ -68,7 +68,7 @@ pub struct Report {
 
 /// The measurements of a run that are not in its [`Counters`].
 #[derive(Debug, Clone, Copy)]
-pub struct Course {
+pub struct RunTotals {
     /// Duration of the measurement in nanoseconds.
     pub measured_ns: u64,
     /// Number of successful operations, inside or outside the measurement window.
@@ -83,33 +83,33 @@ pub struct Course {
 
 impl Report {
     /// Builds the report for a run of `plan`.
-    pub fn new(plan: &Plan, tally: &Tally, course: Course) -> Report {
-        let Course { measured_ns, ops_in_all, inserted, reconnects, gap_ns } = course;
+    pub fn new(plan: &Plan, counters: &Counters, course: RunTotals) -> Report {
+        let RunTotals { measured_ns, ops_in_all, inserted, reconnects, gap_ns } = course;
         let seconds = seconds(measured_ns);
         Report {
             target: plan.target.to_string(),
             op: plan.op.to_string(),
-            connections: plan.lanes,
+            connections: plan.connections,
             inflight: plan.inflight,
             value_bytes: plan.value_bytes,
             keys: plan.keys,
             inserted,
             seconds,
             rate: plan.rate,
-            ops: tally.ops(),
+            ops: counters.ops(),
             ops_in_all,
-            ops_per_s: per_second(tally.ops(), seconds),
-            mean_us: tally.mean_us(),
-            p50_us: tally.quantile_us(0.5),
-            p99_us: tally.quantile_us(0.99),
-            p999_us: tally.quantile_us(0.999),
-            max_us: tally.max_us(),
+            ops_per_s: per_second(counters.ops(), seconds),
+            mean_us: counters.mean_us(),
+            p50_us: counters.quantile_us(0.5),
+            p99_us: counters.quantile_us(0.99),
+            p999_us: counters.quantile_us(0.999),
+            max_us: counters.max_us(),
             gap_ms_max: (seconds_of(gap_ns) * 10_000.0).round() / 10.0,
-            errors: tally.errors_count(),
-            unknown: tally.unknown,
-            errors_by_code: tally.errors.clone(),
+            errors: counters.errors_count(),
+            unknown: counters.unknown,
+            errors_by_code: counters.errors.clone(),
             reconnects,
-            items_per_s: plan.op.has_ranges().then(|| per_second(tally.items, seconds)),
+            items_per_s: plan.op.has_ranges().then(|| per_second(counters.items, seconds)),
         }
     }
 }

@@ -3,8 +3,8 @@
 use serde::Serialize;
 
 use crate::error::Error;
-use crate::figures::{median, short, time};
 use crate::report::Report;
+use crate::stats::{median, short, time};
 use crate::table::cell;
 
 /// The results of one round, or the aggregate of several. A metric is `None` if it was not
@@ -27,11 +27,11 @@ pub struct Sample {
 }
 
 /// Selects one metric of a sample.
-pub type Figure = fn(&Sample) -> Option<f64>;
+pub type Metric = fn(&Sample) -> Option<f64>;
 
 impl Sample {
     /// The column headers for [`Sample::cells`].
-    pub const HEADS: [&str; 4] = ["ops/s", "p50", "p99", "errors"];
+    pub const HEADERS: [&str; 4] = ["ops/s", "p50", "p99", "errors"];
 
     /// Converts the result of a run. A run without a successful operation counts as zero
     /// throughput, so that it does not abort the other rounds.
@@ -60,7 +60,7 @@ impl Sample {
     /// Aggregates `rounds` into medians, except that it takes the maximum of `max_us` and the sum
     /// of `errors`.
     pub fn median(rounds: &[Sample]) -> Sample {
-        let of = |figure: Figure| median(rounds.iter().filter_map(figure));
+        let of = |metric: Metric| median(rounds.iter().filter_map(metric));
         Sample {
             ops_per_s: of(|round| round.ops_per_s),
             p50_us: of(|round| round.p50_us),
@@ -93,8 +93,8 @@ impl Sample {
 
 /// Returns the median of the per-round ratios `above / below` of one metric. Pairing by round
 /// cancels out host noise.
-pub fn ratio(above: &[Sample], below: &[Sample], figure: Figure) -> Option<f64> {
-    let ratios = above.iter().zip(below).filter_map(|(a, b)| Some(figure(a)? / figure(b)?));
+pub fn ratio(above: &[Sample], below: &[Sample], metric: Metric) -> Option<f64> {
+    let ratios = above.iter().zip(below).filter_map(|(a, b)| Some(metric(a)? / metric(b)?));
     median(ratios.filter(|ratio| ratio.is_finite()))
 }
 
@@ -103,10 +103,10 @@ pub fn ratio(above: &[Sample], below: &[Sample], figure: Figure) -> Option<f64> 
 /// An odd round reverses the previous round, so that no participant always follows the same one.
 /// The order rotates only after each pair of rounds, because with two participants a rotation would
 /// undo the reversal.
-pub fn turns(round: usize, count: usize) -> impl Iterator<Item = usize> {
+pub fn round_order(round: usize, count: usize) -> impl Iterator<Item = usize> {
     (0..count).map(move |turn| {
-        let place = if round.is_multiple_of(2) { turn } else { count - 1 - turn };
-        (round / 2 + place) % count
+        let position = if round.is_multiple_of(2) { turn } else { count - 1 - turn };
+        (round / 2 + position) % count
     })
 }
 
@@ -115,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ratios_are_taken_within_a_round_and_never_by_zero() {
+    fn ratios_are_paired_by_round_and_skip_zero_divisors() {
         let above = [10.0, 20.0, 90.0, 5.0].map(Sample::of_rate);
         let below = [5.0, 40.0, 45.0, 0.0].map(Sample::of_rate);
         assert_eq!(ratio(&above, &below, |round| round.ops_per_s), Some(2.0));
@@ -123,15 +123,16 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_latency_is_that_of_the_worst_round() {
+    fn max_latency_comes_from_the_worst_round() {
         let rounds = [Some(1.0), Some(9.0), None, Some(2.0)]
             .map(|max_us| Sample { max_us, ..Sample::default() });
         assert_eq!(Sample::median(&rounds).max_us, Some(9.0));
     }
 
     #[test]
-    fn everybody_has_one_turn_and_not_always_after_the_same_other() {
-        let orders = |count| [0, 1, 2, 3].map(|round| turns(round, count).collect::<Vec<_>>());
+    fn round_order_is_a_permutation_that_varies() {
+        let orders =
+            |count| [0, 1, 2, 3].map(|round| round_order(round, count).collect::<Vec<_>>());
         assert_eq!(orders(3), [[0, 1, 2], [2, 1, 0], [1, 2, 0], [0, 2, 1]]);
         assert_eq!(orders(2), [[0, 1], [1, 0], [1, 0], [0, 1]]);
     }

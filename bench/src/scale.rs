@@ -8,14 +8,14 @@ use clap::{Args, ValueEnum};
 use serde::Serialize;
 
 use self::axis::{Axis, Points, Setting};
-use crate::chart::{Chart, Marks, Panel};
+use crate::chart::{Chart, Panel, Ticks};
 use crate::error::Error;
+use crate::harness::holdfast::Holdfast;
+use crate::harness::{Harness, Servers, parse_node_count, parse_program};
 use crate::options::OpKind;
-use crate::rounds::{Figure, Sample};
-use crate::stage::holdfast::Holdfast;
-use crate::stage::{Servers, Stage, nodes_count, program};
+use crate::rounds::{Metric, Sample};
 use crate::table::{Table, write_notes};
-use crate::work::{Shape, Work};
+use crate::workload::{Concurrency, Workload};
 
 pub mod axis;
 
@@ -38,18 +38,18 @@ pub struct ScaleOptions {
     /// Connections and requests in flight per connection [default: 30x33; 1x1 if either is the
     /// axis]
     #[arg(long, value_name = "CxP")]
-    shape: Option<Shape>,
+    shape: Option<Concurrency>,
 
     /// Runs of each operation at each point
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..))]
     rounds: u16,
 
     /// Nodes in the cluster
-    #[arg(long, value_name = "N", default_value_t = 3, value_parser = nodes_count)]
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = parse_node_count)]
     nodes: usize,
 
     /// Server binary [default: next to this program]
-    #[arg(long, value_name = "PATH", value_parser = program)]
+    #[arg(long, value_name = "PATH", value_parser = parse_program)]
     holdfast: Option<PathBuf>,
 
     /// Write a chart of each axis to `scale-NAME.svg` in this directory
@@ -58,7 +58,7 @@ pub struct ScaleOptions {
 
     /// Options shared by all commands that start servers.
     #[command(flatten)]
-    pub stage: Stage,
+    pub harness: Harness,
 }
 
 /// The results along one axis. Serialized as one line of the JSON output.
@@ -78,7 +78,7 @@ pub struct Row {
     /// The value of the varied parameter.
     pub at: u32,
     /// The workload.
-    pub work: Work,
+    pub work: Workload,
     /// The number of keys.
     pub keys: u64,
     /// The number of nodes in the cluster.
@@ -91,7 +91,7 @@ pub struct Row {
 /// Returns an iterator that measures one axis per item, so that the caller can print results as
 /// they arrive.
 pub fn run(options: &ScaleOptions) -> Result<impl Iterator<Item = Result<Curve, Error>>, Error> {
-    options.stage.check()?;
+    options.harness.check()?;
     let mut axes = options.axis.clone();
     if axes.is_empty() {
         axes.extend(Axis::value_variants().iter().map(|axis| axis.default_points()));
@@ -104,38 +104,43 @@ fn measure_axis(options: &ScaleOptions, points: &Points) -> Result<Curve, Error>
     let shape = options.shape.unwrap_or(axis.default_shape());
     let mut kept = None;
     for &at in &points.at {
-        let setting =
-            axis.apply(at, Setting { stage: options.stage.clone(), nodes: options.nodes, shape });
+        let setting = axis
+            .apply(at, Setting { harness: options.harness.clone(), nodes: options.nodes, shape });
         let mut servers = match kept.take() {
             Some(servers) => servers,
             None => {
-                Holdfast::start(&setting.stage, options.holdfast.as_deref(), setting.nodes, &FLAGS)?
-                    .servers
+                Holdfast::start(
+                    &setting.harness,
+                    options.holdfast.as_deref(),
+                    setting.nodes,
+                    &FLAGS,
+                )?
+                .servers
             }
         };
         for &op in &options.op {
-            let work = Work { op, shape: setting.shape, rate: None };
+            let work = Workload { op, shape: setting.shape, rate: None };
             let median =
                 measure_point(options, &mut servers, work, &format!("{axis} {at}, {work}"))?;
-            rows.push(Row { at, work, keys: setting.stage.keys, nodes: setting.nodes, median });
+            rows.push(Row { at, work, keys: setting.harness.keys, nodes: setting.nodes, median });
         }
         setup.clone_from(&servers.setup);
-        kept = axis.is_of_the_shape().then_some(servers);
+        kept = axis.varies_concurrency().then_some(servers);
     }
     rows.sort_by_key(|row| (options.op.iter().position(|op| *op == row.work.op), row.at));
     let rounds =
         format!("Medians of {} runs; what a row says overrules the next line.", options.rounds);
-    Ok(Curve { axis, rows, notes: vec![rounds, options.stage.method(), setup] })
+    Ok(Curve { axis, rows, notes: vec![rounds, options.harness.method(), setup] })
 }
 
 fn measure_point(
     options: &ScaleOptions,
     servers: &mut Servers,
-    work: Work,
+    work: Workload,
     name: &str,
 ) -> Result<Sample, Error> {
     let rounds = (0..usize::from(options.rounds)).map(|round| {
-        options.stage.settle();
+        options.harness.wait_until_idle();
         Sample::of(servers.measure(work)).inspect(|sample| sample.announce(round, name))
     });
     Ok(Sample::median(&rounds.collect::<Result<Vec<_>, _>>()?))
@@ -145,22 +150,22 @@ impl Curve {
     /// Plots throughput and p50, p99 and p99.9 latency along the axis, with a line per operation.
     pub fn chart(&self) -> Chart {
         let lines: Vec<&[Row]> = self.rows.chunk_by(|a, b| a.work.op == b.work.op).collect();
-        let panel = |title: &str, y, figure: Figure| {
-            let point = |row: &Row| Some((f64::from(row.at), figure(&row.median)?));
+        let panel = |title: &str, y, metric: Metric| {
+            let point = |row: &Row| Some((f64::from(row.at), metric(&row.median)?));
             let mark = |row: &Row| (f64::from(row.at), self.axis.label(row.at));
             Panel {
                 title: title.to_owned(),
                 caption: self.axis.to_string(),
-                x: Marks::Named(lines[0].iter().map(mark).collect()),
+                x: Ticks::Named(lines[0].iter().map(mark).collect()),
                 y,
                 lines: lines.iter().map(|rows| rows.iter().filter_map(point).collect()).collect(),
             }
         };
         let panels = vec![
-            panel("operations/s", Marks::Counts, |of| of.ops_per_s),
-            panel("latency, p50", Marks::Times, |of| of.p50_us),
-            panel("latency, p99", Marks::Times, |of| of.p99_us),
-            panel("latency, p99.9", Marks::Times, |of| of.p999_us),
+            panel("operations/s", Ticks::Counts, |of| of.ops_per_s),
+            panel("latency, p50", Ticks::Times, |of| of.p50_us),
+            panel("latency, p99", Ticks::Times, |of| of.p99_us),
+            panel("latency, p99.9", Ticks::Times, |of| of.p999_us),
         ];
         Chart { legend: lines.iter().map(|rows| rows[0].work.op.to_string()).collect(), panels }
     }
@@ -168,7 +173,7 @@ impl Curve {
 
 impl fmt::Display for Curve {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut table = Table::new(&[&self.axis.to_string(), "work", "cluster"], &Sample::HEADS);
+        let mut table = Table::new(&[&self.axis.to_string(), "work", "cluster"], &Sample::HEADERS);
         for Row { at, work, keys, nodes, median } in &self.rows {
             let names =
                 [self.axis.label(*at), work.to_string(), format!("of {nodes}, {keys} keys")];

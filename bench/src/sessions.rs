@@ -19,13 +19,13 @@ use crate::options::SessionsPlan;
 /// Interval between the keep-alives of one session, in seconds.
 const KEEP_ALIVE_EVERY_S: u32 = 30;
 /// Number of keep-alive batches sent per second.
-const TURNS_PER_S: u32 = 100;
+const BATCHES_PER_S: u32 = 100;
 /// Limit on requests in flight. A slow leader would reject some requests above this limit.
 const INFLIGHT_MAX: usize = 500;
 /// A conservative estimate of the sessions opened per millisecond, used to choose TTLs.
 const OPENED_PER_MS: u64 = 10;
 /// Seconds to wait beyond the TTL for sessions to expire before the run fails.
-const PATIENCE_S: u64 = 60;
+const EXPIRY_GRACE_S: u64 = 60;
 
 /// The results of `sessions`. Serialized as the JSON output.
 #[derive(Clone, PartialEq, Debug, Serialize)]
@@ -82,24 +82,26 @@ async fn measure(plan: &SessionsPlan) -> Result<SessionsReport, Error> {
     // The short TTL must exceed the time to open the expiring sessions. The long TTL covers the
     // whole run, but not much more, so that a failed run's sessions soon expire.
     let ending_ttl_ms = 10_000 + u64::from(plan.ending) / OPENED_PER_MS;
-    let measured_ms = 2_000 * u64::from(plan.seconds) + 1_000 * PATIENCE_S;
-    let lasting_ttl_ms =
+    let measured_ms = 2_000 * u64::from(plan.seconds) + 1_000 * EXPIRY_GRACE_S;
+    let long_ttl_ms =
         measured_ms + 2 * ending_ttl_ms + 2 * u64::from(plan.sessions) / OPENED_PER_MS;
-    let lasting = open(&mut connection, plan.sessions, lasting_ttl_ms).await?;
+    let long_lived = open(&mut connection, plan.sessions, long_ttl_ms).await?;
     let opened_per_s = f64::from(plan.sessions) / (ms_since(clock, 0) / 1_000.0);
     let keep_alive_cores = match plan.leader_pid {
-        Some(pid) => Some(keep_alive(&mut connection, &lasting, pid, plan.seconds).await?),
+        Some(pid) => {
+            Some(measure_keep_alives(&mut connection, &long_lived, pid, plan.seconds).await?)
+        }
         None => None,
     };
     let others = client.status(&leader).await?.sessions;
     let ending = open(&mut connection, plan.ending, ending_ttl_ms).await?;
     // One keep-alive each gives the expiring sessions nearly the same deadline.
-    ask_all(&mut connection, ending.into_iter().map(is_alive)).await?;
+    send_all(&mut connection, ending.into_iter().map(keep_alive_request)).await?;
     let all = others + u64::from(plan.ending);
-    let give_up_ns = clock.now_ns() + ending_ttl_ms * 1_000_000 + PATIENCE_S * 1_000_000_000;
-    let ending = put_until_they_end(&client, &leader, (all, others), (clock, give_up_ns)).await?;
+    let deadline_ns = clock.now_ns() + ending_ttl_ms * 1_000_000 + EXPIRY_GRACE_S * 1_000_000_000;
+    let ending = put_until_expired(&client, &leader, (all, others), (clock, deadline_ns)).await?;
     let close = |session| Request::SessionClose { session };
-    ask_all(&mut connection, lasting.into_iter().map(close)).await?;
+    send_all(&mut connection, long_lived.into_iter().map(close)).await?;
     Ok(SessionsReport { sessions: plan.sessions, opened_per_s, keep_alive_cores, ending })
 }
 
@@ -122,23 +124,23 @@ async fn open(connection: &mut Connection, sessions: u32, ttl_ms: u64) -> Result
     let label = Bytes::from_static(b"holdfast-bench");
     let open =
         (0..sessions).map(|_| Request::SessionOpen { nonce: 0, ttl_ms, label: label.clone() });
-    let answers = ask_all(connection, open).await?;
-    let numbers = answers.iter().map(|answer| {
-        let Response::SessionOpened { session, .. } = answer else {
-            unreachable!("unexpected response to a session open: {answer:?}")
+    let responses = send_all(connection, open).await?;
+    let numbers = responses.iter().map(|response| {
+        let Response::SessionOpened { session, .. } = response else {
+            unreachable!("unexpected response to a session open: {response:?}")
         };
         *session
     });
     Ok(numbers.collect())
 }
 
-fn is_alive(session: u64) -> Request {
+fn keep_alive_request(session: u64) -> Request {
     Request::SessionKeepAlive { session }
 }
 
 /// Measures the CPU usage of process `pid` for `seconds` without keep-alives and for `seconds` with
 /// them. Returns the difference in cores.
-async fn keep_alive(
+async fn measure_keep_alives(
     connection: &mut Connection,
     sessions: &[u64],
     pid: u32,
@@ -146,23 +148,24 @@ async fn keep_alive(
 ) -> Result<f64, Error> {
     let mut taken = [0.0, 0.0];
     for (taken, sessions) in taken.iter_mut().zip([&[], sessions]) {
-        let before_s = processor_seconds(pid)?;
-        let mut interval = interval(Duration::from_secs(1) / TURNS_PER_S);
-        let due_until = |turn| turn * sessions.len() / (KEEP_ALIVE_EVERY_S * TURNS_PER_S) as usize;
+        let before_s = cpu_seconds(pid)?;
+        let mut interval = interval(Duration::from_secs(1) / BATCHES_PER_S);
+        let due_until =
+            |batch| batch * sessions.len() / (KEEP_ALIVE_EVERY_S * BATCHES_PER_S) as usize;
         let mut next = sessions.iter().copied().cycle();
-        for turn in 0..(seconds * TURNS_PER_S) as usize {
+        for batch in 0..(seconds * BATCHES_PER_S) as usize {
             interval.tick().await;
-            let due = next.by_ref().take(due_until(turn + 1) - due_until(turn));
-            ask_all(connection, due.map(is_alive)).await?;
+            let due = next.by_ref().take(due_until(batch + 1) - due_until(batch));
+            send_all(connection, due.map(keep_alive_request)).await?;
         }
-        *taken = processor_seconds(pid)? - before_s;
+        *taken = cpu_seconds(pid)? - before_s;
     }
     let [idle, busy] = taken;
     Ok((busy - idle) / f64::from(seconds))
 }
 
 /// Returns the user and system CPU time of a process, in seconds.
-fn processor_seconds(pid: u32) -> Result<f64, Error> {
+fn cpu_seconds(pid: u32) -> Result<f64, Error> {
     let unreadable = |source| Error::Process { pid, source };
     let text = fs::read_to_string(format!("/proc/{pid}/stat")).map_err(unreadable)?;
     // The process name can contain any character and ends at the last parenthesis. `utime` and
@@ -177,14 +180,14 @@ fn processor_seconds(pid: u32) -> Result<f64, Error> {
 }
 
 /// Times sequential puts of one key until the session count has dropped from `all` to `others`.
-async fn put_until_they_end(
+async fn put_until_expired(
     client: &Client,
     leader: &str,
     (all, others): (u64, u64),
-    (clock, give_up_ns): (Clock, u64),
+    (clock, deadline_ns): (Clock, u64),
 ) -> Result<EndingReport, Error> {
     let (mut put_ms_max, mut put_beside_ms_max, mut first_ended_ns) = (0.0_f64, 0.0_f64, None);
-    while clock.now_ns() < give_up_ns {
+    while clock.now_ns() < deadline_ns {
         let begun_ns = clock.now_ns();
         client.put("holdfast-bench", "").await?;
         let took_ms = ms_since(clock, begun_ns);
@@ -202,7 +205,7 @@ async fn put_until_they_end(
         }
     }
     let problem = "do other clients open sessions, too?".to_owned();
-    Err(Error::Stuck { what: "the end of the sessions", seconds: PATIENCE_S, problem })
+    Err(Error::Stuck { what: "the end of the sessions", seconds: EXPIRY_GRACE_S, problem })
 }
 
 fn ms_since(clock: Clock, ns: u64) -> f64 {
@@ -211,21 +214,21 @@ fn ms_since(clock: Clock, ns: u64) -> f64 {
 
 /// Sends all requests, pipelined up to the in-flight limit. Returns the responses, or the first
 /// error.
-async fn ask_all(
+async fn send_all(
     connection: &mut Connection,
     requests: impl Iterator<Item = Request>,
 ) -> Result<Vec<Response>, Error> {
     let window = connection.welcome().limits.inflight_requests_max as usize;
     let inflight_max = window.min(INFLIGHT_MAX);
     let (mut requests, mut inflight) = (requests.fuse(), 0);
-    let (mut replies, mut answers) = (Vec::new(), Vec::new());
+    let (mut replies, mut responses) = (Vec::new(), Vec::new());
     loop {
         for request in requests.by_ref().take(inflight_max - inflight) {
             connection.submit(&request);
             inflight += 1;
         }
         if inflight == 0 {
-            return Ok(answers);
+            return Ok(responses);
         }
         connection.exchange(&mut replies).await?;
         inflight -= replies.len();
@@ -233,7 +236,7 @@ async fn ask_all(
             if let Response::Error(error) = reply.response {
                 return Err(client::Error::from(error).into());
             }
-            answers.push(reply.response);
+            responses.push(reply.response);
         }
     }
 }

@@ -34,7 +34,7 @@ const TIED_WAIT: Duration = Duration::from_millis(1);
 
 /// The clock and event handler that a [`SharedLog`] needs from its owner. A closure that returns
 /// the time implements this trait.
-pub trait Surroundings {
+pub trait Environment {
     /// Returns the time in microseconds on a monotonic clock.
     fn now_us(&mut self) -> u64;
 
@@ -44,7 +44,7 @@ pub trait Surroundings {
     }
 }
 
-impl<F: FnMut() -> u64> Surroundings for F {
+impl<F: FnMut() -> u64> Environment for F {
     fn now_us(&mut self) -> u64 {
         self()
     }
@@ -70,7 +70,7 @@ pub struct SharedLog<D: Disk, S> {
 struct Queue {
     entries: Vec<Entry>,
     last_index: u64,
-    round: Arc<Round>,
+    batch: Arc<Batch>,
     /// Whether a driver is active or has been appointed.
     is_driven: bool,
     failed: Option<EngineError>,
@@ -79,7 +79,7 @@ struct Queue {
 /// The engine and its write state, locked by the current driver.
 struct Driver<D: Disk, S> {
     engine: Engine<D>,
-    surroundings: S,
+    environment: S,
     write: u64,
     durable: u64,
     events: Vec<Event>,
@@ -97,22 +97,22 @@ impl<D: Disk, S> fmt::Debug for SharedLog<D, S> {
     }
 }
 
-impl<D: Disk, S: Surroundings> SharedLog<D, S> {
+impl<D: Disk, S: Environment> SharedLog<D, S> {
     /// Continues the log after the recovered entries. Every new entry gets `term`.
     ///
     /// Requires: nothing has been appended since the engine was opened. Payloads are limited to the
     /// [`engine::Options::entry_bytes_max`] with which the engine was opened.
-    pub fn new(opened: Opened<D>, term: u64, surroundings: S) -> SharedLog<D, S> {
+    pub fn new(opened: Opened<D>, term: u64, environment: S) -> SharedLog<D, S> {
         let Opened { engine, recovered } = opened;
         let queue = Queue {
             entries: Vec::new(),
             last_index: recovered.last.index,
-            round: Arc::default(),
+            batch: Arc::default(),
             is_driven: false,
             failed: None,
         };
         let payload_bytes_max = engine.entry_bytes_max();
-        let driver = Driver { engine, surroundings, write: 0, durable: 0, events: Vec::new() };
+        let driver = Driver { engine, environment, write: 0, durable: 0, events: Vec::new() };
         let (queue, driver) = (Mutex::new(queue), Mutex::new(driver));
         SharedLog { queue, driver, payload_bytes_max, term }
     }
@@ -155,17 +155,17 @@ impl<D: Disk, S: Surroundings> SharedLog<D, S> {
             let (index, term) = (queue.last_index, self.term);
             queue.entries.push(Entry { index, term, kind, payload });
         }
-        let (last_index, round) = (queue.last_index, Arc::clone(&queue.round));
+        let (last_index, batch) = (queue.last_index, Arc::clone(&queue.batch));
         let drives = !std::mem::replace(&mut queue.is_driven, true);
         drop(queue);
         if drives {
             self.drive();
         }
         loop {
-            match round.wait() {
-                Woken::Durable => return Ok(last_index),
-                Woken::Failed => return Err(self.failure()),
-                Woken::ToDrive => self.drive(),
+            match batch.wait() {
+                Wakeup::Durable => return Ok(last_index),
+                Wakeup::Failed => return Err(self.failure()),
+                Wakeup::Drive => self.drive(),
             }
         }
     }
@@ -187,41 +187,42 @@ impl<D: Disk, S: Surroundings> SharedLog<D, S> {
     fn drive(&self) {
         let mut driver = self.driver.lock();
         loop {
-            let (entries, round) = self.begin_round();
-            let result = if entries.is_empty() { driver.rest() } else { driver.write(entries) };
+            let (entries, batch) = self.begin_batch();
+            let result =
+                if entries.is_empty() { driver.wait_for_tied_io() } else { driver.write(entries) };
             let may_move = result.is_err() || driver.engine.may_move();
-            let next = self.end_round(&result, may_move);
+            let next = self.end_batch(&result, may_move);
             match next {
                 Next::Leave(next) => {
                     drop(driver);
                     if let Some(next) = next {
-                        next.name_driver();
+                        next.appoint_driver();
                     }
-                    round.end(&result);
+                    batch.end(&result);
                     return;
                 }
-                Next::Stay => round.end(&result),
+                Next::Stay => batch.end(&result),
             }
         }
     }
 
-    fn begin_round(&self) -> (Vec<Entry>, Arc<Round>) {
+    fn begin_batch(&self) -> (Vec<Entry>, Arc<Batch>) {
         let mut queue = self.queue.lock();
-        (std::mem::take(&mut queue.entries), std::mem::take(&mut queue.round))
+        (std::mem::take(&mut queue.entries), std::mem::take(&mut queue.batch))
     }
 
-    fn end_round(&self, result: &Result<(), EngineError>, may_move: bool) -> Next {
+    fn end_batch(&self, result: &Result<(), EngineError>, may_move: bool) -> Next {
         let mut queue = self.queue.lock();
         if let Err(error) = result {
             queue.failed = Some(error.clone());
             queue.entries.clear();
-            queue.round.end(result);
+            queue.batch.end(result);
         }
         if !may_move {
             return Next::Stay;
         }
         queue.is_driven = !queue.entries.is_empty();
-        Next::Leave(queue.is_driven.then(|| Arc::clone(&queue.round)))
+        Next::Leave(queue.is_driven.then(|| Arc::clone(&queue.batch)))
     }
 
     fn failure(&self) -> EngineError {
@@ -234,10 +235,10 @@ enum Next {
     /// Keep driving, because disk operations are tied to this thread.
     Stay,
     /// Stop driving, and appoint a driver for the waiting batch if there is one.
-    Leave(Option<Arc<Round>>),
+    Leave(Option<Arc<Batch>>),
 }
 
-impl<D: Disk, S: Surroundings> Driver<D, S> {
+impl<D: Disk, S: Environment> Driver<D, S> {
     /// Appends the entries and makes them durable.
     fn write(&mut self, entries: Vec<Entry>) -> Result<(), EngineError> {
         self.write += 1;
@@ -253,19 +254,19 @@ impl<D: Disk, S: Surroundings> Driver<D, S> {
     }
 
     /// Lets disk operations tied to this thread make progress while no entry is queued.
-    fn rest(&mut self) -> Result<(), EngineError> {
+    fn wait_for_tied_io(&mut self) -> Result<(), EngineError> {
         self.engine.wait(Some(TIED_WAIT));
         self.turn().map(|_| ())
     }
 
     fn turn(&mut self) -> Result<u64, EngineError> {
-        let now_us = self.surroundings.now_us();
+        let now_us = self.environment.now_us();
         self.engine.turn(now_us, &mut self.events)?;
         for event in self.events.drain(..) {
             if let Event::Durable { write } = event {
                 self.durable = write;
             } else {
-                self.surroundings.on_event(event);
+                self.environment.on_event(event);
             }
         }
         Ok(now_us)
@@ -284,26 +285,26 @@ const FAILED: u32 = 3;
 /// `FAILED`. The kernel lets a thread sleep only while the word is `WAITING`, so no wake-up is
 /// lost.
 #[derive(Default)]
-struct Round(AtomicU32);
+struct Batch(AtomicU32);
 
-enum Woken {
+enum Wakeup {
     Durable,
     Failed,
-    ToDrive,
+    Drive,
 }
 
-impl Round {
-    fn wait(&self) -> Woken {
+impl Batch {
+    fn wait(&self) -> Wakeup {
         loop {
             match self.0.load(Ordering::Acquire) {
-                DURABLE => return Woken::Durable,
-                FAILED => return Woken::Failed,
+                DURABLE => return Wakeup::Durable,
+                FAILED => return Wakeup::Failed,
                 WANTS_DRIVER => {
                     let (from, to) = (WANTS_DRIVER, WAITING);
                     let taken =
                         self.0.compare_exchange(from, to, Ordering::AcqRel, Ordering::Acquire);
                     if taken.is_ok() {
-                        return Woken::ToDrive;
+                        return Wakeup::Drive;
                     }
                 }
                 // The loop rereads the futex word, so interrupts and spurious wake-ups are
@@ -315,7 +316,7 @@ impl Round {
 
     /// Appoints one thread of this batch as the driver: either one that is not asleep yet, or the
     /// one that is woken.
-    fn name_driver(&self) {
+    fn appoint_driver(&self) {
         self.0.store(WANTS_DRIVER, Ordering::Release);
         self.wake(1);
     }
@@ -360,7 +361,7 @@ mod tests {
 
     /// Appends `each` entries sequentially on each of `threads` threads. Returns all assigned
     /// indices, sorted.
-    fn indices<D: Disk + Send, S: Surroundings + Send>(
+    fn indices<D: Disk + Send, S: Environment + Send>(
         log: &SharedLog<D, S>,
         threads: u64,
         each: u64,
@@ -395,12 +396,12 @@ mod tests {
     }
 
     #[test]
-    fn threads_get_dense_indices_and_find_their_entries_again_through_system_calls() {
+    fn concurrent_appends_are_recovered_with_system_calls() {
         check_real(|dir| Some(open_disk(dir, Backend::Syscall).unwrap().0));
     }
 
     #[test]
-    fn threads_get_dense_indices_and_find_their_entries_again_through_inline_system_calls() {
+    fn concurrent_appends_are_recovered_with_inline_system_calls() {
         let options = SyscallOptions { inline_commits: true, ..SyscallOptions::default() };
         check_real(|dir| Some(AnyDisk::Syscall(SyscallDisk::open(dir, options).unwrap())));
     }
@@ -408,7 +409,7 @@ mod tests {
     /// `io_uring` operations are tied to their thread, so the log would fail if a driver left too
     /// early.
     #[test]
-    fn threads_get_dense_indices_and_find_their_entries_again_through_the_ring() {
+    fn concurrent_appends_are_recovered_with_io_uring() {
         check_real(|dir| Some(open_disk(dir, Backend::Uring).ok()?.0));
     }
 
@@ -417,7 +418,7 @@ mod tests {
     }
 
     #[test]
-    fn every_wait_ends_whatever_the_number_of_threads() {
+    fn appends_complete_with_any_number_of_threads() {
         let log = simulated(&SimDisk::new(5, SimFaults::none()));
         let mut appended = 0;
         for threads in (1..=8).chain([64]) {
@@ -427,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_ends_the_wait_of_everybody_and_every_later_append() {
+    fn disk_error_fails_all_waiting_and_later_appends() {
         for seed in 0..50 {
             let sim = SimDisk::new(seed, SimFaults::none());
             let log = simulated(&sim);
@@ -450,7 +451,7 @@ mod tests {
     /// Counts the events for durable checkpoints.
     struct Counting(Arc<AtomicU64>);
 
-    impl Surroundings for Counting {
+    impl Environment for Counting {
         fn now_us(&mut self) -> u64 {
             0
         }
@@ -463,7 +464,7 @@ mod tests {
     }
 
     #[test]
-    fn a_checkpoint_begun_between_two_rounds_goes_on_with_the_appends() {
+    fn checkpoint_advances_during_appends() {
         let (sim, seen) = (SimDisk::new(1, SimFaults::none()), Arc::new(AtomicU64::new(0)));
         let log = SharedLog::new(opened(sim.handle()), 1, Counting(Arc::clone(&seen)));
         log.append(0, Bytes::from_static(b"entry")).unwrap();
@@ -481,25 +482,25 @@ mod tests {
     }
 
     #[test]
-    fn one_of_a_round_is_made_its_driver_and_the_others_sleep_on() {
-        let round = Round::default();
+    fn exactly_one_thread_of_a_batch_becomes_the_driver() {
+        let batch = Batch::default();
         std::thread::scope(|scope| {
-            let threads: Vec<_> = (0..4).map(|_| scope.spawn(|| round.wait())).collect();
-            round.name_driver();
-            let is_taken = || round.0.load(Ordering::Acquire) == WAITING;
+            let threads: Vec<_> = (0..4).map(|_| scope.spawn(|| batch.wait())).collect();
+            batch.appoint_driver();
+            let is_taken = || batch.0.load(Ordering::Acquire) == WAITING;
             while !is_taken() {
                 std::thread::yield_now();
             }
-            round.end(&Ok(()));
+            batch.end(&Ok(()));
             let woken = threads.into_iter().map(|thread| thread.join().unwrap());
-            let drivers = woken.filter(|woken| matches!(woken, Woken::ToDrive)).count();
+            let drivers = woken.filter(|woken| matches!(woken, Wakeup::Drive)).count();
             assert_eq!(drivers, 1);
         });
     }
 
     #[test]
     #[should_panic(expected = "too large")]
-    fn an_entry_that_is_too_large_is_its_callers_mistake_alone() {
+    fn oversized_entry_panics_in_the_caller() {
         let log = simulated(&SimDisk::new(1, SimFaults::none()));
         drop(log.append(0, Bytes::from(vec![0; 1 << 20])));
     }

@@ -34,7 +34,7 @@ pub struct SteadyReport {
 
 impl SteadyReport {
     /// Whether at least one put succeeded, no put failed and no key is missing.
-    pub fn is_sound(&self) -> bool {
+    pub fn is_success(&self) -> bool {
         self.failed == 0 && self.missing == 0 && self.puts > 0
     }
 }
@@ -53,10 +53,10 @@ impl fmt::Display for SteadyReport {
 pub fn run(plan: &SteadyPlan) -> Result<SteadyReport, Error> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(Error::Runtime)?;
-    runtime.block_on(go_on(plan))
+    runtime.block_on(put_until_stdin_closes(plan))
 }
 
-async fn go_on(plan: &SteadyPlan) -> Result<SteadyReport, Error> {
+async fn put_until_stdin_closes(plan: &SteadyPlan) -> Result<SteadyReport, Error> {
     let mut options = ClientOptions::default();
     options.tls.clone_from(&plan.tls);
     let client = Client::connect(&plan.endpoints, options)?;
@@ -81,7 +81,7 @@ async fn go_on(plan: &SteadyPlan) -> Result<SteadyReport, Error> {
                 report.longest_ms = report.longest_ms.max(took_ms);
                 match put {
                     Ok(_) => report.puts += 1,
-                    Err(error) => report.note_failure(error.to_string()),
+                    Err(error) => report.record_failure(error.to_string()),
                 }
             }
             report
@@ -95,13 +95,13 @@ async fn go_on(plan: &SteadyPlan) -> Result<SteadyReport, Error> {
         all.first_failure = all.first_failure.or(report.first_failure);
         all.longest_ms = all.longest_ms.max(report.longest_ms);
     }
-    let there = client.count(0, KeyRange::prefix(prefix.to_string())).await?.count;
-    all.missing = all.puts.saturating_sub(there);
+    let stored = client.count(0, KeyRange::prefix(prefix.to_string())).await?.count;
+    all.missing = all.puts.saturating_sub(stored);
     Ok(all)
 }
 
 impl SteadyReport {
-    fn note_failure(&mut self, why: String) {
+    fn record_failure(&mut self, why: String) {
         self.failed += 1;
         self.first_failure.get_or_insert(why);
     }

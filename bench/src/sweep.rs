@@ -5,57 +5,64 @@ use std::sync::Arc;
 use protocol::{Origin, Request, Response};
 use tests::history::{Op, Reply};
 
+use crate::data::{Values, key};
 use crate::error::{Error, Failure};
-use crate::job::{Done, Job, Next};
+use crate::job::{Completed, Job, Next};
 use crate::link::Link;
-use crate::material::{Values, key};
 use crate::random::Random;
-use crate::scribe::{Asked, Scribe, Told};
+use crate::recorder::{Completion, Invocation, Recorder};
 
 /// Seconds without progress after which a sweep fails.
 const STUCK_SECONDS: u64 = 30;
 
 /// The operation that a sweep applies to each key.
 #[derive(Debug, Clone)]
-pub enum Act {
+pub enum Action {
     /// Deletes the key.
     Delete,
     /// Writes a random value to the key.
     Put(Arc<Values>, Random),
     /// Reads the key and records the read in the history.
-    Get(Scribe),
+    Get(Recorder),
 }
 
 /// One worker's share of a sweep.
 #[derive(Debug)]
 pub struct Sweep {
-    act: Act,
+    action: Action,
     next: u64,
     step: usize,
     keys: u64,
     /// Keys whose request failed and must be retried.
-    again: Vec<u64>,
+    retries: Vec<u64>,
     /// The key number of each slot's request in flight, with its invocation if the request is
     /// recorded.
-    under_way: Vec<Option<(u64, Option<Asked>)>>,
+    in_flight: Vec<Option<(u64, Option<Invocation>)>>,
     progress_ns: u64,
-    problem: String,
+    last_error: String,
     is_stuck: bool,
 }
 
 impl Sweep {
     /// Creates a sweep over the keys below `keys`, starting at `worker` with a stride of `workers`.
     /// `now` is in nanoseconds.
-    pub fn new(act: Act, keys: u64, lane: u32, lanes: u32, inflight: u32, now: u64) -> Sweep {
+    pub fn new(
+        action: Action,
+        keys: u64,
+        worker: u32,
+        workers: u32,
+        inflight: u32,
+        now: u64,
+    ) -> Sweep {
         Sweep {
-            act,
-            next: u64::from(lane),
-            step: lanes as usize,
+            action,
+            next: u64::from(worker),
+            step: workers as usize,
             keys,
-            again: Vec::new(),
-            under_way: vec![None; inflight as usize],
+            retries: Vec::new(),
+            in_flight: vec![None; inflight as usize],
             progress_ns: now,
-            problem: "none".to_owned(),
+            last_error: "none".to_owned(),
             is_stuck: false,
         }
     }
@@ -65,19 +72,19 @@ impl Sweep {
     /// # Errors
     /// Fails if the sweep made no progress for 30 seconds.
     pub fn finish(self) -> Result<(), Error> {
-        let what = match self.act {
-            Act::Delete => "deleting the keys",
-            Act::Put(..) => "writing the keys",
-            Act::Get(_) => "reading the keys",
+        let what = match self.action {
+            Action::Delete => "deleting the keys",
+            Action::Put(..) => "writing the keys",
+            Action::Get(_) => "reading the keys",
         };
-        if self.is_stuck || self.is_left() {
-            return Err(Error::Stuck { what, seconds: STUCK_SECONDS, problem: self.problem });
+        if self.is_stuck || self.has_keys_left() {
+            return Err(Error::Stuck { what, seconds: STUCK_SECONDS, problem: self.last_error });
         }
         Ok(())
     }
 
-    fn is_left(&self) -> bool {
-        !self.again.is_empty() || self.next < self.keys
+    fn has_keys_left(&self) -> bool {
+        !self.retries.is_empty() || self.next < self.keys
     }
 
     fn is_stuck(&self, now: u64) -> bool {
@@ -85,7 +92,7 @@ impl Sweep {
     }
 
     fn take_index(&mut self) -> Option<u64> {
-        if let Some(index) = self.again.pop() {
+        if let Some(index) = self.retries.pop() {
             return Some(index);
         }
         let index = self.next;
@@ -100,30 +107,30 @@ impl Job for Sweep {
     fn next(&mut self, slot: u32, now: u64, link: &mut dyn Link) -> Next {
         if self.is_stuck(now) {
             self.is_stuck = true;
-            return Next::AllRest;
+            return Next::AllIdle;
         }
-        let Some(index) = self.take_index() else { return Next::AllRest };
+        let Some(index) = self.take_index() else { return Next::AllIdle };
         let key = key(index);
-        let mut asked = None;
-        let id = match &mut self.act {
-            Act::Delete => {
+        let mut invocation = None;
+        let id = match &mut self.action {
+            Action::Delete => {
                 let key = bytes::Bytes::copy_from_slice(&key);
                 link.submit(&Request::Delete { origin: Origin::NONE, key })
             }
-            Act::Put(values, random) => link.submit_put(&key, values.draw(random)),
-            Act::Get(scribe) => {
-                asked = Some(scribe.ask(slot, &key, |_, _| Op::Get));
+            Action::Put(values, random) => link.submit_put(&key, values.draw(random)),
+            Action::Get(recorder) => {
+                invocation = Some(recorder.invoke(slot, &key, |_, _| Op::Get));
                 link.submit_get(&key)
             }
         };
-        self.under_way[slot as usize] = Some((index, asked));
+        self.in_flight[slot as usize] = Some((index, invocation));
         Next::Sent { id, start_ns: now }
     }
 
-    fn finished(&mut self, done: Done) -> u64 {
-        let Done { slot, sent_ns, end_ns, node, result, .. } = done;
-        let (index, asked) =
-            self.under_way[slot as usize].take().expect("the slot has a request in flight");
+    fn finished(&mut self, done: Completed) -> u64 {
+        let Completed { slot, sent_ns, end_ns, node, result, .. } = done;
+        let (index, invocation) =
+            self.in_flight[slot as usize].take().expect("the slot has a request in flight");
         let answer = match result {
             Ok(Response::Put { .. } | Response::Deleted { .. }) => Ok((Reply::Put, None)),
             Ok(Response::Get { revision, item }) => {
@@ -136,20 +143,23 @@ impl Job for Sweep {
         match &answer {
             Ok(_) => self.progress_ns = end_ns,
             Err(failure) => {
-                self.problem = format!("{}: {}", failure.code, failure.message);
-                self.again.push(index);
+                self.last_error = format!("{}: {}", failure.code, failure.message);
+                self.retries.push(index);
             }
         }
         let is_done = answer.is_ok();
-        if let (Act::Get(scribe), Some(asked)) = (&self.act, asked) {
+        if let (Action::Get(recorder), Some(invocation)) = (&self.action, invocation) {
             let revision = answer.as_ref().ok().and_then(|(_, revision)| *revision);
             let reply = answer.map(|(reply, _)| reply);
-            scribe.tell(asked, Told { reply, revision, node, call_ns: sent_ns, return_ns: end_ns });
+            recorder.complete(
+                invocation,
+                Completion { reply, revision, node, call_ns: sent_ns, return_ns: end_ns },
+            );
         }
         u64::from(is_done)
     }
 
     fn is_over(&self, now: u64) -> bool {
-        self.is_stuck || self.is_stuck(now) || !self.is_left()
+        self.is_stuck || self.is_stuck(now) || !self.has_keys_left()
     }
 }

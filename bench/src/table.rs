@@ -5,16 +5,16 @@ use std::fmt;
 /// A table with left-aligned label columns followed by right-aligned numeric columns.
 #[derive(Debug)]
 pub struct Table {
-    names_count: usize,
+    label_columns: usize,
     /// All rows, starting with the header.
     rows: Vec<Vec<String>>,
 }
 
 impl Table {
     /// Creates an empty table with the given headers for the label columns and the numeric columns.
-    pub fn new(names: &[&str], figures: &[&str]) -> Table {
-        let head = names.iter().chain(figures).map(ToString::to_string).collect();
-        Table { names_count: names.len(), rows: vec![head] }
+    pub fn new(names: &[&str], values: &[&str]) -> Table {
+        let header = names.iter().chain(values).map(ToString::to_string).collect();
+        Table { label_columns: names.len(), rows: vec![header] }
     }
 
     /// Adds a row. Requires: one cell per column.
@@ -27,7 +27,7 @@ impl Table {
     fn write_row(&self, row: &[String], f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (column, cell) in row.iter().enumerate() {
             let width = self.rows.iter().map(|row| row[column].chars().count()).fold(3, usize::max);
-            if column < self.names_count {
+            if column < self.label_columns {
                 write!(f, "| {cell:<width$} ")?;
             } else {
                 write!(f, "| {cell:>width$} ")?;
@@ -39,7 +39,7 @@ impl Table {
 
 impl fmt::Display for Table {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut rule = vec!["---".to_owned(); self.names_count];
+        let mut rule = vec!["---".to_owned(); self.label_columns];
         rule.resize(self.rows[0].len(), "--:".to_owned());
         [&self.rows[0], &rule]
             .into_iter()
@@ -49,8 +49,8 @@ impl fmt::Display for Table {
 }
 
 /// Formats a value, or a dash if the value is missing.
-pub fn cell(figure: Option<f64>, format: fn(f64) -> String) -> String {
-    figure.map_or_else(|| "–".to_owned(), format)
+pub fn cell(value: Option<f64>, format: fn(f64) -> String) -> String {
+    value.map_or_else(|| "–".to_owned(), format)
 }
 
 /// Writes `notes` as a bullet list, to follow a table.
@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_stand_left_and_figures_right() {
+    fn labels_align_left_and_values_right() {
         let mut table = Table::new(&["work"], &["p50"]);
         table.push(["a", "12 µs"].map(String::from));
         assert_eq!(table.to_string(), "| work |   p50 |\n| ---  |   --: |\n| a    | 12 µs |\n");

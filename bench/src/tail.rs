@@ -10,16 +10,16 @@ use std::time::Duration;
 use clap::Args;
 
 pub use self::event::Event;
-use self::event::{NODES, Scene};
-pub use self::report::{Row, Tails};
+use self::event::{NODES, Scenario};
+pub use self::report::{Row, TailReport};
 use crate::clock::{Clock, pause};
 use crate::error::Error;
-use crate::figures::whole;
+use crate::harness::holdfast::Holdfast;
+use crate::harness::{Harness, parse_output_file, parse_program};
 use crate::options::usage;
-use crate::rounds::{Sample, turns};
-use crate::stage::holdfast::Holdfast;
-use crate::stage::{Stage, output_file, program};
-use crate::work::Work;
+use crate::rounds::{Sample, round_order};
+use crate::stats::round_to_u64;
+use crate::workload::Workload;
 
 mod event;
 mod report;
@@ -32,7 +32,7 @@ const LEAD_SHARE: f64 = 0.1;
 pub struct TailOptions {
     /// Workload, as for `compare`; a rate gives the peak throughput, which is otherwise measured
     #[arg(long, value_name = "OP:CxP[@PEAK]", default_value = "put:4x256")]
-    work: Work,
+    work: Workload,
 
     /// Open-loop rates, in percent of the peak throughput
     #[arg(long, value_name = "N,…", value_delimiter = ',', default_value = "50,70", value_parser = clap::value_parser!(u8).range(1..=100))]
@@ -52,16 +52,16 @@ pub struct TailOptions {
     rounds: u16,
 
     /// Server binary [default: next to this program]
-    #[arg(long, value_name = "PATH", value_parser = program)]
+    #[arg(long, value_name = "PATH", value_parser = parse_program)]
     holdfast: Option<PathBuf>,
 
     /// Write a chart of the latency percentiles to this file
-    #[arg(long, value_name = "FILE", value_parser = output_file)]
+    #[arg(long, value_name = "FILE", value_parser = parse_output_file)]
     pub svg: Option<PathBuf>,
 
     /// Options shared by all commands that start servers.
     #[command(flatten)]
-    pub stage: Stage,
+    pub harness: Harness,
 }
 
 /// The results of one run with one event.
@@ -76,7 +76,7 @@ struct Trial {
 
 /// The key times of a run, relative to the start of its load.
 #[derive(Debug, Clone, Copy)]
-struct Schedule {
+struct Timeline {
     /// The end of the warm-up.
     from: Duration,
     /// The start of the event.
@@ -85,10 +85,10 @@ struct Schedule {
     until: Duration,
 }
 
-impl Schedule {
-    fn new(warmup: f64, seconds: f64) -> Schedule {
+impl Timeline {
+    fn new(warmup: f64, seconds: f64) -> Timeline {
         let at = |share: f64| Duration::from_secs_f64(warmup + share * seconds);
-        Schedule { from: at(0.0), lead: at(LEAD_SHARE), until: at(1.0) }
+        Timeline { from: at(0.0), lead: at(LEAD_SHARE), until: at(1.0) }
     }
 
     /// Triggers the event on time. `trigger` returns the time at which the event completed. Returns
@@ -97,26 +97,26 @@ impl Schedule {
     ///
     /// An event that overruns delays the final checkpoint count. That is harmless, because only
     /// events whose nodes take no automatic checkpoints can overrun.
-    fn follow<S>(
+    fn observe<S>(
         self,
-        scene: &mut S,
+        scenario: &mut S,
         wait_until: impl Fn(Duration),
         checkpoints: impl Fn(&S) -> Result<u64, Error>,
-        cause: impl FnOnce(&mut S) -> Result<Duration, Error>,
+        trigger: impl FnOnce(&mut S) -> Result<Duration, Error>,
     ) -> Result<(bool, u64), Error> {
         wait_until(self.from);
-        let before = checkpoints(scene)?;
+        let before = checkpoints(scenario)?;
         wait_until(self.lead);
-        let is_in_time = cause(scene)? < self.until;
+        let is_in_time = trigger(scenario)? < self.until;
         wait_until(self.until);
-        Ok((is_in_time, checkpoints(scene)?.saturating_sub(before)))
+        Ok((is_in_time, checkpoints(scenario)?.saturating_sub(before)))
     }
 }
 
 /// Measures tail latency for every event at every rate.
-pub fn run(options: &TailOptions) -> Result<Tails, Error> {
-    let TailOptions { work, stage, .. } = options;
-    stage.check()?;
+pub fn run(options: &TailOptions) -> Result<TailReport, Error> {
+    let TailOptions { work, harness, .. } = options;
+    harness.check()?;
     if work.op.has_inserts() && options.event.contains(&Event::Expiry) {
         return Err(usage(format!(
             "{} adds keys, which hides that others expire; choose another --event",
@@ -129,13 +129,13 @@ pub fn run(options: &TailOptions) -> Result<Tails, Error> {
     let mut rows = Vec::new();
     for &percent in &options.percent {
         let work =
-            Work { rate: Some((peak_ops_per_s * u64::from(percent)).div_ceil(100)), ..*work };
+            Workload { rate: Some((peak_ops_per_s * u64::from(percent)).div_ceil(100)), ..*work };
         let mut trials = vec![Vec::new(); events.len()];
         for round in 0..usize::from(options.rounds) {
-            for turn in turns(round, events.len()) {
-                let trial = measure(options, work, events[turn])?;
-                trial.sample.announce(round, &format!("{work}, {}", events[turn]));
-                trials[turn].push(trial);
+            for index in round_order(round, events.len()) {
+                let trial = measure(options, work, events[index])?;
+                trial.sample.announce(round, &format!("{work}, {}", events[index]));
+                trials[index].push(trial);
             }
         }
         rows.extend(
@@ -145,45 +145,45 @@ pub fn run(options: &TailOptions) -> Result<Tails, Error> {
                 .map(|(event, with)| Row::new(percent, *event, with, &trials[0])),
         );
     }
-    let mut notes = vec![stage.method(), setup];
+    let mut notes = vec![harness.method(), setup];
     notes.extend(events.iter().map(|event| event.describe()));
-    Ok(Tails { work: Work { rate: None, ..*work }, peak_ops_per_s, rows, notes })
+    Ok(TailReport { work: Workload { rate: None, ..*work }, peak_ops_per_s, rows, notes })
 }
 
 fn start(options: &TailOptions, event: Event) -> Result<Holdfast, Error> {
-    Holdfast::start(&options.stage, options.holdfast.as_deref(), NODES, event.flags())
+    Holdfast::start(&options.harness, options.holdfast.as_deref(), NODES, event.flags())
 }
 
 /// Returns the peak closed-loop throughput, given or measured, and a description of the cluster's
 /// configuration.
 fn find_peak(options: &TailOptions) -> Result<(u64, String), Error> {
     let mut servers = start(options, Event::Nothing)?.servers;
-    options.stage.settle();
+    options.harness.wait_until_idle();
     let peak = match options.work.rate {
         Some(peak) => peak,
-        None => whole(servers.measure(options.work)?.ops_per_s).max(1),
+        None => round_to_u64(servers.measure(options.work)?.ops_per_s).max(1),
     };
     Ok((peak, servers.setup))
 }
 
-fn measure(options: &TailOptions, work: Work, event: Event) -> Result<Trial, Error> {
-    let Stage { warmup, seconds, keys, .. } = options.stage;
-    let schedule = Schedule::new(warmup, seconds);
-    let mut scene = Scene::new(start(options, event)?, keys)?;
-    scene.prepare(event, schedule.lead)?;
+fn measure(options: &TailOptions, work: Workload, event: Event) -> Result<Trial, Error> {
+    let Harness { warmup, seconds, keys, .. } = options.harness;
+    let timeline = Timeline::new(warmup, seconds);
+    let mut scenario = Scenario::new(start(options, event)?, keys)?;
+    scenario.prepare(event, timeline.lead)?;
     // The keys' TTLs are already running, so the expiry run must start immediately.
     if event != Event::Expiry {
-        options.stage.settle();
+        options.harness.wait_until_idle();
     }
-    let plan = scene.cluster.servers.plan(work);
+    let plan = scenario.cluster.servers.plan(work);
     let (report, seen) = thread::scope(|scope| {
         let (clock, running) = (Clock::start(), scope.spawn(|| crate::run::run(plan)));
         let wait_until = |at: Duration| pause(at.saturating_sub(clock.elapsed()));
-        let cause = |scene: &mut Scene| scene.cause(event).map(|()| clock.elapsed());
-        let seen = schedule.follow(&mut scene, wait_until, Scene::checkpoints, cause);
+        let trigger = |scenario: &mut Scenario| scenario.trigger(event).map(|()| clock.elapsed());
+        let seen = timeline.observe(&mut scenario, wait_until, Scenario::checkpoints, trigger);
         (running.join().expect("a load does not panic"), seen)
     });
-    scene.cluster.servers.site.require_alive()?;
+    scenario.cluster.servers.sandbox.require_alive()?;
     let (is_in_time, checkpoints) = seen?;
     let is_covered = is_in_time && (event != Event::Checkpoint || checkpoints > 0);
     Ok(Trial { sample: Sample::of(report)?, is_covered, checkpoints })
@@ -199,7 +199,7 @@ mod tests {
     fn only_checkpoints_of_the_measured_time_are_counted() {
         let now = Cell::new(Duration::ZERO);
         let one_a_second = |(): &()| Ok(now.get().as_secs());
-        let seen = Schedule::new(5.0, 20.0).follow(
+        let seen = Timeline::new(5.0, 20.0).observe(
             &mut (),
             |at| now.set(at),
             one_a_second,

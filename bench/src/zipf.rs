@@ -1,7 +1,7 @@
 //! Samples a Zipfian distribution, in which low ranks are far more frequent than high ranks.
 
-use crate::figures::{real, whole};
 use crate::random::Random;
+use crate::stats::{round_to_u64, to_f64};
 
 /// YCSB's default skew. Rank `r`, counted from 1, is drawn in proportion to `r^-SKEW`.
 const SKEW: f64 = 0.99;
@@ -22,14 +22,14 @@ impl Zipf {
     pub fn new(count: u64) -> Zipf {
         assert!(count > 0);
         let area_upto = |x: f64| x.powf(1.0 - SKEW) / (1.0 - SKEW);
-        Zipf { count, area_start: area_upto(1.5) - 1.0, area_end: area_upto(real(count) + 0.5) }
+        Zipf { count, area_start: area_upto(1.5) - 1.0, area_end: area_upto(to_f64(count) + 0.5) }
     }
 
     /// Draws a zero-based rank.
     pub fn draw(&self, random: &mut Random) -> u64 {
-        let share = real(random.next_u64()) / real(u64::MAX);
+        let share = to_f64(random.next_u64()) / to_f64(u64::MAX);
         let area = self.area_start + share * (self.area_end - self.area_start);
-        whole((area * (1.0 - SKEW)).powf(1.0 / (1.0 - SKEW))).clamp(1, self.count) - 1
+        round_to_u64((area * (1.0 - SKEW)).powf(1.0 / (1.0 - SKEW))).clamp(1, self.count) - 1
     }
 }
 
@@ -43,7 +43,7 @@ mod tests {
         for _ in 0..100_000 {
             drawn[usize::try_from(zipf.draw(&mut random)).unwrap()] += 1e-5;
         }
-        let weights = (1..=10).map(|rank| real(rank).powf(-SKEW));
+        let weights = (1..=10).map(|rank| to_f64(rank).powf(-SKEW));
         let sum: f64 = weights.clone().sum();
         for (share, weight) in drawn.iter().zip(weights) {
             assert!((share * sum / weight - 1.0).abs() < 0.05, "{drawn:?}");

@@ -8,13 +8,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use bench::checker::check_history;
 use bench::clock::pause;
+use bench::data::key;
+use bench::dataset::{Action, DatasetReport};
 use bench::error::Error;
-use bench::judge::judge;
-use bench::material::key;
 use bench::options::{CheckOptions, Cli, Command};
 use bench::report::Report;
-use bench::whole::{Act, WholeReport};
 use bytes::{Bytes, BytesMut};
 use clap::Parser;
 use parking_lot::Mutex;
@@ -27,13 +27,13 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
 /// A fake node's reaction to a request.
-enum Answer {
+enum Reaction {
     Reply(Response),
     Silence,
     HangUp,
 }
 
-type Behaviour = Arc<dyn Fn(u64, Request) -> Answer + Send + Sync>;
+type Behaviour = Arc<dyn Fn(u64, Request) -> Reaction + Send + Sync>;
 
 /// The runtime for fake nodes. Dropping it stops them.
 struct Nodes(tokio::runtime::Runtime);
@@ -86,9 +86,9 @@ async fn serve(
         let frame = next_frame(&mut stream, &mut input).await?;
         let request = Request::decode(frame.header.kind, frame.body).ok()?;
         match behaviour(numbers.fetch_add(1, Ordering::SeqCst) + 1, request) {
-            Answer::Reply(response) => response.encode_into(frame.header.request_id, &mut out),
-            Answer::Silence => {}
-            Answer::HangUp => return None,
+            Reaction::Reply(response) => response.encode_into(frame.header.request_id, &mut out),
+            Reaction::Silence => {}
+            Reaction::HangUp => return None,
         }
     }
 }
@@ -168,9 +168,9 @@ impl Store {
 }
 
 /// Returns a behaviour that answers every request from `store`.
-fn obliging(store: &Arc<Store>) -> Behaviour {
+fn serving(store: &Arc<Store>) -> Behaviour {
     let store = Arc::clone(store);
-    Arc::new(move |_, request| Answer::Reply(store.answer(request)))
+    Arc::new(move |_, request| Reaction::Reply(store.answer(request)))
 }
 
 fn run(endpoint: SocketAddr, options: &[&str]) -> Result<Report, Error> {
@@ -182,28 +182,28 @@ fn run(endpoint: SocketAddr, options: &[&str]) -> Result<Report, Error> {
 }
 
 /// Fills or verifies 1,000 keys with 10-byte values.
-fn go_over(endpoint: SocketAddr, act: Act) -> Result<WholeReport, Error> {
+fn run_dataset(endpoint: SocketAddr, action: Action) -> Result<DatasetReport, Error> {
     let endpoint = endpoint.to_string();
-    let word = if act == Act::Fill { "fill" } else { "verify" };
+    let word = if action == Action::Fill { "fill" } else { "verify" };
     let words = ["holdfast-bench", word, "--endpoints", &endpoint, "--keys", "1000"];
     let words = words.into_iter().chain(["--value-bytes", "10"]);
     let cli = Cli::try_parse_from(words).expect("the options are valid");
     let (Command::Fill(options) | Command::Verify(options)) = cli.command else {
         unreachable!("the subcommand is fill or verify")
     };
-    bench::whole::run(&options.plan(act)?)
+    bench::dataset::run(&options.plan(action)?)
 }
 
 fn verdict(history: &Path) -> (usize, Verdict) {
     let options = CheckOptions { file: history.to_owned(), ops_min: 1, no_final_reads: false };
-    let judgement = judge(&options).expect("the history is well formed");
-    (judgement.unknown, judgement.verdict)
+    let result = check_history(&options).expect("the history is well formed");
+    (result.unknown, result.verdict)
 }
 
 #[test]
-fn the_leader_that_an_endpoint_names_is_the_one_that_is_driven() {
+fn load_follows_the_leader_hint() {
     let nodes = Nodes::new();
-    let leader = nodes.start(None, obliging(&Arc::default()));
+    let leader = nodes.start(None, serving(&Arc::default()));
     let refuse: Behaviour = Arc::new(|_, request| panic!("a follower received {request:?}"));
     let follower = nodes.start(Some(leader), refuse);
     let report = run(follower, &["--op", "put", "--seconds", "0.2", "--inflight", "3"]).unwrap();
@@ -212,12 +212,12 @@ fn the_leader_that_an_endpoint_names_is_the_one_that_is_driven() {
 }
 
 #[test]
-fn what_was_filled_is_verified_and_a_key_that_is_missing_or_differs_is_named() {
+fn verify_reports_missing_and_changed_keys() {
     let nodes = Nodes::new();
     let store: Arc<Store> = Arc::default();
-    let node = nodes.start(None, obliging(&store));
-    assert_eq!(go_over(node, Act::Fill).unwrap().keys, 1_000);
-    let all = go_over(node, Act::Verify).unwrap();
+    let node = nodes.start(None, serving(&store));
+    assert_eq!(run_dataset(node, Action::Fill).unwrap().keys, 1_000);
+    let all = run_dataset(node, Action::Verify).unwrap();
     assert_eq!((all.keys, all.wrong, all.tenths.len()), (1_000, 0, 10));
     let key = |index| Bytes::copy_from_slice(&key(index));
     let damage = |keys: &mut BTreeMap<Bytes, Bytes>| {
@@ -227,18 +227,18 @@ fn what_was_filled_is_verified_and_a_key_that_is_missing_or_differs_is_named() {
         keys.insert(Bytes::from_static(b"bench/000000000000000300x"), Bytes::new());
     };
     damage(&mut store.0.lock().1);
-    let some = go_over(node, Act::Verify).unwrap();
+    let some = run_dataset(node, Action::Verify).unwrap();
     assert_eq!((some.keys, some.wrong, some.first_wrong), (997, 3, Some(20)));
 }
 
 #[test]
-fn a_deposed_leader_is_counted_and_left_for_the_one_it_names() {
+fn deposed_leader_causes_errors_and_one_reconnect() {
     let nodes = Nodes::new();
     let store: Arc<Store> = Arc::default();
-    let heir = nodes.start(None, obliging(&store));
+    let successor = nodes.start(None, serving(&store));
     let deposed: Behaviour = Arc::new(move |number, request| {
-        let hint = LeaderHint { node: u64::from(heir.port()), addr: heir.to_string() };
-        Answer::Reply(match number {
+        let hint = LeaderHint { node: u64::from(successor.port()), addr: successor.to_string() };
+        Reaction::Reply(match number {
             0..10 => store.answer(request),
             _ => Response::Error(protocol::Error::not_leader(Some(hint))),
         })
@@ -251,13 +251,13 @@ fn a_deposed_leader_is_counted_and_left_for_the_one_it_names() {
 }
 
 #[test]
-fn what_was_in_flight_on_a_broken_connection_is_unknown_and_the_history_stays_legal() {
+fn disconnect_records_requests_in_flight_as_unknown() {
     let nodes = Nodes::new();
     let store: Arc<Store> = Arc::default();
     let breaking: Behaviour = Arc::new(move |number, request| {
         let reply = store.answer(request);
         // The run starts with five deletes. Request 45 is applied but never answered.
-        if number == 45 { Answer::HangUp } else { Answer::Reply(reply) }
+        if number == 45 { Reaction::HangUp } else { Reaction::Reply(reply) }
     });
     let node = nodes.start(None, breaking);
     let dir = tempfile::tempdir().unwrap();
@@ -273,18 +273,18 @@ fn what_was_in_flight_on_a_broken_connection_is_unknown_and_the_history_stays_le
 }
 
 #[test]
-fn a_lie_of_the_cluster_is_found_in_the_history() {
+fn lost_write_makes_the_history_illegal() {
     let nodes = Nodes::new();
     let store: Arc<Store> = Arc::default();
-    let lying: Behaviour = Arc::new(move |number, request| {
+    let lossy: Behaviour = Arc::new(move |number, request| {
         let before = store.0.lock().1.clone();
         let reply = store.answer(request);
         if number > 5 {
             store.0.lock().1 = before; // The write is acknowledged but lost.
         }
-        Answer::Reply(reply)
+        Reaction::Reply(reply)
     });
-    let node = nodes.start(None, lying);
+    let node = nodes.start(None, lossy);
     let dir = tempfile::tempdir().unwrap();
     let history = dir.path().join("run.jsonl");
     let path = history.to_str().unwrap();
@@ -298,12 +298,12 @@ fn a_lie_of_the_cluster_is_found_in_the_history() {
 }
 
 #[test]
-fn a_silent_node_is_given_up_after_the_timeout() {
+fn request_timeout_causes_a_reconnect() {
     let nodes = Nodes::new();
     let store: Arc<Store> = Arc::default();
     let silent: Behaviour = Arc::new(move |number, request| match number {
-        6..=8 => Answer::Silence,
-        _ => Answer::Reply(store.answer(request)),
+        6..=8 => Reaction::Silence,
+        _ => Reaction::Reply(store.answer(request)),
     });
     let node = nodes.start(None, silent);
     let options = ["--op", "put", "--seconds", "1", "--inflight", "3", "--timeout", "0.1"];
@@ -316,9 +316,9 @@ fn a_silent_node_is_given_up_after_the_timeout() {
 }
 
 #[test]
-fn a_run_in_which_nothing_was_done_fails_and_names_the_errors() {
+fn run_without_successes_fails_and_lists_the_errors() {
     let nodes = Nodes::new();
-    let node = nodes.start(None, Arc::new(|_, _| Answer::Silence));
+    let node = nodes.start(None, Arc::new(|_, _| Reaction::Silence));
     let options = ["--op", "put", "--seconds", "0.3", "--timeout", "0.1", "--rate", "100"];
     let error = run(node, &options).unwrap_err();
     assert!(matches!(error, Error::NothingDone { .. }));
@@ -331,7 +331,7 @@ fn a_run_in_which_nothing_was_done_fails_and_names_the_errors() {
 fn keys_are_written_before_they_are_read() {
     let nodes = Nodes::new();
     let store: Arc<Store> = Arc::default();
-    let node = nodes.start(None, obliging(&store));
+    let node = nodes.start(None, serving(&store));
     let options = ["--op", "get", "--keys", "300", "--value-bytes", "10", "--seconds", "0.1"];
     let report = run(node, &options).unwrap();
     assert!(report.ops > 0);
@@ -374,10 +374,10 @@ impl Sessions {
 }
 
 #[test]
-fn sessions_are_kept_alive_and_closed_and_those_that_end_at_once_are_waited_for() {
+fn sessions_run_sends_keep_alives_awaits_expiry_and_closes_sessions() {
     let (nodes, sessions) = (Nodes::new(), Arc::new(Sessions::default()));
-    let there = Arc::clone(&sessions);
-    let answer = move |number, request| Answer::Reply(there.answer(number, request));
+    let shared = Arc::clone(&sessions);
+    let answer = move |number, request| Reaction::Reply(shared.answer(number, request));
     let (endpoint, pid) = (nodes.start(None, Arc::new(answer)), std::process::id().to_string());
     let endpoint = endpoint.to_string();
     let words = ["holdfast-bench", "sessions", "--endpoints", &endpoint, "--leader-pid", &pid];
@@ -420,9 +420,9 @@ fn status(sessions: u64) -> NodeStatus {
 }
 
 #[test]
-fn a_read_and_the_write_that_follows_it_are_one_operation() {
+fn read_modify_write_counts_as_one_operation() {
     let (nodes, store) = (Nodes::new(), Arc::<Store>::default());
-    let node = nodes.start(None, obliging(&store));
+    let node = nodes.start(None, serving(&store));
     let options = ["--workload", "f", "--no-fill", "--rate", "1000", "--seconds", "0.1"];
     let report = run(node, &options).unwrap();
     assert_eq!((report.ops, report.errors), (100, 0));
@@ -435,7 +435,7 @@ fn an_open_loop_that_falls_behind_reports_the_rate_it_achieved() {
     let (nodes, store) = (Nodes::new(), Store::default());
     let slow: Behaviour = Arc::new(move |_, request| {
         pause(Duration::from_millis(20));
-        Answer::Reply(store.answer(request))
+        Reaction::Reply(store.answer(request))
     });
     let options = ["--op", "put", "--rate", "100", "--seconds", "0.05"];
     let report = run(nodes.start(None, slow), &options).unwrap();

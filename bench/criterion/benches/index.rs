@@ -101,7 +101,7 @@ fn update(c: &mut Criterion) {
     }
 }
 
-fn others(c: &mut Criterion) {
+fn other_operations(c: &mut Criterion) {
     let (size, name) = SIZES[1];
     let keys = keys(size);
     let mut tree = tree(size);
@@ -142,12 +142,12 @@ fn others(c: &mut Criterion) {
         });
     });
     group.bench_function(format!("dismantle {STEP_NODES} nodes"), |b| {
-        b.iter_custom(|steps| dismantled(size, steps));
+        b.iter_custom(|steps| time_dismantle(size, steps));
     });
 }
 
 /// Measures `steps` incremental steps of freeing a tree whose nodes are not shared.
-fn dismantled(size: u64, steps: u64) -> Duration {
+fn time_dismantle(size: u64, steps: u64) -> Duration {
     let mut spent = Duration::ZERO;
     let mut remains = tree(size).dismantle();
     for _ in 0..steps {
@@ -171,6 +171,6 @@ fn quick() -> Criterion {
 criterion_group! {
     name = benches;
     config = quick();
-    targets = update, others
+    targets = update, other_operations
 }
 criterion_main!(benches);

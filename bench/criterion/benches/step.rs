@@ -78,7 +78,7 @@ impl Cluster {
     }
 
     /// Runs only the leader's side of a commit, with synthesized follower acknowledgements.
-    fn lead(&mut self, payloads: &[Bytes]) {
+    fn commit_on_leader(&mut self, payloads: &[Bytes]) {
         self.propose(payloads);
         let leader = &mut self.nodes[LEADER];
         leader.ready(&mut self.out);
@@ -120,7 +120,7 @@ fn commit(criterion: &mut Criterion) {
         assert!(cluster.nodes.iter().all(|node| node.applied_index() == commit));
         let mut cluster = Cluster::new();
         group.bench_function(format!("leader/{name}"), |bencher| {
-            bencher.iter(|| cluster.lead(payloads));
+            bencher.iter(|| cluster.commit_on_leader(payloads));
         });
     }
     group.finish();

@@ -5,12 +5,12 @@ use std::fmt;
 use clap::ValueEnum;
 use serde::Serialize;
 
-use crate::chart::{Chart, Marks, Panel};
-use crate::figures::{extremes, median, short};
+use crate::chart::{Chart, Panel, Ticks};
 use crate::options::OpKind;
-use crate::rounds::{Figure, Sample, ratio};
+use crate::rounds::{Metric, Sample, ratio};
+use crate::stats::{median, min_max, short};
 use crate::table::{Table, cell, write_notes};
-use crate::work::Work;
+use crate::workload::Workload;
 
 /// The results of a comparison. Serialized as the JSON output.
 #[derive(Debug, Serialize)]
@@ -31,7 +31,7 @@ pub struct Comparison {
 #[derive(Debug, Serialize)]
 pub struct Row {
     /// The workload.
-    pub work: Work,
+    pub work: Workload,
     /// The name of the system.
     pub name: String,
     /// The medians over all rounds.
@@ -49,9 +49,9 @@ pub struct Row {
 
 impl Row {
     /// Builds the rows of one workload. `samples[i]` holds the rounds of system `names[i]`.
-    pub(super) fn all(work: Work, names: &[String], samples: &[Vec<Sample>]) -> Vec<Row> {
+    pub(super) fn all(work: Workload, names: &[String], samples: &[Vec<Sample>]) -> Vec<Row> {
         let rows = names.iter().zip(samples).enumerate().map(|(index, (name, rounds))| {
-            let of = |figure| ratio(&samples[0], rounds, figure).filter(|_| index > 0);
+            let of = |metric| ratio(&samples[0], rounds, metric).filter(|_| index > 0);
             Row {
                 work,
                 name: name.clone(),
@@ -77,7 +77,7 @@ impl Comparison {
         });
         let mut legend = self.names.clone();
         legend.retain(|name| rows.iter().any(|row| row.name == *name));
-        let panel = |op: OpKind, quantile: &str, latency: Figure| {
+        let panel = |op: OpKind, quantile: &str, latency: Metric| {
             let line = |name: &String| {
                 let rows = rows.iter().filter(|row| row.work.op == op && row.name == *name);
                 rows.filter_map(|row| row.median.ops_per_s.zip(latency(&row.median))).collect()
@@ -85,8 +85,8 @@ impl Comparison {
             Panel {
                 title: format!("{op}: latency, {quantile}"),
                 caption: "operations/s".to_owned(),
-                x: Marks::Counts,
-                y: Marks::Times,
+                x: Ticks::Counts,
+                y: Ticks::Times,
                 lines: legend.iter().map(line).collect(),
             }
         };
@@ -100,9 +100,9 @@ impl Comparison {
 
 impl fmt::Display for Comparison {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let heads =
-            [Sample::HEADS, ["ops/s ratio", "p50 ratio", "p99 ratio", "ops/s of the rounds"]];
-        let mut table = Table::new(&["work", "target"], heads.as_flattened());
+        let headers =
+            [Sample::HEADERS, ["ops/s ratio", "p50 ratio", "p99 ratio", "ops/s of the rounds"]];
+        let mut table = Table::new(&["work", "target"], headers.as_flattened());
         for row in &self.rows {
             let names = [row.work.to_string(), row.name.clone()];
             let ratios =
@@ -111,8 +111,8 @@ impl fmt::Display for Comparison {
             table.push(names.into_iter().chain(row.median.cells()).chain(ratios).chain([spread]));
         }
         writeln!(f, "{table}")?;
-        let floors = self.disk_writes_per_s.iter().copied();
-        let (rounds, nodes, first) = (floors.len(), self.nodes, &self.names[0]);
+        let disk_rates = self.disk_writes_per_s.iter().copied();
+        let (rounds, nodes, first) = (disk_rates.len(), self.nodes, &self.names[0]);
         writeln!(
             f,
             "- Medians of {rounds} alternating rounds on clusters of {nodes}; errors are sums."
@@ -121,17 +121,17 @@ impl fmt::Display for Comparison {
             f,
             "- A ratio is the figure of {first} by that of the row, taken within each round."
         )?;
-        let (floor, spread) = (cell(median(floors.clone()), short), spread(floors));
+        let (disk_rate, spread) = (cell(median(disk_rates.clone()), short), spread(disk_rates));
         writeln!(
             f,
-            "- The disk made {floor} durable 4 KiB writes a second, one at a time ({spread})."
+            "- The disk made {disk_rate} durable 4 KiB writes a second, one at a time ({spread})."
         )?;
         write_notes(&self.notes, f)
     }
 }
 
 fn spread(values: impl Iterator<Item = f64>) -> String {
-    let (low, high) = extremes(values);
+    let (low, high) = min_max(values);
     format!("{} to {}", short(low), short(high))
 }
 
@@ -140,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_did_not_run_has_no_row_and_who_tells_no_latency_has_no_line() {
+    fn skipped_system_has_no_row_and_system_without_latency_has_no_line() {
         let names = ["holdfast", "yardstick", "redis"].map(String::from).to_vec();
         let timed = Sample { p50_us: Some(10.0), ..Sample::of_rate(300.0) };
         let samples = [vec![timed], vec![Sample::of_rate(400.0)], vec![]];

@@ -56,7 +56,7 @@ impl Perf {
 
     pub(super) fn socket_bytes(self) -> io::Result<SocketBytes> {
         let words = ["script", "--show-lost-events", "-F", "tid,event,trace", "-i"];
-        parse_events(&printed(&Command::new("perf").args(words).arg(self.stop()?).output()?)?)
+        parse_events(&stdout_of(&Command::new("perf").args(words).arg(self.stop()?).output()?)?)
     }
 
     fn start<'a>(
@@ -82,17 +82,17 @@ impl Perf {
     }
 
     fn stop(self) -> io::Result<PathBuf> {
-        printed(&self.child.wait_with_output()?)?;
+        stdout_of(&self.child.wait_with_output()?)?;
         Ok(self.file)
     }
 }
 
 /// Returns a command's stdout or, if the command failed, an error with the first two lines of its
 /// stderr.
-fn printed(output: &Output) -> io::Result<String> {
+fn stdout_of(output: &Output) -> io::Result<String> {
     if !output.status.success() {
-        let complaint = String::from_utf8_lossy(&output.stderr);
-        let lines: Vec<&str> = complaint.lines().take(2).map(str::trim).collect();
+        let message = String::from_utf8_lossy(&output.stderr);
+        let lines: Vec<&str> = message.lines().take(2).map(str::trim).collect();
         return Err(io::Error::other(format!("{}: {}", output.status, lines.join(" "))));
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
@@ -135,14 +135,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn counts_belong_to_the_number_behind_the_last_dash() {
+    fn thread_id_follows_the_last_dash() {
         let text = "# started\n\niou-wrk-7-12;40;;x\nidle-13;<not counted>;;x\n";
         assert_eq!(parse_counts(text).unwrap(), Counts::from([(12, 40)]));
         assert!(parse_counts("# started\n").is_err());
     }
 
     #[test]
-    fn bytes_are_added_up_by_thread_unless_events_were_lost() {
+    fn socket_bytes_are_summed_by_thread_unless_events_were_lost() {
         let line = |event, length| format!("  12 {event}: length = {length}, error = 0\n");
         let text = [line(SENT, 5), line(RECEIVED, 9), line(SENT, 6)].concat();
         let SocketBytes { sent, received } = parse_events(&text).unwrap();

@@ -5,9 +5,9 @@ use std::fmt;
 use serde::Serialize;
 
 use super::LOAD;
-use crate::figures::{short, time};
+use crate::stats::{short, time};
 use crate::table::{Table, cell, write_notes};
-use crate::work::Work;
+use crate::workload::Workload;
 
 /// A thread needs at least this share of its process's CPU time to get a table row.
 const SHARE_MIN: f64 = 0.01;
@@ -31,7 +31,7 @@ pub struct Costs {
 #[derive(Debug, Serialize)]
 pub struct Case {
     /// The workload.
-    pub work: Work,
+    pub work: Workload,
     /// The number of nodes in the cluster.
     pub nodes: usize,
     /// Operations per second in the untraced run.
@@ -98,7 +98,7 @@ impl fmt::Display for Costs {
 
 impl Case {
     pub(super) fn new(
-        work: Work,
+        work: Workload,
         nodes: usize,
         ops_per_s: f64,
         mut threads: Vec<ThreadCost>,
@@ -155,7 +155,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_bound_is_that_of_the_busiest_thread_of_a_node_and_not_of_the_load() {
+    fn throughput_bound_ignores_load_generator_threads() {
         let threads = [("leader", "a", 1.0), (LOAD, "b", 9.0), ("leader", "c", 2.0)];
         let threads = threads.map(|(process, thread, us)| ThreadCost {
             process: process.to_owned(),

@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_count_that_the_kernel_does_not_keep_is_not_zero() {
+    fn missing_kernel_counter_is_none() {
         let status = "Name:\ta b\nvoluntary_ctxt_switches:\t3\nnonvoluntary_ctxt_switches:\t4\n";
         let files = BTreeMap::from([("status", status), ("schedstat", "900 5 7\n"), ("io", "")]);
         let thread = Thread::parse(1, |file| files[file].to_owned()).unwrap();

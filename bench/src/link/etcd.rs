@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 
 use super::grpc::Channel;
 use super::protobuf::{Field, Message};
-use super::{Found, Link, got, item};
+use super::{Connected, Link, get_response, item};
 
 const STATUS: &str = "/etcdserverpb.Maintenance/Status";
 const PUT: &str = "/etcdserverpb.KV/Put";
@@ -39,13 +39,13 @@ struct Etcd {
     last_id: u64,
 }
 
-pub(super) async fn connect(addr: &str) -> io::Result<Found> {
+pub(super) async fn connect(addr: &str) -> io::Result<Connected> {
     let channel = Channel::connect(addr).await?;
     let status = channel.call(STATUS, &[]).await?.map_err(io::Error::other)?;
     if status.number(STATUS_LEADER)? != Message(status.bytes(HEADER)?).number(HEADER_MEMBER)? {
-        return Ok(Found::Follower(None));
+        return Ok(Connected::Follower(None));
     }
-    Ok(Found::Leader(Box::new(Etcd { channel, calls: JoinSet::new(), last_id: 0 })))
+    Ok(Connected::Leader(Box::new(Etcd { channel, calls: JoinSet::new(), last_id: 0 })))
 }
 
 impl Etcd {
@@ -76,7 +76,9 @@ impl Link for Etcd {
 
     fn submit_get(&mut self, key: &[u8]) -> u64 {
         self.call(RANGE, &[Field::Bytes(1, key)], |mut answer| {
-            Ok(got(answer.next(RANGE_PAIRS)?.map(|pair| pair.bytes(PAIR_VALUE)).transpose()?))
+            Ok(get_response(
+                answer.next(RANGE_PAIRS)?.map(|pair| pair.bytes(PAIR_VALUE)).transpose()?,
+            ))
         })
     }
 

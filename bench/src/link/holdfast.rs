@@ -6,14 +6,14 @@ use std::task::{Context, Poll};
 use client::{Connection, Reply, Tls};
 use protocol::{Consistency, Hello, Origin, Request};
 
-use super::{Found, Link};
+use super::{Connected, Link};
 
-pub(super) async fn connect(addr: &str, tls: Option<&Tls>) -> io::Result<Found> {
+pub(super) async fn connect(addr: &str, tls: Option<&Tls>) -> io::Result<Connected> {
     let hello = Hello::new("holdfast-bench");
     let connection = Connection::connect_with(addr, &hello, tls).await.map_err(io::Error::other)?;
     Ok(match connection.welcome().leader.clone() {
-        Some(leader) if leader.node == connection.node() => Found::Leader(Box::new(connection)),
-        leader => Found::Follower(leader.map(|leader| leader.addr)),
+        Some(leader) if leader.node == connection.node() => Connected::Leader(Box::new(connection)),
+        leader => Connected::Follower(leader.map(|leader| leader.addr)),
     })
 }
 

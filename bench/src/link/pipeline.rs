@@ -18,87 +18,89 @@ use super::{Link, malformed};
 const READ_BYTES: usize = 64 * 1024;
 
 /// The sans-I/O encoder and decoder of an in-order protocol.
-pub(super) trait Dialect: Send {
+pub(super) trait Codec: Send {
     /// The state kept for a request until its response arrives.
-    type Asked: Send;
+    type Pending: Send;
     /// A response frame from the server.
     type Message;
 
-    fn put(&mut self, key: &[u8], value: &[u8], out: &mut BytesMut) -> Self::Asked;
+    fn put(&mut self, key: &[u8], value: &[u8], out: &mut BytesMut) -> Self::Pending;
 
-    fn get(&mut self, key: &[u8], out: &mut BytesMut) -> Self::Asked;
+    fn get(&mut self, key: &[u8], out: &mut BytesMut) -> Self::Pending;
 
-    fn other(&mut self, request: &Request, out: &mut BytesMut) -> Self::Asked;
+    fn encode_other(&mut self, request: &Request, out: &mut BytesMut) -> Self::Pending;
 
     /// Removes the first message from `input`. Returns `None` if the message is incomplete.
-    fn split(input: &mut BytesMut) -> io::Result<Option<Self::Message>>;
+    fn decode_frame(input: &mut BytesMut) -> io::Result<Option<Self::Message>>;
 
     /// Interprets `message` as the response to `pending`. May write a follow-up request to `out`.
     fn interpret(
         &mut self,
-        asked: Self::Asked,
+        pending: Self::Pending,
         message: Self::Message,
         out: &mut BytesMut,
-    ) -> io::Result<Step<Self::Asked>>;
+    ) -> io::Result<Step<Self::Pending>>;
 }
 
 /// The outcome of handling one response message.
 #[derive(Debug, PartialEq)]
-pub(super) enum Step<Asked> {
+pub(super) enum Step<Pending> {
     /// The request is complete.
     Done(Response),
     /// The request needs another round trip, and the follow-up message is queued.
-    Again(Asked),
+    Again(Pending),
 }
 
-pub(super) struct Pipeline<D: Dialect> {
+pub(super) struct Pipeline<D: Codec> {
     stream: TcpStream,
-    dialect: D,
+    codec: D,
     out: BytesMut,
     input: BytesMut,
-    asked: VecDeque<(u64, D::Asked)>,
+    pending: VecDeque<(u64, D::Pending)>,
     last_id: u64,
 }
 
-impl<D: Dialect> Pipeline<D> {
-    pub(super) fn new(stream: TcpStream, dialect: D) -> Pipeline<D> {
-        let (out, input, asked) = Default::default();
-        Pipeline { stream, dialect, out, input, asked, last_id: 0 }
+impl<D: Codec> Pipeline<D> {
+    pub(super) fn new(stream: TcpStream, codec: D) -> Pipeline<D> {
+        let (out, input, pending) = Default::default();
+        Pipeline { stream, codec, out, input, pending, last_id: 0 }
     }
 
-    fn remember(&mut self, asked: D::Asked) -> u64 {
+    fn enqueue(&mut self, pending: D::Pending) -> u64 {
         self.last_id += 1;
-        self.asked.push_back((self.last_id, asked));
+        self.pending.push_back((self.last_id, pending));
         self.last_id
     }
 
     fn take_replies(&mut self, replies: &mut Vec<Reply>) -> io::Result<()> {
-        while let Some(message) = D::split(&mut self.input)? {
-            let (request_id, asked) =
-                self.asked.pop_front().ok_or_else(|| malformed("stream: an answer to nothing"))?;
-            match self.dialect.interpret(asked, message, &mut self.out)? {
+        while let Some(message) = D::decode_frame(&mut self.input)? {
+            let (request_id, pending) = self
+                .pending
+                .pop_front()
+                .ok_or_else(|| malformed("stream: an answer to nothing"))?;
+            match self.codec.interpret(pending, message, &mut self.out)? {
                 Step::Done(response) => replies.push(Reply { request_id, response }),
-                Step::Again(asked) => self.asked.push_back((request_id, asked)),
+                Step::Again(pending) => self.pending.push_back((request_id, pending)),
             }
         }
         Ok(())
     }
 }
 
-impl<D: Dialect> Link for Pipeline<D> {
+impl<D: Codec> Link for Pipeline<D> {
     fn submit_put(&mut self, key: &[u8], value: &[u8]) -> u64 {
-        let asked = self.dialect.put(key, value, &mut self.out);
-        self.remember(asked)
+        let pending = self.codec.put(key, value, &mut self.out);
+        self.enqueue(pending)
     }
 
     fn submit_get(&mut self, key: &[u8]) -> u64 {
-        let asked = self.dialect.get(key, &mut self.out);
-        self.remember(asked)
+        let pending = self.codec.get(key, &mut self.out);
+        self.enqueue(pending)
     }
 
     fn submit(&mut self, request: &Request) -> u64 {
-        let asked = self.dialect.other(request, &mut self.out);
-        self.remember(asked)
+        let pending = self.codec.encode_other(request, &mut self.out);
+        self.enqueue(pending)
     }
 
     fn poll_exchange(
@@ -124,7 +126,7 @@ impl<D: Dialect> Link for Pipeline<D> {
 
 /// Performs one handshake round trip: sends the bytes that `encode` writes and waits for the
 /// response.
-pub(super) async fn ask<D: Dialect>(
+pub(super) async fn round_trip<D: Codec>(
     stream: &mut TcpStream,
     encode: impl FnOnce(&mut BytesMut),
 ) -> io::Result<D::Message> {
@@ -133,7 +135,7 @@ pub(super) async fn ask<D: Dialect>(
     stream.write_all_buf(&mut buffer).await?;
     loop {
         read_some(stream, &mut buffer).await?;
-        if let Some(message) = D::split(&mut buffer)? {
+        if let Some(message) = D::decode_frame(&mut buffer)? {
             return Ok(message);
         }
     }

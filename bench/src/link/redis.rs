@@ -8,8 +8,8 @@ use std::io;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use protocol::{ErrorCode, Request, Response};
 
-use super::pipeline::{Dialect, Pipeline, Step, ask};
-use super::{Found, dial, got, malformed, nominal_session};
+use super::pipeline::{Codec, Pipeline, Step, round_trip};
+use super::{Connected, dial, get_response, malformed, session_response};
 
 const UNLOCK_SCRIPT: &[u8] =
     b"return redis.call('GET', KEYS[1]) == ARGV[1] and redis.call('DEL', KEYS[1]) or 0";
@@ -22,7 +22,7 @@ struct Redis {
 }
 
 #[derive(Debug, PartialEq)]
-enum Asked {
+enum Pending {
     Put,
     Get,
     Lock { key: Vec<u8>, holder: u64 },
@@ -38,10 +38,12 @@ enum Message {
     Bulk(Option<Bytes>),
 }
 
-pub(super) async fn connect(addr: &str) -> io::Result<Found> {
+pub(super) async fn connect(addr: &str) -> io::Result<Connected> {
     let mut stream = dial(addr).await?;
     let mut text_of =
-        async |words: &[&[u8]]| match ask::<Redis>(&mut stream, |out| command(words, out)).await? {
+        async |args: &[&[u8]]| match round_trip::<Redis>(&mut stream, |out| command(args, out))
+            .await?
+        {
             Message::Bulk(Some(text)) => Ok(Bytes::copy_from_slice(&text)),
             Message::Error(why) => Err(io::Error::other(why)),
             Message::Status | Message::Number(_) | Message::Bulk(None) => {
@@ -50,41 +52,41 @@ pub(super) async fn connect(addr: &str) -> io::Result<Found> {
         };
     let replication = text_of(&[b"INFO", b"replication"]).await?;
     if !String::from_utf8_lossy(&replication).contains("role:master") {
-        return Ok(Found::Follower(None));
+        return Ok(Connected::Follower(None));
     }
     let unlock_digest = text_of(&[b"SCRIPT", b"LOAD", UNLOCK_SCRIPT]).await?;
-    Ok(Found::Leader(Box::new(Pipeline::new(stream, Redis { unlock_digest }))))
+    Ok(Connected::Leader(Box::new(Pipeline::new(stream, Redis { unlock_digest }))))
 }
 
-impl Dialect for Redis {
-    type Asked = Asked;
+impl Codec for Redis {
+    type Pending = Pending;
     type Message = Message;
 
-    fn put(&mut self, key: &[u8], value: &[u8], out: &mut BytesMut) -> Asked {
+    fn put(&mut self, key: &[u8], value: &[u8], out: &mut BytesMut) -> Pending {
         command(&[b"SET", key, value], out);
-        Asked::Put
+        Pending::Put
     }
 
-    fn get(&mut self, key: &[u8], out: &mut BytesMut) -> Asked {
+    fn get(&mut self, key: &[u8], out: &mut BytesMut) -> Pending {
         command(&[b"GET", key], out);
-        Asked::Get
+        Pending::Get
     }
 
-    fn other(&mut self, request: &Request, out: &mut BytesMut) -> Asked {
+    fn encode_other(&mut self, request: &Request, out: &mut BytesMut) -> Pending {
         let key_of = |name: &[u8]| [name, b".lock"].concat();
         if let Request::LockAcquire { origin, name, .. } = request {
             lock(key_of(name), origin.session, out)
         } else if let Request::LockRelease { origin, name, .. } = request {
             let holder = origin.session.to_le_bytes();
             command(&[b"EVALSHA", &self.unlock_digest, b"1", &key_of(name), &holder], out);
-            Asked::Unlock
+            Pending::Unlock
         } else {
             command(&[b"PING"], out);
-            Asked::Session(Box::new(nominal_session(request)))
+            Pending::Session(Box::new(session_response(request)))
         }
     }
 
-    fn split(input: &mut BytesMut) -> io::Result<Option<Message>> {
+    fn decode_frame(input: &mut BytesMut) -> io::Result<Option<Message>> {
         let Some(end) = input.windows(2).position(|pair| pair == LINE_END) else { return Ok(None) };
         let line_bytes = end + LINE_END.len();
         let message = match &input[..end] {
@@ -110,42 +112,44 @@ impl Dialect for Redis {
 
     fn interpret(
         &mut self,
-        asked: Asked,
+        pending: Pending,
         message: Message,
         out: &mut BytesMut,
-    ) -> io::Result<Step<Asked>> {
-        let refusal = |code, why: &str| Response::Error(protocol::Error::not_done(code, why));
-        Ok(Step::Done(match (asked, message) {
-            (Asked::Put, Message::Status) => Response::Put { revision: 0 },
-            (Asked::Get, Message::Bulk(value)) => got(value),
-            (Asked::Lock { .. }, Message::Status) => Response::LockGranted { token: 0 },
-            (Asked::Lock { key, holder }, Message::Bulk(None)) => {
+    ) -> io::Result<Step<Pending>> {
+        let rejection = |code, why: &str| Response::Error(protocol::Error::not_done(code, why));
+        Ok(Step::Done(match (pending, message) {
+            (Pending::Put, Message::Status) => Response::Put { revision: 0 },
+            (Pending::Get, Message::Bulk(value)) => get_response(value),
+            (Pending::Lock { .. }, Message::Status) => Response::LockGranted { token: 0 },
+            (Pending::Lock { key, holder }, Message::Bulk(None)) => {
                 return Ok(Step::Again(lock(key, holder, out)));
             }
-            (Asked::Unlock, Message::Number(1)) => Response::LockReleased,
-            (Asked::Unlock, Message::Number(0)) => refusal(ErrorCode::NotHolder, "it has expired"),
-            (Asked::Session(response), Message::Status) => *response,
-            (_, Message::Error(why)) if why.starts_with("READONLY") => {
-                refusal(ErrorCode::NotLeader, &why)
+            (Pending::Unlock, Message::Number(1)) => Response::LockReleased,
+            (Pending::Unlock, Message::Number(0)) => {
+                rejection(ErrorCode::NotHolder, "it has expired")
             }
-            (_, Message::Error(why)) => refusal(ErrorCode::Internal, &why),
-            (asked, message) => {
-                return Err(malformed(&format!("answer to {asked:?}: {message:?}")));
+            (Pending::Session(response), Message::Status) => *response,
+            (_, Message::Error(why)) if why.starts_with("READONLY") => {
+                rejection(ErrorCode::NotLeader, &why)
+            }
+            (_, Message::Error(why)) => rejection(ErrorCode::Internal, &why),
+            (pending, message) => {
+                return Err(malformed(&format!("answer to {pending:?}: {message:?}")));
             }
         }))
     }
 }
 
-fn lock(key: Vec<u8>, holder: u64, out: &mut BytesMut) -> Asked {
+fn lock(key: Vec<u8>, holder: u64, out: &mut BytesMut) -> Pending {
     command(&[b"SET", &key, &holder.to_le_bytes(), b"NX", b"PX", LOCK_TTL_MS], out);
-    Asked::Lock { key, holder }
+    Pending::Lock { key, holder }
 }
 
-fn command(words: &[&[u8]], out: &mut BytesMut) {
-    put_count(b'*', words.len(), out);
-    for word in words {
-        put_count(b'$', word.len(), out);
-        out.extend_from_slice(word);
+fn command(args: &[&[u8]], out: &mut BytesMut) {
+    put_count(b'*', args.len(), out);
+    for arg in args {
+        put_count(b'$', arg.len(), out);
+        out.extend_from_slice(arg);
         out.extend_from_slice(LINE_END);
     }
 }
@@ -173,18 +177,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_command_is_a_list_of_counted_words() {
+    fn command_is_an_array_of_bulk_strings() {
         let mut out = BytesMut::new();
         command(&[b"SET", b"0123456789", b""], &mut out);
         assert_eq!(out, "*3\r\n$3\r\nSET\r\n$10\r\n0123456789\r\n$0\r\n\r\n");
     }
 
     #[test]
-    fn answers_that_come_byte_by_byte_are_taken_whole() {
+    fn responses_are_reassembled_from_single_bytes() {
         let (mut input, mut messages) = (BytesMut::new(), Vec::new());
         for byte in b"+OK\r\n$4\r\na\r\nb\r\n$-1\r\n:1\r\n-no\r\n" {
             input.put_u8(*byte);
-            messages.extend(Redis::split(&mut input).unwrap());
+            messages.extend(Redis::decode_frame(&mut input).unwrap());
         }
         let (value, error) = (Message::Bulk(Some("a\r\nb".into())), Message::Error("no".into()));
         assert_eq!(
@@ -194,18 +198,18 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_answer_is_an_error() {
+    fn malformed_response_is_an_error() {
         for bad in ["\r\n", "HTTP/1.1 400\r\n", "$-2\r\n", ":x\r\n"] {
-            assert!(Redis::split(&mut bad.into()).is_err(), "{bad:?}");
+            assert!(Redis::decode_frame(&mut bad.into()).is_err(), "{bad:?}");
         }
     }
 
     #[test]
-    fn a_lock_that_is_taken_is_asked_for_again() {
+    fn acquire_of_a_held_lock_is_retried() {
         let (mut first, mut second) = (BytesMut::new(), BytesMut::new());
-        let asked = lock(b"k".to_vec(), 7, &mut first);
+        let pending = lock(b"k".to_vec(), 7, &mut first);
         let mut redis = Redis { unlock_digest: Bytes::new() };
-        let step = redis.interpret(asked, Message::Bulk(None), &mut second).unwrap();
+        let step = redis.interpret(pending, Message::Bulk(None), &mut second).unwrap();
         assert!(matches!(step, Step::Again(_)));
         assert_eq!(first, second);
     }

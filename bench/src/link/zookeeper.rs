@@ -13,8 +13,8 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use protocol::{ErrorCode, Request, Response};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::pipeline::{Dialect, Pipeline, Step, ask};
-use super::{Found, dial, got, malformed, nominal_session};
+use super::pipeline::{Codec, Pipeline, Step, round_trip};
+use super::{Connected, dial, get_response, malformed, session_response};
 
 const OP_CREATE: i32 = 1;
 const OP_DELETE: i32 = 2;
@@ -46,7 +46,7 @@ struct Zookeeper {
 struct Znode(BytesMut);
 
 #[derive(Debug, PartialEq)]
-enum Asked {
+enum Pending {
     Set(Znode),
     Create(Znode),
     Get,
@@ -55,23 +55,24 @@ enum Asked {
     Session(Box<Response>),
 }
 
-pub(super) async fn connect(addr: &str) -> io::Result<Found> {
-    if !leads(addr).await? {
-        return Ok(Found::Follower(None));
+pub(super) async fn connect(addr: &str) -> io::Result<Connected> {
+    if !is_leader(addr).await? {
+        return Ok(Connected::Follower(None));
     }
     let (mut stream, mut zookeeper) = (dial(addr).await?, Zookeeper::default());
-    ask::<Zookeeper>(&mut stream, open_session).await?;
+    round_trip::<Zookeeper>(&mut stream, open_session).await?;
     let parent = Znode::new(PARENT, b"");
-    let created = ask::<Zookeeper>(&mut stream, |out| zookeeper.create(&parent, PERSISTENT, out));
+    let created =
+        round_trip::<Zookeeper>(&mut stream, |out| zookeeper.create(&parent, PERSISTENT, out));
     match take_code(&mut created.await?)? {
-        OK | NODE_EXISTS => Ok(Found::Leader(Box::new(Pipeline::new(stream, zookeeper)))),
+        OK | NODE_EXISTS => Ok(Connected::Leader(Box::new(Pipeline::new(stream, zookeeper)))),
         code => Err(io::Error::other(format!("/bench cannot be created: error {code}"))),
     }
 }
 
 /// Whether the server at `addr` is the leader. The `srvr` command that reports the role needs a
 /// separate connection.
-async fn leads(addr: &str) -> io::Result<bool> {
+async fn is_leader(addr: &str) -> io::Result<bool> {
     let (mut stream, mut text) = (dial(addr).await?, String::new());
     stream.write_all(b"srvr").await?;
     stream.read_to_string(&mut text).await?;
@@ -85,7 +86,7 @@ impl Zookeeper {
     fn request(&mut self, op: i32, out: &mut BytesMut, body: impl FnOnce(&mut BytesMut)) {
         // Negative xids are reserved, so the counter wraps to 1.
         self.last_xid = self.last_xid % i32::MAX + 1;
-        put_counted(out, |out| {
+        put_length_prefixed(out, |out| {
             out.put_i32(self.last_xid);
             out.put_i32(op);
             body(out);
@@ -110,34 +111,34 @@ impl Zookeeper {
         });
     }
 
-    fn set(&mut self, znode: Znode, out: &mut BytesMut) -> Asked {
+    fn set(&mut self, znode: Znode, out: &mut BytesMut) -> Pending {
         self.request(OP_SET_DATA, out, |out| {
             out.put_slice(&znode.0);
             out.put_i32(ANY_VERSION);
         });
-        Asked::Set(znode)
+        Pending::Set(znode)
     }
 
-    fn lock(&mut self, znode: Znode, out: &mut BytesMut) -> Asked {
+    fn lock(&mut self, znode: Znode, out: &mut BytesMut) -> Pending {
         self.create(&znode, EPHEMERAL, out);
-        Asked::Lock(znode)
+        Pending::Lock(znode)
     }
 }
 
-impl Dialect for Zookeeper {
-    type Asked = Asked;
+impl Codec for Zookeeper {
+    type Pending = Pending;
     type Message = Bytes;
 
-    fn put(&mut self, key: &[u8], value: &[u8], out: &mut BytesMut) -> Asked {
+    fn put(&mut self, key: &[u8], value: &[u8], out: &mut BytesMut) -> Pending {
         self.set(Znode::new(key, value), out)
     }
 
-    fn get(&mut self, key: &[u8], out: &mut BytesMut) -> Asked {
+    fn get(&mut self, key: &[u8], out: &mut BytesMut) -> Pending {
         self.read(OP_GET_DATA, key, out);
-        Asked::Get
+        Pending::Get
     }
 
-    fn other(&mut self, request: &Request, out: &mut BytesMut) -> Asked {
+    fn encode_other(&mut self, request: &Request, out: &mut BytesMut) -> Pending {
         let key_of = |name: &[u8]| [name, b".lock"].concat();
         if let Request::LockAcquire { name, .. } = request {
             self.lock(Znode::new(&key_of(name), b""), out)
@@ -146,15 +147,15 @@ impl Dialect for Zookeeper {
                 put_path(&key_of(name), out);
                 out.put_i32(ANY_VERSION);
             });
-            Asked::Unlock
+            Pending::Unlock
         } else {
             // Any request keeps the connection's session alive.
             self.read(OP_EXISTS, PARENT, out);
-            Asked::Session(Box::new(nominal_session(request)))
+            Pending::Session(Box::new(session_response(request)))
         }
     }
 
-    fn split(input: &mut BytesMut) -> io::Result<Option<Bytes>> {
+    fn decode_frame(input: &mut BytesMut) -> io::Result<Option<Bytes>> {
         let Ok(length) = (&input[..]).try_get_i32() else { return Ok(None) };
         let bytes = usize::try_from(length).map_err(|_| malformed("length"))?;
         if input.len() < LENGTH_BYTES + bytes {
@@ -166,29 +167,29 @@ impl Dialect for Zookeeper {
 
     fn interpret(
         &mut self,
-        asked: Asked,
+        pending: Pending,
         mut message: Bytes,
         out: &mut BytesMut,
-    ) -> io::Result<Step<Asked>> {
-        let refusal = |error| Step::Done(Response::Error(error));
-        Ok(match (asked, take_code(&mut message)?) {
-            (Asked::Set(_) | Asked::Create(_), OK) => Step::Done(Response::Put { revision: 0 }),
-            (Asked::Set(znode), NO_NODE) => {
+    ) -> io::Result<Step<Pending>> {
+        let rejection = |error| Step::Done(Response::Error(error));
+        Ok(match (pending, take_code(&mut message)?) {
+            (Pending::Set(_) | Pending::Create(_), OK) => Step::Done(Response::Put { revision: 0 }),
+            (Pending::Set(znode), NO_NODE) => {
                 self.create(&znode, PERSISTENT, out);
-                Step::Again(Asked::Create(znode))
+                Step::Again(Pending::Create(znode))
             }
-            (Asked::Create(znode), NODE_EXISTS) => Step::Again(self.set(znode, out)),
-            (Asked::Get, OK) => Step::Done(got(Some(first_buffer(message)?))),
-            (Asked::Get, NO_NODE) => Step::Done(got(None)),
-            (Asked::Lock(_), OK) => Step::Done(Response::LockGranted { token: 0 }),
-            (Asked::Lock(znode), NODE_EXISTS) => Step::Again(self.lock(znode, out)),
-            (Asked::Unlock, OK) => Step::Done(Response::LockReleased),
-            (Asked::Unlock, NO_NODE) => {
-                refusal(protocol::Error::not_done(ErrorCode::NotHolder, "it has expired"))
+            (Pending::Create(znode), NODE_EXISTS) => Step::Again(self.set(znode, out)),
+            (Pending::Get, OK) => Step::Done(get_response(Some(first_buffer(message)?))),
+            (Pending::Get, NO_NODE) => Step::Done(get_response(None)),
+            (Pending::Lock(_), OK) => Step::Done(Response::LockGranted { token: 0 }),
+            (Pending::Lock(znode), NODE_EXISTS) => Step::Again(self.lock(znode, out)),
+            (Pending::Unlock, OK) => Step::Done(Response::LockReleased),
+            (Pending::Unlock, NO_NODE) => {
+                rejection(protocol::Error::not_done(ErrorCode::NotHolder, "it has expired"))
             }
-            (Asked::Session(response), OK) => Step::Done(*response),
+            (Pending::Session(response), OK) => Step::Done(*response),
             (_, code) => {
-                refusal(protocol::Error::unknown(ErrorCode::Internal, format!("error {code}")))
+                rejection(protocol::Error::unknown(ErrorCode::Internal, format!("error {code}")))
             }
         })
     }
@@ -205,7 +206,7 @@ impl Znode {
 
 fn open_session(out: &mut BytesMut) {
     let (protocol_version, last_zxid_seen, session, password, read_only) = (0, 0, 0, [0; 16], 0);
-    put_counted(out, |out| {
+    put_length_prefixed(out, |out| {
         out.put_i32(protocol_version);
         out.put_i64(last_zxid_seen);
         out.put_i32(SESSION_TIMEOUT_MS);
@@ -216,7 +217,7 @@ fn open_session(out: &mut BytesMut) {
 }
 
 /// Writes `body` with a 32-bit length prefix.
-fn put_counted(out: &mut BytesMut, body: impl FnOnce(&mut BytesMut)) {
+fn put_length_prefixed(out: &mut BytesMut, body: impl FnOnce(&mut BytesMut)) {
     let start = out.len();
     out.put_i32(0);
     body(out);
@@ -225,11 +226,11 @@ fn put_counted(out: &mut BytesMut, body: impl FnOnce(&mut BytesMut)) {
 }
 
 fn put_buffer(bytes: &[u8], out: &mut BytesMut) {
-    put_counted(out, |out| out.put_slice(bytes));
+    put_length_prefixed(out, |out| out.put_slice(bytes));
 }
 
 fn put_path(key: &[u8], out: &mut BytesMut) {
-    put_counted(out, |out| {
+    put_length_prefixed(out, |out| {
         out.put_u8(b'/');
         out.put_slice(key);
     });
@@ -255,7 +256,7 @@ fn first_buffer(mut body: Bytes) -> io::Result<Bytes> {
 mod tests {
     use super::*;
 
-    fn answer(code: i32, body: &[u8]) -> Bytes {
+    fn response(code: i32, body: &[u8]) -> Bytes {
         let mut message = BytesMut::zeroed(12);
         message.put_i32(code);
         message.put_slice(body);
@@ -263,34 +264,34 @@ mod tests {
     }
 
     #[test]
-    fn a_get_is_length_number_operation_path_and_no_watch() {
+    fn get_encodes_length_xid_opcode_path_and_watch_flag() {
         let mut out = BytesMut::new();
         Zookeeper::default().get(b"k", &mut out);
         assert_eq!(out, "\0\0\0\x0f\0\0\0\x01\0\0\0\x04\0\0\0\x02/k\0");
         for end in 0..out.len() {
-            assert_eq!(Zookeeper::split(&mut out[..end].into()).unwrap(), None);
+            assert_eq!(Zookeeper::decode_frame(&mut out[..end].into()).unwrap(), None);
         }
     }
 
     #[test]
-    fn a_put_creates_what_is_missing_and_sets_what_another_has_created_first() {
+    fn put_creates_a_missing_znode_and_retries_after_a_lost_race() {
         let (mut zookeeper, mut out) = (Zookeeper::default(), BytesMut::new());
         let mut step = Step::Again(zookeeper.put(b"k", b"v", &mut out));
         for (op, code) in [(OP_SET_DATA, NO_NODE), (OP_CREATE, NODE_EXISTS), (OP_SET_DATA, OK)] {
-            let sent = Zookeeper::split(&mut out).unwrap().unwrap();
+            let sent = Zookeeper::decode_frame(&mut out).unwrap().unwrap();
             assert_eq!((&sent[4..]).get_i32(), op);
-            let Step::Again(asked) = step else { panic!("done too soon: {step:?}") };
-            step = zookeeper.interpret(asked, answer(code, b""), &mut out).unwrap();
+            let Step::Again(pending) = step else { panic!("done too soon: {step:?}") };
+            step = zookeeper.interpret(pending, response(code, b""), &mut out).unwrap();
         }
         assert_eq!(step, Step::Done(Response::Put { revision: 0 }));
     }
 
     #[test]
-    fn an_answer_that_is_cut_is_an_error() {
+    fn truncated_response_is_an_error() {
         let get =
-            |message| Zookeeper::default().interpret(Asked::Get, message, &mut BytesMut::new());
-        let whole = answer(OK, b"\0\0\0\x02ab");
+            |message| Zookeeper::default().interpret(Pending::Get, message, &mut BytesMut::new());
+        let whole = response(OK, b"\0\0\0\x02ab");
         assert!((0..whole.len()).all(|end| get(whole.slice(..end)).is_err()));
-        assert_eq!(get(whole).unwrap(), Step::Done(got(Some("ab".into()))));
+        assert_eq!(get(whole).unwrap(), Step::Done(get_response(Some("ab".into()))));
     }
 }

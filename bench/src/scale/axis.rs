@@ -7,9 +7,9 @@ use std::str::FromStr;
 use clap::ValueEnum;
 use serde::Serialize;
 
+use crate::harness::Harness;
 use crate::options::write_name;
-use crate::stage::Stage;
-use crate::work::{CONNECTIONS, INFLIGHT, Shape, named, number};
+use crate::workload::{CONNECTIONS, Concurrency, INFLIGHT, parse_named, parse_number};
 
 const KIB: u32 = 1 << 10;
 const MIB: u32 = 1 << 20;
@@ -42,9 +42,9 @@ pub(super) struct Points {
 
 /// The parameters of a run that an axis can change.
 pub(super) struct Setting {
-    pub(super) stage: Stage,
+    pub(super) harness: Harness,
     pub(super) nodes: usize,
-    pub(super) shape: Shape,
+    pub(super) shape: Concurrency,
 }
 
 impl Axis {
@@ -61,27 +61,27 @@ impl Axis {
 
     /// Whether the axis changes only the load's concurrency, so that one cluster can serve all
     /// points.
-    pub(super) fn is_of_the_shape(self) -> bool {
+    pub(super) fn varies_concurrency(self) -> bool {
         matches!(self, Axis::Connections | Axis::Inflight)
     }
 
-    pub(super) fn default_shape(self) -> Shape {
-        let (connections, inflight) = if self.is_of_the_shape() { (1, 1) } else { (30, 33) };
-        Shape { connections, inflight }
+    pub(super) fn default_shape(self) -> Concurrency {
+        let (connections, inflight) = if self.varies_concurrency() { (1, 1) } else { (30, 33) };
+        Concurrency { connections, inflight }
     }
 
     pub(super) fn apply(self, at: u32, mut setting: Setting) -> Setting {
-        let Setting { stage, nodes, shape } = &mut setting;
+        let Setting { harness, nodes, shape } = &mut setting;
         match self {
             Axis::Connections => shape.connections = at,
             Axis::Inflight => shape.inflight = at,
             Axis::ValueBytes => {
-                stage.value_bytes = at as usize;
-                stage.keys = stage.keys.min(u64::from(STORED_BYTES_MAX / at));
+                harness.value_bytes = at as usize;
+                harness.keys = harness.keys.min(u64::from(STORED_BYTES_MAX / at));
                 shape.inflight =
                     (INFLIGHT_BYTES_MAX / at / shape.connections).clamp(1, shape.inflight);
             }
-            Axis::Keys => stage.keys = u64::from(at),
+            Axis::Keys => harness.keys = u64::from(at),
             Axis::Nodes => *nodes = at as usize,
         }
         setting
@@ -121,10 +121,10 @@ impl FromStr for Points {
 
     fn from_str(text: &str) -> Result<Points, String> {
         let Some((name, list)) = text.split_once('=') else {
-            return named(text).map(Axis::default_points);
+            return parse_named(text).map(Axis::default_points);
         };
-        let axis: Axis = named(name)?;
-        let at = list.split(',').map(|point| number(point, &axis.allowed()));
+        let axis: Axis = parse_named(name)?;
+        let at = list.split(',').map(|point| parse_number(point, &axis.allowed()));
         Ok(Points { axis, at: at.collect::<Result<_, _>>()? })
     }
 }
@@ -134,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn points_are_those_given_or_those_of_the_axis() {
+    fn points_are_parsed_or_default_by_axis() {
         let at = |text: &str| text.parse::<Points>().map(|points| points.at);
         assert_eq!(at("nodes").unwrap(), [1, 3, 5]);
         assert_eq!(at("value-bytes=7,9").unwrap(), [7, 9]);

@@ -11,17 +11,17 @@ use tokio::runtime::Runtime;
 
 use crate::clock::{Clock, pause};
 use crate::error::Error;
+use crate::harness::holdfast::Holdfast;
 use crate::options::write_name;
 use crate::rounds::Sample;
 use crate::run::runtime;
-use crate::stage::holdfast::Holdfast;
-use crate::work::Shape;
+use crate::workload::Concurrency;
 
 pub(super) const NODES: usize = 3;
 
 /// Flags for a node without checkpoints or garbage collection. Its history is as short as a busy
 /// node's, because a growing history would add page faults to only one side of the comparison.
-const CALM: [&str; 4] = [
+const QUIET_FLAGS: [&str; 4] = [
     "--slot-bytes=16MiB",
     "--checkpoint-interval-bytes=64GiB",
     "--clean-below-percent=0",
@@ -29,9 +29,10 @@ const CALM: [&str; 4] = [
 ];
 /// Flags for a node without checkpoints or garbage collection that keeps its whole history, for the
 /// compaction event.
-const KEEPING: [&str; 4] = [CALM[0], CALM[1], CALM[2], "--history=keep"];
+const KEEP_HISTORY_FLAGS: [&str; 4] =
+    [QUIET_FLAGS[0], QUIET_FLAGS[1], QUIET_FLAGS[2], "--history=keep"];
 /// Flags for a node that takes checkpoints and collects garbage as often as possible.
-const BUSY: [&str; 4] = [
+const BUSY_FLAGS: [&str; 4] = [
     "--slot-bytes=16MiB",
     "--checkpoint-interval-bytes=32MiB",
     "--clean-below-percent=70",
@@ -39,7 +40,7 @@ const BUSY: [&str; 4] = [
 ];
 
 /// After this many checkpoints, the log no longer contains entries from before the first of them.
-const CHECKPOINTS_TO_FORGET: u64 = 3;
+const CHECKPOINTS_TO_TRUNCATE: u64 = 3;
 /// Duration of one burst of puts that prepares an event, in nanoseconds.
 const BURST_NS: u64 = 500_000_000;
 const BURSTS_MAX: u64 = 1_200;
@@ -73,9 +74,9 @@ impl Event {
     /// The server flags for this event's cluster.
     pub(super) fn flags(self) -> &'static [&'static str] {
         match self {
-            Event::Checkpoint | Event::Snapshot => &BUSY,
-            Event::Compaction => &KEEPING,
-            Event::Nothing | Event::Expiry | Event::Transfer | Event::Failover => &CALM,
+            Event::Checkpoint | Event::Snapshot => &BUSY_FLAGS,
+            Event::Compaction => &KEEP_HISTORY_FLAGS,
+            Event::Nothing | Event::Expiry | Event::Transfer | Event::Failover => &QUIET_FLAGS,
         }
     }
 
@@ -95,7 +96,7 @@ impl Event {
         if self == Event::Checkpoint {
             return format!(
                 "{self}: {action}, by `{}`; a node does not tell how much it has cleaned.",
-                BUSY.join(" ")
+                BUSY_FLAGS.join(" ")
             );
         }
         format!("{self}: {action}.")
@@ -109,22 +110,29 @@ impl fmt::Display for Event {
 }
 
 /// A cluster, with the client and state needed to trigger an event on it.
-pub(super) struct Scene {
+pub(super) struct Scenario {
     pub(super) cluster: Holdfast,
     client: Client,
     runtime: Runtime,
     leader: usize,
     /// The follower that is made to lag so that it needs a snapshot.
-    laggard: usize,
+    lagging_follower: usize,
     /// Number of keys that the load uses.
     keys: u64,
 }
 
-impl Scene {
-    pub(super) fn new(mut cluster: Holdfast, keys: u64) -> Result<Scene, Error> {
+impl Scenario {
+    pub(super) fn new(mut cluster: Holdfast, keys: u64) -> Result<Scenario, Error> {
         let (runtime, leader) = (runtime(1)?, cluster.servers.leader()?);
         let client = runtime.block_on(async { cluster.client() })?;
-        Ok(Scene { cluster, client, runtime, leader, laggard: (leader + 1) % NODES, keys })
+        Ok(Scenario {
+            cluster,
+            client,
+            runtime,
+            leader,
+            lagging_follower: (leader + 1) % NODES,
+            keys,
+        })
     }
 
     /// Prepares `event` before the load starts. For an expiry, the keys expire `lead` after this
@@ -132,17 +140,17 @@ impl Scene {
     pub(super) fn prepare(&mut self, event: Event, lead: Duration) -> Result<(), Error> {
         match event {
             Event::Nothing | Event::Checkpoint | Event::Transfer | Event::Failover => Ok(()),
-            Event::Snapshot => self.leave_laggard_behind(),
+            Event::Snapshot => self.make_follower_lag(),
             Event::Compaction => self.burst(),
             Event::Expiry => self.write_expiring(lead),
         }
     }
 
     /// Triggers `event` and waits until it has completed.
-    pub(super) fn cause(&mut self, event: Event) -> Result<(), Error> {
+    pub(super) fn trigger(&mut self, event: Event) -> Result<(), Error> {
         match event {
             Event::Nothing | Event::Checkpoint => Ok(()),
-            Event::Snapshot => self.bring_laggard_back(),
+            Event::Snapshot => self.restart_lagging_follower(),
             Event::Compaction => self.compact(),
             Event::Expiry => self.wait_for_expiry(),
             Event::Transfer => {
@@ -150,7 +158,7 @@ impl Scene {
                 self.wait_for_another_leader()
             }
             Event::Failover => {
-                self.cluster.servers.site.kill(self.leader);
+                self.cluster.servers.sandbox.kill(self.leader);
                 self.wait_for_another_leader()
             }
         }
@@ -162,19 +170,19 @@ impl Scene {
     }
 
     fn burst(&mut self) -> Result<(), Error> {
-        let shape = Shape { connections: 4, inflight: 512 };
+        let shape = Concurrency { connections: 4, inflight: 512 };
         Sample::of(self.cluster.servers.put_for(shape, BURST_NS)).map(drop)
     }
 
-    fn leave_laggard_behind(&mut self) -> Result<(), Error> {
-        self.cluster.servers.site.kill(self.laggard);
-        let others = [1, 2].map(|step| (self.laggard + step) % NODES);
+    fn make_follower_lag(&mut self) -> Result<(), Error> {
+        self.cluster.servers.sandbox.kill(self.lagging_follower);
+        let others = [1, 2].map(|step| (self.lagging_follower + step) % NODES);
         let before = [self.cluster.checkpoints(others[0])?, self.cluster.checkpoints(others[1])?];
         for (node, before) in others.into_iter().zip(before) {
-            self.put_until_checkpoint(node, before + CHECKPOINTS_TO_FORGET)?;
+            self.put_until_checkpoint(node, before + CHECKPOINTS_TO_TRUNCATE)?;
         }
         // Restart without background work, so that the run measures only the snapshot.
-        others.iter().try_for_each(|node| self.cluster.restart(*node, &CALM))?;
+        others.iter().try_for_each(|node| self.cluster.restart(*node, &QUIET_FLAGS))?;
         self.leader = self.cluster.servers.leader()?;
         Ok(())
     }
@@ -194,10 +202,10 @@ impl Scene {
         })
     }
 
-    fn bring_laggard_back(&mut self) -> Result<(), Error> {
-        self.cluster.restart(self.laggard, &CALM)?;
-        self.cluster.servers.site.wait_for("a snapshot to be installed", |site| {
-            Ok(site.log(self.laggard).contains("snapshot installed").then_some(()))
+    fn restart_lagging_follower(&mut self) -> Result<(), Error> {
+        self.cluster.restart(self.lagging_follower, &QUIET_FLAGS)?;
+        self.cluster.servers.sandbox.wait_for("a snapshot to be installed", |sandbox| {
+            Ok(sandbox.log(self.lagging_follower).contains("snapshot installed").then_some(()))
         })
     }
 
@@ -224,13 +232,13 @@ impl Scene {
 
     fn wait_for_expiry(&mut self) -> Result<(), Error> {
         let (leader, keys) = (self.cluster.endpoint(self.leader), self.keys);
-        self.cluster.servers.site.wait_for("keys to expire", |_| {
+        self.cluster.servers.sandbox.wait_for("keys to expire", |_| {
             Ok((self.runtime.block_on(self.client.status(&leader))?.keys <= keys).then_some(()))
         })
     }
 
     fn wait_for_another_leader(&mut self) -> Result<(), Error> {
-        self.leader = self.cluster.servers.leader_but(Some(self.leader))?;
+        self.leader = self.cluster.servers.leader_other_than(Some(self.leader))?;
         Ok(())
     }
 }

@@ -5,11 +5,11 @@ use std::fmt;
 use serde::Serialize;
 
 use super::{Event, NODES, Trial};
-use crate::chart::{Chart, Marks, Panel};
-use crate::figures::{real, short, time};
-use crate::rounds::{Figure, Sample, ratio};
+use crate::chart::{Chart, Panel, Ticks};
+use crate::rounds::{Metric, Sample, ratio};
+use crate::stats::{short, time, to_f64};
 use crate::table::{Table, cell, write_notes};
-use crate::work::Work;
+use crate::workload::Workload;
 
 const LEGEND: &str = "\
 - Latency counts from when an operation was due, so the longest is the longest pause that anybody saw in any round.
@@ -17,7 +17,7 @@ const LEGEND: &str = "\
 - Covered are the rounds in which the event was seen to be done within the run; only they enter the p99.9 and its ratio. A longer `--seconds` covers more.";
 
 /// The plotted percentiles, with x positions that are evenly spaced on a logarithmic axis.
-const QUANTILES: [(f64, &str, Figure); 4] = [
+const QUANTILES: [(f64, &str, Metric); 4] = [
     (1.0, "p50", |of| of.p50_us),
     (2.0, "p99", |of| of.p99_us),
     (4.0, "p99.9", |of| of.p999_us),
@@ -26,9 +26,9 @@ const QUANTILES: [(f64, &str, Figure); 4] = [
 
 /// The results of `tail`. Serialized as the JSON output.
 #[derive(Debug, Serialize)]
-pub struct Tails {
+pub struct TailReport {
     /// The workload.
-    pub work: Work,
+    pub work: Workload,
     /// The workload's peak throughput in a closed loop.
     pub peak_ops_per_s: u64,
     /// One row for each rate and event.
@@ -61,13 +61,13 @@ impl Row {
     pub(super) fn new(percent: u8, event: Event, with: &[Trial], without: &[Trial]) -> Row {
         let rounds: Vec<Sample> = with.iter().map(|trial| trial.sample).collect();
         let pairs = with.iter().zip(without).filter(|(trial, _)| trial.is_covered);
-        let (covered, calm): (Vec<_>, Vec<_>) =
-            pairs.map(|(trial, calm)| (trial.sample, calm.sample)).unzip();
+        let (covered, baseline): (Vec<_>, Vec<_>) =
+            pairs.map(|(trial, baseline)| (trial.sample, baseline.sample)).unzip();
         Row {
             percent,
             event,
             median: Sample { p999_us: Sample::median(&covered).p999_us, ..Sample::median(&rounds) },
-            p999_ratio: ratio(&covered, &calm, |round| round.p999_us),
+            p999_ratio: ratio(&covered, &baseline, |round| round.p999_us),
             checkpoints: with.iter().map(|trial| trial.checkpoints).sum(),
             covered: covered.len(),
             rounds,
@@ -75,18 +75,18 @@ impl Row {
     }
 }
 
-impl Tails {
+impl TailReport {
     /// Plots latency by percentile, with a panel per rate and a line per event.
     pub fn chart(&self) -> Chart {
         let rates: Vec<&[Row]> = self.rows.chunk_by(|a, b| a.percent == b.percent).collect();
         let line = |row: &Row| {
-            QUANTILES.iter().filter_map(|(x, _, figure)| Some((*x, figure(&row.median)?))).collect()
+            QUANTILES.iter().filter_map(|(x, _, metric)| Some((*x, metric(&row.median)?))).collect()
         };
         let panels = rates.iter().map(|rows| Panel {
             title: format!("{}: latency at {} % of the peak", self.work, rows[0].percent),
             caption: "quantile".to_owned(),
-            x: Marks::Named(QUANTILES.map(|(x, name, _)| (x, name.to_owned())).into()),
-            y: Marks::Times,
+            x: Ticks::Named(QUANTILES.map(|(x, name, _)| (x, name.to_owned())).into()),
+            y: Ticks::Times,
             lines: rows.iter().map(line).collect(),
         });
         Chart {
@@ -96,10 +96,10 @@ impl Tails {
     }
 }
 
-impl fmt::Display for Tails {
+impl fmt::Display for TailReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let heads = [&Sample::HEADS[..], &["p99.9", "ratio", "max", "checkpoints", "covered"]];
-        let mut table = Table::new(&["of the peak", "event"], &heads.concat());
+        let headers = [&Sample::HEADERS[..], &["p99.9", "ratio", "max", "checkpoints", "covered"]];
+        let mut table = Table::new(&["of the peak", "event"], &headers.concat());
         for row in &self.rows {
             let names = [format!("{} %", row.percent), row.event.to_string()];
             table.push(names.into_iter().chain(row.median.cells()).chain([
@@ -110,7 +110,7 @@ impl fmt::Display for Tails {
                 format!("{} of {}", row.covered, row.rounds.len()),
             ]));
         }
-        let (work, peak) = (self.work, short(real(self.peak_ops_per_s)));
+        let (work, peak) = (self.work, short(to_f64(self.peak_ops_per_s)));
         writeln!(
             f,
             "{table}\n- An open loop of {work} on {NODES} nodes, whose peak is {peak} ops/s.\n{LEGEND}"
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn a_round_that_missed_its_event_is_left_out_of_the_tail_but_not_of_the_longest() {
+    fn round_that_missed_its_event_counts_for_max_but_not_p999() {
         let figures = |is_covered| {
             let with = [trial(90.0, false), trial(8.0, is_covered)];
             let row = Row::new(50, Event::Snapshot, &with, &[trial(1.0, true), trial(2.0, true)]);

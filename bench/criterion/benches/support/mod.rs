@@ -220,10 +220,10 @@ fn run(disk: &mut AnyDisk, op: Op) -> Done {
 }
 
 /// Runs `task` on `count` threads, passing each its index, and collects the results.
-pub(crate) fn on_threads<T: Send>(count: usize, share: impl Fn(usize) -> T + Sync) -> Vec<T> {
+pub(crate) fn on_threads<T: Send>(count: usize, task: impl Fn(usize) -> T + Sync) -> Vec<T> {
     std::thread::scope(|scope| {
-        let share = &share;
-        let threads: Vec<_> = (0..count).map(|number| scope.spawn(move || share(number))).collect();
+        let task = &task;
+        let threads: Vec<_> = (0..count).map(|number| scope.spawn(move || task(number))).collect();
         threads
             .into_iter()
             .map(|thread| thread.join().expect("benchmark threads do not panic"))

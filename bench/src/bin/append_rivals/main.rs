@@ -21,7 +21,7 @@ mod work;
 mod support;
 
 use table::Table;
-use work::{Bench, Work};
+use work::{Bench, Workload};
 
 /// Length of the warm-up round, as a multiple of a measured round.
 const WARM_UP_LENGTHS: u32 = 5;
@@ -44,8 +44,8 @@ struct Cli {
     #[arg(long, value_enum, default_value_t = Io::Auto)]
     io: Io,
     /// Workloads to run
-    #[arg(long, value_enum, value_delimiter = ',', default_values_t = Work::ALL)]
-    only: Vec<Work>,
+    #[arg(long, value_enum, value_delimiter = ',', default_values_t = Workload::ALL)]
+    only: Vec<Workload>,
     /// Skip raft-engine and okaywal
     #[arg(long)]
     alone: bool,
@@ -82,9 +82,9 @@ fn run(cli: &Cli) -> Result<(), Box<dyn std::error::Error>> {
     for round in 0..=cli.rounds {
         bench.set_length(if round == 0 { WARM_UP_LENGTHS * length } else { length });
         let works = cli.only.iter();
-        let figures = works.flat_map(|work| bench.round(*work, round, cli.alone)).collect();
+        let measurements = works.flat_map(|work| bench.round(*work, round, cli.alone)).collect();
         if round > 0 {
-            table.add(figures);
+            table.add(measurements);
         }
     }
     print(&table.to_string());
@@ -98,7 +98,7 @@ fn print(text: &str) {
 }
 
 /// Creates the subdirectory `name` in `dir`.
-fn below(dir: &Path, name: &str) -> std::io::Result<PathBuf> {
+fn create_subdir(dir: &Path, name: &str) -> std::io::Result<PathBuf> {
     let path = dir.join(name);
     std::fs::create_dir(&path)?;
     Ok(path)

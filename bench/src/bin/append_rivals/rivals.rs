@@ -42,7 +42,7 @@ impl Writer {
 
 /// Adapter for raft-engine. Log indices are per Raft group, so each writer appends to a separate
 /// group.
-pub(crate) struct Raft {
+pub(crate) struct RaftEngine {
     engine: raft_engine::Engine,
     bytes: AtomicU64,
 }
@@ -60,8 +60,8 @@ impl MessageExt for Indexed {
     }
 }
 
-impl Raft {
-    pub(crate) fn new(dir: &Path) -> raft_engine::Result<Raft> {
+impl RaftEngine {
+    pub(crate) fn new(dir: &Path) -> raft_engine::Result<RaftEngine> {
         let size = |bytes: u64| ReadableSize(bytes);
         let config = Config {
             dir: dir.display().to_string(),
@@ -74,7 +74,7 @@ impl Raft {
             prefill_limit: Some(size(2 * INTERVAL_BYTES)),
             ..Config::default()
         };
-        Ok(Raft { engine: raft_engine::Engine::open(config)?, bytes: AtomicU64::new(0) })
+        Ok(RaftEngine { engine: raft_engine::Engine::open(config)?, bytes: AtomicU64::new(0) })
     }
 
     /// Compacts all groups and purges old files if this write crosses a multiple of
@@ -93,7 +93,7 @@ impl Raft {
     }
 }
 
-impl Rival for Raft {
+impl Rival for RaftEngine {
     fn append(&self, writer: &mut Writer, payload: &Bytes, count: usize) {
         let Writer { group, index, batch, entries } = writer;
         if *index == 0 {
@@ -114,14 +114,14 @@ impl Rival for Raft {
 
 /// Adapter for okaywal. A batch becomes one log entry with a chunk per payload, committed
 /// atomically.
-pub(crate) struct Okay {
+pub(crate) struct Okaywal {
     log: WriteAheadLog,
 }
 
 #[derive(Debug)]
-struct Forget;
+struct DiscardManager;
 
-impl LogManager for Forget {
+impl LogManager for DiscardManager {
     fn should_recover_segment(&mut self, _: &RecoveredSegment) -> io::Result<Recovery> {
         Ok(Recovery::Abandon)
     }
@@ -140,17 +140,17 @@ impl LogManager for Forget {
     }
 }
 
-impl Okay {
-    pub(crate) fn new(dir: &Path) -> io::Result<Okay> {
+impl Okaywal {
+    pub(crate) fn new(dir: &Path) -> io::Result<Okaywal> {
         let config = Configuration::default_for(dir)
             .preallocate_bytes(FILE_BYTES)
             .checkpoint_after_bytes(u64::from(FILE_BYTES) - (1 << 20))
             .buffer_bytes(64 << 10);
-        Ok(Okay { log: config.open(Forget)? })
+        Ok(Okaywal { log: config.open(DiscardManager)? })
     }
 }
 
-impl Rival for Okay {
+impl Rival for Okaywal {
     fn append(&self, _: &mut Writer, payload: &Bytes, count: usize) {
         let mut entry = self.log.begin_entry().expect("disk I/O succeeds");
         for _ in 0..count {

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use crate::work::{System, Work};
+use crate::work::{System, Workload};
 
 /// The throughput of one system on one workload in one round.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Figure {
-    pub(crate) work: Work,
+pub(crate) struct Measurement {
+    pub(crate) work: Workload,
     pub(crate) system: System,
     /// Entries per second. For raw writes, writes per second times the entries that a write would
     /// hold.
@@ -23,15 +23,15 @@ pub(crate) struct Table {
     rounds: Vec<Round>,
 }
 
-type Round = BTreeMap<(Work, System), Figure>;
+type Round = BTreeMap<(Workload, System), Measurement>;
 
 impl Table {
-    pub(crate) fn add(&mut self, round: Vec<Figure>) {
+    pub(crate) fn add(&mut self, round: Vec<Measurement>) {
         self.rounds.push(round.into_iter().map(|f| ((f.work, f.system), f)).collect());
     }
 
     /// Extracts one value from each round that has it.
-    fn of_rounds(&self, value: impl Fn(&Round) -> Option<f64>) -> Vec<f64> {
+    fn per_round(&self, value: impl Fn(&Round) -> Option<f64>) -> Vec<f64> {
         self.rounds.iter().filter_map(value).collect()
     }
 }
@@ -46,9 +46,9 @@ impl fmt::Display for Table {
         writeln!(f, "| work | system | entries/s | MB/s to the disk | holdfast ÷ this |")?;
         writeln!(f, "| --- | --- | --- | --- | --- |")?;
         for &(work, system) in self.rounds.first().into_iter().flat_map(BTreeMap::keys) {
-            let rate = median(self.of_rounds(|round| Some(round.get(&(work, system))?.rate)));
-            let bytes = median(self.of_rounds(|round| Some(round.get(&(work, system))?.bytes)));
-            let ratios = self.of_rounds(|round| {
+            let rate = median(self.per_round(|round| Some(round.get(&(work, system))?.rate)));
+            let bytes = median(self.per_round(|round| Some(round.get(&(work, system))?.bytes)));
+            let ratios = self.per_round(|round| {
                 let (ours, other) =
                     (round.get(&(work, System::Holdfast))?, round.get(&(work, system))?);
                 Some(if system == System::Raw {

@@ -3,18 +3,18 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use bench::shared_log::{SharedLog, Surroundings};
+use bench::shared_log::{Environment, SharedLog};
 use bytes::Bytes;
 use engine::disk::open::{AnyDisk, Backend};
 use engine::disk::syscall::{SyscallDisk, SyscallOptions};
 use engine::{Options, Status};
 
-use crate::below;
-use crate::rivals::{Okay, Raft, Rival, Writer};
+use crate::create_subdir;
+use crate::rivals::{Okaywal, RaftEngine, Rival, Writer};
 use crate::support::{
     Node, Raw, checkpoint_if_due, micros_since, noise, now, on_threads, open_new,
 };
-use crate::table::Figure;
+use crate::table::Measurement;
 
 const ENTRY_BYTES: usize = 256;
 const WRITERS: usize = 64;
@@ -29,7 +29,7 @@ const CHECK_EVERY: u64 = 512;
 
 /// An append workload.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, clap::ValueEnum)]
-pub(crate) enum Work {
+pub(crate) enum Workload {
     /// One writer, one entry at a time.
     One,
     /// 64 threads, each waiting for its own entry.
@@ -45,38 +45,39 @@ pub(crate) enum Work {
 pub(crate) enum System {
     Raw,
     Holdfast,
-    Raft,
-    Okay,
+    RaftEngine,
+    Okaywal,
 }
 
-impl Work {
-    pub(crate) const ALL: [Work; 4] = [Work::One, Work::Threads, Work::Together, Work::Batches];
+impl Workload {
+    pub(crate) const ALL: [Workload; 4] =
+        [Workload::One, Workload::Threads, Workload::Together, Workload::Batches];
 
     pub(crate) fn name(self) -> &'static str {
         match self {
-            Work::One => "one writer",
-            Work::Threads => "64 threads",
-            Work::Together => "64 together",
-            Work::Batches => "16 x 64",
+            Workload::One => "one writer",
+            Workload::Threads => "64 threads",
+            Workload::Together => "64 together",
+            Workload::Batches => "16 x 64",
         }
     }
 
     fn systems(self) -> &'static [System] {
         match self {
-            Work::One | Work::Batches => {
-                &[System::Raw, System::Holdfast, System::Raft, System::Okay]
+            Workload::One | Workload::Batches => {
+                &[System::Raw, System::Holdfast, System::RaftEngine, System::Okaywal]
             }
-            Work::Threads => &[System::Holdfast, System::Raft, System::Okay],
-            Work::Together => &[System::Holdfast],
+            Workload::Threads => &[System::Holdfast, System::RaftEngine, System::Okaywal],
+            Workload::Together => &[System::Holdfast],
         }
     }
 
     /// Returns the thread count and the batch size for logs with a blocking API.
     fn shape(self) -> (usize, usize) {
         match self {
-            Work::One => (1, 1),
-            Work::Threads | Work::Together => (WRITERS, 1),
-            Work::Batches => (BATCHES, BATCH),
+            Workload::One => (1, 1),
+            Workload::Threads | Workload::Together => (WRITERS, 1),
+            Workload::Batches => (BATCHES, BATCH),
         }
     }
 }
@@ -86,8 +87,8 @@ impl System {
         match self {
             System::Raw => "raw writes",
             System::Holdfast => "holdfast",
-            System::Raft => "raft-engine",
-            System::Okay => "okaywal",
+            System::RaftEngine => "raft-engine",
+            System::Okaywal => "okaywal",
         }
     }
 }
@@ -95,7 +96,7 @@ impl System {
 /// Measures the time since the log was opened.
 struct Clock(Instant);
 
-impl Surroundings for Clock {
+impl Environment for Clock {
     fn now_us(&mut self) -> u64 {
         micros_since(self.0)
     }
@@ -109,19 +110,19 @@ pub(crate) struct Bench {
     payload: Bytes,
     raw: Raw,
     node: Node,
-    halves: Node,
+    batched: Node,
     shared: SharedLog<AnyDisk, Clock>,
-    raft: Raft,
-    okay: Okay,
+    raft_engine_log: RaftEngine,
+    okaywal: Okaywal,
     /// The engine's statistics from the latest run of each workload.
-    seen: Vec<(Work, Seen)>,
+    stats: Vec<(Workload, EngineStats)>,
 }
 
 impl Bench {
     pub(crate) fn new(dir: &Path, backend: Backend) -> Result<Bench, Failure> {
         let missing = "the backend cannot be had here";
-        let halves = Options { frame_bytes_max: HALF_BYTES, ..Options::default() };
-        let shared = below(dir, "shared")?;
+        let batched = Options { frame_bytes_max: HALF_BYTES, ..Options::default() };
+        let shared = create_subdir(dir, "shared")?;
         // The driving thread changes with every batch, which the system call backend permits. The
         // driver blocks anyway, so it commits inline.
         let syscalls = SyscallOptions { inline_commits: true, ..SyscallOptions::default() };
@@ -130,13 +131,14 @@ impl Bench {
         Ok(Bench {
             length: Duration::ZERO,
             payload: noise(ENTRY_BYTES),
-            raw: Raw::new(&below(dir, "raw")?, backend, FRAME_BYTES).ok_or(missing)?,
-            node: Node::new(&below(dir, "log")?, backend, Options::default()).ok_or(missing)?,
-            halves: Node::new(&below(dir, "halves")?, backend, halves).ok_or(missing)?,
+            raw: Raw::new(&create_subdir(dir, "raw")?, backend, FRAME_BYTES).ok_or(missing)?,
+            node: Node::new(&create_subdir(dir, "log")?, backend, Options::default())
+                .ok_or(missing)?,
+            batched: Node::new(&create_subdir(dir, "halves")?, backend, batched).ok_or(missing)?,
             shared: SharedLog::new(opened, 1, Clock(now())),
-            raft: Raft::new(&below(dir, "raft-engine")?)?,
-            okay: Okay::new(&below(dir, "okaywal")?)?,
-            seen: Vec::new(),
+            raft_engine_log: RaftEngine::new(&create_subdir(dir, "raft-engine")?)?,
+            okaywal: Okaywal::new(&create_subdir(dir, "okaywal")?)?,
+            stats: Vec::new(),
         })
     }
 
@@ -146,35 +148,40 @@ impl Bench {
     }
 
     /// Runs a workload on every system that supports it. The order of systems rotates with `round`.
-    pub(crate) fn round(&mut self, work: Work, round: usize, is_alone: bool) -> Vec<Figure> {
+    pub(crate) fn round(
+        &mut self,
+        work: Workload,
+        round: usize,
+        is_alone: bool,
+    ) -> Vec<Measurement> {
         let mut systems = work.systems().to_vec();
         systems.retain(|system| !is_alone || *system <= System::Holdfast);
-        let places = systems.len();
-        systems.rotate_left(round % places);
+        let system_count = systems.len();
+        systems.rotate_left(round % system_count);
         systems.into_iter().map(|system| self.measure(work, system)).collect()
     }
 
-    fn measure(&mut self, work: Work, system: System) -> Figure {
+    fn measure(&mut self, work: Workload, system: System) -> Measurement {
         let (rate, bytes) = match system {
             System::Raw => self.raw(work),
             System::Holdfast => self.holdfast(work),
-            System::Raft => (self.of_rival(work, &self.raft), 0.0),
-            System::Okay => (self.of_rival(work, &self.okay), 0.0),
+            System::RaftEngine => (self.measure_rival(work, &self.raft_engine_log), 0.0),
+            System::Okaywal => (self.measure_rival(work, &self.okaywal), 0.0),
         };
-        Figure { work, system, rate, bytes }
+        Measurement { work, system, rate, bytes }
     }
 
     /// Formats the engine's statistics from the last round.
     pub(crate) fn notes(&self) -> String {
-        let notes = self.seen.iter().map(|(work, seen)| format!("{}: {seen}\n", work.name()));
+        let notes = self.stats.iter().map(|(work, stats)| format!("{}: {stats}\n", work.name()));
         notes.collect()
     }
 
     /// Measures raw durable writes with the size and concurrency of the engine's latest run of this
     /// workload. Returns equivalent entries/s and bytes/s.
-    fn raw(&mut self, work: Work) -> (f64, f64) {
-        let (bytes, in_flight, entries) = match self.seen.iter().find(|(of, _)| *of == work) {
-            Some((_, seen)) => (seen.frame_bytes(), seen.in_flight(), seen.entries_per_frame()),
+    fn raw(&mut self, work: Workload) -> (f64, f64) {
+        let (bytes, in_flight, entries) = match self.stats.iter().find(|(of, _)| *of == work) {
+            Some((_, stats)) => (stats.frame_bytes(), stats.in_flight(), stats.entries_per_frame()),
             None => (FRAME_BYTES, 1, 1.0),
         };
         let raw = &mut self.raw;
@@ -192,32 +199,32 @@ impl Bench {
     }
 
     /// Measures holdfast's log. Returns entries/s and frame bytes/s.
-    fn holdfast(&mut self, work: Work) -> (f64, f64) {
+    fn holdfast(&mut self, work: Workload) -> (f64, f64) {
         let before = self.status(work);
-        let mut looks = Looks::default();
+        let mut samples = InFlightSamples::default();
         let rate = match work {
-            Work::One => self.at_once(1),
-            Work::Together => self.at_once(WRITERS),
-            Work::Threads => self.threads(),
-            Work::Batches => self.batches(&mut looks),
+            Workload::One => self.queued_together(1),
+            Workload::Together => self.queued_together(WRITERS),
+            Workload::Threads => self.threads(),
+            Workload::Batches => self.batches(&mut samples),
         };
-        let seen = Seen { before, after: self.status(work), looks };
-        let bytes_per_entry = seen.bytes_per_entry();
-        self.seen.retain(|(of, _)| *of != work);
-        self.seen.push((work, seen));
+        let stats = EngineStats { before, after: self.status(work), samples };
+        let bytes_per_entry = stats.bytes_per_entry();
+        self.stats.retain(|(of, _)| *of != work);
+        self.stats.push((work, stats));
         (rate, rate * bytes_per_entry)
     }
 
-    fn status(&self, work: Work) -> Status {
+    fn status(&self, work: Workload) -> Status {
         match work {
-            Work::One | Work::Together => self.node.engine.status(),
-            Work::Threads => self.shared.with_engine(|engine| engine.status()),
-            Work::Batches => self.halves.engine.status(),
+            Workload::One | Workload::Together => self.node.engine.status(),
+            Workload::Threads => self.shared.with_engine(|engine| engine.status()),
+            Workload::Batches => self.batched.engine.status(),
         }
     }
 
     /// Measures entries/s when `count` entries are queued together and then awaited.
-    fn at_once(&mut self, count: usize) -> f64 {
+    fn queued_together(&mut self, count: usize) -> f64 {
         let (node, payload) = (&mut self.node, &self.payload);
         repeat(self.length, || {
             (0..count).for_each(|_| node.append(payload, 1));
@@ -227,7 +234,7 @@ impl Bench {
     }
 
     fn threads(&self) -> f64 {
-        of_threads(self.length, WRITERS, |_| {
+        repeat_on_threads(self.length, WRITERS, |_| {
             let mut appended = 0;
             move || {
                 self.shared.append(0, self.payload.clone()).expect("disk I/O succeeds");
@@ -240,14 +247,14 @@ impl Bench {
         })
     }
 
-    fn batches(&mut self, looks: &mut Looks) -> f64 {
-        let (node, payload) = (&mut self.halves, &self.payload);
+    fn batches(&mut self, samples: &mut InFlightSamples) -> f64 {
+        let (node, payload) = (&mut self.batched, &self.payload);
         let rate = repeat(self.length, || {
             while node.outstanding() < BATCHES as u64 {
                 node.append(payload, BATCH);
             }
             node.turn();
-            looks.look(node.engine.in_flight());
+            samples.add(node.engine.in_flight());
             if node.outstanding() == BATCHES as u64 {
                 node.wait();
                 node.turn();
@@ -259,9 +266,9 @@ impl Bench {
         rate
     }
 
-    fn of_rival(&self, work: Work, rival: &dyn Rival) -> f64 {
+    fn measure_rival(&self, work: Workload, rival: &dyn Rival) -> f64 {
         let (threads, batch) = work.shape();
-        of_threads(self.length, threads, |number| {
+        repeat_on_threads(self.length, threads, |number| {
             let mut writer = Writer::new(number as u64);
             move || {
                 rival.append(&mut writer, &self.payload, batch);
@@ -282,7 +289,7 @@ fn repeat(length: Duration, mut once: impl FnMut() -> u64) -> f64 {
 }
 
 /// Runs `repeat` on `threads` threads, each with its own closure, and sums their rates.
-fn of_threads<F: FnMut() -> u64>(
+fn repeat_on_threads<F: FnMut() -> u64>(
     length: Duration,
     threads: usize,
     writer: impl Fn(usize) -> F + Sync,
@@ -292,27 +299,27 @@ fn of_threads<F: FnMut() -> u64>(
 
 /// Samples of the number of frames in flight.
 #[derive(Clone, Copy, Default)]
-struct Looks {
+struct InFlightSamples {
     frames: usize,
     count: usize,
 }
 
-impl Looks {
-    fn look(&mut self, in_flight: usize) {
+impl InFlightSamples {
+    fn add(&mut self, in_flight: usize) {
         self.frames += in_flight;
         self.count += 1;
     }
 }
 
 /// The engine's counters before and after one workload.
-struct Seen {
+struct EngineStats {
     before: Status,
     after: Status,
-    looks: Looks,
+    samples: InFlightSamples,
 }
 
 #[expect(clippy::cast_precision_loss, reason = "rates are approximate")]
-impl Seen {
+impl EngineStats {
     fn frames(&self) -> u64 {
         (self.after.frames - self.before.frames).max(1)
     }
@@ -341,11 +348,11 @@ impl Seen {
 
     /// Mean number of frames in flight, rounded up.
     fn in_flight(&self) -> usize {
-        self.looks.frames.div_ceil(self.looks.count.max(1)).max(1)
+        self.samples.frames.div_ceil(self.samples.count.max(1)).max(1)
     }
 }
 
-impl std::fmt::Display for Seen {
+impl std::fmt::Display for EngineStats {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let Status { backend, direct, .. } = self.after;
         let sync = if direct { "O_DIRECT and RWF_DSYNC" } else { "buffered and fdatasync" };

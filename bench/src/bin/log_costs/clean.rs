@@ -27,16 +27,16 @@ const INFLIGHT: usize = 8;
 const STEPS_MAX: usize = 8;
 
 /// Limits the rate of user writes.
-struct Pace {
+struct RateLimit {
     from_us: u64,
     /// Number of values that had been written at `from_us`.
     from: u64,
     values_per_second: u64,
 }
 
-impl Pace {
+impl RateLimit {
     /// Whether it is too early to write value `number`.
-    fn holds(&self, number: u64, now_us: u64) -> bool {
+    fn is_early_for(&self, number: u64, now_us: u64) -> bool {
         (number - self.from) > (now_us - self.from_us) * self.values_per_second / 1_000_000
     }
 }
@@ -61,7 +61,7 @@ pub(crate) struct Store {
     load: Load,
     keys: u64,
     numbers: u64,
-    pace: Option<Pace>,
+    rate_limit: Option<RateLimit>,
     outcomes: Vec<state::Applied>,
 }
 
@@ -75,7 +75,7 @@ impl Store {
             load,
             keys: LIVE_BYTES / load.value_bytes as u64,
             numbers: 0,
-            pace: None,
+            rate_limit: None,
             outcomes: Vec::new(),
         }
     }
@@ -156,7 +156,9 @@ impl Store {
     }
 
     fn is_early(&self, driver: &Driver) -> bool {
-        self.pace.as_ref().is_some_and(|pace| pace.holds(self.numbers, driver.now_us()))
+        self.rate_limit
+            .as_ref()
+            .is_some_and(|rate_limit| rate_limit.is_early_for(self.numbers, driver.now_us()))
     }
 
     /// Writes every key once, then overwrites until the total reaches `1 + times` times the key
@@ -188,19 +190,19 @@ pub(crate) fn measure(dir: &Path, plan: &Plan) -> io::Result<String> {
     let command_bytes = KEY_BYTES + plan.load.value_bytes as u64;
     let values_per_second = plan.bytes_per_second / command_bytes;
     let (from_us, from) = (driver.now_us(), store.numbers);
-    store.pace = Some(Pace { from_us, from, values_per_second });
+    store.rate_limit = Some(RateLimit { from_us, from, values_per_second });
     store.fill(&mut driver, 2)?;
     let (before, from, from_us) = (driver.status(), store.numbers, driver.now_us());
-    let (mut slots, mut looks) = (0, 0);
+    let (mut slots, mut samples) = (0, 0);
     while (store.numbers - from) * command_bytes < plan.bytes {
         store.step(&mut driver)?;
         slots += store.slots(&driver).len() as u64;
-        looks += 1;
+        samples += 1;
     }
     let written = (store.numbers - from) * command_bytes;
     let seconds = (driver.now_us() - from_us).div_ceil(1_000_000).max(1);
     let live = store.keys * command_bytes;
-    Ok(table((&before, &driver.status()), (written, seconds), (live, slots / looks)))
+    Ok(table((&before, &driver.status()), (written, seconds), (live, slots / samples)))
 }
 
 #[expect(clippy::cast_precision_loss, reason = "ratios are approximate")]

@@ -183,9 +183,9 @@ pub(crate) fn entry_of(keys: impl Iterator<Item = u64>, value_bytes: usize) -> B
     let (mut encoded, mut value) = (BytesMut::new(), Vec::new());
     builder.begin(1);
     for number in keys {
-        let key = bench::material::key(number);
+        let key = bench::data::key(number);
         value.clear();
-        bench::material::value_of(number, 1, value_bytes, &mut value);
+        bench::data::value_of(number, 1, value_bytes, &mut value);
         encoded.clear();
         encode_command_ref(
             Origin::NONE,
@@ -199,12 +199,12 @@ pub(crate) fn entry_of(keys: impl Iterator<Item = u64>, value_bytes: usize) -> B
 
 /// Tracks the slot that holds each key's value, to tell which slots are live.
 #[derive(Default)]
-pub(crate) struct Live {
+pub(crate) struct LiveSlots {
     slot_of: BTreeMap<u64, u32>,
     keys_in: BTreeMap<u32, u64>,
 }
 
-impl Live {
+impl LiveSlots {
     pub(crate) fn put(&mut self, key: u64, slot: u32) {
         if let Some(before) = self.slot_of.insert(key, slot) {
             *self.keys_in.get_mut(&before).expect("the key's previous slot is tracked") -= 1;

@@ -39,7 +39,7 @@ struct Latency {
 
 /// The background work that runs during the second phase of each round.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
-pub(crate) enum Beside {
+pub(crate) enum Background {
     /// Back-to-back checkpoints of 512 MiB
     Checkpoint,
     /// A cold scan at full speed: uncached 256-byte values, read by location in log order
@@ -52,22 +52,22 @@ pub(crate) enum Beside {
     Clean,
 }
 
-impl Beside {
+impl Background {
     fn shape(self) -> Option<Shape> {
         match self {
-            Beside::Checkpoint | Beside::Clean => None,
-            Beside::Scan => Some(Shape::Ordered),
-            Beside::Scattered => Some(Shape::Scattered),
-            Beside::Large => Some(Shape::Large),
+            Background::Checkpoint | Background::Clean => None,
+            Background::Scan => Some(Shape::Ordered),
+            Background::Scattered => Some(Shape::Scattered),
+            Background::Large => Some(Shape::Large),
         }
     }
 }
 
 /// The phase of a round: without or with background work.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Half {
-    Alone,
-    Beside,
+enum Phase {
+    Baseline,
+    Background,
 }
 
 /// Runs paired phases without and with background work. Returns a table of the rounds and their
@@ -76,18 +76,18 @@ pub(crate) fn measure(
     dir: &Path,
     rounds: usize,
     seconds: u64,
-    beside: Beside,
+    beside: Background,
 ) -> io::Result<String> {
     let options = Options { clean_bytes_per_second: 1 << 32, ..Options::default() };
     let mut driver = Driver::with(dir, &options)?;
     let payload = entry(0, COMMANDS, u64::MAX, VALUE_BYTES);
     let scan = beside.shape().map(|shape| Scan::prepare(&mut driver, shape)).transpose()?;
-    let mut store = (beside == Beside::Clean).then(|| Store::new(CLEAN_LOAD));
+    let mut store = (beside == Background::Clean).then(|| Store::new(CLEAN_LOAD));
     if let Some(store) = &mut store {
         store.fill(&mut driver, 1)?;
     }
-    let mut bulk = Bulk { scan, store };
-    let peak = peak(&mut driver, &payload, &mut bulk)?;
+    let mut work = BackgroundWork { scan, store };
+    let peak = peak(&mut driver, &payload, &mut work)?;
     let rate = peak / 2;
     let mut table = format!(
         "peak {peak} entries/s of {COMMANDS} commands of {VALUE_BYTES} bytes, driven at half of it\n"
@@ -97,10 +97,11 @@ pub(crate) fn measure(
     );
     let mut pairs = Vec::new();
     for round in 1..=rounds {
-        let alone = open_loop(&mut driver, &payload, (rate, seconds), Half::Alone, &mut bulk)?;
-        let before = bulk.read(&driver);
-        let beside = open_loop(&mut driver, &payload, (rate, seconds), Half::Beside, &mut bulk)?;
-        let after = bulk.read(&driver);
+        let alone = open_loop(&mut driver, &payload, (rate, seconds), Phase::Baseline, &mut work)?;
+        let before = work.read(&driver);
+        let beside =
+            open_loop(&mut driver, &payload, (rate, seconds), Phase::Background, &mut work)?;
+        let after = work.read(&driver);
         let (values, bytes) = (after.0 - before.0, after.1 - before.1);
         line(&mut table, &round.to_string(), alone, beside, ratio(&(alone, beside)));
         let (values, mib) = (values / seconds, (bytes / seconds) >> 20);
@@ -109,8 +110,8 @@ pub(crate) fn measure(
         pairs.push((alone, beside));
     }
     let median = |value: &dyn Fn(&Latency) -> u64| {
-        let of = |half: &dyn Fn(&(Latency, Latency)) -> Latency| {
-            let mut values: Vec<u64> = pairs.iter().map(|pair| value(&half(pair))).collect();
+        let of = |phase: &dyn Fn(&(Latency, Latency)) -> Latency| {
+            let mut values: Vec<u64> = pairs.iter().map(|pair| value(&phase(pair))).collect();
             values.sort_unstable();
             values[values.len() / 2]
         };
@@ -129,14 +130,14 @@ pub(crate) fn measure(
 }
 
 /// The state of the background work.
-struct Bulk {
+struct BackgroundWork {
     /// The scan to run. If `scan` and `store` are both `None`, the background work is checkpoints.
     scan: Option<Scan>,
     /// The store that the appends overwrite when garbage collection is measured.
     store: Option<Store>,
 }
 
-impl Bulk {
+impl BackgroundWork {
     /// Returns the next payload to append: the store's next entry, or else the fixed `payload`.
     fn payload(&mut self, payload: &Bytes) -> Bytes {
         self.store.as_mut().map_or_else(|| payload.clone(), Store::entry)
@@ -194,18 +195,18 @@ fn line(table: &mut String, name: &str, alone: Latency, beside: Latency, ratio: 
 }
 
 /// Measures closed-loop throughput in entries/s. The first two of three passes only allocate slots.
-fn peak(driver: &mut Driver, payload: &Bytes, bulk: &mut Bulk) -> io::Result<u64> {
+fn peak(driver: &mut Driver, payload: &Bytes, work: &mut BackgroundWork) -> io::Result<u64> {
     let mut counted = (0, 0);
     for _ in 0..3 {
         let (from_us, from) = (driver.now_us(), driver.durable);
         let mut sent = driver.durable;
         while driver.now_us() < from_us + PEAK_US {
             while sent < driver.durable + PEAK_INFLIGHT {
-                sent = driver.append(&bulk.payload(payload));
+                sent = driver.append(&work.payload(payload));
             }
-            bulk.recycle(driver);
+            work.recycle(driver);
             driver.turn()?;
-            bulk.apply(driver)?;
+            work.apply(driver)?;
             driver.wait(Duration::from_millis(10));
         }
         driver.wait_for(sent)?;
@@ -220,8 +221,8 @@ fn open_loop(
     driver: &mut Driver,
     payload: &Bytes,
     (rate, seconds): (u64, u64),
-    half: Half,
-    bulk: &mut Bulk,
+    phase: Phase,
+    work: &mut BackgroundWork,
 ) -> io::Result<Latency> {
     let mut histogram: Histogram<u64> = Histogram::new(3).expect("three digits are allowed");
     let mut due = VecDeque::new();
@@ -232,18 +233,18 @@ fn open_loop(
         let now_us = driver.now_us();
         let due_us = |number: u64| from_us + number * 1_000_000 / rate;
         while due_us(sent) <= now_us && now_us < until_us {
-            due.push_back((driver.append(&bulk.payload(payload)), due_us(sent)));
+            due.push_back((driver.append(&work.payload(payload)), due_us(sent)));
             sent += 1;
         }
         if due.is_empty() && now_us >= until_us {
             break;
         }
-        match half {
-            Half::Alone => bulk.recycle(driver),
-            Half::Beside => bulk.advance(driver)?,
+        match phase {
+            Phase::Baseline => work.recycle(driver),
+            Phase::Background => work.advance(driver)?,
         }
         driver.turn()?;
-        bulk.apply(driver)?;
+        work.apply(driver)?;
         let now_us = driver.now_us();
         while due.front().is_some_and(|(write, _)| *write <= driver.durable) {
             let (_, due_us) = due.pop_front().expect("the queue is not empty");
@@ -251,7 +252,7 @@ fn open_loop(
         }
         driver.wait(Duration::from_micros(due_us(sent).saturating_sub(driver.now_us())));
     }
-    bulk.end(driver)?;
+    work.end(driver)?;
     while driver.is_checkpointing() {
         driver.wait(Duration::from_millis(10));
         driver.turn()?;

@@ -64,7 +64,7 @@ enum Command {
     Latency {
         /// The background work
         #[arg(long, value_enum, default_value = "checkpoint")]
-        beside: latency::Beside,
+        beside: latency::Background,
         /// Number of rounds, each with one phase without and one with background work
         #[arg(long, default_value_t = 5)]
         rounds: usize,

@@ -13,7 +13,7 @@ const ENTRIES: u64 = 512;
 const ENTRY_BYTES: usize = VALUE_STRIDE * 3_840;
 /// Filler appended after the scanned entries, to evict them from the engine's cache of recent
 /// frames.
-const BEHIND_BYTES: usize = 40 << 20;
+const FILLER_BYTES: usize = 40 << 20;
 const KEY_BYTES: usize = 16;
 /// Size of a key plus its value, which is the distance between values in an entry.
 const VALUE_STRIDE: usize = 272;
@@ -34,7 +34,7 @@ pub(crate) enum Shape {
 /// The locations of the values to scan, and the scan's progress.
 pub(crate) struct Scan {
     shape: Shape,
-    places: Vec<Location>,
+    locations: Vec<Location>,
     payload: Bytes,
     /// The checksum of each value in the payload. All entries have the same payload.
     checksums: Vec<u32>,
@@ -53,7 +53,7 @@ impl Scan {
         let payload: Vec<u8> =
             (0..ENTRY_BYTES).map(|at| u8::try_from(at / 7 % 251).expect("below 251")).collect();
         let payload = Bytes::from(payload);
-        let mut places = Vec::new();
+        let mut locations = Vec::new();
         let append = |driver: &mut Driver| {
             let write = driver.append(&payload);
             driver.wait_for(write)?;
@@ -62,12 +62,12 @@ impl Scan {
             io::Result::Ok(place)
         };
         for _ in 0..ENTRIES {
-            places.push(append(driver)?);
+            locations.push(append(driver)?);
         }
-        for _ in 0..BEHIND_BYTES / ENTRY_BYTES {
+        for _ in 0..FILLER_BYTES / ENTRY_BYTES {
             append(driver)?;
         }
-        let mut slots: Vec<u32> = places.iter().map(|place| place.slot()).collect();
+        let mut slots: Vec<u32> = locations.iter().map(|place| place.slot()).collect();
         slots.sort_unstable();
         slots.dedup();
         driver.begin_checkpoint(4_096, slots.clone());
@@ -75,7 +75,7 @@ impl Scan {
         let checksum = checksum_after_key(&payload);
         Ok(Scan {
             shape,
-            places,
+            locations,
             payload,
             checksums,
             checksum,
@@ -124,7 +124,7 @@ impl Scan {
 
     fn next_request(&mut self) -> Vec<Wanted> {
         let per_entry = self.checksums.len() as u64;
-        let total = per_entry * self.places.len() as u64;
+        let total = per_entry * self.locations.len() as u64;
         let count = match self.shape {
             Shape::Ordered => 256,
             Shape::Scattered => 8,
@@ -142,7 +142,7 @@ impl Scan {
         let (entry, part) = (index(number / per_entry), index(number % per_entry));
         let start = part * VALUE_STRIDE;
         Wanted {
-            location: self.places[entry].plus(start),
+            location: self.locations[entry].plus(start),
             key: self.payload.slice(start..start + KEY_BYTES),
             value_bytes: length(VALUE_STRIDE - KEY_BYTES),
             checksum: self.checksums[part],
@@ -150,10 +150,10 @@ impl Scan {
     }
 
     fn large(&mut self) -> Wanted {
-        let entry = index(self.next % self.places.len() as u64);
+        let entry = index(self.next % self.locations.len() as u64);
         self.next += 1;
         Wanted {
-            location: self.places[entry],
+            location: self.locations[entry],
             key: self.payload.slice(..KEY_BYTES),
             value_bytes: length(ENTRY_BYTES - KEY_BYTES),
             checksum: self.checksum,

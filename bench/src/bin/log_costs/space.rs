@@ -7,7 +7,7 @@ use std::path::Path;
 
 use engine::Status;
 
-use crate::driver::{Driver, Live, entry};
+use crate::driver::{Driver, LiveSlots, entry};
 
 const KEYS: u64 = 100_000;
 const KEY_BYTES: u64 = 24;
@@ -29,7 +29,7 @@ struct Written {
 }
 
 impl Written {
-    fn look(driver: &Driver) -> io::Result<Written> {
+    fn read(driver: &Driver) -> io::Result<Written> {
         let Status { frame_bytes, padding_bytes, prewrite_bytes, checkpoint_bytes, .. } =
             driver.status();
         Ok(Written {
@@ -46,7 +46,7 @@ impl Written {
 /// size.
 pub(crate) fn measure(dir: &Path, user_bytes: u64) -> io::Result<String> {
     let mut driver = Driver::new(dir)?;
-    let mut live = Live::default();
+    let mut live = LiveSlots::default();
     let mut next = 0;
     // Warm up until the log recycles its slots.
     run(&mut driver, &mut live, &mut next, 64, 8 * INTERVAL_BYTES)?;
@@ -56,10 +56,10 @@ pub(crate) fn measure(dir: &Path, user_bytes: u64) -> io::Result<String> {
     for commands in COMMANDS {
         // First rewrite every key at this frame size, because padding between live values also
         // occupies slots.
-        settle(&mut driver, &mut live, &mut next, commands)?;
-        let before = Written::look(&driver)?;
+        rewrite_all_keys(&mut driver, &mut live, &mut next, commands)?;
+        let before = Written::read(&driver)?;
         let user = run(&mut driver, &mut live, &mut next, commands, user_bytes)?;
-        let after = Written::look(&driver)?;
+        let after = Written::read(&driver)?;
         line(&mut table, commands, user, &before, &after);
     }
     Ok(table)
@@ -85,7 +85,12 @@ fn line(table: &mut String, commands: u64, user: u64, before: &Written, after: &
 }
 
 /// Overwrites every key four times.
-fn settle(driver: &mut Driver, live: &mut Live, next: &mut u64, commands: u64) -> io::Result<()> {
+fn rewrite_all_keys(
+    driver: &mut Driver,
+    live: &mut LiveSlots,
+    next: &mut u64,
+    commands: u64,
+) -> io::Result<()> {
     let end = *next + 4 * KEYS;
     while *next < end {
         step(driver, live, next, commands)?;
@@ -97,7 +102,7 @@ fn settle(driver: &mut Driver, live: &mut Live, next: &mut u64, commands: u64) -
 /// the bytes written.
 fn run(
     driver: &mut Driver,
-    live: &mut Live,
+    live: &mut LiveSlots,
     next: &mut u64,
     commands: u64,
     user_bytes: u64,
@@ -117,7 +122,12 @@ fn run(
 }
 
 /// Appends one entry, waits until it is durable, and begins a checkpoint if one is due.
-fn step(driver: &mut Driver, live: &mut Live, next: &mut u64, commands: u64) -> io::Result<()> {
+fn step(
+    driver: &mut Driver,
+    live: &mut LiveSlots,
+    next: &mut u64,
+    commands: u64,
+) -> io::Result<()> {
     let payload = entry(*next, commands, KEYS, VALUE_BYTES);
     let write = driver.append(&payload);
     driver.wait_for(write)?;

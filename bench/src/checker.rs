@@ -11,7 +11,7 @@ use crate::options::CheckOptions;
 
 /// The result of checking a history.
 #[derive(Debug)]
-pub struct Judgement {
+pub struct CheckResult {
     /// Number of operations in the history.
     pub operations: usize,
     /// Number of operations with an unknown outcome.
@@ -21,13 +21,13 @@ pub struct Judgement {
 }
 
 /// Reads the history in `file`, and checks its key operations and its lock operations.
-pub fn judge(options: &CheckOptions) -> Result<Judgement, Error> {
+pub fn check_history(options: &CheckOptions) -> Result<CheckResult, Error> {
     let path = options.file.clone();
     let file = File::open(&path).map_err(|source| Error::History { path: path.clone(), source })?;
     let history = history::read(BufReader::new(file));
     let history = history.map_err(|source| Error::BadHistory { path, source })?;
     let unknown = history.iter().filter(|record| record.outcome == history::Outcome::Unknown);
-    Ok(Judgement {
+    Ok(CheckResult {
         operations: history.len(),
         unknown: unknown.count(),
         verdict: verdict(&history, options),

@@ -50,7 +50,7 @@ impl HistoryFile {
 
 /// Records one worker's operations. Each slot of the worker is a separate client in the history.
 #[derive(Debug, Clone)]
-pub struct Scribe {
+pub struct Recorder {
     file: Arc<HistoryFile>,
     first_client: u64,
     sequences: Vec<u64>,
@@ -58,7 +58,7 @@ pub struct Scribe {
 
 /// An operation that a client has invoked and that has not been recorded yet.
 #[derive(Debug, Clone)]
-pub struct Asked {
+pub struct Invocation {
     client: u64,
     seq: u64,
     key: String,
@@ -68,7 +68,7 @@ pub struct Asked {
 
 /// The result and timing of an operation.
 #[derive(Debug)]
-pub struct Told {
+pub struct Completion {
     /// The reply, or the reason for the failure.
     pub reply: Result<Reply, Failure>,
     /// The revision in the response, if any.
@@ -81,20 +81,20 @@ pub struct Told {
     pub return_ns: u64,
 }
 
-impl Scribe {
+impl Recorder {
     /// Creates the recorder for worker number `worker`, which has `inflight` clients.
-    pub fn new(file: Arc<HistoryFile>, lane: u32, inflight: u32) -> Scribe {
-        let first_client = u64::from(lane) * u64::from(inflight);
-        Scribe { file, first_client, sequences: vec![0; inflight as usize] }
+    pub fn new(file: Arc<HistoryFile>, worker: u32, inflight: u32) -> Recorder {
+        let first_client = u64::from(worker) * u64::from(inflight);
+        Recorder { file, first_client, sequences: vec![0; inflight as usize] }
     }
 
     /// Begins an operation on `key` for the client of `slot`. `op` builds the operation from the
     /// client ID and sequence number.
-    pub fn ask(&mut self, slot: u32, key: &[u8], op: impl FnOnce(u64, u64) -> Op) -> Asked {
+    pub fn invoke(&mut self, slot: u32, key: &[u8], op: impl FnOnce(u64, u64) -> Op) -> Invocation {
         let client = self.first_client + u64::from(slot);
         let seq = &mut self.sequences[slot as usize];
         *seq += 1;
-        Asked {
+        Invocation {
             client,
             seq: *seq,
             key: String::from_utf8_lossy(key).into_owned(),
@@ -103,8 +103,8 @@ impl Scribe {
     }
 
     /// Writes a completed operation to the history.
-    pub fn tell(&self, asked: Asked, told: Told) {
-        let Told { reply, revision, node, call_ns, return_ns } = told;
+    pub fn complete(&self, invocation: Invocation, completion: Completion) {
+        let Completion { reply, revision, node, call_ns, return_ns } = completion;
         let (outcome, error) = match reply {
             Ok(reply) => (Outcome::Ok { return_ns, reply }, None),
             Err(failure) => {
@@ -116,7 +116,7 @@ impl Scribe {
                 (outcome, Some(format!("{}: {}", failure.code, failure.message)))
             }
         };
-        let Asked { client, seq, key, op } = asked;
+        let Invocation { client, seq, key, op } = invocation;
         let node = Some(node);
         self.file.write(&Record { client, seq, key, op, call_ns, outcome, revision, node, error });
     }
@@ -126,20 +126,21 @@ impl Scribe {
 mod tests {
     use super::*;
 
-    fn told(reply: Result<Reply, Failure>) -> Told {
-        Told { reply, revision: Some(4), node: 2, call_ns: 10, return_ns: 20 }
+    fn completion(reply: Result<Reply, Failure>) -> Completion {
+        Completion { reply, revision: Some(4), node: 2, call_ns: 10, return_ns: 20 }
     }
 
     #[test]
-    fn what_is_written_reads_back_with_a_client_per_slot() {
+    fn history_round_trips_with_one_client_per_slot() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("run.jsonl");
         let file = Arc::new(HistoryFile::create(&path).unwrap());
-        let mut scribe = Scribe::new(Arc::clone(&file), 3, 4);
-        let first = scribe.ask(1, b"k", |client, seq| Op::Put { value: format!("{client}-{seq}") });
-        let second = scribe.ask(1, b"k", |_, _| Op::Get);
-        scribe.tell(second, told(Ok(Reply::Get { value: None })));
-        scribe.tell(first, told(Err(Failure::lost("disconnected", "gone"))));
+        let mut recorder = Recorder::new(Arc::clone(&file), 3, 4);
+        let first =
+            recorder.invoke(1, b"k", |client, seq| Op::Put { value: format!("{client}-{seq}") });
+        let second = recorder.invoke(1, b"k", |_, _| Op::Get);
+        recorder.complete(second, completion(Ok(Reply::Get { value: None })));
+        recorder.complete(first, completion(Err(Failure::lost("disconnected", "gone"))));
         file.finish().unwrap();
         let text = std::fs::read_to_string(&path).unwrap();
         let records = ::tests::history::read(text.as_bytes()).unwrap();

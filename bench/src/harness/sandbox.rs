@@ -19,13 +19,13 @@ use std::time::Duration;
 use crate::clock::{Clock, pause};
 use crate::error::Error;
 
-const KILLER: &str = "trap '' HUP INT TERM; read line; kill -s KILL 0";
+const KILL_SCRIPT: &str = "trap '' HUP INT TERM; read line; kill -s KILL 0";
 /// The script that removes the directory. It retries once, because a dying process can still create
 /// a file.
-const SWEEPER: &str =
+const CLEANUP_SCRIPT: &str =
     r#"trap '' HUP INT TERM; read line; rm -rf "$1" || { sleep 1; rm -rf "$1"; }"#;
 
-const PATIENCE: Duration = Duration::from_mins(1);
+const TIMEOUT: Duration = Duration::from_mins(1);
 const POLL: Duration = Duration::from_millis(20);
 /// Number of trailing log lines to include in an error.
 const LAST_LINES: usize = 8;
@@ -35,18 +35,18 @@ const PORTS_COUNT: u16 = 10_000;
 
 /// A temporary directory and the numbered child processes that run in it.
 #[derive(Debug)]
-pub struct Site {
+pub struct Sandbox {
     name: String,
     dir: PathBuf,
     children: BTreeMap<usize, Child>,
     killer: Child,
-    sweeper: Child,
+    cleaner: Child,
 }
 
-impl Site {
+impl Sandbox {
     /// Creates a temporary directory in `parent`. `name` identifies the sandbox's processes in
     /// errors.
-    pub fn create(parent: &Path, name: &str) -> Result<Site, Error> {
+    pub fn create(parent: &Path, name: &str) -> Result<Sandbox, Error> {
         let dir = tempfile::Builder::new().prefix("holdfast-bench-").tempdir_in(parent);
         let dir = dir.map_err(Error::file(parent))?;
         let shell = |script, input: Stdio| {
@@ -54,14 +54,15 @@ impl Site {
             shell.args(["-c", script, "sh"]).arg(dir.path()).process_group(0);
             spawn(shell.stdin(input).stdout(Stdio::piped()))
         };
-        let mut killer = shell(KILLER, Stdio::piped())?;
-        let sweeper = shell(SWEEPER, killer.stdout.take().expect("the stream is piped").into())?;
-        Ok(Site {
+        let mut killer = shell(KILL_SCRIPT, Stdio::piped())?;
+        let cleaner =
+            shell(CLEANUP_SCRIPT, killer.stdout.take().expect("the stream is piped").into())?;
+        Ok(Sandbox {
             name: name.to_owned(),
             dir: dir.keep(),
             children: BTreeMap::new(),
             killer,
-            sweeper,
+            cleaner,
         })
     }
 
@@ -101,7 +102,7 @@ impl Site {
         self.start(number, command)?;
         let problem = loop {
             match self.children.get_mut(&number).expect("the process was started").try_wait() {
-                Ok(None) if clock.elapsed() < takes + PATIENCE => pause(POLL),
+                Ok(None) if clock.elapsed() < takes + TIMEOUT => pause(POLL),
                 Ok(None) => break Some("does not end".to_owned()),
                 Ok(Some(status)) => break (!status.success()).then(|| format!("ended, {status}")),
                 Err(error) => break Some(error.to_string()),
@@ -152,17 +153,17 @@ impl Site {
     pub fn wait_for<T>(
         &mut self,
         what: &str,
-        mut look: impl FnMut(&Site) -> Result<Option<T>, Error>,
+        mut poll: impl FnMut(&Sandbox) -> Result<Option<T>, Error>,
     ) -> Result<T, Error> {
         let clock = Clock::start();
-        while clock.elapsed() < PATIENCE {
+        while clock.elapsed() < TIMEOUT {
             self.require_alive()?;
-            if let Some(found) = look(self)? {
+            if let Some(found) = poll(self)? {
                 return Ok(found);
             }
             pause(POLL);
         }
-        Err(self.failure(0, &format!("waited {} s for {what}", PATIENCE.as_secs())))
+        Err(self.failure(0, &format!("waited {} s for {what}", TIMEOUT.as_secs())))
     }
 
     fn log_path(&self, number: usize) -> PathBuf {
@@ -180,14 +181,14 @@ impl Site {
     }
 }
 
-impl Drop for Site {
+impl Drop for Sandbox {
     fn drop(&mut self) {
         while let Some(&number) = self.children.keys().next() {
             self.kill(number);
         }
         // `wait` first closes the shell's stdin, which triggers the cleanup.
         self.killer.wait().ok();
-        self.sweeper.wait().ok();
+        self.cleaner.wait().ok();
     }
 }
 

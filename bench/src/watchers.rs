@@ -19,23 +19,23 @@ use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use crate::clock::Clock;
+use crate::counters::Counters;
 use crate::error::Error;
-use crate::figures::median;
-use crate::options::CrowdPlan;
+use crate::options::WatchPlan;
 use crate::run;
-use crate::tally::Tally;
+use crate::stats::median;
 
-const FOLLOWED: &str = "followed/";
+const WATCHED_PREFIX: &str = "followed/";
 /// Number of keys under the watched prefix.
-const FOLLOWED_KEYS: u64 = 100;
+const WATCHED_KEYS: u64 = 100;
 /// Timeout for requests and for a watcher's next event. Also the TTL of the writer's session.
-const PATIENCE: Duration = Duration::from_mins(1);
+const TIMEOUT: Duration = Duration::from_mins(1);
 /// Number of watches that each non-reading client requests.
 const UNREAD_WATCHES: usize = 64;
 
 /// The results of `watch`. Serialized as the JSON output.
 #[derive(Clone, PartialEq, Debug, Serialize)]
-pub struct CrowdReport {
+pub struct WatchReport {
     /// Number of watchers on ranges that never change.
     pub idle: u32,
     /// Number of watchers that receive every change of the watched keys.
@@ -60,16 +60,16 @@ pub struct CrowdReport {
     pub misplaced: u64,
 }
 
-impl CrowdReport {
+impl WatchReport {
     /// Whether every event was delivered exactly once and in order.
-    pub fn is_sound(&self) -> bool {
+    pub fn is_success(&self) -> bool {
         self.lost == 0 && self.misplaced == 0
     }
 }
 
-impl fmt::Display for CrowdReport {
+impl fmt::Display for WatchReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let CrowdReport { idle, followers, deaf, told, lost, misplaced, .. } = self;
+        let WatchReport { idle, followers, deaf, told, lost, misplaced, .. } = self;
         let listed = |rates: &[f64]| {
             let rates: Vec<String> = rates.iter().map(|rate| format!("{rate:.0}")).collect();
             rates.join(" ")
@@ -85,63 +85,63 @@ impl fmt::Display for CrowdReport {
 }
 
 /// Runs all rounds of `plan`.
-pub fn run(plan: &CrowdPlan) -> Result<CrowdReport, Error> {
+pub fn run(plan: &WatchPlan) -> Result<WatchReport, Error> {
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
     let runtime = runtime.map_err(Error::Runtime)?;
     let (mut alone, mut watched, mut ratios) = (Vec::new(), Vec::new(), Vec::new());
-    let mut all = Heard::default();
+    let mut all = Deliveries::default();
     for _ in 0..plan.rounds {
-        let nobody = CrowdPlan { idle: 0, followers: 0, deaf: 0, ..plan.clone() };
-        alone.push(round(&runtime, &nobody)?.0);
-        let (rate, heard) = round(&runtime, plan)?;
+        let baseline = WatchPlan { idle: 0, followers: 0, deaf: 0, ..plan.clone() };
+        alone.push(round(&runtime, &baseline)?.0);
+        let (rate, deliveries) = round(&runtime, plan)?;
         watched.push(rate);
-        all.merge(&heard);
+        all.merge(&deliveries);
         ratios.push(watched[watched.len() - 1] / alone[alone.len() - 1]);
     }
-    Ok(CrowdReport {
+    Ok(WatchReport {
         idle: plan.idle,
         followers: plan.followers,
         deaf: plan.deaf,
         alone,
         watched,
         ratio: median(ratios).expect("there is at least one round"),
-        told: all.lateness.ops(),
-        p50_us: all.lateness.quantile_us(0.5),
-        p99_us: all.lateness.quantile_us(0.99),
+        told: all.latency.ops(),
+        p50_us: all.latency.quantile_us(0.5),
+        p99_us: all.latency.quantile_us(0.99),
         lost: all.lost,
         misplaced: all.misplaced,
     })
 }
 
 /// Runs the put load once. Returns its throughput and the watchers' delivery statistics.
-fn round(runtime: &Runtime, plan: &CrowdPlan) -> Result<(f64, Heard), Error> {
+fn round(runtime: &Runtime, plan: &WatchPlan) -> Result<(f64, Deliveries), Error> {
     let clock = Clock::start();
-    let crowd = runtime.block_on(Crowd::gather(plan, clock))?;
+    let watchers = runtime.block_on(Watchers::start(plan, clock))?;
     let (stop, stopped) = watch::channel(false);
-    let writer = runtime.spawn(change(plan.clone(), clock, stopped));
+    let writer = runtime.spawn(write_watched_keys(plan.clone(), clock, stopped));
     let report = run::run(plan.load.clone())?;
     stop.send_replace(true);
     let changes = runtime.block_on(writer).expect("the writer task does not panic")?;
-    Ok((report.ops_per_s, runtime.block_on(crowd.finish(&changes))))
+    Ok((report.ops_per_s, runtime.block_on(watchers.finish(&changes))))
 }
 
-fn connect(plan: &CrowdPlan) -> Result<Client, Error> {
-    Ok(Client::connect(&plan.load.endpoints, ClientOptions::default())?.with_timeout(PATIENCE))
+fn connect(plan: &WatchPlan) -> Result<Client, Error> {
+    Ok(Client::connect(&plan.load.endpoints, ClientOptions::default())?.with_timeout(TIMEOUT))
 }
 
 /// Writes the watched keys at a fixed rate until `stopped` is set. Each value holds its send time.
 /// Returns the revisions of the writes.
-async fn change(
-    plan: CrowdPlan,
+async fn write_watched_keys(
+    plan: WatchPlan,
     clock: Clock,
     stopped: watch::Receiver<bool>,
 ) -> Result<BTreeSet<u64>, Error> {
     let client = connect(&plan)?;
-    let session = Arc::new(client.session(PATIENCE, "holdfast-bench").await?);
+    let session = Arc::new(client.session(TIMEOUT, "holdfast-bench").await?);
     let mut due = interval(Duration::from_secs(1) / plan.changes);
     due.set_missed_tick_behavior(MissedTickBehavior::Burst);
-    let hands_over = tokio::spawn(hand_over(client, plan.transfer));
+    let transfers = tokio::spawn(transfer_periodically(client, plan.transfer));
     let mut puts = JoinSet::new();
     for number in 0.. {
         due.tick().await;
@@ -149,20 +149,20 @@ async fn change(
             break;
         }
         let session = Arc::clone(&session);
-        let key = format!("{FOLLOWED}{}", number % FOLLOWED_KEYS);
+        let key = format!("{WATCHED_PREFIX}{}", number % WATCHED_KEYS);
         puts.spawn(async move { session.put(key, clock.now_ns().to_string()).await });
     }
     let mut revisions = BTreeSet::new();
     while let Some(put) = puts.join_next().await {
         revisions.insert(put.expect("a put does not panic")?);
     }
-    hands_over.abort();
+    transfers.abort();
     Ok(revisions)
 }
 
 /// Transfers leadership at a fixed interval. Errors are ignored, because a later attempt may
 /// succeed.
-async fn hand_over(client: Client, every: Option<Duration>) {
+async fn transfer_periodically(client: Client, every: Option<Duration>) {
     let Some(every) = every else { return };
     loop {
         sleep(every).await;
@@ -171,54 +171,54 @@ async fn hand_over(client: Client, every: Option<Duration>) {
 }
 
 /// All watchers of one run.
-struct Crowd {
+struct Watchers {
     /// The revision of the last write, published when the writer has stopped.
     last: watch::Sender<Option<u64>>,
     followers: Vec<JoinHandle<Vec<u64>>>,
     idle: JoinSet<()>,
     /// Connections that never read, held here to keep them open.
     deaf: Vec<client::Connection>,
-    heard: Arc<Mutex<Heard>>,
+    deliveries: Arc<Mutex<Deliveries>>,
 }
 
 /// Statistics on the delivery of watch events.
 #[derive(Clone, Default)]
-struct Heard {
-    lateness: Tally,
+struct Deliveries {
+    latency: Counters,
     lost: u64,
     misplaced: u64,
 }
 
-impl Heard {
+impl Deliveries {
     /// Counts lost and misplaced events by comparing the revisions that one watcher received with
     /// the revisions written.
-    fn compare(&mut self, told: &[u64], changes: &BTreeSet<u64>) {
-        let once: BTreeSet<u64> = told.iter().copied().collect();
+    fn compare(&mut self, received: &[u64], changes: &BTreeSet<u64>) {
+        let once: BTreeSet<u64> = received.iter().copied().collect();
         self.lost += changes.difference(&once).count() as u64;
-        let late = told.array_windows().filter(|[a, b]| a >= b).count();
+        let late = received.array_windows().filter(|[a, b]| a >= b).count();
         self.misplaced += (late + once.difference(changes).count()) as u64;
     }
 
-    fn merge(&mut self, other: &Heard) {
-        self.lateness.merge(&other.lateness);
+    fn merge(&mut self, other: &Deliveries) {
+        self.latency.merge(&other.latency);
         self.lost += other.lost;
         self.misplaced += other.misplaced;
     }
 }
 
-impl Crowd {
+impl Watchers {
     /// Starts all watchers, and returns once their watches are established.
-    async fn gather(plan: &CrowdPlan, clock: Clock) -> Result<Crowd, Error> {
+    async fn start(plan: &WatchPlan, clock: Clock) -> Result<Watchers, Error> {
         let (last, _) = watch::channel(None);
-        let heard = Arc::new(Mutex::new(Heard::default()));
+        let deliveries = Arc::new(Mutex::new(Deliveries::default()));
         let (mut followers, mut idle, mut deaf) = (Vec::new(), JoinSet::new(), Vec::new());
-        let everybody = plan.idle + plan.followers;
-        let clients = (0..plan.clients.min(everybody)).map(|_| connect(plan));
+        let watcher_count = plan.idle + plan.followers;
+        let clients = (0..plan.clients.min(watcher_count)).map(|_| connect(plan));
         let clients = clients.collect::<Result<Vec<Client>, Error>>()?;
         for (_, client) in (0..plan.followers).zip(clients.iter().cycle()) {
-            let watcher = client.watch(Watch::new(KeyRange::prefix(FOLLOWED))).await?;
-            let (last, heard) = (last.subscribe(), Arc::clone(&heard));
-            followers.push(tokio::spawn(follow(watcher, last, clock, heard)));
+            let watcher = client.watch(Watch::new(KeyRange::prefix(WATCHED_PREFIX))).await?;
+            let (last, deliveries) = (last.subscribe(), Arc::clone(&deliveries));
+            followers.push(tokio::spawn(receive_events(watcher, last, clock, deliveries)));
         }
         let mut begun = JoinSet::new();
         for (number, client) in (0..plan.idle).zip(clients.iter().cycle()) {
@@ -227,60 +227,60 @@ impl Crowd {
         }
         while let Some(watcher) = begun.join_next().await {
             let mut watcher = watcher.expect("starting a watch does not panic")?;
-            let heard = Arc::clone(&heard);
+            let deliveries = Arc::clone(&deliveries);
             idle.spawn(async move {
                 // An idle watcher's range never changes, so any event is an error.
                 if watcher.next().await.is_ok() {
-                    heard.lock().misplaced += 1;
+                    deliveries.lock().misplaced += 1;
                 }
             });
         }
         for _ in 0..plan.deaf {
-            deaf.push(ask_and_read_nothing(plan).await?);
+            deaf.push(connect_non_reader(plan).await?);
         }
-        Ok(Crowd { last, followers, idle, deaf, heard })
+        Ok(Watchers { last, followers, idle, deaf, deliveries })
     }
 
     /// Waits for the active watchers to finish, and checks their events against the written
     /// revisions.
-    async fn finish(self, changes: &BTreeSet<u64>) -> Heard {
-        let Crowd { last, followers, idle, deaf, heard } = self;
+    async fn finish(self, changes: &BTreeSet<u64>) -> Deliveries {
+        let Watchers { last, followers, idle, deaf, deliveries } = self;
         last.send_replace(changes.last().copied());
         for follower in followers {
-            let told = follower.await.expect("a watcher task does not panic");
-            heard.lock().compare(&told, changes);
+            let received = follower.await.expect("a watcher task does not panic");
+            deliveries.lock().compare(&received, changes);
         }
         drop((idle, deaf));
-        heard.lock().clone()
+        deliveries.lock().clone()
     }
 }
 
 /// Receives events until the last written revision arrives, or the watch fails or times out.
 /// Returns the received revisions.
-async fn follow(
+async fn receive_events(
     mut watcher: Watcher,
     mut last: watch::Receiver<Option<u64>>,
     clock: Clock,
-    heard: Arc<Mutex<Heard>>,
+    deliveries: Arc<Mutex<Deliveries>>,
 ) -> Vec<u64> {
-    let mut told: Vec<u64> = Vec::new();
+    let mut received: Vec<u64> = Vec::new();
     loop {
         let goal = *last.borrow_and_update();
-        if goal.is_some_and(|goal| told.last().is_some_and(|newest| *newest >= goal)) {
-            return told;
+        if goal.is_some_and(|goal| received.last().is_some_and(|newest| *newest >= goal)) {
+            return received;
         }
         let events = tokio::select! {
-            events = timeout(PATIENCE, watcher.next()) => events,
+            events = timeout(TIMEOUT, watcher.next()) => events,
             changed = last.changed() => {
                 changed.expect("the sender outlives the watcher tasks");
                 continue;
             }
         };
-        let Ok(Ok(events)) = events else { return told };
-        let (now, mut heard) = (clock.now_ns(), heard.lock());
+        let Ok(Ok(events)) = events else { return received };
+        let (now, mut deliveries) = (clock.now_ns(), deliveries.lock());
         for event in events {
-            heard.lateness.done(now.saturating_sub(sent_ns(&event)));
-            told.push(event.revision);
+            deliveries.latency.done(now.saturating_sub(sent_ns(&event)));
+            received.push(event.revision);
         }
     }
 }
@@ -292,8 +292,8 @@ fn sent_ns(event: &Event) -> u64 {
 }
 
 /// Opens a connection that watches all keys and never reads, like a hung client.
-async fn ask_and_read_nothing(plan: &CrowdPlan) -> Result<client::Connection, Error> {
-    let newest = connect(plan)?.get(FOLLOWED).await?.revision;
+async fn connect_non_reader(plan: &WatchPlan) -> Result<client::Connection, Error> {
+    let newest = connect(plan)?.get(WATCHED_PREFIX).await?.revision;
     let mut connection =
         client::Connection::connect(&plan.load.endpoints[0], &Hello::new("holdfast-bench")).await?;
     let watch = Request::Watch(Watch::after(KeyRange::all(), newest));
@@ -311,12 +311,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn changes_that_are_missing_come_twice_or_too_late_are_counted() {
+    fn lost_duplicated_and_reordered_events_are_counted() {
         let changes = BTreeSet::from([2, 3, 5, 7]);
-        let count = |told: &[u64]| {
-            let mut heard = Heard::default();
-            heard.compare(told, &changes);
-            (heard.lost, heard.misplaced)
+        let count = |received: &[u64]| {
+            let mut deliveries = Deliveries::default();
+            deliveries.compare(received, &changes);
+            (deliveries.lost, deliveries.misplaced)
         };
         assert_eq!(count(&[2, 3, 5, 7]), (0, 0));
         assert_eq!(count(&[2, 5, 7]), (1, 0));

@@ -12,16 +12,16 @@ use tempfile::TempDir;
 const BENCH: &str = env!("CARGO_BIN_EXE_holdfast-bench");
 
 /// A temporary working directory, with a `disk` subdirectory for the servers' data.
-struct Place(TempDir);
+struct Workdir(TempDir);
 
-impl Place {
-    fn new() -> Place {
-        let place = Place(
+impl Workdir {
+    fn new() -> Workdir {
+        let workdir = Workdir(
             tempfile::tempdir_in(tests::cluster::clusters_dir())
                 .expect("the directory is writable"),
         );
-        fs::create_dir(place.path("disk")).expect("the directory is writable");
-        place
+        fs::create_dir(workdir.path("disk")).expect("the directory is writable");
+        workdir
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -43,9 +43,9 @@ impl Place {
     }
 
     /// Runs a command that should fail. Returns its exit code and stderr.
-    fn refusal(&self, words: &str) -> (Option<i32>, String) {
+    fn failure(&self, words: &str) -> (Option<i32>, String) {
         let output = self.command(words).output().expect("the load generator starts");
-        self.assert_nothing_is_left();
+        self.assert_cleaned_up();
         (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
     }
 
@@ -58,7 +58,7 @@ impl Place {
         let output =
             command.arg("--holdfast").arg(node).output().expect("the load generator starts");
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        self.assert_nothing_is_left();
+        self.assert_cleaned_up();
         serde_json::from_slice(&output.stdout).expect("the output is one line of JSON")
     }
 
@@ -79,7 +79,7 @@ impl Place {
         )
     }
 
-    fn assert_nothing_is_left(&self) {
+    fn assert_cleaned_up(&self) {
         assert_eq!(fs::read_dir(self.path("disk")).expect("the directory exists").count(), 0);
     }
 }
@@ -93,16 +93,16 @@ fn assert_all_worked(rows: &Value, count: usize) {
 }
 
 #[test]
-fn a_server_that_ends_is_reported_with_its_last_words() {
-    let place = Place::new();
-    place.script("server", "[ $1 = serve ] || exit 0; echo no room; exit 3");
-    let (code, complaint) = place.refusal("compare --no-rivals --holdfast ./server");
+fn server_exit_is_reported_with_its_last_output() {
+    let workdir = Workdir::new();
+    workdir.script("server", "[ $1 = serve ] || exit 0; echo no room; exit 3");
+    let (code, stderr) = workdir.failure("compare --no-rivals --holdfast ./server");
     assert_eq!(code, Some(1));
-    assert!(complaint.ends_with("./server: ended, exit status: 3\n    no room\n"), "{complaint}");
+    assert!(stderr.ends_with("./server: ended, exit status: 3\n    no room\n"), "{stderr}");
 }
 
 #[test]
-fn bad_options_are_refused_before_anything_is_started() {
+fn invalid_options_are_rejected_before_servers_start() {
     for (words, why) in [
         ("compare --yardstick ./missing", "no such program"),
         ("compare --svg missing/a.svg", "a directory that is there"),
@@ -111,39 +111,39 @@ fn bad_options_are_refused_before_anything_is_started() {
         ("scale --settle NaN", "--settle NaN"),
         ("tail --work d:1x1", "adds keys"),
     ] {
-        let (code, complaint) = Place::new().refusal(words);
+        let (code, stderr) = Workdir::new().failure(words);
         assert_eq!(code, Some(2), "{words}");
-        assert!(complaint.contains(why), "{words}: {complaint}");
+        assert!(stderr.contains(why), "{words}: {stderr}");
     }
 }
 
 #[test]
-fn a_generator_that_is_killed_leaves_no_server_no_child_of_one_and_no_file() {
-    let place = Place::new();
+fn killed_generator_leaves_no_processes_or_files() {
+    let workdir = Workdir::new();
     let (mut generator, mut pipe) =
-        place.start_with_pipe("(echo up; sleep 60; echo survived) >pipe & wait");
-    let mut said = String::new();
-    pipe.read_line(&mut said).unwrap();
+        workdir.start_with_pipe("(echo up; sleep 60; echo survived) >pipe & wait");
+    let mut output = String::new();
+    pipe.read_line(&mut output).unwrap();
     generator.kill().unwrap();
-    pipe.read_to_string(&mut said).unwrap();
-    assert_eq!(said, "up\n");
+    pipe.read_to_string(&mut output).unwrap();
+    assert_eq!(output, "up\n");
     // The generator's stderr stays open until the cleanup shells have exited.
     generator.wait_with_output().unwrap();
-    place.assert_nothing_is_left();
+    workdir.assert_cleaned_up();
 }
 
 #[test]
-fn a_generator_that_ends_early_leaves_nobody_waiting_for_its_server() {
-    let place = Place::new();
-    let (generator, mut pipe) = place.start_with_pipe("exit 3");
+fn early_generator_exit_closes_the_pipe() {
+    let workdir = Workdir::new();
+    let (generator, mut pipe) = workdir.start_with_pipe("exit 3");
     assert_eq!(pipe.read_line(&mut String::new()).unwrap(), 0);
     assert_eq!(generator.wait_with_output().unwrap().status.code(), Some(1));
 }
 
 #[test]
 #[ignore = "needs etcd, ZooKeeper and Redis: scripts/soak runs it"]
-fn every_rival_that_is_installed_does_every_work_that_it_has() {
-    let report = Place::new().report("compare --rounds 1 --work mixed:2x4,lock:2x4,e:2x2@200");
+fn installed_rivals_run_every_supported_workload() {
+    let report = Workdir::new().report("compare --rounds 1 --work mixed:2x4,lock:2x4,e:2x2@200");
     let notes = report["notes"].as_array().unwrap().iter().filter_map(Value::as_str);
     notes.filter(|note| note.contains("is left out:")).for_each(|note| eprintln!("{note}"));
     let names = report["names"].as_array().unwrap();
@@ -154,10 +154,10 @@ fn every_rival_that_is_installed_does_every_work_that_it_has() {
 
 #[test]
 #[ignore = "long: scripts/soak runs it"]
-fn a_missing_rival_is_named_and_the_others_take_part() {
-    let place = Place::new();
-    place.script("yardstick", "echo $3: 50 puts/s");
-    let report = place.report(
+fn missing_rival_is_reported_and_skipped() {
+    let workdir = Workdir::new();
+    workdir.script("yardstick", "echo $3: 50 puts/s");
+    let report = workdir.report(
         "compare --rounds 1 --work put:1x2 --tls --plain-too --yardstick ./yardstick \
          --rivals redis --redis ./missing",
     );
@@ -168,10 +168,11 @@ fn a_missing_rival_is_named_and_the_others_take_part() {
 #[test]
 #[ignore = "long: scripts/soak runs it"]
 fn costs_curves_and_tails_are_measured() {
-    let place = Place::new();
-    assert_all_worked(&place.report("cost --work put:2x2")["cases"], 2);
-    assert_all_worked(&place.report("scale --rounds 1 --axis nodes=1,3 --svg-dir .")["rows"], 4);
-    assert!(place.path("scale-nodes.svg").exists());
-    let tails = place.report("tail --rounds 1 --percent 50 --work put:2x8@400 --value-bytes 4096");
+    let workdir = Workdir::new();
+    assert_all_worked(&workdir.report("cost --work put:2x2")["cases"], 2);
+    assert_all_worked(&workdir.report("scale --rounds 1 --axis nodes=1,3 --svg-dir .")["rows"], 4);
+    assert!(workdir.path("scale-nodes.svg").exists());
+    let tails =
+        workdir.report("tail --rounds 1 --percent 50 --work put:2x8@400 --value-bytes 4096");
     assert_all_worked(&tails["rows"], 7);
 }

@@ -10,19 +10,19 @@ pub fn median(values: impl IntoIterator<Item = f64>) -> Option<f64> {
 }
 
 /// Returns the minimum and the maximum of `values`.
-pub fn extremes(values: impl Iterator<Item = f64>) -> (f64, f64) {
+pub fn min_max(values: impl Iterator<Item = f64>) -> (f64, f64) {
     values.fold((f64::MAX, f64::MIN), |(low, high), value| (low.min(value), high.max(value)))
 }
 
 /// Converts a count to floating point.
 #[expect(clippy::cast_precision_loss, reason = "reports need fewer than 15 significant digits")]
-pub fn real(count: u64) -> f64 {
+pub fn to_f64(count: u64) -> f64 {
     count as f64
 }
 
 /// Rounds to the nearest integer, saturating at the bounds of `u64`.
 #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "the cast saturates")]
-pub fn whole(value: f64) -> u64 {
+pub fn round_to_u64(value: f64) -> u64 {
     value.round() as u64
 }
 
@@ -54,14 +54,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_median_of_an_even_count_favours_neither_side() {
+    fn median_of_an_even_count_averages_the_middle_values() {
         assert_eq!(median([9.0, 1.0, 2.0]), Some(2.0));
         assert_eq!(median([9.0, 1.0, 2.0, 4.0]), Some(3.0));
         assert_eq!(median([]), None);
     }
 
     #[test]
-    fn figures_have_three_digits_also_where_they_round_up() {
+    fn numbers_keep_three_digits_when_rounded_up() {
         assert_eq!(
             [0.4567, 9.999, 999.7, 1_234_567.0].map(short),
             ["0.457", "10.0", "1.00 k", "1.23 M"]

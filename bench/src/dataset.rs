@@ -14,25 +14,25 @@ use serde::Serialize;
 use tokio::task::JoinSet;
 
 use crate::clock::Clock;
-use crate::directory::Directory;
+use crate::data::{key, value_of};
 use crate::error::{Error, Failure};
-use crate::job::{Done, Job, Next};
-use crate::lane::{Lane, Shared};
+use crate::job::{Completed, Job, Next};
+use crate::leader_cache::LeaderCache;
 use crate::link::Link;
-use crate::material::{key, value_of};
-use crate::options::{Target, WholePlan};
+use crate::options::{DatasetPlan, Target};
 use crate::progress;
+use crate::worker::{Shared, Worker};
 
 /// Seconds without progress after which a worker fails.
 const STUCK_SECONDS: u64 = 60;
 
 /// Number of consecutive keys that one slot verifies, page by page. Writes claim one key at a time,
 /// so that keys arrive in order.
-const STRETCH_KEYS: u64 = 4_096;
+const SPAN_KEYS: u64 = 4_096;
 
 /// The operation to perform on the data set.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Act {
+pub enum Action {
     /// Writes every key.
     Fill,
     /// Reads every key and compares its value.
@@ -41,7 +41,7 @@ pub enum Act {
 
 /// The results of `fill` or `verify`. Serialized as the JSON output.
 #[derive(Clone, PartialEq, Debug, Serialize)]
-pub struct WholeReport {
+pub struct DatasetReport {
     /// Number of keys that were written, or read back with the expected value.
     pub keys: u64,
     /// Value size in bytes.
@@ -60,9 +60,9 @@ pub struct WholeReport {
     pub tenths: Vec<f64>,
 }
 
-impl fmt::Display for WholeReport {
+impl fmt::Display for DatasetReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let WholeReport { keys, value_bytes, wrong, seconds, keys_per_s, mib_per_s, .. } = self;
+        let DatasetReport { keys, value_bytes, wrong, seconds, keys_per_s, mib_per_s, .. } = self;
         writeln!(f, "keys        {keys} of {value_bytes} bytes, {wrong} wrong")?;
         if let Some(first) = self.first_wrong {
             writeln!(f, "first wrong {}", String::from_utf8_lossy(&key(first)))?;
@@ -75,8 +75,8 @@ impl fmt::Display for WholeReport {
 
 /// The data set's parameters and the progress through it, shared by all workers.
 #[derive(Debug)]
-struct Work {
-    act: Act,
+struct Dataset {
+    action: Action,
     keys: u64,
     value_bytes: usize,
     seed: u64,
@@ -86,18 +86,18 @@ struct Work {
     first_wrong: AtomicU64,
 }
 
-impl Work {
-    fn take_stretch(&self) -> Option<Stretch> {
-        let length = match self.act {
-            Act::Fill => 1,
-            Act::Verify => STRETCH_KEYS,
+impl Dataset {
+    fn claim_span(&self) -> Option<KeySpan> {
+        let length = match self.action {
+            Action::Fill => 1,
+            Action::Verify => SPAN_KEYS,
         };
         let first = self.next.fetch_add(length, Ordering::Relaxed);
         let end = first.saturating_add(length).min(self.keys);
-        (first < end).then_some(Stretch { at: first, end })
+        (first < end).then_some(KeySpan { at: first, end })
     }
 
-    fn note_wrong(&self, index: u64) {
+    fn record_mismatch(&self, index: u64) {
         self.wrong.fetch_add(1, Ordering::Relaxed);
         self.first_wrong.fetch_min(index, Ordering::Relaxed);
     }
@@ -105,26 +105,26 @@ impl Work {
 
 /// The consecutive key numbers `at..end`, claimed by one slot.
 #[derive(Clone, Copy, Debug)]
-struct Stretch {
+struct KeySpan {
     at: u64,
     end: u64,
 }
 
 /// One worker's job of writing or verifying the data set.
-struct Part {
-    work: Arc<Work>,
-    slots: Vec<Option<Stretch>>,
+struct DatasetJob {
+    dataset: Arc<Dataset>,
+    slots: Vec<Option<KeySpan>>,
     value: Vec<u8>,
     progress_ns: u64,
     problem: String,
     is_stuck: bool,
 }
 
-impl Part {
-    fn new(work: Arc<Work>, inflight: u32, now: u64) -> Part {
+impl DatasetJob {
+    fn new(dataset: Arc<Dataset>, inflight: u32, now: u64) -> DatasetJob {
         let slots = vec![None; inflight as usize];
         let (value, problem) = (Vec::new(), "none".to_owned());
-        Part { work, slots, value, progress_ns: now, problem, is_stuck: false }
+        DatasetJob { dataset, slots, value, progress_ns: now, problem, is_stuck: false }
     }
 
     fn is_stuck(&self, now: u64) -> bool {
@@ -132,9 +132,9 @@ impl Part {
     }
 
     fn finish(self) -> Result<(), Error> {
-        let what = match self.work.act {
-            Act::Fill => "writing the keys",
-            Act::Verify => "reading the keys",
+        let what = match self.dataset.action {
+            Action::Fill => "writing the keys",
+            Action::Verify => "reading the keys",
         };
         if self.is_stuck {
             return Err(Error::Stuck { what, seconds: STUCK_SECONDS, problem: self.problem });
@@ -144,10 +144,10 @@ impl Part {
 
     /// Compares a page with the expected keys and values. Returns the first key number that the
     /// page does not cover.
-    fn compare(&mut self, stretch: Stretch, items: &[RangeItem], more: bool) -> u64 {
+    fn compare(&mut self, span: KeySpan, items: &[RangeItem], more: bool) -> u64 {
         let mut items = items.iter().peekable();
-        let mut index = stretch.at;
-        while index < stretch.end {
+        let mut index = span.at;
+        while index < span.end {
             let expected = key(index);
             // Skip keys that are not part of the data set.
             while items.next_if(|found| found.key[..] < expected[..]).is_some() {}
@@ -155,43 +155,43 @@ impl Part {
                 return index;
             }
             let found = items.next_if(|found| found.key[..] == expected[..]);
-            value_of(index, self.work.seed, self.work.value_bytes, &mut self.value);
+            value_of(index, self.dataset.seed, self.dataset.value_bytes, &mut self.value);
             if found.is_none_or(|found| found.item.value != self.value[..]) {
-                self.work.note_wrong(index);
+                self.dataset.record_mismatch(index);
             }
             index += 1;
         }
         index
     }
 
-    fn take(&mut self, stretch: Stretch, response: &Response) -> Result<u64, Failure> {
+    fn handle_response(&mut self, span: KeySpan, response: &Response) -> Result<u64, Failure> {
         if let Response::Put { .. } = response {
-            return Ok(stretch.at + 1);
+            return Ok(span.at + 1);
         }
         let Response::Range { items, more, .. } = response else {
             return Err(Failure::unexpected(response));
         };
-        Ok(self.compare(stretch, items, *more))
+        Ok(self.compare(span, items, *more))
     }
 }
 
-impl Job for Part {
+impl Job for DatasetJob {
     fn next(&mut self, slot: u32, now: u64, link: &mut dyn Link) -> Next {
         if self.is_stuck(now) {
             self.is_stuck = true;
-            return Next::AllRest;
+            return Next::AllIdle;
         }
-        let place = &mut self.slots[slot as usize];
-        if place.is_none() {
-            *place = self.work.take_stretch();
+        let claimed = &mut self.slots[slot as usize];
+        if claimed.is_none() {
+            *claimed = self.dataset.claim_span();
         }
-        let Some(Stretch { at, end }) = *place else { return Next::Rest };
-        let id = match self.work.act {
-            Act::Fill => {
-                value_of(at, self.work.seed, self.work.value_bytes, &mut self.value);
+        let Some(KeySpan { at, end }) = *claimed else { return Next::Idle };
+        let id = match self.dataset.action {
+            Action::Fill => {
+                value_of(at, self.dataset.seed, self.dataset.value_bytes, &mut self.value);
                 link.submit_put(&key(at), &self.value)
             }
-            Act::Verify => {
+            Action::Verify => {
                 let (start, end) = (Bytes::copy_from_slice(&key(at)), key(end));
                 let range = KeyRange { start, end: Some(Bytes::copy_from_slice(&end)) };
                 let consistency = Consistency::Linearizable;
@@ -202,16 +202,16 @@ impl Job for Part {
         Next::Sent { id, start_ns: now }
     }
 
-    fn finished(&mut self, done: Done) -> u64 {
+    fn finished(&mut self, done: Completed) -> u64 {
         let slot = done.slot as usize;
-        let stretch = self.slots[slot].expect("the slot has claimed a key range");
-        let reached = done.result.and_then(|response| self.take(stretch, &response));
+        let span = self.slots[slot].expect("the slot has claimed a key range");
+        let reached = done.result.and_then(|response| self.handle_response(span, &response));
         match reached {
             Ok(reached) => {
                 self.progress_ns = done.end_ns;
-                let rest = Stretch { at: reached, ..stretch };
+                let rest = KeySpan { at: reached, ..span };
                 self.slots[slot] = (rest.at < rest.end).then_some(rest);
-                reached - stretch.at
+                reached - span.at
             }
             Err(failure) => {
                 // The slot retries its request. A retried put is safe because it writes the same
@@ -223,30 +223,30 @@ impl Job for Part {
     }
 
     fn is_over(&self, now: u64) -> bool {
-        let is_done = self.work.next.load(Ordering::Relaxed) >= self.work.keys
+        let is_done = self.dataset.next.load(Ordering::Relaxed) >= self.dataset.keys
             && self.slots.iter().all(Option::is_none);
         self.is_stuck || self.is_stuck(now) || is_done
     }
 }
 
 /// Writes or verifies the whole data set on a new runtime.
-pub fn run(plan: &WholePlan) -> Result<WholeReport, Error> {
+pub fn run(plan: &DatasetPlan) -> Result<DatasetReport, Error> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.map_err(Error::Runtime)?.block_on(go_over(plan))
+    runtime.map_err(Error::Runtime)?.block_on(process(plan))
 }
 
-async fn go_over(plan: &WholePlan) -> Result<WholeReport, Error> {
+async fn process(plan: &DatasetPlan) -> Result<DatasetReport, Error> {
     let shared = Arc::new(Shared {
         clock: Clock::start(),
-        directory: Directory::new(plan.endpoints.clone()),
+        leader_cache: LeaderCache::new(plan.endpoints.clone()),
         target: Target::Holdfast,
         tls: None,
         timeout_ns: plan.timeout_ns,
         ops: AtomicU64::new(0),
         reconnects: AtomicU64::new(0),
     });
-    let work = Arc::new(Work {
-        act: plan.act,
+    let dataset = Arc::new(Dataset {
+        action: plan.action,
         keys: plan.keys,
         value_bytes: plan.value_bytes,
         seed: plan.seed,
@@ -256,15 +256,15 @@ async fn go_over(plan: &WholePlan) -> Result<WholeReport, Error> {
     });
     let began = shared.clock.now_ns();
     let mut tasks = JoinSet::new();
-    for _ in 0..plan.lanes {
-        let mut lane = Lane::new(Arc::clone(&shared), None, plan.inflight);
-        let mut part = Part::new(Arc::clone(&work), plan.inflight, began);
+    for _ in 0..plan.connections {
+        let mut worker = Worker::new(Arc::clone(&shared), None, plan.inflight);
+        let mut job = DatasetJob::new(Arc::clone(&dataset), plan.inflight, began);
         tasks.spawn(async move {
-            lane.run(&mut part).await?;
-            part.finish()
+            worker.run(&mut job).await?;
+            job.finish()
         });
     }
-    let what = if plan.act == Act::Fill { "writing" } else { "reading" };
+    let what = if plan.action == Action::Fill { "writing" } else { "reading" };
     let keys = tokio::spawn(progress::show_keys(Arc::clone(&shared), what, plan.keys));
     let tenths = tokio::spawn(progress::tenths(Arc::clone(&shared), plan.keys));
     while let Some(result) = tasks.join_next().await {
@@ -273,25 +273,25 @@ async fn go_over(plan: &WholePlan) -> Result<WholeReport, Error> {
     keys.abort();
     let ended = shared.clock.now_ns();
     let tenths = tenths.await.expect("the progress task does not panic");
-    Ok(report(plan, &work, (began, ended), &tenths))
+    Ok(report(plan, &dataset, (began, ended), &tenths))
 }
 
 #[expect(clippy::cast_precision_loss, reason = "rates are approximate")]
 fn report(
-    plan: &WholePlan,
-    work: &Work,
+    plan: &DatasetPlan,
+    dataset: &Dataset,
     (began, ended): (u64, u64),
     tenths: &[u64],
-) -> WholeReport {
+) -> DatasetReport {
     let seconds = (ended - began) as f64 / 1e9;
-    let wrong = work.wrong.load(Ordering::Relaxed);
-    let first_wrong = Some(work.first_wrong.load(Ordering::Relaxed)).filter(|_| wrong > 0);
+    let wrong = dataset.wrong.load(Ordering::Relaxed);
+    let first_wrong = Some(dataset.first_wrong.load(Ordering::Relaxed)).filter(|_| wrong > 0);
     let keys = plan.keys - wrong;
     let bytes = plan.keys as f64 * (key(0).len() + plan.value_bytes) as f64;
     let starts = std::iter::once(began).chain(tenths.iter().copied());
     let tenth = plan.keys as f64 / 10.0;
     let rate = |(from, to): (u64, &u64)| tenth / ((*to - from).max(1) as f64 / 1e9);
-    WholeReport {
+    DatasetReport {
         keys,
         value_bytes: plan.value_bytes,
         wrong,

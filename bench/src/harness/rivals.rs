@@ -8,8 +8,8 @@ use std::process::Command;
 
 use clap::{Args, ValueEnum};
 
-use super::site::{Site, free_addresses};
-use super::{Servers, Stage, locate};
+use super::sandbox::{Sandbox, free_addresses};
+use super::{Harness, Servers, locate};
 use crate::error::Error;
 use crate::options::Target;
 
@@ -87,26 +87,26 @@ impl Programs {
     }
 
     /// Starts the nodes of `rival` and writes the benchmark's keys.
-    pub fn start(&self, rival: Rival, stage: &Stage, nodes: usize) -> Result<Servers, Error> {
-        let mut site = Site::create(&stage.dir, &rival.target().to_string())?;
+    pub fn start(&self, rival: Rival, harness: &Harness, nodes: usize) -> Result<Servers, Error> {
+        let mut sandbox = Sandbox::create(&harness.dir, &rival.target().to_string())?;
         let clients = free_addresses(if rival == Rival::Redis { 1 } else { nodes })?;
         let setup = match rival {
-            Rival::Etcd => self.start_etcd(&mut site, &clients)?,
-            Rival::Zookeeper => self.start_zookeeper(&mut site, &clients)?,
-            Rival::Redis => self.start_redis(&mut site, clients[0])?,
+            Rival::Etcd => self.start_etcd(&mut sandbox, &clients)?,
+            Rival::Zookeeper => self.start_zookeeper(&mut sandbox, &clients)?,
+            Rival::Redis => self.start_redis(&mut sandbox, clients[0])?,
         };
         let endpoints = clients.iter().map(ToString::to_string).collect();
-        Servers::fill(site, setup, stage.plan(rival.target(), endpoints, None)?)?.aged(stage)
+        Servers::fill(sandbox, setup, harness.plan(rival.target(), endpoints, None)?)?.aged(harness)
     }
 
-    fn start_etcd(&self, site: &mut Site, clients: &[SocketAddrV4]) -> Result<String, Error> {
-        let version = site.first_line(Command::new(&self.etcd).arg("--version"))?;
+    fn start_etcd(&self, sandbox: &mut Sandbox, clients: &[SocketAddrV4]) -> Result<String, Error> {
+        let version = sandbox.first_line(Command::new(&self.etcd).arg("--version"))?;
         let peers = free_addresses(clients.len())?;
         let members: Vec<String> =
             (0..).zip(&peers).map(|(node, peer)| format!("n{node}=http://{peer}")).collect();
         for (node, (client, peer)) in clients.iter().zip(&peers).enumerate() {
             let mut command = Command::new(&self.etcd);
-            command.arg("--data-dir").arg(site.data(node)).args([
+            command.arg("--data-dir").arg(sandbox.data(node)).args([
                 format!("--name=n{node}"),
                 format!("--listen-client-urls=http://{client}"),
                 format!("--advertise-client-urls=http://{client}"),
@@ -116,7 +116,10 @@ impl Programs {
             ]);
             // Log only errors, because etcd under load would spend its time on warnings about slow
             // requests.
-            site.start(node, command.args(["--logger=zap", "--log-level=error"]).args(ETCD_FLAGS))?;
+            sandbox.start(
+                node,
+                command.args(["--logger=zap", "--log-level=error"]).args(ETCD_FLAGS),
+            )?;
         }
         Ok(format!(
             "`{version}`, its defaults but for `{}` and a log of errors only; gRPC without TLS, \
@@ -127,14 +130,18 @@ impl Programs {
         ))
     }
 
-    fn start_zookeeper(&self, site: &mut Site, clients: &[SocketAddrV4]) -> Result<String, Error> {
-        let version = site.first_line(&mut self.java("version.VersionInfoMain"))?;
+    fn start_zookeeper(
+        &self,
+        sandbox: &mut Sandbox,
+        clients: &[SocketAddrV4],
+    ) -> Result<String, Error> {
+        let version = sandbox.first_line(&mut self.java("version.VersionInfoMain"))?;
         let mut common = ZOOKEEPER_SETTINGS.map(String::from).to_vec();
         for (id, ports) in (1..).zip(free_addresses(2 * clients.len())?.chunks(2)) {
             common.push(format!("server.{id}={}:{}", ports[0], ports[1].port()));
         }
         for (node, client) in clients.iter().enumerate() {
-            let (data, common) = (site.data(node), common.join("\n"));
+            let (data, common) = (sandbox.data(node), common.join("\n"));
             let (host, port) = (client.ip(), client.port());
             let settings = format!(
                 "{common}\ndataDir=./{node}\nclientPortAddress={host}\nclientPort={port}\n"
@@ -144,8 +151,8 @@ impl Programs {
                 .and_then(|()| fs::write(data.join("zoo.cfg"), settings))
                 .map_err(Error::file(&data))?;
             let mut command = self.java("server.quorum.QuorumPeerMain");
-            command.arg(data.join("zoo.cfg")).current_dir(site.dir());
-            site.start(node, &mut command)?;
+            command.arg(data.join("zoo.cfg")).current_dir(sandbox.dir());
+            sandbox.start(node, &mut command)?;
         }
         Ok(format!(
             "`{version}`, `{ZOOKEEPER_HEAP}`, `{}`, log and snapshots on the same disk, no TLS; \
@@ -172,13 +179,13 @@ impl Programs {
         command
     }
 
-    fn start_redis(&self, site: &mut Site, addr: SocketAddrV4) -> Result<String, Error> {
-        let line = site.first_line(Command::new(&self.redis).arg("--version"))?;
+    fn start_redis(&self, sandbox: &mut Sandbox, addr: SocketAddrV4) -> Result<String, Error> {
+        let line = sandbox.first_line(Command::new(&self.redis).arg("--version"))?;
         let version = line.split(" sha=").next().unwrap_or_default();
         let mut command = Command::new(&self.redis);
         command.args(["--bind", &addr.ip().to_string(), "--port", &addr.port().to_string()]);
-        command.arg("--dir").arg(site.dir()).args(REDIS_FLAGS);
-        site.start(0, &mut command)?;
+        command.arg("--dir").arg(sandbox.dir()).args(REDIS_FLAGS);
+        sandbox.start(0, &mut command)?;
         Ok(format!(
             "`{version}`, always one node, without replication and TLS, `{}''`; \
              a lock is `SET NX PX` and a script that deletes it, without a queue.",

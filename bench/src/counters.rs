@@ -10,11 +10,11 @@ use parking_lot::{Mutex, MutexGuard};
 const LATENCY_NS_MAX: u64 = 24 * 3600 * 1_000_000_000;
 
 /// Number of latencies that a worker buffers before it locks the shared counters.
-const GATHERED_MAX: usize = 128;
+const BUFFERED_MAX: usize = 128;
 
 /// The latencies and error counts of a run.
 #[derive(Debug, Clone)]
-pub struct Tally {
+pub struct Counters {
     /// Latencies of successful operations in nanoseconds, with three significant digits.
     latency_ns: Histogram<u64>,
     /// Number of operations that failed or have an unknown outcome, by error code.
@@ -28,10 +28,10 @@ pub struct Tally {
     pub last_done_ns: u64,
 }
 
-impl Default for Tally {
-    fn default() -> Tally {
+impl Default for Counters {
+    fn default() -> Counters {
         let latency_ns = Histogram::new_with_bounds(1, LATENCY_NS_MAX, 3);
-        Tally {
+        Counters {
             latency_ns: latency_ns.expect("the bounds are in order and three digits are allowed"),
             errors: BTreeMap::new(),
             unknown: 0,
@@ -41,7 +41,7 @@ impl Default for Tally {
     }
 }
 
-impl Tally {
+impl Counters {
     /// Records a successful operation.
     pub fn done(&mut self, latency_ns: u64) {
         self.latency_ns.saturating_record(latency_ns);
@@ -61,7 +61,7 @@ impl Tally {
     }
 
     /// Adds the counts of `other`.
-    pub fn merge(&mut self, other: &Tally) {
+    pub fn merge(&mut self, other: &Counters) {
         self.latency_ns.add(&other.latency_ns).expect("all histograms have the same bounds");
         for (code, count) in &other.errors {
             self.add_errors(code, *count);
@@ -82,8 +82,8 @@ impl Tally {
     }
 
     /// The latency at `quantile` (0 to 1) in microseconds, or 0 if no operation was recorded.
-    pub fn quantile_us(&self, share: f64) -> f64 {
-        us(self.latency_ns.value_at_quantile(share))
+    pub fn quantile_us(&self, quantile: f64) -> f64 {
+        us(self.latency_ns.value_at_quantile(quantile))
     }
 
     /// The highest latency, in microseconds.
@@ -101,46 +101,46 @@ impl Tally {
 /// worker would thrash the CPU caches.
 #[derive(Debug)]
 pub struct Meter {
-    tally: Arc<Mutex<Tally>>,
-    gathered_ns: Vec<u64>,
+    counters: Arc<Mutex<Counters>>,
+    buffered_ns: Vec<u64>,
     last_done_ns: u64,
 }
 
 impl Meter {
     /// Creates a meter that flushes to `counters` when its buffer fills and when it is dropped.
-    pub fn new(tally: Arc<Mutex<Tally>>) -> Meter {
-        Meter { tally, gathered_ns: Vec::with_capacity(GATHERED_MAX), last_done_ns: 0 }
+    pub fn new(counters: Arc<Mutex<Counters>>) -> Meter {
+        Meter { counters, buffered_ns: Vec::with_capacity(BUFFERED_MAX), last_done_ns: 0 }
     }
 
     /// Records a successful operation.
     pub fn done(&mut self, start_ns: u64, end_ns: u64) {
-        self.gathered_ns.push(end_ns - start_ns);
+        self.buffered_ns.push(end_ns - start_ns);
         self.last_done_ns = self.last_done_ns.max(end_ns);
-        if self.gathered_ns.len() == GATHERED_MAX {
-            self.hand_in();
+        if self.buffered_ns.len() == BUFFERED_MAX {
+            self.flush();
         }
     }
 
     /// Locks the shared counters, for infrequent updates.
-    pub fn tally(&self) -> MutexGuard<'_, Tally> {
-        self.tally.lock()
+    pub fn counters(&self) -> MutexGuard<'_, Counters> {
+        self.counters.lock()
     }
 
-    fn hand_in(&mut self) {
-        let mut tally = self.tally.lock();
+    fn flush(&mut self) {
+        let mut counters = self.counters.lock();
         // Requests sent in one write and answered in one read have equal latencies, so they are
         // recorded together.
-        for same in self.gathered_ns.chunk_by(u64::eq) {
-            tally.latency_ns.saturating_record_n(same[0], same.len() as u64);
+        for same in self.buffered_ns.chunk_by(u64::eq) {
+            counters.latency_ns.saturating_record_n(same[0], same.len() as u64);
         }
-        tally.last_done_ns = tally.last_done_ns.max(self.last_done_ns);
-        self.gathered_ns.clear();
+        counters.last_done_ns = counters.last_done_ns.max(self.last_done_ns);
+        self.buffered_ns.clear();
     }
 }
 
 impl Drop for Meter {
     fn drop(&mut self) {
-        self.hand_in();
+        self.flush();
     }
 }
 
@@ -155,14 +155,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn quantiles_are_those_of_all_lanes_together() {
-        let mut all = Tally::default();
-        for lane in 0..10u64 {
-            let mut tally = Tally::default();
+    fn merged_quantiles_cover_all_workers() {
+        let mut all = Counters::default();
+        for worker in 0..10u64 {
+            let mut counters = Counters::default();
             for number in 0..100 {
-                tally.done((lane * 100 + number + 1) * 1000);
+                counters.done((worker * 100 + number + 1) * 1000);
             }
-            all.merge(&tally);
+            all.merge(&counters);
         }
         assert_eq!(all.ops(), 1000);
         let near = |share, expected: f64| (all.quantile_us(share) / expected - 1.0).abs() < 0.002;
@@ -174,36 +174,36 @@ mod tests {
 
     #[test]
     fn errors_are_counted_by_code_and_never_as_operations() {
-        let mut tally = Tally::default();
-        tally.failed("timeout", true);
-        tally.failed("not_leader", false);
-        let mut all = tally.clone();
-        all.merge(&tally);
+        let mut counters = Counters::default();
+        counters.failed("timeout", true);
+        counters.failed("not_leader", false);
+        let mut all = counters.clone();
+        all.merge(&counters);
         assert_eq!(all.errors, BTreeMap::from([("timeout".into(), 2), ("not_leader".into(), 2)]));
         assert_eq!((all.errors_count(), all.unknown, all.ops()), (4, 2, 0));
     }
 
     #[test]
-    fn a_meter_hands_in_every_latency_once() {
-        let tally = Arc::default();
-        let mut meter = Meter::new(Arc::clone(&tally));
+    fn meter_flushes_every_latency_once() {
+        let counters = Arc::default();
+        let mut meter = Meter::new(Arc::clone(&counters));
         (0..1000).for_each(|number| meter.done(0, number / 7));
         drop(meter);
-        assert_eq!(tally.lock().ops(), 1000);
+        assert_eq!(counters.lock().ops(), 1000);
     }
 
     #[test]
-    fn the_last_answer_is_the_latest_of_all_lanes() {
-        let tally = Arc::default();
+    fn last_completion_is_the_latest_of_all_workers() {
+        let counters = Arc::default();
         for end_ns in [5, 9, 7] {
-            Meter::new(Arc::clone(&tally)).done(1, end_ns);
+            Meter::new(Arc::clone(&counters)).done(1, end_ns);
         }
-        assert_eq!(tally.lock().last_done_ns, 9);
+        assert_eq!(counters.lock().last_done_ns, 9);
     }
 
     #[test]
-    fn an_empty_tally_has_quantiles_of_zero() {
-        let nothing = Tally::default();
+    fn empty_counters_have_zero_quantiles() {
+        let nothing = Counters::default();
         assert!(nothing.quantile_us(0.99).abs() < f64::EPSILON);
         assert!(nothing.mean_us().abs() < f64::EPSILON);
     }

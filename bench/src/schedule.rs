@@ -31,33 +31,33 @@ impl Window {
 
 /// The start times of one worker's operations.
 #[derive(Debug, Clone)]
-pub struct Pace {
+pub struct Schedule {
     begin: u64,
     window: Window,
-    open: Option<Share>,
+    open: Option<OpenLoop>,
 }
 
 /// One worker's share of an open loop: operation number `next`, and further operations at a stride
 /// of `workers`.
 #[derive(Debug, Clone, Copy)]
-struct Share {
+struct OpenLoop {
     rate: u64,
-    lanes: u64,
+    workers: u64,
     next: u64,
 }
 
-impl Pace {
+impl Schedule {
     /// Creates a closed-loop schedule, which starts an operation whenever a slot is free.
-    pub fn closed(begin: u64, window: Window) -> Pace {
-        Pace { begin, window, open: None }
+    pub fn closed(begin: u64, window: Window) -> Schedule {
+        Schedule { begin, window, open: None }
     }
 
     /// Creates the share of worker number `worker` in an open loop of `rate` operations/s over
     /// `workers` workers. Requires: `rate > 0`.
-    pub fn open(begin: u64, window: Window, rate: u64, lane: u64, lanes: u64) -> Pace {
+    pub fn open(begin: u64, window: Window, rate: u64, worker: u64, workers: u64) -> Schedule {
         assert!(rate > 0);
-        assert!(lane < lanes);
-        Pace { begin, window, open: Some(Share { rate, lanes, next: lane }) }
+        assert!(worker < workers);
+        Schedule { begin, window, open: Some(OpenLoop { rate, workers, next: worker }) }
     }
 
     /// Takes the next operation if it may start at `now`, and returns its scheduled start.
@@ -69,7 +69,7 @@ impl Pace {
         if due > now || due >= self.window.until || now >= self.window.deadline {
             return None;
         }
-        share.next += share.lanes;
+        share.next += share.workers;
         Some(due)
     }
 
@@ -85,7 +85,7 @@ impl Pace {
     }
 
     /// Whether the deadline for finishing started operations has passed.
-    pub fn is_given_up(&self, now: u64) -> bool {
+    pub fn is_past_deadline(&self, now: u64) -> bool {
         now >= self.window.deadline
     }
 
@@ -93,7 +93,7 @@ impl Pace {
     pub fn unstarted(&self) -> u64 {
         let Some(share) = self.open else { return 0 };
         let numbers = (share.next..)
-            .step_by(usize::try_from(share.lanes).expect("the worker count fits in usize"));
+            .step_by(usize::try_from(share.workers).expect("the worker count fits in usize"));
         let due = numbers.map(|number| due_ns(self.begin, number, share.rate));
         let due = due.take_while(|due| *due < self.window.until);
         due.filter(|due| self.window.contains(*due)).count() as u64
@@ -119,25 +119,25 @@ mod tests {
     const SECOND: u64 = 1_000_000_000;
     const WINDOW: Window = Window { from: SECOND, until: 2 * SECOND, deadline: 3 * SECOND };
 
-    fn starts(pace: &mut Pace, now: u64) -> Vec<u64> {
-        std::iter::from_fn(|| pace.take(now)).collect()
+    fn starts(schedule: &mut Schedule, now: u64) -> Vec<u64> {
+        std::iter::from_fn(|| schedule.take(now)).collect()
     }
 
     #[test]
-    fn a_closed_loop_starts_whenever_asked_until_the_end() {
-        let mut pace = Pace::closed(0, WINDOW);
-        assert_eq!(pace.take(5), Some(5));
-        assert_eq!(pace.take(5), Some(5));
-        assert!(!pace.is_over(WINDOW.until - 1));
-        assert_eq!(pace.take(WINDOW.until), None);
-        assert!(pace.is_over(WINDOW.until));
+    fn closed_loop_starts_on_demand_until_the_window_ends() {
+        let mut schedule = Schedule::closed(0, WINDOW);
+        assert_eq!(schedule.take(5), Some(5));
+        assert_eq!(schedule.take(5), Some(5));
+        assert!(!schedule.is_over(WINDOW.until - 1));
+        assert_eq!(schedule.take(WINDOW.until), None);
+        assert!(schedule.is_over(WINDOW.until));
     }
 
     #[test]
-    fn lanes_share_the_schedule_of_an_open_loop() {
+    fn workers_share_the_schedule_of_an_open_loop() {
         let mut all = Vec::new();
-        for lane in 0..3 {
-            all.extend(starts(&mut Pace::open(7, WINDOW, 10, lane, 3), SECOND));
+        for worker in 0..3 {
+            all.extend(starts(&mut Schedule::open(7, WINDOW, 10, worker, 3), SECOND));
         }
         all.sort_unstable();
         let expected: Vec<u64> = (0..10).map(|number| 7 + number * SECOND / 10).collect();
@@ -145,44 +145,44 @@ mod tests {
     }
 
     #[test]
-    fn what_was_held_up_keeps_its_intended_start() {
-        let mut pace = Pace::open(0, WINDOW, 4, 0, 1);
-        assert_eq!(starts(&mut pace, 0), [0]);
-        assert_eq!(starts(&mut pace, SECOND), [SECOND / 4, SECOND / 2, 3 * SECOND / 4, SECOND]);
+    fn delayed_operation_keeps_its_scheduled_start() {
+        let mut schedule = Schedule::open(0, WINDOW, 4, 0, 1);
+        assert_eq!(starts(&mut schedule, 0), [0]);
+        assert_eq!(starts(&mut schedule, SECOND), [SECOND / 4, SECOND / 2, 3 * SECOND / 4, SECOND]);
     }
 
     #[test]
     fn nothing_starts_at_or_after_the_end_of_an_open_loop() {
-        let mut pace = Pace::open(0, WINDOW, 4, 0, 1);
-        assert_eq!(starts(&mut pace, 3 * SECOND - 1).len(), 8);
-        assert!(pace.is_over(0));
-        assert_eq!(pace.unstarted(), 0);
+        let mut schedule = Schedule::open(0, WINDOW, 4, 0, 1);
+        assert_eq!(starts(&mut schedule, 3 * SECOND - 1).len(), 8);
+        assert!(schedule.is_over(0));
+        assert_eq!(schedule.unstarted(), 0);
     }
 
     #[test]
     fn operations_that_never_started_are_counted() {
-        let mut pace = Pace::open(0, WINDOW, 4, 1, 2);
+        let mut schedule = Schedule::open(0, WINDOW, 4, 1, 2);
         // Due at 0.25, 0.75, 1.25 and 1.75 s; the last two are in the window.
-        assert_eq!(pace.unstarted(), 2);
-        assert_eq!(starts(&mut pace, SECOND + SECOND / 2).len(), 3);
-        assert_eq!(pace.unstarted(), 1);
-        assert!(!pace.is_over(WINDOW.deadline - 1));
-        assert_eq!(pace.take(WINDOW.deadline), None);
-        assert!(pace.is_over(WINDOW.deadline));
+        assert_eq!(schedule.unstarted(), 2);
+        assert_eq!(starts(&mut schedule, SECOND + SECOND / 2).len(), 3);
+        assert_eq!(schedule.unstarted(), 1);
+        assert!(!schedule.is_over(WINDOW.deadline - 1));
+        assert_eq!(schedule.take(WINDOW.deadline), None);
+        assert!(schedule.is_over(WINDOW.deadline));
     }
 
     #[test]
-    fn the_time_measured_lasts_to_the_end_or_to_a_later_answer() {
+    fn measured_time_extends_to_the_last_completion() {
         assert_eq!(WINDOW.measured_ns(WINDOW.from), SECOND);
         assert_eq!(WINDOW.measured_ns(WINDOW.until + 7), SECOND + 7);
     }
 
     #[test]
-    fn an_open_loop_counts_by_start_and_a_closed_one_by_answer() {
-        let open = Pace::open(0, WINDOW, 4, 0, 1);
+    fn open_loop_counts_by_start_and_closed_loop_by_completion() {
+        let open = Schedule::open(0, WINDOW, 4, 0, 1);
         assert!(open.counts(WINDOW.until - 1, 9 * SECOND));
         assert!(!open.counts(WINDOW.from - 1, WINDOW.from));
-        let closed = Pace::closed(0, WINDOW);
+        let closed = Schedule::closed(0, WINDOW);
         assert!(closed.counts(0, WINDOW.from));
         assert!(!closed.counts(WINDOW.from, WINDOW.until));
     }

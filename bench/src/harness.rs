@@ -9,18 +9,18 @@ use std::{env, thread};
 use clap::Args;
 use client::Tls;
 
-use self::site::Site;
+use self::sandbox::Sandbox;
 use crate::error::Error;
-use crate::link::{self, Found};
-use crate::options::{OpKind, Plan, Target, ns, value_bytes};
+use crate::link::{self, Connected};
+use crate::options::{OpKind, Plan, Target, check_value_bytes, seconds_to_ns};
 use crate::report::Report;
 use crate::run;
-use crate::work::{Shape, Work};
+use crate::workload::{Concurrency, Workload};
 
 pub mod holdfast;
 pub mod machine;
 pub mod rivals;
-pub mod site;
+pub mod sandbox;
 
 /// Timeout for checking whether one server is the leader.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -29,7 +29,7 @@ const REQUEST_TIMEOUT_NS: u64 = 15_000_000_000;
 /// The options shared by all commands that start servers: data directory, server flags and run
 /// parameters.
 #[derive(Debug, Clone, Args)]
-pub struct Stage {
+pub struct Harness {
     /// Directory on the disk under test; files created in it are removed afterwards
     #[arg(long, default_value = ".")]
     pub dir: PathBuf,
@@ -76,22 +76,22 @@ pub struct Stage {
     pub json: bool,
 }
 
-impl Stage {
+impl Harness {
     /// Validates the options. Call this before starting any server.
     pub fn check(&self) -> Result<(), Error> {
-        ns("--settle", self.settle, false)?;
-        ns("--age", self.age, false)?;
+        seconds_to_ns("--settle", self.settle, false)?;
+        seconds_to_ns("--age", self.age, false)?;
         self.plan(Target::Holdfast, Vec::new(), None).map(drop)
     }
 
     /// Waits up to `--settle` seconds for background work from the previous run to finish.
-    pub fn settle(&self) {
+    pub fn wait_until_idle(&self) {
         machine::wait_until_idle(Duration::from_secs_f64(self.settle));
     }
 
     /// Describes the measurement method in one sentence, for reports.
     pub fn method(&self) -> String {
-        let Stage { seconds, warmup, keys, value_bytes, age, .. } = self;
+        let Harness { seconds, warmup, keys, value_bytes, age, .. } = self;
         let aged = if *age > 0.0 {
             format!(", on servers that had {age} s of puts")
         } else {
@@ -115,13 +115,13 @@ impl Stage {
             endpoints,
             tls,
             op: OpKind::Put,
-            lanes: 1,
+            connections: 1,
             inflight: 1,
-            value_bytes: value_bytes(self.value_bytes)?,
+            value_bytes: check_value_bytes(self.value_bytes)?,
             keys: self.keys,
             is_filled: true,
-            measured_ns: ns("--seconds", self.seconds, true)?,
-            warmup_ns: ns("--warmup", self.warmup, false)?,
+            measured_ns: seconds_to_ns("--seconds", self.seconds, true)?,
+            warmup_ns: seconds_to_ns("--warmup", self.warmup, false)?,
             rate: None,
             range_limit: 100,
             timeout_ns: REQUEST_TIMEOUT_NS,
@@ -137,7 +137,7 @@ impl Stage {
 #[derive(Debug)]
 pub struct Servers {
     /// The nodes' processes and files.
-    pub site: Site,
+    pub sandbox: Sandbox,
     /// A description of the nodes' version and configuration, for reports.
     pub setup: String,
     /// The plan from which each run's plan is derived.
@@ -148,18 +148,18 @@ pub struct Servers {
 
 impl Servers {
     /// Waits until the nodes in `sandbox` have elected a leader, then writes the keys.
-    fn fill(site: Site, setup: String, common: Plan) -> Result<Servers, Error> {
-        let mut servers = Servers { site, setup, common, inserted: 0 };
+    fn fill(sandbox: Sandbox, setup: String, common: Plan) -> Result<Servers, Error> {
+        let mut servers = Servers { sandbox, setup, common, inserted: 0 };
         servers.leader()?;
         run::write_keys(servers.common.clone())?;
         Ok(servers)
     }
 
     /// Warms up a new cluster with `--age` seconds of puts.
-    fn aged(mut self, stage: &Stage) -> Result<Servers, Error> {
-        let measured_ns = ns("--age", stage.age, false)?;
+    fn aged(mut self, harness: &Harness) -> Result<Servers, Error> {
+        let measured_ns = seconds_to_ns("--age", harness.age, false)?;
         if measured_ns > 0 {
-            self.put_for(Shape { connections: 16, inflight: 128 }, measured_ns)?;
+            self.put_for(Concurrency { connections: 16, inflight: 128 }, measured_ns)?;
         }
         Ok(self)
     }
@@ -171,47 +171,50 @@ impl Servers {
 
     /// Waits for a leader and returns its node number.
     pub fn leader(&mut self) -> Result<usize, Error> {
-        self.leader_but(None)
+        self.leader_other_than(None)
     }
 
     /// Waits for a leader other than `former` and returns its node number.
-    pub fn leader_but(&mut self, former: Option<usize>) -> Result<usize, Error> {
+    pub fn leader_other_than(&mut self, former: Option<usize>) -> Result<usize, Error> {
         let (runtime, Plan { target, endpoints, tls, .. }) = (run::runtime(1)?, &self.common);
         let leads = async |addr: &str| {
             let connect = Box::pin(link::connect(*target, addr, tls.as_ref()));
-            matches!(tokio::time::timeout(PROBE_TIMEOUT, connect).await, Ok(Ok(Found::Leader(_))))
+            matches!(
+                tokio::time::timeout(PROBE_TIMEOUT, connect).await,
+                Ok(Ok(Connected::Leader(_)))
+            )
         };
         let nodes = (0..endpoints.len()).filter(|node| Some(*node) != former);
-        self.site.wait_for("a leader", |_| {
+        self.sandbox.wait_for("a leader", |_| {
             Ok(nodes.clone().find(|node| runtime.block_on(leads(&endpoints[*node]))))
         })
     }
 
     /// Builds the plan for the next run. Each run gets a new seed, so that it does not just hit
     /// what the previous run cached.
-    pub fn plan(&mut self, work: Work) -> Plan {
-        let Work { op, shape: Shape { connections: lanes, inflight }, rate } = work;
+    pub fn plan(&mut self, work: Workload) -> Plan {
+        let Workload { op, shape: Concurrency { connections, inflight }, rate } = work;
         let keys = self.common.keys + if op.has_inserts() { self.inserted } else { 0 };
         self.common.seed += 1;
-        Plan { op, lanes, inflight, keys, rate, ..self.common.clone() }
+        Plan { op, connections, inflight, keys, rate, ..self.common.clone() }
     }
 
     /// Runs a workload once and returns its report.
-    pub fn measure(&mut self, work: Work) -> Result<Report, Error> {
+    pub fn measure(&mut self, work: Workload) -> Result<Report, Error> {
         let plan = self.plan(work);
         self.run(plan)
     }
 
     /// Runs a closed loop of puts for `measured_ns` nanoseconds, without a warm-up.
-    pub fn put_for(&mut self, shape: Shape, measured_ns: u64) -> Result<Report, Error> {
-        let plan = self.plan(Work { op: OpKind::Put, shape, rate: None });
+    pub fn put_for(&mut self, shape: Concurrency, measured_ns: u64) -> Result<Report, Error> {
+        let plan = self.plan(Workload { op: OpKind::Put, shape, rate: None });
         self.run(Plan { warmup_ns: 0, measured_ns, ..plan })
     }
 
     /// Runs `plan`. Fails if a node has exited by the end of the run.
     pub fn run(&mut self, plan: Plan) -> Result<Report, Error> {
         let report = run::run(plan);
-        self.site.require_alive()?;
+        self.sandbox.require_alive()?;
         report.inspect(|report| self.inserted += report.inserted)
     }
 }
@@ -225,19 +228,19 @@ pub fn locate(program: &Path) -> Option<PathBuf> {
 }
 
 /// Parses an option that names an existing program.
-pub fn program(text: &str) -> Result<PathBuf, &'static str> {
+pub fn parse_program(text: &str) -> Result<PathBuf, &'static str> {
     locate(Path::new(text)).ok_or("there is no such program")
 }
 
 /// Parses an option that names an output file. Checks the directory up front, so that a bad path
 /// does not waste a measurement.
-pub fn output_file(text: &str) -> Result<PathBuf, &'static str> {
+pub fn parse_output_file(text: &str) -> Result<PathBuf, &'static str> {
     let path = std::path::absolute(text).ok().filter(|path| !path.is_dir());
     path.filter(|path| path.parent().is_some_and(Path::is_dir))
         .ok_or("expected a file in a directory that is there")
 }
 
 /// Parses a node count from 1 to 7.
-pub fn nodes_count(text: &str) -> Result<usize, String> {
-    crate::work::number(text, &(1..=7))
+pub fn parse_node_count(text: &str) -> Result<usize, String> {
+    crate::workload::parse_number(text, &(1..=7))
 }

@@ -19,29 +19,29 @@ use tokio::sync::Notify;
 use tokio::time::{Sleep, sleep, timeout};
 
 use crate::clock::Clock;
-use crate::directory::Directory;
 use crate::error::{Error, Failure};
-use crate::job::{Done, Job, Next};
-use crate::link::{self, Found, Link};
+use crate::job::{Completed, Job, Next};
+use crate::leader_cache::LeaderCache;
+use crate::link::{self, Connected, Link};
 use crate::options::Target;
-use crate::pending::{Entry, Pending, Ticket};
+use crate::pending::{Entry, Pending, Purpose};
 
 /// Timer interval while a worker is idle, backing off or draining, in nanoseconds.
-const LOOK_SOON_NS: u64 = 20_000_000;
+const TIMER_NS_MIN: u64 = 20_000_000;
 /// Longest timer interval while a worker waits for responses or the pacer, in nanoseconds. The
 /// interval is long because there can be thousands of workers.
-const LOOK_LATE_NS: u64 = 1_000_000_000;
+const TIMER_NS_MAX: u64 = 1_000_000_000;
 /// Timeout for connecting to one node, including the handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Delay after a failed connection attempt.
 const RETRY_AFTER: Duration = Duration::from_millis(10);
 /// How long a worker keeps trying to make its first connection, in nanoseconds.
-const PATIENCE_NS: u64 = 10_000_000_000;
+const FIRST_CONNECT_TIMEOUT_NS: u64 = 10_000_000_000;
 /// How long a worker waits for outstanding responses before it leaves a former leader, in
 /// nanoseconds.
-const LEAVE_NS: u64 = 500_000_000;
+const DRAIN_TIMEOUT_NS: u64 = 500_000_000;
 /// Backoff after a retryable error that specifies no retry delay, in milliseconds.
-const REST_MS: u32 = 10;
+const BACKOFF_MS: u32 = 10;
 
 /// Configuration and counters shared by all workers of a run.
 #[derive(Debug)]
@@ -51,7 +51,7 @@ pub struct Shared {
     /// The system under test.
     pub target: Target,
     /// The endpoints and the last known leader.
-    pub directory: Directory,
+    pub leader_cache: LeaderCache,
     /// The client's TLS configuration, if TLS is enabled.
     pub tls: Option<Tls>,
     /// Request timeout in nanoseconds.
@@ -63,7 +63,7 @@ pub struct Shared {
 }
 
 /// Runs jobs on a connection to the leader, and reconnects as needed.
-pub struct Lane {
+pub struct Worker {
     shared: Arc<Shared>,
     /// The pacer's wake-up signal, set only in an open loop. An open loop sends requests on
     /// schedule and ignores backoff.
@@ -75,19 +75,19 @@ pub struct Lane {
     is_first: bool,
     pending: Pending,
     free: Vec<u32>,
-    resting: Vec<u32>,
+    idle: Vec<u32>,
     replies: Vec<Reply>,
-    leaving_since: Option<u64>,
+    draining_since: Option<u64>,
     paused_until: u64,
-    look: Pin<Box<Sleep>>,
-    look_ns: u64,
+    timer: Pin<Box<Sleep>>,
+    timer_ns: u64,
 }
 
-impl Lane {
+impl Worker {
     /// Creates an unconnected worker with `inflight` request slots. In an open loop, `wake` signals
     /// that an operation is due.
-    pub fn new(shared: Arc<Shared>, wake: Option<Arc<Notify>>, inflight: u32) -> Lane {
-        Lane {
+    pub fn new(shared: Arc<Shared>, wake: Option<Arc<Notify>>, inflight: u32) -> Worker {
+        Worker {
             shared,
             wake,
             link: None,
@@ -96,12 +96,12 @@ impl Lane {
             is_first: true,
             pending: Pending::default(),
             free: (0..inflight).rev().collect(),
-            resting: Vec::new(),
+            idle: Vec::new(),
             replies: Vec::new(),
-            leaving_since: None,
+            draining_since: None,
             paused_until: 0,
-            look: Box::pin(sleep(Duration::ZERO)),
-            look_ns: 0,
+            timer: Box::pin(sleep(Duration::ZERO)),
+            timer_ns: 0,
         }
     }
 
@@ -120,13 +120,13 @@ impl Lane {
             }
             let now = self.shared.clock.now_ns();
             self.submit(job, now);
-            self.plan_look(now);
+            self.arm_timer(now);
             let waited = self.wait().await;
             let now = self.shared.clock.now_ns();
             self.take_replies(job, now);
             match waited {
-                Err(error) => self.lose(job, "disconnected", &error.to_string()),
-                Ok(()) => self.leave_if_due(job, now),
+                Err(error) => self.disconnect(job, "disconnected", &error.to_string()),
+                Ok(()) => self.disconnect_if_due(job, now),
             }
         }
     }
@@ -143,7 +143,7 @@ impl Lane {
     async fn connect(&mut self, is_over: impl Fn(u64) -> bool) -> Result<bool, Error> {
         let began = self.shared.clock.now_ns();
         loop {
-            let addr = self.shared.directory.candidate();
+            let addr = self.shared.leader_cache.candidate();
             let problem = match self.try_connect(&addr).await {
                 Ok(()) => return Ok(true),
                 Err(problem) => problem,
@@ -152,8 +152,8 @@ impl Lane {
             if is_over(now) {
                 return Ok(false);
             }
-            if self.is_first && now - began > PATIENCE_NS {
-                let endpoints = self.shared.directory.endpoints();
+            if self.is_first && now - began > FIRST_CONNECT_TIMEOUT_NS {
+                let endpoints = self.shared.leader_cache.endpoints();
                 return Err(Error::Unreachable { endpoints, problem });
             }
         }
@@ -162,33 +162,33 @@ impl Lane {
     /// Connects to `addr` if that node is the leader, and updates the leader cache with the
     /// outcome.
     async fn try_connect(&mut self, addr: &str) -> Result<(), String> {
-        let directory = &self.shared.directory;
+        let leader_cache = &self.shared.leader_cache;
         let connect = link::connect(self.shared.target, addr, self.shared.tls.as_ref());
         let problem = match timeout(CONNECT_TIMEOUT, Box::pin(connect)).await {
-            Ok(Ok(Found::Leader(link))) => {
-                directory.learn(addr);
-                self.adopt(link, addr);
+            Ok(Ok(Connected::Leader(link))) => {
+                leader_cache.set_leader(addr);
+                self.set_link(link, addr);
                 return Ok(());
             }
-            Ok(Ok(Found::Follower(Some(leader)))) if leader != addr => {
-                directory.learn(&leader);
+            Ok(Ok(Connected::Follower(Some(leader)))) if leader != addr => {
+                leader_cache.set_leader(&leader);
                 return Err(format!("{addr} says that {leader} leads"));
             }
-            Ok(Ok(Found::Follower(_))) => format!("{addr} does not lead, and names no leader"),
+            Ok(Ok(Connected::Follower(_))) => format!("{addr} does not lead, and names no leader"),
             Ok(Err(error)) => error.to_string(),
             Err(_) => format!("{addr} does not answer"),
         };
-        directory.forget(addr);
+        leader_cache.invalidate(addr);
         sleep(RETRY_AFTER).await;
         Err(problem)
     }
 
-    fn adopt(&mut self, link: Box<dyn Link>, addr: &str) {
+    fn set_link(&mut self, link: Box<dyn Link>, addr: &str) {
         if !self.is_first {
             self.shared.reconnects.fetch_add(1, Ordering::Relaxed);
         }
         self.is_first = false;
-        self.leaving_since = None;
+        self.draining_since = None;
         addr.clone_into(&mut self.addr);
         self.node = link.node();
         self.link = Some(link);
@@ -197,14 +197,14 @@ impl Lane {
     /// Queues due keep-alives, then a request for each free slot.
     fn submit(&mut self, job: &mut impl Job, now: u64) {
         let Some(link) = self.link.as_deref_mut() else { return };
-        if self.leaving_since.is_some() || now < self.paused_until {
+        if self.draining_since.is_some() || now < self.paused_until {
             return;
         }
         let limit = link.inflight_max();
         while self.pending.len() < limit
-            && let Some((slot, id)) = job.upkeep(now, link)
+            && let Some((slot, id)) = job.submit_keep_alive(now, link)
         {
-            let entry = Entry { ticket: Ticket::Upkeep(slot), start_ns: now, sent_ns: now };
+            let entry = Entry { purpose: Purpose::KeepAlive(slot), start_ns: now, sent_ns: now };
             self.pending.insert(id, entry);
         }
         while self.pending.len() < limit
@@ -212,30 +212,30 @@ impl Lane {
         {
             match job.next(slot, now, link) {
                 Next::Sent { id, start_ns } => {
-                    let entry = Entry { ticket: Ticket::Slot(slot), start_ns, sent_ns: now };
+                    let entry = Entry { purpose: Purpose::Slot(slot), start_ns, sent_ns: now };
                     self.pending.insert(id, entry);
                 }
-                Next::Rest => self.resting.push(slot),
-                Next::AllRest => {
+                Next::Idle => self.idle.push(slot),
+                Next::AllIdle => {
                     self.free.push(slot);
                     break;
                 }
             }
         }
-        self.free.append(&mut self.resting);
+        self.free.append(&mut self.idle);
     }
 
     /// Arms the timer, unless it is already set to fire early enough.
-    fn plan_look(&mut self, now: u64) {
+    fn arm_timer(&mut self, now: u64) {
         let is_idle = self.pending.is_empty() && self.wake.is_none();
-        let after_ns = if is_idle || self.leaving_since.is_some() || now < self.paused_until {
-            LOOK_SOON_NS
+        let after_ns = if is_idle || self.draining_since.is_some() || now < self.paused_until {
+            TIMER_NS_MIN
         } else {
-            (self.shared.timeout_ns / 10).clamp(LOOK_SOON_NS, LOOK_LATE_NS)
+            (self.shared.timeout_ns / 10).clamp(TIMER_NS_MIN, TIMER_NS_MAX)
         };
-        if self.look.is_elapsed() || now + after_ns < self.look_ns {
-            self.look.set(sleep(Duration::from_nanos(after_ns)));
-            self.look_ns = now + after_ns;
+        if self.timer.is_elapsed() || now + after_ns < self.timer_ns {
+            self.timer.set(sleep(Duration::from_nanos(after_ns)));
+            self.timer_ns = now + after_ns;
         }
     }
 
@@ -246,7 +246,7 @@ impl Lane {
         poll_fn(|cx| {
             let is_ready = link.poll_exchange(cx, &mut self.replies)?.is_ready()
                 || woken.as_mut().as_pin_mut().is_some_and(|woken| woken.poll(cx).is_ready())
-                || self.look.as_mut().poll(cx).is_ready();
+                || self.timer.as_mut().poll(cx).is_ready();
             if is_ready { Poll::Ready(Ok(())) } else { Poll::Pending }
         })
         .await
@@ -257,8 +257,8 @@ impl Lane {
         let mut ops = 0;
         for Reply { request_id, response } in replies.drain(..) {
             let result = if let Response::Error(error) = &response {
-                self.react(error, now);
-                Err(Failure::refused(error))
+                self.handle_error(error, now);
+                Err(Failure::rejected(error))
             } else {
                 Ok(response)
             };
@@ -277,51 +277,51 @@ impl Lane {
         end_ns: u64,
         result: Result<Response, Failure>,
     ) -> u64 {
-        let Entry { ticket, start_ns, sent_ns } = entry;
-        match ticket {
-            Ticket::Slot(slot) => {
+        let Entry { purpose, start_ns, sent_ns } = entry;
+        match purpose {
+            Purpose::Slot(slot) => {
                 self.free.push(slot);
-                job.finished(Done { slot, start_ns, sent_ns, end_ns, node: self.node, result })
+                job.finished(Completed { slot, start_ns, sent_ns, end_ns, node: self.node, result })
             }
-            Ticket::Upkeep(slot) => {
-                job.kept_up(slot, result);
+            Purpose::KeepAlive(slot) => {
+                job.keep_alive_finished(slot, result);
                 0
             }
         }
     }
 
     /// Starts draining the connection or backs off, depending on the error code.
-    fn react(&mut self, error: &protocol::Error, now: u64) {
-        if means_leave(error.code) {
-            self.shared.directory.forget(&self.addr);
+    fn handle_error(&mut self, error: &protocol::Error, now: u64) {
+        if requires_reconnect(error.code) {
+            self.shared.leader_cache.invalidate(&self.addr);
             if let Some(leader) = &error.leader {
-                self.shared.directory.learn(&leader.addr);
+                self.shared.leader_cache.set_leader(&leader.addr);
             }
-            self.leaving_since.get_or_insert(now);
-        } else if means_rest(error.code) && self.wake.is_none() {
-            let rest_ms = error.retry_after_ms.unwrap_or(REST_MS);
-            self.paused_until = now + u64::from(rest_ms) * 1_000_000;
+            self.draining_since.get_or_insert(now);
+        } else if requires_backoff(error.code) && self.wake.is_none() {
+            let backoff_ms = error.retry_after_ms.unwrap_or(BACKOFF_MS);
+            self.paused_until = now + u64::from(backoff_ms) * 1_000_000;
         }
     }
 
     /// Closes the connection once draining has finished or the oldest request has timed out.
-    fn leave_if_due(&mut self, job: &mut impl Job, now: u64) {
-        if let Some(since) = self.leaving_since {
-            if self.pending.is_empty() || now - since > LEAVE_NS {
-                self.lose(job, "disconnected", "left a node that does not lead");
+    fn disconnect_if_due(&mut self, job: &mut impl Job, now: u64) {
+        if let Some(since) = self.draining_since {
+            if self.pending.is_empty() || now - since > DRAIN_TIMEOUT_NS {
+                self.disconnect(job, "disconnected", "left a node that does not lead");
             }
         } else if let Some(sent) = self.pending.oldest_sent_ns()
             && now - sent > self.shared.timeout_ns
         {
-            self.lose(job, "no_answer", "the answer did not come in time");
+            self.disconnect(job, "no_answer", "the answer did not come in time");
         }
     }
 
     /// Closes the connection, and fails every request in flight with an unknown outcome.
-    fn lose(&mut self, job: &mut impl Job, code: &str, message: &str) {
+    fn disconnect(&mut self, job: &mut impl Job, code: &str, message: &str) {
         let now = self.shared.clock.now_ns();
-        if self.leaving_since.is_none() {
-            self.shared.directory.forget(&self.addr);
+        if self.draining_since.is_none() {
+            self.shared.leader_cache.invalidate(&self.addr);
         }
         let mut ops = 0;
         while let Some(entry) = self.pending.pop() {
@@ -333,7 +333,7 @@ impl Lane {
 }
 
 /// Whether the error calls for retrying on another node.
-fn means_leave(code: ErrorCode) -> bool {
+fn requires_reconnect(code: ErrorCode) -> bool {
     matches!(
         code,
         ErrorCode::NotLeader
@@ -345,6 +345,6 @@ fn means_leave(code: ErrorCode) -> bool {
 }
 
 /// Whether the error calls for retrying on the same node after a delay.
-fn means_rest(code: ErrorCode) -> bool {
+fn requires_backoff(code: ErrorCode) -> bool {
     matches!(code, ErrorCode::TooManyRequests | ErrorCode::ResourceExhausted | ErrorCode::Internal)
 }

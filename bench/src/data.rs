@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_are_distinct_and_in_order_of_their_numbers() {
+    fn keys_sort_by_number() {
         assert_eq!(&key(0), b"bench/000000000000000000");
         assert_eq!(&key(1_203), b"bench/000000000000001203");
         assert!(key(9) < key(10));
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn the_value_of_a_key_follows_from_seed_and_number() {
+    fn value_depends_only_on_seed_and_key_number() {
         let value = |index, seed| {
             let mut value = vec![1];
             value_of(index, seed, 13, &mut value);
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn a_unique_value_is_never_cut() {
+    fn unique_value_is_never_truncated() {
         assert_eq!(unique_value(12, 3456, 2), "12-3456");
         assert_eq!(unique_value(12, 3, 8), "12-3....");
     }

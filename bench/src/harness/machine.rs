@@ -8,15 +8,15 @@ use std::time::Duration;
 
 use rustix::fs::OFlags;
 
-use super::site::Site;
+use super::sandbox::Sandbox;
 use crate::clock::{Clock, pause};
+use crate::data::value_of;
 use crate::error::Error;
-use crate::figures::real;
-use crate::material::value_of;
+use crate::stats::to_f64;
 
 const BLOCK_BYTES: usize = 4096;
 const FILE_BYTES: usize = 8 << 20;
-const FLOOR_TIME: Duration = Duration::from_millis(200);
+const PROBE_TIME: Duration = Duration::from_millis(200);
 
 /// The machine is idle if, within `IDLE_TIME`, all CPUs together are busy for at most this many 10
 /// ms ticks and at most `IDLE_KIB_MAX` are written.
@@ -25,9 +25,9 @@ const IDLE_KIB_MAX: u64 = 256;
 const IDLE_TIME: Duration = Duration::from_millis(80);
 
 /// Measures sequential durable 4 KiB writes per second to a pre-written file in `dir`.
-pub fn disk_floor(dir: &Path) -> Result<f64, Error> {
-    let site = Site::create(dir, "the disk")?;
-    let path = site.data(0);
+pub fn disk_write_rate(dir: &Path) -> Result<f64, Error> {
+    let sandbox = Sandbox::create(dir, "the disk")?;
+    let path = sandbox.data(0);
     write_durably(&path).map_err(Error::file(&path))
 }
 
@@ -43,18 +43,18 @@ fn write_durably(path: &Path) -> io::Result<f64> {
     file.sync_all()?;
     let block = &noise[noise.as_ptr().align_offset(BLOCK_BYTES)..][..BLOCK_BYTES];
     let (clock, mut count) = (Clock::start(), 0);
-    while clock.elapsed() < FLOOR_TIME {
+    while clock.elapsed() < PROBE_TIME {
         file.write_all_at(block, count * BLOCK_BYTES as u64 % FILE_BYTES as u64)?;
         file.sync_data()?;
         count += 1;
     }
-    Ok(real(count) / clock.elapsed().as_secs_f64())
+    Ok(to_f64(count) / clock.elapsed().as_secs_f64())
 }
 
 /// Waits until CPUs and disks are idle, or until `timeout` has elapsed.
-pub fn wait_until_idle(patience: Duration) {
+pub fn wait_until_idle(timeout: Duration) {
     let clock = Clock::start();
-    while clock.elapsed() < patience {
+    while clock.elapsed() < timeout {
         let (ticks, kib) = (busy_ticks(), written_kib());
         pause(IDLE_TIME);
         if busy_ticks() <= ticks + IDLE_TICKS_MAX && written_kib() <= kib + IDLE_KIB_MAX {

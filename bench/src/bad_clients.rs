@@ -19,21 +19,21 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::error::Error;
-use crate::figures::median;
 use crate::options::StrainPlan;
 use crate::run;
 use crate::sessions::find_leader;
+use crate::stats::median;
 
 /// Value size of the put that slow and unfinished clients never complete.
 const UPLOAD_BYTES: usize = 1 << 20;
 /// Number of pages that a non-reading client requests.
 const UNREAD_PAGES: u64 = 64;
 /// Delay before a client reconnects after its connection has closed.
-const BACK_AFTER: Duration = Duration::from_millis(200);
+const RECONNECT_DELAY: Duration = Duration::from_millis(200);
 /// How long a non-reading client holds its connection before it reconnects.
-const DEAF_FOR: Duration = Duration::from_mins(1);
+const NON_READER_LIFETIME: Duration = Duration::from_mins(1);
 /// How long to wait for the next misbehaving client to connect.
-const PATIENCE: Duration = Duration::from_mins(1);
+const CONNECT_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The results of `strain`. Serialized as the JSON output.
 #[derive(Clone, PartialEq, Debug, Serialize)]
@@ -72,7 +72,7 @@ impl fmt::Display for StrainReport {
 
 /// The way in which a client misbehaves.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Manner {
+enum Behaviour {
     /// Sends the handshake and nothing else.
     Idle,
     /// Connects and sends nothing.
@@ -82,7 +82,7 @@ enum Manner {
     /// Sends a large request without its last byte.
     Unfinished,
     /// Requests many pages and never reads the responses.
-    Deaf,
+    NonReading,
 }
 
 /// Runs all rounds of `plan`.
@@ -106,11 +106,11 @@ pub fn run(plan: &StrainPlan) -> Result<StrainReport, Error> {
         if round == 0 {
             report.memory_before = memory(&runtime, plan, &leader)?;
         }
-        let (clients, crowd) = runtime.block_on(gather(plan, &leader));
+        let (clients, tasks) = runtime.block_on(start_clients(plan, &leader));
         report.clients = clients;
         let beside = run::run(plan.load.clone())?;
         report.memory_beside = report.memory_beside.max(memory(&runtime, plan, &leader)?);
-        drop(crowd);
+        drop(tasks);
         report.alone_p99_us.push(alone.p99_us);
         report.beside_p99_us.push(beside.p99_us);
         report.errors += beside.errors;
@@ -122,11 +122,16 @@ pub fn run(plan: &StrainPlan) -> Result<StrainReport, Error> {
 }
 
 impl StrainPlan {
-    fn manners(&self) -> impl Iterator<Item = (Manner, u32)> {
+    fn behaviours(&self) -> impl Iterator<Item = (Behaviour, u32)> {
         let StrainPlan { idle, silent, slow, unfinished, deaf, .. } = *self;
-        let manners =
-            [Manner::Idle, Manner::Silent, Manner::Slow, Manner::Unfinished, Manner::Deaf];
-        manners.into_iter().zip([idle, silent, slow, unfinished, deaf])
+        let behaviours = [
+            Behaviour::Idle,
+            Behaviour::Silent,
+            Behaviour::Slow,
+            Behaviour::Unfinished,
+            Behaviour::NonReading,
+        ];
+        behaviours.into_iter().zip([idle, silent, slow, unfinished, deaf])
     }
 }
 
@@ -142,47 +147,47 @@ fn memory(runtime: &Runtime, plan: &StrainPlan, leader: &str) -> Result<u64, Err
 
 /// Starts the misbehaving clients, and waits until each has sent its initial data or failed.
 /// Returns the number that connected, and their tasks, which run until dropped.
-async fn gather(plan: &StrainPlan, leader: &str) -> (u32, JoinSet<()>) {
-    let (told, mut tells) = unbounded_channel();
-    let mut crowd = JoinSet::new();
-    for (manner, count) in plan.manners() {
+async fn start_clients(plan: &StrainPlan, leader: &str) -> (u32, JoinSet<()>) {
+    let (ready, mut ready_rx) = unbounded_channel();
+    let mut tasks = JoinSet::new();
+    for (behaviour, count) in plan.behaviours() {
         for _ in 0..count {
-            crowd.spawn(misbehave(manner, leader.to_owned(), told.clone()));
+            tasks.spawn(misbehave(behaviour, leader.to_owned(), ready.clone()));
         }
     }
-    drop(told);
+    drop(ready);
     let mut clients = 0;
-    while let Ok(Some(())) = timeout(PATIENCE, tells.recv()).await {
+    while let Ok(Some(())) = timeout(CONNECT_TIMEOUT, ready_rx.recv()).await {
         clients += 1;
     }
-    (clients, crowd)
+    (clients, tasks)
 }
 
-async fn misbehave(manner: Manner, leader: String, told: UnboundedSender<()>) {
-    let mut told = Some(told);
+async fn misbehave(behaviour: Behaviour, leader: String, ready: UnboundedSender<()>) {
+    let mut ready = Some(ready);
     loop {
         // The server is expected to close these connections, so errors are ignored.
-        connect(manner, &leader, &mut told).await.ok();
-        told = None;
-        sleep(BACK_AFTER).await;
+        connect(behaviour, &leader, &mut ready).await.ok();
+        ready = None;
+        sleep(RECONNECT_DELAY).await;
     }
 }
 
 /// Runs one misbehaving connection until it ends. Signals `ready` once the initial data is sent.
 async fn connect(
-    manner: Manner,
+    behaviour: Behaviour,
     leader: &str,
-    told: &mut Option<UnboundedSender<()>>,
+    ready: &mut Option<UnboundedSender<()>>,
 ) -> io::Result<()> {
     let mut stream = TcpStream::connect(leader).await?;
     let mut output = BytesMut::new();
-    if manner != Manner::Silent {
+    if behaviour != Behaviour::Silent {
         Hello::new("holdfast-bench").encode_into(1, &mut output);
         stream.write_all(&output.split()).await?;
     }
-    match manner {
-        Manner::Idle | Manner::Silent => {}
-        Manner::Slow | Manner::Unfinished => {
+    match behaviour {
+        Behaviour::Idle | Behaviour::Silent => {}
+        Behaviour::Slow | Behaviour::Unfinished => {
             encode_put_request(
                 2,
                 Origin::NONE,
@@ -192,25 +197,25 @@ async fn connect(
             );
             output.truncate(output.len() - 1);
         }
-        Manner::Deaf => {
+        Behaviour::NonReading => {
             let page = Request::Scan(Scan::new(KeyRange::all()));
             (0..UNREAD_PAGES).for_each(|number| page.encode_into(2 + number, &mut output));
         }
     }
-    if manner != Manner::Slow {
+    if behaviour != Behaviour::Slow {
         stream.write_all(&output.split()).await?;
     }
-    if let Some(told) = told.take() {
-        told.send(()).ok();
+    if let Some(ready) = ready.take() {
+        ready.send(()).ok();
     }
     for byte in output {
         stream.write_all(&[byte]).await?;
         sleep(Duration::from_secs(1)).await;
     }
-    if manner == Manner::Deaf {
+    if behaviour == Behaviour::NonReading {
         // A client that never reads cannot see the server close the connection, so it reconnects
         // after a fixed time.
-        sleep(DEAF_FOR).await;
+        sleep(NON_READER_LIFETIME).await;
         return Ok(());
     }
     while stream.read(&mut [0; 512]).await? > 0 {}

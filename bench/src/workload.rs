@@ -17,7 +17,7 @@ const RATES: RangeInclusive<u64> = 1..=100_000_000;
 
 /// The number of connections and of requests in flight on each, written as `30x33`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Shape {
+pub struct Concurrency {
     /// Number of connections.
     pub connections: u32,
     /// Requests in flight per connection.
@@ -26,61 +26,61 @@ pub struct Shape {
 
 /// A workload, written as `OP:CxP` for a closed loop or `OP:CxP@RATE` for an open loop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Work {
+pub struct Workload {
     /// The operation or mix of operations to run.
     pub op: OpKind,
     /// The number of connections and of requests in flight on each.
-    pub shape: Shape,
+    pub shape: Concurrency,
     /// Operations per second for an open loop, or `None` for a closed loop.
     pub rate: Option<u64>,
 }
 
-impl FromStr for Shape {
+impl FromStr for Concurrency {
     type Err = String;
 
-    fn from_str(text: &str) -> Result<Shape, String> {
+    fn from_str(text: &str) -> Result<Concurrency, String> {
         let (connections, inflight) = text.split_once('x').ok_or("expected CxP, such as 30x33")?;
-        Ok(Shape {
-            connections: number(connections, &CONNECTIONS)?,
-            inflight: number(inflight, &INFLIGHT)?,
+        Ok(Concurrency {
+            connections: parse_number(connections, &CONNECTIONS)?,
+            inflight: parse_number(inflight, &INFLIGHT)?,
         })
     }
 }
 
-impl fmt::Display for Shape {
+impl fmt::Display for Concurrency {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}x{}", self.connections, self.inflight)
     }
 }
 
-impl FromStr for Work {
+impl FromStr for Workload {
     type Err = String;
 
-    fn from_str(text: &str) -> Result<Work, String> {
+    fn from_str(text: &str) -> Result<Workload, String> {
         let (op, rest) = text.split_once(':').ok_or("expected OP:CxP, such as put:30x33")?;
         let (shape, rate) = match rest.split_once('@') {
-            Some((shape, rate)) => (shape, Some(number(rate, &RATES)?)),
+            Some((shape, rate)) => (shape, Some(parse_number(rate, &RATES)?)),
             None => (rest, None),
         };
-        Ok(Work { op: named(op)?, shape: shape.parse()?, rate })
+        Ok(Workload { op: parse_named(op)?, shape: shape.parse()?, rate })
     }
 }
 
-impl fmt::Display for Work {
+impl fmt::Display for Workload {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}:{}", self.op, self.shape)?;
         self.rate.map_or(Ok(()), |rate| write!(f, "@{rate}"))
     }
 }
 
-impl Serialize for Work {
+impl Serialize for Workload {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_str(self)
     }
 }
 
 /// Parses a number within `allowed`. The error states the allowed range.
-pub(crate) fn number<N: FromStr + PartialOrd + fmt::Display>(
+pub(crate) fn parse_number<N: FromStr + PartialOrd + fmt::Display>(
     text: &str,
     allowed: &RangeInclusive<N>,
 ) -> Result<N, String> {
@@ -91,7 +91,7 @@ pub(crate) fn number<N: FromStr + PartialOrd + fmt::Display>(
 }
 
 /// Parses an enum value by its command-line name. The error lists the valid names.
-pub(crate) fn named<T: ValueEnum + fmt::Display>(name: &str) -> Result<T, String> {
+pub(crate) fn parse_named<T: ValueEnum + fmt::Display>(name: &str) -> Result<T, String> {
     T::from_str(name, true).map_err(|_| {
         let names: Vec<String> = T::value_variants().iter().map(T::to_string).collect();
         format!("`{name}` is none of {}", names.join(", "))
@@ -103,19 +103,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_work_is_written_as_it_is_read() {
+    fn workload_round_trips_through_text() {
         for text in ["put:30x33", "ycsb-f:1x1@5000"] {
-            assert_eq!(text.parse::<Work>().unwrap().to_string(), text);
+            assert_eq!(text.parse::<Workload>().unwrap().to_string(), text);
         }
-        assert_eq!("a:1x2".parse::<Work>().unwrap().op, OpKind::YcsbA);
+        assert_eq!("a:1x2".parse::<Workload>().unwrap().op, OpKind::YcsbA);
     }
 
     #[test]
-    fn a_refusal_says_what_is_allowed() {
-        let refusal = |text: &str| text.parse::<Work>().unwrap_err();
-        assert_eq!(refusal("put"), "expected OP:CxP, such as put:30x33");
-        assert_eq!(refusal("put:0x1"), "`0` is no number from 1 to 10000");
-        assert!(refusal("set:1x1").starts_with("`set` is none of put, get, "));
-        assert!(refusal("put:1x1@0").starts_with("`0` is no number"));
+    fn parse_error_states_the_allowed_values() {
+        let error_of = |text: &str| text.parse::<Workload>().unwrap_err();
+        assert_eq!(error_of("put"), "expected OP:CxP, such as put:30x33");
+        assert_eq!(error_of("put:0x1"), "`0` is no number from 1 to 10000");
+        assert!(error_of("set:1x1").starts_with("`set` is none of put, get, "));
+        assert!(error_of("put:1x1@0").starts_with("`0` is no number"));
     }
 }
