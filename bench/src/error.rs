@@ -105,6 +105,11 @@ impl Error {
     }
 }
 
+/// Creates an [`Error::Usage`].
+pub(crate) fn usage(message: impl Into<String>) -> Error {
+    Error::Usage(message.into())
+}
+
 /// The reason why one operation failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Failure {

@@ -10,17 +10,22 @@ use clap::Args;
 use client::Tls;
 
 use self::sandbox::Sandbox;
+use crate::args::{check_value_bytes, parse_number, seconds_to_ns};
 use crate::error::Error;
-use crate::link::{self, Connected};
-use crate::options::{OpKind, Plan, Target, check_value_bytes, seconds_to_ns};
+use crate::load::plan::{OpKind, Plan};
+use crate::load::run;
+use crate::load::workload::{Concurrency, Workload};
 use crate::report::Report;
-use crate::run;
-use crate::workload::{Concurrency, Workload};
+use crate::targets::{self, Connected, Target};
 
+pub mod compare;
+pub mod cost;
 pub mod holdfast;
 pub mod machine;
 pub mod rivals;
 pub mod sandbox;
+pub mod scale;
+pub mod tail;
 
 /// Timeout for checking whether one server is the leader.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -242,5 +247,5 @@ pub fn parse_output_file(text: &str) -> Result<PathBuf, &'static str> {
 
 /// Parses a node count from 1 to 7.
 pub fn parse_node_count(text: &str) -> Result<usize, String> {
-    crate::workload::parse_number(text, &(1..=7))
+    parse_number(text, &(1..=7))
 }

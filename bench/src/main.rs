@@ -6,21 +6,19 @@ use std::fmt::Display;
 use std::io::{self, Write};
 use std::process::ExitCode;
 
-use bench::checker::{CheckResult, check_history};
-use bench::compare::{self, CompareOptions};
-use bench::cost::{self, CostOptions};
-use bench::dataset::{self, Action};
-use bench::error::Error;
-use bench::options::{
+use bench::cli::{
     CheckOptions, Cli, Command, DatasetOptions, RunOptions, SessionsOptions, SteadyOptions,
     StrainOptions, WatchOptions,
 };
-use bench::run::run;
-use bench::scale::{self, ScaleOptions};
-use bench::sessions;
-use bench::tail::{self, TailOptions};
-use bench::watchers;
-use bench::{bad_clients, steady};
+use bench::error::Error;
+use bench::harness::compare::{self, CompareOptions};
+use bench::harness::cost::{self, CostOptions};
+use bench::harness::scale::{self, ScaleOptions};
+use bench::harness::tail::{self, TailOptions};
+use bench::load::checker::{CheckResult, check_history};
+use bench::load::run::run;
+use bench::load::scenarios::dataset::{self, Action};
+use bench::load::scenarios::{bad_clients, sessions, steady, watchers};
 use clap::Parser;
 use mimalloc::MiMalloc;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -140,7 +138,7 @@ fn dataset_and_report(options: DatasetOptions, action: Action) -> Result<ExitCod
 }
 
 fn check_and_report(options: &CheckOptions) -> Result<ExitCode, Error> {
-    let CheckResult { operations, unknown, verdict } = check_history(options)?;
+    let CheckResult { operations, unknown, verdict } = check_history(&options.plan())?;
     let file = options.file.display();
     match verdict {
         Verdict::Ok => {

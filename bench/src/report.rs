@@ -7,8 +7,10 @@ use std::fmt;
 
 use serde::Serialize;
 
-use crate::counters::Counters;
-use crate::options::Plan;
+pub mod chart;
+pub mod rounds;
+pub mod stats;
+pub mod table;
 
 /// The results of one run. Serialized as the JSON output.
 #[derive(Debug, Clone, PartialEq, Serialize)]
@@ -66,54 +68,6 @@ pub struct Report {
     pub items_per_s: Option<f64>,
 }
 
-/// The measurements of a run that are not in its [`Counters`].
-#[derive(Debug, Clone, Copy)]
-pub struct RunTotals {
-    /// Duration of the measurement in nanoseconds.
-    pub measured_ns: u64,
-    /// Number of successful operations, inside or outside the measurement window.
-    pub ops_in_all: u64,
-    /// Number of keys inserted.
-    pub inserted: u64,
-    /// Number of reconnections.
-    pub reconnects: u64,
-    /// The longest gap without a completed operation, in nanoseconds.
-    pub gap_ns: u64,
-}
-
-impl Report {
-    /// Builds the report for a run of `plan`.
-    pub fn new(plan: &Plan, counters: &Counters, course: RunTotals) -> Report {
-        let RunTotals { measured_ns, ops_in_all, inserted, reconnects, gap_ns } = course;
-        let seconds = seconds(measured_ns);
-        Report {
-            target: plan.target.to_string(),
-            op: plan.op.to_string(),
-            connections: plan.connections,
-            inflight: plan.inflight,
-            value_bytes: plan.value_bytes,
-            keys: plan.keys,
-            inserted,
-            seconds,
-            rate: plan.rate,
-            ops: counters.ops(),
-            ops_in_all,
-            ops_per_s: per_second(counters.ops(), seconds),
-            mean_us: counters.mean_us(),
-            p50_us: counters.quantile_us(0.5),
-            p99_us: counters.quantile_us(0.99),
-            p999_us: counters.quantile_us(0.999),
-            max_us: counters.max_us(),
-            gap_ms_max: (seconds_of(gap_ns) * 10_000.0).round() / 10.0,
-            errors: counters.errors_count(),
-            unknown: counters.unknown,
-            errors_by_code: counters.errors.clone(),
-            reconnects,
-            items_per_s: plan.op.has_ranges().then(|| per_second(counters.items, seconds)),
-        }
-    }
-}
-
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Report { op, connections, inflight, value_bytes, keys, .. } = self;
@@ -158,20 +112,4 @@ fn us(us: f64) -> String {
         us if us >= 10_000.0 => format!("{:.1} ms", us / 1000.0),
         us => format!("{us:.1} µs"),
     }
-}
-
-/// Computes a rate, rounded to one decimal place.
-#[expect(clippy::cast_precision_loss, reason = "counts below 2^53 are exact")]
-fn per_second(count: u64, seconds: f64) -> f64 {
-    (count as f64 / seconds * 10.0).round() / 10.0
-}
-
-/// Converts nanoseconds to seconds, rounded to three decimal places.
-fn seconds(ns: u64) -> f64 {
-    (seconds_of(ns) * 1000.0).round() / 1000.0
-}
-
-#[expect(clippy::cast_precision_loss, reason = "times below 2^53 ns, some hundred days, are exact")]
-fn seconds_of(ns: u64) -> f64 {
-    ns as f64 / 1e9
 }

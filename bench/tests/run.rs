@@ -8,12 +8,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use bench::checker::check_history;
+use bench::cli::{Cli, Command};
 use bench::clock::pause;
-use bench::data::key;
-use bench::dataset::{Action, DatasetReport};
 use bench::error::Error;
-use bench::options::{CheckOptions, Cli, Command};
+use bench::load::checker::{CheckPlan, check_history};
+use bench::load::data::key;
+use bench::load::scenarios::dataset::{Action, DatasetReport};
 use bench::report::Report;
 use bytes::{Bytes, BytesMut};
 use clap::Parser;
@@ -178,7 +178,7 @@ fn run(endpoint: SocketAddr, options: &[&str]) -> Result<Report, Error> {
     let words = ["holdfast-bench", "run", "--endpoints", &endpoint, "--warmup", "0"];
     let cli = Cli::try_parse_from(words.iter().chain(options)).expect("the options are valid");
     let Command::Run(options) = cli.command else { unreachable!("the subcommand is run") };
-    bench::run::run(options.plan()?)
+    bench::load::run::run(options.plan()?)
 }
 
 /// Fills or verifies 1,000 keys with 10-byte values.
@@ -191,12 +191,12 @@ fn run_dataset(endpoint: SocketAddr, action: Action) -> Result<DatasetReport, Er
     let (Command::Fill(options) | Command::Verify(options)) = cli.command else {
         unreachable!("the subcommand is fill or verify")
     };
-    bench::dataset::run(&options.plan(action)?)
+    bench::load::scenarios::dataset::run(&options.plan(action)?)
 }
 
 fn verdict(history: &Path) -> (usize, Verdict) {
-    let options = CheckOptions { file: history.to_owned(), ops_min: 1, no_final_reads: false };
-    let result = check_history(&options).expect("the history is well formed");
+    let plan = CheckPlan { file: history.to_owned(), ops_min: 1, final_reads: true };
+    let result = check_history(&plan).expect("the history is well formed");
     (result.unknown, result.verdict)
 }
 
@@ -385,7 +385,7 @@ fn sessions_run_sends_keep_alives_awaits_expiry_and_closes_sessions() {
     let Command::Sessions(options) = Cli::try_parse_from(words).unwrap().command else {
         unreachable!("the subcommand is sessions")
     };
-    let report = bench::sessions::run(&options.plan().unwrap()).unwrap();
+    let report = bench::load::scenarios::sessions::run(&options.plan().unwrap()).unwrap();
     assert_eq!((report.sessions, report.ending.sessions), (3_000, 5));
     assert!(report.keep_alive_cores.is_some());
     let (left, kept) = &*sessions.0.lock();

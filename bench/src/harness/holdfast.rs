@@ -10,8 +10,8 @@ use client::{Client, ClientOptions, Tls};
 
 use super::sandbox::{Sandbox, free_addresses, own_host};
 use super::{Harness, Servers};
-use crate::error::Error;
-use crate::options::{Target, usage};
+use crate::error::{Error, usage};
+use crate::targets::Target;
 
 const METRICS_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -151,6 +151,6 @@ fn read_metric(addr: SocketAddrV4, name: &str) -> io::Result<u64> {
     stream.read_to_string(&mut page)?;
     let value = page.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok());
     value
-        .map(crate::stats::round_to_u64)
+        .map(crate::report::stats::round_to_u64)
         .ok_or_else(|| io::Error::other(format!("{name} is missing")))
 }

@@ -10,9 +10,9 @@ use rustix::fs::OFlags;
 
 use super::sandbox::Sandbox;
 use crate::clock::{Clock, pause};
-use crate::data::value_of;
 use crate::error::Error;
-use crate::stats::to_f64;
+use crate::load::data::value_of;
+use crate::report::stats::to_f64;
 
 const BLOCK_BYTES: usize = 4096;
 const FILE_BYTES: usize = 8 << 20;

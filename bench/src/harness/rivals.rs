@@ -11,7 +11,7 @@ use clap::{Args, ValueEnum};
 use super::sandbox::{Sandbox, free_addresses};
 use super::{Harness, Servers, locate};
 use crate::error::Error;
-use crate::options::Target;
+use crate::targets::Target;
 
 /// Raises etcd's storage quota, because a long comparison would exceed the default of 2 GiB.
 const ETCD_FLAGS: [&str; 1] = ["--quota-backend-bytes=8589934592"];

@@ -7,7 +7,7 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use bench::random::Random;
+use bench::load::random::Random;
 use bytes::Bytes;
 use engine::{Options, Status};
 use replica::Cleanable;

@@ -183,9 +183,9 @@ pub(crate) fn entry_of(keys: impl Iterator<Item = u64>, value_bytes: usize) -> B
     let (mut encoded, mut value) = (BytesMut::new(), Vec::new());
     builder.begin(1);
     for number in keys {
-        let key = bench::data::key(number);
+        let key = bench::load::data::key(number);
         value.clear();
-        bench::data::value_of(number, 1, value_bytes, &mut value);
+        bench::load::data::value_of(number, 1, value_bytes, &mut value);
         encoded.clear();
         encode_command_ref(
             Origin::NONE,

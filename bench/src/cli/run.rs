@@ -1,0 +1,213 @@
+//! The options of `run`, which `watch` and `strain` also use for their load.
+
+use std::path::PathBuf;
+
+use clap::{Args, ValueEnum};
+
+use super::{ClusterOptions, TlsOptions};
+use crate::args::{check_value_bytes, seconds_to_ns};
+use crate::error::{Error, usage};
+use crate::load::plan::{OpKind, Plan};
+use crate::targets::Target;
+
+pub(super) const HELP: &str = "\
+Examples:
+  holdfast-bench run --op put --connections 64 --inflight 64
+      closed loop: each of 64 connections keeps 64 requests in flight
+  holdfast-bench run --op get --connections 8 --rate 20000 --json
+      open loop: 20,000 requests/s regardless of responses; latency counts from the scheduled start
+  holdfast-bench run --op mixed --connections 8 --inflight 4 --keys 5 --history run.jsonl
+  holdfast-bench check run.jsonl
+      32 clients put, get, delete and compare-and-set five keys; then the history is checked
+
+A run writes, and with --history first deletes, the keys under `bench/`.";
+
+/// Options of `run`.
+#[derive(Debug, Clone, Args)]
+pub struct RunOptions {
+    /// The system under test
+    #[arg(long, value_enum, default_value_t = Target::Holdfast)]
+    pub target: Target,
+
+    #[command(flatten)]
+    cluster: ClusterOptions,
+
+    #[command(flatten)]
+    tls: TlsOptions,
+
+    /// The operation to run
+    #[arg(long, value_enum, default_value_t = OpKind::Put)]
+    pub op: OpKind,
+
+    /// YCSB workload, a to f; short for --op ycsb-a and so on
+    #[arg(long, value_name = "LETTER", conflicts_with = "op", value_parser = parse_workload)]
+    pub workload: Option<OpKind>,
+
+    /// Skip writing the keys before a read workload, because they already exist
+    #[arg(long)]
+    pub no_fill: bool,
+
+    /// TCP connections
+    #[arg(long, value_name = "C", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    pub connections: u32,
+
+    /// Requests in flight per connection
+    #[arg(long, value_name = "P", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    pub inflight: u32,
+
+    /// Value size in bytes [default: 256; with --history, just long enough to be unique]
+    #[arg(long, value_name = "V")]
+    pub value_bytes: Option<usize>,
+
+    /// Number of keys or locks, chosen uniformly except in YCSB workloads [default: 100000; with
+    /// --history 5]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=1_000_000_000_000))]
+    pub keys: Option<u64>,
+
+    /// Seconds to measure
+    #[arg(long, value_name = "S", default_value_t = 10.0)]
+    pub seconds: f64,
+
+    /// Seconds of warm-up before the measurement [default: 1; with --history 0]
+    #[arg(long, value_name = "S")]
+    pub warmup: Option<f64>,
+
+    /// Total operations per second, for an open loop; without this option the loop is closed
+    #[arg(long, value_name = "R", value_parser = clap::value_parser!(u64).range(1..=100_000_000))]
+    pub rate: Option<u64>,
+
+    /// Maximum items per range read
+    #[arg(long, value_name = "N", default_value_t = 100)]
+    pub range_limit: u32,
+
+    /// Request timeout in seconds; a timeout also closes the connection
+    #[arg(long, value_name = "S", default_value_t = 5.0)]
+    pub timeout: f64,
+
+    /// Seed for all random choices
+    #[arg(long, default_value_t = 1)]
+    pub seed: u64,
+
+    /// Threads of the load generator
+    #[arg(long, value_name = "T", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1024))]
+    pub threads: u32,
+
+    /// Print one JSON line instead of a table
+    #[arg(long)]
+    pub json: bool,
+
+    /// Record every operation in this file, one JSON object per line, for `check`
+    #[arg(long, value_name = "FILE")]
+    pub history: Option<PathBuf>,
+}
+
+impl RunOptions {
+    /// Validates the options and converts them to a plan.
+    pub fn plan(self) -> Result<Plan, Error> {
+        let (target, op) = (self.target, self.workload.unwrap_or(self.op));
+        let is_recorded = self.history.is_some();
+        if target != Target::Holdfast && (is_recorded || self.uses_tls()) {
+            return Err(usage(format!("{target} is driven without --history and certificates")));
+        }
+        if !op.is_supported_by(target) {
+            return Err(usage(format!("{target} has no ranges; use another --op than {op}")));
+        }
+        if is_recorded && !matches!(op, OpKind::Put | OpKind::Get | OpKind::Mixed | OpKind::Lock) {
+            return Err(usage(
+                "ranges and YCSB cannot be recorded; use another --op with --history",
+            ));
+        }
+        let value_bytes =
+            check_value_bytes(self.value_bytes.unwrap_or(if is_recorded { 0 } else { 256 }))?;
+        Ok(Plan {
+            target,
+            endpoints: self.cluster.endpoints()?,
+            tls: self.tls.tls(),
+            op,
+            connections: self.connections,
+            inflight: self.inflight,
+            value_bytes,
+            keys: self.keys.unwrap_or(if is_recorded { 5 } else { 100_000 }),
+            is_filled: self.no_fill,
+            measured_ns: seconds_to_ns("--seconds", self.seconds, true)?,
+            warmup_ns: seconds_to_ns(
+                "--warmup",
+                self.warmup.unwrap_or(if is_recorded { 0.0 } else { 1.0 }),
+                false,
+            )?,
+            rate: self.rate,
+            range_limit: self.range_limit,
+            timeout_ns: seconds_to_ns("--timeout", self.timeout, true)?,
+            seed: self.seed,
+            threads: self.threads,
+            json: self.json,
+            history: self.history,
+        })
+    }
+
+    /// Whether the load uses TLS.
+    pub(super) fn uses_tls(&self) -> bool {
+        self.tls.cacert.is_some()
+    }
+
+    /// Fails unless the target is holdfast.
+    pub(super) fn require_holdfast(&self) -> Result<(), Error> {
+        if self.target != Target::Holdfast {
+            return Err(usage(format!("only `run` and `compare` drive {}", self.target)));
+        }
+        Ok(())
+    }
+}
+
+fn parse_workload(letter: &str) -> Result<OpKind, &'static str> {
+    OpKind::from_str(&format!("ycsb-{letter}"), true).map_err(|_| "the workloads are a to f")
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+    use crate::cli::{Cli, Command};
+
+    fn plan(arguments: &[&str]) -> Result<Plan, Error> {
+        let words = ["holdfast-bench", "run"].iter().chain(arguments);
+        let Command::Run(options) = Cli::try_parse_from(words).unwrap().command else {
+            unreachable!("the subcommand is run")
+        };
+        options.plan()
+    }
+
+    fn error_of(arguments: &[&str]) -> String {
+        plan(arguments).unwrap_err().to_string()
+    }
+
+    #[test]
+    fn unsupported_option_error_names_the_target() {
+        assert!(
+            error_of(&["--target", "redis", "--workload", "e"]).starts_with("redis has no ranges")
+        );
+        assert!(error_of(&["--target", "etcd", "--history", "x"]).starts_with("etcd is driven"));
+        assert_eq!(plan(&["--target", "etcd", "--workload", "E"]).unwrap().op, OpKind::YcsbE);
+    }
+
+    #[test]
+    fn invalid_options_are_rejected() {
+        assert_eq!(error_of(&["--endpoints", "a:1,b"]), "endpoint `b` is not host:port");
+        assert!(error_of(&["--endpoints", " ,"]).starts_with("no endpoints"));
+        assert!(error_of(&["--seconds", "0"]).contains("--seconds 0"));
+        assert!(error_of(&["--warmup", "NaN"]).contains("--warmup NaN"));
+        assert!(error_of(&["--value-bytes", "8388609"]).contains("exceeds"));
+        assert!(error_of(&["--op", "range", "--history", "x"]).contains("ranges"));
+    }
+
+    #[test]
+    fn recorded_run_defaults_to_few_keys_and_no_warmup() {
+        let recorded = plan(&["--history", "x"]).unwrap();
+        assert_eq!((recorded.keys, recorded.warmup_ns, recorded.value_bytes), (5, 0, 0));
+        let explicit = plan(&["--history", "x", "--keys", "9", "--warmup", "2"]).unwrap();
+        assert_eq!((explicit.keys, explicit.warmup_ns), (9, 2_000_000_000));
+        let plain = plan(&[]).unwrap();
+        assert_eq!((plain.keys, plain.warmup_ns, plain.value_bytes), (100_000, 1_000_000_000, 256));
+    }
+}

@@ -1,0 +1,155 @@
+//! The results of `compare`, as a table and a chart.
+
+use std::fmt;
+
+use clap::ValueEnum;
+use serde::Serialize;
+
+use crate::load::plan::OpKind;
+use crate::load::workload::Workload;
+use crate::report::chart::{Chart, Panel, Ticks};
+use crate::report::rounds::{Metric, Sample, ratio};
+use crate::report::stats::{median, min_max, short};
+use crate::report::table::{Table, cell, write_notes};
+
+/// The results of a comparison. Serialized as the JSON output.
+#[derive(Debug, Serialize)]
+pub struct Comparison {
+    /// Nodes per cluster.
+    pub nodes: usize,
+    /// The names of the compared systems. Ratios compare the first system with each of the others.
+    pub names: Vec<String>,
+    /// One row for each workload and each system that supports it.
+    pub rows: Vec<Row>,
+    /// The disk's rate of sequential durable 4 KiB writes per second, measured in each round.
+    pub disk_writes_per_s: Vec<f64>,
+    /// Notes on the method, each system's configuration, and skipped systems.
+    pub notes: Vec<String>,
+}
+
+/// The results of one workload on one system.
+#[derive(Debug, Serialize)]
+pub struct Row {
+    /// The workload.
+    pub work: Workload,
+    /// The name of the system.
+    pub name: String,
+    /// The medians over all rounds.
+    #[serde(flatten)]
+    pub median: Sample,
+    /// The first system's throughput divided by this system's, as the median over rounds.
+    pub ops_ratio: Option<f64>,
+    /// The first system's p50 latency divided by this system's, as the median over rounds.
+    pub p50_ratio: Option<f64>,
+    /// The first system's p99 latency divided by this system's, as the median over rounds.
+    pub p99_ratio: Option<f64>,
+    /// The results of each round.
+    pub rounds: Vec<Sample>,
+}
+
+impl Row {
+    /// Builds the rows of one workload. `samples[i]` holds the rounds of system `names[i]`.
+    pub(super) fn all(work: Workload, names: &[String], samples: &[Vec<Sample>]) -> Vec<Row> {
+        let rows = names.iter().zip(samples).enumerate().map(|(index, (name, rounds))| {
+            let of = |metric| ratio(&samples[0], rounds, metric).filter(|_| index > 0);
+            Row {
+                work,
+                name: name.clone(),
+                median: Sample::median(rounds),
+                ops_ratio: of(|round| round.ops_per_s),
+                p50_ratio: of(|round| round.p50_us),
+                p99_ratio: of(|round| round.p99_us),
+                rounds: rounds.clone(),
+            }
+        });
+        rows.filter(|row| !row.rounds.is_empty()).collect()
+    }
+}
+
+impl Comparison {
+    /// Plots latency against throughput, with p50 and p99 panels per operation, a line per system
+    /// that reports latency, and a point per workload.
+    pub fn chart(&self) -> Chart {
+        let mut rows: Vec<&Row> =
+            self.rows.iter().filter(|row| row.median.p50_us.is_some()).collect();
+        rows.sort_by_key(|Row { work, .. }| {
+            (work.shape.connections * work.shape.inflight, work.rate.unwrap_or(u64::MAX))
+        });
+        let mut legend = self.names.clone();
+        legend.retain(|name| rows.iter().any(|row| row.name == *name));
+        let panel = |op: OpKind, quantile: &str, latency: Metric| {
+            let line = |name: &String| {
+                let rows = rows.iter().filter(|row| row.work.op == op && row.name == *name);
+                rows.filter_map(|row| row.median.ops_per_s.zip(latency(&row.median))).collect()
+            };
+            Panel {
+                title: format!("{op}: latency, {quantile}"),
+                caption: "operations/s".to_owned(),
+                x: Ticks::Counts,
+                y: Ticks::Times,
+                lines: legend.iter().map(line).collect(),
+            }
+        };
+        let ops =
+            OpKind::value_variants().iter().filter(|op| rows.iter().any(|row| row.work.op == **op));
+        let panels = ops
+            .flat_map(|op| [panel(*op, "p50", |of| of.p50_us), panel(*op, "p99", |of| of.p99_us)]);
+        Chart { panels: panels.collect(), legend }
+    }
+}
+
+impl fmt::Display for Comparison {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let headers =
+            [Sample::HEADERS, ["ops/s ratio", "p50 ratio", "p99 ratio", "ops/s of the rounds"]];
+        let mut table = Table::new(&["work", "target"], headers.as_flattened());
+        for row in &self.rows {
+            let names = [row.work.to_string(), row.name.clone()];
+            let ratios =
+                [row.ops_ratio, row.p50_ratio, row.p99_ratio].map(|ratio| cell(ratio, short));
+            let spread = spread(row.rounds.iter().filter_map(|round| round.ops_per_s));
+            table.push(names.into_iter().chain(row.median.cells()).chain(ratios).chain([spread]));
+        }
+        writeln!(f, "{table}")?;
+        let disk_rates = self.disk_writes_per_s.iter().copied();
+        let (rounds, nodes, first) = (disk_rates.len(), self.nodes, &self.names[0]);
+        writeln!(
+            f,
+            "- Medians of {rounds} alternating rounds on clusters of {nodes}; errors are sums."
+        )?;
+        writeln!(
+            f,
+            "- A ratio is the figure of {first} by that of the row, taken within each round."
+        )?;
+        let (disk_rate, spread) = (cell(median(disk_rates.clone()), short), spread(disk_rates));
+        writeln!(
+            f,
+            "- The disk made {disk_rate} durable 4 KiB writes a second, one at a time ({spread})."
+        )?;
+        write_notes(&self.notes, f)
+    }
+}
+
+fn spread(values: impl Iterator<Item = f64>) -> String {
+    let (low, high) = min_max(values);
+    format!("{} to {}", short(low), short(high))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn skipped_system_has_no_row_and_system_without_latency_has_no_line() {
+        let names = ["holdfast", "yardstick", "redis"].map(String::from).to_vec();
+        let timed = Sample { p50_us: Some(10.0), ..Sample::of_rate(300.0) };
+        let samples = [vec![timed], vec![Sample::of_rate(400.0)], vec![]];
+        let rows = Row::all("put:1x1".parse().unwrap(), &names, &samples);
+        assert!(rows.iter().map(|row| row.ops_ratio).eq([None, Some(0.75)]));
+        let comparison =
+            Comparison { nodes: 3, names, rows, disk_writes_per_s: vec![9e3], notes: vec![] };
+        let text = comparison.to_string().replace(' ', "");
+        assert!(text.contains("|put:1x1|yardstick|400|–|–|0|0.750|–|–|400to400|"), "{text}");
+        assert_eq!(comparison.chart().panels[0].lines, [[(300.0, 10.0)]]);
+    }
+}

@@ -1,0 +1,244 @@
+//! The events that `tail` triggers during a run, and the checks that detect their completion.
+
+use std::fmt;
+use std::time::Duration;
+
+use clap::ValueEnum;
+use client::Client;
+use protocol::{KEY_TTL_MS_MIN, Operation};
+use serde::Serialize;
+use tokio::runtime::Runtime;
+
+use crate::args::write_name;
+use crate::clock::{Clock, pause};
+use crate::error::Error;
+use crate::harness::holdfast::Holdfast;
+use crate::load::run::runtime;
+use crate::load::workload::Concurrency;
+use crate::report::rounds::Sample;
+
+pub(super) const NODES: usize = 3;
+
+/// Flags for a node without checkpoints or garbage collection. Its history is as short as a busy
+/// node's, because a growing history would add page faults to only one side of the comparison.
+const QUIET_FLAGS: [&str; 4] = [
+    "--slot-bytes=16MiB",
+    "--checkpoint-interval-bytes=64GiB",
+    "--clean-below-percent=0",
+    "--history=1s",
+];
+/// Flags for a node without checkpoints or garbage collection that keeps its whole history, for the
+/// compaction event.
+const KEEP_HISTORY_FLAGS: [&str; 4] =
+    [QUIET_FLAGS[0], QUIET_FLAGS[1], QUIET_FLAGS[2], "--history=keep"];
+/// Flags for a node that takes checkpoints and collects garbage as often as possible.
+const BUSY_FLAGS: [&str; 4] = [
+    "--slot-bytes=16MiB",
+    "--checkpoint-interval-bytes=32MiB",
+    "--clean-below-percent=70",
+    "--history=1s",
+];
+
+/// After this many checkpoints, the log no longer contains entries from before the first of them.
+const CHECKPOINTS_TO_TRUNCATE: u64 = 3;
+/// Duration of one burst of puts that prepares an event, in nanoseconds.
+const BURST_NS: u64 = 500_000_000;
+const BURSTS_MAX: u64 = 1_200;
+
+const EXPIRING_PREFIX: &str = "bench/expiring/";
+/// Number of expiring keys written per transaction.
+const EXPIRING_BATCH: u64 = 2_000;
+const EXPIRING_US: u64 = 10;
+
+/// The background work or failure that occurs during a run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Event {
+    /// Baseline without checkpoints or garbage collection
+    Nothing,
+    /// All nodes continuously take checkpoints and collect garbage
+    Checkpoint,
+    /// A follower rejoins with so much lag that it needs a snapshot
+    Snapshot,
+    /// The whole history is compacted
+    Compaction,
+    /// An additional --keys keys expire together
+    Expiry,
+    /// The leader transfers leadership
+    Transfer,
+    /// The leader is killed
+    Failover,
+}
+
+impl Event {
+    /// The server flags for this event's cluster.
+    pub(super) fn flags(self) -> &'static [&'static str] {
+        match self {
+            Event::Checkpoint | Event::Snapshot => &BUSY_FLAGS,
+            Event::Compaction => &KEEP_HISTORY_FLAGS,
+            Event::Nothing | Event::Expiry | Event::Transfer | Event::Failover => &QUIET_FLAGS,
+        }
+    }
+
+    /// Describes the event for the notes of a report.
+    pub(super) fn describe(self) -> String {
+        let action = match self {
+            Event::Nothing => "no checkpoint and no cleaning",
+            Event::Checkpoint => "all nodes take checkpoints and clean all the time",
+            Event::Snapshot => {
+                "a follower comes back that the log no longer reaches, and is sent a snapshot"
+            }
+            Event::Compaction => "the whole history is dropped at once",
+            Event::Expiry => "as many further keys as there are expire at the same moment",
+            Event::Transfer => "the leader hands over to another node",
+            Event::Failover => "the leader is killed",
+        };
+        if self == Event::Checkpoint {
+            return format!(
+                "{self}: {action}, by `{}`; a node does not tell how much it has cleaned.",
+                BUSY_FLAGS.join(" ")
+            );
+        }
+        format!("{self}: {action}.")
+    }
+}
+
+impl fmt::Display for Event {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write_name(self, f)
+    }
+}
+
+/// A cluster, with the client and state needed to trigger an event on it.
+pub(super) struct Scenario {
+    pub(super) cluster: Holdfast,
+    client: Client,
+    runtime: Runtime,
+    leader: usize,
+    /// The follower that is made to lag so that it needs a snapshot.
+    lagging_follower: usize,
+    /// Number of keys that the load uses.
+    keys: u64,
+}
+
+impl Scenario {
+    pub(super) fn new(mut cluster: Holdfast, keys: u64) -> Result<Scenario, Error> {
+        let (runtime, leader) = (runtime(1)?, cluster.servers.leader()?);
+        let client = runtime.block_on(async { cluster.client() })?;
+        Ok(Scenario {
+            cluster,
+            client,
+            runtime,
+            leader,
+            lagging_follower: (leader + 1) % NODES,
+            keys,
+        })
+    }
+
+    /// Prepares `event` before the load starts. For an expiry, the keys expire `lead` after this
+    /// call returns.
+    pub(super) fn prepare(&mut self, event: Event, lead: Duration) -> Result<(), Error> {
+        match event {
+            Event::Nothing | Event::Checkpoint | Event::Transfer | Event::Failover => Ok(()),
+            Event::Snapshot => self.make_follower_lag(),
+            Event::Compaction => self.burst(),
+            Event::Expiry => self.write_expiring(lead),
+        }
+    }
+
+    /// Triggers `event` and waits until it has completed.
+    pub(super) fn trigger(&mut self, event: Event) -> Result<(), Error> {
+        match event {
+            Event::Nothing | Event::Checkpoint => Ok(()),
+            Event::Snapshot => self.restart_lagging_follower(),
+            Event::Compaction => self.compact(),
+            Event::Expiry => self.wait_for_expiry(),
+            Event::Transfer => {
+                self.runtime.block_on(self.client.transfer(None))?;
+                self.wait_for_another_leader()
+            }
+            Event::Failover => {
+                self.cluster.servers.sandbox.kill(self.leader);
+                self.wait_for_another_leader()
+            }
+        }
+    }
+
+    /// Number of checkpoints that the leader has completed.
+    pub(super) fn checkpoints(&self) -> Result<u64, Error> {
+        self.cluster.checkpoints(self.leader)
+    }
+
+    fn burst(&mut self) -> Result<(), Error> {
+        let shape = Concurrency { connections: 4, inflight: 512 };
+        Sample::of(self.cluster.servers.put_for(shape, BURST_NS)).map(drop)
+    }
+
+    fn make_follower_lag(&mut self) -> Result<(), Error> {
+        self.cluster.servers.sandbox.kill(self.lagging_follower);
+        let others = [1, 2].map(|step| (self.lagging_follower + step) % NODES);
+        let before = [self.cluster.checkpoints(others[0])?, self.cluster.checkpoints(others[1])?];
+        for (node, before) in others.into_iter().zip(before) {
+            self.put_until_checkpoint(node, before + CHECKPOINTS_TO_TRUNCATE)?;
+        }
+        // Restart without background work, so that the run measures only the snapshot.
+        others.iter().try_for_each(|node| self.cluster.restart(*node, &QUIET_FLAGS))?;
+        self.leader = self.cluster.servers.leader()?;
+        Ok(())
+    }
+
+    fn put_until_checkpoint(&mut self, node: usize, count: u64) -> Result<(), Error> {
+        for _ in 0..BURSTS_MAX {
+            if self.cluster.checkpoints(node)? >= count {
+                return Ok(());
+            }
+            self.burst()?;
+        }
+        let seconds = Duration::from_nanos(BURSTS_MAX * BURST_NS).as_secs();
+        Err(Error::Stuck {
+            what: "leaving a node behind",
+            seconds,
+            problem: "too few checkpoints".to_owned(),
+        })
+    }
+
+    fn restart_lagging_follower(&mut self) -> Result<(), Error> {
+        self.cluster.restart(self.lagging_follower, &QUIET_FLAGS)?;
+        self.cluster.servers.sandbox.wait_for("a snapshot to be installed", |sandbox| {
+            Ok(sandbox.log(self.lagging_follower).contains("snapshot installed").then_some(()))
+        })
+    }
+
+    fn compact(&self) -> Result<(), Error> {
+        let status =
+            self.runtime.block_on(self.client.status(&self.cluster.endpoint(self.leader)))?;
+        self.runtime.block_on(self.client.compact(status.revision))?;
+        Ok(())
+    }
+
+    fn write_expiring(&self, lead: Duration) -> Result<(), Error> {
+        let (clock, ttl_min) = (Clock::start(), Duration::from_millis(KEY_TTL_MS_MIN));
+        let due = Duration::from_micros(self.keys * EXPIRING_US) + lead.max(ttl_min);
+        for batch in 0..self.keys.div_ceil(EXPIRING_BATCH) {
+            let ttl = due.saturating_sub(clock.elapsed()).max(ttl_min);
+            let indices = batch * EXPIRING_BATCH..self.keys.min((batch + 1) * EXPIRING_BATCH);
+            let put =
+                |index| Operation::put_for(ttl.into(), format!("{EXPIRING_PREFIX}{index}"), "");
+            self.runtime.block_on(self.client.transaction(indices.map(put)))?;
+        }
+        pause(due.saturating_sub(clock.elapsed() + lead));
+        Ok(())
+    }
+
+    fn wait_for_expiry(&mut self) -> Result<(), Error> {
+        let (leader, keys) = (self.cluster.endpoint(self.leader), self.keys);
+        self.cluster.servers.sandbox.wait_for("keys to expire", |_| {
+            Ok((self.runtime.block_on(self.client.status(&leader))?.keys <= keys).then_some(()))
+        })
+    }
+
+    fn wait_for_another_leader(&mut self) -> Result<(), Error> {
+        self.leader = self.cluster.servers.leader_other_than(Some(self.leader))?;
+        Ok(())
+    }
+}

@@ -1,0 +1,107 @@
+//! The parameters of one run.
+
+use std::fmt;
+use std::path::PathBuf;
+
+use clap::ValueEnum;
+use client::Tls;
+
+use crate::args::write_name;
+use crate::targets::Target;
+
+/// The validated parameters of one run.
+#[derive(Debug, Clone)]
+pub struct Plan {
+    /// The system under test.
+    pub target: Target,
+    /// The addresses used to find the leader.
+    pub endpoints: Vec<String>,
+    /// The client's TLS configuration, if TLS is enabled.
+    pub tls: Option<Tls>,
+    /// The operation or mix of operations to run.
+    pub op: OpKind,
+    /// Number of connections, each driven by one worker.
+    pub connections: u32,
+    /// Requests in flight per connection.
+    pub inflight: u32,
+    /// Value size in bytes.
+    pub value_bytes: usize,
+    /// Number of distinct keys or locks.
+    pub keys: u64,
+    /// Whether the keys already exist, so that the run need not write them first.
+    pub is_filled: bool,
+    /// Duration of the measurement in nanoseconds.
+    pub measured_ns: u64,
+    /// Duration of the warm-up in nanoseconds.
+    pub warmup_ns: u64,
+    /// Operations per second for an open loop, or `None` for a closed loop.
+    pub rate: Option<u64>,
+    /// Maximum items per range read.
+    pub range_limit: u32,
+    /// Request timeout in nanoseconds.
+    pub timeout_ns: u64,
+    /// The seed for all random choices.
+    pub seed: u64,
+    /// Number of load generator threads.
+    pub threads: u32,
+    /// Whether to print one JSON line instead of a table.
+    pub json: bool,
+    /// The file in which to record every operation, if any.
+    pub history: Option<PathBuf>,
+}
+
+/// The operation, or mix of operations, that a run performs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum OpKind {
+    /// Write a key
+    Put,
+    /// Read a key (linearizable)
+    Get,
+    /// Read a range that starts at a random key (linearizable)
+    Range,
+    /// Half puts, half gets; with --history puts, gets, deletes and compare-and-sets
+    Mixed,
+    /// Acquire and release a lock, with one session per request in flight
+    Lock,
+    /// 50% gets and 50% puts, on Zipfian keys
+    #[value(alias = "a")]
+    YcsbA,
+    /// 95% gets and 5% puts, on Zipfian keys
+    #[value(alias = "b")]
+    YcsbB,
+    /// Only gets, on Zipfian keys
+    #[value(alias = "c")]
+    YcsbC,
+    /// 95% gets of the latest keys and 5% inserts
+    #[value(alias = "d")]
+    YcsbD,
+    /// 95% short ranges that start at Zipfian keys, and 5% inserts
+    #[value(alias = "e")]
+    YcsbE,
+    /// 50% gets and 50% read-modify-writes, on Zipfian keys
+    #[value(alias = "f")]
+    YcsbF,
+}
+
+impl OpKind {
+    /// Whether `target` supports every operation of the workload.
+    pub fn is_supported_by(self, target: Target) -> bool {
+        target.supports_ranges() || !self.has_ranges()
+    }
+
+    /// Whether the workload includes range reads.
+    pub fn has_ranges(self) -> bool {
+        matches!(self, OpKind::Range | OpKind::YcsbE)
+    }
+
+    /// Whether the workload inserts new keys.
+    pub fn has_inserts(self) -> bool {
+        matches!(self, OpKind::YcsbD | OpKind::YcsbE)
+    }
+}
+
+impl fmt::Display for OpKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write_name(self, f)
+    }
+}

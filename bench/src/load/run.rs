@@ -1,0 +1,275 @@
+//! Executes one run: prepares the keys, connects, applies the load, reads the keys back if a
+//! history is recorded, and builds the report.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use parking_lot::Mutex;
+use tokio::sync::{Notify, Semaphore};
+use tokio::task::JoinSet;
+
+use self::summary::{RunTotals, build_report};
+use crate::clock::Clock;
+use crate::error::Error;
+use crate::load::counters::{Counters, Meter};
+use crate::load::data::Values;
+use crate::load::jobs::kv::KvJob;
+use crate::load::jobs::locks::LockJob;
+use crate::load::jobs::sweep::{Action, Sweep};
+use crate::load::mix::Mix;
+use crate::load::plan::{OpKind, Plan};
+use crate::load::progress;
+use crate::load::random::Random;
+use crate::load::recorder::{HistoryFile, Recorder};
+use crate::load::schedule::{Schedule, Window, pacer};
+use crate::load::worker::leader_cache::LeaderCache;
+use crate::load::worker::{Shared, Worker};
+use crate::report::Report;
+
+mod summary;
+
+/// Number of connections that prepare the keys.
+const FILL_WORKERS: u32 = 4;
+const FILL_INFLIGHT_MAX: usize = 256;
+const FILL_BYTES_MAX: usize = 4 << 20;
+/// Maximum number of concurrent connection attempts. More could overflow the server's listen
+/// backlog.
+const CONNECTING_MAX: usize = 32;
+
+/// Executes the run that `plan` describes on a new runtime.
+pub fn run(plan: Plan) -> Result<Report, Error> {
+    runtime(plan.threads)?.block_on(Run::new(plan)?.execute())
+}
+
+/// Writes every key of `plan` once, so that later runs can skip this step.
+pub fn write_keys(plan: Plan) -> Result<(), Error> {
+    runtime(plan.threads)?.block_on(Run::new(plan)?.write_keys())
+}
+
+/// Builds a runtime with `threads` worker threads. With one thread, tasks run on the calling
+/// thread.
+pub fn runtime(threads: u32) -> Result<tokio::runtime::Runtime, Error> {
+    let mut runtime = match threads {
+        1 => tokio::runtime::Builder::new_current_thread(),
+        _ => tokio::runtime::Builder::new_multi_thread(),
+    };
+    runtime.worker_threads(threads as usize).enable_all().build().map_err(Error::Runtime)
+}
+
+/// A worker with the state that it keeps between the phases of a run.
+struct WorkerState {
+    number: u32,
+    worker: Worker,
+    recorder: Option<Recorder>,
+}
+
+struct Run {
+    plan: Arc<Plan>,
+    shared: Arc<Shared>,
+    values: Arc<Values>,
+    mix: Arc<Mix>,
+    counters: Arc<Mutex<Counters>>,
+    wakes: Vec<Arc<Notify>>,
+    history: Option<Arc<HistoryFile>>,
+}
+
+impl Run {
+    fn new(plan: Plan) -> Result<Run, Error> {
+        let history = plan.history.as_deref().map(HistoryFile::create).transpose()?.map(Arc::new);
+        let shared = Shared {
+            clock: Clock::start(),
+            leader_cache: LeaderCache::new(plan.endpoints.clone()),
+            tls: plan.tls.clone(),
+            target: plan.target,
+            timeout_ns: plan.timeout_ns,
+            ops: AtomicU64::new(0),
+            reconnects: AtomicU64::new(0),
+        };
+        Ok(Run {
+            shared: Arc::new(shared),
+            values: Arc::new(Values::new(plan.value_bytes, plan.seed)),
+            mix: Arc::new(Mix::new(plan.op, plan.keys, plan.range_limit)),
+            counters: Arc::default(),
+            wakes: (0..plan.connections).map(|_| Arc::new(Notify::new())).collect(),
+            history,
+            plan: Arc::new(plan),
+        })
+    }
+
+    async fn execute(&self) -> Result<Report, Error> {
+        self.prepare().await?;
+        let states = self.connect_workers().await?;
+        let ops_before = self.shared.ops.load(Ordering::Relaxed);
+        let begin = self.shared.clock.now_ns();
+        let from = begin + self.plan.warmup_ns;
+        let until = from + self.plan.measured_ns;
+        let window = Window { from, until, deadline: until + self.plan.timeout_ns };
+        let monitor = tokio::spawn(progress::monitor(Arc::clone(&self.shared), window));
+        let states = tokio::select! {
+            states = self.load(states, begin, window) => states?,
+            error = self.run_pacer(begin) => return Err(error),
+        };
+        let measured_ns = window.measured_ns(self.counters.lock().last_done_ns);
+        let totals = RunTotals {
+            measured_ns,
+            ops_in_all: self.shared.ops.load(Ordering::Relaxed) - ops_before,
+            inserted: self.mix.inserted(),
+            reconnects: self.shared.reconnects.load(Ordering::Relaxed),
+            gap_ns: monitor.await.expect("the progress task does not panic"),
+        };
+        self.read_back(states).await?;
+        if let Some(history) = &self.history {
+            history.finish()?;
+        }
+        let counters = self.counters.lock();
+        if counters.ops() == 0 {
+            return Err(Error::NothingDone { errors: counters.errors.clone() });
+        }
+        Ok(build_report(&self.plan, &counters, totals))
+    }
+
+    /// Runs the pacer of an open loop. Returns only if the pacer fails, and never in a closed loop.
+    async fn run_pacer(&self, begin: u64) -> Error {
+        let Some(rate) = self.plan.rate else { return std::future::pending().await };
+        let Err(error) = pacer::wake_round_robin(self.shared.clock, begin, rate, &self.wakes).await;
+        Error::Runtime(error)
+    }
+
+    async fn connect_workers(&self) -> Result<Vec<WorkerState>, Error> {
+        let inflight = self.plan.inflight;
+        let mut tasks = JoinSet::new();
+        let permits = Arc::new(Semaphore::new(CONNECTING_MAX));
+        for (number, wake) in (0..).zip(&self.wakes) {
+            let wake = self.plan.rate.map(|_| Arc::clone(wake));
+            let mut worker = Worker::new(Arc::clone(&self.shared), wake, inflight);
+            let (file, permits) = (self.history.clone(), Arc::clone(&permits));
+            tasks.spawn(async move {
+                let _permit = permits.acquire().await;
+                worker.open().await?;
+                let recorder = file.map(|file| Recorder::new(file, number, inflight));
+                Ok(WorkerState { number, worker, recorder })
+            });
+        }
+        join(tasks).await
+    }
+
+    /// Writes the keys that the workload will read. For a recorded run, deletes the keys instead,
+    /// because a history starts from an empty state.
+    async fn prepare(&self) -> Result<(), Error> {
+        if self.plan.op == OpKind::Lock {
+            Ok(())
+        } else if self.history.is_some() {
+            self.fill("deleting", |_| Action::Delete).await
+        } else if self.plan.op == OpKind::Put || self.plan.is_filled {
+            Ok(())
+        } else {
+            self.write_keys().await
+        }
+    }
+
+    async fn write_keys(&self) -> Result<(), Error> {
+        let random = |worker| Random::new(!self.plan.seed, u64::from(worker));
+        self.fill("writing", |worker| Action::Put(Arc::clone(&self.values), random(worker))).await
+    }
+
+    /// Applies an action to every key. Dedicated workers keep this phase fast regardless of the
+    /// run's concurrency.
+    async fn fill(&self, what: &'static str, action: impl Fn(u32) -> Action) -> Result<(), Error> {
+        let inflight = (FILL_BYTES_MAX / self.plan.value_bytes.max(1)).clamp(1, FILL_INFLIGHT_MAX);
+        let inflight = u32::try_from(inflight).expect("the value is clamped");
+        let sweeps = (0..FILL_WORKERS).map(|number| {
+            let worker = Worker::new(Arc::clone(&self.shared), None, inflight);
+            let state = WorkerState { number, worker, recorder: None };
+            (state, self.new_sweep(action(number), number, FILL_WORKERS, inflight))
+        });
+        self.sweep(what, sweeps.collect()).await
+    }
+
+    /// Reads every key after the load, so that the history includes the effect of the last writes.
+    async fn read_back(&self, states: Vec<WorkerState>) -> Result<(), Error> {
+        if self.history.is_none() || self.plan.op == OpKind::Lock {
+            return Ok(());
+        }
+        let Plan { connections, inflight, .. } = *self.plan;
+        let sweeps = states.into_iter().map(|mut state| {
+            let recorder =
+                state.recorder.take().expect("every worker of a recorded run has a recorder");
+            let sweep = self.new_sweep(Action::Get(recorder), state.number, connections, inflight);
+            (state, sweep)
+        });
+        self.sweep("reading back", sweeps.collect()).await
+    }
+
+    fn new_sweep(&self, action: Action, worker: u32, workers: u32, inflight: u32) -> Sweep {
+        Sweep::new(action, self.plan.keys, worker, workers, inflight, self.shared.clock.now_ns())
+    }
+
+    async fn sweep(
+        &self,
+        what: &'static str,
+        sweeps: Vec<(WorkerState, Sweep)>,
+    ) -> Result<(), Error> {
+        let shared = Arc::clone(&self.shared);
+        let progress = tokio::spawn(progress::show_keys(shared, what, self.plan.keys));
+        let mut tasks = JoinSet::new();
+        for (mut state, mut sweep) in sweeps {
+            tasks.spawn(async move {
+                state.worker.run(&mut sweep).await?;
+                sweep.finish()
+            });
+        }
+        let result = join(tasks).await;
+        progress.abort();
+        result.map(drop)
+    }
+
+    async fn load(
+        &self,
+        states: Vec<WorkerState>,
+        begin: u64,
+        window: Window,
+    ) -> Result<Vec<WorkerState>, Error> {
+        let mut tasks = JoinSet::new();
+        for mut state in states {
+            let workers = u64::from(self.plan.connections);
+            let schedule = match self.plan.rate {
+                None => Schedule::closed(begin, window),
+                Some(rate) => Schedule::open(begin, window, rate, u64::from(state.number), workers),
+            };
+            let (meter, recorder) = (Meter::new(Arc::clone(&self.counters)), state.recorder.take());
+            if self.plan.op == OpKind::Lock {
+                let locks = LockJob::new(&self.plan, state.number, schedule, meter, recorder);
+                tasks.spawn(load_locks(state, locks));
+            } else {
+                let (mix, values) = (Arc::clone(&self.mix), Arc::clone(&self.values));
+                let mut load = KvJob::new(&self.plan, state.number, schedule, meter, mix, values);
+                if let Some(recorder) = recorder {
+                    load = load.with_recorder(&self.plan, recorder);
+                }
+                tasks.spawn(load_keys(state, load));
+            }
+        }
+        join(tasks).await
+    }
+}
+
+async fn load_keys(mut state: WorkerState, mut load: KvJob) -> Result<WorkerState, Error> {
+    state.worker.run(&mut load).await?;
+    state.recorder = load.finish();
+    Ok(state)
+}
+
+async fn load_locks(mut state: WorkerState, mut locks: LockJob) -> Result<WorkerState, Error> {
+    state.worker.run(&mut locks).await?;
+    locks.finish();
+    Ok(state)
+}
+
+/// Collects the results of all tasks. The first error is returned and aborts the remaining tasks.
+async fn join<T: 'static>(mut tasks: JoinSet<Result<T, Error>>) -> Result<Vec<T>, Error> {
+    let mut results = Vec::new();
+    while let Some(result) = tasks.join_next().await {
+        results.push(result.expect("no task panics or is cancelled")?);
+    }
+    Ok(results)
+}

@@ -1,0 +1,7 @@
+//! Special-purpose measurements on a running cluster, each with its own plan and report.
+
+pub mod bad_clients;
+pub mod dataset;
+pub mod sessions;
+pub mod steady;
+pub mod watchers;

@@ -1,0 +1,326 @@
+//! The `fill` and `verify` commands: write a data set derived from a seed in key order, or read it
+//! back and compare it.
+//!
+//! Unlike a load on random keys, this shows whether every byte is intact and whether throughput
+//! drops as the data set grows.
+
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use bytes::Bytes;
+use protocol::{Consistency, KeyRange, RangeItem, Request, Response};
+use serde::Serialize;
+use tokio::task::JoinSet;
+
+use crate::clock::Clock;
+use crate::error::{Error, Failure};
+use crate::load::data::{key, value_of};
+use crate::load::progress;
+use crate::load::worker::job::{Completed, Job, Next};
+use crate::load::worker::leader_cache::LeaderCache;
+use crate::load::worker::{Shared, Worker};
+use crate::targets::{Link, Target};
+
+/// Seconds without progress after which a worker fails.
+const STUCK_SECONDS: u64 = 60;
+
+/// Number of consecutive keys that one slot verifies, page by page. Writes claim one key at a time,
+/// so that keys arrive in order.
+const SPAN_KEYS: u64 = 4_096;
+
+/// The operation to perform on the data set.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Action {
+    /// Writes every key.
+    Fill,
+    /// Reads every key and compares its value.
+    Verify,
+}
+
+/// The validated parameters of `fill` or `verify`.
+#[derive(Debug, Clone)]
+pub struct DatasetPlan {
+    /// Whether to write or verify the data set.
+    pub action: Action,
+    /// The addresses used to find the leader.
+    pub endpoints: Vec<String>,
+    /// Number of keys in the data set.
+    pub keys: u64,
+    /// Value size in bytes.
+    pub value_bytes: usize,
+    /// Number of connections.
+    pub connections: u32,
+    /// Requests in flight per connection.
+    pub inflight: u32,
+    /// Request timeout in nanoseconds.
+    pub timeout_ns: u64,
+    /// The seed from which all values are derived.
+    pub seed: u64,
+    /// Whether to print one JSON line instead of a table.
+    pub json: bool,
+}
+
+/// The results of `fill` or `verify`. Serialized as the JSON output.
+#[derive(Clone, PartialEq, Debug, Serialize)]
+pub struct DatasetReport {
+    /// Number of keys that were written, or read back with the expected value.
+    pub keys: u64,
+    /// Value size in bytes.
+    pub value_bytes: usize,
+    /// Number of keys that are missing or have an unexpected value.
+    pub wrong: u64,
+    /// The lowest key number that is missing or has an unexpected value.
+    pub first_wrong: Option<u64>,
+    /// Elapsed time in seconds.
+    pub seconds: f64,
+    /// Keys processed per second.
+    pub keys_per_s: f64,
+    /// MiB of keys and values processed per second.
+    pub mib_per_s: f64,
+    /// Keys per second in each tenth of the data set.
+    pub tenths: Vec<f64>,
+}
+
+impl fmt::Display for DatasetReport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let DatasetReport { keys, value_bytes, wrong, seconds, keys_per_s, mib_per_s, .. } = self;
+        writeln!(f, "keys        {keys} of {value_bytes} bytes, {wrong} wrong")?;
+        if let Some(first) = self.first_wrong {
+            writeln!(f, "first wrong {}", String::from_utf8_lossy(&key(first)))?;
+        }
+        writeln!(f, "took        {seconds:.1} s: {keys_per_s:.0} keys/s, {mib_per_s:.0} MiB/s")?;
+        let tenths: Vec<String> = self.tenths.iter().map(|rate| format!("{rate:.0}")).collect();
+        write!(f, "each tenth  {} keys/s", tenths.join(" "))
+    }
+}
+
+/// The data set's parameters and the progress through it, shared by all workers.
+#[derive(Debug)]
+struct Dataset {
+    action: Action,
+    keys: u64,
+    value_bytes: usize,
+    seed: u64,
+    /// The first key number that no slot has claimed yet.
+    next: AtomicU64,
+    wrong: AtomicU64,
+    first_wrong: AtomicU64,
+}
+
+impl Dataset {
+    fn claim_span(&self) -> Option<KeySpan> {
+        let length = match self.action {
+            Action::Fill => 1,
+            Action::Verify => SPAN_KEYS,
+        };
+        let first = self.next.fetch_add(length, Ordering::Relaxed);
+        let end = first.saturating_add(length).min(self.keys);
+        (first < end).then_some(KeySpan { at: first, end })
+    }
+
+    fn record_mismatch(&self, index: u64) {
+        self.wrong.fetch_add(1, Ordering::Relaxed);
+        self.first_wrong.fetch_min(index, Ordering::Relaxed);
+    }
+}
+
+/// The consecutive key numbers `at..end`, claimed by one slot.
+#[derive(Clone, Copy, Debug)]
+struct KeySpan {
+    at: u64,
+    end: u64,
+}
+
+/// One worker's job of writing or verifying the data set.
+struct DatasetJob {
+    dataset: Arc<Dataset>,
+    slots: Vec<Option<KeySpan>>,
+    value: Vec<u8>,
+    progress_ns: u64,
+    problem: String,
+    is_stuck: bool,
+}
+
+impl DatasetJob {
+    fn new(dataset: Arc<Dataset>, inflight: u32, now: u64) -> DatasetJob {
+        let slots = vec![None; inflight as usize];
+        let (value, problem) = (Vec::new(), "none".to_owned());
+        DatasetJob { dataset, slots, value, progress_ns: now, problem, is_stuck: false }
+    }
+
+    fn is_stuck(&self, now: u64) -> bool {
+        now.saturating_sub(self.progress_ns) > STUCK_SECONDS * 1_000_000_000
+    }
+
+    fn finish(self) -> Result<(), Error> {
+        let what = match self.dataset.action {
+            Action::Fill => "writing the keys",
+            Action::Verify => "reading the keys",
+        };
+        if self.is_stuck {
+            return Err(Error::Stuck { what, seconds: STUCK_SECONDS, problem: self.problem });
+        }
+        Ok(())
+    }
+
+    /// Compares a page with the expected keys and values. Returns the first key number that the
+    /// page does not cover.
+    fn compare(&mut self, span: KeySpan, items: &[RangeItem], more: bool) -> u64 {
+        let mut items = items.iter().peekable();
+        let mut index = span.at;
+        while index < span.end {
+            let expected = key(index);
+            // Skip keys that are not part of the data set.
+            while items.next_if(|found| found.key[..] < expected[..]).is_some() {}
+            if items.peek().is_none() && more {
+                return index;
+            }
+            let found = items.next_if(|found| found.key[..] == expected[..]);
+            value_of(index, self.dataset.seed, self.dataset.value_bytes, &mut self.value);
+            if found.is_none_or(|found| found.item.value != self.value[..]) {
+                self.dataset.record_mismatch(index);
+            }
+            index += 1;
+        }
+        index
+    }
+
+    fn handle_response(&mut self, span: KeySpan, response: &Response) -> Result<u64, Failure> {
+        if let Response::Put { .. } = response {
+            return Ok(span.at + 1);
+        }
+        let Response::Range { items, more, .. } = response else {
+            return Err(Failure::unexpected(response));
+        };
+        Ok(self.compare(span, items, *more))
+    }
+}
+
+impl Job for DatasetJob {
+    fn next(&mut self, slot: u32, now: u64, link: &mut dyn Link) -> Next {
+        if self.is_stuck(now) {
+            self.is_stuck = true;
+            return Next::AllIdle;
+        }
+        let claimed = &mut self.slots[slot as usize];
+        if claimed.is_none() {
+            *claimed = self.dataset.claim_span();
+        }
+        let Some(KeySpan { at, end }) = *claimed else { return Next::Idle };
+        let id = match self.dataset.action {
+            Action::Fill => {
+                value_of(at, self.dataset.seed, self.dataset.value_bytes, &mut self.value);
+                link.submit_put(&key(at), &self.value)
+            }
+            Action::Verify => {
+                let (start, end) = (Bytes::copy_from_slice(&key(at)), key(end));
+                let range = KeyRange { start, end: Some(Bytes::copy_from_slice(&end)) };
+                let consistency = Consistency::Linearizable;
+                let request = Request::Range { consistency, range, limit: 0, keys_only: false };
+                link.submit(&request)
+            }
+        };
+        Next::Sent { id, start_ns: now }
+    }
+
+    fn finished(&mut self, done: Completed) -> u64 {
+        let slot = done.slot as usize;
+        let span = self.slots[slot].expect("the slot has claimed a key range");
+        let reached = done.result.and_then(|response| self.handle_response(span, &response));
+        match reached {
+            Ok(reached) => {
+                self.progress_ns = done.end_ns;
+                let rest = KeySpan { at: reached, ..span };
+                self.slots[slot] = (rest.at < rest.end).then_some(rest);
+                reached - span.at
+            }
+            Err(failure) => {
+                // The slot retries its request. A retried put is safe because it writes the same
+                // value.
+                self.problem = format!("{}: {}", failure.code, failure.message);
+                0
+            }
+        }
+    }
+
+    fn is_over(&self, now: u64) -> bool {
+        let is_done = self.dataset.next.load(Ordering::Relaxed) >= self.dataset.keys
+            && self.slots.iter().all(Option::is_none);
+        self.is_stuck || self.is_stuck(now) || is_done
+    }
+}
+
+/// Writes or verifies the whole data set on a new runtime.
+pub fn run(plan: &DatasetPlan) -> Result<DatasetReport, Error> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    runtime.map_err(Error::Runtime)?.block_on(process(plan))
+}
+
+async fn process(plan: &DatasetPlan) -> Result<DatasetReport, Error> {
+    let shared = Arc::new(Shared {
+        clock: Clock::start(),
+        leader_cache: LeaderCache::new(plan.endpoints.clone()),
+        target: Target::Holdfast,
+        tls: None,
+        timeout_ns: plan.timeout_ns,
+        ops: AtomicU64::new(0),
+        reconnects: AtomicU64::new(0),
+    });
+    let dataset = Arc::new(Dataset {
+        action: plan.action,
+        keys: plan.keys,
+        value_bytes: plan.value_bytes,
+        seed: plan.seed,
+        next: AtomicU64::new(0),
+        wrong: AtomicU64::new(0),
+        first_wrong: AtomicU64::new(u64::MAX),
+    });
+    let began = shared.clock.now_ns();
+    let mut tasks = JoinSet::new();
+    for _ in 0..plan.connections {
+        let mut worker = Worker::new(Arc::clone(&shared), None, plan.inflight);
+        let mut job = DatasetJob::new(Arc::clone(&dataset), plan.inflight, began);
+        tasks.spawn(async move {
+            worker.run(&mut job).await?;
+            job.finish()
+        });
+    }
+    let what = if plan.action == Action::Fill { "writing" } else { "reading" };
+    let keys = tokio::spawn(progress::show_keys(Arc::clone(&shared), what, plan.keys));
+    let tenths = tokio::spawn(progress::tenths(Arc::clone(&shared), plan.keys));
+    while let Some(result) = tasks.join_next().await {
+        result.expect("no task panics or is cancelled")?;
+    }
+    keys.abort();
+    let ended = shared.clock.now_ns();
+    let tenths = tenths.await.expect("the progress task does not panic");
+    Ok(report(plan, &dataset, (began, ended), &tenths))
+}
+
+#[expect(clippy::cast_precision_loss, reason = "rates are approximate")]
+fn report(
+    plan: &DatasetPlan,
+    dataset: &Dataset,
+    (began, ended): (u64, u64),
+    tenths: &[u64],
+) -> DatasetReport {
+    let seconds = (ended - began) as f64 / 1e9;
+    let wrong = dataset.wrong.load(Ordering::Relaxed);
+    let first_wrong = Some(dataset.first_wrong.load(Ordering::Relaxed)).filter(|_| wrong > 0);
+    let keys = plan.keys - wrong;
+    let bytes = plan.keys as f64 * (key(0).len() + plan.value_bytes) as f64;
+    let starts = std::iter::once(began).chain(tenths.iter().copied());
+    let tenth = plan.keys as f64 / 10.0;
+    let rate = |(from, to): (u64, &u64)| tenth / ((*to - from).max(1) as f64 / 1e9);
+    DatasetReport {
+        keys,
+        value_bytes: plan.value_bytes,
+        wrong,
+        first_wrong,
+        seconds,
+        keys_per_s: plan.keys as f64 / seconds,
+        mib_per_s: bytes / seconds / f64::from(1 << 20),
+        tenths: starts.zip(tenths).map(rate).collect(),
+    }
+}

@@ -1,0 +1,258 @@
+//! The `sessions` command: measures the leader's CPU cost of keep-alives, and put latency while
+//! many sessions expire together.
+
+use std::fmt;
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::time::Duration;
+
+use bytes::Bytes;
+use client::{Client, ClientOptions, Connection};
+use protocol::{Hello, NodeStatus, Request, Response, Role};
+use serde::Serialize;
+use tokio::time::interval;
+
+use crate::clock::Clock;
+use crate::error::Error;
+
+/// Interval between the keep-alives of one session, in seconds.
+const KEEP_ALIVE_EVERY_S: u32 = 30;
+/// Number of keep-alive batches sent per second.
+const BATCHES_PER_S: u32 = 100;
+/// Limit on requests in flight. A slow leader would reject some requests above this limit.
+const INFLIGHT_MAX: usize = 500;
+/// A conservative estimate of the sessions opened per millisecond, used to choose TTLs.
+const OPENED_PER_MS: u64 = 10;
+/// Seconds to wait beyond the TTL for sessions to expire before the run fails.
+const EXPIRY_GRACE_S: u64 = 60;
+
+/// The validated parameters of `sessions`.
+#[derive(Debug, Clone)]
+pub struct SessionsPlan {
+    /// The addresses used to find the leader.
+    pub endpoints: Vec<String>,
+    /// Number of long-lived sessions.
+    pub sessions: u32,
+    /// Number of additional sessions that expire together.
+    pub ending: u32,
+    /// The leader's PID, if its CPU time is to be measured.
+    pub leader_pid: Option<u32>,
+    /// Seconds for which the leader's CPU time is measured.
+    pub seconds: u32,
+    /// Whether to print one JSON line instead of a table.
+    pub json: bool,
+}
+
+/// The results of `sessions`. Serialized as the JSON output.
+#[derive(Clone, PartialEq, Debug, Serialize)]
+pub struct SessionsReport {
+    /// Number of long-lived sessions.
+    pub sessions: u32,
+    /// Sessions opened per second.
+    pub opened_per_s: f64,
+    /// The leader's CPU usage, in cores, for one keep-alive per session every 30 seconds. `None`
+    /// without the leader's PID.
+    pub keep_alive_cores: Option<f64>,
+    /// The results of the mass expiry.
+    pub ending: EndingReport,
+}
+
+/// The results of letting many sessions expire together.
+#[derive(Clone, PartialEq, Debug, Serialize)]
+pub struct EndingReport {
+    /// Number of sessions that expired.
+    pub sessions: u32,
+    /// Time from the first expiry to the last, in milliseconds.
+    pub took_ms: f64,
+    /// Maximum latency of sequential puts before the expiry, in milliseconds.
+    pub put_ms_max: f64,
+    /// Maximum latency of sequential puts during the expiry, in milliseconds.
+    pub put_beside_ms_max: f64,
+}
+
+impl fmt::Display for SessionsReport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let SessionsReport { sessions, opened_per_s, keep_alive_cores, ending } = self;
+        writeln!(f, "sessions    {sessions}, opened at {opened_per_s:.0}/s")?;
+        if let Some(cores) = keep_alive_cores {
+            writeln!(f, "keep-alives {:.1} % of one core of the leader", cores * 100.0)?;
+        }
+        let EndingReport { sessions, took_ms, put_ms_max, put_beside_ms_max } = ending;
+        writeln!(f, "ending      {sessions} at once, which took {took_ms:.0} ms")?;
+        write!(f, "longest put {put_ms_max:.1} ms before, {put_beside_ms_max:.1} ms meanwhile")
+    }
+}
+
+/// Runs the session measurements of `plan` on a new runtime.
+pub fn run(plan: &SessionsPlan) -> Result<SessionsReport, Error> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    runtime.map_err(Error::Runtime)?.block_on(measure(plan))
+}
+
+async fn measure(plan: &SessionsPlan) -> Result<SessionsReport, Error> {
+    let client = Client::connect(&plan.endpoints, ClientOptions::default())?;
+    let leader = find_leader(&client, &plan.endpoints).await?;
+    let mut connection = Connection::connect(&leader, &Hello::new("holdfast-bench")).await?;
+
+    let clock = Clock::start();
+    // The short TTL must exceed the time to open the expiring sessions. The long TTL covers the
+    // whole run, but not much more, so that a failed run's sessions soon expire.
+    let ending_ttl_ms = 10_000 + u64::from(plan.ending) / OPENED_PER_MS;
+    let measured_ms = 2_000 * u64::from(plan.seconds) + 1_000 * EXPIRY_GRACE_S;
+    let long_ttl_ms =
+        measured_ms + 2 * ending_ttl_ms + 2 * u64::from(plan.sessions) / OPENED_PER_MS;
+    let long_lived = open(&mut connection, plan.sessions, long_ttl_ms).await?;
+    let opened_per_s = f64::from(plan.sessions) / (ms_since(clock, 0) / 1_000.0);
+    let keep_alive_cores = match plan.leader_pid {
+        Some(pid) => {
+            Some(measure_keep_alives(&mut connection, &long_lived, pid, plan.seconds).await?)
+        }
+        None => None,
+    };
+    let others = client.status(&leader).await?.sessions;
+    let ending = open(&mut connection, plan.ending, ending_ttl_ms).await?;
+    // One keep-alive each gives the expiring sessions nearly the same deadline.
+    send_all(&mut connection, ending.into_iter().map(keep_alive_request)).await?;
+    let all = others + u64::from(plan.ending);
+    let deadline_ns = clock.now_ns() + ending_ttl_ms * 1_000_000 + EXPIRY_GRACE_S * 1_000_000_000;
+    let ending = put_until_expired(&client, &leader, (all, others), (clock, deadline_ns)).await?;
+    let close = |session| Request::SessionClose { session };
+    send_all(&mut connection, long_lived.into_iter().map(close)).await?;
+    Ok(SessionsReport { sessions: plan.sessions, opened_per_s, keep_alive_cores, ending })
+}
+
+/// Returns the leader's address, as reported by the first endpoint that knows it.
+pub(crate) async fn find_leader(client: &Client, endpoints: &[String]) -> Result<String, Error> {
+    let mut problem = String::new();
+    for endpoint in endpoints {
+        match client.status(endpoint).await {
+            Ok(status) if status.role == Role::Leader => return Ok(endpoint.clone()),
+            Ok(NodeStatus { leader: Some(leader), .. }) => return Ok(leader.addr),
+            Ok(_) => problem = format!("{endpoint} knows none"),
+            Err(error) => problem = error.to_string(),
+        }
+    }
+    Err(Error::Unreachable { endpoints: endpoints.join(","), problem })
+}
+
+/// Opens `sessions` sessions and returns their IDs.
+async fn open(connection: &mut Connection, sessions: u32, ttl_ms: u64) -> Result<Vec<u64>, Error> {
+    let label = Bytes::from_static(b"holdfast-bench");
+    let open =
+        (0..sessions).map(|_| Request::SessionOpen { nonce: 0, ttl_ms, label: label.clone() });
+    let responses = send_all(connection, open).await?;
+    let numbers = responses.iter().map(|response| {
+        let Response::SessionOpened { session, .. } = response else {
+            unreachable!("unexpected response to a session open: {response:?}")
+        };
+        *session
+    });
+    Ok(numbers.collect())
+}
+
+fn keep_alive_request(session: u64) -> Request {
+    Request::SessionKeepAlive { session }
+}
+
+/// Measures the CPU usage of process `pid` for `seconds` without keep-alives and for `seconds` with
+/// them. Returns the difference in cores.
+async fn measure_keep_alives(
+    connection: &mut Connection,
+    sessions: &[u64],
+    pid: u32,
+    seconds: u32,
+) -> Result<f64, Error> {
+    let mut taken = [0.0, 0.0];
+    for (taken, sessions) in taken.iter_mut().zip([&[], sessions]) {
+        let before_s = cpu_seconds(pid)?;
+        let mut interval = interval(Duration::from_secs(1) / BATCHES_PER_S);
+        let due_until =
+            |batch| batch * sessions.len() / (KEEP_ALIVE_EVERY_S * BATCHES_PER_S) as usize;
+        let mut next = sessions.iter().copied().cycle();
+        for batch in 0..(seconds * BATCHES_PER_S) as usize {
+            interval.tick().await;
+            let due = next.by_ref().take(due_until(batch + 1) - due_until(batch));
+            send_all(connection, due.map(keep_alive_request)).await?;
+        }
+        *taken = cpu_seconds(pid)? - before_s;
+    }
+    let [idle, busy] = taken;
+    Ok((busy - idle) / f64::from(seconds))
+}
+
+/// Returns the user and system CPU time of a process, in seconds.
+fn cpu_seconds(pid: u32) -> Result<f64, Error> {
+    let unreadable = |source| Error::Process { pid, source };
+    let text = fs::read_to_string(format!("/proc/{pid}/stat")).map_err(unreadable)?;
+    // The process name can contain any character and ends at the last parenthesis. `utime` and
+    // `stime` are the 12th and 13th fields after the name.
+    let mut fields = text.rsplit(')').next().into_iter().flat_map(str::split_whitespace).skip(11);
+    let mut ticks = || fields.next()?.parse::<u32>().ok();
+    let (Some(own), Some(kernel)) = (ticks(), ticks()) else {
+        return Err(unreadable(io::Error::new(ErrorKind::InvalidData, "its times are no numbers")));
+    };
+    // `/proc` reports times in hundredths of a second, regardless of the kernel's tick rate.
+    Ok((f64::from(own) + f64::from(kernel)) / 100.0)
+}
+
+/// Times sequential puts of one key until the session count has dropped from `all` to `others`.
+async fn put_until_expired(
+    client: &Client,
+    leader: &str,
+    (all, others): (u64, u64),
+    (clock, deadline_ns): (Clock, u64),
+) -> Result<EndingReport, Error> {
+    let (mut put_ms_max, mut put_beside_ms_max, mut first_ended_ns) = (0.0_f64, 0.0_f64, None);
+    while clock.now_ns() < deadline_ns {
+        let begun_ns = clock.now_ns();
+        client.put("holdfast-bench", "").await?;
+        let took_ms = ms_since(clock, begun_ns);
+        let left = client.status(leader).await?.sessions;
+        if left >= all {
+            put_ms_max = put_ms_max.max(took_ms);
+            continue;
+        }
+        put_beside_ms_max = put_beside_ms_max.max(took_ms);
+        let first_ended_ns = *first_ended_ns.get_or_insert(begun_ns);
+        if left <= others {
+            let took_ms = ms_since(clock, first_ended_ns);
+            let sessions = u32::try_from(all - others).expect("the session count fits in u32");
+            return Ok(EndingReport { sessions, took_ms, put_ms_max, put_beside_ms_max });
+        }
+    }
+    let problem = "do other clients open sessions, too?".to_owned();
+    Err(Error::Stuck { what: "the end of the sessions", seconds: EXPIRY_GRACE_S, problem })
+}
+
+fn ms_since(clock: Clock, ns: u64) -> f64 {
+    Duration::from_nanos(clock.now_ns() - ns).as_secs_f64() * 1_000.0
+}
+
+/// Sends all requests, pipelined up to the in-flight limit. Returns the responses, or the first
+/// error.
+async fn send_all(
+    connection: &mut Connection,
+    requests: impl Iterator<Item = Request>,
+) -> Result<Vec<Response>, Error> {
+    let window = connection.welcome().limits.inflight_requests_max as usize;
+    let inflight_max = window.min(INFLIGHT_MAX);
+    let (mut requests, mut inflight) = (requests.fuse(), 0);
+    let (mut replies, mut responses) = (Vec::new(), Vec::new());
+    loop {
+        for request in requests.by_ref().take(inflight_max - inflight) {
+            connection.submit(&request);
+            inflight += 1;
+        }
+        if inflight == 0 {
+            return Ok(responses);
+        }
+        connection.exchange(&mut replies).await?;
+        inflight -= replies.len();
+        for reply in replies.drain(..) {
+            if let Response::Error(error) = reply.response {
+                return Err(client::Error::from(error).into());
+            }
+            responses.push(reply.response);
+        }
+    }
+}

@@ -1,0 +1,139 @@
+//! Orders repeated runs into rounds, and aggregates their results.
+
+use serde::Serialize;
+
+use crate::error::Error;
+use crate::report::Report;
+use crate::report::stats::{median, short, time};
+use crate::report::table::cell;
+
+/// The results of one round, or the aggregate of several. A metric is `None` if it was not
+/// measured.
+#[derive(Debug, Clone, Copy, PartialEq, Default, Serialize)]
+pub struct Sample {
+    /// Successful operations per second.
+    pub ops_per_s: Option<f64>,
+    /// Median latency in microseconds.
+    pub p50_us: Option<f64>,
+    /// p99 latency in microseconds.
+    pub p99_us: Option<f64>,
+    /// p99.9 latency in microseconds.
+    pub p999_us: Option<f64>,
+    /// Maximum latency in microseconds. An aggregate holds the maximum over all rounds.
+    pub max_us: Option<f64>,
+    /// Number of operations that failed or have an unknown outcome. An aggregate holds the sum over
+    /// all rounds.
+    pub errors: u64,
+}
+
+/// Selects one metric of a sample.
+pub type Metric = fn(&Sample) -> Option<f64>;
+
+impl Sample {
+    /// The column headers for [`Sample::cells`].
+    pub const HEADERS: [&str; 4] = ["ops/s", "p50", "p99", "errors"];
+
+    /// Converts the result of a run. A run without a successful operation counts as zero
+    /// throughput, so that it does not abort the other rounds.
+    pub fn of(run: Result<Report, Error>) -> Result<Sample, Error> {
+        match run {
+            Ok(report) => Ok(Sample {
+                ops_per_s: Some(report.ops_per_s),
+                p50_us: Some(report.p50_us),
+                p99_us: Some(report.p99_us),
+                p999_us: Some(report.p999_us),
+                max_us: Some(report.max_us),
+                errors: report.errors,
+            }),
+            Err(Error::NothingDone { errors }) => {
+                Ok(Sample { errors: errors.values().sum(), ..Sample::of_rate(0.0) })
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Creates a sample that has only a throughput.
+    pub fn of_rate(ops_per_s: f64) -> Sample {
+        Sample { ops_per_s: Some(ops_per_s), ..Sample::default() }
+    }
+
+    /// Aggregates `rounds` into medians, except that it takes the maximum of `max_us` and the sum
+    /// of `errors`.
+    pub fn median(rounds: &[Sample]) -> Sample {
+        let of = |metric: Metric| median(rounds.iter().filter_map(metric));
+        Sample {
+            ops_per_s: of(|round| round.ops_per_s),
+            p50_us: of(|round| round.p50_us),
+            p99_us: of(|round| round.p99_us),
+            p999_us: of(|round| round.p999_us),
+            max_us: rounds.iter().filter_map(|round| round.max_us).reduce(f64::max),
+            errors: rounds.iter().map(|round| round.errors).sum(),
+        }
+    }
+
+    /// Formats the columns common to all tables: throughput, p50, p99 and errors.
+    pub fn cells(&self) -> [String; 4] {
+        [
+            cell(self.ops_per_s, short),
+            cell(self.p50_us, time),
+            cell(self.p99_us, time),
+            self.errors.to_string(),
+        ]
+    }
+
+    /// Prints the result of a round to stderr.
+    pub fn announce(&self, round: usize, what: &str) {
+        let [rate, p50, p99, errors] = self.cells();
+        eprintln!(
+            "round {}, {what}: {rate} ops/s, p50 {p50}, p99 {p99}, {errors} errors",
+            round + 1
+        );
+    }
+}
+
+/// Returns the median of the per-round ratios `above / below` of one metric. Pairing by round
+/// cancels out host noise.
+pub fn ratio(above: &[Sample], below: &[Sample], metric: Metric) -> Option<f64> {
+    let ratios = above.iter().zip(below).filter_map(|(a, b)| Some(metric(a)? / metric(b)?));
+    median(ratios.filter(|ratio| ratio.is_finite()))
+}
+
+/// Returns the order in which `count` participants run in a round.
+///
+/// An odd round reverses the previous round, so that no participant always follows the same one.
+/// The order rotates only after each pair of rounds, because with two participants a rotation would
+/// undo the reversal.
+pub fn round_order(round: usize, count: usize) -> impl Iterator<Item = usize> {
+    (0..count).map(move |turn| {
+        let position = if round.is_multiple_of(2) { turn } else { count - 1 - turn };
+        (round / 2 + position) % count
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ratios_are_paired_by_round_and_skip_zero_divisors() {
+        let above = [10.0, 20.0, 90.0, 5.0].map(Sample::of_rate);
+        let below = [5.0, 40.0, 45.0, 0.0].map(Sample::of_rate);
+        assert_eq!(ratio(&above, &below, |round| round.ops_per_s), Some(2.0));
+        assert_eq!(ratio(&above, &below, |round| round.p50_us), None);
+    }
+
+    #[test]
+    fn max_latency_comes_from_the_worst_round() {
+        let rounds = [Some(1.0), Some(9.0), None, Some(2.0)]
+            .map(|max_us| Sample { max_us, ..Sample::default() });
+        assert_eq!(Sample::median(&rounds).max_us, Some(9.0));
+    }
+
+    #[test]
+    fn round_order_is_a_permutation_that_varies() {
+        let orders =
+            |count| [0, 1, 2, 3].map(|round| round_order(round, count).collect::<Vec<_>>());
+        assert_eq!(orders(3), [[0, 1, 2], [2, 1, 0], [1, 2, 0], [0, 2, 1]]);
+        assert_eq!(orders(2), [[0, 1], [1, 0], [1, 0], [0, 1]]);
+    }
+}

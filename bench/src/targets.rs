@@ -1,0 +1,137 @@
+//! Client connections to the systems under test.
+//!
+//! Jobs use holdfast's request and response types. The links to other systems translate them, so
+//! the same code generates and times the load for every target.
+
+use std::task::{Context, Poll};
+use std::{fmt, io};
+
+use bytes::Bytes;
+use clap::ValueEnum;
+use client::{Reply, Tls};
+use protocol::{Item, Request, Response};
+use tokio::net::TcpStream;
+
+use crate::args::write_name;
+
+mod etcd;
+mod grpc;
+mod holdfast;
+mod pipeline;
+mod protobuf;
+mod redis;
+mod zookeeper;
+
+/// A system that the load generator can drive.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Target {
+    /// A holdfast cluster
+    Holdfast,
+    /// etcd over gRPC, with linearizable reads
+    Etcd,
+    /// ZooKeeper; reads do not consult a quorum, so they are not linearizable
+    Zookeeper,
+    /// Redis; durable only if it runs with `appendfsync always`
+    Redis,
+}
+
+impl Target {
+    /// Whether the target supports range reads.
+    pub fn supports_ranges(self) -> bool {
+        matches!(self, Target::Holdfast | Target::Etcd)
+    }
+}
+
+impl fmt::Display for Target {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write_name(self, f)
+    }
+}
+
+/// A pipelined connection to a leader. Request IDs are consecutive.
+pub trait Link: Send {
+    /// Queues a put and returns its request ID.
+    fn submit_put(&mut self, key: &[u8], value: &[u8]) -> u64;
+
+    /// Queues a get and returns its request ID.
+    fn submit_get(&mut self, key: &[u8]) -> u64;
+
+    /// Queues any other request and returns its request ID.
+    ///
+    /// Requires: for targets other than holdfast, `request` is a session or lock request, or a
+    /// range read if the target supports ranges.
+    fn submit(&mut self, request: &Request) -> u64;
+
+    /// Sends queued requests and appends received replies to `replies`. Ready once at least one
+    /// reply has arrived. After an error, the link is unusable.
+    fn poll_exchange(
+        &mut self,
+        cx: &mut Context<'_>,
+        replies: &mut Vec<Reply>,
+    ) -> Poll<io::Result<()>>;
+
+    /// The ID of the connected node, which is recorded in histories.
+    fn node(&self) -> u64 {
+        0
+    }
+
+    /// The maximum number of requests in flight that the node accepts.
+    fn inflight_max(&self) -> usize {
+        usize::MAX
+    }
+}
+
+/// The role of the node that a connection attempt reached.
+pub enum Connected {
+    /// The node is the leader, and the link is ready for requests.
+    Leader(Box<dyn Link>),
+    /// The node is not the leader. Holds the leader's address if the node reported one.
+    Follower(Option<String>),
+}
+
+/// Connects to `addr` and checks whether that node is the leader. `tls` applies only to holdfast.
+pub async fn connect(target: Target, addr: &str, tls: Option<&Tls>) -> io::Result<Connected> {
+    let found = match target {
+        Target::Holdfast => return holdfast::connect(addr, tls).await,
+        Target::Etcd => etcd::connect(addr).await,
+        Target::Zookeeper => zookeeper::connect(addr).await,
+        Target::Redis => redis::connect(addr).await,
+    };
+    found.map_err(|error| io::Error::new(error.kind(), format!("{target} at {addr}: {error}")))
+}
+
+async fn dial(addr: &str) -> io::Result<TcpStream> {
+    let stream = TcpStream::connect(addr).await?;
+    stream.set_nodelay(true)?;
+    Ok(stream)
+}
+
+fn malformed(what: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, format!("malformed {what}"))
+}
+
+/// Wraps a value from another system in an `Item`. The metadata is 0, because only histories use it
+/// and only holdfast runs record histories.
+fn item(value: Bytes) -> Item {
+    Item { value, create_revision: 0, mod_revision: 0, version: 0, session: 0 }
+}
+
+fn get_response(value: Option<Bytes>) -> Response {
+    Response::Get { revision: 0, item: value.map(item) }
+}
+
+/// Synthesizes the response to a session request, for targets where a session is only a client-side
+/// ID.
+#[expect(clippy::wildcard_enum_match_arm, reason = "the plan excludes all other requests")]
+fn session_response(request: &Request) -> Response {
+    match *request {
+        Request::SessionOpen { nonce, ttl_ms, .. } => {
+            let session = u64::try_from(nonce % u128::from(u64::MAX))
+                .expect("the remainder is below u64::MAX");
+            Response::SessionOpened { session, generation: 0, ttl_ms }
+        }
+        Request::SessionKeepAlive { .. } => Response::SessionAlive { ttl_ms: 0 },
+        Request::SessionClose { .. } => Response::SessionClosed { existed: true },
+        _ => unreachable!("unsupported request for this target: {request:?}"),
+    }
+}
