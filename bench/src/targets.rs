@@ -18,7 +18,6 @@ mod etcd;
 mod grpc;
 mod holdfast;
 mod pipeline;
-mod protobuf;
 mod redis;
 mod zookeeper;
 

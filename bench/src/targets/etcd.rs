@@ -6,13 +6,20 @@
 use std::io;
 use std::task::{Context, Poll};
 
+use bytes::Bytes;
 use client::Reply;
+use prost::Message;
 use protocol::{RangeItem, Request, Response};
 use tokio::task::JoinSet;
 
+use self::messages::{
+    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseRevokeRequest, LockRequest,
+    PutRequest, RangeRequest, RangeResponse, StatusResponse, UnlockRequest,
+};
 use super::grpc::Channel;
-use super::protobuf::{Field, Message};
 use super::{Connected, Link, get_response, item};
+
+mod messages;
 
 const STATUS: &str = "/etcdserverpb.Maintenance/Status";
 const PUT: &str = "/etcdserverpb.KV/Put";
@@ -23,16 +30,6 @@ const REVOKE: &str = "/etcdserverpb.Lease/LeaseRevoke";
 const LOCK: &str = "/v3lockpb.Lock/Lock";
 const UNLOCK: &str = "/v3lockpb.Lock/Unlock";
 
-// The tags of what is read from answers.
-const HEADER: u64 = 1;
-const HEADER_MEMBER: u64 = 2;
-const STATUS_LEADER: u64 = 4;
-const RANGE_PAIRS: u64 = 2;
-const RANGE_MORE: u64 = 3;
-const PAIR_KEY: u64 = 1;
-const PAIR_VALUE: u64 = 5;
-const LEASE_ID: u64 = 2;
-
 struct Etcd {
     channel: Channel,
     calls: JoinSet<io::Result<Reply>>,
@@ -41,27 +38,26 @@ struct Etcd {
 
 pub(super) async fn connect(addr: &str) -> io::Result<Connected> {
     let channel = Channel::connect(addr).await?;
-    let status = channel.call(STATUS, &[]).await?.map_err(io::Error::other)?;
-    if status.number(STATUS_LEADER)? != Message(status.bytes(HEADER)?).number(HEADER_MEMBER)? {
+    let status: StatusResponse = channel.call(STATUS, &()).await?.map_err(io::Error::other)?;
+    if status.leader != status.header.unwrap_or_default().member_id {
         return Ok(Connected::Follower(None));
     }
     Ok(Connected::Leader(Box::new(Etcd { channel, calls: JoinSet::new(), last_id: 0 })))
 }
 
 impl Etcd {
-    fn call(
+    /// Starts a call and returns its request ID. `translate` converts the response message, whose
+    /// type is `()` if none of its fields are needed.
+    fn call<M: Message + 'static, R: Message + Default + 'static>(
         &mut self,
         method: &'static str,
-        fields: &[Field<'_>],
-        decode: fn(Message) -> io::Result<Response>,
+        request: &M,
+        translate: fn(R) -> Response,
     ) -> u64 {
         self.last_id += 1;
-        let (request_id, call) = (self.last_id, self.channel.call(method, fields));
+        let (request_id, call) = (self.last_id, self.channel.call(method, request));
         self.calls.spawn(async move {
-            let response = match call.await? {
-                Ok(message) => decode(message)?,
-                Err(refusal) => Response::Error(refusal),
-            };
+            let response = call.await?.map_or_else(Response::Error, translate);
             Ok(Reply { request_id, response })
         });
         request_id
@@ -70,15 +66,15 @@ impl Etcd {
 
 impl Link for Etcd {
     fn submit_put(&mut self, key: &[u8], value: &[u8]) -> u64 {
-        let fields = [Field::Bytes(1, key), Field::Bytes(2, value)];
-        self.call(PUT, &fields, |_| Ok(Response::Put { revision: 0 }))
+        let put =
+            PutRequest { key: Bytes::copy_from_slice(key), value: Bytes::copy_from_slice(value) };
+        self.call(PUT, &put, |()| Response::Put { revision: 0 })
     }
 
     fn submit_get(&mut self, key: &[u8]) -> u64 {
-        self.call(RANGE, &[Field::Bytes(1, key)], |mut answer| {
-            Ok(get_response(
-                answer.next(RANGE_PAIRS)?.map(|pair| pair.bytes(PAIR_VALUE)).transpose()?,
-            ))
+        let get = RangeRequest { key: Bytes::copy_from_slice(key), ..RangeRequest::default() };
+        self.call(RANGE, &get, |found: RangeResponse| {
+            get_response(found.kvs.into_iter().next().map(|kv| kv.value))
         })
     }
 
@@ -86,32 +82,36 @@ impl Link for Etcd {
     fn submit(&mut self, request: &Request) -> u64 {
         match request {
             Request::Range { range, limit, .. } => {
-                let start = Field::Bytes(1, &range.start);
-                let end = Field::Bytes(2, range.end.as_deref().unwrap_or(b"\0"));
-                self.call(RANGE, &[start, end, Field::Number(3, u64::from(*limit))], page)
+                // A `range_end` of one zero byte means that the range is unbounded.
+                let range_end = range.end.clone().unwrap_or(Bytes::from_static(b"\0"));
+                let range =
+                    RangeRequest { key: range.start.clone(), range_end, limit: u64::from(*limit) };
+                self.call(RANGE, &range, range_response)
             }
             Request::SessionOpen { ttl_ms, .. } => {
-                self.call(GRANT, &[Field::Number(1, ttl_ms / 1000)], |lease| {
-                    let session = lease.number(LEASE_ID)?;
-                    Ok(Response::SessionOpened { session, generation: 0, ttl_ms: 0 })
+                let grant = LeaseGrantRequest { ttl: ttl_ms / 1000 };
+                self.call(GRANT, &grant, |lease: LeaseGrantResponse| Response::SessionOpened {
+                    session: lease.id,
+                    generation: 0,
+                    ttl_ms: 0,
                 })
             }
             Request::SessionKeepAlive { session } => {
-                let fields = [Field::Number(1, *session)];
-                self.call(KEEP_ALIVE, &fields, |_| Ok(Response::SessionAlive { ttl_ms: 0 }))
+                let keep_alive = LeaseKeepAliveRequest { id: *session };
+                self.call(KEEP_ALIVE, &keep_alive, |()| Response::SessionAlive { ttl_ms: 0 })
             }
             Request::SessionClose { session } => {
-                let fields = [Field::Number(1, *session)];
-                self.call(REVOKE, &fields, |_| Ok(Response::SessionClosed { existed: true }))
+                let revoke = LeaseRevokeRequest { id: *session };
+                self.call(REVOKE, &revoke, |()| Response::SessionClosed { existed: true })
             }
             Request::LockAcquire { origin, name, .. } => {
-                let fields = [Field::Bytes(1, name), Field::Number(2, origin.session)];
-                self.call(LOCK, &fields, |_| Ok(Response::LockGranted { token: 0 }))
+                let lock = LockRequest { name: name.clone(), lease: origin.session };
+                self.call(LOCK, &lock, |()| Response::LockGranted { token: 0 })
             }
             Request::LockRelease { origin, name, .. } => {
                 // etcd names the key of a held lock `<name>/<lease ID in hex>`.
                 let key = [name, format!("/{:x}", origin.session).as_bytes()].concat();
-                self.call(UNLOCK, &[Field::Bytes(1, &key)], |_| Ok(Response::LockReleased))
+                self.call(UNLOCK, &UnlockRequest { key: key.into() }, |()| Response::LockReleased)
             }
             _ => unreachable!("unsupported request for etcd: {request:?}"),
         }
@@ -131,10 +131,7 @@ impl Link for Etcd {
     }
 }
 
-fn page(mut answer: Message) -> io::Result<Response> {
-    let (mut items, more) = (Vec::new(), answer.number(RANGE_MORE)? != 0);
-    while let Some(pair) = answer.next(RANGE_PAIRS)? {
-        items.push(RangeItem { key: pair.bytes(PAIR_KEY)?, item: item(pair.bytes(PAIR_VALUE)?) });
-    }
-    Ok(Response::Range { revision: 0, items, more })
+fn range_response(RangeResponse { kvs, more }: RangeResponse) -> Response {
+    let items = kvs.into_iter().map(|kv| RangeItem { key: kv.key, item: item(kv.value) });
+    Response::Range { revision: 0, items: items.collect(), more }
 }

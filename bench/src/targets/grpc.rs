@@ -14,11 +14,11 @@ use h2::client::SendRequest;
 use http::header::{CONTENT_TYPE, TE};
 use http::uri::{Authority, PathAndQuery, Scheme};
 use http::{HeaderMap, HeaderValue, Uri};
+use prost::Message;
 use protocol::ErrorCode;
 use tokio::io::AsyncWrite;
 use tokio::net::tcp::OwnedWriteHalf;
 
-use super::protobuf::{Field, Message};
 use super::{dial, malformed};
 
 /// Size of the gRPC message prefix: a compression flag and a 32-bit length.
@@ -27,7 +27,7 @@ const PREFIX_BYTES: usize = 5;
 const WINDOW_BYTES: u32 = 1 << 30;
 
 /// The response message of a call, or the error that the server returned.
-pub(super) type Answer = Result<Message, protocol::Error>;
+pub(super) type CallResult<R> = Result<R, protocol::Error>;
 
 /// An HTTP/2 connection, which closes once the channel and all its calls are dropped.
 pub(super) struct Channel {
@@ -49,11 +49,12 @@ impl Channel {
         Ok(Channel { sender, authority })
     }
 
-    pub(super) fn call(
+    /// Encodes `request`, and returns a future that performs the call and borrows nothing.
+    pub(super) fn call<M: Message, R: Message + Default>(
         &self,
         method: &'static str,
-        fields: &[Field<'_>],
-    ) -> impl Future<Output = io::Result<Answer>> + use<> {
+        request: &M,
+    ) -> impl Future<Output = io::Result<CallResult<R>>> + use<M, R> {
         let uri = Uri::builder()
             .scheme(Scheme::HTTP)
             .authority(self.authority.clone())
@@ -63,7 +64,7 @@ impl Channel {
             .header(TE, HeaderValue::from_static("trailers"))
             .body(())
             .expect("each part is well formed");
-        let (sender, body) = (self.sender.clone(), encode(fields));
+        let (sender, body) = (self.sender.clone(), encode(request));
         async move {
             let (body, status) = exchange(sender, head, body).await.map_err(io::Error::other)?;
             decode(&body, &status)
@@ -89,23 +90,23 @@ async fn exchange(
     Ok((body.freeze(), stream.trailers().await?.unwrap_or(head.headers)))
 }
 
-fn encode(fields: &[Field<'_>]) -> Bytes {
-    let bytes_max: usize = fields.iter().map(Field::bytes_max).sum();
-    let mut out = BytesMut::with_capacity(PREFIX_BYTES + bytes_max);
-    out.put_bytes(0, PREFIX_BYTES);
-    for field in fields {
-        field.encode_into(&mut out);
-    }
-    let length = u32::try_from(out.len() - PREFIX_BYTES).expect("values are limited");
-    (&mut out[1..]).put_u32(length);
+/// Encodes an uncompressed message with its gRPC prefix.
+fn encode(message: &impl Message) -> Bytes {
+    let length = message.encoded_len();
+    let mut out = BytesMut::with_capacity(PREFIX_BYTES + length);
+    out.put_u8(0);
+    out.put_u32(u32::try_from(length).expect("values are limited"));
+    message.encode(&mut out).expect("the buffer has enough capacity");
     out.freeze()
 }
 
-fn decode(body: &Bytes, status: &HeaderMap) -> io::Result<Answer> {
+/// Decodes the response message, or maps a gRPC error status to a holdfast error.
+fn decode<R: Message + Default>(body: &Bytes, status: &HeaderMap) -> io::Result<CallResult<R>> {
     let header = |name| status.get(name).and_then(|value| value.to_str().ok());
     let code = match header("grpc-status") {
         Some("0") if body.len() >= PREFIX_BYTES => {
-            return Ok(Ok(Message(body.slice(PREFIX_BYTES..))));
+            let message = R::decode(body.slice(PREFIX_BYTES..));
+            return message.map(Ok).map_err(|error| malformed(&format!("message: {error}")));
         }
         Some("0") | None => return Err(malformed("answer of gRPC")),
         Some("3") => ErrorCode::BadRequest,
@@ -150,9 +151,10 @@ mod tests {
     fn only_a_message_with_status_zero_is_a_success() {
         let status =
             |code: u16| HeaderMap::from_iter([("grpc-status".parse().unwrap(), code.into())]);
-        let body = encode(&[Field::Number(1, 7)]);
+        // prost encodes a `u64` as a message whose field 1 holds the number.
+        let (body, decode) = (encode(&7_u64), decode::<u64>);
         assert_eq!(body, "\0\0\0\0\x02\x08\x07");
-        assert_eq!(decode(&body, &status(0)).unwrap().unwrap().number(1).unwrap(), 7);
+        assert_eq!(decode(&body, &status(0)).unwrap().unwrap(), 7);
         assert_eq!(decode(&body, &status(14)).unwrap().err().unwrap().code, ErrorCode::Unavailable);
         assert!(decode(&body, &HeaderMap::new()).is_err());
         assert!(decode(&Bytes::new(), &status(0)).is_err());
