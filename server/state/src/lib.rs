@@ -733,7 +733,7 @@ impl State {
                 self.sessions.open(ttl_ms, nonce, label, decoded.user)
             }
             CommandRef::SessionClose { session } => {
-                return self.end_session(session, lock::Expiry::Closed, stamp, portion);
+                return self.end_session(session, lock::End::Closed, stamp, portion);
             }
             CommandRef::SessionExpire { session, generation } => {
                 match self.sessions.view(session) {
@@ -741,7 +741,7 @@ impl State {
                         if view.generation == generation
                             || mutant::is(Mutant::ExpiryIgnoresGeneration) =>
                     {
-                        return self.end_session(session, lock::Expiry::Died, stamp, portion);
+                        return self.end_session(session, lock::End::Died, stamp, portion);
                     }
                     _ => Outcome::SessionClosed { session, existed: false },
                 }
@@ -991,7 +991,7 @@ impl State {
     fn end_session(
         &mut self,
         session: u64,
-        end: lock::Expiry,
+        end: lock::End,
         stamp: Stamp,
         portion: &mut Portion,
     ) -> Option<Outcome> {
