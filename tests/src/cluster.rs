@@ -20,7 +20,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
 /// How long a test waits for a cluster to reach a condition before it fails.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Polling interval while waiting for a condition.
 pub const POLL: Duration = Duration::from_millis(5);
 
@@ -232,7 +232,7 @@ impl Cluster {
     }
 
     /// The exit status of a node that has exited, without blocking.
-    pub fn ended(&mut self, id: u64) -> Option<ExitStatus> {
+    pub fn try_exit_status(&mut self, id: u64) -> Option<ExitStatus> {
         let child = self.node(id).child.as_mut()?;
         let status = child.try_wait().expect("a child can be waited for")?;
         self.node(id).child = None;
@@ -281,13 +281,13 @@ impl Cluster {
     }
 
     /// Sends SIGTERM to a node without waiting for it to exit.
-    pub fn ask_to_stop(&mut self, id: u64) {
+    pub fn request_stop(&mut self, id: u64) {
         self.signal(id, Signal::TERM);
     }
 
     /// Sends SIGTERM to a node and returns its exit status.
     pub fn stop(&mut self, id: u64) -> ExitStatus {
-        self.ask_to_stop(id);
+        self.request_stop(id);
         self.wait_for_exit(id)
     }
 
@@ -296,7 +296,7 @@ impl Cluster {
         let deadline = deadline();
         assert!(self.is_running(id), "node {id} is not running");
         loop {
-            if let Some(status) = self.ended(id) {
+            if let Some(status) = self.try_exit_status(id) {
                 return status;
             }
             assert!(!passed(deadline), "node {id} has not exited\n{}", self.log(id));
@@ -334,7 +334,7 @@ impl Cluster {
                 return leader;
             }
             let logs: Vec<String> = self.ids().iter().map(|id| self.log(*id)).collect();
-            assert!(!passed(deadline), "no leader in {PATIENCE:?}\n{}", logs.join("\n---\n"));
+            assert!(!passed(deadline), "no leader in {WAIT_TIMEOUT:?}\n{}", logs.join("\n---\n"));
             tokio::time::sleep(POLL).await;
         }
     }
@@ -370,7 +370,7 @@ impl Cluster {
             {
                 return index;
             }
-            assert!(!passed(deadline), "no convergence in {PATIENCE:?}: {applied:?}");
+            assert!(!passed(deadline), "no convergence in {WAIT_TIMEOUT:?}: {applied:?}");
             tokio::time::sleep(POLL).await;
         }
     }
@@ -432,7 +432,7 @@ fn bytes_below(path: &Path) -> io::Result<u64> {
 
 #[expect(clippy::disallowed_methods, reason = "real processes run in real time")]
 fn deadline() -> Instant {
-    Instant::now() + PATIENCE
+    Instant::now() + WAIT_TIMEOUT
 }
 
 #[expect(clippy::disallowed_methods, reason = "real processes run in real time")]

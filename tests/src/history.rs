@@ -230,7 +230,7 @@ enum Name {
 /// The names of outcomes in the file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-enum Fate {
+enum OutcomeName {
     Ok,
     Fail,
     Unknown,
@@ -248,7 +248,7 @@ struct Line {
     call_ns: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     return_ns: Option<u64>,
-    outcome: Fate,
+    outcome: OutcomeName,
     #[serde(default, skip_serializing_if = "Json::is_null")]
     result: Json,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -341,12 +341,12 @@ impl TryFrom<Line> for Record {
         }
         let op = op_from(line.op, line.args)?;
         let outcome = match (line.outcome, line.return_ns) {
-            (Fate::Ok, None) => return Err("outcome ok needs a return_ns".to_owned()),
-            (Fate::Ok, Some(return_ns)) => {
+            (OutcomeName::Ok, None) => return Err("outcome ok needs a return_ns".to_owned()),
+            (OutcomeName::Ok, Some(return_ns)) => {
                 Outcome::Ok { return_ns, reply: reply_from(line.op, line.result)? }
             }
-            (Fate::Fail, return_ns) => Outcome::Fail { return_ns },
-            (Fate::Unknown, _) => Outcome::Unknown,
+            (OutcomeName::Fail, return_ns) => Outcome::Fail { return_ns },
+            (OutcomeName::Unknown, _) => Outcome::Unknown,
         };
         Ok(Record {
             client: line.client,
@@ -371,9 +371,9 @@ impl From<Record> for Line {
             Outcome::Unknown => None,
         };
         let (outcome, result) = match record.outcome {
-            Outcome::Ok { reply, .. } => (Fate::Ok, reply_into(reply)),
-            Outcome::Fail { .. } => (Fate::Fail, Json::Null),
-            Outcome::Unknown => (Fate::Unknown, Json::Null),
+            Outcome::Ok { reply, .. } => (OutcomeName::Ok, reply_into(reply)),
+            Outcome::Fail { .. } => (OutcomeName::Fail, Json::Null),
+            Outcome::Unknown => (OutcomeName::Unknown, Json::Null),
         };
         Line {
             client: record.client,
@@ -555,7 +555,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_line_is_named_by_its_number() {
+    fn bad_line_is_reported_with_its_number() {
         let good = line_of(&ok(Op::Get, Reply::Get { value: None }));
         assert_eq!(reason(&format!("{good}\n{{}}\n")).split(": ").next(), Some("history line 3"));
         assert!(reason(&format!("{good}{good}")).ends_with("line 2: client 3 used seq 9 before"));
@@ -563,14 +563,14 @@ mod tests {
     }
 
     #[test]
-    fn a_read_without_its_value_is_not_taken_for_a_read_of_nothing() {
+    fn read_result_without_a_value_field_is_rejected() {
         let line = line_of(&ok(Op::Get, Reply::Get { value: None }));
         let text = line.replace("{\"value\":null}", "{}");
         assert!(reason(&text).contains("result: missing field `value`"), "{}", reason(&text));
     }
 
     #[test]
-    fn a_lock_is_exclusive_unless_it_says_otherwise() {
+    fn lock_mode_defaults_to_exclusive() {
         let line = line_of(&ok(Op::Lock(LockMode::Shared), Reply::Lock { token: 5 }));
         let with = |args| line.replace("{\"shared\":true}", args);
         let read = read(with("{}").as_bytes()).unwrap();
@@ -579,7 +579,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_before_its_call_and_an_ok_without_return_are_refused() {
+    fn return_before_call_and_ok_without_return_are_rejected() {
         let line = line_of(&ok(Op::Get, Reply::Get { value: None }));
         assert!(reason(&line.replace(":20,", ":9,")).contains("before call_ns"));
         assert!(reason(&line.replace("\"return_ns\":20,", "")).contains("needs a return_ns"));

@@ -40,7 +40,7 @@ fn published() -> Vec<Value> {
 }
 
 #[test]
-fn only_what_is_of_use_outside_is_published() {
+fn only_public_crates_are_published() {
     let mut names: Vec<_> =
         published().iter().map(|package| package["name"].as_str().unwrap().to_owned()).collect();
     names.sort();
@@ -48,7 +48,7 @@ fn only_what_is_of_use_outside_is_published() {
 }
 
 #[test]
-fn published_packages_need_published_ones_of_their_own_version() {
+fn published_crates_depend_only_on_published_crates_of_the_same_version() {
     for package in published() {
         let same = format!("={}", package["version"].as_str().unwrap());
         for dependency in package["dependencies"].as_array().unwrap() {

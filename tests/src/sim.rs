@@ -5,53 +5,55 @@
 //! The same seed gives the same sequence of events, which the trace hash verifies.
 //!
 //! - [`world`]: the phases of a run and the event loop;
-//! - [`node`], [`links`], [`edge`], [`power`]: a node's disk and processes;
-//! - [`client`], [`values`], [`book`], [`numbers`]: clients, their values, and their history;
+//! - [`node`], [`links`], [`connections`], [`power`]: a node's disk and processes;
+//! - [`client`], [`values`], [`recorder`], [`monotonic_checker`]: clients, their values, and their
+//!   history;
 //! - [`ledger`]: the workload and the model of the `state` profile;
-//! - [`chronicle`]: checks watch events against the applied changes;
+//! - [`watch_checker`]: checks watch events against the applied changes;
 //! - [`access`]: the credential rotation workload of the `access` profile;
 //! - [`cluster_time`]: checks that TTLs, tokens and lock delays do not expire early;
-//! - [`network`], [`nemesis`], [`rot`], [`profile`]: faults and their rates;
+//! - [`network`], [`nemesis`], [`corruption`], [`profile`]: faults and their rates;
 //! - [`script`]: fuzzer input in place of a seed, for the fuzz target `cluster`;
-//! - [`atlas`]: limits disk corruption to what the cluster can survive;
+//! - [`fault_budget`]: limits disk corruption to what the cluster can survive;
 //! - [`operator`]: membership changes;
-//! - [`oracle`], [`members`], [`promises`]: invariant checks; [`reader`]: checks of disk contents;
-//! - [`report`], [`marks`], [`trace`]: statistics, coverage requirements and the event trace;
+//! - [`oracle`], [`members`], [`ttl_checker`]: invariant checks; [`disk_reader`]: checks of disk
+//!   contents;
+//! - [`report`], [`coverage`], [`trace`]: statistics, coverage requirements and the event trace;
 //! - [`mutant`], [`catches`]: deliberate bugs that test the simulator itself.
 //!
 //! The simulator never reads a clock, starts a thread or depends on hash iteration order.
 
 pub mod access;
-pub mod atlas;
-pub mod book;
 pub mod catches;
-pub mod chronicle;
 pub mod client;
 pub mod cluster_time;
-pub mod edge;
-pub mod ground;
+pub mod connections;
+pub mod context;
+pub mod corruption;
+pub mod coverage;
+pub mod disk_reader;
+pub mod fault_budget;
 pub mod ledger;
 pub mod links;
-pub mod marks;
 pub mod members;
+pub mod monotonic_checker;
 pub mod mutant;
 pub mod nemesis;
 pub mod network;
 pub mod node;
-pub mod numbers;
 pub mod operator;
 pub mod oracle;
 pub mod power;
 pub mod profile;
-pub mod promises;
 pub mod random;
-pub mod reader;
+pub mod recorder;
 pub mod report;
-pub mod rot;
 pub mod schedule;
 pub mod script;
 pub mod trace;
+pub mod ttl_checker;
 pub mod values;
+pub mod watch_checker;
 pub mod world;
 
 pub use mutant::Mutant;

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use protocol::{Certainty, Expect};
 use tokio::task::JoinSet;
 
-use crate::cluster::PATIENCE;
+use crate::cluster::WAIT_TIMEOUT;
 use crate::history::{Op, Outcome, Record, Reply};
 use crate::sim::random::Random;
 
@@ -68,8 +68,8 @@ pub type History = Arc<Mutex<Vec<Record>>>;
 
 impl Shared {
     fn timeout(&self, id: u64) -> Duration {
-        let is_patient = self.endpoints.is_empty() || id == READER;
-        self.workload.timeout / if is_patient { 1 } else { 1 << (id % 4) }
+        let has_full_timeout = self.endpoints.is_empty() || id == READER;
+        self.workload.timeout / if has_full_timeout { 1 } else { 1 << (id % 4) }
     }
 }
 
@@ -126,16 +126,16 @@ impl Running {
         Arc::clone(&self.shared.history)
     }
 
-    /// Waits until `count` more writes are acknowledged. Panics after `patience`.
-    pub async fn progress(&self, count: u64, patience: Duration) {
+    /// Waits until `count` more writes are acknowledged. Panics after `timeout`.
+    pub async fn progress(&self, count: u64, timeout: Duration) {
         let target = self.acknowledged_writes() + count;
         let progress = async {
             while self.acknowledged_writes() < target {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         };
-        let done = tokio::time::timeout(patience, progress).await;
-        assert!(done.is_ok(), "fewer than {count} writes were acknowledged in {patience:?}");
+        let done = tokio::time::timeout(timeout, progress).await;
+        assert!(done.is_ok(), "fewer than {count} writes were acknowledged in {timeout:?}");
     }
 
     /// Stops the clients, reads every key a final time, and returns the history.
@@ -166,8 +166,8 @@ impl Finished {
 
     /// Reads every key again and returns the history so far.
     pub async fn read(&mut self) -> Vec<Record> {
-        let read = tokio::time::timeout(PATIENCE, self.reader.read_all()).await;
-        assert!(read.is_ok(), "the final reads did not complete in {PATIENCE:?}");
+        let read = tokio::time::timeout(WAIT_TIMEOUT, self.reader.read_all()).await;
+        assert!(read.is_ok(), "the final reads did not complete in {WAIT_TIMEOUT:?}");
         self.reader.shared.history.lock().clone()
     }
 }
@@ -175,7 +175,7 @@ impl Finished {
 /// The client id used for the final reads.
 const READER: u64 = u64::MAX;
 /// Backoff after a failed request, so that clients do not flood a cluster without a leader.
-const AFTER_REFUSAL: Duration = Duration::from_millis(10);
+const RETRY_BACKOFF: Duration = Duration::from_millis(10);
 
 async fn run_client(shared: Arc<Shared>, id: u64) {
     let stream = shared.workload.seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ (id << 32 | 1);
@@ -196,8 +196,8 @@ async fn run_client(shared: Arc<Shared>, id: u64) {
             Some(Reply::Get { value }) => seen = value,
             Some(_) => {}
             None => {
-                client.begin_anew(&mut random);
-                tokio::time::sleep(AFTER_REFUSAL).await;
+                client.reconnect(&mut random);
+                tokio::time::sleep(RETRY_BACKOFF).await;
             }
         }
     }
@@ -221,7 +221,7 @@ impl VirtualClient {
     }
 
     /// Reconnects to a random endpoint, like a new process taking over.
-    fn begin_anew(&mut self, random: &mut Random) {
+    fn reconnect(&mut self, random: &mut Random) {
         let endpoints = &self.shared.endpoints;
         if !endpoints.is_empty() {
             let endpoint = std::slice::from_ref(random.pick(endpoints));
@@ -239,7 +239,7 @@ impl VirtualClient {
         for key in 0..self.shared.workload.keys {
             let key = self.key(key);
             while self.call(key.clone(), Op::Get).await.is_none() {
-                tokio::time::sleep(AFTER_REFUSAL).await;
+                tokio::time::sleep(RETRY_BACKOFF).await;
             }
         }
     }

@@ -81,10 +81,10 @@ fn expect_ok(history: &[Record]) {
 }
 
 #[track_caller]
-fn expect_illegal(history: &[Record], says: &str) {
+fn expect_illegal(history: &[Record], expected: &str) {
     let (key, explanation) = illegal(check(history));
     assert_eq!(key, "k", "{explanation}");
-    assert!(explanation.contains(says), "{explanation}");
+    assert!(explanation.contains(expected), "{explanation}");
 }
 
 /// Key and explanation of an illegal history.
@@ -98,16 +98,16 @@ fn illegal(verdict: Verdict) -> (String, String) {
 }
 
 #[track_caller]
-fn expect_unknown(verdict: &Verdict, says: &str) {
+fn expect_unknown(verdict: &Verdict, expected: &str) {
     let Verdict::Unknown { reason } = verdict else { panic!("expected no verdict: {verdict:?}") };
-    assert!(reason.contains(says), "{reason}");
+    assert!(reason.contains(expected), "{reason}");
 }
 
 mod registers {
     use super::*;
 
     #[test]
-    fn writes_and_reads_one_after_another_are_legal() {
+    fn sequential_writes_and_reads_are_legal() {
         expect_ok(&[
             get(1, 0, 1, None),
             put(1, 2, 3, "a"),
@@ -127,7 +127,7 @@ mod registers {
     }
 
     #[test]
-    fn what_touches_at_one_instant_is_concurrent() {
+    fn operations_that_share_an_instant_are_concurrent() {
         expect_ok(&[put(1, 0, 5, "a"), get(2, 5, 6, None)]);
     }
 
@@ -146,7 +146,7 @@ mod registers {
     }
 
     #[test]
-    fn reads_may_not_go_back_while_a_write_is_under_way() {
+    fn reads_may_not_regress_during_a_write() {
         let history = [put(1, 0, 10, "a"), get(2, 2, 3, Some("a")), get(3, 4, 5, None)];
         expect_illegal(&history, "first 2 of 3 answers");
     }
@@ -162,13 +162,13 @@ mod registers {
     }
 
     #[test]
-    fn two_writes_of_which_the_later_is_lost_are_illegal() {
+    fn losing_the_later_of_two_writes_is_illegal() {
         let history = [put(1, 0, 1, "a"), put(2, 2, 3, "b"), get(3, 4, 5, Some("a"))];
         expect_illegal(&history, "first 3 of 3");
     }
 
     #[test]
-    fn of_two_concurrent_writes_readers_must_agree_on_the_last() {
+    fn readers_must_agree_on_the_order_of_concurrent_writes() {
         let writes = [put(1, 0, 9, "a"), put(2, 1, 8, "b")];
         let agree = [get(3, 10, 11, Some("a")), get(3, 12, 13, Some("a"))];
         expect_ok(&[writes.as_slice(), &agree].concat());
@@ -199,18 +199,18 @@ mod registers {
             get(2, 8, 9, Some("a")),
         ];
         expect_illegal(&history, "first 3 of 3");
-        expect_illegal(&history.map(|record| unrevisioned_to_order(&record)), "first 3 of 3");
+        expect_illegal(&history.map(|record| with_call_as_revision(&record)), "first 3 of 3");
     }
 
     #[test]
     fn an_unknown_write_is_not_seen_before_its_call() {
         let history = [get(2, 0, 1, Some("a")), unknown(put(1, 2, 3, "a"))];
         expect_illegal(&history, "first 1 of 1");
-        expect_illegal(&history.map(|record| unrevisioned_to_order(&record)), "first 1 of 1");
+        expect_illegal(&history.map(|record| with_call_as_revision(&record)), "first 1 of 1");
     }
 
     #[test]
-    fn unknown_writes_may_stand_on_each_other() {
+    fn unknown_writes_may_depend_on_each_other() {
         let chain = [
             unknown(put(1, 0, 1, "a")),
             unknown(record(2, 0, cas_op(Some("a"), "b"), Outcome::Unknown)),
@@ -249,7 +249,7 @@ mod registers {
     }
 
     #[test]
-    fn the_explanation_shows_who_wrote_the_value_that_was_seen() {
+    fn explanation_includes_the_writer_of_the_observed_value() {
         let mut history = vec![put(9, 0, 1, "old")];
         for i in 1..200 {
             history.push(put(1, 10 * i, 10 * i + 1, &format!("v{i}")));
@@ -260,7 +260,7 @@ mod registers {
 
     /// Gives a successful record its call time as its revision. Only valid for histories without
     /// concurrency.
-    fn unrevisioned_to_order(record: &Record) -> Record {
+    fn with_call_as_revision(record: &Record) -> Record {
         match record.outcome {
             Outcome::Ok { .. } => at(record.call_ns, record.clone()),
             Outcome::Fail { .. } | Outcome::Unknown => record.clone(),
@@ -272,7 +272,7 @@ mod revisions {
     use super::*;
 
     #[test]
-    fn the_order_of_the_revisions_is_the_order_that_is_checked() {
+    fn revision_order_is_the_checked_order() {
         let writes = [at(3, put(1, 0, 9, "a")), at(2, put(2, 0, 9, "b"))];
         expect_ok(&[writes.as_slice(), &[at(3, get(3, 10, 11, Some("a")))]].concat());
         expect_illegal(
@@ -289,7 +289,7 @@ mod revisions {
 
     /// Regression test: these two writes were mistaken for one multi-key request.
     #[test]
-    fn writes_of_one_key_that_two_clients_call_at_the_same_moment_cannot_share_a_revision() {
+    fn simultaneous_writes_of_one_key_cannot_share_a_revision() {
         let history = [at(2, put(1, 3, 9, "a")), at(2, put(2, 3, 8, "b"))];
         expect_illegal(&history, "two writes have one revision");
     }
@@ -310,14 +310,14 @@ mod revisions {
     }
 
     #[test]
-    fn a_read_stands_behind_the_write_whose_revision_it_saw() {
+    fn read_is_ordered_after_the_write_of_its_revision() {
         let write = at(2, put(1, 0, 9, "a"));
         expect_illegal(&[write.clone(), at(2, get(2, 1, 2, None))], "of one revision disagree");
         expect_ok(&[write, at(1, get(2, 1, 2, None))]);
     }
 
     #[test]
-    fn two_reads_of_one_revision_see_the_same() {
+    fn reads_at_one_revision_must_agree() {
         let write = unknown(put(1, 0, 1, "a"));
         let reads =
             |first, second| [at(first, get(2, 2, 3, None)), at(second, get(3, 4, 5, Some("a")))];
@@ -341,11 +341,11 @@ mod revisions {
     }
 }
 
-mod refusals {
+mod inconclusive {
     use super::*;
 
     #[test]
-    fn an_empty_history_shows_nothing() {
+    fn empty_history_is_inconclusive() {
         expect_unknown(&check(&[]), "0 operations were done, at least 1");
         let none = Options { ops_min: 0, ..lenient() };
         expect_unknown(&linearizable::check(&[], &none), "at least 1");
@@ -353,14 +353,14 @@ mod refusals {
     }
 
     #[test]
-    fn fewer_operations_than_asked_for_show_nothing() {
+    fn too_few_operations_are_inconclusive() {
         let many = Options { ops_min: 3, ..lenient() };
         let history = [put(1, 0, 1, "a"), get(1, 2, 3, Some("a"))];
         expect_unknown(&linearizable::check(&history, &many), "2 operations were done, at least 3");
     }
 
     #[test]
-    fn a_written_key_without_a_final_read_shows_nothing() {
+    fn written_key_without_a_final_read_is_inconclusive() {
         let strict = Options::default();
         let mut history = vec![put(1, 0, 1, "a"), get(2, 0, 3, Some("a"))];
         expect_unknown(&linearizable::check(&history, &strict), "not read after its last write");
@@ -369,21 +369,21 @@ mod refusals {
     }
 
     #[test]
-    fn a_search_that_was_given_up_is_not_a_pass() {
+    fn exhausted_search_is_inconclusive() {
         let history = [put(1, 0, 1, "a"), put(1, 2, 3, "b")];
         let hasty = Options { steps_max: 1, ..lenient() };
         expect_unknown(&linearizable::check(&history, &hasty), "no verdict within 1 steps");
     }
 
     #[test]
-    fn an_illegal_key_outweighs_one_without_a_verdict() {
+    fn illegal_key_takes_precedence_over_an_inconclusive_one() {
         let history = [on("a", put(1, 0, 1, "a")), get(1, 2, 3, Some("b"))];
         let strict = Options::default();
         assert!(matches!(linearizable::check(&history, &strict), Verdict::Illegal { .. }));
     }
 
     #[test]
-    fn operations_on_several_keys_are_not_judged() {
+    fn multi_key_operations_are_inconclusive() {
         let op = Op::Txn { reads: Vec::new(), writes: BTreeMap::new() };
         let txn = ok(1, 4, 5, op, Reply::Txn { reads: BTreeMap::new() });
         expect_unknown(&check(&[put(1, 0, 1, "a"), txn]), "several keys");
@@ -402,13 +402,13 @@ mod locks {
     }
 
     #[track_caller]
-    fn expect_illegal_lock(history: &[Record], says: &str) {
+    fn expect_illegal_lock(history: &[Record], expected: &str) {
         let (_, explanation) = illegal(lock::check(history, 1));
-        assert!(explanation.contains(says), "{explanation}");
+        assert!(explanation.contains(expected), "{explanation}");
     }
 
     #[test]
-    fn a_lock_that_passes_from_hand_to_hand_is_legal() {
+    fn sequential_lock_holders_are_legal() {
         let history = [
             granted(1, 0, 1, 1),
             released(1, 5, 8, 1),
@@ -431,7 +431,7 @@ mod locks {
     }
 
     #[test]
-    fn as_many_hold_a_lock_as_it_has_room_for() {
+    fn lock_mode_limits_the_number_of_holders() {
         let beside = |mode, record| Record { op: Op::Lock(mode), ..record };
         let holders = |mode, others| {
             let [one, two, last] = [granted(1, 0, 1, 1), granted(2, 0, 4, 2), granted(3, 0, 4, 3)];
@@ -461,7 +461,7 @@ mod locks {
     }
 
     #[test]
-    fn tokens_that_fall_in_real_time_are_illegal_across_locks() {
+    fn tokens_that_decrease_in_real_time_are_illegal_across_locks() {
         let history = [on("other", granted(1, 0, 1, 5)), granted(2, 2, 3, 4)];
         expect_illegal_lock(&history, "has the lower token");
         let concurrent = [on("other", granted(1, 0, 2, 5)), granted(2, 1, 3, 4)];
@@ -479,7 +479,7 @@ mod locks {
     }
 
     #[test]
-    fn a_token_does_not_come_back_after_its_release() {
+    fn token_is_not_reused_after_its_release() {
         let history = [granted(1, 0, 1, 5), released(1, 2, 3, 5), granted(1, 4, 5, 5)];
         expect_illegal_lock(&history, "granted again after its release");
         let twice = [granted(1, 0, 1, 5), released(1, 2, 3, 5), released(1, 4, 5, 5)];
@@ -704,7 +704,7 @@ mod generated {
     }
 
     /// Replaces one response with another response of the same type.
-    pub(super) fn slip(history: &mut [Record], at: usize, value: u8) {
+    pub(super) fn corrupt(history: &mut [Record], at: usize, value: u8) {
         let at = at % history.len();
         if let Outcome::Ok { reply, .. } = &mut history[at].outcome {
             match reply {
@@ -727,14 +727,14 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 4000, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn the_search_agrees_with_trying_every_order(
+    fn search_agrees_with_brute_force(
         plans in proptest::collection::vec(generated::plan(), 1..=6),
         is_revisioned: bool,
-        slips in proptest::collection::vec((0..6usize, 0..4u8), 0..=2),
+        corruptions in proptest::collection::vec((0..6usize, 0..4u8), 0..=2),
     ) {
         let mut history = generated::run(&plans, is_revisioned);
-        for (at, value) in slips {
-            generated::slip(&mut history, at, value);
+        for (at, value) in corruptions {
+            generated::corrupt(&mut history, at, value);
         }
         let verdict = check(&history);
         let has_answer = history.iter().any(|record| record.reply().is_some());
@@ -747,7 +747,7 @@ proptest! {
     }
 
     #[test]
-    fn what_a_register_did_is_legal(
+    fn history_of_a_correct_register_is_legal(
         plans in proptest::collection::vec(generated::plan(), 1..=400),
         is_revisioned: bool,
     ) {
@@ -855,17 +855,17 @@ mod large {
     }
 
     #[test]
-    fn a_long_history_with_revisions_and_unknown_outcomes_is_judged() {
+    fn long_history_with_revisions_and_unknown_outcomes_passes() {
         assert_eq!(check(&history(&REVISIONED)), Verdict::Ok);
     }
 
     #[test]
-    fn a_long_history_without_revisions_is_judged() {
+    fn long_history_without_revisions_passes() {
         assert_eq!(check(&history(&BARE)), Verdict::Ok);
     }
 
     #[test]
-    fn deletes_of_a_few_clients_are_judged_without_revisions() {
+    fn history_with_deletes_and_few_clients_passes_without_revisions() {
         let shape = Shape { operations: 20_000, clients: 6, has_deletes: true, ..BARE };
         assert_eq!(check(&history(&shape)), Verdict::Ok);
     }

@@ -15,39 +15,39 @@ use tests::sim::Profile;
 use tests::sim::catches::{ALL, Catch};
 
 /// The simulator's first failure message in `count` seeds starting at `first`, if any seed fails.
-fn complaint(profile: Profile, (first, count): (u64, u64), mutant: Option<&str>) -> Option<String> {
+fn failure(profile: Profile, (first, count): (u64, u64), mutant: Option<&str>) -> Option<String> {
     let mut command = Command::new(env!("CARGO_BIN_EXE_holdfast-sim"));
     command.args(["--seed", &first.to_string(), "--seeds", &count.to_string()]);
     command.args(["--threads", "1", "--profile", profile.name()]);
     command.args(mutant.iter().flat_map(|name| ["--mutant", name]));
     let output = command.output().expect("the simulator starts");
     let text = String::from_utf8_lossy(&output.stdout);
-    let complaint = text.lines().skip_while(|line| !line.starts_with("seed "));
-    let complaint = complaint.take_while(|line| !line.starts_with("replay: "));
-    let complaint = complaint.collect::<Vec<_>>().join(" ");
-    assert_eq!(output.status.success(), complaint.is_empty(), "{mutant:?}: {text}");
-    (!complaint.is_empty()).then_some(complaint)
+    let failure = text.lines().skip_while(|line| !line.starts_with("seed "));
+    let failure = failure.take_while(|line| !line.starts_with("replay: "));
+    let failure = failure.collect::<Vec<_>>().join(" ");
+    assert_eq!(output.status.success(), failure.is_empty(), "{mutant:?}: {text}");
+    (!failure.is_empty()).then_some(failure)
 }
 
 /// Parses the seed from a failure message.
-fn seed_of(complaint: &str) -> u64 {
-    let seed = complaint.split(' ').nth(1).and_then(|seed| seed.parse().ok());
-    seed.unwrap_or_else(|| panic!("no seed in the failure message: {complaint}"))
+fn seed_of(failure: &str) -> u64 {
+    let seed = failure.split(' ').nth(1).and_then(|seed| seed.parse().ok());
+    seed.unwrap_or_else(|| panic!("no seed in the failure message: {failure}"))
 }
 
 /// Multiplier of each mutant's seed budget. Every code change reshuffles the schedules, so a mutant
 /// may need more seeds than when it was listed. The margin is cheap because a search stops at its
 /// first failure.
-const PATIENCE: u64 = 4;
+const SEED_BUDGET_FACTOR: u64 = 4;
 
 /// Whether the mutant is caught. Panics if the failing seed also fails without the mutant.
 fn is_caught(catch: &Catch) -> bool {
     let Catch { mutant, profile, seeds } = *catch;
-    let Some(found) = complaint(profile, (1, PATIENCE * seeds), Some(mutant)) else {
+    let Some(found) = failure(profile, (1, SEED_BUDGET_FACTOR * seeds), Some(mutant)) else {
         return false;
     };
     eprintln!("{mutant}: {found}");
-    let control = complaint(profile, (seed_of(&found), 1), None);
+    let control = failure(profile, (seed_of(&found), 1), None);
     assert_eq!(control, None, "this seed fails without {mutant}, too");
     true
 }
@@ -103,13 +103,13 @@ fn early_expiry_and_revoked_credentials_are_caught() {
     {
         let Catch { profile, seeds, .. } =
             *tests::sim::catches::of(mutant).expect("the mutant is listed");
-        let found = complaint(profile, (1, seeds), Some(mutant)).unwrap_or_default();
+        let found = failure(profile, (1, seeds), Some(mutant)).unwrap_or_default();
         assert!(found.contains(symptom), "{mutant}: {found}");
     }
 }
 
 #[test]
-fn every_catch_is_of_a_mutant_and_listed_once() {
+fn every_listed_mutant_exists_and_is_listed_once() {
     let mut names: Vec<&str> = ALL.iter().map(|catch| catch.mutant).collect();
     assert!(names.iter().all(|name| tests::sim::Mutant::by_name(name).is_some()), "{names:?}");
     names.sort_unstable();

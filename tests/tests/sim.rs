@@ -27,7 +27,7 @@ fn run_seeds(profile: Profile) -> Summary {
         summary.add(&run_seed(profile, seed), true);
     }
     assert!(summary.number("acknowledged") > 100 * SEEDS, "{summary}");
-    assert_eq!(tests::sim::marks::missed(&summary, profile), Vec::<String>::new(), "{summary}");
+    assert_eq!(tests::sim::coverage::missed(&summary, profile), Vec::<String>::new(), "{summary}");
     summary
 }
 
@@ -40,7 +40,7 @@ fn calm_cluster_keeps_what_it_acknowledges_and_elects_once() {
 /// Regression test: sending a large value took longer than an election timeout, so each one deposed
 /// the leader and was never acknowledged.
 #[test]
-fn slow_lines_cost_no_leader() {
+fn slow_links_do_not_depose_the_leader() {
     let summary = run_seeds(Profile::Slow);
     assert!(summary.number("elections") <= 3 * summary.seeds(), "{summary}");
 }
@@ -56,27 +56,27 @@ fn partitions_of_every_shape_lose_nothing_acknowledged() {
 }
 
 #[test]
-fn disk_errors_are_final_for_the_process_and_lose_nothing_acknowledged() {
+fn disk_errors_are_fatal_for_the_process_and_lose_nothing_acknowledged() {
     run_seeds(Profile::Disk);
 }
 
 #[test]
-fn damage_that_leaves_one_copy_loses_nothing_acknowledged() {
+fn corruption_that_leaves_one_copy_loses_nothing_acknowledged() {
     run_seeds(Profile::Rot);
 }
 
 #[test]
-fn damage_without_a_limit_makes_nobody_answer_wrongly() {
+fn unlimited_corruption_causes_no_wrong_response() {
     run_seeds(Profile::Ruin);
 }
 
 #[test]
-fn everything_at_once_loses_nothing_acknowledged() {
+fn combined_faults_lose_nothing_acknowledged() {
     run_seeds(Profile::Chaos);
 }
 
 #[test]
-fn members_come_and_go_and_disks_are_lost_and_nothing_acknowledged_is() {
+fn membership_changes_and_disk_loss_lose_nothing_acknowledged() {
     run_seeds(Profile::Churn);
 }
 
@@ -101,7 +101,7 @@ fn revoked_credentials_write_nothing_and_acknowledged_grants_hold() {
 }
 
 #[test]
-fn same_seed_gives_the_same_trace_and_another_seed_another() {
+fn trace_is_determined_by_the_seed() {
     let trace = |seed| run_seed(Profile::Chaos, seed).trace_hash;
     let once: Vec<u128> = (100..104).map(trace).collect();
     let again: Vec<u128> = (100..104).map(trace).collect();
@@ -111,7 +111,7 @@ fn same_seed_gives_the_same_trace_and_another_seed_another() {
 
 /// Replays the corpus of the fuzz target `cluster` on a stable compiler.
 #[test]
-fn clusters_survive_what_bytes_have_done_to_them() {
+fn fuzz_corpus_passes() {
     let corpus = concat!(env!("CARGO_MANIFEST_DIR"), "/../fuzz/corpus/cluster");
     let mut summary = Summary::default();
     for input in std::fs::read_dir(corpus).expect("the corpus is committed") {
@@ -127,7 +127,7 @@ fn clusters_survive_what_bytes_have_done_to_them() {
 }
 
 #[test]
-fn seeds_that_failed_once_pass() {
+fn regression_seeds_pass() {
     for regression in regressions::ALL {
         eprintln!("{regression:?}");
         let profile = Profile::by_name(regression.profile).unwrap();

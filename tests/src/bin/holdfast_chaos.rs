@@ -37,16 +37,16 @@ fn main() -> ExitCode {
     let args = Args::parse();
     if !sandbox::is_inside() {
         let reason = sandbox::enter();
-        say(&format!("skipped: no namespaces can be had here: {reason}"));
+        print_line(&format!("skipped: no namespaces can be had here: {reason}"));
         return ExitCode::SUCCESS;
     }
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
-    runtime.expect("a runtime can be built").block_on(run_until_told_to_stop(&args))
+    runtime.expect("a runtime can be built").block_on(run_until_signal(&args))
 }
 
-async fn run_until_told_to_stop(args: &Args) -> ExitCode {
+async fn run_until_signal(args: &Args) -> ExitCode {
     let journal = Journal::new(args.seed);
-    journal.end_run_on_panic();
+    journal.exit_on_panic();
     let program = std::env::current_exe().expect("the running executable has a path");
     let length = Duration::from_secs(args.seconds);
     let options = Options { program, seed: args.seed, nodes: args.nodes, length };
@@ -55,11 +55,11 @@ async fn run_until_told_to_stop(args: &Args) -> ExitCode {
     tokio::select! {
         ran = run(options, journal) => match ran {
             Ok(report) => {
-                say(&format!("seed       {}\n{report}", args.seed));
+                print_line(&format!("seed       {}\n{report}", args.seed));
                 ExitCode::SUCCESS
             }
             Err(reason) => {
-                say(&format!("skipped: the hosts cannot be made here: {reason}"));
+                print_line(&format!("skipped: the hosts cannot be made here: {reason}"));
                 ExitCode::SUCCESS
             }
         },
@@ -69,6 +69,6 @@ async fn run_until_told_to_stop(args: &Args) -> ExitCode {
 }
 
 /// Prints a line to standard output, ignoring write errors such as a closed pipe.
-fn say(text: &str) {
+fn print_line(text: &str) {
     writeln!(std::io::stdout().lock(), "{text}").ok();
 }

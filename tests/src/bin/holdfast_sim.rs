@@ -94,17 +94,20 @@ fn main() -> ExitCode {
     #[expect(clippy::disallowed_methods, reason = "the elapsed time is only reported")]
     let began = Instant::now();
     let (summary, is_ok) = run_all(&args, mutant, began);
-    say(&format!("{summary}"));
+    print_line(&format!("{summary}"));
     let seconds = began.elapsed().as_secs_f64();
     let seeds = summary.seeds();
     #[expect(clippy::cast_precision_loss, reason = "the rate is only reported")]
     let rate = seeds as f64 / seconds.max(0.001);
-    say(&format!("took       {seconds:.1} s, {rate:.1} seeds/s on {} threads", args.threads));
+    print_line(&format!(
+        "took       {seconds:.1} s, {rate:.1} seeds/s on {} threads",
+        args.threads
+    ));
     // Coverage marks apply only to complete runs without a mutant.
     let is_complete = is_ok && mutant.is_none() && args.faults.is_none();
-    let missed = if is_complete { marks::missed(&summary, args.profile) } else { Vec::new() };
+    let missed = if is_complete { coverage::missed(&summary, args.profile) } else { Vec::new() };
     for mark in &missed {
-        say(&format!("coverage gap: {mark}"));
+        print_line(&format!("coverage gap: {mark}"));
     }
     let is_covered = missed.is_empty() || !args.require_coverage;
     if is_ok && is_covered { ExitCode::SUCCESS } else { ExitCode::FAILURE }
@@ -122,18 +125,18 @@ fn shrink(args: &Args) -> ExitCode {
     };
     match least(fails) {
         Ok(Some(faults)) => {
-            say(&format!(
+            print_line(&format!(
                 "it fails with its first {faults} faults\n{} --faults {faults}",
                 replay(args, args.seed)
             ));
             ExitCode::FAILURE
         }
         Ok(None) => {
-            say("it does not fail");
+            print_line("it does not fail");
             ExitCode::SUCCESS
         }
         Err(error) => {
-            say(&format!("another process cannot be started: {error}"));
+            print_line(&format!("another process cannot be started: {error}"));
             ExitCode::from(2)
         }
     }
@@ -157,21 +160,21 @@ fn run_input(path: &Path, trace: bool) -> ExitCode {
     let bytes = match std::fs::read(path) {
         Ok(bytes) => bytes,
         Err(error) => {
-            say(&format!("{} cannot be read: {error}", path.display()));
+            print_line(&format!("{} cannot be read: {error}", path.display()));
             return ExitCode::from(2);
         }
     };
     let Some((report, result)) = run_script(&bytes, trace) else {
-        say(&format!("{} is too short to say anything", path.display()));
+        print_line(&format!("{} is too short to say anything", path.display()));
         return ExitCode::from(2);
     };
     let mut summary = Summary::default();
     summary.add(&report, result.is_ok());
-    say(&format!("{summary}"));
+    print_line(&format!("{summary}"));
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
-            say(&described_failure("the input", &failure));
+            print_line(&describe_failure("the input", &failure));
             ExitCode::FAILURE
         }
     }
@@ -186,19 +189,19 @@ fn chosen_mutant(args: &Args) -> Result<Option<Mutant>, ExitCode> {
         return Ok(Some(mutant));
     }
     for mutant in Mutant::all() {
-        say(&described(&mutant.name()));
+        print_line(&describe_mutant(&mutant.name()));
     }
     if name == "list" {
         return Err(ExitCode::SUCCESS);
     }
-    say(&format!(
+    print_line(&format!(
         "there is no mutant {name} in this build; most of them need the feature `mutants`"
     ));
     Err(ExitCode::from(2))
 }
 
 /// Formats a mutant's name and the number of seeds needed to catch it.
-fn described(name: &str) -> String {
+fn describe_mutant(name: &str) -> String {
     match catches::of(name) {
         Some(catch) => {
             format!("{name:26} found within {} seeds of {}", catch.seeds, catch.profile.name())
@@ -245,23 +248,23 @@ fn run_one(args: &Args, mutant: Option<Mutant>, seed: u64, summary: &mut Summary
     let (report, result) = run(options);
     summary.add(&report, result.is_ok());
     if args.trace_hash {
-        say(&format!("seed {seed} trace {:032x}", report.trace_hash));
+        print_line(&format!("seed {seed} trace {:032x}", report.trace_hash));
     }
     match result {
         Ok(()) => true,
         Err(failure) => {
-            complain(args, seed, &failure);
+            report_failure(args, seed, &failure);
             false
         }
     }
 }
 
-fn complain(args: &Args, seed: u64, failure: &Failure) {
-    say(&described_failure(&format!("seed {seed}"), failure));
-    say(&replay(args, seed));
+fn report_failure(args: &Args, seed: u64, failure: &Failure) {
+    print_line(&describe_failure(&format!("seed {seed}"), failure));
+    print_line(&replay(args, seed));
 }
 
-fn described_failure(what: &str, Failure { at_us, reason }: &Failure) -> String {
+fn describe_failure(what: &str, Failure { at_us, reason }: &Failure) -> String {
     let (seconds, micros) = (at_us / 1_000_000, at_us % 1_000_000);
     format!("{what} failed at {seconds}.{micros:06} s: {reason}")
 }
@@ -276,15 +279,15 @@ fn exit_on_panic(args: &Args) {
     let args = args.clone();
     std::panic::set_hook(Box::new(move |panic| {
         if let Some(seed) = SEED.get() {
-            say(&format!("seed {seed} failed: {panic}\n{}", replay(&args, seed)));
+            print_line(&format!("seed {seed} failed: {panic}\n{}", replay(&args, seed)));
         } else {
-            say(&panic.to_string());
+            print_line(&panic.to_string());
         }
         std::process::exit(1);
     }));
 }
 
 /// Prints a line to standard output, ignoring write errors such as a closed pipe.
-fn say(text: &str) {
+fn print_line(text: &str) {
     writeln!(std::io::stdout().lock(), "{text}").ok();
 }

@@ -82,16 +82,16 @@ impl Fault {
             Fault::Isolate => out.chain(into).collect(),
             Fault::Mute => out.collect(),
             Fault::Deafen => into.collect(),
-            Fault::CutPair => apart(&[node], &[*random.pick(&others)]),
+            Fault::CutPair => links_between(&[node], &[*random.pick(&others)]),
             Fault::Halves => {
                 let (some, rest) = others.split_at(others.len() / 2);
-                apart(&[&[node][..], some].concat(), rest)
+                links_between(&[&[node][..], some].concat(), rest)
             }
             Fault::Bridge => {
                 let (some, rest) = others.split_at(others.len() / 2);
-                apart(some, rest)
+                links_between(some, rest)
             }
-            Fault::CutClients => apart(&[node], &[CLIENTS]),
+            Fault::CutClients => links_between(&[node], &[CLIENTS]),
             Fault::Kill
             | Fault::KillAll
             | Fault::Stop
@@ -108,7 +108,7 @@ impl Fault {
 }
 
 /// Both directions of every link between two groups.
-fn apart(some: &[Host], others: &[Host]) -> BTreeSet<Link> {
+fn links_between(some: &[Host], others: &[Host]) -> BTreeSet<Link> {
     let pairs = some.iter().flat_map(|one| others.iter().map(move |other| (*one, *other)));
     pairs.flat_map(|(one, other)| [(one, other), (other, one)]).collect()
 }
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn each_shape_cuts_its_directions_and_no_others() {
+    fn partition_cuts_exactly_its_links() {
         let three = [1, 2, 3];
         assert_eq!(cuts(Fault::Isolate, &three), [(1, 2), (1, 3), (2, 1), (3, 1)]);
         assert_eq!(cuts(Fault::Mute, &three), [(1, 2), (1, 3)]);
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn bridge_of_five_is_heard_by_two_pairs_that_do_not_hear_each_other() {
+    fn bridge_of_five_connects_two_partitioned_pairs() {
         let cuts = cuts(Fault::Bridge, &[1, 2, 3, 4, 5]);
         assert_eq!(cuts.len(), 8);
         assert!(cuts.iter().all(|(from, to)| *from != 1 && *to != 1));

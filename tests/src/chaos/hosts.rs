@@ -24,7 +24,7 @@ pub const SMALL_DISK: u64 = 1;
 /// The node whose system calls can be intercepted.
 pub const TRACED: u64 = 2;
 /// The node with the adjustable wall clock.
-pub const STRANGE_CLOCK: u64 = 3;
+pub const SKEWED_CLOCK: u64 = 3;
 
 const DISK_BYTES: u64 = 192 << 20;
 
@@ -48,7 +48,7 @@ impl Hosts {
         if clock.is_none() {
             eprintln!("skipped: faketime is not installed, so wall clocks stay true");
         }
-        let has_tracer = Tracer::is_there();
+        let has_tracer = Tracer::is_available();
         if !has_tracer {
             eprintln!("skipped: strace cannot be used here, so no system call is slow or fails");
         }
@@ -69,8 +69,8 @@ impl Site for Hosts {
 
     fn command(&self, id: u64, program: &Path) -> Command {
         let mut command = network::command(id, program);
-        if let Some(clock) = self.clock.as_ref().filter(|_| id == STRANGE_CLOCK) {
-            clock.give(&mut command);
+        if let Some(clock) = self.clock.as_ref().filter(|_| id == SKEWED_CLOCK) {
+            clock.apply_to(&mut command);
         }
         command
     }

@@ -20,17 +20,17 @@ const TAIL_LINES: usize = 30;
 /// Number of recent events printed. `events.txt` has all events.
 const EVENTS_SHOWN: usize = 40;
 /// How long the panic hook waits for a mutex that another thread may hold.
-const PATIENCE: Duration = Duration::from_secs(1);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The journal of one run.
 pub struct Journal {
     seed: u64,
     start: Instant,
-    pages: Mutex<Pages>,
+    contents: Mutex<Contents>,
 }
 
 #[derive(Default)]
-struct Pages {
+struct Contents {
     dir: PathBuf,
     events: Vec<String>,
     histories: BTreeMap<&'static str, History>,
@@ -39,55 +39,55 @@ struct Pages {
 impl Journal {
     /// Creates an empty journal.
     pub fn new(seed: u64) -> Arc<Journal> {
-        Arc::new(Journal { seed, start: Instant::now(), pages: Mutex::default() })
+        Arc::new(Journal { seed, start: Instant::now(), contents: Mutex::default() })
     }
 
     /// Sets the directory that holds the node logs and receives the histories.
     pub fn set_dir(&self, dir: &Path) {
-        dir.clone_into(&mut self.pages.lock().dir);
+        dir.clone_into(&mut self.contents.lock().dir);
     }
 
     /// Records an event with a timestamp.
     pub fn note(&self, event: impl Display) {
         let at = self.start.elapsed().as_secs_f64();
-        self.pages.lock().events.push(format!("{at:8.3} s  {event}"));
+        self.contents.lock().events.push(format!("{at:8.3} s  {event}"));
     }
 
     /// Registers a history to be saved on failure, replacing any earlier history with this name.
-    pub fn watch(&self, name: &'static str, history: History) {
-        self.pages.lock().histories.insert(name, history);
+    pub fn register_history(&self, name: &'static str, history: History) {
+        self.contents.lock().histories.insert(name, history);
     }
 
     /// Installs a hook so that a panic on any thread dumps the diagnostics and exits with code 1.
-    pub fn end_run_on_panic(self: &Arc<Journal>) {
+    pub fn exit_on_panic(self: &Arc<Journal>) {
         let journal = Arc::clone(self);
         std::panic::set_hook(Box::new(move |panic| {
             let mut out = std::io::stderr().lock();
             // A failure to write to standard error cannot be reported anywhere.
-            journal.tell(&mut out, &panic).ok();
+            journal.dump(&mut out, &panic).ok();
             std::process::exit(1);
         }));
     }
 
-    fn tell(&self, out: &mut impl Write, failure: &dyn Display) -> std::io::Result<()> {
-        let Some(pages) = self.pages.try_lock_for(PATIENCE) else {
+    fn dump(&self, out: &mut impl Write, failure: &dyn Display) -> std::io::Result<()> {
+        let Some(contents) = self.contents.try_lock_for(LOCK_TIMEOUT) else {
             return writeln!(out, "seed {} failed: {failure}", self.seed);
         };
-        fs::write(pages.dir.join("events.txt"), pages.events.join("\n")).ok();
-        for (name, history) in &pages.histories {
-            if let Some(records) = history.try_lock_for(PATIENCE) {
-                write_history(&pages.dir.join(format!("{name}.jsonl")), &records).ok();
+        fs::write(contents.dir.join("events.txt"), contents.events.join("\n")).ok();
+        for (name, history) in &contents.histories {
+            if let Some(records) = history.try_lock_for(LOCK_TIMEOUT) {
+                write_history(&contents.dir.join(format!("{name}.jsonl")), &records).ok();
             }
         }
-        for path in logs(&pages.dir) {
+        for path in logs(&contents.dir) {
             let log = fs::read(&path).unwrap_or_default();
             let log = String::from_utf8_lossy(&log);
             writeln!(out, "--- the end of {}\n{}", path.display(), tail(&log))?;
         }
-        let first = pages.events.len().saturating_sub(EVENTS_SHOWN);
-        writeln!(out, "--- what was done last\n{}", pages.events[first..].join("\n"))?;
+        let first = contents.events.len().saturating_sub(EVENTS_SHOWN);
+        writeln!(out, "--- what was done last\n{}", contents.events[first..].join("\n"))?;
         writeln!(out, "\nseed {} failed: {failure}", self.seed)?;
-        writeln!(out, "events, histories, logs and data are kept in {}", pages.dir.display())
+        writeln!(out, "events, histories, logs and data are kept in {}", contents.dir.display())
     }
 }
 

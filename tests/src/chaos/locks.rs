@@ -19,7 +19,7 @@ const WAIT: Wait = Wait::Millis(1_000);
 /// How long a lock is held.
 const HOLD: Duration = Duration::from_millis(5);
 /// Backoff after a failed request.
-const AFTER_REFUSAL: Duration = Duration::from_millis(20);
+const RETRY_BACKOFF: Duration = Duration::from_millis(20);
 
 /// The history of the lock clients over a whole run.
 pub struct Locks {
@@ -72,7 +72,7 @@ async fn run_client(locks: Arc<Locks>, client: Client, stop: Arc<AtomicBool>) {
     while !stop.load(Ordering::SeqCst) {
         match client.session(TTL, "chaos").await {
             Ok(session) => Holder::new(&locks).run(&session, &stop).await,
-            Err(_) => tokio::time::sleep(AFTER_REFUSAL).await,
+            Err(_) => tokio::time::sleep(RETRY_BACKOFF).await,
         }
     }
 }
@@ -102,7 +102,7 @@ impl Holder<'_> {
             };
             self.record(&name, Op::Lock(LockMode::Exclusive), call, outcome);
             let Ok(Some(guard)) = answer else {
-                tokio::time::sleep(AFTER_REFUSAL).await;
+                tokio::time::sleep(RETRY_BACKOFF).await;
                 continue;
             };
             tokio::time::sleep(HOLD).await;

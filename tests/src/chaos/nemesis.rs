@@ -12,11 +12,11 @@ use std::time::Duration;
 use rustix::process::Signal;
 
 use super::fault::Fault;
-use super::hosts::{Hosts, SMALL_DISK, STRANGE_CLOCK, TRACED};
+use super::hosts::{Hosts, SKEWED_CLOCK, SMALL_DISK, TRACED};
 use super::journal::Journal;
 use super::network::{Host, Network};
 use super::strace::{Injection, Tracer};
-use crate::cluster::{Cluster, PATIENCE, POLL};
+use crate::cluster::{Cluster, POLL, WAIT_TIMEOUT};
 use crate::sim::random::Random;
 
 const FAULTS_PER_EPISODE_MAX: u64 = 3;
@@ -24,14 +24,14 @@ const FAULTS_PER_EPISODE_MAX: u64 = 3;
 /// timeout of 250 to 500 ms.
 const HOLD_MS: std::ops::RangeInclusive<u64> = 10..=4_000;
 /// Timeout for finding the current leader.
-const ASK: Duration = Duration::from_millis(300);
+const LEADER_TIMEOUT: Duration = Duration::from_millis(300);
 /// Timeout of a leadership transfer request.
-const TRANSFER: Duration = Duration::from_millis(300);
+const TRANSFER_TIMEOUT: Duration = Duration::from_millis(300);
 /// Maximum number of writes and syncs that a node may have in flight when the first one fails. A
 /// node that attempts more has ignored the error.
-const WRITES_UNDER_WAY_MAX: usize = 16;
+const WRITES_IN_FLIGHT_MAX: usize = 16;
 /// Exit code of a node that reports a fatal error.
-const CANNOT_GO_ON: i32 = 1;
+const EXIT_FATAL: i32 = 1;
 
 const CLOCKS: [&str; 5] = ["+3600", "-3600", "+86400", "-86400", "+0 x10"];
 
@@ -78,10 +78,10 @@ impl Nemesis {
     /// Injects up to three overlapping faults, then heals them.
     pub async fn episode(&mut self) {
         for _ in 0..=self.random.below(FAULTS_PER_EPISODE_MAX) {
-            self.inflict().await;
+            self.inject().await;
             let hold = Duration::from_millis(self.random.skewed(&HOLD_MS));
             tokio::time::sleep(hold).await;
-            self.look();
+            self.check_exits();
             if self.random.chance(500_000) {
                 self.revive();
             }
@@ -89,7 +89,7 @@ impl Nemesis {
         self.heal().await;
     }
 
-    async fn inflict(&mut self) {
+    async fn inject(&mut self) {
         let fault = self.random.weighted(&Fault::ALL);
         let mut random = self.random.split();
         let Some(node) = self.victim(fault, &mut random).await else { return };
@@ -131,7 +131,7 @@ impl Nemesis {
             Fault::FailingWrites => self.trace(node, Injection::FailingWrites).await,
             Fault::FailingReads => self.trace(node, Injection::FailingReads).await,
             Fault::Transfer => {
-                let client = self.cluster.client().with_timeout(TRANSFER);
+                let client = self.cluster.client().with_timeout(TRANSFER_TIMEOUT);
                 // The transfer may be rejected; only the client history is checked.
                 client.transfer(Some(node)).await.ok();
             }
@@ -151,9 +151,9 @@ impl Nemesis {
         } else if fault == Fault::FullDisk {
             self.hosts.disk.as_ref().map(|_| SMALL_DISK)?
         } else if fault == Fault::WallClock {
-            self.hosts.clock.as_ref().map(|_| STRANGE_CLOCK)?
+            self.hosts.clock.as_ref().map(|_| SKEWED_CLOCK)?
         } else {
-            self.anybody(random).await
+            self.pick_node(random).await
         };
         let is_untouched = self.cluster.is_running(node)
             && !self.paused.contains(&node)
@@ -161,19 +161,19 @@ impl Nemesis {
         (is_untouched || !(is_traced || is_signal)).then_some(node)
     }
 
-    async fn anybody(&self, random: &mut Random) -> u64 {
+    async fn pick_node(&self, random: &mut Random) -> u64 {
         let node = *random.pick(&self.cluster.ids());
         if random.chance(500_000) {
             return node;
         }
-        let leader = tokio::time::timeout(ASK, self.cluster.current_leader()).await;
+        let leader = tokio::time::timeout(LEADER_TIMEOUT, self.cluster.current_leader()).await;
         leader.ok().flatten().unwrap_or(node)
     }
 
     /// Cuts the fault's links in addition to the links that are already cut.
     fn cut(&mut self, fault: Fault, node: Host, random: &mut Random) {
         let more = fault.cuts(node, &self.cluster.ids(), random);
-        self.network.cut(self.network.is_cut() | &more);
+        self.network.cut(self.network.cut_links() | &more);
     }
 
     async fn trace(&mut self, node: u64, injection: Injection) {
@@ -184,20 +184,20 @@ impl Nemesis {
     }
 
     /// Asserts that no node has exited, unless its disk is failing and it reported a fatal error.
-    fn look(&mut self) {
+    fn check_exits(&mut self) {
         for node in self.cluster.ids() {
-            let Some(status) = self.cluster.ended(node) else { continue };
+            let Some(status) = self.cluster.try_exit_status(node) else { continue };
             let (tracer, injection) = self.traced.remove(&node).unzip();
             let may_end =
                 matches!(injection, Some(Injection::FailingWrites | Injection::FailingReads));
             assert!(
-                may_end && status.code() == Some(CANNOT_GO_ON),
+                may_end && status.code() == Some(EXIT_FATAL),
                 "node {node} exited unexpectedly with {status}; injected disk fault: {injection:?}"
             );
             if let (Some(tracer), Some(Injection::FailingWrites)) = (tracer, injection) {
-                let failed = tracer.harmed();
+                let failed = tracer.injected_count();
                 assert!(
-                    (1..=WRITES_UNDER_WAY_MAX).contains(&failed),
+                    (1..=WRITES_IN_FLIGHT_MAX).contains(&failed),
                     "node {node} exited after {failed} failed writes, but must exit after the first"
                 );
             }
@@ -221,12 +221,12 @@ impl Nemesis {
 
     /// Heals all active faults.
     pub async fn heal(&mut self) {
-        self.look();
+        self.check_exits();
         self.network.heal();
         self.hosts.clock.iter().for_each(|clock| clock.set("+0"));
         self.hosts.disk.iter().for_each(|disk| disk.free().expect("a file can be removed"));
         self.revive();
-        self.outlast_failing_writes().await;
+        self.wait_for_failing_node().await;
         for (node, (tracer, injection)) in std::mem::take(&mut self.traced) {
             drop(tracer);
             // The node may have hit an error and be about to exit, so kill it now for a clean
@@ -244,20 +244,20 @@ impl Nemesis {
     /// Requires: all other faults are healed. While partitioned, the node may have had nothing to
     /// write. Now it either follows a leader that receives writes or votes in an election, and its
     /// first write must make it exit.
-    async fn outlast_failing_writes(&mut self) {
+    async fn wait_for_failing_node(&mut self) {
         let mut traced = self.traced.iter();
         let fails = traced.find(|(_, (_, injection))| *injection == Injection::FailingWrites);
         let Some(node) = fails.map(|(node, _)| *node) else { return };
         let ends = async {
             while self.cluster.is_running(node) {
                 tokio::time::sleep(POLL).await;
-                self.look();
+                self.check_exits();
             }
         };
-        let has_ended = tokio::time::timeout(PATIENCE, ends).await.is_ok();
+        let has_ended = tokio::time::timeout(WAIT_TIMEOUT, ends).await.is_ok();
         assert!(
             has_ended,
-            "node {node} is still running after {PATIENCE:?} of failing writes and syncs"
+            "node {node} is still running after {WAIT_TIMEOUT:?} of failing writes and syncs"
         );
     }
 }

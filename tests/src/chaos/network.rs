@@ -67,7 +67,7 @@ impl Network {
     }
 
     /// The links that are cut.
-    pub fn is_cut(&self) -> &BTreeSet<Link> {
+    pub fn cut_links(&self) -> &BTreeSet<Link> {
         &self.cut
     }
 

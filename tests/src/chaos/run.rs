@@ -17,7 +17,7 @@ use super::locks::Locks;
 use super::nemesis::Nemesis;
 use super::network::Network;
 use crate::check::{Verdict, linearizable, lock};
-use crate::cluster::{Cluster, PATIENCE};
+use crate::cluster::{Cluster, WAIT_TIMEOUT};
 use crate::history::{Outcome, Record, Reply};
 use crate::sim::random::Random;
 use crate::workload::{Finished, Workload};
@@ -93,7 +93,7 @@ pub async fn run(options: Options, journal: Arc<Journal>) -> Result<Report, Stri
     cluster.leader().await;
 
     let locks = Locks::new();
-    journal.watch("locks", locks.history());
+    journal.register_history("locks", locks.history());
     let mut nemesis = Nemesis::new(cluster, hosts, network, random.split(), Arc::clone(&journal));
     let mut report = Report::default();
     let mut rounds = Vec::new();
@@ -102,13 +102,13 @@ pub async fn run(options: Options, journal: Arc<Journal>) -> Result<Report, Stri
         let lock_load = locks.load(clients(&nemesis.cluster, LOCK_CLIENTS));
         rounds.push(round(&mut nemesis, &journal, &mut report, random.number()).await);
         lock_load.finish().await;
-        report.judge_locks(&locks.history().lock());
+        report.check_locks(&locks.history().lock());
         nemesis.cluster.converged().await;
     }
     // Reread the keys of every round: only a request with an unknown outcome may have changed them.
     for mut load in rounds {
-        journal.watch("keys", load.history());
-        report.judge_keys(&load.read().await);
+        journal.register_history("keys", load.history());
+        report.check_keys(&load.read().await);
     }
     report.seconds = start.elapsed().as_secs_f64();
     report.faults.clone_from(nemesis.counts());
@@ -137,17 +137,17 @@ async fn round(
         ..Workload::default()
     };
     let load = workload.start_at(&nemesis.cluster.client(), &nemesis.cluster.endpoints());
-    journal.watch("keys", load.history());
+    journal.register_history("keys", load.history());
     for _ in 0..EPISODES_PER_ROUND {
-        load.progress(PROGRESS, PATIENCE).await;
+        load.progress(PROGRESS, WAIT_TIMEOUT).await;
         nemesis.episode().await;
     }
-    load.progress(PROGRESS, PATIENCE).await;
+    load.progress(PROGRESS, WAIT_TIMEOUT).await;
     nemesis.cluster.leader().await;
     report.longest_pause = report.longest_pause.max(load.take_longest_pause());
     let mut load = load.stop().await;
     let history = load.read().await;
-    report.judge_keys(&history);
+    report.check_keys(&history);
     report.add(&history);
     load
 }
@@ -165,7 +165,7 @@ impl Report {
     }
 
     /// Panics on a violation. A checker that reaches no verdict is a coverage gap.
-    fn judge(&mut self, verdict: Verdict) {
+    fn record_verdict(&mut self, verdict: Verdict) {
         if let Verdict::Unknown { reason } = verdict {
             self.undecided.insert(reason);
         } else {
@@ -173,12 +173,12 @@ impl Report {
         }
     }
 
-    fn judge_keys(&mut self, history: &[Record]) {
-        self.judge(linearizable::check(history, &linearizable::Options::default()));
+    fn check_keys(&mut self, history: &[Record]) {
+        self.record_verdict(linearizable::check(history, &linearizable::Options::default()));
     }
 
-    fn judge_locks(&mut self, history: &[Record]) {
-        self.judge(lock::check(history, 1));
+    fn check_locks(&mut self, history: &[Record]) {
+        self.record_verdict(lock::check(history, 1));
         let is_grant = |record: &&Record| matches!(record.reply(), Some(Reply::Lock { .. }));
         self.grants = history.iter().filter(is_grant).count() as u64;
     }
@@ -232,14 +232,15 @@ mod tests {
     fn slow_or_undecided_run_is_a_coverage_gap_and_not_a_failure() {
         // A run on a busy machine panicked although the cluster had done nothing wrong.
         let mut report = Report { seconds: 10.0, ..Report::default() };
-        report.judge_keys(&[]);
-        report.judge_locks(&[]);
+        report.check_keys(&[]);
+        report.check_locks(&[]);
         assert_eq!(report.to_string().matches("\ncoverage gap: ").count(), 5, "{report}");
     }
 
     #[test]
     #[should_panic(expected = "illegal history")]
     fn violation_fails_the_run() {
-        Report::default().judge(Verdict::Illegal { key: "k".into(), explanation: String::new() });
+        Report::default()
+            .record_verdict(Verdict::Illegal { key: "k".into(), explanation: String::new() });
     }
 }

@@ -50,14 +50,14 @@ pub(super) fn tool(program: &str, arguments: &str) -> Result<(), String> {
 /// Runs a command to completion. The error has the command line and the cause of the failure.
 pub(super) fn run(command: &mut Command) -> Result<(), String> {
     let output = command.output();
-    let told = |why: &dyn std::fmt::Display| {
+    let describe = |why: &dyn std::fmt::Display| {
         let program = command.get_program().display();
         let arguments = command.get_args().collect::<Vec<_>>().join(OsStr::new(" "));
         format!("{program} {}: {why}", arguments.display())
     };
     match output {
         Ok(output) if output.status.success() => Ok(()),
-        Ok(output) => Err(told(&String::from_utf8_lossy(&output.stderr).trim())),
-        Err(error) => Err(told(&error)),
+        Ok(output) => Err(describe(&String::from_utf8_lossy(&output.stderr).trim())),
+        Err(error) => Err(describe(&error)),
     }
 }

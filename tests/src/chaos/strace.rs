@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::NamedTempFile;
 
-use crate::cluster::{PATIENCE, POLL};
+use crate::cluster::{POLL, WAIT_TIMEOUT};
 
 /// A fault in the disk system calls of the system-call backend.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -34,13 +34,13 @@ impl Injection {
         }
     }
 
-    /// An `strace` command that injects this fault and logs the calls to `notes`. The caller adds
+    /// An `strace` command that injects this fault and logs the calls to `log`. The caller adds
     /// the target process.
-    fn command(self, notes: &Path) -> Command {
-        let (calls, harm) = self.rule();
+    fn command(self, log: &Path) -> Command {
+        let (calls, action) = self.rule();
         let mut command = Command::new("strace");
         command.args(["-f", "-qq", "-e", &format!("trace={calls}")]);
-        command.args(["-e", &format!("inject={calls}:{harm}")]).arg("-o").arg(notes);
+        command.args(["-e", &format!("inject={calls}:{action}")]).arg("-o").arg(log);
         command
     }
 }
@@ -48,46 +48,46 @@ impl Injection {
 /// A tracer attached to one process. Dropping it detaches, and the process continues normally.
 pub struct Tracer {
     strace: Strace,
-    notes: NamedTempFile,
+    log: NamedTempFile,
 }
 
 struct Strace(Child);
 
 impl Tracer {
     /// Whether `strace` is installed and can inject faults on this machine.
-    pub fn is_there() -> bool {
+    pub fn is_available() -> bool {
         let mut command = Injection::SlowWrites.command(Path::new("/dev/null"));
         command.arg("true").output().is_ok_and(|output| output.status.success())
     }
 
     /// Attaches to a child of this process, and returns once all its threads are traced.
     pub async fn attach(pid: u32, injection: Injection) -> io::Result<Tracer> {
-        let notes = NamedTempFile::new()?;
-        let mut command = injection.command(notes.path());
+        let log = NamedTempFile::new()?;
+        let mut command = injection.command(log.path());
         command.args(["-p", &pid.to_string()]);
         let quiet = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-        let tracer = Tracer { strace: Strace(quiet.spawn()?), notes };
-        let takes_hold = async {
-            while !is_held(pid) {
+        let tracer = Tracer { strace: Strace(quiet.spawn()?), log };
+        let attached = async {
+            while !is_traced(pid) {
                 tokio::time::sleep(POLL).await;
             }
         };
-        tokio::time::timeout(PATIENCE, takes_hold).await?;
+        tokio::time::timeout(WAIT_TIMEOUT, attached).await?;
         Ok(tracer)
     }
 
     /// Detaches and returns the number of calls that had a fault injected.
-    pub fn harmed(self) -> usize {
-        let Tracer { strace, notes } = self;
+    pub fn injected_count(self) -> usize {
+        let Tracer { strace, log } = self;
         // The log is complete only after `strace` has exited.
         drop(strace);
-        let notes = fs::read_to_string(notes.path()).expect("the strace log is text");
-        notes.matches("(INJECTED)").count()
+        let log = fs::read_to_string(log.path()).expect("the strace log is text");
+        log.matches("(INJECTED)").count()
     }
 }
 
 /// Whether every live thread of a child process is traced.
-fn is_held(pid: u32) -> bool {
+fn is_traced(pid: u32) -> bool {
     let threads = fs::read_dir(format!("/proc/{pid}/task")).expect("a child has a main thread");
     let status = |thread: fs::DirEntry| fs::read_to_string(thread.path().join("status"));
     // A thread that exits during the scan has no status file.

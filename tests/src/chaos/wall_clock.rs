@@ -13,8 +13,8 @@ pub struct WallClock {
 impl WallClock {
     /// Creates a clock with zero offset, stored in `dir`. `None` if `libfaketime` is not installed.
     pub fn new(dir: &Path) -> Option<WallClock> {
-        let mut asks = Command::new("faketime");
-        let output = asks.args(["-m", "now", "printenv", "LD_PRELOAD"]).output().ok()?;
+        let mut probe = Command::new("faketime");
+        let output = probe.args(["-m", "now", "printenv", "LD_PRELOAD"]).output().ok()?;
         let library = String::from_utf8(output.stdout).ok()?.trim().to_owned();
         let clock = WallClock { library, file: dir.join("clock") };
         clock.set("+0");
@@ -22,7 +22,7 @@ impl WallClock {
     }
 
     /// Makes `command` use this clock and reload its offset every second.
-    pub fn give(&self, command: &mut Command) {
+    pub fn apply_to(&self, command: &mut Command) {
         command.env("LD_PRELOAD", &self.library);
         command.env("FAKETIME_TIMESTAMP_FILE", &self.file);
         command.env("FAKETIME_CACHE_DURATION", "1");

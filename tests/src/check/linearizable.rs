@@ -85,15 +85,17 @@ fn by_key(history: &[Record]) -> Vec<Register<'_>> {
 }
 
 fn register<'a>(key: &'a str, records: &[&'a Record]) -> Register<'a> {
-    let mut numbers = Numbers::default();
-    let steps = records.iter().filter_map(|record| step(record, &mut numbers)).collect();
-    Register { key, steps, values: numbers.0.len() + 1 }
+    let mut interner = Interner::default();
+    let steps = records.iter().filter_map(|record| step(record, &mut interner)).collect();
+    Register { key, steps, values: interner.0.len() + 1 }
 }
 
-fn step<'a>(record: &'a Record, numbers: &mut Numbers<'a>) -> Option<Step<'a>> {
+fn step<'a>(record: &'a Record, interner: &mut Interner<'a>) -> Option<Step<'a>> {
     let (action, ret) = match &record.outcome {
-        Outcome::Ok { return_ns, reply } => (done(&record.op, reply, numbers), *return_ns),
-        Outcome::Unknown => (perhaps(&record.op, numbers)?, NEVER),
+        Outcome::Ok { return_ns, reply } => {
+            (completed_action(&record.op, reply, interner), *return_ns)
+        }
+        Outcome::Unknown => (possible_action(&record.op, interner)?, NEVER),
         Outcome::Fail { .. } => return None,
     };
     let position = record.revision.filter(|_| ret != NEVER);
@@ -107,18 +109,18 @@ fn step<'a>(record: &'a Record, numbers: &mut Numbers<'a>) -> Option<Step<'a>> {
 /// The register action of a successful operation.
 ///
 /// Requires: `reply` matches `op`, which holds for every history parsed from a file.
-fn done<'a>(op: &'a Op, reply: &'a Reply, numbers: &mut Numbers<'a>) -> Action {
+fn completed_action<'a>(op: &'a Op, reply: &'a Reply, interner: &mut Interner<'a>) -> Action {
     match (op, reply) {
-        (Op::Put { value }, Reply::Put) => Action::Write(numbers.of(Some(value))),
-        (Op::Get, Reply::Get { value }) => Action::Read(numbers.of(value.as_deref())),
+        (Op::Put { value }, Reply::Put) => Action::Write(interner.of(Some(value))),
+        (Op::Get, Reply::Get { value }) => Action::Read(interner.of(value.as_deref())),
         (Op::Del, Reply::Del { deleted: 0 }) => Action::Read(ABSENT),
         (Op::Del, Reply::Del { .. }) => Action::Remove,
         (Op::Del, Reply::Cleared) => Action::Write(ABSENT),
         (Op::Cas { expect, value }, Reply::Cas { swapped: true }) => {
-            Action::Swap { expect: numbers.of(expect.as_deref()), value: numbers.of(Some(value)) }
+            Action::Swap { expect: interner.of(expect.as_deref()), value: interner.of(Some(value)) }
         }
         (Op::Cas { expect, .. }, Reply::Cas { swapped: false }) => {
-            Action::ReadOther(numbers.of(expect.as_deref()))
+            Action::ReadOther(interner.of(expect.as_deref()))
         }
         (op, reply) => panic!("{reply:?} is not a response to {op:?}"),
     }
@@ -126,13 +128,13 @@ fn done<'a>(op: &'a Op, reply: &'a Reply, numbers: &mut Numbers<'a>) -> Action {
 
 /// The action that an operation of unknown outcome may have performed. `None` if it cannot change
 /// the register.
-fn perhaps<'a>(op: &'a Op, numbers: &mut Numbers<'a>) -> Option<Action> {
+fn possible_action<'a>(op: &'a Op, interner: &mut Interner<'a>) -> Option<Action> {
     match op {
-        Op::Put { value } => Some(Action::Write(numbers.of(Some(value)))),
+        Op::Put { value } => Some(Action::Write(interner.of(Some(value)))),
         Op::Del => Some(Action::Write(ABSENT)),
         Op::Cas { expect, value } => Some(Action::Swap {
-            expect: numbers.of(expect.as_deref()),
-            value: numbers.of(Some(value)),
+            expect: interner.of(expect.as_deref()),
+            value: interner.of(Some(value)),
         }),
         Op::Get | Op::Lock(_) | Op::Unlock { .. } | Op::Txn { .. } => None,
     }
@@ -140,9 +142,9 @@ fn perhaps<'a>(op: &'a Op, numbers: &mut Numbers<'a>) -> Option<Action> {
 
 /// Interns values as integers, in order of first use.
 #[derive(Default)]
-struct Numbers<'a>(BTreeMap<&'a str, Value>);
+struct Interner<'a>(BTreeMap<&'a str, Value>);
 
-impl<'a> Numbers<'a> {
+impl<'a> Interner<'a> {
     fn of(&mut self, value: Option<&'a str>) -> Value {
         let Some(value) = value else { return ABSENT };
         let next = Value::try_from(self.0.len() + 1).expect("a history fits in memory");
@@ -167,15 +169,15 @@ fn claim<'a>(step: &Step<'a>) -> Option<Claim<'a>> {
 
 /// Checks every key. An illegal key takes precedence over an inconclusive one.
 fn check_keys(keys: &[Register<'_>], options: &Options) -> Verdict {
-    let mut doubt = None;
+    let mut inconclusive = None;
     for register in keys {
         match check_key(register, options) {
             Verdict::Ok => {}
             illegal @ Verdict::Illegal { .. } => return illegal,
-            unknown @ Verdict::Unknown { .. } => doubt = doubt.or(Some(unknown)),
+            unknown @ Verdict::Unknown { .. } => inconclusive = inconclusive.or(Some(unknown)),
         }
     }
-    doubt.unwrap_or(Verdict::Ok)
+    inconclusive.unwrap_or(Verdict::Ok)
 }
 
 fn check_key(register: &Register<'_>, options: &Options) -> Verdict {
@@ -216,7 +218,7 @@ fn disagreement<'a>(steps: &[Step<'a>]) -> Option<(&'a Record, &'a Record)> {
     for (Position { revision, .. }, Step { record, operation, .. }) in claimed {
         let pin = pinned.filter(|(at, ..)| *at == revision);
         let (Action::Read(_) | Action::ReadOther(_)) = operation.action else {
-            pinned = operation.action.makes().map(|value| (revision, value, record));
+            pinned = operation.action.written_value().map(|value| (revision, value, record));
             continue;
         };
         match pin {
@@ -225,7 +227,7 @@ fn disagreement<'a>(steps: &[Step<'a>]) -> Option<(&'a Record, &'a Record)> {
             }
             Some(_) => {}
             None => {
-                let seen = operation.action.needs();
+                let seen = operation.action.observed_value();
                 pinned = seen.map(|value| (revision, value, record));
             }
         }
@@ -356,21 +358,24 @@ fn window<'a>(
     before: &[&Step<'a>],
 ) -> Vec<&'a Record> {
     let (earlier, latest) = before.split_at(before.len().saturating_sub(WINDOW_OPERATIONS));
-    let writers = earlier.iter().filter(|step| writes_what(step, culprit)).map(|step| step.record);
+    let writers =
+        earlier.iter().filter(|step| wrote_observed_value(step, culprit)).map(|step| step.record);
     let latest = latest.iter().map(|step| step.record);
     let Operation { call, ret, .. } = culprit.operation;
-    let under_way = register.steps.iter().filter(|step| {
+    let in_flight = register.steps.iter().filter(|step| {
         let operation = step.operation;
         operation.call <= ret && operation.ret > ret && undecided(step).is_some()
     });
-    let mut under_way: Vec<&Step<'_>> = under_way.collect();
-    under_way.sort_by_key(|step| (!writes_what(step, culprit), call.abs_diff(step.operation.call)));
-    under_way.truncate(WINDOW_OPERATIONS);
-    writers.chain(latest).chain(under_way.into_iter().map(|step| step.record)).collect()
+    let mut in_flight: Vec<&Step<'_>> = in_flight.collect();
+    in_flight.sort_by_key(|step| {
+        (!wrote_observed_value(step, culprit), call.abs_diff(step.operation.call))
+    });
+    in_flight.truncate(WINDOW_OPERATIONS);
+    writers.chain(latest).chain(in_flight.into_iter().map(|step| step.record)).collect()
 }
 
 /// Whether `step` wrote the value that `culprit` observed.
-fn writes_what(step: &Step<'_>, culprit: &Step<'_>) -> bool {
+fn wrote_observed_value(step: &Step<'_>, culprit: &Step<'_>) -> bool {
     let (Action::Read(seen) | Action::Swap { expect: seen, .. }) = culprit.operation.action else {
         return false;
     };

@@ -88,11 +88,11 @@ fn release<'a>(
 ) -> Result<(), Verdict> {
     let of = (token, &record.key[..]);
     let Some(grant) = grants.get_mut(&of).filter(|grant| is_release_of(record, grant)) else {
-        let unheard = |other: &&Record| {
+        let is_unknown_acquire = |other: &&Record| {
             let is_acquire = matches!(other.op, Op::Lock(_)) && other.outcome == Outcome::Unknown;
             is_acquire && is_same_holder(other, record) && other.call_ns <= record.call_ns
         };
-        if by_call.iter().any(unheard) {
+        if by_call.iter().any(is_unknown_acquire) {
             return Ok(());
         }
         return Err(illegal("a release succeeded without its grant", record, record));
@@ -149,34 +149,35 @@ fn tokens_against_real_time(grants: &[Grant<'_>]) -> Option<Verdict> {
 #[derive(Default)]
 struct Releases<'a> {
     /// The latest release by an exclusive holder.
-    alone: Option<&'a Record>,
+    exclusive: Option<&'a Record>,
     /// The latest releases by non-exclusive holders, newest first, up to the lock's holder limit.
-    beside: Vec<&'a Record>,
+    shared: Vec<&'a Record>,
 }
 
 impl<'a> Releases<'a> {
     /// The release that must have been called before the lock could be granted in `mode`.
     fn needed(&self, mode: LockMode) -> Option<&'a Record> {
-        let beside = match mode {
-            LockMode::Exclusive => self.beside.first(),
+        let shared = match mode {
+            LockMode::Exclusive => self.shared.first(),
             LockMode::Shared => None,
-            LockMode::Limited(holders) => self.beside.get(holders as usize - 1),
+            LockMode::Limited(holders) => self.shared.get(holders as usize - 1),
         };
-        beside.copied().into_iter().chain(self.alone).max_by_key(|release| release.call_ns)
+        shared.copied().into_iter().chain(self.exclusive).max_by_key(|release| release.call_ns)
     }
 
     fn add(&mut self, mode: LockMode, release: &'a Record) {
         let holders_max = match mode {
             LockMode::Exclusive => {
-                self.alone = self.alone.into_iter().chain([release]).max_by_key(|it| it.call_ns);
+                self.exclusive =
+                    self.exclusive.into_iter().chain([release]).max_by_key(|it| it.call_ns);
                 return;
             }
             LockMode::Shared => 1,
             LockMode::Limited(holders) => holders as usize,
         };
-        let place = self.beside.partition_point(|later| later.call_ns > release.call_ns);
-        self.beside.insert(place, release);
-        self.beside.truncate(holders_max);
+        let place = self.shared.partition_point(|later| later.call_ns > release.call_ns);
+        self.shared.insert(place, release);
+        self.shared.truncate(holders_max);
     }
 }
 

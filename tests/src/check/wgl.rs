@@ -70,7 +70,7 @@ impl Action {
     }
 
     /// The specific value that this action must observe, if any.
-    pub(super) fn needs(self) -> Option<Value> {
+    pub(super) fn observed_value(self) -> Option<Value> {
         match self {
             Action::Read(value) | Action::Swap { expect: value, .. } => Some(value),
             Action::ReadOther(_) | Action::Write(_) | Action::Remove => None,
@@ -78,7 +78,7 @@ impl Action {
     }
 
     /// The value that this action writes, if any.
-    pub(super) fn makes(self) -> Option<Value> {
+    pub(super) fn written_value(self) -> Option<Value> {
         match self {
             Action::Write(value) | Action::Swap { value, .. } => Some(value),
             Action::Remove => Some(ABSENT),
@@ -157,8 +157,8 @@ struct Search<'a> {
     unknown: Vec<u32>,
     unknown_placed: Vec<bool>,
     /// Per value, the number of unplaced operations that must observe it and that could write it.
-    needers: Vec<u32>,
-    makers: Vec<u32>,
+    observers: Vec<u32>,
+    writers: Vec<u32>,
     /// Per value, bounds on the time at which it is written.
     spans: Vec<Span>,
     /// Number of completed operations not yet placed.
@@ -188,8 +188,8 @@ impl<'a> Search<'a> {
             places,
             unknown_placed: vec![false; unknown.len()],
             unknown,
-            needers: vec![0; spans.len()],
-            makers: vec![0; spans.len()],
+            observers: vec![0; spans.len()],
+            writers: vec![0; spans.len()],
             spans,
             remaining: known.len(),
             placed_set: 0,
@@ -212,7 +212,7 @@ impl<'a> Search<'a> {
                 return Found::Order;
             }
             while !self.descend() {
-                if !self.retreat() {
+                if !self.backtrack() {
                     return Found::NoOrder;
                 }
             }
@@ -232,7 +232,7 @@ impl<'a> Search<'a> {
     }
 
     /// Backtracks out of the current frame. Returns false at the root.
-    fn retreat(&mut self) -> bool {
+    fn backtrack(&mut self) -> bool {
         let frame = self.frames.pop().expect("the root stays until the search ends");
         self.moves.truncate(frame.start);
         let Some(op) = frame.placed else { return false };
@@ -295,13 +295,13 @@ impl<'a> Search<'a> {
     /// Adds `by` to the counts of remaining observers and writers that `op` contributes to.
     fn count(&mut self, op: u32, by: i32) {
         let Operation { action, ret, .. } = self.operation(op);
-        if let Some(value) = action.makes() {
-            let makers = &mut self.makers[value as usize];
-            *makers = makers.strict_add_signed(by);
+        if let Some(value) = action.written_value() {
+            let writers = &mut self.writers[value as usize];
+            *writers = writers.strict_add_signed(by);
         }
-        if let Some(value) = action.needs().filter(|_| ret != NEVER) {
-            let needers = &mut self.needers[value as usize];
-            *needers = needers.strict_add_signed(by);
+        if let Some(value) = action.observed_value().filter(|_| ret != NEVER) {
+            let observers = &mut self.observers[value as usize];
+            *observers = observers.strict_add_signed(by);
         }
     }
 
@@ -327,7 +327,7 @@ impl<'a> Search<'a> {
     /// Lists the choices of the state just entered, in the order in which they are tried.
     fn list_moves(&mut self) {
         let start = self.moves.len();
-        let mut wanted = Wanted::default();
+        let mut needed = NeededStates::default();
         let mut at = self.events[0].next;
         let mut deadline = NEVER;
         while at != 0 {
@@ -339,8 +339,8 @@ impl<'a> Search<'a> {
             let operation = self.operation(op);
             let action = operation.action;
             if action.step(self.state).is_none() {
-                wanted.note(action);
-            } else if self.is_owed(action) && self.may_leave(operation) && self.fits(op) {
+                needed.note(action);
+            } else if self.depends_on_prior(action) && self.may_leave(operation) && self.fits(op) {
                 if action.is_observer() {
                     self.moves.truncate(start);
                     self.moves.push(op);
@@ -352,20 +352,20 @@ impl<'a> Search<'a> {
         }
         let (operations, spans) = (self.operations, &self.spans);
         self.moves[start..].sort_by_key(|&op| due(operations[op as usize], spans));
-        if !wanted.is_empty() {
-            self.list_unknown(&mut wanted, deadline);
+        if !needed.is_empty() {
+            self.list_unknown(&mut needed, deadline);
         }
         self.drop_if_seen(start);
     }
 
     /// Lists the operations of unknown outcome, called by `deadline`, that produce a state needed
     /// by a blocked operation or by another operation of unknown outcome.
-    fn list_unknown(&mut self, wanted: &mut Wanted, deadline: u64) {
+    fn list_unknown(&mut self, needed: &mut NeededStates, deadline: u64) {
         let called = self.unknown.partition_point(|&op| self.operation(op).call <= deadline);
         let open: Vec<u32> =
             (0..called).filter(|&at| !self.unknown_placed[at]).map(|at| self.unknown[at]).collect();
         for &op in &open {
-            wanted.values.extend(self.operation(op).action.needs());
+            needed.values.extend(self.operation(op).action.observed_value());
         }
         for &op in &open {
             let operation = self.operation(op);
@@ -373,8 +373,8 @@ impl<'a> Search<'a> {
             let Some(after) = action.step(self.state).filter(|&after| after != self.state) else {
                 continue;
             };
-            if wanted.has(after)
-                && self.is_owed(action)
+            if needed.has(after)
+                && self.depends_on_prior(action)
                 && self.may_leave(operation)
                 && self.fits(op)
             {
@@ -385,7 +385,7 @@ impl<'a> Search<'a> {
 
     /// Whether `action` depends on the operation of unknown outcome that was just placed. True if
     /// none was just placed.
-    fn is_owed(&self, action: Action) -> bool {
+    fn depends_on_prior(&self, action: Action) -> bool {
         self.prior.is_none_or(|prior| action.step(prior).is_none())
     }
 
@@ -395,15 +395,15 @@ impl<'a> Search<'a> {
         if action.step(self.state) == Some(self.state) {
             return true;
         }
-        let itself = u32::from(action.needs() == Some(self.state) && ret != NEVER);
+        let itself = u32::from(action.observed_value() == Some(self.state) && ret != NEVER);
         let state = self.state as usize;
-        self.needers[state] <= itself || self.makers[state] > 0
+        self.observers[state] <= itself || self.writers[state] > 0
     }
 
     /// Whether the value written by `op` can survive until its last observer is called. Every
     /// operation that returns before then must leave the value unchanged.
     fn fits(&self, op: u32) -> bool {
-        let Some(value) = self.operation(op).action.makes() else {
+        let Some(value) = self.operation(op).action.written_value() else {
             return true;
         };
         let Some(until) = self.spans[value as usize].until() else {
@@ -437,7 +437,7 @@ impl<'a> Search<'a> {
 #[derive(Clone, Copy)]
 struct Span {
     /// Number of operations that may write the value.
-    makers: u32,
+    writers: u32,
     /// The earliest return of an operation that writes or observes the value.
     first_return: u64,
     /// The latest call of an operation that observes the value.
@@ -447,22 +447,22 @@ struct Span {
 impl Span {
     /// For a value with a single writer, the time until which it must stay in the register.
     fn until(self) -> Option<u64> {
-        self.last_call.filter(|_| self.makers == 1)
+        self.last_call.filter(|_| self.writers == 1)
     }
 }
 
 fn spans(operations: &[Operation], values: usize) -> Vec<Span> {
-    let never_set = Span { makers: 0, first_return: NEVER, last_call: None };
+    let never_set = Span { writers: 0, first_return: NEVER, last_call: None };
     let mut spans = vec![never_set; values];
     // The initial state counts as a write of `ABSENT`.
-    spans[ABSENT as usize] = Span { makers: 1, first_return: 0, ..never_set };
+    spans[ABSENT as usize] = Span { writers: 1, first_return: 0, ..never_set };
     for Operation { call, ret, action } in operations {
-        if let Some(value) = action.makes() {
+        if let Some(value) = action.written_value() {
             let span = &mut spans[value as usize];
-            span.makers += 1;
+            span.writers += 1;
             span.first_return = span.first_return.min(*ret);
         }
-        if let Some(value) = action.needs().filter(|_| *ret != NEVER) {
+        if let Some(value) = action.observed_value().filter(|_| *ret != NEVER) {
             let span = &mut spans[value as usize];
             span.first_return = span.first_return.min(*ret);
             span.last_call = span.last_call.max(Some(*call));
@@ -482,7 +482,7 @@ fn has_conflict(operations: &[Operation], spans: &[Span]) -> bool {
     let mut known: Vec<&Operation> = operations.iter().filter(|op| op.ret != NEVER).collect();
     known.sort_by_key(|operation| operation.call);
     spans.iter().zip(0..).any(|(span, value)| match span.until() {
-        None => span.makers == 0 && span.last_call.is_some(),
+        None => span.writers == 0 && span.last_call.is_some(),
         Some(until) => {
             let after = known.partition_point(|operation| operation.call <= span.first_return);
             let within = known[after..].iter().take_while(|operation| operation.call < until);
@@ -493,8 +493,8 @@ fn has_conflict(operations: &[Operation], spans: &[Span]) -> bool {
 
 /// A cheap upper bound on the time at which `operation` takes effect, used to order the choices.
 fn due(operation: Operation, spans: &[Span]) -> u64 {
-    let span = operation.action.makes().map(|value| spans[value as usize]);
-    let sees = span.filter(|span| span.makers == 1).map_or(NEVER, |span| span.first_return);
+    let span = operation.action.written_value().map(|value| spans[value as usize]);
+    let sees = span.filter(|span| span.writers == 1).map_or(NEVER, |span| span.first_return);
     operation.ret.min(sees)
 }
 
@@ -502,15 +502,15 @@ fn due(operation: Operation, spans: &[Span]) -> u64 {
 /// operation of unknown outcome is useless, because the eligible operations reach the same state
 /// without it.
 #[derive(Default)]
-struct Wanted {
+struct NeededStates {
     values: Vec<Value>,
     any_other: bool,
 }
 
-impl Wanted {
+impl NeededStates {
     /// Records the state needed by the currently impossible `action`.
     fn note(&mut self, action: Action) {
-        match action.needs() {
+        match action.observed_value() {
             Some(value) => self.values.push(value),
             None => self.any_other = true,
         }

@@ -17,11 +17,11 @@ use service::login::{Caller, Proof};
 use state::{ADMIN_ROLE, Over, Record, Right, State, Verb, Verbs};
 use support::password::token_hash;
 
-use super::chronicle::Chronicle;
 use super::client::Client;
-use super::ground::Ground;
+use super::context::Context;
 use super::profile::Plan;
 use super::random::Random;
+use super::watch_checker::WatchChecker;
 
 /// Number of clients in this workload: one administrator and the tenants.
 pub const CLIENTS: usize = 3;
@@ -61,7 +61,7 @@ impl Access {
     /// Returns the workload and its clients, whose hosts begin at `first`.
     pub fn new(first: usize, plan: &Plan, mut random: Random) -> (Access, Vec<Client>) {
         let mut clients = vec![Client::without_workers(first, plan, random.split())];
-        let tenant_plan = Plan { workers: 0, followers: 0, tied_ppm: 700_000, ..plan.clone() };
+        let tenant_plan = Plan { workers: 0, watchers: 0, pinned_ppm: 700_000, ..plan.clone() };
         let tenant = |at| Client::new(at, &tenant_plan, random.split(), 0);
         clients.extend((first + 1..first + CLIENTS).map(tenant));
         let idle = Activity::IdleUntil(0);
@@ -70,29 +70,29 @@ impl Access {
     }
 
     /// Processes responses and sends the requests that are due.
-    pub fn act(&mut self, clients: &mut [Client], ground: &mut Ground) {
+    pub fn tick(&mut self, clients: &mut [Client], ctx: &mut Context) {
         let (administrator, tenants) = clients.split_first_mut().expect("see `Access::new`");
-        self.administer(administrator, ground);
+        self.administer(administrator, ctx);
         if let Some(step) = self.steps.checked_sub(1) {
             for (tenant, client) in self.tenants.iter_mut().zip(tenants) {
-                tenant.act(client, step, &mut self.random, ground);
+                tenant.tick(client, step, &mut self.random, ctx);
             }
         }
     }
 
-    fn administer(&mut self, client: &mut Client, ground: &mut Ground) {
-        if let Some(result) = client.answer() {
+    fn administer(&mut self, client: &mut Client, ctx: &mut Context) {
+        if let Some(result) = client.take_result() {
             // A failed condition means that an earlier attempt has run the step.
             if result.map_or_else(|error| error.code() == ErrorCode::ConditionFailed, |_| true) {
                 self.steps += 1;
-                ground.counters.count_op("access-step", "done");
+                ctx.counters.count_op("access-step", "done");
             }
-            self.administrator = pause(STEP_PAUSE_US_MAX, &mut self.random, ground);
+            self.administrator = pause(STEP_PAUSE_US_MAX, &mut self.random, ctx);
         }
-        if is_due(self.administrator, ground) {
+        if is_due(self.administrator, ctx) {
             let operations = step(self.steps);
             let request = Request::Transaction { origin: Origin::NONE, operations };
-            self.administrator = send(request, client, ground);
+            self.administrator = send(request, client, ctx);
         }
     }
 }
@@ -100,15 +100,15 @@ impl Access {
 impl Tenant {
     /// Processes the tenant's response and sends its next write. `step` is the administrator's last
     /// acknowledged step.
-    fn act(&mut self, client: &mut Client, step: u64, random: &mut Random, ground: &mut Ground) {
-        if let Some(result) = client.answer() {
-            note_result(&result, ground);
+    fn tick(&mut self, client: &mut Client, step: u64, random: &mut Random, ctx: &mut Context) {
+        if let Some(result) = client.take_result() {
+            note_result(&result, ctx);
             if result.is_err() && random.chance(500_000) {
                 self.credential = None;
             }
-            self.activity = pause(WRITE_PAUSE_US_MAX, random, ground);
+            self.activity = pause(WRITE_PAUSE_US_MAX, random, ctx);
         }
-        if !is_due(self.activity, ground) {
+        if !is_due(self.activity, ctx) {
             return;
         }
         let credential = self.credential.get_or_insert_with(|| {
@@ -119,7 +119,7 @@ impl Tenant {
                 let user = USER.to_owned();
                 (password(generation), Login::Password { user, password: password(generation) })
             };
-            client.log_in(login, ground);
+            client.log_in(login, ctx);
             name
         });
         let key = format!("{}{credential}", prefix(step));
@@ -129,32 +129,32 @@ impl Tenant {
             let operations = vec![Operation::get(key.clone()), Operation::put(key, "v")];
             Request::Transaction { origin: Origin::NONE, operations }
         };
-        self.activity = send(request, client, ground);
+        self.activity = send(request, client, ctx);
     }
 }
 
-fn note_result(result: &Result<Response, client::Error>, ground: &mut Ground) {
+fn note_result(result: &Result<Response, client::Error>, ctx: &mut Context) {
     let outcome = match result {
         Ok(_) => "done",
         Err(error) if error.code() == ErrorCode::Unauthenticated => "revoked",
         Err(error) if error.code() == ErrorCode::PermissionDenied => {
-            return ground.oracle.fail(|| format!("an acknowledged grant is ignored: {error}"));
+            return ctx.oracle.fail(|| format!("an acknowledged grant is ignored: {error}"));
         }
         Err(_) => "failed",
     };
-    ground.counters.count_op("tenant-write", outcome);
+    ctx.counters.count_op("tenant-write", outcome);
 }
 
-fn is_due(activity: Activity, ground: &Ground) -> bool {
-    !ground.is_calm && matches!(activity, Activity::IdleUntil(us) if us <= ground.now_us())
+fn is_due(activity: Activity, ctx: &Context) -> bool {
+    !ctx.faults_stopped && matches!(activity, Activity::IdleUntil(us) if us <= ctx.now_us())
 }
 
-fn pause(us_max: u64, random: &mut Random, ground: &Ground) -> Activity {
-    Activity::IdleUntil(ground.now_us() + random.below(us_max))
+fn pause(us_max: u64, random: &mut Random, ctx: &Context) -> Activity {
+    Activity::IdleUntil(ctx.now_us() + random.below(us_max))
 }
 
-fn send(request: Request, client: &mut Client, ground: &mut Ground) -> Activity {
-    client.order(Call::to_leader(request, Micros(ground.now_us() + DEADLINE_US)), ground);
+fn send(request: Request, client: &mut Client, ctx: &mut Context) -> Activity {
+    client.send_request(Call::to_leader(request, Micros(ctx.now_us() + DEADLINE_US)), ctx);
     Activity::Waiting
 }
 
@@ -223,10 +223,10 @@ pub fn identify(login: Option<Login>, state: &State) -> Result<Caller, Error> {
 }
 
 /// Checks all applied changes, including those of writes whose responses were lost.
-pub fn check(chronicle: &Chronicle) -> Result<(), String> {
+pub fn check(watch_checker: &WatchChecker) -> Result<(), String> {
     // The current generation, the revision that began it, and its token's deadline while it exists.
     let (mut generation, mut began, mut token_deadline_ms) = (0, 0, None);
-    for (revision, time_ms, key) in chronicle.keys() {
+    for (revision, time_ms, key) in watch_checker.keys() {
         let text = String::from_utf8_lossy(key);
         if let Some(step) = text.strip_prefix("access/").and_then(|it| it.parse::<u64>().ok()) {
             if step.is_multiple_of(2) {

@@ -9,31 +9,31 @@ use client::core::{Call, ConnId as CoreConn, Core, Micros, Output, SessionKey, T
 use protocol::{Hello, Login, Response, frame};
 use raft::NodeId;
 
-use super::book::Book;
-use super::chronicle::Chronicle;
-use super::ground::{Event, Ground};
+use super::context::{Context, Event};
 use super::links::host_of;
 use super::network::{ConnId, Host, NetOutput, Port, Power};
 use super::node::{address_of, node_at};
 use super::profile::{OpKind, Plan, Profile};
 use super::random::Random;
+use super::recorder::Recorder;
+use super::watch_checker::WatchChecker;
 
-mod asking;
-mod follower;
+mod requests;
+mod watcher;
 mod worker;
 
-use asking::{BALLAST_KEYS, ballast, key_of};
-use follower::Follower;
-use worker::{Session, What, Worker, outcome_of};
+use requests::{BALLAST_KEYS, ballast, key_of};
+use watcher::Watcher;
+use worker::{RequestKind, Session, Worker, outcome_of};
 
 /// Divisor of the think time while the run is behind its target number of successful requests.
-const HASTE: u64 = 8;
+const THINK_TIME_DIVISOR: u64 = 8;
 /// Multiplier of the think time while the run is on target.
-const LEISURE: u64 = 2;
+const THINK_TIME_MULTIPLIER: u64 = 2;
 
 /// The phase of a client's workers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Mood {
+pub enum ClientPhase {
     /// Workers send new requests.
     Working,
     /// Workers only wait for their in-flight requests.
@@ -47,37 +47,37 @@ pub enum Mood {
 /// One client process.
 pub struct Client {
     at: usize,
-    life: u64,
+    generation: u64,
     core: Core,
     random: Random,
     conns: BTreeMap<CoreConn, ConnId>,
     names: BTreeMap<ConnId, CoreConn>,
     inputs: BTreeMap<ConnId, BytesMut>,
     workers: Vec<Worker>,
-    followers: Vec<Follower>,
+    watchers: Vec<Watcher>,
     wake_us: Option<u64>,
-    mood: Mood,
+    phase: ClientPhase,
     to_audit: Vec<String>,
-    /// The in-flight request from `order`, and its result.
-    errand: Option<Ticket>,
-    answer: Option<Result<Response, Error>>,
+    /// The in-flight request from `send_request`, and its result.
+    external_ticket: Option<Ticket>,
+    external_result: Option<Result<Response, Error>>,
     plan: Plan,
     /// The only node that this client can reach, if a firewall blocks the others.
-    tie: Option<Tie>,
+    pin: Option<NodePin>,
 }
 
 /// Restricts a client to a single node.
 #[derive(Clone, Copy, Debug)]
-struct Tie {
+struct NodePin {
     node: NodeId,
     /// Whether connections to other nodes are refused. Otherwise they hang.
     refuses: bool,
 }
 
-impl Tie {
-    fn draw(plan: &Plan, random: &mut Random) -> Option<Tie> {
-        let is_tied = plan.tied_ppm > 0 && random.chance(plan.tied_ppm);
-        is_tied.then(|| Tie {
+impl NodePin {
+    fn draw(plan: &Plan, random: &mut Random) -> Option<NodePin> {
+        let is_pinned = plan.pinned_ppm > 0 && random.chance(plan.pinned_ppm);
+        is_pinned.then(|| NodePin {
             node: NodeId(random.index(plan.nodes) as u64 + 1),
             refuses: random.chance(500_000),
         })
@@ -87,35 +87,35 @@ impl Tie {
 impl Client {
     /// Creates a client process with its workers.
     pub fn new(at: usize, plan: &Plan, mut random: Random, now_us: u64) -> Client {
-        let tie = Tie::draw(plan, &mut random);
-        let core = new_core(plan, tie, &mut random);
+        let pin = NodePin::draw(plan, &mut random);
+        let core = new_core(plan, pin, &mut random);
         let mut client = Client {
             at,
-            life: 0,
+            generation: 0,
             core,
             random,
             conns: BTreeMap::new(),
             names: BTreeMap::new(),
             inputs: BTreeMap::new(),
             workers: Vec::new(),
-            followers: Vec::new(),
+            watchers: Vec::new(),
             wake_us: None,
-            mood: Mood::Working,
+            phase: ClientPhase::Working,
             to_audit: Vec::new(),
-            errand: None,
-            answer: None,
+            external_ticket: None,
+            external_result: None,
             plan: plan.clone(),
-            tie,
+            pin,
         };
-        client.hire(now_us);
-        let follower = |_| Follower::new(plan, client.random.split(), now_us);
-        client.followers = (0..plan.followers).map(follower).collect();
+        client.spawn_workers(now_us);
+        let watcher = |_| Watcher::new(plan, client.random.split(), now_us);
+        client.watchers = (0..plan.watchers).map(watcher).collect();
         client
     }
 
-    fn hire(&mut self, now_us: u64) {
-        self.life += 1;
-        let first = (self.at as u64 + 1) * 1_000_000 + self.life * 1_000;
+    fn spawn_workers(&mut self, now_us: u64) {
+        self.generation += 1;
+        let first = (self.at as u64 + 1) * 1_000_000 + self.generation * 1_000;
         let workers = (0..self.plan.workers as u64).map(|worker| {
             let has_session = self.random.chance(self.plan.sessions_ppm);
             Worker {
@@ -123,7 +123,7 @@ impl Client {
                 seq: 0,
                 random: self.random.split(),
                 session: if has_session { Session::Wanted } else { Session::None },
-                waiting: None,
+                in_flight: None,
                 next_us: now_us + self.random.below(200_000),
                 held: Vec::new(),
                 granted: None,
@@ -138,116 +138,121 @@ impl Client {
     }
 
     /// Starts the client by scheduling its first wake-up.
-    pub fn begin(&mut self, ground: &mut Ground) {
-        self.plan_wake(ground);
+    pub fn begin(&mut self, ctx: &mut Context) {
+        self.schedule_next_wake(ctx);
     }
 
     /// Crashes and restarts the client process, without closing its sessions.
-    pub fn die(&mut self, ground: &mut Ground, book: &mut Book) {
+    pub fn crash(&mut self, ctx: &mut Context, recorder: &mut Recorder) {
         for worker in &mut self.workers {
-            let asked =
-                worker.waiting.take().into_iter().flat_map(|waiting| waiting.what.into_asked());
-            asked.for_each(|asked| book.unknown(asked, "the client died"));
+            let pending = worker
+                .in_flight
+                .take()
+                .into_iter()
+                .flat_map(|in_flight| in_flight.request_kind.into_pending());
+            pending.for_each(|pending| recorder.unknown(pending, "the client died"));
         }
-        self.replace_core(ground);
-        self.followers.iter_mut().for_each(Follower::outlives_its_process);
-        self.hire(ground.now_us());
-        self.plan_wake(ground);
+        self.replace_core(ctx);
+        self.watchers.iter_mut().for_each(Watcher::restart);
+        self.spawn_workers(ctx.now_us());
+        self.schedule_next_wake(ctx);
     }
 
     /// Drops all connections, and authenticates the next ones with `login`.
     ///
     /// Requires: no call is in flight.
-    pub fn log_in(&mut self, login: Login, ground: &mut Ground) {
-        self.replace_core(ground);
+    pub fn log_in(&mut self, login: Login, ctx: &mut Context) {
+        self.replace_core(ctx);
         self.core.log_in(login, true);
     }
 
-    fn replace_core(&mut self, ground: &mut Ground) {
-        ground.network.set_power(self.host(), Power::NoProcess);
-        ground.network.set_power(self.host(), Power::Up);
-        self.core = new_core(&self.plan, self.tie, &mut self.random);
+    fn replace_core(&mut self, ctx: &mut Context) {
+        ctx.network.set_power(self.host(), Power::NoProcess);
+        ctx.network.set_power(self.host(), Power::Up);
+        self.core = new_core(&self.plan, self.pin, &mut self.random);
         self.conns.clear();
         self.names.clear();
         self.inputs.clear();
     }
 
-    /// Creates a client process that sends only the requests passed to [`Client::order`].
+    /// Creates a client process that sends only the requests passed to [`Client::send_request`].
     pub fn without_workers(at: usize, plan: &Plan, random: Random) -> Client {
-        Client::new(at, &Plan { workers: 0, followers: 0, tied_ppm: 0, ..plan.clone() }, random, 0)
+        Client::new(at, &Plan { workers: 0, watchers: 0, pinned_ppm: 0, ..plan.clone() }, random, 0)
     }
 
     /// Sends a request on behalf of the caller. Only one such request may be in flight.
-    pub fn order(&mut self, call: Call, ground: &mut Ground) {
-        self.errand = Some(self.core.submit(Micros(ground.now_us()), call));
-        self.schedule_wake(ground.now_us(), ground);
+    pub fn send_request(&mut self, call: Call, ctx: &mut Context) {
+        self.external_ticket = Some(self.core.submit(Micros(ctx.now_us()), call));
+        self.schedule_wake(ctx.now_us(), ctx);
     }
 
-    /// Takes the result of the last request passed to [`Client::order`], if it has completed.
-    pub fn answer(&mut self) -> Option<Result<Response, Error>> {
-        self.answer.take()
+    /// Takes the result of the last request passed to [`Client::send_request`], if it has
+    /// completed.
+    pub fn take_result(&mut self) -> Option<Result<Response, Error>> {
+        self.external_result.take()
     }
 
     /// Moves the workers to another phase.
-    pub fn set_mood(&mut self, mood: Mood, ground: &mut Ground) {
-        self.mood = mood;
-        // Nodes other than node 1 may stay down at the end; see `World::leave_some_out`.
-        self.tie = self.tie.filter(|tie| mood == Mood::Working || tie.node == NodeId(1));
-        if mood == Mood::Auditing {
+    pub fn set_phase(&mut self, phase: ClientPhase, ctx: &mut Context) {
+        self.phase = phase;
+        // Nodes other than node 1 may stay down at the end; see `World::keep_partition`.
+        self.pin = self.pin.filter(|pin| phase == ClientPhase::Working || pin.node == NodeId(1));
+        if phase == ClientPhase::Auditing {
             let is_large = self.plan.ops.iter().any(|(kind, _)| *kind == OpKind::Ballast);
             let ballast = (0..BALLAST_KEYS).filter(|_| is_large).map(ballast);
             self.to_audit = (0..self.plan.keys).map(key_of).chain(ballast).collect();
         }
         for worker in &mut self.workers {
-            worker.next_us = ground.now_us();
+            worker.next_us = ctx.now_us();
         }
-        self.schedule_wake(ground.now_us(), ground);
+        self.schedule_wake(ctx.now_us(), ctx);
     }
 
     /// Whether every worker has completed the current phase and every watcher has caught up.
-    pub fn is_done(&self, chronicle: &Chronicle) -> bool {
+    pub fn is_done(&self, watch_checker: &WatchChecker) -> bool {
         let has_session = |worker: &Worker| {
             matches!(worker.session, Session::Opening(_) | Session::Open(..) | Session::Closing)
         };
-        self.workers.iter().all(|worker| worker.waiting.is_none())
-            && (self.mood != Mood::Leaving || !self.workers.iter().any(has_session))
+        self.workers.iter().all(|worker| worker.in_flight.is_none())
+            && (self.phase != ClientPhase::Leaving || !self.workers.iter().any(has_session))
             && self.to_audit.is_empty()
-            && self.followers.iter().all(|follower| follower.is_level(chronicle))
+            && self.watchers.iter().all(|watcher| watcher.is_caught_up(watch_checker))
     }
 
     /// Describes the outstanding requests and lagging watchers, for a failure message.
-    pub fn unanswered(&self, chronicle: &Chronicle) -> Vec<String> {
-        let waiting = self.workers.iter().filter_map(|worker| worker.waiting.as_ref());
-        let waiting = waiting.map(|waiting| format!("client {}: {:?}", self.at, waiting.what));
-        let behind = self.followers.iter().filter(|follower| !follower.is_level(chronicle));
-        waiting.chain(behind.map(|follower| format!("client {}: {follower:?}", self.at))).collect()
+    pub fn outstanding(&self, watch_checker: &WatchChecker) -> Vec<String> {
+        let in_flight = self.workers.iter().filter_map(|worker| worker.in_flight.as_ref());
+        let in_flight =
+            in_flight.map(|in_flight| format!("client {}: {:?}", self.at, in_flight.request_kind));
+        let behind = self.watchers.iter().filter(|watcher| !watcher.is_caught_up(watch_checker));
+        in_flight.chain(behind.map(|watcher| format!("client {}: {watcher:?}", self.at))).collect()
     }
 
     // Inputs.
 
     /// Handles a scheduled wake-up: runs timers and sends the requests that are due.
-    pub fn tick(&mut self, ground: &mut Ground, book: &mut Book) {
-        let now_us = ground.now_us();
+    pub fn tick(&mut self, ctx: &mut Context, recorder: &mut Recorder) {
+        let now_us = ctx.now_us();
         if self.wake_us != Some(now_us) {
             return;
         }
         self.wake_us = None;
         self.core.tick(Micros(now_us));
-        self.carry_out(ground, book);
+        self.process_outputs(ctx, recorder);
         for at in 0..self.workers.len() {
-            self.maybe_abandon(at, ground, book);
-            self.maybe_ask(at, ground, book);
+            self.maybe_abandon(at, ctx, recorder);
+            self.maybe_send(at, ctx, recorder);
         }
-        for follower in &mut self.followers {
-            follower.tick(&mut self.core, &self.plan, ground);
+        for watcher in &mut self.watchers {
+            watcher.tick(&mut self.core, &self.plan, ctx);
         }
-        self.carry_out(ground, book);
-        self.plan_wake(ground);
+        self.process_outputs(ctx, recorder);
+        self.schedule_next_wake(ctx);
     }
 
     /// Handles a network event.
-    pub fn receive(&mut self, output: NetOutput, ground: &mut Ground, book: &mut Book) {
-        let now = Micros(ground.now_us());
+    pub fn receive(&mut self, output: NetOutput, ctx: &mut Context, recorder: &mut Recorder) {
+        let now = Micros(ctx.now_us());
         match output {
             NetOutput::Accepted { .. } => unreachable!("clients accept no connections"),
             NetOutput::Connected { conn, .. } => {
@@ -268,8 +273,8 @@ impl Client {
                 self.read_frames(now, conn);
             }
         }
-        self.carry_out(ground, book);
-        self.plan_wake(ground);
+        self.process_outputs(ctx, recorder);
+        self.schedule_next_wake(ctx);
     }
 
     fn read_frames(&mut self, now: Micros, conn: ConnId) {
@@ -293,83 +298,84 @@ impl Client {
         Some(name)
     }
 
-    fn schedule_wake(&mut self, at_us: u64, ground: &mut Ground) {
-        let at_us = at_us.max(ground.now_us());
+    fn schedule_wake(&mut self, at_us: u64, ctx: &mut Context) {
+        let at_us = at_us.max(ctx.now_us());
         if at_us < u64::MAX && self.wake_us.is_none_or(|wake_us| at_us < wake_us) {
             self.wake_us = Some(at_us);
-            ground.schedule.at(at_us, Event::Client { client: self.at });
+            ctx.schedule.at(at_us, Event::Client { client: self.at });
         }
     }
 
-    fn plan_wake(&mut self, ground: &mut Ground) {
-        let abandons = self.workers.iter().filter_map(|worker| worker.waiting.as_ref()?.abandon_us);
-        let idle = self.workers.iter().filter(|worker| worker.waiting.is_none());
-        let asks = idle.filter(|worker| self.wants(worker)).map(|worker| worker.next_us);
-        let follows = self.followers.iter().map(Follower::wake_us);
+    fn schedule_next_wake(&mut self, ctx: &mut Context) {
+        let abandons =
+            self.workers.iter().filter_map(|worker| worker.in_flight.as_ref()?.abandon_us);
+        let idle = self.workers.iter().filter(|worker| worker.in_flight.is_none());
+        let asks = idle.filter(|worker| self.has_work(worker)).map(|worker| worker.next_us);
+        let follows = self.watchers.iter().map(Watcher::wake_us);
         let worker_us = abandons.chain(asks).chain(follows).min().unwrap_or(u64::MAX);
-        self.schedule_wake(worker_us.min(self.core.wake_at().0), ground);
+        self.schedule_wake(worker_us.min(self.core.wake_at().0), ctx);
     }
 
-    fn wants(&self, worker: &Worker) -> bool {
-        match self.mood {
-            Mood::Working => true,
-            Mood::Finishing => false,
-            Mood::Leaving => matches!(worker.session, Session::Open(..)),
-            Mood::Auditing => !self.to_audit.is_empty(),
+    fn has_work(&self, worker: &Worker) -> bool {
+        match self.phase {
+            ClientPhase::Working => true,
+            ClientPhase::Finishing => false,
+            ClientPhase::Leaving => matches!(worker.session, Session::Open(..)),
+            ClientPhase::Auditing => !self.to_audit.is_empty(),
         }
     }
 
     // Outputs.
 
-    fn carry_out(&mut self, ground: &mut Ground, book: &mut Book) {
+    fn process_outputs(&mut self, ctx: &mut Context, recorder: &mut Recorder) {
         while let Some(output) = self.core.poll_output() {
             match output {
-                Output::Connect { conn, addr } => self.connect(conn, &addr, ground),
+                Output::Connect { conn, addr } => self.connect(conn, &addr, ctx),
                 Output::Close { conn } => {
                     if let Some(id) = self.conns.get(&conn).copied() {
-                        ground.network.close(id, self.host());
+                        ctx.network.close(id, self.host());
                         self.forget(id);
                     }
                 }
                 Output::Send { conn, bytes } => {
                     if let Some(id) = self.conns.get(&conn) {
-                        ground.network.send(*id, self.host(), bytes);
+                        ctx.network.send(*id, self.host(), bytes);
                     }
                 }
-                Output::Done { ticket, result } => self.done(ticket, result, ground, book),
+                Output::Done { ticket, result } => self.done(ticket, result, ctx, recorder),
                 Output::SessionOpened { session, id, .. } => {
-                    self.session_opened(session, id, ground);
+                    self.session_opened(session, id, ctx);
                 }
                 Output::SessionInJeopardy { .. } => {
-                    if self.plan.profile == Profile::Calm && self.mood == Mood::Working {
-                        ground.oracle.fail(|| "a session was in jeopardy in the calm".to_owned());
+                    if self.plan.profile == Profile::Calm && self.phase == ClientPhase::Working {
+                        ctx.oracle.fail(|| "a session was in jeopardy in the calm".to_owned());
                     }
                 }
                 Output::SessionSafe { .. } => {}
                 Output::SessionLost { session, reason } => {
-                    self.session_lost(session, &reason, ground);
+                    self.session_lost(session, &reason, ctx);
                 }
             }
         }
     }
 
-    fn connect(&mut self, conn: CoreConn, addr: &str, ground: &mut Ground) {
+    fn connect(&mut self, conn: CoreConn, addr: &str, ctx: &mut Context) {
         let Some(to) = node_at(addr) else {
-            return ground.oracle.fail(|| format!("a client was sent to the address {addr:?}"));
+            return ctx.oracle.fail(|| format!("a client was sent to the address {addr:?}"));
         };
-        if let Some(Tie { refuses, .. }) = self.tie.filter(|tie| host_of(tie.node) != to) {
+        if let Some(NodePin { refuses, .. }) = self.pin.filter(|pin| host_of(pin.node) != to) {
             if refuses {
-                self.core.disconnected(Micros(ground.now_us()), conn, "there is a wall");
+                self.core.disconnected(Micros(ctx.now_us()), conn, "there is a wall");
             }
             return;
         }
-        let id = ground.network.dial(self.host(), to, Port::Clients);
+        let id = ctx.network.dial(self.host(), to, Port::Clients);
         self.conns.insert(conn, id);
         self.names.insert(id, conn);
     }
 
-    fn session_opened(&mut self, key: SessionKey, id: u64, ground: &mut Ground) {
-        ground.counters.sessions += 1;
+    fn session_opened(&mut self, key: SessionKey, id: u64, ctx: &mut Context) {
+        ctx.counters.sessions += 1;
         for worker in &mut self.workers {
             if worker.session == Session::Opening(key) {
                 worker.session = Session::Open(key, id);
@@ -377,10 +383,10 @@ impl Client {
         }
     }
 
-    fn session_lost(&mut self, key: SessionKey, reason: &str, ground: &mut Ground) {
-        ground.counters.sessions_lost += 1;
-        if self.plan.profile == Profile::Calm && self.mood == Mood::Working {
-            ground.oracle.fail(|| format!("a session was lost in the calm: {reason}"));
+    fn session_lost(&mut self, key: SessionKey, reason: &str, ctx: &mut Context) {
+        ctx.counters.sessions_lost += 1;
+        if self.plan.profile == Profile::Calm && self.phase == ClientPhase::Working {
+            ctx.oracle.fail(|| format!("a session was lost in the calm: {reason}"));
         }
         for worker in &mut self.workers {
             if matches!(worker.session, Session::Opening(of) | Session::Open(of, _) if of == key) {
@@ -394,65 +400,77 @@ impl Client {
         &mut self,
         ticket: Ticket,
         result: Result<Response, Error>,
-        ground: &mut Ground,
-        book: &mut Book,
+        ctx: &mut Context,
+        recorder: &mut Recorder,
     ) {
-        if self.errand.take_if(|errand| *errand == ticket).is_some() {
-            self.answer = Some(result);
+        if self.external_ticket.take_if(|external_ticket| *external_ticket == ticket).is_some() {
+            self.external_result = Some(result);
             return;
         }
-        if let Some(follower) =
-            self.followers.iter_mut().find(|follower| follower.waits_for(ticket))
-        {
-            return follower.answered(result, ground);
+        if let Some(watcher) = self.watchers.iter_mut().find(|watcher| watcher.waits_for(ticket)) {
+            return watcher.handle_response(result, ctx);
         }
-        let is_behind = ground.counters.ops_with("ok") < self.plan.requests_by(ground.now_us());
+        let is_behind = ctx.counters.ops_with("ok") < self.plan.requests_by(ctx.now_us());
         let pause_us = self.random.skewed(&self.plan.think_us);
-        let think_us = match self.mood {
-            Mood::Auditing => 0,
-            Mood::Working | Mood::Finishing | Mood::Leaving if is_behind => pause_us / HASTE,
-            Mood::Working | Mood::Finishing | Mood::Leaving => pause_us * LEISURE,
+        let think_us = match self.phase {
+            ClientPhase::Auditing => 0,
+            ClientPhase::Working | ClientPhase::Finishing | ClientPhase::Leaving if is_behind => {
+                pause_us / THINK_TIME_DIVISOR
+            }
+            ClientPhase::Working | ClientPhase::Finishing | ClientPhase::Leaving => {
+                pause_us * THINK_TIME_MULTIPLIER
+            }
         };
         let workers = self.workers.iter_mut();
         let mut waiting_for = workers.filter_map(|worker| {
-            let waiting = worker.waiting.take_if(|waiting| waiting.ticket == ticket)?;
-            Some((worker, waiting))
+            let in_flight = worker.in_flight.take_if(|in_flight| in_flight.ticket == ticket)?;
+            Some((worker, in_flight))
         });
-        let Some((worker, waiting)) = waiting_for.next() else {
-            return ground.oracle.fail(|| format!("a call that nobody made has ended: {result:?}"));
+        let Some((worker, in_flight)) = waiting_for.next() else {
+            return ctx.oracle.fail(|| format!("a call that nobody made has ended: {result:?}"));
         };
-        worker.next_us = ground.now_us() + think_us;
-        match waiting.what {
-            What::Session => worker.session_done(&result),
-            What::Recorded(asked) => worker.recorded(asked, result, ground, book),
-            What::Locks(asked) => worker.locked(asked, &result, ground, book),
-            What::Transaction(asked) => Worker::transacted(asked, &result, ground, book),
-            What::Dropped(asked) => Worker::dropped(asked, &result, ground, book),
-            What::Number { call_ns, register } => {
-                Worker::numbered((call_ns, register), &result, ground, book);
+        worker.next_us = ctx.now_us() + think_us;
+        match in_flight.request_kind {
+            RequestKind::Session => worker.session_done(&result),
+            RequestKind::Recorded(pending) => {
+                worker.handle_recorded(pending, result, ctx, recorder)
             }
-            What::Range { call_ns } => worker.range_read(call_ns, result, &self.plan, ground, book),
-            What::Stale { kind, key } => {
-                Worker::stale_read((kind, key), result, ground, book);
+            RequestKind::Locks(pending) => worker.handle_lock(pending, &result, ctx, recorder),
+            RequestKind::Transaction(pending) => {
+                Worker::handle_transaction(pending, &result, ctx, recorder)
             }
-            What::Ledger(question) => Worker::ledger_answered(&question, &result, ground, book),
-            What::Counted(kind) => ground.counters.count_op(kind.name(), outcome_of(&result)),
+            RequestKind::Dropped(pending) => {
+                Worker::handle_range_delete(pending, &result, ctx, recorder)
+            }
+            RequestKind::Number { call_ns, register } => {
+                Worker::handle_sequential((call_ns, register), &result, ctx, recorder);
+            }
+            RequestKind::Range { call_ns } => {
+                worker.handle_range(call_ns, result, &self.plan, ctx, recorder)
+            }
+            RequestKind::Stale { kind, key } => {
+                Worker::handle_stale_read((kind, key), result, ctx, recorder);
+            }
+            RequestKind::Ledger(ledger_request) => {
+                Worker::handle_ledger(&ledger_request, &result, ctx, recorder)
+            }
+            RequestKind::Counted(kind) => ctx.counters.count_op(kind.name(), outcome_of(&result)),
         }
     }
 }
 
-fn new_core(plan: &Plan, tie: Option<Tie>, random: &mut Random) -> Core {
+fn new_core(plan: &Plan, pin: Option<NodePin>, random: &mut Random) -> Core {
     let endpoints = (1..=plan.machines() as u64).map(|id| address_of(NodeId(id)));
     let mut endpoints: Vec<String> = endpoints.collect();
-    if let Some(tie) = tie {
-        endpoints.sort_by_key(|endpoint| *endpoint != address_of(tie.node));
+    if let Some(pin) = pin {
+        endpoints.sort_by_key(|endpoint| *endpoint != address_of(pin.node));
     }
     let known = random.index(plan.nodes) + 1;
     // A firewalled client may never learn of other nodes, and its own node may stay down at the
     // end.
-    let known = if tie.is_some_and(|tie| tie.node != NodeId(1)) { known.max(2) } else { known };
+    let known = if pin.is_some_and(|pin| pin.node != NodeId(1)) { known.max(2) } else { known };
     // With membership changes, the client needs all endpoints so that some of them remain members.
-    let known = if plan.habits.is_some() { plan.machines() } else { known };
+    let known = if plan.operator_plan.is_some() { plan.machines() } else { known };
     let endpoints = endpoints.get(..known).expect("the count is within bounds");
     Core::new(Hello::new("sim"), endpoints, random.number()).expect("the endpoints are valid")
 }

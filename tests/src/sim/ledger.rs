@@ -32,7 +32,7 @@ const GUARDED: &str = "state";
 
 /// An in-flight request, with the lower bounds that were known when it was sent.
 #[derive(Debug)]
-pub struct Question {
+pub struct LedgerRequest {
     kind: Kind,
     count_min: i64,
     token_min: u64,
@@ -40,7 +40,7 @@ pub struct Question {
 
 #[derive(Debug)]
 enum Kind {
-    Turn { outer: (Relation, Bytes), inner: (Relation, Bytes), value: Bytes },
+    Update { outer: (Relation, Bytes), inner: (Relation, Bytes), value: Bytes },
     Scan { consistency: Consistency, revision: u64, order: Order },
     Count { consistency: Consistency, revision: u64 },
     History { consistency: Consistency, before: u64 },
@@ -65,7 +65,7 @@ struct Balance {
 #[derive(Debug, Default)]
 pub struct Ledger {
     /// Number of requests generated.
-    asked: u64,
+    requested: u64,
     /// Number of updates that were requested and have not certainly failed.
     count_max: i64,
     balances: BTreeMap<u64, Balance>,
@@ -76,16 +76,16 @@ pub struct Ledger {
     /// The tokens of guarded writes, by revision.
     guarded: BTreeMap<u64, u64>,
     /// Each consumer's offset. It never changes, because a retried request may be applied late.
-    places: BTreeMap<Bytes, u64>,
+    offsets: BTreeMap<Bytes, u64>,
     /// Consumers whose offset was committed and whose removal has not been requested.
     kept: BTreeSet<Bytes>,
 }
 
-impl Question {
+impl LedgerRequest {
     /// The request's name in the summary.
     pub fn name(&self) -> &'static str {
         match self.kind {
-            Kind::Turn { .. } => "turn",
+            Kind::Update { .. } => "turn",
             Kind::Scan { .. } => "scan",
             Kind::Count { .. } => "count",
             Kind::History { .. } => "history",
@@ -101,7 +101,7 @@ impl Question {
 
     /// Whether the request is sent under the worker's session, if the worker has one.
     pub fn wants_session(&self) -> bool {
-        matches!(self.kind, Kind::Turn { .. } | Kind::Acquire | Kind::Guarded { .. })
+        matches!(self.kind, Kind::Update { .. } | Kind::Acquire | Kind::Guarded { .. })
     }
 
     /// Builds the protocol request.
@@ -109,8 +109,8 @@ impl Question {
         let (origin, consistency) = (Origin::NONE, Consistency::Linearizable);
         let (range, name) = (KeyRange::prefix(PREFIX), Bytes::from(LOCK));
         match self.kind {
-            Kind::Turn { ref outer, ref inner, ref value } => {
-                Request::Transaction { origin, operations: turn(outer, inner, value) }
+            Kind::Update { ref outer, ref inner, ref value } => {
+                Request::Transaction { origin, operations: update_operations(outer, inner, value) }
             }
             Kind::Scan { consistency, revision, order } => {
                 Request::Scan(Scan { consistency, revision, order, ..Scan::new(range) })
@@ -140,8 +140,8 @@ impl Question {
 
 impl Ledger {
     /// Generates a worker's next request.
-    pub fn ask(&mut self, has_session: bool, random: &mut Random) -> Question {
-        self.asked += 1;
+    pub fn next_request(&mut self, has_session: bool, random: &mut Random) -> LedgerRequest {
+        self.requested += 1;
         let count_min = self.balances.values().next_back().map_or(0, |balance| balance.count);
         let known = self.balances.keys().rev().nth(random.index(30)).copied().unwrap_or(0);
         let revision = *random.pick(&[0, known]);
@@ -152,7 +152,7 @@ impl Ledger {
             (0..=2, _) => Kind::Scan { consistency, revision, order },
             (3, _) => Kind::Count { consistency, revision },
             (4, _) => Kind::History { consistency, before: revision },
-            (5, _) if known > 0 => self.place(known),
+            (5, _) if known > 0 => self.next_offset_request(known),
             (6, _) => Kind::Readers { kept: self.kept.clone() },
             (7 | 8, _) if has_session => Kind::Acquire,
             (9 | 10, Some(token)) => Kind::Guarded { token },
@@ -161,43 +161,43 @@ impl Ledger {
             // The count key is never deleted, so the store is non-empty and must reject the
             // request.
             (13, _) if count_min > 0 => Kind::JumpAhead,
-            (_, _) => self.next_turn(random),
+            (_, _) => self.next_update(random),
         };
-        Question { kind, count_min, token_min: self.token_min }
+        LedgerRequest { kind, count_min, token_min: self.token_min }
     }
 
     /// Generates an update. Its values are too long to be stored inline, so comparisons must load
     /// them from the log.
-    fn next_turn(&mut self, random: &mut Random) -> Kind {
+    fn next_update(&mut self, random: &mut Random) -> Kind {
         self.count_max += 1;
-        let value = expand(&name_of(random.below(10), self.asked, random.within(&(65..=600))));
+        let value = expand(&name_of(random.below(10), self.requested, random.within(&(65..=600))));
         let twin = self.balances.values().rev().find_map(|balance| balance.twin.clone());
         let others = [twin.unwrap_or_default(), value.clone()];
         let mut compare = || (*random.pick(&Relation::ALL), random.pick(&others).clone());
-        Kind::Turn { outer: compare(), inner: compare(), value }
+        Kind::Update { outer: compare(), inner: compare(), value }
     }
 
     /// Adds a new consumer, or removes one if there are more than two.
-    fn place(&mut self, revision: u64) -> Kind {
+    fn next_offset_request(&mut self, revision: u64) -> Kind {
         if self.kept.len() > 2
             && let Some(reader) = self.kept.pop_first()
         {
             return Kind::KeepPlace { reader, revision: 0 };
         }
-        let reader = Bytes::from(format!("reader{:06}", self.asked));
-        self.places.insert(reader.clone(), revision);
+        let reader = Bytes::from(format!("reader{:06}", self.requested));
+        self.offsets.insert(reader.clone(), revision);
         Kind::KeepPlace { reader, revision }
     }
 
     /// Checks the result of a request against the model, and updates the model.
-    pub fn hear(
+    pub fn check_result(
         &mut self,
-        question: &Question,
+        ledger_request: &LedgerRequest,
         result: &Result<Response, Error>,
     ) -> Result<(), String> {
-        let fits = match (&question.kind, result) {
-            (_, Ok(response)) => self.fits(question, response),
-            (Kind::Turn { .. }, Err(error)) if error.certainty() == Certainty::NotDone => {
+        let fits = match (&ledger_request.kind, result) {
+            (_, Ok(response)) => self.fits(ledger_request, response),
+            (Kind::Update { .. }, Err(error)) if error.certainty() == Certainty::NotDone => {
                 self.count_max -= 1;
                 // The counter keys hold only numbers, and an update has no preconditions.
                 !matches!(error.code(), ErrorCode::NotACounter | ErrorCode::ConditionFailed)
@@ -215,28 +215,28 @@ impl Ledger {
         }
         let (count_max, newest) = (self.count_max, self.balances.last_key_value());
         Err(format!(
-            "{question:?} was answered with {result:?}, after at most {count_max} turns and {newest:?}"
+            "{ledger_request:?} was answered with {result:?}, after at most {count_max} turns and {newest:?}"
         ))
     }
 
-    fn fits(&mut self, question: &Question, response: &Response) -> bool {
-        let Question { kind, count_min, token_min } = question;
+    fn fits(&mut self, ledger_request: &LedgerRequest, response: &Response) -> bool {
+        let LedgerRequest { kind, count_min, token_min } = ledger_request;
         match (kind, response) {
-            (Kind::Turn { outer, inner, value }, Response::Transaction { revision, results }) => {
+            (Kind::Update { outer, inner, value }, Response::Transaction { revision, results }) => {
                 let Some((OperationResult::Read { items, more: false }, done)) =
                     results.split_first()
                 else {
                     return false;
                 };
                 let Some(before) = Balance::of(items) else { return false };
-                let (after, expected) = before.turned(outer, inner, value);
+                let (after, expected) = before.after_update(outer, inner, value);
                 done == expected.as_slice()
                     && before.count >= *count_min
-                    && self.enter(revision.saturating_sub(1), before)
-                    && self.enter(*revision, after)
+                    && self.record_balance(revision.saturating_sub(1), before)
+                    && self.record_balance(*revision, after)
             }
             (
-                Kind::Scan { consistency, revision: asked, order },
+                Kind::Scan { consistency, revision: requested, order },
                 Response::Range { revision, items, more: false },
             ) => {
                 let mut items = items.clone();
@@ -244,12 +244,13 @@ impl Ledger {
                     items.reverse();
                 }
                 let Some(balance) = Balance::of(&items) else { return false };
-                let may_be_old = *asked > 0 || *consistency == Consistency::Stale;
-                let revision = if *asked > 0 { *asked } else { *revision };
-                (may_be_old || balance.count >= *count_min) && self.enter(revision, balance)
+                let may_be_old = *requested > 0 || *consistency == Consistency::Stale;
+                let revision = if *requested > 0 { *requested } else { *revision };
+                (may_be_old || balance.count >= *count_min)
+                    && self.record_balance(revision, balance)
             }
-            (Kind::Count { revision: asked, .. }, Response::Counted { revision, count }) => {
-                let known = self.balances.get(if *asked > 0 { asked } else { revision });
+            (Kind::Count { revision: requested, .. }, Response::Counted { revision, count }) => {
+                let known = self.balances.get(if *requested > 0 { requested } else { revision });
                 matches!(*count, 0 | 2 | 4)
                     && known.is_none_or(|known| known.items().len() as u64 == *count)
             }
@@ -287,7 +288,7 @@ impl Ledger {
 
     /// Records the keys' contents at a revision. Returns whether they are consistent with earlier
     /// and later revisions.
-    fn enter(&mut self, revision: u64, balance: Balance) -> bool {
+    fn record_balance(&mut self, revision: u64, balance: Balance) -> bool {
         let earlier = self.balances.range(..=revision).next_back();
         let later = self.balances.range(revision..).next();
         let fits = balance.count <= self.count_max
@@ -314,7 +315,7 @@ impl Ledger {
     /// that existed throughout the request.
     fn are_readers(&self, readers: &[ConsumerOffset], kept: &BTreeSet<Bytes>) -> bool {
         readers.is_sorted_by(|a, b| a.name < b.name)
-            && readers.iter().all(|it| self.places.get(&it.name) == Some(&it.revision))
+            && readers.iter().all(|it| self.offsets.get(&it.name) == Some(&it.revision))
             && kept.intersection(&self.kept).all(|name| readers.iter().any(|it| it.name == *name))
     }
 }
@@ -343,9 +344,9 @@ impl Balance {
         items
     }
 
-    /// The balance after a [`turn`] transaction, and the expected results of the operations after
-    /// its read.
-    fn turned(
+    /// The balance after the transaction from [`update_operations`], and the expected results of
+    /// the operations after its read.
+    fn after_update(
         &self,
         outer: &(Relation, Bytes),
         inner: &(Relation, Bytes),
@@ -372,7 +373,11 @@ impl Balance {
 
 /// The update transaction: reads the ledger, deletes the twins if both comparisons hold and sets
 /// them otherwise, and adjusts the counters.
-fn turn(outer: &(Relation, Bytes), inner: &(Relation, Bytes), value: &Bytes) -> Vec<Operation> {
+fn update_operations(
+    outer: &(Relation, Bytes),
+    inner: &(Relation, Bytes),
+    value: &Bytes,
+) -> Vec<Operation> {
     let twins = KeyRange::prefix(TWIN_PREFIX);
     let puts = Vec::from(TWINS.map(|key| Operation::put(key, value.clone())));
     let one =
@@ -403,21 +408,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn count_that_falls_or_exceeds_the_turns_or_names_two_states_is_seen() {
+    fn inconsistent_count_is_detected() {
         let balance = |count, twin: &'static str| Balance { count, twin: Some(Bytes::from(twin)) };
         let mut ledger = Ledger { count_max: 3, ..Ledger::default() };
-        assert!(ledger.enter(10, balance(2, "a")));
-        assert!(!ledger.enter(11, balance(1, "b")));
-        assert!(!ledger.enter(11, balance(4, "b")));
-        assert!(!ledger.enter(11, balance(2, "b")));
-        assert!(!ledger.enter(10, balance(3, "b")));
-        assert!(ledger.enter(11, balance(3, "b")));
+        assert!(ledger.record_balance(10, balance(2, "a")));
+        assert!(!ledger.record_balance(11, balance(1, "b")));
+        assert!(!ledger.record_balance(11, balance(4, "b")));
+        assert!(!ledger.record_balance(11, balance(2, "b")));
+        assert!(!ledger.record_balance(10, balance(3, "b")));
+        assert!(ledger.record_balance(11, balance(3, "b")));
     }
 
     #[test]
-    fn guarded_write_under_a_token_that_had_ended_is_seen() {
-        let question = Question { kind: Kind::Guarded { token: 4 }, count_min: 0, token_min: 5 };
+    fn guarded_write_with_a_stale_token_is_detected() {
+        let ledger_request =
+            LedgerRequest { kind: Kind::Guarded { token: 4 }, count_min: 0, token_min: 5 };
         let done = Ok(Response::Transaction { revision: 9, results: Vec::new() });
-        assert!(Ledger::default().hear(&question, &done).is_err());
+        assert!(Ledger::default().check_result(&ledger_request, &done).is_err());
     }
 }

@@ -43,7 +43,7 @@ pub enum LinkEvent {
 
 /// A handshake result that the process must act on.
 #[derive(Debug)]
-pub enum News {
+pub enum HandshakeEvent {
     /// This node has become a member and must persist its membership record.
     Found(Charter),
     /// The process must exit.
@@ -93,7 +93,7 @@ pub struct Links {
     /// Timers for the simulator to schedule.
     pub later: Vec<(u64, LinkEvent)>,
     /// Handshake results for the process to act on.
-    pub news: Vec<News>,
+    pub handshake_events: Vec<HandshakeEvent>,
 }
 
 /// The network host of a node.
@@ -116,7 +116,7 @@ impl Links {
             random,
             now_us,
             inputs: Vec::new(),
-            news: Vec::new(),
+            handshake_events: Vec::new(),
         };
         links.dial_new();
         links
@@ -172,7 +172,7 @@ impl Links {
     }
 
     /// All peers that this node knows of.
-    pub fn everybody(&self) -> Vec<NodeId> {
+    pub fn known_peers(&self) -> Vec<NodeId> {
         self.founder.dials(Search::Everybody, |_| false)
     }
 
@@ -260,7 +260,7 @@ impl Links {
     /// Sends the hello on an outbound connection that has been established.
     pub fn connected(&mut self, conn: ConnId, network: &mut Network) {
         let Some(peer) = self.conns.get(&conn).and_then(|conn| conn.peer) else { return };
-        self.say_hello(conn, peer, network);
+        self.send_hello(conn, peer, network);
     }
 
     /// Handles a connection that the peer closed.
@@ -296,7 +296,7 @@ impl Links {
             return self.inputs.push(Input::Peer { from, link, message });
         }
         match message {
-            PeerMessage::Hello(hello) => self.judge(id, &hello, network),
+            PeerMessage::Hello(hello) => self.handle_hello(id, &hello, network),
             PeerMessage::Refused { .. }
             | PeerMessage::Raft(_)
             | PeerMessage::SnapshotPull { .. }
@@ -314,7 +314,7 @@ impl Links {
         }
     }
 
-    fn judge(&mut self, id: ConnId, hello: &Hello, network: &mut Network) {
+    fn handle_hello(&mut self, id: ConnId, hello: &Hello, network: &mut Network) {
         let is_dialled = self.conns.get(&id).is_some_and(|conn| conn.is_dialled);
         let heard = self.founder.hear(hello);
         self.dial_new();
@@ -323,20 +323,20 @@ impl Links {
             heard.as_ref().err().is_none_or(|refusal| refusal.is_fatal_for(hello.from.id));
         if !is_dialled && answers {
             // Reply even if the link will be closed, so that the dialler learns about the cluster.
-            self.say_hello(id, hello.from.id, network);
+            self.send_hello(id, hello.from.id, network);
         }
         match heard {
             Ok(Heard::Linked) => self.link(id, hello),
             Ok(Heard::Later) => self.end(id, network),
             Ok(Heard::Found(charter)) => {
-                self.news.push(News::Found(charter));
+                self.handshake_events.push(HandshakeEvent::Found(charter));
                 self.end(id, network);
             }
             Err(refusal) => {
                 if refusal.is_fatal_for(me) && self.founder.known().is_some() {
                     self.inputs.push(Input::Stop);
                 } else if refusal.is_fatal_for(me) {
-                    self.news.push(News::Fatal(refusal));
+                    self.handshake_events.push(HandshakeEvent::Fatal(refusal));
                 }
                 self.end(id, network);
             }
@@ -366,7 +366,7 @@ impl Links {
         }
     }
 
-    fn say_hello(&mut self, conn: ConnId, to: NodeId, network: &mut Network) {
+    fn send_hello(&mut self, conn: ConnId, to: NodeId, network: &mut Network) {
         let hello = self.founder.hello(to, &self.advertise);
         let from = host_of(hello.from.id);
         network.send(conn, from, joined(encode(&PeerMessage::Hello(hello))).freeze());

@@ -14,7 +14,7 @@ pub type Changes = BTreeMap<&'static str, u64>;
 
 /// The newest membership in a node's log, and the previous one if it has just changed.
 #[derive(Clone, Debug)]
-struct InForce {
+struct NodeMembership {
     index: LogIndex,
     now: Membership,
     before: Option<Membership>,
@@ -33,7 +33,7 @@ struct Joint {
 /// Tracks committed and per-node memberships, and checks their transitions.
 #[derive(Debug, Default)]
 pub struct Members {
-    in_force: BTreeMap<NodeId, InForce>,
+    in_force: BTreeMap<NodeId, NodeMembership>,
     /// The newest committed membership.
     committed: Option<Membership>,
     /// The highest known commit index.
@@ -60,8 +60,9 @@ impl Members {
     /// Whether no member's log holds a membership that may still be committed.
     pub fn is_settled(&self) -> bool {
         let Some(committed) = &self.committed else { return false };
-        let is_old =
-            |(id, of): (&NodeId, &InForce)| of.index <= self.upto || !committed.contains(*id);
+        let is_old = |(id, of): (&NodeId, &NodeMembership)| {
+            of.index <= self.upto || !committed.contains(*id)
+        };
         !committed.is_joint() && self.in_force.iter().all(is_old)
     }
 
@@ -81,11 +82,11 @@ impl Members {
     }
 
     /// Records a node's membership after an event-loop iteration. Returns whether it changed.
-    pub fn look(&mut self, raft: &Raft) -> bool {
+    pub fn observe(&mut self, raft: &Raft) -> bool {
         let (index, now) = (raft.membership_index(), raft.membership());
-        self.look_at_joint(raft);
+        self.track_joint(raft);
         let Some(known) = self.in_force.get_mut(&raft.id()) else {
-            let fresh = InForce { index, now: now.clone(), before: None, transfer: None };
+            let fresh = NodeMembership { index, now: now.clone(), before: None, transfer: None };
             self.in_force.insert(raft.id(), fresh);
             return true;
         };
@@ -100,7 +101,7 @@ impl Members {
         is_changed
     }
 
-    fn look_at_joint(&mut self, raft: &Raft) {
+    fn track_joint(&mut self, raft: &Raft) {
         let (index, membership) = (raft.membership_index(), raft.membership());
         let is_known = |joint: &Joint| joint.index == index && joint.membership == *membership;
         if raft.role() == RoleKind::Leader
@@ -196,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn voters_that_change_without_a_joint_step_are_seen() {
+    fn voter_change_without_joint_consensus_is_detected() {
         let learner = Membership { learners: vec![NodeId(4)], ..of(&[1, 2, 3]) };
         assert!(follows(&of(&[1, 2, 3]), &learner));
         assert!(follows(&learner, &joint(&[1, 2, 3, 4], &[1, 2, 3])));
@@ -208,10 +209,10 @@ mod tests {
     }
 
     #[test]
-    fn commit_needs_a_quorum_of_both_sets_by_their_own_sizes() {
+    fn joint_commit_needs_a_quorum_of_each_voter_set() {
         let commits = |now: Membership, holds: &[u64]| {
             let mut members = Members::default();
-            let in_force = InForce { index: LogIndex(1), now, before: None, transfer: None };
+            let in_force = NodeMembership { index: LogIndex(1), now, before: None, transfer: None };
             members.in_force.insert(NodeId(1), in_force);
             members.commits(NodeId(1), |id| holds.contains(&id.0)).unwrap()
         };

@@ -6,13 +6,13 @@ use std::ops::RangeInclusive;
 use engine::disk::simulated::OpKind as DiskOp;
 use raft::{NodeId, RoleKind};
 
-use super::ground::{Event, Ground};
+use super::context::{Context, Event};
+use super::corruption::Corrupter;
 use super::links::host_of;
 use super::network::{Host, Port, Power};
 use super::node::Node;
 use super::profile::{Cut, Down, Fault, Machine, Plan};
 use super::random::Random;
-use super::rot::Rotter;
 use super::script::Script;
 use super::trace::digest;
 
@@ -25,14 +25,14 @@ pub struct Nemesis {
     random: Random,
     plan: Plan,
     cuts: Vec<Vec<(Host, Host)>>,
-    rotter: Rotter,
+    corrupter: Corrupter,
     /// The fuzzer input that supplies the faults, if they do not come from the seed.
     script: Option<Script>,
 }
 
 /// The part of a fault that the nemesis leaves to the world's event loop.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Blow {
+pub enum FaultAction {
     /// A node's process is killed, optionally by a power failure.
     Down {
         /// The affected node.
@@ -54,8 +54,8 @@ pub enum Blow {
 impl Nemesis {
     /// Creates a nemesis that injects the faults of `plan`.
     pub fn new(plan: &Plan, mut random: Random, script: Option<Script>) -> Nemesis {
-        let rotter = Rotter::new(random.split());
-        Nemesis { random, plan: plan.clone(), cuts: Vec::new(), rotter, script }
+        let corrupter = Corrupter::new(random.split());
+        Nemesis { random, plan: plan.clone(), cuts: Vec::new(), corrupter, script }
     }
 
     /// The delay from the fault that is due now to the next one. `None` if no more faults follow.
@@ -68,7 +68,7 @@ impl Nemesis {
         };
         if let Some(due) = script.due.take() {
             self.random = due;
-            self.rotter = Rotter::new(self.random.split());
+            self.corrupter = Corrupter::new(self.random.split());
         }
         Some(script.next_fault()?.skewed(&self.plan.fault_pause_us))
     }
@@ -79,11 +79,11 @@ impl Nemesis {
     }
 
     /// Injects one fault. Returns the actions that the caller must carry out.
-    pub fn strike(&mut self, nodes: &mut [Node], ground: &mut Ground) -> Vec<Blow> {
+    pub fn inject(&mut self, nodes: &mut [Node], ctx: &mut Context) -> Vec<FaultAction> {
         let fault = self.random.weighted(&self.plan.faults);
         let at = self.target(nodes);
-        if let Fault::Rot(rot) = fault {
-            return self.rotter.strike(rot, at, nodes, ground).into_iter().collect();
+        if let Fault::Corruption(corruption) = fault {
+            return self.corrupter.inject(corruption, at, nodes, ctx).into_iter().collect();
         }
         let id = NodeId(at as u64 + 1);
         let node = nodes.get_mut(at).expect("an index below the length");
@@ -97,22 +97,22 @@ impl Nemesis {
         if is_refused || is_excluded {
             return Vec::new();
         }
-        ground.counters.count_fault(fault.name());
-        ground.note(&[digest(fault.name().as_bytes()), id.0], || {
+        ctx.counters.count_fault(fault.name());
+        ctx.note(&[digest(fault.name().as_bytes()), id.0], || {
             format!("fault: {} (node {id})", fault.name())
         });
         match fault {
             Fault::Down(down) => self.down(down, id, nodes.len()),
             Fault::Machine(machine) => {
-                self.hit(machine, node, id, ground);
+                self.hit(machine, node, id, ctx);
                 Vec::new()
             }
             Fault::Net(cut) => {
-                self.cut(cut, at, ground);
+                self.cut(cut, at, ctx);
                 Vec::new()
             }
-            Fault::ClientDeath => vec![Blow::Client(self.random.index(self.plan.clients))],
-            Fault::Rot(_) => unreachable!("corruption is handled above"),
+            Fault::ClientDeath => vec![FaultAction::Client(self.random.index(self.plan.clients))],
+            Fault::Corruption(_) => unreachable!("corruption is handled above"),
         }
     }
 
@@ -125,7 +125,7 @@ impl Nemesis {
         leader.filter(|_| self.random.chance(self.plan.leader_ppm)).unwrap_or(any)
     }
 
-    fn down(&mut self, down: Down, node: NodeId, nodes: usize) -> Vec<Blow> {
+    fn down(&mut self, down: Down, node: NodeId, nodes: usize) -> Vec<FaultAction> {
         let is_power = matches!(down, Down::Crash | Down::CrashAll | Down::Absence);
         let hit = match down {
             Down::Crash | Down::Kill | Down::Absence => vec![node],
@@ -135,37 +135,39 @@ impl Nemesis {
             Down::Absence => nemesis.random.within(&LONG_US),
             Down::Crash | Down::CrashAll | Down::Kill | Down::KillAll => nemesis.fault_us(),
         };
-        hit.into_iter().map(|node| Blow::Down { node, is_power, for_us: for_us(self) }).collect()
+        hit.into_iter()
+            .map(|node| FaultAction::Down { node, is_power, for_us: for_us(self) })
+            .collect()
     }
 
     /// Injects a fault into one machine.
-    fn hit(&mut self, machine: Machine, node: &mut Node, id: NodeId, ground: &mut Ground) {
+    fn hit(&mut self, machine: Machine, node: &mut Node, id: NodeId, ctx: &mut Context) {
         match machine {
             Machine::CrashSoon => node.burn_fuse(self.random.skewed(&(1..=100))),
-            Machine::Stop => node.stop(ground),
-            Machine::Pause => self.pause(id, node, ground),
+            Machine::Stop => node.stop(ctx),
+            Machine::Pause => self.pause(id, node, ctx),
             Machine::Stall => node.disk().stall(self.random.skewed(&(1_000..=8_000_000))),
             Machine::DiskError => self.disk_error(node),
             Machine::DiskFull => {
                 let room = self.random.skewed(&(1..=3 << 20));
                 node.disk().set_capacity(Some(node.disk().used_bytes() + room));
                 let for_us = self.random.within(&LONG_US);
-                ground.schedule.after(for_us, Event::Room { node: id });
+                ctx.schedule.after(for_us, Event::SpaceFreed { node: id });
             }
             Machine::WallJump => {
                 let by_ms =
                     i64::try_from(self.random.below(7_200_000)).expect("the number is small");
                 node.jump_wall(by_ms - 3_600_000);
             }
-            Machine::Freeze => node.freeze(self.fault_us(), ground),
+            Machine::Freeze => node.freeze(self.fault_us(), ctx),
         }
     }
 
-    fn pause(&mut self, id: NodeId, node: &mut Node, ground: &mut Ground) {
+    fn pause(&mut self, id: NodeId, node: &mut Node, ctx: &mut Context) {
         node.pause();
-        ground.network.set_power(host_of(id), Power::Paused);
+        ctx.network.set_power(host_of(id), Power::Paused);
         let for_us = self.fault_us();
-        ground.schedule.after(for_us, Event::Resume { node: id, start: node.start() });
+        ctx.schedule.after(for_us, Event::Resume { node: id, start: node.start() });
     }
 
     fn disk_error(&mut self, node: &mut Node) {
@@ -185,7 +187,7 @@ impl Nemesis {
         }
     }
 
-    fn cut(&mut self, cut: Cut, at: usize, ground: &mut Ground) {
+    fn cut(&mut self, cut: Cut, at: usize, ctx: &mut Context) {
         let count = self.plan.machines();
         let other = (at + 1 + self.random.index(count.max(2) - 1)) % count;
         let (one, other) = (Host::Node(at), Host::Node(other));
@@ -203,15 +205,15 @@ impl Nemesis {
                 let clients = (0..=self.plan.clients).map(Host::Client);
                 clients.flat_map(|client| both_ways(client, one)).collect()
             }
-            Cut::Reset => return self.reset(ground),
+            Cut::Reset => return self.reset(ctx),
             Cut::Clog => {
                 let (extra_us, for_us) = (self.random.skewed(&(1_000..=500_000)), self.fault_us());
-                return ground.network.clog(one, other, extra_us, for_us);
+                return ctx.network.clog(one, other, extra_us, for_us);
             }
         };
-        ground.network.block(&directions);
+        ctx.network.block(&directions);
         let for_us = if cut == Cut::Exile { self.random.within(&LONG_US) } else { self.fault_us() };
-        ground.schedule.after(for_us, Event::Heal { cut: self.cuts.len() });
+        ctx.schedule.after(for_us, Event::Heal { cut: self.cuts.len() });
         self.cuts.push(directions);
     }
 
@@ -227,11 +229,11 @@ impl Nemesis {
         pairs.flat_map(|(one, other)| both_ways(one, other)).collect()
     }
 
-    fn reset(&mut self, ground: &mut Ground) {
+    fn reset(&mut self, ctx: &mut Context) {
         let port = *self.random.pick(&[Port::Peers, Port::Peers, Port::Clients]);
-        let conns = ground.network.conns_on(port);
+        let conns = ctx.network.conns_on(port);
         if !conns.is_empty() {
-            ground.network.reset(*self.random.pick(&conns));
+            ctx.network.reset(*self.random.pick(&conns));
         }
     }
 
@@ -242,9 +244,9 @@ impl Nemesis {
     }
 
     /// Ends the partition with index `cut`.
-    pub fn heal(&self, cut: usize, ground: &mut Ground) {
+    pub fn heal(&self, cut: usize, ctx: &mut Context) {
         let cut = self.cuts.get(cut).expect("only cuts that were made are healed");
-        ground.network.unblock(cut);
+        ctx.network.unblock(cut);
     }
 }
 

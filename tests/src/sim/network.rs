@@ -433,7 +433,7 @@ impl Network {
         self.conns.get_mut(&id).expect("the connection was just looked up").is_made = true;
         out.push(NetOutput::Connected { conn: id, to });
         // Bytes that the acceptor has already sent were held until the connection was established.
-        self.arrange(id, Side::Acceptor);
+        self.schedule_delivery(id, Side::Acceptor);
     }
 
     fn handle_refused(&mut self, id: ConnId, out: &mut Vec<NetOutput>) {
@@ -448,7 +448,7 @@ impl Network {
         while let Some(packet) = self.take_due(id, side) {
             self.arrive(id, side.other(), (from, to), packet, out);
         }
-        self.arrange(id, side);
+        self.schedule_delivery(id, side);
     }
 
     /// Takes the next packet from `side`, if it can be delivered now.
@@ -484,12 +484,12 @@ impl Network {
         }
     }
 
-    fn end_all(&mut self, host: Host, tell: bool) {
+    fn end_all(&mut self, host: Host, notify: bool) {
         let ids: Vec<ConnId> = self.conns.keys().copied().collect();
         for id in ids {
             let Some(side) = self.side_of(id, host) else { continue };
             if self.is_open(id, side) {
-                if tell {
+                if notify {
                     self.push(id, side, Packet::End);
                 }
                 self.shut(id, side);
@@ -513,11 +513,11 @@ impl Network {
         let channel = &mut conn.channels[side as usize];
         channel.last_due_us = channel.last_due_us.max(due_us);
         channel.queue.push_back((channel.last_due_us, packet));
-        self.arrange(id, side);
+        self.schedule_delivery(id, side);
     }
 
     /// Schedules delivery of the next packet from `side`, if there is one and it is not held.
-    fn arrange(&mut self, id: ConnId, side: Side) {
+    fn schedule_delivery(&mut self, id: ConnId, side: Side) {
         let Some(conn) = self.conns.get(&id) else { return };
         let held = self.is_held(conn.host(side), conn.host(side.other()));
         let waits_for_made = side == Side::Acceptor && !conn.is_made;

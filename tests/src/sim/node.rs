@@ -30,40 +30,40 @@ use service::login::Doorkeeper;
 use state::State;
 
 use self::memory::Bounds;
-use super::edge::Edge;
-use super::ground::{Event, Ground};
-use super::links::{LinkEvent, Links, News, host_of, order_of};
+use super::connections::Connections;
+use super::context::{Context, Event};
+use super::links::{HandshakeEvent, LinkEvent, Links, host_of, order_of};
 use super::mutant::Mutant;
 use super::network::{ConnId, Host, NetOutput, Port, Power as NetPower};
-use super::oracle::Look;
+use super::oracle::NodeView;
 use super::power::{Fuse, Power};
 use super::profile::Plan;
 use super::random::Random;
 
-mod care;
 mod memory;
+mod repair;
 
 /// Bound on the inbox length: several seconds' worth of heartbeats, as after a pause. All other
 /// senders stop when they get no response.
 const INPUTS_MAX: usize = 2_000;
 /// Maximum duration of an event-loop iteration that applies part of an entry, in microseconds.
-const PORTION_US_MAX: u64 = 10_000;
+const PARTIAL_APPLY_US_MAX: u64 = 10_000;
 /// Maximum delay before a value read reaches the replica, in microseconds.
 const LATE_US_MAX: u64 = 1_000_000;
 
 /// The replica's outbox: the output queued during one event-loop iteration.
 #[derive(Debug, Default)]
-pub struct Sent {
+pub struct SimOutbox {
     messages: Vec<(NodeId, Link, Lane, PeerMessage)>,
     answers: Vec<(ReplyTo, Answer)>,
     /// The current leader, and whether the connections still have to be notified of it.
     leader: Option<LeaderHint>,
-    is_leader_news: bool,
+    is_leader_changed: bool,
     members: Option<(LogIndex, Roster, Roster)>,
     closed: Vec<(NodeId, Link)>,
 }
 
-impl Outbox for Sent {
+impl Outbox for SimOutbox {
     fn send(&mut self, to: NodeId, link: Link, lane: Lane, message: PeerMessage) {
         self.messages.push((to, link, lane, message));
     }
@@ -78,7 +78,7 @@ impl Outbox for Sent {
 
     fn leader(&mut self, leader: Option<LeaderHint>) {
         self.leader = leader;
-        self.is_leader_news = true;
+        self.is_leader_changed = true;
     }
 
     fn members(&mut self, index: LogIndex, roster: &Roster, in_force: Roster) {
@@ -129,7 +129,7 @@ enum Phase {
     /// The log is open, but the node is not a member of a cluster yet.
     Founding { engine: Box<Engine<Power>>, recovered: Box<Recovered>, loader: Loader },
     /// The replica is running.
-    Serving { replica: Box<Replica<Power, Sent>>, serving: Arc<Shared> },
+    Serving { replica: Box<Replica<Power, SimOutbox>>, serving: Arc<Shared> },
     /// Placeholder during a transition between phases.
     Ended,
 }
@@ -138,11 +138,11 @@ struct Process {
     fuse: Fuse,
     clock: Clock,
     links: Links,
-    edge: Edge,
+    connections: Connections,
     phase: Phase,
     inbox: Vec<Input>,
     /// Buffer for requests just taken from the client connections.
-    asked: Vec<Input>,
+    new_requests: Vec<Input>,
     /// Delayed value reads and their delivery times. They model a connection thread that holds on
     /// to value locations while the replica continues.
     late: Vec<(u64, Input)>,
@@ -160,8 +160,8 @@ impl Process {
     /// the links. `late_us` returns the time until which to delay a value read.
     fn take_requests(&mut self, mut late_us: impl FnMut() -> Option<u64>) {
         let Phase::Serving { serving, .. } = &self.phase else { return };
-        serving.inbox.take(&mut self.asked);
-        for mut input in self.asked.drain(..) {
+        serving.inbox.take(&mut self.new_requests);
+        for mut input in self.new_requests.drain(..) {
             if let Input::Members { nodes, .. } = &mut input {
                 *nodes = self.links.founder().nodes();
             }
@@ -176,7 +176,7 @@ impl Process {
 
 /// Why a process exited.
 #[derive(Debug)]
-pub enum End {
+pub enum Exit {
     /// The power failed.
     Power,
     /// The process was asked to stop.
@@ -184,14 +184,14 @@ pub enum End {
     /// The process learned that its node is no longer a member.
     Left(String),
     /// The in-memory state was corrupt, and a new replica must reload it.
-    Renewed(Finding),
+    Reloaded(Finding),
     /// The process hit a fatal error.
     Failed(String),
 }
 
 /// A machine's role in the cluster's membership.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Duty {
+enum MachineRole {
     /// An initial member, which bootstraps the cluster.
     Founder,
     /// Has an empty disk and waits to be added to the cluster.
@@ -207,7 +207,7 @@ pub struct Node {
     id: NodeId,
     /// The peers listed in the node's configuration.
     peers: Vec<NodeId>,
-    duty: Duty,
+    machine_role: MachineRole,
     disk: SimDisk,
     process: Option<Process>,
     /// The process generation, incremented at every start.
@@ -218,8 +218,8 @@ pub struct Node {
     plan: Plan,
     /// The disk's count of injected errors when the current process started.
     errors_before: u64,
-    /// Totals of earlier processes; see [`Node::upkeep`].
-    upkeep: (u64, u64),
+    /// Totals of earlier processes; see [`Node::background_work`].
+    background_work: (u64, u64),
     /// Whether a sync failure was injected, after which readable data may never become durable.
     must_cycle: bool,
     mutant: Option<Mutant>,
@@ -250,7 +250,7 @@ impl Node {
         let peers: Vec<NodeId> = (1..=plan.nodes as u64).map(NodeId).collect();
         Node {
             id: NodeId(at as u64 + 1),
-            duty: if at < plan.nodes { Duty::Founder } else { Duty::Retired },
+            machine_role: if at < plan.nodes { MachineRole::Founder } else { MachineRole::Retired },
             peers,
             disk: SimDisk::new(random.number(), plan.disk.clone()),
             process: None,
@@ -260,7 +260,7 @@ impl Node {
             is_paused: false,
             plan: plan.clone(),
             errors_before: 0,
-            upkeep: (0, 0),
+            background_work: (0, 0),
             must_cycle: false,
             mutant,
             before: None,
@@ -310,10 +310,10 @@ impl Node {
 
     /// Background work of all the node's processes: values moved by the garbage collector, and
     /// bytes read by the scrubber.
-    pub fn upkeep(&self) -> (u64, u64) {
-        let (moved, scrubbed) = self.upkeep;
+    pub fn background_work(&self) -> (u64, u64) {
+        let (moved, scrubbed) = self.background_work;
         let status = self.replica().map(|replica| replica.engine().status());
-        status.map_or(self.upkeep, |status| {
+        status.map_or(self.background_work, |status| {
             (moved + status.values_moved, scrubbed + status.scrub.bytes)
         })
     }
@@ -321,7 +321,7 @@ impl Node {
     /// Removes the process and applies the crash or kill to the disk, unless `disk_knows` says that
     /// this has already happened. Returns whether the machine lost power.
     pub fn end_process(&mut self, is_power: bool, disk_knows: bool) -> bool {
-        self.upkeep = self.upkeep();
+        self.background_work = self.background_work();
         self.process = None;
         self.is_paused = false;
         let is_cycled = self.must_cycle && self.may_fail();
@@ -342,22 +342,22 @@ impl Node {
     pub fn replace_disk(&mut self, peers: Vec<NodeId>, faults: SimFaults) {
         assert!(self.process.is_none());
         self.disk = SimDisk::new(self.random.number(), faults);
-        (self.peers, self.duty, self.must_cycle) = (peers, Duty::Joining, false);
+        (self.peers, self.machine_role, self.must_cycle) = (peers, MachineRole::Joining, false);
     }
 
     /// Prevents further starts until the disk is replaced.
     pub fn retire(&mut self) {
-        self.duty = Duty::Retired;
+        self.machine_role = MachineRole::Retired;
     }
 
     /// Whether the node is kept from starting; see [`Node::retire`].
     pub fn is_retired(&self) -> bool {
-        self.duty == Duty::Retired
+        self.machine_role == MachineRole::Retired
     }
 
     /// Whether the node has a new disk and is waiting to be added to the cluster.
     pub fn waits(&self) -> bool {
-        self.duty == Duty::Joining
+        self.machine_role == MachineRole::Joining
     }
 
     /// The node's id and the incarnation of its data directory, if it has a process.
@@ -372,11 +372,11 @@ impl Node {
 
     /// Number of client requests outstanding at this node.
     pub fn requests(&self) -> usize {
-        self.process.as_ref().map_or(0, |process| process.edge.requests())
+        self.process.as_ref().map_or(0, |process| process.connections.requests())
     }
 
     /// The node's replica, if it is running.
-    pub fn replica(&self) -> Option<&Replica<Power, Sent>> {
+    pub fn replica(&self) -> Option<&Replica<Power, SimOutbox>> {
         match &self.process.as_ref()?.phase {
             Phase::Serving { replica, .. } => Some(replica),
             Phase::Founding { .. } | Phase::Ended => None,
@@ -393,34 +393,34 @@ impl Node {
     // Process lifecycle.
 
     /// Starts a process.
-    pub fn boot(&mut self, ground: &mut Ground) -> Result<(), End> {
+    pub fn boot(&mut self, ctx: &mut Context) -> Result<(), Exit> {
         assert!(self.process.is_none());
         self.start += 1;
         self.is_paused = false;
-        self.disk.advance(ground.now_us());
+        self.disk.advance(ctx.now_us());
         self.errors_before = self.errors();
         if self.mutant == Some(Mutant::DiskForgetsAtCrash) {
             self.before = Some(self.disk.snapshot());
         }
-        let crashes = self.random.chance(self.plan.crash_in_start_ppm) && !ground.is_calm;
+        let crashes = self.random.chance(self.plan.crash_in_start_ppm) && !ctx.faults_stopped;
         let operations = crashes.then(|| self.random.skewed(&(1..=400)));
         let fuse = Fuse::new(operations);
         let mut loader = Loader::inline();
         let opened = self.open(&fuse, &mut loader);
-        let opened = opened.map_err(|error| end_of(&fuse, &error))?;
+        let opened = opened.map_err(|error| exit_of(&fuse, &error))?;
         let report = &opened.recovered.report;
-        ground.trace.say(ground.now_us(), format_args!("node {}: log open: {report}", self.id));
-        ground.opened(self.id, &opened.recovered);
+        ctx.trace.log(ctx.now_us(), format_args!("node {}: log open: {report}", self.id));
+        ctx.opened(self.id, &opened.recovered);
         let host = host_of(self.id);
-        ground.network.set_power(host, NetPower::Up);
-        let started_us = self.disk.now_us().max(ground.now_us());
+        ctx.network.set_power(host, NetPower::Up);
+        let started_us = self.disk.now_us().max(ctx.now_us());
         let charter = charter_of(&opened.engine)?;
         let founder = self.founder(&opened.engine, charter.as_ref());
         let links_random = self.random.split();
         let charter = charter.or_else(|| founder.alone());
         let links = Links::new(founder, address_of(self.id), started_us, links_random);
         let (hard_state, last) = (&opened.recovered.hard_state, opened.recovered.last);
-        ground.oracle.started(self.id, (hard_state.term, hard_state.vote), last.index);
+        ctx.oracle.started(self.id, (hard_state.term, hard_state.vote), last.index);
         self.process = Some(Process {
             fuse,
             clock: Clock {
@@ -430,14 +430,14 @@ impl Node {
                     + self.random.below(2 * self.plan.drift_ppm + 1),
             },
             links,
-            edge: Edge::new(host, self.plan.has_users),
+            connections: Connections::new(host, self.plan.has_users),
             phase: Phase::Founding {
                 engine: Box::new(opened.engine),
                 recovered: Box::new(opened.recovered),
                 loader,
             },
             inbox: Vec::new(),
-            asked: Vec::new(),
+            new_requests: Vec::new(),
             late: Vec::new(),
             turn_us: None,
             busy_us: started_us,
@@ -445,8 +445,8 @@ impl Node {
             is_stopping: false,
         });
         match charter {
-            Some(charter) => self.serve(&charter, ground)?,
-            None => self.after_links(ground)?,
+            Some(charter) => self.serve(&charter, ctx)?,
+            None => self.after_links(ctx)?,
         }
         Ok(())
     }
@@ -480,7 +480,7 @@ impl Node {
     /// Whether this node knows of any node in `members`, from which it could learn the current
     /// membership.
     pub fn has_heard_of(&self, members: &Membership) -> bool {
-        let heard = self.process.iter().flat_map(|process| process.links.everybody());
+        let heard = self.process.iter().flat_map(|process| process.links.known_peers());
         heard.into_iter().any(|id| members.contains(id))
     }
 
@@ -489,14 +489,14 @@ impl Node {
             me: Member { id: self.id, incarnation: engine.meta().incarnation },
             address: address_of(self.id),
             listed: self.peers.iter().map(|peer| (*peer, address_of(*peer))).collect(),
-            joins: matches!(self.duty, Duty::Joining | Duty::Joined),
+            joins: matches!(self.machine_role, MachineRole::Joining | MachineRole::Joined),
         };
         Founder::new(part, charter)
     }
 
     /// Starts serving as a member: persists the membership record if it is new, and builds the
     /// replica.
-    fn serve(&mut self, charter: &Charter, ground: &mut Ground) -> Result<(), End> {
+    fn serve(&mut self, charter: &Charter, ctx: &mut Context) -> Result<(), Exit> {
         let Some(process) = &mut self.process else { return Ok(()) };
         let Phase::Founding { mut engine, recovered, loader } =
             std::mem::replace(&mut process.phase, Phase::Ended)
@@ -505,11 +505,13 @@ impl Node {
         };
         let fuse = process.fuse.clone();
         if process.links.founder().known().is_none() {
-            engine.set_application_meta(charter.encode()).map_err(|error| end_of(&fuse, &error))?;
+            engine
+                .set_application_meta(charter.encode())
+                .map_err(|error| exit_of(&fuse, &error))?;
             process.links.chartered(charter);
         }
-        if self.duty == Duty::Joining {
-            self.duty = Duty::Joined;
+        if self.machine_role == MachineRole::Joining {
+            self.machine_role = MachineRole::Joined;
         }
         self.meta.get_or_insert_with(|| self.disk.read_file(META_PATH).unwrap_or_default());
         let mut raft = raft::Config::new(self.id);
@@ -539,8 +541,8 @@ impl Node {
             seed: self.random.number(),
         };
         let stored = (recovered.as_ref(), loader);
-        let replica = Replica::new(options, *engine, stored, charter, Sent::default());
-        let mut replica = replica.map_err(|error| end_of(&fuse, &error))?;
+        let replica = Replica::new(options, *engine, stored, charter, SimOutbox::default());
+        let mut replica = replica.map_err(|error| exit_of(&fuse, &error))?;
         replica.resume(std::mem::take(&mut self.renewals));
         replica.remove_in_portions_of(self.plan.turn_keys);
         let serving = Shared {
@@ -565,9 +567,9 @@ impl Node {
         process.phase = Phase::Serving { replica: Box::new(replica), serving: Arc::new(serving) };
         process.busy_us = process.busy_us.max(self.disk.now_us());
         process.open_us = process.busy_us;
-        ground.oracle.begins(self.id, process.busy_us);
-        self.after_links(ground)?;
-        self.wake_at(ground.now_us(), ground);
+        ctx.oracle.record_running(self.id, process.busy_us);
+        self.after_links(ctx)?;
+        self.wake_at(ctx.now_us(), ctx);
         Ok(())
     }
 
@@ -577,108 +579,107 @@ impl Node {
     }
 
     /// Resumes a paused process.
-    pub fn resume(&mut self, ground: &mut Ground) {
+    pub fn resume(&mut self, ctx: &mut Context) {
         self.is_paused = false;
-        ground.oracle.begins(self.id, ground.now_us());
-        self.wake_at(ground.now_us(), ground);
+        ctx.oracle.record_running(self.id, ctx.now_us());
+        self.wake_at(ctx.now_us(), ctx);
     }
 
     /// Stops the process's monotonic clock for `for_us`.
-    pub fn freeze(&mut self, for_us: u64, ground: &mut Ground) {
-        let now_us = ground.now_us();
+    pub fn freeze(&mut self, for_us: u64, ctx: &mut Context) {
+        let now_us = ctx.now_us();
         if let Some(process) = &mut self.process {
             process.clock.freeze(now_us, for_us);
-            ground.oracle.begins(self.id, now_us + for_us);
+            ctx.oracle.record_running(self.id, now_us + for_us);
         }
     }
 
     /// Requests a graceful shutdown.
-    pub fn stop(&mut self, ground: &mut Ground) {
+    pub fn stop(&mut self, ctx: &mut Context) {
         if let Some(process) = &mut self.process {
             process.is_stopping = true;
             process.inbox.push(Input::Stop);
-            self.wake_at(ground.now_us(), ground);
+            self.wake_at(ctx.now_us(), ctx);
         }
     }
 
     // Inputs.
 
     /// Handles a network event.
-    pub fn receive(&mut self, output: NetOutput, ground: &mut Ground) -> Result<(), End> {
+    pub fn receive(&mut self, output: NetOutput, ctx: &mut Context) -> Result<(), Exit> {
         let Some(process) = &mut self.process else { return Ok(()) };
-        let (links, edge) = (&mut process.links, &mut process.edge);
-        links.advance(ground.now_us());
+        let (links, connections) = (&mut process.links, &mut process.connections);
+        links.advance(ctx.now_us());
         match output {
             NetOutput::Accepted { conn, port: Port::Peers, .. } => links.accepted(conn),
-            NetOutput::Accepted { conn, port: Port::Clients, .. } => edge.accepted(conn),
-            NetOutput::Connected { conn, .. } => links.connected(conn, &mut ground.network),
+            NetOutput::Accepted { conn, port: Port::Clients, .. } => connections.accepted(conn),
+            NetOutput::Connected { conn, .. } => links.connected(conn, &mut ctx.network),
             NetOutput::Closed { conn, .. } => {
                 links.closed(conn);
-                edge.closed(conn);
+                connections.closed(conn);
             }
             NetOutput::Data { conn, bytes, .. } if links.has(conn) => {
-                links.data(conn, &bytes, &mut ground.network);
+                links.data(conn, &bytes, &mut ctx.network);
             }
             NetOutput::Data { conn, bytes, .. } => {
                 let serving = match &process.phase {
-                    Phase::Serving { serving, .. } if process.open_us <= ground.now_us() => {
+                    Phase::Serving { serving, .. } if process.open_us <= ctx.now_us() => {
                         Some(serving)
                     }
                     Phase::Serving { .. } | Phase::Founding { .. } | Phase::Ended => None,
                 };
-                edge.data(conn, &bytes, serving, &mut ground.network);
+                connections.data(conn, &bytes, serving, &mut ctx.network);
             }
         }
-        self.after_links(ground)
+        self.after_links(ctx)
     }
 
     /// Handles a timer of the peer links.
-    pub fn link_event(&mut self, event: LinkEvent, ground: &mut Ground) -> Result<(), End> {
+    pub fn link_event(&mut self, event: LinkEvent, ctx: &mut Context) -> Result<(), Exit> {
         let Some(process) = &mut self.process else { return Ok(()) };
-        process.links.advance(ground.now_us());
-        process.links.handle(event, &mut ground.network);
-        self.after_links(ground)
+        process.links.advance(ctx.now_us());
+        process.links.handle(event, &mut ctx.network);
+        self.after_links(ctx)
     }
 
     /// Collects the timers, inputs and handshake results that the links and connections have
     /// produced.
-    fn after_links(&mut self, ground: &mut Ground) -> Result<(), End> {
+    fn after_links(&mut self, ctx: &mut Context) -> Result<(), Exit> {
         let (id, start) = (self.id, self.start);
         let Some(process) = &mut self.process else { return Ok(()) };
         for (at_us, event) in process.links.later.drain(..) {
-            ground.schedule.at(at_us, Event::Links { node: id, start, event });
+            ctx.schedule.at(at_us, Event::Links { node: id, start, event });
         }
         for input in &process.links.inputs {
             // Messages on a replaced link are ignored, so the oracle must not count them.
             if let Input::Peer { from, link, message } = input
                 && process.links.is_current(*from, *link)
             {
-                ground
-                    .trace
-                    .say(ground.now_us(), format_args!("node {id} hears node {from}: {message:?}"));
-                ground.oracle.heard(id, *from, message);
+                ctx.trace
+                    .log(ctx.now_us(), format_args!("node {id} hears node {from}: {message:?}"));
+                ctx.oracle.received(id, *from, message);
             }
             if let Input::PeerLost { peer, .. } = input
                 && !self.plan.has_leases()
             {
-                ground.oracle.unlinked(id, *peer);
+                ctx.oracle.unlinked(id, *peer);
             }
         }
         process.inbox.append(&mut process.links.inputs);
-        self.take_requests(ground.now_us());
-        self.hear(ground);
+        self.take_requests(ctx.now_us());
+        self.check_session_events(ctx);
         let Some(process) = &mut self.process else { return Ok(()) };
         let is_founding = matches!(process.phase, Phase::Founding { .. });
-        for news in std::mem::take(&mut process.links.news) {
-            match news {
-                News::Found(charter) if is_founding => return self.serve(&charter, ground),
-                News::Found(_) => {}
-                News::Fatal(refusal) => return Err(End::Left(refusal.to_string())),
+        for event in std::mem::take(&mut process.links.handshake_events) {
+            match event {
+                HandshakeEvent::Found(charter) if is_founding => return self.serve(&charter, ctx),
+                HandshakeEvent::Found(_) => {}
+                HandshakeEvent::Fatal(refusal) => return Err(Exit::Left(refusal.to_string())),
             }
         }
         if !process.inbox.is_empty() {
-            let soon_us = ground.now_us() + self.random.below(20);
-            self.wake_at(soon_us, ground);
+            let soon_us = ctx.now_us() + self.random.below(20);
+            self.wake_at(soon_us, ctx);
         }
         Ok(())
     }
@@ -694,22 +695,22 @@ impl Node {
 
     // Event loop.
 
-    fn wake_at(&mut self, at_us: u64, ground: &mut Ground) {
+    fn wake_at(&mut self, at_us: u64, ctx: &mut Context) {
         let (node, start) = (self.id, self.start);
         let Some(process) = &mut self.process else { return };
         if !matches!(process.phase, Phase::Serving { .. }) {
             return;
         }
-        let at_us = at_us.max(process.busy_us).max(ground.now_us());
+        let at_us = at_us.max(process.busy_us).max(ctx.now_us());
         if process.turn_us.is_none_or(|turn_us| at_us < turn_us) {
             process.turn_us = Some(at_us);
-            ground.schedule.at(at_us, Event::Turn { node, start });
+            ctx.schedule.at(at_us, Event::Turn { node, start });
         }
     }
 
     /// Runs a scheduled event-loop iteration, unless an earlier one has superseded it.
-    pub fn turn(&mut self, ground: &mut Ground) -> Result<(), End> {
-        let now_us = ground.now_us();
+    pub fn turn(&mut self, ctx: &mut Context) -> Result<(), Exit> {
+        let now_us = ctx.now_us();
         let Some(process) = &mut self.process else { return Ok(()) };
         if process.turn_us != Some(now_us) {
             return Ok(());
@@ -723,9 +724,9 @@ impl Node {
         let wall_ms = self.wall_ms + now_us / 1_000;
         let inputs = process.inbox.len();
         if inputs > INPUTS_MAX {
-            ground.oracle.fail(|| format!("{inputs} inputs wait for node {}", self.id));
+            ctx.oracle.fail(|| format!("{inputs} inputs wait for node {}", self.id));
         }
-        ground.counters.turns += 1;
+        ctx.counters.turns += 1;
         // Delayed reads need no wake-up of their own; the next tick is soon enough.
         let due = process.late.extract_if(.., |(until_us, _)| *until_us <= now_us);
         process.inbox.extend(due.map(|(_, input)| input));
@@ -733,43 +734,47 @@ impl Node {
         let turned = replica.turn(process.clock.now(now_us), wall_ms, &mut process.inbox);
         if led || replica.raft().role() == RoleKind::Leader {
             let appended = last.0 + 1..=replica.raft().last_index().0;
-            ground.cluster_time.proposed(appended, wall_ms, now_us);
+            ctx.cluster_time.proposed(appended, wall_ms, now_us);
         }
         if process.fuse.is_blown() {
-            return Err(End::Power);
+            return Err(Exit::Power);
         }
         turned.map_err(|error| {
-            if !is_of_the_disk(&error) {
-                ground.oracle.fail(|| format!("node {}: {error}", self.id));
+            if !is_disk_error(&error) {
+                ctx.oracle.fail(|| format!("node {}: {error}", self.id));
             }
-            End::Failed(error.to_string())
+            Exit::Failed(error.to_string())
         })?;
         if replica.is_stopped() {
-            let (was_asked, ended) = (process.is_stopping, replica.ended());
-            self.deliver(ground);
+            let (is_stop_requested, ended) = (process.is_stopping, replica.ended());
+            self.deliver(ctx);
             match ended {
-                Err(ReplicaError::Quarantined { finding, renewals }) if !was_asked => {
+                Err(ReplicaError::Quarantined { finding, renewals }) if !is_stop_requested => {
                     self.renewals = renewals;
-                    return Err(End::Renewed(finding));
+                    return Err(Exit::Reloaded(finding));
                 }
-                Err(error) if !was_asked => {
-                    ground.oracle.fail(|| format!("node {}: {error}", self.id));
+                Err(error) if !is_stop_requested => {
+                    ctx.oracle.fail(|| format!("node {}: {error}", self.id));
                 }
                 _ => {}
             }
-            return Err(if was_asked { End::Stopped } else { End::Left("removed".to_owned()) });
+            return Err(if is_stop_requested {
+                Exit::Stopped
+            } else {
+                Exit::Left("removed".to_owned())
+            });
         }
-        self.deliver(ground);
-        self.look(ground);
-        self.look_at_memory(ground);
-        self.close_links(ground)?;
-        self.plan_next_turn(ground);
+        self.deliver(ctx);
+        self.observe(ctx);
+        self.check_memory(ctx);
+        self.close_links(ctx)?;
+        self.plan_next_turn(ctx);
         Ok(())
     }
 
     /// Closes the links that the replica asked to close, which must lead to removed or replaced
     /// nodes. No simulated fault makes a member violate the protocol.
-    fn close_links(&mut self, ground: &mut Ground) -> Result<(), End> {
+    fn close_links(&mut self, ctx: &mut Context) -> Result<(), Exit> {
         let Some(process) = &mut self.process else { return Ok(()) };
         let Phase::Serving { replica, .. } = &mut process.phase else { return Ok(()) };
         let closed = std::mem::take(&mut replica.outbox().closed);
@@ -777,44 +782,43 @@ impl Node {
             return Ok(());
         }
         for (id, link) in closed {
-            let incarnation = process.links.close(link, &mut ground.network);
+            let incarnation = process.links.close(link, &mut ctx.network);
             let peer = incarnation.map(|incarnation| Member { id, incarnation });
-            if peer.is_some_and(|peer| ground.oracle.members().contains(peer)) {
-                ground.oracle.fail(|| format!("node {id} broke the protocol"));
+            if peer.is_some_and(|peer| ctx.oracle.members().contains(peer)) {
+                ctx.oracle.fail(|| format!("node {id} broke the protocol"));
             }
         }
-        self.after_links(ground)
+        self.after_links(ctx)
     }
 
-    fn plan_next_turn(&mut self, ground: &mut Ground) {
-        let now_us = ground.now_us();
+    fn plan_next_turn(&mut self, ctx: &mut Context) {
+        let now_us = ctx.now_us();
         let Some(process) = &mut self.process else { return };
         let Phase::Serving { replica, .. } = &process.phase else { return };
-        let cost_us = if self.random.chance(self.plan.hiccup_ppm) && !ground.is_calm {
+        let cost_us = if self.random.chance(self.plan.hiccup_ppm) && !ctx.faults_stopped {
             self.random.skewed(&(100..=50_000))
         } else if replica.state().read().is_within_entry() {
             // Make each part of the entry take long enough for other requests to interleave.
-            self.random.below(PORTION_US_MAX) + 1
+            self.random.below(PARTIAL_APPLY_US_MAX) + 1
         } else {
             self.random.below(15) + 1
         };
         process.busy_us = (now_us + cost_us).max(self.disk.now_us());
         let due_us = process.clock.world_us(replica.next_due());
         let disk_us = self.disk.next_due().unwrap_or(u64::MAX);
-        ground
-            .trace
-            .say(now_us, format_args!("node {}: next turn due {due_us}, disk {disk_us}", self.id));
+        ctx.trace
+            .log(now_us, format_args!("node {}: next turn due {due_us}, disk {disk_us}", self.id));
         let next_us = if process.inbox.is_empty() { due_us.min(disk_us) } else { now_us };
-        self.wake_at(next_us, ground);
+        self.wake_at(next_us, ctx);
     }
 
     /// Sends the messages and replies queued by the last event-loop iteration.
-    fn deliver(&mut self, ground: &mut Ground) {
+    fn deliver(&mut self, ctx: &mut Context) {
         let (node, start) = (self.id, self.start);
         let Some(process) = &mut self.process else { return };
         let Phase::Serving { replica, serving } = &mut process.phase else { return };
         let sent = replica.outbox();
-        if std::mem::take(&mut sent.is_leader_news) {
+        if std::mem::take(&mut sent.is_leader_changed) {
             serving.clients.follow(sent.leader.clone());
             process.links.follows(sent.leader.as_ref().map(|leader| NodeId(leader.node)));
         }
@@ -825,63 +829,63 @@ impl Node {
         let answers = std::mem::take(&mut sent.answers);
         messages.sort_by_key(|(to, _, lane, _)| (*to, order_of(*lane)));
         for (to, link, _, message) in &messages {
-            ground.sent(node, *to, message);
-            process.links.send(*to, *link, message, &mut ground.network);
+            ctx.sent(node, *to, message);
+            process.links.send(*to, *link, message, &mut ctx.network);
         }
         for (to, answer) in answers {
-            ground.answered(node, &answer);
-            if let Some(conn) = process.edge.answer(to, answer, serving) {
-                let soon_us = ground.now_us() + self.random.below(100);
-                ground.schedule.at(soon_us, Event::Answers { node, start, conn });
+            ctx.check_reply(node, &answer);
+            if let Some(conn) = process.connections.answer(to, answer, serving) {
+                let soon_us = ctx.now_us() + self.random.below(100);
+                ctx.schedule.at(soon_us, Event::Replies { node, start, conn });
             }
         }
-        self.hear(ground);
+        self.check_session_events(ctx);
     }
 
     /// Passes the session events observed on client connections to the TTL checker.
-    fn hear(&mut self, ground: &mut Ground) {
-        let (node, now_us) = (self.id, ground.now_us());
+    fn check_session_events(&mut self, ctx: &mut Context) {
+        let (node, now_us) = (self.id, ctx.now_us());
         let Some(process) = &mut self.process else { return };
-        for word in process.edge.words.drain(..) {
+        for event in process.connections.session_events.drain(..) {
             let applied_index = match &process.phase {
                 Phase::Serving { serving, .. } => serving.state.read().applied_index(),
                 Phase::Founding { .. } | Phase::Ended => 0,
             };
             // A follower may relay its leader's response about a session that it has not applied
             // yet.
-            let applied_index = applied_index.max(ground.oracle.committed());
-            if let Err(reason) = ground.promises.hear(word, applied_index, now_us) {
-                ground.oracle.fail(|| format!("node {node}: {reason}"));
+            let applied_index = applied_index.max(ctx.oracle.committed());
+            if let Err(reason) = ctx.ttl_checker.record(event, applied_index, now_us) {
+                ctx.oracle.fail(|| format!("node {node}: {reason}"));
             }
         }
     }
 
     /// Wakes a client connection to send its replies, or postpones that while the process is
     /// paused.
-    pub fn answers(&mut self, conn: ConnId, ground: &mut Ground) {
+    pub fn answers(&mut self, conn: ConnId, ctx: &mut Context) {
         let Some(process) = &mut self.process else { return };
         if self.is_paused {
             let (node, start) = (self.id, self.start);
-            let later_us = ground.now_us() + 10_000;
-            return ground.schedule.at(later_us, Event::Answers { node, start, conn });
+            let later_us = ctx.now_us() + 10_000;
+            return ctx.schedule.at(later_us, Event::Replies { node, start, conn });
         }
-        process.edge.wake(conn, &mut ground.network);
-        self.hear(ground);
-        self.take_requests(ground.now_us());
+        process.connections.wake(conn, &mut ctx.network);
+        self.check_session_events(ctx);
+        self.take_requests(ctx.now_us());
         let Some(process) = &mut self.process else { return };
         if !process.inbox.is_empty() {
-            let soon_us = ground.now_us() + self.random.below(20);
-            self.wake_at(soon_us, ground);
+            let soon_us = ctx.now_us() + self.random.below(20);
+            self.wake_at(soon_us, ctx);
         }
     }
 
-    fn look(&self, ground: &mut Ground) {
+    fn observe(&self, ctx: &mut Context) {
         let Some(replica) = self.replica() else { return };
         let raft = replica.raft();
         let state = replica.state();
         let state = state.read();
         let (durable, durable_seq) = replica.engine().durable();
-        let look = Look {
+        let view = NodeView {
             node: self.id,
             start: self.start,
             term: raft.term().0,
@@ -894,48 +898,48 @@ impl Node {
             state_hash: (!state.is_within_entry()).then(|| state.hash()),
             revision: state.revision(),
         };
-        if look.leads
-            && let Err(reason) = ground.promises.look(&state, ground.now_us())
+        if view.leads
+            && let Err(reason) = ctx.ttl_checker.check(&state, ctx.now_us())
         {
-            ground.oracle.fail(|| format!("node {}: {reason}", self.id));
+            ctx.oracle.fail(|| format!("node {}: {reason}", self.id));
         }
-        if ground.oracle.is_flipped(self.id, self.start) {
-            ground.chronicle.overlook(state.revision());
-        } else if let Err(reason) = learn(&state, ground) {
-            ground.oracle.fail(|| format!("node {}: {reason}", self.id));
+        if ctx.oracle.is_flipped(self.id, self.start) {
+            ctx.watch_checker.record_untrusted(state.revision());
+        } else if let Err(reason) = check_state(&state, ctx) {
+            ctx.oracle.fail(|| format!("node {}: {reason}", self.id));
         }
-        ground.atlas.durable(self.id, durable_seq);
-        ground.look(look, raft);
+        ctx.fault_budget.durable(self.id, durable_seq);
+        ctx.observe(view, raft);
     }
 }
 
 /// Passes the state of a node with intact memory to the checkers.
-fn learn(state: &State, ground: &mut Ground) -> Result<(), String> {
+fn check_state(state: &State, ctx: &mut Context) -> Result<(), String> {
     // An entry that is applied in part has already set the time.
     let index = state.applied_index() + u64::from(state.is_within_entry());
-    ground.cluster_time.applied(index, state.time_ms(), ground.now_us())?;
-    ground.chronicle.learn(state)
+    ctx.cluster_time.applied(index, state.time_ms(), ctx.now_us())?;
+    ctx.watch_checker.record(state)
 }
 
 /// The node's stored membership record, if it is a member.
-fn charter_of(engine: &Engine<Power>) -> Result<Option<Charter>, End> {
+fn charter_of(engine: &Engine<Power>) -> Result<Option<Charter>, Exit> {
     let stored = &engine.meta().application;
     if stored.is_empty() {
         return Ok(None);
     }
-    Charter::decode(stored).map(Some).map_err(|error| End::Failed(error.to_string()))
+    Charter::decode(stored).map(Some).map_err(|error| Exit::Failed(error.to_string()))
 }
 
 /// Whether a disk fault can cause `error`. Committed entries must always decode and apply.
-fn is_of_the_disk(error: &ReplicaError) -> bool {
+fn is_disk_error(error: &ReplicaError) -> bool {
     !matches!(
         error,
         ReplicaError::Apply { .. } | ReplicaError::Members { .. } | ReplicaError::Kind(_)
     )
 }
 
-fn end_of(fuse: &Fuse, error: &impl ToString) -> End {
-    if fuse.is_blown() { End::Power } else { End::Failed(error.to_string()) }
+fn exit_of(fuse: &Fuse, error: &impl ToString) -> Exit {
+    if fuse.is_blown() { Exit::Power } else { Exit::Failed(error.to_string()) }
 }
 
 /// Picks random history limits, from almost none to more than a run produces.

@@ -20,29 +20,29 @@ use protocol::{MemberChange, MemberRole, MemberStatus, Members, Request, Respons
 use raft::NodeId;
 
 use super::client::Client;
-use super::ground::Ground;
+use super::context::Context;
 use super::node::Node;
 use super::random::Random;
 
 /// Interval at which the operator polls for the completion of a step, in microseconds.
-const LOOK_US: u64 = 50_000;
+const POLL_US: u64 = 50_000;
 /// Timeout of one operator request, in microseconds.
 const DEADLINE_US: u64 = 2_000_000;
 /// Interval after which the request for an incomplete step is retried, in microseconds.
-const AGAIN_US: u64 = 2_000_000;
+const RETRY_US: u64 = 2_000_000;
 /// A joining node that has not contacted the leader for this long is reinstalled, because its
 /// configured peers may be gone. In microseconds.
 const SILENCE_US: u64 = 6_000_000;
 
 /// The operator's parameters for one seed.
 #[derive(Clone, Debug)]
-pub struct Habits {
+pub struct OperatorPlan {
     /// Number of spare machines beyond the initial members.
     pub spares: usize,
     /// Pause between two jobs, in microseconds.
     pub pause_us: RangeInclusive<u64>,
     /// Time after which a job is abandoned, unless it replaces a lost disk. In microseconds.
-    pub patience_us: u64,
+    pub job_timeout_us: u64,
     /// The job types and their relative weights.
     pub jobs: Vec<(Kind, u32)>,
 }
@@ -83,13 +83,13 @@ pub const KINDS: &[(Kind, u32)] = &[
     (Kind::Quorum, 2),
 ];
 
-impl Habits {
+impl OperatorPlan {
     /// Draws random parameters for an operator that runs `jobs`.
-    pub fn draw(jobs: Vec<(Kind, u32)>, random: &mut Random) -> Habits {
-        Habits {
+    pub fn draw(jobs: Vec<(Kind, u32)>, random: &mut Random) -> OperatorPlan {
+        OperatorPlan {
             spares: random.index(3) + 1,
             pause_us: 1_000..=random.skewed(&(20_000..=2_000_000)),
-            patience_us: random.within(&(1_000_000..=8_000_000)),
+            job_timeout_us: random.within(&(1_000_000..=8_000_000)),
             jobs,
         }
     }
@@ -99,17 +99,17 @@ impl Habits {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Step {
     /// The node has an empty disk, and the leader lists it as waiting to join.
-    Calls(NodeId),
+    Waiting(NodeId),
     /// The node is a voter.
-    Votes(NodeId),
+    Voter(NodeId),
     /// The node is a member.
-    Belongs(NodeId),
+    Member(NodeId),
     /// The node is not a member.
-    Gone(NodeId),
+    Removed(NodeId),
     /// The node is the leader.
-    Leads(NodeId),
+    Leader(NodeId),
     /// The election quorum has this size; 0 means a majority.
-    Elects(u8),
+    ElectionQuorum(u8),
 }
 
 #[derive(Debug)]
@@ -120,159 +120,169 @@ struct Job {
     steps: VecDeque<Step>,
     begun_us: u64,
     /// When the current step's request was last sent.
-    asked_us: Option<u64>,
+    requested_us: Option<u64>,
     /// When the current step began.
     step_us: u64,
 }
 
 /// An operator action on a machine, which the world carries out.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Order {
+pub enum MachineAction {
     /// Give the machine an empty disk and start a process that joins through these peers.
     Install(NodeId, Vec<NodeId>),
     /// Destroy the machine. It stays down until it is installed again.
-    Scrap(NodeId),
+    Destroy(NodeId),
 }
 
 /// The simulated operator, which runs one membership job at a time.
 #[derive(Debug)]
 pub struct Operator {
-    habits: Habits,
+    operator_plan: OperatorPlan,
     random: Random,
     job: Option<Job>,
-    is_asking: bool,
+    has_request: bool,
     next_us: u64,
     /// Whether the operator has seen, after the last fault, that no membership change is pending.
-    is_content: bool,
+    is_finished: bool,
 }
 
 impl Operator {
     /// Creates an idle operator.
-    pub fn new(habits: Habits, random: Random) -> Operator {
-        let (job, is_asking, is_content) = (None, false, false);
-        Operator { habits, random, job, is_asking, next_us: 1_000_000, is_content }
+    pub fn new(operator_plan: OperatorPlan, random: Random) -> Operator {
+        let (job, has_request, is_finished) = (None, false, false);
+        Operator { operator_plan, random, job, has_request, next_us: 1_000_000, is_finished }
     }
 
     /// Whether the operator has finished all its work.
     pub fn is_done(&self) -> bool {
-        self.is_content
+        self.is_finished
     }
 
     /// Describes the current job, for a failure message.
     pub fn state(&self) -> String {
-        format!("operator: {:?}, content: {}", self.job, self.is_content)
+        format!("operator: {:?}, content: {}", self.job, self.is_finished)
     }
 
     /// Takes the operator's next step, using its dedicated `client`. Returns the machine actions to
     /// carry out.
-    pub fn look(&mut self, client: &mut Client, nodes: &[Node], ground: &mut Ground) -> Vec<Order> {
-        if self.is_asking {
-            let Some(answer) = client.answer() else { return Vec::new() };
-            self.is_asking = false;
-            self.next_us = ground.now_us() + LOOK_US;
-            ground.note(&[u64::from(answer.is_ok())], || format!("operator is told: {answer:?}"));
+    pub fn tick(
+        &mut self,
+        client: &mut Client,
+        nodes: &[Node],
+        ctx: &mut Context,
+    ) -> Vec<MachineAction> {
+        if self.has_request {
+            let Some(answer) = client.take_result() else { return Vec::new() };
+            self.has_request = false;
+            self.next_us = ctx.now_us() + POLL_US;
+            ctx.note(&[u64::from(answer.is_ok())], || format!("operator is told: {answer:?}"));
             return match answer {
-                Ok(Response::Members(members)) => self.go_on(&members, client, nodes, ground),
+                Ok(Response::Members(members)) => self.advance(&members, client, nodes, ctx),
                 Ok(_) | Err(_) => Vec::new(),
             };
         }
-        if ground.now_us() >= self.next_us && !self.is_content {
-            self.ask(Request::Members, client, ground);
+        if ctx.now_us() >= self.next_us && !self.is_finished {
+            self.send(Request::Members, client, ctx);
         }
         Vec::new()
     }
 
-    fn ask(&mut self, request: Request, client: &mut Client, ground: &mut Ground) {
-        ground.note(&[], || format!("operator asks: {request:?}"));
-        let deadline = Micros(ground.now_us() + DEADLINE_US);
-        client.order(Call::to_leader(request, deadline), ground);
-        self.is_asking = true;
+    fn send(&mut self, request: Request, client: &mut Client, ctx: &mut Context) {
+        ctx.note(&[], || format!("operator asks: {request:?}"));
+        let deadline = Micros(ctx.now_us() + DEADLINE_US);
+        client.send_request(Call::to_leader(request, deadline), ctx);
+        self.has_request = true;
     }
 
     /// Continues the current job or begins a new one.
-    fn go_on(
+    fn advance(
         &mut self,
         members: &Members,
         client: &mut Client,
         nodes: &[Node],
-        ground: &mut Ground,
-    ) -> Vec<Order> {
-        let now_us = ground.now_us();
-        let Some(job) = &mut self.job else { return self.begin(members, nodes, ground) };
+        ctx: &mut Context,
+    ) -> Vec<MachineAction> {
+        let now_us = ctx.now_us();
+        let Some(job) = &mut self.job else { return self.begin(members, nodes, ctx) };
         while job.steps.front().is_some_and(|step| step.is_done(members)) {
             job.steps.pop_front();
-            (job.asked_us, job.step_us) = (None, now_us);
+            (job.requested_us, job.step_us) = (None, now_us);
         }
         let Some(step) = job.steps.front().copied() else {
-            ground.note(&[job.kind as u64], || format!("operator is done: {:?}", job.kind));
+            ctx.note(&[job.kind as u64], || format!("operator is done: {:?}", job.kind));
             if job.loses_disk {
-                ground.oracle.count("lost disks replaced");
+                ctx.oracle.count("lost disks replaced");
             }
-            self.rest(now_us);
+            self.end_job(now_us);
             return Vec::new();
         };
-        let is_late = now_us > job.begun_us + self.habits.patience_us;
-        if is_late && !job.loses_disk && !ground.is_calm {
-            ground.note(&[job.kind as u64], || format!("operator gives up: {job:?}"));
-            self.rest(now_us);
+        let is_late = now_us > job.begun_us + self.operator_plan.job_timeout_us;
+        if is_late && !job.loses_disk && !ctx.faults_stopped {
+            ctx.note(&[job.kind as u64], || format!("operator gives up: {job:?}"));
+            self.end_job(now_us);
             return Vec::new();
         }
-        let is_due = job.asked_us.is_none_or(|asked_us| now_us >= asked_us + AGAIN_US);
-        if let Step::Calls(id) = step {
+        let is_due = job.requested_us.is_none_or(|requested_us| now_us >= requested_us + RETRY_US);
+        if let Step::Waiting(id) = step {
             let is_silent = now_us > job.step_us + SILENCE_US;
             let has_to_be_installed = !node(nodes, id).waits() || is_silent;
             if has_to_be_installed && member(members, id).is_none() && !members.changing {
                 job.step_us = now_us;
-                return vec![Order::Install(id, listed(members, id))];
+                return vec![MachineAction::Install(id, listed(members, id))];
             }
         } else if let Some(request) = step.request(members).filter(|_| is_due) {
-            job.asked_us = Some(now_us);
-            self.ask(request, client, ground);
+            job.requested_us = Some(now_us);
+            self.send(request, client, ctx);
         }
         Vec::new()
     }
 
-    fn rest(&mut self, now_us: u64) {
+    fn end_job(&mut self, now_us: u64) {
         self.job = None;
-        self.next_us = now_us + self.random.within(&self.habits.pause_us);
+        self.next_us = now_us + self.random.within(&self.operator_plan.pause_us);
     }
 
-    fn begin(&mut self, members: &Members, nodes: &[Node], ground: &mut Ground) -> Vec<Order> {
+    fn begin(
+        &mut self,
+        members: &Members,
+        nodes: &[Node],
+        ctx: &mut Context,
+    ) -> Vec<MachineAction> {
         if members.changing {
             return Vec::new();
         }
         // The node was added, but was reinstalled before it learned of that.
-        let is_stranger = |id: &NodeId| {
+        let is_reinstalled = |id: &NodeId| {
             members.waiting.contains(&id.0)
                 && member(members, *id).is_some()
                 && node(nodes, *id).waits()
         };
-        let stranger = (1..=nodes.len() as u64).map(NodeId).find(is_stranger);
-        let planned = match stranger {
+        let reinstalled = (1..=nodes.len() as u64).map(NodeId).find(is_reinstalled);
+        let planned = match reinstalled {
             Some(id) => {
-                let steps = vec![Step::Gone(id), Step::Calls(id), Step::Votes(id)];
+                let steps = vec![Step::Removed(id), Step::Waiting(id), Step::Voter(id)];
                 Some((Kind::Replace, steps, Vec::new()))
             }
-            None if ground.is_calm => {
+            None if ctx.faults_stopped => {
                 let joins = |member: &MemberStatus| member.role == MemberRole::Joining;
-                self.is_content = !members.members.iter().any(joins);
+                self.is_finished = !members.members.iter().any(joins);
                 None
             }
             None => {
-                let kind = self.random.weighted(&self.habits.jobs);
-                let plan = self.plan(kind, members, nodes, ground);
-                plan.map(|(steps, orders)| (kind, steps, orders))
+                let kind = self.random.weighted(&self.operator_plan.jobs);
+                let plan = self.plan(kind, members, nodes, ctx);
+                plan.map(|(steps, actions)| (kind, steps, actions))
             }
         };
-        let Some((kind, steps, orders)) = planned else { return Vec::new() };
-        ground.note(&[kind as u64], || format!("operator begins: {kind:?}: {steps:?}"));
-        let (now_us, loses_disk) = (ground.now_us(), stranger.is_some() || !orders.is_empty());
+        let Some((kind, steps, actions)) = planned else { return Vec::new() };
+        ctx.note(&[kind as u64], || format!("operator begins: {kind:?}: {steps:?}"));
+        let (now_us, loses_disk) = (ctx.now_us(), reinstalled.is_some() || !actions.is_empty());
         if loses_disk {
-            ground.oracle.count("disks lost");
+            ctx.oracle.count("disks lost");
         }
-        let (steps, begun_us, asked_us, step_us) = (steps.into(), now_us, None, now_us);
-        self.job = Some(Job { kind, loses_disk, steps, begun_us, asked_us, step_us });
-        orders
+        let (steps, begun_us, requested_us, step_us) = (steps.into(), now_us, None, now_us);
+        self.job = Some(Job { kind, loses_disk, steps, begun_us, requested_us, step_us });
+        actions
     }
 
     /// Plans a job: its steps, and the machine actions before them. `None` if no suitable node
@@ -282,8 +292,8 @@ impl Operator {
         kind: Kind,
         members: &Members,
         nodes: &[Node],
-        ground: &Ground,
-    ) -> Option<(Vec<Step>, Vec<Order>)> {
+        ctx: &Context,
+    ) -> Option<(Vec<Step>, Vec<MachineAction>)> {
         let of = |role| {
             let with = members.members.iter().filter(move |member| member.role == role);
             with.map(|member| NodeId(member.peer.node)).collect::<Vec<_>>()
@@ -297,36 +307,37 @@ impl Operator {
         let steps = match kind {
             Kind::AddVoter => {
                 let id = any(&others, random)?;
-                vec![Step::Calls(id), Step::Votes(id)]
+                vec![Step::Waiting(id), Step::Voter(id)]
             }
             Kind::AddLearner => {
                 let id = any(&others, random)?;
-                vec![Step::Calls(id), Step::Belongs(id)]
+                vec![Step::Waiting(id), Step::Member(id)]
             }
-            Kind::Promote => vec![Step::Votes(any(&learners, random)?)],
+            Kind::Promote => vec![Step::Voter(any(&learners, random)?)],
             Kind::Remove | Kind::RemoveLeader if voters.len() < 2 => return None,
             Kind::Remove => {
                 let members: Vec<NodeId> = voters.iter().chain(&learners).copied().collect();
-                vec![Step::Gone(any(&members, random)?)]
+                vec![Step::Removed(any(&members, random)?)]
             }
-            Kind::RemoveLeader => vec![Step::Gone(NodeId(members.leader))],
+            Kind::RemoveLeader => vec![Step::Removed(NodeId(members.leader))],
             Kind::Replace => {
-                let id = any(&voters, random).filter(|id| may_lose(*id, nodes, ground))?;
-                let steps = vec![Step::Calls(id), Step::Gone(id), Step::Calls(id), Step::Votes(id)];
-                return Some((steps, vec![Order::Install(id, listed(members, id))]));
+                let id = any(&voters, random).filter(|id| may_lose(*id, nodes, ctx))?;
+                let steps =
+                    vec![Step::Waiting(id), Step::Removed(id), Step::Waiting(id), Step::Voter(id)];
+                return Some((steps, vec![MachineAction::Install(id, listed(members, id))]));
             }
             Kind::Substitute => {
-                let id = any(&voters, random).filter(|id| may_lose(*id, nodes, ground))?;
+                let id = any(&voters, random).filter(|id| may_lose(*id, nodes, ctx))?;
                 let new = any(&others, random)?;
-                let steps = vec![Step::Calls(new), Step::Votes(new), Step::Gone(id)];
-                return Some((steps, vec![Order::Scrap(id)]));
+                let steps = vec![Step::Waiting(new), Step::Voter(new), Step::Removed(id)];
+                return Some((steps, vec![MachineAction::Destroy(id)]));
             }
-            Kind::Transfer => vec![Step::Leads(any(&voters, random)?)],
+            Kind::Transfer => vec![Step::Leader(any(&voters, random)?)],
             Kind::Quorum => {
                 let count = voters.len() as u64;
                 let election = random.below(count - count / 2 + 1);
                 let election = if election == 0 { 0 } else { count / 2 + election };
-                vec![Step::Elects(u8::try_from(election).expect("there are few voters"))]
+                vec![Step::ElectionQuorum(u8::try_from(election).expect("there are few voters"))]
             }
         };
         Some((steps, Vec::new()))
@@ -337,15 +348,15 @@ impl Step {
     fn is_done(self, members: &Members) -> bool {
         let role = |id| member(members, id);
         match self {
-            Step::Calls(id) => members.waiting.contains(&id.0),
-            Step::Votes(id) => role(id) == Some(MemberRole::Voter) && !members.changing,
-            Step::Belongs(id) => role(id).is_some() && !members.changing,
-            Step::Gone(id) => role(id).is_none() && !members.changing,
-            Step::Leads(id) => members.leader == id.0,
-            Step::Elects(0) => !members.changing,
+            Step::Waiting(id) => members.waiting.contains(&id.0),
+            Step::Voter(id) => role(id) == Some(MemberRole::Voter) && !members.changing,
+            Step::Member(id) => role(id).is_some() && !members.changing,
+            Step::Removed(id) => role(id).is_none() && !members.changing,
+            Step::Leader(id) => members.leader == id.0,
+            Step::ElectionQuorum(0) => !members.changing,
             // An abandoned change may still have been applied, making this quorum size invalid for
             // the current voters.
-            Step::Elects(election) => {
+            Step::ElectionQuorum(election) => {
                 let is_so = members.election_quorum == election || !may_elect(election, members);
                 is_so && !members.changing
             }
@@ -355,22 +366,22 @@ impl Step {
     /// The request that completes this step, if one is needed.
     fn request(self, members: &Members) -> Option<Request> {
         let change = match self {
-            Step::Calls(_) => return None,
-            Step::Leads(id) => return Some(Request::Transfer { node: Some(id.0) }),
+            Step::Waiting(_) => return None,
+            Step::Leader(id) => return Some(Request::Transfer { node: Some(id.0) }),
             // An older incarnation still holds the id of the waiting node.
-            Step::Votes(NodeId(node)) | Step::Belongs(NodeId(node))
+            Step::Voter(NodeId(node)) | Step::Member(NodeId(node))
                 if members.waiting.contains(&node) && member(members, NodeId(node)).is_some() =>
             {
                 MemberChange::Remove { node }
             }
-            Step::Votes(id) => match member(members, id) {
+            Step::Voter(id) => match member(members, id) {
                 None => MemberChange::Add { node: id.0, votes: true },
                 Some(MemberRole::Learner) => MemberChange::Promote { node: id.0 },
                 Some(MemberRole::Joining | MemberRole::Voter | MemberRole::Leaving) => return None,
             },
-            Step::Belongs(id) => MemberChange::Add { node: id.0, votes: false },
-            Step::Gone(id) => MemberChange::Remove { node: id.0 },
-            Step::Elects(election) => MemberChange::Quorum { election },
+            Step::Member(id) => MemberChange::Add { node: id.0, votes: false },
+            Step::Removed(id) => MemberChange::Remove { node: id.0 },
+            Step::ElectionQuorum(election) => MemberChange::Quorum { election },
         };
         Some(Request::ChangeMembers(change))
     }
@@ -399,8 +410,8 @@ fn node(nodes: &[Node], id: NodeId) -> &Node {
 
 /// Whether the cluster survives losing this node's disk: committed data has another copy, the
 /// remaining voters can elect and commit, and no membership change is in progress.
-fn may_lose(id: NodeId, nodes: &[Node], ground: &Ground) -> bool {
-    let members = ground.oracle.members();
+fn may_lose(id: NodeId, nodes: &[Node], ctx: &Context) -> bool {
+    let members = ctx.oracle.members();
     let Some(membership) = members.committed().filter(|_| members.is_settled()) else {
         return false;
     };

@@ -25,7 +25,7 @@ use super::trace::digest;
 
 /// A leader must step down within this time after losing its quorum or after its disk hangs, in
 /// microseconds. Several election timeouts, to allow for clock drift and scheduling delays.
-const PATIENCE_US: u64 = 3_000_000;
+const STEP_DOWN_US_MAX: u64 = 3_000_000;
 
 /// A node must not vote within this time of hearing from a leader, in microseconds. Less than an
 /// election timeout, to allow for fast clocks.
@@ -33,7 +33,7 @@ const STICKY_US_MIN: u64 = 150_000;
 
 /// The observable state of a process after an event-loop iteration.
 #[derive(Clone, Copy, Debug)]
-pub struct Look {
+pub struct NodeView {
     /// The node's id.
     pub node: NodeId,
     /// The process generation.
@@ -65,11 +65,11 @@ pub struct Oracle {
     leaders: BTreeMap<u64, (NodeId, u64)>,
     /// How many disks each node has lost.
     lost: BTreeMap<NodeId, u64>,
-    /// The durable index of each node's most recently lost disk; see [`Oracle::bury`].
-    buried: BTreeMap<NodeId, u64>,
+    /// The durable index of each node's most recently lost disk; see [`Oracle::record_lost_disk`].
+    lost_durable: BTreeMap<NodeId, u64>,
     votes: BTreeMap<(NodeId, u64), NodeId>,
     /// The highest term in which a node has voted or acknowledged.
-    promised: BTreeMap<NodeId, u64>,
+    term_min: BTreeMap<NodeId, u64>,
     /// The term and index of each node's latest acknowledgement.
     acknowledged: BTreeMap<NodeId, (u64, u64)>,
     /// The generation of each node's last process with an injected memory bit flip.
@@ -86,7 +86,7 @@ pub struct Oracle {
     /// The number of voters to assume when no membership is known.
     voters: usize,
     members: Members,
-    looks: BTreeMap<NodeId, Look>,
+    views: BTreeMap<NodeId, NodeView>,
     /// When each `(receiver, sender)` pair last exchanged a message.
     heard: BTreeMap<(NodeId, NodeId), u64>,
     begun: BTreeMap<NodeId, u64>,
@@ -120,18 +120,18 @@ impl Oracle {
     /// Forgets the votes and acknowledgements of a rebuilt node. It counts towards no quorum until
     /// its peers readmit it; `spec/README.md` explains why it may then vote again in the same term.
     pub fn rebuilt(&mut self, node: NodeId) {
-        self.promised.remove(&node);
+        self.term_min.remove(&node);
         self.acknowledged.remove(&node);
         self.kept.remove(&node);
         self.votes.retain(|(voter, _), _| *voter != node);
-        self.bury(node);
+        self.record_lost_disk(node);
     }
 
     /// Remembers the durable index of a lost disk, because the node's acknowledgements may still be
     /// in flight.
-    fn bury(&mut self, node: NodeId) {
-        if let Some(look) = self.looks.remove(&node) {
-            self.buried.insert(node, look.durable_index);
+    fn record_lost_disk(&mut self, node: NodeId) {
+        if let Some(view) = self.views.remove(&node) {
+            self.lost_durable.insert(node, view.durable_index);
         }
     }
 
@@ -146,7 +146,7 @@ impl Oracle {
     }
 
     /// Checks that a process that exits to reload its state really had a corrupt state.
-    pub fn renews(&mut self, node: NodeId, start: u64, finding: Finding) {
+    pub fn check_reload(&mut self, node: NodeId, start: u64, finding: Finding) {
         // Without a majority for one hash, the nodes cannot tell which state is corrupt.
         let is_split = matches!(finding, Finding::Split(_)) && !self.flipped.is_empty();
         let is_right = is_split || self.is_flipped(node, start);
@@ -194,11 +194,12 @@ impl Oracle {
         self.members.count(what);
     }
 
-    /// Checks a node's membership after an event-loop iteration. Call this before [`Oracle::look`].
-    pub fn look_at_members(&mut self, raft: &Raft) {
-        if self.members.look(raft) {
+    /// Checks a node's membership after an event-loop iteration. Call this before
+    /// [`Oracle::observe`].
+    pub fn check_members(&mut self, raft: &Raft) {
+        if self.members.observe(raft) {
             // The leader has had no chance to hear from new members yet.
-            self.excuses(raft.id(), self.now_us);
+            self.exempt(raft.id(), self.now_us);
         }
         let (from, upto) = (self.committed, raft.commit_index().0);
         if upto > from
@@ -215,70 +216,71 @@ impl Oracle {
         *self.lost.entry(node).or_default() += 1;
         self.votes.retain(|(voter, _), _| *voter != node);
         self.sticky.retain(|(voter, _, _), _| *voter != node);
-        self.promised.remove(&node);
+        self.term_min.remove(&node);
         self.acknowledged.remove(&node);
         self.kept.remove(&node);
-        self.bury(node);
+        self.record_lost_disk(node);
     }
 
     /// Checks the state of a process after an event-loop iteration.
-    pub fn look(&mut self, look: Look) {
-        if look.leads {
-            self.leads(look.term, look.node);
+    pub fn observe(&mut self, view: NodeView) {
+        if view.leads {
+            self.leads(view.term, view.node);
         }
-        self.look_at_state(&look);
-        let before = self.looks.insert(look.node, look);
-        self.look_at_commit(&look);
-        if look.leads {
-            self.look_at_quorum(look.node);
+        self.check_state(&view);
+        let before = self.views.insert(view.node, view);
+        self.check_commit(&view);
+        if view.leads {
+            self.check_quorum(view.node);
         }
-        self.look_at_stall(&look);
+        self.check_stall(&view);
         let Some(before) = before else { return };
-        if before.start == look.start {
-            let goes_back = look.commit_index < before.commit_index
-                || look.applied_index < before.applied_index
-                || look.term < before.term;
-            self.expect(!goes_back, || format!("went back: {before:?}, then {look:?}"));
+        if before.start == view.start {
+            let goes_back = view.commit_index < before.commit_index
+                || view.applied_index < before.applied_index
+                || view.term < before.term;
+            self.expect(!goes_back, || format!("went back: {before:?}, then {view:?}"));
         }
     }
 
-    fn look_at_state(&mut self, look: &Look) {
-        if self.is_flipped(look.node, look.start) {
+    fn check_state(&mut self, view: &NodeView) {
+        if self.is_flipped(view.node, view.start) {
             return;
         }
-        let Some(state_hash) = look.state_hash else { return };
-        let seen = (state_hash, look.revision, look.node);
-        let known = *self.states.entry(look.applied_index).or_insert(seen);
-        self.expect(known.0 == state_hash && known.1 == look.revision, || {
+        let Some(state_hash) = view.state_hash else { return };
+        let seen = (state_hash, view.revision, view.node);
+        let known = *self.states.entry(view.applied_index).or_insert(seen);
+        self.expect(known.0 == state_hash && known.1 == view.revision, || {
             format!(
                 "at index {} node {} has state {:032x} at revision {}, node {} has {:032x} at {}",
-                look.applied_index, look.node, state_hash, look.revision, known.2, known.0, known.1
+                view.applied_index, view.node, state_hash, view.revision, known.2, known.0, known.1
             )
         });
     }
 
     /// Checks that a new commit index is durable on a quorum, based on each node's last observed
     /// state.
-    fn look_at_commit(&mut self, look: &Look) {
-        if look.commit_index <= self.committed {
+    fn check_commit(&mut self, view: &NodeView) {
+        if view.commit_index <= self.committed {
             return;
         }
-        (self.committed, self.committed_in) = (look.commit_index, look.term);
+        (self.committed, self.committed_in) = (view.commit_index, view.term);
         // A leader commits an entry of its own term, so entries of earlier terms at that index do
         // not count.
-        let term = if look.leads { look.term } else { 0 };
-        let holds = |of: &Look| of.durable_index >= look.commit_index && of.durable_term >= term;
-        let holders: Vec<&Look> = self.looks.values().filter(|of| holds(of)).collect();
+        let term = if view.leads { view.term } else { 0 };
+        let holds =
+            |of: &NodeView| of.durable_index >= view.commit_index && of.durable_term >= term;
+        let holders: Vec<&NodeView> = self.views.values().filter(|of| holds(of)).collect();
         let count = holders.len();
-        self.kept.extend(holders.iter().map(|of| (of.node, look.commit_index)));
-        let commits = self.members.commits(look.node, |id| {
-            let held = self.buried.get(&id).is_some_and(|index| *index >= look.commit_index);
-            held || self.looks.get(&id).is_some_and(holds)
+        self.kept.extend(holders.iter().map(|of| (of.node, view.commit_index)));
+        let commits = self.members.commits(view.node, |id| {
+            let held = self.lost_durable.get(&id).is_some_and(|index| *index >= view.commit_index);
+            held || self.views.get(&id).is_some_and(holds)
         });
         self.expect(commits.unwrap_or(2 * count > self.voters), || {
             format!(
                 "node {} commits {} which is durable on {count} nodes only",
-                look.node, look.commit_index
+                view.node, view.commit_index
             )
         });
     }
@@ -310,7 +312,7 @@ impl Oracle {
             Message::Vote { .. } => self.voted(from, term, from),
             Message::VoteReply { granted: true, .. } => self.granted(from, to, term),
             Message::AppendReply { outcome: AppendOutcome::Accepted { match_index }, .. } => {
-                self.promises(from, term);
+                self.record_term(from, term);
                 let highest = self.acknowledged.entry(from).or_default();
                 *highest = (*highest).max((term, match_index.0));
                 // Every leader from term `committed_in` on has all committed entries, so the
@@ -342,11 +344,11 @@ impl Oracle {
         self.expect(first == candidate, || {
             format!("node {voter} voted for {first} and for {candidate} in term {term}")
         });
-        self.promises(voter, term);
+        self.record_term(voter, term);
     }
 
-    fn promises(&mut self, node: NodeId, term: u64) {
-        let highest = self.promised.entry(node).or_insert(term);
+    fn record_term(&mut self, node: NodeId, term: u64) {
+        let highest = self.term_min.entry(node).or_insert(term);
         let before = *highest;
         *highest = before.max(term);
         self.expect(before <= term, || {
@@ -355,24 +357,24 @@ impl Oracle {
     }
 
     /// Records that `to` has received a message from `from`.
-    pub fn heard(&mut self, to: NodeId, from: NodeId, message: &PeerMessage) {
+    pub fn received(&mut self, to: NodeId, from: NodeId, message: &PeerMessage) {
         self.heard.insert((to, from), self.now_us);
         let PeerMessage::Raft(message) = message else { return };
         let term = message.term().0;
         match message {
             Message::Append { .. } | Message::Heartbeat { .. } => {
-                self.hears_of(to, term, Some(self.now_us));
+                self.record_term_seen(to, term, Some(self.now_us));
             }
-            Message::Vote { transfer: false, .. } => self.asked(to, from, term),
+            Message::Vote { transfer: false, .. } => self.record_vote_request(to, from, term),
             // A leadership transfer lifts leader stickiness at the receiver, including for later
             // vote requests.
             Message::Vote { transfer: true, .. } => {
                 self.sticky.remove(&(to, from, term));
-                self.hears_of(to, term, None);
+                self.record_term_seen(to, term, None);
             }
             // The node campaigns immediately, so its leader's messages no longer count, even if
             // they arrive later.
-            Message::TimeoutNow { .. } => self.hears_of(to, term + 1, None),
+            Message::TimeoutNow { .. } => self.record_term_seen(to, term + 1, None),
             Message::PreVote { .. } | Message::PreVoteReply { granted: true, .. } => {}
             // A higher term in any other message ends stickiness to the previous leader.
             Message::AppendReply { .. }
@@ -381,7 +383,7 @@ impl Oracle {
             | Message::VoteReply { .. }
             | Message::Read { .. }
             | Message::ReadReply { .. }
-            | Message::Snapshot { .. } => self.hears_of(to, term, None),
+            | Message::Snapshot { .. } => self.record_term_seen(to, term, None),
         }
     }
 
@@ -397,7 +399,7 @@ impl Oracle {
 
     /// Records that `node` has seen `term`, from that term's leader at `led_us` if given. This ends
     /// stickiness to earlier leaders.
-    fn hears_of(&mut self, node: NodeId, term: u64, led_us: Option<u64>) {
+    fn record_term_seen(&mut self, node: NodeId, term: u64, led_us: Option<u64>) {
         let newest = self.led.entry(node).or_default();
         if newest.0 < term || (newest.0 == term && led_us.is_some()) {
             *newest = (term, led_us);
@@ -405,22 +407,22 @@ impl Oracle {
     }
 
     /// Records that a process starts or resumes at `at_us`, and could not receive messages before.
-    pub fn begins(&mut self, node: NodeId, at_us: u64) {
-        self.excuses(node, at_us);
+    pub fn record_running(&mut self, node: NodeId, at_us: u64) {
+        self.exempt(node, at_us);
         self.led.remove(&node);
         self.stalled.remove(&node);
     }
 
     /// Exempts `node` from the step-down checks for the time before `until_us`. A later exemption,
     /// as for a frozen clock, is kept.
-    fn excuses(&mut self, node: NodeId, until_us: u64) {
+    fn exempt(&mut self, node: NodeId, until_us: u64) {
         let begun_us = self.begun.entry(node).or_default();
         *begun_us = until_us.max(*begun_us);
     }
 
     /// Checks that the leader `node` has recently heard from a quorum.
-    fn look_at_quorum(&mut self, node: NodeId) {
-        let since_us = self.now_us.saturating_sub(PATIENCE_US);
+    fn check_quorum(&mut self, node: NodeId) {
+        let since_us = self.now_us.saturating_sub(STEP_DOWN_US_MAX);
         let is_recent =
             |id| id == node || self.heard.get(&(node, id)).is_some_and(|at_us| *at_us >= since_us);
         let heard = self.heard.range((node, NodeId(0))..=(node, NodeId(u64::MAX)));
@@ -434,28 +436,28 @@ impl Oracle {
     }
 
     /// Checks that a leader whose disk hangs steps down.
-    fn look_at_stall(&mut self, look: &Look) {
-        if !look.leads || look.last_index == look.durable_index {
-            self.stalled.remove(&look.node);
+    fn check_stall(&mut self, view: &NodeView) {
+        if !view.leads || view.last_index == view.durable_index {
+            self.stalled.remove(&view.node);
             return;
         }
-        let now = (look.durable_index, self.now_us);
-        let since = self.stalled.entry(look.node).or_insert(now);
-        if since.0 != look.durable_index {
+        let now = (view.durable_index, self.now_us);
+        let since = self.stalled.entry(view.node).or_insert(now);
+        if since.0 != view.durable_index {
             *since = now;
         }
         // A leader that was paused or whose clock was frozen cannot notice the stall.
-        let begun_us = self.begun.get(&look.node).copied().unwrap_or(0);
+        let begun_us = self.begun.get(&view.node).copied().unwrap_or(0);
         let for_us = now.1.saturating_sub(since.1.max(begun_us));
-        self.expect(for_us <= PATIENCE_US, || {
-            format!("node {} leads though its disk has hung for {for_us} us", look.node)
+        self.expect(for_us <= STEP_DOWN_US_MAX, || {
+            format!("node {} leads though its disk has hung for {for_us} us", view.node)
         });
     }
 
     /// Records a vote request, which the voter must reject if it has recently heard from a leader.
-    fn asked(&mut self, voter: NodeId, candidate: NodeId, term: u64) {
+    fn record_vote_request(&mut self, voter: NodeId, candidate: NodeId, term: u64) {
         let led = self.led.get(&voter).copied();
-        let own = self.looks.get(&voter).map(|look| look.term);
+        let own = self.views.get(&voter).map(|view| view.term);
         let led_us = led.filter(|(of, _)| *of < term && own == Some(*of)).and_then(|(_, at)| at);
         let ago_us = led_us.map(|at_us| self.now_us - at_us).filter(|ago| *ago < STICKY_US_MIN);
         match ago_us {
@@ -500,9 +502,9 @@ impl Oracle {
         self.expect(kept <= last_index, || {
             format!("node {node} starts with entries up to {last_index} though it held {kept}, which is committed")
         });
-        let promised = self.promised.get(&node).copied().unwrap_or(0);
-        self.expect(promised <= term, || {
-            format!("node {node} starts in term {term} though it had voted or acknowledged in {promised}")
+        let term_min = self.term_min.get(&node).copied().unwrap_or(0);
+        self.expect(term_min <= term, || {
+            format!("node {node} starts in term {term} though it had voted or acknowledged in {term_min}")
         });
     }
 }
@@ -513,9 +515,9 @@ mod tests {
 
     use super::*;
 
-    fn look(node: u64, term: u64, leads: bool, applied_index: u64, state_hash: u128) -> Look {
+    fn view(node: u64, term: u64, leads: bool, applied_index: u64, state_hash: u128) -> NodeView {
         let node = NodeId(node);
-        Look {
+        NodeView {
             node,
             start: 1,
             term,
@@ -537,57 +539,61 @@ mod tests {
     }
 
     #[test]
-    fn two_leaders_of_one_term_are_seen() {
+    fn two_leaders_in_one_term_are_detected() {
         let reason = failure(|oracle| {
-            oracle.look(look(1, 3, true, 1, 1));
-            oracle.look(look(2, 3, true, 1, 1));
+            oracle.observe(view(1, 3, true, 1, 1));
+            oracle.observe(view(2, 3, true, 1, 1));
         });
         assert!(reason.contains("both led term 3"), "{reason}");
     }
 
     #[test]
-    fn different_states_at_one_index_are_seen() {
+    fn divergent_states_at_one_index_are_detected() {
         let reason = failure(|oracle| {
-            oracle.look(look(1, 3, false, 5, 1));
-            oracle.look(look(2, 3, false, 5, 2));
+            oracle.observe(view(1, 3, false, 5, 1));
+            oracle.observe(view(2, 3, false, 5, 2));
         });
         assert!(reason.contains("at index 5"), "{reason}");
     }
 
     #[test]
-    fn applied_index_that_goes_back_is_seen() {
+    fn decreasing_applied_index_is_detected() {
         let reason = failure(|oracle| {
-            oracle.look(look(1, 3, false, 5, 1));
-            oracle.look(look(1, 3, false, 4, 2));
+            oracle.observe(view(1, 3, false, 5, 1));
+            oracle.observe(view(1, 3, false, 4, 2));
         });
         assert!(reason.contains("went back"), "{reason}");
     }
 
     #[test]
-    fn commit_that_is_not_durable_on_a_majority_is_seen() {
+    fn commit_without_a_durable_majority_is_detected() {
         let mut oracle = Oracle::new(3);
-        oracle.look(look(1, 3, true, 0, 1));
-        oracle.look(look(2, 3, false, 0, 1));
-        oracle.look(look(1, 3, true, 5, 1));
+        oracle.observe(view(1, 3, true, 0, 1));
+        oracle.observe(view(2, 3, false, 0, 1));
+        oracle.observe(view(1, 3, true, 5, 1));
         assert!(oracle.failure().is_some_and(|reason| reason.contains("durable on 1")));
     }
 
     /// A deposed leader's log is long enough, but its entries are from an older term.
     #[test]
-    fn commit_that_counts_on_other_entries_is_seen() {
+    fn commit_that_counts_entries_of_an_older_term_is_detected() {
         let mut oracle = Oracle::new(3);
-        oracle.look(look(1, 4, true, 0, 1));
-        oracle.look(Look { durable_index: 7, durable_term: 3, ..look(2, 3, false, 0, 1) });
-        oracle.look(look(1, 4, true, 5, 1));
+        oracle.observe(view(1, 4, true, 0, 1));
+        oracle.observe(NodeView {
+            durable_index: 7,
+            durable_term: 3,
+            ..observe(2, 3, false, 0, 1)
+        });
+        oracle.observe(view(1, 4, true, 5, 1));
         assert!(oracle.failure().is_some_and(|reason| reason.contains("durable on 1")));
     }
 
     /// A leader counts itself towards the quorum without sending an acknowledgement.
     #[test]
-    fn leader_that_forgets_what_it_has_committed_is_seen_at_its_start() {
+    fn leader_that_loses_committed_entries_is_detected_at_restart() {
         let reason = failure(|oracle| {
-            oracle.look(Look { durable_index: 5, ..look(2, 3, false, 0, 1) });
-            oracle.look(look(1, 3, true, 5, 1));
+            oracle.observe(NodeView { durable_index: 5, ..observe(2, 3, false, 0, 1) });
+            oracle.observe(view(1, 3, true, 5, 1));
             oracle.started(NodeId(1), (9, 0), 4);
         });
         assert!(reason.contains("held 5, which is committed"), "{reason}");
@@ -600,53 +606,53 @@ mod tests {
     }
 
     #[test]
-    fn leader_that_hears_nobody_is_seen() {
+    fn leader_without_quorum_contact_is_detected() {
         let mut oracle = Oracle::new(3);
         oracle.advance(1_000_000);
-        oracle.heard(NodeId(1), NodeId(2), &heartbeat(3));
+        oracle.received(NodeId(1), NodeId(2), &heartbeat(3));
         oracle.advance(2_000_000);
-        oracle.look(look(1, 3, true, 0, 1));
+        oracle.observe(view(1, 3, true, 0, 1));
         assert_eq!(oracle.failure(), None);
-        oracle.advance(1_000_001 + PATIENCE_US);
-        oracle.look(look(1, 3, true, 0, 1));
+        oracle.advance(1_000_001 + STEP_DOWN_US_MAX);
+        oracle.observe(view(1, 3, true, 0, 1));
         assert!(oracle.failure().is_some_and(|reason| reason.contains("only 1 nodes")));
     }
 
     /// A leader with a frozen clock cannot measure silence, and a shorter exemption must not
     /// override that.
     #[test]
-    fn leader_without_time_is_excused_until_its_clock_runs() {
+    fn leader_with_a_frozen_clock_is_exempt_until_it_resumes() {
         let mut oracle = Oracle::new(3);
-        oracle.begins(NodeId(1), 2 * PATIENCE_US);
-        oracle.begins(NodeId(1), 1_000);
-        oracle.advance(3 * PATIENCE_US);
-        oracle.look(look(1, 3, true, 0, 1));
+        oracle.record_running(NodeId(1), 2 * STEP_DOWN_US_MAX);
+        oracle.record_running(NodeId(1), 1_000);
+        oracle.advance(3 * STEP_DOWN_US_MAX);
+        oracle.observe(view(1, 3, true, 0, 1));
         assert_eq!(oracle.failure(), None);
-        oracle.advance(3 * PATIENCE_US + 1);
-        oracle.look(look(1, 3, true, 0, 1));
+        oracle.advance(3 * STEP_DOWN_US_MAX + 1);
+        oracle.observe(view(1, 3, true, 0, 1));
         assert!(oracle.failure().is_some_and(|reason| reason.contains("only 1 nodes")));
     }
 
     #[test]
-    fn leader_whose_disk_hangs_is_seen() {
+    fn leader_with_a_hung_disk_is_detected() {
         let mut oracle = Oracle::new(1);
-        for at_us in [0, PATIENCE_US + 1] {
+        for at_us in [0, STEP_DOWN_US_MAX + 1] {
             oracle.advance(at_us);
-            oracle.look(Look { last_index: 9, ..look(1, 3, true, 0, 1) });
+            oracle.observe(NodeView { last_index: 9, ..observe(1, 3, true, 0, 1) });
         }
         assert!(oracle.failure().is_some_and(|reason| reason.contains("has hung")));
     }
 
     #[test]
-    fn vote_against_a_leader_that_is_heard_is_seen() {
+    fn vote_despite_recent_leader_contact_is_detected() {
         let granted = Message::VoteReply { term: Term(4), granted: true };
         let reason = failure(|oracle| {
-            oracle.look(look(1, 3, false, 0, 1));
-            oracle.heard(NodeId(1), NodeId(2), &heartbeat(3));
+            oracle.observe(view(1, 3, false, 0, 1));
+            oracle.received(NodeId(1), NodeId(2), &heartbeat(3));
             oracle.advance(1_000);
             let (term, last, transfer) = (Term(4), LogId::default(), false);
             let ask = PeerMessage::Raft(Message::Vote { term, last, transfer });
-            oracle.heard(NodeId(1), NodeId(3), &ask);
+            oracle.received(NodeId(1), NodeId(3), &ask);
             oracle.sent(NodeId(1), NodeId(3), &granted);
         });
         assert!(reason.contains("asked 1000 us after"), "{reason}");
@@ -655,22 +661,22 @@ mod tests {
     /// The leader's heartbeat arrives together with `TimeoutNow`, when the node is already a
     /// candidate.
     #[test]
-    fn vote_of_a_node_that_was_offered_leadership_is_its_own_affair() {
+    fn transfer_target_may_vote_despite_recent_leader_contact() {
         let mut oracle = Oracle::new(3);
         oracle.advance(1_000);
-        oracle.look(look(1, 3, false, 0, 1));
+        oracle.observe(view(1, 3, false, 0, 1));
         let (term, last, transfer) = (Term(5), LogId::default(), false);
         let ask = PeerMessage::Raft(Message::Vote { term, last, transfer });
         let offer = PeerMessage::Raft(Message::TimeoutNow { term: Term(3) });
         for message in [heartbeat(3), offer, heartbeat(3), ask] {
-            oracle.heard(NodeId(1), NodeId(2), &message);
+            oracle.received(NodeId(1), NodeId(2), &message);
         }
         oracle.sent(NodeId(1), NodeId(2), &Message::VoteReply { term, granted: true });
         assert_eq!(oracle.failure(), None);
     }
 
     #[test]
-    fn second_vote_in_a_term_is_seen() {
+    fn second_vote_in_a_term_is_detected() {
         let granted = Message::VoteReply { term: Term(4), granted: true };
         let reason = failure(|oracle| {
             oracle.sent(NodeId(1), NodeId(2), &granted);
@@ -680,7 +686,7 @@ mod tests {
     }
 
     #[test]
-    fn forgotten_term_is_seen_at_the_start() {
+    fn lost_term_is_detected_at_restart() {
         let granted = Message::VoteReply { term: Term(4), granted: true };
         let reason = failure(|oracle| {
             oracle.sent(NodeId(1), NodeId(2), &granted);
@@ -690,7 +696,7 @@ mod tests {
     }
 
     #[test]
-    fn forgotten_vote_is_seen_at_the_start() {
+    fn lost_vote_is_detected_at_restart() {
         let granted = Message::VoteReply { term: Term(4), granted: true };
         let reason = failure(|oracle| {
             oracle.sent(NodeId(1), NodeId(2), &granted);
@@ -702,7 +708,7 @@ mod tests {
     /// Covers a missing entry, an entry that differs between disks, and an entry that was never
     /// sent.
     #[test]
-    fn disk_that_does_not_hold_what_was_committed_is_seen() {
+    fn missing_or_wrong_committed_entry_on_disk_is_detected() {
         let reason = failure(|oracle| oracle.holds(NodeId(1), 5, None));
         assert!(reason.contains("holds None as committed entry 5"), "{reason}");
         let reason = failure(|oracle| {
@@ -719,7 +725,7 @@ mod tests {
     }
 
     #[test]
-    fn forgotten_entries_are_seen_at_the_start_unless_another_leader_came() {
+    fn lost_entries_are_detected_at_restart_unless_the_term_changed() {
         let outcome = AppendOutcome::Accepted { match_index: LogIndex(9) };
         let report = PeerReport { last_index: LogIndex(9), credit_bytes: 0, doubt: None };
         let accepted = Message::AppendReply { term: Term(4), outcome, report };
@@ -735,17 +741,17 @@ mod tests {
     /// A new incarnation is not bound by the old one's votes, and must not be mistaken for it as
     /// leader.
     #[test]
-    fn node_with_a_new_disk_owes_no_vote_and_is_another_leader() {
+    fn node_with_a_new_disk_is_a_new_incarnation() {
         let mut oracle = Oracle::new(3);
         let granted = Message::VoteReply { term: Term(4), granted: true };
         oracle.sent(NodeId(1), NodeId(2), &granted);
-        oracle.look(look(2, 4, true, 0, 1));
+        oracle.observe(view(2, 4, true, 0, 1));
         oracle.lost(NodeId(1));
         oracle.started(NodeId(1), (0, 0), 0);
         oracle.sent(NodeId(1), NodeId(3), &granted);
         assert_eq!(oracle.failure(), None);
         oracle.lost(NodeId(2));
-        oracle.look(look(2, 4, true, 0, 1));
+        oracle.observe(view(2, 4, true, 0, 1));
         assert!(oracle.failure().is_some_and(|reason| reason.contains("nodes 2 and 2 both led")));
     }
 }

@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn operations_end_with_an_error_once_the_power_has_failed() {
+    fn operations_fail_after_a_power_cut() {
         let disk = SimDisk::new(1, SimFaults::none());
         let mut power = Power::new(&disk, Fuse::new(Some(2)));
         open(&mut power, 1);

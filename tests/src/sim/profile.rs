@@ -6,12 +6,12 @@ use std::ops::RangeInclusive;
 
 use engine::disk::simulated::SimFaults;
 
-use super::atlas::Claim;
-use super::ground::Counters;
+use super::context::Counters;
+use super::corruption::Corruption;
+use super::fault_budget::Guarantee;
 use super::network::NetFaults;
-use super::operator::{self, Habits};
+use super::operator::{self, OperatorPlan};
 use super::random::Random;
-use super::rot::Rot;
 
 /// A named set of allowed faults and workloads.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -55,7 +55,7 @@ pub enum Fault {
     /// A client process crashes with its requests in flight.
     ClientDeath,
     /// Disk or memory corruption.
-    Rot(Rot),
+    Corruption(Corruption),
 }
 
 /// How processes are terminated.
@@ -150,7 +150,7 @@ impl Fault {
             Fault::Net(Cut::Reset) => "reset",
             Fault::Net(Cut::Clog) => "clog",
             Fault::ClientDeath => "client-death",
-            Fault::Rot(rot) => rot.name(),
+            Fault::Corruption(corruption) => corruption.name(),
         }
     }
 
@@ -164,7 +164,7 @@ impl Fault {
         match self {
             Fault::Down(down) => !matches!(down, Down::CrashAll | Down::KillAll),
             Fault::Machine(machine) => !matches!(machine, Machine::Stall | Machine::WallJump),
-            Fault::Net(_) | Fault::ClientDeath | Fault::Rot(_) => false,
+            Fault::Net(_) | Fault::ClientDeath | Fault::Corruption(_) => false,
         }
     }
 }
@@ -242,8 +242,9 @@ impl Profile {
             Profile::Partition => PARTITION_FAULTS.to_vec(),
             Profile::Disk => DISK_FAULTS.to_vec(),
             Profile::Rot | Profile::Ruin => {
-                let rot = Rot::ALL.map(|(rot, weight)| (Fault::Rot(rot), weight));
-                [&rot, CRASH_FAULTS, PARTITION_FAULTS].concat()
+                let corruption = Corruption::ALL
+                    .map(|(corruption, weight)| (Fault::Corruption(corruption), weight));
+                [&corruption, CRASH_FAULTS, PARTITION_FAULTS].concat()
             }
             Profile::Churn | Profile::Chaos | Profile::Mixed | Profile::State | Profile::Access => {
                 [CRASH_FAULTS, PARTITION_FAULTS, DISK_FAULTS].concat()
@@ -252,8 +253,8 @@ impl Profile {
     }
 
     /// The guarantee that must hold under this profile's faults.
-    pub fn claim(self) -> Claim {
-        if self == Profile::Ruin { Claim::NoWrongAnswer } else { Claim::Survival }
+    pub fn guarantee(self) -> Guarantee {
+        if self == Profile::Ruin { Guarantee::NoWrongAnswer } else { Guarantee::Survival }
     }
 
     /// Resolves `Mixed` to a random concrete profile, and returns other profiles unchanged.
@@ -355,17 +356,17 @@ const OPS: &[(OpKind, u32)] = &[
 
 /// The timing of the periods without new faults.
 #[derive(Clone, Debug)]
-pub struct Truce {
+pub struct QuietPeriod {
     /// Time from the end of one period to the start of the next, in microseconds.
     pub pause_us: RangeInclusive<u64>,
     /// Length of each period, in microseconds.
     pub length_us: RangeInclusive<u64>,
 }
 
-impl Truce {
-    fn draw(random: &mut Random) -> Truce {
+impl QuietPeriod {
+    fn draw(random: &mut Random) -> QuietPeriod {
         let pause_us = random.skewed(&(2_000_000..=12_000_000));
-        Truce { pause_us: pause_us / 2..=pause_us, length_us: 700_000..=2_500_000 }
+        QuietPeriod { pause_us: pause_us / 2..=pause_us, length_us: 700_000..=2_500_000 }
     }
 }
 
@@ -384,7 +385,7 @@ pub struct Plan {
     /// Number of concurrent workers per client process.
     pub workers: usize,
     /// Number of watchers per client process.
-    pub followers: usize,
+    pub watchers: usize,
     /// How many keys are in use.
     pub keys: usize,
     /// How many locks are in use.
@@ -415,7 +416,7 @@ pub struct Plan {
     /// Pause between two faults, in microseconds.
     pub fault_pause_us: RangeInclusive<u64>,
     /// The timing of fault-free periods, if the run has any.
-    pub truce: Option<Truce>,
+    pub quiet_period: Option<QuietPeriod>,
     /// How long a fault lasts, in microseconds.
     pub fault_us: RangeInclusive<u64>,
     /// Network latency and loss.
@@ -435,7 +436,7 @@ pub struct Plan {
     /// Log bytes between two checkpoints.
     pub checkpoint_interval_bytes: u64,
     /// The operator's parameters, if the run has membership changes.
-    pub habits: Option<Habits>,
+    pub operator_plan: Option<OperatorPlan>,
     /// Whether lease reads are requested. They also need a small clock drift; see
     /// [`Plan::has_leases`].
     pub leases: bool,
@@ -444,7 +445,7 @@ pub struct Plan {
     /// Maximum number of keys that a node deletes in one event-loop iteration.
     pub turn_keys: u64,
     /// Fraction of client processes that can reach only one node, in parts per million.
-    pub tied_ppm: u32,
+    pub pinned_ppm: u32,
     /// Whether the cluster has users.
     pub has_users: bool,
 }
@@ -483,7 +484,7 @@ impl Plan {
             leader_ppm: *random.pick(&[0, 300_000, 800_000]),
             final_crash: random.chance(500_000),
             fault_pause_us: 50_000..=random.skewed(&(1_000_000..=8_000_000)),
-            truce: random.chance(900_000).then(|| Truce::draw(&mut random)),
+            quiet_period: random.chance(900_000).then(|| QuietPeriod::draw(&mut random)),
             fault_us: 10_000..=random.skewed(&(200_000..=6_000_000)),
             net: shape.net(profile),
             disk: shape.disk(profile),
@@ -493,12 +494,12 @@ impl Plan {
             crash_in_start_ppm: crash_in_start_ppm(profile, &mut random),
             slot_bytes: random.weighted(&[(256 << 10, 4), (512 << 10, 2), (1 << 20, 1)]),
             checkpoint_interval_bytes: random.skewed(&(64 << 10..=1 << 20)),
-            habits: (profile == Profile::Churn).then(|| habits(&mut random)),
+            operator_plan: (profile == Profile::Churn).then(|| operator_plan(&mut random)),
             leases: random.chance(500_000),
             late_read_ppm: *random.pick(&[0, 100_000]),
-            followers: random.index(3),
+            watchers: random.index(3),
             turn_keys: random.skewed(&(1..=40)),
-            tied_ppm: tied_ppm(profile, &mut random),
+            pinned_ppm: pinned_ppm(profile, &mut random),
             has_users: false,
             profile,
         }
@@ -509,7 +510,7 @@ impl Plan {
     fn with_ledger(mut self) -> Plan {
         let others: u32 = self.ops.iter().map(|(_, weight)| *weight).sum();
         self.ops.push((OpKind::Ledger, others));
-        self.faults.retain(|(fault, _)| *fault != Fault::Rot(Rot::Memory));
+        self.faults.retain(|(fault, _)| *fault != Fault::Corruption(Corruption::Memory));
         self
     }
 
@@ -520,13 +521,13 @@ impl Plan {
 
     /// Whether disks preserve durable data. If so, missing data fails the run, because repair from
     /// peers would hide a bug.
-    pub fn keeps_what_is_durable(&self) -> bool {
+    pub fn preserves_durable_data(&self) -> bool {
         !matches!(self.profile, Profile::Rot | Profile::Ruin)
     }
 
     /// Number of machines for nodes: the initial members plus the spares.
     pub fn machines(&self) -> usize {
-        self.nodes + self.habits.as_ref().map_or(0, |habits| habits.spares)
+        self.nodes + self.operator_plan.as_ref().map_or(0, |operator_plan| operator_plan.spares)
     }
 }
 
@@ -577,16 +578,16 @@ fn crash_in_start_ppm(profile: Profile, random: &mut Random) -> u32 {
 
 /// Picks the fraction of clients restricted to one node. It is zero with membership changes,
 /// because that node may be removed.
-fn tied_ppm(profile: Profile, random: &mut Random) -> u32 {
+fn pinned_ppm(profile: Profile, random: &mut Random) -> u32 {
     let drawn = *random.pick(&[0, 300_000, 700_000]);
     if profile == Profile::Churn { 0 } else { drawn }
 }
 
 /// Draws the operator's parameters, with about two thirds of the job types.
-fn habits(random: &mut Random) -> Habits {
+fn operator_plan(random: &mut Random) -> OperatorPlan {
     let always = random.pick(operator::KINDS).0;
     let jobs = swarm(operator::KINDS, &[always], random);
-    Habits::draw(jobs, random)
+    OperatorPlan::draw(jobs, random)
 }
 
 /// Picks about two thirds of the request types, always with puts and gets. Some seeds add ballast
@@ -609,8 +610,8 @@ fn faults(profile: Profile, random: &mut Random) -> Vec<(Fault, u32)> {
     if all.is_empty() {
         return all;
     }
-    let is_rotten = matches!(profile, Profile::Rot | Profile::Ruin);
-    let own = if is_rotten { &all[..Rot::ALL.len()] } else { &all };
+    let has_corruption = matches!(profile, Profile::Rot | Profile::Ruin);
+    let own = if has_corruption { &all[..Corruption::ALL.len()] } else { &all };
     let always = random.pick(own).0;
     swarm(&all, &[always], random)
 }
@@ -687,7 +688,7 @@ impl Shape {
 
 /// The minimum activity that makes a run meaningful (pitfall rule P55).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Floor {
+pub struct MinimumActivity {
     /// Minimum number of successful requests.
     pub ops: u64,
     /// Minimum number of injected faults.
@@ -701,12 +702,12 @@ impl Plan {
     }
 
     /// The minimum activity for this run.
-    pub fn floor(&self) -> Floor {
-        Floor { ops: 1_000, faults: if self.faults.is_empty() { 0 } else { 10 } }
+    pub fn minimum(&self) -> MinimumActivity {
+        MinimumActivity { ops: 1_000, faults: if self.faults.is_empty() { 0 } else { 10 } }
     }
 }
 
-impl Floor {
+impl MinimumActivity {
     /// Whether `counters` reach the minimum.
     pub fn is_reached(&self, counters: &Counters) -> bool {
         counters.ops_with("ok") >= self.ops && counters.faults_total() >= self.faults
@@ -726,7 +727,7 @@ mod tests {
     }
 
     #[test]
-    fn seeds_of_a_profile_differ_in_their_shape_and_always_write_and_read() {
+    fn plans_vary_by_seed_and_always_include_puts_and_gets() {
         let plans: Vec<Plan> = (0..50).map(|seed| Plan::new(Profile::Mixed, seed)).collect();
         for plan in &plans {
             let has = |kind| plan.ops.iter().any(|(op, _)| *op == kind);

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use super::book::Book;
-use super::ground::{Counters, Ground};
+use super::context::{Context, Counters};
 use super::members::Changes;
 use super::network::NetCounters;
 use super::node::Node;
-use super::profile::{Floor, Plan, Profile};
+use super::profile::{MinimumActivity, Plan, Profile};
+use super::recorder::Recorder;
 
 /// The statistics of one seed.
 #[derive(Clone, Debug)]
@@ -18,7 +18,7 @@ pub struct Report {
     /// The concrete profile, after resolving `Mixed`.
     pub profile: Profile,
     /// The minimum activity for this seed.
-    pub floor: Floor,
+    pub minimum: MinimumActivity,
     /// The trace's hash.
     pub trace_hash: u128,
     /// Number of events in the trace.
@@ -41,7 +41,13 @@ pub struct Report {
 
 impl Report {
     /// Collects the statistics at the end of a run.
-    pub fn new(seed: u64, plan: &Plan, ground: &Ground, book: &Book, nodes: &[Node]) -> Report {
+    pub fn new(
+        seed: u64,
+        plan: &Plan,
+        ctx: &Context,
+        recorder: &Recorder,
+        nodes: &[Node],
+    ) -> Report {
         let mut disk = BTreeMap::new();
         for (name, count) in nodes.iter().flat_map(numbers_of) {
             *disk.entry(name).or_default() += count;
@@ -49,28 +55,28 @@ impl Report {
         Report {
             seed,
             profile: plan.profile,
-            floor: plan.floor(),
-            trace_hash: ground.trace.hash(),
-            events: ground.trace.events(),
-            simulated_us: ground.now_us(),
-            elections: ground.oracle.elections(),
-            acknowledged: book.acknowledged() as u64,
-            changes: ground.oracle.members().changes().clone(),
-            counters: ground.counters.clone(),
-            net: ground.network.counters(),
+            minimum: plan.minimum(),
+            trace_hash: ctx.trace.hash(),
+            events: ctx.trace.events(),
+            simulated_us: ctx.now_us(),
+            elections: ctx.oracle.elections(),
+            acknowledged: recorder.acknowledged() as u64,
+            changes: ctx.oracle.members().changes().clone(),
+            counters: ctx.counters.clone(),
+            net: ctx.network.counters(),
             disk,
         }
     }
 
     /// Whether the run missed its minimum activity (pitfall rule P55).
-    pub fn is_thin(&self) -> bool {
-        !self.floor.is_reached(&self.counters)
+    pub fn is_below_minimum(&self) -> bool {
+        !self.minimum.is_reached(&self.counters)
     }
 }
 
 fn numbers_of(node: &Node) -> [(&'static str, u64); 18] {
     let counters = node.disk().counters();
-    let (moved, scrubbed) = node.upkeep();
+    let (moved, scrubbed) = node.background_work();
     [
         ("writes", counters.writes),
         ("bytes written", counters.bytes_written),
@@ -98,7 +104,7 @@ fn numbers_of(node: &Node) -> [(&'static str, u64); 18] {
 pub struct Summary {
     seeds: u64,
     failed: u64,
-    thin: Vec<u64>,
+    below_minimum: Vec<u64>,
     profiles: BTreeMap<&'static str, u64>,
     ops: BTreeMap<(&'static str, &'static str), u64>,
     numbers: BTreeMap<&'static str, u64>,
@@ -116,8 +122,8 @@ impl Summary {
     }
 
     /// The seeds that missed their minimum activity.
-    pub fn thin(&self) -> &[u64] {
-        &self.thin
+    pub fn below_minimum(&self) -> &[u64] {
+        &self.below_minimum
     }
 
     /// Looks up a counter by its name in the printed summary.
@@ -135,8 +141,8 @@ impl Summary {
     pub fn add(&mut self, report: &Report, is_ok: bool) {
         self.seeds += 1;
         self.failed += u64::from(!is_ok);
-        if report.is_thin() {
-            self.thin.push(report.seed);
+        if report.is_below_minimum() {
+            self.below_minimum.push(report.seed);
         }
         *self.profiles.entry(report.profile.name()).or_default() += 1;
         add_all(&mut self.ops, &report.counters.ops);
@@ -158,19 +164,19 @@ impl Summary {
             ("processes ended by a disk error", counters.failures),
             ("refused for damage", counters.refusals),
             ("nodes rebuilt", counters.rebuilds),
-            ("states loaded anew", counters.renewals),
+            ("states loaded anew", counters.state_reloads),
             ("damaged entries", counters.entries_damaged),
-            ("entries given back", counters.entries_lent),
-            ("values given back", counters.values_lent),
+            ("entries given back", counters.entries_served),
+            ("values given back", counters.values_served),
             ("checkpoints discarded", counters.checkpoints_discarded),
             ("snapshots offered", counters.snapshots_offered),
             ("snapshot chunks", counters.snapshot_chunks),
             ("appends rejected", counters.appends_rejected),
             ("sessions", counters.sessions),
             ("sessions lost or closed", counters.sessions_lost),
-            ("changes told", counters.changes_told),
+            ("changes told", counters.watch_events),
             ("watches compacted", counters.watches_compacted),
-            ("requests relayed", counters.requests_relayed),
+            ("requests relayed", counters.requests_forwarded),
             ("connections", report.net.conns),
             ("packets", report.net.packets),
             ("packets sent again", report.net.resends),
@@ -185,7 +191,7 @@ impl Summary {
     pub fn merge(&mut self, other: &Summary) {
         self.seeds += other.seeds;
         self.failed += other.failed;
-        self.thin.extend(&other.thin);
+        self.below_minimum.extend(&other.below_minimum);
         add_all(&mut self.profiles, &other.profiles);
         add_all(&mut self.ops, &other.ops);
         add_all(&mut self.numbers, &other.numbers);
@@ -219,9 +225,15 @@ impl fmt::Display for Summary {
         writeln!(f, "cluster    {}", listed(&self.numbers))?;
         writeln!(f, "members    {}", listed(&self.changes))?;
         writeln!(f, "disks      {}", listed(&self.disk))?;
-        if !self.thin.is_empty() {
-            let thin: Vec<String> = self.thin.iter().take(20).map(u64::to_string).collect();
-            writeln!(f, "too thin   {} seeds, such as {}", self.thin.len(), thin.join(" "))?;
+        if !self.below_minimum.is_empty() {
+            let below_minimum: Vec<String> =
+                self.below_minimum.iter().take(20).map(u64::to_string).collect();
+            writeln!(
+                f,
+                "too thin   {} seeds, such as {}",
+                self.below_minimum.len(),
+                below_minimum.join(" ")
+            )?;
         }
         write!(f, "trace      {:032x}", self.trace_hash)
     }

@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn events_come_by_time_and_then_in_the_order_of_their_scheduling() {
+    fn events_are_ordered_by_time_then_insertion() {
         let mut schedule = Schedule::default();
         schedule.at(20, 'c');
         schedule.at(10, 'a');
@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn what_should_have_happened_happens_now() {
+    fn event_scheduled_in_the_past_runs_now() {
         let mut schedule = Schedule::default();
         schedule.at(50, 'a');
         schedule.pop();

@@ -24,12 +24,12 @@ impl Trace {
             self.mix(*number);
         }
         if self.print {
-            self.say(now_us, format_args!("{}", text()));
+            self.log(now_us, format_args!("{}", text()));
         }
     }
 
     /// Prints a line if printing is enabled, without affecting the hash.
-    pub fn say(&self, now_us: u64, text: fmt::Arguments<'_>) {
+    pub fn log(&self, now_us: u64, text: fmt::Arguments<'_>) {
         if self.print {
             eprintln!("{:>5}.{:06} {text}", now_us / 1_000_000, now_us % 1_000_000);
         }

@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn value_is_recognised_at_every_length_and_any_other_byte_is_seen() {
+    fn value_round_trips_at_every_length_and_corruption_is_detected() {
         for bytes in [0, 8, 9, 100, 16_384] {
             let name = name_of(3, 41, bytes);
             let value = expand(&name);

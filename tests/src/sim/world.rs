@@ -9,33 +9,33 @@ use engine::disk::simulated::SimFaults;
 use raft::{NodeId, Raft, RoleKind};
 
 use super::access::{self, Access};
-use super::atlas::{Care, Claim};
-use super::book::Book;
-use super::client::{Client, Mood};
-use super::ground::{Event, Ground};
+use super::client::{Client, ClientPhase};
+use super::context::{Context, Event};
+use super::disk_reader;
+use super::fault_budget::{Guarantee, StartAction};
 use super::links::host_of;
 use super::mutant::Mutant;
-use super::nemesis::{Blow, Nemesis};
+use super::nemesis::{FaultAction, Nemesis};
 use super::network::{Host, NetEvent, NetFaults, NetOutput, Network, Power};
-use super::node::{End, Node};
-use super::operator::{Operator, Order};
+use super::node::{Exit, Node};
+use super::operator::{MachineAction, Operator};
 use super::profile::{Plan, Profile};
 use super::random::Random;
-use super::reader;
+use super::recorder::Recorder;
 use super::report::Report;
 use super::script::Script;
 use super::trace::Trace;
 
 /// Time limit of each phase after the fault phase, in simulated microseconds.
-const ACT_US: u64 = 20_000_000;
+const PHASE_TIMEOUT_US: u64 = 20_000_000;
 /// Interval between checks for the end of a phase, in microseconds.
-const LOOK_US: u64 = 100_000;
+const POLL_US: u64 = 100_000;
 /// Interval between the operator's steps, in microseconds.
 const OPERATOR_US: u64 = 20_000;
 /// How often the administrator and the tenants act, in microseconds.
 const ACCESS_US: u64 = 5_000;
 /// Number of failures tolerated on a node with a corrupt disk before it is rebuilt.
-const PATIENCE_FAILURES: u32 = 1;
+const FAILURES_MAX: u32 = 1;
 /// Restart delay under unlimited corruption, where a node may fail to start forever. Without it,
 /// the run would do nothing but restart that node.
 const REFUSED_US: u64 = 2_000_000;
@@ -75,7 +75,7 @@ pub struct Failure {
 
 /// The phases of a run, in order.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Act {
+enum Phase {
     Faults,
     Answers,
     Leaving,
@@ -86,7 +86,7 @@ enum Act {
 
 struct World {
     plan: Plan,
-    ground: Ground,
+    ctx: Context,
     nodes: Vec<Node>,
     /// The workload clients, followed by the operator's client if there is one.
     clients: Vec<Client>,
@@ -96,20 +96,20 @@ struct World {
     access: Option<Access>,
     nemesis: Nemesis,
     random: Random,
-    book: Book,
-    act: Act,
-    act_ends_us: u64,
+    recorder: Recorder,
+    phase: Phase,
+    phase_ends_us: u64,
     /// Number of faults that may still be injected.
     faults_left: u64,
     /// End of the current fault-free period.
-    truce_ends_us: u64,
+    quiet_ends_us: u64,
     /// Whether the final rebuild of unhealed disks has happened.
-    has_lost_patience: bool,
+    has_rebuilt_unhealed: bool,
 }
 
 /// Runs one seed to completion. The report is returned even if the seed fails.
 pub fn run(options: Options) -> (Report, Result<(), Failure>) {
-    World::new(options, Plan::new(options.profile, options.seed), None).play(options)
+    World::new(options, Plan::new(options.profile, options.seed), None).run_and_report(options)
 }
 
 /// Runs a fuzzer input; see [`Script`]. `None` if the input is too short.
@@ -117,14 +117,14 @@ pub fn run_script(bytes: &[u8], trace: bool) -> Option<(Report, Result<(), Failu
     let script = Script::read(bytes)?;
     let plan = script.plan();
     let options = Options { trace, ..Options::new(plan.profile, script.seed) };
-    Some(World::new(options, plan, Some(script)).play(options))
+    Some(World::new(options, plan, Some(script)).run_and_report(options))
 }
 
 impl World {
     /// Runs to completion, applies the final checks, and builds the report.
-    fn play(mut self, options: Options) -> (Report, Result<(), Failure>) {
-        let result = self.run().and_then(|()| self.judge());
-        let failure = result.map_err(|reason| Failure { at_us: self.ground.now_us(), reason });
+    fn run_and_report(mut self, options: Options) -> (Report, Result<(), Failure>) {
+        let result = self.run().and_then(|()| self.check_results());
+        let failure = result.map_err(|reason| Failure { at_us: self.ctx.now_us(), reason });
         (self.report(options), failure)
     }
 
@@ -134,75 +134,75 @@ impl World {
         }
         let mut random = Random::new(options.seed);
         let network = Network::new(plan.net.clone(), random.split());
-        let mut ground = Ground::new(network, Trace::new(options.trace), &plan);
+        let mut ctx = Context::new(network, Trace::new(options.trace), &plan);
         let nodes: Vec<Node> = (0..plan.machines())
             .map(|at| Node::new(at, &plan, options.mutant, random.split()))
             .collect();
         for id in 1..=nodes.len() as u64 {
             let node = NodeId(id);
-            ground.network.set_power(host_of(node), Power::Off);
-            ground.schedule.at(random.below(500_000), Event::Boot { node });
+            ctx.network.set_power(host_of(node), Power::Off);
+            ctx.schedule.at(random.below(500_000), Event::Boot { node });
         }
         let mut clients: Vec<Client> =
             (0..plan.clients).map(|at| Client::new(at, &plan, random.split(), 0)).collect();
         for client in &mut clients {
-            client.begin(&mut ground);
+            client.begin(&mut ctx);
         }
-        let operator = plan.habits.clone().map(|habits| {
+        let operator = plan.operator_plan.clone().map(|operator_plan| {
             clients.push(Client::without_workers(plan.clients, &plan, random.split()));
-            ground.schedule.at(0, Event::Operator);
-            Operator::new(habits, random.split())
+            ctx.schedule.at(0, Event::Operator);
+            Operator::new(operator_plan, random.split())
         });
         let access = plan.has_users.then(|| {
             let (access, own_clients) = Access::new(plan.clients, &plan, random.split());
             clients.extend(own_clients);
-            ground.schedule.at(0, Event::Access);
+            ctx.schedule.at(0, Event::Access);
             access
         });
         let is_script = script.is_some();
         let mut nemesis = Nemesis::new(&plan, random.split(), script);
         if let Some(pause_us) = nemesis.pause_us() {
-            ground.schedule.at(pause_us, Event::Fault);
+            ctx.schedule.at(pause_us, Event::Fault);
         }
-        if let Some(truce) = &plan.truce {
-            ground.schedule.at(random.within(&truce.pause_us), Event::Truce);
+        if let Some(quiet_period) = &plan.quiet_period {
+            ctx.schedule.at(random.within(&quiet_period.pause_us), Event::QuietPeriod);
         }
-        ground.schedule.at(plan.duration_us, Event::Look);
-        ground.note(&[options.seed], || format!("{plan:#?}"));
+        ctx.schedule.at(plan.duration_us, Event::CheckPhase);
+        ctx.note(&[options.seed], || format!("{plan:#?}"));
         World {
-            act_ends_us: if is_script { plan.duration_us } else { 2 * plan.duration_us },
-            act: Act::Faults,
+            phase_ends_us: if is_script { plan.duration_us } else { 2 * plan.duration_us },
+            phase: Phase::Faults,
             faults_left: options.faults_max.unwrap_or(u64::MAX),
-            truce_ends_us: 0,
-            has_lost_patience: false,
+            quiet_ends_us: 0,
+            has_rebuilt_unhealed: false,
             plan,
-            ground,
+            ctx,
             nodes,
             clients,
             operator,
             access,
             nemesis,
             random,
-            book: Book::default(),
+            recorder: Recorder::default(),
         }
     }
 
     fn run(&mut self) -> Result<(), String> {
         let (mut second, mut turns) = (0, 0);
-        while self.act != Act::Over {
-            let event = self.ground.schedule.pop().ok_or("nothing is left to happen")?;
-            self.ground.network.advance(self.ground.now_us());
-            self.ground.oracle.advance(self.ground.now_us());
+        while self.phase != Phase::Over {
+            let event = self.ctx.schedule.pop().ok_or("nothing is left to happen")?;
+            self.ctx.network.advance(self.ctx.now_us());
+            self.ctx.oracle.advance(self.ctx.now_us());
             self.handle(event)?;
             self.take_scheduled();
-            if let Some(reason) = self.ground.oracle.failure() {
+            if let Some(reason) = self.ctx.oracle.failure() {
                 return Err(reason.to_owned());
             }
-            if self.ground.now_us() / 1_000_000 != second {
-                second = self.ground.now_us() / 1_000_000;
-                turns = self.ground.counters.turns;
+            if self.ctx.now_us() / 1_000_000 != second {
+                second = self.ctx.now_us() / 1_000_000;
+                turns = self.ctx.counters.turns;
             }
-            if self.ground.counters.turns - turns > TURNS_PER_SECOND_MAX {
+            if self.ctx.counters.turns - turns > TURNS_PER_SECOND_MAX {
                 return Err("a replica turns without end and never waits".to_owned());
             }
         }
@@ -210,7 +210,7 @@ impl World {
     }
 
     fn take_scheduled(&mut self) {
-        let Ground { schedule, network, .. } = &mut self.ground;
+        let Context { schedule, network, .. } = &mut self.ctx;
         for (at_us, event) in network.scheduled() {
             schedule.at(at_us, Event::Net(event));
         }
@@ -222,20 +222,20 @@ impl World {
             Event::Boot { node } => self.boot(node),
             Event::Turn { node, start } => self.with_process(node, start, Node::turn),
             Event::Links { node, start, event } => {
-                self.with_process(node, start, |process, ground| process.link_event(event, ground))
+                self.with_process(node, start, |process, ctx| process.link_event(event, ctx))
             }
-            Event::Answers { node, start, conn } => {
-                self.with_process(node, start, |process, ground| {
-                    process.answers(conn, ground);
+            Event::Replies { node, start, conn } => {
+                self.with_process(node, start, |process, ctx| {
+                    process.answers(conn, ctx);
                     Ok(())
                 })
             }
             Event::Client { client } => {
-                let (ground, book) = (&mut self.ground, &mut self.book);
+                let (ctx, recorder) = (&mut self.ctx, &mut self.recorder);
                 self.clients
                     .get_mut(client)
                     .expect("the index is within bounds")
-                    .tick(ground, book);
+                    .tick(ctx, recorder);
                 Ok(())
             }
             Event::Operator => {
@@ -244,62 +244,60 @@ impl World {
             }
             Event::Access => {
                 if let Some(access) = &mut self.access {
-                    access.act(&mut self.clients[self.plan.clients..], &mut self.ground);
-                    self.ground.schedule.after(ACCESS_US, Event::Access);
+                    access.tick(&mut self.clients[self.plan.clients..], &mut self.ctx);
+                    self.ctx.schedule.after(ACCESS_US, Event::Access);
                 }
                 Ok(())
             }
             Event::Fault => {
-                self.strike();
+                self.inject();
                 Ok(())
             }
-            Event::Resume { node, start } => self.with_process(node, start, |process, ground| {
+            Event::Resume { node, start } => self.with_process(node, start, |process, ctx| {
                 if process.is_paused() {
-                    ground.note(&[node.0], || format!("node {node} goes on"));
-                    ground.network.set_power(host_of(node), Power::Up);
-                    process.resume(ground);
+                    ctx.note(&[node.0], || format!("node {node} goes on"));
+                    ctx.network.set_power(host_of(node), Power::Up);
+                    process.resume(ctx);
                 }
                 Ok(())
             }),
             // All partitions were healed when fault injection stopped.
-            Event::Heal { .. } if self.ground.is_calm => Ok(()),
+            Event::Heal { .. } if self.ctx.faults_stopped => Ok(()),
             Event::Heal { cut } => {
-                self.ground.note(&[cut as u64], || format!("cut {cut} is healed"));
-                self.nemesis.heal(cut, &mut self.ground);
+                self.ctx.note(&[cut as u64], || format!("cut {cut} is healed"));
+                self.nemesis.heal(cut, &mut self.ctx);
                 Ok(())
             }
-            Event::Room { node } => {
-                self.ground.note(&[node.0], || format!("node {node} has room again"));
+            Event::SpaceFreed { node } => {
+                self.ctx.note(&[node.0], || format!("node {node} has room again"));
                 self.node(node).disk().set_capacity(None);
                 Ok(())
             }
-            Event::Truce => {
-                self.begin_truce();
+            Event::QuietPeriod => {
+                self.begin_quiet_period();
                 Ok(())
             }
-            Event::Look => self.look(),
+            Event::CheckPhase => self.check_phase(),
         }
     }
 
     fn handle_net(&mut self, event: NetEvent) -> Result<(), String> {
         let mut outputs = Vec::new();
-        self.ground.network.handle(event, &mut outputs);
+        self.ctx.network.handle(event, &mut outputs);
         for output in outputs {
-            let to = note_output(&output, &mut self.ground);
+            let to = note_output(&output, &mut self.ctx);
             match to {
                 Host::Client(at) => {
-                    let (ground, book) = (&mut self.ground, &mut self.book);
+                    let (ctx, recorder) = (&mut self.ctx, &mut self.recorder);
                     self.clients
                         .get_mut(at)
                         .expect("the index is within bounds")
-                        .receive(output, ground, book);
+                        .receive(output, ctx, recorder);
                 }
                 Host::Node(at) => {
                     let id = NodeId(at as u64 + 1);
                     let start = self.nodes.get(at).expect("the index is within bounds").start();
-                    self.with_process(id, start, |process, ground| {
-                        process.receive(output, ground)
-                    })?;
+                    self.with_process(id, start, |process, ctx| process.receive(output, ctx))?;
                 }
             }
         }
@@ -313,19 +311,19 @@ impl World {
         self.nodes.get_mut(at).expect("the index is within bounds")
     }
 
-    /// Runs `act` on a process if it still exists, and handles the exit if `act` ends it.
+    /// Runs `action` on a process if it still exists, and handles the exit if `action` ends it.
     fn with_process(
         &mut self,
         id: NodeId,
         start: u64,
-        act: impl FnOnce(&mut Node, &mut Ground) -> Result<(), End>,
+        action: impl FnOnce(&mut Node, &mut Context) -> Result<(), Exit>,
     ) -> Result<(), String> {
         let at = usize::try_from(id.0 - 1).expect("node ids are small");
         let node = self.nodes.get_mut(at).expect("the index is within bounds");
         if !node.is_up() || node.start() != start {
             return Ok(());
         }
-        match act(node, &mut self.ground) {
+        match action(node, &mut self.ctx) {
             Ok(()) => Ok(()),
             Err(end) => self.ended(id, &end),
         }
@@ -337,69 +335,69 @@ impl World {
         if node.is_up() || node.is_retired() {
             return Ok(());
         }
-        match self.ground.atlas.care(id) {
-            Care::None => {}
-            Care::Rebuild => {
-                self.ground.note(&[id.0], || format!("node {id} is rebuilt"));
-                self.ground.counters.rebuilds += 1;
-                self.ground.oracle.rebuilt(id);
+        match self.ctx.fault_budget.start_action(id) {
+            StartAction::None => {}
+            StartAction::Rebuild => {
+                self.ctx.note(&[id.0], || format!("node {id} is rebuilt"));
+                self.ctx.counters.rebuilds += 1;
+                self.ctx.oracle.rebuilt(id);
                 node.rebuild();
             }
-            Care::GiveUp => return Ok(()),
+            StartAction::GiveUp => return Ok(()),
         }
-        self.ground.counters.starts += 1;
+        self.ctx.counters.starts += 1;
         let start = node.start() + 1;
-        self.ground.note(&[id.0, start], || format!("node {id} starts (process {start})"));
-        match node.boot(&mut self.ground) {
+        self.ctx.note(&[id.0, start], || format!("node {id} starts (process {start})"));
+        match node.boot(&mut self.ctx) {
             Ok(()) => Ok(()),
             Err(end) => {
-                self.ground.counters.crashed_starts += u64::from(matches!(end, End::Power));
+                self.ctx.counters.crashed_starts += u64::from(matches!(end, Exit::Power));
                 self.ended(id, &end)
             }
         }
     }
 
-    fn ended(&mut self, id: NodeId, end: &End) -> Result<(), String> {
-        self.ground.note(&[id.0], || format!("node {id} ends: {end:?}"));
+    fn ended(&mut self, id: NodeId, end: &Exit) -> Result<(), String> {
+        self.ctx.note(&[id.0], || format!("node {id} ends: {end:?}"));
         let node = self.node(id);
         let may_fail = node.may_fail();
         match end {
-            End::Power => self.ended_down(id, true, true),
-            End::Stopped => self.ended_down(id, false, false),
-            End::Left(reason) => self.left(id, reason)?,
-            End::Renewed(finding) => {
+            Exit::Power => self.ended_down(id, true, true),
+            Exit::Stopped => self.ended_down(id, false, false),
+            Exit::Left(reason) => self.left(id, reason)?,
+            Exit::Reloaded(finding) => {
                 let start = self.node(id).start();
-                self.ground.oracle.renews(id, start, *finding);
-                self.ground.counters.renewals += 1;
+                self.ctx.oracle.check_reload(id, start, *finding);
+                self.ctx.counters.state_reloads += 1;
                 let soon_us = self.random.below(100_000);
                 self.down(id, (false, false), soon_us);
             }
-            End::Failed(reason) if self.ground.atlas.is_victim(id) => {
-                self.ground.counters.refusals += 1;
-                self.ground.note(&[], || format!("node {id} could not go on: {reason}"));
-                let patience = if self.ground.is_calm { 0 } else { PATIENCE_FAILURES };
-                self.ground.atlas.failed(id, patience);
-                match self.ground.atlas.claim() {
-                    Claim::Survival => self.ended_down(id, false, false),
-                    Claim::NoWrongAnswer => self.down(id, (false, false), REFUSED_US),
+            Exit::Failed(reason) if self.ctx.fault_budget.is_victim(id) => {
+                self.ctx.counters.refusals += 1;
+                self.ctx.note(&[], || format!("node {id} could not go on: {reason}"));
+                let failures_max = if self.ctx.faults_stopped { 0 } else { FAILURES_MAX };
+                self.ctx.fault_budget.failed(id, failures_max);
+                match self.ctx.fault_budget.guarantee() {
+                    Guarantee::Survival => self.ended_down(id, false, false),
+                    Guarantee::NoWrongAnswer => self.down(id, (false, false), REFUSED_US),
                 }
             }
-            End::Failed(reason) if may_fail => {
-                self.ground.counters.failures += 1;
-                self.ground.note(&[], || format!("node {id} could not go on: {reason}"));
+            Exit::Failed(reason) if may_fail => {
+                self.ctx.counters.failures += 1;
+                self.ctx.note(&[], || format!("node {id} could not go on: {reason}"));
                 self.ended_down(id, false, false);
             }
-            End::Failed(reason) => return Err(format!("node {id} ended by itself: {reason}")),
+            Exit::Failed(reason) => return Err(format!("node {id} ended by itself: {reason}")),
         }
         Ok(())
     }
 
     /// Schedules a restart after a process has exited.
     fn ended_down(&mut self, id: NodeId, is_power: bool, disk_knows: bool) {
-        let for_us = match self.ground.atlas.claim() {
-            _ if !self.ground.is_calm => self.nemesis.fault_us(),
-            Claim::Survival => 100_000,
-            Claim::NoWrongAnswer => REFUSED_US,
+        let for_us = match self.ctx.fault_budget.guarantee() {
+            _ if !self.ctx.faults_stopped => self.nemesis.fault_us(),
+            Guarantee::Survival => 100_000,
+            Guarantee::NoWrongAnswer => REFUSED_US,
         };
         self.down(id, (is_power, disk_knows), for_us);
     }
@@ -408,7 +406,7 @@ impl World {
     /// anyway.
     fn left(&mut self, id: NodeId, reason: &str) -> Result<(), String> {
         let member = self.node(id).member();
-        if member.is_some_and(|member| self.ground.oracle.members().contains(member)) {
+        if member.is_some_and(|member| self.ctx.oracle.members().contains(member)) {
             return Err(format!("node {id} is a member and has ended by itself: {reason}"));
         }
         if self.random.chance(700_000) {
@@ -422,10 +420,10 @@ impl World {
     fn down(&mut self, id: NodeId, (is_power, disk_knows): (bool, bool), for_us: u64) {
         let is_power = self.node(id).end_process(is_power, disk_knows);
         let power = if is_power { Power::Off } else { Power::NoProcess };
-        self.ground.network.set_power(host_of(id), power);
+        self.ctx.network.set_power(host_of(id), power);
         let disk_us = self.node(id).disk().now_us();
-        let boot_us = (self.ground.now_us() + for_us).max(disk_us);
-        self.ground.schedule.at(boot_us, Event::Boot { node: id });
+        let boot_us = (self.ctx.now_us() + for_us).max(disk_us);
+        self.ctx.schedule.at(boot_us, Event::Boot { node: id });
     }
 
     // The operator.
@@ -433,63 +431,66 @@ impl World {
     fn operate(&mut self) {
         let Some(operator) = &mut self.operator else { return };
         let client = self.clients.last_mut().expect("the operator has a client");
-        let orders = operator.look(client, &self.nodes, &mut self.ground);
-        self.ground.schedule.after(OPERATOR_US, Event::Operator);
-        for order in orders {
-            self.ground.note(&[], || format!("the operator's hands: {order:?}"));
-            match order {
-                Order::Install(node, peers) => {
-                    self.scrap(node);
+        let actions = operator.tick(client, &self.nodes, &mut self.ctx);
+        self.ctx.schedule.after(OPERATOR_US, Event::Operator);
+        for action in actions {
+            self.ctx.note(&[], || format!("the operator's hands: {action:?}"));
+            match action {
+                MachineAction::Install(node, peers) => {
+                    self.destroy(node);
                     let faults = self.disk_faults();
                     self.node(node).replace_disk(peers, faults);
                     let soon_us = self.random.below(500_000);
-                    self.ground.schedule.after(soon_us, Event::Boot { node });
+                    self.ctx.schedule.after(soon_us, Event::Boot { node });
                 }
-                Order::Scrap(node) => self.scrap(node),
+                MachineAction::Destroy(node) => self.destroy(node),
             }
         }
     }
 
     /// Destroys a machine and its disk.
-    fn scrap(&mut self, id: NodeId) {
+    fn destroy(&mut self, id: NodeId) {
         self.node(id).end_process(true, false);
         self.node(id).retire();
-        self.ground.network.set_power(host_of(id), Power::Off);
-        self.ground.oracle.lost(id);
+        self.ctx.network.set_power(host_of(id), Power::Off);
+        self.ctx.oracle.lost(id);
     }
 
     // Faults.
 
-    fn strike(&mut self) {
-        if self.ground.is_calm {
+    fn inject(&mut self) {
+        if self.ctx.faults_stopped {
             return;
         }
         if let Some(pause_us) = self.nemesis.pause_us() {
-            self.ground.schedule.after(pause_us, Event::Fault);
+            self.ctx.schedule.after(pause_us, Event::Fault);
         }
-        if self.ground.now_us() < self.truce_ends_us || self.faults_left == 0 {
+        if self.ctx.now_us() < self.quiet_ends_us || self.faults_left == 0 {
             return;
         }
         self.faults_left -= 1;
-        for blow in self.nemesis.strike(&mut self.nodes, &mut self.ground) {
-            match blow {
-                Blow::Down { node, is_power, for_us } => {
+        for action in self.nemesis.inject(&mut self.nodes, &mut self.ctx) {
+            match action {
+                FaultAction::Down { node, is_power, for_us } => {
                     if self.node(node).is_up() {
                         self.down(node, (is_power, false), for_us);
                     }
                 }
-                Blow::Client(at) => {
-                    let (ground, book) = (&mut self.ground, &mut self.book);
-                    self.clients.get_mut(at).expect("the index is within bounds").die(ground, book);
+                FaultAction::Client(at) => {
+                    let (ctx, recorder) = (&mut self.ctx, &mut self.recorder);
+                    self.clients
+                        .get_mut(at)
+                        .expect("the index is within bounds")
+                        .crash(ctx, recorder);
                 }
-                Blow::Rebuild { node } => self.have_rebuilt(node),
+                FaultAction::Rebuild { node } => self.schedule_rebuild(node),
             }
         }
     }
 
     /// Stops a node and schedules it to be rebuilt and restarted.
-    fn have_rebuilt(&mut self, id: NodeId) {
-        self.ground.atlas.rebuild(id);
+    fn schedule_rebuild(&mut self, id: NodeId) {
+        self.ctx.fault_budget.rebuild(id);
         if self.node(id).is_up() {
             self.down(id, (false, false), 100_000);
         }
@@ -497,43 +498,43 @@ impl World {
 
     /// Starts a fault-free period and revives all nodes. Without such periods, the harshest seeds
     /// would make no progress and test only safety.
-    fn begin_truce(&mut self) {
-        let Some(truce) = &self.plan.truce else { return };
-        if self.ground.is_calm {
+    fn begin_quiet_period(&mut self) {
+        let Some(quiet_period) = &self.plan.quiet_period else { return };
+        if self.ctx.faults_stopped {
             return;
         }
-        let now_us = self.ground.now_us();
-        self.truce_ends_us = now_us + self.random.within(&truce.length_us);
-        let pause_us = self.random.within(&truce.pause_us);
-        self.ground.schedule.at(self.truce_ends_us + pause_us, Event::Truce);
-        let until_us = self.truce_ends_us;
-        self.ground.note(&[until_us], || "truce".to_owned());
+        let now_us = self.ctx.now_us();
+        self.quiet_ends_us = now_us + self.random.within(&quiet_period.length_us);
+        let pause_us = self.random.within(&quiet_period.pause_us);
+        self.ctx.schedule.at(self.quiet_ends_us + pause_us, Event::QuietPeriod);
+        let until_us = self.quiet_ends_us;
+        self.ctx.note(&[until_us], || "truce".to_owned());
         self.revive();
     }
 
     /// Heals all partitions, frees full disks, and resumes or restarts every node.
     fn revive(&mut self) {
-        self.ground.network.heal();
+        self.ctx.network.heal();
         self.nemesis.healed();
         for at in 0..self.nodes.len() {
             let id = NodeId(at as u64 + 1);
             let node = self.nodes.get_mut(at).expect("the index is within bounds");
             node.disk().set_capacity(None);
             if node.is_paused() {
-                self.ground.network.set_power(host_of(id), Power::Up);
-                node.resume(&mut self.ground);
+                self.ctx.network.set_power(host_of(id), Power::Up);
+                node.resume(&mut self.ctx);
             }
             if !node.is_up() {
                 let soon_us = self.random.below(500_000);
-                self.ground.schedule.after(soon_us, Event::Boot { node: id });
+                self.ctx.schedule.after(soon_us, Event::Boot { node: id });
             }
         }
     }
 
-    fn calm_down(&mut self) {
-        self.ground.is_calm = true;
+    fn stop_faults(&mut self) {
+        self.ctx.faults_stopped = true;
         let faults = NetFaults { loss_ppm: 0, reset_ppm: 0, ..self.plan.net.clone() };
-        self.ground.network.set_faults(faults);
+        self.ctx.network.set_faults(faults);
         let faults = self.disk_faults();
         for node in &mut self.nodes {
             node.disk().set_faults(faults.clone());
@@ -541,17 +542,17 @@ impl World {
             node.burn_fuse(u64::MAX);
         }
         self.revive();
-        self.leave_some_out();
+        self.keep_partition();
     }
 
     /// In half of the eligible seeds, keeps a partition in place until the final reads are done, so
     /// that a majority must make progress alone.
-    fn leave_some_out(&mut self) {
+    fn keep_partition(&mut self) {
         let minority = (self.plan.nodes as u64 - 1) / 2;
         // Bootstrapping a cluster requires all initial members.
-        let is_founded = self.ground.oracle.members().committed().is_some();
+        let is_founded = self.ctx.oracle.members().committed().is_some();
         let needs_all =
-            !self.plan.keeps_what_is_durable() || self.operator.is_some() || !is_founded;
+            !self.plan.preserves_durable_data() || self.operator.is_some() || !is_founded;
         if minority == 0 || needs_all || self.random.chance(500_000) {
             return;
         }
@@ -567,7 +568,7 @@ impl World {
         let (talks, listens) = *self.random.pick(&[(false, false), (true, false), (false, true)]);
         let present = (0..nodes).filter(|at| !absent.contains(at)).collect::<Vec<_>>();
         self.cut(&absent, &present, talks, listens);
-        self.ground.counters.count_fault("left-out");
+        self.ctx.counters.count_fault("left-out");
     }
 
     /// Partitions the other nodes into two groups that can both reach node 1.
@@ -575,7 +576,7 @@ impl World {
         let others: Vec<u64> = (1..self.plan.nodes as u64).collect();
         let (some, rest) = others.split_at(others.len() / 2);
         self.cut(some, rest, false, false);
-        self.ground.counters.count_fault("split");
+        self.ctx.counters.count_fault("split");
     }
 
     /// Blocks traffic between `some` and `rest`. With `talks`, `some` can still send; with
@@ -585,108 +586,114 @@ impl World {
         for (one, other) in some.iter().flat_map(|one| rest.iter().map(move |other| (one, other))) {
             let out = [(host(one), host(other))];
             let back = [(host(other), host(one))];
-            self.ground.network.block(if talks { &[] } else { &out });
-            self.ground.network.block(if listens { &[] } else { &back });
+            self.ctx.network.block(if talks { &[] } else { &out });
+            self.ctx.network.block(if listens { &[] } else { &back });
         }
-        self.ground.note(some, || {
+        self.ctx.note(some, || {
             format!("left out: {some:?} from 0 on, heard {talks}, hearing {listens}, by {rest:?}")
         });
     }
 
     /// The current disk fault parameters. Stalls stop when fault injection stops.
     fn disk_faults(&self) -> SimFaults {
-        let stall_ppm = if self.ground.is_calm { 0 } else { self.plan.disk.stall_ppm };
+        let stall_ppm = if self.ctx.faults_stopped { 0 } else { self.plan.disk.stall_ppm };
         SimFaults { stall_ppm, ..self.plan.disk.clone() }
     }
 
     // Phases.
 
-    fn look(&mut self) -> Result<(), String> {
-        let is_late = self.ground.now_us() >= self.act_ends_us;
-        let may_fail = self.ground.atlas.claim() == Claim::NoWrongAnswer;
-        if self.is_act_done() || (is_late && may_fail) {
-            self.next_act();
+    fn check_phase(&mut self) -> Result<(), String> {
+        let is_late = self.ctx.now_us() >= self.phase_ends_us;
+        let may_fail = self.ctx.fault_budget.guarantee() == Guarantee::NoWrongAnswer;
+        if self.is_phase_done() || (is_late && may_fail) {
+            self.next_phase();
         } else if is_late {
-            return Err(format!("{:?} did not end in time: {}", self.act, self.what_is_missing()));
-        } else if self.ground.is_calm && self.ground.now_us() + ACT_US / 2 >= self.act_ends_us {
-            self.lose_patience();
+            return Err(format!(
+                "{:?} did not end in time: {}",
+                self.phase,
+                self.describe_pending()
+            ));
+        } else if self.ctx.faults_stopped
+            && self.ctx.now_us() + PHASE_TIMEOUT_US / 2 >= self.phase_ends_us
+        {
+            self.rebuild_unhealed();
         }
-        if self.act != Act::Over {
-            self.ground.schedule.after(LOOK_US, Event::Look);
+        if self.phase != Phase::Over {
+            self.ctx.schedule.after(POLL_US, Event::CheckPhase);
         }
         Ok(())
     }
 
     /// Rebuilds the victims that have not healed, once per run, when a phase is taking too long.
-    fn lose_patience(&mut self) {
-        let is_first = !std::mem::replace(&mut self.has_lost_patience, true);
-        for id in self.ground.atlas.victims().into_iter().filter(|_| is_first) {
-            let committed = self.ground.oracle.committed();
+    fn rebuild_unhealed(&mut self) {
+        let is_first = !std::mem::replace(&mut self.has_rebuilt_unhealed, true);
+        for id in self.ctx.fault_budget.victims().into_iter().filter(|_| is_first) {
+            let committed = self.ctx.oracle.committed();
             let replica = self.node(id).replica();
             let faulty = replica.map(|replica| replica.raft().faulty()).unwrap_or_default();
-            if !faulty.is_empty() && self.ground.atlas.claim() == Claim::Survival {
+            if !faulty.is_empty() && self.ctx.fault_budget.guarantee() == Guarantee::Survival {
                 let reason = || format!("nobody has given node {id} back {faulty:?}");
-                self.ground.oracle.fail(reason);
+                self.ctx.oracle.fail(reason);
             }
-            if self.ground.atlas.is_lasting(id) || !self.node(id).is_healed(committed) {
-                self.have_rebuilt(id);
+            if self.ctx.fault_budget.is_persistent(id) || !self.node(id).is_healed(committed) {
+                self.schedule_rebuild(id);
             }
         }
     }
 
-    fn is_act_done(&self) -> bool {
-        match self.act {
-            Act::Faults => {
-                let has_time = self.ground.now_us() < self.act_ends_us;
-                self.ground.now_us() >= self.plan.duration_us && !(has_time && self.is_thin())
+    fn is_phase_done(&self) -> bool {
+        match self.phase {
+            Phase::Faults => {
+                let has_time = self.ctx.now_us() < self.phase_ends_us;
+                self.ctx.now_us() >= self.plan.duration_us && !(has_time && self.is_below_minimum())
             }
-            Act::Answers | Act::Audit => self.are_clients_done(),
-            Act::Leaving => {
+            Phase::Answers | Phase::Audit => self.are_clients_done(),
+            Phase::Leaving => {
                 self.are_clients_done() && self.nodes.iter().all(|node| node.requests() == 0)
             }
-            Act::Convergence => self.has_converged(),
-            Act::Over => true,
+            Phase::Convergence => self.has_converged(),
+            Phase::Over => true,
         }
     }
 
     fn are_clients_done(&self) -> bool {
-        self.clients.iter().all(|client| client.is_done(&self.ground.chronicle))
+        self.clients.iter().all(|client| client.is_done(&self.ctx.watch_checker))
     }
 
     /// Whether the run is still below its minimum activity.
-    fn is_thin(&self) -> bool {
-        !self.plan.floor().is_reached(&self.ground.counters)
+    fn is_below_minimum(&self) -> bool {
+        !self.plan.minimum().is_reached(&self.ctx.counters)
     }
 
-    fn next_act(&mut self) {
-        self.act_ends_us = self.ground.now_us() + ACT_US;
-        self.act = match self.act {
-            Act::Faults => {
-                self.calm_down();
-                self.set_mood(Mood::Finishing);
-                Act::Answers
+    fn next_phase(&mut self) {
+        self.phase_ends_us = self.ctx.now_us() + PHASE_TIMEOUT_US;
+        self.phase = match self.phase {
+            Phase::Faults => {
+                self.stop_faults();
+                self.set_phase(ClientPhase::Finishing);
+                Phase::Answers
             }
-            Act::Answers => {
-                self.set_mood(Mood::Leaving);
-                Act::Leaving
+            Phase::Answers => {
+                self.set_phase(ClientPhase::Leaving);
+                Phase::Leaving
             }
-            Act::Leaving => {
-                self.set_mood(Mood::Finishing);
+            Phase::Leaving => {
+                self.set_phase(ClientPhase::Finishing);
                 if self.plan.final_crash {
                     self.crash_all();
                 }
                 let auditor = self.clients.first_mut().expect("there is a client");
-                auditor.set_mood(Mood::Auditing, &mut self.ground);
-                Act::Audit
+                auditor.set_phase(ClientPhase::Auditing, &mut self.ctx);
+                Phase::Audit
             }
-            Act::Audit => {
-                self.ground.network.heal();
-                Act::Convergence
+            Phase::Audit => {
+                self.ctx.network.heal();
+                Phase::Convergence
             }
-            Act::Convergence | Act::Over => Act::Over,
+            Phase::Convergence | Phase::Over => Phase::Over,
         };
-        let act = self.act;
-        self.ground.note(&[act as u64], || format!("act: {act:?}"));
+        let phase = self.phase;
+        self.ctx.note(&[phase as u64], || format!("act: {phase:?}"));
     }
 
     /// Cuts the power of all nodes, so that the final reads see only what is on disk.
@@ -699,9 +706,9 @@ impl World {
         }
     }
 
-    fn set_mood(&mut self, mood: Mood) {
+    fn set_phase(&mut self, phase: ClientPhase) {
         for client in &mut self.clients {
-            client.set_mood(mood, &mut self.ground);
+            client.set_phase(phase, &mut self.ctx);
         }
     }
 
@@ -709,9 +716,9 @@ impl World {
     /// progress. A removed node may still be running only if it knows none of the current members,
     /// because then it cannot learn of its removal.
     fn has_converged(&self) -> bool {
-        let mut looks = Vec::new();
+        let mut views = Vec::new();
         let mut leaders = 0;
-        let members = self.ground.oracle.members();
+        let members = self.ctx.oracle.members();
         let Some(membership) = members.committed().filter(|_| members.is_settled()) else {
             return false;
         };
@@ -729,23 +736,23 @@ impl World {
             let state = replica.state();
             let state = state.read();
             let hashes = (state.hash(), state.hash_history());
-            looks.push((state.applied_index(), hashes, state.recompute_hash()));
+            views.push((state.applied_index(), hashes, state.recompute_hash()));
             leaders += u64::from(replica.raft().role() == RoleKind::Leader);
             if replica.raft().commit_index().0 != state.applied_index() {
                 return false;
             }
         }
-        let first = looks.first().copied();
+        let first = views.first().copied();
         is_done
             && leaders == 1
-            && looks.iter().all(|look| Some(*look) == first && look.1.0 == look.2)
+            && views.iter().all(|view| Some(*view) == first && view.1.0 == view.2)
     }
 
-    fn what_is_missing(&self) -> String {
-        let unanswered = |client: &Client| client.unanswered(&self.ground.chronicle);
-        let mut text: Vec<String> = self.clients.iter().flat_map(unanswered).collect();
+    fn describe_pending(&self) -> String {
+        let outstanding = |client: &Client| client.outstanding(&self.ctx.watch_checker);
+        let mut text: Vec<String> = self.clients.iter().flat_map(outstanding).collect();
         text.extend(self.operator.as_ref().map(Operator::state));
-        text.push(format!("members: {:?}", self.ground.oracle.members().committed()));
+        text.push(format!("members: {:?}", self.ctx.oracle.members().committed()));
         for (at, node) in self.nodes.iter().enumerate() {
             let requests = node.requests();
             let state = match node.replica() {
@@ -772,18 +779,18 @@ impl World {
 
     // Final checks.
 
-    fn judge(&mut self) -> Result<(), String> {
-        self.book.check(self.ground.atlas.claim() == Claim::Survival)?;
-        self.book.check_changes(&self.ground.chronicle)?;
-        self.ground.chronicle.end()?;
-        access::check(&self.ground.chronicle)?;
-        if self.plan.keeps_what_is_durable() { self.look_at_disks() } else { Ok(()) }
+    fn check_results(&mut self) -> Result<(), String> {
+        self.recorder.check(self.ctx.fault_budget.guarantee() == Guarantee::Survival)?;
+        self.recorder.check_changes(&self.ctx.watch_checker)?;
+        self.ctx.watch_checker.end()?;
+        access::check(&self.ctx.watch_checker)?;
+        if self.plan.preserves_durable_data() { self.check_disks() } else { Ok(()) }
     }
 
     /// Checks that every member's disk holds its votes and acknowledged entries and, after its
     /// newest checkpoint, every committed entry as it was sent.
-    fn look_at_disks(&mut self) -> Result<(), String> {
-        let oracle = &mut self.ground.oracle;
+    fn check_disks(&mut self) -> Result<(), String> {
+        let oracle = &mut self.ctx.oracle;
         let members = oracle.members().committed().cloned();
         for node in &self.nodes {
             let (id, Some(replica)) = (node.id(), node.replica()) else { continue };
@@ -791,7 +798,7 @@ impl World {
                 continue;
             }
             let (durable, durable_seq) = replica.engine().durable();
-            let found = reader::read(node.disk(), durable_seq);
+            let found = disk_reader::read(node.disk(), durable_seq);
             let found = found.map_err(|error| format!("the disk of node {id}: {error}"))?;
             oracle.started(id, (found.term, found.vote), found.last_index);
             // An entry committed by other nodes may be applied here before it is durable here.
@@ -805,11 +812,11 @@ impl World {
     }
 
     fn report(&self, options: Options) -> Report {
-        Report::new(options.seed, &self.plan, &self.ground, &self.book, &self.nodes)
+        Report::new(options.seed, &self.plan, &self.ctx, &self.recorder, &self.nodes)
     }
 }
 
-fn note_output(output: &NetOutput, ground: &mut Ground) -> Host {
+fn note_output(output: &NetOutput, ctx: &mut Context) -> Host {
     let (conn, to, what, bytes) = match output {
         NetOutput::Accepted { conn, to, .. } => (conn, to, (1, "accepted"), 0),
         NetOutput::Connected { conn, to } => (conn, to, (2, "connected"), 0),
@@ -817,6 +824,6 @@ fn note_output(output: &NetOutput, ground: &mut Ground) -> Host {
         NetOutput::Data { conn, to, bytes } => (conn, to, (4, "bytes:"), bytes.len() as u64),
     };
     let (number, word) = what;
-    ground.note(&[conn.0, number, bytes], || format!("conn {} at {to:?}: {word} {bytes}", conn.0));
+    ctx.note(&[conn.0, number, bytes], || format!("conn {} at {to:?}: {word} {bytes}", conn.0));
     *to
 }

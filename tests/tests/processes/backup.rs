@@ -7,7 +7,7 @@ use std::process::{Command, Output, Stdio};
 
 use bytes::Bytes;
 use client::{Client, KeyRange, Scan};
-use tests::cluster::{Cluster, PATIENCE, POLL};
+use tests::cluster::{Cluster, POLL, WAIT_TIMEOUT};
 use tests::workload::Workload;
 
 use super::{PROGRAM, run, three_nodes};
@@ -31,13 +31,13 @@ async fn all_keys(client: &Client, revision: u64) -> BTreeMap<Bytes, Bytes> {
 
 /// Waits until an open reader has made the leader retain history for three times the configured
 /// limit.
-async fn outlast_history(client: &Client, endpoint: &str) {
+async fn wait_for_extended_history(client: &Client, endpoint: &str) {
     let outlasted = async {
         while client.figures(endpoint).await.expect("the leader answers")["history_ms"] < 3_000 {
             tokio::time::sleep(POLL).await;
         }
     };
-    tokio::time::timeout(PATIENCE, outlasted)
+    tokio::time::timeout(WAIT_TIMEOUT, outlasted)
         .await
         .expect("history is retained for an open reader");
 }
@@ -48,7 +48,7 @@ fn expect_done(output: &Output) {
 
 /// The backup is consumed so slowly that its revision would normally have been compacted.
 #[test]
-fn backup_under_load_is_restored_as_the_keys_were_at_its_revision() {
+fn backup_under_load_restores_the_keys_at_its_revision() {
     run(async {
         let cluster = Cluster::start(PROGRAM, 3, &["--slot-bytes", "8MiB", "--history", "1s"]);
         let leader = cluster.endpoint(cluster.leader().await);
@@ -61,7 +61,7 @@ fn backup_under_load_is_restored_as_the_keys_were_at_its_revision() {
                 .expect("the cluster is available");
         }
         let load = Workload { keys: 50, ..Workload::default() }.start(&client);
-        load.progress(200, PATIENCE).await;
+        load.progress(200, WAIT_TIMEOUT).await;
 
         let endpoints = cluster.endpoints().join(",");
         let mut save = Command::new(PROGRAM);
@@ -70,14 +70,14 @@ fn backup_under_load_is_restored_as_the_keys_were_at_its_revision() {
         let mut stdout = save.stdout.take().expect("stdout is piped");
         let mut backup = vec![0; HEADER_BYTES];
         stdout.read_exact(&mut backup).expect("a backup has a header");
-        outlast_history(&client, &leader).await;
+        wait_for_extended_history(&client, &leader).await;
         stdout.read_to_end(&mut backup).expect("the pipe can be read");
         assert!(save.wait().expect("a child can be waited for").success());
 
         let revision = backup[REVISION_AT..][..8].try_into().expect("8 bytes are a number");
         let revision = u64::from_le_bytes(revision);
         let expected = all_keys(&client, revision).await;
-        load.progress(200, PATIENCE).await;
+        load.progress(200, WAIT_TIMEOUT).await;
         load.finish().await;
         assert_ne!(all_keys(&client, 0).await, expected, "the workload has continued");
         drop(cluster);

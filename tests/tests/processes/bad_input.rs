@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use protocol::{ErrorCode, Hello, Origin, Request, Response, frame};
-use tests::cluster::{Cluster, PATIENCE};
+use tests::cluster::{Cluster, WAIT_TIMEOUT};
 
-use super::{judge, loaded, run, three_nodes};
+use super::{check_history, loaded, run, three_nodes};
 
 /// Sends bytes and returns everything that comes back until the node closes the connection.
 fn send_and_read(cluster: &Cluster, node: u64, bytes: &[u8]) -> Vec<u8> {
@@ -64,8 +64,8 @@ fn garbage_on_both_ports_closes_that_connection_and_nothing_else() {
                 peer.write_all(bytes).ok();
             }
         }
-        load.progress(300, PATIENCE).await;
-        judge(&load.finish().await);
+        load.progress(300, WAIT_TIMEOUT).await;
+        check_history(&load.finish().await);
         for id in cluster.ids() {
             assert!(cluster.stop(id).success(), "{}", cluster.log(id));
         }
@@ -73,7 +73,7 @@ fn garbage_on_both_ports_closes_that_connection_and_nothing_else() {
 }
 
 #[test]
-fn half_a_frame_delays_nobody() {
+fn partial_frames_do_not_delay_other_clients() {
     run(async {
         let cluster = three_nodes();
         let load = loaded(&cluster).await;
@@ -85,13 +85,13 @@ fn half_a_frame_delays_nobody() {
                 stream
             })
             .collect();
-        load.progress(300, PATIENCE).await;
-        judge(&load.finish().await);
+        load.progress(300, WAIT_TIMEOUT).await;
+        check_history(&load.finish().await);
     });
 }
 
 #[test]
-fn oversized_keys_and_values_are_refused_and_the_connection_goes_on() {
+fn oversized_keys_and_values_are_rejected_and_the_connection_stays_open() {
     run(async {
         let cluster = three_nodes();
         cluster.leader().await;
@@ -107,7 +107,7 @@ fn oversized_keys_and_values_are_refused_and_the_connection_goes_on() {
 
 /// The server enforces the limits even if the client does not.
 #[test]
-fn server_refuses_what_a_careless_client_sends() {
+fn server_rejects_invalid_requests_from_a_raw_client() {
     run(async {
         let cluster = three_nodes();
         let leader = cluster.leader().await;

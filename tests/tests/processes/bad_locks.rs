@@ -6,26 +6,28 @@ use std::time::Duration;
 use bytes::Bytes;
 use client::{Condition, Connection, LockOptions, Operation};
 use protocol::{ErrorCode, Hello, LockMode, Origin, Request, Response, Wait};
-use tests::cluster::{Cluster, PATIENCE};
+use tests::cluster::{Cluster, WAIT_TIMEOUT};
 
 use super::transactions::ready;
 use super::{PROGRAM, run};
 
 /// An expected error code and a substring of its message.
-type Refusal = (ErrorCode, &'static str);
+type ExpectedError = (ErrorCode, &'static str);
 
-const NO_SESSION: Refusal = (ErrorCode::SessionUnknown, "no such session; open a new session");
-const ENDED: Refusal = (ErrorCode::SessionUnknown, "has expired or is closing");
-const LOST: Refusal = (ErrorCode::SessionExpired, "the session is lost");
-const NOT_HOLDER: Refusal = (ErrorCode::NotHolder, "does not hold the lock with this token");
-const NOT_HELD: Refusal = (ErrorCode::NotHolder, "the lock is not held with this token");
-const OTHER_LIMIT: Refusal = (ErrorCode::LimitDiffers, "another limit for this semaphore");
-const NO_PERMITS: Refusal = (ErrorCode::BadRequest, "1 to 100000 permits, not 0");
-const MANY_PERMITS: Refusal = (ErrorCode::BadRequest, "1 to 100000 permits, not 100001");
-const TWICE: Refusal = (ErrorCode::BadRequest, "the lock \"a\" is named twice");
-const NO_NAME: Refusal = (ErrorCode::BadRequest, "must name at least one lock");
-const SHORT_TTL: Refusal = (ErrorCode::BadRequest, "TTL must be 1000 to 86400000 ms, not 999 ms");
-const LONG_TTL: Refusal =
+const NO_SESSION: ExpectedError =
+    (ErrorCode::SessionUnknown, "no such session; open a new session");
+const ENDED: ExpectedError = (ErrorCode::SessionUnknown, "has expired or is closing");
+const LOST: ExpectedError = (ErrorCode::SessionExpired, "the session is lost");
+const NOT_HOLDER: ExpectedError = (ErrorCode::NotHolder, "does not hold the lock with this token");
+const NOT_HELD: ExpectedError = (ErrorCode::NotHolder, "the lock is not held with this token");
+const OTHER_LIMIT: ExpectedError = (ErrorCode::LimitDiffers, "another limit for this semaphore");
+const NO_PERMITS: ExpectedError = (ErrorCode::BadRequest, "1 to 100000 permits, not 0");
+const MANY_PERMITS: ExpectedError = (ErrorCode::BadRequest, "1 to 100000 permits, not 100001");
+const TWICE: ExpectedError = (ErrorCode::BadRequest, "the lock \"a\" is named twice");
+const NO_NAME: ExpectedError = (ErrorCode::BadRequest, "must name at least one lock");
+const SHORT_TTL: ExpectedError =
+    (ErrorCode::BadRequest, "TTL must be 1000 to 86400000 ms, not 999 ms");
+const LONG_TTL: ExpectedError =
     (ErrorCode::BadRequest, "TTL must be 1000 to 86400000 ms, not 86400001 ms");
 
 /// A time to live that outlasts every test.
@@ -37,15 +39,15 @@ fn one_node() -> Cluster {
 }
 
 /// A raw connection that sends requests without validating them.
-struct Wire(Connection);
+struct RawConnection(Connection);
 
-impl Wire {
-    async fn to(cluster: &Cluster) -> Wire {
+impl RawConnection {
+    async fn to(cluster: &Cluster) -> RawConnection {
         let connected = Connection::connect(&cluster.endpoint(1), &Hello::new("careless")).await;
-        Wire(connected.expect("the node serves"))
+        RawConnection(connected.expect("the node serves"))
     }
 
-    async fn ask(&mut self, request: &Request) -> Response {
+    async fn call(&mut self, request: &Request) -> Response {
         self.0.submit(request);
         let mut replies = Vec::new();
         self.0.exchange(&mut replies).await.expect("the connection stays open");
@@ -53,13 +55,13 @@ impl Wire {
     }
 
     async fn session(&mut self, nonce: u128, ttl_ms: u64) -> u64 {
-        let opened = self.ask(&open(nonce, ttl_ms)).await;
+        let opened = self.call(&open(nonce, ttl_ms)).await;
         let Response::SessionOpened { session, .. } = opened else { panic!("{opened:?}") };
         session
     }
 
     async fn token(&mut self, request: &Request) -> u64 {
-        let granted = self.ask(request).await;
+        let granted = self.call(request).await;
         let Response::LockGranted { token } = granted else { panic!("{granted:?}") };
         token
     }
@@ -87,15 +89,15 @@ fn release(origin: Origin, name: &'static str, token: u64) -> Request {
 }
 
 #[test]
-fn each_mistake_with_a_lock_or_a_session_has_its_code_and_message_on_the_wire() {
+fn lock_and_session_misuse_has_specific_errors_on_the_wire() {
     run(async {
         let cluster = one_node();
         ready(&cluster).await;
-        let mut wire = Wire::to(&cluster).await;
+        let mut wire = RawConnection::to(&cluster).await;
         let (own, other) = (wire.session(1, HOUR_MS).await, wire.session(2, HOUR_MS).await);
         let expired = wire.session(3, 1_000).await;
         // Either the session has already expired, or the next acquire waits until it does.
-        wire.ask(&acquire(from(expired, 1), "held", Wait::Try)).await;
+        wire.call(&acquire(from(expired, 1), "held", Wait::Try)).await;
         let token = wire.token(&acquire(from(own, 1), "held", Wait::Forever)).await;
         wire.token(&claim(from(own, 2), &["three"], LockMode::Limited(3))).await;
         let table = [
@@ -117,21 +119,24 @@ fn each_mistake_with_a_lock_or_a_session_has_its_code_and_message_on_the_wire() 
             (open(4, 999), SHORT_TTL),
             (open(5, 86_400_001), LONG_TTL),
         ];
-        for (request, (code, says)) in table {
-            let answer = wire.ask(&request).await;
+        for (request, (code, message)) in table {
+            let answer = wire.call(&request).await;
             let Response::Error(error) = &answer else { panic!("{request:?}: {answer:?}") };
-            assert!(error.code == code && error.message.contains(says), "{request:?}: {error:?}");
+            assert!(
+                error.code == code && error.message.contains(message),
+                "{request:?}: {error:?}"
+            );
         }
-        let released = wire.ask(&release(from(own, 5), "held", token)).await;
+        let released = wire.call(&release(from(own, 5), "held", token)).await;
         assert_eq!(released, Response::LockReleased, "no rejected request has released the lock");
     });
 }
 
 #[test]
-fn each_mistake_with_a_lock_or_a_session_has_its_code_and_message_in_the_client() {
+fn lock_and_session_misuse_has_specific_errors_in_the_client() {
     run(async {
         let cluster = one_node();
-        let client = ready(&cluster).await.with_timeout(PATIENCE);
+        let client = ready(&cluster).await.with_timeout(WAIT_TIMEOUT);
         let session = async |ttl_ms: u64| client.session(Duration::from_millis(ttl_ms), "").await;
         let (own, other) = (session(HOUR_MS).await.unwrap(), session(HOUR_MS).await.unwrap());
         let three = own.lock_with(["three"], LockOptions::limited(3), Wait::Try).await;
@@ -139,8 +144,8 @@ fn each_mistake_with_a_lock_or_a_session_has_its_code_and_message_in_the_client(
         let revoked = own.lock("revoked", Wait::Try).await.unwrap().unwrap();
         client.revoke_lock("revoked", revoked.token()).await.unwrap();
         let ended = session(HOUR_MS).await.unwrap();
-        let mut wire = Wire::to(&cluster).await;
-        wire.ask(&Request::SessionClose { session: ended.id() }).await;
+        let mut wire = RawConnection::to(&cluster).await;
+        wire.call(&Request::SessionClose { session: ended.id() }).await;
         // This call makes sure that the client notices the closed session.
         assert!(ended.lock("a", Wait::Try).await.is_err());
         ended.lost().await;
@@ -163,10 +168,10 @@ fn each_mistake_with_a_lock_or_a_session_has_its_code_and_message_in_the_client(
             (session(999).await.err(), SHORT_TTL),
             (session(86_400_001).await.err(), LONG_TTL),
         ];
-        for (row, (error, (code, says))) in table.into_iter().enumerate() {
-            let Some(error) = error else { panic!("row {row} was not refused: {says}") };
+        for (row, (error, (code, message))) in table.into_iter().enumerate() {
+            let Some(error) = error else { panic!("row {row} was not refused: {message}") };
             assert!(
-                error.code() == code && error.to_string().contains(says),
+                error.code() == code && error.to_string().contains(message),
                 "row {row}: {error:?}"
             );
         }

@@ -2,43 +2,43 @@
 
 use std::time::Duration;
 
-use tests::cluster::PATIENCE;
+use tests::cluster::WAIT_TIMEOUT;
 
-use super::{judge, loaded, run, three_nodes};
+use super::{check_history, loaded, run, three_nodes};
 
 #[test]
-fn writes_go_on_after_the_leader_is_killed_and_nothing_acknowledged_is_lost() {
+fn leader_crash_loses_no_acknowledged_write() {
     run(async {
         let mut cluster = three_nodes();
         let load = loaded(&cluster).await;
         let leader = cluster.leader().await;
         cluster.kill(leader);
-        load.progress(500, PATIENCE).await;
+        load.progress(500, WAIT_TIMEOUT).await;
         cluster.start_node(leader);
-        load.progress(500, PATIENCE).await;
-        judge(&load.finish().await);
+        load.progress(500, WAIT_TIMEOUT).await;
+        check_history(&load.finish().await);
         cluster.converged().await;
     });
 }
 
 #[test]
-fn killed_follower_costs_nothing_and_catches_up() {
+fn killed_follower_does_not_block_writes_and_catches_up() {
     run(async {
         let mut cluster = three_nodes();
         let load = loaded(&cluster).await;
         let leader = cluster.leader().await;
         let follower = leader % 3 + 1;
         cluster.kill(follower);
-        load.progress(500, PATIENCE).await;
+        load.progress(500, WAIT_TIMEOUT).await;
         cluster.start_node(follower);
-        load.progress(500, PATIENCE).await;
-        judge(&load.finish().await);
+        load.progress(500, WAIT_TIMEOUT).await;
+        check_history(&load.finish().await);
         cluster.converged().await;
     });
 }
 
 #[test]
-fn cluster_that_was_killed_whole_keeps_what_it_acknowledged() {
+fn killing_all_nodes_loses_no_acknowledged_write() {
     run(async {
         let mut cluster = three_nodes();
         let load = loaded(&cluster).await;
@@ -47,9 +47,9 @@ fn cluster_that_was_killed_whole_keeps_what_it_acknowledged() {
             for id in cluster.ids() {
                 cluster.start_node(id);
             }
-            load.progress(300, PATIENCE).await;
+            load.progress(300, WAIT_TIMEOUT).await;
         }
-        judge(&load.finish().await);
+        check_history(&load.finish().await);
         cluster.converged().await;
     });
 }
@@ -58,40 +58,40 @@ fn cluster_that_was_killed_whole_keeps_what_it_acknowledged() {
 /// It must not serve stale reads.
 #[test]
 #[ignore = "long: scripts/soak runs it"]
-fn leader_that_stood_still_past_an_election_serves_nothing_stale_when_it_wakes() {
+fn leader_paused_past_an_election_serves_no_stale_read() {
     run(async {
         let mut cluster = three_nodes();
         let load = loaded(&cluster).await;
         for _ in 0..3 {
             let leader = cluster.leader().await;
             cluster.pause(leader);
-            load.progress(300, PATIENCE).await;
+            load.progress(300, WAIT_TIMEOUT).await;
             cluster.resume(leader);
-            load.progress(300, PATIENCE).await;
+            load.progress(300, WAIT_TIMEOUT).await;
         }
-        judge(&load.finish().await);
+        check_history(&load.finish().await);
         cluster.converged().await;
     });
 }
 
 #[test]
-fn stopped_node_ends_cleanly_and_starts_where_it_was() {
+fn stopped_node_exits_cleanly_and_restarts_with_its_data() {
     run(async {
         let mut cluster = three_nodes();
         let load = loaded(&cluster).await;
         for id in cluster.ids() {
             assert!(cluster.stop(id).success(), "{}", cluster.log(id));
-            load.progress(200, PATIENCE).await;
+            load.progress(200, WAIT_TIMEOUT).await;
             cluster.start_node(id);
-            load.progress(200, PATIENCE).await;
+            load.progress(200, WAIT_TIMEOUT).await;
         }
-        judge(&load.finish().await);
+        check_history(&load.finish().await);
         cluster.converged().await;
     });
 }
 
 #[test]
-fn majority_that_is_gone_means_no_acknowledgement_and_no_loss() {
+fn quorum_loss_blocks_writes_and_loses_no_data() {
     run(async {
         let mut cluster = three_nodes();
         let load = loaded(&cluster).await;
@@ -106,8 +106,8 @@ fn majority_that_is_gone_means_no_acknowledgement_and_no_loss() {
         for id in &followers {
             cluster.start_node(*id);
         }
-        load.progress(300, PATIENCE).await;
-        judge(&load.finish().await);
+        load.progress(300, WAIT_TIMEOUT).await;
+        check_history(&load.finish().await);
         cluster.converged().await;
     });
 }

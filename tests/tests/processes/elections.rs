@@ -7,7 +7,7 @@ use client::{
     Client, ClientOptions, Condition, ErrorCode, Leadership, Observer, Operation, Session,
     SessionState, Wait,
 };
-use tests::cluster::{Cluster, PATIENCE};
+use tests::cluster::{Cluster, WAIT_TIMEOUT};
 use tokio::runtime::Builder;
 use tokio::sync::oneshot;
 
@@ -22,7 +22,7 @@ async fn campaign(session: &Session, value: &'static str) -> Leadership {
 }
 
 async fn client(cluster: &Cluster) -> Client {
-    ready(cluster).await.with_timeout(PATIENCE)
+    ready(cluster).await.with_timeout(WAIT_TIMEOUT)
 }
 
 /// The value of the next leader that an observer sees, or `NOBODY`.
@@ -34,14 +34,16 @@ async fn next(observer: &mut Observer) -> Bytes {
 const NOBODY: Bytes = Bytes::from_static(b"nobody");
 
 #[test]
-fn candidates_lead_in_their_order_and_observers_see_each_and_the_gaps() {
+fn candidates_lead_in_order_and_observers_see_every_change() {
     run(async {
         let cluster = three_nodes();
         let client = client(&cluster).await;
         let mut observer = client.observe("chief");
         assert_eq!(next(&mut observer).await, NOBODY);
-        let (first, second) =
-            tokio::join!(client.session(PATIENCE, "first"), client.session(PATIENCE, "second"));
+        let (first, second) = tokio::join!(
+            client.session(WAIT_TIMEOUT, "first"),
+            client.session(WAIT_TIMEOUT, "second")
+        );
         let (first, second) = (first.unwrap(), second.unwrap());
         let mut leads = campaign(&first, "first").await;
         assert!(second.campaign("chief", "second", Wait::Try).await.unwrap().is_none());
@@ -71,7 +73,7 @@ fn candidates_lead_in_their_order_and_observers_see_each_and_the_gaps() {
 /// A leader whose process pauses for longer than its session's TTL still believes that it is the
 /// leader when it resumes.
 #[test]
-fn leader_that_was_asleep_is_replaced_and_can_neither_proclaim_nor_write_as_leader() {
+fn paused_leader_is_replaced_and_fenced() {
     run(async {
         let cluster = three_nodes();
         let client = client(&cluster).await;
@@ -94,7 +96,7 @@ fn leader_that_was_asleep_is_replaced_and_can_neither_proclaim_nor_write_as_lead
         let mut observer = client.observe("chief");
         assert_eq!(next(&mut observer).await, "sleeper");
 
-        let awake = client.session(PATIENCE, "awake").await.unwrap();
+        let awake = client.session(WAIT_TIMEOUT, "awake").await.unwrap();
         let leads = campaign(&awake, "awake").await;
         assert_eq!(next(&mut observer).await, NOBODY);
         assert_eq!(next(&mut observer).await, "awake");
@@ -112,11 +114,11 @@ fn leader_that_was_asleep_is_replaced_and_can_neither_proclaim_nor_write_as_lead
 }
 
 #[test]
-fn lead_is_kept_while_the_cluster_loses_its_own_leader_and_given_back_when_it_is_dropped() {
+fn leadership_survives_failovers_and_is_released_on_drop() {
     run(async {
         let mut cluster = three_nodes();
         let client = client(&cluster).await;
-        let session = client.session(PATIENCE, "candidate").await.unwrap();
+        let session = client.session(WAIT_TIMEOUT, "candidate").await.unwrap();
         let mut leads = campaign(&session, "0").await;
         for number in 1..=3 {
             let node = cluster.leader().await;
@@ -140,11 +142,11 @@ fn lead_is_kept_while_the_cluster_loses_its_own_leader_and_given_back_when_it_is
 /// Regression test: after a leader's lock was revoked, its proclaimed value stayed until its
 /// session expired.
 #[test]
-fn leader_whose_lock_was_freed_takes_back_what_it_has_said_and_nothing_that_the_next_one_has() {
+fn revoked_leader_removes_only_its_own_value() {
     run(async {
         let cluster = three_nodes();
         let client = client(&cluster).await;
-        let session = client.session(PATIENCE, "former").await.unwrap();
+        let session = client.session(WAIT_TIMEOUT, "former").await.unwrap();
         let mut former = campaign(&session, "former").await;
         client.revoke_lock("chief", former.token()).await.unwrap();
         let mut observer = client.observe("chief");
@@ -155,7 +157,7 @@ fn leader_whose_lock_was_freed_takes_back_what_it_has_said_and_nothing_that_the_
 
         let former = campaign(&session, "former").await;
         client.revoke_lock("chief", former.token()).await.unwrap();
-        let other = client.session(PATIENCE, "next").await.unwrap();
+        let other = client.session(WAIT_TIMEOUT, "next").await.unwrap();
         let _leads = campaign(&other, "next").await;
         drop(former);
         client.settle().await.unwrap();

@@ -1,7 +1,7 @@
 //! Differential test: sends the same random requests to a node and to etcd 3.4, and compares the
 //! replies.
 //!
-//! Known differences are normalized in [`Etcd::ask`] or never generated:
+//! Known differences are normalized in [`Etcd::execute`] or never generated:
 //!
 //! - A read at a revision returns that revision; etcd returns the newest.
 //! - A compaction may be repeated and returns the oldest readable revision; etcd rejects compacting
@@ -29,7 +29,7 @@ use client::{
 };
 use protocol::{Origin, Request, Response};
 use serde_json::{Value, json};
-use tests::cluster::{Cluster, PATIENCE, POLL};
+use tests::cluster::{Cluster, POLL, WAIT_TIMEOUT};
 use tests::sim::random::Random;
 
 use super::{PROGRAM, run};
@@ -48,7 +48,7 @@ type Reply = Result<Response, ErrorCode>;
 
 #[test]
 #[ignore = "long: scripts/soak runs it"]
-fn replies_are_those_of_etcd() {
+fn replies_match_etcd() {
     for seed in SEEDS {
         run(compare(seed));
     }
@@ -70,7 +70,7 @@ async fn compare(seed: u64) {
             None => generator.request(),
             Some((watch, left)) => last_change(watch, *left),
         };
-        let theirs = etcd.ask(&request);
+        let theirs = etcd.execute(&request);
         let ours = client.call(request.clone()).await;
         let agree = match (&ours, &theirs) {
             (Ok(ours), Ok(theirs)) => ours == theirs,
@@ -93,7 +93,7 @@ async fn compare(seed: u64) {
             Some((watch, _)) => {
                 let upto = generator.newest - u64::from(watch.kind == EventKind::Set);
                 let (ours, theirs) =
-                    (follow(&client, &watch, upto).await, etcd.watch(&watch, upto));
+                    (collect_events(&client, &watch, upto).await, etcd.watch(&watch, upto));
                 assert_eq!(
                     ours,
                     theirs,
@@ -117,7 +117,11 @@ fn last_change(watch: &Watch, left: u32) -> Request {
 }
 
 /// Collects watch events up to revision `upto`, which must have a matching event.
-async fn follow(client: &Client, watch: &Watch, upto: u64) -> Result<Vec<Event>, ErrorCode> {
+async fn collect_events(
+    client: &Client,
+    watch: &Watch,
+    upto: u64,
+) -> Result<Vec<Event>, ErrorCode> {
     let mut watcher = client.watch(watch.clone()).await.map_err(|error| error.code())?;
     let mut events: Vec<Event> = Vec::new();
     while events.last().is_none_or(|event| event.revision < upto) {
@@ -338,7 +342,7 @@ impl Etcd {
                 tokio::time::sleep(POLL).await;
             }
         };
-        let ready = tokio::time::timeout(PATIENCE, ready).await;
+        let ready = tokio::time::timeout(WAIT_TIMEOUT, ready).await;
         let log = fs::read_to_string(log).unwrap_or_default();
         assert!(ready.is_ok(), "etcd does not answer\n{log}");
         etcd
@@ -350,7 +354,7 @@ impl Etcd {
         clippy::wildcard_enum_match_arm,
         reason = "only some requests have an etcd equivalent"
     )]
-    fn ask(&mut self, request: &Request) -> Reply {
+    fn execute(&mut self, request: &Request) -> Reply {
         match request {
             Request::Put { key, value, .. } => {
                 let body = json!({ "key": base64(key), "value": base64(value) });
@@ -451,7 +455,7 @@ impl Etcd {
         let body = body.to_string();
         let head = format!("POST /v3/{method} HTTP/1.0\r\nContent-Length: {}", body.len());
         let mut stream = TcpStream::connect(&self.address)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
+        stream.set_read_timeout(Some(WAIT_TIMEOUT))?;
         stream.write_all(format!("{head}\r\n\r\n{body}").as_bytes())?;
         Ok(stream)
     }

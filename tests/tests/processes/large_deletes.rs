@@ -1,7 +1,7 @@
 //! A large range delete neither blocks reads nor causes a leader change.
 
 use client::{KeyRange, Operation};
-use tests::cluster::{Cluster, PATIENCE};
+use tests::cluster::{Cluster, WAIT_TIMEOUT};
 
 use super::{PROGRAM, run, transactions};
 
@@ -24,10 +24,10 @@ async fn is_applying(cluster: &Cluster, leader: u64) -> bool {
 }
 
 #[test]
-fn many_keys_are_deleted_while_others_read_and_the_leader_stays() {
+fn large_delete_does_not_block_reads_or_depose_the_leader() {
     run(async {
         let cluster = Cluster::start(PROGRAM, 3, &FLAGS);
-        let client = transactions::ready(&cluster).await.with_timeout(PATIENCE);
+        let client = transactions::ready(&cluster).await.with_timeout(WAIT_TIMEOUT);
         for first in (0..KEYS).step_by(TRANSACTION_KEYS) {
             let puts = (first..).take(TRANSACTION_KEYS).map(|at| Operation::put(key(at), "1"));
             client.transaction(puts).await.unwrap();

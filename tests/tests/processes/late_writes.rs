@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tests::chaos::strace::{Injection, Tracer};
-use tests::cluster::{Cluster, PATIENCE, POLL};
+use tests::cluster::{Cluster, POLL, WAIT_TIMEOUT};
 use tests::small_disk::SmallDisk;
 use tokio::net::TcpStream;
 
@@ -19,7 +19,7 @@ const LARGE_BYTES: usize = 190_000;
 /// write arrived and overwrote them.
 #[test]
 #[ignore = "long: scripts/soak runs it"]
-fn what_a_killed_node_was_writing_never_lands_on_what_the_next_one_has_acknowledged() {
+fn late_write_of_a_killed_node_never_overwrites_acknowledged_data() {
     let Some(disk) = SmallDisk::mount(200 << 20) else { return };
     run(async {
         let mut cluster = Cluster::start_with_data(Some(&disk.path()), PROGRAM, 1, &FLAGS);
@@ -73,7 +73,7 @@ fn what_a_killed_node_was_writing_never_lands_on_what_the_next_one_has_acknowled
 #[test]
 #[ignore = "long: scripts/soak runs it"]
 fn stopped_node_that_waits_for_its_disk_takes_no_connections() {
-    if !Tracer::is_there() {
+    if !Tracer::is_available() {
         return eprintln!("skipped: there is no strace");
     }
     run(async {
@@ -88,13 +88,13 @@ fn stopped_node_that_waits_for_its_disk_takes_no_connections() {
         let tracer = Tracer::attach(pid, Injection::StalledRenames)
             .await
             .expect("the node is a child process");
-        cluster.ask_to_stop(1);
+        cluster.request_stop(1);
         let closes = async {
             while TcpStream::connect(cluster.endpoint(1)).await.is_ok() {
                 tokio::time::sleep(POLL).await;
             }
         };
-        tokio::time::timeout(PATIENCE, closes).await.expect("the port is closed");
+        tokio::time::timeout(WAIT_TIMEOUT, closes).await.expect("the port is closed");
         assert!(
             cluster.log(1).contains("shutting down without a checkpoint"),
             "{}",

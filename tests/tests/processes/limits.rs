@@ -8,9 +8,9 @@ use std::process::Command;
 use bytes::{Bytes, BytesMut};
 use protocol::{Consistency, Hello, Request, frame};
 use tempfile::TempDir;
-use tests::cluster::{Cluster, PATIENCE};
+use tests::cluster::{Cluster, WAIT_TIMEOUT};
 
-use super::{PROGRAM, judge, loaded, run, three_nodes};
+use super::{PROGRAM, check_history, loaded, run, three_nodes};
 
 /// Creates a wrapper script that runs the node with a limit on open files.
 fn limited_to(files: u32, dir: &TempDir) -> String {
@@ -56,7 +56,7 @@ fn log_grows_while_more_clients_connect_than_there_are_descriptors() {
 /// A client that reads its responses late gets all of them (errors, if the leader changes), and
 /// does not delay other clients.
 #[test]
-fn reads_of_large_values_that_are_taken_late_are_all_answered_and_delay_nobody() {
+fn slow_reader_gets_all_responses_and_delays_no_other_client() {
     const READS: u64 = 200;
     run(async {
         let cluster = three_nodes();
@@ -69,9 +69,9 @@ fn reads_of_large_values_that_are_taken_late_are_all_answered_and_delay_nobody()
         let get = Request::Get { consistency: Consistency::Linearizable, key };
         (1..=READS).for_each(|id| get.encode_into(id, &mut requests));
         let mut greedy = TcpStream::connect(cluster.endpoint(leader)).unwrap();
-        greedy.set_read_timeout(Some(PATIENCE)).unwrap();
+        greedy.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
         greedy.write_all(&requests).unwrap();
-        load.progress(300, PATIENCE).await;
+        load.progress(300, WAIT_TIMEOUT).await;
         let mut answered = BTreeSet::new();
         let mut input = BytesMut::new();
         let mut arrived = vec![0; 1 << 20];
@@ -83,14 +83,14 @@ fn reads_of_large_values_that_are_taken_late_are_all_answered_and_delay_nobody()
                 assert!(answered.insert(frame.header.request_id));
             }
         }
-        judge(&load.finish().await);
+        check_history(&load.finish().await);
     });
 }
 
 /// A light client is served on the replica thread, and moves off it when it sends large requests. A
 /// put would fail if the move dropped the connection.
 #[test]
-fn client_that_asks_little_and_much_by_turns_gets_every_answer() {
+fn client_alternating_small_and_large_requests_gets_every_response() {
     run(async {
         let dir = tempfile::tempdir().unwrap();
         let log = "HOLDFAST_LOG=info,service::connection::seats=trace";

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use client::{Client, ClientOptions, Condition, ErrorCode, KeyRange, Operation, Wait};
-use tests::cluster::PATIENCE;
+use tests::cluster::WAIT_TIMEOUT;
 use tokio::task::JoinSet;
 
 use super::{run, runtime, three_nodes};
@@ -37,11 +37,11 @@ fn lock_passes_to_the_next_waiter_with_a_higher_token() {
 }
 
 #[test]
-fn lock_survives_the_leader_and_ends_with_its_session() {
+fn lock_survives_failover_and_expires_with_its_session() {
     run(async {
         let mut cluster = three_nodes();
         let leader = cluster.leader().await;
-        let client = cluster.client().with_timeout(PATIENCE);
+        let client = cluster.client().with_timeout(WAIT_TIMEOUT);
         // The holder gets its own runtime, so that it can die without closing its session.
         let owner = runtime();
         let endpoints = cluster.endpoints();
@@ -66,7 +66,7 @@ fn lock_survives_the_leader_and_ends_with_its_session() {
 }
 
 #[test]
-fn acquire_that_waits_too_long_is_told_so_and_leaves_the_queue() {
+fn acquire_times_out_and_leaves_the_queue() {
     run(async {
         let cluster = three_nodes();
         cluster.leader().await;
@@ -82,12 +82,12 @@ fn acquire_that_waits_too_long_is_told_so_and_leaves_the_queue() {
 /// Each paused holder and its successor both believe that they hold the lock. Only the store can
 /// tell which one does.
 #[test]
-fn holders_that_were_paused_for_too_long_are_refused_by_the_store() {
+fn paused_holders_are_fenced_by_the_store() {
     const HOLDERS: usize = 500;
     run(async {
         let cluster = three_nodes();
         cluster.leader().await;
-        let client = cluster.client().with_timeout(PATIENCE);
+        let client = cluster.client().with_timeout(WAIT_TIMEOUT);
         // Shutting down this runtime simulates a paused process.
         let paused = runtime();
         let endpoints = cluster.endpoints();
@@ -95,7 +95,7 @@ fn holders_that_were_paused_for_too_long_are_refused_by_the_store() {
             let client = Client::connect(&endpoints, ClientOptions::default()).unwrap();
             let mut holders = JoinSet::new();
             for number in 0..HOLDERS {
-                let client = client.with_timeout(PATIENCE);
+                let client = client.with_timeout(WAIT_TIMEOUT);
                 holders.spawn(async move {
                     let session = client.session(TTL, "paused").await.unwrap();
                     let guard = session.lock(format!("job/{number}"), Wait::Try).await.unwrap();
@@ -110,7 +110,7 @@ fn holders_that_were_paused_for_too_long_are_refused_by_the_store() {
         for (number, guard) in &held {
             let (client, name, token) = (client.clone(), format!("job/{number}"), guard.token());
             refused.spawn(async move {
-                let session = client.session(PATIENCE, "next").await.unwrap();
+                let session = client.session(WAIT_TIMEOUT, "next").await.unwrap();
                 let next = session.lock(name.clone(), Wait::Forever).await.unwrap().unwrap();
                 assert!(next.token() > token);
                 let write = |token| {
@@ -129,17 +129,17 @@ fn holders_that_were_paused_for_too_long_are_refused_by_the_store() {
 }
 
 #[test]
-fn a_thousand_waiters_get_a_lock_in_the_order_in_which_they_came() {
+fn thousand_waiters_acquire_a_lock_in_fifo_order() {
     const WAITERS: usize = 1_000;
     run(async {
         let cluster = three_nodes();
         cluster.leader().await;
-        let client = cluster.client().with_timeout(PATIENCE);
-        let first = client.lock("job", Wait::Try, PATIENCE, "first").await.unwrap().unwrap();
+        let client = cluster.client().with_timeout(WAIT_TIMEOUT);
+        let first = client.lock("job", Wait::Try, WAIT_TIMEOUT, "first").await.unwrap().unwrap();
         let (granted, mut waiters) = (Mutex::new(Vec::new()), JoinSet::new());
         let granted = Arc::new(granted);
         for number in 0..WAITERS {
-            let session = client.session(PATIENCE, "waiter").await.unwrap();
+            let session = client.session(WAIT_TIMEOUT, "waiter").await.unwrap();
             let granted = Arc::clone(&granted);
             waiters.spawn(async move {
                 let guard = session.lock("job", Wait::Forever).await.unwrap().unwrap();
@@ -161,15 +161,15 @@ fn a_thousand_waiters_get_a_lock_in_the_order_in_which_they_came() {
 /// Regression test: a client configured with only the leader's address lost its locks when that
 /// node died.
 #[test]
-fn client_that_was_given_one_address_goes_on_when_that_node_is_gone() {
+fn client_with_one_endpoint_survives_the_loss_of_that_node() {
     run(async {
         let mut cluster = three_nodes();
         let leader = cluster.leader().await;
         let client = Client::connect(&[cluster.endpoint(leader)], ClientOptions::default());
-        let client = client.unwrap().with_timeout(PATIENCE);
+        let client = client.unwrap().with_timeout(WAIT_TIMEOUT);
         let mut watcher = client.mirror(KeyRange::key("k"));
         assert!(watcher.next().await.unwrap().is_empty());
-        let guard = client.lock("job", Wait::Try, PATIENCE, "holder").await.unwrap().unwrap();
+        let guard = client.lock("job", Wait::Try, WAIT_TIMEOUT, "holder").await.unwrap().unwrap();
         cluster.kill(leader);
         guard.session().put("k", "1").await.unwrap();
         assert_eq!(watcher.next().await.unwrap().len(), 1);

@@ -7,26 +7,26 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tests::check::linearizable;
-use tests::cluster::{Cluster, PATIENCE};
+use tests::cluster::{Cluster, WAIT_TIMEOUT};
 use tests::history::Record;
 use tests::workload::{Running, Workload};
 
 mod backup;
 mod bad_input;
 mod bad_locks;
-mod changes;
+mod corruption;
 mod crashes;
-mod damage;
 mod elections;
 mod etcd;
+mod expiry;
+mod forwarding;
 mod large_deletes;
 mod late_writes;
 mod limits;
 mod locks;
+mod member_changes;
 mod membership;
-mod mortal;
 mod recipes;
-mod relays;
 mod released;
 mod sessions;
 mod snapshots;
@@ -52,12 +52,12 @@ async fn formed(cluster: &Cluster) -> u64 {
 async fn loaded(cluster: &Cluster) -> Running {
     formed(cluster).await;
     let load = Workload::default().start(&cluster.client());
-    load.progress(200, PATIENCE).await;
+    load.progress(200, WAIT_TIMEOUT).await;
     load
 }
 
 /// Asserts that the history has enough operations and is linearizable.
-fn judge(history: &[Record]) {
+fn check_history(history: &[Record]) {
     let options = linearizable::Options { ops_min: 1_000, ..linearizable::Options::default() };
     linearizable::check(history, &options).expect_ok();
 }
@@ -71,10 +71,10 @@ fn runtime() -> tokio::runtime::Runtime {
 }
 
 /// Runs one cluster at a time, because CPU contention would cause spurious timeouts.
-static ALONE: Mutex<()> = Mutex::new(());
+static SERIAL: Mutex<()> = Mutex::new(());
 
 fn run(test: impl Future<Output = ()>) {
-    let _alone = ALONE.lock();
+    let _serial = SERIAL.lock();
     // Turn a hang into a failure of a named test.
     let bounded = async { tokio::time::timeout(Duration::from_mins(3), test).await };
     assert!(runtime().block_on(bounded).is_ok(), "the test did not end in three minutes");

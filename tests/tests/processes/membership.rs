@@ -5,12 +5,12 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use client::{MemberChange, MemberRole, Members};
-use tests::cluster::{Cluster, PATIENCE};
+use tests::cluster::{Cluster, WAIT_TIMEOUT};
 
-use super::{PROGRAM, formed, judge, loaded, run, three_nodes};
+use super::{PROGRAM, check_history, formed, loaded, run, three_nodes};
 
 #[test]
-fn wiped_node_refuses_to_start_and_the_others_go_on() {
+fn wiped_node_refuses_to_start_and_the_cluster_continues() {
     run(async {
         let mut cluster = three_nodes();
         let load = loaded(&cluster).await;
@@ -22,8 +22,8 @@ fn wiped_node_refuses_to_start_and_the_others_go_on() {
         assert_eq!(status.code(), Some(1));
         let log = cluster.log(wiped);
         assert!(log.contains("wiped") && log.contains("member replace"), "{log}");
-        load.progress(200, PATIENCE).await;
-        judge(&load.finish().await);
+        load.progress(200, WAIT_TIMEOUT).await;
+        check_history(&load.finish().await);
     });
 }
 
@@ -60,7 +60,7 @@ fn port_in_use_is_named_with_its_flag_and_nothing_is_written() {
 }
 
 #[test]
-fn directory_of_another_node_is_refused_and_left_as_it_was() {
+fn directory_of_another_node_is_rejected_and_left_unchanged() {
     run(async {
         let mut cluster = three_nodes();
         formed(&cluster).await;
@@ -80,19 +80,19 @@ fn directory_of_another_node_is_refused_and_left_as_it_was() {
 }
 
 #[test]
-fn cluster_of_one_serves_alone() {
+fn single_node_cluster_serves_and_survives_a_crash() {
     run(async {
         let mut cluster = Cluster::start(PROGRAM, 1, &["--slot-bytes", "8MiB"]);
         let load = loaded(&cluster).await;
         cluster.kill(1);
         cluster.start_node(1);
-        load.progress(500, PATIENCE).await;
-        judge(&load.finish().await);
+        load.progress(500, WAIT_TIMEOUT).await;
+        check_history(&load.finish().await);
     });
 }
 
 #[test]
-fn founded_node_whose_peers_are_not_the_members_does_not_start() {
+fn node_with_peers_that_differ_from_the_members_does_not_start() {
     run(async {
         let mut cluster = three_nodes();
         formed(&cluster).await;
@@ -123,7 +123,7 @@ fn founded_node_whose_peers_are_not_the_members_does_not_start() {
 /// Regression test: the idle link between two followers was closed and reopened every five seconds.
 #[test]
 #[ignore = "long: scripts/soak runs it"]
-fn links_between_followers_stay() {
+fn idle_links_between_followers_stay_open() {
     run(async {
         let cluster = three_nodes();
         formed(&cluster).await;
@@ -157,7 +157,7 @@ async fn members_until(cluster: &Cluster, is_done: impl Fn(&Members) -> bool) ->
             }
         }
     };
-    tokio::time::timeout(PATIENCE, wait).await.expect("the members change in time")
+    tokio::time::timeout(WAIT_TIMEOUT, wait).await.expect("the members change in time")
 }
 
 fn connected(members: &Members) -> usize {
@@ -166,7 +166,7 @@ fn connected(members: &Members) -> usize {
 
 /// Three nodes with a long election timeout, because these tests leave the cluster unable to elect
 /// another leader.
-fn three_steady_nodes() -> Cluster {
+fn three_stable_nodes() -> Cluster {
     Cluster::start(PROGRAM, 3, &["--slot-bytes", "8MiB", "--election-timeout-ms", "1500"])
 }
 
@@ -175,7 +175,7 @@ fn three_steady_nodes() -> Cluster {
 #[test]
 fn quorum_change_and_transfer_that_the_reachable_voters_cannot_meet_need_force() {
     run(async {
-        let mut cluster = three_steady_nodes();
+        let mut cluster = three_stable_nodes();
         let down = formed(&cluster).await % 3 + 1;
         cluster.kill(down);
         members_until(&cluster, |members| connected(members) == 2).await;
@@ -193,7 +193,7 @@ fn quorum_change_and_transfer_that_the_reachable_voters_cannot_meet_need_force()
 #[ignore = "long: scripts/soak runs it"]
 fn promotion_waits_until_the_new_voters_can_commit() {
     run(async {
-        let mut cluster = three_steady_nodes();
+        let mut cluster = three_stable_nodes();
         formed(&cluster).await;
         cluster.start_joining(4);
         members_until(&cluster, |members| members.waiting == [4]).await;
@@ -208,7 +208,7 @@ fn promotion_waits_until_the_new_voters_can_commit() {
         for line in ["promote 4", "add 4", &format!("replace {} 4", down[0])] {
             member(&cluster, line, 1, "cannot make node 4 a voter");
         }
-        let client = cluster.client().with_timeout(PATIENCE);
+        let client = cluster.client().with_timeout(WAIT_TIMEOUT);
         client
             .change_members(MemberChange::Promote { node: 4 })
             .await

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use client::{Client, Condition, Error, ErrorCode, KeyRange, LockGuard, Operation, Session};
-use tests::cluster::{Cluster, PATIENCE};
+use tests::cluster::{Cluster, WAIT_TIMEOUT};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -27,10 +27,10 @@ example!(read_write_lock, "../../../client/examples/read_write_lock.rs");
 example!(zookeeper_lock, "../../../client/examples/zookeeper_lock.rs");
 
 async fn session(client: &Client) -> Session {
-    client.session(PATIENCE, "recipe").await.expect("the cluster is available")
+    client.session(WAIT_TIMEOUT, "recipe").await.expect("the cluster is available")
 }
 
-const COUNTS: &str = "the sender is alive";
+const SENDER_ALIVE: &str = "the sender is alive";
 
 /// A count of the steps completed by all tasks of a test.
 #[derive(Clone)]
@@ -46,11 +46,11 @@ impl Progress {
     }
 
     async fn reaches(&self, steps: usize) {
-        self.0.subscribe().wait_for(|done| *done >= steps).await.expect(COUNTS);
+        self.0.subscribe().wait_for(|done| *done >= steps).await.expect(SENDER_ALIVE);
     }
 
     /// Kills and restarts the leader after each quarter of `steps`, and waits for the last step.
-    async fn outlasts_leaders(&self, cluster: &mut Cluster, steps: usize) {
+    async fn kill_leaders_until(&self, cluster: &mut Cluster, steps: usize) {
         for quarter in 1..4 {
             self.reaches(steps * quarter / 4).await;
             let leader = cluster.leader().await;
@@ -63,18 +63,21 @@ impl Progress {
 
 /// A critical section that panics if two tasks enter it at once.
 #[derive(Default)]
-struct Room(AtomicBool);
+struct CriticalSection(AtomicBool);
 
-struct Guest(Arc<Room>);
+struct SectionGuard(Arc<CriticalSection>);
 
-impl Guest {
-    fn enter(room: &Arc<Room>) -> Guest {
-        assert!(!room.0.swap(true, Ordering::SeqCst), "the critical section is already occupied");
-        Guest(room.clone())
+impl SectionGuard {
+    fn enter(section: &Arc<CriticalSection>) -> SectionGuard {
+        assert!(
+            !section.0.swap(true, Ordering::SeqCst),
+            "the critical section is already occupied"
+        );
+        SectionGuard(section.clone())
     }
 }
 
-impl Drop for Guest {
+impl Drop for SectionGuard {
     fn drop(&mut self) {
         self.0.0.store(false, Ordering::SeqCst);
     }
@@ -86,7 +89,7 @@ fn members_pass_a_barrier_only_together() {
     const ROUNDS: usize = 40;
     run(async {
         let mut cluster = three_nodes();
-        let client = ready(&cluster).await.with_timeout(PATIENCE);
+        let client = ready(&cluster).await.with_timeout(WAIT_TIMEOUT);
         let progress = Progress::new();
         let (came, left) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
         let mut members = JoinSet::new();
@@ -106,7 +109,7 @@ fn members_pass_a_barrier_only_together() {
                 }
             });
         }
-        let all = progress.outlasts_leaders(&mut cluster, MEMBERS * ROUNDS);
+        let all = progress.kill_leaders_until(&mut cluster, MEMBERS * ROUNDS);
         tokio::join!(all, members.join_all());
     });
 }
@@ -117,7 +120,7 @@ fn members_pass_a_barrier_only_together() {
 fn member_whose_session_has_ended_does_not_pass_the_barrier() {
     run(async {
         let cluster = three_nodes();
-        let client = ready(&cluster).await.with_timeout(PATIENCE);
+        let client = ready(&cluster).await.with_timeout(WAIT_TIMEOUT);
         let gone = session(&client).await;
         let its_barrier = barrier::Barrier::new(&gone, "b", 2);
         let its_entry = tokio::spawn(async move { its_barrier.enter().await });
@@ -134,12 +137,12 @@ fn member_whose_session_has_ended_does_not_pass_the_barrier() {
 }
 
 #[test]
-fn numbers_of_a_counter_are_taken_once_and_none_is_left_out() {
+fn counter_yields_each_number_exactly_once() {
     const TAKERS: usize = 4;
     const TIMES: usize = 300;
     run(async {
         let mut cluster = three_nodes();
-        let client = ready(&cluster).await.with_timeout(PATIENCE);
+        let client = ready(&cluster).await.with_timeout(WAIT_TIMEOUT);
         let (progress, mut takers) = (Progress::new(), JoinSet::new());
         for _ in 0..TAKERS {
             let (session, progress) = (session(&client).await, progress.clone());
@@ -152,7 +155,7 @@ fn numbers_of_a_counter_are_taken_once_and_none_is_left_out() {
                 taken
             });
         }
-        let all = progress.outlasts_leaders(&mut cluster, TAKERS * TIMES);
+        let all = progress.kill_leaders_until(&mut cluster, TAKERS * TIMES);
         let mut taken = tokio::join!(all, takers.join_all()).1.concat();
         taken.sort_unstable();
         assert!(taken.into_iter().eq(0..(TAKERS * TIMES * 3).try_into().unwrap()));
@@ -163,20 +166,20 @@ const PARTITIONS: usize = 7;
 
 /// Tracks which member works on each partition, and how many steps each partition has had.
 #[derive(Default)]
-struct Floor {
-    rooms: [Arc<Room>; PARTITIONS],
+struct Assignments {
+    sections: [Arc<CriticalSection>; PARTITIONS],
     steps: watch::Sender<[(usize, usize); PARTITIONS]>,
 }
 
-impl Floor {
+impl Assignments {
     async fn work(
-        self: Arc<Floor>,
+        self: Arc<Assignments>,
         member: usize,
         session: Session,
         partition: usize,
         lock: LockGuard,
     ) -> client::Result<()> {
-        let _guest = Guest::enter(&self.rooms[partition]);
+        let _guest = SectionGuard::enter(&self.sections[partition]);
         loop {
             let holds = Condition::holds(lock.name().clone(), lock.token());
             let step = [Operation::Require(holds), Operation::add(format!("p/{partition}"), 1)];
@@ -197,30 +200,31 @@ impl Floor {
                 && members.iter().all(|member| fair.contains(&share(*member)))
                 && members.iter().map(|member| share(*member)).sum::<usize>() == PARTITIONS
         };
-        self.steps.subscribe().wait_for(are_shared).await.expect(COUNTS);
+        self.steps.subscribe().wait_for(are_shared).await.expect(SENDER_ALIVE);
     }
 }
 
 #[test]
-fn partitions_are_shared_by_who_is_there_and_never_worked_on_by_two() {
+fn partitions_are_balanced_over_live_members_and_never_have_two_owners() {
     run(async {
         let mut cluster = three_nodes();
-        let client = ready(&cluster).await.with_timeout(PATIENCE);
-        let floor = Arc::new(Floor::default());
+        let client = ready(&cluster).await.with_timeout(WAIT_TIMEOUT);
+        let assignments = Arc::new(Assignments::default());
         let join = async |member| {
             let (its_session, worker) = (session(&client).await, session(&client).await);
-            let (share, floor) = (its_session.clone(), floor.clone());
-            let work =
-                move |partition, lock| floor.clone().work(member, worker.clone(), partition, lock);
+            let (share, assignments) = (its_session.clone(), assignments.clone());
+            let work = move |partition, lock| {
+                assignments.clone().work(member, worker.clone(), partition, lock)
+            };
             let task =
                 tokio::spawn(async move { partitions::share(share, "g", PARTITIONS, work).await });
             (its_session, task)
         };
         let (first, its_work) = join(1).await;
-        floor.is_shared_by(&[1]).await;
+        assignments.is_shared_by(&[1]).await;
         let (second, _) = join(2).await;
         let (_third, _) = join(3).await;
-        floor.is_shared_by(&[1, 2, 3]).await;
+        assignments.is_shared_by(&[1, 2, 3]).await;
 
         let leader = cluster.leader().await;
         cluster.kill(leader);
@@ -229,12 +233,12 @@ fn partitions_are_shared_by_who_is_there_and_never_worked_on_by_two() {
         if let Err(error) = its_work.await.unwrap() {
             assert_eq!(error.code(), ErrorCode::NotHolder);
         }
-        floor.is_shared_by(&[2, 3]).await;
+        assignments.is_shared_by(&[2, 3]).await;
         cluster.start_node(leader);
         let _fourth = join(4).await;
-        floor.is_shared_by(&[2, 3, 4]).await;
+        assignments.is_shared_by(&[2, 3, 4]).await;
         second.close().await.unwrap();
-        floor.is_shared_by(&[3, 4]).await;
+        assignments.is_shared_by(&[3, 4]).await;
     });
 }
 
@@ -244,7 +248,7 @@ fn partitions_are_shared_by_who_is_there_and_never_worked_on_by_two() {
 fn member_whose_work_has_failed_leaves_its_share_to_the_others() {
     run(async {
         let cluster = three_nodes();
-        let client = ready(&cluster).await.with_timeout(PATIENCE);
+        let client = ready(&cluster).await.with_timeout(WAIT_TIMEOUT);
         let work = |_, _| std::future::ready(Err(Error::NoEndpoints));
         let ended = partitions::share(session(&client).await, "g", PARTITIONS, work).await;
         assert_eq!(ended, Err(Error::NoEndpoints));
@@ -253,19 +257,19 @@ fn member_whose_work_has_failed_leaves_its_share_to_the_others() {
 }
 
 #[test]
-fn jobs_of_a_queue_are_done_once_although_workers_end_in_between() {
+fn queue_jobs_complete_exactly_once_despite_worker_exits() {
     const JOBS: usize = 200;
     run(async {
         let mut cluster = three_nodes();
-        let client = ready(&cluster).await.with_timeout(PATIENCE);
+        let client = ready(&cluster).await.with_timeout(WAIT_TIMEOUT);
         let (progress, mut workers) = (Progress::new(), JoinSet::new());
-        for faints_after in [10, 20, usize::MAX] {
+        for quits_after in [10, 20, usize::MAX] {
             let (client, progress) = (client.clone(), progress.clone());
             workers.spawn(async move {
                 loop {
                     let session = session(&client).await;
                     let mut worker = queue::Worker::new(&session, "q");
-                    for _ in 0..faints_after {
+                    for _ in 0..quits_after {
                         let job = worker.take().await.unwrap();
                         let done = [b"done/", &job.name[..]].concat();
                         job.done(vec![Operation::add(done, 1)]).await.unwrap();
@@ -282,7 +286,7 @@ fn jobs_of_a_queue_are_done_once_although_workers_end_in_between() {
                 queue::push(&pusher, "q", &job.to_string(), Vec::new()).await.unwrap();
             }
         };
-        let all = async { tokio::join!(push, progress.outlasts_leaders(&mut cluster, JOBS)) };
+        let all = async { tokio::join!(push, progress.kill_leaders_until(&mut cluster, JOBS)) };
         tokio::select! {
             _ = all => workers.shutdown().await,
             ended = workers.join_next() => panic!("a worker exited unexpectedly: {ended:?}"),
@@ -296,23 +300,23 @@ fn jobs_of_a_queue_are_done_once_although_workers_end_in_between() {
 }
 
 #[test]
-fn lock_that_is_built_as_on_zookeeper_has_one_holder_at_a_time_in_the_order_of_the_queue() {
+fn zookeeper_style_lock_is_exclusive_and_fifo() {
     const USERS: usize = 4;
     const TIMES: usize = 50;
     run(async {
         let mut cluster = three_nodes();
-        let client = ready(&cluster).await.with_timeout(PATIENCE);
+        let client = ready(&cluster).await.with_timeout(WAIT_TIMEOUT);
         let (progress, mut users) = (Progress::new(), JoinSet::new());
-        let room = Arc::new(Room::default());
+        let section = Arc::new(CriticalSection::default());
         let (last, _) = watch::channel(bytes::Bytes::new());
         let last = Arc::new(last);
         for _ in 0..USERS {
             let (session, progress) = (session(&client).await, progress.clone());
-            let (room, last) = (room.clone(), last.clone());
+            let (section, last) = (section.clone(), last.clone());
             users.spawn(async move {
                 for _ in 0..TIMES {
                     let lock = zookeeper_lock::acquire(&session, "z").await.unwrap();
-                    let guest = Guest::enter(&room);
+                    let guest = SectionGuard::enter(&section);
                     assert!(last.send_replace(lock.key.clone()) < lock.key, "the keys grow");
                     drop(guest);
                     lock.release().await.unwrap();
@@ -320,64 +324,65 @@ fn lock_that_is_built_as_on_zookeeper_has_one_holder_at_a_time_in_the_order_of_t
                 }
             });
         }
-        let all = progress.outlasts_leaders(&mut cluster, USERS * TIMES);
+        let all = progress.kill_leaders_until(&mut cluster, USERS * TIMES);
         tokio::join!(all, users.join_all());
     });
 }
 
 /// Tracks the readers in a shared critical section, and whether any two overlapped.
 #[derive(Default)]
-struct Library {
+struct SharedSection {
     readers: AtomicUsize,
     together: AtomicBool,
 }
 
 #[test]
-fn many_read_at_once_and_one_changes_it_alone() {
-    const GUESTS: usize = 6;
+fn read_write_lock_admits_many_readers_or_one_writer() {
+    const CLIENTS: usize = 6;
     const TIMES: usize = 60;
     run(async {
         let mut cluster = three_nodes();
-        let client = ready(&cluster).await.with_timeout(PATIENCE);
+        let client = ready(&cluster).await.with_timeout(WAIT_TIMEOUT);
         let (progress, mut guests) = (Progress::new(), JoinSet::new());
-        let (room, library) = (Arc::new(Room::default()), Arc::new(Library::default()));
-        for guest in 0..GUESTS {
+        let (section, shared) =
+            (Arc::new(CriticalSection::default()), Arc::new(SharedSection::default()));
+        for guest in 0..CLIENTS {
             let (session, progress) = (session(&client).await, progress.clone());
-            let (room, library) = (room.clone(), library.clone());
+            let (section, shared) = (section.clone(), shared.clone());
             guests.spawn(async move {
                 for time in 0..TIMES {
-                    if (guest + time).is_multiple_of(GUESTS) {
+                    if (guest + time).is_multiple_of(CLIENTS) {
                         let guard = read_write_lock::write(&session, "l").await.unwrap();
-                        let alone = Guest::enter(&room);
-                        assert_eq!(library.readers.load(Ordering::SeqCst), 0);
+                        let alone = SectionGuard::enter(&section);
+                        assert_eq!(shared.readers.load(Ordering::SeqCst), 0);
                         drop(alone);
                         guard.release().await.unwrap();
                     } else {
                         let guard = read_write_lock::read(&session, "l").await.unwrap();
-                        let others = library.readers.fetch_add(1, Ordering::SeqCst);
-                        assert!(!room.0.load(Ordering::SeqCst), "a writer holds the lock");
-                        library.together.fetch_or(others > 0, Ordering::SeqCst);
+                        let others = shared.readers.fetch_add(1, Ordering::SeqCst);
+                        assert!(!section.0.load(Ordering::SeqCst), "a writer holds the lock");
+                        shared.together.fetch_or(others > 0, Ordering::SeqCst);
                         // A round trip while holding the lock lets other readers enter.
                         session.client().get("l").await.unwrap();
-                        library.readers.fetch_sub(1, Ordering::SeqCst);
+                        shared.readers.fetch_sub(1, Ordering::SeqCst);
                         guard.release().await.unwrap();
                     }
                     progress.step();
                 }
             });
         }
-        let all = progress.outlasts_leaders(&mut cluster, GUESTS * TIMES);
+        let all = progress.kill_leaders_until(&mut cluster, CLIENTS * TIMES);
         tokio::join!(all, guests.join_all());
-        assert!(library.together.load(Ordering::SeqCst), "no readers ever overlapped");
+        assert!(shared.together.load(Ordering::SeqCst), "no readers ever overlapped");
     });
 }
 
 /// Regression test: the worker failed with the compaction error of its watch on the queue.
 #[test]
-fn worker_whose_job_takes_longer_than_changes_are_kept_goes_on_with_the_next_one() {
+fn queue_worker_continues_after_its_watch_is_compacted() {
     run(async {
         let cluster = three_nodes();
-        let client = ready(&cluster).await.with_timeout(PATIENCE);
+        let client = ready(&cluster).await.with_timeout(WAIT_TIMEOUT);
         let session = session(&client).await;
         let mut worker = queue::Worker::new(&session, "q");
         queue::push(&session, "q", "long", Vec::new()).await.unwrap();
@@ -392,10 +397,10 @@ fn worker_whose_job_takes_longer_than_changes_are_kept_goes_on_with_the_next_one
 
 /// Regression test: the waiter hung until its session ended, although its queue key was deleted.
 #[test]
-fn place_in_the_queue_of_zookeepers_lock_that_somebody_has_deleted_is_an_error() {
+fn zookeeper_style_lock_fails_if_its_queue_key_is_deleted() {
     run(async {
         let cluster = three_nodes();
-        let client = ready(&cluster).await.with_timeout(PATIENCE);
+        let client = ready(&cluster).await.with_timeout(WAIT_TIMEOUT);
         let (first, second) = tokio::join!(session(&client), session(&client));
         let lock = zookeeper_lock::acquire(&first, "z").await.unwrap();
         let waiting =

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use bytes::BytesMut;
-use tests::cluster::{Cluster, PATIENCE};
+use tests::cluster::{Cluster, WAIT_TIMEOUT};
 
 use super::{PROGRAM, run};
 
@@ -38,8 +38,8 @@ fn programs_of_6152b35_run_on_the_data_of_6152b35() {
         ];
         for (program, expected) in programs {
             let output = Command::new(program).args(cluster.endpoints()).output().unwrap();
-            let said = String::from_utf8_lossy(&output.stderr);
-            assert!(output.status.success() && said.contains(expected), "{program}: {said}");
+            let message = String::from_utf8_lossy(&output.stderr);
+            assert!(output.status.success() && message.contains(expected), "{program}: {message}");
         }
         cluster.converged().await;
     });
@@ -47,7 +47,7 @@ fn programs_of_6152b35_run_on_the_data_of_6152b35() {
 
 /// Replays a protocol version 1 exchange recorded with 6152b35 and expects the same responses.
 #[test]
-fn conversation_with_6152b35_goes_the_same_way() {
+fn recorded_exchange_with_6152b35_gets_the_same_responses() {
     run(async {
         let conversation = std::fs::read_to_string(golden("6152b35/conversation.txt")).unwrap();
         let cluster = Cluster::start(PROGRAM, 1, &["--advertise", "golden:1"]);
@@ -73,22 +73,22 @@ fn conversation_with_6152b35_goes_the_same_way() {
 /// Upgrading from that release requires stopping all nodes. A node left on it gets the reason in
 /// its own protocol version, so that it can log it.
 #[test]
-fn node_of_6152b35_is_told_why_it_is_refused() {
+fn peer_of_6152b35_is_rejected_with_a_reason() {
     run(async {
         let cluster = Cluster::start(PROGRAM, 1, &[]);
         cluster.leader().await;
         let mut peer = TcpStream::connect(cluster.peer_endpoint(1)).unwrap();
-        peer.set_read_timeout(Some(PATIENCE)).unwrap();
+        peer.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
         // The header of a hello in peer protocol version 4.
         let hello = [0, 0, 0, 0, 0xe4, 0xfb, 0xc7, 0x5d, 1, 4, 0, 0, 0, 0, 0, 0];
         peer.write_all(&hello).unwrap();
         let mut refusal = Vec::new();
         peer.read_to_end(&mut refusal).unwrap();
         assert_eq!(refusal[8..10], [2, 4], "a refusal of version 4");
-        let said = String::from_utf8_lossy(&refusal[18..]);
+        let message = String::from_utf8_lossy(&refusal[18..]);
         assert!(
-            said.contains("stop all nodes, then start them all with the same release"),
-            "{said}"
+            message.contains("stop all nodes, then start them all with the same release"),
+            "{message}"
         );
     });
 }
@@ -102,7 +102,7 @@ struct Client {
 impl Client {
     fn connect(endpoint: &str) -> Client {
         let stream = TcpStream::connect(endpoint).expect("the node listens");
-        stream.set_read_timeout(Some(PATIENCE)).expect("the timeout is not zero");
+        stream.set_read_timeout(Some(WAIT_TIMEOUT)).expect("the timeout is not zero");
         Client { stream, early: BTreeMap::new() }
     }
 

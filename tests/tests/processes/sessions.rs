@@ -10,7 +10,7 @@ use super::{run, three_nodes};
 const TTL: Duration = Duration::from_secs(9);
 
 #[test]
-fn session_is_in_jeopardy_while_the_cluster_stands_still_and_safe_after_that() {
+fn session_is_in_jeopardy_while_the_cluster_is_paused_and_then_recovers() {
     run(async {
         let mut cluster = three_nodes();
         cluster.leader().await;

@@ -2,17 +2,17 @@
 
 use std::time::Duration;
 
-use tests::cluster::{Cluster, PATIENCE};
+use tests::cluster::{Cluster, WAIT_TIMEOUT};
 use tests::workload::Workload;
 
-use super::{PROGRAM, formed, judge, run};
+use super::{PROGRAM, check_history, formed, run};
 
 /// Checkpoints every 2 MiB of 1 MiB slots: the log that an absent follower needs is soon recycled.
 const SMALL: [&str; 6] =
     ["--slot-bytes", "1MiB", "--value-bytes-max", "128KiB", "--checkpoint-interval-bytes", "2MiB"];
 
 #[test]
-fn follower_that_missed_recycled_log_is_fed_a_snapshot_under_load() {
+fn follower_behind_the_recycled_log_installs_a_snapshot_under_load() {
     run(async {
         let mut cluster = Cluster::start(PROGRAM, 3, &SMALL);
         let leader = formed(&cluster).await;
@@ -26,8 +26,8 @@ fn follower_that_missed_recycled_log_is_fed_a_snapshot_under_load() {
             client.put(format!("large-{}", round % 7), value).await.expect("a majority is running");
         }
         cluster.start_node(follower);
-        load.progress(300, PATIENCE).await;
-        judge(&load.finish().await);
+        load.progress(300, WAIT_TIMEOUT).await;
+        check_history(&load.finish().await);
         cluster.converged().await;
         assert!(cluster.log(follower).contains("snapshot installed"), "{}", cluster.log(follower));
         let bytes = cluster.data_bytes(follower).expect("the directory exists");

@@ -119,7 +119,7 @@ async fn fill_and_resume(mut cluster: Cluster, limit_bytes: u64) {
 
 #[test]
 #[ignore = "long: scripts/soak runs it"]
-fn full_file_system_is_served_out_of_when_half_of_the_keys_are_deleted() {
+fn writes_resume_on_a_full_file_system_after_deletes() {
     let Some(disk) = SmallDisk::mount(64 << 20) else { return };
     let cluster = Cluster::start_with_data(Some(&disk.path()), PROGRAM, 1, &FLAGS);
     run(fill_and_resume(cluster, 64 << 20));
@@ -129,7 +129,7 @@ fn full_file_system_is_served_out_of_when_half_of_the_keys_are_deleted() {
 /// space for the command that compacts it. In half of the runs, deletes hung forever.
 #[test]
 #[ignore = "long: scripts/soak runs it"]
-fn directories_at_their_limit_are_served_out_of_when_half_of_the_keys_are_deleted() {
+fn writes_resume_at_the_space_limit_after_deletes() {
     let flags = [FLAGS.as_slice(), &["--space-max", "40MiB"]].concat();
     run(fill_and_resume(Cluster::start(PROGRAM, 3, &flags), 40 << 20));
 }
@@ -137,7 +137,7 @@ fn directories_at_their_limit_are_served_out_of_when_half_of_the_keys_are_delete
 /// Regression test: a node that could not write to standard error, as on a full disk, crashed while
 /// reporting that.
 #[test]
-fn node_whose_log_cannot_be_written_goes_on() {
+fn node_keeps_running_when_stderr_is_unwritable() {
     run(async {
         let dir = tempfile::tempdir().unwrap();
         let program = limits::script(&format!("exec {PROGRAM} \"$@\" 2>/dev/full"), &dir);

@@ -81,14 +81,14 @@ async fn spend(client: &Client, name: &str) -> Result<(), client::Error> {
 
 /// Regression test: concurrent transfers by two clients duplicated or lost money.
 #[test]
-fn edits_of_many_clients_lose_nothing_and_are_carried_out_once() {
+fn concurrent_optimistic_transactions_apply_exactly_once() {
     const CLIENTS: u32 = 8;
     const EDITS: u32 = 20;
     run(async {
         let cluster = three_nodes();
         let client = ready(&cluster).await;
         client.put("purse", "1000").await.unwrap();
-        let client = client.with_timeout(tests::cluster::PATIENCE);
+        let client = client.with_timeout(tests::cluster::WAIT_TIMEOUT);
         let tasks = (0..CLIENTS).map(|number| {
             let (client, name) = (client.clone(), format!("own/{number}"));
             tokio::spawn(async move {
@@ -112,7 +112,7 @@ fn edits_of_many_clients_lose_nothing_and_are_carried_out_once() {
 /// Adding or removing a key in a range that was read is a conflict, even if the other keys are
 /// unchanged.
 #[test]
-fn edit_begins_anew_when_a_key_has_come_or_gone_in_a_range_that_it_read() {
+fn optimistic_transaction_conflicts_when_a_read_range_gains_or_loses_a_key() {
     run(async {
         let cluster = three_nodes();
         let client = ready(&cluster).await;
@@ -133,7 +133,7 @@ fn edit_begins_anew_when_a_key_has_come_or_gone_in_a_range_that_it_read() {
 }
 
 #[test]
-fn what_a_transaction_may_not_do_is_refused_with_a_code_and_the_reason() {
+fn invalid_transactions_are_rejected_with_a_code_and_a_reason() {
     run(async {
         let cluster = three_nodes();
         let client = ready(&cluster).await;

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use client::{ErrorCode, Event, EventKind, KeyRange, Operation, Watch, Watcher};
 use protocol::{Request, Response};
 
-use tests::cluster::PATIENCE;
+use tests::cluster::WAIT_TIMEOUT;
 
 use super::transactions::ready;
 use super::{run, three_nodes};
@@ -19,14 +19,14 @@ async fn next(watcher: &mut Watcher, count: usize) -> Vec<Event> {
 }
 
 /// An event as its revision, its key and its value.
-type Told<'a> = (u64, &'a [u8], Option<&'a [u8]>);
+type EventSummary<'a> = (u64, &'a [u8], Option<&'a [u8]>);
 
-fn told(event: &Event) -> Told<'_> {
+fn summarize(event: &Event) -> EventSummary<'_> {
     (event.revision, &event.key, event.item.as_ref().map(|item| &item.value[..]))
 }
 
 #[test]
-fn watch_tells_what_becomes_of_its_keys_and_nothing_else() {
+fn watch_reports_only_changes_to_its_keys() {
     run(async {
         let cluster = three_nodes();
         let client = ready(&cluster).await;
@@ -47,29 +47,29 @@ fn watch_tells_what_becomes_of_its_keys_and_nothing_else() {
             [Operation::put("a/2", "two"), Operation::put("b", "other"), Operation::delete("a/1")];
         client.transaction(change).await.unwrap();
         let events = next(&mut watcher, 3).await;
-        let expected: [Told<'_>; 3] = [
+        let expected: [EventSummary<'_>; 3] = [
             (revision, b"a/1", Some(&large)),
             (revision + 2, b"a/2", Some(b"two")),
             (revision + 2, b"a/1", None),
         ];
-        assert!(events.iter().map(told).eq(expected), "{events:?}");
+        assert!(events.iter().map(summarize).eq(expected), "{events:?}");
         let events = next(&mut deletes, 1).await;
-        assert_eq!((events.len(), told(&events[0])), (1, expected[2]));
+        assert_eq!((events.len(), summarize(&events[0])), (1, expected[2]));
         assert_eq!(events[0].previous.as_ref().unwrap().value, large);
     });
 }
 
 /// A watch that resumes on another connection or node must neither miss nor repeat events.
 #[test]
-fn watch_goes_on_where_it_was_while_leaders_come_and_go() {
+fn watch_resumes_without_gaps_across_failovers() {
     const WRITES: u32 = 1_200;
     run(async {
         let mut cluster = three_nodes();
-        let client = ready(&cluster).await.with_timeout(PATIENCE);
+        let client = ready(&cluster).await.with_timeout(WAIT_TIMEOUT);
         let mut watcher = client.mirror(KeyRange::prefix("n"));
         let writer = client.clone();
         let load = tokio::spawn(async move {
-            let session = writer.session(PATIENCE, "writer").await.unwrap();
+            let session = writer.session(WAIT_TIMEOUT, "writer").await.unwrap();
             for number in 0..WRITES {
                 session.put("n", number.to_string()).await.unwrap();
                 session.put("other", number.to_string()).await.unwrap();
@@ -96,7 +96,7 @@ fn watch_goes_on_where_it_was_while_leaders_come_and_go() {
 /// Regression test: each cancelled `next` call left a watch on the node, until the node hit its
 /// limit.
 #[test]
-fn watch_that_is_waited_for_again_and_again_is_one() {
+fn cancelled_polls_share_one_server_watch() {
     run(async {
         let cluster = three_nodes();
         let client = ready(&cluster).await;
@@ -118,7 +118,7 @@ fn watch_that_is_waited_for_again_and_again_is_one() {
 /// A watcher that resumes from a compacted revision gets an error, so that it knows to reread the
 /// keys.
 #[test]
-fn watch_of_what_is_no_longer_kept_is_refused() {
+fn watch_from_a_compacted_revision_is_rejected() {
     run(async {
         let cluster = three_nodes();
         let client = ready(&cluster).await;

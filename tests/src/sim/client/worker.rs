@@ -11,13 +11,13 @@ use protocol::{
     Response, Wait,
 };
 
-use super::asking::{NUMBERED, key_of};
+use super::asking::{SEQUENTIAL_PREFIX, key_of};
 use crate::history::{Op, Reply};
-use crate::sim::book::{Asked, Book};
-use crate::sim::ground::Ground;
-use crate::sim::ledger::Question;
+use crate::sim::context::Context;
+use crate::sim::ledger::LedgerRequest;
 use crate::sim::profile::{OpKind, Plan};
 use crate::sim::random::Random;
+use crate::sim::recorder::{PendingOp, Recorder};
 use crate::sim::values::{expand, recognise};
 
 /// Fraction of lock requests that use shared mode, in parts per million.
@@ -42,26 +42,26 @@ pub(super) enum Session {
 
 /// A worker's in-flight request.
 #[derive(Debug)]
-pub(super) struct Waiting {
+pub(super) struct InFlight {
     pub(super) ticket: Ticket,
-    pub(super) what: What,
+    pub(super) request_kind: RequestKind,
     /// When the worker abandons the request, regardless of its deadline.
     pub(super) abandon_us: Option<u64>,
 }
 
 #[derive(Debug)]
-pub(super) enum What {
+pub(super) enum RequestKind {
     /// Opens or closes a session. Not recorded in the history.
     Session,
     /// A single-key operation with one history record.
-    Recorded(Asked),
+    Recorded(PendingOp),
     /// A range delete, with one history record per covered key.
-    Dropped(Vec<Asked>),
+    Dropped(Vec<PendingOp>),
     /// A transaction, with one history record per key. The first key is read and the others are
     /// written.
-    Transaction(Vec<Asked>),
+    Transaction(Vec<PendingOp>),
     /// An acquire or release, with one history record per lock.
-    Locks(Vec<Asked>),
+    Locks(Vec<PendingOp>),
     /// Creates a sequential key and optionally advances a fencing register to a token.
     Number { call_ns: u64, register: Option<(String, u64)> },
     /// A range read of all regular keys.
@@ -69,23 +69,25 @@ pub(super) enum What {
     /// A stale or historical read of one key.
     Stale { kind: OpKind, key: String },
     /// A request of the `state` workload, checked by the ledger.
-    Ledger(Box<Question>),
+    Ledger(Box<LedgerRequest>),
     /// A request whose result is counted but not checked.
     Counted(OpKind),
 }
 
-impl What {
+impl RequestKind {
     /// The history records of this request, which must be kept whatever its outcome.
-    pub(super) fn into_asked(self) -> Vec<Asked> {
+    pub(super) fn into_pending(self) -> Vec<PendingOp> {
         match self {
-            What::Recorded(asked) => vec![asked],
-            What::Dropped(asked) | What::Transaction(asked) | What::Locks(asked) => asked,
-            What::Session
-            | What::Number { .. }
-            | What::Range { .. }
-            | What::Stale { .. }
-            | What::Ledger(_)
-            | What::Counted(_) => Vec::new(),
+            RequestKind::Recorded(pending) => vec![pending],
+            RequestKind::Dropped(pending)
+            | RequestKind::Transaction(pending)
+            | RequestKind::Locks(pending) => pending,
+            RequestKind::Session
+            | RequestKind::Number { .. }
+            | RequestKind::Range { .. }
+            | RequestKind::Stale { .. }
+            | RequestKind::Ledger(_)
+            | RequestKind::Counted(_) => Vec::new(),
         }
     }
 }
@@ -97,7 +99,7 @@ pub(super) struct Worker {
     pub(super) seq: u64,
     pub(super) random: Random,
     pub(super) session: Session,
-    pub(super) waiting: Option<Waiting>,
+    pub(super) in_flight: Option<InFlight>,
     pub(super) next_us: u64,
     /// The locks that the worker believes it holds: the names of each acquisition, with its token.
     pub(super) held: Vec<(Vec<String>, u64)>,
@@ -179,32 +181,32 @@ impl Worker {
         }
     }
 
-    pub(super) fn recorded(
+    pub(super) fn handle_recorded(
         &mut self,
-        asked: Asked,
+        pending: PendingOp,
         result: Result<Response, Error>,
-        ground: &mut Ground,
-        book: &mut Book,
+        ctx: &mut Context,
+        recorder: &mut Recorder,
     ) {
-        let (kind, now_us) = (asked.kind.name(), ground.now_us());
-        ground.counters.count_op(kind, outcome_of(&result));
-        ground.note(&[self.id, self.seq, u64::from(result.is_ok())], || {
-            format!("client {}: {asked:?}: {}", self.id, brief(&result))
+        let (kind, now_us) = (pending.kind.name(), ctx.now_us());
+        ctx.counters.count_op(kind, outcome_of(&result));
+        ctx.note(&[self.id, self.seq, u64::from(result.is_ok())], || {
+            format!("client {}: {pending:?}: {}", self.id, brief(&result))
         });
         match result {
-            Ok(response) => match self.reply_to(&asked, response) {
-                Ok(Some((reply, revision))) => book.ok(asked, reply, revision, now_us),
-                Ok(None) => book.fail(asked, "not acquired", now_us),
+            Ok(response) => match self.reply_to(&pending, response) {
+                Ok(Some((reply, revision))) => recorder.ok(pending, reply, revision, now_us),
+                Ok(None) => recorder.fail(pending, "not acquired", now_us),
                 Err(wrong) => {
-                    ground.oracle.fail(|| format!("client {}: {asked:?}: {wrong}", self.id));
+                    ctx.oracle.fail(|| format!("client {}: {pending:?}: {wrong}", self.id));
                 }
             },
             Err(error) => {
-                self.check_refused_release(&asked, &error, ground);
+                self.check_refused_release(&pending, &error, ctx);
                 match error.certainty() {
-                    Certainty::NotDone => book.fail(asked, &error.to_string(), now_us),
+                    Certainty::NotDone => recorder.fail(pending, &error.to_string(), now_us),
                     Certainty::Done | Certainty::Unknown => {
-                        book.unknown(asked, &error.to_string());
+                        recorder.unknown(pending, &error.to_string());
                     }
                 }
             }
@@ -212,31 +214,31 @@ impl Worker {
     }
 
     /// Handles the response to an acquire or release, and records it once per lock.
-    pub(super) fn locked(
+    pub(super) fn handle_lock(
         &mut self,
-        all: Vec<Asked>,
+        all: Vec<PendingOp>,
         result: &Result<Response, Error>,
-        ground: &mut Ground,
-        book: &mut Book,
+        ctx: &mut Context,
+        recorder: &mut Recorder,
     ) {
         if let Ok(Response::LockGranted { token }) = result {
-            let names: Vec<String> = all.iter().map(|asked| asked.record.key.clone()).collect();
+            let names: Vec<String> = all.iter().map(|pending| pending.record.key.clone()).collect();
             self.granted = Some((names[0].clone(), *token));
             self.held.push((names, *token));
         }
-        for asked in all {
-            self.recorded(asked, result.clone(), ground, book);
+        for pending in all {
+            self.handle_recorded(pending, result.clone(), ctx, recorder);
         }
     }
 
     /// Converts a response to a history reply and a revision. `None` if a lock was not acquired.
     fn reply_to(
         &mut self,
-        asked: &Asked,
+        pending: &PendingOp,
         response: Response,
     ) -> Result<Option<(Reply, Option<u64>)>, String> {
-        let key = asked.record.key.clone();
-        let (reply, revision) = match (&asked.record.op, response) {
+        let key = pending.record.key.clone();
+        let (reply, revision) = match (&pending.record.op, response) {
             (Op::Put { value }, Response::Put { revision }) => {
                 self.seen.insert(key, Some((value.clone(), revision)));
                 (Reply::Put, Some(revision))
@@ -268,31 +270,31 @@ impl Worker {
     }
 
     /// Checks that a live session keeps its locks until it releases them.
-    fn check_refused_release(&self, asked: &Asked, error: &Error, ground: &mut Ground) {
+    fn check_refused_release(&self, pending: &PendingOp, error: &Error, ctx: &mut Context) {
         let lives = matches!(self.session, Session::Open(..));
-        let is_release = matches!(asked.record.op, Op::Unlock { .. });
+        let is_release = matches!(pending.record.op, Op::Unlock { .. });
         if is_release && lives && error.code() == ErrorCode::NotHolder {
-            ground.oracle.fail(|| {
-                format!("client {} lost a lock though its session lives: {asked:?}", self.id)
+            ctx.oracle.fail(|| {
+                format!("client {} lost a lock though its session lives: {pending:?}", self.id)
             });
         }
     }
 
     /// Records a range response as reads at one revision of every key that the page covers, present
     /// or absent.
-    pub(super) fn range_read(
+    pub(super) fn handle_range(
         &mut self,
         call_ns: u64,
         result: Result<Response, Error>,
         plan: &Plan,
-        ground: &mut Ground,
-        book: &mut Book,
+        ctx: &mut Context,
+        recorder: &mut Recorder,
     ) {
         let kind = OpKind::Range;
-        ground.counters.count_op(kind.name(), outcome_of(&result));
+        ctx.counters.count_op(kind.name(), outcome_of(&result));
         let Ok(response) = result else { return };
         let Response::Range { revision, items, more } = response else {
-            return ground.oracle.fail(|| format!("a range was answered with {response:?}"));
+            return ctx.oracle.fail(|| format!("a range was answered with {response:?}"));
         };
         let mut found = BTreeMap::new();
         for item in &items {
@@ -300,7 +302,7 @@ impl Worker {
                 Ok(value) => {
                     found.insert(String::from_utf8_lossy(&item.key).into_owned(), value);
                 }
-                Err(wrong) => return ground.oracle.fail(|| format!("a range held {wrong}")),
+                Err(wrong) => return ctx.oracle.fail(|| format!("a range held {wrong}")),
             }
         }
         let last = found.keys().next_back().cloned();
@@ -308,137 +310,141 @@ impl Worker {
             .map(key_of)
             .filter(|key| !more || last.as_ref().is_some_and(|last| key <= last));
         let values = keys.map(|key| (key.clone(), found.get(&key).cloned().flatten())).collect();
-        book.range(self.id, call_ns, revision, values, ground.now_us());
+        recorder.range(self.id, call_ns, revision, values, ctx.now_us());
     }
 
-    pub(super) fn transacted(
-        all: Vec<Asked>,
+    pub(super) fn handle_transaction(
+        all: Vec<PendingOp>,
         result: &Result<Response, Error>,
-        ground: &mut Ground,
-        book: &mut Book,
+        ctx: &mut Context,
+        recorder: &mut Recorder,
     ) {
-        ground.counters.count_op(OpKind::Transaction.name(), outcome_of(result));
-        let now_us = ground.now_us();
+        ctx.counters.count_op(OpKind::Transaction.name(), outcome_of(result));
+        let now_us = ctx.now_us();
         let (revision, read) = match result {
             Ok(Response::Transaction { revision, results }) => match results.first() {
                 Some(OperationResult::Read { items, more: false }) => (*revision, items.first()),
                 other => {
-                    return ground.oracle.fail(|| format!("a read was answered with {other:?}"));
+                    return ctx.oracle.fail(|| format!("a read was answered with {other:?}"));
                 }
             },
             Ok(other) => {
-                return ground.oracle.fail(|| format!("a transaction was answered with {other:?}"));
+                return ctx.oracle.fail(|| format!("a transaction was answered with {other:?}"));
             }
             Err(error) if error.certainty() == Certainty::NotDone => {
-                return all.into_iter().for_each(|asked| book.fail(asked, "refused", now_us));
+                return all
+                    .into_iter()
+                    .for_each(|pending| recorder.fail(pending, "refused", now_us));
             }
             Err(error) => {
-                return all.into_iter().for_each(|asked| book.unknown(asked, &error.to_string()));
+                return all
+                    .into_iter()
+                    .for_each(|pending| recorder.unknown(pending, &error.to_string()));
             }
         };
         match value_of(read.map(|found| &found.item), revision) {
             Ok(value) => {
                 let replies = iter::once(Reply::Get { value }).chain(iter::repeat(Reply::Put));
-                book.ok_together(all.into_iter().zip(replies).collect(), revision, now_us);
+                recorder.ok_together(all.into_iter().zip(replies).collect(), revision, now_us);
             }
-            Err(wrong) => ground.oracle.fail(|| format!("a transaction read {wrong}")),
+            Err(wrong) => ctx.oracle.fail(|| format!("a transaction read {wrong}")),
         }
     }
 
-    pub(super) fn numbered(
+    pub(super) fn handle_sequential(
         (call_ns, register): (u64, Option<(String, u64)>),
         result: &Result<Response, Error>,
-        ground: &mut Ground,
-        book: &mut Book,
+        ctx: &mut Context,
+        recorder: &mut Recorder,
     ) {
-        ground.counters.count_op(OpKind::Number.name(), outcome_of(result));
-        let when = (call_ns, book.stamp(ground.now_us()));
+        ctx.counters.count_op(OpKind::Number.name(), outcome_of(result));
+        let when = (call_ns, recorder.stamp(ctx.now_us()));
         let is_seen = match result {
             Ok(Response::Transaction { results, .. }) => {
                 let Some(OperationResult::Created(key)) = results.last() else {
-                    return ground.oracle.fail(|| format!("no key was made: {results:?}"));
+                    return ctx.oracle.fail(|| format!("no key was made: {results:?}"));
                 };
-                let digits = String::from_utf8_lossy(&key[NUMBERED.len()..]).into_owned();
+                let digits = String::from_utf8_lossy(&key[SEQUENTIAL_PREFIX.len()..]).into_owned();
                 match digits.parse() {
-                    Ok(number) => book.numbers.made(number, when),
-                    Err(_) => ground.oracle.fail(|| format!("a key has the number {digits:?}")),
+                    Ok(number) => recorder.monotonic.record_key(number, when),
+                    Err(_) => ctx.oracle.fail(|| format!("a key has the number {digits:?}")),
                 }
                 true
             }
             Err(error) if error.code() == ErrorCode::TokenPassed => false,
             Ok(other) => {
-                return ground.oracle.fail(|| format!("a transaction was answered with {other:?}"));
+                return ctx.oracle.fail(|| format!("a transaction was answered with {other:?}"));
             }
             Err(_) => return,
         };
         if let Some((register, token)) = register {
-            book.numbers.told(&register, token, when, is_seen);
+            recorder.monotonic.record_result(&register, token, when, is_seen);
         }
     }
 
-    pub(super) fn ledger_answered(
-        question: &Question,
+    pub(super) fn handle_ledger(
+        ledger_request: &LedgerRequest,
         result: &Result<Response, Error>,
-        ground: &mut Ground,
-        book: &mut Book,
+        ctx: &mut Context,
+        recorder: &mut Recorder,
     ) {
         let is_refused = result
             .as_ref()
             .is_err_and(|error| matches!(error.code(), ErrorCode::NotHolder | ErrorCode::NotEmpty));
         let outcome = if is_refused { "refused" } else { outcome_of(result) };
-        ground.counters.count_op(question.name(), outcome);
-        ground.note(&[u64::from(result.is_ok())], || format!("{question:?}: {result:?}"));
-        if let Err(reason) = book.ledger.hear(question, result) {
-            ground.oracle.fail(|| reason);
+        ctx.counters.count_op(ledger_request.name(), outcome);
+        ctx.note(&[u64::from(result.is_ok())], || format!("{ledger_request:?}: {result:?}"));
+        if let Err(reason) = recorder.ledger.check_result(ledger_request, result) {
+            ctx.oracle.fail(|| reason);
         }
     }
 
     /// Handles the response to a range delete, which does not report which keys existed.
-    pub(super) fn dropped(
-        all: Vec<Asked>,
+    pub(super) fn handle_range_delete(
+        all: Vec<PendingOp>,
         result: &Result<Response, Error>,
-        ground: &mut Ground,
-        book: &mut Book,
+        ctx: &mut Context,
+        recorder: &mut Recorder,
     ) {
-        ground.counters.count_op(OpKind::DropBallast.name(), outcome_of(result));
-        let now_us = ground.now_us();
+        ctx.counters.count_op(OpKind::DropBallast.name(), outcome_of(result));
+        let now_us = ctx.now_us();
         match result {
             Ok(Response::Deleted { revision, deleted }) => {
                 let reply = if *deleted == 0 { Reply::Del { deleted: 0 } } else { Reply::Cleared };
                 let parts = all.into_iter().zip(iter::repeat(reply)).collect();
-                book.ok_together(parts, *revision, now_us);
+                recorder.ok_together(parts, *revision, now_us);
             }
-            Ok(other) => ground.oracle.fail(|| format!("a delete was answered with {other:?}")),
+            Ok(other) => ctx.oracle.fail(|| format!("a delete was answered with {other:?}")),
             Err(error) if error.certainty() == Certainty::NotDone => {
-                for asked in all {
-                    book.fail(asked, &error.to_string(), now_us);
+                for pending in all {
+                    recorder.fail(pending, &error.to_string(), now_us);
                 }
             }
             Err(error) => {
-                for asked in all {
-                    book.unknown(asked, &error.to_string());
+                for pending in all {
+                    recorder.unknown(pending, &error.to_string());
                 }
             }
         }
     }
 
-    pub(super) fn stale_read(
+    pub(super) fn handle_stale_read(
         (kind, key): (OpKind, String),
         result: Result<Response, Error>,
-        ground: &mut Ground,
-        book: &mut Book,
+        ctx: &mut Context,
+        recorder: &mut Recorder,
     ) {
-        ground.counters.count_op(kind.name(), outcome_of(&result));
+        ctx.counters.count_op(kind.name(), outcome_of(&result));
         let Ok(response) = result else { return };
         let Response::Get { revision, item } = response else {
-            return ground.oracle.fail(|| format!("a stale read was answered with {response:?}"));
+            return ctx.oracle.fail(|| format!("a stale read was answered with {response:?}"));
         };
         match value_of(item.as_ref(), revision) {
             Ok(value) => {
                 let written = item.map(|item| item.mod_revision).zip(value);
-                book.stale(key, revision, written);
+                recorder.stale(key, revision, written);
             }
-            Err(wrong) => ground.oracle.fail(|| format!("a stale read brought {wrong}")),
+            Err(wrong) => ctx.oracle.fail(|| format!("a stale read brought {wrong}")),
         }
     }
 }

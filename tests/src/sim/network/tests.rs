@@ -63,7 +63,7 @@ fn is_closed(out: &[NetOutput], host: Host) -> bool {
 }
 
 #[test]
-fn bytes_arrive_in_order_however_long_each_takes() {
+fn bytes_arrive_in_order_despite_retransmissions() {
     let mut net = Net::new();
     let conn = net.connect();
     for byte in 0..200 {
@@ -91,7 +91,7 @@ fn blocked_direction_holds_bytes_back_until_it_is_healed() {
 }
 
 #[test]
-fn reset_loses_what_is_under_way_and_tells_both_ends() {
+fn reset_drops_bytes_in_flight_and_notifies_both_ends() {
     let mut net = Net::new();
     let conn = net.connect();
     net.network.send(conn, A, Bytes::from_static(b"lost"));
@@ -102,7 +102,7 @@ fn reset_loses_what_is_under_way_and_tells_both_ends() {
 }
 
 #[test]
-fn dead_process_ends_its_connections_after_what_it_sent() {
+fn dead_process_closes_connections_after_its_sent_bytes() {
     let mut net = Net::new();
     let conn = net.connect();
     net.network.send(conn, A, Bytes::from_static(b"last words"));
@@ -138,7 +138,7 @@ fn dialler_is_refused_without_a_process_and_waits_for_a_paused_one() {
 }
 
 #[test]
-fn slow_line_brings_long_messages_in_pieces_and_short_ones_behind_them() {
+fn slow_link_delivers_in_pieces_and_in_order() {
     let mut net = Net::new();
     let faults =
         NetFaults { loss_ppm: 0, bytes_per_second: Some(10_000), ..net.network.faults.clone() };

@@ -4,7 +4,7 @@
 use engine::Options;
 
 use super::Node;
-use crate::sim::ground::Ground;
+use crate::sim::context::Context;
 
 /// Memory overhead of a frame beyond its entries: frame and segment headers, and padding.
 const FRAME_EXTRA_BYTES: u64 = 16 << 10;
@@ -42,8 +42,8 @@ impl Bounds {
 impl Node {
     /// Checks each cache against its limit. Entries that are not durable yet must be kept
     /// regardless.
-    pub(super) fn look_at_memory(&self, ground: &mut Ground) {
-        let is_due = ground.counters.turns.is_multiple_of(TURNS);
+    pub(super) fn check_memory(&self, ctx: &mut Context) {
+        let is_due = ctx.counters.turns.is_multiple_of(TURNS);
         let Some(replica) = self.replica().filter(|_| is_due) else { return };
         let (status, raft, bounds) = (replica.engine().status(), replica.raft(), &self.bounds);
         // Writes that the disk has just completed are not yet known to be durable.
@@ -55,7 +55,7 @@ impl Node {
             ("values", status.cached_bytes, bounds.values),
             ("entries", raft.cached_bytes(), entries),
         ] {
-            ground.oracle.expect(bytes <= bytes_max, || {
+            ctx.oracle.expect(bytes <= bytes_max, || {
                 format!("node {} holds {bytes} bytes of {what} in memory", self.id)
             });
         }

@@ -10,7 +10,7 @@ use client::{
 };
 use protocol::{Request, Response};
 use serde::Deserialize;
-use tests::cluster::{Cluster, PATIENCE, POLL, clusters_dir};
+use tests::cluster::{Cluster, POLL, WAIT_TIMEOUT, clusters_dir};
 
 use super::golden;
 use super::sha256::sha256;
@@ -95,7 +95,10 @@ fn backup_of_9c3d1a1_restores_keys_expiry_times_and_users() {
             assert!(found.2 > revision_max, "{key} reuses revision {}", found.2);
             // The restore sends the remaining TTL, and the cluster's clock ticks every 100 ms.
             let delay = found.5.unwrap_or_default() - expiry.unwrap_or_default();
-            assert!((-1.0..PATIENCE.as_secs_f64()).contains(&delay), "{key} moved by {delay} s");
+            assert!(
+                (-1.0..WAIT_TIMEOUT.as_secs_f64()).contains(&delay),
+                "{key} moved by {delay} s"
+            );
         }
         assert_eq!(locks(&root).await, []);
         assert_eq!(root.readers().await.unwrap(), []);
@@ -118,7 +121,7 @@ impl Contents {
         let login = Login::Password { user: user.to_owned(), password: self.password.clone() };
         let mut options = ClientOptions::default();
         options.login = Some(login);
-        options.timeout = PATIENCE;
+        options.timeout = WAIT_TIMEOUT;
         Client::connect(&cluster.endpoints(), options).expect("the endpoints are valid")
     }
 
@@ -148,7 +151,8 @@ impl Contents {
     }
 
     async fn check_next_fencing_token(&self, client: &Client) {
-        let session = client.session(PATIENCE, "golden").await.expect("the cluster is available");
+        let session =
+            client.session(WAIT_TIMEOUT, "golden").await.expect("the cluster is available");
         let guard = session.lock("new", Wait::Millis(0)).await.expect("the cluster is available");
         let token = guard.expect("the lock is free").token();
         let mut issued = self.locks.iter().flat_map(|(.., tokens)| tokens);

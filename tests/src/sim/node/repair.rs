@@ -8,7 +8,7 @@ use raft::{DoubtId, LogIndex, NodeId};
 use replica::identity::Charter;
 
 use super::Node;
-use crate::sim::rot::durable_copy;
+use crate::sim::corruption::durable_copy;
 
 impl Node {
     /// The node's id.
@@ -30,16 +30,16 @@ impl Node {
             && replica.raft().faulty().is_empty()
             && status.faulty == 0
             && status.durable.index >= committed
-            && self.is_sound()
+            && self.is_intact()
     }
 
     /// Whether the node's data directory passes `wal verify`.
-    fn is_sound(&self) -> bool {
-        let looked = engine::verify(durable_copy(&self.disk).handle(), Path::new("simulated"));
-        looked.is_ok_and(|found| {
+    fn is_intact(&self) -> bool {
+        let verified = engine::verify(durable_copy(&self.disk).handle(), Path::new("simulated"));
+        verified.is_ok_and(|found| {
             let holes = &found.recovered.report.holes;
-            let is_sound = holes.iter().all(|(_, fate)| *fate == HoleFate::Repaired);
-            is_sound && found.damaged.is_empty() && found.rotten.is_empty()
+            let is_intact = holes.iter().all(|(_, fate)| *fate == HoleFate::Repaired);
+            is_intact && found.damaged.is_empty() && found.rotten.is_empty()
         })
     }
 

@@ -8,7 +8,7 @@ use super::report::Summary;
 
 /// The percentage of seeds that may miss their minimum activity. With unlimited corruption, some
 /// clusters become unavailable early.
-fn thin_percent_max(profile: Profile) -> u64 {
+fn below_minimum_percent_max(profile: Profile) -> u64 {
     if profile == Profile::Ruin { 40 } else { 10 }
 }
 
@@ -127,16 +127,18 @@ const OPTIONAL: &str = "turns under a lease";
 /// Describes each coverage mark that a run of this profile missed.
 pub fn missed(summary: &Summary, profile: Profile) -> Vec<String> {
     let seeds = summary.seeds();
-    let thin = summary.thin().len() as u64;
-    let is_thin = seeds >= SEEDS_FOR_RATES && thin * 100 > seeds * thin_percent_max(profile);
-    let thin = is_thin.then(|| format!("{thin} of {seeds} seeds completed too few requests"));
+    let below_minimum = summary.below_minimum().len() as u64;
+    let is_below_minimum = seeds >= SEEDS_FOR_RATES
+        && below_minimum * 100 > seeds * below_minimum_percent_max(profile);
+    let below_minimum = is_below_minimum
+        .then(|| format!("{below_minimum} of {seeds} seeds completed too few requests"));
     let marks = MARKS.iter().filter(|(of, _)| *of == profile).flat_map(|(_, marks)| *marks);
     let marks = marks.filter(|(name, _)| seeds >= SEEDS_FOR_RATES || *name != OPTIONAL);
     let missed = marks.filter_map(|(name, per_hundred)| {
         let (count, expected) = (summary.number(name), hits_min(*per_hundred, seeds));
         (count < expected).then(|| format!("{name}: {count}, expected at least {expected}"))
     });
-    thin.into_iter().chain(missed).collect()
+    below_minimum.into_iter().chain(missed).collect()
 }
 
 fn hits_min(per_hundred: u64, seeds: u64) -> u64 {

@@ -8,13 +8,13 @@ use client::core::{Call, Micros, Target};
 use protocol::{Condition, Consistency, KeyRange, Lifetime, LockMode, Operation, Origin, Request};
 use raft::NodeId;
 
-use super::worker::{Session, Waiting, What};
-use super::{Client, Mood};
+use super::worker::{InFlight, RequestKind, Session};
+use super::{Client, ClientPhase};
 use crate::history::Op;
-use crate::sim::book::{Asked, Book};
-use crate::sim::ground::Ground;
+use crate::sim::context::Context;
 use crate::sim::node::address_of;
 use crate::sim::profile::OpKind;
+use crate::sim::recorder::{PendingOp, Recorder};
 use crate::sim::values::{expand, name_of};
 
 /// How long a client waits for a session to open or close, in microseconds.
@@ -24,12 +24,12 @@ const SESSION_DEADLINE_US: u64 = 3_000_000;
 const ANYWHERE_PPM: u32 = 300_000;
 
 /// Fraction of transactions that write expiring keys, in parts per million, and the keys' TTL.
-const MORTAL_PPM: u32 = 50_000;
+const EXPIRING_PPM: u32 = 50_000;
 const TTL_MS: RangeInclusive<u64> = 1_000..=4_000;
 /// A lock request whose sequence number is a multiple of this may acquire two locks atomically.
 const SET_EVERY: u64 = 4;
 /// Offset added to a writer's client id for the synthetic delete that models a key's expiry.
-const MORTAL_CLIENTS: u64 = 500;
+const EXPIRY_CLIENT_OFFSET: u64 = 500;
 
 /// The name of a key.
 pub(super) fn key_of(at: usize) -> String {
@@ -47,7 +47,7 @@ pub(super) fn ballast(at: u64) -> String {
 }
 
 /// Prefix of sequential keys.
-pub(super) const NUMBERED: &str = "n";
+pub(super) const SEQUENTIAL_PREFIX: &str = "n";
 
 /// The name of a lock.
 fn lock_of(at: usize) -> String {
@@ -55,39 +55,42 @@ fn lock_of(at: usize) -> String {
 }
 
 impl Client {
-    pub(super) fn maybe_abandon(&mut self, at: usize, ground: &mut Ground, book: &mut Book) {
-        let now_us = ground.now_us();
+    pub(super) fn maybe_abandon(&mut self, at: usize, ctx: &mut Context, recorder: &mut Recorder) {
+        let now_us = ctx.now_us();
         let Some(worker) = self.workers.get_mut(at) else { return };
-        let due = |waiting: &mut Waiting| waiting.abandon_us.is_some_and(|at_us| at_us <= now_us);
-        let Some(waiting) = worker.waiting.take_if(due) else { return };
+        let due =
+            |in_flight: &mut InFlight| in_flight.abandon_us.is_some_and(|at_us| at_us <= now_us);
+        let Some(in_flight) = worker.in_flight.take_if(due) else { return };
         worker.next_us = now_us;
-        self.core.abandon(Micros(now_us), waiting.ticket);
-        let asked = waiting.what.into_asked();
-        if let Some(Asked { kind, .. }) = asked.first() {
-            ground.counters.count_op(kind.name(), "abandoned");
+        self.core.abandon(Micros(now_us), in_flight.ticket);
+        let pending = in_flight.request_kind.into_pending();
+        if let Some(PendingOp { kind, .. }) = pending.first() {
+            ctx.counters.count_op(kind.name(), "abandoned");
         }
-        for asked in asked {
-            book.unknown(asked, "abandoned");
+        for pending in pending {
+            recorder.unknown(pending, "abandoned");
         }
     }
 
-    pub(super) fn maybe_ask(&mut self, at: usize, ground: &mut Ground, book: &mut Book) {
-        let now_us = ground.now_us();
+    pub(super) fn maybe_send(&mut self, at: usize, ctx: &mut Context, recorder: &mut Recorder) {
+        let now_us = ctx.now_us();
         let Some(worker) = self.workers.get(at) else { return };
-        if worker.waiting.is_some() || worker.next_us > now_us || !self.wants(worker) {
+        if worker.in_flight.is_some() || worker.next_us > now_us || !self.has_work(worker) {
             return;
         }
-        match self.mood {
-            Mood::Finishing => {}
-            Mood::Leaving => self.close_session(at, now_us),
-            Mood::Auditing => {
+        match self.phase {
+            ClientPhase::Finishing => {}
+            ClientPhase::Leaving => self.close_session(at, now_us),
+            ClientPhase::Auditing => {
                 if let Some(key) = self.to_audit.pop() {
                     let deadline_us = now_us + 30_000_000;
-                    self.ask_recorded(at, OpKind::Get, key, deadline_us, ground, book);
+                    self.send_recorded(at, OpKind::Get, key, deadline_us, ctx, recorder);
                 }
             }
-            Mood::Working if worker.session == Session::Wanted => self.open_session(at, now_us),
-            Mood::Working => self.ask(at, ground, book),
+            ClientPhase::Working if worker.session == Session::Wanted => {
+                self.open_session(at, now_us)
+            }
+            ClientPhase::Working => self.send_next(at, ctx, recorder),
         }
     }
 
@@ -98,7 +101,8 @@ impl Client {
         let (key, ticket) = self.core.open_session(Micros(now_us), ttl_ms, label, deadline);
         let Some(worker) = self.workers.get_mut(at) else { return };
         worker.session = Session::Opening(key);
-        worker.waiting = Some(Waiting { ticket, what: What::Session, abandon_us: None });
+        worker.in_flight =
+            Some(InFlight { ticket, request_kind: RequestKind::Session, abandon_us: None });
     }
 
     fn close_session(&mut self, at: usize, now_us: u64) {
@@ -107,11 +111,12 @@ impl Client {
         worker.session = Session::Closing;
         let deadline = Micros(now_us + SESSION_DEADLINE_US);
         let ticket = self.core.close_session(Micros(now_us), key, deadline);
-        worker.waiting = Some(Waiting { ticket, what: What::Session, abandon_us: None });
+        worker.in_flight =
+            Some(InFlight { ticket, request_kind: RequestKind::Session, abandon_us: None });
     }
 
-    fn ask(&mut self, at: usize, ground: &mut Ground, book: &mut Book) {
-        let now_us = ground.now_us();
+    fn send_next(&mut self, at: usize, ctx: &mut Context, recorder: &mut Recorder) {
+        let now_us = ctx.now_us();
         let kind = self.random.weighted(&self.plan.ops);
         let deadline_us = now_us + self.random.within(&self.plan.deadline_us);
         let key = key_of(self.random.index(self.plan.keys));
@@ -119,53 +124,53 @@ impl Client {
         let node = self.any_node();
         match kind {
             OpKind::Put | OpKind::Get | OpKind::Del | OpKind::Cas => {
-                self.ask_recorded(at, kind, key, deadline_us, ground, book);
+                self.send_recorded(at, kind, key, deadline_us, ctx, recorder);
             }
-            OpKind::Transaction => self.ask_transaction(at, &key, deadline_us, ground, book),
-            OpKind::Lock => self.ask_lock(at, lock, deadline_us, ground, book),
-            OpKind::Number => self.ask_number(at, deadline_us, ground, book),
-            OpKind::Range => self.ask_range(at, deadline_us, ground, book),
-            OpKind::Ledger => self.ask_ledger(at, node, deadline_us, ground, book),
+            OpKind::Transaction => self.send_transaction(at, &key, deadline_us, ctx, recorder),
+            OpKind::Lock => self.send_lock(at, lock, deadline_us, ctx, recorder),
+            OpKind::Number => self.send_sequential(at, deadline_us, ctx, recorder),
+            OpKind::Range => self.send_range(at, deadline_us, ctx, recorder),
+            OpKind::Ledger => self.send_ledger(at, node, deadline_us, ctx, recorder),
             OpKind::StaleGet => {
                 let consistency = Consistency::Stale;
                 let request = Request::Get { consistency, key: Bytes::from(key.clone()) };
                 let target = Target::Endpoint(address_of(node));
                 let call = Call { request, session: None, target, deadline: Micros(deadline_us) };
-                self.submit(at, call, What::Stale { kind, key }, ground);
+                self.submit(at, call, RequestKind::Stale { kind, key }, ctx);
             }
             OpKind::OldGet => {
                 let (consistency, revision) = (Consistency::Linearizable, self.old_revision(at));
                 let request =
                     Request::GetAt { consistency, revision, key: Bytes::from(key.clone()) };
                 let call = Call::to_leader(request, Micros(deadline_us));
-                self.submit(at, call, What::Stale { kind, key }, ground);
+                self.submit(at, call, RequestKind::Stale { kind, key }, ctx);
             }
             OpKind::Compact => {
                 let request = Request::Compact { revision: self.old_revision(at) };
                 let call = Call::to_leader(request, Micros(deadline_us));
-                self.submit(at, call, What::Counted(kind), ground);
+                self.submit(at, call, RequestKind::Counted(kind), ctx);
             }
             OpKind::LockQuery => {
                 let name = Bytes::from(lock_of(lock));
                 let request = Request::LockQuery { consistency: Consistency::Linearizable, name };
                 let call = Call::to_leader(request, Micros(deadline_us));
-                self.submit(at, call, What::Counted(kind), ground);
+                self.submit(at, call, RequestKind::Counted(kind), ctx);
             }
             OpKind::Ballast => {
                 let key = ballast(self.random.below(BALLAST_KEYS));
-                self.ask_recorded(at, kind, key, deadline_us, ground, book);
+                self.send_recorded(at, kind, key, deadline_us, ctx, recorder);
             }
-            OpKind::DropBallast => self.drop_ballast(at, deadline_us, ground, book),
+            OpKind::DropBallast => self.drop_ballast(at, deadline_us, ctx, recorder),
             OpKind::Status => {
                 let target = Target::Endpoint(address_of(node));
                 let deadline = Micros(deadline_us);
                 let call = Call { request: Request::Status, session: None, target, deadline };
-                self.submit(at, call, What::Counted(kind), ground);
+                self.submit(at, call, RequestKind::Counted(kind), ctx);
             }
             OpKind::Transfer => {
                 let node = self.random.chance(500_000).then_some(node.0);
                 let call = Call::to_leader(Request::Transfer { node }, Micros(deadline_us));
-                self.submit(at, call, What::Counted(kind), ground);
+                self.submit(at, call, RequestKind::Counted(kind), ctx);
             }
         }
     }
@@ -173,7 +178,7 @@ impl Client {
     /// A random node that this client can reach.
     fn any_node(&mut self) -> NodeId {
         let any = NodeId(self.random.below(self.plan.machines() as u64) + 1);
-        self.tie.map_or(any, |tie| tie.node)
+        self.pin.map_or(any, |pin| pin.node)
     }
 
     /// A random revision at most 500 before the newest one that a worker has seen.
@@ -183,30 +188,31 @@ impl Client {
         newest.saturating_sub(self.random.skewed(&(1..=500)) - 1).max(1)
     }
 
-    fn submit(&mut self, at: usize, call: Call, what: What, ground: &mut Ground) {
-        let now_us = ground.now_us();
-        let abandons = self.random.chance(self.plan.abandon_ppm) && self.mood == Mood::Working;
+    fn submit(&mut self, at: usize, call: Call, request_kind: RequestKind, ctx: &mut Context) {
+        let now_us = ctx.now_us();
+        let abandons =
+            self.random.chance(self.plan.abandon_ppm) && self.phase == ClientPhase::Working;
         let abandon_us = abandons.then(|| now_us + self.random.skewed(&(100..=200_000)));
         let ticket = self.core.submit(Micros(now_us), call);
         if let Some(worker) = self.workers.get_mut(at) {
-            worker.waiting = Some(Waiting { ticket, what, abandon_us });
+            worker.in_flight = Some(InFlight { ticket, request_kind, abandon_us });
         }
     }
 
-    fn ask_recorded(
+    fn send_recorded(
         &mut self,
         at: usize,
         kind: OpKind,
         key: String,
         deadline_us: u64,
-        ground: &mut Ground,
-        book: &mut Book,
+        ctx: &mut Context,
+        recorder: &mut Recorder,
     ) {
         let is_large = kind == OpKind::Ballast;
         let bytes = if is_large { &BALLAST_BYTES } else { &self.plan.value_bytes };
         let bytes = self.random.skewed(bytes);
         // Any member can serve a linearizable read.
-        let anywhere = kind == OpKind::Get && self.mood == Mood::Working;
+        let anywhere = kind == OpKind::Get && self.phase == ClientPhase::Working;
         let target = if anywhere && self.random.chance(ANYWHERE_PPM) {
             Target::Endpoint(address_of(self.any_node()))
         } else {
@@ -242,122 +248,144 @@ impl Client {
             }
         };
         let session = worker.session_of(&request);
-        let asked = book.ask(worker.id, worker.seq, (key, op), kind, ground.now_us());
+        let pending = recorder.begin(worker.id, worker.seq, (key, op), kind, ctx.now_us());
         let deadline = Micros(deadline_us);
-        self.submit(at, Call { request, session, target, deadline }, What::Recorded(asked), ground);
+        self.submit(
+            at,
+            Call { request, session, target, deadline },
+            RequestKind::Recorded(pending),
+            ctx,
+        );
     }
 
     /// Sends a transaction that reads one key and writes others. The history has one record per
     /// key, each with its own client id. A key's expiry is recorded as a delete of unknown outcome.
-    fn ask_transaction(
+    fn send_transaction(
         &mut self,
         at: usize,
         read: &str,
         deadline_us: u64,
-        ground: &mut Ground,
-        book: &mut Book,
+        ctx: &mut Context,
+        recorder: &mut Recorder,
     ) {
-        let (kind, now_us) = (OpKind::Transaction, ground.now_us());
+        let (kind, now_us) = (OpKind::Transaction, ctx.now_us());
         let bytes = self.random.skewed(&self.plan.value_bytes);
         let is_conditional = self.random.chance(300_000);
-        let (is_mortal, ttl_ms) = (self.random.chance(MORTAL_PPM), self.random.within(&TTL_MS));
+        let (is_expiring, ttl_ms) = (self.random.chance(EXPIRING_PPM), self.random.within(&TTL_MS));
         let Some(worker) = self.workers.get_mut(at) else { return };
         worker.seq += 1;
         let mut operations = vec![Operation::get(read.to_owned())];
         if let Some(Some((_, revision))) = worker.seen.get(read).filter(|_| is_conditional) {
             operations.push(Operation::Require(Condition::unchanged(read.to_owned(), *revision)));
         }
-        let mut asked =
-            vec![book.ask(worker.id, worker.seq, (read.to_owned(), Op::Get), kind, now_us)];
-        let life = if is_mortal { worker.life(ttl_ms) } else { Lifetime::Endless };
+        let mut pending =
+            vec![recorder.begin(worker.id, worker.seq, (read.to_owned(), Op::Get), kind, now_us)];
+        let life = if is_expiring { worker.life(ttl_ms) } else { Lifetime::Endless };
         for key in (0..self.plan.keys).map(key_of).filter(|key| key != read).take(3) {
-            let client = worker.id * 1_000 + asked.len() as u64;
+            let client = worker.id * 1_000 + pending.len() as u64;
             let value = name_of(client, worker.seq, bytes);
             operations.push(Operation::put_for(life, key.clone(), expand(&value)));
-            if is_mortal {
-                let end = book.ask_also(&asked[0], client + MORTAL_CLIENTS, key.clone(), Op::Del);
-                book.unknown(end, "ends by itself");
+            if is_expiring {
+                let end = recorder.begin_part(
+                    &pending[0],
+                    client + EXPIRY_CLIENT_OFFSET,
+                    key.clone(),
+                    Op::Del,
+                );
+                recorder.unknown(end, "ends by itself");
             }
-            asked.push(book.ask_also(&asked[0], client, key, Op::Put { value }));
+            pending.push(recorder.begin_part(&pending[0], client, key, Op::Put { value }));
         }
         let request = Request::Transaction { origin: Origin::NONE, operations };
         let (session, target) = (worker.session_of(&request), Target::Leader);
         let call = Call { request, session, target, deadline: Micros(deadline_us) };
-        self.submit(at, call, What::Transaction(asked), ground);
+        self.submit(at, call, RequestKind::Transaction(pending), ctx);
     }
 
     /// Creates the next sequential key. A worker that has been granted a lock also advances the
     /// lock's fencing register to its token, which may be stale.
-    fn ask_number(&mut self, at: usize, deadline_us: u64, ground: &mut Ground, book: &mut Book) {
+    fn send_sequential(
+        &mut self,
+        at: usize,
+        deadline_us: u64,
+        ctx: &mut Context,
+        recorder: &mut Recorder,
+    ) {
         let ttl_ms = self.random.within(&TTL_MS);
         let Some(worker) = self.workers.get(at) else { return };
-        let (call_ns, register) = (book.stamp(ground.now_us()), worker.granted.clone());
-        let (prefix, life) = (Bytes::from(NUMBERED), worker.life(ttl_ms));
+        let (call_ns, register) = (recorder.stamp(ctx.now_us()), worker.granted.clone());
+        let (prefix, life) = (Bytes::from(SEQUENTIAL_PREFIX), worker.life(ttl_ms));
         let put = Operation::PutSequential { prefix, value: Bytes::from("sim"), life };
         let advance = register.as_ref().map(|(lock, token)| {
-            book.numbers.ask(lock, *token, call_ns);
+            recorder.monotonic.record_request(lock, *token, call_ns);
             Operation::Advance { key: Bytes::from(format!("r{lock}")), token: *token }
         });
         let operations = advance.into_iter().chain([put]).collect();
         let request = Request::Transaction { origin: Origin::NONE, operations };
         let (session, target) = (worker.session_of(&request), Target::Leader);
         let call = Call { request, session, target, deadline: Micros(deadline_us) };
-        self.submit(at, call, What::Number { call_ns, register }, ground);
+        self.submit(at, call, RequestKind::Number { call_ns, register }, ctx);
     }
 
     /// Sends the next request of the `state` workload. Key reads go to `node`, even if it is not
     /// the leader.
-    fn ask_ledger(
+    fn send_ledger(
         &mut self,
         at: usize,
         node: NodeId,
         deadline_us: u64,
-        ground: &mut Ground,
-        book: &mut Book,
+        ctx: &mut Context,
+        recorder: &mut Recorder,
     ) {
         let Some(worker) = self.workers.get(at) else { return };
         let has_session = matches!(worker.session, Session::Open(..));
-        let question = book.ledger.ask(has_session, &mut self.random);
-        let request = question.request();
-        let session = worker.session_of(&request).filter(|_| question.wants_session());
+        let ledger_request = recorder.ledger.next_request(has_session, &mut self.random);
+        let request = ledger_request.request();
+        let session = worker.session_of(&request).filter(|_| ledger_request.wants_session());
         let is_read =
             matches!(request, Request::Scan(_) | Request::Count { .. } | Request::History { .. });
         let target = if is_read { Target::Endpoint(address_of(node)) } else { Target::Leader };
         let call = Call { request, session, target, deadline: Micros(deadline_us) };
-        self.submit(at, call, What::Ledger(Box::new(question)), ground);
+        self.submit(at, call, RequestKind::Ledger(Box::new(ledger_request)), ctx);
     }
 
     /// Sends a range delete that covers the regular keys and then some ballast keys. The history
     /// has one delete per key, each with its own client id.
-    fn drop_ballast(&mut self, at: usize, deadline_us: u64, ground: &mut Ground, book: &mut Book) {
+    fn drop_ballast(
+        &mut self,
+        at: usize,
+        deadline_us: u64,
+        ctx: &mut Context,
+        recorder: &mut Recorder,
+    ) {
         let Some(worker) = self.workers.get_mut(at) else { return };
         worker.seq += 1;
-        let (kind, now_us) = (OpKind::DropBallast, ground.now_us());
+        let (kind, now_us) = (OpKind::DropBallast, ctx.now_us());
         let (start, dropped) = (key_of(0), 1 + self.random.below(BALLAST_KEYS));
-        let first = book.ask(worker.id, worker.seq, (start.clone(), Op::Del), kind, now_us);
+        let first = recorder.begin(worker.id, worker.seq, (start.clone(), Op::Del), kind, now_us);
         let others = (1..).zip((1..self.plan.keys).map(key_of).chain((0..dropped).map(ballast)));
-        let others: Vec<Asked> = others
-            .map(|(at, key)| book.ask_also(&first, worker.id * 1_000 + at, key, Op::Del))
+        let others: Vec<PendingOp> = others
+            .map(|(at, key)| recorder.begin_part(&first, worker.id * 1_000 + at, key, Op::Del))
             .collect();
-        let what = What::Dropped([vec![first], others].concat());
+        let request_kind = RequestKind::Dropped([vec![first], others].concat());
         let range =
             KeyRange { start: Bytes::from(start), end: Some(Bytes::from(ballast(dropped))) };
         let request = Request::DeleteRange { origin: Origin::NONE, range };
-        self.submit(at, Call::to_leader(request, Micros(deadline_us)), what, ground);
+        self.submit(at, Call::to_leader(request, Micros(deadline_us)), request_kind, ctx);
     }
 
     /// Releases a held lock, or else acquires one lock or occasionally two atomically.
-    fn ask_lock(
+    fn send_lock(
         &mut self,
         at: usize,
         lock: usize,
         deadline_us: u64,
-        ground: &mut Ground,
-        book: &mut Book,
+        ctx: &mut Context,
+        recorder: &mut Recorder,
     ) {
         let Some(worker) = self.workers.get_mut(at) else { return };
         let Session::Open(session, _) = worker.session else {
-            return worker.next_us = ground.now_us() + 1_000;
+            return worker.next_us = ctx.now_us() + 1_000;
         };
         worker.seq += 1;
         let origin = Origin::NONE;
@@ -380,26 +408,32 @@ impl Client {
             };
             (request, names, Op::Lock(mode))
         };
-        let (id, seq, now_us) = (worker.id, worker.seq, ground.now_us());
+        let (id, seq, now_us) = (worker.id, worker.seq, ctx.now_us());
         let mut names = names.into_iter();
         let first = names.next().expect("a lock has a name");
-        let first = book.ask(id, seq, (first, op.clone()), OpKind::Lock, now_us);
-        let others = names.map(|name| book.ask_also(&first, id, name, op.clone()));
-        let what = What::Locks(iter::once(first.clone()).chain(others).collect());
+        let first = recorder.begin(id, seq, (first, op.clone()), OpKind::Lock, now_us);
+        let others = names.map(|name| recorder.begin_part(&first, id, name, op.clone()));
+        let request_kind = RequestKind::Locks(iter::once(first.clone()).chain(others).collect());
         let (target, deadline) = (Target::Leader, Micros(deadline_us));
         let call = Call { request, session: Some(session), target, deadline };
-        self.submit(at, call, what, ground);
+        self.submit(at, call, request_kind, ctx);
     }
 
-    fn ask_range(&mut self, at: usize, deadline_us: u64, ground: &mut Ground, book: &mut Book) {
+    fn send_range(
+        &mut self,
+        at: usize,
+        deadline_us: u64,
+        ctx: &mut Context,
+        recorder: &mut Recorder,
+    ) {
         let request = Request::Range {
             consistency: Consistency::Linearizable,
             range: KeyRange::prefix("k"),
             limit: *self.random.pick(&[0, 0, 2]),
             keys_only: false,
         };
-        let call_ns = book.stamp(ground.now_us());
+        let call_ns = recorder.stamp(ctx.now_us());
         let call = Call::to_leader(request, Micros(deadline_us));
-        self.submit(at, call, What::Range { call_ns }, ground);
+        self.submit(at, call, RequestKind::Range { call_ns }, ctx);
     }
 }

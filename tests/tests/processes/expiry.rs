@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use client::{Client, ClientOptions, KeyRange, Watch};
-use tests::cluster::PATIENCE;
+use tests::cluster::WAIT_TIMEOUT;
 
 use super::transactions::ready;
 use super::{run, runtime, three_nodes};
@@ -13,10 +13,10 @@ const TTL: Duration = Duration::from_secs(1);
 
 /// A new leader expires keys whose TTL has passed and keys whose session has timed out.
 #[test]
-fn keys_end_after_their_time_and_with_their_session_also_if_the_leader_dies() {
+fn ttl_and_ephemeral_keys_expire_after_failover() {
     run(async {
         let mut cluster = three_nodes();
-        let client = ready(&cluster).await.with_timeout(PATIENCE);
+        let client = ready(&cluster).await.with_timeout(WAIT_TIMEOUT);
         let mut watcher = client.watch(Watch::new(KeyRange::prefix("m/"))).await.unwrap();
         let owner = runtime();
         let endpoints = cluster.endpoints();

@@ -3,23 +3,23 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use super::chronicle::Chronicle;
 use super::ledger::Ledger;
-use super::numbers::Numbers;
+use super::monotonic_checker::MonotonicChecker;
 use super::profile::OpKind;
+use super::watch_checker::WatchChecker;
 use crate::check::{Verdict, linearizable, lock};
 use crate::history::{Op, Outcome, Record, Reply};
 
 /// An in-flight request.
 #[derive(Clone)]
-pub struct Asked {
+pub struct PendingOp {
     /// The history record, without its outcome.
     pub record: Record,
     /// The operation type, for statistics.
     pub kind: OpKind,
 }
 
-impl fmt::Debug for Asked {
+impl fmt::Debug for PendingOp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "#{} {:?} {:?}", self.record.seq, self.record.key, self.record.op)
     }
@@ -36,18 +36,18 @@ struct StaleRead {
 
 /// The history of all clients in one run.
 #[derive(Debug, Default)]
-pub struct Book {
+pub struct Recorder {
     records: Vec<Record>,
     stale: Vec<StaleRead>,
     last_ns: u64,
     ranges: u64,
     /// Responses for values that must be monotonic: sequential keys and fencing registers.
-    pub numbers: Numbers,
+    pub monotonic: MonotonicChecker,
     /// Responses to the workload of the `state` profile.
     pub ledger: Ledger,
 }
 
-impl Book {
+impl Recorder {
     /// Returns a strictly increasing timestamp on the history's clock.
     pub fn stamp(&mut self, now_us: u64) -> u64 {
         self.last_ns = (self.last_ns + 1).max(now_us * 1_000);
@@ -60,14 +60,14 @@ impl Book {
     }
 
     /// Records the start of a request.
-    pub fn ask(
+    pub fn begin(
         &mut self,
         client: u64,
         seq: u64,
         (key, op): (String, Op),
         kind: OpKind,
         now_us: u64,
-    ) -> Asked {
+    ) -> PendingOp {
         let call_ns = self.stamp(now_us);
         let record = Record {
             client,
@@ -80,39 +80,39 @@ impl Book {
             node: None,
             error: None,
         };
-        Asked { record, kind }
+        PendingOp { record, kind }
     }
 
     /// Records that a request succeeded.
-    pub fn ok(&mut self, asked: Asked, reply: Reply, revision: Option<u64>, now_us: u64) {
+    pub fn ok(&mut self, pending: PendingOp, reply: Reply, revision: Option<u64>, now_us: u64) {
         let return_ns = self.stamp(now_us);
         let outcome = Outcome::Ok { return_ns, reply };
-        self.records.push(Record { outcome, revision, ..asked.record });
+        self.records.push(Record { outcome, revision, ..pending.record });
     }
 
     /// Creates a record for another key of the same request as `first`.
-    pub fn ask_also(&self, first: &Asked, client: u64, key: String, op: Op) -> Asked {
-        Asked { record: Record { client, key, op, ..first.record.clone() }, kind: first.kind }
+    pub fn begin_part(&self, first: &PendingOp, client: u64, key: String, op: Op) -> PendingOp {
+        PendingOp { record: Record { client, key, op, ..first.record.clone() }, kind: first.kind }
     }
 
     /// Records that all parts of a request succeeded atomically.
-    pub fn ok_together(&mut self, parts: Vec<(Asked, Reply)>, revision: u64, now_us: u64) {
+    pub fn ok_together(&mut self, parts: Vec<(PendingOp, Reply)>, revision: u64, now_us: u64) {
         let return_ns = self.stamp(now_us);
-        for (asked, reply) in parts {
+        for (pending, reply) in parts {
             let outcome = Outcome::Ok { return_ns, reply };
-            self.records.push(Record { outcome, revision: Some(revision), ..asked.record });
+            self.records.push(Record { outcome, revision: Some(revision), ..pending.record });
         }
     }
 
     /// Records that a request certainly did not take effect.
-    pub fn fail(&mut self, asked: Asked, reason: &str, now_us: u64) {
+    pub fn fail(&mut self, pending: PendingOp, reason: &str, now_us: u64) {
         let outcome = Outcome::Fail { return_ns: Some(self.stamp(now_us)) };
-        self.records.push(Record { outcome, error: Some(reason.to_owned()), ..asked.record });
+        self.records.push(Record { outcome, error: Some(reason.to_owned()), ..pending.record });
     }
 
     /// Records that a request's outcome is unknown.
-    pub fn unknown(&mut self, asked: Asked, reason: &str) {
-        self.records.push(Record { error: Some(reason.to_owned()), ..asked.record });
+    pub fn unknown(&mut self, pending: PendingOp, reason: &str) {
+        self.records.push(Record { error: Some(reason.to_owned()), ..pending.record });
     }
 
     /// Records a page of a range read as concurrent reads, one per covered key, each by its own
@@ -163,17 +163,18 @@ impl Book {
         if self.records.iter().any(|record| is_grant(&record)) {
             verdict("lock", lock::check(&self.records, 1))?;
         }
-        self.numbers.check()?;
+        self.monotonic.check()?;
         self.check_stale()
     }
 
     /// Checks that every acknowledged write appears among the applied changes with the right value.
-    pub fn check_changes(&self, chronicle: &Chronicle) -> Result<(), String> {
+    pub fn check_changes(&self, watch_checker: &WatchChecker) -> Result<(), String> {
         // A range delete does not report which keys existed.
-        let is_told = |record: &&Record| changes(record) && record.reply() != Some(&Reply::Cleared);
-        for record in self.records.iter().filter(is_told) {
+        let is_reported =
+            |record: &&Record| changes(record) && record.reply() != Some(&Reply::Cleared);
+        for record in self.records.iter().filter(is_reported) {
             let Some(revision) = record.revision else { continue };
-            if !chronicle.has(&record.key, revision, value_of(&record.op)) {
+            if !watch_checker.has(&record.key, revision, value_of(&record.op)) {
                 return Err(format!("no change of a key is that of {record:?}"));
             }
         }
@@ -202,7 +203,7 @@ impl Book {
                 // The key was absent, so the last acknowledged write must be a delete, unless a
                 // delete of unknown outcome may have followed it.
                 (None, Some((_, record))) => {
-                    value_of(&record.op).is_some() && !self.has_unheard_delete(key)
+                    value_of(&record.op).is_some() && !self.has_unknown_delete(key)
                 }
                 (None, None) => false,
             };
@@ -213,7 +214,7 @@ impl Book {
         Ok(())
     }
 
-    fn has_unheard_delete(&self, key: &str) -> bool {
+    fn has_unknown_delete(&self, key: &str) -> bool {
         self.records.iter().any(|record| {
             record.key == key && record.op == Op::Del && record.outcome == Outcome::Unknown
         })

@@ -1,9 +1,10 @@
 //! Injects disk and memory corruption.
 //!
-//! Persistent corruption hits only victims of the [`Atlas`](super::atlas::Atlas), and only data
-//! covered by a later frame's durability watermark, because a bad frame without such cover counts
-//! as a torn write. A bad read leaves the disk unchanged, so it may hit any node, but only one at a
-//! time: a device that returns the same wrong bytes twice cannot be detected.
+//! Persistent corruption hits only victims of the
+//! [`FaultBudget`](super::fault_budget::FaultBudget), and only data covered by a later frame's
+//! durability watermark, because a bad frame without such cover counts as a torn write. A bad read
+//! leaves the disk unchanged, so it may hit any node, but only one at a time: a device that returns
+//! the same wrong bytes twice cannot be detected.
 //!
 //! Memory bit flips may hit any node. They affect only data that clients cannot observe before the
 //! node can detect the flip, and they persist until then.
@@ -18,8 +19,8 @@ use engine::format::{BLOCK_BYTES, META_PATH, SEGMENT_HEADER_BYTES, slot_path};
 use engine::{Dumped, FrameView, SegmentKind};
 use state::Flip;
 
-use super::ground::Ground;
-use super::nemesis::Blow;
+use super::context::Context;
+use super::nemesis::FaultAction;
 use super::node::Node;
 use super::random::Random;
 use super::trace::digest;
@@ -32,7 +33,7 @@ const RESTARTED_PPM: u32 = 600_000;
 
 /// A type of disk or memory corruption.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub enum Rot {
+pub enum Corruption {
     /// Bits flip in consecutive frames.
     Frames,
     /// Bits flip in a segment header.
@@ -57,96 +58,113 @@ pub enum Rot {
     Memory,
 }
 
-impl Rot {
+impl Corruption {
     /// Every corruption type with its relative weight.
-    pub const ALL: [(Rot, u32); 11] = [
-        (Rot::Frames, 24),
-        (Rot::Segment, 3),
-        (Rot::Checkpoint, 8),
-        (Rot::Meta, 2),
-        (Rot::Block, 8),
-        (Rot::LostWrite, 6),
-        (Rot::StrayWrite, 6),
-        (Rot::FlippedRead, 8),
-        (Rot::StrayRead, 8),
-        (Rot::ReadError, 5),
-        (Rot::Memory, 8),
+    pub const ALL: [(Corruption, u32); 11] = [
+        (Corruption::Frames, 24),
+        (Corruption::Segment, 3),
+        (Corruption::Checkpoint, 8),
+        (Corruption::Meta, 2),
+        (Corruption::Block, 8),
+        (Corruption::LostWrite, 6),
+        (Corruption::StrayWrite, 6),
+        (Corruption::FlippedRead, 8),
+        (Corruption::StrayRead, 8),
+        (Corruption::ReadError, 5),
+        (Corruption::Memory, 8),
     ];
 
     /// The fault's name in the summary.
     pub fn name(self) -> &'static str {
         match self {
-            Rot::Frames => "rotten-frames",
-            Rot::Segment => "rotten-segment",
-            Rot::Checkpoint => "rotten-checkpoint",
-            Rot::Meta => "rotten-meta",
-            Rot::Block => "lost-block",
-            Rot::LostWrite => "lost-write",
-            Rot::StrayWrite => "stray-write",
-            Rot::FlippedRead => "flipped-read",
-            Rot::StrayRead => "stray-read",
-            Rot::ReadError => "read-error",
-            Rot::Memory => "flipped-memory",
+            Corruption::Frames => "rotten-frames",
+            Corruption::Segment => "rotten-segment",
+            Corruption::Checkpoint => "rotten-checkpoint",
+            Corruption::Meta => "rotten-meta",
+            Corruption::Block => "lost-block",
+            Corruption::LostWrite => "lost-write",
+            Corruption::StrayWrite => "stray-write",
+            Corruption::FlippedRead => "flipped-read",
+            Corruption::StrayRead => "stray-read",
+            Corruption::ReadError => "read-error",
+            Corruption::Memory => "flipped-memory",
         }
     }
 
     /// Whether the fault changes data already on the disk.
-    fn is_of_disk(self) -> bool {
-        matches!(self, Rot::Frames | Rot::Segment | Rot::Checkpoint | Rot::Meta | Rot::Block)
+    fn changes_disk(self) -> bool {
+        matches!(
+            self,
+            Corruption::Frames
+                | Corruption::Segment
+                | Corruption::Checkpoint
+                | Corruption::Meta
+                | Corruption::Block
+        )
     }
 
     /// Whether the fault is transient and leaves the disk unchanged.
-    fn is_passing(self) -> bool {
-        matches!(self, Rot::FlippedRead | Rot::StrayRead | Rot::ReadError | Rot::Memory)
+    fn is_transient(self) -> bool {
+        matches!(
+            self,
+            Corruption::FlippedRead
+                | Corruption::StrayRead
+                | Corruption::ReadError
+                | Corruption::Memory
+        )
     }
 }
 
 /// Injects corruption faults.
 #[derive(Clone, Debug)]
-pub struct Rotter {
+pub struct Corrupter {
     random: Random,
 }
 
-impl Rotter {
+impl Corrupter {
     /// Creates an injector that draws from `random`.
-    pub fn new(random: Random) -> Rotter {
-        Rotter { random }
+    pub fn new(random: Random) -> Corrupter {
+        Corrupter { random }
     }
 
     /// Injects a corruption into `nodes[at]`, if the fault budget allows it and the node has
     /// suitable data.
-    pub fn strike(
+    pub fn inject(
         &mut self,
-        rot: Rot,
+        corruption: Corruption,
         at: usize,
         nodes: &[Node],
-        ground: &mut Ground,
-    ) -> Option<Blow> {
+        ctx: &mut Context,
+    ) -> Option<FaultAction> {
         let node = nodes.get(at).filter(|node| node.is_founded())?;
-        if !rot.is_passing() && !ground.atlas.admit(node.id()) {
-            return self.relieve(nodes, ground);
+        if !corruption.is_transient() && !ctx.fault_budget.admit(node.id()) {
+            return self.free_budget(nodes, ctx);
         }
-        let is_done = match rot {
-            Rot::Frames => self.rot_frames(node, ground),
-            Rot::Segment => self.rot_segment(node),
-            Rot::Checkpoint => self.rot_checkpoint(node),
-            Rot::Meta => {
-                ground.atlas.lasts(node.id());
-                self.rot_file(node.disk(), META_PATH)
+        let is_done = match corruption {
+            Corruption::Frames => self.corrupt_frames(node, ctx),
+            Corruption::Segment => self.corrupt_segment(node),
+            Corruption::Checkpoint => self.corrupt_checkpoint(node),
+            Corruption::Meta => {
+                ctx.fault_budget.mark_persistent(node.id());
+                self.corrupt_file(node.disk(), META_PATH)
             }
-            Rot::Block => self.lose_block(node, ground),
-            Rot::LostWrite | Rot::StrayWrite => lie(rot, node, ground),
-            Rot::FlippedRead | Rot::StrayRead | Rot::ReadError => self.misread(rot, node),
-            Rot::Memory => self.flip_memory(node, ground),
+            Corruption::Block => self.lose_block(node, ctx),
+            Corruption::LostWrite | Corruption::StrayWrite => {
+                inject_bad_write(corruption, node, ctx)
+            }
+            Corruption::FlippedRead | Corruption::StrayRead | Corruption::ReadError => {
+                self.misread(corruption, node)
+            }
+            Corruption::Memory => self.flip_memory(node, ctx),
         };
         if is_done {
-            let (name, id) = (rot.name(), node.id());
-            ground.counters.count_fault(name);
-            ground.note(&[digest(name.as_bytes()), id.0], || format!("fault: {name} (node {id})"));
+            let (name, id) = (corruption.name(), node.id());
+            ctx.counters.count_fault(name);
+            ctx.note(&[digest(name.as_bytes()), id.0], || format!("fault: {name} (node {id})"));
         }
         // Most data on disk is read only at startup.
-        let restarts = is_done && rot.is_of_disk() && self.random.chance(RESTARTED_PPM);
-        restarts.then(|| Blow::Down {
+        let restarts = is_done && corruption.changes_disk() && self.random.chance(RESTARTED_PPM);
+        restarts.then(|| FaultAction::Down {
             node: node.id(),
             is_power: self.random.chance(500_000),
             for_us: self.random.skewed(&(10_000..=1_000_000)),
@@ -155,25 +173,25 @@ impl Rotter {
 
     /// Tries to make room in the fault budget: releases a victim that has healed, or sometimes
     /// rebuilds one.
-    fn relieve(&mut self, nodes: &[Node], ground: &mut Ground) -> Option<Blow> {
-        let victims = nodes.iter().filter(|node| ground.atlas.is_victim(node.id()));
+    fn free_budget(&mut self, nodes: &[Node], ctx: &mut Context) -> Option<FaultAction> {
+        let victims = nodes.iter().filter(|node| ctx.fault_budget.is_victim(node.id()));
         let victims: Vec<&Node> = victims.collect();
         if victims.is_empty() {
             return None;
         }
         let node = *self.random.pick(&victims);
         let id = node.id();
-        if !ground.atlas.is_lasting(id) && node.is_healed(ground.oracle.committed()) {
-            ground.note(&[id.0], || format!("the disk of node {id} is sound again"));
-            ground.atlas.healed(id);
+        if !ctx.fault_budget.is_persistent(id) && node.is_healed(ctx.oracle.committed()) {
+            ctx.note(&[id.0], || format!("the disk of node {id} is sound again"));
+            ctx.fault_budget.healed(id);
             return None;
         }
-        self.random.chance(REBUILT_PPM).then_some(Blow::Rebuild { node: id })
+        self.random.chance(REBUILT_PPM).then_some(FaultAction::Rebuild { node: id })
     }
 
     /// Corrupts consecutive frames, preferring recent ones because the log still needs them.
-    fn rot_frames(&mut self, node: &Node, ground: &mut Ground) -> bool {
-        let frames = Contents::of(node.disk()).promised_frames();
+    fn corrupt_frames(&mut self, node: &Node, ctx: &mut Context) -> bool {
+        let frames = Contents::of(node.disk()).covered_frames();
         if frames.is_empty() {
             return false;
         }
@@ -185,7 +203,7 @@ impl Rotter {
             // Once the log no longer needs a frame, only a later frame in the same slot can reveal
             // its corruption.
             if frame.is_last {
-                ground.atlas.lasts(node.id());
+                ctx.fault_budget.mark_persistent(node.id());
             }
             // Target the frame's header, its record table, or the whole frame.
             let bytes = *self.random.pick(&[128, 512, frame.bytes]);
@@ -194,21 +212,21 @@ impl Rotter {
         true
     }
 
-    fn lose_block(&mut self, node: &Node, ground: &mut Ground) -> bool {
-        let frames = Contents::of(node.disk()).promised_frames();
+    fn lose_block(&mut self, node: &Node, ctx: &mut Context) -> bool {
+        let frames = Contents::of(node.disk()).covered_frames();
         if frames.is_empty() {
             return false;
         }
-        let Promised { slot, offset, bytes, .. } = *self.random.pick(&frames);
+        let CoveredFrame { slot, offset, bytes, .. } = *self.random.pick(&frames);
         let block = self.random.below(bytes / BLOCK_BYTES as u64);
         node.disk().refuse_page(&slot_path(slot), offset + block * BLOCK_BYTES as u64);
         // An unreadable block does not show in the disk copy that verification uses.
-        ground.atlas.lasts(node.id());
+        ctx.fault_budget.mark_persistent(node.id());
         true
     }
 
-    fn rot_segment(&mut self, node: &Node) -> bool {
-        let slots = Contents::of(node.disk()).promised_segments();
+    fn corrupt_segment(&mut self, node: &Node) -> bool {
+        let slots = Contents::of(node.disk()).covered_segments();
         if slots.is_empty() {
             return false;
         }
@@ -217,16 +235,16 @@ impl Rotter {
         true
     }
 
-    fn rot_checkpoint(&mut self, node: &Node) -> bool {
+    fn corrupt_checkpoint(&mut self, node: &Node) -> bool {
         let checkpoints = Contents::of(node.disk()).checkpoints;
         if checkpoints.is_empty() {
             return false;
         }
         let path = self.random.pick(&checkpoints);
-        self.rot_file(node.disk(), path)
+        self.corrupt_file(node.disk(), path)
     }
 
-    fn rot_file(&mut self, disk: &SimDisk, path: &str) -> bool {
+    fn corrupt_file(&mut self, disk: &SimDisk, path: &str) -> bool {
         let bytes = disk.read_file(path).map_or(0, |file| file.len() as u64);
         if bytes > 0 {
             self.flip(disk, path, 0, bytes);
@@ -241,26 +259,26 @@ impl Rotter {
         }
     }
 
-    fn flip_memory(&mut self, node: &Node, ground: &mut Ground) -> bool {
+    fn flip_memory(&mut self, node: &Node, ctx: &mut Context) -> bool {
         let Some(replica) = node.replica() else { return false };
         let (flip, choice) =
             (*self.random.pick(&[Flip::Key, Flip::Key, Flip::Lock]), self.random.index(1 << 16));
         let state = replica.state();
         let is_done = state.write().flip(flip, choice);
         if is_done {
-            ground.oracle.flipped(node.id(), node.start());
+            ctx.oracle.flipped(node.id(), node.start());
         }
         is_done
     }
 
-    fn misread(&mut self, rot: Rot, node: &Node) -> bool {
+    fn misread(&mut self, corruption: Corruption, node: &Node) -> bool {
         let (disk, skip) = (node.disk(), self.random.skewed(&(1..=100)) - 1);
         if disk.is_fault_waiting(OpKind::Read) {
             return false;
         }
-        if rot == Rot::FlippedRead {
+        if corruption == Corruption::FlippedRead {
             disk.flip_read_after(skip);
-        } else if rot == Rot::StrayRead {
+        } else if corruption == Corruption::StrayRead {
             disk.misdirect_read_after(skip);
         } else {
             disk.fail_after(OpKind::Read, skip, io::ErrorKind::Other);
@@ -270,11 +288,11 @@ impl Rotter {
 }
 
 /// Makes a node's disk lose or misdirect its next write while reporting success.
-fn lie(rot: Rot, node: &Node, ground: &mut Ground) -> bool {
+fn inject_bad_write(corruption: Corruption, node: &Node, ctx: &mut Context) -> bool {
     let Some(replica) = node.replica() else { return false };
     let status = replica.engine().status();
-    ground.atlas.lies(node.id(), status.durable_seq + status.in_flight as u64 + 1);
-    if rot == Rot::LostWrite {
+    ctx.fault_budget.record_lost_write(node.id(), status.durable_seq + status.in_flight as u64 + 1);
+    if corruption == Corruption::LostWrite {
         node.disk().lose_next_write();
     } else {
         node.disk().misdirect_next_write();
@@ -292,7 +310,7 @@ pub fn durable_copy(disk: &SimDisk) -> SimDisk {
 
 /// A frame covered by a later frame's durability watermark.
 #[derive(Clone, Copy, Debug)]
-struct Promised {
+struct CoveredFrame {
     slot: u32,
     offset: u64,
     bytes: u64,
@@ -338,8 +356,8 @@ impl Contents {
     }
 
     /// The frames covered by a durability watermark, in write order, with log frames last.
-    fn promised_frames(&self) -> Vec<Promised> {
-        let by_slot = self.promises_by_slot();
+    fn covered_frames(&self) -> Vec<CoveredFrame> {
+        let by_slot = self.watermarks_by_slot();
         let of_log = self.frames.iter().filter(|(_, kind, _)| *kind == SegmentKind::Log);
         let of_log = of_log.map(|(.., frame)| frame.durable_seq).max().unwrap_or(0);
         let mut found = Vec::new();
@@ -348,7 +366,7 @@ impl Contents {
             let is_of_log = *kind == SegmentKind::Log;
             if !is_last || (is_of_log && frame.seq <= of_log) {
                 let (slot, offset, bytes) = (*slot, frame.offset, frame.bytes as u64);
-                found.push((is_of_log, Promised { slot, offset, bytes, is_last }));
+                found.push((is_of_log, CoveredFrame { slot, offset, bytes, is_last }));
             }
         }
         found.sort_by_key(|(is_of_log, _)| *is_of_log);
@@ -356,22 +374,22 @@ impl Contents {
     }
 
     /// Slots whose segment is known to have existed even if its header is lost.
-    fn promised_segments(&self) -> Vec<u32> {
-        let by_slot = self.promises_by_slot();
+    fn covered_segments(&self) -> Vec<u32> {
+        let by_slot = self.watermarks_by_slot();
         let segments = self.segments.iter();
-        let promised = segments.filter(|(slot, _, first_seq)| {
+        let covered = segments.filter(|(slot, _, first_seq)| {
             by_slot.get(slot).is_some_and(|durable_seq| first_seq <= durable_seq)
         });
-        promised.map(|(slot, ..)| *slot).collect()
+        covered.map(|(slot, ..)| *slot).collect()
     }
 
     /// The highest durability watermark in each slot.
-    fn promises_by_slot(&self) -> BTreeMap<u32, u64> {
-        let mut promises = BTreeMap::new();
+    fn watermarks_by_slot(&self) -> BTreeMap<u32, u64> {
+        let mut watermarks = BTreeMap::new();
         for (slot, _, frame) in &self.frames {
-            let highest = promises.entry(*slot).or_insert(0);
+            let highest = watermarks.entry(*slot).or_insert(0);
             *highest = frame.durable_seq.max(*highest);
         }
-        promises
+        watermarks
     }
 }

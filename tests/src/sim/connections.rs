@@ -14,7 +14,7 @@ use service::login::Caller;
 
 use super::access;
 use super::network::{ConnId, Host, Network};
-use super::promises::Word;
+use super::ttl_checker::SessionEvent;
 
 struct Conn {
     client: ClientId,
@@ -22,11 +22,11 @@ struct Conn {
     greeting: BytesMut,
     /// The request dispatcher, present once the handshake has completed.
     conversation: Option<Conversation>,
-    witness: Witness,
+    observer: SessionObserver,
 }
 
 /// All client connections of one process.
-pub struct Edge {
+pub struct Connections {
     host: Host,
     /// Whether clients are authenticated.
     has_users: bool,
@@ -35,20 +35,20 @@ pub struct Edge {
     by_client: BTreeMap<ClientId, ConnId>,
     next_client: u64,
     /// Session events observed on the connections, for the TTL checker.
-    pub words: Vec<Word>,
+    pub session_events: Vec<SessionEvent>,
 }
 
-impl Edge {
+impl Connections {
     /// Creates an instance without connections.
-    pub fn new(host: Host, has_users: bool) -> Edge {
-        Edge {
+    pub fn new(host: Host, has_users: bool) -> Connections {
+        Connections {
             host,
             has_users,
             budget: Arc::new(Budget::new(Budget::BYTES_MAX_DEFAULT)),
             conns: BTreeMap::new(),
             by_client: BTreeMap::new(),
             next_client: 1,
-            words: Vec::new(),
+            session_events: Vec::new(),
         }
     }
 
@@ -56,8 +56,8 @@ impl Edge {
     pub fn accepted(&mut self, id: ConnId) {
         let client = ClientId(self.next_client);
         self.next_client += 1;
-        let (greeting, witness) = (BytesMut::new(), Witness::default());
-        self.conns.insert(id, Conn { client, greeting, conversation: None, witness });
+        let (greeting, observer) = (BytesMut::new(), SessionObserver::default());
+        self.conns.insert(id, Conn { client, greeting, conversation: None, observer });
         self.by_client.insert(client, id);
     }
 
@@ -88,7 +88,7 @@ impl Edge {
             conn.greeting.extend_from_slice(bytes);
             return self.greet(id, serving, network);
         };
-        conn.witness.hear(bytes, network.now_us(), &mut self.words);
+        conn.observer.observe_requests(bytes, network.now_us(), &mut self.session_events);
         conversation.receive(bytes);
         self.work(id, network);
     }
@@ -115,7 +115,7 @@ impl Edge {
             return self.closed(id);
         };
         let rest = conn.greeting.split();
-        conn.witness.hear(&rest, network.now_us(), &mut self.words);
+        conn.observer.observe_requests(&rest, network.now_us(), &mut self.session_events);
         let budget = Arc::clone(&self.budget);
         let conversation = Conversation::begin(shared, conn.client, Frames::new(rest), budget);
         conn.conversation = Some(conversation.with_caller(caller.unwrap_or_default()));
@@ -149,7 +149,7 @@ impl Edge {
             }
         };
         let output = conversation.take_output();
-        conn.witness.say(&output, &mut self.words);
+        conn.observer.observe_responses(&output, &mut self.session_events);
         network.send(id, self.host, output.freeze());
         if !is_open {
             assert!(self.has_users, "only a revoked credential closes a connection here");
@@ -161,18 +161,23 @@ impl Edge {
 
 /// Decodes a connection's traffic to observe session requests and responses.
 #[derive(Default)]
-struct Witness {
-    heard: BytesMut,
+struct SessionObserver {
+    input: BytesMut,
     /// In-flight session opens and keep-alives by request id: arrival time and session id.
-    asked: BTreeMap<u64, (u64, u64)>,
+    pending: BTreeMap<u64, (u64, u64)>,
 }
 
-impl Witness {
-    fn hear(&mut self, bytes: &[u8], now_us: u64, words: &mut Vec<Word>) {
+impl SessionObserver {
+    fn observe_requests(
+        &mut self,
+        bytes: &[u8],
+        now_us: u64,
+        session_events: &mut Vec<SessionEvent>,
+    ) {
         const WHOLE: &str = "clients of the simulator send requests";
-        self.heard.extend_from_slice(bytes);
+        self.input.extend_from_slice(bytes);
         let cap = Limits::default().request_body_bytes_max();
-        while let Some(frame) = frame::decode_request(&mut self.heard, cap).expect(WHOLE) {
+        while let Some(frame) = frame::decode_request(&mut self.input, cap).expect(WHOLE) {
             let kind = frame.header.kind;
             if !matches!(kind, kind::SESSION_OPEN | kind::SESSION_KEEP_ALIVE | kind::SESSION_CLOSE)
             {
@@ -180,33 +185,33 @@ impl Witness {
             }
             let request = Request::decode(kind, frame.body).expect(WHOLE);
             if let Request::SessionClose { session } = request {
-                words.push(Word::Closed { session });
+                session_events.push(SessionEvent::Closed { session });
                 continue;
             }
             let session =
                 if let Request::SessionKeepAlive { session } = request { session } else { 0 };
-            self.asked.insert(frame.header.request_id, (now_us, session));
+            self.pending.insert(frame.header.request_id, (now_us, session));
         }
     }
 
-    fn say(&mut self, frames: &BytesMut, words: &mut Vec<Word>) {
+    fn observe_responses(&mut self, frames: &BytesMut, session_events: &mut Vec<SessionEvent>) {
         const WHOLE: &str = "the server writes complete responses";
-        if self.asked.is_empty() {
+        if self.pending.is_empty() {
             return;
         }
         let mut frames = frames.clone();
         while let Some(frame) = frame::decode(&mut frames, u32::MAX).expect(WHOLE) {
-            let asked = self.asked.remove(&frame.header.request_id);
-            let Some((asked_us, asked)) = asked else { continue };
+            let pending = self.pending.remove(&frame.header.request_id);
+            let Some((requested_us, pending)) = pending else { continue };
             let reply = Response::decode(frame.header.kind, frame.body).expect(WHOLE);
             if let Response::SessionOpened { session, ttl_ms, .. } = reply {
-                words.push(Word::Lives { session, ttl_ms, asked_us });
+                session_events.push(SessionEvent::Lives { session, ttl_ms, requested_us });
             } else if let Response::SessionAlive { ttl_ms } = reply {
-                words.push(Word::Lives { session: asked, ttl_ms, asked_us });
+                session_events.push(SessionEvent::Lives { session: pending, ttl_ms, requested_us });
             } else if let Response::Error(error) = reply
                 && error.code == ErrorCode::SessionUnknown
             {
-                words.push(Word::Ended { session: asked });
+                session_events.push(SessionEvent::Ended { session: pending });
             }
         }
     }

@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use client::Client;
 use protocol::{Certainty, ErrorCode};
-use tests::cluster::{Cluster, PATIENCE};
+use tests::cluster::{Cluster, WAIT_TIMEOUT};
 
-use super::{PROGRAM, judge, loaded, run, three_nodes};
+use super::{PROGRAM, check_history, loaded, run, three_nodes};
 
 /// Finds `bytes` in a slot file and flips a bit in their middle.
-fn rot(slot: &Path, bytes: &[u8]) {
+fn corrupt(slot: &Path, bytes: &[u8]) {
     let file = std::fs::read(slot).expect("the slot exists");
     let at = file
         .windows(bytes.len())
@@ -25,7 +25,7 @@ fn rot(slot: &Path, bytes: &[u8]) {
 }
 
 /// Writes enough data to evict earlier values from the caches.
-async fn push_out_of_memory(client: &Client) {
+async fn evict_caches(client: &Client) {
     for number in 0..48 {
         client
             .put(number.to_string(), vec![b'v'; 1 << 20])
@@ -44,7 +44,7 @@ fn first_slot(cluster: &Cluster, id: u64) -> PathBuf {
 }
 
 #[test]
-fn value_that_has_rotted_on_the_leader_is_read_from_a_peer() {
+fn corrupt_value_on_the_leader_is_read_from_a_peer() {
     run(async {
         let mut cluster = Cluster::start(PROGRAM, 3, &["--slot-bytes", "8MiB"]);
         let leader = cluster.leader().await;
@@ -55,14 +55,14 @@ fn value_that_has_rotted_on_the_leader_is_read_from_a_peer() {
             client.put(key, value.clone()).await.unwrap();
         }
         cluster.converged().await;
-        push_out_of_memory(&client).await;
+        evict_caches(&client).await;
         for (_, value) in values {
-            rot(&first_slot(&cluster, leader), value);
+            corrupt(&first_slot(&cluster, leader), value);
         }
         assert_eq!(client.get("read").await.unwrap().item.unwrap().value, read);
         // Corrupt the value on the followers too, so that no intact copy remains.
         cluster.ids().into_iter().filter(|id| *id != leader).for_each(|id| {
-            rot(&first_slot(&cluster, id), &lost);
+            corrupt(&first_slot(&cluster, id), &lost);
         });
         let error = client.get("lost").await.unwrap_err();
         assert_eq!(error.code(), ErrorCode::Corrupt, "{error}");
@@ -76,7 +76,7 @@ fn value_that_has_rotted_on_the_leader_is_read_from_a_peer() {
 }
 
 #[test]
-fn value_that_has_rotted_is_an_error_of_its_key_alone() {
+fn corrupt_value_fails_only_reads_of_its_key() {
     run(async {
         let mut cluster = Cluster::start(PROGRAM, 1, &["--slot-bytes", "8MiB"]);
         cluster.leader().await;
@@ -84,8 +84,8 @@ fn value_that_has_rotted_is_an_error_of_its_key_alone() {
         let value = value_of(0);
         client.put("rotten", value.clone()).await.unwrap();
         client.put("sound", "sound").await.unwrap();
-        push_out_of_memory(&client).await;
-        rot(&first_slot(&cluster, 1), &value);
+        evict_caches(&client).await;
+        corrupt(&first_slot(&cluster, 1), &value);
         let error = client.get("rotten").await.unwrap_err();
         assert_eq!(error.code(), ErrorCode::Corrupt, "{error}");
         assert!(
@@ -106,13 +106,13 @@ async fn logged(cluster: &Cluster, id: u64, text: &str, count: usize) {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
-    let found = tokio::time::timeout(PATIENCE, wait).await;
+    let found = tokio::time::timeout(WAIT_TIMEOUT, wait).await;
     assert!(found.is_ok(), "node {id} never logged `{text}`\n{}", cluster.log(id));
 }
 
 /// A node starts with a corrupt entry in the middle of its log. Its peers have intact copies.
 #[test]
-fn damaged_entry_of_one_node_comes_back_from_a_peer_also_when_the_node_dies_right_after() {
+fn corrupt_entry_is_repaired_from_a_peer_despite_crashes() {
     run(async {
         let mut cluster = three_nodes();
         let value = value_of(0);
@@ -121,7 +121,7 @@ fn damaged_entry_of_one_node_comes_back_from_a_peer_also_when_the_node_dies_righ
         let load = loaded(&cluster).await;
         let node = cluster.leader().await % 3 + 1;
         cluster.kill(node);
-        rot(&first_slot(&cluster, node), &value);
+        corrupt(&first_slot(&cluster, node), &value);
         for start in 1..=3 {
             cluster.start_node(node);
             logged(&cluster, node, "damaged entries of the log are repaired", 1).await;
@@ -134,8 +134,8 @@ fn damaged_entry_of_one_node_comes_back_from_a_peer_also_when_the_node_dies_righ
             "{}",
             cluster.log(node)
         );
-        load.progress(300, PATIENCE).await;
-        judge(&load.finish().await);
+        load.progress(300, WAIT_TIMEOUT).await;
+        check_history(&load.finish().await);
         cluster.converged().await;
         let read = cluster.client().get("rotten").await.unwrap();
         assert_eq!(read.item.unwrap().value, value);
@@ -144,7 +144,7 @@ fn damaged_entry_of_one_node_comes_back_from_a_peer_also_when_the_node_dies_righ
 
 #[test]
 #[ignore = "long: scripts/soak runs it"]
-fn entry_that_is_damaged_on_all_nodes_is_named_and_nobody_answers_without_it() {
+fn entry_corrupt_on_all_nodes_is_reported_and_blocks_requests() {
     run(async {
         let mut cluster = three_nodes();
         let value = value_of(0);
@@ -155,7 +155,7 @@ fn entry_that_is_damaged_on_all_nodes_is_named_and_nobody_answers_without_it() {
         cluster.converged().await;
         cluster.kill_all();
         for id in cluster.ids() {
-            rot(&first_slot(&cluster, id), &value);
+            corrupt(&first_slot(&cluster, id), &value);
             cluster.start_node(id);
         }
         let client = cluster.client();
@@ -195,8 +195,8 @@ fn node_whose_log_is_beyond_repair_is_rebuilt_from_the_others() {
         logged(&cluster, node, "has caught up and can vote", 1).await;
         let other = cluster.ids().into_iter().find(|id| *id != node && *id != 1).unwrap_or(1);
         cluster.kill(other);
-        load.progress(300, PATIENCE).await;
-        judge(&load.finish().await);
+        load.progress(300, WAIT_TIMEOUT).await;
+        check_history(&load.finish().await);
         cluster.start_node(other);
         cluster.converged().await;
     });

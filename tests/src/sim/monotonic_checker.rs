@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// A number that was returned to a client or rejected, with the request's call and return times.
 #[derive(Clone, Copy, Debug)]
-struct Told {
+struct Observation {
     number: u64,
     call_ns: u64,
     return_ns: u64,
@@ -14,32 +14,32 @@ struct Told {
 /// The requested, accepted and rejected tokens of one fencing register.
 #[derive(Debug, Default)]
 struct Register {
-    asked: Vec<(u64, u64)>,
-    seen: Vec<Told>,
-    refused: Vec<Told>,
+    requested: Vec<(u64, u64)>,
+    seen: Vec<Observation>,
+    rejected: Vec<Observation>,
 }
 
 /// All client observations of sequential keys and fencing registers.
 #[derive(Debug, Default)]
-pub struct Numbers {
-    made: Vec<Told>,
+pub struct MonotonicChecker {
+    made: Vec<Observation>,
     registers: BTreeMap<String, Register>,
 }
 
-impl Numbers {
+impl MonotonicChecker {
     /// Records the creation of a sequential key.
-    pub fn made(&mut self, number: u64, (call_ns, return_ns): (u64, u64)) {
-        self.made.push(Told { number, call_ns, return_ns });
+    pub fn record_key(&mut self, number: u64, (call_ns, return_ns): (u64, u64)) {
+        self.made.push(Observation { number, call_ns, return_ns });
     }
 
     /// Records a request to advance a register to `token`. The request may never get a response.
-    pub fn ask(&mut self, register: &str, token: u64, call_ns: u64) {
-        self.registers.entry(register.to_owned()).or_default().asked.push((token, call_ns));
+    pub fn record_request(&mut self, register: &str, token: u64, call_ns: u64) {
+        self.registers.entry(register.to_owned()).or_default().requested.push((token, call_ns));
     }
 
     /// Records that a register accepted a token (`is_seen`), or rejected it because it held a
     /// higher one.
-    pub fn told(
+    pub fn record_result(
         &mut self,
         register: &str,
         number: u64,
@@ -47,31 +47,36 @@ impl Numbers {
         is_seen: bool,
     ) {
         let register = self.registers.entry(register.to_owned()).or_default();
-        let told = if is_seen { &mut register.seen } else { &mut register.refused };
-        told.push(Told { number, call_ns, return_ns });
+        let observation = if is_seen { &mut register.seen } else { &mut register.rejected };
+        observation.push(Observation { number, call_ns, return_ns });
     }
 
     /// Checks that all recorded responses are consistent.
     pub fn check(&self) -> Result<(), String> {
         let mut numbers = BTreeSet::new();
-        if let Some(twice) = self.made.iter().find(|told| !numbers.insert(told.number)) {
+        if let Some(twice) =
+            self.made.iter().find(|observation| !numbers.insert(observation.number))
+        {
             return Err(format!("two sequential keys have the number {}", twice.number));
         }
         check_order(&self.made, &self.made).map_err(|why| format!("sequential keys: {why}"))?;
         for (name, register) in &self.registers {
             // A rejection proves that the register holds a higher token.
-            let passed = register.refused.iter().map(|it| Told { number: it.number + 1, ..*it });
-            let earlier: Vec<Told> = register.seen.iter().copied().chain(passed).collect();
+            let passed =
+                register.rejected.iter().map(|it| Observation { number: it.number + 1, ..*it });
+            let earlier: Vec<Observation> = register.seen.iter().copied().chain(passed).collect();
             check_order(&earlier, &register.seen)
                 .map_err(|why| format!("register {name:?}: {why}"))?;
-            let has_reason = |refused: &&Told| {
-                let mut asked = register.asked.iter();
-                asked
-                    .any(|(token, call_ns)| *token > refused.number && *call_ns < refused.return_ns)
+            let has_reason = |rejected: &&Observation| {
+                let mut requested = register.requested.iter();
+                requested.any(|(token, call_ns)| {
+                    *token > rejected.number && *call_ns < rejected.return_ns
+                })
             };
-            if let Some(refused) = register.refused.iter().find(|refused| !has_reason(refused)) {
+            if let Some(rejected) = register.rejected.iter().find(|rejected| !has_reason(rejected))
+            {
                 return Err(format!(
-                    "register {name:?} refused the highest token that anybody had: {refused:?}"
+                    "register {name:?} refused the highest token that anybody had: {rejected:?}"
                 ));
             }
         }
@@ -81,14 +86,19 @@ impl Numbers {
 
 /// Checks that no request in `later` got a lower number than a request in `earlier` that returned
 /// before its call.
-fn check_order(earlier: &[Told], later: &[Told]) -> Result<(), String> {
+fn check_order(earlier: &[Observation], later: &[Observation]) -> Result<(), String> {
     let (mut by_return, mut by_call) = (earlier.to_vec(), later.to_vec());
-    by_call.sort_by_key(|told| told.call_ns);
-    by_return.sort_by_key(|told| told.return_ns);
-    let (mut earlier, mut highest) = (by_return.iter().peekable(), None::<&Told>);
+    by_call.sort_by_key(|observation| observation.call_ns);
+    by_return.sort_by_key(|observation| observation.return_ns);
+    let (mut earlier, mut highest) = (by_return.iter().peekable(), None::<&Observation>);
     for later in &by_call {
-        while let Some(told) = earlier.next_if(|told| told.return_ns < later.call_ns) {
-            highest = highest.into_iter().chain([told]).max_by_key(|told| told.number);
+        while let Some(observation) =
+            earlier.next_if(|observation| observation.return_ns < later.call_ns)
+        {
+            highest = highest
+                .into_iter()
+                .chain([observation])
+                .max_by_key(|observation| observation.number);
         }
         if let Some(highest) = highest.filter(|highest| highest.number > later.number) {
             return Err(format!("{later:?} came after {highest:?}"));
@@ -102,11 +112,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_that_fall_or_repeat_are_found() {
-        let numbers = |told: &[(u64, (u64, u64))]| {
-            let mut numbers = Numbers::default();
-            for (number, when) in told {
-                numbers.made(*number, *when);
+    fn decreasing_or_duplicate_numbers_are_detected() {
+        let numbers = |observation: &[(u64, (u64, u64))]| {
+            let mut numbers = MonotonicChecker::default();
+            for (number, when) in observation {
+                numbers.record_key(*number, *when);
             }
             numbers.check()
         };
@@ -116,24 +126,24 @@ mod tests {
     }
 
     #[test]
-    fn a_register_that_has_refused_a_token_does_not_take_it_later() {
-        let mut numbers = Numbers::default();
+    fn accepting_a_previously_rejected_token_is_detected() {
+        let mut numbers = MonotonicChecker::default();
         // This request never gets a response.
-        numbers.ask("r", 6, 1);
-        numbers.told("r", 5, (2, 3), false);
+        numbers.record_request("r", 6, 1);
+        numbers.record_result("r", 5, (2, 3), false);
         numbers.check().unwrap();
-        numbers.told("r", 5, (4, 5), true);
+        numbers.record_result("r", 5, (4, 5), true);
         assert!(numbers.check().unwrap_err().contains("came after"));
     }
 
     #[test]
-    fn registers_see_no_lower_token_and_refuse_only_those() {
+    fn register_must_reject_exactly_the_lower_tokens() {
         let register = |first_is_seen, second_is_seen| {
-            let mut numbers = Numbers::default();
-            numbers.ask("r", 5, 1);
-            numbers.told("r", 5, (1, 2), first_is_seen);
-            numbers.ask("r", 4, 3);
-            numbers.told("r", 4, (3, 4), second_is_seen);
+            let mut numbers = MonotonicChecker::default();
+            numbers.record_request("r", 5, 1);
+            numbers.record_result("r", 5, (1, 2), first_is_seen);
+            numbers.record_request("r", 4, 3);
+            numbers.record_result("r", 4, (3, 4), second_is_seen);
             numbers.check()
         };
         register(true, false).unwrap();

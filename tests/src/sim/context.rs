@@ -9,16 +9,16 @@ use raft::{Message, NodeId, Raft};
 use replica::Answer;
 use replica::peer_message::PeerMessage;
 
-use super::atlas::Atlas;
-use super::chronicle::Chronicle;
 use super::cluster_time::ClusterTime;
+use super::fault_budget::FaultBudget;
 use super::links::LinkEvent;
 use super::network::{ConnId, NetEvent, Network};
-use super::oracle::{Look, Oracle};
+use super::oracle::{NodeView, Oracle};
 use super::profile::Plan;
-use super::promises::Promises;
 use super::schedule::Schedule;
 use super::trace::{Trace, digest};
+use super::ttl_checker::TtlChecker;
+use super::watch_checker::WatchChecker;
 
 /// A scheduled simulation event.
 #[derive(Clone, Copy, Debug)]
@@ -38,7 +38,7 @@ pub enum Event {
         start: u64,
     },
     /// A client connection sends its queued replies.
-    Answers {
+    Replies {
         /// The node that owns the connection.
         node: NodeId,
         /// The process generation that scheduled the event.
@@ -79,14 +79,14 @@ pub enum Event {
         cut: usize,
     },
     /// A full disk gets free space again.
-    Room {
+    SpaceFreed {
         /// The node that owns the disk.
         node: NodeId,
     },
     /// A period without new faults begins.
-    Truce,
+    QuietPeriod,
     /// The simulator checks whether the current phase is complete.
-    Look,
+    CheckPhase,
 }
 
 /// Statistics of one run.
@@ -117,13 +117,13 @@ pub struct Counters {
     /// Nodes that were rebuilt from their peers.
     pub rebuilds: u64,
     /// State reloads after a node found its in-memory state corrupt.
-    pub renewals: u64,
+    pub state_reloads: u64,
     /// Corrupt entries found at startup.
     pub entries_damaged: u64,
     /// Entries sent to a peer for repair.
-    pub entries_lent: u64,
+    pub entries_served: u64,
     /// Values sent to a peer for repair.
-    pub values_lent: u64,
+    pub values_served: u64,
     /// Corrupt checkpoints quarantined at startup.
     pub checkpoints_discarded: u64,
     /// Sessions that were opened.
@@ -131,11 +131,11 @@ pub struct Counters {
     /// Sessions that were lost.
     pub sessions_lost: u64,
     /// Watch events delivered to clients.
-    pub changes_told: u64,
+    pub watch_events: u64,
     /// Watches that had to restart because their next revision was compacted.
     pub watches_compacted: u64,
     /// Requests that a node forwarded to its leader.
-    pub requests_relayed: u64,
+    pub requests_forwarded: u64,
 }
 
 impl Counters {
@@ -160,10 +160,10 @@ impl Counters {
             }) => self.appends_rejected += 1,
             PeerMessage::Entries { batches, .. } => {
                 let entries = batches.iter().map(|batch| batch.last().0 + 1 - batch.first().0);
-                self.entries_lent += entries.sum::<u64>();
+                self.entries_served += entries.sum::<u64>();
             }
-            PeerMessage::Value { value: Some(_), .. } => self.values_lent += 1,
-            PeerMessage::Relay { .. } => self.requests_relayed += 1,
+            PeerMessage::Value { value: Some(_), .. } => self.values_served += 1,
+            PeerMessage::Relay { .. } => self.requests_forwarded += 1,
             PeerMessage::Raft(_)
             | PeerMessage::Hello(_)
             | PeerMessage::Refused { .. }
@@ -198,7 +198,7 @@ impl Counters {
 }
 
 /// The shared state of one simulation run.
-pub struct Ground {
+pub struct Context {
     /// The event queue and the simulated clock.
     pub schedule: Schedule<Event>,
     /// The simulated network.
@@ -206,39 +206,39 @@ pub struct Ground {
     /// Checks the Raft invariants and records the run's first failure.
     pub oracle: Oracle,
     /// Checks that sessions do not expire before their TTL.
-    pub promises: Promises,
+    pub ttl_checker: TtlChecker,
     /// Checks the timestamps of entries.
     pub cluster_time: ClusterTime,
     /// Checks watch events against the applied changes.
-    pub chronicle: Chronicle,
+    pub watch_checker: WatchChecker,
     /// Limits which disks may be corrupted.
-    pub atlas: Atlas,
+    pub fault_budget: FaultBudget,
     /// The event trace.
     pub trace: Trace,
     /// Statistics of the run.
     pub counters: Counters,
     /// Whether fault injection has stopped.
-    pub is_calm: bool,
-    /// See [`Plan::keeps_what_is_durable`].
-    keeps_what_is_durable: bool,
+    pub faults_stopped: bool,
+    /// See [`Plan::preserves_durable_data`].
+    preserves_durable_data: bool,
 }
 
-impl Ground {
+impl Context {
     /// Creates the shared state at time zero.
-    pub fn new(network: Network, trace: Trace, plan: &Plan) -> Ground {
-        let (claim, voters) = (plan.profile.claim(), plan.nodes);
-        Ground {
+    pub fn new(network: Network, trace: Trace, plan: &Plan) -> Context {
+        let (guarantee, voters) = (plan.profile.guarantee(), plan.nodes);
+        Context {
             schedule: Schedule::default(),
             network,
             oracle: Oracle::new(voters),
-            promises: Promises::default(),
+            ttl_checker: TtlChecker::default(),
             cluster_time: ClusterTime::new(plan.drift_ppm),
-            chronicle: Chronicle::default(),
-            atlas: Atlas::new(claim, voters),
+            watch_checker: WatchChecker::default(),
+            fault_budget: FaultBudget::new(guarantee, voters),
             trace,
             counters: Counters::default(),
-            is_calm: false,
-            keeps_what_is_durable: plan.keeps_what_is_durable(),
+            faults_stopped: false,
+            preserves_durable_data: plan.preserves_durable_data(),
         }
     }
 
@@ -254,8 +254,8 @@ impl Ground {
 
     /// Reports that a node is missing durable data. This fails the run unless the profile corrupts
     /// disks, because repair from peers would otherwise hide a bug.
-    pub fn misses(&mut self, node: NodeId, what: &str) {
-        if self.keeps_what_is_durable {
+    pub fn report_missing_data(&mut self, node: NodeId, what: &str) {
+        if self.preserves_durable_data {
             self.oracle.fail(|| format!("node {node} misses {what} though nothing was damaged"));
         }
     }
@@ -264,8 +264,8 @@ impl Ground {
     pub fn sent(&mut self, node: NodeId, to: NodeId, message: &PeerMessage) {
         match message {
             PeerMessage::Raft(message) => self.oracle.sent(node, to, message),
-            PeerMessage::ValuePull { .. } => self.misses(node, "a value"),
-            PeerMessage::EntriesPull { .. } => self.misses(node, "entries"),
+            PeerMessage::ValuePull { .. } => self.report_missing_data(node, "a value"),
+            PeerMessage::EntriesPull { .. } => self.report_missing_data(node, "entries"),
             PeerMessage::Hello(_)
             | PeerMessage::Refused { .. }
             | PeerMessage::SnapshotPull { .. }
@@ -283,7 +283,7 @@ impl Ground {
     }
 
     /// Checks that a reply to a client does not indicate unexpected data loss.
-    pub fn answered(&mut self, node: NodeId, answer: &Answer) {
+    pub fn check_reply(&mut self, node: NodeId, answer: &Answer) {
         let is_missed = match answer {
             Answer::Values(values) => values.iter().any(Result::is_err),
             Answer::Error(error) => {
@@ -300,47 +300,47 @@ impl Ground {
             | Answer::Reply(_) => false,
         };
         if is_missed {
-            self.misses(node, "what a client asks for");
+            self.report_missing_data(node, "what a client asks for");
         }
     }
 
     /// Checks and counts the corruption that a node found while opening its log.
     pub fn opened(&mut self, node: NodeId, recovered: &Recovered) {
         if !recovered.faulty.is_empty() || !recovered.report.quarantined.is_empty() {
-            self.misses(node, "entries or a checkpoint");
+            self.report_missing_data(node, "entries or a checkpoint");
         }
         self.counters.count_damage(recovered);
     }
 
     /// Traces and checks a node's state after an event-loop iteration.
-    pub fn look(&mut self, look: Look, raft: &Raft) {
-        let hash = digest(&look.state_hash.unwrap_or(0).to_le_bytes());
+    pub fn observe(&mut self, view: NodeView, raft: &Raft) {
+        let hash = digest(&view.state_hash.unwrap_or(0).to_le_bytes());
         let numbers = [
-            look.node.0,
-            look.term,
-            u64::from(look.leads),
-            look.commit_index,
-            look.applied_index,
+            view.node.0,
+            view.term,
+            u64::from(view.leads),
+            view.commit_index,
+            view.applied_index,
             hash,
         ];
         self.trace.note(self.schedule.now_us(), &numbers, || {
             format!(
                 "node {} turned: {:?} of term {} under {:?}, last {}, durable {}, commit {}, applied {}, state {:016x}",
-                look.node,
+                view.node,
                 raft.role(),
-                look.term,
+                view.term,
                 raft.leader().map(|leader| leader.0),
-                look.last_index,
-                look.durable_index,
-                look.commit_index,
-                look.applied_index,
+                view.last_index,
+                view.durable_index,
+                view.commit_index,
+                view.applied_index,
                 hash,
             )
         });
         self.counters.turns_under_lease += u64::from(raft.has_lease());
-        self.oracle.look_at_members(raft);
-        self.oracle.look(look);
-        if look.leads {
+        self.oracle.check_members(raft);
+        self.oracle.observe(view);
+        if view.leads {
             self.check_bounds(raft);
         }
     }

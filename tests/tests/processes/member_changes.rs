@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use client::{Client, MemberChange, MemberRole, Members};
 use protocol::ErrorCode;
-use tests::cluster::{Cluster, PATIENCE};
+use tests::cluster::{Cluster, WAIT_TIMEOUT};
 use tests::workload::Running;
 
-use super::{formed, judge, loaded, run, three_nodes};
+use super::{check_history, formed, loaded, run, three_nodes};
 
 /// Polls the membership until `is_done` holds.
 async fn members_until(client: &Client, is_done: impl Fn(&Members) -> bool) -> Members {
@@ -21,7 +21,7 @@ async fn members_until(client: &Client, is_done: impl Fn(&Members) -> bool) -> M
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, wait).await.expect("the members change in time")
+    tokio::time::timeout(WAIT_TIMEOUT, wait).await.expect("the members change in time")
 }
 
 /// Whether the members are exactly these voters and no change is in progress.
@@ -41,16 +41,16 @@ async fn change(client: &Client, change: MemberChange, voters: &[u64]) {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, wait).await.expect("the change begins");
+    tokio::time::timeout(WAIT_TIMEOUT, wait).await.expect("the change begins");
     members_until(client, |members| voters_are(members, voters)).await;
 }
 
 async fn report(step: &str, load: &Running) {
-    load.progress(300, PATIENCE).await;
+    load.progress(300, WAIT_TIMEOUT).await;
     eprintln!("{step}: writes paused for {:?}", load.take_longest_pause());
 }
 
-async fn let_in(cluster: &mut Cluster, client: &Client, node: u64, voters: &[u64]) {
+async fn add_voter(cluster: &mut Cluster, client: &Client, node: u64, voters: &[u64]) {
     cluster.start_joining(node);
     members_until(client, |members| members.waiting.contains(&node)).await;
     change(client, MemberChange::Add { node, votes: true }, voters).await;
@@ -58,16 +58,16 @@ async fn let_in(cluster: &mut Cluster, client: &Client, node: u64, voters: &[u64
 
 #[test]
 #[ignore = "long: scripts/soak runs it"]
-fn members_come_and_go_under_load_and_nothing_acknowledged_is_lost() {
+fn membership_changes_under_load_lose_no_acknowledged_write() {
     run(async {
         let mut cluster = three_nodes();
         let load = loaded(&cluster).await;
         let client = cluster.client();
         report("steady", &load).await;
 
-        let_in(&mut cluster, &client, 4, &[1, 2, 3, 4]).await;
+        add_voter(&mut cluster, &client, 4, &[1, 2, 3, 4]).await;
         report("fourth node let in", &load).await;
-        let_in(&mut cluster, &client, 5, &[1, 2, 3, 4, 5]).await;
+        add_voter(&mut cluster, &client, 5, &[1, 2, 3, 4, 5]).await;
         report("fifth node let in", &load).await;
 
         let leader = cluster.leader().await;
@@ -81,7 +81,7 @@ fn members_come_and_go_under_load_and_nothing_acknowledged_is_lost() {
         cluster.wipe(dead);
         report("node killed", &load).await;
         change(&client, MemberChange::Remove { node: dead }, &rest[1..]).await;
-        let_in(&mut cluster, &client, dead, &rest).await;
+        add_voter(&mut cluster, &client, dead, &rest).await;
         report("node replaced", &load).await;
 
         for id in &rest {
@@ -90,24 +90,24 @@ fn members_come_and_go_under_load_and_nothing_acknowledged_is_lost() {
             cluster.start_node(*id);
             report("node started", &load).await;
         }
-        judge(&load.finish().await);
+        check_history(&load.finish().await);
     });
 }
 
 /// Transfers leadership to `target`. Retries, because a disk stall of one election timeout aborts
 /// an attempt.
-async fn hand_over(client: &Client, target: u64) {
+async fn transfer_leadership(client: &Client, target: u64) {
     let wait = async {
         while client.members().await.map_or(true, |members| members.leader != target) {
             client.transfer(Some(target)).await.ok();
             tokio::time::sleep(Duration::from_millis(300)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, wait).await.expect("leadership is transferred");
+    tokio::time::timeout(WAIT_TIMEOUT, wait).await.expect("leadership is transferred");
 }
 
 #[test]
-fn leadership_goes_where_it_is_asked_to_go() {
+fn leadership_is_transferred_to_the_requested_node() {
     run(async {
         let cluster = three_nodes();
         let load = loaded(&cluster).await;
@@ -116,10 +116,10 @@ fn leadership_goes_where_it_is_asked_to_go() {
             let leader = cluster.leader().await;
             let target = leader % 3 + 1;
             load.take_longest_pause();
-            hand_over(&client, target).await;
+            transfer_leadership(&client, target).await;
             report("leadership handed over", &load).await;
         }
-        judge(&load.finish().await);
+        check_history(&load.finish().await);
     });
 }
 
@@ -130,7 +130,7 @@ fn transfer_waits_for_a_voter_that_has_just_been_started() {
     run(async {
         let mut cluster = three_nodes();
         let target = formed(&cluster).await % 3 + 1;
-        let client = cluster.client().with_timeout(PATIENCE);
+        let client = cluster.client().with_timeout(WAIT_TIMEOUT);
         cluster.kill(target);
         members_until(&client, |members| {
             members
@@ -139,10 +139,10 @@ fn transfer_waits_for_a_voter_that_has_just_been_started() {
                 .any(|member| member.peer.node == target && !member.peer.connected)
         })
         .await;
-        let hasty = client.with_timeout(Duration::from_millis(300));
+        let short_timeout = client.with_timeout(Duration::from_millis(300));
         // On a busy machine the request may time out before the leader reports the reason.
         loop {
-            let error = hasty.transfer(Some(target)).await.unwrap_err();
+            let error = short_timeout.transfer(Some(target)).await.unwrap_err();
             assert_eq!(error.code(), ErrorCode::Timeout, "{error}");
             if error.to_string().contains(&format!("node {target} is unreachable")) {
                 break;

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use engine::disk::simulated::SimDisk;
 
-use super::rot::durable_copy;
+use super::corruption::durable_copy;
 use super::trace::digest;
 
 const BLOCK_BYTES: usize = 4_096;
@@ -93,8 +93,8 @@ pub fn read(disk: &SimDisk, durable_seq: u64) -> Result<Found, String> {
         wanted = segment.before;
     }
     for (segment, end) in chain.into_iter().rev() {
-        let told = |error| format!("segment {}: {error}", segment.number);
-        read_segment(segment, end, &mut found).map_err(told)?;
+        let describe = |error| format!("segment {}: {error}", segment.number);
+        read_segment(segment, end, &mut found).map_err(describe)?;
     }
     found.last_index = found.last_index.max(found.checkpoint);
     Ok(found)

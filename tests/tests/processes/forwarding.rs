@@ -4,31 +4,31 @@ use std::time::Duration;
 
 use client::{Client, ClientOptions, Wait};
 use protocol::ErrorCode;
-use tests::cluster::{Cluster, PATIENCE};
+use tests::cluster::{Cluster, WAIT_TIMEOUT};
 use tests::workload::Workload;
 use tokio::net::TcpListener;
 
-use super::{PROGRAM, formed, judge, run};
+use super::{PROGRAM, check_history, formed, run};
 
 /// How the advertised address treats connections.
 #[derive(Clone, Copy)]
-enum Wall {
+enum Firewall {
     /// Closes every connection immediately.
-    Refuses,
+    Closes,
     /// Accepts connections and never responds.
-    Swallows,
+    Hangs,
 }
 
 /// Starts three nodes that advertise a dead address to clients.
-async fn behind(wall: Wall) -> Cluster {
+async fn cluster_behind(firewall: Firewall) -> Cluster {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("there is a free port");
     let address = listener.local_addr().expect("the listener is bound").to_string();
     tokio::spawn(async move {
         let mut held = Vec::new();
         while let Ok((stream, _)) = listener.accept().await {
-            match wall {
-                Wall::Refuses => drop(stream),
-                Wall::Swallows => held.push(stream),
+            match firewall {
+                Firewall::Closes => drop(stream),
+                Firewall::Hangs => held.push(stream),
             }
         }
     });
@@ -61,37 +61,37 @@ async fn leader_other_than(cluster: &Cluster, own: u64) -> u64 {
 }
 
 #[test]
-fn all_requests_go_through_one_node_while_one_leader_after_the_other_is_killed() {
+fn forwarded_requests_survive_repeated_leader_crashes() {
     run(async {
-        let mut cluster = behind(Wall::Refuses).await;
+        let mut cluster = cluster_behind(Firewall::Closes).await;
         let own = follower(&cluster).await;
         let client = client_of(&cluster, own);
         let load = Workload::default().start_at(&client, &[cluster.endpoint(own)]);
-        load.progress(200, PATIENCE).await;
+        load.progress(200, WAIT_TIMEOUT).await;
         for _ in 0..3 {
             let leader = leader_other_than(&cluster, own).await;
             cluster.kill(leader);
-            load.progress(200, PATIENCE).await;
+            load.progress(200, WAIT_TIMEOUT).await;
             cluster.start_node(leader);
-            load.progress(200, PATIENCE).await;
+            load.progress(200, WAIT_TIMEOUT).await;
         }
-        judge(&load.finish().await);
+        check_history(&load.finish().await);
         cluster.converged().await;
     });
 }
 
 #[test]
-fn lock_is_kept_and_waited_for_through_a_follower() {
+fn locks_and_keep_alives_work_through_a_follower() {
     run(async {
         const TTL: Duration = Duration::from_secs(1);
-        let cluster = behind(Wall::Refuses).await;
+        let cluster = cluster_behind(Firewall::Closes).await;
         let client = client_of(&cluster, follower(&cluster).await);
         let holder = client.session(TTL, "holder").await.unwrap();
         let waiter = client.session(TTL, "waiter").await.unwrap();
         let held = holder.lock("job", Wait::Try).await.unwrap().expect("the lock is free");
         // Wait for longer than the TTL, so that the sessions depend on forwarded keep-alives.
-        let in_vain = waiter.lock("job", Wait::Millis(2_500)).await.unwrap();
-        assert!(in_vain.is_none() && !held.is_lost());
+        let timed_out = waiter.lock("job", Wait::Millis(2_500)).await.unwrap();
+        assert!(timed_out.is_none() && !held.is_lost());
         let token = held.token();
         let (next, released) = tokio::join!(waiter.lock("job", Wait::Forever), held.release());
         released.unwrap();
@@ -100,9 +100,9 @@ fn lock_is_kept_and_waited_for_through_a_follower() {
 }
 
 #[test]
-fn program_that_reaches_one_node_works_although_the_leader_never_answers() {
+fn client_works_through_a_follower_when_the_leader_address_hangs() {
     run(async {
-        let cluster = behind(Wall::Swallows).await;
+        let cluster = cluster_behind(Firewall::Hangs).await;
         let client = client_of(&cluster, follower(&cluster).await);
         let revision = client.put("city", "Berlin").await.unwrap();
         let got = client.get("city").await.unwrap();

@@ -18,13 +18,13 @@ struct Change {
     revision: u64,
     time_ms: u64,
     key: Bytes,
-    before: Option<Held>,
-    after: Option<Held>,
+    before: Option<KeyVersion>,
+    after: Option<KeyVersion>,
 }
 
 /// One version of a key: its value digest and metadata.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Held {
+struct KeyVersion {
     value: Digest,
     create_revision: u64,
     mod_revision: u64,
@@ -38,31 +38,31 @@ fn digest(value: &[u8]) -> Digest {
     (value.len(), crc32fast::hash(value))
 }
 
-impl Held {
-    fn stored(item: ItemRef<'_>) -> Held {
+impl KeyVersion {
+    fn stored(item: ItemRef<'_>) -> KeyVersion {
         let ItemRef { value_bytes, checksum, create_revision, mod_revision, version, .. } = item;
         let value = (value_bytes as usize, checksum);
-        Held { value, create_revision, mod_revision, version }
+        KeyVersion { value, create_revision, mod_revision, version }
     }
 
-    fn told(item: &Item) -> Held {
+    fn received(item: &Item) -> KeyVersion {
         let Item { create_revision, mod_revision, version, .. } = *item;
-        Held { value: digest(&item.value), create_revision, mod_revision, version }
+        KeyVersion { value: digest(&item.value), create_revision, mod_revision, version }
     }
 
-    fn without_value(self) -> Held {
-        Held { value: digest(&[]), ..self }
+    fn without_value(self) -> KeyVersion {
+        KeyVersion { value: digest(&[]), ..self }
     }
 }
 
 impl Change {
-    fn told(event: &Event) -> Change {
+    fn from_event(event: &Event) -> Change {
         Change {
             revision: event.revision,
             time_ms: event.time_ms,
             key: event.key.clone(),
-            before: event.previous.as_ref().map(Held::told),
-            after: event.item.as_ref().map(Held::told),
+            before: event.previous.as_ref().map(KeyVersion::received),
+            after: event.item.as_ref().map(KeyVersion::received),
         }
     }
 
@@ -70,7 +70,7 @@ impl Change {
     fn wanted_by(&self, watch: &Watch) -> Option<Change> {
         let is_visible = *self.key < *OWN_KEYS && watch.range.contains(&self.key);
         let is_wanted = is_visible && watch.kind.includes(self.after.is_some());
-        let shown = |held: Held| if watch.keys_only { held.without_value() } else { held };
+        let shown = |held: KeyVersion| if watch.keys_only { held.without_value() } else { held };
         is_wanted.then(|| Change {
             before: self.before.filter(|_| watch.previous).map(shown),
             after: self.after.map(shown),
@@ -81,7 +81,7 @@ impl Change {
 
 /// A response to a watch request, as received by the client.
 #[derive(Clone, Debug)]
-pub struct Told {
+pub struct WatchResponse {
     /// The watch request.
     pub watch: Watch,
     /// The position after which the response starts.
@@ -94,22 +94,22 @@ pub struct Told {
 
 /// All key changes in order, against which watch responses are checked.
 #[derive(Debug, Default)]
-pub struct Chronicle {
+pub struct WatchChecker {
     /// Each change with the position right after it. Changes from before history was enabled are
     /// missing.
     changes: Vec<(ChangePosition, Change)>,
     newest: u64,
     /// The newest revision applied by a node with corrupt memory. Changes from such nodes are not
     /// recorded.
-    overlooked: u64,
+    untrusted_revision: u64,
     /// Responses whose check is deferred because they include revisions not recorded yet.
-    early: Vec<Told>,
+    early: Vec<WatchResponse>,
 }
 
-impl Chronicle {
+impl WatchChecker {
     /// Records the new changes in a node's state and checks the responses that were waiting for
     /// them.
-    pub fn learn(&mut self, state: &State) -> Result<(), String> {
+    pub fn record(&mut self, state: &State) -> Result<(), String> {
         if state.revision() <= self.newest {
             return Ok(());
         }
@@ -128,28 +128,28 @@ impl Chronicle {
                 revision: change.revision,
                 time_ms: state.stamp_of(change.revision).ms,
                 key: Bytes::copy_from_slice(change.key),
-                before: change.before.map(Held::stored),
-                after: change.after.map(Held::stored),
+                before: change.before.map(KeyVersion::stored),
+                after: change.after.map(KeyVersion::stored),
             };
             self.changes.push((at, change));
         }
         self.newest = state.revision();
         let (known, early) = std::mem::take(&mut self.early)
             .into_iter()
-            .partition(|told| told.upto.revision <= self.newest);
+            .partition(|response| response.upto.revision <= self.newest);
         self.early = early;
-        known.iter().try_for_each(|told: &Told| self.check(told))
+        known.iter().try_for_each(|response: &WatchResponse| self.check(response))
     }
 
     /// Notes that a node with possibly corrupt state has applied `revision`. No other node may ever
     /// apply it.
-    pub fn overlook(&mut self, revision: u64) {
-        self.overlooked = self.overlooked.max(revision);
+    pub fn record_untrusted(&mut self, revision: u64) {
+        self.untrusted_revision = self.untrusted_revision.max(revision);
     }
 
     /// Whether a revision was applied only by nodes with possibly corrupt state.
-    fn is_overlooked(&self, revision: u64) -> bool {
-        self.newest < revision && revision <= self.overlooked
+    fn is_untrusted(&self, revision: u64) -> bool {
+        self.newest < revision && revision <= self.untrusted_revision
     }
 
     /// The revision, the cluster time and the key of every change, in order.
@@ -163,12 +163,12 @@ impl Chronicle {
     }
 
     /// Checks a watch response, or defers the check until its revisions are recorded.
-    pub fn hear(&mut self, told: Told) -> Result<(), String> {
-        if told.upto.revision > self.newest {
-            self.early.push(told);
+    pub fn check_response(&mut self, response: WatchResponse) -> Result<(), String> {
+        if response.upto.revision > self.newest {
+            self.early.push(response);
             return Ok(());
         }
-        self.check(&told)
+        self.check(&response)
     }
 
     /// The changes that `watch` must report after the position `after`.
@@ -188,18 +188,18 @@ impl Chronicle {
     }
 
     /// Checks that a response has exactly the matching changes between its two positions, in order.
-    fn check(&self, told: &Told) -> Result<(), String> {
-        let Told { watch, after, upto, events } = told;
+    fn check(&self, response: &WatchResponse) -> Result<(), String> {
+        let WatchResponse { watch, after, upto, events } = response;
         let mut happened =
             self.wanted(watch, *after).take_while(|(at, _)| at <= upto).map(|(_, change)| change);
-        let mut heard = events.iter().map(Change::told);
+        let mut received = events.iter().map(Change::from_event);
         loop {
-            match (happened.next(), heard.next()) {
+            match (happened.next(), received.next()) {
                 (None, None) if upto >= after => return Ok(()),
-                (happened, heard) if happened == heard && happened.is_some() => {}
-                (happened, heard) => {
+                (happened, received) if happened == received && happened.is_some() => {}
+                (happened, received) => {
                     return Err(format!(
-                        "{watch:?} was told {heard:?} between {after:?} and {upto:?} where {happened:?} happened"
+                        "{watch:?} was told {received:?} between {after:?} and {upto:?} where {happened:?} happened"
                     ));
                 }
             }
@@ -208,9 +208,10 @@ impl Chronicle {
 
     /// Checks at the end of a run that no client received a revision that was never applied.
     pub fn end(&self) -> Result<(), String> {
-        let told = self.early.iter().find(|told| !self.is_overlooked(told.upto.revision));
-        told.map_or(Ok(()), |told| {
-            Err(format!("nobody has applied what a client was told: {told:?}"))
+        let response =
+            self.early.iter().find(|response| !self.is_untrusted(response.upto.revision));
+        response.map_or(Ok(()), |response| {
+            Err(format!("nobody has applied what a client was told: {response:?}"))
         })
     }
 
@@ -222,7 +223,7 @@ impl Chronicle {
         let mut own = self.changes.iter().skip(first);
         let is_known = self.changes.first().is_some_and(|(_, first)| first.revision <= revision);
         !is_known
-            || self.is_overlooked(revision)
+            || self.is_untrusted(revision)
             || own.any(|(_, change)| {
                 change.revision == revision
                     && *change.key == *key.as_bytes()
@@ -231,9 +232,9 @@ impl Chronicle {
     }
 }
 
-impl fmt::Display for Told {
+impl fmt::Display for WatchResponse {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Told { after, upto, events, .. } = self;
+        let WatchResponse { after, upto, events, .. } = self;
         write!(f, "{} events between {after:?} and {upto:?}", events.len())
     }
 }
@@ -243,13 +244,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_revisions_that_no_sound_node_has_applied_are_passed_over() {
+    fn only_revisions_applied_solely_by_corrupt_nodes_are_skipped() {
         let key = Bytes::from_static(b"a");
         let removal = Change { revision: 1, time_ms: 0, key, before: None, after: None };
         let changes = vec![(ChangePosition::from(1), removal)];
-        let mut chronicle = Chronicle { changes, newest: 2, ..Chronicle::default() };
-        chronicle.overlook(3);
-        let believed = [1, 2, 3, 4].map(|revision| chronicle.has("a", revision, None));
+        let mut watch_checker = WatchChecker { changes, newest: 2, ..WatchChecker::default() };
+        watch_checker.record_untrusted(3);
+        let believed = [1, 2, 3, 4].map(|revision| watch_checker.has("a", revision, None));
         assert_eq!(believed, [true, false, true, false]);
     }
 }

@@ -19,11 +19,11 @@ use raft::NodeId;
 
 /// The maximum number of frames in flight, plus one. A frame this far after a write has a
 /// durability watermark that covers the write.
-const FRAMES_UNPROMISED_MAX: u64 = 5;
+const FRAMES_UNCOVERED_MAX: u64 = 5;
 
 /// The guarantee that must hold under a profile's disk corruption.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Claim {
+pub enum Guarantee {
     /// All acknowledged data survives and the cluster stays available.
     Survival,
     /// No response is wrong, but the cluster may become unavailable.
@@ -32,7 +32,7 @@ pub enum Claim {
 
 /// The operator's action before a node starts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Care {
+pub enum StartAction {
     /// The node starts normally.
     None,
     /// The node is rebuilt from its peers.
@@ -45,10 +45,10 @@ pub enum Care {
 #[derive(Clone, Copy, Debug, Default)]
 struct Victim {
     /// Whether only a rebuild is certain to remove the corruption.
-    is_lasting: bool,
+    is_persistent: bool,
     /// Set after a lost write: no durability watermark covers the write until this frame is
     /// durable.
-    unpromised_upto: Option<u64>,
+    uncovered_upto: Option<u64>,
     /// Number of consecutive processes that failed to start or hit a fatal error.
     failures: u32,
     is_to_be_rebuilt: bool,
@@ -56,25 +56,25 @@ struct Victim {
 
 /// Tracks the nodes whose disks may be corrupt, and limits their number.
 #[derive(Clone, Debug)]
-pub struct Atlas {
-    claim: Claim,
+pub struct FaultBudget {
+    guarantee: Guarantee,
     victims_max: usize,
     victims: BTreeMap<NodeId, Victim>,
 }
 
-impl Atlas {
+impl FaultBudget {
     /// Creates a budget with no victims.
-    pub fn new(claim: Claim, nodes: usize) -> Atlas {
-        let victims_max = match claim {
-            Claim::Survival => nodes / 2,
-            Claim::NoWrongAnswer => nodes,
+    pub fn new(guarantee: Guarantee, nodes: usize) -> FaultBudget {
+        let victims_max = match guarantee {
+            Guarantee::Survival => nodes / 2,
+            Guarantee::NoWrongAnswer => nodes,
         };
-        Atlas { claim, victims_max, victims: BTreeMap::new() }
+        FaultBudget { guarantee, victims_max, victims: BTreeMap::new() }
     }
 
     /// The guarantee that the run must uphold.
-    pub fn claim(&self) -> Claim {
-        self.claim
+    pub fn guarantee(&self) -> Guarantee {
+        self.guarantee
     }
 
     /// Whether a node's disk may be corrupt.
@@ -97,40 +97,40 @@ impl Atlas {
 
     /// Removes a victim that has a readable copy of everything committed and no other corruption.
     pub fn healed(&mut self, node: NodeId) {
-        assert!(!self.is_lasting(node));
+        assert!(!self.is_persistent(node));
         self.victims.remove(&node);
     }
 
     /// Whether only a rebuild is certain to remove a victim's corruption.
-    pub fn is_lasting(&self, node: NodeId) -> bool {
-        self.victims.get(&node).is_some_and(|victim| victim.is_lasting)
+    pub fn is_persistent(&self, node: NodeId) -> bool {
+        self.victims.get(&node).is_some_and(|victim| victim.is_persistent)
     }
 
     /// Marks a victim's corruption as persistent: inspecting its directory may not reveal it.
-    pub fn lasts(&mut self, node: NodeId) {
-        self.change(node, |victim| victim.is_lasting = true);
+    pub fn mark_persistent(&mut self, node: NodeId) {
+        self.change(node, |victim| victim.is_persistent = true);
     }
 
     /// Records that a victim's disk will lose or misdirect its next write, which is frame `seq` or
     /// something before it. The affected bytes may not be verifiable.
-    pub fn lies(&mut self, node: NodeId, seq: u64) {
-        self.lasts(node);
-        self.change(node, |victim| victim.unpromised_upto = Some(seq + FRAMES_UNPROMISED_MAX));
+    pub fn record_lost_write(&mut self, node: NodeId, seq: u64) {
+        self.mark_persistent(node);
+        self.change(node, |victim| victim.uncovered_upto = Some(seq + FRAMES_UNCOVERED_MAX));
     }
 
     /// Records that a node considers all frames up to `durable_seq` durable.
     pub fn durable(&mut self, node: NodeId, durable_seq: u64) {
         if let Some(victim) = self.victims.get_mut(&node) {
-            victim.unpromised_upto = victim.unpromised_upto.filter(|upto| *upto > durable_seq);
+            victim.uncovered_upto = victim.uncovered_upto.filter(|upto| *upto > durable_seq);
         }
     }
 
-    /// Records a fatal error of a victim's process. After more than `patience` failures, the node
-    /// is scheduled for a rebuild.
-    pub fn failed(&mut self, node: NodeId, patience: u32) {
+    /// Records a fatal error of a victim's process. After more than `failures_max` failures, the
+    /// node is scheduled for a rebuild.
+    pub fn failed(&mut self, node: NodeId, failures_max: u32) {
         self.change(node, |victim| {
             victim.failures += 1;
-            victim.is_to_be_rebuilt |= victim.failures > patience;
+            victim.is_to_be_rebuilt |= victim.failures > failures_max;
         });
     }
 
@@ -141,16 +141,16 @@ impl Atlas {
 
     /// The action to take before `node` starts. A rebuild removes all corruption, but the node
     /// remains a victim until it has caught up.
-    pub fn care(&mut self, node: NodeId) -> Care {
-        let Some(victim) = self.victims.get_mut(&node) else { return Care::None };
-        let is_undecidable = victim.unpromised_upto.is_some();
-        match self.claim {
-            Claim::NoWrongAnswer if is_undecidable => Care::GiveUp,
-            Claim::Survival if is_undecidable || victim.is_to_be_rebuilt => {
+    pub fn start_action(&mut self, node: NodeId) -> StartAction {
+        let Some(victim) = self.victims.get_mut(&node) else { return StartAction::None };
+        let is_undecidable = victim.uncovered_upto.is_some();
+        match self.guarantee {
+            Guarantee::NoWrongAnswer if is_undecidable => StartAction::GiveUp,
+            Guarantee::Survival if is_undecidable || victim.is_to_be_rebuilt => {
                 *victim = Victim::default();
-                Care::Rebuild
+                StartAction::Rebuild
             }
-            Claim::NoWrongAnswer | Claim::Survival => Care::None,
+            Guarantee::NoWrongAnswer | Guarantee::Survival => StartAction::None,
         }
     }
 
@@ -163,39 +163,39 @@ impl Atlas {
 mod tests {
     use super::*;
 
-    fn of_three() -> Atlas {
-        Atlas::new(Claim::Survival, 3)
+    fn of_three() -> FaultBudget {
+        FaultBudget::new(Guarantee::Survival, 3)
     }
 
     #[test]
-    fn next_victim_waits_until_the_one_before_has_healed() {
-        let mut atlas = of_three();
-        assert!(atlas.admit(NodeId(1)) && atlas.admit(NodeId(1)));
-        assert!(!atlas.admit(NodeId(2)));
-        atlas.healed(NodeId(1));
-        assert!(atlas.admit(NodeId(2)) && !atlas.is_victim(NodeId(1)));
+    fn new_victim_is_admitted_only_after_the_previous_one_heals() {
+        let mut fault_budget = of_three();
+        assert!(fault_budget.admit(NodeId(1)) && fault_budget.admit(NodeId(1)));
+        assert!(!fault_budget.admit(NodeId(2)));
+        fault_budget.healed(NodeId(1));
+        assert!(fault_budget.admit(NodeId(2)) && !fault_budget.is_victim(NodeId(1)));
     }
 
     #[test]
-    fn write_that_was_lost_and_not_promised_yet_makes_a_rebuild_of_the_next_start() {
-        let mut atlas = of_three();
-        atlas.admit(NodeId(1));
-        atlas.lies(NodeId(1), 10);
-        atlas.durable(NodeId(1), 14);
-        assert_eq!(atlas.care(NodeId(1)), Care::Rebuild);
-        assert_eq!(atlas.care(NodeId(1)), Care::None);
-        atlas.lies(NodeId(1), 10);
-        atlas.durable(NodeId(1), 15);
-        assert_eq!(atlas.care(NodeId(1)), Care::None);
+    fn lost_write_without_a_watermark_forces_a_rebuild() {
+        let mut fault_budget = of_three();
+        fault_budget.admit(NodeId(1));
+        fault_budget.record_lost_write(NodeId(1), 10);
+        fault_budget.durable(NodeId(1), 14);
+        assert_eq!(fault_budget.start_action(NodeId(1)), StartAction::Rebuild);
+        assert_eq!(fault_budget.start_action(NodeId(1)), StartAction::None);
+        fault_budget.record_lost_write(NodeId(1), 10);
+        fault_budget.durable(NodeId(1), 15);
+        assert_eq!(fault_budget.start_action(NodeId(1)), StartAction::None);
     }
 
     #[test]
-    fn nobody_is_rebuilt_where_no_copy_is_kept() {
-        let mut atlas = Atlas::new(Claim::NoWrongAnswer, 3);
-        assert!((1..=3).all(|id| atlas.admit(NodeId(id))));
-        atlas.rebuild(NodeId(1));
-        assert_eq!(atlas.care(NodeId(1)), Care::None);
-        atlas.lies(NodeId(1), 1);
-        assert_eq!(atlas.care(NodeId(1)), Care::GiveUp);
+    fn unlimited_corruption_never_rebuilds_a_node() {
+        let mut fault_budget = FaultBudget::new(Guarantee::NoWrongAnswer, 3);
+        assert!((1..=3).all(|id| fault_budget.admit(NodeId(id))));
+        fault_budget.rebuild(NodeId(1));
+        assert_eq!(fault_budget.start_action(NodeId(1)), StartAction::None);
+        fault_budget.record_lost_write(NodeId(1), 1);
+        assert_eq!(fault_budget.start_action(NodeId(1)), StartAction::GiveUp);
     }
 }

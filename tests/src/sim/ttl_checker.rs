@@ -1,0 +1,120 @@
+//! Checks the session guarantee (pitfall rule P42): once a node confirms a session, the session
+//! lives for its TTL, counted from the request, unless it is closed.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use state::State;
+
+/// A session event observed between a node and a client.
+#[derive(Clone, Copy, Debug)]
+pub enum SessionEvent {
+    /// The node confirms that the session is alive.
+    Lives {
+        /// The session.
+        session: u64,
+        /// The session's TTL, in milliseconds.
+        ttl_ms: u64,
+        /// When the node received the request.
+        requested_us: u64,
+    },
+    /// The node reports that the session has expired or is about to.
+    Ended {
+        /// The session.
+        session: u64,
+    },
+    /// The client closes the session.
+    Closed {
+        /// The session.
+        session: u64,
+    },
+}
+
+/// Until when a session must live, and the applied index from which a state must contain it.
+#[derive(Clone, Copy, Debug)]
+struct Guarantee {
+    until_us: u64,
+    applied_index: u64,
+}
+
+/// Tracks the guaranteed lifetime of every confirmed session.
+#[derive(Debug, Default)]
+pub struct TtlChecker {
+    lives: BTreeMap<u64, Guarantee>,
+    closed: BTreeSet<u64>,
+}
+
+/// The guaranteed part of a TTL, in microseconds. A leader's clock may run 20% fast, and it counts
+/// in ticks.
+fn certain_us(ttl_ms: u64) -> u64 {
+    (ttl_ms * 750).saturating_sub(100_000)
+}
+
+impl TtlChecker {
+    /// Records and checks a session event at a node whose state is at `applied_index`.
+    pub fn record(
+        &mut self,
+        event: SessionEvent,
+        applied_index: u64,
+        now_us: u64,
+    ) -> Result<(), String> {
+        match event {
+            SessionEvent::Lives { session, ttl_ms, requested_us }
+                if !self.closed.contains(&session) =>
+            {
+                let until_us = requested_us + certain_us(ttl_ms);
+                self.lives.insert(session, Guarantee { until_us, applied_index });
+            }
+            SessionEvent::Lives { .. } => {}
+            SessionEvent::Ended { session } => {
+                if self.lives.get(&session).is_some_and(|guarantee| guarantee.until_us > now_us) {
+                    return Err(format!("session {session} is refused within its time to live"));
+                }
+            }
+            SessionEvent::Closed { session } => {
+                self.closed.insert(session);
+                self.lives.remove(&session);
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that `state` contains every session that is still guaranteed and whose confirmation
+    /// it has applied.
+    pub fn check(&mut self, state: &State, now_us: u64) -> Result<(), String> {
+        self.lives.retain(|_, guarantee| guarantee.until_us > now_us);
+        let knows = |guarantee: &Guarantee| guarantee.applied_index <= state.applied_index();
+        let mut guaranteed = self.lives.iter().filter(|(_, guarantee)| knows(guarantee));
+        match guaranteed.find(|(session, _)| state.session(**session).is_none()) {
+            Some((session, guarantee)) => {
+                Err(format!("session {session} has ended within its time to live: {guarantee:?}"))
+            }
+            None => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LIVES: SessionEvent = SessionEvent::Lives { session: 7, ttl_ms: 1_000, requested_us: 0 };
+
+    #[test]
+    fn early_expiry_is_detected_unless_the_session_was_closed() {
+        let state = State::new();
+        let mut ttl_checker = TtlChecker::default();
+        ttl_checker.record(LIVES, 0, 10_000).unwrap();
+        assert!(ttl_checker.check(&state, 600_000).is_err());
+        ttl_checker.record(SessionEvent::Closed { session: 7 }, 0, 600_000).unwrap();
+        ttl_checker.record(LIVES, 0, 600_000).unwrap();
+        assert_eq!(ttl_checker.check(&state, 600_000), Ok(()));
+    }
+
+    #[test]
+    fn session_may_be_reported_expired_only_after_its_ttl() {
+        let mut ttl_checker = TtlChecker::default();
+        ttl_checker.record(LIVES, 0, 10_000).unwrap();
+        assert!(ttl_checker.record(SessionEvent::Ended { session: 7 }, 0, 600_000).is_err());
+        assert_eq!(ttl_checker.record(SessionEvent::Ended { session: 7 }, 0, 700_000), Ok(()));
+    }
+}
