@@ -79,8 +79,7 @@ fn applying(criterion: &mut Criterion) {
 
     group.bench_function("decode_only", |bencher| {
         bencher.iter(|| {
-            let reader =
-                state::EntryReader::open(next.next().expect("a cycle never ends"));
+            let reader = state::EntryReader::open(next.next().expect("a cycle never ends"));
             reader.expect("the entry is valid").commands().count()
         });
     });
