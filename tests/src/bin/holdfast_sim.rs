@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use mimalloc::MiMalloc;
-use tests::sim::{Failure, Mutant, Options, Profile, Summary, catches, marks, run, run_script};
+use tests::sim::{Failure, Mutant, Options, Profile, Summary, catches, coverage, run, run_script};
 
 /// The same allocator as the server's. One seed makes tens of millions of allocations.
 #[global_allocator]
