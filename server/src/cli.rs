@@ -9,7 +9,7 @@ use std::sync::LazyLock;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use ctl::access::{can_i, role, user};
-use ctl::connect::settle_leading_options;
+use ctl::connect::move_leading_options;
 use ctl::outcome::{Exit, Failure};
 use ctl::{
     cert, compact, completions, count, del, elect, exec, get, history, lock, locks, put, range,
@@ -108,7 +108,7 @@ pub fn version() -> &'static str {
 /// Parses the arguments of this process, runs the command, and returns the exit code.
 pub fn main() -> ExitCode {
     let mut root = groups::with_grouped_help(Cli::command());
-    let words = settle_leading_options(std::env::args_os().collect(), &root);
+    let words = move_leading_options(std::env::args_os().collect(), &root);
     let parsed = root.try_get_matches_from_mut(words).and_then(|mut matches| {
         Cli::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut root))
     });
@@ -182,7 +182,7 @@ fn report(failure: &Failure) -> ExitCode {
 #[cfg(test)]
 mod compatibility;
 #[cfg(test)]
-mod document;
+mod documentation;
 #[cfg(test)]
 mod reference;
 
@@ -191,12 +191,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn definitions_of_the_command_line_are_sound() {
+    fn clap_definitions_are_valid() {
         Cli::command().debug_assert();
     }
 
     #[test]
-    fn every_shown_command_teaches_with_examples() {
+    fn every_visible_command_has_help_and_examples() {
         for command in Cli::command().get_subcommands().filter(|command| !command.is_hide_set()) {
             let name = command.get_name();
             let examples = command.get_after_help().expect(name).to_string();

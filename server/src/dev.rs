@@ -13,16 +13,16 @@ use ctl::signals::Signals;
 use node::config::{IoBackend, unknown_variables};
 use tokio::time::timeout;
 
-use self::home::Home;
+use self::cluster_dir::ClusterDir;
+use self::leader::{Leader, LeaderPoller};
 use self::nodes::Nodes;
 use self::plan::Plan;
-use self::watch::{Leader, LeaderWatch};
 
-mod home;
+mod banner;
+mod cluster_dir;
+mod leader;
 mod nodes;
 mod plan;
-mod samples;
-mod watch;
 
 /// How long to wait for the cluster to accept writes.
 const READY_TIMEOUT: Duration = Duration::from_mins(1);
@@ -45,28 +45,32 @@ pub struct Options {
 pub async fn run(options: Options) -> Result<Exit, Failure> {
     let mut signals = Signals::catch()?;
     for warning in unknown_variables(std::env::vars_os()) {
-        samples::notice(&format!("warning: {warning}"));
+        banner::notice(&format!("warning: {warning}"));
     }
-    let home = Home::open(options.dir.clone())?;
-    let plan = Plan::new(&options, home.nodes_count(options.nodes)?);
+    let cluster_dir = ClusterDir::open(options.dir.clone())?;
+    let plan = Plan::new(&options, cluster_dir.nodes_count(options.nodes)?);
     plan.check_ports()?;
-    let mut nodes = Nodes::start(&plan, &home)?;
+    let mut nodes = Nodes::start(&plan, &cluster_dir)?;
     let result = tokio::select! {
-        result = supervise(&plan, &home, &mut nodes) => result,
+        result = supervise(&plan, &cluster_dir, &mut nodes) => result,
         _ = signals.next() => Ok(Exit::Done),
     };
     nodes.stop().await;
-    home.remove()?;
+    cluster_dir.remove()?;
     result
 }
 
-async fn supervise(plan: &Plan, home: &Home, nodes: &mut Nodes) -> Result<Exit, Failure> {
+async fn supervise(
+    plan: &Plan,
+    cluster_dir: &ClusterDir,
+    nodes: &mut Nodes,
+) -> Result<Exit, Failure> {
     let client = Client::connect(&plan.client_addresses(), ClientOptions::default())?;
-    let mut watch = LeaderWatch::new(&client, plan.client_addresses());
+    let mut watch = LeaderPoller::new(&client, plan.client_addresses());
     let mut output = Output::stdout();
-    let mut leader = until_ready(&mut watch, home, nodes).await?;
+    let mut leader = until_ready(&mut watch, cluster_dir, nodes).await?;
     output.line(&format!("ready {}", plan.client_addresses().join(",")))?;
-    output.write(samples::text(plan, home, nodes).as_bytes())?;
+    output.write(banner::text(plan, cluster_dir, nodes).as_bytes())?;
     loop {
         output.line(&leader.to_string())?;
         leader = until_leader_changes(&mut watch, nodes, &leader).await?;
@@ -75,40 +79,40 @@ async fn supervise(plan: &Plan, home: &Home, nodes: &mut Nodes) -> Result<Exit, 
 
 /// Waits until the cluster accepts writes. Fails if any node exits before then.
 async fn until_ready(
-    watch: &mut LeaderWatch,
-    home: &Home,
+    watch: &mut LeaderPoller,
+    cluster_dir: &ClusterDir,
     nodes: &mut Nodes,
 ) -> Result<Leader, Failure> {
     let ended = tokio::select! {
         ready = timeout(READY_TIMEOUT, watch.ready()) => match ready {
             Ok(Ok(leader)) => return Ok(leader),
-            Ok(Err(error)) => return Err(no_room(&error, home)),
+            Ok(Err(error)) => return Err(no_space_failure(&error, cluster_dir)),
             Err(_) => None,
         },
-        ended = nodes.next_end() => Some(ended),
+        ended = nodes.next_exit() => Some(ended),
     };
     let message = ended.map_or_else(|| not_ready(watch, nodes), |ended| ended.text);
     let failure = Failure::failed(message);
-    if home.is_temporary() {
+    if cluster_dir.is_temporary() {
         return Err(failure.hint("use --dir to keep the logs of all nodes"));
     }
-    Err(failure.hint(format!("the logs of all nodes are in {}", home.path().display())))
+    Err(failure.hint(format!("the logs of all nodes are in {}", cluster_dir.path().display())))
 }
 
-fn no_room(error: &client::Error, home: &Home) -> Failure {
-    let path = home.path().display();
+fn no_space_failure(error: &client::Error, cluster_dir: &ClusterDir) -> Failure {
+    let path = cluster_dir.path().display();
     Failure::failed(format!("the cluster in {path} cannot accept writes: {error}"))
         .hint("check free space with `df -h`; use --dir or TMPDIR to choose another disk")
 }
 
-fn not_ready(watch: &LeaderWatch, nodes: &Nodes) -> String {
+fn not_ready(watch: &LeaderPoller, nodes: &Nodes) -> String {
     let seconds = READY_TIMEOUT.as_secs();
     format!("the cluster is not ready after {seconds} s: {}\n{}", watch.problem(), nodes.tails())
 }
 
 /// Waits for a new leader, and reports nodes that exit in the meantime. Fails when no node is left.
 async fn until_leader_changes(
-    watch: &mut LeaderWatch,
+    watch: &mut LeaderPoller,
     nodes: &mut Nodes,
     leader: &Leader,
 ) -> Result<Leader, Failure> {
@@ -116,9 +120,9 @@ async fn until_leader_changes(
     loop {
         let ended = tokio::select! {
             leader = &mut changed => return Ok(leader),
-            ended = nodes.next_end() => ended,
+            ended = nodes.next_exit() => ended,
         };
-        samples::notice(&format!("warning: {}", ended.text));
+        banner::notice(&format!("warning: {}", ended.text));
         if ended.left == 0 {
             return Err(Failure::failed("all nodes have exited"));
         }

@@ -15,16 +15,16 @@ const MAGIC: [u8; 8] = *b"hfbackup";
 const VERSION: u32 = 1;
 const HEADER_BYTES: usize = 56;
 /// Size of a block header: the length of the records, the record count and the checksum.
-const HEAD_BYTES: usize = 12;
+const BLOCK_HEADER_BYTES: usize = 12;
 const CHECKSUM_BYTES: usize = 4;
 /// Size of a record header: the key length, the value length and the expiry time.
-const RECORD_HEAD_BYTES: usize = 14;
+const RECORD_HEADER_BYTES: usize = 14;
 /// Size limit of a block. Only a block with a single record may exceed it.
 const BLOCK_BYTES: usize = 1 << 20;
-const BLOCK_BYTES_MAX: usize = RECORD_HEAD_BYTES + KEY_BYTES_MAX + VALUE_BYTES_MAX;
-const END_BYTES: usize = 16;
+const BLOCK_BYTES_MAX: usize = RECORD_HEADER_BYTES + KEY_BYTES_MAX + VALUE_BYTES_MAX;
+const TRAILER_BYTES: usize = 16;
 
-const _: () = assert!(BLOCK_BYTES <= BLOCK_BYTES_MAX && END_BYTES <= BLOCK_BYTES);
+const _: () = assert!(BLOCK_BYTES <= BLOCK_BYTES_MAX && TRAILER_BYTES <= BLOCK_BYTES);
 const _: () = assert!(KEY_BYTES_MAX <= u16::MAX as usize);
 
 /// The backup header, which identifies the source cluster and revision.
@@ -37,7 +37,7 @@ pub(crate) struct Header {
     /// The highest fencing token that the cluster had granted.
     pub(crate) token: u64,
     /// When the backup started, in milliseconds since the Unix epoch.
-    pub(crate) made_ms: u64,
+    pub(crate) created_ms: u64,
 }
 
 /// The key and byte counts of a backup.
@@ -80,9 +80,9 @@ pub(crate) enum BackupError {
     #[error("the backup has format version {found}, but this release reads only version {VERSION}")]
     Version { found: u32 },
     #[error("the backup is truncated: it ends after {bytes} bytes")]
-    Cut { bytes: u64 },
+    Truncated { bytes: u64 },
     #[error("the backup is corrupt: the block at byte {at} {problem}")]
-    Damaged { at: u64, problem: &'static str },
+    Corrupt { at: u64, problem: &'static str },
     #[error("cannot read the backup: {0}")]
     Read(#[from] io::Error),
 }
@@ -104,7 +104,7 @@ impl<W: Write> Writer<W> {
         bytes.put_u128_le(header.cluster);
         bytes.put_u64_le(header.revision);
         bytes.put_u64_le(header.token);
-        bytes.put_u64_le(header.made_ms);
+        bytes.put_u64_le(header.created_ms);
         bytes.put_u32_le(crc32fast::hash(&bytes));
         to.write_all(&bytes)?;
         Ok(Writer { to, records: Vec::new(), count: 0, totals: Totals::default() })
@@ -119,7 +119,7 @@ impl<W: Write> Writer<W> {
     /// within the protocol's size limits.
     pub(crate) fn push(&mut self, record: &Record) -> io::Result<()> {
         let Record { key, value, expires_ms } = record;
-        if self.records.len() + RECORD_HEAD_BYTES + record.bytes() > BLOCK_BYTES {
+        if self.records.len() + RECORD_HEADER_BYTES + record.bytes() > BLOCK_BYTES {
             self.write_block()?;
         }
         self.records.put_u16_le(u16::try_from(key.len()).expect("a key has at most 4 KiB"));
@@ -147,7 +147,7 @@ impl<W: Write> Writer<W> {
     }
 
     fn write_part(&mut self) -> io::Result<()> {
-        let mut head = Vec::with_capacity(HEAD_BYTES);
+        let mut head = Vec::with_capacity(BLOCK_HEADER_BYTES);
         head.put_u32_le(u32::try_from(self.records.len()).expect("a block has at most 9 MiB"));
         head.put_u32_le(self.count);
         head.put_u32_le(checksum(&head, &self.records));
@@ -178,7 +178,7 @@ pub(crate) struct Reader<R> {
 
 impl<R: Read> Reader<R> {
     pub(crate) fn open(from: R) -> Result<Reader<R>, BackupError> {
-        let header = Header { cluster: 0, revision: 0, token: 0, made_ms: 0 };
+        let header = Header { cluster: 0, revision: 0, token: 0, created_ms: 0 };
         let (totals, last_key) = (Totals::default(), Bytes::new());
         let mut reader = Reader { from, at: 0, header, totals, last_key };
         reader.header = reader.read_header()?;
@@ -193,23 +193,23 @@ impl<R: Read> Reader<R> {
     /// trailer.
     pub(crate) fn next(&mut self) -> Result<Option<Vec<Record>>, BackupError> {
         let at = self.at;
-        let damaged = |problem| BackupError::Damaged { at, problem };
-        let head = self.take(HEAD_BYTES)?;
-        let (lengths, mut stated) = head.split_at(HEAD_BYTES - CHECKSUM_BYTES);
+        let corrupt = |problem| BackupError::Corrupt { at, problem };
+        let head = self.take(BLOCK_HEADER_BYTES)?;
+        let (lengths, mut stored) = head.split_at(BLOCK_HEADER_BYTES - CHECKSUM_BYTES);
         let mut fields = lengths;
         let (bytes, count) = (fields.get_u32_le() as usize, fields.get_u32_le());
         if bytes > BLOCK_BYTES_MAX {
-            return Err(damaged("exceeds the maximum block size"));
+            return Err(corrupt("exceeds the maximum block size"));
         }
         let records = self.take(bytes)?;
-        if checksum(lengths, &records) != stated.get_u32_le() {
-            return Err(damaged("fails its checksum"));
+        if checksum(lengths, &records) != stored.get_u32_le() {
+            return Err(corrupt("fails its checksum"));
         }
         if count == 0 {
-            return self.check_end(at, &records).map(|()| None);
+            return self.check_trailer(at, &records).map(|()| None);
         }
         let records = self.decode(count, Bytes::from(records));
-        records.map(Some).ok_or_else(|| damaged("has malformed or unsorted records"))
+        records.map(Some).ok_or_else(|| corrupt("has malformed or unsorted records"))
     }
 
     /// Reads and validates the remaining blocks, passing the running totals to `each` after every
@@ -222,17 +222,17 @@ impl<R: Read> Reader<R> {
     }
 
     fn read_header(&mut self) -> Result<Header, BackupError> {
-        let magic = self.take_some(MAGIC.len())?;
+        let magic = self.read_up_to(MAGIC.len())?;
         if !MAGIC.starts_with(&magic) {
             return Err(BackupError::NotABackup);
         }
         if magic.len() < MAGIC.len() {
-            return Err(BackupError::Cut { bytes: self.at });
+            return Err(BackupError::Truncated { bytes: self.at });
         }
         let rest = self.take(HEADER_BYTES - MAGIC.len())?;
-        let (fields, mut stated) = rest.split_at(rest.len() - CHECKSUM_BYTES);
-        if checksum(&magic, fields) != stated.get_u32_le() {
-            return Err(BackupError::Damaged { at: 0, problem: "fails its checksum" });
+        let (fields, mut stored) = rest.split_at(rest.len() - CHECKSUM_BYTES);
+        if checksum(&magic, fields) != stored.get_u32_le() {
+            return Err(BackupError::Corrupt { at: 0, problem: "fails its checksum" });
         }
         let mut fields = fields;
         match fields.get_u32_le() {
@@ -243,7 +243,7 @@ impl<R: Read> Reader<R> {
             cluster: fields.get_u128_le(),
             revision: fields.get_u64_le(),
             token: fields.get_u64_le(),
-            made_ms: fields.get_u64_le(),
+            created_ms: fields.get_u64_le(),
         })
     }
 
@@ -271,28 +271,28 @@ impl<R: Read> Reader<R> {
     }
 
     /// Validates the trailer, which starts at file offset `at`, and checks that no data follows it.
-    fn check_end(&mut self, at: u64, mut stated: &[u8]) -> Result<(), BackupError> {
-        let damaged = |problem| Err(BackupError::Damaged { at, problem });
-        let (Ok(keys), Ok(bytes)) = (stated.try_get_u64_le(), stated.try_get_u64_le()) else {
-            return damaged("is neither a data block nor a valid trailer");
+    fn check_trailer(&mut self, at: u64, mut stored: &[u8]) -> Result<(), BackupError> {
+        let corrupt = |problem| Err(BackupError::Corrupt { at, problem });
+        let (Ok(keys), Ok(bytes)) = (stored.try_get_u64_le(), stored.try_get_u64_le()) else {
+            return corrupt("is neither a data block nor a valid trailer");
         };
-        if self.totals != (Totals { keys, bytes }) || !stated.is_empty() {
-            return damaged("has totals that do not match the records");
+        if self.totals != (Totals { keys, bytes }) || !stored.is_empty() {
+            return corrupt("has totals that do not match the records");
         }
-        if !self.take_some(1)?.is_empty() {
-            return damaged("is the trailer, but more data follows it");
+        if !self.read_up_to(1)?.is_empty() {
+            return corrupt("is the trailer, but more data follows it");
         }
         Ok(())
     }
 
     fn take(&mut self, bytes: usize) -> Result<Vec<u8>, BackupError> {
-        let taken = self.take_some(bytes)?;
-        if taken.len() < bytes { Err(BackupError::Cut { bytes: self.at }) } else { Ok(taken) }
+        let taken = self.read_up_to(bytes)?;
+        if taken.len() < bytes { Err(BackupError::Truncated { bytes: self.at }) } else { Ok(taken) }
     }
 
     /// Reads up to `bytes` bytes, returning fewer only at the end of the file. The buffer grows as
     /// data arrives, so a corrupt length cannot cause a large allocation.
-    fn take_some(&mut self, bytes: usize) -> Result<Vec<u8>, BackupError> {
+    fn read_up_to(&mut self, bytes: usize) -> Result<Vec<u8>, BackupError> {
         let mut taken = Vec::new();
         self.from.by_ref().take(bytes as u64).read_to_end(&mut taken)?;
         self.at += taken.len() as u64;

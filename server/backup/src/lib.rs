@@ -40,7 +40,7 @@ Exit codes: 1 if the backup is corrupt, 4 if the cluster to restore into is not 
 
 /// How long a backup or restore keeps retrying after a cluster failure, for example during a leader
 /// election.
-const PATIENCE: Duration = Duration::from_mins(1);
+const RETRY_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Save, verify and restore backups
 #[derive(Debug, clap::Args)]
@@ -109,7 +109,7 @@ impl Source {
             BackupError::Version { .. } => {
                 failure.hint("use the holdfast release that wrote the backup")
             }
-            BackupError::Cut { .. } | BackupError::Damaged { .. } => {
+            BackupError::Truncated { .. } | BackupError::Corrupt { .. } => {
                 failure.hint("use another copy of this backup, or an older backup")
             }
             BackupError::Read(_) => failure,
@@ -118,12 +118,12 @@ impl Source {
 }
 
 /// Summarizes a backup as JSON.
-fn object(header: &Header, totals: Totals) -> Value {
+fn summary_json(header: &Header, totals: Totals) -> Value {
     json!({
         "cluster": format!("{:032x}", header.cluster),
         "revision": header.revision,
         "fencing_token": header.token,
-        "made_ms": header.made_ms,
+        "made_ms": header.created_ms,
         "keys": totals.keys,
         "bytes": totals.bytes,
     })
@@ -131,10 +131,10 @@ fn object(header: &Header, totals: Totals) -> Value {
 
 /// Formats a key count. Reserved keys are counted separately, because users do not see them in
 /// listings.
-fn counted(keys: u64, own_keys: u64) -> String {
-    match own_keys {
+fn format_key_count(keys: u64, reserved_keys: u64) -> String {
+    match reserved_keys {
         0 => format!("{keys} keys"),
-        _ => format!("{keys} keys (plus {own_keys} for users and roles)"),
+        _ => format!("{keys} keys (plus {reserved_keys} for users and roles)"),
     }
 }
 

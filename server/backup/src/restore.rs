@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use client::{Client, Condition, Error, Expect, Lifetime, Operation, Session};
 use ctl::access::ReservedKeys;
-use ctl::connect::{ConnectArgs, block_on, shown};
+use ctl::connect::{ConnectArgs, block_on, escaped};
 use ctl::outcome::{Exit, Failure};
 use ctl::output::{Format, Output, OutputArgs};
 use protocol::{ErrorCode, KEY_TTL_MS_MAX, KEY_TTL_MS_MIN};
@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::format::{BackupError, Header, Reader, Record, Totals};
 use crate::progress::Progress;
-use crate::{FileArgs, PATIENCE, Source, counted};
+use crate::{FileArgs, RETRY_TIMEOUT, Source, format_key_count};
 
 /// Maximum number of puts in flight. A session allows twice this number.
 const REQUESTS_MAX: usize = 512;
@@ -29,14 +29,14 @@ const BLOCKS_AHEAD: usize = 2;
 
 /// Number of grant, role and token keys per transaction. This count fits the smallest request size
 /// limit that a cluster can have.
-const OWN_KEYS_AT_ONCE: usize = 10;
+const RESERVED_KEYS_PER_TXN: usize = 10;
 
 /// Delay between retries while a new cluster is still forming.
-const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-const LEFT_OVER: &str =
+const NOT_EMPTY_HINT: &str =
     "if an interrupted restore left these keys, run `holdfast del --all` and restore again";
-const START_AGAIN: &str =
+const PARTIAL_RESTORE_HINT: &str =
     "the backup is partially restored; run `holdfast del --all` and restore again";
 
 #[derive(Debug, clap::Args)]
@@ -55,11 +55,11 @@ pub(crate) struct Args {
 pub(crate) fn run(args: &Args) -> Result<Exit, Failure> {
     let source = Source::open(&args.file.file)?;
     let failure = |error: BackupError| source.failure(&error);
-    let start = start_of(&source.file).map_err(failure)?;
+    let start = seekable_offset(&source.file).map_err(failure)?;
     let mut reader = source.reader()?;
     let restored = block_on(async {
         let client = args.connect.cluster()?.client;
-        let revision = go_on_behind(reader.header(), &client).await?;
+        let revision = bump_revision(reader.header(), &client).await?;
         let mut keys = None;
         if let Some(start) = start {
             // Verify a regular file in a first pass, so that no key is restored from a corrupt
@@ -69,13 +69,13 @@ pub(crate) fn run(args: &Args) -> Result<Exit, Failure> {
             (&source.file).seek(SeekFrom::Start(start)).map_err(|error| failure(error.into()))?;
             reader = source.reader()?;
         }
-        let mut puts = Puts::begin(&client, revision).await?;
-        puts.leaves_own = args.without_users;
+        let mut puts = Restorer::begin(&client, revision).await?;
+        puts.skip_reserved = args.without_users;
         let put_all = put_all(&source, reader, &mut puts, &Progress::new("restored", keys)).await;
-        put_all.map_err(|failure| cut_off(puts.done, failure))?;
+        put_all.map_err(|failure| partial_restore_failure(puts.done, failure))?;
         Ok(puts.finish().await)
     })?;
-    let Restored { totals, own_keys, users_note, revision } = restored;
+    let Restored { totals, reserved_keys, users_note, revision } = restored;
     if let Some(note) = users_note {
         // A failed write to stderr cannot be reported anywhere.
         writeln!(std::io::stderr().lock(), "note: {note}").ok();
@@ -83,7 +83,7 @@ pub(crate) fn run(args: &Args) -> Result<Exit, Failure> {
     let mut output = Output::stdout();
     match args.output.format {
         Format::Plain => {
-            let keys = counted(totals.keys - own_keys, own_keys);
+            let keys = format_key_count(totals.keys - reserved_keys, reserved_keys);
             output.line(&format!("restored {keys}"))?
         }
         Format::Json => output
@@ -94,68 +94,68 @@ pub(crate) fn run(args: &Args) -> Result<Exit, Failure> {
 
 /// Returns the current offset of a regular file, or `None` for a stream, which can be read only
 /// once. Redirected stdin may start at a nonzero offset.
-fn start_of(mut file: &File) -> Result<Option<u64>, BackupError> {
+fn seekable_offset(mut file: &File) -> Result<Option<u64>, BackupError> {
     let is_file = file.metadata()?.is_file();
     Ok(if is_file { Some(file.stream_position()?) } else { None })
 }
 
 /// Advances the revision and the fencing token past any value that the source cluster may have
 /// issued after the backup. Returns the new revision.
-async fn go_on_behind(header: &Header, client: &Client) -> Result<u64, Failure> {
+async fn bump_revision(header: &Header, client: &Client) -> Result<u64, Failure> {
     let number = ahead_of(header.revision.max(header.token), Clock::start().wall_ms() / 1_000);
     let begun = Instant::now();
     let error = loop {
         match client.jump_ahead(number).await {
             Ok(revision) => return Ok(revision),
             // A new cluster rejects the request until all its members have connected.
-            Err(error) if is_young(&error) && begun.elapsed() < client.timeout() => {
-                sleep(PAUSE).await;
+            Err(error) if is_cluster_forming(&error) && begun.elapsed() < client.timeout() => {
+                sleep(RETRY_DELAY).await;
             }
             Err(error) => break error,
         }
     };
-    if let Error::Refused(refusal) = &error
-        && refusal.code == ErrorCode::NotEmpty
+    if let Error::Refused(rejection) = &error
+        && rejection.code == ErrorCode::NotEmpty
     {
         let message =
-            format!("{}; a backup can be restored only into an empty cluster", refusal.message);
-        return Err(Failure::new(Exit::ConditionFalse, message).hint(LEFT_OVER));
+            format!("{}; a backup can be restored only into an empty cluster", rejection.message);
+        return Err(Failure::new(Exit::ConditionFalse, message).hint(NOT_EMPTY_HINT));
     }
     Err(error.into())
 }
 
-fn is_young(error: &Error) -> bool {
+fn is_cluster_forming(error: &Error) -> bool {
     error.code() == ErrorCode::UpgradePending
 }
 
 async fn put_all(
     source: &Source,
     reader: Reader<File>,
-    puts: &mut Puts,
+    puts: &mut Restorer,
     progress: &Progress,
 ) -> Result<(), Failure> {
-    let (mut blocks, mut own) = (read_ahead(reader), Vec::new());
+    let (mut blocks, mut reserved) = (read_ahead(reader), Vec::new());
     while let Some(block) = blocks.recv().await {
         let block = match block {
             Ok(block) => block,
             Err(error) => {
                 // Wait for the puts in flight, so that the cluster's contents match the progress
                 // that the error reports.
-                puts.settle().await?;
+                puts.flush().await?;
                 return Err(source.failure(&error));
             }
         };
         for record in block {
             if *record.key < *OWN_KEYS {
                 puts.put(record).await?;
-            } else if !puts.leaves_own {
-                own.push(record);
+            } else if !puts.skip_reserved {
+                reserved.push(record);
             }
         }
         progress.show(puts.done);
     }
-    puts.settle().await?;
-    puts.put_own(own).await
+    puts.flush().await?;
+    puts.put_reserved(reserved).await
 }
 
 /// Reads blocks on a separate thread, so that a slow input stream cannot block the session's
@@ -175,21 +175,21 @@ fn read_ahead(mut reader: Reader<File>) -> mpsc::Receiver<Result<Vec<Record>, Ba
 
 /// Writes restored keys to the cluster through a bounded pipeline. The session makes each put
 /// exactly-once, even across a leader change.
-struct Puts {
+struct Restorer {
     session: Session,
-    under_way: JoinSet<Result<Put, Failure>>,
+    in_flight: JoinSet<Result<PutDone, Failure>>,
     bytes: usize,
     done: Totals,
-    own_keys: u64,
+    reserved_keys: u64,
     /// Whether to skip users, roles and tokens (`--without-users`).
-    leaves_own: bool,
+    skip_reserved: bool,
     /// Describes the cluster's users once those of the backup are restored.
     users_note: Option<String>,
     /// The highest revision seen in a response.
     revision: u64,
 }
 
-struct Put {
+struct PutDone {
     bytes: usize,
     revision: u64,
 }
@@ -197,23 +197,23 @@ struct Put {
 struct Restored {
     totals: Totals,
     /// How many of the restored keys are reserved keys for users and roles.
-    own_keys: u64,
+    reserved_keys: u64,
     users_note: Option<String>,
     revision: u64,
 }
 
-impl Puts {
-    async fn begin(client: &Client, revision: u64) -> Result<Puts, Failure> {
-        let client = client.with_timeout(client.timeout().max(PATIENCE));
-        let session = client.session(PATIENCE, "backup restore").await?;
-        let (under_way, done) = (JoinSet::new(), Totals::default());
-        Ok(Puts {
+impl Restorer {
+    async fn begin(client: &Client, revision: u64) -> Result<Restorer, Failure> {
+        let client = client.with_timeout(client.timeout().max(RETRY_TIMEOUT));
+        let session = client.session(RETRY_TIMEOUT, "backup restore").await?;
+        let (in_flight, done) = (JoinSet::new(), Totals::default());
+        Ok(Restorer {
             session,
-            under_way,
+            in_flight,
             bytes: 0,
             done,
-            own_keys: 0,
-            leaves_own: false,
+            reserved_keys: 0,
+            skip_reserved: false,
             users_note: None,
             revision,
         })
@@ -221,30 +221,30 @@ impl Puts {
 
     async fn put(&mut self, record: Record) -> Result<(), Failure> {
         let bytes = record.bytes();
-        while self.under_way.len() >= REQUESTS_MAX
+        while self.in_flight.len() >= REQUESTS_MAX
             || self.bytes > 0 && self.bytes + bytes > REQUESTS_BYTES_MAX
         {
-            self.take_answer().await?;
+            self.complete_one().await?;
         }
         self.bytes += bytes;
         self.done.add(&record);
         let session = self.session.clone();
-        self.under_way.spawn(async move {
+        self.in_flight.spawn(async move {
             let Record { key, value, expires_ms } = record;
             let revision = if expires_ms == 0 {
                 let put = session.compare_and_set(key.clone(), Expect::Absent, Some(value)).await?;
                 put.swapped.then_some(put.revision)
             } else {
                 let absent = Operation::Require(Condition::absent(key.clone()));
-                let put = Operation::put_for(life_until(expires_ms), key.clone(), value);
+                let put = Operation::put_for(ttl_until(expires_ms), key.clone(), value);
                 match session.transaction([absent, put]).await {
                     Err(error) if error.code() == ErrorCode::ConditionFailed => None,
                     put => Some(put?.revision),
                 }
             };
-            revision.map(|revision| Put { bytes, revision }).ok_or_else(|| {
+            revision.map(|revision| PutDone { bytes, revision }).ok_or_else(|| {
                 let message =
-                    format!("another client wrote key `{}` during the restore", shown(&key));
+                    format!("another client wrote key `{}` during the restore", escaped(&key));
                 Failure::new(Exit::ConditionFalse, message)
             })
         });
@@ -254,8 +254,8 @@ impl Puts {
     /// Restores the reserved keys. All user records go last, in one transaction, because the first
     /// user can enable authentication and lock this client out. Existing users remain, but the
     /// backup overwrites users of the same name.
-    async fn put_own(&mut self, records: Vec<Record>) -> Result<(), Failure> {
-        self.own_keys = records.len() as u64;
+    async fn put_reserved(&mut self, records: Vec<Record>) -> Result<(), Failure> {
+        self.reserved_keys = records.len() as u64;
         if records.is_empty() {
             return Ok(());
         }
@@ -266,7 +266,7 @@ impl Puts {
         // User records sort after all other reserved keys.
         let users = records.partition_point(|record| !record.key.starts_with(&OwnKey::users()));
         let (others, users) = records.split_at(users);
-        for records in others.chunks(OWN_KEYS_AT_ONCE).chain([users]) {
+        for records in others.chunks(RESERVED_KEYS_PER_TXN).chain([users]) {
             for record in records {
                 self.done.add(record);
             }
@@ -274,7 +274,7 @@ impl Puts {
                 let (key, value) = (key.clone(), value.clone());
                 match expires_ms {
                     0 => Operation::put(key, value),
-                    _ => Operation::put_for(life_until(*expires_ms), key, value),
+                    _ => Operation::put_for(ttl_until(*expires_ms), key, value),
                 }
             });
             if !records.is_empty() {
@@ -284,8 +284,8 @@ impl Puts {
         Ok(())
     }
 
-    async fn take_answer(&mut self) -> Result<(), Failure> {
-        if let Some(put) = self.under_way.join_next().await {
+    async fn complete_one(&mut self) -> Result<(), Failure> {
+        if let Some(put) = self.in_flight.join_next().await {
             let put = put.map_err(|error| Failure::failed(error.to_string()))??;
             self.bytes -= put.bytes;
             self.revision = self.revision.max(put.revision);
@@ -294,9 +294,9 @@ impl Puts {
     }
 
     /// Waits for all puts in flight.
-    async fn settle(&mut self) -> Result<(), Failure> {
-        while !self.under_way.is_empty() {
-            self.take_answer().await?;
+    async fn flush(&mut self) -> Result<(), Failure> {
+        while !self.in_flight.is_empty() {
+            self.complete_one().await?;
         }
         Ok(())
     }
@@ -304,8 +304,8 @@ impl Puts {
     async fn finish(self) -> Restored {
         // All keys are restored. If the close fails, the session simply expires.
         self.session.close().await.ok();
-        let Puts { done: totals, own_keys, users_note, revision, .. } = self;
-        Restored { totals, own_keys, users_note, revision }
+        let Restorer { done: totals, reserved_keys, users_note, revision, .. } = self;
+        Restored { totals, reserved_keys, users_note, revision }
     }
 }
 
@@ -325,16 +325,16 @@ fn users_note(mut keys: ReservedKeys, restored: &[Record]) -> String {
 }
 
 /// Converts an expiry time to a TTL. A key that has already expired gets the minimum TTL.
-fn life_until(expires_ms: u64) -> Lifetime {
+fn ttl_until(expires_ms: u64) -> Lifetime {
     let left_ms = expires_ms.saturating_sub(Clock::start().wall_ms());
     Lifetime::Millis(left_ms.clamp(KEY_TTL_MS_MIN, KEY_TTL_MS_MAX))
 }
 
-fn cut_off(done: Totals, failure: Failure) -> Failure {
+fn partial_restore_failure(done: Totals, failure: Failure) -> Failure {
     let message = format!("the restore failed after about {} keys: {}", done.keys, failure.message);
     let hint = match &failure.hint {
-        Some(hint) => format!("{hint}; {START_AGAIN}"),
-        None => START_AGAIN.to_owned(),
+        Some(hint) => format!("{hint}; {PARTIAL_RESTORE_HINT}"),
+        None => PARTIAL_RESTORE_HINT.to_owned(),
     };
     Failure { message, ..failure }.hint(hint)
 }

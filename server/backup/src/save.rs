@@ -21,11 +21,11 @@ use support::clock::Clock;
 use crate::format::{Header, Record, Totals, Writer};
 use crate::progress::Progress;
 use crate::target::Target;
-use crate::{FileArgs, PATIENCE, counted, object};
+use crate::{FileArgs, RETRY_TIMEOUT, format_key_count, summary_json};
 
-const NEEDS: &str =
+const PERMISSION_HINT: &str =
     "saving a backup requires the `backup` permission: `holdfast role grant ROLE backup`";
-const LEFT_OUT: &str =
+const USERS_OMITTED_WARNING: &str =
     "warning: users and roles are not in the backup: saving them requires the `backup` permission";
 
 #[derive(Debug, clap::Args)]
@@ -62,7 +62,7 @@ pub(crate) fn run(args: &Args) -> Result<Exit, Failure> {
             signal = signal => Ok(Err(exit_of(signal.as_raw()))),
         }
     })?;
-    let (header, totals, own_keys) = match saved {
+    let (header, totals, reserved_keys) = match saved {
         Ok(saved) => saved,
         Err(exit) => return Ok(exit),
     };
@@ -73,10 +73,10 @@ pub(crate) fn run(args: &Args) -> Result<Exit, Failure> {
     let mut output = Output::stdout();
     match args.output.format {
         Format::Plain => {
-            let keys = counted(totals.keys - own_keys, own_keys);
+            let keys = format_key_count(totals.keys - reserved_keys, reserved_keys);
             output.line(&format!("saved {keys} at revision {}", header.revision))?
         }
-        Format::Json => output.json(&object(&header, totals))?,
+        Format::Json => output.json(&summary_json(&header, totals))?,
     };
     Ok(Exit::Done)
 }
@@ -87,18 +87,18 @@ async fn save(client: &Client, target: &mut Target) -> Result<(Header, Totals, u
         Response::Status(status) => *status,
         other => return Err(unexpected(&other)),
     };
-    let token = greatest_token(client).await?;
+    let token = highest_fencing_token(client).await?;
     // The count is a linearizable read, so it fails early without a quorum, before the longer
     // timeout applies.
     let keys = client.count(0, KeyRange::all()).await.map_err(Failure::from);
-    let keys = keys.map_err(|it| it.hint_if(ErrorCode::PermissionDenied, NEEDS))?.count;
-    let patient = client.with_timeout(client.timeout().max(PATIENCE));
+    let keys = keys.map_err(|it| it.hint_if(ErrorCode::PermissionDenied, PERMISSION_HINT))?.count;
+    let retrying = client.with_timeout(client.timeout().max(RETRY_TIMEOUT));
     let end = Some(Bytes::from_static(OWN_KEYS));
-    let mut pages = patient.pages(Scan::new(KeyRange { start: Bytes::new(), end }));
+    let mut pages = retrying.pages(Scan::new(KeyRange { start: Bytes::new(), end }));
     let mut page = pages.next().await?;
     let revision = page.as_ref().map_or(status.revision, |page| page.revision);
-    let made_ms = Clock::start().wall_ms();
-    let header = Header { cluster: status.cluster_id, revision, token, made_ms };
+    let created_ms = Clock::start().wall_ms();
+    let header = Header { cluster: status.cluster_id, revision, token, created_ms };
 
     let progress = Progress::new("saved", Some(keys));
     let cannot_write = target.failure();
@@ -106,25 +106,25 @@ async fn save(client: &Client, target: &mut Target) -> Result<(Header, Totals, u
     while let Some(RangePage { items, .. }) = page {
         push(&mut writer, items).map_err(&cannot_write)?;
         progress.show(writer.totals());
-        page = pages.next().await.map_err(|error| stopped(revision, error))?;
+        page = pages.next().await.map_err(|error| scan_failure(revision, error))?;
     }
     let keys = writer.totals().keys;
     // Users and roles are stored in reserved keys, which sort after all other keys and need a
     // permission to read.
-    let own = Scan { revision, ..Scan::new(KeyRange::from(OWN_KEYS)) };
-    let mut pages = patient.pages(own);
+    let reserved = Scan { revision, ..Scan::new(KeyRange::from(OWN_KEYS)) };
+    let mut pages = retrying.pages(reserved);
     loop {
         match pages.next().await {
             Ok(Some(page)) => push(&mut writer, page.items).map_err(&cannot_write)?,
             Ok(None) => break,
             Err(error) if error.code() == ErrorCode::PermissionDenied => {
                 // A failed write to stderr cannot be reported anywhere.
-                writeln!(io::stderr().lock(), "{LEFT_OUT}").ok();
+                writeln!(io::stderr().lock(), "{USERS_OMITTED_WARNING}").ok();
                 break;
             }
             // A cluster that is too old for this request has no users or roles.
             Err(error) if needs_upgrade(&error) => break,
-            Err(error) => return Err(stopped(revision, error)),
+            Err(error) => return Err(scan_failure(revision, error)),
         }
     }
     let totals = writer.finish().map_err(&cannot_write)?;
@@ -144,7 +144,7 @@ fn push(writer: &mut Writer<&mut Target>, items: Vec<RangeItem>) -> io::Result<(
     Ok(())
 }
 
-async fn greatest_token(client: &Client) -> Result<u64, Failure> {
+async fn highest_fencing_token(client: &Client) -> Result<u64, Failure> {
     match client.call(Request::Figures).await? {
         Response::Figures(figures) => {
             let token = figures.iter().find(|figure| figure.name == "fencing_token");
@@ -154,7 +154,7 @@ async fn greatest_token(client: &Client) -> Result<u64, Failure> {
     }
 }
 
-fn stopped(revision: u64, error: Error) -> Failure {
+fn scan_failure(revision: u64, error: Error) -> Failure {
     if error.code() != ErrorCode::Compacted {
         return error.into();
     }

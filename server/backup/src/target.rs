@@ -9,15 +9,15 @@ use ctl::outcome::Failure;
 use tempfile::{Builder, NamedTempFile};
 
 /// File name prefix of a backup that is still being written.
-const TEMPORARY: &str = ".holdfast-backup-";
+const TEMPORARY_PREFIX: &str = ".holdfast-backup-";
 
 pub(crate) struct Target {
-    to: To,
+    to: Destination,
     /// The name of the destination in error messages.
     name: String,
 }
 
-enum To {
+enum Destination {
     /// Stdout, a device or a named pipe.
     Stream(File),
     /// A temporary file that is renamed to `path` on commit, possibly replacing an existing file.
@@ -36,7 +36,7 @@ impl Target {
             let name = "stdout".to_owned();
             let stdout = io::stdout().as_fd().try_clone_to_owned();
             return match stdout {
-                Ok(stdout) => Ok(Target { to: To::Stream(File::from(stdout)), name }),
+                Ok(stdout) => Ok(Target { to: Destination::Stream(File::from(stdout)), name }),
                 Err(error) => Err(cannot_write(&name, &error)),
             };
         }
@@ -48,7 +48,7 @@ impl Target {
             }
             // Resolve symlinks, so that the rename replaces the target and keeps the link.
             Ok(found) if found.is_file() => fs::canonicalize(path).and_then(|path| new(path, true)),
-            Ok(_) => File::options().write(true).open(path).map(To::Stream),
+            Ok(_) => File::options().write(true).open(path).map(Destination::Stream),
             Err(error) if error.kind() == ErrorKind::NotFound => new(path.to_owned(), false),
             Err(error) => Err(error),
         };
@@ -59,7 +59,7 @@ impl Target {
     /// Whether the backup goes to a temporary file, which would be left behind if this process were
     /// killed.
     pub(crate) fn is_file(&self) -> bool {
-        matches!(self.to, To::File { .. })
+        matches!(self.to, Destination::File { .. })
     }
 
     /// Returns a function that converts a write error to a failure naming this destination.
@@ -72,12 +72,12 @@ impl Target {
     pub(crate) fn commit(self) -> Result<(), Failure> {
         let name = self.name;
         let committed = match self.to {
-            To::Stream(stream) => match stream.sync_all() {
+            Destination::Stream(stream) => match stream.sync_all() {
                 // Pipes and devices cannot be synced.
                 Err(error) if error.kind() == ErrorKind::InvalidInput => Ok(()),
                 synced => synced,
             },
-            To::File { temporary, path, replaces } => rename(temporary, &path, replaces),
+            Destination::File { temporary, path, replaces } => rename(temporary, &path, replaces),
         };
         committed.map_err(|error| cannot_write(&name, &error))
     }
@@ -86,8 +86,8 @@ impl Target {
 impl Write for Target {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match &mut self.to {
-            To::Stream(stream) => stream.write(bytes),
-            To::File { temporary, .. } => temporary.as_file_mut().write(bytes),
+            Destination::Stream(stream) => stream.write(bytes),
+            Destination::File { temporary, .. } => temporary.as_file_mut().write(bytes),
         }
     }
 
@@ -97,9 +97,9 @@ impl Write for Target {
     }
 }
 
-fn new(path: PathBuf, replaces: bool) -> io::Result<To> {
-    let temporary = Builder::new().prefix(TEMPORARY).tempfile_in(directory(&path))?;
-    Ok(To::File { temporary, path, replaces })
+fn new(path: PathBuf, replaces: bool) -> io::Result<Destination> {
+    let temporary = Builder::new().prefix(TEMPORARY_PREFIX).tempfile_in(directory(&path))?;
+    Ok(Destination::File { temporary, path, replaces })
 }
 
 /// Syncs the file, renames it, and syncs the directory to make the rename durable.

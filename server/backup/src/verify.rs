@@ -5,7 +5,7 @@ use ctl::outcome::{Exit, Failure};
 use ctl::output::{Format, Output, OutputArgs};
 
 use crate::progress::Progress;
-use crate::{FileArgs, Source, object};
+use crate::{FileArgs, Source, summary_json};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -31,9 +31,9 @@ pub(crate) fn run(args: &Args) -> Result<Exit, Failure> {
             totals.bytes,
             header.revision,
             header.cluster,
-            date::utc(header.made_ms)
+            date::utc(header.created_ms)
         ))?,
-        Format::Json => output.json(&object(header, totals))?,
+        Format::Json => output.json(&summary_json(header, totals))?,
     };
     Ok(Exit::Done)
 }

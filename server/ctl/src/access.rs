@@ -15,11 +15,11 @@ use serde_json::Value;
 use state::{ADMIN_ROLE, OWN_KEYS, Over, Record, Right, Verb, is_name};
 
 pub use self::admins::ReservedKeys;
-use crate::connect::shown;
+use crate::connect::escaped;
 use crate::outcome::{Exit, Failure};
 use crate::output::{Format, Output, OutputArgs};
 
-const ADMINS: &str = "\
+const READ_PERMISSION_HINT: &str = "\
 reading users and roles requires the `admin` or `backup` permission; `holdfast can-i` checks your \
 permissions";
 
@@ -31,7 +31,7 @@ struct Token {
     /// The public id: a prefix of the token's hash.
     id: String,
     /// The expiry time, in milliseconds since the Unix epoch.
-    ends_ms: Option<u64>,
+    expires_ms: Option<u64>,
     key: Bytes,
 }
 
@@ -40,7 +40,8 @@ impl Records {
         let (mut range, mut items) = (KeyRange::from(OWN_KEYS), Vec::new());
         loop {
             let page = client.range_keys(range.clone(), 0).await.map_err(Failure::from);
-            let mut page = page.map_err(|it| it.hint_if(ErrorCode::PermissionDenied, ADMINS))?;
+            let mut page =
+                page.map_err(|it| it.hint_if(ErrorCode::PermissionDenied, READ_PERMISSION_HINT))?;
             let last = page.items.last().map(|item| item.key.clone());
             items.append(&mut page.items);
             match last.filter(|_| page.more) {
@@ -60,7 +61,7 @@ impl Records {
     }
 
     /// Whether authentication is disabled, so that every client has full access.
-    fn is_open(&self) -> bool {
+    fn is_auth_disabled(&self) -> bool {
         let is_prepared = self.iter().any(|record| record == Record::Preparation);
         let has_admin = self.users().any(|user| self.roles_of(user).contains(&ADMIN_ROLE));
         self.users().next().is_none() || is_prepared && !has_admin
@@ -94,8 +95,8 @@ impl Records {
     fn tokens_of(&self, name: &str) -> Vec<Token> {
         let tokens = self.0.iter().filter_map(|RangeItem { key, item }| {
             let Some(Record::Token { hash, user }) = Record::of(key) else { return None };
-            let ends_ms = if let Expiry::Time(ms) = item.end() { Some(ms) } else { None };
-            (user == name).then(|| Token { id: token_id(hash), ends_ms, key: key.clone() })
+            let expires_ms = if let Expiry::Time(ms) = item.end() { Some(ms) } else { None };
+            (user == name).then(|| Token { id: token_id(hash), expires_ms, key: key.clone() })
         });
         tokens.collect()
     }
@@ -143,7 +144,7 @@ fn check_name(what: &str, name: &str) -> Result<(), Failure> {
     if is_name(name) {
         return Ok(());
     }
-    Err(Failure::usage(format!("`{}` is not a valid {what} name", shown(name.as_bytes())))
+    Err(Failure::usage(format!("`{}` is not a valid {what} name", escaped(name.as_bytes())))
         .hint("a name has 1 to 255 bytes and no whitespace"))
 }
 
@@ -152,11 +153,11 @@ fn check_name(what: &str, name: &str) -> Result<(), Failure> {
 async fn change(
     client: &Client,
     record: Record<'_>,
-    is_there: bool,
+    must_exist: bool,
     changes: impl IntoIterator<Item = Operation>,
 ) -> Result<(), Failure> {
     let key = record.to_key();
-    let condition = if is_there { Condition::exists(key) } else { Condition::absent(key) };
+    let condition = if must_exist { Condition::exists(key) } else { Condition::absent(key) };
     let operations = [Operation::Require(condition)].into_iter().chain(changes);
     client.transaction(operations).await?;
     Ok(())
@@ -164,7 +165,7 @@ async fn change(
 
 /// Turns a failed transaction condition into an error about a concurrent change. Other failures
 /// pass through.
-fn changed_meanwhile(failure: Failure) -> Failure {
+fn concurrent_change_failure(failure: Failure) -> Failure {
     if failure.exit != Exit::ConditionFalse {
         return failure;
     }
@@ -174,7 +175,7 @@ fn changed_meanwhile(failure: Failure) -> Failure {
     .hint("run the command again")
 }
 
-fn missing(what: &str, name: &str) -> Failure {
+fn not_found(what: &str, name: &str) -> Failure {
     Failure::new(Exit::NotFound, format!("{what} {name} does not exist"))
 }
 
@@ -183,11 +184,11 @@ fn permissions(records: &Records, role: &str, format: Format) -> Vec<String> {
     let all = if format == Format::Json { "everything" } else { "all permissions" };
     let all = (role == ADMIN_ROLE).then(|| all.to_owned());
     let grants = records.grants_of(role);
-    all.into_iter().chain(grants.iter().map(|grant| described(grant, format))).collect()
+    all.into_iter().chain(grants.iter().map(|grant| describe_grant(grant, format))).collect()
 }
 
 /// Describes one permission, such as `read,write keys with prefix app/`.
-fn described(grant: &Right<'_>, format: Format) -> String {
+fn describe_grant(grant: &Right<'_>, format: Format) -> String {
     let is_json = format == Format::Json;
     let verbs: Vec<&str> = grant.verbs.iter().map(Verb::name).collect();
     let over = match grant.over {
@@ -198,17 +199,19 @@ fn described(grant: &Right<'_>, format: Format) -> String {
     let prefix_end = state::prefix_end(grant.start);
     match grant.end {
         None if grant.start.is_empty() => format!("{verbs} all {over}"),
-        None => format!("{verbs} {over} from {}", shown(grant.start)),
+        None => format!("{verbs} {over} from {}", escaped(grant.start)),
         Some(end) if end.strip_suffix(&[0]) == Some(grant.start) => {
-            format!("{verbs} {} {}", over.trim_end_matches('s'), shown(grant.start))
+            format!("{verbs} {} {}", over.trim_end_matches('s'), escaped(grant.start))
         }
         Some(end) if prefix_end.as_deref() == Some(end) => {
             let with_prefix = if is_json { "that begin with" } else { "with prefix" };
-            format!("{verbs} {over} {with_prefix} {}", shown(grant.start))
+            format!("{verbs} {over} {with_prefix} {}", escaped(grant.start))
         }
         Some(end) if is_json => {
-            format!("{verbs} {over} from {} on, before {}", shown(grant.start), shown(end))
+            format!("{verbs} {over} from {} on, before {}", escaped(grant.start), escaped(end))
         }
-        Some(end) => format!("{verbs} {over} in range [{}, {})", shown(grant.start), shown(end)),
+        Some(end) => {
+            format!("{verbs} {over} in range [{}, {})", escaped(grant.start), escaped(end))
+        }
     }
 }

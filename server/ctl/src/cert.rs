@@ -8,7 +8,7 @@ use support::certificates::Certificate;
 use support::clock::Clock;
 
 use self::authority::Authority;
-use self::issue::{Files, Kind};
+use self::issue::{Files, Subject};
 use crate::date::utc;
 use crate::outcome::{Exit, Failure};
 use crate::output::{Format, Output, OutputArgs};
@@ -53,7 +53,7 @@ enum Command {
         #[arg(long, value_name = "N", default_value_t = 3650, value_parser = clap::value_parser!(u32).range(1..=36_500))]
         days: u32,
         #[command(flatten)]
-        place: Place,
+        place: DestinationArgs,
     },
     /// Issue a node certificate
     Node {
@@ -61,7 +61,7 @@ enum Command {
         #[arg(value_name = "HOST", required = true)]
         hosts: Vec<String>,
         #[command(flatten)]
-        issue: Issue,
+        issue: IssueArgs,
     },
     /// Issue a client certificate that authenticates a user (mTLS)
     User {
@@ -69,7 +69,7 @@ enum Command {
         #[arg(value_name = "NAME")]
         name: String,
         #[command(flatten)]
-        issue: Issue,
+        issue: IssueArgs,
     },
     /// Show a certificate's names, issuer and validity period
     Show {
@@ -82,7 +82,7 @@ enum Command {
 }
 
 #[derive(Debug, clap::Args)]
-struct Place {
+struct DestinationArgs {
     /// The directory of ca.crt, ca.key and the new files
     #[arg(long, value_name = "DIR", default_value = ".")]
     dir: PathBuf,
@@ -94,7 +94,7 @@ struct Place {
 }
 
 #[derive(Debug, clap::Args)]
-struct Issue {
+struct IssueArgs {
     /// Validity period in days; the certificate expires no later than the CA
     #[arg(long, value_name = "N", default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=36_500))]
     days: u32,
@@ -102,7 +102,7 @@ struct Issue {
     #[arg(long)]
     no_verify: bool,
     #[command(flatten)]
-    place: Place,
+    place: DestinationArgs,
 }
 
 /// Runs `holdfast cert`.
@@ -113,10 +113,10 @@ pub fn run(args: Args) -> Result<Exit, Failure> {
         }
         Command::Node { hosts, issue } => {
             let name = hosts.first().expect("clap requires a host").clone();
-            (sign(&Kind::Node(hosts), &name, &issue)?, issue.place.output)
+            (sign(&Subject::Node(hosts), &name, &issue)?, issue.place.output)
         }
         Command::User { name, issue } => {
-            (sign(&Kind::User(name.clone()), &name, &issue)?, issue.place.output)
+            (sign(&Subject::User(name.clone()), &name, &issue)?, issue.place.output)
         }
         Command::Show { file, output } => return show(&file, output.format),
     };
@@ -128,8 +128,8 @@ pub fn run(args: Args) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
-fn sign(kind: &Kind, name: &str, options: &Issue) -> Result<Files, Failure> {
-    let Issue { days, no_verify, place } = options;
+fn sign(kind: &Subject, name: &str, options: &IssueArgs) -> Result<Files, Failure> {
+    let IssueArgs { days, no_verify, place } = options;
     let issued = issue::sign(&Authority::read(&place.dir)?, kind, *days)?;
     match &issued.defect {
         Some(defect) if *no_verify => warn(defect),

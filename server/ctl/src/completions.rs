@@ -38,13 +38,13 @@ pub fn run(args: &Args, root: &clap::Command) -> Result<Exit, Failure> {
         Shell::Fish => clap_complete::Shell::Fish,
     };
     let mut script = Vec::new();
-    clap_complete::generate(shell, &mut shown(root), "holdfast", &mut script);
+    clap_complete::generate(shell, &mut without_hidden(root), "holdfast", &mut script);
     Output::stdout().write(&script)?;
     Ok(Exit::Done)
 }
 
 /// Copies `command` without its hidden flags and subcommands, which shells would otherwise offer.
-fn shown(command: &clap::Command) -> clap::Command {
+fn without_hidden(command: &clap::Command) -> clap::Command {
     let flags = command.get_arguments().filter(|flag| !flag.is_hide_set()).cloned();
     let commands = command.get_subcommands().filter(|command| !command.is_hide_set());
     // clap needs a `'static` name. The leak is harmless, because the process exits right
@@ -53,5 +53,5 @@ fn shown(command: &clap::Command) -> clap::Command {
     clap::Command::new(name)
         .about(command.get_about().cloned().unwrap_or_default())
         .args(flags)
-        .subcommands(commands.map(shown))
+        .subcommands(commands.map(without_hidden))
 }

@@ -17,10 +17,10 @@ use support::units::parse_duration;
 use crate::outcome::Failure;
 
 mod contexts;
-mod leading;
+mod leading_options;
 mod target;
 
-pub use leading::settle_leading_options;
+pub use leading_options::move_leading_options;
 pub use target::Target;
 
 const ENDPOINTS_HELP: &str = "Client addresses of cluster nodes; one is enough [env: \
@@ -216,7 +216,7 @@ pub fn bytes_of(argument: OsString) -> Bytes {
 }
 
 /// Formats bytes for display on one line, escaping control characters and invalid UTF-8.
-pub fn shown(bytes: &[u8]) -> String {
+pub fn escaped(bytes: &[u8]) -> String {
     let mut text = String::new();
     for chunk in bytes.utf8_chunks() {
         for letter in chunk.valid().chars() {
@@ -253,9 +253,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_in_messages_cannot_disturb_a_terminal() {
-        assert_eq!(shown(b"a\x1b[2J\n"), "a\\u{1b}[2J\\n");
-        assert_eq!(shown("größe".as_bytes()), "größe");
-        assert_eq!(shown(b"{\"a\": '\xff\\'}"), r#"{"a": '\xff\\'}"#);
+    fn control_characters_and_invalid_utf8_are_escaped() {
+        assert_eq!(escaped(b"a\x1b[2J\n"), "a\\u{1b}[2J\\n");
+        assert_eq!(escaped("größe".as_bytes()), "größe");
+        assert_eq!(escaped(b"{\"a\": '\xff\\'}"), r#"{"a": '\xff\\'}"#);
     }
 }

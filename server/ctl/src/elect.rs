@@ -9,9 +9,9 @@ use protocol::Wait;
 use serde_json::{Map, Value};
 use support::json::insert_bytes;
 
-use crate::connect::{block_on, bytes_of, shown, word_parser};
-use crate::events::outlast;
-use crate::hold::{self, HoldArgs, Holding, WaitArgs, notice};
+use crate::connect::{block_on, bytes_of, escaped, word_parser};
+use crate::events::wait_if_unavailable;
+use crate::hold::{self, HoldArgs, Resource, WaitArgs, notice};
 use crate::outcome::{Exit, Failure};
 use crate::output::{Escaping, Format, Output, reader_gone};
 
@@ -77,7 +77,7 @@ pub fn run(args: &Args) -> Result<Exit, Failure> {
 
 async fn observe(args: &Args) -> Result<Exit, Failure> {
     let mut observer = args.hold.connect.cluster()?.client.observe(bytes_of(args.name.clone()));
-    let (mut output, mut is_begun) = (Output::stdout(), false);
+    let (mut output, mut has_connected) = (Output::stdout(), false);
     loop {
         match observer.next().await {
             Ok(leader) => {
@@ -98,10 +98,10 @@ async fn observe(args: &Args) -> Result<Exit, Failure> {
                     return Ok(Exit::Done);
                 }
             }
-            Err(error) if !is_begun => return Err(error.into()),
-            Err(error) => outlast(error.into()).await?,
+            Err(error) if !has_connected => return Err(error.into()),
+            Err(error) => wait_if_unavailable(error.into()).await?,
         }
-        is_begun = true;
+        has_connected = true;
     }
 }
 
@@ -113,8 +113,8 @@ fn object(leader: &Leader) -> Value {
     Value::from(object)
 }
 
-impl Holding for Args {
-    type Grip = Leadership;
+impl Resource for Args {
+    type Guard = Leadership;
 
     async fn take(
         &self,
@@ -131,7 +131,7 @@ impl Holding for Args {
     }
 
     fn title(&self) -> String {
-        format!("the leadership of `{}`", shown(self.name.as_bytes()))
+        format!("the leadership of `{}`", escaped(self.name.as_bytes()))
     }
 
     fn label(&self) -> String {

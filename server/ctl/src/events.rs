@@ -10,13 +10,13 @@ use support::json::Values;
 use support::json::insert_bytes;
 use support::json::item_json;
 
-use crate::connect::shown;
+use crate::connect::escaped;
 use crate::outcome::{Exit, Failure};
 
 /// Delay before a retry while the cluster is unavailable.
-const PAUSE: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-const MISSED_HINT: &str = "resynchronize from the current state: run `holdfast watch --now`, or \
+const COMPACTED_HINT: &str = "resynchronize from the current state: run `holdfast watch --now`, or \
     run `holdfast range -o json` and resume after the revision that it reports";
 
 /// Names the net effect of a revision on a key: `created`, `set` or `deleted`.
@@ -38,10 +38,10 @@ fn verb_of(event: &Event) -> &'static str {
 /// Formats an event as tab-separated revision, change type, key and value, without a newline.
 pub fn line(event: &Event, values: Values) -> String {
     let verb = verb_of(event);
-    let mut line = format!("{}\t{verb}\t{}", event.revision, shown(&event.key));
+    let mut line = format!("{}\t{verb}\t{}", event.revision, escaped(&event.key));
     if let Some(item) = event.item.as_ref().filter(|_| values == Values::Shown) {
         line.push('\t');
-        line.push_str(&shown(&item.value));
+        line.push_str(&escaped(&item.value));
     }
     line
 }
@@ -77,27 +77,32 @@ pub fn object(event: &Event, values: Values) -> Value {
 }
 
 /// A watch that keeps retrying while the cluster is unavailable.
-pub struct Follower {
+pub struct RetryingWatch {
     watcher: Watcher,
     /// Buffered events of a revision or initial snapshot that has not fully arrived yet.
-    begun: Vec<Event>,
+    partial: Vec<Event>,
     /// Whether the cluster has responded at least once.
-    is_begun: bool,
+    has_connected: bool,
     /// Whether the last response reported that the login is no longer valid.
     is_logged_out: bool,
 }
 
-impl Follower {
+impl RetryingWatch {
     /// Starts a watch at the position that `watch` specifies. Fails if the cluster is unreachable.
-    pub async fn watch(client: &Client, watch: Watch) -> Result<Follower, Failure> {
+    pub async fn watch(client: &Client, watch: Watch) -> Result<RetryingWatch, Failure> {
         let watcher = client.watch(watch).await.map_err(failure_of)?;
-        Ok(Follower { watcher, begun: Vec::new(), is_begun: true, is_logged_out: false })
+        Ok(RetryingWatch {
+            watcher,
+            partial: Vec::new(),
+            has_connected: true,
+            is_logged_out: false,
+        })
     }
 
     /// Starts a watch whose first events are a snapshot of the keys in `range`.
-    pub fn mirror(client: &Client, range: KeyRange) -> Follower {
+    pub fn mirror(client: &Client, range: KeyRange) -> RetryingWatch {
         let watcher = client.mirror(range);
-        Follower { watcher, begun: Vec::new(), is_begun: false, is_logged_out: false }
+        RetryingWatch { watcher, partial: Vec::new(), has_connected: false, is_logged_out: false }
     }
 
     /// Waits for the next batch of events.
@@ -105,16 +110,16 @@ impl Follower {
         loop {
             match self.watcher.next().await {
                 Ok(events) => {
-                    (self.is_begun, self.is_logged_out) = (true, false);
+                    (self.has_connected, self.is_logged_out) = (true, false);
                     return Ok(events);
                 }
-                Err(error) if !self.is_begun => return Err(failure_of(error)),
+                Err(error) if !self.has_connected => return Err(failure_of(error)),
                 // Retry once: the next connection logs in with the current contents of the password
                 // or token file.
                 Err(error) if error.code() == ErrorCode::Unauthenticated && !self.is_logged_out => {
                     self.is_logged_out = true;
                 }
-                Err(error) => outlast(failure_of(error)).await?,
+                Err(error) => wait_if_unavailable(failure_of(error)).await?,
             }
         }
     }
@@ -122,24 +127,24 @@ impl Follower {
     /// Returns the next complete revisions, each with all its events. The initial snapshot counts
     /// as one revision, even if it is empty. The result is empty once a non-waiting watch has
     /// caught up.
-    pub async fn next_whole(&mut self) -> Result<Vec<Vec<Event>>, Failure> {
+    pub async fn next_revisions(&mut self) -> Result<Vec<Vec<Event>>, Failure> {
         loop {
-            let is_state = self.watcher.upto().is_none();
+            let is_snapshot = self.watcher.upto().is_none();
             let events = self.next().await?;
-            if events.is_empty() && !is_state {
+            if events.is_empty() && !is_snapshot {
                 return Ok(Vec::new());
             }
-            self.begun.extend(events);
+            self.partial.extend(events);
             let Some(upto) = self.watcher.upto() else { continue };
-            if is_state {
-                return Ok(vec![std::mem::take(&mut self.begun)]);
+            if is_snapshot {
+                return Ok(vec![std::mem::take(&mut self.partial)]);
             }
-            let whole = self.begun.partition_point(|event| event.revision <= upto.revision);
-            let rest = self.begun.split_off(whole);
-            let whole = std::mem::replace(&mut self.begun, rest);
-            if !whole.is_empty() {
+            let complete = self.partial.partition_point(|event| event.revision <= upto.revision);
+            let rest = self.partial.split_off(complete);
+            let complete = std::mem::replace(&mut self.partial, rest);
+            if !complete.is_empty() {
                 let same = |one: &Event, next: &Event| one.revision == next.revision;
-                return Ok(whole.chunk_by(same).map(<[Event]>::to_vec).collect());
+                return Ok(complete.chunk_by(same).map(<[Event]>::to_vec).collect());
             }
         }
     }
@@ -152,22 +157,22 @@ impl Follower {
 
 /// Warns and pauses before a retry if the cluster is unavailable. Returns any other failure, which
 /// a retry would not fix.
-pub async fn outlast(failure: Failure) -> Result<(), Failure> {
+pub async fn wait_if_unavailable(failure: Failure) -> Result<(), Failure> {
     if failure.exit != Exit::Unavailable {
         return Err(failure);
     }
     // A failed write to stderr cannot be reported anywhere.
     writeln!(std::io::stderr(), "warning: {}; still waiting", failure.message).ok();
-    tokio::time::sleep(PAUSE).await;
+    tokio::time::sleep(RETRY_DELAY).await;
     Ok(())
 }
 
 /// Converts a watch error to a failure. Compacted events are gone for good and every retry would
 /// fail, so the hint explains how to resynchronize.
 fn failure_of(error: Error) -> Failure {
-    let is_missed = error.code() == ErrorCode::Compacted;
+    let is_compacted = error.code() == ErrorCode::Compacted;
     let failure = Failure::from(error);
-    if is_missed { failure.hint(MISSED_HINT) } else { failure }
+    if is_compacted { failure.hint(COMPACTED_HINT) } else { failure }
 }
 
 #[cfg(test)]
@@ -188,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn each_event_is_one_line_whatever_its_bytes_are() {
+    fn each_event_is_escaped_to_one_line() {
         assert_eq!(line(&event(None, None), Values::Shown), "9\tdeleted\ta\\tb");
         let first = Item { version: 1, ..item(9) };
         assert_eq!(line(&event(Some(first), None), Values::Left), "9\tcreated\ta\\tb");
@@ -206,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn json_of_an_event_has_who_did_it_and_what_the_key_was_before() {
+    fn event_json_includes_the_user_and_the_previous_item() {
         let deleted = object(&event(None, Some(item(2))), Values::Left);
         let previous = json!({ "create_revision": 2, "mod_revision": 9, "version": 3 });
         let expected = json!({

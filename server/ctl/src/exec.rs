@@ -26,7 +26,7 @@ const PROCESS_NAME: &CStr = c"holdfast";
 
 /// The executable of this process. The link stays valid even if an upgrade has replaced or removed
 /// the file.
-const OWN_FILE: &str = "/proc/self/exe";
+const CURRENT_EXE: &str = "/proc/self/exe";
 
 /// Hidden flag that puts the command in the terminal's foreground.
 const TERMINAL_FLAG: &str = "--take-terminal";
@@ -77,16 +77,16 @@ pub struct Args {
 
 /// Returns a `Command` that runs this executable, without arguments.
 pub fn own_program() -> Result<Command, Failure> {
-    if let Err(error) = std::fs::metadata(OWN_FILE) {
-        let message = format!("cannot start a holdfast subprocess: {OWN_FILE}: {error}");
+    if let Err(error) = std::fs::metadata(CURRENT_EXE) {
+        let message = format!("cannot start a holdfast subprocess: {CURRENT_EXE}: {error}");
         return Err(Failure::failed(message).hint("check that /proc is mounted"));
     }
-    let mut command = Command::new(OWN_FILE);
+    let mut command = Command::new(CURRENT_EXE);
     command.arg0("holdfast");
     Ok(command)
 }
 
-/// Sets the process name for `ps` and `pkill`. A process started through `OWN_FILE` would otherwise
+/// Sets the process name for `ps` and `pkill`. A process started through `CURRENT_EXE` would otherwise
 /// be named `exe`.
 pub fn show_name(name: &CStr) {
     // Ignore errors: the name is only cosmetic.
@@ -103,7 +103,7 @@ pub fn parent_flag() -> [String; 2] {
 
 /// Whether an external command starts in the terminal's foreground.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Place {
+pub enum Placement {
     /// In the background, or without a terminal.
     Background,
     /// The command's process group becomes the terminal's foreground group.
@@ -112,13 +112,13 @@ pub enum Place {
 
 /// Builds a `Command` that runs an external program, which the kernel kills when this process
 /// exits.
-pub fn command(foreign: &[OsString], place: Place) -> Result<Command, Failure> {
+pub fn command(external: &[OsString], placement: Placement) -> Result<Command, Failure> {
     let mut command = own_program()?;
     command.arg(NAME).args(parent_flag());
-    if place == Place::Foreground {
+    if placement == Placement::Foreground {
         command.arg(TERMINAL_FLAG);
     }
-    command.arg("--").args(foreign);
+    command.arg("--").args(external);
     Ok(command)
 }
 

@@ -8,7 +8,7 @@ use serde_json::Value;
 use support::json::{Values, item_json};
 
 use crate::connect::{
-    ConnectArgs, FreshnessArgs, RevisionArgs, block_on, bytes_of, shown, unexpected, word_parser,
+    ConnectArgs, FreshnessArgs, RevisionArgs, block_on, bytes_of, escaped, unexpected, word_parser,
 };
 use crate::outcome::{Exit, Failure};
 use crate::output::{Escaping, ListFormat, ListOutputArgs, Output};
@@ -74,7 +74,7 @@ pub fn run(args: Args) -> Result<Exit, Failure> {
         block_on(async { Ok(args.connect.cluster()?.read(consistency, request).await?) })?;
     let Response::Get { revision, item } = response else { return Err(unexpected(&response)) };
     let Some(item) = item else {
-        let message = format!("key `{}` does not exist at revision {revision}", shown(&key));
+        let message = format!("key `{}` does not exist at revision {revision}", escaped(&key));
         return Err(Failure::new(Exit::NotFound, message));
     };
     if args.raw {

@@ -10,7 +10,7 @@ use support::json::insert_bytes;
 use support::json::item_json;
 
 use crate::connect::{
-    Cluster, ConnectArgs, FreshnessArgs, block_on, bytes_of, shown, unexpected, word_parser,
+    Cluster, ConnectArgs, FreshnessArgs, block_on, bytes_of, escaped, unexpected, word_parser,
 };
 use crate::events::verb;
 use crate::outcome::{Exit, Failure};
@@ -75,7 +75,7 @@ pub fn run(args: Args) -> Result<Exit, Failure> {
         listing.finish(&json!({ "compacted": compacted, "more": more, "revision": revision }))
     })?;
     if pages.before == 0 {
-        let (key, since) = (shown(&key), pages.compacted);
+        let (key, since) = (escaped(&key), pages.compacted);
         let message =
             format!("key `{key}` does not exist and has no history since revision {since}");
         return Err(Failure::new(Exit::NotFound, message));
@@ -88,7 +88,7 @@ fn line(line: &mut Vec<u8>, change: &KeyChange) {
         format!("{}\t{}", change.revision, verb(change.revision, change.item.as_ref())).as_bytes(),
     );
     if let Some(item) = &change.item {
-        line.extend_from_slice(format!("\t{}", shown(&item.value)).as_bytes());
+        line.extend_from_slice(format!("\t{}", escaped(&item.value)).as_bytes());
     }
 }
 
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn each_change_is_one_line_whatever_the_value_has() {
+    fn each_change_is_escaped_to_one_line() {
         let text = |change: &KeyChange| {
             let mut bytes = Vec::new();
             line(&mut bytes, change);
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn json_of_a_change_has_the_key_as_it_was() {
+    fn change_json_includes_the_item_at_that_revision() {
         let deleted = Value::from(object(b"k", &change(9, None)));
         assert_eq!(deleted, json!({ "key": "k", "revision": 9, "change": "deleted" }));
         let set = object(b"k", &change(7, Some((2, b"v"))));

@@ -1,7 +1,7 @@
 //! Shared code of `lock`, `elect` and `session`: holds a resource in a session while a child
 //! command runs, or until this process is signaled.
 //!
-//! A separate supervisor process, shown as `session-keeper`, owns the session.
+//! A separate supervisor process, shown as `session-supervisor`, owns the session.
 
 use std::ffi::{OsStr, OsString};
 use std::io::Write;
@@ -14,20 +14,20 @@ use protocol::{LABEL_BYTES_MAX, SESSION_TTL_MS_MAX, SESSION_TTL_MS_MIN, Wait};
 use rustix::process::{Signal, kill_current_process_group};
 use serde_json::json;
 
-use self::command::Job;
-use self::keeper::Keeper;
+use self::job::Job;
+use self::supervisor_handle::SupervisorHandle;
 use crate::connect::{ConnectArgs, Target, block_on, duration_arg, duration_within};
 use crate::exec;
 use crate::outcome::{Exit, Failure};
 use crate::output::{Format, Output, OutputArgs, reader_gone};
 use crate::signals::{Signals, exit_of};
 
-mod command;
-mod guard;
-mod keeper;
+mod descendants;
+mod job;
+mod keep_alive;
 mod process;
-mod renewal;
-mod started;
+mod supervisor;
+mod supervisor_handle;
 
 /// The environment variable that passes the fencing token to the child command.
 const FENCE_VARIABLE: &str = "HOLDFAST_FENCE";
@@ -37,17 +37,17 @@ pub(crate) const SESSION_VARIABLE: &str = "HOLDFAST_SESSION";
 
 /// The variables whose values are unique to one run. They identify the descendants of the child
 /// command.
-const NUMBER_VARIABLES: [&str; 2] = [FENCE_VARIABLE, SESSION_VARIABLE];
+const MARKER_VARIABLES: [&str; 2] = [FENCE_VARIABLE, SESSION_VARIABLE];
 
 /// The reason reported when a resource held without a command is released because stdout was
 /// closed.
-const UNREAD: &str = "the reader closed stdout";
+const STDOUT_CLOSED: &str = "the reader closed stdout";
 
 /// The hidden flag that runs this program as the supervisor process.
-const KEEPER_FLAG: &str = "--keeper";
+const SUPERVISOR_FLAG: &str = "--keeper";
 
 /// Signals that terminate a process by default. They are caught and forwarded to the child command.
-const ENDING: [Signal; 7] = [
+const TERMINATION_SIGNALS: [Signal; 7] = [
     Signal::INT,
     Signal::TERM,
     Signal::HUP,
@@ -61,9 +61,9 @@ const ENDING: [Signal; 7] = [
 pub(crate) type Variables = Vec<(&'static str, OsString)>;
 
 /// A resource that a session can hold, such as a lock or a leadership.
-pub(crate) trait Holding {
+pub(crate) trait Resource {
     /// A guard that keeps the resource held until it is dropped or the session ends.
-    type Grip;
+    type Guard;
 
     /// Acquires the resource, waiting as `wait` specifies. Returns a unique number (a fencing token
     /// or session id) and the guard, or `None` if the resource was not available in time.
@@ -71,7 +71,7 @@ pub(crate) trait Holding {
         &self,
         session: &Session,
         wait: Wait,
-    ) -> client::Result<Option<(u64, Self::Grip)>>;
+    ) -> client::Result<Option<(u64, Self::Guard)>>;
 
     /// The names of the locks behind this resource.
     fn locks(&self) -> Vec<Bytes>;
@@ -92,7 +92,7 @@ pub(crate) trait Holding {
     /// The session label, which lock listings show.
     fn label(&self) -> String;
 
-    /// The JSON field for the number that [`Holding::take`] returns.
+    /// The JSON field for the number that [`Resource::take`] returns.
     fn number_field(&self) -> &'static str {
         "token"
     }
@@ -167,15 +167,15 @@ impl WaitArgs {
     }
 }
 
-/// Runs the child command while `holding` is held. Without a command, holds the resource until a
+/// Runs the child command while `resource` is held. Without a command, holds the resource until a
 /// signal arrives or the reader closes stdout.
 pub(crate) fn run(
-    holding: &impl Holding,
+    resource: &impl Resource,
     wait: WaitArgs,
     args: &HoldArgs,
 ) -> Result<Exit, Failure> {
     if args.keeper {
-        return guard::run(holding, wait, args);
+        return supervisor::run(resource, wait, args);
     }
     if args.command.is_empty() && std::env::args_os().any(|word| word == "--") {
         return Err(Failure::usage("no command after `--`; is a variable not set?")
@@ -184,44 +184,44 @@ pub(crate) fn run(
     // The supervisor has neither the standard input nor the terminal, so this process reads the
     // secret.
     let target = args.connect.target()?;
-    block_on(hold_and_run(holding, args, target))
+    block_on(hold_and_run(resource, args, target))
 }
 
 async fn hold_and_run(
-    holding: &impl Holding,
+    resource: &impl Resource,
     args: &HoldArgs,
     target: &Target,
 ) -> Result<Exit, Failure> {
-    let mut signals = Signals::catch_all(&ENDING)?;
-    let mut keeper = Keeper::start(target).await?;
+    let mut signals = Signals::catch_all(&TERMINATION_SIGNALS)?;
+    let mut supervisor = SupervisorHandle::start(target).await?;
     let number = tokio::select! {
-        number = keeper.number() => number,
+        number = supervisor.number() => number,
         signal = signals.next() => {
-            keeper.end().await;
+            supervisor.end().await;
             return Ok(exit_of(signal.as_raw()));
         }
         () = reader_gone(), if args.command.is_empty() => {
-            keeper.end().await;
-            let message = format!("stopped waiting for {}: {UNREAD}", holding.title());
+            supervisor.end().await;
+            let message = format!("stopped waiting for {}: {STDOUT_CLOSED}", resource.title());
             return Err(Failure::new(Exit::ConditionFalse, message));
         }
     };
-    let Some(number) = number else { return Ok(keeper.end().await.unwrap_or(Exit::Failed)) };
+    let Some(number) = number else { return Ok(supervisor.end().await.unwrap_or(Exit::Failed)) };
     if args.command.is_empty() {
-        return hold_for_reader(holding, number, args.output.format, keeper, signals).await;
+        return hold_for_reader(resource, number, args.output.format, supervisor, signals).await;
     }
-    let mut job = match Job::start(&args.command, &holding.variables(number)) {
+    let mut job = match Job::start(&args.command, &resource.variables(number)) {
         Ok(job) => job,
         Err(failure) => {
-            keeper.end().await;
+            supervisor.end().await;
             return Err(failure);
         }
     };
-    keeper.guard(job.group()).await;
-    let exit = job.wait(&mut signals, keeper.gone()).await?;
+    supervisor.guard(job.group()).await;
+    let exit = job.wait(&mut signals, supervisor.exited()).await?;
     // If the session was lost, the supervisor has already stopped the command and reported the
     // loss.
-    let problem = keeper.end().await;
+    let problem = supervisor.end().await;
     if problem.is_none() && job.was_interrupted() {
         // Only the command's group received the ctrl-C. Forward it to this process group, which may
         // include a calling script.
@@ -234,29 +234,29 @@ async fn hold_and_run(
 /// Prints the token or session id, and holds the resource until a signal arrives, the session is
 /// lost or stdout is closed.
 async fn hold_for_reader(
-    holding: &impl Holding,
+    resource: &impl Resource,
     number: u64,
     format: Format,
-    mut keeper: Keeper,
+    mut supervisor: SupervisorHandle,
     mut signals: Signals,
 ) -> Result<Exit, Failure> {
-    let title = holding.title();
+    let title = resource.title();
     let written = match format {
         Format::Plain => Output::stdout().line(&number.to_string()),
-        Format::Json => Output::stdout().json(&json!({ (holding.number_field()): number })),
+        Format::Json => Output::stdout().json(&json!({ (resource.number_field()): number })),
     };
     if let Err(failure) = written {
-        keeper.end().await;
+        supervisor.end().await;
         return Err(failure);
     }
     notice(&format!("no command was given after `--`: holding {title} until ctrl-C or SIGTERM"));
     tokio::select! {
         _ = signals.next() => {}
-        () = keeper.gone() => {}
+        () = supervisor.exited() => {}
         // Otherwise the resource would be held forever for a script that has exited.
-        () = reader_gone() => notice(&format!("releasing {title}: {UNREAD}")),
+        () = reader_gone() => notice(&format!("releasing {title}: {STDOUT_CLOSED}")),
     }
-    Ok(keeper.end().await.unwrap_or(Exit::Done))
+    Ok(supervisor.end().await.unwrap_or(Exit::Done))
 }
 
 /// Prints a non-fatal message to stderr.
@@ -266,7 +266,7 @@ pub fn notice(text: &str) {
 }
 
 /// Truncates a session label to the protocol's limit, at a character boundary.
-fn cut(label: &str) -> String {
+fn truncate_label(label: &str) -> String {
     label[..label.floor_char_boundary(LABEL_BYTES_MAX)].to_owned()
 }
 
@@ -275,7 +275,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_to_live_out_of_range_are_refused() {
+    fn out_of_range_ttl_is_rejected() {
         assert_eq!(ttl_arg("1s"), Ok(Duration::from_secs(1)));
         assert_eq!(ttl_arg("24h"), Ok(Duration::from_hours(24)));
         for bad in ["999ms", "25h", "10", ""] {
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn waiting_for_no_time_is_not_waiting() {
+    fn zero_wait_is_rejected() {
         assert!(wait_arg("0s").unwrap_err().contains("--try"));
     }
 }

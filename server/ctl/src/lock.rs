@@ -9,8 +9,8 @@ use bytes::Bytes;
 use client::{LockGuard, LockOptions, Session};
 use protocol::{LOCK_DELAY_MS_MAX, LOCK_HOLDERS_MAX, LOCK_SET_MAX, Wait};
 
-use crate::connect::{bytes_of, duration_within, shown, word_parser};
-use crate::hold::{self, HoldArgs, Holding, WaitArgs};
+use crate::connect::{bytes_of, duration_within, escaped, word_parser};
+use crate::hold::{self, HoldArgs, Resource, WaitArgs};
 use crate::outcome::{Exit, Failure};
 
 const LONG_ABOUT: &str = "\
@@ -123,8 +123,8 @@ impl Args {
     }
 }
 
-impl Holding for Args {
-    type Grip = LockGuard;
+impl Resource for Args {
+    type Guard = LockGuard;
 
     async fn take(
         &self,
@@ -159,5 +159,5 @@ impl Holding for Args {
 }
 
 fn quoted(name: &OsStr) -> String {
-    format!("`{}`", shown(name.as_bytes()))
+    format!("`{}`", escaped(name.as_bytes()))
 }

@@ -8,7 +8,7 @@ use protocol::{ErrorCode, KeyRange, LockStatus};
 use serde_json::{Value, json};
 
 use self::claims::{holders, waiters};
-use crate::connect::{ConnectArgs, block_on, bytes_of, shown, word_parser};
+use crate::connect::{ConnectArgs, block_on, bytes_of, escaped, word_parser};
 use crate::outcome::{Exit, Failure};
 use crate::output::{Format, ListOutputArgs, Listing, Output, OutputArgs};
 use crate::range::PrefixArgs;
@@ -103,8 +103,10 @@ struct ReleaseArgs {
 pub fn run(args: Args) -> Result<Exit, Failure> {
     match args.command {
         Command::List(args) => list(args),
-        Command::Why(args) => with(args, why::explain),
-        Command::Waiters(args) => with(args, async |_, lock, format| show_waiters(&lock, format)),
+        Command::Why(args) => with_lock(args, why::explain),
+        Command::Waiters(args) => {
+            with_lock(args, async |_, lock, format| show_waiters(&lock, format))
+        }
         Command::Release(args) => release(args),
     }
 }
@@ -130,14 +132,14 @@ fn list(args: ListArgs) -> Result<Exit, Failure> {
 }
 
 /// Looks up the named lock and passes it to `show`. Fails if the lock has no holders or waiters.
-fn with(
+fn with_lock(
     args: LockArgs,
     show: impl AsyncFnOnce(&Client, LockStatus, Format) -> Result<(), Failure>,
 ) -> Result<Exit, Failure> {
     let name = bytes_of(args.name);
     block_on(async {
         let client = args.connect.cluster()?.client;
-        let Some(lock) = find(&client, &name).await? else { return Err(not_there(&name)) };
+        let Some(lock) = find(&client, &name).await? else { return Err(not_in_use(&name)) };
         show(&client, lock, args.output.format).await
     })?;
     Ok(Exit::Done)
@@ -151,7 +153,7 @@ fn show_waiters(lock: &LockStatus, format: Format) -> Result<(), Failure> {
         output.json(&json!({ "waiters": waiters, "waiter_count": lock.waiters }))?;
         return Ok(());
     }
-    let lines = waiters(lock).map(claims::words);
+    let lines = waiters(lock).map(claims::describe);
     let lines = lines.chain(claims::more(lock.waiters, waiters(lock).count()));
     output.write(lines.map(|line| line + "\n").collect::<String>().as_bytes())?;
     Ok(())
@@ -181,8 +183,8 @@ async fn find(client: &Client, name: &Bytes) -> Result<Option<LockStatus>, Failu
     Ok(client.locks(KeyRange::key(name.clone()), 1).await?.locks.pop())
 }
 
-fn not_there(name: &[u8]) -> Failure {
-    let message = format!("the lock `{}` has no holders or waiters", shown(name));
+fn not_in_use(name: &[u8]) -> Failure {
+    let message = format!("the lock `{}` has no holders or waiters", escaped(name));
     Failure::new(Exit::NotFound, message)
 }
 
@@ -195,28 +197,28 @@ pub(crate) async fn blocked_without_holder(client: &Client, names: Vec<Bytes>) -
         locks.extend(find(client, &name).await.ok()?);
     }
     if let Some(closed) = locks.iter().find(|lock| lock.closed_until_ms > 0) {
-        let failure = Failure::new(Exit::ConditionFalse, how_closed(closed));
+        let failure = Failure::new(Exit::ConditionFalse, describe_closed(closed));
         return Some(failure.hint("a lock delay cannot be canceled; wait until it expires"));
     }
     if locks.iter().any(|lock| lock.holders > 0) {
         return None;
     }
-    let name = shown(&locks.iter().find(|lock| lock.waiters > 0)?.name);
+    let name = escaped(&locks.iter().find(|lock| lock.waiters > 0)?.name);
     let message = format!("the lock `{name}` is not held, but other sessions wait for it");
     let hint = "`holdfast locks why` shows the waiters and the other locks that block them";
     Some(Failure::new(Exit::ConditionFalse, message).hint(hint))
 }
 
 /// Describes the lock delay of a lock, which must be closed.
-fn how_closed(lock: &LockStatus) -> String {
-    format!("the lock `{}` is {}", shown(&lock.name), claims::closed(lock))
+fn describe_closed(lock: &LockStatus) -> String {
+    format!("the lock `{}` is {}", escaped(&lock.name), claims::closed(lock))
 }
 
 fn not_held(lock: Option<&LockStatus>, name: &[u8], token: u64) -> Failure {
-    let name = shown(name);
+    let name = escaped(name);
     let Some(holder) = lock.and_then(|lock| holders(lock).next()) else {
         if let Some(lock) = lock.filter(|lock| lock.closed_until_ms > 0) {
-            return Failure::new(Exit::ConditionFalse, how_closed(lock))
+            return Failure::new(Exit::ConditionFalse, describe_closed(lock))
                 .hint("a lock delay cannot be canceled; wait until it expires");
         }
         return Failure::new(Exit::NotFound, format!("the lock `{name}` has no holder"));

@@ -107,7 +107,7 @@ impl From<Error> for Failure {
 }
 
 /// The hint for an authentication failure.
-pub const WHO_ASKS: &str = "authenticate with --user and --password-file, or with --token-file; \
+pub const AUTH_HINT: &str = "authenticate with --user and --password-file, or with --token-file; \
     for TLS, pass the cluster's CA certificate with --cacert and a client certificate with \
     --cert and --key; `holdfast cert show FILE` inspects a certificate";
 
@@ -149,7 +149,7 @@ fn hint_of(error: &Error) -> Option<&'static str> {
             "check that the endpoint is the client port of a holdfast node, and that the node \
              runs this release",
         ),
-        ErrorCode::Unauthenticated => Some(WHO_ASKS),
+        ErrorCode::Unauthenticated => Some(AUTH_HINT),
         ErrorCode::PermissionDenied => Some(
             "`holdfast can-i` checks your permissions; an administrator can add permissions \
              with `holdfast role grant`",
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_unavailable_ends_with_5_and_points_to_status() {
+    fn unavailable_cluster_exits_with_5_and_suggests_status() {
         let failure = timeout(Certainty::NotDone);
         assert_eq!(failure.exit.code(), 5);
         let text = failure.to_string();
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_outcome_says_that_it_may_have_been_done() {
+    fn unknown_outcome_warns_that_the_request_may_have_been_applied() {
         assert!(
             timeout(Certainty::Unknown)
                 .to_string()
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_that_no_retry_cures_end_with_1() {
+    fn permanent_errors_exit_with_1() {
         let refused = protocol::Error::not_done(ErrorCode::TooLarge, "value of 9 B, at most 8 B");
         assert_eq!(Failure::from(Error::Refused(refused)).exit, Exit::Failed);
     }

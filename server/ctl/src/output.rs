@@ -13,7 +13,7 @@ use serde_json::{Map, Value};
 use tokio::io::Interest;
 use tokio::net::unix::pipe::Sender;
 
-use crate::connect::shown;
+use crate::connect::escaped;
 use crate::outcome::Failure;
 use crate::table::Table;
 
@@ -71,8 +71,8 @@ impl TypedValueParser for FormatParser {
     ) -> Result<Format, clap::Error> {
         const NO_TABLE: &str = "this command supports plain and json; table output is available \
             for `range`, `get`, `history`, `locks list`, `status` and `member list`";
-        let refuse_table = |word| if word == "table" { Err(NO_TABLE) } else { Ok(()) };
-        StringValueParser::new().try_map(refuse_table).parse_ref(command, argument, word)?;
+        let reject_table = |word| if word == "table" { Err(NO_TABLE) } else { Ok(()) };
+        StringValueParser::new().try_map(reject_table).parse_ref(command, argument, word)?;
         EnumValueParser::new().parse_ref(command, argument, word)
     }
 
@@ -145,7 +145,7 @@ impl Escaping {
     pub fn field(self, bytes: &[u8]) -> Cow<'_, [u8]> {
         match self {
             Escaping::Off => bytes.into(),
-            Escaping::Terminal => shown(bytes).into_bytes().into(),
+            Escaping::Terminal => escaped(bytes).into_bytes().into(),
         }
     }
 
@@ -282,14 +282,14 @@ mod tests {
     }
 
     #[test]
-    fn reader_that_went_away_is_no_error_and_ends_the_output() {
+    fn closed_pipe_ends_the_output_without_an_error() {
         let mut output = Output::new(Broken(ErrorKind::BrokenPipe));
         assert_eq!(output.line("x"), Ok(false));
         assert_eq!(output.line("y"), Ok(false));
     }
 
     #[test]
-    fn full_disk_behind_stdout_is_an_error() {
+    fn full_disk_on_stdout_is_an_error() {
         let mut output = Output::new(Broken(ErrorKind::StorageFull));
         assert!(output.line("x").unwrap_err().message.contains("cannot write to stdout"));
     }

@@ -12,7 +12,7 @@ use protocol::{
 use serde_json::json;
 
 use crate::connect::{
-    Cluster, ConnectArgs, block_on, bytes_of, duration_within, shown, word_parser,
+    Cluster, ConnectArgs, block_on, bytes_of, duration_within, escaped, word_parser,
 };
 use crate::outcome::{Exit, Failure};
 use crate::output::{Format, Output, OutputArgs};
@@ -90,7 +90,7 @@ impl OnlyIf {
 /// Runs `holdfast put`.
 pub fn run(args: Args) -> Result<Exit, Failure> {
     let key = bytes_of(args.key);
-    let is_stdin = args.value == "-" && !is_behind_dashes(std::env::args_os());
+    let is_stdin = args.value == "-" && !is_after_double_dash(std::env::args_os());
     let value = if is_stdin { from_stdin()? } else { bytes_of(args.value) };
     let (life, format) = (args.ttl.or(args.session).unwrap_or_default(), args.output.format);
     block_on(async {
@@ -112,7 +112,7 @@ fn session_arg(text: &str) -> Result<Lifetime, String> {
 }
 
 /// Whether the last argument comes after `--`.
-fn is_behind_dashes(mut words: impl Iterator<Item = OsString>) -> bool {
+fn is_after_double_dash(mut words: impl Iterator<Item = OsString>) -> bool {
     words.any(|word| word == "--") && words.next().is_some()
 }
 
@@ -128,7 +128,7 @@ async fn put(
         Lifetime::Session(_) | Lifetime::Millis(_) => {
             let put = Operation::put_for(life, key, value);
             let put = cluster.client.transaction([put]).await;
-            put.map_err(|error| not_put(error, life))?.revision
+            put.map_err(|error| put_failure(error, life))?.revision
         }
     };
     report(revision, format)?;
@@ -148,7 +148,7 @@ async fn put_if(
         }
         Lifetime::Session(_) | Lifetime::Millis(_) => {
             let put = put_for_if(&cluster.client, &key, expect, (value, life)).await;
-            put.map_err(|error| not_put(error, life))?
+            put.map_err(|error| put_failure(error, life))?
         }
     };
     if reply.swapped {
@@ -173,11 +173,11 @@ async fn put_for_if(
         Expect::Value(value) => Condition::value(key.clone(), value),
         Expect::Revision(revision) => Condition::unchanged(key.clone(), revision),
     };
-    let look = Scan { keys_only: true, ..Scan::new(KeyRange::key(key.clone())) };
+    let read_back = Scan { keys_only: true, ..Scan::new(KeyRange::key(key.clone())) };
     let choice = Operation::If {
         conditions: vec![condition],
         then: vec![Operation::put_for(life, key.clone(), value)],
-        otherwise: vec![Operation::Read(look)],
+        otherwise: vec![Operation::Read(read_back)],
     };
     let TransactionReply { revision, results } = client.transaction([choice]).await?;
     let [OperationResult::If { held: swapped, results }] = &results[..] else {
@@ -192,7 +192,7 @@ async fn put_for_if(
 
 /// Converts the error of a put. The only condition that can fail is that the key's session is
 /// alive.
-fn not_put(error: Error, life: Lifetime) -> Failure {
+fn put_failure(error: Error, life: Lifetime) -> Failure {
     match life {
         Lifetime::Session(session) if error.code() == ErrorCode::ConditionFailed => {
             let message =
@@ -214,7 +214,7 @@ fn report(revision: u64, format: Format) -> Result<(), Failure> {
 }
 
 fn condition_false(key: &[u8], mod_revision: u64) -> Failure {
-    let key = shown(key);
+    let key = escaped(key);
     let message = match mod_revision {
         0 => format!("nothing was set: key `{key}` does not exist"),
         _ => format!("nothing was set: key `{key}` was last changed at revision {mod_revision}"),
@@ -243,11 +243,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn dash_is_stdin_except_behind_two_dashes() {
-        let behind = |line: &str| is_behind_dashes(line.split(' ').map(OsString::from));
-        assert!(!behind("holdfast put k -"));
-        assert!(!behind("holdfast put k - --"));
-        assert!(behind("holdfast put -- k -"));
-        assert!(behind("holdfast put k -- -"));
+    fn dash_means_stdin_except_after_double_dash() {
+        let is_after = |line: &str| is_after_double_dash(line.split(' ').map(OsString::from));
+        assert!(!is_after("holdfast put k -"));
+        assert!(!is_after("holdfast put k - --"));
+        assert!(is_after("holdfast put -- k -"));
+        assert!(is_after("holdfast put k -- -"));
     }
 }

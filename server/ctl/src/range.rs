@@ -12,7 +12,7 @@ use support::json::Values;
 use support::json::item_json;
 
 use crate::connect::{
-    Cluster, ConnectArgs, FreshnessArgs, RevisionArgs, block_on, bytes_of, shown, unexpected,
+    Cluster, ConnectArgs, FreshnessArgs, RevisionArgs, block_on, bytes_of, escaped, unexpected,
 };
 use crate::get::item_row;
 use crate::outcome::{Exit, Failure};
@@ -82,7 +82,7 @@ impl KeysArgs {
     /// The selected range, or all keys by default. `every_key` is the command that hints suggest
     /// for selecting all keys.
     pub fn range(&self, every_key: &str) -> Result<KeyRange, Failure> {
-        refuse_empty("PREFIX", self.beginning.as_ref(), every_key)?;
+        reject_empty("PREFIX", self.beginning.as_ref(), every_key)?;
         self.range.range(self.beginning.as_ref(), KeyRange::prefix, every_key)
     }
 }
@@ -113,7 +113,7 @@ impl RangeArgs {
         every_key: &str,
     ) -> Result<KeyRange, Failure> {
         for (flag, word) in [("--from", &self.from), ("--to", &self.to)] {
-            refuse_empty(flag, word.as_ref(), every_key)?;
+            reject_empty(flag, word.as_ref(), every_key)?;
         }
         if let Some(prefix) = self.prefix.resolve(positional, every_key)? {
             return Ok(KeyRange::prefix(prefix));
@@ -152,13 +152,13 @@ impl PrefixArgs {
         let Some(value) = &self.prefix else { return Ok(None) };
         match (value.as_ref(), positional) {
             (Some(prefix), None) | (None, Some(prefix)) => {
-                refuse_empty("--prefix", Some(prefix), every_key)?;
+                reject_empty("--prefix", Some(prefix), every_key)?;
                 Ok(Some(bytes_of(prefix.clone())))
             }
             (Some(prefix), Some(word)) => Err(Failure::usage(format!(
                 "the argument `{}` cannot be used with `--prefix {}`",
-                shown(word.as_bytes()),
-                shown(prefix.as_bytes())
+                escaped(word.as_bytes()),
+                escaped(prefix.as_bytes())
             ))
             .hint("give the prefix once: `--prefix P`")),
             (None, None) => {
@@ -169,7 +169,7 @@ impl PrefixArgs {
     }
 }
 
-fn refuse_empty(name: &str, word: Option<&OsString>, every_key: &str) -> Result<(), Failure> {
+fn reject_empty(name: &str, word: Option<&OsString>, every_key: &str) -> Result<(), Failure> {
     if word.is_none_or(|word| !word.is_empty()) {
         return Ok(());
     }
@@ -199,7 +199,7 @@ pub fn list(
     let values = if scan.keys_only { Values::Left } else { Values::Shown };
     let is_fixed = scan.revision != 0;
     let mut pages =
-        Pages { rest: Some(scan), left: limit, revision: 0, is_fixed, each_alone: false };
+        Pages { rest: Some(scan), left: limit, revision: 0, is_fixed, reads_latest: false };
     let escaping = Escaping::for_stdout();
     let line = |line: &mut Vec<u8>, RangeItem { key, item }: &RangeItem| {
         line.extend_from_slice(&escaping.field(key));
@@ -235,7 +235,7 @@ struct Pages {
     is_fixed: bool,
     /// Whether each page is read at the latest revision, because the first page's revision is no
     /// longer available.
-    each_alone: bool,
+    reads_latest: bool,
 }
 
 impl Pages {
@@ -255,20 +255,20 @@ impl Pages {
 
     async fn read(&mut self, cluster: &Cluster, scan: &Scan) -> Result<Response, Error> {
         let newest = Scan { revision: 0, ..scan.clone() };
-        let scan = if self.each_alone { &newest } else { scan };
-        let asked = cluster.read(scan.consistency, Request::Scan(scan.clone())).await;
-        let Err(error) = asked else { return asked };
+        let scan = if self.reads_latest { &newest } else { scan };
+        let result = cluster.read(scan.consistency, Request::Scan(scan.clone())).await;
+        let Err(error) = result else { return result };
         let is_too_old = error.code() == ErrorCode::UnsupportedVersion;
-        if self.is_fixed || !(is_too_old || is_not_kept(&error)) {
+        if self.is_fixed || !(is_too_old || is_revision_unavailable(&error)) {
             return Err(error);
         }
-        if !self.each_alone && scan.revision != 0 {
+        if !self.reads_latest && scan.revision != 0 {
             // A failed write to stderr cannot be reported anywhere.
             let note = "warning: the revision of the first page is no longer available; reading \
                 the remaining keys at the latest revision";
             writeln!(std::io::stderr(), "{note}").ok();
         }
-        self.each_alone = true;
+        self.reads_latest = true;
         if !is_too_old {
             return cluster.read(scan.consistency, Request::Scan(newest)).await;
         }
@@ -281,6 +281,6 @@ impl Pages {
 }
 
 /// Whether the revision was compacted, or the cluster is too old to retain history.
-fn is_not_kept(error: &Error) -> bool {
+fn is_revision_unavailable(error: &Error) -> bool {
     matches!(error.code(), ErrorCode::Compacted | ErrorCode::UpgradePending)
 }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use client::Session;
 use protocol::{LABEL_BYTES_MAX, Wait};
 
-use crate::hold::{self, HoldArgs, Holding, SESSION_VARIABLE, Variables, WaitArgs};
+use crate::hold::{self, HoldArgs, Resource, SESSION_VARIABLE, Variables, WaitArgs};
 use crate::outcome::{Exit, Failure};
 
 const LONG_ABOUT: &str = "\
@@ -50,8 +50,8 @@ pub fn run(args: &Args) -> Result<Exit, Failure> {
     hold::run(args, WaitArgs::default(), &args.hold)
 }
 
-impl Holding for Args {
-    type Grip = ();
+impl Resource for Args {
+    type Guard = ();
 
     async fn take(&self, session: &Session, _: Wait) -> client::Result<Option<(u64, ())>> {
         Ok(Some((session.id(), ())))

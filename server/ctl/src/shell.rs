@@ -22,7 +22,7 @@ mod tests {
     /// Regression test: the unquoted hint `rm -r data 1/before-rebuild-1` removed the directory
     /// `data` when pasted.
     #[test]
-    fn a_shell_takes_every_word_for_what_it_was() {
+    fn quoted_words_round_trip_through_a_shell() {
         assert_eq!(word("/var/lib/holdfast-1"), "/var/lib/holdfast-1");
         for text in ["data 1", "it's", "", "$HOME;ls", "a\\b", "ü", "line\nbreak"] {
             let command = format!("printf %s {}", word(text));

@@ -22,9 +22,9 @@ impl Signals {
     /// shell's `&` ignore signals on purpose, and child processes should inherit that. Must be
     /// called within a Tokio runtime.
     pub fn catch_all(signals: &[Signal]) -> Result<Signals, Failure> {
-        let heeded = signals.iter().filter(|signal| !is_ignored(**signal));
+        let not_ignored = signals.iter().filter(|signal| !is_ignored(**signal));
         let caught =
-            heeded.map(|&caught| Ok((caught, signal(SignalKind::from_raw(caught.as_raw()))?)));
+            not_ignored.map(|&caught| Ok((caught, signal(SignalKind::from_raw(caught.as_raw()))?)));
         caught
             .collect::<std::io::Result<_>>()
             .map(Signals)

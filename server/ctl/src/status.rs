@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use crate::connect::{ConnectArgs, block_on};
-use crate::outcome::{Exit, Failure, WHO_ASKS};
+use crate::outcome::{AUTH_HINT, Exit, Failure};
 use crate::output::{ListFormat, ListOutputArgs, Output};
 
 mod json;
@@ -47,7 +47,7 @@ const NODE_READY_HELP: &str =
     "Check the readiness of the node with this metrics port [env: HOLDFAST_METRICS_LISTEN]";
 
 /// A node that does not respond within this time counts as unreachable.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Show the status and replication lag of each node
 #[derive(Debug, clap::Args)]
@@ -75,7 +75,7 @@ pub fn run(args: &Args) -> Result<Exit, Failure> {
     }
     let nodes = block_on(async {
         let cluster = args.connect.cluster()?;
-        let client = cluster.client.with_timeout(args.connect.timeout.min(ANSWER_TIMEOUT));
+        let client = cluster.client.with_timeout(args.connect.timeout.min(RESPONSE_TIMEOUT));
         Ok(survey(&client, &cluster.endpoints).await)
     })?;
     let mut output = Output::stdout();
@@ -83,19 +83,23 @@ pub fn run(args: &Args) -> Result<Exit, Failure> {
         ListFormat::Plain | ListFormat::Table => output.write(table::table(&nodes).as_bytes())?,
         ListFormat::Json => output.json(&nodes.iter().map(json::node).collect::<Value>())?,
     };
-    somebody(&nodes)?;
+    require_any_response(&nodes)?;
     Ok(Exit::Done)
 }
 
 /// Fails unless at least one node responded.
-pub(crate) fn somebody(nodes: &[Node]) -> Result<(), Failure> {
-    if nodes.iter().any(|node| node.status.is_ok()) { Ok(()) } else { Err(nobody(nodes)) }
+pub(crate) fn require_any_response(nodes: &[Node]) -> Result<(), Failure> {
+    if nodes.iter().any(|node| node.status.is_ok()) {
+        Ok(())
+    } else {
+        Err(no_response_failure(nodes))
+    }
 }
 
 /// Returns all nodes as `status -o json` prints them, with all their statistics added.
-pub async fn everything(connect: &ConnectArgs) -> Result<Value, Failure> {
+pub async fn collect_json(connect: &ConnectArgs) -> Result<Value, Failure> {
     let cluster = connect.cluster()?;
-    let client = cluster.client.with_timeout(connect.timeout.min(ANSWER_TIMEOUT));
+    let client = cluster.client.with_timeout(connect.timeout.min(RESPONSE_TIMEOUT));
     let nodes = survey(&client, &cluster.endpoints).await;
     let object = |node: &Node| {
         let mut object = json::node(node);
@@ -106,12 +110,12 @@ pub async fn everything(connect: &ConnectArgs) -> Result<Value, Failure> {
     Ok(nodes.iter().map(object).collect())
 }
 
-fn nobody(nodes: &[Node]) -> Failure {
-    let silent = || nodes.iter().filter_map(|node| node.status.as_ref().err());
-    let problems = silent().map(|silence| silence.why.as_str()).collect::<Vec<_>>().join("; ");
-    if silent().any(|silence| silence.is_refusal) {
+fn no_response_failure(nodes: &[Node]) -> Failure {
+    let failures = || nodes.iter().filter_map(|node| node.status.as_ref().err());
+    let problems = failures().map(|failure| failure.why.as_str()).collect::<Vec<_>>().join("; ");
+    if failures().any(|failure| failure.is_access_denied) {
         return Failure::failed(format!("no node accepts this client's credentials: {problems}"))
-            .hint(WHO_ASKS);
+            .hint(AUTH_HINT);
     }
     Failure::new(Exit::Unavailable, format!("no node is available: {problems}")).hint(
         "check that a majority of the nodes is running, and that --endpoints or \

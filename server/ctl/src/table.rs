@@ -2,7 +2,7 @@
 
 use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 
-use crate::connect::shown;
+use crate::connect::escaped;
 
 /// The maximum display width of a key or value cell.
 const CELL_WIDTH_MAX: usize = 60;
@@ -48,9 +48,9 @@ impl Table {
     }
 }
 
-/// Formats bytes as a table cell: escaped by [`shown`], and truncated if too wide.
+/// Formats bytes as a table cell: escaped by [`escaped`], and truncated if too wide.
 pub fn cell(bytes: &[u8]) -> String {
-    let mut text = shown(bytes);
+    let mut text = escaped(bytes);
     if text.width() <= CELL_WIDTH_MAX {
         return text;
     }
@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn columns_are_as_wide_as_they_are_shown_and_grow_with_later_pages() {
+    fn columns_use_display_width_and_grow_across_pages() {
         let mut table = Table::new(&["KEY", "VALUE"]);
         assert_eq!(table.lines(Vec::new()), "");
         let first = table.lines(rows(&[["größe", "1"], ["東京", ""]]));
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn long_cells_are_cut_to_one_width() {
+    fn long_cells_are_truncated_by_display_width() {
         assert_eq!(cell(b"a\tb\xff"), "a\\tb\\xff");
         let (letters, wide) = (cell(&[b'x'; 5_000]), cell("東".repeat(5_000).as_bytes()));
         assert_eq!(letters, "x".repeat(59) + "…");

@@ -16,28 +16,28 @@ use support::json::insert_bytes;
 use tokio::task::yield_now;
 use tokio::time::{Interval, interval, sleep, timeout};
 
-use crate::connect::{ConnectArgs, block_on, bytes_of, revision_arg, shown, word_parser};
-use crate::events::{Follower, change};
+use crate::connect::{ConnectArgs, block_on, bytes_of, escaped, revision_arg, word_parser};
+use crate::events::{RetryingWatch, change};
 use crate::hold::notice;
 use crate::outcome::{Exit, Failure};
 use crate::output::{Output, OutputArgs, json_text, reader_gone, unread_bytes};
 use crate::signals::{Signals, exit_of};
 
 /// Interval at which a named reader's position is committed to the cluster.
-const KEEP_EVERY: Duration = Duration::from_secs(1);
+const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Interval for polling whether the stdout pipe is empty. The kernel has no notification for that.
-const DRAINED_LOOK_EVERY: Duration = Duration::from_millis(10);
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// After a signal, `tail` stops waiting for a reader that reads nothing for this long.
 const READER_STALL_MAX: Duration = Duration::from_secs(5);
 
 /// `PIPE_BUF`: a writable pipe accepts this many bytes without blocking.
-const PIECE_BYTES: usize = 4096;
+const CHUNK_BYTES: usize = 4096;
 
 /// How long to wait for stdout to become writable before handling signals and committing the
 /// position.
-const ROOM_WAIT: Timespec = Timespec { tv_sec: 0, tv_nsec: 50_000_000 };
+const WRITABLE_WAIT: Timespec = Timespec { tv_sec: 0, tv_nsec: 50_000_000 };
 
 const LONG_ABOUT: &str = "\
 Streams the change feed of the whole cluster, for change data capture (CDC). Prints one JSON \
@@ -117,39 +117,42 @@ pub fn run(args: &Args) -> Result<Exit, Failure> {
 
 async fn list(client: &Client) -> Result<Exit, Failure> {
     let mut output = Output::stdout();
-    for place in client.readers().await? {
+    for position in client.readers().await? {
         let mut object = Map::new();
-        insert_bytes(&mut object, "reader", &place.name);
-        object.insert("revision".to_owned(), Value::from(place.revision));
+        insert_bytes(&mut object, "reader", &position.name);
+        object.insert("revision".to_owned(), Value::from(position.revision));
         output.json(&Value::from(object))?;
     }
     Ok(Exit::Done)
 }
 
 async fn forget(client: &Client, reader: Bytes) -> Result<Exit, Failure> {
-    if place_of(client, &reader).await?.is_none() {
-        let message = format!("reader `{}` does not exist", shown(&reader));
+    if saved_position(client, &reader).await?.is_none() {
+        let message = format!("reader `{}` does not exist", escaped(&reader));
         return Err(Failure::new(Exit::NotFound, message));
     }
     client.commit_offset(reader, 0).await?;
     Ok(Exit::Done)
 }
 
-async fn place_of(client: &Client, reader: &Bytes) -> Result<Option<u64>, Failure> {
+async fn saved_position(client: &Client, reader: &Bytes) -> Result<Option<u64>, Failure> {
     let readers = client.readers().await?;
-    Ok(readers.into_iter().find(|place| place.name == *reader).map(|place| place.revision))
+    Ok(readers
+        .into_iter()
+        .find(|position| position.name == *reader)
+        .map(|position| position.revision))
 }
 
 /// Fetches the current revision with a watch, which needs no permission beyond those of `tail`
 /// itself.
 async fn newest_revision(client: &Client) -> Result<u64, Failure> {
     let now = Watch { wait: false, ..Watch::new(KeyRange::all()) };
-    Ok(Follower::watch(client, now).await?.revision())
+    Ok(RetryingWatch::watch(client, now).await?.revision())
 }
 
 /// The state of a running `tail`, which copies changes from a watch to stdout.
 struct Tail {
-    follower: Follower,
+    watcher: RetryingWatch,
     output: Output,
     /// The number of revisions that `--limit` still allows.
     left: u64,
@@ -157,7 +160,7 @@ struct Tail {
     last: u64,
     /// The line that is being written.
     line: Option<Line>,
-    place: Place,
+    position: Position,
 }
 
 /// The output for one revision.
@@ -169,15 +172,15 @@ struct Line {
 }
 
 /// The background work of `tail` during every wait: handling signals and committing the position.
-struct Duties {
+struct PeriodicTasks {
     signals: Signals,
-    keeps: Interval,
+    commit_timer: Interval,
 }
 
 /// The reason why `tail` stops before the end of the feed.
 enum Stop {
     /// A signal arrived, or the consumer closed stdout.
-    Asked(Exit),
+    Requested(Exit),
     Failed(Failure),
 }
 
@@ -188,25 +191,25 @@ impl From<Failure> for Stop {
 }
 
 /// Tracks the revision up to which the consumer has read the output, and commits it to the cluster.
-struct Place {
+struct Position {
     client: Client,
     /// The reader name from `--as`. Without a name, nothing is committed.
     reader: Option<Bytes>,
     revision: u64,
     /// The revision last committed to the cluster.
-    kept: u64,
+    committed: u64,
     /// The total number of bytes written to stdout.
     written: u64,
     /// Pairs of output offset and revision: once the consumer has read up to the offset, the
     /// position advances to the revision.
-    under_way: VecDeque<(u64, u64)>,
+    unread: VecDeque<(u64, u64)>,
 }
 
 impl Tail {
     async fn begin(args: &Args, client: Client) -> Result<Tail, Failure> {
         let reader = args.reader.clone().map(bytes_of);
         let known = match &reader {
-            Some(reader) => place_of(&client, reader).await?,
+            Some(reader) => saved_position(&client, reader).await?,
             None => None,
         };
         let after = args.from.map(|revision| revision - 1).or(known);
@@ -216,107 +219,113 @@ impl Tail {
             wait: !args.no_wait,
             ..Watch::new(KeyRange::all())
         };
-        let follower = Follower::watch(&client, watch).await?;
+        let watcher = RetryingWatch::watch(&client, watch).await?;
         // A new reader's position starts at the revision where the watch starts.
-        let (revision, kept) = (follower.revision(), known.unwrap_or(0));
+        let (revision, committed) = (watcher.revision(), known.unwrap_or(0));
         if let (Some(reader), None) = (&reader, after) {
-            let (reader, first) = (shown(reader), revision + 1);
+            let (reader, first) = (escaped(reader), revision + 1);
             notice(&format!("reader `{reader}` is new: starting at revision {first}"));
         }
-        let place =
-            Place { client, reader, revision, kept, written: 0, under_way: VecDeque::new() };
+        let position =
+            Position { client, reader, revision, committed, written: 0, unread: VecDeque::new() };
         let left = args.limit.unwrap_or(u64::MAX);
-        Ok(Tail { follower, output: Output::stdout(), left, last, line: None, place })
+        Ok(Tail { watcher, output: Output::stdout(), left, last, line: None, position })
     }
 
     async fn run(mut self) -> Result<Exit, Failure> {
-        let mut duties = Duties { signals: Signals::catch()?, keeps: interval(KEEP_EVERY) };
+        let mut tasks =
+            PeriodicTasks { signals: Signals::catch()?, commit_timer: interval(COMMIT_INTERVAL) };
         let written = tokio::select! {
             biased;
             () = reader_gone() => Ok(()),
-            written = self.write_all(&mut duties) => written,
+            written = self.write_all(&mut tasks) => written,
         };
         // After a failed write the line cannot be continued, and a closed pipe cannot drain.
         let can_drain = match &written {
-            Ok(()) | Err(Stop::Asked(Exit::Done)) => false,
-            Err(Stop::Asked(_)) => true,
+            Ok(()) | Err(Stop::Requested(Exit::Done)) => false,
+            Err(Stop::Requested(_)) => true,
             Err(Stop::Failed(_)) => self.line.is_none(),
         };
-        if can_drain && self.place.reader.is_some() {
+        if can_drain && self.position.reader.is_some() {
             tokio::select! {
                 biased;
                 () = reader_gone() => {}
-                () = self.drain_after_stop(&mut duties) => {}
+                () = self.drain_after_stop(&mut tasks) => {}
             }
         }
-        let kept = self.place.keep().await;
+        let committed = self.position.commit().await;
         match written {
-            Ok(()) => kept.map(|()| Exit::Done),
-            Err(Stop::Asked(exit)) => kept.map(|()| exit),
+            Ok(()) => committed.map(|()| Exit::Done),
+            Err(Stop::Requested(exit)) => committed.map(|()| exit),
             Err(Stop::Failed(failure)) => Err(failure),
         }
     }
 
-    async fn write_all(&mut self, duties: &mut Duties) -> Result<(), Stop> {
-        while self.follower.revision() < self.last {
-            let revisions = duties.during(self.follower.next_whole(), &mut self.place).await??;
-            if !self.write(&revisions, duties).await? {
+    async fn write_all(&mut self, tasks: &mut PeriodicTasks) -> Result<(), Stop> {
+        while self.watcher.revision() < self.last {
+            let revisions =
+                tasks.during(self.watcher.next_revisions(), &mut self.position).await??;
+            if !self.write(&revisions, tasks).await? {
                 break;
             }
         }
-        self.drain(duties).await
+        self.drain(tasks).await
     }
 
     /// Writes one line per revision. Returns whether `tail` should continue.
-    async fn write(&mut self, revisions: &[Vec<Event>], duties: &mut Duties) -> Result<bool, Stop> {
+    async fn write(
+        &mut self,
+        revisions: &[Vec<Event>],
+        tasks: &mut PeriodicTasks,
+    ) -> Result<bool, Stop> {
         for events in revisions {
             let revision = events.first().map_or(0, |event| event.revision);
             if revision > self.last {
                 break;
             }
-            duties.during(yield_now(), &mut self.place).await?;
+            tasks.during(yield_now(), &mut self.position).await?;
             self.line = Some(Line { revision, bytes: (line(events) + "\n").into(), written: 0 });
-            self.finish_line(duties).await?;
+            self.finish_line(tasks).await?;
             self.left -= 1;
             if self.left == 0 {
                 return Ok(false);
             }
         }
-        self.place.wrote(self.follower.revision().min(self.last));
+        self.position.wrote(self.watcher.revision().min(self.last));
         Ok(!revisions.is_empty())
     }
 
     /// Writes the rest of the current line. Can be called again after a signal.
-    async fn finish_line(&mut self, duties: &mut Duties) -> Result<(), Stop> {
+    async fn finish_line(&mut self, tasks: &mut PeriodicTasks) -> Result<(), Stop> {
         let Some(line) = &mut self.line else { return Ok(()) };
-        for piece in line.bytes[line.written..].chunks(PIECE_BYTES) {
-            while !has_room() {
-                duties.during(yield_now(), &mut self.place).await?;
+        for chunk in line.bytes[line.written..].chunks(CHUNK_BYTES) {
+            while !is_stdout_writable() {
+                tasks.during(yield_now(), &mut self.position).await?;
             }
-            if !self.output.write(piece)? {
-                return Err(Stop::Asked(Exit::Done));
+            if !self.output.write(chunk)? {
+                return Err(Stop::Requested(Exit::Done));
             }
-            line.written += piece.len();
-            self.place.written += piece.len() as u64;
+            line.written += chunk.len();
+            self.position.written += chunk.len() as u64;
         }
-        self.place.wrote(line.revision);
+        self.position.wrote(line.revision);
         self.line = None;
         Ok(())
     }
 
     /// Waits until the reader has taken all output from the pipe, since unread lines do not advance
     /// the saved position. Without `--as` there is no position and no wait.
-    async fn drain(&mut self, duties: &mut Duties) -> Result<(), Stop> {
-        self.finish_line(duties).await?;
-        while self.place.reader.is_some() && unread_bytes() > 0 {
-            duties.during(sleep(DRAINED_LOOK_EVERY), &mut self.place).await?;
+    async fn drain(&mut self, tasks: &mut PeriodicTasks) -> Result<(), Stop> {
+        self.finish_line(tasks).await?;
+        while self.position.reader.is_some() && unread_bytes() > 0 {
+            tasks.during(sleep(DRAIN_POLL_INTERVAL), &mut self.position).await?;
         }
         Ok(())
     }
 
     /// Drains the pipe after a signal or an error, until another signal arrives or the consumer
     /// stalls.
-    async fn drain_after_stop(&mut self, duties: &mut Duties) {
+    async fn drain_after_stop(&mut self, tasks: &mut PeriodicTasks) {
         self.line.take_if(|line| line.written == 0);
         if unread_bytes() > 0 {
             notice(
@@ -324,10 +333,10 @@ impl Tail {
             );
         }
         loop {
-            let read = self.place.bytes_read();
-            match timeout(READER_STALL_MAX, self.drain(duties)).await {
+            let read = self.position.bytes_read();
+            match timeout(READER_STALL_MAX, self.drain(tasks)).await {
                 Ok(Ok(())) => return,
-                Err(_) if self.place.bytes_read() > read => {}
+                Err(_) if self.position.bytes_read() > read => {}
                 Ok(Err(_)) | Err(_) => break,
             }
         }
@@ -335,36 +344,36 @@ impl Tail {
     }
 }
 
-impl Duties {
+impl PeriodicTasks {
     /// Awaits a future while handling signals and periodically committing the position.
     async fn during<T>(
         &mut self,
         awaited: impl Future<Output = T>,
-        place: &mut Place,
+        position: &mut Position,
     ) -> Result<T, Stop> {
         let mut awaited = pin!(awaited);
         loop {
             tokio::select! {
                 biased;
-                signal = self.signals.next() => return Err(Stop::Asked(exit_of(signal.as_raw()))),
-                _ = self.keeps.tick() => {}
+                signal = self.signals.next() => return Err(Stop::Requested(exit_of(signal.as_raw()))),
+                _ = self.commit_timer.tick() => {}
                 outcome = &mut awaited => return Ok(outcome),
             }
-            match place.keep().await {
+            match position.commit().await {
                 // The next tick retries the commit.
                 Err(failure) if failure.exit == Exit::Unavailable => {}
-                kept => kept?,
+                committed => committed?,
             }
             // Restart the interval, so that a slow commit cannot starve the awaited future.
-            self.keeps.reset();
+            self.commit_timer.reset();
         }
     }
 }
 
-impl Place {
+impl Position {
     /// Records that the bytes written so far contain all changes up to `revision`.
     fn wrote(&mut self, revision: u64) {
-        self.under_way.push_back((self.written, revision));
+        self.unread.push_back((self.written, revision));
     }
 
     /// How many of the written bytes have left the pipe.
@@ -372,16 +381,16 @@ impl Place {
         self.written.saturating_sub(unread_bytes())
     }
 
-    async fn keep(&mut self) -> Result<(), Failure> {
+    async fn commit(&mut self) -> Result<(), Failure> {
         let arrived = self.bytes_read();
-        while let Some((_, revision)) = self.under_way.pop_front_if(|(end, _)| *end <= arrived) {
+        while let Some((_, revision)) = self.unread.pop_front_if(|(end, _)| *end <= arrived) {
             self.revision = revision;
         }
         if let Some(reader) = &self.reader
-            && self.kept != self.revision
+            && self.committed != self.revision
         {
             self.client.commit_offset(reader.clone(), self.revision).await?;
-            self.kept = self.revision;
+            self.committed = self.revision;
         }
         Ok(())
     }
@@ -389,9 +398,9 @@ impl Place {
 
 /// Waits briefly for stdout to become writable. Also returns `true` on an error, which the
 /// following write then reports.
-fn has_room() -> bool {
+fn is_stdout_writable() -> bool {
     let stdout = rustix::stdio::stdout();
-    let ready = poll(&mut [PollFd::new(&stdout, PollFlags::OUT)], Some(&ROOM_WAIT));
+    let ready = poll(&mut [PollFd::new(&stdout, PollFlags::OUT)], Some(&WRITABLE_WAIT));
     ready != Ok(0) && ready != Err(Errno::INTR)
 }
 

@@ -37,7 +37,7 @@ impl Terminal {
     /// Puts `group` in the foreground. Also works while this process is in the background.
     pub fn give_to(&self, group: Pid) {
         // Ignore errors: the group may have exited, or the terminal may have been closed.
-        without(Signal::SIGTTOU, || tcsetpgrp(&self.0, group).ok());
+        with_signal_blocked(Signal::SIGTTOU, || tcsetpgrp(&self.0, group).ok());
     }
 }
 
@@ -58,7 +58,7 @@ fn is_pipe(file: impl AsFd) -> bool {
 }
 
 /// Runs `work` with `signal` blocked on this thread.
-pub fn without<T>(signal: Signal, work: impl FnOnce() -> T) -> T {
+pub fn with_signal_blocked<T>(signal: Signal, work: impl FnOnce() -> T) -> T {
     let before = SigSet::from_iter([signal]).thread_swap_mask(SigmaskHow::SIG_BLOCK);
     let result = work();
     // Restore the previous signal mask.

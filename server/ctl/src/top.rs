@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde_json::Value;
 use tokio::time::{Instant, sleep_until};
 
-use self::look::{Look, Rates};
+use self::sample::{Rates, Sample};
 use self::screen::Screen;
 use crate::connect::{Cluster, ConnectArgs, block_on};
 use crate::outcome::{Exit, Failure};
@@ -14,7 +14,7 @@ use crate::output::{Format, Output, OutputArgs};
 use crate::signals::Signals;
 use crate::status;
 
-mod look;
+mod sample;
 mod screen;
 mod tables;
 
@@ -85,12 +85,12 @@ async fn watch(
     let client = cluster.client.with_timeout(args.connect.timeout.min(INTERVAL));
     let mut output = Output::stdout();
     let mut before =
-        Look { at: Instant::now(), nodes: status::survey(&client, &cluster.endpoints).await };
-    status::somebody(&before.nodes)?;
+        Sample { at: Instant::now(), nodes: status::survey(&client, &cluster.endpoints).await };
+    status::require_any_response(&before.nodes)?;
     loop {
         sleep_until(before.at + INTERVAL).await;
         let at = Instant::now();
-        let now = Look { at, nodes: status::survey(&client, &cluster.endpoints).await };
+        let now = Sample { at, nodes: status::survey(&client, &cluster.endpoints).await };
         let rates: Vec<Rates> = now.since(&before);
         let is_read = match (&mut screen, args.output.format) {
             (Some(screen), _) => {

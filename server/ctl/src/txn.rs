@@ -77,17 +77,17 @@ pub struct Args {
 /// Runs `holdfast txn`.
 pub fn run(args: &Args) -> Result<Exit, Failure> {
     let operations =
-        if args.file.is_none() && io::stdin().is_terminal() { ask()? } else { read(args)? };
-    let asking = async {
+        if args.file.is_none() && io::stdin().is_terminal() { prompt()? } else { read(args)? };
+    let request = async {
         let client = args.connect.cluster()?.client;
         Ok(client.transaction(operations.iter().cloned()).await?)
     };
-    let reply = block_on(asking)?;
+    let reply = block_on(request)?;
     report::write(&operations, &reply, args.output.format)
 }
 
 /// Prompts for the three blocks of a transaction at the terminal.
-fn ask() -> Result<Vec<Operation>, Failure> {
+fn prompt() -> Result<Vec<Operation>, Failure> {
     let lines = io::stdin().lines().map(|line| line.map_err(|error| unreadable("stdin", &error)));
     let mut script = Script { name: "stdin", lines, number: 0 };
     let operation = script.read(|what| {
@@ -126,13 +126,13 @@ fn unreadable(name: &str, error: &io::Error) -> Failure {
 }
 
 /// The maximum number of input characters that a parse error quotes.
-const SHOWN_CHARS: usize = 60;
+const QUOTED_CHARS_MAX: usize = 60;
 
 /// Builds a parse error that gives the location, the input found there, and what was expected.
-fn expected(place: &str, found: &str, fits: &str) -> Failure {
-    let found = match found.char_indices().nth(SHOWN_CHARS) {
+fn expected(location: &str, found: &str, expectation: &str) -> Failure {
+    let found = match found.char_indices().nth(QUOTED_CHARS_MAX) {
         Some((end, _)) => format!("{}…`", &found[..end]),
         None => found.to_owned(),
     };
-    Failure::usage(format!("{place}: found {found}, expected {fits}"))
+    Failure::usage(format!("{location}: found {found}, expected {expectation}"))
 }

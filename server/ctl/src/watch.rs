@@ -13,8 +13,8 @@ use tokio::process::Command;
 use tokio::task::yield_now;
 
 use crate::connect::{ConnectArgs, block_on, revision_arg, word_parser};
-use crate::events::{Follower, line, object};
-use crate::exec::{self, Place};
+use crate::events::{RetryingWatch, line, object};
+use crate::exec::{self, Placement};
 use crate::outcome::{Exit, Failure};
 use crate::output::{Format, Output, OutputArgs, json_text, reader_gone};
 use crate::range::RangeArgs;
@@ -97,11 +97,11 @@ enum Only {
 }
 
 /// How one run of the child command ended.
-enum Ended {
+enum RunEnd {
     /// The command exited, and this process received no signal.
-    With(Exit),
+    Exited(Exit),
     /// The command exited after this process received a termination signal.
-    After(Signal),
+    Signaled(Signal),
 }
 
 /// Runs `holdfast watch`.
@@ -109,18 +109,18 @@ pub fn run(args: &Args) -> Result<Exit, Failure> {
     let range = args.range.range(args.key.as_ref(), KeyRange::key, "holdfast watch")?;
     block_on(async {
         let client = args.connect.cluster()?.client;
-        let mut follower = if args.now {
-            Follower::mirror(&client, range)
+        let mut watcher = if args.now {
+            RetryingWatch::mirror(&client, range)
         } else {
-            Follower::watch(&client, args.watch(range)).await?
+            RetryingWatch::watch(&client, args.watch(range)).await?
         };
         if args.command.is_empty() {
             tokio::select! {
-                exit = args.write_all(&mut follower) => exit,
+                exit = args.write_all(&mut watcher) => exit,
                 () = reader_gone() => Ok(Exit::Done),
             }
         } else {
-            args.run_all(&mut follower).await
+            args.run_all(&mut watcher).await
         }
     })
 }
@@ -144,11 +144,11 @@ impl Args {
         if self.keys_only { Values::Left } else { Values::Shown }
     }
 
-    async fn write_all(&self, follower: &mut Follower) -> Result<Exit, Failure> {
+    async fn write_all(&self, watcher: &mut RetryingWatch) -> Result<Exit, Failure> {
         let (mut output, mut left) = (Output::stdout(), self.limit.unwrap_or(u64::MAX));
         while left > 0 {
             let mut text = String::new();
-            for event in follower.next().await? {
+            for event in watcher.next().await? {
                 if left == 0 {
                     break;
                 }
@@ -166,14 +166,14 @@ impl Args {
         Ok(Exit::Done)
     }
 
-    async fn run_all(&self, follower: &mut Follower) -> Result<Exit, Failure> {
-        let (mut left, mut is_state) = (self.limit.unwrap_or(u64::MAX), self.now);
+    async fn run_all(&self, watcher: &mut RetryingWatch) -> Result<Exit, Failure> {
+        let (mut left, mut is_snapshot) = (self.limit.unwrap_or(u64::MAX), self.now);
         let mut signals = Signals::catch()?;
         while left > 0 {
             let revisions = tokio::select! {
                 biased;
-                signal = signals.next() => return end_by(signal),
-                revisions = follower.next_whole() => revisions?,
+                signal = signals.next() => return exit_by_signal(signal),
+                revisions = watcher.next_revisions() => revisions?,
             };
             for events in revisions {
                 if left == 0 {
@@ -183,19 +183,19 @@ impl Args {
                 // starts.
                 tokio::select! {
                     biased;
-                    signal = signals.next() => return end_by(signal),
+                    signal = signals.next() => return exit_by_signal(signal),
                     () = yield_now() => {}
                 }
                 left -= 1;
                 // The keys of the initial state carry the revisions of their own last changes.
-                let change = events.first().filter(|_| !is_state);
-                let revision = change.map_or_else(|| follower.revision(), |event| event.revision);
+                let change = events.first().filter(|_| !is_snapshot);
+                let revision = change.map_or_else(|| watcher.revision(), |event| event.revision);
                 let exit = match self.run_for(revision, &events, &mut signals).await? {
-                    Ended::With(exit) => exit,
-                    Ended::After(signal) => return end_by(signal),
+                    RunEnd::Exited(exit) => exit,
+                    RunEnd::Signaled(signal) => return exit_by_signal(signal),
                 };
                 if exit.code() != 0 {
-                    let again = if is_state {
+                    let again = if is_snapshot {
                         "--now".to_owned()
                     } else {
                         format!("--revision {revision}")
@@ -207,7 +207,7 @@ impl Args {
                     return Err(Failure::new(exit, message)
                         .hint(format!("`{again}` restarts the watch at the failed run")));
                 }
-                is_state = false;
+                is_snapshot = false;
             }
         }
         Ok(Exit::Done)
@@ -219,12 +219,12 @@ impl Args {
         revision: u64,
         events: &[Event],
         signals: &mut Signals,
-    ) -> Result<Ended, Failure> {
+    ) -> Result<RunEnd, Failure> {
         let failed = |error| Failure::failed(format!("cannot run the command: {error}"));
         let lines: Vec<String> =
             events.iter().map(|event| object(event, self.values()).to_string() + "\n").collect();
         let terminal = Terminal::open();
-        let mut command = Command::from(exec::command(&self.command, Place::Background)?);
+        let mut command = Command::from(exec::command(&self.command, Placement::Background)?);
         command.env(REVISION_VARIABLE, revision.to_string()).stdin(Stdio::piped());
         // Use a new process group, so that signals also reach the command's descendants. At a
         // terminal the command stays in this group, so that it can prompt for a password.
@@ -239,26 +239,26 @@ impl Args {
         let mut write = pin!(async move {
             stdin.write_all(lines.concat().as_bytes()).await.ok();
         });
-        let (mut is_written, mut asked) = (false, None);
+        let (mut is_written, mut received) = (false, None);
         let status = loop {
             tokio::select! {
                 biased;
                 signal = signals.next() => {
-                    asked = Some(signal);
-                    pass_on(signal, pid, terminal.as_ref());
+                    received = Some(signal);
+                    forward_signal(signal, pid, terminal.as_ref());
                 }
                 () = &mut write, if !is_written => is_written = true,
                 status = process.wait() => break status,
             }
         };
         let exit = exec::exit_after(status)?;
-        Ok(asked.map_or(Ended::With(exit), Ended::After))
+        Ok(received.map_or(RunEnd::Exited(exit), RunEnd::Signaled))
     }
 }
 
 /// Forwards a signal to the child command. Errors are ignored, because the command may have exited
 /// already.
-fn pass_on(signal: Signal, command: Pid, terminal: Option<&Terminal>) {
+fn forward_signal(signal: Signal, command: Pid, terminal: Option<&Terminal>) {
     match terminal {
         None => kill_process_group(command, signal).ok(),
         // The terminal has already delivered ctrl-C to the command.
@@ -269,7 +269,7 @@ fn pass_on(signal: Signal, command: Pid, terminal: Option<&Terminal>) {
 
 /// Exits in the conventional way for `signal`: killed by SIGINT, or with code 128 plus the signal
 /// number.
-fn end_by(signal: Signal) -> Result<Exit, Failure> {
+fn exit_by_signal(signal: Signal) -> Result<Exit, Failure> {
     if signal == Signal::INT {
         exec::end_interrupted()?;
     }

@@ -11,7 +11,7 @@ use node::config::{NodeConfig, unknown_variables};
 use node::preflight::{self, Severity};
 use serde_json::json;
 
-use super::serve::{failure, issue_failure, refuse};
+use super::serve::{fail_if_any, failure, issue_failure};
 use super::settings::ConfigArgs;
 
 const LONG_ABOUT: &str = "\
@@ -94,7 +94,7 @@ fn check(config: &NodeConfig) -> Result<Vec<String>, Failure> {
         }
     }
     warnings.iter().for_each(warn);
-    refuse(failures.into_iter())?;
+    fail_if_any(failures.into_iter())?;
     Ok(warnings)
 }
 

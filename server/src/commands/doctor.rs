@@ -16,9 +16,9 @@ use super::settings::ConfigArgs;
 pub(super) mod finding;
 mod machine;
 mod memory;
-mod others;
+mod peers;
 mod ports;
-mod writes;
+mod write_latency;
 
 use finding::{Finding, Grade};
 
@@ -57,7 +57,7 @@ pub struct Args {
 pub fn run(args: &Args) -> Result<Exit, Failure> {
     let findings = match args.settings.read() {
         Ok(loaded) => examine(&loaded, &args.connect)?,
-        Err(mistakes) => refused(&mistakes),
+        Err(mistakes) => config_findings(&mistakes),
     };
     let mut output = Output::stdout();
     match args.output.format {
@@ -75,16 +75,16 @@ pub(super) fn examine(loaded: &Loaded, connect: &ConnectArgs) -> Result<Vec<Find
     findings.extend(machine::limits(config));
     findings.push(memory::memory(config));
     findings.extend(ports::ports(config));
-    findings.extend(others::peers(config));
+    findings.extend(peers::reachability(config));
     findings.extend(validation(config));
-    let asked = block_on(async {
+    let async_findings = block_on(async {
         let mut findings = vec![machine::clock().await];
         if connect.names_endpoints() {
-            findings.extend(others::clocks(&connect.cluster()?).await);
+            findings.extend(peers::clocks(&connect.cluster()?).await);
         }
         Ok(findings)
     });
-    findings.extend(asked?);
+    findings.extend(async_findings?);
     Ok(findings)
 }
 
@@ -136,7 +136,7 @@ fn expiry(ports: &Ports) -> Vec<Finding> {
 }
 
 /// Reports configuration errors as findings. No other check can run without a valid configuration.
-fn refused(mistakes: &Mistakes) -> Vec<Finding> {
+fn config_findings(mistakes: &Mistakes) -> Vec<Finding> {
     let advice = "`holdfast serve --help` lists all settings";
     mistakes.0.iter().map(|mistake| Finding::bad("settings", mistake.to_string(), advice)).collect()
 }

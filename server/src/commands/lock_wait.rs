@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 use engine::LockWait;
 
 /// Reports the wait on stderr, at exponentially growing intervals.
-pub(super) fn say(wait: &LockWait<'_>) -> ControlFlow<()> {
+pub(super) fn print_wait(wait: &LockWait<'_>) -> ControlFlow<()> {
     if wait.seconds.is_power_of_two() {
         // A failed write to stderr cannot be reported anywhere.
         writeln!(std::io::stderr().lock(), "{wait}").ok();

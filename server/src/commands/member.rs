@@ -12,16 +12,16 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use self::progress::Progress;
-use self::reachable::{Change, ForceArgs, ForceVoteArgs, minority_commit_warning};
+use self::reachability::{Change, ForceArgs, ForcePromotionArgs, minority_commit_warning};
 use self::report::Report;
 
-mod copies;
+mod force_new_cluster;
 mod offline;
 mod owner;
+mod peer_check;
 mod progress;
-mod reachable;
+mod reachability;
 mod report;
-mod survivor;
 mod table;
 
 const LONG_ABOUT: &str = "\
@@ -63,15 +63,15 @@ Examples:
   holdfast member force-new-cluster --yes DIR   recover from permanent quorum loss";
 
 /// Interval between checks whether a membership change has completed.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How long to wait for a joining node to contact the leader. Such a node retries at least every
 /// 500 ms.
-const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Delay before a leadership transfer is requested again. By then the leader has aborted an
 /// unfinished transfer.
-const TRANSFER_AGAIN: Duration = Duration::from_secs(1);
+const TRANSFER_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Total time allowed for a leadership transfer, including retries.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -105,10 +105,10 @@ enum Command {
     Rebuild(offline::RebuildArgs),
     /// Allow a stopped node to vote before it has recovered (can lose writes)
     #[command(visible_alias = "trust")]
-    ForceVote(offline::TrustArgs),
+    ForceVote(offline::ForceVoteArgs),
     /// Create a single-node cluster for disaster recovery after quorum loss
     #[command(visible_alias = "survivor")]
-    ForceNewCluster(survivor::SurvivorArgs),
+    ForceNewCluster(force_new_cluster::ForceNewClusterArgs),
 }
 
 #[derive(Debug, clap::Args)]
@@ -128,7 +128,7 @@ struct AddArgs {
     #[arg(long)]
     learner: bool,
     #[command(flatten)]
-    force: ForceVoteArgs,
+    force: ForcePromotionArgs,
     #[command(flatten)]
     connect: ConnectArgs,
     #[command(flatten)]
@@ -141,7 +141,7 @@ struct PromoteArgs {
     #[arg(value_name = "ID")]
     node: u64,
     #[command(flatten)]
-    force: ForceVoteArgs,
+    force: ForcePromotionArgs,
     #[command(flatten)]
     connect: ConnectArgs,
     #[command(flatten)]
@@ -168,7 +168,7 @@ struct ReplaceArgs {
     #[arg(value_name = "NEW")]
     new: Option<u64>,
     #[command(flatten)]
-    force: ForceVoteArgs,
+    force: ForcePromotionArgs,
     #[command(flatten)]
     connect: ConnectArgs,
     #[command(flatten)]
@@ -206,7 +206,7 @@ pub fn run(args: Args) -> Result<Exit, Failure> {
     match args.command {
         Command::List(args) => list(&args),
         Command::Add(AddArgs { node, learner, force, connect, output }) => {
-            with(&connect, output, |client| async move {
+            run_change(&connect, output, |client| async move {
                 if !learner {
                     force.check(&client, node).await?;
                 }
@@ -214,40 +214,44 @@ pub fn run(args: Args) -> Result<Exit, Failure> {
             })
         }
         Command::Promote(PromoteArgs { node, force, connect, output }) => {
-            with(&connect, output, |client| async move {
+            run_change(&connect, output, |client| async move {
                 check_member(&client, node).await?;
                 force.check(&client, node).await?;
                 client.change_members(MemberChange::Promote { node }).await?;
-                until_votes(&client, node).await
+                wait_until_voter(&client, node).await
             })
         }
         Command::Remove(NodeArgs { node, connect, output }) => {
-            with(&connect, output, |client| async move {
+            run_change(&connect, output, |client| async move {
                 // The cluster treats the removal of a non-member as a success, but on the command
                 // line it is probably a typo.
                 check_member(&client, node).await?;
                 remove(&client, node).await
             })
         }
-        Command::Replace(ReplaceArgs { old, new, force, connect, output }) => {
-            with(&connect, output, |client| async move { replace(&client, old, new, force).await })
-        }
-        Command::Transfer(TransferArgs { node, force, connect, output }) => {
-            with(&connect, output, |client| async move { transfer(&client, node, force).await })
-        }
-        Command::Quorum(QuorumArgs { election, force, connect, output }) => with(
+        Command::Replace(ReplaceArgs { old, new, force, connect, output }) => run_change(
             &connect,
             output,
-            |client| async move { set_quorum(&client, election, force).await },
+            |client| async move { replace(&client, old, new, force).await },
         ),
+        Command::Transfer(TransferArgs { node, force, connect, output }) => run_change(
+            &connect,
+            output,
+            |client| async move { transfer(&client, node, force).await },
+        ),
+        Command::Quorum(QuorumArgs { election, force, connect, output }) => {
+            run_change(&connect, output, |client| async move {
+                set_quorum(&client, election, force).await
+            })
+        }
         Command::Rebuild(args) => offline::rebuild(&args),
-        Command::ForceVote(args) => offline::trust(&args),
-        Command::ForceNewCluster(args) => survivor::run(&args),
+        Command::ForceVote(args) => offline::force_vote(&args),
+        Command::ForceNewCluster(args) => force_new_cluster::run(&args),
     }
 }
 
 /// Connects to the cluster, runs `work`, and prints the resulting report.
-fn with<F: Future<Output = Result<Report, Failure>>>(
+fn run_change<F: Future<Output = Result<Report, Failure>>>(
     connect: &ConnectArgs,
     output: OutputArgs,
     work: impl FnOnce(Client) -> F,
@@ -266,7 +270,7 @@ fn list(args: &ListArgs) -> Result<Exit, Failure> {
 }
 
 /// Returns the member list as `member list -o json` prints it.
-pub(super) async fn everything(connect: &ConnectArgs) -> Result<Value, Failure> {
+pub(super) async fn collect_json(connect: &ConnectArgs) -> Result<Value, Failure> {
     Ok(table::json(&connect.cluster()?.client.members().await?))
 }
 
@@ -287,7 +291,7 @@ async fn set_quorum(client: &Client, election: u8, force: ForceArgs) -> Result<R
 async fn add(client: &Client, node: u64, votes: bool) -> Result<Report, Failure> {
     client.change_members(MemberChange::Add { node, votes }).await?;
     if votes {
-        return until_votes(client, node).await;
+        return wait_until_voter(client, node).await;
     }
     wait(client, |members| member(members, node).is_some() && !members.changing).await?;
     Ok(Report {
@@ -296,7 +300,7 @@ async fn add(client: &Client, node: u64, votes: bool) -> Result<Report, Failure>
     })
 }
 
-async fn until_votes(client: &Client, node: u64) -> Result<Report, Failure> {
+async fn wait_until_voter(client: &Client, node: u64) -> Result<Report, Failure> {
     let mut progress = Progress::new(node);
     let mut was_member = false;
     let members = wait(client, |members| {
@@ -331,7 +335,7 @@ async fn replace(
     client: &Client,
     old: u64,
     new: Option<u64>,
-    force: ForceVoteArgs,
+    force: ForcePromotionArgs,
 ) -> Result<Report, Failure> {
     if let Some(new) = new.filter(|new| *new != old) {
         let members = client.members().await?;
@@ -351,7 +355,7 @@ async fn replace(
         remove(client, old).await?;
         if is_voter(role) {
             client.change_members(MemberChange::Promote { node: new }).await?;
-            until_votes(client, new).await?;
+            wait_until_voter(client, new).await?;
         }
         return Ok(Report {
             plain: format!("replaced node {old} with node {new}"),
@@ -361,16 +365,16 @@ async fn replace(
     // Remove the old member only once its replacement is waiting. Otherwise a typo could remove a
     // healthy member.
     let begun = Instant::now();
-    let is_there = |members: &Members| members.waiting.contains(&old);
-    let members = wait(client, |members| is_there(members) || begun.elapsed() > CALL_TIMEOUT);
-    if !is_there(&members.await?) {
+    let is_waiting = |members: &Members| members.waiting.contains(&old);
+    let members = wait(client, |members| is_waiting(members) || begun.elapsed() > JOIN_TIMEOUT);
+    if !is_waiting(&members.await?) {
         return Err(Failure::failed(format!(
             "no replacement node with ID {old} is waiting to join"
         ))
         .hint(format!("start it first, with --join, --id {old} and an empty --data directory")));
     }
     remove(client, old).await?;
-    wait(client, is_there).await?;
+    wait(client, is_waiting).await?;
     add(client, old, true).await?;
     Ok(Report {
         plain: format!("replaced node {old}; it is a voter with a new data directory"),
@@ -404,9 +408,10 @@ async fn transfer(client: &Client, node: Option<u64>, force: ForceArgs) -> Resul
     loop {
         let wanted = client.transfer(target).await?;
         target = Some(wanted);
-        let asked = Instant::now();
-        let members =
-            wait(client, |members| members.leader == wanted || asked.elapsed() > TRANSFER_AGAIN);
+        let requested_at = Instant::now();
+        let members = wait(client, |members| {
+            members.leader == wanted || requested_at.elapsed() > TRANSFER_RETRY_DELAY
+        });
         let leader = members.await?.leader;
         if leader == wanted {
             return Ok(Report {
@@ -437,6 +442,6 @@ async fn wait(
         if is_done(&members) {
             return Ok(members);
         }
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
 }

@@ -63,18 +63,20 @@ pub fn run(args: &Args) -> Result<Exit, Failure> {
     let ended = loaded.and_then(|loaded| serve(args, &loaded, &log));
     // Send the error through the log writer, after the last log lines. A direct write to stderr
     // could block on a stalled reader.
-    let (exit, last_words) = match ended {
+    let (exit, final_message) = match ended {
         Ok(()) => (Exit::Done, String::new()),
         Err(failure) => (failure.exit, failure.to_string()),
     };
-    log.end_with(&last_words);
+    log.end_with(&final_message);
     Ok(exit)
 }
 
 fn serve(args: &Args, loaded: &Loaded, log: &LogOutput) -> Result<(), Failure> {
     let config = &loaded.config;
     let report = preflight::check(config);
-    refuse(report.issues.iter().filter(|issue| report.prevents_start(issue)).map(issue_failure))?;
+    fail_if_any(
+        report.issues.iter().filter(|issue| report.prevents_start(issue)).map(issue_failure),
+    )?;
     let ports = report.ports.expect("certificates that cannot be loaded prevent the start");
     args.parent.die_with_parent()?;
     start_logging(log, config.log_format)?;
@@ -108,7 +110,7 @@ pub(super) fn issue_failure(issue: &Issue) -> Failure {
 
 /// Combines `failures` into one error with the exit code for invalid settings. Succeeds if there
 /// are none.
-pub(super) fn refuse(failures: impl Iterator<Item = Failure>) -> Result<(), Failure> {
+pub(super) fn fail_if_any(failures: impl Iterator<Item = Failure>) -> Result<(), Failure> {
     let joined = failures.reduce(|before, next| Failure {
         message: format!("{}error: {}", &before.to_string()["error: ".len()..], next.message),
         ..next

@@ -77,7 +77,7 @@ pub fn run(args: Args) -> Result<Exit, Failure> {
 /// The condition of a data directory. Scripts rely on the corresponding exit codes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum State {
-    Sound,
+    Intact,
     Torn,
     Damaged,
     Unreadable,
@@ -89,7 +89,7 @@ impl State {
             Ok(found) if !found.damaged.is_empty() || !found.rotten.is_empty() => State::Damaged,
             Ok(found) if found.recovered.report.holes.iter().any(is_unrepaired) => State::Damaged,
             Ok(found) if found.recovered.report.torn.is_some() => State::Torn,
-            Ok(_) => State::Sound,
+            Ok(_) => State::Intact,
             Err(error) => State::of_error(error),
         }
     }
@@ -111,7 +111,7 @@ impl State {
 
     fn name(self) -> &'static str {
         match self {
-            State::Sound => "sound",
+            State::Intact => "sound",
             State::Torn => "torn tail",
             State::Damaged => "damaged",
             State::Unreadable => "unreadable",
@@ -120,7 +120,7 @@ impl State {
 
     fn exit(self) -> Exit {
         match self {
-            State::Sound => Exit::Done,
+            State::Intact => Exit::Done,
             State::Torn => Exit::Of(1),
             State::Damaged => Exit::Of(2),
             State::Unreadable => Exit::Of(66),
@@ -144,33 +144,33 @@ fn is_unrepaired((_, fate): &(Hole, HoleFate)) -> bool {
 /// Returns the result of `wal verify` as JSON, for a debug bundle. Fails immediately if the
 /// directory is locked.
 pub(super) fn inspect(dir: &Path) -> Result<Value, Failure> {
-    let looked = Looked::open_with(dir, &mut |_| ControlFlow::Break(()))?;
-    let found = looked.verify()?;
+    let inspected = InspectedDir::open_with(dir, &mut |_| ControlFlow::Break(()))?;
+    let found = inspected.verify()?;
     Ok(verify::object(&found, State::of(&found)))
 }
 
 /// A data directory that is locked for inspection, so that no node can open it meanwhile.
-struct Looked<'a> {
+struct InspectedDir<'a> {
     dir: &'a Path,
     _lock: LookLock,
 }
 
-impl<'a> Looked<'a> {
-    fn open(dir: &'a Path) -> Result<Looked<'a>, Failure> {
-        Looked::open_with(dir, &mut lock_wait::say)
+impl<'a> InspectedDir<'a> {
+    fn open(dir: &'a Path) -> Result<InspectedDir<'a>, Failure> {
+        InspectedDir::open_with(dir, &mut lock_wait::print_wait)
     }
 
     fn open_with(
         dir: &'a Path,
         on_wait: &mut dyn FnMut(&LockWait<'_>) -> ControlFlow<()>,
-    ) -> Result<Looked<'a>, Failure> {
+    ) -> Result<InspectedDir<'a>, Failure> {
         if !dir.join("META").try_exists().map_err(|error| cannot_open(dir, &error))? {
             let message =
                 format!("{} is not a holdfast data directory: it has no META file", dir.display());
             return Err(Failure::new(Exit::Of(66), message));
         }
         let lock = LookLock::acquire_with(dir, on_wait).map_err(|error| unreadable(&error))?;
-        Ok(Looked { dir, _lock: lock })
+        Ok(InspectedDir { dir, _lock: lock })
     }
 
     /// Opens a read-only disk on the directory. `on_read` is called with the size of each read.

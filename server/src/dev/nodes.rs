@@ -15,7 +15,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
-use super::home::Home;
+use super::cluster_dir::ClusterDir;
 use super::plan::Plan;
 
 /// The total time that the nodes get for a graceful shutdown.
@@ -43,7 +43,7 @@ struct Node {
 }
 
 /// The report of a node's exit.
-pub(super) struct Ended {
+pub(super) struct NodeExit {
     /// The node id, the exit status and the last log lines.
     pub(super) text: String,
     /// The number of nodes that are still running.
@@ -52,8 +52,8 @@ pub(super) struct Ended {
 
 impl Nodes {
     /// Starts every node of the plan.
-    pub(super) fn start(plan: &Plan, home: &Home) -> Result<Nodes, Failure> {
-        plan.ids().map(|id| Node::start(id, plan, home)).collect::<Result<_, _>>().map(Nodes)
+    pub(super) fn start(plan: &Plan, cluster_dir: &ClusterDir) -> Result<Nodes, Failure> {
+        plan.ids().map(|id| Node::start(id, plan, cluster_dir)).collect::<Result<_, _>>().map(Nodes)
     }
 
     /// Lists the PID of each running node, as text.
@@ -66,16 +66,16 @@ impl Nodes {
     }
 
     /// Waits for the next node to exit.
-    pub(super) async fn next_end(&mut self) -> Ended {
-        let (index, status) = poll_fn(|context| self.poll_end(context)).await;
+    pub(super) async fn next_exit(&mut self) -> NodeExit {
+        let (index, status) = poll_fn(|context| self.poll_exit(context)).await;
         let node = &mut self.0[index];
         node.process = None;
         let how = status.map_or_else(|error| error.to_string(), |status| status.to_string());
         let text = format!("node {} exited ({how}); its last log lines:\n{}", node.id, node.tail());
-        Ended { text, left: self.0.iter().filter(|node| node.process.is_some()).count() }
+        NodeExit { text, left: self.0.iter().filter(|node| node.process.is_some()).count() }
     }
 
-    fn poll_end(&mut self, context: &mut Context<'_>) -> Poll<(usize, io::Result<ExitStatus>)> {
+    fn poll_exit(&mut self, context: &mut Context<'_>) -> Poll<(usize, io::Result<ExitStatus>)> {
         for (index, node) in self.0.iter_mut().enumerate() {
             let Some(process) = &mut node.process else { continue };
             if let Poll::Ready(status) = pin!(process.wait()).poll(context) {
@@ -94,11 +94,11 @@ impl Nodes {
     /// Sends SIGTERM to all nodes and waits for them. Kills any that exceed `STOP_TIMEOUT`.
     pub(super) async fn stop(mut self) {
         for node in &self.0 {
-            node.ask_to_stop();
+            node.terminate();
         }
         let all = async {
             while self.0.iter().any(|node| node.process.is_some()) {
-                self.next_end().await;
+                self.next_exit().await;
             }
         };
         if timeout(STOP_TIMEOUT, all).await.is_err() {
@@ -110,11 +110,11 @@ impl Nodes {
 }
 
 impl Node {
-    fn start(id: usize, plan: &Plan, home: &Home) -> Result<Node, Failure> {
+    fn start(id: usize, plan: &Plan, cluster_dir: &ClusterDir) -> Result<Node, Failure> {
         let failed = |error| Failure::failed(format!("cannot start node {id}: {error}"));
-        let log = home.log(id);
-        let said = OpenOptions::new().create(true).append(true).open(&log).map_err(failed)?;
-        let log_start = said.metadata().map_err(failed)?.len();
+        let log = cluster_dir.log(id);
+        let log_file = OpenOptions::new().create(true).append(true).open(&log).map_err(failed)?;
+        let log_start = log_file.metadata().map_err(failed)?.len();
         let mut command = Command::from(exec::own_program()?);
         command
             .arg("serve")
@@ -123,7 +123,7 @@ impl Node {
             .args(["--peer-listen", &plan.peer_address(id), "--peers", &plan.peers()])
             .args(["--admin-listen", &plan.admin_address(id)])
             .arg("--data")
-            .arg(home.data(id))
+            .arg(cluster_dir.data(id))
             .args(["--io", &plan.io.to_string()])
             .args(exec::parent_flag())
             .env_remove("HOLDFAST_CONFIG")
@@ -131,7 +131,7 @@ impl Node {
             .env_remove("HOLDFAST_METRICS_LISTEN")
             .stdin(Stdio::null())
             .stdout(Stdio::null())
-            .stderr(said)
+            .stderr(log_file)
             // Use a separate process group, so that ctrl-C reaches only `dev`, which then stops the
             // nodes.
             .process_group(0)
@@ -142,13 +142,13 @@ impl Node {
         // An existing data directory keeps its file size, and a custom value size limit may need
         // larger files.
         let others = ["HOLDFAST_SLOT_BYTES", "HOLDFAST_VALUE_BYTES_MAX"];
-        if !home.has_data(id) && !others.into_iter().any(is_set) {
+        if !cluster_dir.has_data(id) && !others.into_iter().any(is_set) {
             command.args(["--slot-bytes", SLOT_BYTES]);
         }
         Ok(Node { id, log, log_start, process: Some(command.spawn().map_err(failed)?) })
     }
 
-    fn ask_to_stop(&self) {
+    fn terminate(&self) {
         let id = self.process.as_ref().and_then(Child::id);
         let pid = id.and_then(|id| Pid::from_raw(i32::try_from(id).ok()?));
         // Ignore errors: the node may have just exited.
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn tail_has_nothing_of_an_earlier_run() {
+    fn tail_excludes_earlier_runs() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("log");
         std::fs::write(&path, "before\nnow\n").unwrap();

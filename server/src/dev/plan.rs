@@ -9,9 +9,9 @@ use node::config::IoBackend;
 use super::Options;
 
 /// The offset of a node's peer port from its client port.
-const PEERS_ABOVE: u16 = 10;
+const PEER_PORT_OFFSET: u16 = 10;
 /// The offset of a node's admin port from its client port.
-const ADMIN_ABOVE: u16 = 20;
+const ADMIN_PORT_OFFSET: u16 = 20;
 
 /// The size, ports and I/O backend of the cluster to start.
 #[derive(Clone, Debug)]
@@ -48,7 +48,7 @@ impl Plan {
 
     /// A node's admin HTTP address.
     pub(super) fn admin_address(&self, id: usize) -> String {
-        address(self.client_port(id) + ADMIN_ABOVE)
+        address(self.client_port(id) + ADMIN_PORT_OFFSET)
     }
 
     /// The peer addresses of all nodes, in the format of `serve --peers`.
@@ -63,7 +63,7 @@ impl Plan {
         for id in self.ids() {
             check_port(self.client_port(id), &format!("the client port of node {id}"))?;
             check_port(self.peer_port(id), &format!("the peer port of node {id}"))?;
-            let admin_port = self.client_port(id) + ADMIN_ABOVE;
+            let admin_port = self.client_port(id) + ADMIN_PORT_OFFSET;
             check_port(admin_port, &format!("the admin port of node {id}"))?;
         }
         Ok(())
@@ -74,7 +74,7 @@ impl Plan {
     }
 
     fn peer_port(&self, id: usize) -> u16 {
-        self.client_port(id) + PEERS_ABOVE
+        self.client_port(id) + PEER_PORT_OFFSET
     }
 }
 
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_are_at_the_base_port_peers_ten_above_and_operators_twenty() {
+    fn peer_and_admin_ports_are_offset_from_the_base_port() {
         let plan = plan(7400, 3);
         assert_eq!(plan.client_addresses(), ["127.0.0.1:7400", "127.0.0.1:7401", "127.0.0.1:7402"]);
         assert_eq!(plan.peers(), "1=127.0.0.1:7410,2=127.0.0.1:7411,3=127.0.0.1:7412");

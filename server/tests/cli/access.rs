@@ -18,16 +18,16 @@ mod contexts;
 mod secrets;
 
 /// A single-node cluster with users, and a directory for their password files.
-struct Secured {
+struct AuthCluster {
     node: Node,
     secrets: TempDir,
 }
 
-impl Secured {
+impl AuthCluster {
     /// Starts a node, writes `app/a`, and enables authentication by adding the administrator
     /// `root`.
-    fn start() -> Secured {
-        let secured = Secured { node: Node::start(), secrets: tempfile::tempdir().unwrap() };
+    fn start() -> AuthCluster {
+        let secured = AuthCluster { node: Node::start(), secrets: tempfile::tempdir().unwrap() };
         secured.node.run(&["put", "app/a", "1"]).expect(0, &[]);
         let password = secured.secret("root", "correct horse");
         let add = ["user", "add", "root", "--new-password-file", password.to_str().unwrap()];
@@ -78,8 +78,8 @@ impl Secured {
 }
 
 #[test]
-fn from_the_first_user_on_each_may_do_what_its_roles_say() {
-    let secured = Secured::start();
+fn users_have_exactly_the_permissions_of_their_roles() {
+    let secured = AuthCluster::start();
     secured.node.run(&["get", "app/a"]).expect(1, &["log in as a user", "unauthenticated"]);
     secured.add("app", "app");
     let root = |arguments: &[&str]| secured.run_as("root", arguments);
@@ -126,7 +126,7 @@ fn from_the_first_user_on_each_may_do_what_its_roles_say() {
 
 /// Triggers only one denial, because the log may suppress some of a rapid series.
 #[test]
-fn refusal_stands_in_the_audit_log_with_its_user() {
+fn denied_request_is_audited_with_its_user() {
     let dir = tempfile::tempdir().unwrap();
     let [listen, peers] = [free_port(), free_port()].map(|port| format!("127.0.0.1:{port}"));
     let mut serve = holdfast(&["serve", "--listen", &listen, "--peer-listen", &peers]);
@@ -151,8 +151,8 @@ fn refusal_stands_in_the_audit_log_with_its_user() {
 /// Regression test: the first user enabled authentication, so no application could get its login in
 /// advance and all were disconnected.
 #[test]
-fn users_and_their_programs_are_prepared_before_rights_hold() {
-    let cluster = Secured { node: Node::start(), secrets: tempfile::tempdir().unwrap() };
+fn users_can_log_in_before_authentication_is_enabled() {
+    let cluster = AuthCluster { node: Node::start(), secrets: tempfile::tempdir().unwrap() };
     cluster.node.run(&["put", "app/a", "1"]).expect(0, &[]);
     cluster.node.run(&["role", "grant", "app", "read,watch", "--all"]).expect(0, &[]);
     let password = cluster.secret("app", "opened");
@@ -177,8 +177,8 @@ fn users_and_their_programs_are_prepared_before_rights_hold() {
 /// Regression test: a password change stopped a job that held a lock, although its password file
 /// had the new password.
 #[test]
-fn running_command_goes_on_with_the_password_that_its_file_has_by_now() {
-    let secured = Secured::start();
+fn running_command_reloads_its_password_file() {
+    let secured = AuthCluster::start();
     secured.add("job", "admin");
     let file = secured.secrets.path().join("job");
     let login = ["--user", "job", "--password-file", file.to_str().unwrap()];
@@ -206,7 +206,7 @@ fn running_command_goes_on_with_the_password_that_its_file_has_by_now() {
 /// Regression test: a malformed login was treated as a hello without a login, so the client was
 /// told to log in.
 #[test]
-fn login_that_cannot_be_read_is_told_from_none() {
+fn malformed_login_is_distinguished_from_a_missing_login() {
     let node = Node::start();
     let mut hello = BytesMut::new();
     protocol::Login::Token("x".to_owned()).encode_into(&Hello::new("test"), 1, &mut hello);
@@ -224,8 +224,8 @@ fn login_that_cannot_be_read_is_told_from_none() {
 }
 
 #[test]
-fn token_is_its_user_until_it_ends_with_it() {
-    let secured = Secured::start();
+fn token_authenticates_until_it_is_revoked_or_its_user_is_removed() {
+    let secured = AuthCluster::start();
     secured.add("app", "admin");
     let token = secured.run_as("root", &["user", "token", "app", "--ttl", "1h"]).expect(0, &[]);
     let file = secured.secret("token", token.text().trim());
@@ -250,8 +250,8 @@ fn token_is_its_user_until_it_ends_with_it() {
 
 /// A watch request waits for up to 30 s, and the permission can be revoked during that time.
 #[test]
-fn watch_ends_with_the_right_to_it() {
-    let secured = Secured::start();
+fn watch_ends_when_its_permission_is_revoked() {
+    let secured = AuthCluster::start();
     secured.add("app", "app");
     let grant = ["role", "grant", "app", "read,watch", "--all"];
     secured.run_as("root", &grant).expect(0, &[]);
@@ -267,8 +267,8 @@ fn watch_ends_with_the_right_to_it() {
 }
 
 #[test]
-fn wrong_passwords_are_counted_and_mistakes_are_named() {
-    let secured = Secured::start();
+fn wrong_passwords_are_throttled_and_usage_errors_are_explained() {
+    let secured = AuthCluster::start();
     let right = secured.secrets.path().join("root");
     let kept = std::fs::read(&right).unwrap();
     secured.run_as("root", &["get", "app/a"]).expect(0, &[]);
@@ -313,8 +313,8 @@ fn wrong_passwords_are_counted_and_mistakes_are_named() {
 
 /// Regression test: backups contained all keys, but not the users and roles.
 #[test]
-fn users_and_roles_come_back_with_a_backup() {
-    let (secured, fresh) = (Secured::start(), Node::start());
+fn backup_restores_users_and_roles() {
+    let (secured, fresh) = (AuthCluster::start(), Node::start());
     secured.add("app", "app");
     let root = |arguments: &[&str]| secured.run_as("root", arguments);
     root(&["role", "grant", "app", "read", "--all"]).expect(0, &[]);
@@ -331,7 +331,7 @@ fn users_and_roles_come_back_with_a_backup() {
     let restored = fresh.run(&["backup", "restore", backup]);
     restored.expect(0, &["tokens of the backup; administrators: root"]);
     fresh.run(&["get", "app/a"]).expect(1, &["unauthenticated"]);
-    let restored = Secured { node: fresh, secrets: secured.secrets };
+    let restored = AuthCluster { node: fresh, secrets: secured.secrets };
     assert_eq!(restored.run_as("app", &["get", "app/a"]).expect(0, &[]).text(), "1\n");
     restored.run_as("app", &["put", "app/a", "2"]).expect(1, &["may not write"]);
     restored.run_as("root", &["put", "app/a", "2"]).expect(0, &[]);
@@ -340,8 +340,8 @@ fn users_and_roles_come_back_with_a_backup() {
 /// Regression test: after the permission was revoked, the lock could not be released until its
 /// session ended.
 #[test]
-fn lock_is_given_back_although_the_right_to_take_it_has_gone() {
-    let secured = Secured::start();
+fn lock_can_be_released_after_its_permission_is_revoked() {
+    let secured = AuthCluster::start();
     secured.add("app", "app");
     let root = |arguments: &[&str]| secured.run_as("root", arguments);
     root(&["role", "grant", "app", "write", "--locks", "--all"]).expect(0, &[]);
@@ -360,8 +360,8 @@ fn lock_is_given_back_although_the_right_to_take_it_has_gone() {
 /// Regression test: after its password was set again, a running client could no longer send
 /// requests and lost its session.
 #[test]
-fn program_logs_in_anew_when_its_login_has_ended() {
-    let secured = Secured::start();
+fn client_logs_in_again_after_its_login_is_invalidated() {
+    let secured = AuthCluster::start();
     let file = secured.secrets.path().join("root");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
@@ -373,8 +373,8 @@ fn program_logs_in_anew_when_its_login_has_ended() {
         client.get("app/a").await.unwrap().item.unwrap();
         let set = ["user", "password", "root", "--new-password-file", file.to_str().unwrap()];
         secured.run_as("root", &set).expect(0, &[]);
-        let refused = client.get("app/a").await.unwrap_err();
-        assert!(refused.to_string().contains("log in again"), "{refused}");
+        let rejected = client.get("app/a").await.unwrap_err();
+        assert!(rejected.to_string().contains("log in again"), "{rejected}");
         client.get("app/a").await.unwrap().item.unwrap();
     });
 }
@@ -429,7 +429,7 @@ fn range_without_from_starts_at_the_first_key() {
 /// remain.
 #[test]
 fn restore_reports_the_administrators_of_the_merged_users() {
-    let secured = Secured::start();
+    let secured = AuthCluster::start();
     let root = |arguments: &[&str]| secured.run_as("root", arguments).expect(0, &[]);
     let backup = secured.secrets.path().join("backup");
     let backup = backup.to_str().unwrap();

@@ -13,7 +13,7 @@ mod overview;
 mod readiness;
 
 /// Starts a node, and returns it with its admin address and its metrics address.
-fn watched() -> (Node, String, String) {
+fn start_with_http() -> (Node, String, String) {
     let port = free_ports(2);
     let [admin, metrics] = [port, port + 1].map(|port| format!("127.0.0.1:{port}"));
     let flags = ["--admin-listen", &admin, "--metrics-listen", &metrics];
@@ -24,11 +24,11 @@ fn watched() -> (Node, String, String) {
 
 /// Sends a GET request, and returns the status code and the body.
 fn get(address: &str, path: &str) -> (u16, String) {
-    get_as(address, path, "")
+    get_with_header(address, path, "")
 }
 
 /// Sends a GET request with an extra header, and returns the status code and the body.
-fn get_as(address: &str, path: &str, header: &str) -> (u16, String) {
+fn get_with_header(address: &str, path: &str, header: &str) -> (u16, String) {
     let mut stream = TcpStream::connect(address).unwrap();
     write!(stream, "GET {path} HTTP/1.1\r\nHost: {address}\r\n{header}\r\n").unwrap();
     let mut answer = String::new();
@@ -39,8 +39,8 @@ fn get_as(address: &str, path: &str, header: &str) -> (u16, String) {
 }
 
 #[test]
-fn node_that_serves_says_so_and_what_it_has_done() {
-    let (node, admin, metrics) = watched();
+fn healthy_node_passes_health_checks_and_exports_metrics() {
+    let (node, admin, metrics) = start_with_http();
     node.run(&["put", "a-secret-key", "a-secret-value"]).expect(0, &[]);
     for address in [&admin, &metrics] {
         assert_eq!(get(address, "/livez"), (200, "ok\n".to_owned()));
@@ -57,7 +57,7 @@ fn node_that_serves_says_so_and_what_it_has_done() {
             "holdfast_keys 1",
             "holdfast_writes_refused 0",
         ] {
-            assert!(text.lines().any(|told| told == line), "`{line}` is not in: {text}");
+            assert!(text.lines().any(|reported| reported == line), "`{line}` is not in: {text}");
         }
         assert!(!text.contains("secret"), "{text}");
     }
@@ -96,31 +96,31 @@ fn certificate_renewal_time_scales_with_the_lifetime() {
 }
 
 #[test]
-fn status_over_http_is_what_the_command_prints() {
-    let (node, admin, _) = watched();
+fn http_status_matches_the_status_command() {
+    let (node, admin, _) = start_with_http();
     // A new cluster starts retaining history shortly after it becomes ready. Wait for that, so that
     // both outputs have the history fields.
     while !get(&admin, "/status").1.contains("history_revision") {}
     let (status, text) = get(&admin, "/status");
     assert_eq!(status, 200);
-    let told: Value = serde_json::from_str(&text).unwrap();
+    let reported: Value = serde_json::from_str(&text).unwrap();
     let printed = node.run(&["status", "-o", "json"]).expect(0, &[]).json();
     let names = |object: &Value| object.as_object().unwrap().keys().cloned().collect::<Vec<_>>();
-    assert_eq!(names(&told), names(&printed[0]));
+    assert_eq!(names(&reported), names(&printed[0]));
     for same in ["node", "cluster_id", "role", "address", "keys", "revision", "disk"] {
-        assert_eq!(told[same], printed[0][same], "{same}");
+        assert_eq!(reported[same], printed[0][same], "{same}");
     }
 }
 
 /// Requests a console API path, and returns the status code and the JSON body.
-fn look(address: &str, path: &str, login: &str) -> (u16, Value) {
-    let (status, text) = get_as(address, &format!("/console/{path}"), login);
+fn get_console(address: &str, path: &str, login: &str) -> (u16, Value) {
+    let (status, text) = get_with_header(address, &format!("/console/{path}"), login);
     (status, serde_json::from_str(&text).expect(&text))
 }
 
 #[test]
 fn console_shows_keys_locks_sessions_and_watches() {
-    let (node, admin, metrics) = watched();
+    let (node, admin, metrics) = start_with_http();
     let (status, page) = get(&admin, "/");
     assert!(status == 200 && page.contains("<title>holdfast</title>"), "{page}");
     assert_eq!(get(&metrics, "/").0, 404);
@@ -134,26 +134,26 @@ fn console_shows_keys_locks_sessions_and_watches() {
     // `lock` prints its token once it holds the lock, and exits when stdout is closed.
     holder.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
 
-    let (_, first) = look(&admin, "keys?prefix=a%2F", "");
+    let (_, first) = get_console(&admin, "keys?prefix=a%2F", "");
     assert_eq!((first["items"].as_array().unwrap().len(), &first["more"]), (100, &true.into()));
-    let (_, rest) = look(&admin, "keys?prefix=a/&after=a/099", "");
+    let (_, rest) = get_console(&admin, "keys?prefix=a/&after=a/099", "");
     assert_eq!((&rest["items"][0]["key"], &rest["more"]), (&"a/100".into(), &false.into()));
     // This value is too long to be kept in memory, so it is read from disk.
-    let (_, item) = look(&admin, "key?key=a/100", "");
+    let (_, item) = get_console(&admin, "key?key=a/100", "");
     assert_eq!((&item["value"], &item["value_bytes"]), (&"v".repeat(100).into(), &100.into()));
-    assert_eq!(look(&admin, "key?key=none", ""), (200, Value::Null));
-    let (_, locks) = look(&admin, "locks", "");
+    assert_eq!(get_console(&admin, "key?key=none", ""), (200, Value::Null));
+    let (_, locks) = get_console(&admin, "locks", "");
     assert_eq!(locks["locks"][0]["name"], "a/lock");
-    let (_, sessions) = look(&admin, "sessions", "");
+    let (_, sessions) = get_console(&admin, "sessions", "");
     assert_eq!(sessions["sessions"][0]["session"], locks["locks"][0]["holders"][0]["session"]);
-    assert_eq!(look(&admin, "watches", ""), (200, json!({ "watches": [], "more": false })));
+    assert_eq!(get_console(&admin, "watches", ""), (200, json!({ "watches": [], "more": false })));
     drop(holder.stdout.take());
     holder.wait().unwrap();
 }
 
 #[test]
-fn console_shows_what_its_reader_may_see() {
-    let (node, admin, _) = watched();
+fn console_enforces_permissions() {
+    let (node, admin, _) = start_with_http();
     node.run(&["put", "app/a", "1"]).expect(0, &[]);
     let dir = tempfile::tempdir().unwrap();
     let password = dir.path().join("password");
@@ -169,8 +169,8 @@ fn console_shows_what_its_reader_may_see() {
     // Basic authentication for `root:pass` and `app:pass`.
     let (root, app) =
         ("Authorization: Basic cm9vdDpwYXNz\r\n", "Authorization: Basic YXBwOnBhc3M=\r\n");
-    let status = |path, login| look(&admin, path, login).0;
-    for (path, nobody, user) in [
+    let status = |path, login| get_console(&admin, path, login).0;
+    for (path, anonymous, user) in [
         ("keys?prefix=app/", 401, 200),
         ("key?key=app/a", 401, 200),
         ("keys", 401, 403),
@@ -180,14 +180,14 @@ fn console_shows_what_its_reader_may_see() {
         ("watches", 401, 403),
     ] {
         let seen = [status(path, ""), status(path, app), status(path, root)];
-        assert_eq!(seen, [nobody, user, 200], "{path}");
+        assert_eq!(seen, [anonymous, user, 200], "{path}");
     }
     assert_eq!(status("keys", "Authorization: Basic cm9vdDp4\r\n"), 401);
 }
 
 #[test]
 fn admin_port_in_use_is_named_before_anything_is_written() {
-    let (_node, admin, _) = watched();
+    let (_node, admin, _) = start_with_http();
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
     let port = free_ports(2);
@@ -199,11 +199,11 @@ fn admin_port_in_use_is_named_before_anything_is_written() {
 }
 
 #[test]
-fn log_for_programs_is_an_object_a_line_up_to_its_last_words() {
-    let (_node, admin, _) = watched();
+fn json_log_has_one_object_per_line_including_the_fatal_error() {
+    let (_node, admin, _) = start_with_http();
     let dir = tempfile::tempdir().unwrap();
-    let mut refused = holdfast(&["serve", "--log-format", "json", "--listen", &admin, "--data"]);
-    let run = run(refused.arg(dir.path().join("data"))).expect(1, &[]);
+    let mut rejected = holdfast(&["serve", "--log-format", "json", "--listen", &admin, "--data"]);
+    let run = run(rejected.arg(dir.path().join("data"))).expect(1, &[]);
     let lines = run.stderr.lines().map(|line| serde_json::from_str::<Value>(line).expect(line));
     let lines: Vec<Value> = lines.collect();
     assert_eq!(lines.first().unwrap()["message"], "starting");

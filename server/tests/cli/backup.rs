@@ -61,8 +61,8 @@ fn backups_are_saved_verified_and_restored_through_files_and_streams() {
         run_with_input(&mut holdfast(&["backup", "verify", "-"]), &stream).expect(0, &[]);
     assert!(verified.text().starts_with("3 keys, 22 bytes, revision 4, "), "{verified:?}");
 
-    let refused = node.run(&["backup", "restore", &backup]);
-    refused.expect(4, &["3 keys", "empty", "hint: ", "`holdfast del --all`"]);
+    let rejected = node.run(&["backup", "restore", &backup]);
+    rejected.expect(4, &["3 keys", "empty", "hint: ", "`holdfast del --all`"]);
     let restore =
         |input: &[u8]| run_with_input(&mut node.client(&["backup", "restore", "-"]), input);
     node.run(&["del", "--all"]).expect(0, &[]);
@@ -82,7 +82,7 @@ fn backups_are_saved_verified_and_restored_through_files_and_streams() {
 }
 
 #[test]
-fn what_is_no_sound_backup_is_refused_and_changes_nothing() {
+fn invalid_backup_is_rejected_and_changes_nothing() {
     let (node, dir) = (Node::start(), tempfile::tempdir().unwrap());
     let mut flipped = GOLDEN.to_vec();
     flipped[80] ^= 1;
@@ -102,8 +102,8 @@ fn what_is_no_sound_backup_is_refused_and_changes_nothing() {
     ];
     for (backup, expected) in &cases {
         for command in ["verify", "restore"] {
-            let refused = node.run(&["backup", command, backup]).expect(1, &["error: ", expected]);
-            assert!(refused.stdout.is_empty() && refused.stderr.contains(backup), "{refused:?}");
+            let rejected = node.run(&["backup", command, backup]).expect(1, &["error: ", expected]);
+            assert!(rejected.stdout.is_empty() && rejected.stderr.contains(backup), "{rejected:?}");
         }
         assert_eq!(node.run(&["count"]).text(), "0\n");
     }
@@ -111,7 +111,7 @@ fn what_is_no_sound_backup_is_refused_and_changes_nothing() {
 }
 
 #[test]
-fn backups_that_cannot_be_written_leave_nothing_and_say_where() {
+fn failed_save_names_the_target_and_leaves_no_file() {
     let (node, dir) = (Node::start(), tempfile::tempdir().unwrap());
     for (target, expected) in [
         (path(&dir, "absent/backup"), "No such file"),
@@ -122,10 +122,10 @@ fn backups_that_cannot_be_written_leave_nothing_and_say_where() {
         node.run(&["backup", "save", &target]).expect(1, &parts);
     }
     run(&mut holdfast(&["backup", "save", ""])).expect(2, &["error: ", "<FILE>"]);
-    let nobody = dead_endpoint();
-    let nobody = ["--endpoints", &nobody, "--timeout", "200ms"];
+    let unreachable = dead_endpoint();
+    let unreachable = ["--endpoints", &unreachable, "--timeout", "200ms"];
     let backup = path(&dir, "backup");
-    run(holdfast(&["backup", "save", &backup]).args(nobody)).expect(5, &["hint: "]);
+    run(holdfast(&["backup", "save", &backup]).args(unreachable)).expect(5, &["hint: "]);
     assert!(names(dir.path()).is_empty());
     node.run(&["backup", "save", "/dev/null"]).expect(0, &[]);
 

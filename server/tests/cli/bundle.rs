@@ -51,7 +51,7 @@ fn bundle_has_no_names_values_or_secrets() {
 }
 
 #[test]
-fn bundle_takes_the_place_of_no_other_file() {
+fn bundle_does_not_overwrite_an_existing_file() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("notes.txt");
     fs::write(&file, "notes").unwrap();

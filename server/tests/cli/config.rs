@@ -7,7 +7,7 @@ use serde_json::json;
 use crate::support::{free_port, holdfast, run};
 
 #[test]
-fn check_names_every_mistake_of_a_file_and_ends_with_2() {
+fn check_reports_every_error_and_exits_with_2() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("node.toml");
     fs::write(&file, "id = 0\ndatadir = '/x'\nio = fast\n").unwrap();
@@ -19,15 +19,15 @@ fn check_names_every_mistake_of_a_file_and_ends_with_2() {
         "hint: ",
     ];
     for command in [&["config", "check"][..], &["config", "print"], &["serve"]] {
-        let refused = run(holdfast(command).arg("--config").arg(&file)).expect(2, &wrong);
-        assert_eq!(refused.stderr.matches("error: ").count(), 3, "{refused:?}");
-        assert!(refused.stdout.is_empty(), "{refused:?}");
+        let rejected = run(holdfast(command).arg("--config").arg(&file)).expect(2, &wrong);
+        assert_eq!(rejected.stderr.matches("error: ").count(), 3, "{rejected:?}");
+        assert!(rejected.stdout.is_empty(), "{rejected:?}");
     }
 }
 
 /// Covers byte-order marks, CRLF line endings and UTF-16, as editors and Windows shells write them.
 #[test]
-fn file_that_print_writes_is_taken_however_it_is_saved() {
+fn printed_configuration_is_accepted_in_common_encodings() {
     let dir = tempfile::tempdir().unwrap();
     let peers = ["--id", "2", "--peers", "1=10.0.0.1:7410,2=10.0.0.2:7410", "--insecure"];
     let printed = run(holdfast(&["config", "print"]).args(peers)).expect(0, &[]);
@@ -49,7 +49,7 @@ fn file_that_print_writes_is_taken_however_it_is_saved() {
 }
 
 #[test]
-fn variable_that_is_no_setting_is_warned_of_by_check() {
+fn check_warns_about_unknown_variables() {
     let mut check = holdfast(&["config", "check"]);
     run(check.env("HOLDFAST_DATA_DIR", "/x"))
         .expect(0, &["warning: ", "did you mean HOLDFAST_DATA?"]);
@@ -83,7 +83,7 @@ fn check_and_print_support_json_output() {
 
 /// Regression test: missing certificate files were reported only when the node started.
 #[test]
-fn certificates_are_part_of_what_is_checked() {
+fn check_reads_the_certificates() {
     let files = ["--tls-cert", "no.crt", "--tls-key", "no.key", "--tls-ca", "ca.crt"];
     run(holdfast(&["config", "check"]).args(files)).expect(2, &["no.crt"]);
 }
@@ -91,7 +91,7 @@ fn certificates_are_part_of_what_is_checked() {
 /// Regression test: `config check` accepted a certificate for another host name, which all peers
 /// then rejected.
 #[test]
-fn certificate_for_another_place_than_peers_has_is_a_mistake() {
+fn certificate_that_does_not_match_the_peer_address_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let cert = |arguments: &[&str]| {
         run(holdfast(&["cert"]).args(arguments).current_dir(&dir)).expect(0, &[])
@@ -113,7 +113,7 @@ fn certificate_for_another_place_than_peers_has_is_a_mistake() {
 
 /// Regression test: `config check` and `doctor` passed settings that `serve` rejected.
 #[test]
-fn check_and_doctor_refuse_what_serve_refuses() {
+fn check_and_doctor_reject_what_serve_rejects() {
     let dir = tempfile::tempdir().unwrap();
     let (port, peers) = (free_port(), format!("127.0.0.1:{}", free_port()));
     let [open, local, name] =

@@ -118,7 +118,7 @@ fn cluster_serves_at_every_endpoint_shows_its_leader_and_survives_its_loss() {
 /// Regression test: without a quorum, `backup save` waited for 60 s and `watch --revision` for 36
 /// s, regardless of `--timeout`.
 #[test]
-fn commands_that_wait_out_an_outage_do_not_begin_in_one() {
+fn long_running_commands_time_out_if_started_during_an_outage() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(&["--dir", dir.path().to_str().unwrap()]);
     cluster.run(&["put", "key", "value"]).expect(0, &[]);
@@ -141,7 +141,7 @@ fn commands_that_wait_out_an_outage_do_not_begin_in_one() {
 }
 
 #[test]
-fn same_directory_is_the_same_cluster() {
+fn cluster_restarts_from_its_directory() {
     let dir = tempfile::tempdir().unwrap();
     let flags = ["--dir", dir.path().to_str().unwrap()];
     let cluster = Cluster::start(&flags);
@@ -154,7 +154,7 @@ fn same_directory_is_the_same_cluster() {
 }
 
 #[test]
-fn temporary_directory_is_gone_after_the_end() {
+fn temporary_directory_is_removed_on_exit() {
     let parent = tempfile::tempdir().unwrap();
     let base = base_port();
     let mut dev = holdfast(&["dev", "--base-port", &base.to_string()]);
@@ -202,7 +202,7 @@ fn is_running(pid: Pid) -> bool {
 }
 
 #[test]
-fn node_that_cannot_start_ends_dev_with_what_it_said() {
+fn dev_fails_with_the_log_of_a_node_that_cannot_start() {
     let dir = tempfile::tempdir().unwrap();
     let base = base_port().to_string();
     let mut dev = holdfast(&["dev", "--base-port", &base, "--dir", dir.path().to_str().unwrap()]);

@@ -22,7 +22,7 @@ fn check<'a>(report: &'a Value, name: &str) -> &'a Value {
 }
 
 #[test]
-fn doctor_measures_beside_a_running_node_and_leaves_its_data_alone() {
+fn doctor_does_not_disturb_a_running_node() {
     let node = Node::start();
     node.run(&["put", "city", "Berlin"]).expect(0, &[]);
     let mut doctor = node.client(&["doctor", "-o", "json", "--listen", &node.endpoint]);
@@ -40,11 +40,11 @@ fn doctor_measures_beside_a_running_node_and_leaves_its_data_alone() {
 }
 
 #[test]
-fn doctor_ends_with_1_where_a_node_could_not_run() {
-    let refused = run(&mut holdfast(&["doctor", "--data", "/proc/holdfast"]));
-    assert_eq!(refused.code, Some(1), "{refused:?}");
-    let bad: Vec<&str> = refused.text().lines().filter(|line| line.starts_with("bad ")).collect();
-    assert!(bad.iter().any(|line| line.contains("cannot write in /proc")), "{refused:?}");
-    let refused = run(&mut holdfast(&["doctor", "--id", "0"])).expect(1, &[]);
-    assert!(refused.text().starts_with("bad      settings   --id: `0` is not"), "{refused:?}");
+fn doctor_exits_with_1_if_a_node_could_not_run() {
+    let rejected = run(&mut holdfast(&["doctor", "--data", "/proc/holdfast"]));
+    assert_eq!(rejected.code, Some(1), "{rejected:?}");
+    let bad: Vec<&str> = rejected.text().lines().filter(|line| line.starts_with("bad ")).collect();
+    assert!(bad.iter().any(|line| line.contains("cannot write in /proc")), "{rejected:?}");
+    let rejected = run(&mut holdfast(&["doctor", "--id", "0"])).expect(1, &[]);
+    assert!(rejected.text().starts_with("bad      settings   --id: `0` is not"), "{rejected:?}");
 }

@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::support::{Node, Process};
 
 #[test]
-fn candidates_lead_one_after_the_other_and_observers_see_who() {
+fn candidates_are_elected_in_order_and_observed() {
     let node = Node::start();
     let start = |arguments: &[&str]| {
         Process::spawn(node.client(&["elect"]).args(arguments).stdout(Stdio::piped()))
@@ -35,7 +35,7 @@ fn candidates_lead_one_after_the_other_and_observers_see_who() {
 /// Regression test: the loss of the leader was reported only on stderr, where scripts did not see
 /// it.
 #[test]
-fn scripts_see_as_json_who_leads_and_that_nobody_does() {
+fn observer_prints_the_leader_or_null_as_json() {
     let node = Node::start();
     let mut observer = node.client(&["elect", "--observe", "main", "-o", "json"]);
     let mut observer = Process::spawn(observer.stdout(Stdio::piped()));
@@ -50,11 +50,11 @@ fn scripts_see_as_json_who_leads_and_that_nobody_does() {
 /// Regression test: when the leader's value was rejected, the election lock stayed held until the
 /// session expired.
 #[test]
-fn lead_whose_value_is_refused_is_given_back_at_once() {
+fn leadership_is_released_if_its_value_is_rejected() {
     let node = Node::start_with(&["--value-bytes-max", "1KiB"]);
     let long = "x".repeat(2_000);
-    let refused = ["elect", "main", &long, "--ttl", "24h", "--", "echo", "ran"];
-    let refused = node.run(&refused).expect(1, &["error: ", "--value-bytes-max"]);
-    assert_eq!(refused.text(), "");
+    let rejected = ["elect", "main", &long, "--ttl", "24h", "--", "echo", "ran"];
+    let rejected = node.run(&rejected).expect(1, &["error: ", "--value-bytes-max"]);
+    assert_eq!(rejected.text(), "");
     node.run(&["lock", "main", "--try", "--", "true"]).expect(0, &[]);
 }

@@ -19,7 +19,7 @@ pub(crate) fn node_with_history() -> Node {
 }
 
 #[test]
-fn keys_are_read_and_counted_as_they_were() {
+fn keys_are_read_and_counted_at_past_revisions() {
     let node = node_with_history();
     let text = |arguments: &[&str]| node.run(arguments).expect(0, &[]).text().to_owned();
     assert_eq!(text(&["get", "city", "--revision", "2"]), "Bonn\n");
@@ -36,7 +36,7 @@ fn keys_are_read_and_counted_as_they_were() {
 }
 
 #[test]
-fn history_of_a_key_is_told_from_the_newest_change() {
+fn history_lists_the_newest_change_first() {
     let node = node_with_history();
     let all = node.run(&["history", "city"]).expect(0, &[]);
     assert_eq!(all.text(), "4\tdeleted\n3\tset\tBerlin\n2\tcreated\tBonn\n");
@@ -47,7 +47,7 @@ fn history_of_a_key_is_told_from_the_newest_change() {
 }
 
 #[test]
-fn revisions_that_are_compacted_or_to_come_are_refused_with_what_can_be_read() {
+fn compacted_and_future_revisions_are_rejected_with_the_valid_range() {
     let node = node_with_history();
     let compacted = node.run(&["compact", "3"]).expect(0, &[]);
     assert_eq!(compacted.text(), "revision 3\n");

@@ -15,7 +15,7 @@ use crate::support::{Node, Process, run_with_input};
 mod terminal;
 
 /// A command that prints `runs` and its fencing token, and then sleeps until it is stopped.
-const LASTING: [&str; 3] = ["sh", "-c", "echo runs $HOLDFAST_FENCE; exec sleep 600"];
+const LONG_RUNNING: [&str; 3] = ["sh", "-c", "echo runs $HOLDFAST_FENCE; exec sleep 600"];
 
 fn hold(node: &Node, flags: &[&str], command: &[&str]) -> Process {
     let mut lock = node.client(&["lock", "job"]);
@@ -39,29 +39,29 @@ fn command_sees_token_and_name_and_its_code_is_the_exit_code() {
 }
 
 #[test]
-fn several_locks_are_taken_at_once_and_the_command_sees_all_names() {
+fn lock_set_is_acquired_atomically_and_the_command_sees_all_names() {
     let node = Node::start();
-    let mut holder = hold(&node, &[], &LASTING);
+    let mut holder = hold(&node, &[], &LONG_RUNNING);
     holder.read_until(|line| line.starts_with("runs"));
-    let refused = ["lock", "other", "job", "--try", "--", "true"];
-    node.run(&refused).expect(4, &["the lock `other` with `job` is held"]);
+    let rejected = ["lock", "other", "job", "--try", "--", "true"];
+    node.run(&rejected).expect(4, &["the lock `other` with `job` is held"]);
     let show = "echo $HOLDFAST_LOCK; echo \"$HOLDFAST_LOCKS\"";
     let both = node.run(&["lock", "other", "third", "--", "sh", "-c", show]).expect(0, &[]);
     assert_eq!(both.text(), "other\nother\nthird\n");
 }
 
 #[test]
-fn locks_are_held_beside_those_who_ask_for_that() {
+fn shared_locks_and_semaphores_allow_concurrent_holders() {
     let node = Node::start();
     let alone = || node.run(&["lock", "job", "--try", "--", "true"]);
-    let mut readers = [(); 2].map(|()| hold(&node, &["--shared", "--try"], &LASTING));
+    let mut readers = [(); 2].map(|()| hold(&node, &["--shared", "--try"], &LONG_RUNNING));
     for reader in &mut readers {
         reader.read_until(|line| line.starts_with("runs"));
     }
     alone().expect(4, &[]);
     drop(readers);
     while alone().code != Some(0) {}
-    let mut builders = [(); 2].map(|()| hold(&node, &["--limit", "2", "--try"], &LASTING));
+    let mut builders = [(); 2].map(|()| hold(&node, &["--limit", "2", "--try"], &LONG_RUNNING));
     for builder in &mut builders {
         builder.read_until(|line| line.starts_with("runs"));
     }
@@ -83,7 +83,7 @@ fn without_a_command_the_token_is_printed_and_the_lock_held_until_a_signal() {
 }
 
 #[test]
-fn without_a_command_the_loss_of_the_lock_is_told() {
+fn without_a_command_a_lost_lock_is_reported() {
     let node = Node::start();
     let mut lock = node.client(&["lock", "job", "--ttl", "1s"]);
     let mut holder = Process::spawn(lock.stdout(Stdio::piped()).stderr(Stdio::piped()));
@@ -97,7 +97,7 @@ fn without_a_command_the_loss_of_the_lock_is_told() {
 /// Regression test: `holdfast lock job | { read token; … }` never exited, so the `lock` of a dead
 /// script renewed its lock forever, or acquired it later.
 #[test]
-fn without_a_command_the_lock_is_given_back_when_nobody_reads_from_the_pipe_any_more() {
+fn without_a_command_the_lock_is_released_when_stdout_is_closed() {
     let node = Node::start();
     let start = || {
         let mut lock = node.client(&["lock", "job", "--ttl", "24h"]);
@@ -107,14 +107,14 @@ fn without_a_command_the_lock_is_given_back_when_nobody_reads_from_the_pipe_any_
     holder.read_until(|_| true);
     let waiter = start();
     while node.run(&["status", "-o", "json"]).json()[0]["sessions"] != 2 {}
-    for (mut process, code, told) in [
+    for (mut process, code, reported) in [
         (waiter, 4, "error: stopped waiting for the lock `job`: the reader closed"),
         (holder, 0, "releasing the lock `job`: the reader closed"),
     ] {
         drop(process.0.stdout.take());
         assert_eq!(process.wait().code(), Some(code));
         let stderr = process.read_stderr();
-        assert!(stderr.contains(told), "{stderr}");
+        assert!(stderr.contains(reported), "{stderr}");
     }
     // Run the example from the help text.
     let mut script = Command::new("sh");
@@ -127,7 +127,7 @@ fn without_a_command_the_lock_is_given_back_when_nobody_reads_from_the_pipe_any_
 /// Regression test: `holdfast lock job ./job.sh` acquired two locks, without pointing out the
 /// missing `--`.
 #[test]
-fn forgotten_dashes_before_the_command_are_told() {
+fn missing_double_dash_is_pointed_out() {
     let node = Node::start();
     let mut lock = node.client(&["lock", "job", "./job.sh"]);
     let mut lock = Process::spawn(lock.stdout(Stdio::piped()).stderr(Stdio::piped()));
@@ -141,9 +141,9 @@ fn forgotten_dashes_before_the_command_are_told() {
 /// Regression test: `pkill -9 holdfast` also killed the supervisor that should stop the command,
 /// and nothing was reported.
 #[test]
-fn keeper_has_another_name_and_its_end_is_told_and_ends_the_command() {
+fn killed_supervisor_is_reported_and_stops_the_command() {
     let node = Node::start();
-    let mut holder = hold(&node, &["--ttl", "1s"], &LASTING);
+    let mut holder = hold(&node, &["--ttl", "1s"], &LONG_RUNNING);
     holder.read_until(|line| line.starts_with("runs"));
     let id = holder.0.id();
     let children = std::fs::read_to_string(format!("/proc/{id}/task/{id}/children")).unwrap();
@@ -152,14 +152,14 @@ fn keeper_has_another_name_and_its_end_is_told_and_ends_the_command() {
     });
     let keeper = Pid::from_raw(keeper.expect("a supervisor process").parse().unwrap()).unwrap();
     kill_process(keeper, Signal::KILL).unwrap();
-    wait_for_end_of_all(holder.0.stdout.take().unwrap());
+    wait_for_eof(holder.0.stdout.take().unwrap());
     assert_eq!(holder.wait().code(), Some(5));
     let stderr = holder.read_stderr();
     assert!(stderr.contains("error: the session keeper process was killed\nhint: "), "{stderr}");
 }
 
 #[test]
-fn command_that_is_not_there_ends_as_in_a_shell_and_frees_the_lock() {
+fn unrunnable_command_gives_the_shell_exit_code_and_releases_the_lock() {
     let node = Node::start();
     node.run(&["lock", "job", "--", "/no/such/command"]).expect(127, &["/no/such/command"]);
     node.run(&["lock", "job", "--", "/"]).expect(126, &["cannot run /"]);
@@ -167,24 +167,24 @@ fn command_that_is_not_there_ends_as_in_a_shell_and_frees_the_lock() {
 }
 
 #[test]
-fn held_lock_is_not_acquired_by_try_nor_by_a_wait_that_ends() {
+fn try_and_timed_wait_fail_on_a_held_lock() {
     let node = Node::start();
-    let mut holder = hold(&node, &[], &LASTING);
+    let mut holder = hold(&node, &[], &LONG_RUNNING);
     holder.read_until(|line| line.starts_with("runs"));
     for flags in [&["--try"][..], &["--wait", "50ms"]] {
         let command = [&["lock", "job"], flags, &["--", "echo", "ran"]].concat();
-        let refused = node.run(&command).expect(4, &["error: ", "`job` is held"]);
-        assert_eq!(refused.text(), "");
+        let rejected = node.run(&command).expect(4, &["error: ", "`job` is held"]);
+        assert_eq!(rejected.text(), "");
     }
     node.run(&["lock", "another", "--try", "--", "true"]).expect(0, &[]);
 }
 
 #[test]
-fn signal_is_passed_on_and_the_lock_goes_to_the_one_that_waits() {
+fn signal_is_forwarded_and_the_waiter_gets_the_lock() {
     let node = Node::start();
     let quiet = [Signal::TERM, Signal::INT, Signal::HUP, Signal::USR1, Signal::USR2, Signal::ALARM];
     for signal in quiet {
-        let mut holder = hold(&node, &[], &LASTING);
+        let mut holder = hold(&node, &[], &LONG_RUNNING);
         let first = token(&holder.read_until(|line| line.starts_with("runs")));
         let mut waiter =
             hold(&node, &["--wait", "60s"], &["sh", "-c", "echo runs $HOLDFAST_FENCE"]);
@@ -197,7 +197,7 @@ fn signal_is_passed_on_and_the_lock_goes_to_the_one_that_waits() {
 }
 
 #[test]
-fn command_can_end_by_itself_after_a_signal() {
+fn command_can_exit_gracefully_after_a_signal() {
     let node = Node::start();
     let graceful = "trap 'echo cleaned; exit 9' TERM; echo runs; while :; do sleep 0.02; done";
     let mut holder = hold(&node, &[], &["sh", "-c", graceful]);
@@ -208,11 +208,11 @@ fn command_can_end_by_itself_after_a_signal() {
 }
 
 #[test]
-fn signal_while_waiting_gives_up_the_place_in_the_queue() {
+fn signal_while_waiting_leaves_the_queue() {
     let node = Node::start();
-    let mut holder = hold(&node, &[], &LASTING);
+    let mut holder = hold(&node, &[], &LONG_RUNNING);
     holder.read_until(|line| line.starts_with("runs"));
-    let mut waiter = hold(&node, &[], &LASTING);
+    let mut waiter = hold(&node, &[], &LONG_RUNNING);
     // The second session exists once the waiter is queued, or is about to be.
     while node.run(&["status", "-o", "json"]).json()[0]["sessions"] != 2 {}
     waiter.signal(Signal::INT);
@@ -224,7 +224,8 @@ fn signal_while_waiting_gives_up_the_place_in_the_queue() {
 
 /// A script with descendants that are hard to find: an orphan, and a process in its own process
 /// group. All of them keep the FIFO at `$PIPE` open.
-const SPREAD: &str = "exec 3<>$PIPE; (sleep 600 &); timeout 600 sleep 600 & echo runs; wait";
+const SPAWN_DESCENDANTS: &str =
+    "exec 3<>$PIPE; (sleep 600 &); timeout 600 sleep 600 & echo runs; wait";
 
 /// Creates a FIFO in `dir` and returns its path.
 fn pipe(dir: &Path) -> String {
@@ -234,30 +235,30 @@ fn pipe(dir: &Path) -> String {
 }
 
 /// Blocks until every process that has the pipe open for writing has exited.
-fn wait_for_end_of_all(mut file: impl Read) {
+fn wait_for_eof(mut file: impl Read) {
     std::io::copy(&mut file, &mut std::io::sink()).unwrap();
 }
 
 /// Regression test: only the command's shell died, and its descendants ran concurrently with the
 /// next holder.
 #[test]
-fn everything_that_a_command_has_started_dies_with_a_killed_lock_and_the_next_one_is_served_at_once()
- {
+fn killing_lock_kills_all_descendants_and_releases_the_lock() {
     let node = Node::start();
     let pipe = pipe(node.directory());
-    let mut lock = node.client(&["lock", "job", "--ttl", "24h", "--", "sh", "-c", SPREAD]);
+    let mut lock =
+        node.client(&["lock", "job", "--ttl", "24h", "--", "sh", "-c", SPAWN_DESCENDANTS]);
     let mut holder = Process::spawn(lock.env("PIPE", &pipe).stdout(Stdio::piped()));
     holder.read_until(|line| line == "runs");
     let spread = File::open(pipe).unwrap();
     holder.signal(Signal::KILL);
-    wait_for_end_of_all(spread);
+    wait_for_eof(spread);
     node.run(&["lock", "job", "--wait", "60s", "--", "true"]).expect(0, &[]);
 }
 
 /// Regression test: when the Unix session leader was outside the container, as after `docker exec`,
 /// the supervisor failed instead of stopping the command.
 #[test]
-fn command_dies_with_a_killed_lock_in_a_container_that_was_entered() {
+fn killing_lock_kills_the_command_in_a_pid_namespace() {
     let node = Node::start();
     let pipe = pipe(node.directory());
     let works_in_container = |script: &str| {
@@ -267,7 +268,7 @@ fn command_dies_with_a_killed_lock_in_a_container_that_was_entered() {
         container
             .env("HOLDFAST_ENDPOINTS", &node.endpoint)
             .env("H", env!("CARGO_BIN_EXE_holdfast"));
-        container.env("SPREAD", SPREAD).env("PIPE", &pipe).status().unwrap().success()
+        container.env("SPREAD", SPAWN_DESCENDANTS).env("PIPE", &pipe).status().unwrap().success()
     };
     if !works_in_container("true") {
         eprintln!("skipped: cannot create a PID namespace");
@@ -288,21 +289,21 @@ fn command_dies_with_a_killed_lock_in_a_container_that_was_entered() {
 
 /// Regression test: at a terminal, only the command's shell was stopped, and not its descendants.
 #[test]
-fn everything_that_a_command_has_started_is_stopped_at_a_terminal_when_the_lock_is_lost() {
+fn lost_lock_stops_all_descendants_at_a_terminal() {
     let node = Node::start();
     let pipe = pipe(node.directory());
-    let mut terminal = Terminal::start(&node, SPREAD);
+    let mut terminal = Terminal::start(&node, SPAWN_DESCENDANTS);
     terminal.type_keys(&format!("PIPE={pipe} $H lock job --ttl 1s -- sh -c \"$JOB\"\n"));
     terminal.until("runs");
     let spread = File::open(pipe).unwrap();
     node.process.signal(Signal::KILL);
-    wait_for_end_of_all(spread);
+    wait_for_eof(spread);
     terminal.until("error: the lock `job` was lost");
     terminal.expect_code(5);
 }
 
 #[test]
-fn command_at_a_terminal_is_stopped_continued_and_ended_by_keys_as_any_other() {
+fn command_at_a_terminal_supports_job_control() {
     let node = Node::start();
     // The job blocks in the builtin `read`, because a shell can miss a ctrl-C while it starts
     // another program.
@@ -372,7 +373,7 @@ fn signals_that_were_ignored_at_the_start_stay_ignored() {
 #[test]
 #[ignore = "long: scripts/soak runs it"]
 #[expect(clippy::disallowed_methods, reason = "a session lives in real time")]
-fn command_is_told_and_has_ended_before_the_session_is_over() {
+fn command_is_signaled_and_killed_before_the_session_expires() {
     let node = Node::start();
     let stubborn = "trap 'echo told' TERM; echo runs; while :; do sleep 0.02; done";
     let mut holder = hold(&node, &["--ttl", "6s"], &["sh", "-c", stubborn]);
@@ -380,7 +381,7 @@ fn command_is_told_and_has_ended_before_the_session_is_over() {
     node.process.signal(Signal::KILL);
     let begun = Instant::now();
     holder.read_until(|line| line == "told");
-    wait_for_end_of_all(holder.0.stdout.take().unwrap());
+    wait_for_eof(holder.0.stdout.take().unwrap());
     // Allow some slack beyond the 6 s TTL for a busy machine.
     assert!(begun.elapsed() < Duration::from_secs(8), "{:?}", begun.elapsed());
     assert_eq!(holder.wait().code(), Some(5));
@@ -392,9 +393,9 @@ fn command_is_told_and_has_ended_before_the_session_is_over() {
 
 /// Regression test: a waiter gave up once the cluster had been down for one session TTL.
 #[test]
-fn one_that_waits_queues_again_when_the_cluster_is_back() {
+fn waiter_rejoins_the_queue_after_an_outage() {
     let mut node = Node::start();
-    let mut holder = hold(&node, &["--ttl", "1s"], &LASTING);
+    let mut holder = hold(&node, &["--ttl", "1s"], &LONG_RUNNING);
     holder.read_until(|line| line.starts_with("runs"));
     let mut waiter = hold(&node, &["--ttl", "1s"], &["echo", "ran"]);
     while node.run(&["status", "-o", "json"]).json()[0]["sessions"] != 2 {}
@@ -412,7 +413,7 @@ fn one_that_waits_queues_again_when_the_cluster_is_back() {
 #[test]
 fn command_runs_although_the_binary_was_replaced_meanwhile() {
     let node = Node::start();
-    let mut holder = hold(&node, &[], &LASTING);
+    let mut holder = hold(&node, &[], &LONG_RUNNING);
     holder.read_until(|line| line.starts_with("runs"));
     let binary = Path::new(env!("CARGO_BIN_EXE_holdfast"));
     let installed = tempfile::tempdir_in(binary.parent().unwrap()).unwrap();

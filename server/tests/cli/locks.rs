@@ -6,7 +6,7 @@ use bytes::Bytes;
 use protocol::{LockMode, Origin, Request, Response, Wait};
 use rustix::process::Signal;
 
-use crate::refusals::ask;
+use crate::rejections::send_raw;
 use crate::support::{Node, Process};
 
 /// Starts `holdfast lock` with the given arguments in the background.
@@ -25,7 +25,7 @@ fn why_until(node: &Node, name: &str, part: &str) -> String {
 }
 
 #[test]
-fn holders_waiters_and_what_a_set_lacks_are_told() {
+fn holders_waiters_and_blocking_locks_are_shown() {
     let node = Node::start();
     let (mut a, mut b) = (lock(&node, &["a"]), lock(&node, &["b"]));
     let [token_a, token_b] = [&mut a, &mut b].map(|holder| holder.read_until(|_| true));
@@ -68,15 +68,17 @@ fn holders_waiters_and_what_a_set_lacks_are_told() {
 }
 
 #[test]
-fn lock_that_is_closed_after_a_death_says_until_when() {
+fn lock_delay_is_shown_with_its_end_time() {
     let node = Node::start();
     let open = Request::SessionOpen { nonce: 1, ttl_ms: 1_000, label: Bytes::from_static(b"x") };
-    let Response::SessionOpened { session, .. } = ask(&node, &open) else { panic!("open failed") };
+    let Response::SessionOpened { session, .. } = send_raw(&node, &open) else {
+        panic!("open failed")
+    };
     let origin = Origin { session, sequence: 1, lowest_unanswered: 1 };
     let names = vec![Bytes::from_static(b"disk")];
     let (mode, delay_ms, wait) = (LockMode::Exclusive, 3_600_000, Wait::Try);
     let claim = Request::LockClaim { origin, names, mode, delay_ms, wait };
-    let Response::LockGranted { .. } = ask(&node, &claim) else {
+    let Response::LockGranted { .. } = send_raw(&node, &claim) else {
         panic!("the lock was not granted")
     };
     // The session gets no keep-alives, so it expires.
@@ -93,7 +95,7 @@ fn lock_that_is_closed_after_a_death_says_until_when() {
 /// Regression test: the supervisor closed the session of a killed holder, which released the lock
 /// immediately despite `--delay`.
 #[test]
-fn lock_with_a_delay_stays_closed_after_its_holder_was_killed_but_not_after_it_has_ended() {
+fn lock_delay_applies_after_a_kill_but_not_after_a_clean_exit() {
     let node = Node::start();
     node.run(&["lock", "disk", "--delay", "1h", "--", "true"]).expect(0, &[]);
     let command = ["--", "sh", "-c", "echo runs; exec sleep 1000"];

@@ -13,7 +13,7 @@ use crate::support::{Node, holdfast, run};
 /// Regression test: after `rebuild` and `force-vote`, the only node of a cluster became leader with
 /// an empty log and reported every key as missing.
 #[test]
-fn node_that_was_rebuilt_and_is_trusted_serves_no_empty_store() {
+fn rebuilt_node_with_a_forced_vote_never_serves_an_empty_store() {
     let mut node = Node::start();
     node.run(&["put", "city", "Berlin"]).expect(0, &[]);
     node.process.signal(Signal::TERM);
@@ -28,7 +28,7 @@ fn node_that_was_rebuilt_and_is_trusted_serves_no_empty_store() {
         member(&["trust"]).expect(0, &[]).text(),
         "nothing changed: the node can already vote\n"
     );
-    node.start_in_vain();
+    node.start_without_waiting();
     let is_up = (0..1_000).any(|_| node.run(&["status"]).code == Some(0));
     assert!(is_up, "the node should report its status");
     node.run(&["get", "city", "--timeout", "1s"]).expect(5, &["no leader is known"]);

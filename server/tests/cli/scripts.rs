@@ -5,7 +5,7 @@ use std::process::Command;
 use crate::support::{Node, run, run_with_input};
 
 #[test]
-fn raw_bytes_come_back_as_they_went_in() {
+fn raw_values_round_trip() {
     let node = Node::start();
     for bytes in [&b"\x00\xff\n\x80"[..], b"a line\n", b""] {
         run_with_input(&mut node.client(&["put", "raw", "-"]), bytes).expect(0, &[]);
@@ -28,7 +28,7 @@ fn loop_over_lines_can_put_any_word() {
 }
 
 #[test]
-fn members_that_are_not_there_cannot_be_removed_and_the_leader_already_leads() {
+fn removing_a_non_member_fails_and_transfer_to_the_leader_succeeds() {
     let node = Node::start();
     node.run(&["member", "remove", "9"]).expect(3, &["node 9 is not a member", "hint: "]);
     let transfer = node.run(&["member", "transfer", "1"]).expect(0, &[]);
@@ -36,7 +36,7 @@ fn members_that_are_not_there_cannot_be_removed_and_the_leader_already_leads() {
 }
 
 #[test]
-fn cluster_that_serves_is_ready_and_nothing_was_written_to_find_out() {
+fn readiness_check_changes_no_key() {
     let node = Node::start();
     let ready = node.run(&["status", "--ready"]).expect(0, &[]);
     assert_eq!(ready.text(), "");
@@ -44,7 +44,7 @@ fn cluster_that_serves_is_ready_and_nothing_was_written_to_find_out() {
 }
 
 #[test]
-fn members_and_status_call_the_same_thing_by_the_same_name() {
+fn member_list_and_status_use_the_same_json_names() {
     let node = Node::start();
     let status = node.run(&["status", "-o", "json"]).expect(0, &[]).json();
     let members = node.run(&["member", "list", "-o", "json"]).expect(0, &[]).json();

@@ -13,15 +13,15 @@ use crate::support::{Process, free_port, holdfast, run};
 mod sources;
 
 /// A running single-node cluster.
-struct Served {
+struct RunningNode {
     process: Process,
     endpoint: String,
     _data: TempDir,
 }
 
-impl Served {
+impl RunningNode {
     /// Starts a node and waits until it accepts writes.
-    fn start(stderr: impl Into<Stdio>, change: impl FnOnce(&mut Command)) -> Served {
+    fn start(stderr: impl Into<Stdio>, change: impl FnOnce(&mut Command)) -> RunningNode {
         let data = tempfile::tempdir().unwrap();
         let endpoint = format!("127.0.0.1:{}", free_port());
         let peers = format!("127.0.0.1:{}", free_port());
@@ -29,7 +29,7 @@ impl Served {
         command.args(["--slot-bytes", "8MiB", "--checkpoint-interval-bytes", "64MiB", "--data"]);
         change(command.arg(data.path()).stderr(stderr));
         let process = Process::spawn(&mut command);
-        let node = Served { process, endpoint, _data: data };
+        let node = RunningNode { process, endpoint, _data: data };
         node.put("served");
         node
     }
@@ -59,18 +59,18 @@ fn full_pipe() -> (PipeReader, PipeWriter) {
 /// Regression test: a log write to a full pipe blocked the replica thread, which stopped
 /// heartbeats, votes and responses.
 #[test]
-fn node_whose_log_nobody_reads_serves_and_stops() {
+fn blocked_stderr_does_not_stall_the_node() {
     let (_reader, writer) = full_pipe();
-    let node = Served::start(writer, |_| {});
+    let node = RunningNode::start(writer, |_| {});
     node.stop();
 }
 
 /// Regression test: SIGHUP, which `systemctl reload` and log rotation send, killed the node
 /// silently.
 #[test]
-fn signals_that_ask_for_a_reload_are_told_in_the_log_and_end_nothing() {
+fn reload_signals_are_logged_and_do_not_stop_the_node() {
     let (mut reader, writer) = pipe().unwrap();
-    let node = Served::start(writer, |_| {});
+    let node = RunningNode::start(writer, |_| {});
     for (signal, name) in [(Signal::HUP, "SIGHUP"), (Signal::USR1, "SIGUSR1")] {
         node.process.signal(signal);
         read_until(&mut reader, name);
@@ -97,9 +97,9 @@ fn read_until(log: &mut PipeReader, part: &str) -> String {
 }
 
 #[test]
-fn lock_that_was_released_by_somebody_else_is_on_record() {
+fn force_released_lock_is_logged() {
     let (mut reader, writer) = pipe().unwrap();
-    let node = Served::start(writer, |_| {});
+    let node = RunningNode::start(writer, |_| {});
     let client = |arguments: &[&str]| {
         let mut command = holdfast(arguments);
         command.env("HOLDFAST_ENDPOINTS", &node.endpoint);
@@ -120,7 +120,7 @@ fn lock_that_was_released_by_somebody_else_is_on_record() {
 #[test]
 fn log_starts_with_the_settings_as_fields_and_names_each_bound_address() {
     let (mut reader, writer) = pipe().unwrap();
-    let node = Served::start(writer, |command| {
+    let node = RunningNode::start(writer, |command| {
         command.args(["--log-format", "json"]);
     });
     let mut next = |part| serde_json::from_str::<Value>(&read_until(&mut reader, part)).unwrap();

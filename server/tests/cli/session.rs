@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::support::{Node, Process};
 
 #[test]
-fn keys_of_a_session_end_with_its_command() {
+fn ephemeral_keys_are_deleted_when_the_command_exits() {
     let node = Node::start();
     let script = "$H put up yes --session $HOLDFAST_SESSION && $H get up; exit 7";
     let mut session = node.client(&["session", "--", "sh", "-c", script]);

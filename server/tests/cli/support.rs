@@ -17,21 +17,21 @@ use tokio::signal::unix::SignalKind;
 /// Builds a `holdfast` command without any inherited `HOLDFAST_*` variables. The election timeout
 /// is long, so that a leader keeps its role on a machine that is busy with other tests.
 pub(crate) fn holdfast(arguments: &[&str]) -> Command {
-    heed_signals();
+    unignore_signals();
     let mut command = Command::new(env!("CARGO_BIN_EXE_holdfast"));
     let inherited = std::env::vars_os().map(|(name, _)| name);
     for name in inherited.filter(|name| name.to_string_lossy().starts_with("HOLDFAST_")) {
         command.env_remove(name);
     }
     command.env("HOLDFAST_ELECTION_TIMEOUT_MS", "1000");
-    command.env("HOLDFAST_ENDPOINTS", nobody());
+    command.env("HOLDFAST_ENDPOINTS", silent_endpoint());
     command.args(arguments).stdin(Stdio::null());
     command
 }
 
 /// An endpoint that accepts connections but never responds. It keeps test commands away from the
 /// default endpoint, where a developer may run a real cluster.
-fn nobody() -> String {
+fn silent_endpoint() -> String {
     static SILENT: OnceLock<TcpListener> = OnceLock::new();
     let silent = SILENT.get_or_init(|| TcpListener::bind("127.0.0.1:0").unwrap());
     silent.local_addr().unwrap().to_string()
@@ -39,7 +39,7 @@ fn nobody() -> String {
 
 /// Installs handlers for signals that this process inherited as ignored, as under `nohup` or `&`.
 /// Child processes inherit an ignored signal, but get the default action for a handled one.
-fn heed_signals() {
+fn unignore_signals() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -141,19 +141,19 @@ pub(crate) fn free_ports(count: u16) -> u16 {
 
 /// Serializes the tests that spawn processes. Run concurrently, they would compete for the CPU and
 /// time out at random.
-static ALONE: ReentrantMutex<()> = ReentrantMutex::new(());
+static SERIAL: ReentrantMutex<()> = ReentrantMutex::new(());
 
 /// A child process that is killed on drop.
 #[expect(dead_code, reason = "the lock is held, not read")]
-pub(crate) struct Process(pub(crate) Child, Alone);
+pub(crate) struct Process(pub(crate) Child, SerialGuard);
 
 /// The guard of the lock that serializes tests, held for the lifetime of a child process.
-type Alone = ReentrantMutexGuard<'static, ()>;
+type SerialGuard = ReentrantMutexGuard<'static, ()>;
 
 impl Process {
     pub(crate) fn spawn(command: &mut Command) -> Process {
-        let alone = ALONE.lock();
-        Process(command.spawn().unwrap(), alone)
+        let serial = SERIAL.lock();
+        Process(command.spawn().unwrap(), serial)
     }
 
     pub(crate) fn signal(&self, signal: Signal) {
@@ -179,8 +179,8 @@ impl Process {
         if let Some(line) = lines.find_map(|line| line.ok().filter(|line| wanted(line))) {
             return line;
         }
-        let said = if self.0.stderr.is_some() { self.read_stderr() } else { String::new() };
-        panic!("the process ended before it wrote that line: {said}");
+        let stderr_text = if self.0.stderr.is_some() { self.read_stderr() } else { String::new() };
+        panic!("the process ended before it wrote that line: {stderr_text}");
     }
 }
 
@@ -227,7 +227,7 @@ impl Node {
     }
 
     /// Restarts a stopped node without waiting until it serves requests.
-    pub(crate) fn start_in_vain(&mut self) {
+    pub(crate) fn start_without_waiting(&mut self) {
         self.process = spawn_in(&self.data, &self.endpoint, self.flags);
     }
 

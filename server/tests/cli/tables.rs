@@ -36,7 +36,7 @@ REVISION  CHANGE   VALUE
 }
 
 #[test]
-fn what_is_no_list_has_no_table_and_says_what_there_is() {
+fn table_format_is_rejected_for_single_results() {
     for (code, command) in [
         (2, &["count"][..]),
         (2, &["put", "k", "v"]),

@@ -55,7 +55,7 @@ fn restart(machines: &Machines, nodes: &mut [Option<Process>], index: usize, fla
 }
 
 #[test]
-fn only_those_with_a_certificate_get_in_and_the_others_are_told_what_is_missing() {
+fn clients_without_a_valid_certificate_are_rejected_with_the_reason() {
     let (machines, ours, theirs) = (Machines::three(), Certificates::new(), Certificates::new());
     let flags = ours.of_node();
     let _nodes: Vec<Process> =
@@ -106,7 +106,7 @@ fn cluster_is_switched_to_tls_one_node_at_a_time_while_it_serves() {
 }
 
 #[test]
-fn node_that_others_could_reach_does_not_start_without_tls() {
+fn externally_reachable_node_does_not_start_without_tls() {
     let data = tempfile::tempdir().unwrap();
     let serve = |flags: &[&str]| {
         let peers = format!("127.0.0.1:{}", free_port());
@@ -128,7 +128,7 @@ fn node_that_others_could_reach_does_not_start_without_tls() {
 }
 
 #[test]
-fn certificates_are_shown_in_words() {
+fn cert_show_describes_certificates() {
     let files = Certificates::new();
     let show = |name: &str| run(&mut holdfast(&["cert", "show", &files.file(name)]));
     let shown = show("127.0.0.1.crt").expect(0, &[]);
@@ -139,7 +139,7 @@ fn certificates_are_shown_in_words() {
 }
 
 #[test]
-fn operators_show_a_certificate_at_the_admin_port() {
+fn admin_port_requires_a_client_certificate() {
     let (files, data, port) = (Certificates::new(), tempfile::tempdir().unwrap(), free_ports(3));
     let [clients, peers, admin] =
         [port, port + 1, port + 2].map(|port| format!("127.0.0.1:{port}"));

@@ -22,7 +22,7 @@ fn txn(node: &Node, flags: &[&str], input: &[u8]) -> Run {
 const SCRIPT: &str = "value(\"city\") = \"Bonn\"\n\nput city \"Köln am Rhein\"\nget c --prefix\ndel town\n\nget city\nget town";
 
 #[test]
-fn script_does_what_its_compares_say_and_tells_which_that_was() {
+fn script_runs_and_reports_the_branch_that_its_compares_select() {
     let node = ready();
     let done = txn(&node, &[], SCRIPT.as_bytes()).expect(0, &[]);
     assert_eq!(done.text(), "SUCCESS\n\nrevision 3\n\ncity\tKöln am Rhein\n\ndeleted 0\n");
@@ -32,7 +32,7 @@ fn script_does_what_its_compares_say_and_tells_which_that_was() {
 
 /// Scripts may come from other systems, with CRLF line endings, byte-order marks or UTF-16.
 #[test]
-fn script_is_the_same_however_it_was_saved() {
+fn script_is_accepted_in_common_encodings() {
     let node = ready();
     let windows = SCRIPT.replace('\n', "\r\n");
     let utf16 = "\u{feff}".encode_utf16().chain(windows.encode_utf16());
@@ -54,7 +54,7 @@ fn script_is_the_same_however_it_was_saved() {
 }
 
 #[test]
-fn json_goes_in_as_it_comes_out() {
+fn json_transaction_returns_json_results() {
     let node = ready();
     let operations = json!([
         { "require": { "key": "city", "mod_revision": 2 } },
@@ -72,13 +72,13 @@ fn json_goes_in_as_it_comes_out() {
     let results = json!([{}, {}, { "number": 7 }, read, { "deleted": 1 }]);
     assert_eq!(done, json!({ "results": results, "revision": 3 }));
 
-    let refused = txn(&node, &[], input.as_bytes());
-    refused.expect(4, &["error: ", "operation 0", "condition_failed"]);
+    let rejected = txn(&node, &[], input.as_bytes());
+    rejected.expect(4, &["error: ", "operation 0", "condition_failed"]);
     assert_eq!(node.run(&["get", "count"]).text(), "7\n", "the transaction changed nothing");
 }
 
 #[test]
-fn input_that_cannot_be_understood_ends_with_2_and_reaches_nobody() {
+fn invalid_input_exits_with_2_before_connecting() {
     for (input, parts) in [
         (&b""[..], &["stdin is empty"][..]),
         (b" \r\n\n", &["stdin is empty"]),
@@ -95,7 +95,7 @@ fn input_that_cannot_be_understood_ends_with_2_and_reaches_nobody() {
 }
 
 #[test]
-fn log_tells_what_a_transaction_did() {
+fn wal_dump_shows_the_operations_of_a_transaction() {
     let mut node = ready();
     txn(&node, &[], SCRIPT.as_bytes()).expect(0, &[]);
     node.process.signal(rustix::process::Signal::TERM);

@@ -10,7 +10,7 @@ use protocol::{Error, ErrorCode};
 use crate::support::{dead_endpoint, holdfast, run, run_with_input};
 
 #[test]
-fn nothing_shows_the_help_and_is_bad_usage() {
+fn no_arguments_prints_the_help_and_exits_with_2() {
     run(&mut holdfast(&[])).expect(2, &["Usage: holdfast", "dev", "serve", "put", "status"]);
 }
 
@@ -24,7 +24,7 @@ fn help_goes_to_stdout_and_has_examples_and_exit_codes() {
 }
 
 #[test]
-fn help_of_a_release_warns_that_the_holder_goes_on() {
+fn locks_release_help_warns_that_the_holder_continues() {
     let help = run(&mut holdfast(&["locks", "release", "--help"])).expect(0, &[]);
     assert!(help.text().contains("The holder is not notified. It continues"), "{help:?}");
 }
@@ -50,7 +50,7 @@ fn help_of_serve_names_every_setting_with_its_variable() {
 }
 
 #[test]
-fn shells_complete_what_is_shown_and_nothing_else() {
+fn completions_omit_hidden_commands_and_flags() {
     for shell in ["bash", "zsh", "fish"] {
         let script = run(&mut holdfast(&["completions", shell])).expect(0, &[]);
         for part in ["completions", "txn", "member", "if-absent"] {
@@ -73,7 +73,7 @@ fn version_names_the_release_and_the_feature_level() {
 }
 
 #[test]
-fn reader_that_goes_away_is_no_error() {
+fn closed_stdout_is_not_an_error() {
     let mut help = holdfast(&["serve", "--help"]).stdout(Stdio::piped()).spawn().unwrap();
     drop(help.stdout.take());
     assert!(help.wait().unwrap().success());
@@ -123,7 +123,7 @@ fn contradicting_flags_are_bad_usage() {
 
 /// Regression test: `del --from "$UNSET"` deleted every key.
 #[test]
-fn empty_word_never_stands_for_every_key() {
+fn empty_argument_never_selects_every_key() {
     for flags in
         [&["--prefix", ""][..], &["--from", ""], &["--to", ""], &["--from", "a", "--to", ""]]
     {
@@ -178,7 +178,7 @@ fn empty_keys_names_and_endpoints_are_bad_usage() {
 }
 
 #[test]
-fn values_out_of_range_are_named_with_their_flag_and_what_is_allowed() {
+fn out_of_range_values_are_reported_with_flag_and_valid_range() {
     run(&mut holdfast(&["get", "k", "--timeout", "5"])).expect(2, &["'5'", "--timeout", "10s"]);
     run(&mut holdfast(&["get", "k", "--endpoints", "here"]))
         .expect(2, &["--endpoints: `here` is not an address `host:port`"]);
@@ -193,7 +193,7 @@ fn values_out_of_range_are_named_with_their_flag_and_what_is_allowed() {
 }
 
 #[test]
-fn what_is_no_revision_is_named_with_what_is_allowed() {
+fn invalid_revision_is_a_usage_error() {
     for bad in ["0", "newest", "-1", "18446744073709551616", ""] {
         let allowed = "a positive integer";
         for command in [&["get", "k"][..], &["get", "--prefix", "k"], &["range"], &["count"]] {
@@ -229,8 +229,8 @@ fn bad_log_level_is_bad_usage() {
 }
 
 #[test]
-fn cluster_that_is_not_there_is_unavailable_with_a_hint() {
-    let nobody = dead_endpoint();
+fn unreachable_cluster_exits_with_5_and_a_hint() {
+    let unreachable = dead_endpoint();
     let commands: &[&[&str]] = &[
         &["put", "k", "v"],
         &["get", "k"],
@@ -252,8 +252,8 @@ fn cluster_that_is_not_there_is_unavailable_with_a_hint() {
     ];
     for arguments in commands {
         let mut command = holdfast(arguments);
-        command.args(["--timeout", "200ms", "--endpoints", &nobody]);
-        let ended = run(&mut command).expect(5, &["error: ", &nobody, "hint: "]);
+        command.args(["--timeout", "200ms", "--endpoints", &unreachable]);
+        let ended = run(&mut command).expect(5, &["error: ", &unreachable, "hint: "]);
         assert!(ended.stdout.is_empty() || *arguments == ["status"], "{ended:?}");
     }
 }
@@ -261,7 +261,7 @@ fn cluster_that_is_not_there_is_unavailable_with_a_hint() {
 /// Regression test: a client with an unsupported protocol version kept retrying, and then reported
 /// a timeout.
 #[test]
-fn node_of_another_release_is_a_failure_at_once() {
+fn unsupported_protocol_version_fails_immediately() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let endpoint = listener.local_addr().unwrap().to_string();
     let node = std::thread::spawn(move || {
@@ -283,14 +283,14 @@ fn node_of_another_release_is_a_failure_at_once() {
 
 #[test]
 fn command_does_not_run_without_its_lock() {
-    let nobody = dead_endpoint();
-    let mut lock = holdfast(&["lock", "n", "--timeout", "200ms", "--endpoints", &nobody]);
+    let unreachable = dead_endpoint();
+    let mut lock = holdfast(&["lock", "n", "--timeout", "200ms", "--endpoints", &unreachable]);
     let ended = run(lock.args(["--", "echo", "ran"])).expect(5, &["error: "]);
     assert_eq!(ended.text(), "");
 }
 
 #[test]
-fn value_on_stdin_that_is_too_long_is_refused_without_a_cluster() {
+fn oversized_value_on_stdin_is_rejected_before_connecting() {
     let long = vec![b'x'; protocol::VALUE_BYTES_MAX + 1];
     run_with_input(&mut holdfast(&["put", "k", "-"]), &long)
         .expect(1, &["exceeds the limit of 8388608"]);
@@ -309,7 +309,7 @@ fn dev_names_a_port_in_use_before_it_starts_anything() {
 }
 
 #[test]
-fn dev_refuses_another_number_of_nodes_than_its_directory_has() {
+fn dev_rejects_a_node_count_that_differs_from_its_directory() {
     let dir = tempfile::tempdir().unwrap();
     for id in 1..=2 {
         std::fs::create_dir(dir.path().join(format!("node-{id}"))).unwrap();

@@ -51,7 +51,7 @@ fn frames(node: &Node) -> Vec<u64> {
 }
 
 #[test]
-fn directory_of_a_stopped_node_is_sound_and_stays_as_it_is() {
+fn stopped_node_verifies_and_is_not_modified() {
     let node = stopped();
     let before = fs::read(slot(&node)).unwrap();
     let found = wal(&["verify", "-o", "json"], node.directory()).expect(0, &[]).json();
@@ -63,7 +63,7 @@ fn directory_of_a_stopped_node_is_sound_and_stays_as_it_is() {
 }
 
 #[test]
-fn directory_that_a_node_has_open_is_refused() {
+fn directory_of_a_running_node_is_rejected() {
     let node = Node::start();
     for action in ["verify", "dump"] {
         wal(&[action], node.directory()).expect(66, &["in use", "pid "]);
@@ -71,7 +71,7 @@ fn directory_that_a_node_has_open_is_refused() {
 }
 
 #[test]
-fn damage_in_a_promised_frame_is_told_with_its_place() {
+fn corruption_in_a_durable_frame_is_reported_with_its_offset() {
     let node = stopped();
     let second = frames(&node)[1];
     flip_byte(&slot(&node), second + 140);
@@ -106,7 +106,7 @@ fn wait_for<T>(engine: &mut Engine<AnyDisk>, mut wanted: impl FnMut(Event) -> Op
 }
 
 #[test]
-fn damage_that_has_been_repaired_is_told_and_is_sound() {
+fn repaired_corruption_is_reported_and_passes_verification() {
     let node = stopped();
     let Opened { mut engine, recovered } = open_log(&node, 1);
     let (first, last) = (recovered.log_start.index + 1, recovered.last.index);
@@ -172,7 +172,7 @@ fn write_values(engine: &mut Engine<AnyDisk>, at: Position) -> u32 {
 }
 
 #[test]
-fn segments_of_values_are_told_from_those_of_the_log_and_come_after_them() {
+fn value_segments_are_labeled_and_listed_after_log_segments() {
     let node = stopped();
     let Opened { mut engine, recovered } = open_log(&node, 1);
     let values = write_values(&mut engine, recovered.last);
@@ -211,7 +211,7 @@ fn segments_of_values_are_told_from_those_of_the_log_and_come_after_them() {
 }
 
 #[test]
-fn last_frame_that_nobody_promised_is_a_torn_tail() {
+fn corrupt_last_frame_is_a_torn_tail() {
     let node = stopped();
     let last = *frames(&node).last().unwrap();
     flip_byte(&slot(&node), last + 40);
@@ -222,7 +222,7 @@ fn last_frame_that_nobody_promised_is_a_torn_tail() {
 }
 
 #[test]
-fn dump_shows_what_entries_do() {
+fn dump_shows_the_commands_in_entries() {
     let node = stopped();
     let plain = wal(&["dump"], node.directory()).expect(0, &[]);
     assert!(plain.text().contains("LOG segment 1,") && !plain.text().contains("put one"));
@@ -233,7 +233,7 @@ fn dump_shows_what_entries_do() {
 }
 
 #[test]
-fn what_is_no_data_directory_is_unreadable_and_bad_usage_is_64() {
+fn invalid_directory_exits_with_66_and_bad_usage_with_64() {
     let empty = tempfile::tempdir().unwrap();
     wal(&["verify"], empty.path()).expect(66, &["no META"]);
     wal(&["dump"], &empty.path().join("absent")).expect(66, &["absent"]);

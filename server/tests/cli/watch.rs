@@ -11,7 +11,7 @@ use crate::history::node_with_history;
 use crate::support::{Node, Process, run_with_input};
 
 #[test]
-fn watch_tells_changes_of_the_past_and_those_that_come() {
+fn watch_reports_past_and_new_changes() {
     let node = node_with_history();
     let past = node.run(&["watch", "city", "--revision", "2", "--limit", "3"]).expect(0, &[]);
     assert_eq!(past.text(), "2\tcreated\tcity\tBonn\n3\tset\tcity\tBerlin\n4\tdeleted\tcity\n");
@@ -41,7 +41,7 @@ fn watch_tells_changes_of_the_past_and_those_that_come() {
 
 /// Regression test: a watch from a mistyped future revision printed nothing for 30 s.
 #[test]
-fn watch_that_begins_with_a_revision_to_come_is_refused_at_once() {
+fn watch_from_a_future_revision_fails_immediately() {
     let node = node_with_history();
     let begun = Clock::start();
     node.run(&["watch", "--revision", "70"])
@@ -65,7 +65,7 @@ fn command_runs_for_each_revision_until_it_fails() {
 }
 
 #[test]
-fn command_runs_at_once_for_the_keys_as_they_are() {
+fn command_runs_immediately_for_the_initial_state() {
     let node = node_with_history();
     let arguments = ["watch", "--now", "--limit", "1", "--", "sh", "-c", "cat"];
     let run = node.run(&arguments).expect(0, &[]);
@@ -79,7 +79,7 @@ fn revisions(node: &Node, arguments: &[&str]) -> Vec<u64> {
 }
 
 #[test]
-fn tail_goes_on_where_its_reader_has_stopped() {
+fn tail_resumes_at_the_saved_position() {
     let node = node_with_history();
     assert_eq!(revisions(&node, &["--from", "1", "--no-wait"]), [2, 3, 4, 5]);
     assert_eq!(revisions(&node, &["--from", "2", "--limit", "2", "--as", "index"]), [2, 3]);
@@ -119,7 +119,7 @@ fn tail_prints_the_same_lines_with_json_output() {
 /// Regression test: the position advanced with the written output, so a consumer that crashed never
 /// saw the lines that were still in the pipe.
 #[test]
-fn tail_goes_on_with_what_was_left_in_the_pipe_by_a_reader_that_has_gone() {
+fn tail_repeats_lines_left_unread_in_the_pipe() {
     let node = node_with_history();
     let mut tail = node.client(&["tail", "--as", "index", "--from", "2"]);
     let mut tail = Process::spawn(tail.stdout(Stdio::piped()));
@@ -132,7 +132,7 @@ fn tail_goes_on_with_what_was_left_in_the_pipe_by_a_reader_that_has_gone() {
 /// Regression test: `holdfast watch KEY | head -1` kept running until the key changed a second
 /// time.
 #[test]
-fn watch_ends_when_nobody_reads_it_any_more() {
+fn watch_exits_when_stdout_is_closed() {
     let node = node_with_history();
     let mut watch = node.client(&["watch", "--revision", "5"]);
     let mut watch = Process::spawn(watch.stdout(Stdio::piped()));
@@ -144,7 +144,7 @@ fn watch_ends_when_nobody_reads_it_any_more() {
 /// Regression test: while blocked on a full pipe, `tail` neither saved its position nor exited on
 /// SIGTERM.
 #[test]
-fn tail_keeps_its_place_and_heeds_signals_while_its_pipe_is_full() {
+fn tail_saves_its_position_and_handles_signals_while_its_pipe_is_full() {
     let node = node_with_history();
     run_with_input(&mut node.client(&["put", "long", "-"]), &vec![b'v'; 1 << 20]).expect(0, &[]);
     let mut tail = node.client(&["tail", "--as", "slow", "--from", "5"]);
@@ -164,7 +164,7 @@ fn tail_keeps_its_place_and_heeds_signals_while_its_pipe_is_full() {
 /// Regression test: with `--no-wait` or `--limit`, all written output counted as read, even if the
 /// consumer then failed.
 #[test]
-fn tail_that_ends_by_itself_does_not_count_what_nobody_has_read() {
+fn bounded_tail_does_not_commit_unread_lines() {
     let node = node_with_history();
     for (reader, end) in [("all", "--no-wait"), ("some", "--limit=3")] {
         let mut tail = node.client(&["tail", "--as", reader, "--from", "2", end]);
@@ -179,7 +179,7 @@ fn tail_that_ends_by_itself_does_not_count_what_nobody_has_read() {
 /// Regression test: a restored cluster has no readers, and a known reader silently restarted at the
 /// current revision.
 #[test]
-fn tail_says_that_its_reader_is_new_and_where_it_begins() {
+fn tail_reports_the_start_revision_of_a_new_reader() {
     let node = node_with_history();
     let arguments = ["tail", "--as", "index", "--no-wait"];
     node.run(&arguments).expect(0, &["reader `index` is new", "revision 6"]);
@@ -190,7 +190,7 @@ fn tail_says_that_its_reader_is_new_and_where_it_begins() {
 /// Regression test: the hint named the revision of the newest key, so a restart from it delivered
 /// only that key.
 #[test]
-fn command_that_fails_for_the_keys_as_they_are_is_told_to_begin_with_them_again() {
+fn failed_initial_run_suggests_restarting_with_now() {
     let node = node_with_history();
     node.run(&["watch", "--now", "--", "sh", "-c", "exit 3"]).expect(3, &["hint: `--now`"]);
 }
@@ -198,7 +198,7 @@ fn command_that_fails_for_the_keys_as_they_are_is_told_to_begin_with_them_again(
 /// Regression test: after the last key was deleted, `--now` did not run the command, so its derived
 /// state stayed stale.
 #[test]
-fn command_runs_at_once_also_where_there_are_no_keys() {
+fn command_runs_for_an_empty_initial_state() {
     let node = node_with_history();
     let script = "echo at $HOLDFAST_REVISION; cat";
     let arguments = ["watch", "--prefix", "e/", "--now", "--limit", "1", "--", "sh", "-c", script];
@@ -208,7 +208,7 @@ fn command_runs_at_once_also_where_there_are_no_keys() {
 /// Regression test: SIGTERM ended `watch` immediately, and the kernel killed the command in the
 /// middle of its work.
 #[test]
-fn command_gets_the_signal_that_ends_its_watch_and_is_waited_for() {
+fn watch_forwards_a_signal_and_waits_for_the_command() {
     let node = node_with_history();
     let script = "trap 'echo tidied; exit 0' TERM; echo begun; while :; do sleep 0.1; done";
     let mut watch = node.client(&["watch", "--now", "--", "sh", "-c", script]);
@@ -244,9 +244,11 @@ fn blocked_tail(node: &Node, flags: &[&str]) -> Process {
 /// Sends SIGTERM, and returns when `tail` waits for its reader.
 fn terminate(tail: &mut Process) {
     tail.signal(Signal::TERM);
-    let mut said = String::new();
-    BufReader::with_capacity(1, tail.0.stderr.as_mut().unwrap()).read_line(&mut said).unwrap();
-    assert!(said.contains("waiting for the reader"), "{said}");
+    let mut stderr_text = String::new();
+    BufReader::with_capacity(1, tail.0.stderr.as_mut().unwrap())
+        .read_line(&mut stderr_text)
+        .unwrap();
+    assert!(stderr_text.contains("waiting for the reader"), "{stderr_text}");
 }
 
 fn rest_of_stdout(process: &mut Process) -> String {

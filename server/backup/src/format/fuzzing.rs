@@ -1,7 +1,8 @@
 //! The body of the `backup_decode` fuzz target.
 
 use super::{
-    BackupError, CHECKSUM_BYTES, HEAD_BYTES, HEADER_BYTES, Header, Reader, Record, Writer, checksum,
+    BLOCK_HEADER_BYTES, BackupError, CHECKSUM_BYTES, HEADER_BYTES, Header, Reader, Record, Writer,
+    checksum,
 };
 
 /// Decodes arbitrary bytes as a backup, and checks that an accepted backup survives a round trip.
@@ -10,7 +11,7 @@ pub fn backup_decode(data: &[u8]) {
     let Some((first, backup)) = data.split_first() else { return };
     let mut backup = backup.to_vec();
     if first % 2 == 1 {
-        seal(&mut backup);
+        fix_checksums(&mut backup);
     }
     let Ok((header, records)) = read(&backup) else { return };
     let mut again = Vec::new();
@@ -32,15 +33,15 @@ pub(super) fn read(bytes: &[u8]) -> Result<(Header, Vec<Record>), BackupError> {
 }
 
 /// Recomputes the checksums of the header and of every complete block.
-pub(super) fn seal(backup: &mut [u8]) {
+pub(super) fn fix_checksums(backup: &mut [u8]) {
     let Some((header, mut rest)) = backup.split_at_mut_checked(HEADER_BYTES) else { return };
-    let (fields, stated) = header.split_at_mut(HEADER_BYTES - CHECKSUM_BYTES);
-    stated.copy_from_slice(&checksum(fields, &[]).to_le_bytes());
-    while let Some((head, after)) = rest.split_at_mut_checked(HEAD_BYTES) {
-        let (lengths, stated) = head.split_at_mut(HEAD_BYTES - CHECKSUM_BYTES);
+    let (fields, stored) = header.split_at_mut(HEADER_BYTES - CHECKSUM_BYTES);
+    stored.copy_from_slice(&checksum(fields, &[]).to_le_bytes());
+    while let Some((head, after)) = rest.split_at_mut_checked(BLOCK_HEADER_BYTES) {
+        let (lengths, stored) = head.split_at_mut(BLOCK_HEADER_BYTES - CHECKSUM_BYTES);
         let bytes = lengths.first_chunk().map_or(0, |bytes| u32::from_le_bytes(*bytes));
         let Some((records, after)) = after.split_at_mut_checked(bytes as usize) else { return };
-        stated.copy_from_slice(&checksum(lengths, records).to_le_bytes());
+        stored.copy_from_slice(&checksum(lengths, records).to_le_bytes());
         rest = after;
     }
 }

@@ -1,13 +1,13 @@
 use std::path::Path;
 
-use super::fuzzing::{read, seal};
+use super::fuzzing::{fix_checksums, read};
 use super::*;
 
 const HEADER: Header = Header {
     cluster: 0x0102_0304_0506_0708_090A_0B0C_0D0E_0F10,
     revision: 7,
     token: 3,
-    made_ms: 1_700_000_000_000,
+    created_ms: 1_700_000_000_000,
 };
 
 fn record(key: impl Into<Bytes>, value: impl Into<Bytes>) -> Record {
@@ -30,12 +30,12 @@ fn backup(records: &[Record]) -> Vec<u8> {
 }
 
 /// The error message from reading an invalid backup.
-fn refusal(bytes: &[u8]) -> String {
+fn rejection(bytes: &[u8]) -> String {
     read(bytes).expect_err("the backup is invalid").to_string()
 }
 
 #[test]
-fn backups_are_read_as_they_were_written_whatever_their_blocks() {
+fn backups_round_trip_for_all_block_layouts() {
     let long = vec![b'x'; 700_000];
     let longest = vec![b'y'; VALUE_BYTES_MAX];
     let key = vec![b'k'; KEY_BYTES_MAX];
@@ -55,7 +55,7 @@ fn backups_are_read_as_they_were_written_whatever_their_blocks() {
 
 /// `HOLDFAST_REWRITE_GOLDEN=1` regenerates the golden file. Review the diff afterwards.
 #[test]
-fn backups_keep_their_bytes() {
+fn backup_matches_golden_bytes() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden_backup/backup.hfb");
     let bytes = backup(&records());
     if std::env::var_os("HOLDFAST_REWRITE_GOLDEN").is_some() {
@@ -74,33 +74,33 @@ fn backups_keep_their_bytes() {
 }
 
 #[test]
-fn every_cut_is_noticed_with_the_place() {
+fn every_truncation_is_reported_with_its_offset() {
     let bytes = backup(&records());
     for end in 0..bytes.len() {
         let expected = format!("the backup is truncated: it ends after {end} bytes");
-        assert_eq!(refusal(&bytes[..end]), expected);
+        assert_eq!(rejection(&bytes[..end]), expected);
     }
 }
 
 #[test]
-fn every_flipped_bit_is_noticed() {
+fn every_flipped_bit_is_detected() {
     let bytes = backup(&records());
     for bit in 0..bytes.len() * 8 {
         let mut flipped = bytes.clone();
         flipped[bit / 8] ^= 1 << (bit % 8);
-        let refused = refusal(&flipped);
+        let message = rejection(&flipped);
         // A flipped bit in a block length can point past the end of the file, which looks like
         // truncation.
         let is_named = ["not a holdfast backup", "corrupt: the block at byte", "truncated"];
-        assert!(is_named.iter().any(|named| refused.contains(named)), "{bit}: {refused}");
+        assert!(is_named.iter().any(|named| message.contains(named)), "{bit}: {message}");
     }
 }
 
 #[test]
-fn what_is_sound_by_itself_and_not_where_it_stands_is_refused() {
+fn misplaced_valid_blocks_are_rejected() {
     let (one, two) = (backup(&[record("a", "1")]), backup(&[record("a", "1"), record("b", "2")]));
-    let block = &one[HEADER_BYTES..one.len() - HEAD_BYTES - END_BYTES];
-    let end = &one[one.len() - HEAD_BYTES - END_BYTES..];
+    let block = &one[HEADER_BYTES..one.len() - BLOCK_HEADER_BYTES - TRAILER_BYTES];
+    let end = &one[one.len() - BLOCK_HEADER_BYTES - TRAILER_BYTES..];
     let header = &one[..HEADER_BYTES];
     let at = HEADER_BYTES;
     for (parts, expected) in [
@@ -112,28 +112,28 @@ fn what_is_sound_by_itself_and_not_where_it_stands_is_refused() {
             "has totals that do not match the records".to_owned(),
         ),
     ] {
-        let refused = refusal(&parts.concat());
-        assert!(refused.contains(&expected), "{refused}");
+        let message = rejection(&parts.concat());
+        assert!(message.contains(&expected), "{message}");
     }
 }
 
 #[test]
-fn another_format_is_refused_by_its_number() {
+fn unknown_format_version_is_rejected() {
     let mut bytes = backup(&records());
     bytes[8] = 2;
-    seal(&mut bytes);
+    fix_checksums(&mut bytes);
     assert_eq!(
-        refusal(&bytes),
+        rejection(&bytes),
         "the backup has format version 2, but this release reads only version 1"
     );
 }
 
 /// A corrupt length of 4 GiB must not allocate 4 GiB.
 #[test]
-fn lengths_beyond_the_limit_are_refused_before_anything_is_read() {
+fn oversized_block_length_is_rejected_before_reading() {
     let bytes = backup(&[]);
     let long = [&bytes[..HEADER_BYTES], &[0xff; 12][..]].concat();
-    assert!(refusal(&long).contains("exceeds the maximum block size"));
+    assert!(rejection(&long).contains("exceeds the maximum block size"));
 }
 
 #[test]

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use client::{Client, Condition, Operation};
 use state::{ADMIN_ROLE, Demand, Record, Rights, Verb};
 
-use super::{Records, changed_meanwhile, warn};
+use super::{Records, concurrent_change_failure, warn};
 use crate::outcome::Failure;
 
 /// The flag of commands that can remove the last administrator.
@@ -86,7 +86,7 @@ impl ReservedKeys {
     /// The records that make one user an administrator, or any user's record if there is no
     /// administrator. A removal requires them to exist when it is applied, so that two concurrent
     /// removals cannot each rely on the user that the other one removes.
-    fn survivor(&self) -> Vec<Record<'_>> {
+    fn remaining_admin_records(&self) -> Vec<Record<'_>> {
         let admins = self.administrators();
         let mut by_role = admins.iter().map(|user| Record::Member { user, role: ADMIN_ROLE });
         if let Some(member) = by_role.find(|it| self.0.contains(&it.to_key()[..])) {
@@ -119,10 +119,11 @@ impl Removal {
 
         let loss = Loss::between(&before, &after);
         if let Some(loss) = loss.filter(|_| !flags.allow_no_admin) {
-            return Err(loss.refusal(&before.administrators()));
+            return Err(loss.rejection(&before.administrators()));
         }
-        let survivor = if after.rights().has_users() { after.survivor() } else { Vec::new() };
-        let conditions = survivor
+        let remaining_admin_records =
+            if after.rights().has_users() { after.remaining_admin_records() } else { Vec::new() };
+        let conditions = remaining_admin_records
             .into_iter()
             .map(Record::to_key)
             .filter(|key| before.0.contains(&key[..]))
@@ -130,7 +131,7 @@ impl Removal {
         let deletes = self.deleted.into_iter().map(Operation::delete);
         let puts = self.added.into_iter().map(|key| Operation::put(key, ""));
         let applied = client.transaction(conditions.chain(deletes).chain(puts)).await;
-        applied.map_err(|error| changed_meanwhile(error.into()))?;
+        applied.map_err(|error| concurrent_change_failure(error.into()))?;
         if let Some(loss) = loss {
             warn(loss.warning());
         }
@@ -150,7 +151,7 @@ impl Loss {
         is_last.then_some(Loss::LastAdministrator)
     }
 
-    fn refusal(self, administrators: &[&str]) -> Failure {
+    fn rejection(self, administrators: &[&str]) -> Failure {
         let removed = match administrators {
             [] => "the last user".to_owned(),
             names => format!("the last administrator ({})", names.join(", ")),

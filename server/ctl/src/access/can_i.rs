@@ -6,7 +6,7 @@ use protocol::{Consistency, LockMode, Origin, Request, Wait};
 use serde_json::json;
 use state::{OWN_KEYS, Verb};
 
-use super::role::{NamesArgs, VerbArg};
+use super::role::{SelectionArgs, VerbArg};
 use crate::connect::{ConnectArgs, block_on};
 use crate::outcome::{Exit, Failure};
 use crate::output::{Format, Output, OutputArgs};
@@ -32,7 +32,7 @@ pub struct Args {
     #[arg(value_name = "VERB")]
     verb: VerbArg,
     #[command(flatten)]
-    names: NamesArgs,
+    names: SelectionArgs,
     #[command(flatten)]
     connect: ConnectArgs,
     #[command(flatten)]
@@ -42,19 +42,19 @@ pub struct Args {
 /// Runs `holdfast can-i`.
 pub fn run(args: &Args) -> Result<Exit, Failure> {
     let (start, end) = args.names.range_of(&[args.verb.verb()])?;
-    if args.names.locks && args.verb.verb() == Verb::Write && !args.names.is_one() {
+    if args.names.locks && args.verb.verb() == Verb::Write && !args.names.is_single_name() {
         return Err(Failure::usage(
             "the write permission on locks can be checked for only one lock at a time",
         )
         .hint("select the lock with --name"));
     }
     let range = KeyRange { start: start.into(), end: end.map(Into::into) };
-    let answer = block_on(async {
+    let is_allowed = block_on(async {
         let client = args.connect.cluster()?.client;
         let asked = if args.names.locks {
-            of_locks(&client, args.verb, range).await
+            probe_locks(&client, args.verb, range).await
         } else {
-            of_keys(&client, args.verb, range).await
+            probe_keys(&client, args.verb, range).await
         };
         match asked {
             Err(error) if error.code() == ErrorCode::PermissionDenied => Ok(false),
@@ -66,13 +66,13 @@ pub fn run(args: &Args) -> Result<Exit, Failure> {
         }
     })?;
     match args.output.format {
-        Format::Plain => Output::stdout().line(if answer { "yes" } else { "no" })?,
-        Format::Json => Output::stdout().json(&json!({ "allowed": answer }))?,
+        Format::Plain => Output::stdout().line(if is_allowed { "yes" } else { "no" })?,
+        Format::Json => Output::stdout().json(&json!({ "allowed": is_allowed }))?,
     };
-    Ok(if answer { Exit::Done } else { Exit::ConditionFalse })
+    Ok(if is_allowed { Exit::Done } else { Exit::ConditionFalse })
 }
 
-async fn of_keys(client: &Client, verb: VerbArg, range: KeyRange) -> Result<(), Error> {
+async fn probe_keys(client: &Client, verb: VerbArg, range: KeyRange) -> Result<(), Error> {
     let consistency = Consistency::Linearizable;
     let first = |range| Scan { limit: 1, keys_only: true, ..Scan::new(range) };
     let request = match verb {
@@ -94,7 +94,7 @@ async fn of_keys(client: &Client, verb: VerbArg, range: KeyRange) -> Result<(), 
     client.call(request).await.map(|_| ())
 }
 
-async fn of_locks(client: &Client, verb: VerbArg, range: KeyRange) -> Result<(), Error> {
+async fn probe_locks(client: &Client, verb: VerbArg, range: KeyRange) -> Result<(), Error> {
     let request = if let VerbArg::Write = verb {
         // This session does not exist, so the claim cannot acquire the lock.
         let origin = Origin { session: u64::MAX >> 1, sequence: 1, lowest_unanswered: 1 };

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use state::{ADMIN_ROLE, OWN_KEYS, Over, Record, Right, Verb, Verbs, prefix_end};
 
 use super::admins::{LastAdminArgs, Removal};
-use super::{Records, check_name, confirm, missing, permissions};
+use super::{Records, check_name, confirm, not_found, permissions};
 use crate::connect::{ConnectArgs, block_on, non_empty_arg};
 use crate::outcome::{Exit, Failure};
 use crate::output::{Format, Output, OutputArgs};
@@ -63,7 +63,7 @@ enum Command {
     /// Remove a role, and revoke it from all users
     Remove {
         #[command(flatten)]
-        named: Named,
+        named: NameArgs,
         #[command(flatten)]
         last_admin: LastAdminArgs,
     },
@@ -75,11 +75,11 @@ enum Command {
         output: OutputArgs,
     },
     /// Show the permissions of a role
-    Show(Named),
+    Show(NameArgs),
 }
 
 #[derive(Debug, clap::Args)]
-struct Named {
+struct NameArgs {
     /// The role name
     #[arg(value_name = "ROLE", value_parser = non_empty_arg)]
     name: String,
@@ -92,12 +92,12 @@ struct Named {
 #[derive(Debug, clap::Args)]
 struct Change {
     #[command(flatten)]
-    named: Named,
+    named: NameArgs,
     /// The permissions, separated by commas
     #[arg(value_name = "VERB,…", value_delimiter = ',', required = true)]
     verbs: Vec<VerbArg>,
     #[command(flatten)]
-    names: NamesArgs,
+    names: SelectionArgs,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -125,7 +125,7 @@ impl VerbArg {
 
 /// The flags that select the keys or locks to which a permission applies.
 #[derive(Debug, clap::Args)]
-pub(super) struct NamesArgs {
+pub(super) struct SelectionArgs {
     /// Select one key or lock
     #[arg(long = "name", value_name = "NAME", group = "names")]
     one: Option<String>,
@@ -151,9 +151,9 @@ pub(super) struct NamesArgs {
 /// An inclusive start and an exclusive end. An end of `None` is unbounded.
 type Range = (Vec<u8>, Option<Vec<u8>>);
 
-impl NamesArgs {
+impl SelectionArgs {
     /// Whether `--name` selects a single key or lock.
-    pub(super) fn is_one(&self) -> bool {
+    pub(super) fn is_single_name(&self) -> bool {
         self.one.is_some()
     }
 
@@ -238,7 +238,7 @@ pub fn run(args: Args) -> Result<Exit, Failure> {
 }
 
 fn grant(
-    Change { named: Named { name, connect, output }, verbs, names }: &Change,
+    Change { named: NameArgs { name, connect, output }, verbs, names }: &Change,
 ) -> Result<Exit, Failure> {
     check_name("role", name)?;
     let verbs: Vec<Verb> = verbs.iter().map(|verb| verb.verb()).collect();
@@ -270,7 +270,7 @@ fn grant(
 
 /// Removes the verbs from each of the role's grants that covers exactly the selected range.
 fn revoke(
-    Change { named: Named { name, connect, output }, verbs, names }: &Change,
+    Change { named: NameArgs { name, connect, output }, verbs, names }: &Change,
     last_admin: LastAdminArgs,
 ) -> Result<Exit, Failure> {
     let verbs: Vec<Verb> = verbs.iter().map(|verb| verb.verb()).collect();
@@ -310,7 +310,7 @@ fn verb_names(verbs: Verbs) -> Vec<&'static str> {
 }
 
 fn remove(
-    Named { name, connect, output }: &Named,
+    NameArgs { name, connect, output }: &NameArgs,
     last_admin: LastAdminArgs,
 ) -> Result<Exit, Failure> {
     if name == ADMIN_ROLE {
@@ -326,7 +326,7 @@ fn remove(
             Record::Preparation | Record::User(_) | Record::Token { .. } => false,
         });
         if deleted.is_empty() {
-            return Err(missing("role", name));
+            return Err(not_found("role", name));
         }
         Removal { deleted, added: Vec::new() }.apply(&client, &records, last_admin).await?;
         confirm(*output, &json!({ "role": name, "removed": true }))
@@ -344,10 +344,12 @@ fn list(connect: &ConnectArgs, format: Format) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
-fn show(Named { name, connect, output: OutputArgs { format } }: &Named) -> Result<Exit, Failure> {
+fn show(
+    NameArgs { name, connect, output: OutputArgs { format } }: &NameArgs,
+) -> Result<Exit, Failure> {
     let records = block_on(async { Records::read(&connect.cluster()?.client).await })?;
     if !records.roles().contains(&name.as_str()) {
-        return Err(missing("role", name));
+        return Err(not_found("role", name));
     }
     let rights = permissions(&records, name, *format);
     let users: Vec<Value> = records

@@ -40,12 +40,12 @@ pub fn token_from_file(path: &Path) -> Result<String, Failure> {
 }
 
 /// The file to read again on each reconnect. Standard input can be read only once.
-pub fn renewed_in(path: PathBuf) -> Option<PathBuf> {
+pub fn reloadable_path(path: PathBuf) -> Option<PathBuf> {
     (path != Path::new(STDIN)).then_some(path)
 }
 
 /// Prompts for a password at the terminal, with echo turned off.
-pub fn ask(question: &str) -> Result<String, Failure> {
+pub fn prompt_password(question: &str) -> Result<String, Failure> {
     let Some((input, output)) = open_terminal() else {
         return Err(Failure::usage("cannot prompt for a password: no terminal is available").hint(
             "pass --password-file to log in, or --new-password-file to set a password; `-` \

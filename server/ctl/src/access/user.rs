@@ -13,8 +13,8 @@ use support::random::random;
 
 use super::admins::{LastAdminArgs, Removal};
 use super::{
-    Records, Token, change, changed_meanwhile, check_name, confirm, missing, permissions, secret,
-    token_id, warn,
+    Records, Token, change, check_name, concurrent_change_failure, confirm, not_found, permissions,
+    secret, token_id, warn,
 };
 use crate::connect::{ConnectArgs, block_on, duration_arg, non_empty_arg};
 use crate::date::utc;
@@ -35,10 +35,10 @@ certificate that names a user. The client then has the permissions of that user'
 The certificate from `holdfast cert user admin` always has full access. Use it to recover from \
 lost passwords.";
 
-const RIGHTS_HOLD: &str = "\
+const AUTH_ENABLED_NOTE: &str = "\
 authentication is now enabled; unauthenticated clients are disconnected, and their sessions \
 expire";
-const RIGHTS_WAIT: &str = "\
+const AUTH_DISABLED_NOTE: &str = "\
 authentication is still disabled, and every client has full access until a user has the role \
 admin";
 
@@ -66,7 +66,7 @@ enum Command {
     /// Add a user
     Add {
         #[command(flatten)]
-        named: Named,
+        named: NameArgs,
         /// Grant this role to the new user; can be repeated
         #[arg(long, value_name = "ROLE")]
         role: Vec<String>,
@@ -79,14 +79,14 @@ enum Command {
     /// Change a user's password
     Password {
         #[command(flatten)]
-        named: Named,
+        named: NameArgs,
         #[command(flatten)]
         password: PasswordArgs,
     },
     /// Create or revoke an authentication token
     Token {
         #[command(flatten)]
-        named: Named,
+        named: NameArgs,
         /// The token's lifetime, for example 90d [default: no expiry]
         #[arg(long, value_name = "TIME", value_parser = duration_arg)]
         ttl: Option<Duration>,
@@ -96,18 +96,18 @@ enum Command {
         revoke: Option<String>,
     },
     /// Grant a role to a user
-    Grant(RoleOf),
+    Grant(UserRoleArgs),
     /// Revoke a role from a user
     Revoke {
         #[command(flatten)]
-        role_of: RoleOf,
+        role_of: UserRoleArgs,
         #[command(flatten)]
         last_admin: LastAdminArgs,
     },
     /// Remove a user and its tokens
     Remove {
         #[command(flatten)]
-        named: Named,
+        named: NameArgs,
         #[command(flatten)]
         last_admin: LastAdminArgs,
     },
@@ -119,11 +119,11 @@ enum Command {
         output: OutputArgs,
     },
     /// Show a user's roles, permissions and tokens
-    Show(Named),
+    Show(NameArgs),
 }
 
 #[derive(Debug, clap::Args)]
-struct Named {
+struct NameArgs {
     /// The user name
     #[arg(value_name = "NAME", value_parser = non_empty_arg)]
     name: String,
@@ -134,9 +134,9 @@ struct Named {
 }
 
 #[derive(Debug, clap::Args)]
-struct RoleOf {
+struct UserRoleArgs {
     #[command(flatten)]
-    named: Named,
+    named: NameArgs,
     /// The role name
     #[arg(value_name = "ROLE", value_parser = non_empty_arg)]
     role: String,
@@ -154,8 +154,8 @@ impl PasswordArgs {
         let password = if let Some(path) = &self.new_password_file {
             secret::from_file(path)?
         } else {
-            let first = secret::ask("New password")?;
-            if first != secret::ask("Repeat the new password")? {
+            let first = secret::prompt_password("New password")?;
+            if first != secret::prompt_password("Repeat the new password")? {
                 return Err(Failure::usage("the passwords do not match"));
             }
             first
@@ -179,24 +179,24 @@ pub fn run(args: Args) -> Result<Exit, Failure> {
         Command::Password { named, password } => {
             let hash = password.hash()?;
             let key = Record::User(&named.name).to_key();
-            of_user(&named, [Operation::put(key, hash)])?;
+            update_user(&named, [Operation::put(key, hash)])?;
             confirm(named.output, &json!({ "user": named.name, "password_changed": true }))
         }
         Command::Token { named, revoke: Some(given), .. } => revoke_token(&named, &given),
         Command::Token { named, ttl, revoke: None } => token(&named, ttl),
-        Command::Grant(RoleOf { named, role }) => {
+        Command::Grant(UserRoleArgs { named, role }) => {
             check_name("role", &role)?;
             let read = async { Records::read(&named.connect.cluster()?.client).await };
             let records = block_on(read)?;
-            let begins = records.is_open() && role == ADMIN_ROLE;
+            let begins = records.is_auth_disabled() && role == ADMIN_ROLE;
             let member = Record::Member { user: &named.name, role: &role };
-            let mut changes = hold_rights(begins, true, &records);
+            let mut changes = auth_switch_operations(begins, true, &records);
             changes.push(Operation::put(member.to_key(), ""));
-            of_user(&named, changes)?;
+            update_user(&named, changes)?;
             if begins {
-                note(RIGHTS_HOLD);
+                note(AUTH_ENABLED_NOTE);
             }
-            note_missing(&records, &role);
+            note_missing_role(&records, &role);
             confirm(named.output, &json!({ "user": named.name, "role": role, "granted": true }))
         }
         Command::Revoke { role_of, last_admin } => revoke(&role_of, last_admin),
@@ -207,7 +207,7 @@ pub fn run(args: Args) -> Result<Exit, Failure> {
 }
 
 fn add(
-    Named { name, connect, output }: &Named,
+    NameArgs { name, connect, output }: &NameArgs,
     roles: &[String],
     password: &PasswordArgs,
     no_password: bool,
@@ -221,7 +221,7 @@ fn add(
             return Err(Failure::failed(format!("user {name} already exists")));
         }
         let is_admin = roles.iter().any(|role| role == ADMIN_ROLE);
-        let is_open = records.is_open();
+        let is_auth_disabled = records.is_auth_disabled();
         let hash = if no_password { Vec::new() } else { password.hash()? };
         let user = Record::User(name);
         let members = roles.iter().map(|role| Record::Member { user: name, role }.to_key());
@@ -231,13 +231,15 @@ fn add(
             .map(Operation::delete)
             .chain([Operation::put(user.to_key(), hash)])
             .chain(members.map(|member| Operation::put(member, "")));
-        let operations = hold_rights(is_open, is_admin, &records).into_iter().chain(operations);
-        change(&client, user, false, operations).await.map_err(changed_meanwhile)?;
-        if is_open {
-            note(if is_admin { RIGHTS_HOLD } else { RIGHTS_WAIT });
+        let operations = auth_switch_operations(is_auth_disabled, is_admin, &records)
+            .into_iter()
+            .chain(operations);
+        change(&client, user, false, operations).await.map_err(concurrent_change_failure)?;
+        if is_auth_disabled {
+            note(if is_admin { AUTH_ENABLED_NOTE } else { AUTH_DISABLED_NOTE });
         }
         for role in roles {
-            note_missing(&records, role);
+            note_missing_role(&records, role);
         }
         confirm(*output, &json!({ "user": name, "roles": roles }))
     })
@@ -245,9 +247,13 @@ fn add(
 
 /// Returns the operations that keep authentication disabled until the first administrator is added,
 /// and enable it then. Enforcing permissions without an administrator would lock out all users.
-fn hold_rights(is_open: bool, is_admin: bool, records: &Records) -> Vec<Operation> {
+fn auth_switch_operations(
+    is_auth_disabled: bool,
+    is_admin: bool,
+    records: &Records,
+) -> Vec<Operation> {
     let key = Record::Preparation.to_key();
-    if !is_open {
+    if !is_auth_disabled {
         return Vec::new();
     }
     if is_admin {
@@ -258,8 +264,8 @@ fn hold_rights(is_open: bool, is_admin: bool, records: &Records) -> Vec<Operatio
         return vec![Operation::Require(Condition::exists(key))];
     }
     let users = KeyRange::prefix(Record::users());
-    let nobody = Condition::every(users, Property::Version, Relation::Equal, 0);
-    vec![Operation::Require(nobody), Operation::put(key, "")]
+    let no_users = Condition::every(users, Property::Version, Relation::Equal, 0);
+    vec![Operation::Require(no_users), Operation::put(key, "")]
 }
 
 fn note(text: &str) {
@@ -269,7 +275,7 @@ fn note(text: &str) {
 
 /// Prints a note if `role` does not exist. Granting a role before creating it is allowed, but the
 /// name may be misspelled.
-fn note_missing(records: &Records, role: &str) {
+fn note_missing_role(records: &Records, role: &str) {
     if !records.roles().contains(&role) {
         note(&format!(
             "role {role} does not exist yet; create it with `holdfast role grant {role} VERBS --prefix PREFIX`"
@@ -278,28 +284,31 @@ fn note_missing(records: &Records, role: &str) {
 }
 
 /// Applies `changes` in one transaction that fails if the user does not exist.
-fn of_user(
-    Named { name, connect, .. }: &Named,
+fn update_user(
+    NameArgs { name, connect, .. }: &NameArgs,
     changes: impl IntoIterator<Item = Operation>,
 ) -> Result<Exit, Failure> {
     check_name("user", name)?;
     block_on(async {
         let client = connect.cluster()?.client;
         match change(&client, Record::User(name), true, changes).await {
-            Err(failure) if failure.exit == Exit::ConditionFalse => Err(missing("user", name)),
+            Err(failure) if failure.exit == Exit::ConditionFalse => Err(not_found("user", name)),
             done => done.map(|()| Exit::Done),
         }
     })
 }
 
-fn revoke(RoleOf { named, role }: &RoleOf, last_admin: LastAdminArgs) -> Result<Exit, Failure> {
-    let Named { name, connect, output } = named;
+fn revoke(
+    UserRoleArgs { named, role }: &UserRoleArgs,
+    last_admin: LastAdminArgs,
+) -> Result<Exit, Failure> {
+    let NameArgs { name, connect, output } = named;
     check_name("user", name)?;
     block_on(async {
         let client = connect.cluster()?.client;
         let records = Records::read(&client).await?;
         if !records.users().any(|user| user == name) {
-            return Err(missing("user", name));
+            return Err(not_found("user", name));
         }
         if !records.roles_of(name).contains(&role.as_str()) {
             return Err(Failure::new(Exit::NotFound, format!("{name} has no role {role}")));
@@ -310,7 +319,7 @@ fn revoke(RoleOf { named, role }: &RoleOf, last_admin: LastAdminArgs) -> Result<
     })
 }
 
-fn token(named: &Named, ttl: Option<Duration>) -> Result<Exit, Failure> {
+fn token(named: &NameArgs, ttl: Option<Duration>) -> Result<Exit, Failure> {
     let half = || random().map(u128::from_le_bytes);
     let halves = half().and_then(|one| Ok([one, half()?]));
     let [one, other] = halves.map_err(|error| Failure::failed(error.to_string()))?;
@@ -319,7 +328,7 @@ fn token(named: &Named, ttl: Option<Duration>) -> Result<Exit, Failure> {
     let record = Record::Token { hash, user: &named.name };
     let ttl_ms = ttl.map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX));
     let life = ttl_ms.map_or(Lifetime::Endless, Lifetime::Millis);
-    let done = of_user(named, [Operation::put_for(life, record.to_key(), "")])?;
+    let done = update_user(named, [Operation::put_for(life, record.to_key(), "")])?;
     match named.output.format {
         Format::Plain => Output::stdout().line(&token)?,
         Format::Json => Output::stdout().json(
@@ -330,7 +339,10 @@ fn token(named: &Named, ttl: Option<Duration>) -> Result<Exit, Failure> {
 }
 
 /// Revokes the token that `given` identifies. Messages show only ids, never a token itself.
-fn revoke_token(Named { name, connect, output }: &Named, given: &str) -> Result<Exit, Failure> {
+fn revoke_token(
+    NameArgs { name, connect, output }: &NameArgs,
+    given: &str,
+) -> Result<Exit, Failure> {
     // Read the login secret first. If it and the token to revoke both come from standard input, the
     // login secret is the first line.
     connect.target()?;
@@ -365,14 +377,14 @@ fn revoke_token(Named { name, connect, output }: &Named, given: &str) -> Result<
 }
 
 fn remove(
-    Named { name, connect, output }: &Named,
+    NameArgs { name, connect, output }: &NameArgs,
     last_admin: LastAdminArgs,
 ) -> Result<Exit, Failure> {
     block_on(async {
         let client = connect.cluster()?.client;
         let records = Records::read(&client).await?;
         if !records.users().any(|user| user == name) {
-            return Err(missing("user", name));
+            return Err(not_found("user", name));
         }
         let deleted = records.keys_of_user(name);
         Removal { deleted, added: Vec::new() }.apply(&client, &records, last_admin).await?;
@@ -396,7 +408,9 @@ fn list(connect: &ConnectArgs, format: Format) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
-fn show(Named { name, connect, output: OutputArgs { format } }: &Named) -> Result<Exit, Failure> {
+fn show(
+    NameArgs { name, connect, output: OutputArgs { format } }: &NameArgs,
+) -> Result<Exit, Failure> {
     let records = block_on(async {
         let client = connect.cluster()?.client;
         Records::read(&client).await
@@ -406,21 +420,21 @@ fn show(Named { name, connect, output: OutputArgs { format } }: &Named) -> Resul
         failure.hint_if(ErrorCode::PermissionDenied, hint)
     })?;
     if !records.users().any(|user| user == name) {
-        return Err(missing("user", name));
+        return Err(not_found("user", name));
     }
     let roles = records.roles_of(name);
     let rights = roles.iter().flat_map(|role| permissions(&records, role, *format));
     let (rights, tokens): (Vec<String>, _) = (rights.collect(), records.tokens_of(name));
     let mut output = Output::stdout();
     if *format == Format::Json {
-        let tokens = tokens.iter().map(|it| json!({ "token": it.id, "ends_ms": it.ends_ms }));
+        let tokens = tokens.iter().map(|it| json!({ "token": it.id, "ends_ms": it.expires_ms }));
         let tokens = tokens.collect::<Vec<Value>>();
         output
             .json(&json!({ "user": name, "roles": roles, "rights": rights, "tokens": tokens }))?;
         return Ok(Exit::Done);
     }
     output.line(format!("roles {}", roles.join(",")).trim_end())?;
-    let tokens = tokens.iter().map(|Token { id, ends_ms, .. }| match ends_ms {
+    let tokens = tokens.iter().map(|Token { id, expires_ms, .. }| match expires_ms {
         Some(ms) => format!("token {id}, expires {}", utc(*ms)),
         None => format!("token {id}"),
     });

@@ -18,13 +18,13 @@ use super::authority::{Authority, pem};
 use crate::outcome::Failure;
 
 /// How far a new certificate is backdated, so that it is valid on a machine whose clock is behind.
-const SLACK: Duration = Duration::from_hours(1);
+const BACKDATE: Duration = Duration::from_hours(1);
 const DAY: Duration = Duration::from_hours(24);
 /// Loopback names that are added to node certificates, so that local clients can connect.
-const OWN_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
+const LOOPBACK_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
 /// The subject of a certificate.
-pub(super) enum Kind {
+pub(super) enum Subject {
     /// A node with these host names and IP addresses.
     Node(Vec<String>),
     /// A client that authenticates as this user.
@@ -54,13 +54,13 @@ pub(super) fn authority(days: u32) -> Result<Issued, Failure> {
     let cert = params.self_signed(&key).map_err(failed)?;
     let issued = Issued { cert: cert.pem(), key: key.serialize_pem(), defect: None };
     // A CA is usable if a certificate that it signs passes verification.
-    let trial = sign(&Authority::new(cert.into(), key), &Kind::User("trial".to_owned()), 1)?;
+    let trial = sign(&Authority::new(cert.into(), key), &Subject::User("trial".to_owned()), 1)?;
     trial.defect.map_or(Ok(issued), |defect| Err(Failure::failed(defect)))
 }
 
 /// Generates a key and a certificate, and verifies the certificate as a TLS handshake would.
-pub(super) fn sign(ca: &Authority, kind: &Kind, days: u32) -> Result<Issued, Failure> {
-    let issued = sign_with(ca, kind, days, &OWN_HOSTS)?;
+pub(super) fn sign(ca: &Authority, kind: &Subject, days: u32) -> Result<Issued, Failure> {
+    let issued = sign_with(ca, kind, days, &LOOPBACK_HOSTS)?;
     if issued.defect.is_none() {
         return Ok(issued);
     }
@@ -69,10 +69,10 @@ pub(super) fn sign(ca: &Authority, kind: &Kind, days: u32) -> Result<Issued, Fai
     Ok(if plain.defect.is_none() { plain } else { issued })
 }
 
-fn sign_with(ca: &Authority, kind: &Kind, days: u32, added: &[&str]) -> Result<Issued, Failure> {
+fn sign_with(ca: &Authority, kind: &Subject, days: u32, added: &[&str]) -> Result<Issued, Failure> {
     let key = KeyPair::generate().map_err(failed)?;
     let mut params = match kind {
-        Kind::Node(hosts) => {
+        Subject::Node(hosts) => {
             let mut params = params(days, hosts.first().map_or("", String::as_str))?;
             let others = added.iter().copied().filter(|own| !hosts.iter().any(|it| it == own));
             let hosts = hosts.iter().map(String::as_str).chain(others);
@@ -81,9 +81,9 @@ fn sign_with(ca: &Authority, kind: &Kind, days: u32, added: &[&str]) -> Result<I
                 vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
             params
         }
-        Kind::User(name) => {
+        Subject::User(name) => {
             let mut params = params(days, name)?;
-            let uri = format!("{USER_SCHEME}{name}").try_into().map_err(|_| not_a_name(name))?;
+            let uri = format!("{USER_SCHEME}{name}").try_into().map_err(|_| invalid_name(name))?;
             params.subject_alt_names = vec![SanType::URI(uri)];
             params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
             params
@@ -96,8 +96,8 @@ fn sign_with(ca: &Authority, kind: &Kind, days: u32, added: &[&str]) -> Result<I
     params.use_authority_key_identifier_extension = true;
     let cert = ca.sign(&params, &key).map_err(failed)?;
     let verified = match kind {
-        Kind::Node(hosts) => tls::verify_issued_server(&cert, &ca.certificate, hosts),
-        Kind::User(_) => tls::verify_issued_client(&cert, &ca.certificate),
+        Subject::Node(hosts) => tls::verify_issued_server(&cert, &ca.certificate, hosts),
+        Subject::User(_) => tls::verify_issued_client(&cert, &ca.certificate),
     };
     let rejection = verified.err().map(|why| format!("the new certificate {why}"));
     let defect = ca.defect().map(str::to_owned).or(rejection);
@@ -108,7 +108,7 @@ fn params(days: u32, name: &str) -> Result<CertificateParams, Failure> {
     let mut params = CertificateParams::new(Vec::new()).map_err(failed)?;
     params.distinguished_name.push(DnType::CommonName, name);
     let now = date_time_ymd(1970, 1, 1) + Duration::from_millis(Clock::start().wall_ms());
-    params.not_before = now - SLACK;
+    params.not_before = now - BACKDATE;
     params.not_after = now + DAY * days;
     Ok(params)
 }
@@ -130,7 +130,7 @@ fn host(host: &str) -> Result<SanType, Failure> {
     }
 }
 
-fn not_a_name(name: &str) -> Failure {
+fn invalid_name(name: &str) -> Failure {
     Failure::usage(format!("`{name}` is not a valid certificate name")).hint(
         "use printable ASCII characters without spaces or `/`, and do not start with `.` \
              or `-`",
@@ -145,10 +145,10 @@ fn failed(error: rcgen::Error) -> Failure {
 impl Issued {
     /// Writes `NAME.crt` and `NAME.key`. Only the owner can read the key file.
     pub(super) fn write(&self, dir: &Path, name: &str, force: bool) -> Result<Files, Failure> {
-        let is_sound =
+        let is_allowed =
             |letter: char| !letter.is_control() && !letter.is_whitespace() && letter != '/';
-        if name.is_empty() || name.starts_with(['.', '-']) || !name.chars().all(is_sound) {
-            return Err(not_a_name(name));
+        if name.is_empty() || name.starts_with(['.', '-']) || !name.chars().all(is_allowed) {
+            return Err(invalid_name(name));
         }
         let files =
             Files { cert: dir.join(format!("{name}.crt")), key: dir.join(format!("{name}.key")) };
@@ -196,13 +196,13 @@ mod tests {
         authority(10).unwrap().write(dir, "ca", false).unwrap();
         let authority = Authority::read(dir).unwrap();
         let hosts = vec!["db1.example.com".to_owned(), "10.0.0.1".to_owned()];
-        let node = sign(&authority, &Kind::Node(hosts), 365).unwrap();
-        let user = sign(&authority, &Kind::User("admin".to_owned()), 5).unwrap();
+        let node = sign(&authority, &Subject::Node(hosts), 365).unwrap();
+        let user = sign(&authority, &Subject::User("admin".to_owned()), 5).unwrap();
         [node.write(dir, "db1", false).unwrap(), user.write(dir, "admin", false).unwrap()]
     }
 
     #[test]
-    fn certificates_say_for_whom_they_are_and_end_with_their_authority() {
+    fn certificates_name_their_subject_and_do_not_outlive_the_ca() {
         let dir = tempfile::tempdir().unwrap();
         let [node, user] = issue(dir.path());
         let ca = Certificate::read(&dir.path().join("ca.crt")).unwrap();
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_for_their_owner_alone_and_are_not_replaced_by_accident() {
+    fn key_files_are_private_and_not_overwritten() {
         let dir = tempfile::tempdir().unwrap();
         let [node, _] = issue(dir.path());
         assert_eq!(fs::metadata(&node.key).unwrap().permissions().mode() & 0o777, 0o600);
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_certificate_can_be_for_is_refused() {
+    fn invalid_hosts_and_names_are_rejected() {
         for bad in ["", "a b", "db1:7400", "http://db1"] {
             assert!(host(bad).is_err(), "{bad}");
         }

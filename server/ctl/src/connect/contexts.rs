@@ -36,33 +36,33 @@ impl Context {
     }
 
     fn read(path: &Path, name: &str) -> Result<Context, Failure> {
-        let wrong =
+        let invalid =
             |why: &dyn std::fmt::Display| Failure::usage(format!("{}: {why}", path.display()));
         let example = format!(
             "the file is TOML; define a context with a [{name}] header followed by a line such \
              as endpoints = \"10.0.0.1:7400\""
         );
-        let bytes = std::fs::read(path).map_err(|error| wrong(&error).hint(&example))?;
-        let text = text::decode(&bytes).map_err(|error| wrong(&error))?;
-        let table = parse(&text).map_err(|error| wrong(&error))?;
+        let bytes = std::fs::read(path).map_err(|error| invalid(&error).hint(&example))?;
+        let text = text::decode(&bytes).map_err(|error| invalid(&error))?;
+        let table = parse(&text).map_err(|error| invalid(&error))?;
         let Some(found) = table.get(name) else {
             let names = table.keys().cloned().collect::<Vec<_>>().join(", ");
-            return Err(wrong(&format!("unknown context `{name}`; available contexts: {names}"))
+            return Err(invalid(&format!("unknown context `{name}`; available contexts: {names}"))
                 .hint(&example));
         };
         let Value::Table(found) = found else {
-            return Err(wrong(&format!("`{name}` is not a TOML table")).hint(&example));
+            return Err(invalid(&format!("`{name}` is not a TOML table")).hint(&example));
         };
         let mut settings = BTreeMap::new();
         for (key, value) in found {
             if !KEYS.contains(&key.as_str()) {
                 let keys = KEYS.join(", ");
-                return Err(wrong(&format!(
+                return Err(invalid(&format!(
                     "[{name}] has the unknown key `{key}`; valid keys are {keys}"
                 )));
             }
-            let value =
-                text_of(key, value).map_err(|error| wrong(&format!("[{name}] {key}: {error}")))?;
+            let value = text_of(key, value)
+                .map_err(|error| invalid(&format!("[{name}] {key}: {error}")))?;
             settings.insert(key.clone(), value);
         }
         let dir = path.parent().unwrap_or(Path::new("")).to_owned();
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn context_says_where_a_cluster_is_and_its_files_lie_beside_it() {
+    fn context_paths_are_relative_to_the_contexts_file() {
         let text = "[prod]\r\nendpoints = \"a:1,b:1\"\r\ncacert = \"ca.crt\"\r\nkey = \"/k\"\r\n";
         let context = read(text, "prod").unwrap();
         assert_eq!(context.text("endpoints"), Some("a:1,b:1"));
@@ -148,8 +148,8 @@ mod tests {
     }
 
     #[test]
-    fn mistake_in_the_file_is_named() {
-        for (text, says) in [
+    fn invalid_contexts_file_gives_a_specific_error() {
+        for (text, expected) in [
             ("[test]\n", "unknown context `prod`; available contexts: test"),
             ("prod = 1\n", "`prod` is not a TOML table"),
             ("[prod]\nendpoint = \"a:1\"\n", "unknown key `endpoint`; valid keys are endpoints"),
@@ -157,13 +157,13 @@ mod tests {
             ("[prod\n", "contexts.toml: "),
         ] {
             let failure = read(text, "prod").unwrap_err();
-            assert!(failure.message.contains(says), "{}", failure.message);
+            assert!(failure.message.contains(expected), "{}", failure.message);
             assert_eq!(failure.exit.code(), 2);
         }
     }
 
     #[test]
-    fn file_is_the_named_one_or_that_of_the_user() {
+    fn contexts_path_comes_from_the_variable_or_the_config_directory() {
         let of = |variables: &[(&str, &str)]| {
             file(|name| variables.iter().find(|(it, _)| *it == name).map(|(_, value)| value.into()))
         };

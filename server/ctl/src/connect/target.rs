@@ -177,12 +177,12 @@ fn credentials(flags: &ConnectArgs, context: &Context) -> Result<Option<Credenti
             let path = file(flag, context, "password_file", "HOLDFAST_PASSWORD_FILE")?;
             let password = match &path {
                 Some(path) => secret::from_file(path)?,
-                None => secret::ask(&format!("Password of {user}"))?,
+                None => secret::prompt_password(&format!("Password of {user}"))?,
             };
             (Some(user), password, path)
         }
     };
-    let file = path.and_then(secret::renewed_in).map(OsString::from);
+    let file = path.and_then(secret::reloadable_path).map(OsString::from);
     Ok(Some(Credentials { user, secret, file }))
 }
 

@@ -4,7 +4,7 @@
 #[derive(PartialEq, Eq, Debug)]
 pub(super) struct Process {
     /// Whether the process has exited but has not been reaped.
-    pub(super) has_ended: bool,
+    pub(super) is_zombie: bool,
     pub(super) parent: i32,
     pub(super) group: i32,
     pub(super) session: i32,
@@ -19,10 +19,10 @@ impl Process {
         // The process name is in parentheses and may contain any bytes, including `)`.
         let name_end = stat.iter().rposition(|byte| *byte == b')')?;
         let mut fields = std::str::from_utf8(&stat[name_end + 1..]).ok()?.split_ascii_whitespace();
-        let has_ended = matches!(fields.next()?, "Z" | "X");
+        let is_zombie = matches!(fields.next()?, "Z" | "X");
         let mut numbers = fields.map_while(|field| field.parse().ok());
         let (parent, group, session) = (numbers.next()?, numbers.next()?, numbers.next()?);
-        Some(Process { has_ended, parent, group, session })
+        Some(Process { is_zombie, parent, group, session })
     }
 }
 
@@ -31,9 +31,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn processes_are_read_whatever_their_name_is() {
+    fn stat_is_parsed_for_any_process_name() {
         let process = Process::parse(b"12 (a) S (\xff) 7) Z 1 34 56 34816 12 0");
-        let expected = Process { has_ended: true, parent: 1, group: 34, session: 56 };
+        let expected = Process { is_zombie: true, parent: 1, group: 34, session: 56 };
         assert_eq!(process, Some(expected));
         assert_eq!(Process::parse(b"12 (sh"), None);
     }

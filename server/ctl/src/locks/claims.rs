@@ -2,7 +2,7 @@
 
 use protocol::{LockClaimant, LockMode, LockStatus};
 
-use crate::connect::shown;
+use crate::connect::escaped;
 use crate::date::utc;
 use crate::table::cell;
 
@@ -18,9 +18,9 @@ pub(super) fn waiters(lock: &LockStatus) -> impl Iterator<Item = &LockClaimant> 
 pub(super) fn summary(lock: &LockStatus) -> String {
     let how = match holders(lock).next() {
         Some(first) if lock.holders > 1 => {
-            format!("held by {}, and {} more", words(first), lock.holders - 1)
+            format!("held by {}, and {} more", describe(first), lock.holders - 1)
         }
-        Some(holder) => format!("held by {}", words(holder)),
+        Some(holder) => format!("held by {}", describe(holder)),
         None if lock.closed_until_ms > 0 => closed(lock),
         None => "not held: the first waiter is also waiting for other locks".to_owned(),
     };
@@ -28,7 +28,7 @@ pub(super) fn summary(lock: &LockStatus) -> String {
         0 => String::new(),
         waiters => format!("; waiting: {waiters}"),
     };
-    format!("{}\t{how}{waiting}", shown(&lock.name))
+    format!("{}\t{how}{waiting}", escaped(&lock.name))
 }
 
 /// Describes the lock delay that follows the failure of a holder. The lock must be closed.
@@ -37,7 +37,7 @@ pub(super) fn closed(lock: &LockStatus) -> String {
 }
 
 /// Describes a claim: its session, start time, fencing token and mode.
-pub(super) fn words(claim: &LockClaimant) -> String {
+pub(super) fn describe(claim: &LockClaimant) -> String {
     let since = match claim.since_ms {
         0 => String::new(),
         since_ms => format!(" since {}", utc(since_ms)),
@@ -51,12 +51,12 @@ pub(super) fn words(claim: &LockClaimant) -> String {
         LockMode::Shared => ", shared".to_owned(),
         LockMode::Limited(holders) => format!(", one of at most {holders}"),
     };
-    who(claim) + &since + &token + &mode
+    owner(claim) + &since + &token + &mode
 }
 
 /// Names the session that owns a claim.
-pub(super) fn who(claim: &LockClaimant) -> String {
-    format!("session {} ({})", claim.session, shown(&claim.label))
+pub(super) fn owner(claim: &LockClaimant) -> String {
+    format!("session {} ({})", claim.session, escaped(&claim.label))
 }
 
 /// Returns an `and N more` line if only `named` of `count` claims are listed.
@@ -68,6 +68,7 @@ pub(super) fn more(count: u32, named: usize) -> Option<String> {
 /// Formats a lock as a table row. The holder and token cells are empty if the lock is not held.
 pub(super) fn row(lock: &LockStatus) -> Vec<String> {
     let holder = holders(lock).next();
-    let (who, token) = holder.map_or_else(Default::default, |it| (who(it), it.token.to_string()));
-    vec![cell(&lock.name), who, token, lock.holders.to_string(), lock.waiters.to_string()]
+    let (owner, token) =
+        holder.map_or_else(Default::default, |it| (owner(it), it.token.to_string()));
+    vec![cell(&lock.name), owner, token, lock.holders.to_string(), lock.waiters.to_string()]
 }

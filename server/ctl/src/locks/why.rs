@@ -10,8 +10,8 @@ use serde_json::{Map, Value};
 use support::json::insert_bytes;
 
 use super::Pages;
-use super::claims::{closed, holders, more, waiters, who, words};
-use crate::connect::shown;
+use super::claims::{closed, describe, holders, more, owner, waiters};
+use crate::connect::escaped;
 use crate::hold::notice;
 use crate::outcome::Failure;
 use crate::output::{Format, Output};
@@ -87,11 +87,11 @@ fn obstacle(lock: &LockStatus, claim: &LockClaimant) -> Option<String> {
             LockMode::Limited(most) => lock.holders < most,
         };
         if !has_room {
-            return Some(format!("held by {}", words(holder)));
+            return Some(format!("held by {}", describe(holder)));
         }
     }
     let first = waiters(lock).next().filter(|first| id(first) != id(claim))?;
-    Some(format!("{} is ahead in the queue", who(first)))
+    Some(format!("{} is ahead in the queue", owner(first)))
 }
 
 fn text(lock: &LockStatus, obstacles: &Obstacles) -> String {
@@ -99,15 +99,13 @@ fn text(lock: &LockStatus, obstacles: &Obstacles) -> String {
     if lock.closed_until_ms > 0 {
         lines.push(closed(lock));
     }
-    lines.extend(holders(lock).map(|holder| format!("held by {}", words(holder))));
+    lines.extend(holders(lock).map(|holder| format!("held by {}", describe(holder))));
     lines.extend(more(lock.holders, holders(lock).count()));
     for waiter in waiters(lock) {
-        lines.push(format!("waiting: {}", words(waiter)));
-        lines.extend(
-            obstacles[&id(waiter)].iter().map(|Obstacle { lock, because }| {
-                format!("  also for `{}`: {because}", shown(lock))
-            }),
-        );
+        lines.push(format!("waiting: {}", describe(waiter)));
+        lines.extend(obstacles[&id(waiter)].iter().map(|Obstacle { lock, because }| {
+            format!("  also for `{}`: {because}", escaped(lock))
+        }));
     }
     lines.extend(more(lock.waiters, waiters(lock).count()));
     lines.into_iter().map(|line| line + "\n").collect()
@@ -153,7 +151,7 @@ mod tests {
 
     /// Regression test: the command printed nothing when one of the other locks could not be read.
     #[test]
-    fn what_is_known_is_told_although_the_other_locks_cannot_be_read() {
+    fn lock_is_explained_even_if_other_locks_are_unreadable() {
         let silent = TcpListener::bind("127.0.0.1:0").unwrap();
         let endpoint = silent.local_addr().unwrap().to_string();
         let lock = lock(vec![claim(1, 7, LockMode::Exclusive), claim(2, 0, LockMode::Exclusive)]);
@@ -167,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn obstacle_is_a_holder_beside_whom_the_claim_cannot_be_or_whoever_comes_before() {
+    fn claim_is_blocked_by_a_conflicting_holder_or_an_earlier_waiter() {
         let (two, shared) = (LockMode::Limited(2), LockMode::Shared);
         for (holder, mode, is_in_the_way) in [
             (LockMode::Exclusive, shared, true),

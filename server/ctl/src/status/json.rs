@@ -7,7 +7,7 @@ use super::survey::Node;
 
 /// One node as a JSON object, with its replication lag.
 pub(super) fn node(node: &Node) -> Value {
-    let status = node.status.as_ref().map_err(|silence| silence.why.as_str());
+    let status = node.status.as_ref().map_err(|failure| failure.why.as_str());
     let mut object = node_json((node.id, &node.address), status, &node.figures);
     object["lag"] = Value::from(node.lag().map(|(entries, _)| entries));
     object
@@ -18,7 +18,7 @@ mod tests {
     use super::super::survey::tests::nodes;
 
     #[test]
-    fn objects_say_what_the_table_says() {
+    fn json_describes_leader_follower_and_unreachable_node() {
         let [leader, follower, down] =
             nodes().iter().map(super::node).collect::<Vec<_>>().try_into().unwrap();
         assert_eq!(leader["role"], "leader");

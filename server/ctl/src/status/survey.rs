@@ -14,7 +14,7 @@ pub(crate) struct Node {
     /// The node's client address.
     pub(crate) address: String,
     /// The node's status, or the reason why the request failed.
-    pub(crate) status: Result<NodeStatus, Silence>,
+    pub(crate) status: Result<NodeStatus, ProbeFailure>,
     /// The node's statistics by name. Empty if the node is too old to report them.
     pub(crate) figures: BTreeMap<String, u64>,
     /// The leader's view of this node. `None` for the leader itself, and if there is no leader.
@@ -23,29 +23,29 @@ pub(crate) struct Node {
 
 /// The reason why a node did not report its status.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Silence {
+pub(crate) struct ProbeFailure {
     /// The error message.
     pub(crate) why: String,
     /// Whether the node is reachable but rejected this client's credentials or permissions.
-    pub(crate) is_refusal: bool,
+    pub(crate) is_access_denied: bool,
 }
 
-impl Silence {
+impl ProbeFailure {
     /// The text that tables show in the role column.
     pub(crate) fn word(&self) -> &'static str {
-        if self.is_refusal { "no access" } else { "unreachable" }
+        if self.is_access_denied { "no access" } else { "unreachable" }
     }
 }
 
-impl From<String> for Silence {
-    fn from(why: String) -> Silence {
-        Silence { why, is_refusal: false }
+impl From<String> for ProbeFailure {
+    fn from(why: String) -> ProbeFailure {
+        ProbeFailure { why, is_access_denied: false }
     }
 }
 
-impl From<Error> for Silence {
-    fn from(error: Error) -> Silence {
-        let is_refusal =
+impl From<Error> for ProbeFailure {
+    fn from(error: Error) -> ProbeFailure {
+        let is_access_denied =
             matches!(error.code(), ErrorCode::Unauthenticated | ErrorCode::PermissionDenied);
         // A status request has no side effects, so omit the remark on whether it was applied.
         let why = if let Error::Disconnected { problem, .. } = error {
@@ -53,53 +53,53 @@ impl From<Error> for Silence {
         } else {
             error.to_string()
         };
-        Silence { why, is_refusal }
+        ProbeFailure { why, is_access_denied }
     }
 }
 
 /// Queries the nodes at `endpoints`, and then every node that they report, until no new address
 /// appears. The result is sorted by id, with unknown ids last.
 pub(crate) async fn survey(client: &Client, endpoints: &[String]) -> Vec<Node> {
-    let mut asked = BTreeSet::new();
-    let mut answers = Vec::new();
+    let mut probed = BTreeSet::new();
+    let mut probes = Vec::new();
     let mut next: BTreeSet<String> = endpoints.iter().cloned().collect();
     while !next.is_empty() {
-        answers.extend(ask(client, &next).await);
-        asked.append(&mut next);
-        next = named(&answers).filter(|address| !asked.contains(address)).collect();
+        probes.extend(probe_all(client, &next).await);
+        probed.append(&mut next);
+        next = known_addresses(&probes).filter(|address| !probed.contains(address)).collect();
     }
-    let mut nodes = assemble(answers);
-    ask_for_figures(client, &mut nodes).await;
+    let mut nodes = assemble(probes);
+    fetch_stats(client, &mut nodes).await;
     nodes
 }
 
-async fn ask_for_figures(client: &Client, nodes: &mut [Node]) {
-    let mut asking = JoinSet::new();
-    for (place, node) in nodes.iter().enumerate().filter(|(_, node)| node.status.is_ok()) {
+async fn fetch_stats(client: &Client, nodes: &mut [Node]) {
+    let mut requests = JoinSet::new();
+    for (index, node) in nodes.iter().enumerate().filter(|(_, node)| node.status.is_ok()) {
         let (client, address) = (client.clone(), node.address.clone());
-        asking.spawn(async move { (place, client.figures(&address).await) });
+        requests.spawn(async move { (index, client.figures(&address).await) });
     }
-    for (place, figures) in asking.join_all().await {
-        nodes[place].figures = figures.unwrap_or_default();
+    for (index, figures) in requests.join_all().await {
+        nodes[index].figures = figures.unwrap_or_default();
     }
 }
 
-type Answer = (String, Result<NodeStatus, Silence>);
+type Probe = (String, Result<NodeStatus, ProbeFailure>);
 
-async fn ask(client: &Client, addresses: &BTreeSet<String>) -> Vec<Answer> {
-    let mut asking = JoinSet::new();
+async fn probe_all(client: &Client, addresses: &BTreeSet<String>) -> Vec<Probe> {
+    let mut requests = JoinSet::new();
     for address in addresses.iter().cloned() {
         let client = client.clone();
-        asking.spawn(async move {
+        requests.spawn(async move {
             let status = client.status(&address).await;
-            (address, status.map_err(Silence::from))
+            (address, status.map_err(ProbeFailure::from))
         });
     }
-    asking.join_all().await
+    requests.join_all().await
 }
 
-fn named(answers: &[Answer]) -> impl Iterator<Item = String> {
-    statuses(answers).flat_map(|status| {
+fn known_addresses(probes: &[Probe]) -> impl Iterator<Item = String> {
+    statuses(probes).flat_map(|status| {
         let leader = status.leader.iter().map(|leader| &leader.addr);
         let peers = status.peers.iter().map(|peer| &peer.addr);
         // A peer that has not connected since the node started has no known address yet.
@@ -107,46 +107,46 @@ fn named(answers: &[Answer]) -> impl Iterator<Item = String> {
     })
 }
 
-fn statuses(answers: &[Answer]) -> impl Iterator<Item = &NodeStatus> {
-    answers.iter().filter_map(|(_, status)| status.as_ref().ok())
+fn statuses(probes: &[Probe]) -> impl Iterator<Item = &NodeStatus> {
+    probes.iter().filter_map(|(_, status)| status.as_ref().ok())
 }
 
-fn assemble(mut answers: Vec<Answer>) -> Vec<Node> {
-    answers.sort_by(|one, other| one.0.cmp(&other.0));
-    let leader = statuses(&answers)
+fn assemble(mut probes: Vec<Probe>) -> Vec<Node> {
+    probes.sort_by(|one, other| one.0.cmp(&other.0));
+    let leader = statuses(&probes)
         .filter(|status| status.role == Role::Leader)
         .max_by_key(|status| status.term)
         .cloned();
-    let ids: Vec<(String, u64)> = addresses_of(&answers);
+    let ids: Vec<(String, u64)> = addresses_of(&probes);
     let mut seen = BTreeSet::new();
-    let mut nodes: Vec<Node> = answers
+    let mut nodes: Vec<Node> = probes
         .into_iter()
         .map(|(address, status)| {
-            let told = ids.iter().find(|(known, _)| *known == address).map(|(_, id)| *id);
-            let id = status.as_ref().map_or(told, |status| Some(status.node));
-            let (figures, seen) = (BTreeMap::new(), as_seen(id, leader.as_ref()));
+            let reported_id = ids.iter().find(|(known, _)| *known == address).map(|(_, id)| *id);
+            let id = status.as_ref().map_or(reported_id, |status| Some(status.node));
+            let (figures, seen) = (BTreeMap::new(), leader_view_of(id, leader.as_ref()));
             Node { id, address, status, figures, seen }
         })
         // Keep one entry for a node that is reachable at several addresses.
         .filter(|node| node.status.is_err() || seen.insert(node.id))
         .collect();
-    nodes.extend(unheard(leader.as_ref(), &nodes));
+    nodes.extend(members_without_address(leader.as_ref(), &nodes));
     nodes.sort_by_key(|node| (node.id.is_none(), node.id));
     nodes
 }
 
 /// Maps client addresses to node ids, as reported by the nodes' peers.
-fn addresses_of(answers: &[Answer]) -> Vec<(String, u64)> {
-    let peers = statuses(answers).flat_map(|status| &status.peers);
+fn addresses_of(probes: &[Probe]) -> Vec<(String, u64)> {
+    let peers = statuses(probes).flat_map(|status| &status.peers);
     peers.map(|peer| (peer.addr.clone(), peer.node)).collect()
 }
 
-fn as_seen(id: Option<u64>, leader: Option<&NodeStatus>) -> Option<PeerStatus> {
+fn leader_view_of(id: Option<u64>, leader: Option<&NodeStatus>) -> Option<PeerStatus> {
     leader?.peers.iter().find(|peer| Some(peer.node) == id).cloned()
 }
 
 /// Creates entries for the members whose client address no node knows.
-fn unheard(leader: Option<&NodeStatus>, nodes: &[Node]) -> Vec<Node> {
+fn members_without_address(leader: Option<&NodeStatus>, nodes: &[Node]) -> Vec<Node> {
     let known: BTreeSet<u64> = nodes.iter().filter_map(|node| node.id).collect();
     let peers = leader.into_iter().flat_map(|leader| &leader.peers);
     peers
@@ -219,7 +219,7 @@ pub(crate) mod tests {
 
     /// Responses in which node 1 is the leader, node 2 lags by three entries and has two addresses,
     /// and node 3 is down.
-    pub(in super::super) fn answers() -> Vec<Answer> {
+    pub(in super::super) fn probes() -> Vec<Probe> {
         let down = PeerStatus { connected: false, ..peer(3, "c:1", 9) };
         let leader = status(1, Role::Leader, vec![peer(2, "b:1", 3), down]);
         let follower = status(2, Role::Follower, vec![peer(1, "a:1", 0), peer(3, "c:1", 0)]);
@@ -233,28 +233,28 @@ pub(crate) mod tests {
 
     /// A sample survey in which node 2 runs an older release and reports no statistics.
     pub(crate) fn nodes() -> Vec<Node> {
-        let mut nodes = assemble(answers());
+        let mut nodes = assemble(probes());
         let figures = [("history_revision", 12), ("history_ms", 150_000), ("history_changes", 60)];
         nodes[0].figures = figures.map(|(name, value)| (name.to_owned(), value)).into();
         nodes
     }
 
     #[test]
-    fn every_node_is_there_once_by_id_even_if_it_does_not_answer() {
+    fn every_node_is_listed_once_even_if_unreachable() {
         let ids: Vec<Option<u64>> = nodes().iter().map(|node| node.id).collect();
         assert_eq!(ids, [Some(1), Some(2), Some(3)]);
         assert_eq!(nodes()[2].status, Err("c:1 refused".to_owned().into()));
     }
 
     #[test]
-    fn lag_is_what_the_leader_says() {
+    fn lag_comes_from_the_leader() {
         let lags: Vec<_> = nodes().iter().map(Node::lag).collect();
         assert_eq!(lags, [None, Some((3, None)), Some((9, Some("disconnected")))]);
     }
 
     #[test]
     fn addresses_of_peers_and_leaders_are_followed() {
-        let all: BTreeSet<String> = named(&answers()).collect();
+        let all: BTreeSet<String> = known_addresses(&probes()).collect();
         assert_eq!(all, ["a:1", "b:1", "c:1"].map(str::to_owned).into());
     }
 

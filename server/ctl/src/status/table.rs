@@ -18,9 +18,9 @@ pub(super) fn table(nodes: &[Node]) -> String {
         text.extend(["\n", &history]);
     }
     for node in nodes {
-        if let Err(silence) = &node.status {
+        if let Err(failure) = &node.status {
             let node = node.id.map_or_else(String::new, |id| format!("node {id}: "));
-            text.extend(["\n", &node, &silence.why]);
+            text.extend(["\n", &node, &failure.why]);
         }
     }
     if text.ends_with('\n') { text } else { text + "\n" }
@@ -47,8 +47,8 @@ fn row(node: &Node) -> Vec<String> {
     let mut row = vec![id, address];
     match &node.status {
         Ok(status) => row.extend(cells(status)),
-        Err(silence) => {
-            row.push(silence.word().to_owned());
+        Err(failure) => {
+            row.push(failure.word().to_owned());
             row.extend(std::iter::repeat_with(dash).take(COLUMNS.len() - 4));
         }
     }
@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn table_has_a_line_for_each_node_and_says_why_one_is_missing() {
+    fn table_has_a_row_per_node_and_lists_errors() {
         let expected = "\
 NODE  ADDRESS  ROLE         TERM  LEADER  COMMIT  APPLIED  DURABLE  REVISION  DISK                     LAG
 1     a:1      leader       3     1       90      89       88       70        uring/direct             -

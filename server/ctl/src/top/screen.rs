@@ -66,10 +66,10 @@ impl Screen {
         let saved = Arc::new(Saved { terminal, before });
         // Release builds abort on panic without running destructors, so restore the terminal in the
         // panic hook.
-        let (panicking, tell) = (Arc::clone(&saved), std::panic::take_hook());
+        let (panicking, previous_hook) = (Arc::clone(&saved), std::panic::take_hook());
         std::panic::set_hook(Box::new(move |panic| {
             panicking.restore();
-            tell(panic);
+            previous_hook(panic);
         }));
         (&saved.terminal).write_all(ENTER.as_bytes()).ok()?;
         Some(Screen(saved))

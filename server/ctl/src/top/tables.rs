@@ -5,41 +5,45 @@ use std::fmt::Write;
 use protocol::{NodeStatus, Role};
 use support::json::role_name;
 
-use super::look::{Rate, Rates};
+use super::sample::{Rate, Rates};
 use crate::table::Table;
 
-const WORK: [&str; 9] =
+const THROUGHPUT_COLUMNS: [&str; 9] =
     ["NODE", "ROLE", "READS/S", "WRITES/S", "LOCKS/S", "DISK/S", "LAG", "CLIENTS", "MEMORY"];
-const SPEED: [&str; 5] = ["NODE", "READ P50/P99", "WRITE P50/P99", "LOCK P50/P99", "DISK P50/P99"];
+const LATENCY_COLUMNS: [&str; 5] =
+    ["NODE", "READ P50/P99", "WRITE P50/P99", "LOCK P50/P99", "DISK P50/P99"];
 
 /// Renders a cluster summary, a throughput table, a latency table, and the errors of unreachable
 /// nodes.
 pub(super) fn text(nodes: &[Rates]) -> String {
     let mut text = summary(nodes);
     text += "\n";
-    text += &Table::new(&WORK).lines(nodes.iter().map(work).collect());
+    text += &Table::new(&THROUGHPUT_COLUMNS).lines(nodes.iter().map(throughput_row).collect());
     text += "\n";
-    text += &Table::new(&SPEED).lines(nodes.iter().map(speed).collect());
+    text += &Table::new(&LATENCY_COLUMNS).lines(nodes.iter().map(latency_row).collect());
     for Rates { node, .. } in nodes {
-        if let Err(silence) = &node.status {
+        if let Err(failure) = &node.status {
             let id = node.id.map_or_else(String::new, |id| format!("node {id}: "));
-            write!(text, "\n{id}{}\n", silence.why).expect("writing to a string cannot fail");
+            write!(text, "\n{id}{}\n", failure.why).expect("writing to a string cannot fail");
         }
     }
     text
 }
 
 fn summary(nodes: &[Rates]) -> String {
-    let said: Vec<&NodeStatus> =
+    let reported: Vec<&NodeStatus> =
         nodes.iter().filter_map(|it| it.node.status.as_ref().ok()).collect();
-    let leader = said.iter().filter(|status| status.role == Role::Leader).max_by_key(|it| it.term);
+    let leader =
+        reported.iter().filter(|status| status.role == Role::Leader).max_by_key(|it| it.term);
     let led = leader.map_or("no leader".to_owned(), |it| format!("leader: node {}", it.node));
     // Take the counts from the node that has applied the most entries.
-    let Some(status) = said.iter().max_by_key(|status| status.applied_index) else { return led };
+    let Some(status) = reported.iter().max_by_key(|status| status.applied_index) else {
+        return led;
+    };
     let NodeStatus { keys, sessions, locks, .. } = status;
     format!(
         "{} of {} nodes reachable, {led}; {keys} keys, {sessions} sessions, {locks} locks\n",
-        said.len(),
+        reported.len(),
         nodes.len()
     )
 }
@@ -52,14 +56,14 @@ fn id(rates: &Rates) -> String {
     rates.node.id.map_or_else(dash, |id| id.to_string())
 }
 
-fn work(rates: &Rates) -> Vec<String> {
+fn throughput_row(rates: &Rates) -> Vec<String> {
     let Rates { node, reads, writes, locks, disk } = rates;
     let lag = node.lag().map_or_else(dash, |(entries, _)| entries.to_string());
     let status = match &node.status {
         Ok(status) => status,
-        Err(silence) => {
+        Err(failure) => {
             let [reads, writes, locks, disk, clients, memory] = [(); 6].map(|()| dash());
-            let word = silence.word().to_owned();
+            let word = failure.word().to_owned();
             return vec![id(rates), word, reads, writes, locks, disk, lag, clients, memory];
         }
     };
@@ -78,7 +82,7 @@ fn work(rates: &Rates) -> Vec<String> {
     ]
 }
 
-fn speed(rates: &Rates) -> Vec<String> {
+fn latency_row(rates: &Rates) -> Vec<String> {
     let cell = |rate: &Rate| match (rate.p50_us, rate.p99_us) {
         (None, None) => dash(),
         (p50, p99) => format!("{}/{}", time(p50), time(p99)),
@@ -131,7 +135,7 @@ node 3: c:1 refused
     }
 
     #[test]
-    fn times_are_short() {
+    fn latencies_are_formatted_compactly() {
         let times = [Some(48), Some(1_536), Some(24_576), Some(8_388_608), None].map(time);
         assert_eq!(times, ["48us", "1.5ms", "24ms", "8.3s", ">8s"]);
     }

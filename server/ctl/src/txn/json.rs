@@ -6,10 +6,10 @@
 use bytes::Bytes;
 use protocol::{Condition, Filter, KeyRange, Lifetime, Operation, Order, Property, Relation, Scan};
 
-use self::place::{Fields, Place};
+use self::input::{Fields, JsonValue};
 use super::super::outcome::Failure;
 
-mod place;
+mod input;
 mod unique;
 
 type Result<T> = std::result::Result<T, Failure>;
@@ -17,16 +17,16 @@ type Result<T> = std::result::Result<T, Failure>;
 /// Parses the operations in `text`. `name` identifies the input in error messages.
 pub(super) fn operations(name: &str, text: &str) -> Result<Vec<Operation>> {
     let value = unique::parse(text).map_err(|error| Failure::usage(format!("{name}: {error}")))?;
-    let all = Place::top(name, &value);
+    let all = JsonValue::top(name, &value);
     if value.is_object() { Ok(vec![operation(&all)?]) } else { list(&all, operation) }
 }
 
-fn list<T>(place: &Place<'_>, read: impl Fn(&Place<'_>) -> Result<T>) -> Result<Vec<T>> {
-    place.list()?.iter().map(read).collect()
+fn list<T>(input: &JsonValue<'_>, read: impl Fn(&JsonValue<'_>) -> Result<T>) -> Result<Vec<T>> {
+    input.list()?.iter().map(read).collect()
 }
 
-fn operation(place: &Place<'_>) -> Result<Operation> {
-    let mut fields = place.fields()?;
+fn operation(input: &JsonValue<'_>) -> Result<Operation> {
+    let mut fields = input.fields()?;
     let operation = if let Some(conditions) = fields.take("if") {
         let conditions = list(&conditions, condition)?;
         let mut branch = |name| fields.take(name).map_or(Ok(vec![]), |then| list(&then, operation));
@@ -51,7 +51,7 @@ fn operation(place: &Place<'_>) -> Result<Operation> {
     } else if let Some(advance) = fields.take("advance") {
         self::advance(&advance)?
     } else {
-        return Err(fields.lacking());
+        return Err(fields.missing_field_error());
     };
     fields.end()?;
     Ok(operation)
@@ -59,10 +59,11 @@ fn operation(place: &Place<'_>) -> Result<Operation> {
 
 /// Parses the key, value and lifetime of a put. `key` is the name of the field that holds the key
 /// or prefix.
-fn put(place: &Place<'_>, key: &'static str) -> Result<(Bytes, Bytes, Lifetime)> {
-    let mut fields = place.fields()?;
-    let key = fields.take_key(key)?.ok_or_else(|| fields.lacking())?;
-    let (value, form) = fields.take_bytes("value").ok_or_else(|| fields.lacking())?;
+fn put(input: &JsonValue<'_>, key: &'static str) -> Result<(Bytes, Bytes, Lifetime)> {
+    let mut fields = input.fields()?;
+    let key = fields.take_key(key)?.ok_or_else(|| fields.missing_field_error())?;
+    let (value, encoding) =
+        fields.take_bytes("value").ok_or_else(|| fields.missing_field_error())?;
     let life = if let Some(ttl) = fields.take("ttl_ms") {
         Lifetime::Millis(ttl.number()?)
     } else if let Some(session) = fields.take("session") {
@@ -71,27 +72,27 @@ fn put(place: &Place<'_>, key: &'static str) -> Result<(Bytes, Bytes, Lifetime)>
         Lifetime::Endless
     };
     fields.end()?;
-    Ok((key, value.bytes(form)?, life))
+    Ok((key, value.bytes(encoding)?, life))
 }
 
-fn advance(place: &Place<'_>) -> Result<Operation> {
-    let mut fields = place.fields()?;
-    let key = fields.take_key("key")?.ok_or_else(|| fields.lacking())?;
-    let token = fields.wanted("token")?;
+fn advance(input: &JsonValue<'_>) -> Result<Operation> {
+    let mut fields = input.fields()?;
+    let key = fields.take_key("key")?.ok_or_else(|| fields.missing_field_error())?;
+    let token = fields.required_field("token")?;
     fields.end()?;
     Ok(Operation::Advance { key, token: token.number()? })
 }
 
-fn add(place: &Place<'_>) -> Result<Operation> {
-    let mut fields = place.fields()?;
-    let key = fields.take_key("key")?.ok_or_else(|| fields.lacking())?;
-    let amount = fields.wanted("amount")?;
+fn add(input: &JsonValue<'_>) -> Result<Operation> {
+    let mut fields = input.fields()?;
+    let key = fields.take_key("key")?.ok_or_else(|| fields.missing_field_error())?;
+    let amount = fields.required_field("amount")?;
     fields.end()?;
     Ok(Operation::Add { key, amount: amount.number()? })
 }
 
-fn scan(place: &Place<'_>) -> Result<Scan> {
-    let mut fields = place.fields()?;
+fn scan(input: &JsonValue<'_>) -> Result<Scan> {
+    let mut fields = input.fields()?;
     let mut scan = Scan::new(range(&mut fields)?);
     if let Some(limit) = fields.take("limit") {
         scan.limit = limit.number()?;
@@ -104,7 +105,7 @@ fn scan(place: &Place<'_>) -> Result<Scan> {
         };
     }
     if let Some(keys_only) = fields.take("keys_only") {
-        scan.keys_only = keys_only.truth()?;
+        scan.keys_only = keys_only.boolean()?;
     }
     let mut revision = |name| fields.take(name).map_or(Ok(0), |bound| bound.number());
     scan.filter = Filter {
@@ -130,15 +131,15 @@ fn range(fields: &mut Fields<'_>) -> Result<KeyRange> {
         return Ok(KeyRange { start: from.unwrap_or_default(), end: to });
     }
     match fields.take("all") {
-        Some(all) if all.truth()? => Ok(KeyRange::all()),
-        _ => Err(fields.lacking()),
+        Some(all) if all.boolean()? => Ok(KeyRange::all()),
+        _ => Err(fields.missing_field_error()),
     }
 }
 
-fn condition(place: &Place<'_>) -> Result<Condition> {
-    let mut fields = place.fields()?;
+fn condition(input: &JsonValue<'_>) -> Result<Condition> {
+    let mut fields = input.fields()?;
     let condition = if let Some(lock) = fields.take_key("lock")? {
-        Condition::Holds { lock, token: fields.wanted("token")?.number()? }
+        Condition::Holds { lock, token: fields.required_field("token")?.number()? }
     } else {
         let range = range(&mut fields)?;
         compare(&mut fields, range)?
@@ -149,14 +150,15 @@ fn condition(place: &Place<'_>) -> Result<Condition> {
 
 fn compare(fields: &mut Fields<'_>, range: KeyRange) -> Result<Condition> {
     for property in Property::ALL {
-        if let Some(place) = fields.take(property.name()) {
-            let (relation, number) = relation(&place)?;
+        if let Some(input) = fields.take(property.name()) {
+            let (relation, number) = relation(&input)?;
             return Ok(Condition::every(range, property, relation, number.number()?));
         }
     }
-    let (place, form) = fields.take_bytes("value").ok_or_else(|| fields.lacking())?;
-    let (relation, value) = relation(&place)?;
-    let value = value.bytes(form)?;
+    let (input, encoding) =
+        fields.take_bytes("value").ok_or_else(|| fields.missing_field_error())?;
+    let (relation, value) = relation(&input)?;
+    let value = value.bytes(encoding)?;
     Ok(if range == KeyRange::key(range.start.clone()) {
         Condition::Value { key: range.start, relation, value }
     } else {
@@ -165,18 +167,18 @@ fn compare(fields: &mut Fields<'_>, range: KeyRange) -> Result<Condition> {
 }
 
 /// Parses a comparison and its operand: `7` means equal to 7, and `{"<": 7}` means less than 7.
-fn relation<'a>(place: &Place<'a>) -> Result<(Relation, Place<'a>)> {
-    if !place.value.is_object() {
-        return Ok((Relation::Equal, place.clone()));
+fn relation<'a>(input: &JsonValue<'a>) -> Result<(Relation, JsonValue<'a>)> {
+    if !input.value.is_object() {
+        return Ok((Relation::Equal, input.clone()));
     }
-    let mut fields = place.fields()?;
+    let mut fields = input.fields()?;
     for relation in Relation::ALL {
         if let Some(with) = fields.take(relation.sign()) {
             fields.end()?;
             return Ok((relation, with));
         }
     }
-    Err(fields.lacking())
+    Err(fields.missing_field_error())
 }
 
 #[cfg(test)]
@@ -188,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn operations_have_all_that_the_protocol_has() {
+    fn operations_parse_with_all_their_fields() {
         let text = r#"[
             {"if": [{"key": "k", "value": {"!=": "v"}}, {"prefix": "p", "mod_revision": {"<": 18}}],
              "then": [{"if": [], "else": [{"require": {"lock": "l", "token": 7}}]}]},
@@ -236,8 +238,8 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_is_named_with_its_path_and_what_would_fit() {
-        for (text, found, fits) in [
+    fn parse_errors_give_the_path_and_the_expected_input() {
+        for (text, found, expectation) in [
             ("[{]", "line 1 column 3", "key must be a string"),
             ("[{\"put\": 1, \"put\": 2}]", "line 1 column 17", "duplicate field `put`"),
             ("[7]", ".[0]: found `7`", "an object"),
@@ -284,9 +286,10 @@ mod tests {
             (r#"{"require": {"lock": "l"}}"#, r#".require: found `{"lock":"l"}`"#, "`token`"),
         ] {
             let message = read(text).expect_err(text);
-            let (place, rest) = message.split_at(message.find("expected").unwrap_or(message.len()));
-            let all =
-                place.starts_with("stdin: ") && message.contains(found) && message.contains(fits);
+            let (input, rest) = message.split_at(message.find("expected").unwrap_or(message.len()));
+            let all = input.starts_with("stdin: ")
+                && message.contains(found)
+                && message.contains(expectation);
             assert!(all, "{text}: {message} ({rest})");
         }
     }

@@ -3,21 +3,21 @@
 
 use std::str::FromStr;
 
-use super::super::connect::shown;
+use super::super::connect::escaped;
 
 /// Typographic quotes, which word processors substitute for straight quotes.
-const CURLY: [char; 5] = ['“', '”', '„', '‘', '’'];
+const TYPOGRAPHIC_QUOTES: [char; 5] = ['“', '”', '„', '‘', '’'];
 
 /// Describes the valid backslash escapes in error messages.
 const ESCAPES: &str = r#"an escape such as \\, \", \n, \t, \xff or \u00fc"#;
 
 /// A syntax error: its column, the input found there, and what was expected.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Problem {
+pub(super) struct SyntaxError {
     /// The column in characters, starting at 1.
     pub(super) column: usize,
     pub(super) found: String,
-    pub(super) fits: String,
+    pub(super) expectation: String,
 }
 
 /// A cursor over one line of input.
@@ -49,7 +49,7 @@ impl<'a> Line<'a> {
     }
 
     /// Builds a syntax error at the current position.
-    pub(super) fn expected(&self, fits: &str) -> Problem {
+    pub(super) fn expected(&self, expectation: &str) -> SyntaxError {
         let found = if self.is_at_end() {
             "the end of the line".to_owned()
         } else {
@@ -57,11 +57,11 @@ impl<'a> Line<'a> {
             // terminal.
             format!("`{}`", self.rest.replace(char::is_control, "\u{fffd}"))
         };
-        Problem { column: self.column, found, fits: fits.to_owned() }
+        SyntaxError { column: self.column, found, expectation: expectation.to_owned() }
     }
 
     /// Fails unless the whole line has been consumed.
-    pub(super) fn end(&self) -> Result<(), Problem> {
+    pub(super) fn end(&self) -> Result<(), SyntaxError> {
         if self.is_at_end() { Ok(()) } else { Err(self.expected("the end of the line")) }
     }
 
@@ -73,7 +73,7 @@ impl<'a> Line<'a> {
         taken
     }
 
-    pub(super) fn symbol(&mut self, symbol: char) -> Result<(), Problem> {
+    pub(super) fn symbol(&mut self, symbol: char) -> Result<(), SyntaxError> {
         if !self.rest.starts_with(symbol) {
             return Err(self.expected(&format!("`{symbol}`")));
         }
@@ -96,9 +96,9 @@ impl<'a> Line<'a> {
     }
 
     /// Consumes the next word, quoted or unquoted. Returns `None` at the end of the line.
-    pub(super) fn word(&mut self) -> Result<Option<Word>, Problem> {
+    pub(super) fn word(&mut self) -> Result<Option<Word>, SyntaxError> {
         let Some(first) = self.rest.chars().next() else { return Ok(None) };
-        if CURLY.contains(&first) {
+        if TYPOGRAPHIC_QUOTES.contains(&first) {
             return Err(self.expected("straight quotes (\" or ') or an unquoted argument"));
         }
         let column = self.column;
@@ -115,18 +115,18 @@ impl<'a> Line<'a> {
     }
 
     /// Consumes the operand of a compare: a word, which may also be quoted with backquotes.
-    pub(super) fn operand(&mut self) -> Result<Option<Word>, Problem> {
+    pub(super) fn operand(&mut self) -> Result<Option<Word>, SyntaxError> {
         if self.rest.starts_with('`') { self.quoted().map(Some) } else { self.word() }
     }
 
-    pub(super) fn quoted(&mut self) -> Result<Word, Problem> {
+    pub(super) fn quoted(&mut self) -> Result<Word, SyntaxError> {
         let word = self.between_quotes()?;
         self.skip_spaces();
         Ok(word)
     }
 
     /// Consumes a quoted string. A backslash starts an escape only inside double quotes.
-    fn between_quotes(&mut self) -> Result<Word, Problem> {
+    fn between_quotes(&mut self) -> Result<Word, SyntaxError> {
         let (column, open) = (self.column, self.clone());
         let quote = self.letter().filter(|letter| matches!(letter, '"' | '\'' | '`'));
         let quote = quote.ok_or_else(|| open.expected("a quoted string"))?;
@@ -137,7 +137,7 @@ impl<'a> Line<'a> {
                 None => return Err(open.expected(&format!("a closing {quote}"))),
                 Some(letter) if letter == quote => return Ok(Word { column, bytes }),
                 Some('\\') if quote == '"' => {
-                    self.escaped(&mut bytes).ok_or_else(|| here.expected(ESCAPES))?;
+                    self.unescape(&mut bytes).ok_or_else(|| here.expected(ESCAPES))?;
                 }
                 Some(letter) => push(letter, &mut bytes),
             }
@@ -145,7 +145,7 @@ impl<'a> Line<'a> {
     }
 
     /// Decodes the escape sequence after a backslash into `bytes`. Returns `None` if it is invalid.
-    fn escaped(&mut self, bytes: &mut Vec<u8>) -> Option<()> {
+    fn unescape(&mut self, bytes: &mut Vec<u8>) -> Option<()> {
         let byte = match self.letter()? {
             'a' => 7,
             'b' => 8,
@@ -202,24 +202,24 @@ impl Word {
     }
 
     /// Builds a syntax error at this word.
-    pub(super) fn expected(&self, fits: &str) -> Problem {
+    pub(super) fn expected(&self, expectation: &str) -> SyntaxError {
         let found = match &self.bytes[..] {
             [] => "an empty string".to_owned(),
-            bytes => format!("`{}`", shown(bytes)),
+            bytes => format!("`{}`", escaped(bytes)),
         };
-        Problem { column: self.column, found, fits: fits.to_owned() }
+        SyntaxError { column: self.column, found, expectation: expectation.to_owned() }
     }
 
     /// Returns the word as a key. An empty key is rejected: it usually comes from an unset
     /// variable, and could select every key.
-    pub(super) fn key(&self) -> Result<Vec<u8>, Problem> {
+    pub(super) fn key(&self) -> Result<Vec<u8>, SyntaxError> {
         if self.bytes.is_empty() {
             return Err(self.expected("a key of at least one byte (is a variable not set?)"));
         }
         Ok(self.bytes.clone())
     }
 
-    pub(super) fn number<T: FromStr>(&self) -> Result<T, Problem> {
+    pub(super) fn number<T: FromStr>(&self) -> Result<T, SyntaxError> {
         self.text().parse().map_err(|_| self.expected("a non-negative integer"))
     }
 }

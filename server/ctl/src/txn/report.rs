@@ -23,7 +23,7 @@ pub(super) fn write(
     match format {
         Format::Plain => {
             let mut parts = Vec::new();
-            tell(operations, results, *revision, &mut parts)?;
+            render(operations, results, *revision, &mut parts)?;
             output.write(&parts.join(&b'\n'))?
         }
         Format::Json => {
@@ -38,7 +38,7 @@ pub(super) fn write(
 
 /// Appends each operation's output to `parts`, formatted like the command of the same name. The
 /// caller separates the parts with empty lines, because a `get` that finds nothing prints no line.
-fn tell(
+fn render(
     operations: &[Operation],
     results: &[OperationResult],
     revision: u64,
@@ -53,7 +53,7 @@ fn tell(
                 let (word, chosen) =
                     if *held { ("SUCCESS\n", then) } else { ("FAILURE\n", otherwise) };
                 parts.push(word.into());
-                tell(chosen, results, revision, parts)?;
+                render(chosen, results, revision, parts)?;
                 continue;
             }
             (Operation::Read(scan), OperationResult::Read { items, more }) => {

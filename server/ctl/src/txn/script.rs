@@ -8,7 +8,7 @@ use protocol::{Condition, KeyRange, Operation, Order, Property, Relation, Scan};
 
 use super::super::outcome::Failure;
 use super::expected;
-use super::line::{Line, Problem, Word};
+use super::line::{Line, SyntaxError, Word};
 
 /// The prompt for each block in interactive mode.
 const BLOCKS: [&str; 3] =
@@ -28,15 +28,15 @@ pub(super) struct Script<'a, L> {
 }
 
 impl<L: Iterator<Item = Result<String, Failure>>> Script<'_, L> {
-    /// Parses the three blocks without reading past the third. `ask` is called with the prompt
+    /// Parses the three blocks without reading past the third. `prompt` is called with the prompt
     /// before each block.
-    pub(super) fn read(&mut self, mut ask: impl FnMut(&str)) -> Result<Operation, Failure> {
+    pub(super) fn read(&mut self, mut prompt: impl FnMut(&str)) -> Result<Operation, Failure> {
         let [compares, success, failure] = BLOCKS;
-        ask(compares);
+        prompt(compares);
         let conditions = self.block(compare)?;
-        ask(success);
+        prompt(success);
         let then = self.block(request)?;
-        ask(failure);
+        prompt(failure);
         let otherwise = self.block(request)?;
         if conditions.is_empty() && then.is_empty() && !otherwise.is_empty() {
             let message = format!(
@@ -60,7 +60,7 @@ impl<L: Iterator<Item = Result<String, Failure>>> Script<'_, L> {
 
     fn block<T>(
         &mut self,
-        read: impl Fn(&mut Line<'_>) -> Result<T, Problem>,
+        read: impl Fn(&mut Line<'_>) -> Result<T, SyntaxError>,
     ) -> Result<Vec<T>, Failure> {
         let mut block = Vec::new();
         for text in self.lines.by_ref() {
@@ -71,9 +71,9 @@ impl<L: Iterator<Item = Result<String, Failure>>> Script<'_, L> {
                 break;
             }
             let part = read(&mut line).and_then(|part| line.end().map(|()| part));
-            block.push(part.map_err(|Problem { column, found, fits }| {
-                let place = format!("{}: line {}, column {column}", self.name, self.number);
-                expected(&place, &found, &fits)
+            block.push(part.map_err(|SyntaxError { column, found, expectation }| {
+                let location = format!("{}: line {}, column {column}", self.name, self.number);
+                expected(&location, &found, &expectation)
             })?);
         }
         Ok(block)
@@ -81,7 +81,7 @@ impl<L: Iterator<Item = Result<String, Failure>>> Script<'_, L> {
 }
 
 /// Parses a compare, such as `mod("key") > "0"`.
-fn compare(line: &mut Line<'_>) -> Result<Condition, Problem> {
+fn compare(line: &mut Line<'_>) -> Result<Condition, SyntaxError> {
     let unknown = line.expected(COMPARES);
     let property = match line.take_while(|letter| letter.is_ascii_alphabetic()) {
         "value" | "val" => None,
@@ -106,7 +106,7 @@ fn compare(line: &mut Line<'_>) -> Result<Condition, Problem> {
 }
 
 /// Parses a request: `put key value`, `get key` or `del key`, with options.
-fn request(line: &mut Line<'_>) -> Result<Operation, Problem> {
+fn request(line: &mut Line<'_>) -> Result<Operation, SyntaxError> {
     let unknown = line.expected(REQUESTS);
     match line.take_while(|letter| !letter.is_whitespace()) {
         "put" => put(line),
@@ -116,7 +116,7 @@ fn request(line: &mut Line<'_>) -> Result<Operation, Problem> {
     }
 }
 
-fn put(line: &mut Line<'_>) -> Result<Operation, Problem> {
+fn put(line: &mut Line<'_>) -> Result<Operation, SyntaxError> {
     let words = words(line, |option, _| {
         Err(option.expected(
             "a key and a value (put has no options; quote an argument that starts with a dash)",
@@ -128,13 +128,13 @@ fn put(line: &mut Line<'_>) -> Result<Operation, Problem> {
     Ok(Operation::put(key.key()?, value.bytes))
 }
 
-fn get(line: &mut Line<'_>) -> Result<Scan, Problem> {
+fn get(line: &mut Line<'_>) -> Result<Scan, SyntaxError> {
     let mut scan = Scan::new(KeyRange::all());
-    let mut reach = Reach::Words;
+    let mut selection = Selection::Words;
     let words = words(line, |option, line| {
         match option.text() {
-            "--prefix" => reach = Reach::Prefix,
-            "--from-key" => reach = Reach::FromKey,
+            "--prefix" => selection = Selection::Prefix,
+            "--from-key" => selection = Selection::FromKey,
             "--keys-only" => scan.keys_only = true,
             "--limit" => scan.limit = argument(line, "a number")?.number()?,
             "--order" => {
@@ -153,37 +153,37 @@ fn get(line: &mut Line<'_>) -> Result<Scan, Problem> {
         }
         Ok(())
     })?;
-    scan.range = reach.range(line, &words)?;
+    scan.range = selection.range(line, &words)?;
     Ok(scan)
 }
 
 const ORDERS: &str = "ASCEND or DESCEND";
 
-fn delete(line: &mut Line<'_>) -> Result<KeyRange, Problem> {
-    let mut reach = Reach::Words;
+fn delete(line: &mut Line<'_>) -> Result<KeyRange, SyntaxError> {
+    let mut selection = Selection::Words;
     let words = words(line, |option, _| {
-        reach = match option.text() {
-            "--prefix" => Reach::Prefix,
-            "--from-key" => Reach::FromKey,
+        selection = match option.text() {
+            "--prefix" => Selection::Prefix,
+            "--from-key" => Selection::FromKey,
             _ => return Err(option.expected("--prefix or --from-key")),
         };
         Ok(())
     })?;
-    reach.range(line, &words)
+    selection.range(line, &words)
 }
 
 /// Returns the positional words of a request, and passes each option to `option` with the rest of
 /// the line. `--` ends the options.
 fn words(
     line: &mut Line<'_>,
-    mut option: impl FnMut(&Word, &mut Line<'_>) -> Result<(), Problem>,
-) -> Result<Vec<Word>, Problem> {
+    mut option: impl FnMut(&Word, &mut Line<'_>) -> Result<(), SyntaxError>,
+) -> Result<Vec<Word>, SyntaxError> {
     let mut words = Vec::new();
-    let mut is_behind_dashes = false;
+    let mut options_ended = false;
     loop {
-        if let Some(found) = (!is_behind_dashes).then(|| line.option()).flatten() {
+        if let Some(found) = (!options_ended).then(|| line.option()).flatten() {
             if found.text() == "--" {
-                is_behind_dashes = true;
+                options_ended = true;
             } else {
                 option(&found, line)?;
             }
@@ -196,19 +196,19 @@ fn words(
 }
 
 /// Consumes the value of an option.
-fn argument(line: &mut Line<'_>, fits: &str) -> Result<Word, Problem> {
-    let nothing = line.expected(fits);
+fn argument(line: &mut Line<'_>, expectation: &str) -> Result<Word, SyntaxError> {
+    let nothing = line.expected(expectation);
     line.word()?.ok_or(nothing)
 }
 
 /// Builds the syntax error for a request with too few or too many arguments.
-fn wrong_count(line: &Line<'_>, words: &[Word], most: usize, fits: &str) -> Problem {
-    words.get(most).map_or_else(|| line.expected(fits), |word| word.expected(fits))
+fn wrong_count(line: &Line<'_>, words: &[Word], most: usize, expectation: &str) -> SyntaxError {
+    words.get(most).map_or_else(|| line.expected(expectation), |word| word.expected(expectation))
 }
 
 /// How the arguments of a request select keys.
 #[derive(Clone, Copy)]
-enum Reach {
+enum Selection {
     /// A single key, or a start key and an exclusive end key.
     Words,
     /// All keys with the argument as a prefix.
@@ -217,24 +217,24 @@ enum Reach {
     FromKey,
 }
 
-impl Reach {
-    fn range(self, line: &Line<'_>, words: &[Word]) -> Result<KeyRange, Problem> {
-        let (most, fits) = match self {
-            Reach::Words => (2, "a key, optionally followed by a range end"),
-            Reach::Prefix | Reach::FromKey => (1, "one key"),
+impl Selection {
+    fn range(self, line: &Line<'_>, words: &[Word]) -> Result<KeyRange, SyntaxError> {
+        let (most, expectation) = match self {
+            Selection::Words => (2, "a key, optionally followed by a range end"),
+            Selection::Prefix | Selection::FromKey => (1, "one key"),
         };
         if words.is_empty() || words.len() > most {
-            return Err(wrong_count(line, words, most, fits));
+            return Err(wrong_count(line, words, most, expectation));
         }
         let mut keys = words.iter().map(Word::key).collect::<Result<Vec<_>, _>>()?.into_iter();
         let first = keys.next().expect("the request has at least one key");
         Ok(match (self, keys.next()) {
-            (Reach::Prefix, _) => KeyRange::prefix(first),
-            (Reach::Words, None) => KeyRange::key(first),
+            (Selection::Prefix, _) => KeyRange::prefix(first),
+            (Selection::Words, None) => KeyRange::key(first),
             // etcd uses a single zero byte for an unbounded range end.
-            (Reach::Words, Some(end)) if end == b"\0" => KeyRange::from(first),
-            (Reach::Words, Some(end)) => KeyRange::between(first, end),
-            (Reach::FromKey, _) => KeyRange::from(first),
+            (Selection::Words, Some(end)) if end == b"\0" => KeyRange::from(first),
+            (Selection::Words, Some(end)) => KeyRange::between(first, end),
+            (Selection::FromKey, _) => KeyRange::from(first),
         })
     }
 }
@@ -298,24 +298,24 @@ mod tests {
     /// Regression test: two empty lines before the requests put them in the failure block, so the
     /// command printed SUCCESS without doing anything.
     #[test]
-    fn requests_that_can_never_be_carried_out_are_refused() {
+    fn unreachable_failure_block_is_rejected() {
         assert!(read("\n\nput k v").unwrap_err().contains("success block is empty"));
         assert!(read("\nget k\n\nput k v").is_ok());
         assert!(read("\n\n").is_ok());
     }
 
     #[test]
-    fn each_block_is_asked_for_and_nothing_is_read_behind_the_last() {
+    fn each_block_is_prompted_for_and_later_input_is_not_read() {
         let mut lines = ["", "put k v", "", "", "left"].map(|line| Ok(line.to_owned())).into_iter();
-        let mut asked = Vec::new();
+        let mut prompts = Vec::new();
         let mut script = Script { name: "stdin", lines: lines.by_ref(), number: 0 };
-        assert!(script.read(|what| asked.push(what.to_owned())).is_ok());
-        assert_eq!(asked, BLOCKS);
+        assert!(script.read(|what| prompts.push(what.to_owned())).is_ok());
+        assert_eq!(prompts, BLOCKS);
         assert_eq!(lines.count(), 1);
     }
 
     #[test]
-    fn compares_are_those_of_etcdctl() {
+    fn compares_follow_etcdctl_syntax() {
         let number =
             |property, relation, number| Condition::number("k", property, relation, number);
         for (line, expected) in [
@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_are_those_of_etcdctl() {
+    fn requests_follow_etcdctl_syntax() {
         let read = |range| Operation::Read(Scan::new(range));
         let last = Scan {
             order: Order::Descending,
@@ -366,8 +366,8 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_is_named_with_its_place_and_what_would_fit() {
-        for (text, place, found, fits) in [
+    fn parse_errors_give_the_position_and_the_expected_input() {
+        for (text, location, found, expectation) in [
             ("put k v", "line 1, column 1", "`put k v`", "an empty line ends the compares"),
             (
                 "lease(\"k\") = \"1\"",
@@ -398,8 +398,11 @@ mod tests {
             ("\n\n\nget k", "line 4, column 1", "`get k`", "nothing after the third block"),
         ] {
             let message = read(text).expect_err(text);
-            let beginning = format!("stdin: {place}: found {found}, expected ");
-            assert!(message.starts_with(&beginning) && message.contains(fits), "{text}: {message}");
+            let beginning = format!("stdin: {location}: found {found}, expected ");
+            assert!(
+                message.starts_with(&beginning) && message.contains(expectation),
+                "{text}: {message}"
+            );
         }
     }
 }

@@ -112,21 +112,21 @@ fn data(dir: &Path) -> Value {
 /// Collects the status and the member list of the cluster. A failure is recorded in place of the
 /// result.
 fn cluster(connect: &ConnectArgs) -> Vec<File> {
-    let told = |result: Result<Value, Failure>| {
+    let render = |result: Result<Value, Failure>| {
         let value = result.unwrap_or_else(|failure| match connect.target() {
             Ok(_) => json!({ "error": failure.message }),
             Err(_) => json!({ "error": CANNOT_CONNECT }),
         });
         format!("{value:#}\n")
     };
-    let status = block_on(status::everything(connect));
-    let members = block_on(member::everything(connect));
+    let status = block_on(status::collect_json(connect));
+    let members = block_on(member::collect_json(connect));
     if let Err(Failure { message, .. }) = &members {
         let warning = "warning: cannot get the member list, so the archive omits it";
         // A failed write to stderr cannot be reported anywhere.
         writeln!(std::io::stderr().lock(), "{warning}: {message}").ok();
     }
-    vec![("status.json", told(status)), ("members.json", told(members))]
+    vec![("status.json", render(status)), ("members.json", render(members))]
 }
 
 /// Writes the archive to a new file, or to stdout for `-`. Never overwrites an existing file.

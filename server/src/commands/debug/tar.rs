@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tar_unpacks_what_was_packed() {
+    fn archive_can_be_extracted_by_tar() {
         let dir = tempfile::tempdir().unwrap();
         let long = "ä\n".repeat(700);
         let mut archive = Archive::default();

@@ -31,13 +31,13 @@ pub(in crate::commands) struct Finding {
     /// The recommended action.
     pub(super) advice: Option<String>,
     /// Measured values, included in the JSON output.
-    pub(super) figures: Map<String, Value>,
+    pub(super) metrics: Map<String, Value>,
 }
 
 impl Finding {
     pub(super) fn ok(check: &'static str, text: impl Into<String>) -> Finding {
-        let (text, figures) = (text.into(), Map::new());
-        Finding { check, grade: Grade::Ok, text, advice: None, figures }
+        let (text, metrics) = (text.into(), Map::new());
+        Finding { check, grade: Grade::Ok, text, advice: None, metrics }
     }
 
     pub(super) fn warning(
@@ -57,8 +57,8 @@ impl Finding {
         Finding { grade: Grade::Bad, ..Finding::warning(check, text, advice) }
     }
 
-    pub(super) fn figure(mut self, name: &str, value: u64) -> Finding {
-        self.figures.insert(name.to_owned(), value.into());
+    pub(super) fn with_metric(mut self, name: &str, value: u64) -> Finding {
+        self.metrics.insert(name.to_owned(), value.into());
         self
     }
 
@@ -77,7 +77,7 @@ impl Finding {
             "text": self.text,
             "advice": self.advice,
         });
-        for (name, value) in &self.figures {
+        for (name, value) in &self.metrics {
             object[name] = value.clone();
         }
         object
@@ -105,9 +105,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_check_is_one_line_and_one_object() {
+    fn each_finding_is_one_line_and_one_object() {
         let findings = [
-            Finding::ok("disk", "fast").figure("p50_us", 50),
+            Finding::ok("disk", "fast").with_metric("p50_us", 50),
             Finding::warning("clock", "two\nlines", "set it"),
         ];
         assert_eq!(

@@ -15,7 +15,7 @@ use tokio::process::Command;
 use tokio::time::timeout;
 
 use super::finding::Finding;
-use super::writes::{Measured, existing, measure};
+use super::write_latency::{Measurement, measure, nearest_existing_dir};
 
 /// A median write latency at or above this value suggests a spinning disk or network storage.
 const SLOW_US: u64 = 10_000;
@@ -24,13 +24,13 @@ const SLOW_US: u64 = 10_000;
 const MEMLOCK_BYTES_MIN: u64 = 8 << 20;
 
 /// The log is retained across two checkpoints, so it can grow to four checkpoint intervals.
-const INTERVALS: u64 = 4;
+const LOG_CHECKPOINT_INTERVALS: u64 = 4;
 
 const CLOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Checks that the file system is durable, and measures the write latency.
 pub(super) fn disk(config: &NodeConfig) -> Vec<Finding> {
-    let dir = existing(&config.data);
+    let dir = nearest_existing_dir(&config.data);
     let mut findings = vec![file_system(&dir)];
     match measure(&dir, config.io.backend()) {
         Ok(measured) => findings.extend([writes(config, &measured), ring(config, &measured)]),
@@ -47,7 +47,7 @@ pub(super) fn disk(config: &NodeConfig) -> Vec<Finding> {
 fn file_system(dir: &Path) -> Finding {
     let (kind, how) = mount(dir).map_or_else(
         || (String::new(), "unknown file system".to_owned()),
-        |mount| (mount.kind.clone(), described(&mount)),
+        |mount| (mount.kind.clone(), describe_mount(&mount)),
     );
     let text = format!("{}: {how}", dir.display());
     if let Some(warning) = medium_warning(dir) {
@@ -66,18 +66,18 @@ fn file_system(dir: &Path) -> Finding {
 
 /// Describes a mount without user names or credentials, which network file systems show in their
 /// source and options. Reports are shared with other people.
-fn described(mount: &Mount) -> String {
-    let is_told = |option: &&str| match option.split_once('=') {
+fn describe_mount(mount: &Mount) -> String {
+    let is_safe = |option: &&str| match option.split_once('=') {
         None => true,
         Some((name, _)) => ["barrier", "commit", "data", "errors", "fsync"].contains(&name),
     };
-    let options: Vec<&str> = mount.options.split(',').filter(is_told).collect();
+    let options: Vec<&str> = mount.options.split(',').filter(is_safe).collect();
     let source = mount.source.rsplit('@').next().unwrap_or("");
     format!("{} on {source} ({})", mount.kind, options.join(","))
 }
 
-fn writes(config: &NodeConfig, measured: &Measured) -> Finding {
-    let Measured { backend, direct, p50_us, p99_us, count, .. } = measured;
+fn writes(config: &NodeConfig, measured: &Measurement) -> Finding {
+    let Measurement { backend, direct, p50_us, p99_us, count, .. } = measured;
     let way = if *direct { "direct I/O" } else { "buffered I/O" };
     let (p50, p99) = (ms(*p50_us), ms(*p99_us));
     let text = format!(
@@ -93,14 +93,14 @@ fn writes(config: &NodeConfig, measured: &Measured) -> Finding {
     } else {
         Finding::ok("writes", text)
     };
-    finding.figure("p50_us", *p50_us).figure("p99_us", *p99_us)
+    finding.with_metric("p50_us", *p50_us).with_metric("p99_us", *p99_us)
 }
 
 fn ms(us: u64) -> String {
     format!("{}.{:02}", us / 1000, us % 1000 / 10)
 }
 
-fn ring(config: &NodeConfig, measured: &Measured) -> Finding {
+fn ring(config: &NodeConfig, measured: &Measurement) -> Finding {
     let kernel = uname().release().to_string_lossy().into_owned();
     let Some(why) = &measured.fallback else {
         let text = match config.io.backend() {
@@ -154,7 +154,7 @@ pub(super) fn limits(config: &NodeConfig) -> Vec<Finding> {
 /// Compares the free space, plus the space that the node already uses, with what the configuration
 /// needs.
 pub(super) fn space(config: &NodeConfig) -> Finding {
-    let dir = existing(&config.data);
+    let dir = nearest_existing_dir(&config.data);
     let free = match statvfs(&dir) {
         Ok(stat) => stat.f_bavail.saturating_mul(stat.f_frsize),
         Err(error) => {
@@ -163,13 +163,13 @@ pub(super) fn space(config: &NodeConfig) -> Finding {
         }
     };
     let taken = ["seg", "ckpt"].iter().map(|part| bytes_in(&config.data.join(part))).sum();
-    judge_space(config, free, taken).figure("free_bytes", free)
+    grade_space(config, free, taken).with_metric("free_bytes", free)
 }
 
-fn judge_space(config: &NodeConfig, free: u64, taken: u64) -> Finding {
+fn grade_space(config: &NodeConfig, free: u64, taken: u64) -> Finding {
     let options = engine::Options { slot_bytes: config.slot_bytes, ..engine::Options::default() };
     let least = options.space_bytes_min();
-    let log = config.checkpoint_interval_bytes.saturating_mul(INTERVALS);
+    let log = config.checkpoint_interval_bytes.saturating_mul(LOG_CHECKPOINT_INTERVALS);
     let wanted = if config.space_bytes_max > 0 { config.space_bytes_max } else { log.max(least) };
     let text = format!("{} free, {} used by the node", mib(free), mib(taken));
     let room = free.saturating_add(taken);
@@ -212,10 +212,10 @@ pub(super) async fn clock() -> Finding {
         Ok(Ok(output)) => String::from_utf8_lossy(&output.stdout).trim().to_owned(),
         Ok(Err(_)) | Err(_) => String::new(),
     };
-    judge_clock(&answer)
+    grade_clock(&answer)
 }
 
-fn judge_clock(answer: &str) -> Finding {
+fn grade_clock(answer: &str) -> Finding {
     match answer {
         "yes" => Finding::ok("clock", "synchronized"),
         "no" => Finding::warning(
@@ -244,9 +244,9 @@ mod tests {
     }
 
     #[test]
-    fn space_is_held_against_what_the_settings_come_to() {
+    fn free_space_is_compared_with_the_configured_need() {
         let grade = |flags: &[_], free: u64, taken: u64| {
-            judge_space(&config(flags), free << 20, taken << 20).grade
+            grade_space(&config(flags), free << 20, taken << 20).grade
         };
         assert_eq!(grade(&[], 300, 0), Grade::Bad);
         assert_eq!(grade(&[], 3000, 0), Grade::Warning);
@@ -256,19 +256,19 @@ mod tests {
     }
 
     #[test]
-    fn file_system_is_told_without_whoever_has_mounted_it() {
+    fn mount_description_omits_credentials() {
         let mount = Mount {
             kind: "fuse.sshfs".to_owned(),
             source: "alice@10.0.0.9:/data".to_owned(),
             options: "rw,nobarrier,username=alice,secret=x,data=ordered".to_owned(),
         };
-        let told = "fuse.sshfs on 10.0.0.9:/data (rw,nobarrier,data=ordered)";
-        assert_eq!(described(&mount), told);
+        let expected = "fuse.sshfs on 10.0.0.9:/data (rw,nobarrier,data=ordered)";
+        assert_eq!(describe_mount(&mount), expected);
     }
 
     #[test]
-    fn slow_writes_are_warned_of_and_measured_ones_are_told() {
-        let measured = |p50_us, p99_us| Measured {
+    fn write_latency_is_reported_and_slow_writes_warn() {
+        let measured = |p50_us, p99_us| Measurement {
             backend: "uring",
             direct: true,
             fallback: None,
@@ -282,17 +282,17 @@ mod tests {
             "durable write latency p50 0.05 ms, p99 1.23 ms (400 writes of 4 KiB; uring, direct \
              I/O)"
         );
-        assert_eq!((fast.grade, &fast.figures["p99_us"]), (Grade::Ok, &1_234.into()));
+        assert_eq!((fast.grade, &fast.metrics["p99_us"]), (Grade::Ok, &1_234.into()));
         assert_eq!(writes(&config(&[]), &measured(12_000, 20_000)).grade, Grade::Warning);
         let stalls = writes(&config(&[]), &measured(52, 300_000));
         assert!(stalls.advice.unwrap().contains("--election-timeout-ms"));
-        let refused = Measured { fallback: Some("EPERM".to_owned()), ..measured(1, 1) };
+        let refused = Measurement { fallback: Some("EPERM".to_owned()), ..measured(1, 1) };
         assert_eq!(ring(&config(&[]), &refused).grade, Grade::Warning);
     }
 
     #[test]
-    fn clock_that_nobody_keeps_right_is_warned_of() {
-        let grades = ["yes", "no", ""].map(|answer| judge_clock(answer).grade);
+    fn unsynchronized_clock_is_a_warning() {
+        let grades = ["yes", "no", ""].map(|answer| grade_clock(answer).grade);
         assert_eq!(grades, [Grade::Ok, Grade::Warning, Grade::Ok]);
     }
 }

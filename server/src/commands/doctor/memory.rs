@@ -15,16 +15,16 @@ const BASE_BYTES: u64 = 480 << 20;
 /// different limit.
 pub(super) fn memory(config: &NodeConfig) -> Finding {
     let cgroups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    judge(config, limit(&cgroups, Path::new("/sys/fs/cgroup")))
+    grade_limit(config, limit(&cgroups, Path::new("/sys/fs/cgroup")))
 }
 
-fn judge(config: &NodeConfig, limit: Option<u64>) -> Finding {
+fn grade_limit(config: &NodeConfig, limit: Option<u64>) -> Finding {
     let caches = (config.cache_bytes_max + config.recent_bytes_max) as u64;
     let needed = BASE_BYTES + caches + config.client_bytes_max;
     let needs = format!("the settings need up to {} MiB, plus 100 bytes per key", needed >> 20);
     let Some(limit) = limit else {
         return Finding::ok("memory", format!("no cgroup limit; {needs}"))
-            .figure("needed_bytes", needed);
+            .with_metric("needed_bytes", needed);
     };
     let text = format!("the cgroup limit is {} MiB; {needs}", limit >> 20);
     let finding = if limit < needed {
@@ -33,7 +33,7 @@ fn judge(config: &NodeConfig, limit: Option<u64>) -> Finding {
     } else {
         Finding::ok("memory", text)
     };
-    finding.figure("needed_bytes", needed).figure("limit_bytes", limit)
+    finding.with_metric("needed_bytes", needed).with_metric("limit_bytes", limit)
 }
 
 /// The lowest limit of the process's cgroup and its ancestors, in cgroup v2 or v1.
@@ -82,7 +82,8 @@ mod tests {
     #[test]
     fn limit_below_what_the_settings_need_is_a_warning() {
         let config = NodeConfig::load(None, |_| None, &[]).unwrap();
-        let grades = [None, Some(2 << 30), Some(1 << 30)].map(|limit| judge(&config, limit).grade);
+        let grades =
+            [None, Some(2 << 30), Some(1 << 30)].map(|limit| grade_limit(&config, limit).grade);
         assert_eq!(grades, [Grade::Ok, Grade::Ok, Grade::Warning]);
     }
 }

@@ -10,10 +10,10 @@ use node::config::NodeConfig;
 use super::finding::Finding;
 
 /// The state code of a listening socket in `/proc/net/tcp`.
-const LISTENS: &str = "0A";
+const TCP_LISTEN: &str = "0A";
 
 /// The process name of a holdfast node in `/proc/PID/comm`.
-const OWN_NAME: &str = "holdfast";
+const PROCESS_NAME: &str = "holdfast";
 
 /// A listening TCP socket.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -41,7 +41,7 @@ fn port((flag, address): (&str, &str), wanted: &[SocketAddr], listeners: &[Liste
         return Finding::ok("port", format!("{address} is free"));
     };
     match holder(&taken.inode) {
-        Some((id, name)) if name == OWN_NAME => {
+        Some((id, name)) if name == PROCESS_NAME => {
             Finding::ok("port", format!("{address} is in use by a node (process {id})"))
         }
         Some((id, name)) => Finding::bad(
@@ -68,7 +68,7 @@ fn parse(table: &str) -> Vec<Listener> {
         let fields: Vec<&str> = line.split_ascii_whitespace().collect();
         let (address, state, inode) = (fields.get(1)?, fields.get(3)?, fields.get(9)?);
         let listener = Listener { address: parse_address(address)?, inode: (*inode).to_owned() };
-        (*state == LISTENS).then_some(listener)
+        (*state == TCP_LISTEN).then_some(listener)
     };
     table.lines().skip(1).filter_map(listener).collect()
 }
@@ -116,7 +116,7 @@ mod tests {
 ";
 
     #[test]
-    fn sockets_that_listen_are_read_from_the_list_of_the_kernel() {
+    fn listening_sockets_are_parsed_from_proc() {
         let address = "127.0.0.1:7400".parse().unwrap();
         assert_eq!(parse(TABLE), [Listener { address, inode: "4242".to_owned() }]);
         let six = parse_address("00000000000000000000000001000000:1CE8");
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn port_that_is_taken_is_told_with_whoever_has_it() {
+    fn port_in_use_is_reported_with_its_process() {
         let taken = TcpListener::bind("127.0.0.1:0").unwrap();
         let wanted = [taken.local_addr().unwrap()];
         let address = wanted[0].to_string();

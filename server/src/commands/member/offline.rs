@@ -17,13 +17,13 @@ use serde_json::json;
 use support::random::random;
 use tokio::time::Instant;
 
-use self::aside::OldLog;
-use super::copies::{self, Verdict};
+use self::old_log::OldLog;
 use super::owner::OwnerArgs;
+use super::peer_check::{self, Verdict};
 use super::report::Report;
 use crate::commands::lock_wait;
 
-mod aside;
+mod old_log;
 
 const REBUILD_ABOUT: &str = "\
 Reset a stopped node after corruption, so that it recovers from its peers.
@@ -45,7 +45,7 @@ acknowledged entries. Never rebuild a majority of the members at the same time. 
 cluster cannot elect a leader without both votes: in that case add --force, then run `holdfast \
 member force-vote`.";
 
-const TRUST_ABOUT: &str = "\
+const FORCE_VOTE_ABOUT: &str = "\
 Allow a stopped node to vote before it has recovered (can lose writes).
 
 A node that was rebuilt or newly added normally cannot vote until it has caught up, because it \
@@ -79,8 +79,8 @@ pub(super) struct RebuildArgs {
 
 /// Flags of `member force-vote`.
 #[derive(Debug, clap::Args)]
-#[command(long_about = TRUST_ABOUT)]
-pub(super) struct TrustArgs {
+#[command(long_about = FORCE_VOTE_ABOUT)]
+pub(super) struct ForceVoteArgs {
     /// The data directory of a stopped node
     #[arg(value_name = "DIR")]
     dir: PathBuf,
@@ -96,15 +96,16 @@ pub(super) fn rebuild(args: &RebuildArgs) -> Result<Exit, Failure> {
         return Err(Failure::failed(format!("this would discard all data in {dir}"))
             .hint("add --yes if the other members have a copy of the data"));
     }
-    check_is_data(&args.dir)?;
+    check_data_dir(&args.dir)?;
     args.owner.act_as_owner(&args.dir)?;
-    let (meta, charter) = look(&args.dir)?;
+    let (meta, charter) = read_membership(&args.dir)?;
     if !args.force {
-        warn_of_others(args, meta.node, charter.founding.cluster_id().0)?;
+        warn_if_no_intact_copy(args, meta.node, charter.founding.cluster_id().0)?;
     }
-    let (log_id, doubt) = (u128::from_le_bytes(draw()?), u64::from_le_bytes(draw()?) | 1);
+    let (log_id, doubt) =
+        (u128::from_le_bytes(random_bytes()?), u64::from_le_bytes(random_bytes()?) | 1);
     let lock = lock(&args.dir)?;
-    let kept = set_aside(args)?;
+    let kept = preserve(args)?;
     change(&args.dir, &lock, |meta, charter| {
         meta.log_id = log_id;
         charter.doubt = Some(DoubtId(doubt));
@@ -127,12 +128,12 @@ pub(super) fn rebuild(args: &RebuildArgs) -> Result<Exit, Failure> {
 
 /// Moves the old log to a backup directory and returns its path. Returns `None` if there is no log,
 /// or if `--force` allows discarding it for lack of space.
-fn set_aside(args: &RebuildArgs) -> Result<Option<PathBuf>, Failure> {
+fn preserve(args: &RebuildArgs) -> Result<Option<PathBuf>, Failure> {
     let dir = args.dir.display();
     let failed = |error| Failure::failed(format!("cannot move the old log in {dir}: {error}"));
     let Some(old) = OldLog::of(&args.dir).map_err(failed)? else { return Ok(None) };
-    if old.may_stay().map_err(failed)? {
-        return old.set_aside().map(Some).map_err(failed);
+    if old.has_space_for_copy().map_err(failed)? {
+        return old.preserve().map(Some).map_err(failed);
     }
     if args.force {
         return Ok(None);
@@ -149,20 +150,22 @@ fn set_aside(args: &RebuildArgs) -> Result<Option<PathBuf>, Failure> {
 }
 
 /// Warns unless another node is known to have a complete, intact copy of the data.
-fn warn_of_others(args: &RebuildArgs, node: u64, cluster_id: u128) -> Result<(), Failure> {
+fn warn_if_no_intact_copy(args: &RebuildArgs, node: u64, cluster_id: u128) -> Result<(), Failure> {
     let until = Instant::now() + args.connect.timeout;
     let verdict = block_on(async {
-        Ok(copies::ask(&args.connect.cluster()?, node, cluster_id, until).await)
+        Ok(peer_check::check(&args.connect.cluster()?, node, cluster_id, until).await)
     })?;
     let why = match verdict {
         Verdict::Safe(_) => return Ok(()),
-        Verdict::Nobody => "no other node of this cluster is reachable; pass their addresses with \
+        Verdict::NoResponse => {
+            "no other node of this cluster is reachable; pass their addresses with \
              --endpoints, or skip this check with --force"
-            .to_owned(),
+                .to_owned()
+        }
         Verdict::NoLeader => {
             format!("the other nodes have no leader, and may need the data of node {node}")
         }
-        Verdict::Damaged(nodes) => {
+        Verdict::Corrupt(nodes) => {
             let nodes: Vec<String> = nodes.iter().map(ToString::to_string).collect();
             format!(
                 "node {} reports corruption, and node {node} may have the only intact copy",
@@ -175,24 +178,24 @@ fn warn_of_others(args: &RebuildArgs, node: u64, cluster_id: u128) -> Result<(),
     Ok(())
 }
 
-pub(super) fn trust(args: &TrustArgs) -> Result<Exit, Failure> {
-    check_is_data(&args.dir)?;
+pub(super) fn force_vote(args: &ForceVoteArgs) -> Result<Exit, Failure> {
+    check_data_dir(&args.dir)?;
     args.owner.act_as_owner(&args.dir)?;
-    let mut was_in_doubt = false;
+    let mut was_recovering = false;
     change(&args.dir, &lock(&args.dir)?, |_, charter| {
-        was_in_doubt = charter.doubt.take().is_some();
+        was_recovering = charter.doubt.take().is_some();
     })?;
-    let done = if was_in_doubt {
+    let done = if was_recovering {
         "start the node: it can now vote"
     } else {
         "nothing changed: the node can already vote"
     };
-    Report { plain: done.to_owned(), json: json!({ "changed": was_in_doubt }) }.print(args.output)
+    Report { plain: done.to_owned(), json: json!({ "changed": was_recovering }) }.print(args.output)
 }
 
 /// Reads `META` and the membership record in it, without modifying the directory.
-fn look(dir: &Path) -> Result<(Meta, Charter), Failure> {
-    let _lock = LookLock::acquire_with(dir, &mut lock_wait::say)
+fn read_membership(dir: &Path) -> Result<(Meta, Charter), Failure> {
+    let _lock = LookLock::acquire_with(dir, &mut lock_wait::print_wait)
         .map_err(|error| Failure::failed(error.to_string()))?;
     let of_dir = |error: &dyn Display| Failure::failed(format!("{}: {error}", dir.display()));
     let disk = OfflineDisk::open(dir, |_| {}).map_err(|error| of_dir(&error))?;
@@ -202,7 +205,7 @@ fn look(dir: &Path) -> Result<(Meta, Charter), Failure> {
     Ok((meta, charter))
 }
 
-pub(super) fn check_is_data(dir: &Path) -> Result<(), Failure> {
+pub(super) fn check_data_dir(dir: &Path) -> Result<(), Failure> {
     let shown = dir.display();
     match dir.join("META").try_exists() {
         Ok(true) => Ok(()),
@@ -217,7 +220,7 @@ pub(super) fn check_is_data(dir: &Path) -> Result<(), Failure> {
 }
 
 fn lock(dir: &Path) -> Result<DirLock, Failure> {
-    DirLock::acquire_with(dir, &mut lock_wait::say)
+    DirLock::acquire_with(dir, &mut lock_wait::print_wait)
         .map_err(|error| Failure::failed(error.to_string()))
 }
 
@@ -241,6 +244,6 @@ fn change(
     member
 }
 
-fn draw<const N: usize>() -> Result<[u8; N], Failure> {
+fn random_bytes<const N: usize>() -> Result<[u8; N], Failure> {
     random().map_err(|error| Failure::failed(error.to_string()))
 }

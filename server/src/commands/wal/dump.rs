@@ -12,7 +12,7 @@ use serde_json::{Map, Value, json};
 use state::{CommandRef, EntryReader};
 use support::json::insert_bytes;
 
-use super::{CommonArgs, Looked, State, kind_name, operations, unreadable};
+use super::{CommonArgs, InspectedDir, State, kind_name, operations, unreadable};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
@@ -28,23 +28,23 @@ const WRITE_BYTES: usize = 64 << 10;
 
 pub(super) fn run(args: &Args) -> Result<Exit, Failure> {
     let CommonArgs { dir, output } = &args.common;
-    let looked = Looked::open(dir)?;
+    let inspected = InspectedDir::open(dir)?;
     let mut lines = Lines {
         format: output.format,
         commands: args.commands,
-        waiting: String::new(),
+        buffer: String::new(),
         output: Output::stdout(),
         result: Ok(true),
     };
     // No progress bar is needed, because the output itself shows progress.
-    let disk = looked.disk(|_| {})?;
+    let disk = inspected.disk(|_| {})?;
     let dumped = engine::dump(disk, dir, &mut |dumped| lines.show(&dumped));
     lines.flush();
     if !lines.result? {
         return Ok(Exit::Done);
     }
     match dumped {
-        Ok(()) => Ok(State::of(&looked.verify()?).exit()),
+        Ok(()) => Ok(State::of(&inspected.verify()?).exit()),
         Err(error) if State::of_error(&error) == State::Unreadable => Err(unreadable(&error)),
         Err(error) => Err(Failure::new(State::of_error(&error).exit(), error.to_string())),
     }
@@ -54,7 +54,7 @@ pub(super) fn run(args: &Args) -> Result<Exit, Failure> {
 struct Lines {
     format: Format,
     commands: bool,
-    waiting: String,
+    buffer: String,
     output: Output,
     /// The result of the last write; `Ok(false)` means that the reader closed stdout.
     result: Result<bool, Failure>,
@@ -63,14 +63,14 @@ struct Lines {
 impl Lines {
     fn show(&mut self, dumped: &Dumped<'_>) -> ControlFlow<()> {
         match self.format {
-            Format::Plain => self.waiting.push_str(&line(dumped)),
-            Format::Json => self.waiting.push_str(&object(dumped).to_string()),
+            Format::Plain => self.buffer.push_str(&line(dumped)),
+            Format::Json => self.buffer.push_str(&object(dumped).to_string()),
         }
-        self.waiting.push('\n');
+        self.buffer.push('\n');
         if let (true, Dumped::Record(record)) = (self.commands, dumped) {
             self.show_commands(record);
         }
-        if self.waiting.len() >= WRITE_BYTES {
+        if self.buffer.len() >= WRITE_BYTES {
             self.flush();
         }
         match self.result {
@@ -85,16 +85,16 @@ impl Lines {
         let Some(Ok(entry)) = is_ours.then(|| EntryReader::open(record.payload)) else { return };
         for decoded in entry.commands() {
             let at = record.offset + decoded.key_offset as u64;
-            let named = Named::of(&decoded.command);
+            let summary = Summary::of(&decoded.command);
             let operations = decoded.operations();
             let mut lines = Vec::new();
             match self.format {
                 Format::Plain => {
-                    lines.push(named.line(at));
+                    lines.push(summary.line(at));
                     operations::lines(operations, record.offset, 1, &mut lines);
                 }
                 Format::Json => {
-                    let mut object = named.object(at);
+                    let mut object = summary.object(at);
                     if let CommandRef::Transaction { .. } = decoded.command {
                         let operations = operations::objects(operations, record.offset);
                         object.insert("operations".to_owned(), operations);
@@ -103,29 +103,29 @@ impl Lines {
                 }
             }
             for line in lines {
-                self.waiting.push_str(&line);
-                self.waiting.push('\n');
+                self.buffer.push_str(&line);
+                self.buffer.push('\n');
             }
         }
     }
 
     fn flush(&mut self) {
         if self.result == Ok(true) {
-            self.result = self.output.write(self.waiting.as_bytes());
+            self.result = self.output.write(self.buffer.as_bytes());
         }
-        self.waiting.clear();
+        self.buffer.clear();
     }
 }
 
 /// A summary of a logged command: its name, its key, and the size of its value.
-struct Named<'a> {
+struct Summary<'a> {
     name: &'static str,
     key: &'a [u8],
     value_bytes: Option<usize>,
 }
 
-impl<'a> Named<'a> {
-    fn of(command: &CommandRef<'a>) -> Named<'a> {
+impl<'a> Summary<'a> {
+    fn of(command: &CommandRef<'a>) -> Summary<'a> {
         let (name, key, value) = match *command {
             CommandRef::Put { key, value } => ("put", key, Some(value)),
             CommandRef::Delete { key } => ("delete", key, None),
@@ -144,11 +144,11 @@ impl<'a> Named<'a> {
             CommandRef::LockRevoke { name, .. } => ("revoke lock", name, None),
             CommandRef::LockCancel { name, .. } => ("cancel lock", name, None),
         };
-        Named { name, key, value_bytes: value.map(<[u8]>::len) }
+        Summary { name, key, value_bytes: value.map(<[u8]>::len) }
     }
 
     fn line(&self, at: u64) -> String {
-        let Named { name, key, value_bytes } = self;
+        let Summary { name, key, value_bytes } = self;
         let value = value_bytes.map_or_else(String::new, |bytes| format!(", {bytes}-byte value"));
         format!("      {at:>10}  {name} {}{value}", key.escape_ascii())
     }

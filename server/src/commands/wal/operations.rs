@@ -6,7 +6,7 @@ use state::{ConditionRef, Operation, Operations, Placed};
 use support::json::insert_bytes;
 
 /// A summary of an operation. Values are shown only by their length.
-struct Named<'a> {
+struct Summary<'a> {
     name: &'static str,
     key: &'a [u8],
     value_bytes: Option<usize>,
@@ -14,27 +14,31 @@ struct Named<'a> {
     detail: Option<String>,
 }
 
-impl<'a> Named<'a> {
-    fn of(operation: &Operation<'a>) -> Named<'a> {
+impl<'a> Summary<'a> {
+    fn of(operation: &Operation<'a>) -> Summary<'a> {
         let (name, key, value, detail) = match *operation {
             Operation::If { .. } => ("if", &[][..], None, None),
             Operation::Condition(condition) => {
-                ("condition", key_of(&condition), None, Some(asks(&condition)))
+                ("condition", key_of(&condition), None, Some(describe_condition(&condition)))
             }
             Operation::Require { condition, .. } => {
-                ("require", key_of(&condition), None, Some(asks(&condition)))
+                ("require", key_of(&condition), None, Some(describe_condition(&condition)))
             }
-            Operation::Put { key, value, life, .. } => ("put", key, Some(value), lasts(life)),
-            Operation::Delete { start, end } => ("delete", start, None, reach(start, end)),
+            Operation::Put { key, value, life, .. } => {
+                ("put", key, Some(value), describe_lifetime(life))
+            }
+            Operation::Delete { start, end } => {
+                ("delete", start, None, describe_range_end(start, end))
+            }
             Operation::Add { key, amount, .. } => ("add", key, None, Some(amount.to_string())),
             Operation::PutSequential { prefix, value, life, .. } => {
-                ("put sequential", prefix, Some(value), lasts(life))
+                ("put sequential", prefix, Some(value), describe_lifetime(life))
             }
             Operation::Advance { key, token, .. } => {
                 ("advance", key, None, Some(format!("to token {token}")))
             }
         };
-        Named { name, key, value_bytes: value.map(<[u8]>::len), detail }
+        Summary { name, key, value_bytes: value.map(<[u8]>::len), detail }
     }
 }
 
@@ -46,8 +50,11 @@ fn key_of<'a>(condition: &ConditionRef<'a>) -> &'a [u8] {
     }
 }
 
-fn asks(condition: &ConditionRef<'_>) -> String {
-    let within = |start, end| reach(start, end).map_or_else(String::new, |reach| reach + ", ");
+fn describe_condition(condition: &ConditionRef<'_>) -> String {
+    let within = |start, end| {
+        describe_range_end(start, end)
+            .map_or_else(String::new, |describe_range_end| describe_range_end + ", ")
+    };
     match *condition {
         Condition::Value { relation, value, .. } => {
             format!("value {} {} bytes", relation.sign(), value.len())
@@ -63,7 +70,7 @@ fn asks(condition: &ConditionRef<'_>) -> String {
 }
 
 /// Describes a key's lifetime, or returns `None` if the key never expires.
-fn lasts(life: Lifetime) -> Option<String> {
+fn describe_lifetime(life: Lifetime) -> Option<String> {
     match life {
         Lifetime::Endless => None,
         Lifetime::Session(session) => Some(format!("until session {session} ends")),
@@ -72,7 +79,7 @@ fn lasts(life: Lifetime) -> Option<String> {
 }
 
 /// Describes the end of a range, or returns `None` for a single key.
-fn reach(start: &[u8], end: Option<&[u8]>) -> Option<String> {
+fn describe_range_end(start: &[u8], end: Option<&[u8]>) -> Option<String> {
     match end {
         Some(end) if end.split_last() == Some((&0, start)) => None,
         Some(end) => Some(format!("up to {}", end.escape_ascii())),
@@ -101,7 +108,7 @@ fn lists<'a>(operation: &Operation<'a>) -> impl Iterator<Item = (&'static str, O
 /// file offset of the entry.
 pub(super) fn lines(operations: Operations<'_>, base: u64, depth: usize, out: &mut Vec<String>) {
     for Placed { operation, key_offset, .. } in operations.iter() {
-        let Named { name, key, value_bytes, detail } = Named::of(&operation);
+        let Summary { name, key, value_bytes, detail } = Summary::of(&operation);
         let (at, indent) = (base + key_offset as u64, 2 * depth);
         let value = value_bytes.map_or_else(String::new, |bytes| format!(", {bytes}-byte value"));
         let detail = detail.map_or_else(String::new, |detail| format!(": {detail}"));
@@ -117,7 +124,7 @@ pub(super) fn lines(operations: Operations<'_>, base: u64, depth: usize, out: &m
 /// Converts the operations to a JSON array. `base` is the file offset of the entry.
 pub(super) fn objects(operations: Operations<'_>, base: u64) -> Value {
     let object = |placed: Placed<'_>| {
-        let Named { name, key, value_bytes, detail } = Named::of(&placed.operation);
+        let Summary { name, key, value_bytes, detail } = Summary::of(&placed.operation);
         let mut object = Map::new();
         object.insert("operation".to_owned(), name.into());
         object.insert("offset".to_owned(), (base + placed.key_offset as u64).into());

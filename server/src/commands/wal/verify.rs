@@ -10,11 +10,11 @@ use engine::{
 };
 use serde_json::{Value, json};
 
-use super::{CommonArgs, Looked, State, kind_name};
+use super::{CommonArgs, InspectedDir, State, kind_name};
 
 /// The advice for a corrupt log. Repair needs peers, and only a running node knows whether it has
 /// any.
-const START_FIRST: &str = "\
+const REPAIR_ADVICE: &str = "\
 if the node has peers, start it first: it repairs corrupt data from them where possible; if it \
 does not start, run `holdfast member rebuild`";
 
@@ -26,7 +26,7 @@ pub(super) struct Args {
 
 pub(super) fn run(args: &Args) -> Result<Exit, Failure> {
     let CommonArgs { dir, output } = &args.common;
-    let found = Looked::open(dir)?.verify()?;
+    let found = InspectedDir::open(dir)?.verify()?;
     let state = State::of(&found);
     let mut out = Output::stdout();
     match output.format {
@@ -43,7 +43,7 @@ fn text(found: &Result<Inspection, OpenError>, state: State) -> String {
         Err(error) => {
             put(&mut text, format_args!("{error}"));
             if matches!(error, OpenError::Damaged { .. }) {
-                put(&mut text, format_args!("{START_FIRST}"));
+                put(&mut text, format_args!("{REPAIR_ADVICE}"));
             }
         }
     }
@@ -99,7 +99,7 @@ pub(super) fn object(found: &Result<Inspection, OpenError>, state: State) -> Val
     let mut object = match found {
         Ok(found) => inspection(found),
         Err(OpenError::Damaged { damage, .. }) => {
-            json!({ "rotten": [rot_object(damage, Some(SegmentKind::Log))] })
+            json!({ "rotten": [corruption_json(damage, Some(SegmentKind::Log))] })
         }
         Err(_) => json!({}),
     };
@@ -133,7 +133,7 @@ fn inspection(found: &Inspection) -> Value {
     };
     let held_object = |HeldSegment { kind, number, slot }: &HeldSegment| json!({ "slot": slot, "kind": kind_name(*kind), "number": number });
     let rot =
-        |damage: &Damage| rot_object(damage, found.held_in(damage.slot).map(|held| held.kind));
+        |damage: &Damage| corruption_json(damage, found.held_in(damage.slot).map(|held| held.kind));
     let failed = |(path, check): &(String, engine::Check)| json!({ "path": path, "check": check.to_string() });
     json!({
         "node": meta.node,
@@ -160,7 +160,7 @@ fn inspection(found: &Inspection) -> Value {
 
 /// Converts a corruption finding to JSON. `kind` is `None` if the segment header does not identify
 /// the kind of segment.
-fn rot_object(damage: &Damage, kind: Option<SegmentKind>) -> Value {
+fn corruption_json(damage: &Damage, kind: Option<SegmentKind>) -> Value {
     let mut object = damage_object(damage);
     object["kind"] = kind.map(kind_name).into();
     object

@@ -4,7 +4,7 @@ use std::process::Stdio;
 
 use rustix::process::Signal;
 
-use super::Secured;
+use super::AuthCluster;
 use crate::support::{Node, Process, free_port, holdfast, run};
 
 const OVERRIDE: &str = "--allow-no-admin";
@@ -12,7 +12,7 @@ const OVERRIDE: &str = "--allow-no-admin";
 /// Regression test: removing the only user disabled authentication, with exit code 0 and no output.
 #[test]
 fn removing_the_last_user_needs_a_flag_and_warns() {
-    let secured = Secured::start();
+    let secured = AuthCluster::start();
     let root = |arguments: &[&str]| secured.run_as("root", arguments);
     root(&["user", "remove", "root"]).expect(1, &["disable authentication", OVERRIDE]);
     secured.node.run(&["get", "app/a"]).expect(1, &["unauthenticated"]);
@@ -25,7 +25,7 @@ fn removing_the_last_user_needs_a_flag_and_warns() {
 /// nothing.
 #[test]
 fn every_way_to_remove_the_last_administrator_needs_the_flag() {
-    let secured = Secured { node: Node::start(), secrets: tempfile::tempdir().unwrap() };
+    let secured = AuthCluster { node: Node::start(), secrets: tempfile::tempdir().unwrap() };
     let anonymous = |arguments: &[&str]| secured.node.run(arguments).expect(0, &[]);
     // There is nothing to protect while authentication is disabled.
     anonymous(&["user", "add", "app", "--no-password"]);

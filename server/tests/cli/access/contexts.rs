@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use super::Secured;
+use super::AuthCluster;
 use crate::support::{Node, dead_endpoint, holdfast, run};
 
 /// Regression test: `del --all --context test` deleted the keys of the cluster in
@@ -55,7 +55,7 @@ fn credentials_that_conflict_with_the_context_are_rejected() {
 
 #[test]
 fn variables_supply_what_the_context_omits() {
-    let secured = Secured::start();
+    let secured = AuthCluster::start();
     secured.secret("contexts", "named.user = 'root'\nhome.password_file = '~/root'");
     let script = "set -e; export HOLDFAST_CONTEXTS=contexts HOME=$PWD
         HOLDFAST_PASSWORD_FILE=root $H get app/a --context named

@@ -6,7 +6,7 @@ use std::process::Stdio;
 
 use serde_json::json;
 
-use super::Secured;
+use super::AuthCluster;
 use crate::support::{Process, run};
 
 const PASSWORD: &str = "correct horse";
@@ -15,7 +15,7 @@ const PASSWORD: &str = "correct horse";
 /// a drained pipe.
 #[test]
 fn secret_from_a_pipe_is_read_once() {
-    let secured = Secured::start();
+    let secured = AuthCluster::start();
     let output = |script: &str| run(&mut secured.shell(script)).expect(0, &[]).text().to_owned();
     output("$H user token root --user root --password-file root >token");
     for hold in ["lock job", "elect job me", "session"] {
@@ -47,8 +47,8 @@ fn secret_from_a_pipe_is_read_once() {
 /// Regression test: `lock` and `txn <file` found no terminal to prompt at, and `user grant`
 /// prompted twice.
 #[test]
-fn password_is_asked_for_once_at_the_terminal() {
-    let secured = Secured::start();
+fn password_is_prompted_for_once_at_the_terminal() {
+    let secured = AuthCluster::start();
     secured.secret("txn", "\nput app/b 2\n\n");
     for command in [
         "$H lock job --user root -- true",
@@ -79,7 +79,7 @@ fn password_is_asked_for_once_at_the_terminal() {
 /// its zero bytes.
 #[test]
 fn secret_files_may_be_utf16_and_tokens_are_trimmed() {
-    let secured = Secured::start();
+    let secured = AuthCluster::start();
     let root = |arguments: &[&str]| secured.run_as("root", arguments).expect(0, &[]);
     let utf16 = |text: &str| text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>();
     let path = secured.secrets.path().join("file");
@@ -97,7 +97,7 @@ fn secret_files_may_be_utf16_and_tokens_are_trimmed() {
 
 #[test]
 fn leaked_token_is_revoked_by_its_value_and_never_printed() {
-    let secured = Secured::start();
+    let secured = AuthCluster::start();
     let root = |arguments: &[&str]| secured.run_as("root", arguments);
     let created = root(&["user", "token", "root", "-o", "json"]).expect(0, &[]).json();
     let [token, id] = ["token", "id"].map(|field| created[field].as_str().unwrap());

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::readiness::wait_until;
-use super::{get, look, watched};
+use super::{get, get_console, start_with_http};
 use crate::machines::Machines;
 use crate::support::{Process, free_port};
 
@@ -40,7 +40,7 @@ impl Cluster {
 
     /// The source of a node's member list, and one field of every member.
     fn members(&self, index: usize, field: &str) -> (Value, Value) {
-        let (_, page) = look(&self.admins[index], "members", "");
+        let (_, page) = get_console(&self.admins[index], "members", "");
         let members = page["members"].as_array().into_iter().flatten();
         (page["source"].clone(), members.map(|member| member[field].clone()).collect())
     }
@@ -49,10 +49,10 @@ impl Cluster {
 /// Regression test: the plots started empty, because only the browser kept samples.
 #[test]
 fn history_has_requests_from_before_the_console_was_opened() {
-    let (node, admin, metrics) = watched();
+    let (node, admin, metrics) = start_with_http();
     node.run(&["put", "a", "1"]).expect(0, &[]);
     wait_until("a sample has the write", || {
-        let (_, history) = look(&admin, "history", "");
+        let (_, history) = get_console(&admin, "history", "");
         history["samples"].as_array().unwrap().iter().any(|sample| {
             let is_timed = sample["duration_ms"].as_u64() > Some(0) && sample["age_ms"].is_u64();
             is_timed && sample["write"]["count"] == 1 && sample["write"]["p99_us"].is_u64()

@@ -11,7 +11,7 @@ use protocol::ErrorCode;
 use support::readiness_probe as probe;
 use tempfile::TempDir;
 
-use super::{get, watched};
+use super::{get, start_with_http};
 use crate::machines::Machines;
 use crate::support::{Node, Process, Run, dead_endpoint, free_port, holdfast, run, run_with_input};
 
@@ -63,8 +63,9 @@ impl Probed {
     }
 
     fn fill_disk(&self) {
-        let refused = (0..1_000).map(|number| self.put_large(number)).find(|it| it.code != Some(0));
-        refused.expect("the disk fills").expect(1, &["resource_exhausted"]);
+        let rejected =
+            (0..1_000).map(|number| self.put_large(number)).find(|it| it.code != Some(0));
+        rejected.expect("the disk fills").expect(1, &["resource_exhausted"]);
     }
 }
 
@@ -172,7 +173,7 @@ fn lagging_follower_is_not_ready() {
 /// administrator.
 #[test]
 fn node_ready_needs_no_login_and_takes_its_address_from_the_environment() {
-    let (node, _, metrics) = watched();
+    let (node, _, metrics) = start_with_http();
     let mut add = node.client(&["user", "add", "root", "--role", "admin"]);
     run_with_input(add.args(["--new-password-file", "-"]), b"pass\n").expect(0, &[]);
     let check = |address: &str| {
@@ -190,7 +191,7 @@ fn node_ready_needs_no_login_and_takes_its_address_from_the_environment() {
 /// no response.
 #[test]
 fn probe_that_half_closes_its_connection_gets_a_response() {
-    let (_node, admin, metrics) = watched();
+    let (_node, admin, metrics) = start_with_http();
     for address in [&admin, &metrics].repeat(20) {
         let mut stream = TcpStream::connect(address).unwrap();
         stream.write_all(b"GET /readyz HTTP/1.0\r\n\r\n").unwrap();

@@ -15,7 +15,7 @@ const DEBUG_ALLOWED: &[(&str, &str)] = &[
     ("client/src/core/sessions.rs", "{other:?}"),
     ("client/src/transaction.rs", "reply.results"),
     ("server/ctl/src/connect.rs", "{response:?}"),
-    ("server/ctl/src/hold/renewal.rs", "{response:?}"),
+    ("server/ctl/src/hold/keep_alive.rs", "{response:?}"),
     ("server/ctl/src/txn/report.rs", "{result:?}"),
 ];
 

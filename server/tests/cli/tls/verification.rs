@@ -151,7 +151,7 @@ fn certificate_that_no_client_accepts_fails_check_and_first_start_alike() {
     let foreign = ca("foreign", None, |_| {});
     let for_clients: Change =
         |params| params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-    let refused = |why: &str| {
+    let rejected = |why: &str| {
         let checked = site.check(&[]).expect(2, &[why, "--tls-allow-invalid"]);
         let served = run(&mut site.command(&["serve"])).expect(2, &[why]);
         assert!(checked.stderr.ends_with(&served.stderr), "{checked:?} {served:?}");
@@ -168,13 +168,13 @@ fn certificate_that_no_client_accepts_fails_check_and_first_start_alike() {
             (weakly_signed(leaf(Some(root), |_| {})), "such as SHA-1"),
         ] {
             site.install("node", &node, &[&expired]);
-            refused(why);
+            rejected(why);
         }
     }
     let both = leaf(None, make_ca);
     site.install("node", &both, &[]);
     site.install("ca", &both, &[]);
-    refused("CA:FALSE");
+    rejected("CA:FALSE");
 }
 
 /// Regression test: `doctor` checked only dates, and passed a wrong key and a missing CA file.
@@ -312,19 +312,19 @@ fn cert_issues_valid_certificates_with_any_usable_ca() {
 #[test]
 fn cert_writes_nothing_that_fails_verification() {
     let site = Site::new();
-    let refused = |arguments: &[&str], why: &str| {
+    let rejected = |arguments: &[&str], why: &str| {
         let command = [&["cert"], arguments].concat();
         site.run(&command).expect(1, &[why, "--no-verify"]);
         assert!(!site.dir.path().join(format!("{}.key", arguments[1])).exists());
     };
-    refused(&["node", "*.holdfast-nodes"], "at least two labels");
-    refused(&["node", "db1", "a..b"], "would never match `a..b`");
+    rejected(&["node", "*.holdfast-nodes"], "at least two labels");
+    rejected(&["node", "db1", "a..b"], "would never match `a..b`");
     site.run(&["cert", "node", "*.holdfast-nodes.default"]).expect(0, &[]);
     site.write("ca.key", &KeyPair::generate().unwrap().serialize_pem());
-    refused(&["user", "bob"], "ca.key is not the key");
+    rejected(&["user", "bob"], "ca.key is not the key");
     site.install("ca", &leaf(None, |_| {}), &[]);
-    refused(&["user", "bob"], "lacks CA:TRUE");
+    rejected(&["user", "bob"], "lacks CA:TRUE");
     site.install("ca", &ca("old", None, expire), &[]);
-    refused(&["node", "db1"], "has expired");
+    rejected(&["node", "db1"], "has expired");
     site.run(&["cert", "node", "db1", "--no-verify"]).expect(0, &["warning: "]);
 }

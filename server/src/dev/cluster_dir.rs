@@ -12,45 +12,45 @@ use tempfile::TempDir;
 const NODES_DEFAULT: usize = 3;
 
 /// The directory that holds the data and logs of all nodes.
-pub(super) struct Home {
+pub(super) struct ClusterDir {
     path: PathBuf,
     /// Set for a temporary directory, which is removed on drop.
     temporary: Option<TempDir>,
 }
 
-impl Home {
+impl ClusterDir {
     /// Opens `dir`, creating it if necessary. Without `dir`, creates a temporary directory.
-    pub(super) fn open(dir: Option<PathBuf>) -> Result<Home, Failure> {
-        let Some(dir) = dir else { return Home::temporary() };
+    pub(super) fn open(dir: Option<PathBuf>) -> Result<ClusterDir, Failure> {
+        let Some(dir) = dir else { return ClusterDir::temporary() };
         let failed = |error| Failure::failed(format!("--dir {}: {error}", dir.display()));
         fs::create_dir_all(&dir).map_err(failed)?;
         let path = fs::canonicalize(&dir).map_err(failed)?;
-        Ok(Home { path, temporary: None })
+        Ok(ClusterDir { path, temporary: None })
     }
 
-    fn temporary() -> Result<Home, Failure> {
+    fn temporary() -> Result<ClusterDir, Failure> {
         let dir = tempfile::Builder::new().prefix("holdfast-dev-").tempdir().map_err(|error| {
             Failure::failed(format!("cannot create a temporary directory: {error}"))
                 .hint("use --dir or TMPDIR to choose another directory")
         })?;
-        Ok(Home { path: dir.path().to_owned(), temporary: Some(dir) })
+        Ok(ClusterDir { path: dir.path().to_owned(), temporary: Some(dir) })
     }
 
     /// The size of the existing cluster in this directory, or `wanted` for a new one. Fails if the
     /// two conflict.
     pub(super) fn nodes_count(&self, wanted: Option<usize>) -> Result<usize, Failure> {
-        let founded = (1..=NODES_MAX).take_while(|id| self.data(*id).is_dir()).count();
-        if founded == 0 {
+        let existing = (1..=NODES_MAX).take_while(|id| self.data(*id).is_dir()).count();
+        if existing == 0 {
             return Ok(wanted.unwrap_or(NODES_DEFAULT));
         }
         match wanted {
-            Some(wanted) if wanted != founded => {
+            Some(wanted) if wanted != existing => {
                 let path = self.path.display();
                 let message =
-                    format!("--nodes {wanted}: {path} contains a cluster of {founded} nodes");
+                    format!("--nodes {wanted}: {path} contains a cluster of {existing} nodes");
                 Err(Failure::usage(message).hint("omit --nodes, or choose another --dir"))
             }
-            _ => Ok(founded),
+            _ => Ok(existing),
         }
     }
 
@@ -90,30 +90,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn directory_with_a_cluster_says_how_many_nodes_it_has() {
+    fn existing_directory_determines_the_node_count() {
         let dir = tempfile::tempdir().unwrap();
-        let home = Home::open(Some(dir.path().join("new/cluster"))).unwrap();
-        assert_eq!(home.nodes_count(None), Ok(3));
-        assert_eq!(home.nodes_count(Some(5)), Ok(5));
+        let cluster_dir = ClusterDir::open(Some(dir.path().join("new/cluster"))).unwrap();
+        assert_eq!(cluster_dir.nodes_count(None), Ok(3));
+        assert_eq!(cluster_dir.nodes_count(Some(5)), Ok(5));
         for id in 1..=5 {
-            fs::create_dir(home.data(id)).unwrap();
+            fs::create_dir(cluster_dir.data(id)).unwrap();
         }
-        assert_eq!(home.nodes_count(None), Ok(5));
-        assert_eq!(home.nodes_count(Some(5)), Ok(5));
-        let refused = home.nodes_count(Some(3)).unwrap_err();
+        assert_eq!(cluster_dir.nodes_count(None), Ok(5));
+        assert_eq!(cluster_dir.nodes_count(Some(5)), Ok(5));
+        let refused = cluster_dir.nodes_count(Some(3)).unwrap_err();
         assert!(refused.message.contains("contains a cluster of 5 nodes"), "{refused}");
     }
 
     #[test]
     fn temporary_directory_is_removed_and_a_given_one_is_kept() {
-        let temporary = Home::open(None).unwrap();
+        let temporary = ClusterDir::open(None).unwrap();
         let path = temporary.path().to_owned();
         fs::write(temporary.log(1), "said").unwrap();
         temporary.remove().unwrap();
         assert!(!path.exists());
 
         let dir = tempfile::tempdir().unwrap();
-        Home::open(Some(dir.path().to_owned())).unwrap().remove().unwrap();
+        ClusterDir::open(Some(dir.path().to_owned())).unwrap().remove().unwrap();
         assert!(dir.path().exists());
     }
 }

@@ -33,7 +33,7 @@ impl OldLog<'_> {
     }
 
     /// Whether the file system has enough free space for a second log of the same size.
-    pub(super) fn may_stay(&self) -> io::Result<bool> {
+    pub(super) fn has_space_for_copy(&self) -> io::Result<bool> {
         let stat = rustix::fs::statvfs(self.dir)?;
         Ok(stat.f_bavail.saturating_mul(stat.f_frsize) >= self.bytes)
     }
@@ -44,20 +44,20 @@ impl OldLog<'_> {
     ///
     /// The caller must hold the lock on the data directory.
     #[expect(clippy::disallowed_methods, reason = "both directories are synced after the renames")]
-    pub(super) fn set_aside(&self) -> io::Result<PathBuf> {
-        let aside = make_next(self.dir)?;
-        fs::copy(self.dir.join("META"), aside.join("META"))?;
-        File::open(aside.join("META"))?.sync_all()?;
-        File::open(&aside)?.sync_all()?;
+    pub(super) fn preserve(&self) -> io::Result<PathBuf> {
+        let backup_dir = make_next(self.dir)?;
+        fs::copy(self.dir.join("META"), backup_dir.join("META"))?;
+        File::open(backup_dir.join("META"))?.sync_all()?;
+        File::open(&backup_dir)?.sync_all()?;
         for part in PARTS {
             let from = self.dir.join(part);
             if from.try_exists()? {
-                fs::rename(from, aside.join(part))?;
+                fs::rename(from, backup_dir.join(part))?;
             }
         }
-        File::open(&aside)?.sync_all()?;
+        File::open(&backup_dir)?.sync_all()?;
         File::open(self.dir)?.sync_all()?;
-        Ok(aside)
+        Ok(backup_dir)
     }
 }
 
@@ -79,26 +79,29 @@ mod tests {
 
     /// Every old log is kept, because a peer that reports no corruption may still have some.
     #[test]
-    fn every_log_that_is_given_up_stays_whole_in_a_directory_of_its_own() {
+    fn each_old_log_is_preserved_in_a_new_directory() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path();
         fs::write(dir.join("META"), "whose").unwrap();
         assert!(OldLog::of(dir).unwrap().is_none());
-        for life in ["1", "2"] {
+        for generation in ["1", "2"] {
             for part in PARTS {
                 fs::create_dir(dir.join(part)).unwrap();
             }
             assert!(OldLog::of(dir).unwrap().is_none());
-            fs::write(dir.join("seg/00000000.seg"), life).unwrap();
+            fs::write(dir.join("seg/00000000.seg"), generation).unwrap();
             let log = OldLog::of(dir).unwrap().unwrap();
-            assert!(log.bytes > 0 && log.may_stay().unwrap());
-            assert_eq!(log.set_aside().unwrap(), dir.join(format!("before-rebuild-{life}")));
+            assert!(log.bytes > 0 && log.has_space_for_copy().unwrap());
+            assert_eq!(log.preserve().unwrap(), dir.join(format!("before-rebuild-{generation}")));
             assert!(PARTS.iter().all(|part| !dir.join(part).exists()));
         }
-        for life in ["1", "2"] {
-            let aside = dir.join(format!("before-rebuild-{life}"));
-            assert_eq!(fs::read_to_string(aside.join("seg/00000000.seg")).unwrap(), life);
-            assert_eq!(fs::read_to_string(aside.join("META")).unwrap(), "whose");
+        for generation in ["1", "2"] {
+            let backup_dir = dir.join(format!("before-rebuild-{generation}"));
+            assert_eq!(
+                fs::read_to_string(backup_dir.join("seg/00000000.seg")).unwrap(),
+                generation
+            );
+            assert_eq!(fs::read_to_string(backup_dir.join("META")).unwrap(), "whose");
         }
     }
 }

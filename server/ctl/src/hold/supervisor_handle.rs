@@ -11,7 +11,7 @@ use rustix::process::Pid;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 
-use super::{KEEPER_FLAG, NUMBER_VARIABLES, notice};
+use super::{MARKER_VARIABLES, SUPERVISOR_FLAG, notice};
 use crate::connect::Target;
 use crate::exec;
 use crate::outcome::{Exit, Failure};
@@ -20,20 +20,20 @@ use crate::outcome::{Exit, Failure};
 /// `pkill -9 holdfast` and can still kill the command.
 pub(super) const PROCESS_NAME: &CStr = c"session-keeper";
 
-pub(super) struct Keeper {
+pub(super) struct SupervisorHandle {
     process: Child,
-    orders: ChildStdin,
-    news: Lines<BufReader<ChildStdout>>,
+    parent_pipe: ChildStdin,
+    replies: Lines<BufReader<ChildStdout>>,
 }
 
-impl Keeper {
+impl SupervisorHandle {
     /// Starts the supervisor with the arguments of this process. The target contains the secret, so
     /// it goes through the pipe: other processes can read arguments and the environment.
-    pub(super) async fn start(target: &Target) -> Result<Keeper, Failure> {
+    pub(super) async fn start(target: &Target) -> Result<SupervisorHandle, Failure> {
         let mut command = Command::from(exec::own_program()?);
         let mut arguments: Vec<_> = std::env::args_os().skip(1).collect();
         let options_end = arguments.iter().position(|argument| argument == "--");
-        arguments.insert(options_end.unwrap_or(arguments.len()), KEEPER_FLAG.into());
+        arguments.insert(options_end.unwrap_or(arguments.len()), SUPERVISOR_FLAG.into());
         command
             .arg0(OsStr::from_bytes(PROCESS_NAME.to_bytes()))
             .args(arguments)
@@ -43,40 +43,42 @@ impl Keeper {
             .process_group(0);
         // With nested locks, the outer supervisor must not kill this supervisor, which has to
         // outlive the command.
-        for variable in NUMBER_VARIABLES {
+        for variable in MARKER_VARIABLES {
             command.env_remove(variable);
         }
         let failed = |error| Failure::failed(format!("cannot start the session keeper: {error}"));
         let mut process = command.spawn().map_err(failed)?;
-        let orders = process.stdin.take().expect("stdin is piped");
-        let news = BufReader::new(process.stdout.take().expect("stdout is piped")).lines();
-        let mut keeper = Keeper { process, orders, news };
-        keeper.tell(&serde_json::to_string(target).expect("a target consists of strings")).await;
-        Ok(keeper)
+        let parent_pipe = process.stdin.take().expect("stdin is piped");
+        let replies = BufReader::new(process.stdout.take().expect("stdout is piped")).lines();
+        let mut supervisor = SupervisorHandle { process, parent_pipe, replies };
+        supervisor
+            .send(&serde_json::to_string(target).expect("a target consists of strings"))
+            .await;
+        Ok(supervisor)
     }
 
     /// Waits until the supervisor has acquired the resource, and returns the token or session id.
     /// Returns `None` if the supervisor reported an error and exited.
     pub(super) async fn number(&mut self) -> Option<u64> {
-        self.news.next_line().await.ok()??.parse().ok()
+        self.replies.next_line().await.ok()??.parse().ok()
     }
 
     /// Tells the supervisor which process group to stop if the session is lost.
     pub(super) async fn guard(&mut self, group: Pid) {
-        self.tell(&group.as_raw_pid().to_string()).await;
+        self.send(&group.as_raw_pid().to_string()).await;
     }
 
     /// Waits for the supervisor to exit, which it does not do on its own while it still holds the
     /// resource.
-    pub(super) async fn gone(&mut self) {
-        while let Ok(Some(_)) = self.news.next_line().await {}
+    pub(super) async fn exited(&mut self) {
+        while let Ok(Some(_)) = self.replies.next_line().await {}
     }
 
     /// Tells the supervisor to release the resource or leave the wait queue, and waits for it to
     /// exit. Returns the exit code of a failure, which has already been reported.
     pub(super) async fn end(mut self) -> Option<Exit> {
-        self.tell("").await;
-        drop(self.orders);
+        self.send("").await;
+        drop(self.parent_pipe);
         let code = self.process.wait().await.ok().and_then(|status| status.code());
         match code.and_then(|code| u8::try_from(code).ok()) {
             Some(0) => None,
@@ -92,8 +94,8 @@ impl Keeper {
         }
     }
 
-    async fn tell(&mut self, order: &str) {
+    async fn send(&mut self, order: &str) {
         // Ignore errors: the callers detect a dead supervisor when they wait for it.
-        self.orders.write_all(format!("{order}\n").as_bytes()).await.ok();
+        self.parent_pipe.write_all(format!("{order}\n").as_bytes()).await.ok();
     }
 }

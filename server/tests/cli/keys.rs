@@ -9,7 +9,7 @@ use serde_json::json;
 use crate::support::{Node, run, run_with_input};
 
 #[test]
-fn put_get_and_del_do_what_they_say_and_end_as_they_should() {
+fn put_get_and_del_have_the_documented_output_and_exit_codes() {
     let node = Node::start();
     let put = node.run(&["put", "city", "Berlin"]).expect(0, &[]);
     assert_eq!(put.text(), "revision 2\n");
@@ -22,7 +22,7 @@ fn put_get_and_del_do_what_they_say_and_end_as_they_should() {
 }
 
 #[test]
-fn acknowledged_keys_are_there_after_a_restart() {
+fn acknowledged_keys_survive_a_restart() {
     let mut node = Node::start();
     node.run(&["put", "kept", "yes"]).expect(0, &[]);
     node.restart();
@@ -30,7 +30,7 @@ fn acknowledged_keys_are_there_after_a_restart() {
 }
 
 #[test]
-fn bytes_come_back_as_they_went_in() {
+fn binary_keys_and_values_round_trip() {
     let node = Node::start();
     let bytes = b"\x00\xff\n\x80";
     run_with_input(&mut node.client(&["put", "raw", "-"]), bytes).expect(0, &[]);
@@ -44,7 +44,7 @@ fn bytes_come_back_as_they_went_in() {
 }
 
 #[test]
-fn conditions_decide_whether_a_put_is_done() {
+fn conditional_put_applies_only_if_its_condition_holds() {
     let node = Node::start();
     node.run(&["put", "k", "1", "--if-value", "0"]).expect(4, &["key `k` does not exist"]);
     node.run(&["put", "k", "1", "--if-absent"]).expect(0, &[]);
@@ -57,7 +57,7 @@ fn conditions_decide_whether_a_put_is_done() {
 }
 
 #[test]
-fn json_of_a_key_has_its_history() {
+fn key_json_includes_revisions_and_version() {
     let node = Node::start();
     node.run(&["put", "other", "x"]).expect(0, &[]);
     let put = node.run(&["put", "k", "a", "-o", "json"]).expect(0, &[]);
@@ -72,7 +72,7 @@ fn json_of_a_key_has_its_history() {
 }
 
 #[test]
-fn range_answers_keys_in_order_within_its_bounds() {
+fn range_returns_keys_in_order_within_its_bounds() {
     let node = Node::start();
     for key in ["b/2", "a", "b/1", "c"] {
         node.run(&["put", key, &format!("value of {key}")]).expect(0, &[]);
@@ -102,7 +102,7 @@ fn range_answers_keys_in_order_within_its_bounds() {
 }
 
 #[test]
-fn range_of_many_pages_is_whole() {
+fn multi_page_range_is_complete() {
     let node = Node::start();
     let big = vec![b'v'; 700_000];
     for key in ["1", "2", "3", "4"] {
@@ -125,7 +125,7 @@ fn reader_of_a_range_may_stop_early() {
 }
 
 #[test]
-fn oversized_keys_and_values_are_refused_with_the_reason() {
+fn oversized_keys_and_values_are_rejected_with_the_limit() {
     let node = Node::start();
     node.run(&["put", &"k".repeat(4097), "v"]).expect(1, &["error: ", "4096"]);
     node.run(&["put", "", "v"]).expect(2, &["error: "]);
@@ -136,7 +136,7 @@ fn oversized_keys_and_values_are_refused_with_the_reason() {
 }
 
 #[test]
-fn status_shows_the_node_and_what_is_unreachable() {
+fn status_shows_reachable_and_unreachable_endpoints() {
     let node = Node::start();
     let table = node.run(&["status"]).expect(0, &[]);
     let rows: Vec<&str> = table.text().lines().collect();
@@ -160,18 +160,18 @@ fn status_shows_the_node_and_what_is_unreachable() {
 }
 
 #[test]
-fn second_node_on_the_same_directory_is_refused_with_the_reason() {
+fn second_node_on_the_same_directory_is_rejected() {
     let node = Node::start();
     let listen = format!("127.0.0.1:{}", crate::support::free_port());
     let peers = format!("127.0.0.1:{}", crate::support::free_port());
     let mut second = node.client(&["serve", "--listen", &listen, "--peer-listen", &peers]);
     second.args(["--slot-bytes", "8MiB", "--checkpoint-interval-bytes", "64MiB", "--data"]);
-    let refused = run(second.arg(node.directory())).expect(1, &["error: "]);
-    assert!(refused.stderr.contains(&node.directory().display().to_string()), "{refused:?}");
+    let rejected = run(second.arg(node.directory())).expect(1, &["error: "]);
+    assert!(rejected.stderr.contains(&node.directory().display().to_string()), "{rejected:?}");
 }
 
 #[test]
-fn port_in_use_is_refused_with_address_and_flag() {
+fn port_in_use_is_reported_with_address_and_flag() {
     let node = Node::start();
     let dir = tempfile::tempdir().unwrap();
     let mut second = node.client(&["serve", "--listen", &node.endpoint, "--data"]);

@@ -6,16 +6,16 @@ use std::path::{Path, PathBuf};
 
 use ctl::shell;
 
-use super::home::Home;
+use super::cluster_dir::ClusterDir;
 use super::nodes::Nodes;
 use super::plan::Plan;
 
 /// Returns example commands, and the locations of the console, the data and the logs.
-pub(super) fn text(plan: &Plan, home: &Home, nodes: &Nodes) -> String {
+pub(super) fn text(plan: &Plan, cluster_dir: &ClusterDir, nodes: &Nodes) -> String {
     let holdfast = shell::word(program());
     let endpoints = plan.client_addresses().join(",");
     let admin = plan.admin_address(1);
-    let fate = if home.is_temporary() {
+    let fate = if cluster_dir.is_temporary() {
         "removed on exit; use --dir to keep them"
     } else {
         "kept on exit"
@@ -36,7 +36,7 @@ Prometheus metrics: http://{admin}/metrics
 Data and logs: {} ({fate}). Ctrl-C stops the cluster.
 To test failover, kill a node: {}.
 ",
-        home.path().display(),
+        cluster_dir.path().display(),
         nodes.processes()
     )
 }

@@ -18,17 +18,17 @@ use tokio::process::{Child, Command};
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::Variables;
+use super::descendants::Descendants;
 use super::process::Process;
-use super::started::Started;
-use crate::exec::{self, Place};
+use crate::exec::{self, Placement};
 use crate::outcome::{Exit, Failure};
 use crate::signals::Signals;
-use crate::terminal::{Terminal, in_pipeline, without};
+use crate::terminal::{Terminal, in_pipeline, with_signal_blocked};
 
 pub(super) struct Job {
     process: Child,
     group: Pid,
-    started: Started,
+    descendants: Descendants,
     terminal: Option<Terminal>,
     /// Whether this process has handed the terminal's foreground to the child's group.
     has_terminal: bool,
@@ -50,19 +50,19 @@ impl Job {
         let changes = signal(SignalKind::child()).map_err(failed)?;
         let terminal = Terminal::open();
         let has_terminal = terminal.as_ref().is_some_and(Terminal::is_ours) && !in_pipeline();
-        let place = if has_terminal { Place::Foreground } else { Place::Background };
-        let process = Command::from(exec::command(command, place)?)
+        let placement = if has_terminal { Placement::Foreground } else { Placement::Background };
+        let process = Command::from(exec::command(command, placement)?)
             .envs(variables.iter().cloned())
             .process_group(0)
             .spawn()
             .map_err(failed)?;
         let group = process.id().and_then(|pid| Pid::from_raw(i32::try_from(pid).ok()?));
         let group = group.expect("a child has a PID until it is reaped");
-        let started = Started::new(group, variables);
+        let descendants = Descendants::new(group, variables);
         Ok(Job {
             process,
             group,
-            started,
+            descendants,
             terminal,
             has_terminal,
             was_interrupted: false,
@@ -94,10 +94,10 @@ impl Job {
                     Signal::TTIN if self.has_terminal => self.take_terminal_back(),
                     _ => self.signal(signal),
                 },
-                _ = self.changes.recv() => self.follow_stop(),
+                _ = self.changes.recv() => self.mirror_stop(),
                 () = &mut unguarded, if is_guarded => {
                     is_guarded = false;
-                    self.started.signal(Signal::KILL);
+                    self.descendants.signal(Signal::KILL);
                 }
             }
         };
@@ -123,7 +123,7 @@ impl Job {
     /// and shows its prompt.
     ///
     /// The SIGCONT that resumes this process is caught and forwarded to the child.
-    fn follow_stop(&mut self) {
+    fn mirror_stop(&mut self) {
         let options = WaitIdOptions::STOPPED | WaitIdOptions::NOHANG;
         let stopped = waitid(WaitId::Pid(self.group), options).ok().flatten();
         let signal = stopped.and_then(|status| status.stopping_signal());
@@ -139,7 +139,7 @@ impl Job {
             // SIGSTOP was sent only to the child, so its sender will also resume the child.
             return;
         }
-        if !is_job_of_a_shell() {
+        if !has_job_control_shell() {
             // Without a job control shell, nothing would resume this process.
             if self.has_terminal {
                 self.signal(Signal::CONT);
@@ -151,7 +151,7 @@ impl Job {
         }
         // Stop this whole process group, including a calling script, as the terminal would have.
         // SIGCONT discards the SIGTSTP that is pending for this process.
-        without(Blocked::SIGTSTP, || {
+        with_signal_blocked(Blocked::SIGTSTP, || {
             kill_current_process_group(Signal::TSTP)
                 .and_then(|()| kill_process(getpid(), Signal::STOP))
         })
@@ -175,7 +175,7 @@ impl Job {
 
 /// Whether a shell can resume this process: the nearest ancestor outside the process group must be
 /// in the same Unix session.
-fn is_job_of_a_shell() -> bool {
+fn has_job_control_shell() -> bool {
     let Some(own) = Process::of(getpid().as_raw_pid()) else { return false };
     let mut above = Process::of(own.parent);
     while let Some(process) = above.take_if(|process| process.group == own.group) {

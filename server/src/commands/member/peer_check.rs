@@ -13,7 +13,7 @@ use protocol::{NodeStatus, Role};
 use tokio::time::{Instant, sleep};
 
 /// Interval between status polls of the other nodes.
-const ASK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Whether another node is known to have a complete, intact copy of the data.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -21,24 +21,29 @@ pub(super) enum Verdict {
     /// The node with this id has all committed data and reports no corruption.
     Safe(u64),
     /// No other node of the cluster responded.
-    Nobody,
+    NoResponse,
     /// There is no leader, so no node is known to have all committed data.
     NoLeader,
     /// These nodes, including the leader, report corruption, and no other node has all committed
     /// data.
-    Damaged(Vec<u64>),
+    Corrupt(Vec<u64>),
 }
 
 /// Polls the endpoints and their peers until one has a complete, intact copy or the deadline
 /// passes.
-pub(super) async fn ask(cluster: &Cluster, own: u64, cluster_id: u128, until: Instant) -> Verdict {
+pub(super) async fn check(
+    cluster: &Cluster,
+    own: u64,
+    cluster_id: u128,
+    until: Instant,
+) -> Verdict {
     loop {
         let statuses = statuses(cluster).await;
-        let verdict = judge(&statuses, own, cluster_id);
+        let verdict = evaluate(&statuses, own, cluster_id);
         if matches!(verdict, Verdict::Safe(_)) || Instant::now() >= until {
             return verdict;
         }
-        sleep(ASK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -58,9 +63,9 @@ async fn statuses(cluster: &Cluster) -> Vec<NodeStatus> {
 /// endpoints.
 async fn find(cluster: &Cluster) -> Vec<(String, Role)> {
     let mut next: BTreeSet<String> = cluster.endpoints.iter().cloned().collect();
-    let (mut asked, mut found) = (BTreeSet::new(), Vec::new());
+    let (mut visited, mut found) = (BTreeSet::new(), Vec::new());
     while let Some(address) = next.pop_first() {
-        if !asked.insert(address.clone()) {
+        if !visited.insert(address.clone()) {
             continue;
         }
         let Ok(status) = cluster.client.status(&address).await else { continue };
@@ -72,11 +77,11 @@ async fn find(cluster: &Cluster) -> Vec<(String, Role)> {
     found
 }
 
-fn judge(statuses: &[NodeStatus], own: u64, cluster_id: u128) -> Verdict {
+fn evaluate(statuses: &[NodeStatus], own: u64, cluster_id: u128) -> Verdict {
     let is_other = |status: &&NodeStatus| status.node != own && status.cluster_id == cluster_id;
     let others: Vec<&NodeStatus> = statuses.iter().filter(is_other).collect();
     if others.is_empty() {
-        return Verdict::Nobody;
+        return Verdict::NoResponse;
     }
     let leaders = others.iter().filter(|status| status.role == Role::Leader);
     let Some(leader) = leaders.max_by_key(|status| status.term) else { return Verdict::NoLeader };
@@ -89,7 +94,7 @@ fn judge(statuses: &[NodeStatus], own: u64, cluster_id: u128) -> Verdict {
         return Verdict::Safe(status.node);
     }
     let damaged = others.iter().filter(|status| status.disk.damaged > 0);
-    Verdict::Damaged(damaged.map(|status| status.node).collect())
+    Verdict::Corrupt(damaged.map(|status| status.node).collect())
 }
 
 #[cfg(test)]
@@ -123,28 +128,28 @@ mod tests {
     }
 
     fn verdict(statuses: &[NodeStatus]) -> Verdict {
-        judge(statuses, 3, 7)
+        evaluate(statuses, 3, 7)
     }
 
     #[test]
-    fn one_sound_node_that_has_everything_is_enough() {
+    fn one_intact_up_to_date_peer_is_enough() {
         let leader = |damaged| status(1, Role::Leader, 90, damaged);
         let follower = |applied, damaged| status(2, Role::Follower, applied, damaged);
         assert_eq!(verdict(&[leader(0)]), Verdict::Safe(1));
         let applies = status(1, Role::Leader, 89, 0);
         assert_eq!(verdict(&[applies, follower(80, 0)]), Verdict::Safe(1));
         assert_eq!(verdict(&[leader(2), follower(90, 0)]), Verdict::Safe(2));
-        assert_eq!(verdict(&[leader(2), follower(80, 0)]), Verdict::Damaged(vec![1]));
-        assert_eq!(verdict(&[leader(2), follower(90, 1)]), Verdict::Damaged(vec![1, 2]));
+        assert_eq!(verdict(&[leader(2), follower(80, 0)]), Verdict::Corrupt(vec![1]));
+        assert_eq!(verdict(&[leader(2), follower(90, 1)]), Verdict::Corrupt(vec![1, 2]));
     }
 
     /// A response from the rebuilt node itself, or from another cluster, does not count.
     #[test]
-    fn without_an_answer_or_a_leader_nobody_is_known_to_have_everything() {
-        assert_eq!(verdict(&[]), Verdict::Nobody);
-        assert_eq!(verdict(&[status(3, Role::Leader, 90, 0)]), Verdict::Nobody);
+    fn no_copy_is_known_without_a_response_or_a_leader() {
+        assert_eq!(verdict(&[]), Verdict::NoResponse);
+        assert_eq!(verdict(&[status(3, Role::Leader, 90, 0)]), Verdict::NoResponse);
         let stranger = NodeStatus { cluster_id: 8, ..status(1, Role::Leader, 90, 0) };
-        assert_eq!(verdict(&[stranger]), Verdict::Nobody);
+        assert_eq!(verdict(&[stranger]), Verdict::NoResponse);
         let followers = [1, 2].map(|node| status(node, Role::Follower, 90, 0));
         assert_eq!(verdict(&followers), Verdict::NoLeader);
     }

@@ -44,7 +44,7 @@ fn spans(text: &str) -> Vec<String> {
 
 /// Extracts the `holdfast` invocations from a shell line, including those in pipelines and after
 /// `kubectl exec` or `docker exec`.
-fn own_commands(line: &str) -> Vec<Vec<String>> {
+fn holdfast_commands(line: &str) -> Vec<Vec<String>> {
     let parts = line.split(['|', ';', '&']).map(|part| part.split_whitespace().collect::<Vec<_>>());
     let own = parts.filter_map(|words| {
         let at = words.iter().position(|word| *word == "holdfast")?;
@@ -54,10 +54,10 @@ fn own_commands(line: &str) -> Vec<Vec<String>> {
     own.collect()
 }
 
-fn refusal(words: &[String]) -> Option<clap::Error> {
+fn parse_error(words: &[String]) -> Option<clap::Error> {
     // Substitute a number for each placeholder that the reader would fill in.
-    let is_open = |word: &str| matches!(word, "ID" | "N" | "…");
-    let words = words.iter().map(|word| if is_open(word) { "1" } else { word });
+    let is_placeholder = |word: &str| matches!(word, "ID" | "N" | "…");
+    let words = words.iter().map(|word| if is_placeholder(word) { "1" } else { word });
     Cli::try_parse_from(words).err().filter(|error| error.kind() != ErrorKind::DisplayHelp)
 }
 
@@ -74,19 +74,20 @@ fn is_incomplete(words: &[String], error: &clap::Error) -> bool {
 }
 
 #[test]
-fn every_command_of_the_pages_for_operators_is_taken() {
+fn every_documented_command_parses() {
     let mut count = 0;
     for name in PAGES.into_iter().chain(["../README.md"]) {
-        for command in shell_lines(&page(name)).iter().flat_map(|line| own_commands(line)) {
+        for command in shell_lines(&page(name)).iter().flat_map(|line| holdfast_commands(line)) {
             count += 1;
-            if let Some(error) = refusal(&command) {
+            if let Some(error) = parse_error(&command) {
                 panic!("{name}: `{}`: {error}", command.join(" "));
             }
         }
         for span in spans(&page(name)).iter().filter(|span| span.starts_with("holdfast ")) {
-            for command in own_commands(span) {
-                let refused = refusal(&command).filter(|error| !is_incomplete(&command, error));
-                if let Some(error) = refused {
+            for command in holdfast_commands(span) {
+                let rejected =
+                    parse_error(&command).filter(|error| !is_incomplete(&command, error));
+                if let Some(error) = rejected {
                     panic!("{name}: `{span}`: {error}");
                 }
             }
@@ -96,7 +97,7 @@ fn every_command_of_the_pages_for_operators_is_taken() {
 }
 
 #[test]
-fn every_flag_of_the_pages_for_operators_exists() {
+fn every_documented_flag_exists() {
     fn collect(command: &clap::Command, flags: &mut BTreeSet<String>) {
         flags.extend(
             command
@@ -123,7 +124,7 @@ fn every_flag_of_the_pages_for_operators_exists() {
 }
 
 #[test]
-fn every_file_that_operators_are_told_to_use_is_there() {
+fn every_documented_file_exists() {
     let mut count = 0;
     for line in PAGES.iter().flat_map(|name| shell_lines(&page(name))) {
         let words = line.split_whitespace();
@@ -169,7 +170,7 @@ fn sources() -> String {
 }
 
 #[test]
-fn every_message_of_the_page_for_trouble_is_said_somewhere() {
+fn every_troubleshooting_message_exists_in_the_source() {
     let (page, sources) = (page("operations/troubleshooting.md"), sources());
     let rows = page.lines().filter(|line| line.starts_with("| `"));
     let mut count = 0;

@@ -18,10 +18,10 @@ use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::net::unix::pipe::Receiver;
 use tokio::time::{sleep, timeout};
 
-use super::keeper::PROCESS_NAME;
-use super::renewal::Renewal;
-use super::started::Started;
-use super::{ENDING, HoldArgs, Holding, WaitArgs, cut, notice};
+use super::descendants::Descendants;
+use super::keep_alive::KeepAlive;
+use super::supervisor_handle::PROCESS_NAME;
+use super::{HoldArgs, Resource, TERMINATION_SIGNALS, WaitArgs, notice, truncate_label};
 use crate::connect::{Target, block_on};
 use crate::exec;
 use crate::locks::blocked_without_holder;
@@ -30,7 +30,7 @@ use crate::output::Output;
 use crate::signals::Signals;
 
 /// Interval between checks whether the command has exited.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How long to wait for killed processes after the session is lost. A process that is blocked in
 /// the kernel dies only when its system call returns.
@@ -40,7 +40,7 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(1);
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub(super) fn run(
-    holding: &impl Holding,
+    resource: &impl Resource,
     wait: WaitArgs,
     args: &HoldArgs,
 ) -> Result<Exit, Failure> {
@@ -51,22 +51,22 @@ pub(super) fn run(
     block_on(async {
         // Ignore termination signals. The parent process tells the supervisor through the pipe when
         // to exit.
-        let _caught = Signals::catch_all(&ENDING)?;
+        let _caught = Signals::catch_all(&TERMINATION_SIGNALS)?;
         let stdin = std::io::stdin().as_fd().try_clone_to_owned().and_then(Receiver::from_owned_fd);
         let stdin = stdin.map_err(|error| {
             Failure::failed(format!("the session keeper cannot read its stdin: {error}"))
         })?;
-        let mut orders = Orders(BufReader::new(stdin).lines());
-        let Some(target) = orders.next().await else { return Ok(Exit::Done) };
+        let mut parent_pipe = ParentPipe(BufReader::new(stdin).lines());
+        let Some(target) = parent_pipe.next().await else { return Ok(Exit::Done) };
         // The parser's error could quote the secret.
         let target: Target = serde_json::from_str(&target).map_err(|_| {
             Failure::failed("the session keeper received invalid connection settings")
         })?;
         let client = target.connect(args.connect.timeout)?.client;
-        let Some(held) = take(&client, holding, wait, args, &mut orders).await? else {
+        let Some(held) = take(&client, resource, wait, args, &mut parent_pipe).await? else {
             return Ok(Exit::Done);
         };
-        hold(held, holding, args, &mut orders).await
+        hold(held, resource, args, &mut parent_pipe).await
     })
 }
 
@@ -75,13 +75,13 @@ struct Held<G> {
     session: Session,
     number: u64,
     /// Releases the resource on drop, unless the session has already ended.
-    _grip: G,
+    _guard: G,
 }
 
 /// The lines that the parent process sends to the supervisor's stdin.
-struct Orders(Lines<BufReader<Receiver>>);
+struct ParentPipe(Lines<BufReader<Receiver>>);
 
-impl Orders {
+impl ParentPipe {
     /// Reads the next line. Returns `None` once the parent has closed the pipe or exited.
     async fn next(&mut self) -> Option<String> {
         self.0.next_line().await.ok().flatten()
@@ -91,21 +91,21 @@ impl Orders {
 /// Opens a session and waits for the resource. Returns `None` if the parent cancels or exits first.
 ///
 /// If the session is lost while waiting, a new session rejoins the queue.
-async fn take<H: Holding>(
+async fn take<H: Resource>(
     client: &Client,
-    holding: &H,
+    resource: &H,
     wait: WaitArgs,
     args: &HoldArgs,
-    orders: &mut Orders,
-) -> Result<Option<Held<H::Grip>>, Failure> {
+    parent_pipe: &mut ParentPipe,
+) -> Result<Option<Held<H::Guard>>, Failure> {
     let clock = Clock::start();
     let mut was_lost = false;
     loop {
         let waited = Duration::from_micros(clock.now().0);
         let is_over = wait.wait.is_some_and(|wait| waited >= wait);
         let opened = tokio::select! {
-            opened = client.session(args.ttl, cut(&holding.label())) => opened,
-            _ = orders.next() => return Ok(None),
+            opened = client.session(args.ttl, truncate_label(&resource.label())) => opened,
+            _ = parent_pipe.next() => return Ok(None),
         };
         let session = match opened.map_err(Failure::from) {
             Ok(session) => session,
@@ -113,17 +113,17 @@ async fn take<H: Holding>(
             Err(failure) => return Err(failure),
         };
         let taken = tokio::select! {
-            taken = holding.take(&session, wait.after(waited)) => taken,
-            _ = orders.next() => {
+            taken = resource.take(&session, wait.after(waited)) => taken,
+            _ = parent_pipe.next() => {
                 close(session).await;
                 return Ok(None);
             }
         };
         match taken {
-            Ok(Some((number, grip))) => return Ok(Some(Held { session, number, _grip: grip })),
+            Ok(Some((number, grip))) => return Ok(Some(Held { session, number, _guard: grip })),
             Ok(None) => {
                 close(session).await;
-                return Err(not_taken(client, holding, wait, args).await);
+                return Err(acquire_failure(client, resource, wait, args).await);
             }
             Err(Error::SessionLost { reason, .. }) if !wait.try_once => {
                 was_lost = true;
@@ -143,23 +143,23 @@ async fn take<H: Holding>(
 
 /// Holds the resource until the parent releases it. If the session is about to expire, stops the
 /// command first.
-async fn hold<H: Holding>(
-    held: Held<H::Grip>,
-    holding: &H,
+async fn hold<H: Resource>(
+    held: Held<H::Guard>,
+    resource: &H,
     args: &HoldArgs,
-    orders: &mut Orders,
+    parent_pipe: &mut ParentPipe,
 ) -> Result<Exit, Failure> {
-    let mut renewal = match announce(&held).await {
-        Ok(renewal) => renewal,
+    let mut keep_alive = match announce(&held).await {
+        Ok(keep_alive) => keep_alive,
         Err(failure) => {
             close(held.session).await;
             return Err(failure);
         }
     };
-    let mut started = None;
+    let mut descendants = None;
     if !args.command.is_empty() {
-        let Some(order) = orders.next().await else {
-            abandon(held, holding).await;
+        let Some(order) = parent_pipe.next().await else {
+            abandon(held, resource).await;
             return Ok(Exit::Done);
         };
         let Some(group) = order.parse().ok().and_then(Pid::from_raw) else {
@@ -167,29 +167,29 @@ async fn hold<H: Holding>(
             close(held.session).await;
             return Ok(Exit::Done);
         };
-        started = Some(Started::new(group, &holding.variables(held.number)));
+        descendants = Some(Descendants::new(group, &resource.variables(held.number)));
     }
     let ended = async {
-        let is_killed = orders.next().await.is_none();
-        if is_killed && let Some(started) = &started {
+        let is_killed = parent_pipe.next().await.is_none();
+        if is_killed && let Some(descendants) = &descendants {
             // The parent `holdfast` process was killed. Its child died with it, but the child's
             // descendants did not.
-            kill(started).await;
+            kill(descendants).await;
         }
         is_killed
     };
     let is_killed = tokio::select! {
         is_killed = ended => is_killed,
-        reason = renewal.until_failing() => {
-            let title = holding.title();
+        reason = keep_alive.until_failing() => {
+            let title = resource.title();
             notice(&format!("warning: {title} is lost: {reason}"));
-            let Some(started) = &started else {
+            let Some(descendants) = &descendants else {
                 // Without a command, the caller has until the session expires to stop its work.
                 return Err(Failure::new(Exit::Unavailable, format!("{title} was lost"))
-                    .hint(format!("{}: stop any work that depends on it", holding.loss())));
+                    .hint(format!("{}: stop any work that depends on it", resource.loss())));
             };
-            stop(started, renewal.left_to_stop()).await;
-            if started.is_running() {
+            stop(descendants, keep_alive.grace_period()).await;
+            if descendants.is_running() {
                 // Dropping the session would close it, and the next holder would run concurrently
                 // with the surviving processes.
                 mem::forget(held);
@@ -203,7 +203,7 @@ async fn hold<H: Holding>(
                 )));
             }
             // Try to close the session, so that waiters need not wait for it to expire.
-            if let Some(held) = unless_delayed(held, holding) {
+            if let Some(held) = unless_delayed(held, resource) {
                 timeout(CLOSE_TIMEOUT, held.session.close()).await.ok();
             }
             let message = format!("{title} was lost, and the command was stopped");
@@ -212,7 +212,7 @@ async fn hold<H: Holding>(
         }
     };
     if is_killed {
-        abandon(held, holding).await;
+        abandon(held, resource).await;
     } else {
         // Closing the session releases everything that it holds.
         close(held.session).await;
@@ -221,16 +221,16 @@ async fn hold<H: Holding>(
 }
 
 /// Cleans up after the parent process was killed and all of the command's processes have exited.
-async fn abandon<H: Holding>(held: Held<H::Grip>, holding: &H) {
-    if let Some(held) = unless_delayed(held, holding) {
+async fn abandon<H: Resource>(held: Held<H::Guard>, resource: &H) {
+    if let Some(held) = unless_delayed(held, resource) {
         close(held.session).await;
     }
 }
 
 /// Returns `held` if a failed holder may close its session. With a lock delay the session is leaked
 /// instead, because only expiry triggers the delay.
-fn unless_delayed<H: Holding>(held: Held<H::Grip>, holding: &H) -> Option<Held<H::Grip>> {
-    if holding.has_delay() {
+fn unless_delayed<H: Resource>(held: Held<H::Guard>, resource: &H) -> Option<Held<H::Guard>> {
+    if resource.has_delay() {
         // Dropping the session would close it.
         mem::forget(held);
         return None;
@@ -239,48 +239,48 @@ fn unless_delayed<H: Holding>(held: Held<H::Grip>, holding: &H) -> Option<Held<H
 }
 
 /// Renews the session, and then sends the token or session id to the parent.
-async fn announce<G>(held: &Held<G>) -> Result<Renewal, Failure> {
-    let renewal = Renewal::start(&held.session).await?;
+async fn announce<G>(held: &Held<G>) -> Result<KeepAlive, Failure> {
+    let keep_alive = KeepAlive::start(&held.session).await?;
     Output::stdout().line(&held.number.to_string())?;
-    Ok(renewal)
+    Ok(keep_alive)
 }
 
 /// Sends SIGTERM to the command's processes, and SIGKILL once `left` has elapsed.
-async fn stop(started: &Started, left: Duration) {
+async fn stop(descendants: &Descendants, left: Duration) {
     if !left.is_zero() {
-        started.signal(Signal::TERM);
+        descendants.signal(Signal::TERM);
         // A process stopped by ctrl-Z handles SIGTERM only after it resumes.
-        started.signal(Signal::CONT);
+        descendants.signal(Signal::CONT);
         let ended = async {
-            while started.is_running() {
-                sleep(LOOK_EVERY).await;
+            while descendants.is_running() {
+                sleep(POLL_INTERVAL).await;
             }
         };
         timeout(left, ended).await.ok();
     }
-    timeout(KILL_TIMEOUT, kill(started)).await.ok();
+    timeout(KILL_TIMEOUT, kill(descendants)).await.ok();
 }
 
 /// Sends SIGKILL until no process remains. A single round can miss a process that is just creating
 /// its own process group.
-async fn kill(started: &Started) {
-    while started.is_running() {
-        started.signal(Signal::KILL);
-        sleep(LOOK_EVERY).await;
+async fn kill(descendants: &Descendants) {
+    while descendants.is_running() {
+        descendants.signal(Signal::KILL);
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-async fn not_taken(
+async fn acquire_failure(
     client: &Client,
-    holding: &impl Holding,
+    resource: &impl Resource,
     wait: WaitArgs,
     args: &HoldArgs,
 ) -> Failure {
-    let blocked = blocked_without_holder(client, holding.locks());
+    let blocked = blocked_without_holder(client, resource.locks());
     if let Ok(Some(failure)) = timeout(args.connect.timeout, blocked).await {
         return failure;
     }
-    let message = format!("{} is held by another session", holding.title());
+    let message = format!("{} is held by another session", resource.title());
     let failure = Failure::new(Exit::ConditionFalse, message);
     let others = "`holdfast locks why` shows the holder";
     failure.hint(if wait.try_once {

@@ -25,7 +25,7 @@ const FILE: &str = "writes";
 
 /// The result of a write latency measurement.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Measured {
+pub(super) struct Measurement {
     /// The I/O backend that was used: `uring` or `syscall`.
     pub(super) backend: &'static str,
     /// Whether the writes bypassed the page cache.
@@ -39,8 +39,8 @@ pub(super) struct Measured {
 
 /// Measures write latency in a temporary subdirectory of `dir`, and removes the subdirectory
 /// afterwards.
-pub(super) fn measure(dir: &Path, backend: Backend) -> io::Result<Measured> {
-    remove_left_over(dir);
+pub(super) fn measure(dir: &Path, backend: Backend) -> io::Result<Measurement> {
+    remove_leftovers(dir);
     let own = tempfile::Builder::new().prefix(PREFIX).tempdir_in(dir)?;
     // Lock the directory, so that a concurrent `doctor` does not remove it as a leftover.
     let lock = File::open(own.path())?;
@@ -54,7 +54,7 @@ pub(super) fn measure(dir: &Path, backend: Backend) -> io::Result<Measured> {
     drop(device);
     own.close()?;
     let (p50_us, p99_us) = (at(50), at(99));
-    Ok(Measured { backend, direct, fallback, p50_us, p99_us, count: times.len() })
+    Ok(Measurement { backend, direct, fallback, p50_us, p99_us, count: times.len() })
 }
 
 struct Device {
@@ -109,7 +109,7 @@ impl Device {
 
 /// Removes the test files, and their directories, that killed `doctor` runs left behind. No other
 /// file is removed.
-fn remove_left_over(dir: &Path) {
+fn remove_leftovers(dir: &Path) {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     let ours = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(PREFIX));
     for path in ours.map(|entry| entry.path()) {
@@ -121,7 +121,7 @@ fn remove_left_over(dir: &Path) {
 }
 
 /// Returns `dir` if it exists, and otherwise its nearest existing ancestor.
-pub(super) fn existing(dir: &Path) -> PathBuf {
+pub(super) fn nearest_existing_dir(dir: &Path) -> PathBuf {
     let whole = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned());
     let found = whole.ancestors().find(|path| path.is_dir());
     found.map_or(whole.clone(), Path::to_owned)
@@ -147,9 +147,9 @@ mod tests {
     }
 
     #[test]
-    fn directory_that_is_still_missing_is_judged_by_the_one_above_it() {
+    fn missing_directory_resolves_to_its_nearest_ancestor() {
         let dir = tempfile::tempdir().unwrap();
-        assert_eq!(existing(&dir.path().join("a/b")), dir.path());
-        assert_eq!(existing(dir.path()), dir.path());
+        assert_eq!(nearest_existing_dir(&dir.path().join("a/b")), dir.path());
+        assert_eq!(nearest_existing_dir(dir.path()), dir.path());
     }
 }

@@ -9,10 +9,10 @@ use protocol::Role;
 use tokio::time::{Interval, MissedTickBehavior, interval};
 
 /// Interval between status polls.
-const ASK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A local node that does not respond within this time counts as down.
-const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The key of the test write, whose condition ensures that the key is never set.
 const PROBE_KEY: &str = "holdfast/dev/probe";
@@ -36,19 +36,19 @@ impl fmt::Display for Leader {
 }
 
 /// Polls the nodes of a cluster to find the leader.
-pub(super) struct LeaderWatch {
+pub(super) struct LeaderPoller {
     client: Client,
     addresses: Vec<String>,
     rounds: Interval,
     problem: String,
 }
 
-impl LeaderWatch {
-    pub(super) fn new(client: &Client, addresses: Vec<String>) -> LeaderWatch {
-        let mut rounds = interval(ASK_EVERY);
+impl LeaderPoller {
+    pub(super) fn new(client: &Client, addresses: Vec<String>) -> LeaderPoller {
+        let mut rounds = interval(POLL_INTERVAL);
         rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let client = client.with_timeout(ANSWER_TIMEOUT);
-        LeaderWatch {
+        let client = client.with_timeout(RESPONSE_TIMEOUT);
+        LeaderPoller {
             client,
             addresses,
             rounds,
@@ -63,7 +63,7 @@ impl LeaderWatch {
         let mut full_rounds = 0;
         loop {
             self.rounds.tick().await;
-            let Some(leader) = self.round(Wanted::All).await else { continue };
+            let Some(leader) = self.round(Required::All).await else { continue };
             match self.probe().await {
                 Ok(_) => return Ok(leader),
                 Err(error) if error.code() == ErrorCode::ResourceExhausted => {
@@ -92,7 +92,7 @@ impl LeaderWatch {
     pub(super) async fn change_from(&mut self, known: &Leader) -> Leader {
         loop {
             self.rounds.tick().await;
-            let leader = self.round(Wanted::Leader).await;
+            let leader = self.round(Required::Leader).await;
             if let Some(leader) = leader.filter(|leader| leader.term > known.term) {
                 return leader;
             }
@@ -105,14 +105,14 @@ impl LeaderWatch {
     }
 
     /// Polls every node once, and returns the leader with the highest term.
-    async fn round(&mut self, wanted: Wanted) -> Option<Leader> {
+    async fn round(&mut self, wanted: Required) -> Option<Leader> {
         let mut leader = None;
         for address in &self.addresses {
             match self.client.status(address).await {
                 Ok(status) => leader = later(leader, leading(&status, address)),
                 Err(error) => {
                     self.problem = error.to_string();
-                    if wanted == Wanted::All {
+                    if wanted == Required::All {
                         return None;
                     }
                 }
@@ -127,7 +127,7 @@ impl LeaderWatch {
 
 /// Which nodes must respond for a polling round to succeed.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Wanted {
+enum Required {
     All,
     Leader,
 }

@@ -14,18 +14,19 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use super::Variables;
 use super::process::Process;
 
-pub(super) struct Started {
+pub(super) struct Descendants {
     group: Pid,
     /// The `NAME=value` entries that identify the command's descendants in `/proc/PID/environ`.
-    marks: Vec<Vec<u8>>,
+    markers: Vec<Vec<u8>>,
 }
 
-impl Started {
+impl Descendants {
     /// Tracks the command that leads `group` and was started with `variables`.
-    pub(super) fn new(group: Pid, variables: &Variables) -> Started {
-        let marks = variables.iter();
-        let marks = marks.map(|(name, value)| [name.as_bytes(), b"=", value.as_bytes()].concat());
-        Started { group, marks: marks.collect() }
+    pub(super) fn new(group: Pid, variables: &Variables) -> Descendants {
+        let markers = variables.iter();
+        let markers =
+            markers.map(|(name, value)| [name.as_bytes(), b"=", value.as_bytes()].concat());
+        Descendants { group, markers: markers.collect() }
     }
 
     /// Whether any of the command's processes is still running.
@@ -51,7 +52,7 @@ impl Started {
             Some((pid, Process::of(pid)?))
         });
         processes
-            .filter(|(_, process)| process.session == session && !process.has_ended)
+            .filter(|(_, process)| process.session == session && !process.is_zombie)
             .filter(|(pid, process)| {
                 process.group == self.group.as_raw_pid() || self.is_marked(*pid)
             })
@@ -65,6 +66,8 @@ impl Started {
         // The environment of another user's process is unreadable, and that process could not be
         // signaled anyway.
         let environment = std::fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
-        self.marks.iter().all(|mark| environment.split(|byte| *byte == 0).any(|line| line == mark))
+        self.markers
+            .iter()
+            .all(|mark| environment.split(|byte| *byte == 0).any(|line| line == mark))
     }
 }

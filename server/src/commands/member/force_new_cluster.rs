@@ -8,7 +8,7 @@ use ctl::output::OutputArgs;
 use node::survivor::{self, Survivor, SurvivorError};
 use serde_json::json;
 
-use super::offline::check_is_data;
+use super::offline::check_data_dir;
 use super::owner::OwnerArgs;
 use super::report::Report;
 use crate::commands::lock_wait;
@@ -33,7 +33,7 @@ member add`.";
 /// Flags of `member force-new-cluster`.
 #[derive(Debug, clap::Args)]
 #[command(long_about = ABOUT)]
-pub(super) struct SurvivorArgs {
+pub(super) struct ForceNewClusterArgs {
     /// The data directory of a stopped node
     #[arg(value_name = "DIR")]
     dir: PathBuf,
@@ -46,9 +46,9 @@ pub(super) struct SurvivorArgs {
     output: OutputArgs,
 }
 
-pub(super) fn run(args: &SurvivorArgs) -> Result<Exit, Failure> {
+pub(super) fn run(args: &ForceNewClusterArgs) -> Result<Exit, Failure> {
     let dir = args.dir.display();
-    check_is_data(&args.dir)?;
+    check_data_dir(&args.dir)?;
     if !args.yes {
         let message = format!(
             "this would abandon the cluster of {dir}, and lose every write that only its \
@@ -58,7 +58,7 @@ pub(super) fn run(args: &SurvivorArgs) -> Result<Exit, Failure> {
             .hint("copy the directory, then add --yes if the other members are permanently lost"));
     }
     args.owner.act_as_owner(&args.dir)?;
-    let survivor = survivor::go_on_alone(&args.dir, &mut lock_wait::say);
+    let survivor = survivor::go_on_alone(&args.dir, &mut lock_wait::print_wait);
     let survivor = survivor.map_err(|error| failure(&error))?;
     report(&survivor).print(args.output)
 }

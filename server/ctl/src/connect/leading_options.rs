@@ -17,7 +17,7 @@ const OPTIONS: [&str; 8] = [
 ];
 
 /// Moves leading connection options after the subcommand name, where clap expects them.
-pub fn settle_leading_options(words: Vec<OsString>, commands: &Command) -> Vec<OsString> {
+pub fn move_leading_options(words: Vec<OsString>, commands: &Command) -> Vec<OsString> {
     let mut words = words.into_iter().peekable();
     let program = words.next();
     let mut leading = Vec::new();
@@ -27,14 +27,14 @@ pub fn settle_leading_options(words: Vec<OsString>, commands: &Command) -> Vec<O
             leading.extend(words.next());
         }
     }
-    let (mut settled, mut command) = (Vec::from_iter(program), commands);
+    let (mut reordered, mut command) = (Vec::from_iter(program), commands);
     while let Some(next) = words.peek().and_then(|word| command.find_subcommand(word)) {
         command = next;
-        settled.extend(words.next());
+        reordered.extend(words.next());
     }
-    settled.extend(leading);
-    settled.extend(words);
-    settled
+    reordered.extend(leading);
+    reordered.extend(words);
+    reordered
 }
 
 /// Returns `None` unless `word` is a connection option, and otherwise whether it includes its value
@@ -49,17 +49,17 @@ fn connection_option(word: &OsStr) -> Option<bool> {
 mod tests {
     use super::*;
 
-    fn settled(line: &str) -> String {
+    fn reordered(line: &str) -> String {
         let commands = Command::new("holdfast")
             .subcommand(Command::new("get"))
             .subcommand(Command::new("member").subcommand(Command::new("list")));
         let words = line.split(' ').map(OsString::from).collect();
-        let settled = settle_leading_options(words, &commands);
-        settled.join(OsStr::new(" ")).into_string().unwrap()
+        let reordered = move_leading_options(words, &commands);
+        reordered.join(OsStr::new(" ")).into_string().unwrap()
     }
 
     #[test]
-    fn options_before_the_command_are_those_of_the_command() {
+    fn leading_options_move_after_the_subcommand() {
         for (given, meant) in [
             ("holdfast get k", "holdfast get k"),
             ("holdfast --endpoints a:1 get k", "holdfast get --endpoints a:1 k"),
@@ -73,7 +73,7 @@ mod tests {
             ("holdfast --endpoints a:1", "holdfast --endpoints a:1"),
             ("holdfast --colour get k", "holdfast --colour get k"),
         ] {
-            assert_eq!(settled(given), meant);
+            assert_eq!(reordered(given), meant);
         }
     }
 }

@@ -10,22 +10,22 @@ use rustix::process::Signal;
 use crate::support::{Process, free_port, free_ports, holdfast, run};
 
 /// Receives the next `sd_notify` message.
-fn heard(manager: &UnixDatagram) -> String {
+fn next_notification(manager: &UnixDatagram) -> String {
     let mut bytes = [0; 1024];
     let length = manager.recv(&mut bytes).unwrap();
     String::from_utf8_lossy(&bytes[..length]).into_owned()
 }
 
-fn hear(manager: &UnixDatagram, part: &str) -> String {
+fn wait_for_notification(manager: &UnixDatagram, part: &str) -> String {
     loop {
-        let message = heard(manager);
+        let message = next_notification(manager);
         if message.contains(part) {
             return message;
         }
     }
 }
 
-fn managed(command: &mut Command, dir: &Path) -> (Process, UnixDatagram) {
+fn spawn_under_systemd(command: &mut Command, dir: &Path) -> (Process, UnixDatagram) {
     let socket = dir.join("notify");
     let manager = UnixDatagram::bind(&socket).unwrap();
     let data = dir.join("data");
@@ -35,23 +35,23 @@ fn managed(command: &mut Command, dir: &Path) -> (Process, UnixDatagram) {
 }
 
 #[test]
-fn service_manager_hears_that_a_node_serves_and_that_it_stops() {
+fn systemd_is_notified_of_readiness_and_shutdown() {
     let dir = tempfile::tempdir().unwrap();
     let ports = free_ports(2);
     let [listen, peers] = [ports, ports + 1].map(|port| format!("127.0.0.1:{port}"));
     let mut command = holdfast(&["serve", "--listen", &listen, "--peer-listen", &peers]);
-    let (mut node, manager) = managed(&mut command, dir.path());
-    assert_eq!(heard(&manager), "STATUS=opening the log\n");
-    assert!(hear(&manager, "STATUS=serving").starts_with("READY=1\n"));
+    let (mut node, manager) = spawn_under_systemd(&mut command, dir.path());
+    assert_eq!(next_notification(&manager), "STATUS=opening the log\n");
+    assert!(wait_for_notification(&manager, "STATUS=serving").starts_with("READY=1\n"));
     node.signal(Signal::TERM);
-    assert!(hear(&manager, "STOPPING=1").contains("STATUS=stopping"));
+    assert!(wait_for_notification(&manager, "STOPPING=1").contains("STATUS=stopping"));
     assert!(node.wait().success());
 }
 
 /// Regression test: when machines were started one after another, systemd timed out waiting for the
 /// first node.
 #[test]
-fn first_node_of_a_new_cluster_has_started_before_the_others_are_there() {
+fn first_node_of_a_new_cluster_reports_ready_before_its_peers_start() {
     let dir = tempfile::tempdir().unwrap();
     let listen = format!("127.0.0.1:{}", free_port());
     let first = free_ports(3);
@@ -59,15 +59,15 @@ fn first_node_of_a_new_cluster_has_started_before_the_others_are_there() {
         (0..3).map(|at| format!("{}=127.0.0.1:{}", at + 1, first + at)).collect();
     let peers = peers.join(",");
     let mut command = holdfast(&["serve", "--id", "1", "--listen", &listen, "--peers", &peers]);
-    let (mut node, manager) = managed(&mut command, dir.path());
-    assert!(hear(&manager, "READY=1").contains("waiting for all initial members"));
+    let (mut node, manager) = spawn_under_systemd(&mut command, dir.path());
+    assert!(wait_for_notification(&manager, "READY=1").contains("waiting for all initial members"));
     node.signal(Signal::TERM);
     assert!(node.wait().success());
 }
 
 /// The package collects files from across the repository, so moving any of them can break it.
 #[test]
-fn package_for_debian_is_built_of_what_is_there() {
+fn debian_package_builds_with_all_its_files() {
     if Command::new("dpkg-deb").arg("--version").output().is_err() {
         return; // Not a Debian-based system.
     }

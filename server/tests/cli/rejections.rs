@@ -14,7 +14,7 @@ use protocol::{
 use crate::support::{Node, Process, run_with_input};
 
 /// Sends a raw request to a node, bypassing all client-side validation.
-pub(crate) fn ask(node: &Node, request: &Request) -> Response {
+pub(crate) fn send_raw(node: &Node, request: &Request) -> Response {
     let mut bytes = BytesMut::new();
     Hello::new("careless").encode_into(1, &mut bytes);
     request.encode_into(2, &mut bytes);
@@ -62,7 +62,7 @@ fn nested(ifs: u32) -> Vec<Operation> {
 type Row<'a> = (&'a [&'a str], &'a str, i32, Request, ErrorCode, &'a str);
 
 #[test]
-fn each_refusal_has_its_code_and_names_the_limit() {
+fn each_rejection_has_its_code_and_names_the_limit() {
     let node = node_with_history();
     let ifs = format!("[{}]", ["{\"if\": []}"; 65].join(","));
     let large =
@@ -144,11 +144,11 @@ fn each_refusal_has_its_code_and_names_the_limit() {
             "is not an integer",
         ),
     ];
-    refuses_all(&node, &rows);
+    assert_all_rejected(&node, &rows);
 }
 
 #[test]
-fn lives_that_cannot_be_are_refused() {
+fn invalid_key_lifetimes_are_rejected() {
     let node = node_with_history();
     let put_for = |life| transaction(vec![Operation::put_for(life, "k", "v")]);
     let (too_short, ended) = (put_for(Lifetime::Millis(999)), put_for(Lifetime::Session(77)));
@@ -171,14 +171,14 @@ fn lives_that_cannot_be_are_refused() {
             "operation 0",
         ),
     ];
-    refuses_all(&node, &rows);
+    assert_all_rejected(&node, &rows);
 }
 
 /// A test case: the arguments of a command, its exit code, and text that its error contains.
 type LockRow<'a> = (&'a [&'a str], i32, &'a [&'a str]);
 
 #[test]
-fn locks_and_sessions_that_cannot_be_are_refused_with_what_to_do() {
+fn invalid_lock_and_session_requests_are_rejected_with_a_hint() {
     let node = Node::start();
     let held = ["lock", "job", "--limit", "3"];
     let mut holder = Process::spawn(node.client(&held).stdout(Stdio::piped()));
@@ -208,11 +208,13 @@ fn locks_and_sessions_that_cannot_be_are_refused_with_what_to_do() {
 }
 
 /// Checks that both the command line and the server reject each case, and that no key changes.
-fn refuses_all(node: &Node, rows: &[Row<'_>]) {
+fn assert_all_rejected(node: &Node, rows: &[Row<'_>]) {
     for (arguments, input, exit, request, code, limit) in rows {
         run_with_input(&mut node.client(arguments), input.as_bytes())
             .expect(*exit, &["error: ", limit]);
-        let Response::Error(error) = ask(node, request) else { panic!("{request:?} succeeded") };
+        let Response::Error(error) = send_raw(node, request) else {
+            panic!("{request:?} succeeded")
+        };
         assert_eq!(error.code, *code, "{error}");
         assert!(error.message.contains(limit), "{error}");
     }
@@ -221,7 +223,7 @@ fn refuses_all(node: &Node, rows: &[Row<'_>]) {
 
 /// Matches etcd and the first release. Clients that paginate rely on an inverted range being empty.
 #[test]
-fn range_that_ends_before_it_begins_has_no_keys() {
+fn inverted_range_is_empty() {
     let node = node_with_history();
     let inverted = KeyRange::between("d", "a");
     let empty: Bytes =
@@ -229,7 +231,7 @@ fn range_that_ends_before_it_begins_has_no_keys() {
     assert_eq!(empty, "");
     node.run(&["del", "--from", "d", "--to", "a"]).expect(3, &[]);
     let Response::Range { items, more: false, .. } =
-        ask(&node, &Request::Scan(Scan::new(inverted)))
+        send_raw(&node, &Request::Scan(Scan::new(inverted)))
     else {
         panic!("expected a final page")
     };
@@ -240,7 +242,7 @@ fn range_that_ends_before_it_begins_has_no_keys() {
         before: 1,
         limit: 0,
     };
-    let Response::History { changes, more: false, .. } = ask(&node, &history) else {
+    let Response::History { changes, more: false, .. } = send_raw(&node, &history) else {
         panic!("expected a final page")
     };
     assert_eq!(changes, []);

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use crate::status::Node;
 
 /// The status of all nodes at one instant.
-pub(super) struct Look {
+pub(super) struct Sample {
     pub(super) at: Instant,
     pub(super) nodes: Vec<Node>,
 }
@@ -36,11 +36,11 @@ pub(super) struct Rates {
     pub(super) disk: Rate,
 }
 
-type Figures = BTreeMap<String, u64>;
+type Stats = BTreeMap<String, u64>;
 
-impl Look {
+impl Sample {
     /// Computes each node's rates since the sample `before`, in the node order of this sample.
-    pub(super) fn since(&self, before: &Look) -> Vec<Rates> {
+    pub(super) fn since(&self, before: &Sample) -> Vec<Rates> {
         let seconds = self.at.duration_since(before.at).as_secs_f64();
         let rates = |node: &Node| {
             let earlier = before.nodes.iter().find(|earlier| earlier.id == node.id);
@@ -59,8 +59,8 @@ impl Look {
 }
 
 impl Rate {
-    fn between(before: Option<&Figures>, now: &Figures, name: &str, seconds: f64) -> Rate {
-        let counts = |figures: &Figures| -> Vec<u64> {
+    fn between(before: Option<&Stats>, now: &Stats, name: &str, seconds: f64) -> Rate {
+        let counts = |figures: &Stats| -> Vec<u64> {
             let count = |bucket| figures.get(&latency_figure(name, bucket)).copied().unwrap_or(0);
             (0..Latencies::BUCKETS).map(count).collect()
         };
@@ -117,12 +117,12 @@ impl Rates {
 mod tests {
     use super::*;
 
-    fn figures(counts: &[(usize, u64)]) -> Figures {
+    fn figures(counts: &[(usize, u64)]) -> Stats {
         counts.iter().map(|(bucket, count)| (latency_figure("read", *bucket), *count)).collect()
     }
 
     #[test]
-    fn rates_are_what_was_done_since_the_look_before() {
+    fn rates_are_computed_from_the_previous_sample() {
         let before = figures(&[(0, 5), (3, 5)]);
         let now = figures(&[(0, 104), (3, 6), (4, 100)]);
         let rate = Rate::between(Some(&before), &now, "read", 2.0);
@@ -134,7 +134,7 @@ mod tests {
     /// Regression test: after a restart the counter difference wrapped around, and showed an absurd
     /// request rate.
     #[test]
-    fn node_that_was_started_anew_counts_from_the_beginning() {
+    fn restarted_node_is_counted_from_zero() {
         let (before, now) = (figures(&[(0, 500)]), figures(&[(1, 4)]));
         assert!((Rate::between(Some(&before), &now, "read", 1.0).per_second - 4.0).abs() < 1e-9);
     }

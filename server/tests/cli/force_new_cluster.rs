@@ -13,7 +13,7 @@ fn fencing_token(machines: &Machines) -> u64 {
 
 #[test]
 #[ignore = "long: scripts/soak runs it"]
-fn last_of_three_nodes_becomes_a_cluster_that_others_join() {
+fn last_surviving_node_forms_a_new_cluster_that_others_join() {
     let mut machines = Machines::three();
     let mut nodes: Vec<Process> = (0..3).map(|index| machines.start(index, &[])).collect();
     machines.run(0, &["put", "kept", "yes", "--timeout", "60s"]).expect(0, &[]);

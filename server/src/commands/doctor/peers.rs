@@ -17,17 +17,17 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The largest clock skew that passes without a warning. Key TTLs and lock delays follow the
 /// leader's clock, and need about one second of precision.
-const DIFFERENCE_MS_MAX: u64 = 1_000;
+const CLOCK_SKEW_MS_MAX: u64 = 1_000;
 
 /// Checks all other nodes of `--peers` concurrently.
-pub(super) fn peers(config: &NodeConfig) -> Vec<Finding> {
+pub(super) fn reachability(config: &NodeConfig) -> Vec<Finding> {
     let others: Vec<(&u64, &String)> =
         config.peers.iter().filter(|(id, _)| **id != config.id).collect();
     thread::scope(|scope| {
-        let asking =
+        let checks =
             others.into_iter().map(|(id, address)| scope.spawn(move || peer(*id, address)));
-        let asking: Vec<_> = asking.collect();
-        asking.into_iter().map(|it| it.join().expect("a peer check does not panic")).collect()
+        let checks: Vec<_> = checks.collect();
+        checks.into_iter().map(|it| it.join().expect("a peer check does not panic")).collect()
     })
 }
 
@@ -59,12 +59,12 @@ pub(super) async fn clocks(cluster: &Cluster) -> Vec<Finding> {
     let mut findings = Vec::new();
     for endpoint in &cluster.endpoints {
         let clock = Clock::start();
-        let asked_ms = clock.wall_ms();
+        let sent_ms = clock.wall_ms();
         let figures = cluster.client.figures(endpoint).await;
-        let took_ms = clock.now().0 / 1000;
+        let round_trip_ms = clock.now().0 / 1000;
         findings.push(match figures {
             Ok(figures) => {
-                difference(endpoint, figures.get("clock_ms").copied(), asked_ms, took_ms)
+                difference(endpoint, figures.get("clock_ms").copied(), sent_ms, round_trip_ms)
             }
             Err(error) => {
                 let text = format!("{endpoint} does not respond: {error}");
@@ -77,18 +77,18 @@ pub(super) async fn clocks(cluster: &Cluster) -> Vec<Finding> {
 
 /// Reports a lower bound on the clock skew: the node read its clock at some point during the
 /// request's round trip.
-fn difference(endpoint: &str, clock_ms: Option<u64>, asked_ms: u64, took_ms: u64) -> Finding {
+fn difference(endpoint: &str, clock_ms: Option<u64>, sent_ms: u64, round_trip_ms: u64) -> Finding {
     let Some(clock_ms) = clock_ms else {
         return Finding::ok(
             "node",
             format!("{endpoint} responds, but its version does not report its clock"),
         );
     };
-    let ahead = clock_ms.saturating_sub(asked_ms + took_ms);
-    let behind = asked_ms.saturating_sub(clock_ms);
+    let ahead = clock_ms.saturating_sub(sent_ms + round_trip_ms);
+    let behind = sent_ms.saturating_sub(clock_ms);
     let (difference, way) = if ahead > 0 { (ahead, "ahead of") } else { (behind, "behind") };
     let text = format!("{endpoint} responds; its clock is {difference} ms {way} the local clock");
-    let finding = if difference > DIFFERENCE_MS_MAX {
+    let finding = if difference > CLOCK_SKEW_MS_MAX {
         Finding::warning(
             "node",
             text,
@@ -99,7 +99,7 @@ fn difference(endpoint: &str, clock_ms: Option<u64>, asked_ms: u64, took_ms: u64
     } else {
         Finding::ok("node", text)
     };
-    finding.figure("clock_difference_ms", difference)
+    finding.with_metric("clock_difference_ms", difference)
 }
 
 #[cfg(test)]
@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clocks_differ_by_what_the_time_of_the_answer_does_not_explain() {
+    fn clock_skew_excludes_the_round_trip_time() {
         let grade = |clock_ms| difference("a:1", Some(clock_ms), 10_000, 50).grade;
         let text = |clock_ms| difference("a:1", Some(clock_ms), 10_000, 50).text;
         assert!(text(10_020).ends_with("agree") && text(10_060).contains("10 ms ahead"));
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn peer_that_does_not_listen_is_told_from_one_that_does() {
+    fn unreachable_peer_is_a_warning() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();
         assert_eq!(peer(2, &address).grade, Grade::Ok);

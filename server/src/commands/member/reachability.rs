@@ -27,7 +27,7 @@ pub(super) struct ForceArgs {
 /// The `--force` flag of commands that add a voter. The leader still enforces the reachability
 /// check itself.
 #[derive(Clone, Copy, Debug, clap::Args)]
-pub(super) struct ForceVoteArgs {
+pub(super) struct ForcePromotionArgs {
     /// Submit the change even if too few voters are reachable; the leader still postpones the
     /// promotion until enough voters are reachable, and the command waits
     #[arg(long)]
@@ -64,7 +64,7 @@ impl ForceArgs {
     }
 }
 
-impl ForceVoteArgs {
+impl ForcePromotionArgs {
     /// Rejects a promotion after which the reachable voters could not elect or commit. With
     /// `--force`, warns that the command will wait instead.
     pub(super) async fn check(self, client: &Client, node: u64) -> Result<(), Failure> {
@@ -199,14 +199,14 @@ mod tests {
     }
 
     #[test]
-    fn voter_in_doubt_does_not_count_as_reachable() {
+    fn recovering_voter_does_not_count_as_reachable() {
         let mut members = cluster(3, 3, 0);
         members.members[1].in_doubt = true;
         assert!(shortfall(&members, Change::Quorum(3)).unwrap().contains("node 2"));
     }
 
     #[test]
-    fn only_a_commit_quorum_below_a_majority_is_warned_of() {
+    fn only_a_minority_commit_quorum_causes_a_warning() {
         for (voters, election, warns) in [(1, 0, false), (3, 2, false), (3, 3, true), (4, 3, true)]
         {
             let warning = minority_commit_warning(&cluster(voters, voters, election));

@@ -13,17 +13,17 @@ use support::clock::Clock;
 use tokio::time::sleep;
 
 /// Number of keep-alives per session TTL.
-const RENEWALS_PER_TTL: u32 = 6;
+const KEEP_ALIVES_PER_TTL: u32 = 6;
 
 /// The command receives SIGTERM when the remaining session lifetime falls to the TTL divided by
 /// this value.
-const STOP_PART: u32 = 3;
+const SIGTERM_TTL_DIVISOR: u32 = 3;
 
 /// The command receives SIGKILL when the remaining session lifetime falls to the TTL divided by
 /// this value.
-const KILL_PART: u32 = 20;
+const SIGKILL_TTL_DIVISOR: u32 = 20;
 
-pub(super) struct Renewal {
+pub(super) struct KeepAlive {
     client: Client,
     session: u64,
     ttl: Duration,
@@ -33,19 +33,19 @@ pub(super) struct Renewal {
     alive_until: Micros,
 }
 
-impl Renewal {
+impl KeepAlive {
     /// Sends the first keep-alive. The wait for the lock may have lasted until the session had
     /// almost expired.
-    pub(super) async fn start(session: &Session) -> Result<Renewal, Error> {
-        let mut renewal = Renewal {
+    pub(super) async fn start(session: &Session) -> Result<KeepAlive, Error> {
+        let mut keep_alive = KeepAlive {
             client: session.client().clone(),
             session: session.id(),
             ttl: session.ttl(),
             clock: Clock::start(),
             alive_until: Micros(0),
         };
-        renewal.renew().await?;
-        Ok(renewal)
+        keep_alive.renew().await?;
+        Ok(keep_alive)
     }
 
     /// Sends keep-alives until they have failed for so long that the command must be stopped.
@@ -53,11 +53,11 @@ impl Renewal {
     pub(super) async fn until_failing(&mut self) -> String {
         let mut problem = "no keep-alive was acknowledged in time".to_owned();
         loop {
-            let left = self.left().saturating_sub(self.ttl / STOP_PART);
+            let left = self.left().saturating_sub(self.ttl / SIGTERM_TTL_DIVISOR);
             if left.is_zero() {
                 return problem;
             }
-            let pause = self.ttl / RENEWALS_PER_TTL;
+            let pause = self.ttl / KEEP_ALIVES_PER_TTL;
             self.client = self.client.with_timeout(left.min(pause));
             match self.renew().await {
                 Ok(()) => sleep(pause).await,
@@ -74,8 +74,8 @@ impl Renewal {
     }
 
     /// The time that the command may still run before it must be killed.
-    pub(super) fn left_to_stop(&self) -> Duration {
-        self.left().saturating_sub(self.ttl / KILL_PART)
+    pub(super) fn grace_period(&self) -> Duration {
+        self.left().saturating_sub(self.ttl / SIGKILL_TTL_DIVISOR)
     }
 
     fn left(&self) -> Duration {
@@ -83,13 +83,13 @@ impl Renewal {
     }
 
     async fn renew(&mut self) -> Result<(), Error> {
-        let asked = self.clock.now();
+        let sent_at = self.clock.now();
         let request = Request::SessionKeepAlive { session: self.session };
         let response = self.client.call(request).await?;
         let Response::SessionAlive { ttl_ms } = response else {
             return Err(Error::UnexpectedReply { problem: format!("{response:?}") });
         };
-        self.alive_until = Micros(asked.0.saturating_add(ttl_ms.saturating_mul(1000)));
+        self.alive_until = Micros(sent_at.0.saturating_add(ttl_ms.saturating_mul(1000)));
         Ok(())
     }
 }

@@ -9,7 +9,7 @@ use crate::support::Process;
 
 /// Returns an address that closes every connection. The nodes advertise it, so that clients cannot
 /// follow redirects.
-fn wall() -> String {
+fn closing_address() -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     thread::spawn(move || listener.incoming().for_each(drop));
@@ -18,9 +18,9 @@ fn wall() -> String {
 
 #[test]
 fn commands_work_with_the_address_of_any_one_node() {
-    let (machines, wall) = (Machines::three(), wall());
+    let (machines, closing_address) = (Machines::three(), closing_address());
     let _nodes: Vec<Process> =
-        (0..3).map(|index| machines.start(index, &["--advertise", &wall])).collect();
+        (0..3).map(|index| machines.start(index, &["--advertise", &closing_address])).collect();
     machines.run(0, &["put", "begun", "yes", "--timeout", "60s"]).expect(0, &[]);
     for index in 0..3 {
         let tell = |arguments: &[&str]| machines.run(index, arguments).expect(0, &[]);

@@ -11,7 +11,7 @@ use crate::outcome::Failure;
 
 /// A JSON value and its location in the input.
 #[derive(Clone, Debug)]
-pub(super) struct Place<'a> {
+pub(super) struct JsonValue<'a> {
     /// The name of the input, such as a file name or `stdin`.
     name: &'a str,
     /// The value's `jq` path, which is empty for the root.
@@ -21,7 +21,7 @@ pub(super) struct Place<'a> {
 
 /// The fields of a JSON object. Each field is consumed once, and leftover fields are an error.
 pub(super) struct Fields<'a> {
-    place: Place<'a>,
+    input: JsonValue<'a>,
     object: &'a Map<String, Value>,
     /// The field names looked up so far, which errors list as alternatives.
     known: Vec<&'static str>,
@@ -30,47 +30,47 @@ pub(super) struct Fields<'a> {
 
 /// How a JSON string encodes bytes.
 #[derive(Clone, Copy)]
-pub(super) enum Form {
+pub(super) enum Encoding {
     Text,
     /// Hex digits, used in fields whose name ends in `_hex`.
     Hex,
 }
 
-impl<'a> Place<'a> {
+impl<'a> JsonValue<'a> {
     /// Wraps the root value of the input called `name`.
-    pub(super) fn top(name: &'a str, value: &'a Value) -> Place<'a> {
-        Place { name, path: String::new(), value }
+    pub(super) fn top(name: &'a str, value: &'a Value) -> JsonValue<'a> {
+        JsonValue { name, path: String::new(), value }
     }
 
     /// Builds a parse error at this value that states what was expected instead.
-    pub(super) fn expected(&self, fits: &str) -> Failure {
-        let place = format!("{}: {}", self.name, self.path_or_dot());
-        expected(&place, &format!("`{}`", self.value), fits)
+    pub(super) fn expected(&self, expectation: &str) -> Failure {
+        let input = format!("{}: {}", self.name, self.path_or_dot());
+        expected(&input, &format!("`{}`", self.value), expectation)
     }
 
     fn path_or_dot(&self) -> &str {
         if self.path.is_empty() { "." } else { &self.path }
     }
 
-    pub(super) fn list(&self) -> Result<Vec<Place<'a>>> {
+    pub(super) fn list(&self) -> Result<Vec<JsonValue<'a>>> {
         let list = self.value.as_array().ok_or_else(|| self.expected("a list"))?;
-        let place = |(at, value)| {
+        let input = |(at, value)| {
             let path = format!("{}[{at}]", self.path_or_dot());
-            Place { name: self.name, path, value }
+            JsonValue { name: self.name, path, value }
         };
-        Ok(list.iter().enumerate().map(place).collect())
+        Ok(list.iter().enumerate().map(input).collect())
     }
 
     pub(super) fn fields(&self) -> Result<Fields<'a>> {
         let object = self.value.as_object().ok_or_else(|| self.expected("an object"))?;
-        Ok(Fields { place: self.clone(), object, known: Vec::new(), taken: Vec::new() })
+        Ok(Fields { input: self.clone(), object, known: Vec::new(), taken: Vec::new() })
     }
 
     pub(super) fn text(&self) -> Result<&'a str> {
         self.value.as_str().ok_or_else(|| self.expected("a string"))
     }
 
-    pub(super) fn truth(&self) -> Result<bool> {
+    pub(super) fn boolean(&self) -> Result<bool> {
         self.value.as_bool().ok_or_else(|| self.expected("true or false"))
     }
 
@@ -80,11 +80,13 @@ impl<'a> Place<'a> {
         number.ok_or_else(|| self.expected("an integer within the range of this field"))
     }
 
-    pub(super) fn bytes(&self, form: Form) -> Result<Bytes> {
+    pub(super) fn bytes(&self, encoding: Encoding) -> Result<Bytes> {
         let text = self.text()?;
-        match form {
-            Form::Text => Ok(Bytes::copy_from_slice(text.as_bytes())),
-            Form::Hex => of_hex(text).ok_or_else(|| self.expected("two hex digits for each byte")),
+        match encoding {
+            Encoding::Text => Ok(Bytes::copy_from_slice(text.as_bytes())),
+            Encoding::Hex => {
+                of_hex(text).ok_or_else(|| self.expected("two hex digits for each byte"))
+            }
         }
     }
 }
@@ -97,42 +99,42 @@ fn of_hex(text: &str) -> Option<Bytes> {
 }
 
 impl<'a> Fields<'a> {
-    pub(super) fn take(&mut self, name: &'static str) -> Option<Place<'a>> {
+    pub(super) fn take(&mut self, name: &'static str) -> Option<JsonValue<'a>> {
         self.known.push(name);
         self.find(name.to_owned())
     }
 
-    fn find(&mut self, name: String) -> Option<Place<'a>> {
+    fn find(&mut self, name: String) -> Option<JsonValue<'a>> {
         let value = self.object.get(&name)?;
-        let path = format!("{}.{name}", self.place.path);
+        let path = format!("{}.{name}", self.input.path);
         self.taken.push(name);
-        Some(Place { name: self.place.name, path, value })
+        Some(JsonValue { name: self.input.name, path, value })
     }
 
     /// Consumes a required field.
-    pub(super) fn wanted(&mut self, name: &'static str) -> Result<Place<'a>> {
-        self.take(name).ok_or_else(|| self.lacking())
+    pub(super) fn required_field(&mut self, name: &'static str) -> Result<JsonValue<'a>> {
+        self.take(name).ok_or_else(|| self.missing_field_error())
     }
 
     /// Consumes a binary field, stored as text under `name` or as hex under `name_hex`.
-    pub(super) fn take_bytes(&mut self, name: &'static str) -> Option<(Place<'a>, Form)> {
-        let text = self.take(name).map(|place| (place, Form::Text));
-        text.or_else(|| self.find(format!("{name}_hex")).map(|place| (place, Form::Hex)))
+    pub(super) fn take_bytes(&mut self, name: &'static str) -> Option<(JsonValue<'a>, Encoding)> {
+        let text = self.take(name).map(|input| (input, Encoding::Text));
+        text.or_else(|| self.find(format!("{name}_hex")).map(|input| (input, Encoding::Hex)))
     }
 
     /// Consumes a key field. An empty key is rejected: it usually comes from an unset variable, and
     /// could select every key.
     pub(super) fn take_key(&mut self, name: &'static str) -> Result<Option<Bytes>> {
-        let Some((place, form)) = self.take_bytes(name) else { return Ok(None) };
-        let key = place.bytes(form)?;
+        let Some((input, encoding)) = self.take_bytes(name) else { return Ok(None) };
+        let key = input.bytes(encoding)?;
         if key.is_empty() {
-            return Err(place.expected("at least one byte (is a variable not set?)"));
+            return Err(input.expected("at least one byte (is a variable not set?)"));
         }
         Ok(Some(key))
     }
 
     /// Builds the error for an object that has none of the expected fields.
-    pub(super) fn lacking(&self) -> Failure {
+    pub(super) fn missing_field_error(&self) -> Failure {
         let is_absent =
             |name: &&&str| !self.taken.iter().any(|taken| taken.trim_end_matches("_hex") == **name);
         let names: Vec<String> =
@@ -141,15 +143,15 @@ impl<'a> Fields<'a> {
             [most @ .., last] if !most.is_empty() => format!("{} or {last}", most.join(", ")),
             one => one.concat(),
         };
-        self.place.expected(&format!("a field {names}"))
+        self.input.expected(&format!("a field {names}"))
     }
 
     /// Fails if any field has not been consumed.
     pub(super) fn end(mut self) -> Result<()> {
         let left = self.object.keys().find(|name| !self.taken.contains(name)).cloned();
-        let Some(place) = left.and_then(|name| self.find(name)) else { return Ok(()) };
+        let Some(input) = left.and_then(|name| self.find(name)) else { return Ok(()) };
         self.taken.pop();
         let taken: Vec<String> = self.taken.iter().map(|name| format!("`{name}`")).collect();
-        Err(place.expected(&format!("no field other than {}", taken.join(" and "))))
+        Err(input.expected(&format!("no field other than {}", taken.join(" and "))))
     }
 }
