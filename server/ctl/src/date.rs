@@ -1,26 +1,24 @@
 //! Date formatting for command output.
 
-const SECONDS_PER_DAY: u64 = 86_400;
-const DAYS_PER_ERA: u64 = 146_097;
+use std::time::Duration;
+
+use time::OffsetDateTime;
+
+/// The Gregorian calendar repeats exactly after this many years.
+const YEARS_PER_CYCLE: u64 = 400;
+const SECONDS_PER_CYCLE: u64 = 146_097 * 86_400;
 
 /// Formats milliseconds since the Unix epoch as `2026-12-21 01:48:17 UTC`.
 pub fn utc(ms: u64) -> String {
+    // `time` supports years only up to 9999, but a backup or a server can supply any timestamp.
+    // Whole calendar cycles are therefore counted separately.
     let seconds = ms / 1_000;
-    let (year, month, day) = civil(seconds / SECONDS_PER_DAY);
-    let (hour, minute, second) = (seconds / 3_600 % 24, seconds / 60 % 60, seconds % 60);
+    let (cycles, rest) = (seconds / SECONDS_PER_CYCLE, seconds % SECONDS_PER_CYCLE);
+    let at = OffsetDateTime::UNIX_EPOCH + Duration::from_secs(rest);
+    let year = cycles * YEARS_PER_CYCLE + u64::from(at.year().unsigned_abs());
+    let (month, day) = (u8::from(at.month()), at.day());
+    let (hour, minute, second) = at.to_hms();
     format!("{year:04}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02} UTC")
-}
-
-/// Year, month and day of a day since 1970, in eras of 400 years that begin on the first of March.
-fn civil(days: u64) -> (u64, u64, u64) {
-    let days = days + 719_468;
-    let (era, day) = (days / DAYS_PER_ERA, days % DAYS_PER_ERA);
-    let year = (day - day / 1_460 + day / 36_524 - day / 146_096) / 365;
-    let day = day - (365 * year + year / 4 - year / 100);
-    let month = (5 * day + 2) / 153;
-    let day = day - (153 * month + 2) / 5 + 1;
-    let (month, is_next_year) = if month < 10 { (month + 3, 0) } else { (month - 9, 1) };
-    (400 * era + year + is_next_year, month, day)
 }
 
 #[cfg(test)]
@@ -35,6 +33,8 @@ mod tests {
             (951_782_400_000, "2000-02-29 00:00:00 UTC"),
             (1_700_000_000_000, "2023-11-14 22:13:20 UTC"),
             (4_107_542_400_000, "2100-03-01 00:00:00 UTC"),
+            (253_402_300_800_000, "10000-01-01 00:00:00 UTC"),
+            (u64::MAX, "584556019-04-03 14:25:51 UTC"),
         ] {
             assert_eq!(utc(ms), date);
         }
