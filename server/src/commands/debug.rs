@@ -9,7 +9,6 @@ use ctl::outcome::{Exit, Failure};
 use super::settings::ConfigArgs;
 
 mod bundle;
-mod tar;
 
 const LONG_ABOUT: &str = "\
 Collect diagnostics for a bug report.

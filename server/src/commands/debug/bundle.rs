@@ -4,7 +4,7 @@
 //! invalid configuration is therefore not quoted, and data files are counted but not named.
 
 use std::fs::{self, OpenOptions};
-use std::io::{ErrorKind, Write};
+use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
@@ -19,7 +19,6 @@ use support::clock::Clock;
 use super::super::doctor::{self, finding};
 use super::super::{member, wal};
 use super::BundleArgs;
-use super::tar::Archive;
 
 /// The directory that the files unpack into.
 const DIRECTORY: &str = "holdfast-report";
@@ -43,20 +42,33 @@ data.json       this node's log and checkpoint files, verified only if the node 
 
 pub(super) fn run(args: &BundleArgs) -> Result<Exit, Failure> {
     let time_s = Clock::start().wall_ms() / 1000;
-    let mut archive = Archive::default();
     let version = format!("holdfast {}\n", crate::cli::version());
-    for (name, text) in [("README", ABOUT.to_owned()), ("version.txt", version)]
-        .into_iter()
-        .chain(node(args))
-        .chain(cluster(&args.connect))
-    {
-        archive.add(&format!("{DIRECTORY}/{name}"), &text, time_s);
-    }
-    write(&args.file, &archive.finish())?;
+    let mut files = vec![("README", ABOUT.to_owned()), ("version.txt", version)];
+    files.extend(node(args));
+    files.extend(cluster(&args.connect));
+    let archive = archive(&files, time_s)
+        .map_err(|error| Failure::failed(format!("cannot build the archive: {error}")))?;
+    write(&args.file, &archive)?;
     Ok(Exit::Done)
 }
 
 type File = (&'static str, String);
+
+/// Packs the files into a tar archive. Once unpacked, they are readable only by their owner.
+fn archive(files: &[File], time_s: u64) -> io::Result<Vec<u8>> {
+    let mut archive = tar::Builder::new(Vec::new());
+    for (name, text) in files {
+        let mut header = tar::Header::new_ustar();
+        header.set_entry_type(tar::EntryType::Regular);
+        header.set_mode(0o600);
+        header.set_uid(0);
+        header.set_gid(0);
+        header.set_size(text.len() as u64);
+        header.set_mtime(time_s);
+        archive.append_data(&mut header, format!("{DIRECTORY}/{name}"), text.as_bytes())?;
+    }
+    archive.into_inner()
+}
 
 /// Collects the configuration, the `doctor` report and the data directory summary of the local
 /// node.
@@ -143,4 +155,29 @@ fn write(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
             failure
         }
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt;
+    use std::process::Command;
+
+    use super::*;
+
+    #[test]
+    fn archive_can_be_extracted_by_tar() {
+        let dir = tempfile::tempdir().unwrap();
+        let files =
+            [("one.txt", "one".to_owned()), ("empty", String::new()), ("long", "ä\n".repeat(700))];
+        let path = dir.path().join("x.tar");
+        fs::write(&path, archive(&files, 1_700_000_000).unwrap()).unwrap();
+        let unpacked =
+            Command::new("tar").arg("-xf").arg(&path).arg("-C").arg(dir.path()).output().unwrap();
+        assert!(unpacked.status.success() && unpacked.stderr.is_empty(), "{unpacked:?}");
+        for (name, text) in files {
+            let path = dir.path().join(DIRECTORY).join(name);
+            assert_eq!(fs::read_to_string(&path).unwrap(), text);
+            assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
+        }
+    }
 }
