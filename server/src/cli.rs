@@ -5,7 +5,6 @@
 
 use std::io::Write;
 use std::process::ExitCode;
-use std::sync::LazyLock;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use ctl::access::{can_i, role, user};
@@ -15,9 +14,9 @@ use ctl::{
     cert, compact, completions, count, del, elect, exec, get, history, lock, locks, put, range,
     session, status, tail, top, txn, watch,
 };
-use state::SUPPORTED_LEVEL;
 
 use crate::commands::{config, debug, dev, doctor, member, serve, wal};
+pub use crate::version::version;
 
 mod groups;
 
@@ -91,18 +90,6 @@ enum Command {
     Completions(completions::Args),
     #[command(name = exec::NAME, hide = true)]
     Exec(exec::Args),
-}
-
-/// What `--version` prints after the program's name: the release, the commit if the build knew it,
-/// and the supported feature level. Scripts take the first word as the release.
-pub fn version() -> &'static str {
-    static VERSION: LazyLock<String> = LazyLock::new(|| {
-        // Set by `build.rs`.
-        let commit = option_env!("BUILD_COMMIT").filter(|commit| !commit.is_empty());
-        let commit = commit.map(|commit| format!("commit {commit}, ")).unwrap_or_default();
-        format!("{} ({commit}feature level {SUPPORTED_LEVEL})", env!("CARGO_PKG_VERSION"))
-    });
-    &VERSION
 }
 
 /// Parses the arguments of this process, runs the command, and returns the exit code.

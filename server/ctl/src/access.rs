@@ -4,7 +4,6 @@
 mod admins;
 pub mod can_i;
 pub mod role;
-pub mod secret;
 pub mod user;
 
 use std::io::Write;

@@ -11,9 +11,9 @@ use support::json::insert_bytes;
 
 use crate::connect::{block_on, bytes_of, escaped, word_parser};
 use crate::events::wait_if_unavailable;
-use crate::hold::{self, HoldArgs, Resource, WaitArgs, notice};
+use crate::hold::{self, HoldArgs, Resource, WaitArgs};
 use crate::outcome::{Exit, Failure};
-use crate::output::{Escaping, Format, Output, reader_gone};
+use crate::output::{Escaping, Format, Output, notice, reader_gone};
 
 const LONG_ABOUT: &str = "\
 Campaigns in the leader election NAME. Once elected, it publishes VALUE to all observers and \

@@ -13,7 +13,7 @@ use crate::connect::{
 use crate::outcome::{Exit, Failure};
 use crate::output::{Escaping, ListFormat, ListOutputArgs, Output};
 use crate::range::{self, PrefixArgs};
-use crate::table::{Table, cell};
+use crate::table::{Table, item_row};
 
 const LONG_ABOUT: &str = "\
 Reads a key and prints its value byte for byte, followed by a newline. --raw omits the newline. \
@@ -102,13 +102,4 @@ fn write(key: &Bytes, revision: u64, item: &Item, format: ListFormat) -> Result<
         }
     };
     Ok(())
-}
-
-/// Formats a key and its item as a table row.
-pub fn item_row(key: &[u8], item: &Item, values: Values) -> Vec<String> {
-    let mut row = vec![cell(key), item.mod_revision.to_string(), item.version.to_string()];
-    if values == Values::Shown {
-        row.push(cell(&item.value));
-    }
-    row
 }

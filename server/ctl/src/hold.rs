@@ -4,7 +4,6 @@
 //! A separate supervisor process, shown as `session-supervisor`, owns the session.
 
 use std::ffi::{OsStr, OsString};
-use std::io::Write;
 use std::os::unix::ffi::OsStringExt;
 use std::time::Duration;
 
@@ -19,7 +18,7 @@ use self::supervisor_handle::SupervisorHandle;
 use crate::connect::{ConnectArgs, Target, block_on, duration_arg, duration_within};
 use crate::exec;
 use crate::outcome::{Exit, Failure};
-use crate::output::{Format, Output, OutputArgs, reader_gone};
+use crate::output::{Format, Output, OutputArgs, notice, reader_gone};
 use crate::signals::{Signals, exit_of};
 
 mod descendants;
@@ -257,12 +256,6 @@ async fn hold_for_reader(
         () = reader_gone() => notice(&format!("releasing {title}: {STDOUT_CLOSED}")),
     }
     Ok(supervisor.end().await.unwrap_or(Exit::Done))
-}
-
-/// Prints a non-fatal message to stderr.
-pub fn notice(text: &str) {
-    // A failed write to stderr cannot be reported anywhere.
-    writeln!(std::io::stderr().lock(), "{text}").ok();
 }
 
 /// Truncates a session label to the protocol's limit, at a character boundary.

@@ -23,6 +23,7 @@ pub mod outcome;
 pub mod output;
 pub mod put;
 pub mod range;
+pub mod secret;
 pub mod session;
 pub mod shell;
 pub mod signals;

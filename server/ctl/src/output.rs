@@ -1,4 +1,4 @@
-//! Writes command results to stdout as plain text, JSON or a table.
+//! Writes command results to stdout as plain text, JSON or a table, and notices to stderr.
 
 use std::borrow::Cow;
 use std::ffi::OsStr;
@@ -180,6 +180,12 @@ pub fn json_text(value: &Value) -> String {
         if letter.is_control() { format!("\\u{:04x}", u32::from(letter)) } else { letter.into() }
     };
     text.chars().map(escape).collect()
+}
+
+/// Prints a non-fatal message to stderr.
+pub fn notice(text: &str) {
+    // A failed write to stderr cannot be reported anywhere.
+    writeln!(std::io::stderr().lock(), "{text}").ok();
 }
 
 /// Completes when the reader closes stdout. Never completes if that cannot be detected, as when

@@ -8,15 +8,14 @@ use bytes::Bytes;
 use client::Error;
 use protocol::{ErrorCode, KeyRange, Order, RangeItem, Request, Response, Scan};
 use serde_json::json;
-use support::json::Values;
-use support::json::item_json;
+use support::json::{Values, item_json};
 
 use crate::connect::{
     Cluster, ConnectArgs, FreshnessArgs, RevisionArgs, block_on, bytes_of, escaped, unexpected,
 };
-use crate::get::item_row;
 use crate::outcome::{Exit, Failure};
 use crate::output::{Escaping, ListFormat, ListOutputArgs, Listing};
+use crate::table::item_row;
 
 const LONG_ABOUT: &str = "\
 Reads keys in byte order and prints one line per key: the key, a tab and the value, byte for \

@@ -1,5 +1,7 @@
 //! Text tables whose columns are aligned by their display width in a terminal.
 
+use protocol::Item;
+use support::json::Values;
 use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 
 use crate::connect::escaped;
@@ -61,6 +63,15 @@ pub fn cell(bytes: &[u8]) -> String {
     });
     text.truncate(end.map_or(text.len(), |(end, _)| end));
     text + "…"
+}
+
+/// Formats a key and its item as a table row.
+pub fn item_row(key: &[u8], item: &Item, values: Values) -> Vec<String> {
+    let mut row = vec![cell(key), item.mod_revision.to_string(), item.version.to_string()];
+    if values == Values::Shown {
+        row.push(cell(&item.value));
+    }
+    row
 }
 
 #[cfg(test)]

@@ -18,9 +18,8 @@ use tokio::time::{Interval, interval, sleep, timeout};
 
 use crate::connect::{ConnectArgs, block_on, bytes_of, escaped, revision_arg, word_parser};
 use crate::events::{RetryingWatch, change};
-use crate::hold::notice;
 use crate::outcome::{Exit, Failure};
-use crate::output::{Output, OutputArgs, json_text, reader_gone, unread_bytes};
+use crate::output::{Output, OutputArgs, json_text, notice, reader_gone, unread_bytes};
 use crate::signals::{Signals, exit_of};
 
 /// Interval at which a named reader's position is committed to the cluster.

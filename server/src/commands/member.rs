@@ -5,9 +5,8 @@ use std::time::Duration;
 
 use client::{Client, MemberChange, MemberRole, MemberStatus, Members};
 use ctl::connect::{ConnectArgs, block_on};
-use ctl::hold::notice;
 use ctl::outcome::{Exit, Failure};
-use ctl::output::{ListFormat, ListOutputArgs, Output, OutputArgs};
+use ctl::output::{ListFormat, ListOutputArgs, Output, OutputArgs, notice};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 

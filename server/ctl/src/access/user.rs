@@ -14,12 +14,13 @@ use support::random::random;
 use super::admins::{LastAdminArgs, Removal};
 use super::{
     Records, Token, change, check_name, concurrent_change_failure, confirm, not_found, permissions,
-    secret, token_id, warn,
+    token_id, warn,
 };
 use crate::connect::{ConnectArgs, block_on, duration_arg, non_empty_arg};
 use crate::date::utc;
 use crate::outcome::{Exit, Failure};
 use crate::output::{Format, Output, OutputArgs};
+use crate::secret;
 
 const LONG_ABOUT: &str = "\
 Manage users, passwords and tokens for authentication.

@@ -23,8 +23,8 @@ use support::address::check_address;
 
 use super::contexts::Context;
 use super::{Cluster, ConnectArgs};
-use crate::access::secret;
 use crate::outcome::Failure;
+use crate::secret;
 
 const ENDPOINT_DEFAULT: &str = "127.0.0.1:7400";
 

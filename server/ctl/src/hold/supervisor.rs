@@ -21,12 +21,12 @@ use tokio::time::{sleep, timeout};
 use super::descendants::Descendants;
 use super::keep_alive::KeepAlive;
 use super::supervisor_handle::PROCESS_NAME;
-use super::{HoldArgs, Resource, TERMINATION_SIGNALS, WaitArgs, notice, truncate_label};
+use super::{HoldArgs, Resource, TERMINATION_SIGNALS, WaitArgs, truncate_label};
 use crate::connect::{Target, block_on};
 use crate::exec;
 use crate::locks::blocked_without_holder;
 use crate::outcome::{Exit, Failure};
-use crate::output::Output;
+use crate::output::{Output, notice};
 use crate::signals::Signals;
 
 /// Interval between checks whether the command has exited.

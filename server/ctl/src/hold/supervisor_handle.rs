@@ -11,10 +11,11 @@ use rustix::process::Pid;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 
-use super::{MARKER_VARIABLES, SUPERVISOR_FLAG, notice};
+use super::{MARKER_VARIABLES, SUPERVISOR_FLAG};
 use crate::connect::Target;
 use crate::exec;
 use crate::outcome::{Exit, Failure};
+use crate::output::notice;
 
 /// The supervisor's process name. It does not contain `holdfast`, so that the supervisor survives
 /// `pkill -9 holdfast` and can still kill the command.

@@ -12,9 +12,8 @@ use support::json::insert_bytes;
 use super::Pages;
 use super::claims::{closed, describe, holders, more, owner, waiters};
 use crate::connect::escaped;
-use crate::hold::notice;
 use crate::outcome::Failure;
-use crate::output::{Format, Output};
+use crate::output::{Format, Output, notice};
 
 /// Another lock that a waiter needs, and the reason why it is unavailable.
 struct Obstacle {

@@ -42,7 +42,7 @@ data.json       this node's log and checkpoint files, verified only if the node 
 
 pub(super) fn run(args: &BundleArgs) -> Result<Exit, Failure> {
     let time_s = Clock::start().wall_ms() / 1000;
-    let version = format!("holdfast {}\n", crate::cli::version());
+    let version = format!("holdfast {}\n", crate::version::version());
     let mut files = vec![("README", ABOUT.to_owned()), ("version.txt", version)];
     files.extend(node(args));
     files.extend(cluster(&args.connect));

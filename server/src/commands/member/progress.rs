@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use client::{MemberStatus, Members};
-use ctl::hold::notice;
+use ctl::output::notice;
 use indicatif::{ProgressBar, ProgressStyle};
 use protocol::PeerState;
 use tokio::time::Instant;

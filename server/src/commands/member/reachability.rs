@@ -6,8 +6,8 @@
 use std::time::Duration;
 
 use client::{Client, MemberRole, MemberStatus, Members};
-use ctl::hold::notice;
 use ctl::outcome::Failure;
+use ctl::output::notice;
 use raft::{Quorums, VOTERS_MAX};
 use tokio::time::Instant;
 
