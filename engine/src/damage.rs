@@ -242,7 +242,7 @@ pub struct TornTail {
 
 /// Corruption that the scrubber found in durable data.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Rot {
+pub enum Corruption {
     /// A corrupt frame in a sealed segment or, at offset 0, a corrupt segment header.
     Segment(Damage),
     /// A corrupt block in a retained checkpoint.
@@ -256,11 +256,11 @@ pub enum Rot {
     },
 }
 
-impl fmt::Display for Rot {
+impl fmt::Display for Corruption {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Rot::Segment(damage) => write!(f, "{damage}"),
-            Rot::Checkpoint { index, offset, check } => {
+            Corruption::Segment(damage) => write!(f, "{damage}"),
+            Corruption::Checkpoint { index, offset, check } => {
                 let path = checkpoint_path(*index);
                 write!(f, "the block of {path} at byte {offset} fails its {check} check")
             }

@@ -14,13 +14,12 @@ use std::time::Duration;
 use crate::buffer::{AlignedBuf, Frame};
 use crate::format::BLOCK_BYTES;
 
-mod bell;
 pub(crate) mod blocking;
 mod data_dir;
+mod file_system;
 pub(crate) mod limited;
 pub(crate) mod lock;
 mod mapped;
-mod medium;
 pub mod offline;
 pub mod open;
 pub(crate) mod owner;
@@ -29,6 +28,7 @@ mod schedule;
 pub mod signal;
 pub mod syscall;
 pub mod uring;
+mod wake_flag;
 
 pub use data_dir::PageCache;
 

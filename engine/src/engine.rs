@@ -30,7 +30,7 @@ use crate::reads::{self, Reads};
 use crate::room::Gauge;
 use crate::scrub::{self, Scrub};
 use crate::segment::slots::{Purpose, SlotTable};
-use crate::segment::writer::Built;
+use crate::segment::writer::BuiltFrame;
 use crate::types::{Append, CheckpointOrigin, Location, Meta, Position};
 use crate::values::cleaner::schedule::Cleaning;
 use crate::values::read::Reader;
@@ -172,8 +172,8 @@ impl<D: Disk> Engine<D> {
         let mut io = Blocking::new(&mut self.disk, &self.dir);
         let written = meta::write_next(&mut io, &meta);
         let is_full = matches!(&written, Err(OpenError::Io { source, .. }) if is_full(source));
-        let stored = written.and_then(|()| meta::put_next_in_place(&mut io));
-        self.completions.extend(io.into_strays());
+        let stored = written.and_then(|()| meta::commit_next(&mut io));
+        self.completions.extend(io.into_other_completions());
         match stored {
             Ok(()) => {
                 self.meta = meta;
@@ -329,12 +329,12 @@ impl<D: Disk> Engine<D> {
     /// and after `forget_places_upto`. Every entry after the newest checkpoint has a location by
     /// the time it is first read back.
     pub fn place(&self, index: u64) -> Option<Location> {
-        self.log.place(index)
+        self.log.location(index)
     }
 
     /// Discards the locations of entries up to `index`, which the caller has applied.
     pub fn forget_places_upto(&mut self, index: u64) {
-        self.log.forget_places_upto(index);
+        self.log.forget_locations_upto(index);
     }
 
     /// The position of the last durable entry and the sequence number of the last durable frame.
@@ -358,7 +358,7 @@ impl<D: Disk> Engine<D> {
             queued_bytes: self.log.queued_bytes(),
             slots_live,
             slots_held: self.slots.held().count()
-                + self.slots.leaving_count()
+                + self.slots.retired_count()
                 + self.values.segments_count(),
             slots_values: self.values.segments_count(),
             slots_spared: self.cleaning.spared_count(),
@@ -516,7 +516,7 @@ impl<D: Disk> Engine<D> {
             let ready_slot = self.slots.ready_for(self.log.purpose());
             let built = self.log.next_frame(now_us, ready_slot, &mut acknowledged);
             self.report(acknowledged, events);
-            let Some(Built { seq, slot, offset, frame, opens }) = built else {
+            let Some(BuiltFrame { seq, slot, offset, frame, opens }) = built else {
                 return has_sent;
             };
             if let Some(salt) = opens {

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::damage::Rot;
+use crate::damage::Corruption;
 use crate::error::{CheckpointError, ReadError};
 use crate::latencies::Latencies;
 use crate::types::{CheckpointInfo, CheckpointOrigin, Entry, Location, Position, Room};
@@ -73,7 +73,7 @@ pub enum Event {
     RoomChanged(Room),
     /// The scrubber found corruption. The engine modifies nothing and keeps running. Each pass
     /// reports a location once.
-    Damaged(Rot),
+    Damaged(Corruption),
     /// A frame write took 100 ms or more from submission to completion.
     SlowWrite {
         /// The write's latency.

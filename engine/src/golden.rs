@@ -19,7 +19,7 @@ use crate::segment::frame::{
     FrameHeader, FrameKind, LogTag, Predecessor, Record, RecordKind, Staged, decode_records,
     encode, padded_frame_bytes,
 };
-use crate::segment::header::{Head, SegmentHeader, SegmentKind, ValidEnd};
+use crate::segment::header::{FirstBlock, SegmentHeader, SegmentKind, ValidEnd};
 use crate::types::{Append, CheckpointInfo, Entry, HardState, Identity, Meta, Position};
 use crate::values::batch::{ValueBatch, values_in};
 
@@ -123,16 +123,16 @@ fn dump(bytes: &[u8]) -> String {
 }
 
 #[test]
-fn a_segment_header_is_what_it_has_always_been() {
+fn segment_header_matches_golden_bytes() {
     let mut block = vec![0xFF; SEGMENT_HEADER_BYTES];
     segment_header().encode_into(&mut block);
     check("segment-header.bin", &block);
     let head = SegmentHeader::classify(&block, LOG_ID, 3, SLOT_BYTES);
-    assert_eq!(head, Head::Segment(segment_header()));
+    assert_eq!(head, FirstBlock::Segment(segment_header()));
 }
 
 #[test]
-fn a_frame_is_what_it_has_always_been() {
+fn frame_matches_golden_bytes() {
     let tag = LogTag::of(LOG_ID);
     let body: usize = records().iter().map(Staged::body_bytes).sum();
     let mut frame = vec![0xFF; padded_frame_bytes(body)];
@@ -146,7 +146,7 @@ fn a_frame_is_what_it_has_always_been() {
 }
 
 #[test]
-fn a_frame_of_values_is_what_it_has_always_been() {
+fn values_frame_matches_golden_bytes() {
     let tag = LogTag::of(LOG_ID);
     let mut batch = ValueBatch::default();
     batch.push(b"key", b"value", crc(b"value"));
@@ -172,7 +172,7 @@ fn a_frame_of_values_is_what_it_has_always_been() {
 }
 
 #[test]
-fn a_repair_is_what_it_has_always_been() {
+fn repair_frame_matches_golden_bytes() {
     let tag = LogTag::of(LOG_ID);
     let entry = Entry { index: 9, term: 3, kind: 2, payload: Bytes::from_static(b"again") };
     let records = [Staged::Repair(entry)];
@@ -194,12 +194,12 @@ fn a_repair_is_what_it_has_always_been() {
     assert_eq!(decoded, header);
     let at = Position { index: 9, term: 3 };
     let start = FRAME_HEADER_BYTES + RECORD_HEADER_BYTES;
-    let record = Record { kind: RecordKind::Repair(2), at, start, bytes: 5, is_sound: true };
+    let record = Record { kind: RecordKind::Repair(2), at, start, bytes: 5, is_intact: true };
     assert_eq!(decode_records(&decoded, &frame), Ok(vec![record]));
 }
 
 #[test]
-fn a_checkpoint_header_is_what_it_has_always_been() {
+fn checkpoint_header_matches_golden_bytes() {
     let mut block = vec![0xFF; CHECKPOINT_HEADER_BYTES];
     let checksum = checkpoint_header().encode_into(&mut block);
     check("checkpoint-header.bin", &block);
@@ -232,7 +232,7 @@ fn tiny_log() -> Vec<u8> {
 }
 
 #[test]
-fn a_log_of_one_entry_is_what_it_has_always_been() {
+fn single_entry_log_matches_golden_bytes() {
     let slot = tiny_log();
     let (used, rest) = slot.split_at(SEGMENT_HEADER_BYTES + BLOCK_BYTES);
     assert!(rest.iter().all(|byte| *byte == 0));
@@ -317,7 +317,7 @@ fn versioned(bytes: &[u8], fields: &[(&'static str, u128)]) -> Vec<(&'static str
 }
 
 #[test]
-fn the_documents_table_of_meta_is_that_of_the_code() {
+fn documented_meta_layout_matches_code() {
     let meta = Meta {
         format: FORMAT_VERSION,
         log_id: LOG_ID,
@@ -342,7 +342,7 @@ fn the_documents_table_of_meta_is_that_of_the_code() {
 }
 
 #[test]
-fn the_documents_table_of_a_segment_header_is_that_of_the_code() {
+fn documented_segment_header_layout_matches_code() {
     let mut block = vec![0xFF; SEGMENT_HEADER_BYTES];
     segment_header().encode_into(&mut block);
     let fields = [
@@ -372,7 +372,7 @@ fn the_documents_table_of_a_segment_header_is_that_of_the_code() {
 }
 
 #[test]
-fn the_documents_tables_of_a_frame_and_a_record_are_those_of_the_code() {
+fn documented_frame_and_record_layouts_match_code() {
     let body: usize = records().iter().map(Staged::body_bytes).sum();
     let mut frame = vec![0xFF; padded_frame_bytes(body)];
     encode(LogTag::of(LOG_ID), &mut frame_header(), &records(), &mut frame);
@@ -417,7 +417,7 @@ fn the_documents_tables_of_a_frame_and_a_record_are_those_of_the_code() {
 }
 
 #[test]
-fn the_documents_tables_of_a_checkpoint_are_those_of_the_code() {
+fn documented_checkpoint_layout_matches_code() {
     let header = checkpoint_header();
     let mut block = vec![0xFF; CHECKPOINT_HEADER_BYTES];
     let checksum = header.encode_into(&mut block);
@@ -464,7 +464,7 @@ fn the_documents_tables_of_a_checkpoint_are_those_of_the_code() {
 }
 
 #[test]
-fn the_documents_tables_are_all_checked_and_its_sizes_are_those_of_the_code() {
+fn documented_sizes_and_constants_match_code() {
     let end = |table: &Vec<Row>| table.last().map_or(0, |row| row.offset + row.size);
     let ends: Vec<usize> = tables().iter().map(end).collect();
     let expected = [

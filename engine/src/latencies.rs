@@ -24,12 +24,12 @@ impl Latencies {
     pub const BUCKETS: usize = BOUNDED + 1;
 
     /// Builds a histogram from per-bucket counts and the sum of all samples.
-    pub fn of(counts: [u64; Latencies::BUCKETS], sum_us: u64) -> Latencies {
+    pub fn from_counts(counts: [u64; Latencies::BUCKETS], sum_us: u64) -> Latencies {
         Latencies { counts, sum_us }
     }
 
     /// Records one sample, in microseconds.
-    pub fn note(&mut self, us: u64) {
+    pub fn record(&mut self, us: u64) {
         self.counts[Latencies::bucket_of(us)] += 1;
         self.sum_us = self.sum_us.wrapping_add(us);
     }
@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_latency_is_counted_in_the_first_bucket_that_reaches_it() {
+    fn latency_is_counted_in_first_bucket_that_bounds_it() {
         let ends: Vec<u64> = (0..Latencies::BUCKETS).filter_map(Latencies::end_us).collect();
         assert_eq!(ends[..6], [32, 48, 64, 96, 128, 192]);
         assert_eq!(ends.last(), Some(&8_388_608));

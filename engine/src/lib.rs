@@ -123,8 +123,8 @@ pub mod tree;
 mod types;
 mod values;
 
-pub use damage::{Check, Damage, FaultyRange, Hole, HoleFate, Proof, Rot, TornTail};
-pub use disk::lock::{DirLock, LockWait, LookLock};
+pub use damage::{Check, Corruption, Damage, FaultyRange, Hole, HoleFate, Proof, TornTail};
+pub use disk::lock::{DirLock, InspectLock, LockWait};
 pub use engine::Engine;
 pub use error::{CheckpointError, EngineError, OpenError, ReadError};
 pub use event::{Event, ScrubPlace, ScrubStatus, Status};

@@ -1,7 +1,7 @@
 //! The log writer. It tracks queued, in-flight and durable writes, and builds frames, but does no
 //! I/O.
 //!
-//! Frame sequence numbers satisfy `promised_seq <= durable_seq <= built_seq`. A frame is built and
+//! Frame sequence numbers satisfy `watermark_seq <= durable_seq <= built_seq`. A frame is built and
 //! submitted in one step. The durability watermark in a frame covers only completed frames, never
 //! frames in flight.
 //!
@@ -25,25 +25,25 @@ use crate::format::{
 };
 use crate::latencies::Latencies;
 use crate::log::index::LogIndex;
-use crate::log::places::Places;
+use crate::log::locations::EntryLocations;
 use crate::log::recovery::RecoveredLog;
 use crate::mutant::{self, Mutant};
 use crate::options::Options;
 use crate::random::Random;
 use crate::segment::frame::{
-    FrameKind, FramePlace, LogTag, Staged, padded_frame_bytes, record_bytes,
+    FrameExtent, FrameKind, LogTag, Staged, padded_frame_bytes, record_bytes,
 };
 use crate::segment::header::{Segment, SegmentKind, ValidEnd};
 use crate::segment::recent::{RecentFrames, SharedFrames};
 use crate::segment::slots::Purpose;
 use crate::segment::writer::{
-    Built, FrameContent, Restated, SegmentWriter, body_bytes, payload_places,
+    BuiltFrame, CarriedState, FrameContent, SegmentWriter, body_bytes, payload_locations,
 };
 use crate::types::{Append, Entry, HardState, Location, Position};
 
 pub(crate) mod holes;
 pub(crate) mod index;
-pub(crate) mod places;
+pub(crate) mod locations;
 pub(crate) mod recovery;
 
 /// An item in the queue of changes that wait for a frame.
@@ -60,7 +60,7 @@ enum Queued {
 
 impl Queued {
     /// Returns whether this item may use the slot reserve, so that a full disk does not block it.
-    fn is_upkeep(&self) -> bool {
+    fn is_essential(&self) -> bool {
         matches!(self, Queued::HardState(_) | Queued::Reset(_))
     }
 }
@@ -167,7 +167,7 @@ pub(crate) struct Log {
 
     queue: VecDeque<Queued>,
     /// The number of hard states and resets in `queue`.
-    queued_upkeep: usize,
+    queued_essential: usize,
     queued_bytes: usize,
     queued_start: Position,
     queued_last: Position,
@@ -177,12 +177,12 @@ pub(crate) struct Log {
 
     index: LogIndex,
     tail: SharedFrames,
-    places: Places,
+    locations: EntryLocations,
     replacements: Replacements,
     hard_state: HardState,
     durable_seq: u64,
     /// The durability watermark recorded by the newest frame or segment header.
-    promised_seq: u64,
+    watermark_seq: u64,
     /// The sequence number of the newest DATA frame.
     data_seq: u64,
     in_flight: VecDeque<InFlight>,
@@ -206,7 +206,7 @@ impl Log {
     pub(crate) fn new(log_id: u128, options: Options, recovered: RecoveredLog) -> Log {
         let RecoveredLog { hard_state, index, mut chain, last_seq, prev, number, epoch, .. } =
             recovered;
-        let RecoveredLog { promised_seq, data_seq, salt, .. } = recovered;
+        let RecoveredLog { watermark_seq, data_seq, salt, .. } = recovered;
         // If only an installed snapshot shows that the log was reset, queue a write, so that a new
         // segment header soon records the reset too.
         let reset = recovered.was_reset.then_some(Queued::HardState(hard_state));
@@ -215,7 +215,7 @@ impl Log {
             .map(|salt| (chain.pop_back().expect("the log continues in its newest segment"), salt));
         let (kind, shared) = (SegmentKind::Log, Arc::clone(&tail));
         let writer = SegmentWriter::new(kind, log_id, options.slot_bytes, epoch + 1, shared);
-        let writer = writer.going_on((last_seq, prev), open);
+        let writer = writer.resume((last_seq, prev), open);
         let sealed = chain.iter().copied().collect();
         let retired = match chain.back() {
             Some(newest) if writer.segment().is_none() && !newest.has_records => {
@@ -228,7 +228,7 @@ impl Log {
         Log {
             random: Random::new(options.seed),
             writer,
-            queued_upkeep: usize::from(reset.is_some()),
+            queued_essential: usize::from(reset.is_some()),
             queue: reset.into_iter().collect(),
             queued_bytes: 0,
             queued_start: index.start(),
@@ -236,11 +236,11 @@ impl Log {
             queued_hard_state: hard_state,
             staged: Vec::new(),
             tail,
-            places: recovered.places,
+            locations: recovered.locations,
             replacements: Replacements::default(),
             hard_state,
             durable_seq: last_seq,
-            promised_seq,
+            watermark_seq,
             data_seq,
             in_flight: VecDeque::new(),
             idle_since_us: 0,
@@ -270,12 +270,12 @@ impl Log {
     }
 
     /// Returns the location of an entry's payload, if it has been assigned and not yet forgotten.
-    pub(crate) fn place(&self, index: u64) -> Option<Location> {
-        self.places.find(index)
+    pub(crate) fn location(&self, index: u64) -> Option<Location> {
+        self.locations.find(index)
     }
 
-    pub(crate) fn forget_places_upto(&mut self, index: u64) {
-        self.places.forget_upto(index);
+    pub(crate) fn forget_locations_upto(&mut self, index: u64) {
+        self.locations.forget_upto(index);
     }
 
     pub(crate) fn options(&self) -> &Options {
@@ -368,7 +368,7 @@ impl Log {
     /// Returns the purpose for which the next slot is requested. The queue is ordered, so entries
     /// ahead of a hard state or reset share its access to the reserve.
     pub(crate) fn purpose(&self) -> Purpose {
-        if self.queued_upkeep > 0 { Purpose::Upkeep } else { Purpose::Entries }
+        if self.queued_essential > 0 { Purpose::Essential } else { Purpose::Entries }
     }
 
     /// Returns the free bytes in the open segment.
@@ -395,15 +395,15 @@ impl Log {
             && hard_state != self.queued_hard_state
         {
             self.queued_hard_state = hard_state;
-            self.queued_upkeep += 1;
+            self.queued_essential += 1;
             self.queue.push_back(Queued::HardState(hard_state));
         }
         if let Some(at) = reset {
             self.queued_start = at;
             self.queued_last = at;
-            self.places.truncate_from(at.index + 1);
+            self.locations.truncate_from(at.index + 1);
             self.replacements.queue_replacing(0);
-            self.queued_upkeep += 1;
+            self.queued_essential += 1;
             self.queue.push_back(Queued::Reset(at));
         }
         for entry in repairs {
@@ -427,7 +427,7 @@ impl Log {
             self.replacements.queue();
         }
         self.queued_last = Position { index, term };
-        self.places.truncate_from(index);
+        self.locations.truncate_from(index);
         self.queued_bytes += record_bytes(payload.len());
         self.queue.push_back(Queued::Entry(entry));
     }
@@ -450,12 +450,13 @@ impl Log {
     /// Advances the log start to `start`, whose preceding entries are in checkpoints, if the
     /// durable log reaches it. Returns whether the log start changed.
     pub(crate) fn maybe_purge_upto(&mut self, start: Position) -> bool {
-        let is_news = start.index > self.index.start().index && start.index <= self.durable().index;
-        if is_news {
+        let advances =
+            start.index > self.index.start().index && start.index <= self.durable().index;
+        if advances {
             self.index.purge_upto(start);
             self.queued_start = self.queued_start.max(start);
         }
-        is_news
+        advances
     }
 
     /// Handles the write completion of frame `seq`. Frames are acknowledged in order.
@@ -467,7 +468,7 @@ impl Log {
                 frame.is_done = true;
                 let took_us = now_us.saturating_sub(frame.submitted_us);
                 acknowledged.slowest_us = took_us;
-                self.counters.writes.note(took_us);
+                self.counters.writes.record(took_us);
             }
             None => assert!(acknowledges_early(), "a frame completes once"),
         }
@@ -499,7 +500,7 @@ impl Log {
         now_us: u64,
         ready_slot: Option<u32>,
         acknowledged: &mut Acknowledged,
-    ) -> Option<Built> {
+    ) -> Option<BuiltFrame> {
         self.skip_empty_writes(acknowledged);
         if self.should_start(now_us) {
             let needed = self.first_frame_bytes();
@@ -546,8 +547,8 @@ impl Log {
     }
 
     fn needs_note(&self) -> bool {
-        let is_promised = self.promised_seq >= self.data_seq || mutant::is(Mutant::NoNote);
-        self.queue.is_empty() && self.in_flight.is_empty() && !is_promised
+        let is_covered = self.watermark_seq >= self.data_seq || mutant::is(Mutant::NoNote);
+        self.queue.is_empty() && self.in_flight.is_empty() && !is_covered
     }
 
     fn note_due_us(&self) -> u64 {
@@ -591,7 +592,7 @@ impl Log {
         rolls: bool,
         ready_slot: Option<u32>,
         kind: FrameKind,
-    ) -> Option<Built> {
+    ) -> Option<BuiltFrame> {
         if rolls {
             if !self.in_flight.is_empty() && !mutant::is(Mutant::RollInFlight) {
                 return None;
@@ -612,12 +613,12 @@ impl Log {
     fn roll(&mut self, slot: u32) {
         self.seal();
         self.number += 1;
-        let restated = Restated {
+        let carried = CarriedState {
             before: self.chain.back().map_or(ValidEnd::default(), Segment::valid_end),
             hard_state: self.hard_state,
             log_start: self.index.start(),
         };
-        self.writer.open(slot, (self.number, self.random.nonzero()), restated);
+        self.writer.open(slot, (self.number, self.random.nonzero()), carried);
         self.consumed_bytes += SEGMENT_HEADER_BYTES as u64;
     }
 
@@ -652,7 +653,7 @@ impl Log {
                 break;
             }
             body_bytes += bytes;
-            self.queued_upkeep -= usize::from(queued.is_upkeep());
+            self.queued_essential -= usize::from(queued.is_essential());
             match self.queue.pop_front().expect("the queue is not empty") {
                 Queued::HardState(_) if mutant::is(Mutant::HardStateLost) => {}
                 Queued::HardState(hard_state) => self.hard_state = hard_state,
@@ -679,20 +680,20 @@ impl Log {
     }
 
     /// Adds the staged records of `frame` to the index, and records the location of each payload.
-    fn tell_index(&mut self, frame: FramePlace) {
-        for (record, place) in self.staged.iter().zip(payload_places(frame, &self.staged)) {
+    fn update_index(&mut self, frame: FrameExtent) {
+        for (record, location) in self.staged.iter().zip(payload_locations(frame, &self.staged)) {
             match record {
                 Staged::Entry(Entry { index, term, .. }) => {
                     let at = Position { index: *index, term: *term };
                     self.index.entry(at).expect("append has checked the indices");
                     if self.replacements.stage(*index) == Fate::Stays {
-                        self.places.push(*index, place);
+                        self.locations.push(*index, location);
                     }
                 }
                 Staged::Repair(Entry { index, term, .. }) => {
                     let at = Position { index: *index, term: *term };
                     if self.index.repair(at, frame).expect("append has checked the term") {
-                        self.places.repair(*index, place);
+                        self.locations.repair(*index, location);
                     }
                 }
                 Staged::Values(_) => unreachable!("values are stored in value segments"),
@@ -704,31 +705,31 @@ impl Log {
         }
     }
 
-    fn build(&mut self, kind: FrameKind, write: Option<u64>, now_us: u64) -> Built {
+    fn build(&mut self, kind: FrameKind, write: Option<u64>, now_us: u64) -> BuiltFrame {
         let body_bytes = body_bytes(&self.staged);
-        let place = self.writer.next_place(body_bytes);
-        self.tell_index(place);
+        let extent = self.writer.next_extent(body_bytes);
+        self.update_index(extent);
         let content = FrameContent {
             kind,
-            durable_seq: self.promise(),
+            durable_seq: self.watermark(),
             replaces: self.index.open_replaces(),
             hard_state: self.hard_state,
             first_index: self.index.open_first_index(),
             last: self.index.last(),
         };
         let built = self.writer.write(content, &self.staged);
-        self.index.end_frame(place);
-        self.promised_seq = content.durable_seq;
+        self.index.end_frame(extent);
+        self.watermark_seq = content.durable_seq;
         if kind == FrameKind::Data {
-            self.data_seq = place.seq;
+            self.data_seq = extent.seq;
         }
-        self.count(body_bytes, place.bytes as usize);
-        self.follow(place.seq, write, now_us);
+        self.count(body_bytes, extent.bytes as usize);
+        self.track_in_flight(extent.seq, write, now_us);
         built
     }
 
     /// Returns the durability watermark for a frame built now.
-    fn promise(&self) -> u64 {
+    fn watermark(&self) -> u64 {
         let is_mutant = mutant::is(Mutant::PromiseInFlight);
         if is_mutant { self.writer.last_seq() } else { self.durable_seq }
     }
@@ -750,7 +751,7 @@ impl Log {
     }
 
     /// Tracks the new frame as in flight, and clears the staged records.
-    fn follow(&mut self, seq: u64, write: Option<u64>, now_us: u64) {
+    fn track_in_flight(&mut self, seq: u64, write: Option<u64>, now_us: u64) {
         let is_done = mutant::is(Mutant::AckInFlight);
         let resets = self.staged.iter().any(|record| matches!(record, Staged::Reset(_)));
         let repairs = self.staged.iter().any(|record| matches!(record, Staged::Repair(_)));
@@ -763,7 +764,7 @@ impl Log {
     /// Asserts that the watermarks are ordered and that every in-flight frame is tracked.
     pub(crate) fn assert_invariants(&self) {
         let built_seq = self.writer.last_seq();
-        assert!(self.promised_seq <= self.durable_seq);
+        assert!(self.watermark_seq <= self.durable_seq);
         assert!(self.durable_seq + self.in_flight.len() as u64 == built_seq);
         assert!(self.index.start().index <= self.index.last().index);
     }
@@ -777,7 +778,7 @@ impl Log {
             return false;
         }
         let needed_from = match self.index.first_frame() {
-            Some(frame) if frame.place.seq <= self.durable_seq => frame.place.seq,
+            Some(frame) if frame.extent.seq <= self.durable_seq => frame.extent.seq,
             None if self.in_flight.is_empty() => u64::MAX,
             Some(_) | None => 0,
         };

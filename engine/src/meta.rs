@@ -32,7 +32,7 @@ const META_BYTES_MAX: u64 = (BLOCK_BYTES + META_APPLICATION_BYTES_MAX) as u64;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum MetaError {
     /// The file is intact, but has another format version.
-    Foreign,
+    OtherVersion,
     Damaged(Check),
 }
 
@@ -41,7 +41,7 @@ pub(crate) enum MetaError {
 pub(crate) struct Loaded {
     pub(crate) meta: Meta,
     /// Whether the file holds two intact copies.
-    pub(crate) is_whole: bool,
+    pub(crate) has_both_copies: bool,
     /// The check that the file failed, if one copy is corrupt.
     pub(crate) damage: Option<Check>,
 }
@@ -69,7 +69,7 @@ pub(crate) fn encode(meta: &Meta) -> AlignedBuf {
 }
 
 /// Returns whether `meta` is too large to be stored twice.
-pub(crate) fn needs_all_room(meta: &Meta) -> bool {
+pub(crate) fn is_too_large_for_copy(meta: &Meta) -> bool {
     let once = (META_HEADER_BYTES + meta.application.len()).next_multiple_of(BLOCK_BYTES);
     2 * once as u64 > META_BYTES_MAX
 }
@@ -78,7 +78,7 @@ pub(crate) fn needs_all_room(meta: &Meta) -> bool {
 /// copies.
 fn encode_twice(meta: &Meta) -> AlignedBuf {
     let once = encode(meta);
-    if needs_all_room(meta) {
+    if is_too_large_for_copy(meta) {
         return once;
     }
     let mut file = AlignedBuf::zeroed(2 * once.len());
@@ -115,21 +115,21 @@ pub(crate) fn decode(file: &[u8]) -> Result<Loaded, MetaError> {
     let (first, second) = file.split_at(file.len() / 2);
     let is_double = first.len().is_multiple_of(BLOCK_BYTES) && second.starts_with(&META_MAGIC);
     let check = match decode_once(file) {
-        Ok(meta) => return Ok(Loaded { meta, is_whole: is_double, damage: None }),
+        Ok(meta) => return Ok(Loaded { meta, has_both_copies: is_double, damage: None }),
         Err(MetaError::Damaged(check)) => check,
-        Err(MetaError::Foreign) => return Err(MetaError::Foreign),
+        Err(MetaError::OtherVersion) => return Err(MetaError::OtherVersion),
     };
     let damage = Some(check);
     if let Ok(meta) = decode_once(second) {
-        return Ok(Loaded { meta, is_whole: false, damage });
+        return Ok(Loaded { meta, has_both_copies: false, damage });
     }
     // The first checksum covers both copies, so verify the first copy by reconstructing the second.
-    let mut mended = first.repeat(2);
+    let mut reconstructed = first.repeat(2);
     if first.len() > META_HEADER_BYTES {
-        let (_, copy) = mended.split_at_mut(first.len());
+        let (_, copy) = reconstructed.split_at_mut(first.len());
         seal(copy);
-        if let Ok(meta) = decode_once(&mended) {
-            return Ok(Loaded { meta, is_whole: false, damage });
+        if let Ok(meta) = decode_once(&reconstructed) {
+            return Ok(Loaded { meta, has_both_copies: false, damage });
         }
     }
     Err(MetaError::Damaged(check))
@@ -140,7 +140,7 @@ fn decode_fields(checked: &[u8]) -> Option<Result<Meta, MetaError>> {
     let reader = &mut Reader::new(fields);
     let format = reader.u16()?;
     if (format, reader.u8()?, reader.u8()?) != (FORMAT_VERSION, ALIGN_SHIFT, CHECKSUM_CRC32_IEEE) {
-        return Some(Err(MetaError::Foreign));
+        return Some(Err(MetaError::OtherVersion));
     }
     let log_id = reader.u128()?;
     let incarnation = reader.u128()?;
@@ -166,7 +166,7 @@ pub(crate) fn load(io: &mut Blocking<'_>, dir: &str) -> Result<Loaded, OpenError
             let (dir, path) = (dir.to_owned(), META_PATH.to_owned());
             OpenError::Unreadable { dir, path, offset }
         }
-        (MetaError::Foreign, None) => OpenError::MetaForeign { dir: dir.to_owned() },
+        (MetaError::OtherVersion, None) => OpenError::MetaForeign { dir: dir.to_owned() },
         (MetaError::Damaged(check), None) => OpenError::MetaDamaged { dir: dir.to_owned(), check },
     })
 }
@@ -174,13 +174,13 @@ pub(crate) fn load(io: &mut Blocking<'_>, dir: &str) -> Result<Loaded, OpenError
 /// Durably replaces `META`.
 pub(crate) fn store(io: &mut Blocking<'_>, meta: &Meta) -> Result<(), OpenError> {
     write_next(io, meta)?;
-    put_next_in_place(io)
+    commit_next(io)
 }
 
 /// Writes the new `META` to a temporary file. On failure the current `META` is unchanged, and the
 /// call can be retried.
 pub(crate) fn write_next(io: &mut Blocking<'_>, meta: &Meta) -> Result<(), OpenError> {
-    io.remove_if_there(META_TEMPORARY_PATH)?;
+    io.remove_if_exists(META_TEMPORARY_PATH)?;
     let file = io.create(META_TEMPORARY_PATH)?;
     let buf = WriteBuf::Owned(Arc::new(encode_twice(meta)));
     let write = Op::Write { file, offset: 0, buf, sync: WriteSync::Durable };
@@ -192,7 +192,7 @@ pub(crate) fn write_next(io: &mut Blocking<'_>, meta: &Meta) -> Result<(), OpenE
 
 /// Renames the file from [`write_next`] to `META`. On failure it is unknown which version is in
 /// effect.
-pub(crate) fn put_next_in_place(io: &mut Blocking<'_>) -> Result<(), OpenError> {
+pub(crate) fn commit_next(io: &mut Blocking<'_>) -> Result<(), OpenError> {
     io.rename(META_TEMPORARY_PATH, META_PATH)?;
     if mutant::is(Mutant::MetaDirNotSynced) {
         return Ok(());
@@ -218,10 +218,11 @@ mod tests {
     }
 
     #[test]
-    fn meta_comes_back_as_it_was_written_also_by_a_release_that_wrote_it_once() {
+    fn meta_round_trips_with_one_or_two_copies() {
         for application in [&b""[..], b"abc", &vec![9; META_APPLICATION_BYTES_MAX]] {
             let meta = meta(application);
-            let found = |is_whole| Ok(Loaded { meta: meta.clone(), is_whole, damage: None });
+            let found =
+                |has_both_copies| Ok(Loaded { meta: meta.clone(), has_both_copies, damage: None });
             assert_eq!(decode(encode(&meta).as_slice()), found(false));
             assert_eq!(decode(encode_twice(&meta).as_slice()), found(application.len() < 9));
             // Older releases decode the first copy and ignore the rest.
@@ -231,7 +232,7 @@ mod tests {
 
     /// This includes flips in the eight magic bytes, which do not encode the format version.
     #[test]
-    fn every_flipped_bit_of_a_meta_without_a_copy_is_damage_and_every_cut_is_refused() {
+    fn single_copy_meta_rejects_bit_flips_and_truncation() {
         let file = encode(&meta(b"abc"));
         for bit in 0..file.len() * 8 {
             let mut flipped = file.as_slice().to_vec();
@@ -244,12 +245,12 @@ mod tests {
     }
 
     #[test]
-    fn one_half_of_a_meta_is_enough_whatever_the_other_one_holds() {
+    fn either_copy_of_meta_suffices() {
         let meta = meta(b"abc");
         let file = encode_twice(&meta).as_slice().to_vec();
         let is_found = |bytes: &[u8], what: &str| {
-            let Loaded { meta: found, is_whole, damage } = decode(bytes).expect(what);
-            assert!(found == meta && !is_whole && damage.is_some(), "{what}");
+            let Loaded { meta: found, has_both_copies, damage } = decode(bytes).expect(what);
+            assert!(found == meta && !has_both_copies && damage.is_some(), "{what}");
         };
         for bit in 0..file.len() * 8 {
             let mut flipped = file.clone();
@@ -270,10 +271,10 @@ mod tests {
     }
 
     #[test]
-    fn meta_of_another_version_is_no_damage() {
+    fn meta_of_another_version_is_not_corruption() {
         let mut file = encode(&meta(b"abc"));
         file.as_mut_slice()[12] += 1;
         seal(file.as_mut_slice());
-        assert_eq!(decode(file.as_slice()), Err(MetaError::Foreign));
+        assert_eq!(decode(file.as_slice()), Err(MetaError::OtherVersion));
     }
 }

@@ -34,7 +34,7 @@ use crate::format::{
     slot_temporary_path,
 };
 use crate::log::Log;
-use crate::log::recovery::{Known, RecoveredLog, Slots, recover};
+use crate::log::recovery::{RecoveredLog, RecoveryInput, Slots, recover};
 use crate::meta::{self, Loaded};
 use crate::mutant::{self, Mutant};
 use crate::options::{OnDamage, Options};
@@ -226,8 +226,8 @@ impl Opening<'_> {
     }
 
     fn load_meta(&mut self) -> Result<Meta, OpenError> {
-        let Loaded { meta, is_whole, damage } = meta::load(&mut self.io, &self.dir)?;
-        self.has_half_meta = !is_whole;
+        let Loaded { meta, has_both_copies, damage } = meta::load(&mut self.io, &self.dir)?;
+        self.has_half_meta = !has_both_copies;
         self.report.meta_damage = damage;
         Ok(meta)
     }
@@ -235,13 +235,13 @@ impl Opening<'_> {
     /// Rewrites `META` if only one of its two copies is intact. On a full disk, leaves that to the
     /// next open.
     fn mend_meta(&mut self, meta: &Meta) -> Result<(), OpenError> {
-        if !self.has_half_meta || meta::needs_all_room(meta) {
+        if !self.has_half_meta || meta::is_too_large_for_copy(meta) {
             return Ok(());
         }
         match meta::write_next(&mut self.io, meta) {
-            Ok(()) => meta::put_next_in_place(&mut self.io),
+            Ok(()) => meta::commit_next(&mut self.io),
             Err(OpenError::Io { source, .. }) if is_full(&source) => {
-                self.io.remove_if_there(META_TEMPORARY_PATH)
+                self.io.remove_if_exists(META_TEMPORARY_PATH)
             }
             Err(error) => Err(error),
         }
@@ -445,7 +445,7 @@ impl Opening<'_> {
         extent: Extent<'_>,
     ) -> Result<Kept, Unusable> {
         let mut bytes = Vec::new();
-        self.io.read_whole(file, 0, CHECKPOINT_HEADER_BYTES as u64, &mut bytes)?;
+        self.io.read_exact(file, 0, CHECKPOINT_HEADER_BYTES as u64, &mut bytes)?;
         let (header, checksum) = CheckpointHeader::decode(&bytes, meta.log_id, file_bytes)?;
         if header.info.at.index != index || header.node != meta.node {
             return Err(Check::Address.into());
@@ -463,7 +463,7 @@ impl Opening<'_> {
             }
             Extent::Ends => {
                 let offset = footer_offset(header.info.stored_bytes());
-                self.io.read_whole(file, offset, BLOCK_BYTES as u64, &mut bytes)?;
+                self.io.read_exact(file, offset, BLOCK_BYTES as u64, &mut bytes)?;
                 header.check_footer(checksum, &bytes)?;
             }
         }
@@ -498,7 +498,7 @@ impl Opening<'_> {
         let (mut table, mut bytes) = (Vec::new(), Vec::new());
         for block in 0..block_count(info.table_bytes()) {
             let file_bytes = block_file_bytes(block, info.stored_bytes());
-            self.io.read_whole(file, block_offset(block), file_bytes as u64, &mut bytes)?;
+            self.io.read_exact(file, block_offset(block), file_bytes as u64, &mut bytes)?;
             let length = block_body_bytes(block, info.stored_bytes());
             table.extend_from_slice(open_block(&bytes, header.salt, block, length)?.0);
         }
@@ -514,7 +514,7 @@ impl Opening<'_> {
         marked_kind: Option<u8>,
     ) -> Result<RecoveredLog, OpenError> {
         let infos: Vec<CheckpointInfo> = checkpoints.good.iter().map(Kept::info).collect();
-        let known = Known {
+        let known = RecoveryInput {
             dir: &self.dir,
             log_id: meta.log_id,
             slot_bytes: meta.slot_bytes,
@@ -548,7 +548,7 @@ impl Opening<'_> {
             self.quarantine(index, check)?;
         }
         for path in self.unfinished.iter().chain(&checkpoints.superseded) {
-            self.io.remove_if_there(path)?;
+            self.io.remove_if_exists(path)?;
         }
         self.io.sync_dir(SLOT_DIR)?;
         self.io.sync_dir(CHECKPOINT_DIR)?;
@@ -563,7 +563,7 @@ impl Opening<'_> {
         let aside = aside.expect("one more name than there are files");
         let aside = format!("{CHECKPOINT_DIR}/{aside}");
         if mutant::is(Mutant::DamageRemoved) {
-            self.io.remove_if_there(&checkpoint_path(index))?;
+            self.io.remove_if_exists(&checkpoint_path(index))?;
         } else {
             self.io.rename(&checkpoint_path(index), &aside)?;
         }
@@ -633,14 +633,14 @@ impl Slots for SlotFiles<'_, '_> {
         self.io.read_range(self.files[slot as usize], offset, bytes, into)
     }
 
-    fn read_along(
+    fn read_streaming(
         &mut self,
         slot: u32,
         bytes: u64,
         into: &mut Vec<u8>,
         seen: &mut dyn FnMut(&[u8]),
     ) -> Vec<u64> {
-        self.io.read_along(self.files[slot as usize], 0, bytes, into, seen)
+        self.io.read_streaming(self.files[slot as usize], 0, bytes, into, seen)
     }
 }
 

@@ -27,7 +27,7 @@ use crate::format::CHECKPOINT_BLOCK_BODY_BYTES;
 use crate::log::Log;
 use crate::log::index::{FrameRef, Stored};
 use crate::segment::frame::{
-    FrameHeader, FramePlace, LogTag, Record, RecordKind, decode_records, trusted_records,
+    FrameExtent, FrameHeader, LogTag, Record, RecordKind, decode_records, trusted_records,
 };
 use crate::segment::slots::SlotTable;
 use crate::types::{Entry, Wanted};
@@ -226,9 +226,9 @@ impl Reads {
         bytes: io::Result<(AlignedBuf, usize)>,
         context: &mut Context<'_>,
     ) {
-        context.slots.end_read(span[0].place.slot);
+        context.slots.end_read(span[0].extent.slot);
         let taken = bytes
-            .map_err(|source| read_failed(span[0].place.slot, source))
+            .map_err(|source| read_failed(span[0].extent.slot, source))
             .and_then(|(buf, count)| read.take_span(span, buf, count, context.log.tag()));
         if read.generation == context.log.index().generation() {
             if let Err(error) = taken {
@@ -249,8 +249,8 @@ impl Reads {
                 context.events.push(Event::Entries { id: read.id, result });
             }
             Progress::Span(span) => {
-                let place = span[0].place;
-                let bytes: u64 = span.iter().map(|frame| u64::from(frame.place.bytes)).sum();
+                let place = span[0].extent;
+                let bytes: u64 = span.iter().map(|frame| u64::from(frame.extent.bytes)).sum();
                 let file = context.slots.file(place.slot);
                 let offset = place.offset();
                 context.slots.begin_read(place.slot);
@@ -317,7 +317,7 @@ impl EntryRead {
                 };
             }
             let frame = log.index().frame_of(next);
-            let cached = log.recent().find(frame.place.seq).cloned();
+            let cached = log.recent().find(frame.extent.seq).cloned();
             let Some(cached) = cached.filter(|_| frame.stored != Stored::Damaged) else {
                 return match frame.stored {
                     Stored::Entries => Progress::Span(span_of(frame, log, self.last)),
@@ -353,11 +353,11 @@ impl EntryRead {
         let whole = Bytes::from_owner(buf);
         let (before, mut start) = (self.next(), 0);
         for frame in span {
-            let end = start + frame.place.bytes as usize;
+            let end = start + frame.extent.bytes as usize;
             let entries = (frame.first, frame.last);
             let damaged = |check| damaged(frame, entries, check);
             let bytes = whole.get(start..end.min(count)).ok_or(damaged(Check::Unreadable))?;
-            let records = verified_records(&frame.place, bytes, tag).map_err(damaged)?;
+            let records = verified_records(&frame.extent, bytes, tag).map_err(damaged)?;
             self.take_records(frame, &records, &whole, start)?;
             start = end;
         }
@@ -382,7 +382,7 @@ impl EntryRead {
             Stored::Damaged => Vec::new(),
         };
         for record in records {
-            let Record { kind, at, start: payload, bytes, is_sound } = *record;
+            let Record { kind, at, start: payload, bytes, is_intact } = *record;
             let (RecordKind::Entry(kind) | RecordKind::Repair(kind)) = kind else { continue };
             let is_wanted = at.index == self.next()
                 && (frame.first..=frame.last.min(self.last)).contains(&at.index)
@@ -390,7 +390,7 @@ impl EntryRead {
             if !is_wanted {
                 continue;
             }
-            if !is_sound {
+            if !is_intact {
                 return Err(damaged(frame, (at.index, at.index), Check::RecordChecksum));
             }
             let payload = whole.slice(start + payload..start + payload + bytes);
@@ -430,14 +430,14 @@ fn span_of(first: FrameRef, log: &Log, last: u64) -> Vec<FrameRef> {
     let mut bytes = 0;
     for frame in std::iter::once(&first).chain(log.index().frames_from(first.last + 1)) {
         let is_adjacent = span.last().is_none_or(|before| {
-            before.place.slot == frame.place.slot
-                && before.place.salt == frame.place.salt
-                && before.place.offset() + u64::from(before.place.bytes) == frame.place.offset()
+            before.extent.slot == frame.extent.slot
+                && before.extent.salt == frame.extent.salt
+                && before.extent.offset() + u64::from(before.extent.bytes) == frame.extent.offset()
         });
-        bytes += frame.place.bytes as usize;
+        bytes += frame.extent.bytes as usize;
         let is_needed = frame.first <= last
             && frame.stored == Stored::Entries
-            && log.recent().find(frame.place.seq).is_none();
+            && log.recent().find(frame.extent.seq).is_none();
         if !span.is_empty() && (!is_adjacent || !is_needed || bytes > SPAN_BYTES_MAX) {
             break;
         }
@@ -446,7 +446,7 @@ fn span_of(first: FrameRef, log: &Log, last: u64) -> Vec<FrameRef> {
     span
 }
 
-fn verified_records(place: &FramePlace, bytes: &[u8], tag: LogTag) -> Result<Vec<Record>, Check> {
+fn verified_records(place: &FrameExtent, bytes: &[u8], tag: LogTag) -> Result<Vec<Record>, Check> {
     let (header, _) = FrameHeader::decode(tag, bytes)?;
     let checks = [
         (header.salt == place.salt, Check::Salt),
@@ -462,8 +462,8 @@ fn verified_records(place: &FramePlace, bytes: &[u8], tag: LogTag) -> Result<Vec
 
 /// The error for corrupt `entries` (first and last index) of `frame`.
 fn damaged(frame: &FrameRef, entries: (u64, u64), check: Check) -> ReadError {
-    let FramePlace { slot, seq, .. } = frame.place;
-    let (offset, indices, proof) = (frame.place.offset(), Some(entries), None);
+    let FrameExtent { slot, seq, .. } = frame.extent;
+    let (offset, indices, proof) = (frame.extent.offset(), Some(entries), None);
     ReadError::Damaged(Box::new(Damage { slot, offset, seq, indices, check, proof }))
 }
 

@@ -24,7 +24,7 @@ use segment::SegmentCheck;
 
 use crate::buffer::AlignedBuf;
 use crate::checkpoint::kept::Retained;
-use crate::damage::Rot;
+use crate::damage::Corruption;
 use crate::disk::blocking::UNREADABLE;
 use crate::disk::owner::Owner;
 use crate::disk::{Class, Disk, Done, FileId, Op};
@@ -231,7 +231,8 @@ impl Pass {
 
     fn next_target(&mut self, context: &Context<'_>) -> Option<Target> {
         let Context { meta, slots, .. } = context;
-        if let Some(slot) = (self.next_slot..self.slots_end).find(|slot| slots.is_at_rest(*slot)) {
+        if let Some(slot) = (self.next_slot..self.slots_end).find(|slot| slots.is_immutable(*slot))
+        {
             self.next_slot = slot + 1;
             let check = SegmentCheck::new(meta, slot, slots.sealed_in(slot));
             return Some(Target::Segment { slot, salt: slots.salt(slot), check });
@@ -249,7 +250,7 @@ impl Target {
         match self {
             Target::Segment { .. } if mutant::is(Mutant::ScrubAcrossLives) => true,
             Target::Segment { slot, salt, .. } => {
-                context.slots.salt(*slot) == *salt && context.slots.is_at_rest(*slot)
+                context.slots.salt(*slot) == *salt && context.slots.is_immutable(*slot)
             }
             Target::Checkpoint { index, .. } => context.retained.find(*index).is_some(),
         }
@@ -281,17 +282,17 @@ impl Target {
     }
 
     /// Verifies a chunk and returns the corruption that is now confirmed.
-    fn take(&mut self, piece: &Reading) -> Vec<Rot> {
+    fn take(&mut self, piece: &Reading) -> Vec<Corruption> {
         match self {
             Target::Segment { check, .. } => {
                 let mut found = Vec::new();
                 check.take(&piece.got, &mut found);
-                found.into_iter().map(Rot::Segment).collect()
+                found.into_iter().map(Corruption::Segment).collect()
             }
             Target::Checkpoint { index, check } => {
                 let (index, mut found) = (*index, Vec::new());
                 check.take(piece.offset, &piece.got, &mut found);
-                let rot = |(offset, check)| Rot::Checkpoint { index, offset, check };
+                let rot = |(offset, check)| Corruption::Checkpoint { index, offset, check };
                 found.into_iter().map(rot).collect()
             }
         }

@@ -25,22 +25,22 @@
 //! The tree takes no locks, and knows nothing about revisions, files or the meaning of values.
 
 mod build;
+mod deferred_drop;
 mod fences;
 mod heads;
 mod inner;
 mod key;
 mod leaf;
 mod node;
+mod prefetch;
 mod range;
-mod remains;
 #[cfg(test)]
 mod tests;
-mod warm;
 
 pub use build::{Builder, Run};
+pub use deferred_drop::DeferredDrop;
+pub use prefetch::{Hint, touch};
 pub use range::Range;
-pub use remains::Remains;
-pub use warm::{Hint, touch};
 
 use fences::Fences;
 use leaf::Leaf;
@@ -92,8 +92,8 @@ impl<V: Clone> Tree<V> {
     ///
     /// A search in a tree much larger than the cache has several cache misses. Searching many keys
     /// together overlaps those misses.
-    pub fn warm(&self, keys: &[&[u8]]) -> Vec<Hint> {
-        warm::warm(&self.root, keys)
+    pub fn prefetch(&self, keys: &[&[u8]]) -> Vec<Hint> {
+        prefetch::prefetch(&self.root, keys)
     }
 
     /// Returns the value of `key` for modification. Copies the shared nodes on its path, but only
@@ -156,8 +156,8 @@ impl<V: Clone> Tree<V> {
 
     /// Consumes the tree so that its nodes can be freed incrementally. Dropping a large tree in one
     /// step is slow.
-    pub fn dismantle(self) -> Remains<V> {
-        Remains::new(self.root)
+    pub fn dismantle(self) -> DeferredDrop<V> {
+        DeferredDrop::new(self.root)
     }
 
     fn rank_of_end(&self, end: Option<&[u8]>) -> u64 {

@@ -79,7 +79,7 @@ fn update(c: &mut Criterion) {
             let mut groups = keys.chunks(GROUP).cycle();
             b.iter(|| {
                 let keys = groups.next().expect("a cycle never ends");
-                let hints = tree.warm(&keys.iter().map(Key::as_slice).collect::<Vec<_>>());
+                let hints = tree.prefetch(&keys.iter().map(Key::as_slice).collect::<Vec<_>>());
                 for (key, hint) in keys.iter().zip(hints) {
                     tree.get_mut_hinted(key, hint).expect("the key is present")[0] += 1;
                 }
@@ -152,7 +152,7 @@ fn time_dismantle(size: u64, steps: u64) -> Duration {
     let mut remains = tree(size).dismantle();
     for _ in 0..steps {
         let started = now();
-        let done = remains.work(STEP_NODES);
+        let done = remains.release_nodes(STEP_NODES);
         spent += started.elapsed();
         if done {
             remains = tree(size).dismantle();

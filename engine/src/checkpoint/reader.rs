@@ -20,7 +20,7 @@ pub(crate) fn stream(
     sink: &mut dyn FnMut(&[u8]) -> Result<(), Check>,
 ) -> Result<(), Unusable> {
     let mut bytes = Vec::new();
-    io.read_whole(file, 0, CHECKPOINT_HEADER_BYTES as u64, &mut bytes)?;
+    io.read_exact(file, 0, CHECKPOINT_HEADER_BYTES as u64, &mut bytes)?;
     let (header, checksum) = CheckpointHeader::decode(&bytes, log_id, u64::MAX)?;
     let mut verifier = Verifier::new(header, checksum);
     verify(io, file, &mut verifier, header.info.stored_bytes(), sink)
@@ -35,12 +35,12 @@ pub(crate) fn verify(
     body_bytes: u64,
     sink: &mut dyn FnMut(&[u8]) -> Result<(), Check>,
 ) -> Result<(), Unusable> {
-    io.read_pieces(file, pieces(body_bytes), &mut |piece| match piece.refused.first() {
+    io.read_pieces(file, pieces(body_bytes), &mut |piece| match piece.unreadable.first() {
         Some(refused) => Err(Unusable::Unreadable(*refused)),
         None => Ok(verifier.blocks(piece.bytes, sink)?),
     })?;
     let mut footer = Vec::new();
-    io.read_whole(file, footer_offset(body_bytes), CHECKPOINT_HEADER_BYTES as u64, &mut footer)?;
+    io.read_exact(file, footer_offset(body_bytes), CHECKPOINT_HEADER_BYTES as u64, &mut footer)?;
     Ok(verifier.footer(&footer)?)
 }
 

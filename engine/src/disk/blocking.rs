@@ -27,10 +27,10 @@ pub(crate) struct Blocking<'a> {
     dir: String,
     next: u64,
     /// Completions of operations that other components submitted.
-    strays: Vec<Completion>,
+    other_completions: Vec<Completion>,
     completions: Vec<Completion>,
     /// Results not yet collected, by operation number.
-    ended: BTreeMap<u64, io::Result<Done>>,
+    completed: BTreeMap<u64, io::Result<Done>>,
     /// Reusable read buffers. Allocating fresh memory would cost as much as the read itself.
     spare: Vec<AlignedBuf>,
 }
@@ -39,7 +39,7 @@ pub(crate) struct Blocking<'a> {
 pub(crate) struct Piece<'a> {
     pub(crate) bytes: &'a [u8],
     /// The offsets of blocks that returned a read error.
-    pub(crate) refused: Vec<u64>,
+    pub(crate) unreadable: Vec<u64>,
 }
 
 impl<'a> Blocking<'a> {
@@ -49,9 +49,9 @@ impl<'a> Blocking<'a> {
             disk,
             dir: dir.to_owned(),
             next: 0,
-            strays: Vec::new(),
+            other_completions: Vec::new(),
             completions: Vec::new(),
-            ended: BTreeMap::new(),
+            completed: BTreeMap::new(),
             spare: Vec::new(),
         }
     }
@@ -64,8 +64,8 @@ impl<'a> Blocking<'a> {
         OpenError::Io { what: format!("{what} {}", path.display()), source: Arc::new(source) }
     }
 
-    pub(crate) fn into_strays(self) -> Vec<Completion> {
-        self.strays
+    pub(crate) fn into_other_completions(self) -> Vec<Completion> {
+        self.other_completions
     }
 
     pub(crate) fn list(&mut self, dir: &str) -> Result<Vec<String>, OpenError> {
@@ -91,16 +91,16 @@ impl<'a> Blocking<'a> {
         let mut in_flight = VecDeque::new();
         for op in ops {
             if in_flight.len() == IN_FLIGHT_MAX {
-                results.extend(in_flight.pop_front().map(|number| self.end(number)));
+                results.extend(in_flight.pop_front().map(|number| self.wait_for(number)));
             }
             in_flight.push_back(self.submit(op));
         }
-        results.extend(in_flight.into_iter().map(|number| self.end(number)));
+        results.extend(in_flight.into_iter().map(|number| self.wait_for(number)));
         results
     }
 
     /// Submits an operation and returns its number. The caller must pass the number to
-    /// [`Blocking::end`] before dropping `self`.
+    /// [`Blocking::wait_for`] before dropping `self`.
     fn submit(&mut self, op: Op) -> u64 {
         self.next += 1;
         // No commits run yet, so this I/O can use the highest priority.
@@ -109,10 +109,10 @@ impl<'a> Blocking<'a> {
     }
 
     /// Sends all submitted operations to the device and waits for operation `number` to complete.
-    fn end(&mut self, number: u64) -> io::Result<Done> {
+    fn wait_for(&mut self, number: u64) -> io::Result<Done> {
         loop {
             self.poll();
-            match self.ended.remove(&number) {
+            match self.completed.remove(&number) {
                 Some(result) => return result,
                 None => self.disk.wait(None),
             }
@@ -124,7 +124,7 @@ impl<'a> Blocking<'a> {
         for completion in self.completions.drain(..) {
             match Owner::of(completion.tag) {
                 Owner::Blocking(number) => {
-                    self.ended.insert(number, completion.result);
+                    self.completed.insert(number, completion.result);
                 }
                 Owner::Frame(_)
                 | Owner::Slot
@@ -134,7 +134,7 @@ impl<'a> Blocking<'a> {
                 | Owner::Scrub
                 | Owner::Spare
                 | Owner::Values
-                | Owner::Cleaner(_) => self.strays.push(completion),
+                | Owner::Cleaner(_) => self.other_completions.push(completion),
             }
         }
     }
@@ -150,7 +150,7 @@ impl<'a> Blocking<'a> {
         Ok(opened(&self.run("create", path, op)?).0)
     }
 
-    pub(crate) fn remove_if_there(&mut self, path: &str) -> Result<(), OpenError> {
+    pub(crate) fn remove_if_exists(&mut self, path: &str) -> Result<(), OpenError> {
         match self.run_raw(Op::Remove { path: path.to_owned() }) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 Err(self.failed("remove", path, error))
@@ -180,37 +180,37 @@ impl<'a> Blocking<'a> {
         bytes: u64,
         into: &mut Vec<u8>,
     ) -> Vec<u64> {
-        self.read_along(file, offset, bytes, into, &mut |_| {})
+        self.read_streaming(file, offset, bytes, into, &mut |_| {})
     }
 
-    /// Like [`Blocking::read_range`], but calls `seen` with all bytes read so far after each chunk,
-    /// while later chunks are in flight.
-    pub(crate) fn read_along(
+    /// Like [`Blocking::read_range`], but calls `on_progress` with all bytes read so far after each
+    /// chunk, while later chunks are in flight.
+    pub(crate) fn read_streaming(
         &mut self,
         file: FileId,
         offset: u64,
         bytes: u64,
         into: &mut Vec<u8>,
-        seen: &mut dyn FnMut(&[u8]),
+        on_progress: &mut dyn FnMut(&[u8]),
     ) -> Vec<u64> {
         into.clear();
-        into.reserve(size_of(bytes));
-        let mut refused = Vec::new();
+        into.reserve(to_usize(bytes));
+        let mut unreadable = Vec::new();
         let end = offset + bytes;
         let pieces = (offset..end).step_by(PIECE_BYTES);
-        let pieces = pieces.map(|at| (at, size_of(end - at).min(PIECE_BYTES)));
+        let pieces = pieces.map(|at| (at, to_usize(end - at).min(PIECE_BYTES)));
         self.read_pieces(file, pieces, &mut |piece| {
             into.extend_from_slice(piece.bytes);
-            refused.extend(piece.refused);
-            seen(into);
+            unreadable.extend(piece.unreadable);
+            on_progress(into);
             Ok::<(), Infallible>(())
         })
         .unwrap_or_else(|never| match never {});
-        refused
+        unreadable
     }
 
     /// Like [`Blocking::read_range`], but fails if any block returns a read error.
-    pub(crate) fn read_whole(
+    pub(crate) fn read_exact(
         &mut self,
         file: FileId,
         offset: u64,
@@ -218,7 +218,7 @@ impl<'a> Blocking<'a> {
         into: &mut Vec<u8>,
     ) -> Result<(), Unusable> {
         match self.read_range(file, offset, bytes, into).first() {
-            Some(refused) => Err(Unusable::Unreadable(*refused)),
+            Some(unreadable) => Err(Unusable::Unreadable(*unreadable)),
             None => Ok(()),
         }
     }
@@ -244,10 +244,10 @@ impl<'a> Blocking<'a> {
                 in_flight.push_back((self.submit(op), offset, bytes));
             }
             let Some((number, offset, bytes)) = in_flight.pop_front() else { return result };
-            let ended = self.end(number);
+            let completed = self.wait_for(number);
             if result.is_ok() {
-                let (buf, refused) = self.piece(file, offset, bytes, ended);
-                result = take(Piece { bytes: &buf.as_slice()[..bytes], refused });
+                let (buf, unreadable) = self.piece(file, offset, bytes, completed);
+                result = take(Piece { bytes: &buf.as_slice()[..bytes], unreadable });
                 self.keep(buf);
             }
         }
@@ -260,25 +260,25 @@ impl<'a> Blocking<'a> {
         file: FileId,
         offset: u64,
         bytes: usize,
-        ended: io::Result<Done>,
+        completed: io::Result<Done>,
     ) -> (AlignedBuf, Vec<u64>) {
-        if let Ok(done) = ended {
+        if let Ok(done) = completed {
             return (read_into(done), Vec::new());
         }
         let mut whole = AlignedBuf::zeroed(bytes);
         whole.as_mut_slice().fill(UNREADABLE);
-        let mut refused = Vec::new();
+        let mut unreadable = Vec::new();
         let offsets: Vec<u64> = (offset..).step_by(BLOCK_BYTES).take(bytes / BLOCK_BYTES).collect();
         let ops = offsets.iter().map(|at| self.read_op(file, *at, BLOCK_BYTES)).collect();
         let results = self.run_all(ops);
-        let places = whole.as_mut_slice().chunks_mut(BLOCK_BYTES);
-        for ((place, at), result) in places.zip(offsets).zip(results) {
+        let blocks = whole.as_mut_slice().chunks_mut(BLOCK_BYTES);
+        for ((block, at), result) in blocks.zip(offsets).zip(results) {
             match result {
-                Ok(done) => place.copy_from_slice(read_into(done).as_slice()),
-                Err(_) => refused.push(at),
+                Ok(done) => block.copy_from_slice(read_into(done).as_slice()),
+                Err(_) => unreadable.push(at),
             }
         }
-        (whole, refused)
+        (whole, unreadable)
     }
 
     fn read_op(&mut self, file: FileId, offset: u64, bytes: usize) -> Op {
@@ -306,7 +306,7 @@ fn read_into(done: Done) -> AlignedBuf {
     buf
 }
 
-fn size_of(bytes: u64) -> usize {
+fn to_usize(bytes: u64) -> usize {
     usize::try_from(bytes).expect("a slot is at most 1 GiB")
 }
 

@@ -10,7 +10,7 @@ use std::path::Path;
 use rustix::fs::{self, Mode, OFlags};
 use rustix::io::{Errno, ReadWriteFlags};
 
-use super::medium::{self, DurableBy, Medium};
+use super::file_system::{self, DurableBy, FileSystem};
 use super::{FileId, OpenMode, path};
 use crate::buffer::AlignedBuf;
 use crate::format::BLOCK_BYTES;
@@ -41,12 +41,12 @@ pub(super) struct DataDir {
     pub(super) root: OwnedFd,
     direct: bool,
     device: u64,
-    medium: Medium,
+    file_system: FileSystem,
 }
 
 /// The size and sync method of a newly opened file.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct FileFacts {
+pub(super) struct FileInfo {
     pub(super) bytes: u64,
     pub(super) durable_by: DurableBy,
 }
@@ -56,41 +56,41 @@ impl DataDir {
     pub(super) fn open(dir: &Path, cache: PageCache) -> io::Result<DataDir> {
         // The directory itself may be a symbolic link, but the files inside it may not.
         let root = fs::open(dir, DIR_FLAGS.difference(OFlags::NOFOLLOW), Mode::empty())?;
-        let (device, medium) = (fs::fstat(&root)?.st_dev, Medium::of(&root)?);
+        let (device, file_system) = (fs::fstat(&root)?.st_dev, FileSystem::of(&root)?);
         let direct = cache == PageCache::Avoid
-            && !medium.leaves_direct_writes()
-            && accepts_direct_writes(&root, medium.durable_by())?;
-        Ok(DataDir { root, direct, device, medium })
+            && !file_system.direct_writes_outlive_process()
+            && accepts_direct_writes(&root, file_system.durable_by())?;
+        Ok(DataDir { root, direct, device, file_system })
     }
 
     /// Returns the size and sync method of an open file. `direct` is whether the file uses
     /// `O_DIRECT`.
     ///
     /// The inode is already in memory, so this call does not wait for the device.
-    pub(super) fn examine(&self, fd: &OwnedFd, direct: bool) -> io::Result<FileFacts> {
+    pub(super) fn file_info(&self, fd: &OwnedFd, direct: bool) -> io::Result<FileInfo> {
         let stat = fs::fstat(fd)?;
         // Another file system may be mounted below the data directory.
         let is_known = direct && stat.st_dev == self.device;
-        let durable_by = if is_known { self.medium.durable_by() } else { DurableBy::Sync };
-        Ok(FileFacts { bytes: bytes_of(&stat)?, durable_by })
+        let durable_by = if is_known { self.file_system.durable_by() } else { DurableBy::Sync };
+        Ok(FileInfo { bytes: bytes_of(&stat)?, durable_by })
     }
 
     /// Disables copy-on-write for files created in `dir` from now on, if the file system supports
     /// that.
-    pub(super) fn prepare(&self, dir: &str) {
-        if self.medium.copies_on_write()
+    pub(super) fn disable_copy_on_write(&self, dir: &str) {
+        if self.file_system.copies_on_write()
             && let Ok(dir) = fs::openat(&self.root, dir, DIR_FLAGS, Mode::empty())
         {
             // Failure is harmless: overwrites then consume space, and free space is monitored
             // anyway.
-            medium::overwrite_in_place(&dir).ok();
+            file_system::disable_copy_on_write(&dir).ok();
         }
     }
 
     /// Returns the free bytes of a copy-on-write file system, where overwrites can consume space. A
     /// file system snapshot forces a copy even of files that have copy-on-write disabled.
     pub(super) fn free_bytes(&self) -> Option<u64> {
-        if !self.medium.copies_on_write() {
+        if !self.file_system.copies_on_write() {
             return None;
         }
         let stat = fs::fstatvfs(&self.root).ok()?;
@@ -207,23 +207,23 @@ fn utf8_name(name: &[u8]) -> io::Result<String> {
 /// the write. A rejection selects buffered I/O. A full disk is inconclusive, and must not prevent
 /// an existing log from being opened.
 fn accepts_direct_writes(root: &OwnedFd, durable_by: DurableBy) -> io::Result<bool> {
-    let file = match open_nameless(root) {
+    let file = match open_anonymous(root) {
         Ok(file) => file,
         // Inconclusive: each later open falls back to buffered I/O if it must.
         Err(Errno::NOSPC | Errno::DQUOT) => return Ok(true),
-        Err(errno) if is_refusal(errno) => return Ok(false),
+        Err(errno) if is_direct_unsupported(errno) => return Ok(false),
         Err(errno) => return Err(errno.into()),
     };
     let block = AlignedBuf::zeroed(BLOCK_BYTES);
     match write_at(&file, 0, block.as_slice(), durable_by == DurableBy::Flag) {
         Ok(_) | Err(Errno::NOSPC | Errno::DQUOT) => Ok(true),
-        Err(errno) if is_refusal(errno) => Ok(false),
+        Err(errno) if is_direct_unsupported(errno) => Ok(false),
         Err(errno) => Err(errno.into()),
     }
 }
 
 /// Opens an anonymous file for direct writes. The file is deleted when it is closed.
-fn open_nameless(root: &OwnedFd) -> rustix::io::Result<OwnedFd> {
+fn open_anonymous(root: &OwnedFd) -> rustix::io::Result<OwnedFd> {
     let flags = OFlags::RDWR | OFlags::DIRECT | OFlags::CLOEXEC;
     match fs::openat(root, ".", flags | OFlags::TMPFILE, FILE_MODE) {
         // FUSE, NFS, gVisor and others have no `O_TMPFILE`.
@@ -257,7 +257,7 @@ pub(super) fn write_at(
 }
 
 /// Returns whether `errno` means that the file system does not support `O_DIRECT`.
-pub(super) fn is_refusal(errno: Errno) -> bool {
+pub(super) fn is_direct_unsupported(errno: Errno) -> bool {
     matches!(errno, Errno::INVAL | Errno::OPNOTSUPP)
 }
 
@@ -266,7 +266,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_missing_directory_is_an_error() {
+    fn missing_directory_is_an_error() {
         let dir = tempfile::tempdir().unwrap();
         let error = DataDir::open(&dir.path().join("none"), PageCache::Avoid).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::NotFound);
@@ -274,7 +274,7 @@ mod tests {
 
     /// Descriptor exhaustion is not a disk failure: a node that cannot create a slot keeps running.
     #[test]
-    fn an_open_without_a_descriptor_says_which_limit_to_raise_and_a_new_file_can_wait() {
+    fn descriptor_exhaustion_names_limit_and_is_retryable_for_new_files() {
         let error = open_error(Errno::MFILE, OpenMode::Existing);
         assert!(error.to_string().contains("ulimit -n"), "{error}");
         assert_eq!(
@@ -288,20 +288,20 @@ mod tests {
     }
 
     #[test]
-    fn the_page_cache_is_used_when_asked_for() {
+    fn page_cache_is_used_on_request() {
         let dir = tempfile::tempdir().unwrap();
         assert!(!DataDir::open(dir.path(), PageCache::Use).unwrap().is_direct());
     }
 
     #[test]
-    fn the_probe_leaves_no_file_behind() {
+    fn direct_io_probe_leaves_no_file() {
         let dir = tempfile::tempdir().unwrap();
         let opened = DataDir::open(dir.path(), PageCache::Avoid).unwrap();
         assert_eq!(opened.list("").unwrap(), Vec::<String>::new());
     }
 
     #[test]
-    fn a_name_that_is_not_text_is_reported_and_not_skipped() {
+    fn non_utf8_file_name_is_an_error() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join(OsStr::from_bytes(b"\xff")), b"").unwrap();
         let opened = DataDir::open(dir.path(), PageCache::Use).unwrap();

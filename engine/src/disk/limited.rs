@@ -22,19 +22,19 @@ pub(crate) struct Limited<D> {
     bytes: BTreeMap<FileId, u64>,
     used: u128,
     /// Completions of rejected operations, which never reached the inner disk.
-    refused: Vec<Completion>,
+    rejected: Vec<Completion>,
 }
 
 impl<D: Disk> Limited<D> {
     /// Wraps `disk`. A `bytes_max` of 0 means unlimited.
     pub(crate) fn new(disk: D, bytes_max: u64) -> Limited<D> {
         let bytes_max = if bytes_max == 0 { u128::MAX } else { u128::from(bytes_max) };
-        Limited { disk, bytes_max, bytes: BTreeMap::new(), used: 0, refused: Vec::new() }
+        Limited { disk, bytes_max, bytes: BTreeMap::new(), used: 0, rejected: Vec::new() }
     }
 
     /// Accounts for resizing `file` to `bytes`, or returns false if that would exceed the limit.
     /// The new size counts even if the inner disk then fails the allocation.
-    fn may_have(&mut self, file: FileId, bytes: u64) -> bool {
+    fn try_resize(&mut self, file: FileId, bytes: u64) -> bool {
         let now = self.bytes.get(&file).copied().unwrap_or(0);
         let used = self.used - u128::from(now) + u128::from(bytes);
         if bytes > now && used > self.bytes_max && !mutant::is(Mutant::LimitIgnored) {
@@ -59,11 +59,11 @@ impl<D: Disk> Limited<D> {
 impl<D: Disk> Disk for Limited<D> {
     fn submit(&mut self, class: Class, tag: Tag, op: Op) {
         if let Op::Allocate { file, bytes } = op
-            && !self.may_have(file, bytes)
+            && !self.try_resize(file, bytes)
         {
             let what = "the data directory has reached its size limit";
             let full = io::Error::new(io::ErrorKind::StorageFull, what);
-            self.refused.push(Completion { tag, result: Err(full) });
+            self.rejected.push(Completion { tag, result: Err(full) });
             return;
         }
         if let Op::Close { file } = op {
@@ -73,7 +73,7 @@ impl<D: Disk> Disk for Limited<D> {
     }
 
     fn poll(&mut self, out: &mut Vec<Completion>) {
-        out.append(&mut self.refused);
+        out.append(&mut self.rejected);
         let before = out.len();
         self.disk.poll(out);
         for completion in &out[before..] {
@@ -84,7 +84,7 @@ impl<D: Disk> Disk for Limited<D> {
     }
 
     fn wait(&mut self, timeout: Option<Duration>) {
-        if self.refused.is_empty() {
+        if self.rejected.is_empty() {
             self.disk.wait(timeout);
         }
     }

@@ -74,7 +74,7 @@ impl DirLock {
         let locked_dir = wait::lock_dir(dir, FlockOperation::NonBlockingLockExclusive)?;
         drain::drain(dir);
         // The PID is only for diagnostics, so a full file system must not prevent startup.
-        drop(sign(&file));
+        drop(write_pid(&file));
         let file = Arc::new(file);
         hold(&locked_dir, &file).map_err(|source| failed("open", dir, source))?;
         Ok(DirLock { _file: file, _dir: locked_dir })
@@ -84,26 +84,26 @@ impl DirLock {
 /// A shared lock that keeps nodes out of a data directory during offline inspection. Released on
 /// drop.
 #[derive(Debug)]
-pub struct LookLock {
+pub struct InspectLock {
     /// `None` if the directory is a copy without a lock file.
     _file: Option<File>,
     _dir: File,
 }
 
-impl LookLock {
+impl InspectLock {
     /// Locks the directory against nodes, but not against other inspectors. Modifies nothing.
     /// Blocks while an exited process still has I/O in flight.
     ///
     /// Errors: [`OpenError::Locked`] if a node has the directory open.
-    pub fn acquire(dir: &Path) -> Result<LookLock, OpenError> {
-        LookLock::acquire_with(dir, &mut |_| ControlFlow::Continue(()))
+    pub fn acquire(dir: &Path) -> Result<InspectLock, OpenError> {
+        InspectLock::acquire_with(dir, &mut |_| ControlFlow::Continue(()))
     }
 
-    /// Like [`LookLock::acquire`], with an `on_wait` callback as in [`DirLock::acquire_with`].
+    /// Like [`InspectLock::acquire`], with an `on_wait` callback as in [`DirLock::acquire_with`].
     pub fn acquire_with(
         dir: &Path,
         on_wait: &mut dyn FnMut(&LockWait<'_>) -> ControlFlow<()>,
-    ) -> Result<LookLock, OpenError> {
+    ) -> Result<InspectLock, OpenError> {
         let path = dir.join(LOCK);
         let file = match File::open(&path) {
             Ok(file) => Some(file),
@@ -114,7 +114,7 @@ impl LookLock {
             wait::lock(dir, file, FlockOperation::NonBlockingLockShared, on_wait)?;
         }
         let locked_dir = wait::lock_dir(dir, FlockOperation::NonBlockingLockShared)?;
-        Ok(LookLock { _file: file, _dir: locked_dir })
+        Ok(InspectLock { _file: file, _dir: locked_dir })
     }
 }
 
@@ -157,7 +157,7 @@ fn inode(file: impl AsFd) -> io::Result<Inode> {
 /// and syncing them.
 fn create_dir(dir: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
-    for (_, parent) in names(dir).take_while(|(name, parent)| may_be_ours(name, parent)) {
+    for (_, parent) in names(dir).take_while(|(name, parent)| could_have_created(name, parent)) {
         File::open(parent)?.sync_all()?;
     }
     Ok(())
@@ -174,13 +174,13 @@ fn names(dir: &Path) -> impl Iterator<Item = (&Path, &Path)> {
 
 /// Returns whether this user could have created `name`: the parent is writable, and `name` is not a
 /// mount point.
-fn may_be_ours(name: &Path, parent: &Path) -> bool {
+fn could_have_created(name: &Path, parent: &Path) -> bool {
     let device = |path: &Path| std::fs::metadata(path).map(|metadata| metadata.dev()).ok();
     let may_write = access(parent, Access::WRITE_OK).is_ok();
     may_write && device(name) == device(parent)
 }
 
-fn sign(file: &File) -> io::Result<()> {
+fn write_pid(file: &File) -> io::Result<()> {
     let text = format!("{}\n", std::process::id());
     file.write_all_at(text.as_bytes(), 0)?;
     file.set_len(text.len() as u64)
@@ -195,65 +195,65 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_second_holder_is_refused_by_name_and_the_next_one_gets_it() {
+    fn second_lock_fails_with_holder_pid_until_release() {
         let dir = tempfile::tempdir().unwrap();
         let lock = DirLock::acquire(dir.path()).unwrap();
-        let refused = DirLock::acquire(dir.path()).unwrap_err().to_string();
-        assert!(refused.contains(&format!("pid {}", std::process::id())), "{refused}");
+        let error = DirLock::acquire(dir.path()).unwrap_err().to_string();
+        assert!(error.contains(&format!("pid {}", std::process::id())), "{error}");
         drop(lock);
         DirLock::acquire(dir.path()).unwrap();
     }
 
     #[test]
-    fn who_looks_keeps_nodes_out_but_not_others_who_look() {
+    fn inspect_lock_excludes_nodes_but_not_inspectors() {
         let dir = tempfile::tempdir().unwrap();
         let lock = DirLock::acquire(dir.path()).unwrap();
-        assert!(matches!(LookLock::acquire(dir.path()), Err(OpenError::Locked { .. })));
+        assert!(matches!(InspectLock::acquire(dir.path()), Err(OpenError::Locked { .. })));
         drop(lock);
-        let looks = [(); 2].map(|()| LookLock::acquire(dir.path()).unwrap());
+        let inspectors = [(); 2].map(|()| InspectLock::acquire(dir.path()).unwrap());
         assert!(matches!(DirLock::acquire(dir.path()), Err(OpenError::Locked { .. })));
-        drop(looks);
+        drop(inspectors);
         DirLock::acquire(dir.path()).unwrap();
         std::fs::remove_file(dir.path().join("LOCK")).unwrap();
-        LookLock::acquire(dir.path()).unwrap();
+        InspectLock::acquire(dir.path()).unwrap();
         assert!(!dir.path().join("LOCK").exists());
     }
 
     /// Regression: after `LOCK` was removed, two nodes wrote to one log and both acknowledged
     /// conflicting writes.
     #[test]
-    fn a_removed_lock_file_lets_nobody_in() {
+    fn removing_lock_file_does_not_release_lock() {
         let dir = tempfile::tempdir().unwrap();
         let lock = DirLock::acquire(dir.path()).unwrap();
         std::fs::remove_file(dir.path().join(LOCK)).unwrap();
-        assert!(matches!(LookLock::acquire(dir.path()), Err(OpenError::Locked { .. })));
+        assert!(matches!(InspectLock::acquire(dir.path()), Err(OpenError::Locked { .. })));
         assert!(matches!(DirLock::acquire(dir.path()), Err(OpenError::Locked { .. })));
         drop(lock);
         DirLock::acquire(dir.path()).unwrap();
     }
 
     #[test]
-    fn who_waits_for_what_a_dead_process_has_left_is_told_so_and_can_give_up() {
+    fn wait_for_exited_holder_reports_progress_and_can_be_aborted() {
         let dir = tempfile::tempdir().unwrap();
-        let left = File::create(dir.path().join(LOCK)).unwrap();
-        rustix::fs::flock(&left, FlockOperation::NonBlockingLockExclusive).unwrap();
-        let given_up = DirLock::acquire_with(dir.path(), &mut |_| ControlFlow::Break(()));
-        let Err(OpenError::Io { source, .. }) = given_up else { panic!("{given_up:?}") };
+        let stale = File::create(dir.path().join(LOCK)).unwrap();
+        rustix::fs::flock(&stale, FlockOperation::NonBlockingLockExclusive).unwrap();
+        let aborted = DirLock::acquire_with(dir.path(), &mut |_| ControlFlow::Break(()));
+        let Err(OpenError::Io { source, .. }) = aborted else { panic!("{aborted:?}") };
         assert_eq!(source.kind(), io::ErrorKind::Interrupted);
 
-        let mut left = Some(left);
-        let mut told = Vec::new();
+        let mut stale = Some(stale);
+        let mut reported = Vec::new();
         let lock = DirLock::acquire_with(dir.path(), &mut |wait| {
-            told.push(wait.seconds);
-            left = None;
+            reported.push(wait.seconds);
+            stale = None;
             ControlFlow::Continue(())
         });
         lock.unwrap();
-        assert_eq!(told, [1]);
+        assert_eq!(reported, [1]);
     }
 
     #[test]
-    fn a_missing_directory_is_created_for_this_user_alone() {
+    fn missing_directory_is_created_with_mode_0700() {
         let dir = tempfile::tempdir().unwrap();
         let nested = dir.path().join("a/b");
         DirLock::acquire(&nested).unwrap();
@@ -266,7 +266,7 @@ mod tests {
     /// Regression: the parent of a bare name was never synced, and of several new directories only
     /// the deepest was.
     #[test]
-    fn every_name_of_a_path_is_synced_in_its_directory() {
+    fn every_path_component_is_paired_with_its_parent() {
         let parents = |dir| names(Path::new(dir)).map(|(_, parent)| parent).collect::<Vec<_>>();
         assert_eq!(parents("data"), [Path::new(".")]);
         assert_eq!(parents("a/b/c"), [Path::new("a/b"), Path::new("a"), Path::new(".")]);
@@ -275,11 +275,11 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_this_user_cannot_have_made_is_left_to_who_made_it() {
+    fn mount_point_is_not_considered_created_by_this_user() {
         let dir = tempfile::tempdir().unwrap();
         let made = dir.path().join("a");
         std::fs::create_dir(&made).unwrap();
-        assert!(may_be_ours(&made, dir.path()));
-        assert!(!may_be_ours(Path::new("/proc"), Path::new("/")), "a mount point");
+        assert!(could_have_created(&made, dir.path()));
+        assert!(!could_have_created(Path::new("/proc"), Path::new("/")), "a mount point");
     }
 }

@@ -29,7 +29,7 @@ pub(super) struct OpenFile {
 #[derive(Default, Debug)]
 pub(super) struct Window {
     /// The file and byte offset at which the window starts.
-    place: Option<(FileId, u64)>,
+    position: Option<(FileId, u64)>,
     /// `None` if mapping failed. The failure is cached so that reads near a bad sector do not each
     /// retry the mapping.
     map: Option<Mmap>,
@@ -47,13 +47,13 @@ impl Window {
         let mut read = 0;
         while read < buf.len() {
             let (offset, rest) = (offset + read as u64, &mut buf[read..]);
-            let count = match self.look(file, offset) {
+            let count = match self.mapped_bytes(file, offset) {
                 Some(bytes) => {
                     let count = bytes.len().min(rest.len());
                     rest[..count].copy_from_slice(&bytes[..count]);
                     count
                 }
-                None => read_plainly(&file.fd, offset, rest)?,
+                None => read_with_syscall(&file.fd, offset, rest)?,
             };
             if count == 0 {
                 break;
@@ -64,13 +64,13 @@ impl Window {
     }
 
     /// Returns the mapped bytes from `offset` to the end of its window, or `None` if mapping fails.
-    fn look(&mut self, file: &OpenFile, offset: u64) -> Option<&[u8]> {
+    fn mapped_bytes(&mut self, file: &OpenFile, offset: u64) -> Option<&[u8]> {
         let start = offset / WINDOW_BYTES * WINDOW_BYTES;
-        if self.place != Some((file.id, start)) {
+        if self.position != Some((file.id, start)) {
             // Unmap the old window first: two windows could exceed the limit on locked memory.
             self.map = None;
             self.map = map(file, start);
-            self.place = Some((file.id, start));
+            self.position = Some((file.id, start));
         }
         let at = usize::try_from(offset - start).ok()?;
         self.map.as_ref()?.get(at..)
@@ -90,7 +90,7 @@ fn map(file: &OpenFile, start: u64) -> Option<Mmap> {
     Some(map)
 }
 
-fn read_plainly(fd: &OwnedFd, offset: u64, buf: &mut [u8]) -> io::Result<usize> {
+fn read_with_syscall(fd: &OwnedFd, offset: u64, buf: &mut [u8]) -> io::Result<usize> {
     loop {
         match rustix::io::pread(fd, &mut *buf, offset) {
             Err(Errno::INTR) => {}
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_across_windows_and_beyond_the_end_brings_what_there_is() {
+    fn read_spans_windows_and_stops_at_end_of_file() {
         let bytes: Vec<u8> =
             (0_u32..).flat_map(u32::to_le_bytes).take((4 << 20) + 10_000).collect();
         let (file, mut window) = (file_of(&bytes), Window::default());
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn one_window_serves_all_files_and_is_of_the_one_that_is_read() {
+    fn window_is_remapped_for_each_file() {
         let (mut window, mut buf) = (Window::default(), [0; 3]);
         let [first, second] = [file_of(b"one"), file_of(b"two")];
         let second = OpenFile { id: FileId(2), ..second };
@@ -142,7 +142,7 @@ mod tests {
 
     /// Claiming a size of 0 makes mapping fail, which forces the fallback.
     #[test]
-    fn what_cannot_be_mapped_is_read_all_the_same() {
+    fn read_falls_back_when_mapping_fails() {
         let file = OpenFile { bytes: 0, ..file_of(&[7; 5_000]) };
         let mut buf = [0; 6_000];
         assert_eq!(Window::default().read(&file, 0, &mut buf).unwrap(), 5_000);

@@ -22,7 +22,7 @@ pub struct OfflineDisk {
     files: BTreeMap<FileId, OpenFile>,
     window: Window,
     opened: u32,
-    ended: Vec<Completion>,
+    completions: Vec<Completion>,
     on_read: Box<dyn FnMut(u64)>,
 }
 
@@ -35,7 +35,7 @@ impl OfflineDisk {
             files: BTreeMap::new(),
             window: Window::default(),
             opened: 0,
-            ended: Vec::new(),
+            completions: Vec::new(),
             on_read: Box::new(on_read),
         })
     }
@@ -87,18 +87,18 @@ impl OfflineDisk {
 impl Disk for OfflineDisk {
     fn submit(&mut self, _: Class, tag: Tag, op: Op) {
         let result = self.run(op);
-        self.ended.push(Completion { tag, result });
+        self.completions.push(Completion { tag, result });
     }
 
     fn poll(&mut self, out: &mut Vec<Completion>) {
-        out.append(&mut self.ended);
+        out.append(&mut self.completions);
     }
 
     /// Never blocks, because every operation completes during submission.
     fn wait(&mut self, _: Option<Duration>) {}
 
     fn waker(&self) -> Arc<dyn Wake> {
-        Arc::new(Nobody)
+        Arc::new(NoopWaker)
     }
 
     fn list(&mut self, dir: &str) -> io::Result<Vec<String>> {
@@ -114,8 +114,8 @@ impl Disk for OfflineDisk {
     }
 }
 
-struct Nobody;
+struct NoopWaker;
 
-impl Wake for Nobody {
+impl Wake for NoopWaker {
     fn wake(&self) {}
 }

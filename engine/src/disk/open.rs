@@ -10,9 +10,9 @@ use super::data_dir::PageCache;
 use super::signal::Signal;
 use super::syscall::{SyscallDisk, SyscallOptions};
 use super::uring::{UringDisk, UringOptions};
-use super::{Class, Completion, Disk, Op, Tag, Wake, medium};
+use super::{Class, Completion, Disk, Op, Tag, Wake, file_system};
 
-pub use super::medium::Mount;
+pub use super::file_system::Mount;
 
 /// The disk backend that the operator requests.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
@@ -81,13 +81,13 @@ pub fn open_disk(dir: &Path, backend: Backend) -> Result<(AnyDisk, Option<String
 
 /// Returns a warning for the log if the file system of `dir` can lose synced data on power loss.
 /// Returns `None` if that cannot be determined.
-pub fn medium_warning(dir: &Path) -> Option<String> {
-    medium::warning(&std::fs::File::open(dir).ok()?).ok()?
+pub fn durability_warning(dir: &Path) -> Option<String> {
+    file_system::warning(&std::fs::File::open(dir).ok()?).ok()?
 }
 
 /// Returns the mount that contains `dir`, if it can be determined.
 pub fn mount(dir: &Path) -> Option<Mount> {
-    medium::mount(&std::fs::File::open(dir).ok()?).ok()?
+    file_system::mount(&std::fs::File::open(dir).ok()?).ok()?
 }
 
 fn open_with(
@@ -97,7 +97,7 @@ fn open_with(
 ) -> Result<(AnyDisk, Option<String>), OpenDiskError> {
     // Check the directory first, so that its errors are not blamed on io_uring.
     super::data_dir::DataDir::open(dir, PageCache::Use)
-        .map_err(|source| of_directory(dir, source))?;
+        .map_err(|source| directory_error(dir, source))?;
     let why = match backend {
         Backend::Syscall => None,
         Backend::Auto | Backend::Uring => match ring(dir) {
@@ -109,11 +109,11 @@ fn open_with(
         },
     };
     let disk = SyscallDisk::open(dir, SyscallOptions::default())
-        .map_err(|source| of_directory(dir, source))?;
+        .map_err(|source| directory_error(dir, source))?;
     Ok((AnyDisk::Syscall(disk), why))
 }
 
-fn of_directory(dir: &Path, source: io::Error) -> OpenDiskError {
+fn directory_error(dir: &Path, source: io::Error) -> OpenDiskError {
     OpenDiskError::Directory { path: dir.to_owned(), source }
 }
 
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn automatic_choice_falls_back_and_says_why() {
+    fn auto_backend_falls_back_and_reports_reason() {
         let dir = tempfile::tempdir().unwrap();
         let (disk, why) = open_with(dir.path(), Backend::Auto, refused).unwrap();
         assert_eq!(disk.backend(), "syscall");
@@ -199,21 +199,21 @@ mod tests {
     }
 
     #[test]
-    fn a_ring_asked_for_by_name_is_not_replaced() {
+    fn explicit_uring_backend_does_not_fall_back() {
         let dir = tempfile::tempdir().unwrap();
         let error = open_with(dir.path(), Backend::Uring, refused).err().unwrap();
         assert!(matches!(error, OpenDiskError::Uring { .. }), "{error}");
     }
 
     #[test]
-    fn system_calls_asked_for_by_name_need_no_reason() {
+    fn explicit_syscall_backend_reports_no_fallback() {
         let dir = tempfile::tempdir().unwrap();
         let (disk, why) = open_disk(dir.path(), Backend::Syscall).unwrap();
         assert_eq!((disk.backend(), why), ("syscall", None));
     }
 
     #[test]
-    fn a_missing_directory_is_named_and_no_reason_to_fall_back() {
+    fn missing_directory_is_reported_by_every_backend() {
         let dir = tempfile::tempdir().unwrap();
         for backend in [Backend::Auto, Backend::Uring, Backend::Syscall] {
             let error = open_disk(&dir.path().join("none"), backend).err().unwrap();

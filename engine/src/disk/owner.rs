@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_tag_leads_back_to_its_owner() {
+    fn owner_round_trips_through_tag() {
         for owner in [
             Owner::Frame(7),
             Owner::Slot,

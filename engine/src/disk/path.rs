@@ -10,12 +10,12 @@ pub(super) fn check_file(path: &str) -> io::Result<()> {
         Some((dir, name)) => is_name(dir) && is_name(name),
         None => is_name(path),
     };
-    if well_formed { Ok(()) } else { Err(refuse(path)) }
+    if well_formed { Ok(()) } else { Err(invalid_path(path)) }
 }
 
 /// Accepts `directory` and "", the data directory itself.
 pub(super) fn check_dir(path: &str) -> io::Result<()> {
-    if path.is_empty() || is_name(path) { Ok(()) } else { Err(refuse(path)) }
+    if path.is_empty() || is_name(path) { Ok(()) } else { Err(invalid_path(path)) }
 }
 
 fn is_name(part: &str) -> bool {
@@ -24,7 +24,7 @@ fn is_name(part: &str) -> bool {
         && !part.bytes().any(|byte| byte == b'/' || byte == 0)
 }
 
-fn refuse(path: &str) -> io::Error {
+fn invalid_path(path: &str) -> io::Error {
     io::Error::new(
         io::ErrorKind::InvalidInput,
         format!(
@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_cannot_leave_the_data_directory() {
+    fn paths_cannot_escape_data_directory() {
         for good in ["META", "seg/00000001.seg"] {
             check_file(good).unwrap();
         }

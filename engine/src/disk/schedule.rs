@@ -32,14 +32,14 @@ const COMMIT: usize = Class::Commit as usize;
 const STRIDES: [u64; CLASSES] = [0, 1, 1, 2, 4, 4, 8, 16];
 
 /// The scheduling quantum. An operation is charged one stride per quantum, rounded up.
-const TURN_BYTES: usize = 64 << 10;
+const QUANTUM_BYTES: usize = 64 << 10;
 
 /// Commits count as idle once the other classes have transferred this many bytes since the last
 /// commit: about 10 ms of reading.
-const CALM_BYTES: usize = 8 << 20;
+const COMMIT_IDLE_BYTES: usize = 8 << 20;
 
 /// The divisor applied to the other classes' limits while commits are active.
-const BESIDE_COMMITS: usize = 4;
+const COMMIT_DIVISOR: usize = 4;
 
 /// A limit on in-flight I/O.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -55,10 +55,10 @@ impl Limit {
         Limit { operations, bytes }
     }
 
-    fn beside_commits(self) -> Limit {
+    fn during_commits(self) -> Limit {
         let Limit { operations, bytes } = self;
-        let fewer = (operations / BESIDE_COMMITS).max(2).min(operations);
-        Limit::new(fewer, bytes / BESIDE_COMMITS)
+        let fewer = (operations / COMMIT_DIVISOR).max(2).min(operations);
+        Limit::new(fewer, bytes / COMMIT_DIVISOR)
     }
 }
 
@@ -99,7 +99,7 @@ struct Running {
 }
 
 impl Running {
-    fn has_room(&self, bytes: usize, limit: Limit) -> bool {
+    fn has_capacity(&self, bytes: usize, limit: Limit) -> bool {
         self.operations == 0
             || (self.operations < limit.operations && self.bytes + bytes <= limit.bytes)
     }
@@ -126,8 +126,9 @@ pub(super) struct Schedule<T> {
     /// Virtual time up to which each class has been served.
     passes: [u64; CLASSES],
     virtual_now: u64,
-    /// Bytes that other classes have transferred since the last commit, capped at [`CALM_BYTES`].
-    moved: usize,
+    /// Bytes that other classes have transferred since the last commit, capped at
+    /// [`COMMIT_IDLE_BYTES`].
+    bytes_since_commit: usize,
     limits: Limits,
 }
 
@@ -142,7 +143,7 @@ impl<T> Schedule<T> {
             bulk: Running::default(),
             passes: [0; CLASSES],
             virtual_now: 0,
-            moved: CALM_BYTES,
+            bytes_since_commit: COMMIT_IDLE_BYTES,
             limits,
         }
     }
@@ -164,7 +165,7 @@ impl<T> Schedule<T> {
 
     /// Starts the next commit, unless the commit limit is reached.
     pub(super) fn next_commit(&mut self) -> Option<(Permit, T)> {
-        self.has_room(Class::Commit).then(|| self.start(Class::Commit))?
+        self.has_capacity(Class::Commit).then(|| self.start(Class::Commit))?
     }
 
     /// Returns whether exactly one commit is queued and none is running.
@@ -175,11 +176,11 @@ impl<T> Schedule<T> {
     /// Starts the next non-commit operation, chosen by weight among the classes below their limits.
     pub(super) fn next_other(&mut self) -> Option<(Permit, T)> {
         let first = |classes: &[Class]| {
-            let waiting = classes.iter().copied().filter(|class| self.has_room(*class));
+            let waiting = classes.iter().copied().filter(|class| self.has_capacity(*class));
             waiting.min_by_key(|class| self.passes[*class as usize])
         };
         let class = match first(&OTHERS)? {
-            class if !is_bulk(class) || self.has_bulk_room(class) => class,
+            class if !is_bulk(class) || self.has_bulk_capacity(class) => class,
             // Hold back the other bulk classes too, or they could starve this one.
             _ => first(&[Class::Read])?,
         };
@@ -194,10 +195,10 @@ impl<T> Schedule<T> {
             self.bulk.begin(bytes);
         }
         if class == Class::Commit {
-            self.moved = 0;
+            self.bytes_since_commit = 0;
         } else {
             self.virtual_now = self.passes[at];
-            self.passes[at] += STRIDES[at] * bytes.div_ceil(TURN_BYTES).max(1) as u64;
+            self.passes[at] += STRIDES[at] * bytes.div_ceil(QUANTUM_BYTES).max(1) as u64;
         }
         Some((Permit { class, bytes }, item))
     }
@@ -207,7 +208,10 @@ impl<T> Schedule<T> {
         let Permit { class, bytes } = permit;
         self.running[class as usize].end(bytes);
         if class != Class::Commit && self.running[COMMIT].operations == 0 {
-            self.moved = self.moved.saturating_add(bytes.max(TURN_BYTES / 16)).min(CALM_BYTES);
+            self.bytes_since_commit = self
+                .bytes_since_commit
+                .saturating_add(bytes.max(QUANTUM_BYTES / 16))
+                .min(COMMIT_IDLE_BYTES);
         }
         if is_bulk(class) {
             self.bulk.end(bytes);
@@ -221,23 +225,23 @@ impl<T> Schedule<T> {
     }
 
     /// Returns whether `class` has a queued operation that fits the class's own limit.
-    fn has_room(&self, class: Class) -> bool {
+    fn has_capacity(&self, class: Class) -> bool {
         let at = class as usize;
         let limit = self.limit(class, self.limits.of_class[at]);
         let next = self.queues[at].front();
-        next.is_some_and(|(bytes, _)| self.running[at].has_room(*bytes, limit))
+        next.is_some_and(|(bytes, _)| self.running[at].has_capacity(*bytes, limit))
     }
 
     /// Returns the effective limit, which is reduced for other classes while commits are active.
     fn limit(&self, class: Class, limit: Limit) -> Limit {
-        let is_beside = class != Class::Commit && self.moved < CALM_BYTES;
-        if is_beside { limit.beside_commits() } else { limit }
+        let is_reduced = class != Class::Commit && self.bytes_since_commit < COMMIT_IDLE_BYTES;
+        if is_reduced { limit.during_commits() } else { limit }
     }
 
-    fn has_bulk_room(&self, class: Class) -> bool {
+    fn has_bulk_capacity(&self, class: Class) -> bool {
         let next = self.queues[class as usize].front();
         let limit = self.limit(class, self.limits.bulk);
-        next.is_some_and(|(bytes, _)| self.bulk.has_room(*bytes, limit))
+        next.is_some_and(|(bytes, _)| self.bulk.has_capacity(*bytes, limit))
     }
 }
 
@@ -249,12 +253,12 @@ fn is_bulk(class: Class) -> bool {
 mod tests {
     use super::*;
 
-    const MUCH: usize = usize::MAX / 2;
+    const HUGE: usize = usize::MAX / 2;
 
     fn limits(operations: [usize; CLASSES], bulk: usize) -> Limits {
         Limits {
-            of_class: operations.map(|operations| Limit::new(operations, MUCH)),
-            bulk: Limit::new(bulk, MUCH),
+            of_class: operations.map(|operations| Limit::new(operations, HUGE)),
+            bulk: Limit::new(bulk, HUGE),
         }
     }
 
@@ -279,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn commits_go_first_whatever_was_queued_before() {
+    fn commits_overtake_queued_operations() {
         let mut schedule = schedule();
         schedule.push(Class::Background, 0, 1);
         schedule.push(Class::Read, 0, 2);
@@ -290,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn a_class_keeps_its_own_order() {
+    fn operations_of_one_class_run_in_order() {
         let mut schedule = schedule();
         (0..4).for_each(|item| schedule.push(Class::Read, 0, item));
         let items: Vec<u32> = drain(&mut schedule).into_iter().map(|(_, item)| item).collect();
@@ -298,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn bulk_classes_together_stay_below_their_limit_and_leave_reads_alone() {
+    fn bulk_operation_limit_does_not_block_reads_or_commits() {
         let mut schedule = schedule();
         for item in 0..10 {
             OTHERS[1..].iter().for_each(|class| schedule.push(*class, 0, item));
@@ -310,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flood_of_any_class_leaves_no_more_bytes_before_a_commit_than_its_limit() {
+    fn class_byte_limit_bounds_io_ahead_of_commit() {
         for class in OTHERS {
             let mut limits = limits([64; CLASSES], 64);
             limits.of_class[class as usize].bytes = 1_000;
@@ -325,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn while_commits_come_the_others_have_a_quarter_and_all_of_it_when_they_have_ended() {
+    fn other_classes_get_quarter_limits_while_commits_are_active() {
         for class in OTHERS {
             let limits = limits([64; CLASSES], 64);
             let bytes = Limit::new(64, 64 << 10);
@@ -335,13 +339,16 @@ mod tests {
             schedule.push(Class::Commit, 1 << 20, 7);
             let (commit, _) = schedule.next().unwrap();
             let mut running = VecDeque::new();
-            let mut moved = 0;
+            let mut bytes_since_commit = 0;
             schedule.finished(commit);
             while running.len() <= 16 {
                 running.extend(std::iter::from_fn(|| schedule.next()).map(|(permit, _)| permit));
-                assert!(running.len() == 16 || moved >= CALM_BYTES, "{class:?}");
+                assert!(
+                    running.len() == 16 || bytes_since_commit >= COMMIT_IDLE_BYTES,
+                    "{class:?}"
+                );
                 schedule.finished(running.pop_front().unwrap());
-                moved += TURN_BYTES / 16;
+                bytes_since_commit += QUANTUM_BYTES / 16;
                 running.extend(std::iter::from_fn(|| schedule.next()).map(|(permit, _)| permit));
             }
             assert_eq!(running.len(), 64, "{class:?}");
@@ -351,7 +358,7 @@ mod tests {
     /// Regression: garbage collection and checkpoints took most of the bandwidth while appends
     /// waited for slot preallocation.
     #[test]
-    fn a_slot_in_the_making_that_entries_wait_for_has_half_of_what_bulk_work_leaves() {
+    fn urgent_preallocation_gets_half_of_bulk_bandwidth() {
         let mut schedule = Schedule::new(limits([1; CLASSES], 1));
         schedule.push(Class::Growth, 256 << 10, 0);
         for item in 0..1_000 {
@@ -373,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn bulk_classes_together_stay_below_their_bytes() {
+    fn bulk_classes_share_byte_limit() {
         let bulk = Limit::new(64, 1_000);
         let mut schedule = Schedule::new(Limits { bulk, ..limits([64; CLASSES], 64) });
         for item in 0..10 {
@@ -383,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn an_operation_larger_than_the_limit_runs_alone_of_its_class() {
+    fn oversized_operation_runs_alone_in_its_class() {
         let mut limits = limits([8; CLASSES], 8);
         limits.of_class[Class::Read as usize].bytes = 1_000;
         let mut schedule = Schedule::new(limits);
@@ -401,7 +408,7 @@ mod tests {
     /// Regression: small operations of other bulk classes kept taking the freed capacity, and
     /// starved a large one.
     #[test]
-    fn a_large_operation_of_a_bulk_class_is_not_passed_by_small_ones_for_ever() {
+    fn small_bulk_operations_do_not_starve_large_one() {
         let bulk = Limit::new(8, 1_000);
         let mut schedule = Schedule::new(Limits { bulk, ..limits([8; CLASSES], 8) });
         (0..8).for_each(|item| schedule.push(Class::CatchUp, 250, item));
@@ -421,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn a_finished_operation_makes_room_for_the_next_of_its_class() {
+    fn completion_unblocks_next_operation_of_class() {
         let mut schedule = schedule();
         (0..3).for_each(|item| schedule.push(Class::Commit, 0, item));
         let (permit, _) = schedule.next().unwrap();
@@ -461,7 +468,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_not_handed_out_can_be_taken_back() {
+    fn unstarted_operations_can_be_taken_back() {
         let mut schedule = schedule();
         schedule.push(Class::Commit, 0, 1);
         schedule.push(Class::Read, 0, 2);

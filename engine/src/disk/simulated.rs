@@ -124,12 +124,12 @@ type OpNumber = u64;
 #[derive(Clone, Debug)]
 struct Covered {
     before: OpNumber,
-    unseen: BTreeSet<OpNumber>,
+    unpolled: BTreeSet<OpNumber>,
 }
 
 impl Covered {
     fn contains(&self, op: OpNumber) -> bool {
-        op < self.before && !self.unseen.contains(&op)
+        op < self.before && !self.unpolled.contains(&op)
     }
 }
 
@@ -161,7 +161,7 @@ impl fmt::Debug for SimDisk {
         let core = self.core.lock();
         f.debug_struct("SimDisk")
             .field("now_us", &core.now_us)
-            .field("in_flight", &core.flights.len())
+            .field("in_flight", &core.in_flight_ops.len())
             .field("files", &core.volume.paths_of_files())
             .finish()
     }
@@ -204,7 +204,7 @@ impl SimDisk {
 
     /// Returns the number of operations that are submitted and not yet complete.
     pub fn in_flight(&self) -> usize {
-        self.core.lock().flights.len()
+        self.core.lock().in_flight_ops.len()
     }
 
     /// Simulates power loss, with an outcome drawn from the seed and the fault rates.
@@ -304,11 +304,11 @@ impl SimDisk {
     }
 
     /// Fails every read of the page at `offset` of a file, until the page is rewritten or
-    /// [`SimDisk::mend`] is called.
+    /// [`SimDisk::clear_unreadable_pages`] is called.
     ///
     /// Requires: the file exists, and `offset` is page-aligned.
-    pub fn refuse_page(&self, path: &str, offset: u64) {
-        self.core.lock().refuse(path, offset);
+    pub fn make_page_unreadable(&self, path: &str, offset: u64) {
+        self.core.lock().make_unreadable(path, offset);
     }
 
     /// Returns whether an injected fault is pending for a future operation of `kind`.
@@ -317,13 +317,13 @@ impl SimDisk {
     }
 
     /// Cancels all injected faults that have not triggered yet.
-    pub fn forgive(&self) {
-        self.core.lock().forgive();
+    pub fn clear_pending_faults(&self) {
+        self.core.lock().clear_pending_faults();
     }
 
     /// Makes all unreadable pages readable again.
-    pub fn mend(&self) {
-        self.core.lock().mend();
+    pub fn clear_unreadable_pages(&self) {
+        self.core.lock().clear_unreadable_pages();
     }
 
     /// Delays all completions until `us` microseconds from now.
@@ -356,12 +356,12 @@ impl SimDisk {
 
     /// Durably creates or replaces a file, and creates its directory if needed.
     pub fn write_file(&self, path: &str, bytes: &[u8]) {
-        self.core.lock().volume.place(path, bytes);
+        self.core.lock().volume.write_durably(path, bytes);
     }
 
     /// Durably removes a file.
     pub fn remove_file(&self, path: &str) {
-        self.core.lock().volume.take_away(path);
+        self.core.lock().volume.remove_durably(path);
     }
 
     /// Sets the size of a file, durably.

@@ -16,11 +16,11 @@ use parking_lot::{Condvar, Mutex};
 use rustix::fs::{self, AtFlags, FallocateFlags, Mode};
 use rustix::io::Errno;
 
-use super::bell::Bell;
-use super::data_dir::{self, DataDir, FileFacts, PageCache};
-use super::medium::DurableBy;
+use super::data_dir::{self, DataDir, FileInfo, PageCache};
+use super::file_system::DurableBy;
 use super::schedule::{Limit, Limits, Permit, Schedule};
 use super::signal::Signal;
+use super::wake_flag::WakeFlag;
 use super::{
     Class, Completion, Disk, Done, FileId, Op, OpenMode, READ_BYTES_MAX, Tag, Wake, WriteSync, path,
 };
@@ -77,7 +77,7 @@ impl SyscallDisk {
             commit_waits: Condvar::new(),
             other_waits: Condvar::new(),
             owner: Condvar::new(),
-            bell: Bell::default(),
+            wake_flag: WakeFlag::default(),
             completed: OnceLock::new(),
         });
         let mut disk =
@@ -132,7 +132,7 @@ impl Disk for SyscallDisk {
     fn wait(&mut self, timeout: Option<Duration>) {
         let shared = &self.shared;
         let mut state = shared.state.lock();
-        if !shared.bell.arm() {
+        if !shared.wake_flag.arm() {
             return;
         }
         if self.inline_commits
@@ -142,10 +142,10 @@ impl Disk for SyscallDisk {
             drop(state);
             let result = shared.execute(op);
             shared.finish(permit, Completion { tag, result });
-            shared.bell.disarm();
+            shared.wake_flag.disarm();
             return;
         }
-        while state.done.is_empty() && !shared.bell.is_rung() {
+        while state.done.is_empty() && !shared.wake_flag.is_notified() {
             match timeout {
                 None => shared.owner.wait(&mut state),
                 Some(timeout) => {
@@ -155,7 +155,7 @@ impl Disk for SyscallDisk {
                 }
             }
         }
-        shared.bell.disarm();
+        shared.wake_flag.disarm();
     }
 
     fn waker(&self) -> Arc<dyn Wake> {
@@ -257,13 +257,13 @@ struct Shared {
     commit_waits: Condvar,
     other_waits: Condvar,
     owner: Condvar,
-    bell: Bell,
+    wake_flag: WakeFlag,
     completed: OnceLock<Signal>,
 }
 
 impl Wake for Shared {
     fn wake(&self) {
-        if self.bell.ring() {
+        if self.wake_flag.notify() {
             // The owner holds the lock from checking the flag until it sleeps, so taking the lock
             // here prevents a lost wake-up.
             drop(self.state.lock());
@@ -334,8 +334,8 @@ impl Shared {
 
     fn open_file(&self, path: &str, mode: OpenMode) -> io::Result<Done> {
         path::check_file(path)?;
-        let (fd, direct) = self.open_as_wanted(path, mode)?;
-        let FileFacts { bytes, durable_by } = self.dir.examine(&fd, direct)?;
+        let (fd, direct) = self.open_with_fallback(path, mode)?;
+        let FileInfo { bytes, durable_by } = self.dir.file_info(&fd, direct)?;
         if !direct {
             // Drop cached pages: data that an earlier process wrote may never have reached the
             // device (P5).
@@ -348,12 +348,12 @@ impl Shared {
         Ok(Done::Opened { file, bytes })
     }
 
-    fn open_as_wanted(&self, path: &str, mode: OpenMode) -> io::Result<(OwnedFd, bool)> {
+    fn open_with_fallback(&self, path: &str, mode: OpenMode) -> io::Result<(OwnedFd, bool)> {
         let open = |flags| fs::openat(&self.dir.root, path, flags, data_dir::FILE_MODE);
         let direct = self.dir.is_direct();
         match open(data_dir::open_flags(mode, direct)) {
             Ok(fd) => Ok((fd, direct)),
-            Err(errno) if direct && data_dir::is_refusal(errno) => {
+            Err(errno) if direct && data_dir::is_direct_unsupported(errno) => {
                 Ok((open(data_dir::reopen_flags(mode))?, false))
             }
             Err(errno) => Err(data_dir::open_error(errno, mode)),
@@ -398,7 +398,7 @@ impl Shared {
             }
             made => made,
         }?;
-        self.dir.prepare(path);
+        self.dir.disable_copy_on_write(path);
         Ok(Done::Nothing)
     }
 }

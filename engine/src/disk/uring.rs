@@ -2,9 +2,10 @@
 //!
 //! Invariants:
 //!
-//! - The buffers and paths that a submission entry points to belong to a `Flight` in the `Table`,
-//!   from before submission until the completion is reaped, and are never freed in between.
-//!   Dropping the disk drains the ring, and leaks the operations that do not complete in time (P8).
+//! - The buffers and paths that a submission entry points to belong to an `InFlightOp` in the
+//!   `Table`, from before submission until the completion is reaped, and are never freed in
+//!   between. Dropping the disk drains the ring, and leaks the operations that do not complete in
+//!   time (P8).
 //! - In-flight operations number at most the size of the submission queue, and half the size of the
 //!   completion queue. A push therefore always succeeds, and completions do not overflow. The
 //!   kernel must also support `IORING_FEAT_NODROP`.
@@ -34,19 +35,19 @@ use io_uring::{IoUring, cqueue, opcode};
 use rustix::event::PollFlags;
 use rustix::io::Errno;
 
-use super::bell::Bell;
-use super::data_dir::{DataDir, FileFacts, PageCache};
+use super::data_dir::{DataDir, FileInfo, PageCache};
 use super::schedule::{Limit, Limits, Schedule};
 use super::signal::Signal;
+use super::wake_flag::WakeFlag;
 use super::{Class, Completion, Disk, Done, Op, Tag, Wake};
 
 mod files;
-mod flight;
+mod in_flight;
 mod setup;
 
 use files::Files;
-use flight::{Flight, Next, Surroundings};
-use setup::{Made, Rung};
+use in_flight::{InFlightOp, Next, RingContext};
+use setup::{NewRing, SetupFlags};
 
 const SUBMISSION_ENTRIES: u32 = 128;
 
@@ -94,15 +95,15 @@ pub struct UringOptions {
 /// A [`Disk`] backed by one io_uring instance.
 pub struct UringDisk {
     ring: IoUring,
-    rung: Rung,
+    setup_flags: SetupFlags,
     can_truncate: bool,
     owner: Option<ThreadId>,
     dir: DataDir,
     files: Files,
-    schedule: Schedule<Flight>,
+    schedule: Schedule<InFlightOp>,
     table: Table,
     ready: Vec<Completion>,
-    arrived: Vec<Arrival>,
+    reaped: Vec<RawCompletion>,
     waker: Arc<Waker>,
     completed: Option<Signal>,
     is_wake_armed: bool,
@@ -110,7 +111,7 @@ pub struct UringDisk {
 }
 
 /// A raw completion queue entry.
-struct Arrival {
+struct RawCompletion {
     user_data: u64,
     result: i32,
     has_more: bool,
@@ -118,9 +119,9 @@ struct Arrival {
 
 /// How long `io_uring_enter` waits for a completion.
 #[derive(Clone, Copy)]
-enum Stay {
+enum WaitMode {
     /// Submit and return immediately.
-    Not,
+    NoWait,
     UntilCompletion,
     AtMost(Duration),
 }
@@ -137,25 +138,25 @@ impl UringDisk {
     /// If ring setup fails, the error explains the likely cause, and the caller can fall back to
     /// system calls.
     pub fn open(dir: &Path, options: UringOptions) -> io::Result<UringDisk> {
-        let made = setup::make(SUBMISSION_ENTRIES)?;
-        UringDisk::with_ring(made, DataDir::open(dir, options.page_cache)?)
+        let new_ring = setup::create_ring(SUBMISSION_ENTRIES)?;
+        UringDisk::with_ring(new_ring, DataDir::open(dir, options.page_cache)?)
     }
 
-    fn with_ring(made: Made, dir: DataDir) -> io::Result<UringDisk> {
+    fn with_ring(new_ring: NewRing, dir: DataDir) -> io::Result<UringDisk> {
         let mut files = Files::new(crate::disk::lock::held(&dir.root)?);
-        files.move_to(&made.ring.submitter()).map_err(|error| setup::explain(&error))?;
+        files.register_with(&new_ring.ring.submitter()).map_err(|error| setup::explain(&error))?;
         Ok(UringDisk {
-            ring: made.ring,
-            rung: made.rung,
-            can_truncate: made.can_truncate,
+            ring: new_ring.ring,
+            setup_flags: new_ring.setup_flags,
+            can_truncate: new_ring.can_truncate,
             owner: None,
             dir,
             files,
             schedule: Schedule::new(LIMITS),
             table: Table::new(LIMITS.total()),
             ready: Vec::new(),
-            arrived: Vec::new(),
-            waker: Arc::new(Waker { bell: Bell::default(), signal: Signal::new()? }),
+            reaped: Vec::new(),
+            waker: Arc::new(Waker { wake_flag: WakeFlag::default(), signal: Signal::new()? }),
             completed: None,
             is_wake_armed: false,
             broken: None,
@@ -184,13 +185,13 @@ impl UringDisk {
         };
         self.owner = Some(here);
         if let Err(error) = attached {
-            self.break_down(&error);
+            self.fail_all(&error);
         }
     }
 
     fn enable(&mut self) -> io::Result<()> {
         let ring = self.ring.submitter();
-        if self.rung == Rung::Deferred {
+        if self.setup_flags == SetupFlags::Deferred {
             ring.register_enable_rings()?;
         }
         // Ignore errors: the limit is optional, and kernels before 5.15 apply their own.
@@ -199,30 +200,30 @@ impl UringDisk {
     }
 
     fn renew(&mut self) -> io::Result<()> {
-        let made = match &self.completed {
-            Some(completed) => setup::make_signalling(SUBMISSION_ENTRIES, completed)?,
-            None => setup::make(SUBMISSION_ENTRIES)?,
+        let new_ring = match &self.completed {
+            Some(completed) => setup::create_signalling_ring(SUBMISSION_ENTRIES, completed)?,
+            None => setup::create_ring(SUBMISSION_ENTRIES)?,
         };
-        self.ring = made.ring;
-        self.rung = made.rung;
+        self.ring = new_ring.ring;
+        self.setup_flags = new_ring.setup_flags;
         self.is_wake_armed = false;
-        self.files.move_to(&self.ring.submitter())?;
+        self.files.register_with(&self.ring.submitter())?;
         self.enable()
     }
 
     /// Fails all current and future operations with `error`. In-flight operations stay in the
     /// table, because the kernel may still use their memory.
-    fn break_down(&mut self, error: &io::Error) {
+    fn fail_all(&mut self, error: &io::Error) {
         if self.broken.is_some() {
             return;
         }
         self.broken = Some((error.kind(), format!("io_uring failed: {error}")));
         let queued = self.schedule.take_queued();
-        let tags = queued.iter().map(|flight| flight.tag).chain(self.table.tags());
-        let ends: Vec<Completion> = tags
+        let tags = queued.iter().map(|in_flight| in_flight.tag).chain(self.table.tags());
+        let failures: Vec<Completion> = tags
             .filter_map(|tag| Some(Completion { tag, result: Err(self.broken_error()?) }))
             .collect();
-        self.ready.extend(ends);
+        self.ready.extend(failures);
     }
 
     fn broken_error(&self) -> Option<io::Error> {
@@ -237,36 +238,36 @@ impl UringDisk {
             self.push(&entry);
             self.is_wake_armed = true;
         }
-        self.files.leave_places(&self.ring.submitter());
-        while let Some((permit, mut flight)) = self.schedule.next() {
-            flight.permit = Some(permit);
-            let place = self.table.insert(flight);
-            self.push_flight(place);
+        self.files.unregister_closed(&self.ring.submitter());
+        while let Some((permit, mut in_flight)) = self.schedule.next() {
+            in_flight.permit = Some(permit);
+            let index = self.table.insert(in_flight);
+            self.push_step(index);
         }
     }
 
-    fn push_flight(&mut self, place: usize) {
-        let entry = self.table.flight(place).entry(&self.dir).user_data(place as u64);
+    fn push_step(&mut self, index: usize) {
+        let entry = self.table.in_flight(index).entry(&self.dir).user_data(index as u64);
         self.push(&entry);
     }
 
     fn push(&mut self, entry: &Entry) {
         // SAFETY: the entry is either the waker's poll, which points to no memory, or belongs to a
-        // `Flight` in `self.table`. That value owns the memory that the entry points to, is not
+        // `InFlightOp` in `self.table`. That value owns the memory that the entry points to, is not
         // modified before its completion is reaped, and is not freed before then, not even by
         // `Drop`. The entry's descriptors are owned by `self.dir`, `self.waker` or the same
-        // `Flight`.
+        // `InFlightOp`.
         let pushed = unsafe { self.ring.submission().push(entry) };
         pushed.expect("the submission queue fits all in-flight operations");
     }
 
     /// Submits the queued entries to the kernel, and optionally waits for a completion.
-    fn enter(&mut self, stay: Stay) -> Entered {
+    fn enter(&mut self, wait_mode: WaitMode) -> Entered {
         let ring = self.ring.submitter();
-        let result = match stay {
-            Stay::Not => ring.submit(),
-            Stay::UntilCompletion => ring.submit_and_wait(1),
-            Stay::AtMost(timeout) => {
+        let result = match wait_mode {
+            WaitMode::NoWait => ring.submit(),
+            WaitMode::UntilCompletion => ring.submit_and_wait(1),
+            WaitMode::AtMost(timeout) => {
                 let time = Timespec::from(timeout);
                 ring.submit_with_args(1, &SubmitArgs::new().timespec(&time))
             }
@@ -276,7 +277,7 @@ impl UringDisk {
             Some(Errno::TIME) => return Entered::TimedOut,
             // Entries that the kernel did not accept stay queued for a later call.
             Some(Errno::INTR | Errno::AGAIN | Errno::BUSY) => {}
-            _ => self.break_down(&error),
+            _ => self.fail_all(&error),
         }
         Entered::Returned
     }
@@ -302,7 +303,7 @@ impl UringDisk {
             return;
         }
         for _ in 0..ROUNDS_MAX {
-            self.enter(Stay::Not);
+            self.enter(WaitMode::NoWait);
             self.reap();
             self.fill();
             if self.broken.is_some() || self.ring.submission().is_empty() {
@@ -317,14 +318,14 @@ impl UringDisk {
         // A deadline that overflows means no deadline.
         let deadline = timeout.and_then(|timeout| now().checked_add(timeout));
         while self.broken.is_none() && self.ready.is_empty() {
-            let stay = match deadline {
-                None => Stay::UntilCompletion,
-                Some(deadline) => Stay::AtMost(deadline.saturating_duration_since(now())),
+            let wait_mode = match deadline {
+                None => WaitMode::UntilCompletion,
+                Some(deadline) => WaitMode::AtMost(deadline.saturating_duration_since(now())),
             };
-            let entered = self.enter(stay);
+            let entered = self.enter(wait_mode);
             self.reap();
             self.fill();
-            if entered == Entered::TimedOut || self.waker.bell.is_rung() {
+            if entered == Entered::TimedOut || self.waker.wake_flag.is_notified() {
                 break;
             }
         }
@@ -332,55 +333,55 @@ impl UringDisk {
 
     /// Drains the completion queue and handles each completion.
     fn reap(&mut self) {
-        let mut arrived = std::mem::take(&mut self.arrived);
-        arrived.extend(self.ring.completion().map(|entry| Arrival {
+        let mut reaped = std::mem::take(&mut self.reaped);
+        reaped.extend(self.ring.completion().map(|entry| RawCompletion {
             user_data: entry.user_data(),
             result: entry.result(),
             has_more: cqueue::more(entry.flags()),
         }));
-        for arrival in arrived.drain(..) {
+        for raw in reaped.drain(..) {
             if self.broken.is_some() {
                 // The ring is broken, so all operations have already been failed.
                 break;
             }
-            if arrival.user_data == WAKE {
-                self.on_wake(&arrival);
+            if raw.user_data == WAKE {
+                self.on_wake(&raw);
             } else {
-                self.on_flight(&arrival);
+                self.on_step_completed(&raw);
             }
         }
-        self.arrived = arrived;
+        self.reaped = reaped;
     }
 
-    fn on_wake(&mut self, arrival: &Arrival) {
-        if !arrival.has_more {
+    fn on_wake(&mut self, raw: &RawCompletion) {
+        if !raw.has_more {
             self.is_wake_armed = false;
         }
-        if arrival.result < 0 {
-            self.break_down(&Errno::from_raw_os_error(-arrival.result).into());
+        if raw.result < 0 {
+            self.fail_all(&Errno::from_raw_os_error(-raw.result).into());
         }
     }
 
-    fn on_flight(&mut self, arrival: &Arrival) {
-        let place = usize::try_from(arrival.user_data).expect("user_data is a table index");
-        let (result, opened) = self.outcome(place, arrival.result);
-        let around = Surroundings { dir: &self.dir, can_truncate: self.can_truncate };
-        match self.table.flight(place).advance(result, opened, &around) {
-            Next::Submit => self.push_flight(place),
+    fn on_step_completed(&mut self, raw: &RawCompletion) {
+        let index = usize::try_from(raw.user_data).expect("user_data is a table index");
+        let (result, opened) = self.outcome(index, raw.result);
+        let context = RingContext { dir: &self.dir, can_truncate: self.can_truncate };
+        match self.table.in_flight(index).advance(result, opened, &context) {
+            Next::Submit => self.push_step(index),
             Next::Opened { fd, direct } => {
                 let opened = self.add_file(fd, direct);
-                self.end(place, opened);
+                self.complete(index, opened);
             }
-            Next::Ended(result) => self.end(place, result),
+            Next::Completed(result) => self.complete(index, result),
         }
     }
 
     /// Converts a step's raw result, and takes ownership of the descriptor if the step opened one.
-    fn outcome(&mut self, place: usize, result: i32) -> (Result<u32, Errno>, Option<OwnedFd>) {
+    fn outcome(&mut self, index: usize, result: i32) -> (Result<u32, Errno>, Option<OwnedFd>) {
         let Ok(count) = u32::try_from(result) else {
             return (Err(Errno::from_raw_os_error(-result)), None);
         };
-        if !self.table.flight(place).is_opening() {
+        if !self.table.in_flight(index).is_opening() {
             return (Ok(count), None);
         }
         // SAFETY: the kernel has just opened this descriptor for the completed step, and each
@@ -390,15 +391,15 @@ impl UringDisk {
     }
 
     fn add_file(&mut self, fd: OwnedFd, direct: bool) -> io::Result<Done> {
-        let FileFacts { bytes, durable_by } = self.dir.examine(&fd, direct)?;
+        let FileInfo { bytes, durable_by } = self.dir.file_info(&fd, direct)?;
         let file = self.files.add(&self.ring.submitter(), fd, durable_by);
         Ok(Done::Opened { file, bytes })
     }
 
-    fn end(&mut self, place: usize, result: io::Result<Done>) {
-        let flight = self.table.remove(place);
-        self.schedule.finished(flight.permit.expect("a started operation has a permit"));
-        self.ready.push(Completion { tag: flight.tag, result });
+    fn complete(&mut self, index: usize, result: io::Result<Done>) {
+        let in_flight = self.table.remove(index);
+        self.schedule.finished(in_flight.permit.expect("a started operation has a permit"));
+        self.ready.push(Completion { tag: in_flight.tag, result });
     }
 
     /// Waits for the steps that the kernel is executing, without submitting follow-up steps.
@@ -406,20 +407,20 @@ impl UringDisk {
         let deadline = now() + DRAIN;
         while !self.table.is_empty() && self.broken.is_none() {
             let left = deadline.saturating_duration_since(now());
-            if left.is_zero() || self.enter(Stay::AtMost(left)) == Entered::TimedOut {
+            if left.is_zero() || self.enter(WaitMode::AtMost(left)) == Entered::TimedOut {
                 return;
             }
-            let arrived: Vec<(u64, i32)> = self
+            let reaped: Vec<(u64, i32)> = self
                 .ring
                 .completion()
                 .map(|entry| (entry.user_data(), entry.result()))
                 .filter(|(user_data, _)| *user_data != WAKE)
                 .collect();
-            for (user_data, result) in arrived {
-                let place = usize::try_from(user_data).expect("user_data is a table index");
+            for (user_data, result) in reaped {
+                let index = usize::try_from(user_data).expect("user_data is a table index");
                 // Close any descriptor that the step opened.
-                drop(self.outcome(place, result));
-                drop(self.table.remove(place));
+                drop(self.outcome(index, result));
+                drop(self.table.remove(index));
             }
         }
     }
@@ -431,10 +432,10 @@ impl Disk for UringDisk {
         let bytes = op.device_bytes();
         let taken = match self.broken_error() {
             Some(error) => Err(error),
-            None => Flight::new(tag, op, &mut self.files),
+            None => InFlightOp::new(tag, op, &mut self.files),
         };
         match taken {
-            Ok(flight) => self.schedule.push(class, bytes, flight),
+            Ok(in_flight) => self.schedule.push(class, bytes, in_flight),
             Err(error) => self.ready.push(Completion { tag, result: Err(error) }),
         }
     }
@@ -447,7 +448,7 @@ impl Disk for UringDisk {
 
     fn wait(&mut self, timeout: Option<Duration>) {
         self.attach();
-        if !self.waker.bell.arm() {
+        if !self.waker.wake_flag.arm() {
             return self.turn();
         }
         self.fill();
@@ -457,7 +458,7 @@ impl Disk for UringDisk {
         } else {
             self.turn();
         }
-        self.waker.bell.disarm();
+        self.waker.wake_flag.disarm();
     }
 
     fn may_move(&self) -> bool {
@@ -496,13 +497,13 @@ impl Drop for UringDisk {
 }
 
 struct Waker {
-    bell: Bell,
+    wake_flag: WakeFlag,
     signal: Signal,
 }
 
 impl Wake for Waker {
     fn wake(&self) {
-        if self.bell.ring() {
+        if self.wake_flag.notify() {
             self.signal.raise();
         }
     }
@@ -511,42 +512,44 @@ impl Wake for Waker {
 /// The operations that are submitted or about to be, at stable addresses. An operation's index is
 /// its `user_data`.
 struct Table {
-    flights: Vec<Option<Flight>>,
+    in_flight_ops: Vec<Option<InFlightOp>>,
     vacant: Vec<usize>,
 }
 
 impl Table {
-    fn new(places: usize) -> Table {
-        let flights = std::iter::repeat_with(|| None).take(places).collect();
-        Table { flights, vacant: (0..places).rev().collect() }
+    fn new(table_size: usize) -> Table {
+        let in_flight_ops = std::iter::repeat_with(|| None).take(table_size).collect();
+        Table { in_flight_ops, vacant: (0..table_size).rev().collect() }
     }
 
     fn is_empty(&self) -> bool {
-        self.vacant.len() == self.flights.len()
+        self.vacant.len() == self.in_flight_ops.len()
     }
 
-    fn insert(&mut self, flight: Flight) -> usize {
-        let place = self.vacant.pop().expect("the schedule's limits fit into the table");
-        self.flights[place] = Some(flight);
-        place
+    fn insert(&mut self, in_flight: InFlightOp) -> usize {
+        let index = self.vacant.pop().expect("the schedule's limits fit into the table");
+        self.in_flight_ops[index] = Some(in_flight);
+        index
     }
 
-    fn flight(&mut self, place: usize) -> &mut Flight {
-        self.flights[place].as_mut().expect("a completion refers to an operation in the table")
+    fn in_flight(&mut self, index: usize) -> &mut InFlightOp {
+        self.in_flight_ops[index]
+            .as_mut()
+            .expect("a completion refers to an operation in the table")
     }
 
-    fn remove(&mut self, place: usize) -> Flight {
-        self.vacant.push(place);
-        self.flights[place].take().expect("a completion refers to an operation in the table")
+    fn remove(&mut self, index: usize) -> InFlightOp {
+        self.vacant.push(index);
+        self.in_flight_ops[index].take().expect("a completion refers to an operation in the table")
     }
 
     fn tags(&self) -> impl Iterator<Item = Tag> {
-        self.flights.iter().flatten().map(|flight| flight.tag)
+        self.in_flight_ops.iter().flatten().map(|in_flight| in_flight.tag)
     }
 
     /// Leaks the remaining operations, whose memory the kernel may still use.
     fn leak(&mut self) {
-        let left = self.flights.iter_mut().filter_map(Option::take);
+        let left = self.in_flight_ops.iter_mut().filter_map(Option::take);
         left.for_each(std::mem::forget);
     }
 }

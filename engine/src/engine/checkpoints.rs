@@ -73,7 +73,7 @@ impl<D: Disk> Engine<D> {
         let log_id = self.meta.log_id;
         let mut io = Blocking::new(&mut self.disk, &self.dir);
         let result = stream(&mut io, file, log_id, sink);
-        self.completions.extend(io.into_strays());
+        self.completions.extend(io.into_other_completions());
         result.map_err(|unusable| match unusable {
             Unusable::Damaged(check) => check,
             Unusable::Unreadable(_) => Check::Unreadable,

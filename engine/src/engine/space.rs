@@ -39,7 +39,7 @@ impl<D: Disk> Engine<D> {
     /// Whether the file system is full and few slots are free. This can be true before the space
     /// level drops.
     pub fn is_short_of_slots(&self) -> bool {
-        self.slots.is_starved() || self.slots.is_soon_starved()
+        self.slots.is_starved() || self.slots.is_nearly_starved()
     }
 
     /// Bytes that two more checkpoints would free, if the first is taken at entry `at`.
@@ -83,7 +83,7 @@ impl<D: Disk> Engine<D> {
             self.slots.free_unneeded(&needs, self.log.consumed_bytes());
             self.cleaning.look_again();
         }
-        self.slots.free_unread();
+        self.slots.free_unpinned();
     }
 
     /// Preallocates space for the next checkpoint first, then slots.
@@ -94,7 +94,7 @@ impl<D: Disk> Engine<D> {
             // waits for it.
             self.spare.advance(now_us, &mut self.disk);
         }
-        self.slots.hold_up(self.spare.is_starved());
+        self.slots.set_spare_starved(self.spare.is_starved());
         if self.spare.leaves_room() {
             self.slots.replenish(now_us, &mut self.disk);
         }

@@ -8,7 +8,7 @@ use crate::event::Event;
 use crate::mutant;
 use crate::mutant::Mutant;
 use crate::segment::slots::Purpose;
-use crate::segment::writer::Built;
+use crate::segment::writer::BuiltFrame;
 use crate::types::{ValueSlots, ValuesOwner, Wanted};
 use crate::values::batch::ValueBatch;
 use crate::values::cleaner::ValueIndex;
@@ -129,7 +129,7 @@ impl<D: Disk> Engine<D> {
         let Some(built) = self.values.next_frame(owner, ready_slot, self.shown) else {
             return false;
         };
-        let Built { slot, offset, frame, opens, .. } = built;
+        let BuiltFrame { slot, offset, frame, opens, .. } = built;
         if let Some(salt) = opens {
             self.slots.take(slot, salt);
         }

@@ -7,7 +7,7 @@ use super::images::Tally;
 use super::world::IDENTITY;
 use crate::disk::simulated::SimDisk;
 use crate::format::{SEGMENT_HEADER_BYTES, slot_path};
-use crate::segment::header::{Head, SegmentHeader, SegmentKind};
+use crate::segment::header::{FirstBlock, SegmentHeader, SegmentKind};
 
 /// Identifies the segment that a slot currently holds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -43,7 +43,7 @@ impl Census {
             let Some(file) = disk.read_file(&slot_path(slot)) else { return };
             let block = &file[..SEGMENT_HEADER_BYTES];
             let head = SegmentHeader::classify(block, IDENTITY.log_id, slot, slot_bytes);
-            let Head::Segment(SegmentHeader { kind, salt, .. }) = head else { continue };
+            let FirstBlock::Segment(SegmentHeader { kind, salt, .. }) = head else { continue };
             let present = Life { kind, salt };
             if let Some(before) =
                 self.lives.insert(slot, present).filter(|before| *before != present)

@@ -4,7 +4,7 @@ use std::sync::OnceLock;
 
 use crate::codec::crc;
 use crate::format::{BLOCK_BYTES, FRAME_HEADER_BYTES, slot_path};
-use crate::log::recovery::{Known, Slots, recover};
+use crate::log::recovery::{RecoveryInput, Slots, recover};
 use crate::options::OnDamage;
 use crate::segment::frame::LogTag;
 use crate::types::{CheckpointInfo, Position};
@@ -35,7 +35,7 @@ pub(super) fn recover_patched(data: &[u8]) {
         slots_count: 0,
     };
     let checkpoints = if flags >> 2 == 0 { &[][..] } else { &[info] };
-    let known = Known {
+    let known = RecoveryInput {
         dir: "data",
         log_id: IDENTITY.log_id,
         slot_bytes: SLOT_BYTES as u64,
@@ -47,7 +47,7 @@ pub(super) fn recover_patched(data: &[u8]) {
     // `OnDamage::HandUp` must accept every log that `OnDamage::Refuse` accepts, with the same
     // result.
     let refusing = recover(&mut slots, &known);
-    let known = Known { on_damage: OnDamage::HandUp, ..known };
+    let known = RecoveryInput { on_damage: OnDamage::HandUp, ..known };
     if let Ok(log) = &refusing {
         let handed_up = recover(&mut slots, &known).expect("nothing is faulty");
         assert_eq!(log.index.last(), handed_up.index.last());

@@ -12,7 +12,7 @@
 use std::collections::BTreeMap;
 
 use crate::damage::Hole;
-use crate::segment::frame::FramePlace;
+use crate::segment::frame::FrameExtent;
 
 /// The holes that contain live entries, and the repairs of those entries.
 #[derive(Clone, Default, Debug)]
@@ -22,7 +22,7 @@ pub(crate) struct Holes {
     by_seq: BTreeMap<u64, Hole>,
     /// For each readable entry in a hole, by index, the frame to read it from: its repair's frame
     /// or its original one.
-    readable: BTreeMap<u64, FramePlace>,
+    readable: BTreeMap<u64, FrameExtent>,
 }
 
 impl Holes {
@@ -43,19 +43,19 @@ impl Holes {
         self.by_seq.keys().copied()
     }
 
-    pub(crate) fn read_at(&mut self, index: u64, place: FramePlace) {
-        self.readable.insert(index, place);
+    pub(crate) fn read_at(&mut self, index: u64, extent: FrameExtent) {
+        self.readable.insert(index, extent);
     }
 
-    pub(crate) fn place_of(&self, index: u64) -> Option<FramePlace> {
+    pub(crate) fn extent_of(&self, index: u64) -> Option<FrameExtent> {
         self.readable.get(&index).copied()
     }
 
     /// Returns the end, at most `last`, of the run of entries from `index` that are read from the
     /// same frame.
     pub(crate) fn read_together(&self, index: u64, last: u64) -> u64 {
-        let place = self.place_of(index);
-        let more = (index + 1..=last).take_while(|next| self.place_of(*next) == place);
+        let extent = self.extent_of(index);
+        let more = (index + 1..=last).take_while(|next| self.extent_of(*next) == extent);
         index + more.count() as u64
     }
 
@@ -77,7 +77,7 @@ impl Holes {
 
     /// Returns the number of repairs stored in frames after `seq`.
     pub(crate) fn repairs_after(&self, seq: u64) -> u64 {
-        self.readable.values().filter(|place| place.seq > seq).count() as u64
+        self.readable.values().filter(|extent| extent.seq > seq).count() as u64
     }
 
     /// Forgets the entries from `index` on.

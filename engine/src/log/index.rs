@@ -14,7 +14,7 @@ use std::collections::VecDeque;
 
 use crate::damage::Check;
 use crate::log::holes::Holes;
-use crate::segment::frame::FramePlace;
+use crate::segment::frame::FrameExtent;
 use crate::types::Position;
 
 mod faulty;
@@ -38,7 +38,7 @@ pub(crate) struct FrameRef {
     pub(crate) first: u64,
     /// The index of the frame's last live entry.
     pub(crate) last: u64,
-    pub(crate) place: FramePlace,
+    pub(crate) extent: FrameExtent,
     pub(crate) stored: Stored,
 }
 
@@ -121,18 +121,18 @@ impl LogIndex {
     }
 
     /// Assigns the records applied since the previous frame to the given frame.
-    pub(crate) fn end_frame(&mut self, place: FramePlace) {
-        self.push_frame(place, Stored::Entries);
+    pub(crate) fn end_frame(&mut self, extent: FrameExtent) {
+        self.push_frame(extent, Stored::Entries);
     }
 
-    fn push_frame(&mut self, place: FramePlace, stored: Stored) {
+    fn push_frame(&mut self, extent: FrameExtent, stored: Stored) {
         self.open_replaces = false;
         if let Some(first) = self.open_first.take() {
             let last = self.last.index;
             let before = self.frames.back();
             debug_assert!(before.map_or(self.start.index, |frame| frame.last) + 1 == first);
-            debug_assert!(before.is_none_or(|frame| frame.place.seq < place.seq));
-            self.frames.push_back(FrameRef { first, last, place, stored });
+            debug_assert!(before.is_none_or(|frame| frame.extent.seq < extent.seq));
+            self.frames.push_back(FrameRef { first, last, extent, stored });
         }
     }
 
@@ -182,7 +182,7 @@ impl LogIndex {
 
     /// Returns the last live entry in frames up to `seq`, or the log start if there is none.
     pub(crate) fn last_upto_frame(&self, seq: u64) -> Position {
-        let after = self.frames.partition_point(|frame| frame.place.seq <= seq);
+        let after = self.frames.partition_point(|frame| frame.extent.seq <= seq);
         let Some(frame) = after.checked_sub(1).and_then(|at| self.frames.get(at)) else {
             return self.start;
         };
@@ -235,8 +235,8 @@ mod tests {
     use crate::damage::{Hole, HoleFate};
     use crate::format::TERM_UNKNOWN;
 
-    fn place(seq: u64) -> FramePlace {
-        FramePlace { seq, slot: 0, block: 1, bytes: 4096, salt: 1 }
+    fn extent(seq: u64) -> FrameExtent {
+        FrameExtent { seq, slot: 0, block: 1, bytes: 4096, salt: 1 }
     }
 
     fn at(index: u64, term: u64) -> Position {
@@ -250,7 +250,7 @@ mod tests {
             for (i, term) in *entries {
                 index.entry(at(*i, *term)).unwrap();
             }
-            index.end_frame(place(seq as u64));
+            index.end_frame(extent(seq as u64));
         }
         index
     }
@@ -265,9 +265,9 @@ mod tests {
     /// the hole, only the term of entry 7 is known.
     fn with_hole() -> LogIndex {
         let mut index = index_of(&[&[(1, 1), (2, 1)]]);
-        index.lose_upto(at(7, 4), place(1), hole(1));
+        index.append_lost_upto(at(7, 4), extent(1), hole(1));
         index.entry(at(8, 5)).unwrap();
-        index.end_frame(place(2));
+        index.end_frame(extent(2));
         index
     }
 
@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hole_covers_its_entries_and_knows_the_term_of_its_last_one() {
+    fn hole_covers_its_entries_and_has_known_last_term() {
         let index = with_hole();
         assert_eq!(ranges(&index), [(1, 2, 0), (3, 7, 1), (8, 8, 2)]);
         assert_eq!(index.runs(), [(1, 1), (TERM_UNKNOWN, 3), (4, 7), (5, 8)]);
@@ -293,81 +293,81 @@ mod tests {
     }
 
     #[test]
-    fn repairs_split_a_hole_and_make_terms_known() {
+    fn repairs_split_hole_and_restore_terms() {
         let mut index = with_hole();
         for (repaired, seq) in [(5, 3), (6, 3), (3, 4)] {
-            assert_eq!(index.repair(at(repaired, 2), place(seq)), Ok(true));
+            assert_eq!(index.repair(at(repaired, 2), extent(seq)), Ok(true));
         }
         assert_eq!(index.runs(), [(1, 1), (2, 3), (TERM_UNKNOWN, 4), (2, 5), (4, 7), (5, 8)]);
         assert_eq!(faulty(&index), [(4, 4, at(3, 2), at(5, 2)), (7, 7, at(6, 2), at(7, 4))]);
         let frame = index.frame_of(5);
-        assert_eq!((frame.first, frame.last, frame.place.seq), (5, 6, 3));
+        assert_eq!((frame.first, frame.last, frame.extent.seq), (5, 6, 3));
         assert_eq!((frame.stored, index.frame_of(4).stored), (Stored::Repairs, Stored::Damaged));
         assert_eq!((index.unrepaired(2), index.unrepaired(3), index.unrepaired(4)), (5, 3, 2));
-        assert_eq!(index.repair(at(4, 2), place(5)), Ok(true));
+        assert_eq!(index.repair(at(4, 2), extent(5)), Ok(true));
         assert_eq!(index.runs(), [(1, 1), (2, 3), (4, 7), (5, 8)]);
         assert_eq!(index.fate_of_hole(1), HoleFate::Faulty);
-        assert_eq!(index.repair(at(7, 4), place(5)), Ok(true));
+        assert_eq!(index.repair(at(7, 4), extent(5)), Ok(true));
         assert_eq!(index.fate_of_hole(1), HoleFate::Repaired);
         assert_eq!(faulty(&index), []);
     }
 
     #[test]
-    fn entries_of_a_damaged_frame_whose_payloads_are_sound_are_read_there() {
+    fn intact_entries_of_corrupt_frame_stay_readable() {
         let mut index = index_of(&[&[(1, 1), (2, 1)]]);
-        for (entry, is_sound) in [(3, true), (4, true), (5, false), (6, true), (6, true)] {
+        for (entry, is_intact) in [(3, true), (4, true), (5, false), (6, true), (6, true)] {
             index.entry(at(entry, 2)).unwrap();
-            if is_sound {
-                index.spare_entry(entry, place(1));
+            if is_intact {
+                index.mark_readable(entry, extent(1));
             }
         }
-        index.end_damaged_frame(place(1), hole(1));
+        index.end_damaged_frame(extent(1), hole(1));
         assert_eq!(faulty(&index), [(5, 5, at(4, 2), at(5, 2))]);
         let read = |index: &LogIndex, entry| {
-            let FrameRef { first, last, place, stored } = index.frame_of(entry);
-            (first, last, place.seq, stored)
+            let FrameRef { first, last, extent, stored } = index.frame_of(entry);
+            (first, last, extent.seq, stored)
         };
         assert_eq!(read(&index, 3), (3, 4, 1, Stored::Entries));
         assert_eq!(read(&index, 5), (5, 5, 1, Stored::Damaged));
         assert_eq!(read(&index, 6), (6, 6, 1, Stored::Entries));
         assert_eq!((index.unrepaired(1), index.fate_of_hole(1)), (1, HoleFate::Faulty));
         let mut cut = index.clone();
-        assert_eq!(index.repair(at(4, 2), place(2)), Ok(false), "entry 4 is not faulty");
-        assert_eq!(index.repair(at(5, 2), place(2)), Ok(true));
+        assert_eq!(index.repair(at(4, 2), extent(2)), Ok(false), "entry 4 is not faulty");
+        assert_eq!(index.repair(at(5, 2), extent(2)), Ok(true));
         assert_eq!(read(&index, 5), (5, 5, 2, Stored::Repairs));
         assert_eq!(index.fate_of_hole(1), HoleFate::Repaired);
         cut.entry(at(5, 3)).unwrap();
-        cut.end_frame(place(2));
+        cut.end_frame(extent(2));
         assert_eq!((faulty(&cut), cut.fate_of_hole(1)), (vec![], HoleFate::Unneeded));
         assert_eq!(read(&cut, 4), (4, 4, 1, Stored::Entries));
     }
 
     #[test]
-    fn a_repair_fills_only_what_is_faulty_and_only_in_its_term() {
+    fn repair_applies_only_to_faulty_entry_with_matching_term() {
         let mut index = with_hole();
-        assert_eq!(index.repair(at(7, 3), place(3)), Err(Check::Indices));
-        assert_eq!(index.repair(at(9, 5), place(3)), Err(Check::Indices));
-        assert_eq!(index.repair(at(8, 4), place(3)), Err(Check::Indices));
-        assert_eq!(index.repair(at(8, 5), place(3)), Ok(false));
-        assert_eq!(index.repair(at(0, 0), place(3)), Ok(false));
-        assert_eq!(index.repair(at(7, 4), place(3)), Ok(true));
-        assert_eq!(index.repair(at(7, 4), place(4)), Ok(false));
-        assert_eq!(index.frame_of(7).place.seq, 3);
+        assert_eq!(index.repair(at(7, 3), extent(3)), Err(Check::Indices));
+        assert_eq!(index.repair(at(9, 5), extent(3)), Err(Check::Indices));
+        assert_eq!(index.repair(at(8, 4), extent(3)), Err(Check::Indices));
+        assert_eq!(index.repair(at(8, 5), extent(3)), Ok(false));
+        assert_eq!(index.repair(at(0, 0), extent(3)), Ok(false));
+        assert_eq!(index.repair(at(7, 4), extent(3)), Ok(true));
+        assert_eq!(index.repair(at(7, 4), extent(4)), Ok(false));
+        assert_eq!(index.frame_of(7).extent.seq, 3);
     }
 
     #[test]
-    fn a_truncation_and_a_purge_take_faulty_and_repaired_entries_like_any() {
+    fn truncation_and_purge_drop_faulty_and_repaired_entries() {
         let mut index = with_hole();
-        index.repair(at(4, 2), place(3)).unwrap();
-        index.repair(at(6, 2), place(3)).unwrap();
+        index.repair(at(4, 2), extent(3)).unwrap();
+        index.repair(at(6, 2), extent(3)).unwrap();
         let mut purged = index.clone();
         index.entry(at(5, 9)).unwrap();
         assert!(index.open_replaces());
-        index.end_frame(place(4));
+        index.end_frame(extent(4));
         assert_eq!(faulty(&index), [(3, 3, at(2, 1), at(4, 2))]);
         assert_eq!(index.unrepaired(0), 2);
         index.entry(at(3, 10)).unwrap();
-        index.end_frame(place(5));
+        index.end_frame(extent(5));
         assert_eq!((faulty(&index), index.fate_of_hole(1)), (vec![], HoleFate::Unneeded));
         purged.purge_upto(at(5, 2));
         assert_eq!(faulty(&purged), [(7, 7, at(6, 2), at(7, 4))]);
@@ -377,11 +377,11 @@ mod tests {
     }
 
     fn ranges(index: &LogIndex) -> Vec<(u64, u64, u64)> {
-        index.frames.iter().map(|f| (f.first, f.last, f.place.seq)).collect()
+        index.frames.iter().map(|f| (f.first, f.last, f.extent.seq)).collect()
     }
 
     #[test]
-    fn a_lower_entry_replaces_everything_from_it_on() {
+    fn entry_with_lower_index_replaces_suffix() {
         let index = index_of(&[&[(1, 1), (2, 1)], &[(3, 1), (4, 2)], &[(2, 3), (3, 3)]]);
         assert_eq!(ranges(&index), [(1, 1, 0), (2, 3, 2)]);
         assert_eq!(index.runs(), [(1, 1), (3, 2)]);
@@ -389,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_that_replaces_its_own_entries_holds_the_last_of_each() {
+    fn frame_that_replaces_own_entries_keeps_latest() {
         let index = index_of(&[&[(1, 1), (2, 1), (3, 1), (2, 2)], &[(3, 2)]]);
         assert_eq!(ranges(&index), [(1, 2, 0), (3, 3, 1)]);
         let index = index_of(&[&[(1, 1)], &[(2, 1), (3, 1), (1, 2), (2, 2)]]);
@@ -397,25 +397,25 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_beyond_the_next_index_is_refused() {
+    fn entry_beyond_next_index_is_rejected() {
         let mut index = index_of(&[&[(1, 1)]]);
         assert_eq!(index.entry(at(3, 1)), Err(Check::Indices));
         assert_eq!(index.entry(at(0, 1)), Err(Check::Indices));
     }
 
     #[test]
-    fn a_reset_empties_the_log_and_it_goes_on_after_it() {
+    fn reset_empties_log_and_moves_start() {
         let mut index = index_of(&[&[(1, 1), (2, 1)]]);
         index.reset(at(10, 4));
         index.entry(at(11, 5)).unwrap();
-        index.end_frame(place(9));
+        index.end_frame(extent(9));
         assert_eq!(index.start(), at(10, 4));
         assert_eq!(ranges(&index), [(11, 11, 9)]);
         assert_eq!(index.runs(), [(5, 11)]);
     }
 
     #[test]
-    fn a_purge_keeps_the_frame_that_holds_the_next_entry() {
+    fn purge_keeps_frame_of_next_entry() {
         let mut index = index_of(&[&[(1, 1), (2, 1)], &[(3, 2), (4, 2)], &[(5, 2)]]);
         index.purge_upto(at(3, 2));
         assert_eq!(ranges(&index), [(4, 4, 1), (5, 5, 2)]);
@@ -429,7 +429,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_entry_up_to_a_frame_is_one_that_nothing_has_replaced() {
+    fn last_entry_up_to_frame_excludes_replaced_entries() {
         let index = index_of(&[&[(1, 1), (2, 1)], &[(3, 1), (4, 1)], &[(4, 2)]]);
         let lasts: Vec<_> = (0..3).map(|seq| index.last_upto_frame(seq)).collect();
         assert_eq!(lasts, [at(2, 1), at(3, 1), at(4, 2)]);

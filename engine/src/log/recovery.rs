@@ -15,14 +15,14 @@ use crate::damage::{Check, Damage, Hole, HoleFate, Proof, TornTail};
 use crate::error::OpenError;
 use crate::format::{BLOCK_BYTES, SEGMENT_HEADER_BYTES, TERM_UNKNOWN, slot_path};
 use crate::log::index::LogIndex;
-use crate::log::places::Places;
+use crate::log::locations::EntryLocations;
 use crate::mutant::{self, Mutant};
 use crate::options::OnDamage;
 use crate::segment::frame::{
-    FrameHeader, FrameKind, FramePlace, LogTag, Predecessor, Record, RecordKind,
+    FrameExtent, FrameHeader, FrameKind, LogTag, Predecessor, Record, RecordKind,
 };
-use crate::segment::header::{Head, Segment, SegmentHeader, SegmentKind, ValidEnd};
-use crate::segment::reader::{first_frame_is_there, log_headers};
+use crate::segment::header::{FirstBlock, Segment, SegmentHeader, SegmentKind, ValidEnd};
+use crate::segment::reader::{has_first_frame, log_headers};
 use crate::segment::scan::{Failure, Scan, ScannedFrame, ScannedHole, Scanner, StatedEnd};
 use crate::types::{CheckpointInfo, Entry, HardState, Location, Position};
 
@@ -39,24 +39,24 @@ pub(crate) trait Slots {
     ///
     /// Requires: `offset` and `bytes` are multiples of the block size, and within the slot.
     fn read(&mut self, slot: u32, offset: u64, bytes: u64, into: &mut Vec<u8>) -> Vec<u64>;
-    /// Like [`Slots::read`] from offset 0, but calls `seen` with the growing prefix as data
+    /// Like [`Slots::read`] from offset 0, but calls `on_progress` with the growing prefix as data
     /// arrives. The last call receives all of the data.
-    fn read_along(
+    fn read_streaming(
         &mut self,
         slot: u32,
         bytes: u64,
         into: &mut Vec<u8>,
-        seen: &mut dyn FnMut(&[u8]),
+        on_progress: &mut dyn FnMut(&[u8]),
     ) -> Vec<u64> {
         let unreadable = self.read(slot, 0, bytes, into);
-        seen(into);
+        on_progress(into);
         unreadable
     }
 }
 
 /// The inputs to recovery other than the slots.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Known<'a> {
+pub(crate) struct RecoveryInput<'a> {
     /// The directory name used in error messages.
     pub(crate) dir: &'a str,
     pub(crate) log_id: u128,
@@ -77,17 +77,17 @@ pub(crate) struct RecoveredLog {
     pub(crate) hard_state: HardState,
     pub(crate) index: LogIndex,
     /// The payload locations of the entries after the newest checkpoint.
-    pub(crate) places: Places,
+    pub(crate) locations: EntryLocations,
     /// The needed segments, oldest first. The last one was open at shutdown.
     pub(crate) chain: VecDeque<Segment>,
     /// The salt of the newest segment, if the log can continue in it; see
-    /// [`RecoveredLog::goes_on`].
+    /// [`RecoveredLog::can_resume`].
     pub(crate) salt: Option<u64>,
     pub(crate) last_seq: u64,
     /// The sequence number of the newest DATA frame.
     pub(crate) data_seq: u64,
     /// The highest durability watermark in the newest segment.
-    pub(crate) promised_seq: u64,
+    pub(crate) watermark_seq: u64,
     pub(crate) prev: Predecessor,
     pub(crate) number: u64,
     /// The highest value segment number.
@@ -108,7 +108,7 @@ impl RecoveredLog {
     /// Returns whether the log can continue in its newest segment. After a torn write it cannot,
     /// because the leftover bytes must never be read again, and only a new segment header records
     /// that. A new header must likewise record that a peer's checkpoint replaced the log.
-    fn goes_on(&self) -> bool {
+    fn can_resume(&self) -> bool {
         !self.chain.is_empty() && self.torn.is_none() && !self.was_reset
     }
 }
@@ -147,13 +147,13 @@ const START_BYTES: u64 = (SEGMENT_HEADER_BYTES + BLOCK_BYTES) as u64;
 /// Recovery accepts a hole if REPAIR records hold all of its needed entries; otherwise [`OnDamage`]
 /// decides. Any other corrupt frame makes recovery fail.
 pub(crate) fn decide(seq: u64, witnesses: &[Proof]) -> Verdict {
-    let promises = |proof: &&Proof| match proof {
+    let covers_frame = |proof: &&Proof| match proof {
         Proof::Successor => true,
         Proof::LaterFrame { durable_seq }
         | Proof::OtherSlot { durable_seq, .. }
         | Proof::Checkpoint { durable_seq, .. } => *durable_seq >= seq,
     };
-    match witnesses.iter().find(promises) {
+    match witnesses.iter().find(covers_frame) {
         Some(_) if mutant::is(Mutant::BadFrameIsEnd) => Verdict::Torn,
         Some(proof) => Verdict::Corrupt(*proof),
         None => Verdict::Torn,
@@ -162,42 +162,45 @@ pub(crate) fn decide(seq: u64, witnesses: &[Proof]) -> Verdict {
 
 /// Recovers the log. If two reads of the same location differ, rereads all slots once and accepts
 /// whatever verifies then.
-pub(crate) fn recover(slots: &mut dyn Slots, known: &Known<'_>) -> Result<RecoveredLog, OpenError> {
-    match recover_doubting(slots, known, None) {
+pub(crate) fn recover(
+    slots: &mut dyn Slots,
+    input: &RecoveryInput<'_>,
+) -> Result<RecoveredLog, OpenError> {
+    match recover_attempt(slots, input, None) {
         Err(OpenError::Unsteady { slot, offset, .. }) => {
-            recover_doubting(slots, known, Some((slot, offset)))
+            recover_attempt(slots, input, Some((slot, offset)))
         }
         result => result,
     }
 }
 
-/// Runs one recovery attempt. Fails if two reads differ, or if the `(slot, offset)` in `doubted`
+/// Runs one recovery attempt. Fails if two reads differ, or if the `(slot, offset)` in `suspect`
 /// does not verify.
-fn recover_doubting(
+fn recover_attempt(
     slots: &mut dyn Slots,
-    known: &Known<'_>,
-    doubted: Option<(u32, u64)>,
+    input: &RecoveryInput<'_>,
+    suspect: Option<(u32, u64)>,
 ) -> Result<RecoveredLog, OpenError> {
-    let mut recovery = Recovery::new(slots, known, doubted);
-    let heads = recovery.heads()?;
-    let newest = heads.last_key_value().map(|(_, header)| *header);
+    let mut recovery = Recovery::new(slots, input, suspect);
+    let headers = recovery.headers()?;
+    let newest = headers.last_key_value().map(|(_, header)| *header);
     let mut segments = VecDeque::new();
     if let Some(newest) = newest {
         segments.push_back(recovery.scan_segment(newest, None)?);
-        recovery.walk_back(&heads, newest, &mut segments)?;
+        recovery.walk_back(&headers, newest, &mut segments)?;
     }
-    recovery.judge_tail(&mut segments, newest)?;
+    recovery.classify_tail(&mut segments, newest)?;
     if let Some(newest) = newest {
         // Walk back again: truncation may have removed a record that made an older segment
         // unnecessary.
-        recovery.walk_back(&heads, newest, &mut segments)?;
+        recovery.walk_back(&headers, newest, &mut segments)?;
     }
     let log = recovery.replay(&segments, newest)?;
     match log.index.faulty().into_iter().next() {
         Some(faulty)
-            if known.on_damage == OnDamage::Refuse && !mutant::is(Mutant::FaultyOpened) =>
+            if input.on_damage == OnDamage::Refuse && !mutant::is(Mutant::FaultyOpened) =>
         {
-            let (dir, damage) = (known.dir.to_owned(), Box::new(faulty.hole.damage));
+            let (dir, damage) = (input.dir.to_owned(), Box::new(faulty.hole.damage));
             Err(OpenError::Damaged { dir, damage })
         }
         _ => Ok(log),
@@ -206,14 +209,14 @@ fn recover_doubting(
 
 struct Recovery<'a> {
     slots: &'a mut dyn Slots,
-    known: &'a Known<'a>,
+    input: &'a RecoveryInput<'a>,
     tag: LogTag,
     bytes: Vec<u8>,
     bytes_scanned: u64,
     /// For each slot, whether it starts with a valid segment header and that segment's first frame.
-    starts_whole: Vec<bool>,
+    has_valid_start: Vec<bool>,
     /// For each slot, whether its first block is neither blank nor a valid segment header.
-    starts_bad: Vec<bool>,
+    has_bad_header: Vec<bool>,
     /// The highest value segment number.
     values_number: u64,
     torn: Option<TornTail>,
@@ -221,7 +224,7 @@ struct Recovery<'a> {
     unreadable: Vec<u64>,
     /// The `(slot, offset)` of a frame or segment header whose two reads differed in the previous
     /// attempt.
-    doubted: Option<(u32, u64)>,
+    suspect: Option<(u32, u64)>,
     /// The scanned entries of the marked kind, with their payload locations.
     marked: Vec<(Location, Entry)>,
 }
@@ -240,22 +243,22 @@ struct Scanned {
 impl<'a> Recovery<'a> {
     fn new(
         slots: &'a mut dyn Slots,
-        known: &'a Known<'a>,
-        doubted: Option<(u32, u64)>,
+        input: &'a RecoveryInput<'a>,
+        suspect: Option<(u32, u64)>,
     ) -> Recovery<'a> {
-        let tag = LogTag::of(known.log_id);
+        let tag = LogTag::of(input.log_id);
         Recovery {
             slots,
-            known,
+            input,
             tag,
             bytes: Vec::new(),
             bytes_scanned: 0,
-            starts_whole: Vec::new(),
-            starts_bad: Vec::new(),
+            has_valid_start: Vec::new(),
+            has_bad_header: Vec::new(),
             values_number: 0,
             torn: None,
             unreadable: Vec::new(),
-            doubted,
+            suspect,
             marked: Vec::new(),
         }
     }
@@ -268,43 +271,43 @@ impl<'a> Recovery<'a> {
     }
 
     /// Reads the start of every slot, and returns the log segment headers by segment number.
-    fn heads(&mut self) -> Result<BTreeMap<u64, SegmentHeader>, OpenError> {
-        let mut heads: BTreeMap<u64, SegmentHeader> = BTreeMap::new();
+    fn headers(&mut self) -> Result<BTreeMap<u64, SegmentHeader>, OpenError> {
+        let mut headers: BTreeMap<u64, SegmentHeader> = BTreeMap::new();
         for slot in 0..self.slots.count() {
             if self.read(slot, START_BYTES).contains(&0) {
                 return Err(self.unreadable(slot, 0));
             }
             let head = SegmentHeader::classify(
                 &self.bytes,
-                self.known.log_id,
+                self.input.log_id,
                 slot,
-                self.known.slot_bytes,
+                self.input.slot_bytes,
             );
-            let is_whole = matches!(&head, Head::Segment(header)
-                if first_frame_is_there(&self.bytes, header, self.tag));
-            self.starts_whole.push(is_whole);
-            self.starts_bad.push(matches!(head, Head::Bad(_)));
-            let Head::Segment(header) = head else { continue };
+            let is_whole = matches!(&head, FirstBlock::Segment(header)
+                if has_first_frame(&self.bytes, header, self.tag));
+            self.has_valid_start.push(is_whole);
+            self.has_bad_header.push(matches!(head, FirstBlock::Bad(_)));
+            let FirstBlock::Segment(header) = head else { continue };
             if header.kind == SegmentKind::Values {
                 self.values_number = self.values_number.max(header.number);
                 continue;
             }
-            if let Some(other) = heads.insert(header.number, header) {
+            if let Some(other) = headers.insert(header.number, header) {
                 return Err(OpenError::SegmentTwice {
-                    dir: self.known.dir.to_owned(),
+                    dir: self.input.dir.to_owned(),
                     number: header.number,
                     first: other.slot,
                     second: slot,
                 });
             }
         }
-        Ok(heads)
+        Ok(headers)
     }
 
     /// Prepends older segments to `segments` until they contain every needed entry.
     fn walk_back(
         &mut self,
-        heads: &BTreeMap<u64, SegmentHeader>,
+        headers: &BTreeMap<u64, SegmentHeader>,
         newest: SegmentHeader,
         segments: &mut VecDeque<Scanned>,
     ) -> Result<(), OpenError> {
@@ -313,9 +316,9 @@ impl<'a> Recovery<'a> {
             && !oldest.covers(log_start)
         {
             let ValidEnd { number, .. } = oldest.header.before;
-            let Some(header) = heads.get(&number) else {
+            let Some(header) = headers.get(&number) else {
                 return Err(OpenError::SegmentMissing {
-                    dir: self.known.dir.to_owned(),
+                    dir: self.input.dir.to_owned(),
                     number,
                     successor: oldest.header.number,
                     log_start,
@@ -331,7 +334,7 @@ impl<'a> Recovery<'a> {
     /// and retained by none.
     fn log_start(&self, newest: Option<SegmentHeader>) -> Position {
         let stated = newest.map(|header| header.log_start).unwrap_or_default();
-        match self.known.checkpoints {
+        match self.input.checkpoints {
             [_, older] if older.keeps_after.index > stated.index => older.keeps_after,
             _ => stated,
         }
@@ -350,12 +353,12 @@ impl<'a> Recovery<'a> {
             // of this segment's end.
             StatedEnd { end, last_seq, last: Predecessor { crc: last_crc, ..successor.prev } }
         });
-        let read_bytes = stated.map_or(self.known.slot_bytes, |stated| stated.end);
+        let read_bytes = stated.map_or(self.input.slot_bytes, |stated| stated.end);
         self.bytes_scanned += read_bytes;
         let mut scanner = Scanner::new(&header, self.tag, read_bytes, stated);
         let mut advance = |bytes: &[u8]| scanner.advance(bytes);
         let unreadable =
-            self.slots.read_along(header.slot, read_bytes, &mut self.bytes, &mut advance);
+            self.slots.read_streaming(header.slot, read_bytes, &mut self.bytes, &mut advance);
         let scan = scanner.end(&self.bytes);
         self.copy_marked(header.slot, &scan);
         let failures = scan.holes.iter().map(|hole| hole.failure).chain(scan.failure);
@@ -373,7 +376,7 @@ impl<'a> Recovery<'a> {
                 seq: stated.last_seq,
                 check: Check::Chain,
                 indices: None,
-                has_traces: true,
+                has_remnants: true,
             };
             return Err(self.damaged(header.slot, failure, Proof::Successor));
         }
@@ -386,20 +389,20 @@ impl<'a> Recovery<'a> {
 
     /// Classifies the invalid frames of the newest segment in order, to find its holes and the end
     /// of the log.
-    fn judge_tail(
+    fn classify_tail(
         &mut self,
         segments: &mut VecDeque<Scanned>,
         newest: Option<SegmentHeader>,
     ) -> Result<(), OpenError> {
-        let (first, promised_seq) = match segments.back() {
+        let (first, watermark_seq) = match segments.back() {
             Some(Scanned { scan, .. }) => {
-                (scan.first_failure().unwrap_or(end_of(scan)), scan.promised_seq)
+                (scan.first_failure().unwrap_or(end_of(scan)), scan.watermark_seq)
             }
-            None => (Failure { seq: 1, ..NOTHING }, 0),
+            None => (Failure { seq: 1, ..BLANK_FAILURE }, 0),
         };
-        let witnesses = self.witnesses(segments, newest, (first.seq, promised_seq))?;
+        let witnesses = self.witnesses(segments, newest, (first.seq, watermark_seq))?;
         let Some(Scanned { header, scan, proofs, .. }) = segments.back_mut() else {
-            return self.judge_end(0, first, &witnesses);
+            return self.classify_end(0, first, &witnesses);
         };
         let own =
             if mutant::is(Mutant::HoleProvenElsewhere) { &witnesses } else { &witnesses[..1] };
@@ -416,12 +419,12 @@ impl<'a> Recovery<'a> {
             }
         }
         let failure = scan.failure.unwrap_or(end_of(scan));
-        self.judge_end(header.slot, failure, &witnesses)
+        self.classify_end(header.slot, failure, &witnesses)
     }
 
     /// Classifies the first invalid frame after the end of the log. Records a torn tail, or fails
     /// if the frame is corrupt or unreadable blocks follow.
-    fn judge_end(
+    fn classify_end(
         &mut self,
         slot: u32,
         failure: Failure,
@@ -430,24 +433,24 @@ impl<'a> Recovery<'a> {
         if let Verdict::Corrupt(proof) = decide(failure.seq, witnesses) {
             return Err(self.damaged(slot, failure, proof));
         }
-        let Failure { offset, seq, check, has_traces, .. } = failure;
+        let Failure { offset, seq, check, has_remnants, .. } = failure;
         if let Some(unreadable) = self.unreadable.iter().find(|unreadable| **unreadable >= offset) {
             return Err(self.unreadable(slot, *unreadable));
         }
-        self.torn = has_traces.then_some(TornTail { slot, offset, seq, check });
+        self.torn = has_remnants.then_some(TornTail { slot, offset, seq, check });
         Ok(())
     }
 
     /// Collects the watermarks that may cover the first invalid frame, `first_seq`. The first one
-    /// returned is `promised_seq`, the highest watermark in the frame's own segment.
+    /// returned is `watermark_seq`, the highest watermark in the frame's own segment.
     fn witnesses(
         &mut self,
         segments: &VecDeque<Scanned>,
         newest: Option<SegmentHeader>,
-        (first_seq, promised_seq): (u64, u64),
+        (first_seq, watermark_seq): (u64, u64),
     ) -> Result<Vec<Proof>, OpenError> {
-        let mut witnesses = vec![Proof::LaterFrame { durable_seq: promised_seq }];
-        for checkpoint in self.known.checkpoints {
+        let mut witnesses = vec![Proof::LaterFrame { durable_seq: watermark_seq }];
+        for checkpoint in self.input.checkpoints {
             if mutant::is(Mutant::CheckpointProvesNothing) {
                 break;
             }
@@ -455,7 +458,7 @@ impl<'a> Recovery<'a> {
             witnesses.push(Proof::Checkpoint { index: at.index, durable_seq });
         }
         if !mutant::is(Mutant::OtherSlotProvesNothing) {
-            self.promises_elsewhere(segments, newest, first_seq, &mut witnesses)?;
+            self.collect_slot_watermarks(segments, newest, first_seq, &mut witnesses)?;
         }
         Ok(witnesses)
     }
@@ -482,7 +485,7 @@ impl<'a> Recovery<'a> {
     ///
     /// Except in the first case, this is the second read of the slot's start. In the first case a
     /// wrong first read is harmless, because the checkpoint's watermark covers the slot's content.
-    fn promises_elsewhere(
+    fn collect_slot_watermarks(
         &mut self,
         segments: &VecDeque<Scanned>,
         newest: Option<SegmentHeader>,
@@ -495,36 +498,36 @@ impl<'a> Recovery<'a> {
             if newest.is_some_and(|of| of.slot == slot) || shown.is_some_and(|shown| shown < seq) {
                 continue;
             }
-            let starts_whole = self.starts_whole[slot as usize];
-            if starts_whole && self.known.held.contains(&slot) {
+            let has_valid_start = self.has_valid_start[slot as usize];
+            if has_valid_start && self.input.held.contains(&slot) {
                 continue;
             }
-            if starts_whole {
+            if has_valid_start {
                 let may_hold_newer = self.may_hold_newer(slot, seq);
                 self.confirm_older(slot, newest)?;
                 if !may_hold_newer {
                     continue;
                 }
             }
-            let mut promise = self.promise_in(slot, newest)?;
-            if self.starts_bad[slot as usize] && promise < Some(seq) {
-                promise = promise.max(self.promise_in(slot, newest)?);
+            let mut watermark = self.watermark_in(slot, newest)?;
+            if self.has_bad_header[slot as usize] && watermark < Some(seq) {
+                watermark = watermark.max(self.watermark_in(slot, newest)?);
             }
-            witnesses.extend(promise.map(|durable_seq| Proof::OtherSlot { slot, durable_seq }));
+            witnesses.extend(watermark.map(|durable_seq| Proof::OtherSlot { slot, durable_seq }));
         }
         Ok(())
     }
 
     /// Returns the highest watermark of any log frame in `slot`, which must not hold the newest
     /// segment.
-    fn promise_in(
+    fn watermark_in(
         &mut self,
         slot: u32,
         newest: Option<SegmentHeader>,
     ) -> Result<Option<u64>, OpenError> {
         // Ignore unreadable blocks here: they matter only if the device also lost an acknowledged
         // write.
-        self.read(slot, self.known.slot_bytes);
+        self.read(slot, self.input.slot_bytes);
         self.confirm_older(slot, newest)?;
         Ok(log_headers(&self.bytes, slot, self.tag).map(|frame| frame.durable_seq).max())
     }
@@ -540,12 +543,12 @@ impl<'a> Recovery<'a> {
     /// Returns the length of the slot prefix that must contain the header of a segment's second
     /// frame.
     fn second_frame_bytes(&self) -> u64 {
-        (SEGMENT_HEADER_BYTES + BLOCK_BYTES) as u64 + self.known.slot_bytes / 4
+        (SEGMENT_HEADER_BYTES + BLOCK_BYTES) as u64 + self.input.slot_bytes / 4
     }
 
     /// Builds the error for an unreadable block, which cannot be assumed to be torn.
     fn unreadable(&self, slot: u32, offset: u64) -> OpenError {
-        let (dir, path) = (self.known.dir.to_owned(), slot_path(slot));
+        let (dir, path) = (self.input.dir.to_owned(), slot_path(slot));
         OpenError::Unreadable { dir, path, offset }
     }
 
@@ -553,7 +556,7 @@ impl<'a> Recovery<'a> {
         let Failure { offset, seq, check, indices, .. } = failure;
         let proof = Some(proof);
         let damage = Box::new(Damage { slot, offset, seq, indices, check, proof });
-        OpenError::Damaged { dir: self.known.dir.to_owned(), damage }
+        OpenError::Damaged { dir: self.input.dir.to_owned(), damage }
     }
 
     /// Applies every record in order, then reconciles the log with the checkpoints.
@@ -565,12 +568,12 @@ impl<'a> Recovery<'a> {
         let mut log = RecoveredLog {
             hard_state: newest.map(|header| header.hard_state).unwrap_or_default(),
             index: LogIndex::default(),
-            places: Places::starting_after(self.applied()),
+            locations: EntryLocations::starting_after(self.applied()),
             chain: VecDeque::new(),
             salt: None,
             last_seq: newest.map_or(0, |header| header.first_seq - 1),
             data_seq: 0,
-            promised_seq: 0,
+            watermark_seq: 0,
             prev: newest.map(|header| header.prev).unwrap_or_default(),
             number: newest.map_or(0, |header| header.number),
             values_number: self.values_number,
@@ -588,11 +591,11 @@ impl<'a> Recovery<'a> {
         for segment in segments {
             self.replay_segment(segment, &mut log)?;
         }
-        self.settle_start(&mut log, newest)?;
+        self.resolve_start(&mut log, newest)?;
         for (hole, fate) in &mut log.holes {
             *fate = log.index.fate_of_hole(hole.last_seq);
         }
-        log.salt = newest.filter(|_| log.goes_on()).map(|header| header.salt);
+        log.salt = newest.filter(|_| log.can_resume()).map(|header| header.salt);
         log.marked = self.live_marked(&log);
         Ok(log)
     }
@@ -603,7 +606,7 @@ impl<'a> Recovery<'a> {
             // The only valid mismatch: an earlier startup found a newer checkpoint from a peer, and
             // recorded the log as empty after it.
             if header.log_start != header.prev.last {
-                return Err(self.misplaced(
+                return Err(self.index_mismatch(
                     header.slot,
                     SEGMENT_HEADER_BYTES as u64,
                     header.first_seq,
@@ -612,7 +615,7 @@ impl<'a> Recovery<'a> {
             log.index.restart_after(header.log_start);
         }
         log.hard_state = header.hard_state;
-        log.promised_seq = header.first_seq - 1;
+        log.watermark_seq = header.first_seq - 1;
         // Assume that a hole contained records.
         let mut has_records = !scan.holes.is_empty();
         let mut holes = scan.holes.iter().zip(proofs).peekable();
@@ -624,10 +627,10 @@ impl<'a> Recovery<'a> {
             }
             let records = scan.records_of(frame);
             has_records |= !records.is_empty();
-            replay_frame(frame, records, &mut log.index, &mut log.places)
-                .map_err(|_| self.misplaced(header.slot, frame.offset, frame.header.seq))?;
+            replay_frame(frame, records, &mut log.index, &mut log.locations)
+                .map_err(|_| self.index_mismatch(header.slot, frame.offset, frame.header.seq))?;
             log.hard_state = frame.header.hard_state;
-            log.promised_seq = log.promised_seq.max(frame.header.durable_seq);
+            log.watermark_seq = log.watermark_seq.max(frame.header.durable_seq);
             if frame.header.kind == FrameKind::Data {
                 log.data_seq = frame.header.seq;
             }
@@ -650,18 +653,18 @@ impl<'a> Recovery<'a> {
         Ok(())
     }
 
-    fn misplaced(&self, slot: u32, offset: u64, seq: u64) -> OpenError {
-        let failure = Failure { offset, seq, check: Check::Indices, ..NOTHING };
+    fn index_mismatch(&self, slot: u32, offset: u64, seq: u64) -> OpenError {
+        let failure = Failure { offset, seq, check: Check::Indices, ..BLANK_FAILURE };
         self.damaged(slot, failure, Proof::Successor)
     }
 
     /// Sets the log start, and checks that the newest checkpoint and the log connect without a gap.
-    fn settle_start(
+    fn resolve_start(
         &self,
         log: &mut RecoveredLog,
         newest: Option<SegmentHeader>,
     ) -> Result<(), OpenError> {
-        let checkpoint = self.known.checkpoints.first().copied();
+        let checkpoint = self.input.checkpoints.first().copied();
         let log_start = self.log_start(newest);
         let stored = log.index.start().index..=log.index.last().index;
         if stored.contains(&log_start.index) {
@@ -673,7 +676,7 @@ impl<'a> Recovery<'a> {
             // Without the entry's term, it is unknown whether the checkpoint matches the log or
             // replaces it.
             let faulty = log.index.faulty_in(&log.index.frame_of(at.index));
-            let (dir, damage) = (self.known.dir.to_owned(), Box::new(faulty.hole.damage));
+            let (dir, damage) = (self.input.dir.to_owned(), Box::new(faulty.hole.damage));
             return Err(OpenError::Damaged { dir, damage });
         }
         if let Some(CheckpointInfo { at, installed: true, .. }) = checkpoint
@@ -691,7 +694,7 @@ impl<'a> Recovery<'a> {
             return Err(self.gap(start.max(log_start.index)));
         }
         if reached > last {
-            let dir = self.known.dir.to_owned();
+            let dir = self.input.dir.to_owned();
             return Err(OpenError::Short { dir, last, checkpoint: reached });
         }
         Ok(())
@@ -699,12 +702,12 @@ impl<'a> Recovery<'a> {
 
     /// Returns the newest checkpoint's index. Entries up to it need not be applied again.
     fn applied(&self) -> u64 {
-        self.known.checkpoints.first().map_or(0, |info| info.at.index)
+        self.input.checkpoints.first().map_or(0, |info| info.at.index)
     }
 
     fn gap(&self, log_start: u64) -> OpenError {
-        let checkpoint = self.known.checkpoints.first().map_or(0, |info| info.at.index);
-        OpenError::Gap { dir: self.known.dir.to_owned(), log_start, checkpoint }
+        let checkpoint = self.input.checkpoints.first().map_or(0, |info| info.at.index);
+        OpenError::Gap { dir: self.input.dir.to_owned(), log_start, checkpoint }
     }
 }
 
@@ -726,32 +729,32 @@ fn replay_frame(
     frame: &ScannedFrame,
     records: &[Record],
     index: &mut LogIndex,
-    places: &mut Places,
+    locations: &mut EntryLocations,
 ) -> Result<(), Check> {
-    let place = place(frame);
-    records.iter().try_for_each(|record| replay_record(record, place, index, places))?;
+    let extent = frame_extent(frame);
+    records.iter().try_for_each(|record| replay_record(record, extent, index, locations))?;
     check_frame(&frame.header, index)?;
-    index.end_frame(place);
+    index.end_frame(extent);
     Ok(())
 }
 
 /// Applies a record from `frame` whose payload is intact.
 fn replay_record(
     record: &Record,
-    frame: FramePlace,
+    frame: FrameExtent,
     index: &mut LogIndex,
-    places: &mut Places,
+    locations: &mut EntryLocations,
 ) -> Result<(), Check> {
-    let place = record_place(frame.slot, frame.offset(), record);
+    let location = record_location(frame.slot, frame.offset(), record);
     match record.kind {
         RecordKind::Entry(_) => {
             index.entry(record.at)?;
-            places.push(record.at.index, place);
+            locations.push(record.at.index, location);
         }
         RecordKind::Repair(_) if mutant::is(Mutant::RepairForgotten) => {}
         RecordKind::Repair(_) => {
             if index.repair(record.at, frame)? {
-                places.repair(record.at.index, place);
+                locations.repair(record.at.index, location);
             }
         }
         RecordKind::Reset => index.reset(record.at),
@@ -762,8 +765,8 @@ fn replay_record(
 
 /// Checks that a frame's header matches the effect of its records on the index.
 fn check_frame(header: &FrameHeader, index: &LogIndex) -> Result<(), Check> {
-    let told = (index.last(), index.open_first_index(), index.open_replaces());
-    if told == (header.last, header.first_index, header.replaces) {
+    let actual = (index.last(), index.open_first_index(), index.open_replaces());
+    if actual == (header.last, header.first_index, header.replaces) {
         Ok(())
     } else {
         Err(Check::Indices)
@@ -771,12 +774,12 @@ fn check_frame(header: &FrameHeader, index: &LogIndex) -> Result<(), Check> {
 }
 
 /// Returns the location of a record's payload, for the frame at `offset`.
-fn record_place(slot: u32, offset: u64, record: &Record) -> Location {
+fn record_location(slot: u32, offset: u64, record: &Record) -> Location {
     Location::new(slot, offset + record.start as u64)
 }
 
-fn place(frame: &ScannedFrame) -> FramePlace {
-    FramePlace {
+fn frame_extent(frame: &ScannedFrame) -> FrameExtent {
+    FrameExtent {
         seq: frame.header.seq,
         slot: frame.header.slot,
         block: frame.header.block,
@@ -785,16 +788,16 @@ fn place(frame: &ScannedFrame) -> FramePlace {
     }
 }
 
-const NOTHING: Failure = Failure {
+const BLANK_FAILURE: Failure = Failure {
     offset: SEGMENT_HEADER_BYTES as u64,
     seq: 0,
     check: Check::Magic,
     indices: None,
-    has_traces: false,
+    has_remnants: false,
 };
 
 fn end_of(scan: &Scan) -> Failure {
-    Failure { offset: scan.end, seq: scan.last_seq + 1, check: Check::Length, ..NOTHING }
+    Failure { offset: scan.end, seq: scan.last_seq + 1, check: Check::Length, ..BLANK_FAILURE }
 }
 
 #[cfg(test)]

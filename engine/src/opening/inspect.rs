@@ -18,7 +18,7 @@ use crate::options::OnDamage;
 use crate::report::Recovered;
 use crate::scrub::segment::check_slot;
 use crate::segment::frame::{FrameKind, LogTag, Record, RecordKind};
-use crate::segment::header::{Head, SegmentHeader, SegmentKind};
+use crate::segment::header::{FirstBlock, SegmentHeader, SegmentKind};
 use crate::segment::scan::{Failure, Scan, ScannedFrame, ScannedHole, Scanner};
 use crate::types::{CheckpointInfo, HardState, Meta, Position};
 
@@ -118,7 +118,7 @@ impl Opening<'_> {
                 let (dir, path, offset) = (self.dir.clone(), slot_path(*slot), *offset);
                 return Err(OpenError::Unreadable { dir, path, offset });
             }
-            if let Head::Segment(SegmentHeader { kind, number, slot, .. }) = head {
+            if let FirstBlock::Segment(SegmentHeader { kind, number, slot, .. }) = head {
                 segments.push(HeldSegment { kind, number, slot });
             }
             rotten.extend(check_slot(meta, *slot, &bytes));
@@ -128,7 +128,7 @@ impl Opening<'_> {
     }
 
     /// Reads and classifies a slot's header block.
-    fn head(&mut self, meta: &Meta, files: &[FileId], slot: u32) -> Head {
+    fn head(&mut self, meta: &Meta, files: &[FileId], slot: u32) -> FirstBlock {
         let mut block = Vec::new();
         let mut slots = SlotFiles { io: &mut self.io, files };
         slots.read(slot, 0, SEGMENT_HEADER_BYTES as u64, &mut block);
@@ -136,7 +136,12 @@ impl Opening<'_> {
     }
 
     /// Reads a whole slot. Returns its header, its bytes and the offsets of unreadable blocks.
-    fn slot(&mut self, meta: &Meta, files: &[FileId], slot: u32) -> (Head, Vec<u8>, Vec<u64>) {
+    fn slot(
+        &mut self,
+        meta: &Meta,
+        files: &[FileId],
+        slot: u32,
+    ) -> (FirstBlock, Vec<u8>, Vec<u64>) {
         let mut bytes = Vec::new();
         let mut slots = SlotFiles { io: &mut self.io, files };
         let refused = slots.read(slot, 0, meta.slot_bytes, &mut bytes);
@@ -304,9 +309,9 @@ impl Opening<'_> {
         let mut segments = Vec::new();
         for slot in 0..u32::try_from(files.len()).expect("slots are numbered in 32 bits") {
             match self.head(meta, &files, slot) {
-                Head::Blank => show(Dumped::NoSegment(slot, None))?,
-                Head::Bad(check) => show(Dumped::NoSegment(slot, Some(check)))?,
-                Head::Segment(header) => segments.push(header),
+                FirstBlock::Blank => show(Dumped::NoSegment(slot, None))?,
+                FirstBlock::Bad(check) => show(Dumped::NoSegment(slot, Some(check)))?,
+                FirstBlock::Segment(header) => segments.push(header),
             }
         }
         segments.sort_by_key(|header| (header.kind, header.number));
@@ -340,7 +345,7 @@ fn dump_segment(
     let show_hole = |hole: &ScannedHole, show: &mut Show<'_>| {
         show(Dumped::Hole(hole_view_of(header.slot, hole)))?;
         let records = scan.records_in(hole).unwrap_or_default();
-        let mut sound = records.iter().filter(|record| record.is_sound);
+        let mut sound = records.iter().filter(|record| record.is_intact);
         sound.try_for_each(|record| {
             show(Dumped::Record(record_view_of(hole.failure.offset, record, bytes)))
         })

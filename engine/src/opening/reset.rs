@@ -59,7 +59,7 @@ impl Opening<'_> {
         // The first open may have crashed before it created this directory.
         self.io.run("create directory", dir, Op::MakeDir { path: dir.to_owned() })?;
         for name in self.io.list(dir)?.into_iter().filter(|name| are(name)) {
-            self.io.remove_if_there(&format!("{dir}/{name}"))?;
+            self.io.remove_if_exists(&format!("{dir}/{name}"))?;
         }
         self.io.sync_dir(dir)
     }

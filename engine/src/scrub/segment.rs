@@ -14,8 +14,8 @@ use crate::log::recovery::{Verdict, decide};
 use crate::mutant::{self, Mutant};
 use crate::scrub::{Bytes, PIECE_BYTES, is_refused};
 use crate::segment::frame::{FrameHeader, LogTag, Record};
-use crate::segment::header::{Head, Segment, SegmentHeader};
-use crate::segment::reader::{BadFrames, FrameAt, SegmentReader, Step, block_of, damaged_in};
+use crate::segment::header::{FirstBlock, Segment, SegmentHeader};
+use crate::segment::reader::{BadFrames, FrameAt, SegmentReader, Step, block_of, corrupt_range};
 use crate::segment::window::Window;
 use crate::types::Meta;
 
@@ -125,15 +125,15 @@ impl SegmentCheck {
         let head = SegmentHeader::classify(rest, self.log_id, self.slot, self.slot_bytes);
         self.window.skip(SEGMENT_HEADER_BYTES);
         let check = match head {
-            Head::Segment(header) if self.is_known_as(&header) => {
+            FirstBlock::Segment(header) if self.is_known_as(&header) => {
                 let reader = SegmentReader::new(self.tag, &header, self.limit());
                 return State::Frames(Box::new(reader));
             }
             // The header is from an earlier use of the slot, so the write that opened this segment
             // was lost.
-            Head::Segment(_) => Check::Salt,
-            Head::Blank => Check::Magic,
-            Head::Bad(check) => check,
+            FirstBlock::Segment(_) => Check::Salt,
+            FirstBlock::Blank => Check::Magic,
+            FirstBlock::Bad(check) => check,
         };
         let seq = self.known.map_or(0, |segment| segment.first_seq);
         found.push(self.damage((0, SEGMENT_HEADER_BYTES), seq, None, check));
@@ -168,7 +168,7 @@ impl SegmentCheck {
     fn frame(&mut self, frame: &FrameAt, found: &mut Vec<Damage>) {
         let FrameAt { offset, header, .. } = *frame;
         self.prove(&header, offset, found);
-        if let Some(damaged) = damaged_in(&self.records) {
+        if let Some(damaged) = corrupt_range(&self.records) {
             let (place, check) = ((offset, header.frame_bytes()), Check::RecordChecksum);
             self.report(self.damage(place, header.seq, Some(damaged), check), found);
         }

@@ -14,7 +14,7 @@ use crate::format::{BLOCK_BYTES, FRAME_HEADER_BYTES, RECORD_HEADER_BYTES};
 use crate::fuzzing::{World, small_options};
 use crate::random::Random;
 use crate::segment::frame::LogTag;
-use crate::segment::header::{Head, Segment, SegmentHeader};
+use crate::segment::header::{FirstBlock, Segment, SegmentHeader};
 use crate::segment::scan::{Scan, Scanner, StatedEnd};
 use crate::types::Meta;
 
@@ -38,7 +38,8 @@ fn image(slot_bytes: u64, payloads: &[usize]) -> Image {
     }
     let meta = world.engine().meta().clone();
     let bytes = world.disk.read_file("seg/00000000.seg").unwrap();
-    let Head::Segment(header) = SegmentHeader::classify(&bytes, meta.log_id, 0, slot_bytes) else {
+    let FirstBlock::Segment(header) = SegmentHeader::classify(&bytes, meta.log_id, 0, slot_bytes)
+    else {
         panic!("it was opened");
     };
     let tag = LogTag::of(meta.log_id);
@@ -287,7 +288,7 @@ fn every_damaged_block_of_a_checkpoint_is_found_behind_the_others() {
 fn an_open_and_the_scrubber_name_the_same_places() {
     let image = image(1 << 20, &[60, 5_000, 1, 300, 9_000, 60, 60]);
     let (meta, known) = (&image.meta, image.known);
-    let Head::Segment(header) =
+    let FirstBlock::Segment(header) =
         SegmentHeader::classify(&image.bytes, meta.log_id, 0, meta.slot_bytes)
     else {
         panic!("it was opened");

@@ -231,24 +231,24 @@ pub(crate) struct Expected {
     pub(crate) durable_seq_min: u64,
     pub(crate) prev: Predecessor,
     /// The maximum size of the frame.
-    pub(crate) room_bytes: usize,
+    pub(crate) bytes_max: usize,
 }
 
 impl Expected {
     pub(crate) fn check(&self, header: &FrameHeader) -> Result<(), Check> {
-        let promised = self.durable_seq_min..header.seq;
+        let valid_watermarks = self.durable_seq_min..header.seq;
         let largest = header.seq.max(header.last.index);
         let checks = [
             (header.salt == self.salt, Check::Salt),
-            (self.segment.takes(header.kind), Check::Kind),
+            (self.segment.allows(header.kind), Check::Kind),
             (header.slot == self.slot && header.block == self.block, Check::Address),
             (header.seq == self.seq, Check::Sequence),
             (header.prev == self.prev, Check::Chain),
             (largest <= NUMBER_MAX, Check::Range),
-            (promised.contains(&header.durable_seq), Check::Promise),
-            (header.frame_bytes() <= self.room_bytes, Check::Length),
+            (valid_watermarks.contains(&header.durable_seq), Check::Promise),
+            (header.frame_bytes() <= self.bytes_max, Check::Length),
         ];
-        match checks.into_iter().find(|(passed, check)| !passed && !is_overlooked(*check)) {
+        match checks.into_iter().find(|(passed, check)| !passed && !is_disabled(*check)) {
             Some((_, check)) => Err(check),
             None => Ok(()),
         }
@@ -256,14 +256,14 @@ impl Expected {
 }
 
 /// Returns whether an enabled mutant disables this check.
-fn is_overlooked(check: Check) -> bool {
-    let is_of_a_life = matches!(check, Check::Salt | Check::Sequence | Check::Chain);
-    is_of_a_life && mutant::is(Mutant::EarlierLifeAccepted)
+fn is_disabled(check: Check) -> bool {
+    let detects_stale_frames = matches!(check, Check::Salt | Check::Sequence | Check::Chain);
+    detects_stale_frames && mutant::is(Mutant::EarlierLifeAccepted)
 }
 
 /// The identity and on-disk extent of a frame.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct FramePlace {
+pub(crate) struct FrameExtent {
     pub(crate) seq: u64,
     pub(crate) slot: u32,
     /// The frame's offset in its slot, in blocks.
@@ -274,7 +274,7 @@ pub(crate) struct FramePlace {
     pub(crate) salt: u64,
 }
 
-impl FramePlace {
+impl FrameExtent {
     /// Returns the frame's byte offset in its slot.
     pub(crate) fn offset(&self) -> u64 {
         u64::from(self.block) * BLOCK_BYTES as u64
@@ -305,7 +305,7 @@ pub(crate) struct Record {
     /// The payload's length.
     pub(crate) bytes: usize,
     /// Whether the payload matches its checksum.
-    pub(crate) is_sound: bool,
+    pub(crate) is_intact: bool,
 }
 
 /// A record to be encoded into a frame.
@@ -357,13 +357,13 @@ pub(crate) fn encode(
     assert!(frame.len() == padded_frame_bytes(body_bytes));
     let (head, body) = frame.split_at_mut(FRAME_HEADER_BYTES);
     let (table, mut payloads) = body.split_at_mut(records.len() * RECORD_HEADER_BYTES);
-    for (line, record) in table.chunks_exact_mut(RECORD_HEADER_BYTES).zip(records) {
+    for (row, record) in table.chunks_exact_mut(RECORD_HEADER_BYTES).zip(records) {
         let bytes = record.payload().len();
         let (payload, rest) = payloads.split_at_mut(bytes.next_multiple_of(RECORD_ALIGN_BYTES));
         let (payload, padding) = payload.split_at_mut(bytes);
         payload.copy_from_slice(record.payload());
         padding.fill(0);
-        encode_line(line, record, payload);
+        encode_row(row, record, payload);
         payloads = rest;
     }
     payloads.fill(0);
@@ -373,7 +373,7 @@ pub(crate) fn encode(
     header.encode_into(tag, head)
 }
 
-fn encode_line(line: &mut [u8], record: &Staged, payload: &[u8]) {
+fn encode_row(row: &mut [u8], record: &Staged, payload: &[u8]) {
     let (kind, entry_kind, at) = match record {
         Staged::Entry(Entry { index, term, kind, .. }) => {
             (RECORD_ENTRY, *kind, Position { index: *index, term: *term })
@@ -385,7 +385,7 @@ fn encode_line(line: &mut [u8], record: &Staged, payload: &[u8]) {
         Staged::Values(_) => (RECORD_VALUES, 0, Position::default()),
     };
     let length = u32::try_from(payload.len()).expect("a frame is at most a quarter of 1 GiB");
-    Writer::new(line)
+    Writer::new(row)
         .u32(length)
         .u32(crc(payload))
         .u64(at.index)
@@ -395,7 +395,7 @@ fn encode_line(line: &mut [u8], record: &Staged, payload: &[u8]) {
         .zeros();
 }
 
-/// Decodes a frame's record table and verifies each payload; see [`Record::is_sound`].
+/// Decodes a frame's record table and verifies each payload; see [`Record::is_intact`].
 ///
 /// Requires: `header` belongs to `frame`, and its length was checked against the available bytes.
 ///
@@ -448,21 +448,21 @@ fn records_of(
     }
     let mut start = FRAME_HEADER_BYTES + table_bytes;
     let is_verified = verify == Verify::Everything && !mutant::is(Mutant::PayloadNotVerified);
-    for line in table.chunks_exact(RECORD_HEADER_BYTES) {
-        let (mut record, checksum) = decode_line(line, start).ok_or(Check::Kind)?;
+    for row in table.chunks_exact(RECORD_HEADER_BYTES) {
+        let (mut record, checksum) = decode_row(row, start).ok_or(Check::Kind)?;
         if record.at.index > NUMBER_MAX || record.at.term == TERM_UNKNOWN {
             return Err(Check::Range);
         }
         let payload = frame.get(start..start + record.bytes).ok_or(Check::Length)?;
-        record.is_sound = !is_verified || checksum == crc(payload);
+        record.is_intact = !is_verified || checksum == crc(payload);
         start += record.bytes.next_multiple_of(RECORD_ALIGN_BYTES);
         records.push(record);
     }
     if start == FRAME_HEADER_BYTES + body_bytes { Ok(()) } else { Err(Check::Length) }
 }
 
-fn decode_line(line: &[u8], start: usize) -> Option<(Record, u32)> {
-    let reader = &mut Reader::new(line);
+fn decode_row(row: &[u8], start: usize) -> Option<(Record, u32)> {
+    let reader = &mut Reader::new(row);
     let bytes = reader.u32()? as usize;
     let checksum = reader.u32()?;
     let at = position(reader)?;
@@ -474,7 +474,7 @@ fn decode_line(line: &[u8], start: usize) -> Option<(Record, u32)> {
         _ => return None,
     };
     (reader.u16()? == 0 && reader.u32()? == 0)
-        .then_some((Record { kind, at, start, bytes, is_sound: false }, checksum))
+        .then_some((Record { kind, at, start, bytes, is_intact: false }, checksum))
 }
 
 #[cfg(test)]
@@ -525,12 +525,12 @@ mod tests {
             return Err(Check::Length);
         }
         let records = decode_records(&header, frame)?;
-        let is_sound = records.iter().all(|record| record.is_sound);
-        is_sound.then_some((header, records)).ok_or(Check::RecordChecksum)
+        let is_intact = records.iter().all(|record| record.is_intact);
+        is_intact.then_some((header, records)).ok_or(Check::RecordChecksum)
     }
 
     #[test]
-    fn records_come_back_as_they_were_staged() {
+    fn records_round_trip() {
         let frame = frame_of(&[staged(8, b"hello"), staged(9, b""), staged(10, &[3; 40])]);
         let (decoded, records) = decode(&frame).unwrap();
         assert_eq!(decoded.prev, header().prev);
@@ -541,14 +541,14 @@ mod tests {
     }
 
     #[test]
-    fn padding_is_zero_whatever_the_buffer_held() {
+    fn padding_is_zeroed_in_dirty_buffer() {
         let frame = frame_of(&[staged(8, b"x")]);
         let end = FRAME_HEADER_BYTES + RECORD_HEADER_BYTES + 1;
         assert!(frame[end..].iter().all(|byte| *byte == 0));
     }
 
     #[test]
-    fn every_flipped_bit_is_noticed_or_lies_in_padding() {
+    fn bit_flip_outside_padding_is_detected() {
         let Staged::Entry(lost) = staged(3, b"once more, ok.") else { unreachable!() };
         let reset = Staged::Reset(Position { index: 9, term: 1 });
         let records = [Staged::Repair(lost), reset, staged(8, b"hello")];
@@ -564,7 +564,7 @@ mod tests {
     }
 
     #[test]
-    fn a_repair_comes_back_with_its_index_its_term_and_its_kind() {
+    fn repair_record_round_trips() {
         let payload = Bytes::from_static(b"once more");
         let lost = Entry { index: 3, term: 2, kind: 7, payload };
         let (_, records) = decode(&frame_of(&[Staged::Repair(lost)])).unwrap();
@@ -574,22 +574,22 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_payload_is_that_of_one_record_and_a_damaged_table_of_all() {
+    fn corrupt_payload_affects_one_record_and_corrupt_table_all() {
         let mut frame = frame_of(&[staged(8, b"hello"), staged(9, b"there"), staged(10, b"")]);
         frame[FRAME_HEADER_BYTES + 3 * RECORD_HEADER_BYTES + RECORD_ALIGN_BYTES] ^= 1;
         let (header, _) = FrameHeader::decode(TAG, &frame).unwrap();
         let mut records = Vec::new();
         assert_eq!(decode_records_into(&header, &frame, &mut records), Ok(()));
-        let sound: Vec<_> =
-            records.iter().map(|record| (record.at.index, record.is_sound)).collect();
-        assert_eq!(sound, [(8, true), (9, false), (10, true)]);
+        let intact: Vec<_> =
+            records.iter().map(|record| (record.at.index, record.is_intact)).collect();
+        assert_eq!(intact, [(8, true), (9, false), (10, true)]);
         frame[FRAME_HEADER_BYTES + 8] ^= 1;
         let refused = decode_records_into(&header, &frame, &mut records);
         assert_eq!((refused, records.len()), (Err(Check::TableChecksum), 3));
     }
 
     #[test]
-    fn a_frame_tells_the_next_one_which_was_the_last_that_replaced_something() {
+    fn predecessor_records_latest_replacing_frame() {
         let header = header();
         assert_eq!(header.as_predecessor(1).replaced_seq, header.prev.replaced_seq);
         let replacing = FrameHeader { replaces: true, ..header };
@@ -597,20 +597,20 @@ mod tests {
     }
 
     #[test]
-    fn a_record_of_a_term_that_stands_for_none_is_refused() {
+    fn record_with_unknown_term_is_rejected() {
         let frame = frame_of(&[Staged::Reset(Position { index: 3, term: TERM_UNKNOWN })]);
         assert_eq!(decode(&frame).unwrap_err(), Check::Range);
     }
 
     #[test]
-    fn a_record_whose_index_cannot_be_counted_on_from_is_refused() {
+    fn record_index_above_limit_is_rejected() {
         let reset = |index| frame_of(&[Staged::Reset(Position { index, term: 1 })]);
         assert_eq!(decode(&reset(NUMBER_MAX + 1)).unwrap_err(), Check::Range);
         assert_eq!(decode(&reset(NUMBER_MAX)).unwrap().1[0].at.index, NUMBER_MAX);
     }
 
     #[test]
-    fn a_frame_of_another_log_does_not_pass() {
+    fn frame_of_another_log_is_rejected() {
         let frame = frame_of(&[staged(8, b"hello")]);
         let other = FrameHeader::decode(LogTag(8), &frame);
         assert_eq!(other.unwrap_err(), Check::HeaderChecksum);
@@ -626,7 +626,7 @@ mod tests {
             seq: 5,
             durable_seq_min: 3,
             prev: header().prev,
-            room_bytes: BLOCK_BYTES,
+            bytes_max: BLOCK_BYTES,
         };
         assert_eq!(expected.check(&header()), Ok(()));
         let cases = [
@@ -636,7 +636,7 @@ mod tests {
             (Expected { seq: 6, ..expected }, Check::Sequence),
             (Expected { prev: Predecessor::default(), ..expected }, Check::Chain),
             (Expected { durable_seq_min: 4, ..expected }, Check::Promise),
-            (Expected { room_bytes: 0, ..expected }, Check::Length),
+            (Expected { bytes_max: 0, ..expected }, Check::Length),
         ];
         for (expected, check) in cases {
             assert_eq!(expected.check(&header()), Err(check));

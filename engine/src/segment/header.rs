@@ -67,7 +67,7 @@ pub enum SegmentKind {
 
 impl SegmentKind {
     /// Returns the kind of segment that stores frames of this kind.
-    pub(crate) fn that_takes(frame: FrameKind) -> SegmentKind {
+    pub(crate) fn for_frame(frame: FrameKind) -> SegmentKind {
         match frame {
             FrameKind::Data | FrameKind::Note => SegmentKind::Log,
             FrameKind::Values => SegmentKind::Values,
@@ -75,8 +75,8 @@ impl SegmentKind {
     }
 
     /// Returns whether this kind of segment may store frames of the given kind.
-    pub(crate) fn takes(self, frame: FrameKind) -> bool {
-        SegmentKind::that_takes(frame) == self
+    pub(crate) fn allows(self, frame: FrameKind) -> bool {
+        SegmentKind::for_frame(frame) == self
     }
 
     fn code(self) -> u32 {
@@ -115,7 +115,7 @@ pub(crate) struct SegmentHeader {
 
 /// The classification of a slot's first block.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Head {
+pub(crate) enum FirstBlock {
     /// The block is all zeros, as in a preallocated slot that was never used.
     Blank,
     /// The block is a valid segment header.
@@ -231,25 +231,25 @@ impl SegmentHeader {
     }
 
     /// Decodes the first block of a slot, and checks that the header belongs to this log and slot.
-    pub(crate) fn classify(block: &[u8], log_id: u128, slot: u32, slot_bytes: u64) -> Head {
+    pub(crate) fn classify(block: &[u8], log_id: u128, slot: u32, slot_bytes: u64) -> FirstBlock {
         let Some((block, _)) = block.split_at_checked(BLOCK_BYTES) else {
-            return Head::Bad(Check::Length);
+            return FirstBlock::Bad(Check::Length);
         };
         if block.iter().all(|byte| *byte == 0) {
-            return Head::Blank;
+            return FirstBlock::Blank;
         }
         match SegmentHeader::decode(block) {
-            Err(check) => Head::Bad(check),
-            Ok(header) => match header.misplaced(log_id, slot, slot_bytes) {
-                Some(check) => Head::Bad(check),
-                None => Head::Segment(header),
+            Err(check) => FirstBlock::Bad(check),
+            Ok(header) => match header.first_failed_check(log_id, slot, slot_bytes) {
+                Some(check) => FirstBlock::Bad(check),
+                None => FirstBlock::Segment(header),
             },
         }
     }
 
-    fn misplaced(&self, log_id: u128, slot: u32, slot_bytes: u64) -> Option<Check> {
+    fn first_failed_check(&self, log_id: u128, slot: u32, slot_bytes: u64) -> Option<Check> {
         let block_bytes = BLOCK_BYTES as u64;
-        let before_is_sound = self.before.number < self.number
+        let before_is_valid = self.before.number < self.number
             && self.before.last_seq < self.first_seq
             && self.before.end <= slot_bytes
             && self.before.end.is_multiple_of(block_bytes)
@@ -262,7 +262,7 @@ impl SegmentHeader {
             (self.slot_bytes == slot_bytes, Check::Length),
             (self.number > 0 && self.first_seq > 0, Check::Sequence),
             (largest <= NUMBER_MAX, Check::Range),
-            (before_is_sound && self.prev.replaced_seq < self.first_seq, Check::Chain),
+            (before_is_valid && self.prev.replaced_seq < self.first_seq, Check::Chain),
             (self.log_start.index <= self.prev.last.index, Check::Indices),
         ];
         checks.into_iter().find(|(passed, _)| !passed).map(|(_, check)| check)
@@ -305,31 +305,31 @@ mod tests {
     }
 
     #[test]
-    fn a_header_comes_back_as_it_was_written() {
+    fn header_round_trips() {
         let head = SegmentHeader::classify(&block_of(&header()), 99, 3, SLOT_BYTES);
-        assert_eq!(head, Head::Segment(header()));
+        assert_eq!(head, FirstBlock::Segment(header()));
         let values = SegmentHeader { kind: SegmentKind::Values, ..header() };
         let head = SegmentHeader::classify(&block_of(&values), 99, 3, SLOT_BYTES);
-        assert_eq!(head, Head::Segment(values));
+        assert_eq!(head, FirstBlock::Segment(values));
     }
 
     #[test]
-    fn zeros_are_blank_and_every_flipped_bit_but_those_of_the_padding_is_bad() {
+    fn zeros_are_blank_and_bit_flips_outside_padding_are_bad() {
         let blank = vec![0; BLOCK_BYTES];
-        assert_eq!(SegmentHeader::classify(&blank, 99, 3, SLOT_BYTES), Head::Blank);
+        assert_eq!(SegmentHeader::classify(&blank, 99, 3, SLOT_BYTES), FirstBlock::Blank);
         let block = block_of(&header());
         for bit in 0..BLOCK_BYTES * 8 {
             let mut flipped = block.clone();
             flipped[bit / 8] ^= 1 << (bit % 8);
             let head = SegmentHeader::classify(&flipped, 99, 3, SLOT_BYTES);
             let is_padding = bit / 8 >= 12 + FIELDS_BYTES;
-            assert_eq!(head == Head::Segment(header()), is_padding, "bit {bit}");
-            assert_eq!(matches!(head, Head::Bad(_)), !is_padding, "bit {bit}");
+            assert_eq!(head == FirstBlock::Segment(header()), is_padding, "bit {bit}");
+            assert_eq!(matches!(head, FirstBlock::Bad(_)), !is_padding, "bit {bit}");
         }
     }
 
     #[test]
-    fn numbers_that_cannot_be_counted_on_from_are_bad() {
+    fn numbers_above_limit_are_rejected() {
         let last = Position { index: NUMBER_MAX + 1, term: 2 };
         for header in [
             SegmentHeader { number: u64::MAX, ..header() },
@@ -338,19 +338,19 @@ mod tests {
             SegmentHeader { prev: Predecessor { last, ..header().prev }, ..header() },
         ] {
             let head = SegmentHeader::classify(&block_of(&header), 99, 3, SLOT_BYTES);
-            assert_eq!(head, Head::Bad(Check::Range));
+            assert_eq!(head, FirstBlock::Bad(Check::Range));
         }
         let header = SegmentHeader { number: NUMBER_MAX, ..header() };
         let head = SegmentHeader::classify(&block_of(&header), 99, 3, SLOT_BYTES);
-        assert_eq!(head, Head::Segment(header));
+        assert_eq!(head, FirstBlock::Segment(header));
     }
 
     #[test]
-    fn a_header_of_another_log_or_slot_is_bad() {
+    fn header_of_another_log_or_slot_is_rejected() {
         let block = block_of(&header());
         let classify = |log_id, slot, bytes| SegmentHeader::classify(&block, log_id, slot, bytes);
-        assert_eq!(classify(98, 3, SLOT_BYTES), Head::Bad(Check::LogId));
-        assert_eq!(classify(99, 4, SLOT_BYTES), Head::Bad(Check::Address));
-        assert_eq!(classify(99, 3, 2 * SLOT_BYTES), Head::Bad(Check::Length));
+        assert_eq!(classify(98, 3, SLOT_BYTES), FirstBlock::Bad(Check::LogId));
+        assert_eq!(classify(99, 4, SLOT_BYTES), FirstBlock::Bad(Check::Address));
+        assert_eq!(classify(99, 3, 2 * SLOT_BYTES), FirstBlock::Bad(Check::Length));
     }
 }

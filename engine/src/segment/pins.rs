@@ -40,12 +40,12 @@ impl Pins {
 
 /// Slots that are no longer needed, but that pinned readers may still read.
 #[derive(Debug, Default)]
-pub(crate) struct Limbo {
+pub(crate) struct RetiredSlots {
     pins: Arc<Pins>,
     ended: VecDeque<(Arc<Epoch>, Vec<u32>)>,
 }
 
-impl Limbo {
+impl RetiredSlots {
     pub(crate) fn pins(&self) -> Arc<Pins> {
         Arc::clone(&self.pins)
     }
@@ -56,7 +56,7 @@ impl Limbo {
 
     /// Retires `slots` and ends the current epoch. Readers that pin later must be unable to reach
     /// these slots.
-    pub(crate) fn give_up(&mut self, slots: Vec<u32>) {
+    pub(crate) fn retire(&mut self, slots: Vec<u32>) {
         self.ended.push_back((self.pins.end_epoch(), slots));
     }
 
@@ -77,20 +77,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_slot_is_free_when_everybody_who_could_read_it_has_gone() {
-        let mut limbo = Limbo::default();
-        let pins = limbo.pins();
+    fn retired_slot_is_freed_after_earlier_pins_drop() {
+        let mut retired = RetiredSlots::default();
+        let pins = retired.pins();
         let before = pins.pin();
-        limbo.give_up(vec![1]);
+        retired.retire(vec![1]);
         let between = pins.pin();
-        limbo.give_up(vec![2, 3]);
+        retired.retire(vec![2, 3]);
         let after = pins.pin();
         drop(between);
         // The first pin protects all three slots.
-        assert!(limbo.take_free().is_empty());
+        assert!(retired.take_free().is_empty());
         drop(before);
-        assert_eq!(limbo.take_free(), [1, 2, 3]);
-        assert_eq!(limbo.count(), 0);
+        assert_eq!(retired.take_free(), [1, 2, 3]);
+        assert_eq!(retired.count(), 0);
         drop(after);
     }
 }

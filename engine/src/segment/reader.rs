@@ -30,14 +30,14 @@ pub(crate) struct SegmentReader {
     offset: u64,
     chain: Chain,
     /// The current run of frames with invalid headers. The next valid header ends the run.
-    lost: Option<BadFrames>,
+    bad_run: Option<BadFrames>,
 }
 
 /// The result of [`SegmentReader::step`].
 #[derive(Debug)]
 pub(crate) enum Step {
     /// A frame with a valid header and record table. Payloads may still be corrupt; see
-    /// [`damaged_in`].
+    /// [`corrupt_range`].
     Frame(FrameAt),
     /// A run of invalid frames.
     Bad(BadFrames),
@@ -74,7 +74,7 @@ pub(crate) struct BadFrames {
     pub(crate) header: Option<FrameHeader>,
     /// Whether the run starts with remnants of a header of this segment, as an interrupted write
     /// would leave.
-    pub(crate) has_trace: bool,
+    pub(crate) has_remnant: bool,
 }
 
 impl BadFrames {
@@ -99,7 +99,7 @@ impl SegmentReader {
 
     fn starting_with(tag: LogTag, slot: u32, chain: Chain, limit: u64) -> SegmentReader {
         let offset = SEGMENT_HEADER_BYTES as u64;
-        SegmentReader { tag, slot, limit, offset, chain, lost: None }
+        SegmentReader { tag, slot, limit, offset, chain, bad_run: None }
     }
 
     /// Returns the offset of the first byte that the reader has not consumed.
@@ -108,8 +108,8 @@ impl SegmentReader {
     }
 
     /// Returns whether the reader is searching for a valid header after an invalid one.
-    pub(crate) fn is_lost(&self) -> bool {
-        self.lost.is_some()
+    pub(crate) fn is_resyncing(&self) -> bool {
+        self.bad_run.is_some()
     }
 
     /// Returns the sequence number and description of the last frame returned, whether valid or the
@@ -124,27 +124,30 @@ impl SegmentReader {
         loop {
             let left = usize::try_from(self.limit - self.offset).expect("a slot is at most 1 GiB");
             if left == 0 {
-                return self.lost.take().map_or(Step::End, |lost| self.bad_upto_here(lost, None));
+                return self
+                    .bad_run
+                    .take()
+                    .map_or(Step::End, |bad_run| self.bad_upto_here(bad_run, None));
             }
             if rest.len() < left.min(BLOCK_BYTES) {
                 return Step::Wait;
             }
             let next = FrameHeader::decode(self.tag, rest);
-            if let Some(lost) = self.lost {
+            if let Some(bad_run) = self.bad_run {
                 if let Some(next) =
                     next.ok().map(|(next, _)| next).filter(|next| self.is_ahead(next))
                 {
-                    self.lost = None;
+                    self.bad_run = None;
                     let durable_seq_min = self.chain.durable_seq_min;
                     self.chain = Chain { durable_seq_min, ..Chain::before(&next) };
-                    return self.bad_upto_here(lost, Some(self.last()));
+                    return self.bad_upto_here(bad_run, Some(self.last()));
                 }
             } else {
                 let expected = self.chain.expected(self.slot, self.offset, left);
                 match next.and_then(|(header, crc)| expected.check(&header).map(|()| (header, crc)))
                 {
                     Ok((header, crc)) => return self.frame(&header, crc, rest, records),
-                    Err(check) => self.lose(check, rest),
+                    Err(check) => self.begin_bad_run(check, rest),
                 }
             }
             let block_bytes = left.min(BLOCK_BYTES);
@@ -176,16 +179,16 @@ impl SegmentReader {
             end: self.offset,
             last: Some(self.last()),
             header: Some(*header),
-            has_trace: true,
+            has_remnant: true,
         })
     }
 
     /// Starts a run of invalid frames at the current offset, whose header failed `check`.
-    fn lose(&mut self, check: Check, rest: &[u8]) {
+    fn begin_bad_run(&mut self, check: Check, rest: &[u8]) {
         let (offset, seq) = (self.offset, self.chain.last_seq + 1);
-        let has_trace = is_trace(rest, self.chain.salt, seq);
+        let has_remnant = is_header_remnant(rest, self.chain.salt, seq);
         let (end, last, header) = (offset, None, None);
-        self.lost = Some(BadFrames { offset, seq, check, end, last, header, has_trace });
+        self.bad_run = Some(BadFrames { offset, seq, check, end, last, header, has_remnant });
     }
 
     fn bad_upto_here(&self, bad: BadFrames, last: Option<(u64, Predecessor)>) -> Step {
@@ -195,9 +198,9 @@ impl SegmentReader {
     /// Returns whether `header` belongs to a later frame of this segment, at the current offset.
     fn is_ahead(&self, header: &FrameHeader) -> bool {
         let Chain { segment, salt, last_seq, durable_seq_min, .. } = self.chain;
-        let place = (header.salt, header.slot, header.block);
-        place == (salt, self.slot, block_of(self.offset))
-            && segment.takes(header.kind)
+        let address = (header.salt, header.slot, header.block);
+        address == (salt, self.slot, block_of(self.offset))
+            && segment.allows(header.kind)
             && header.seq > last_seq + 1
             && header.prev.replaced_seq < header.seq
             && (durable_seq_min..header.seq).contains(&header.durable_seq)
@@ -226,7 +229,7 @@ impl Chain {
     /// Returns the chain state before a frame, as its header records it.
     fn before(header: &FrameHeader) -> Chain {
         let FrameHeader { kind, salt, seq, prev, .. } = *header;
-        let segment = SegmentKind::that_takes(kind);
+        let segment = SegmentKind::for_frame(kind);
         Chain { segment, salt, last_seq: seq - 1, last: prev, durable_seq_min: 0 }
     }
 
@@ -238,7 +241,7 @@ impl Chain {
     }
 
     /// Returns the header values required of the next frame, at `offset` in `slot`.
-    fn expected(&self, slot: u32, offset: u64, room_bytes: usize) -> Expected {
+    fn expected(&self, slot: u32, offset: u64, bytes_max: usize) -> Expected {
         Expected {
             segment: self.segment,
             salt: self.salt,
@@ -247,7 +250,7 @@ impl Chain {
             seq: self.last_seq + 1,
             durable_seq_min: self.durable_seq_min,
             prev: self.last,
-            room_bytes,
+            bytes_max,
         }
     }
 }
@@ -279,8 +282,9 @@ fn may_hold(frame: FrameKind, record: RecordKind) -> bool {
 
 /// Returns the lowest and highest index of the records with corrupt payloads, if any. The indices
 /// are `(0, 0)` in a VALUES frame.
-pub(crate) fn damaged_in(records: &[Record]) -> Option<(u64, u64)> {
-    let damaged = || records.iter().filter(|record| !record.is_sound).map(|record| record.at.index);
+pub(crate) fn corrupt_range(records: &[Record]) -> Option<(u64, u64)> {
+    let damaged =
+        || records.iter().filter(|record| !record.is_intact).map(|record| record.at.index);
     Some((damaged().min()?, damaged().max()?))
 }
 
@@ -292,7 +296,7 @@ const SEQ_END: usize = 24;
 /// Returns whether `bytes` look like a broken frame header of the segment with this salt. Such a
 /// header still has the salt or the sequence number or, in a blank slot, its first bytes followed
 /// by zeros.
-fn is_trace(bytes: &[u8], salt: u64, seq: u64) -> bool {
+fn is_header_remnant(bytes: &[u8], salt: u64, seq: u64) -> bool {
     let field = |at: usize| bytes.get(at..at + 8);
     let is_start = || {
         let block = bytes.get(..BLOCK_BYTES).unwrap_or(bytes);
@@ -314,17 +318,17 @@ pub(crate) fn log_headers(
 ) -> impl Iterator<Item = FrameHeader> {
     (0..).zip(bytes.chunks(BLOCK_BYTES)).filter_map(move |(number, block)| {
         let (header, _) = FrameHeader::decode(tag, block).ok()?;
-        let is_there = header.slot == slot && header.block == number;
-        (is_there && header.kind != FrameKind::Values).then_some(header)
+        let is_at_address = header.slot == slot && header.block == number;
+        (is_at_address && header.kind != FrameKind::Values).then_some(header)
     })
 }
 
 /// Returns whether the segment's first frame header is intact. It was written together with the
 /// segment header, so no part of a later segment's first write has replaced either.
-pub(crate) fn first_frame_is_there(bytes: &[u8], segment: &SegmentHeader, tag: LogTag) -> bool {
-    let is_it = |frame: &FrameHeader| {
-        let place = (frame.salt, frame.slot, frame.block, frame.seq);
-        place
+pub(crate) fn has_first_frame(bytes: &[u8], segment: &SegmentHeader, tag: LogTag) -> bool {
+    let is_first = |frame: &FrameHeader| {
+        let address = (frame.salt, frame.slot, frame.block, frame.seq);
+        address
             == (
                 segment.salt,
                 segment.slot,
@@ -333,7 +337,7 @@ pub(crate) fn first_frame_is_there(bytes: &[u8], segment: &SegmentHeader, tag: L
             )
     };
     let frame = bytes.get(SEGMENT_HEADER_BYTES..).unwrap_or_default();
-    FrameHeader::decode(tag, frame).is_ok_and(|(frame, _)| is_it(&frame))
+    FrameHeader::decode(tag, frame).is_ok_and(|(frame, _)| is_first(&frame))
 }
 
 /// Returns the number of the block that starts at `offset`.

@@ -42,14 +42,14 @@ pub(crate) type SharedFrames = Arc<RwLock<RecentFrames>>;
 pub(crate) struct RecentFrames {
     frames: VecDeque<RecentFrame>,
     /// The cached frames again, indexed by slot number.
-    slots: Vec<Life>,
+    slots: Vec<SlotFrames>,
     held_bytes: usize,
     bytes_max: usize,
 }
 
 /// The cached frames of a slot's current segment.
 #[derive(Default, Debug)]
-struct Life {
+struct SlotFrames {
     salt: u64,
     /// The start block of each frame, ascending. Separate from `frames`, so that a binary search
     /// touches few CPU cache lines.
@@ -70,18 +70,20 @@ impl RecentFrames {
     ///
     /// Requires: the frame follows all cached frames of its segment.
     pub(crate) fn push(&mut self, frame: RecentFrame) {
-        let life = self.life_mut(frame.header.slot);
-        assert!(life.blocks.back().is_none_or(|last| *last < frame.header.block));
-        life.blocks.push_back(frame.header.block);
-        life.frames.push_back(Cached { frame: Arc::clone(&frame.frame), start: frame.start });
+        let slot_frames = self.slot_frames_mut(frame.header.slot);
+        assert!(slot_frames.blocks.back().is_none_or(|last| *last < frame.header.block));
+        slot_frames.blocks.push_back(frame.header.block);
+        slot_frames
+            .frames
+            .push_back(Cached { frame: Arc::clone(&frame.frame), start: frame.start });
         self.held_bytes += frame.held_bytes;
         self.frames.push_back(frame);
     }
 
     /// Records that `slot` now holds the segment with this salt. Frames from the slot's earlier use
     /// can no longer be found by location.
-    pub(crate) fn begin_life(&mut self, slot: u32, salt: u64) {
-        *self.life_mut(slot) = Life { salt, ..Life::default() };
+    pub(crate) fn begin_segment(&mut self, slot: u32, salt: u64) {
+        *self.slot_frames_mut(slot) = SlotFrames { salt, ..SlotFrames::default() };
     }
 
     /// Evicts durable frames, oldest first, until the cache is within its size limit.
@@ -92,7 +94,7 @@ impl RecentFrames {
         {
             let dropped = self.frames.pop_front().expect("the queue is not empty");
             self.held_bytes -= dropped.held_bytes;
-            self.life_mut(dropped.header.slot).forget(&dropped.frame);
+            self.slot_frames_mut(dropped.header.slot).forget(&dropped.frame);
         }
     }
 
@@ -103,8 +105,8 @@ impl RecentFrames {
 
     /// Returns the salt of the segment in `slot`, or 0 if the slot has not been opened for writing
     /// since startup.
-    pub(crate) fn life(&self, slot: u32) -> u64 {
-        self.slots.get(slot as usize).map_or(0, |life| life.salt)
+    pub(crate) fn segment_salt(&self, slot: u32) -> u64 {
+        self.slots.get(slot as usize).map_or(0, |slot_frames| slot_frames.salt)
     }
 
     /// Returns a reference to the data at `location`, if a cached frame holds all `bytes` of it.
@@ -121,25 +123,27 @@ impl RecentFrames {
 
     /// Returns the cached frame that holds `bytes` at `location`, and their offset in its buffer.
     fn locate(&self, location: Location, bytes: usize) -> Option<(&Arc<Frame>, usize)> {
-        let life = self.slots.get(location.slot() as usize)?;
+        let slot_frames = self.slots.get(location.slot() as usize)?;
         let offset_of = |block: u32| u64::from(block) * BLOCK_BYTES as u64;
-        let later = life.blocks.partition_point(|block| offset_of(*block) <= location.offset());
+        let later =
+            slot_frames.blocks.partition_point(|block| offset_of(*block) <= location.offset());
         let at = later.checked_sub(1)?;
-        let Cached { frame, start } = &life.frames[at];
-        let start = start + usize::try_from(location.offset() - offset_of(life.blocks[at])).ok()?;
+        let Cached { frame, start } = &slot_frames.frames[at];
+        let start =
+            start + usize::try_from(location.offset() - offset_of(slot_frames.blocks[at])).ok()?;
         (start + bytes <= frame.as_slice().len()).then_some((frame, start))
     }
 
-    fn life_mut(&mut self, slot: u32) -> &mut Life {
+    fn slot_frames_mut(&mut self, slot: u32) -> &mut SlotFrames {
         let slot = slot as usize;
         if slot >= self.slots.len() {
-            self.slots.resize_with(slot + 1, Life::default);
+            self.slots.resize_with(slot + 1, SlotFrames::default);
         }
         &mut self.slots[slot]
     }
 }
 
-impl Life {
+impl SlotFrames {
     /// Removes an evicted frame, unless it belongs to an earlier use of the slot.
     fn forget(&mut self, frame: &Arc<Frame>) {
         if self.frames.front().is_some_and(|first| Arc::ptr_eq(&first.frame, frame)) {
@@ -149,7 +153,7 @@ impl Life {
         if self.frames.is_empty() {
             // Release the deques' memory: there can be thousands of slots, each idle for a long
             // time.
-            *self = Life { salt: self.salt, ..Life::default() };
+            *self = SlotFrames { salt: self.salt, ..SlotFrames::default() };
         }
     }
 }
@@ -200,12 +204,12 @@ mod tests {
     /// Regression: a value in the second block of a new frame was looked up in a stale frame that
     /// started at that block, and was reported as corrupt.
     #[test]
-    fn frames_of_an_earlier_life_of_a_slot_do_not_hide_those_of_this_one() {
+    fn stale_frames_do_not_hide_frames_of_reused_slot() {
         let mut tail = RecentFrames::new(100);
         for older in [frame(1, 1, 1), frame(2, 2, 1), frame(3, 3, 2)] {
             tail.push(older);
         }
-        tail.begin_life(2, 7);
+        tail.begin_segment(2, 7);
         tail.push(frame(4, 1, 3));
         let found = [1, 2, 3].map(|block| at(&tail, block * BLOCK + 32));
         assert_eq!(found, [Some(4); 3]);
@@ -214,23 +218,23 @@ mod tests {
     /// Regression: a value in a reused slot was looked up in a stale frame at the same location.
     /// The reader found another key there and fell back to the disk.
     #[test]
-    fn nothing_of_a_slot_is_found_when_a_segment_of_values_is_opened_in_it() {
+    fn stale_frames_are_not_found_by_location_after_slot_reuse() {
         let mut tail = RecentFrames::new(100);
         tail.push(frame(1, 1, 1));
         tail.push(frame(2, 2, 2));
-        tail.begin_life(2, 9);
+        tail.begin_segment(2, 9);
         assert_eq!([1, 2, 3].map(|block| at(&tail, block * BLOCK + 32)), [None; 3]);
         assert!(tail.find(2).is_some(), "the frame is still found by sequence number");
-        assert_eq!((tail.life(2), tail.held_bytes()), (9, 2));
+        assert_eq!((tail.segment_salt(2), tail.held_bytes()), (9, 2));
         // The log reuses the slot.
-        tail.begin_life(2, 10);
+        tail.begin_segment(2, 10);
         tail.push(frame(3, 1, 1));
-        tail.begin_life(1, 8);
+        tail.begin_segment(1, 8);
         assert_eq!((at(&tail, BLOCK + 32), at(&tail, 2 * BLOCK + 32)), (Some(3), None));
     }
 
     #[test]
-    fn what_was_dropped_or_reaches_beyond_a_frame_is_not_found() {
+    fn evicted_or_out_of_range_location_is_not_found() {
         let mut tail = RecentFrames::new(1);
         tail.push(frame(1, 1, 1));
         tail.push(frame(2, 2, 1));
@@ -242,12 +246,12 @@ mod tests {
     }
 
     #[test]
-    fn frame_of_an_earlier_life_that_goes_takes_none_of_this_life_along() {
+    fn evicting_stale_frame_keeps_current_frames() {
         let mut tail = RecentFrames::new(1);
         tail.push(frame(1, 1, 1));
-        tail.begin_life(2, 7);
+        tail.begin_segment(2, 7);
         tail.push(frame(2, 1, 1));
         tail.trim(2);
-        assert_eq!((at(&tail, BLOCK), tail.life(2), tail.held_bytes()), (Some(2), 7, 1));
+        assert_eq!((at(&tail, BLOCK), tail.segment_salt(2), tail.held_bytes()), (Some(2), 7, 1));
     }
 }

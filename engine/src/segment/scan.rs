@@ -13,7 +13,7 @@ use crate::format::{BLOCK_BYTES, RECORD_HEADER_BYTES, SEGMENT_HEADER_BYTES};
 use crate::mutant::{self, Mutant};
 use crate::segment::frame::{FrameHeader, LogTag, Predecessor, Record};
 use crate::segment::header::SegmentHeader;
-use crate::segment::reader::{BadFrames, FrameAt, SegmentReader, Step, damaged_in};
+use crate::segment::reader::{BadFrames, FrameAt, SegmentReader, Step, corrupt_range};
 
 /// A frame that passed every check.
 #[derive(Clone, Debug)]
@@ -35,7 +35,7 @@ pub(crate) struct Failure {
     pub(crate) indices: Option<(u64, u64)>,
     /// Whether data of this segment exists at or after `offset`, which indicates an interrupted
     /// write.
-    pub(crate) has_traces: bool,
+    pub(crate) has_remnants: bool,
 }
 
 /// Consecutive invalid frames whose effect on the log is certain, so that the scan can continue
@@ -80,7 +80,7 @@ pub(crate) struct Scan {
     /// The last frame, or the segment header's predecessor frame if the segment has none.
     pub(crate) last: Predecessor,
     /// The highest durability watermark in any frame, including frames after `end`.
-    pub(crate) promised_seq: u64,
+    pub(crate) watermark_seq: u64,
     /// The invalid data at `end`. `None` if the segment is full or reaches its recorded end.
     pub(crate) failure: Option<Failure>,
 }
@@ -108,7 +108,7 @@ impl Scanner {
             end: SEGMENT_HEADER_BYTES as u64,
             last_seq: segment.first_seq - 1,
             last: segment.prev,
-            promised_seq: 0,
+            watermark_seq: 0,
             failure: None,
         };
         Scanner { reader: SegmentReader::new(tag, segment, bytes), stated, scan }
@@ -174,16 +174,17 @@ impl Scan {
     /// Adds a frame whose records start at `self.records[first]`.
     fn take_frame(&mut self, frame: &FrameAt, first: usize) {
         let FrameAt { offset, header, crc } = *frame;
-        self.promised_seq = self.promised_seq.max(header.durable_seq);
+        self.watermark_seq = self.watermark_seq.max(header.durable_seq);
         if let Some(failure) = &mut self.failure {
-            failure.has_traces = true;
+            failure.has_remnants = true;
             return self.records.truncate(first);
         }
         let records = first..self.records.len();
         let (end, after) = (offset + header.frame_bytes() as u64, header.as_predecessor(crc));
-        if let Some(damaged) = damaged_in(self.records.get(records.clone()).unwrap_or_default()) {
+        if let Some(damaged) = corrupt_range(self.records.get(records.clone()).unwrap_or_default())
+        {
             let (seq, check, indices) = (header.seq, Check::RecordChecksum, Some(damaged));
-            let failure = Failure { offset, seq, check, indices, has_traces: true };
+            let failure = Failure { offset, seq, check, indices, has_remnants: true };
             let (before, last_seq) = (self.last, header.seq);
             let (header, records) = (Some(header), Some(records));
             self.holes.push(ScannedHole { failure, end, last_seq, before, after, header, records });
@@ -194,23 +195,23 @@ impl Scan {
     }
 
     fn take_bad(&mut self, bad: &BadFrames, stated: Option<StatedEnd>) {
-        let BadFrames { offset, seq, check, end, last, header, has_trace } = *bad;
-        let promised_seq = header.map_or(0, |header| header.durable_seq);
-        self.promised_seq = self.promised_seq.max(promised_seq);
+        let BadFrames { offset, seq, check, end, last, header, has_remnant } = *bad;
+        let watermark_seq = header.map_or(0, |header| header.durable_seq);
+        self.watermark_seq = self.watermark_seq.max(watermark_seq);
         if let Some(failure) = &mut self.failure {
-            failure.has_traces |= has_trace;
+            failure.has_remnants |= has_remnant;
             return;
         }
         // Two more signs of an interrupted write: a later frame exists, or the segment header
         // exists without the first frame, which is part of the same write.
-        let has_traces = has_trace || last.is_some() || self.frames.is_empty();
-        let failure = Failure { offset, seq, check, indices: bad.indices(), has_traces };
+        let has_remnants = has_remnant || last.is_some() || self.frames.is_empty();
+        let failure = Failure { offset, seq, check, indices: bad.indices(), has_remnants };
         let last = last.or(stated.map(|stated| (stated.last_seq, stated.last)));
         let hole = last.map(|(last_seq, after)| {
             let (before, records) = (self.last, None);
             ScannedHole { failure, end, last_seq, before, after, header, records }
         });
-        if let Some(hole) = hole.filter(ScannedHole::only_adds) {
+        if let Some(hole) = hole.filter(ScannedHole::only_appends) {
             (self.end, self.last_seq, self.last) = (hole.end, hole.last_seq, hole.after);
             self.holes.push(hole);
         } else {
@@ -236,7 +237,7 @@ impl ScannedHole {
 
     /// Returns whether the hole's frames certainly did nothing but append entries, and the implied
     /// numbers of frames and entries fit in the hole.
-    fn only_adds(&self) -> bool {
+    fn only_appends(&self) -> bool {
         let bytes = self.end - self.failure.offset;
         let frames = (self.last_seq + 1).saturating_sub(self.failure.seq);
         let (before, after) = (self.before.last, self.after.last);

@@ -9,7 +9,7 @@
 //!
 //! ```text
 //! free slots   slots_to_keep            slots_to_free       slots_ready
-//! usable for   Upkeep; on a full disk   Entries and         Entries; Cleaning too,
+//! usable for   Essential; if disk full  Entries and         Entries; Cleaning too,
 //!              also Cleaning, except    Cleaning, only on   except for one slot if
 //!              for the last slot        a full disk         there are two or more
 //! ```
@@ -25,7 +25,7 @@
 //!          take                  only checkpoints need it
 //! Free ──────────▶ Written ────────────────────────────────▶ Held
 //!  ▲                  │ nothing needs it                       │ nothing needs it
-//!  └── no reader ── Leaving ◀──────────────────────────────────┘
+//!  └── no reader ── Retired ◀──────────────────────────────────┘
 //! ```
 //!
 //! Invariants: slots are numbered densely from 0, and a free slot is reused only when no reader of
@@ -45,7 +45,7 @@ use crate::format::{SLOT_DIR, slot_path, slot_temporary_path};
 use crate::mutant::{self, Mutant};
 use crate::options::Options;
 use crate::segment::header::Segment;
-use crate::segment::pins::{Limbo, Pins};
+use crate::segment::pins::{Pins, RetiredSlots};
 
 /// The size of each zero-fill write. Kept small, because a commit may queue behind one.
 const ZERO_BYTES: u64 = 256 << 10;
@@ -60,12 +60,12 @@ pub(crate) enum Purpose {
     /// for hard state.
     Cleaning,
     /// Hard state and resets, which must be written even on a full disk.
-    Upkeep,
+    Essential,
 }
 
 /// What keeps a slot from being reused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Use {
+enum Usage {
     Free,
     /// The log or a value writer needs the slot.
     Written,
@@ -73,13 +73,13 @@ enum Use {
     /// became true.
     Held(u64),
     /// The slot is retired, and only pinned readers may still use it.
-    Leaving,
+    Retired,
 }
 
 #[derive(Debug)]
 struct Slot {
     file: FileId,
-    usage: Use,
+    usage: Usage,
     readers: u32,
     /// The salt of the slot's segment, or 0 if the segment predates this startup.
     salt: u64,
@@ -97,7 +97,7 @@ pub(crate) struct Needs {
 
 /// A slot being preallocated. Each step is submitted after the previous one completes.
 #[derive(Debug)]
-struct Making {
+struct Preallocation {
     slot: u32,
     file: Option<FileId>,
     step: Step,
@@ -125,8 +125,8 @@ pub(crate) struct SlotTable {
     /// The slots that are free and have no reads in flight.
     ready: BTreeSet<u32>,
     /// The retired slots that wait for pins to be dropped.
-    limbo: Limbo,
-    making: Option<Making>,
+    retired: RetiredSlots,
+    preallocation: Option<Preallocation>,
     slot_bytes: u64,
     /// The number of free slots that preallocation aims for.
     ready_target: usize,
@@ -134,12 +134,12 @@ pub(crate) struct SlotTable {
     to_keep: usize,
     /// The number of free slots that the garbage collector must leave, so that appends need not
     /// wait for preallocation.
-    to_entries: usize,
+    kept_for_entries: usize,
     zeros: Arc<AlignedBuf>,
     /// Backoff deadline after preallocation found the disk full.
     retry_at_us: Option<u64>,
     /// Whether the checkpoint reserve, which has priority over slots, cannot be allocated.
-    is_held_up: bool,
+    is_spare_starved: bool,
     zeroed_bytes: u64,
 }
 
@@ -151,16 +151,16 @@ impl SlotTable {
         SlotTable {
             ready: (0..).take(files.len()).collect(),
             slots: files.into_iter().map(Slot::free).collect(),
-            limbo: Limbo::default(),
-            making: None,
+            retired: RetiredSlots::default(),
+            preallocation: None,
             slot_bytes,
             ready_target: slots_ready + slots_to_free + slots_to_keep,
             to_free: slots_to_free,
             to_keep: slots_to_keep,
-            to_entries: (slots_ready - 1).min(1),
+            kept_for_entries: (slots_ready - 1).min(1),
             zeros: Arc::new(AlignedBuf::zeroed(zeros)),
             retry_at_us: None,
-            is_held_up: false,
+            is_spare_starved: false,
             zeroed_bytes: 0,
         }
     }
@@ -191,11 +191,11 @@ impl SlotTable {
     /// Returns the number of free slots that `purpose` may not use.
     fn reserved_from(&self, purpose: Purpose) -> usize {
         let reserved = match purpose {
-            Purpose::Upkeep => 0,
+            Purpose::Essential => 0,
             Purpose::Cleaning if self.is_starved() => self.to_keep.min(1),
             Purpose::Entries if self.is_starved() => self.to_keep,
             Purpose::Entries => self.to_keep + self.to_free,
-            Purpose::Cleaning => self.to_keep + self.to_free + self.to_entries,
+            Purpose::Cleaning => self.to_keep + self.to_free + self.kept_for_entries,
         };
         reserved.min(self.slots.len().saturating_sub(1) / 2)
     }
@@ -219,8 +219,8 @@ impl SlotTable {
     /// Marks a free slot as used by a new segment with this salt.
     pub(crate) fn take(&mut self, slot: u32, salt: u64) {
         self.change(slot, |slot| {
-            assert!(slot.usage == Use::Free);
-            *slot = Slot { usage: Use::Written, salt, sealed: None, ..*slot };
+            assert!(slot.usage == Usage::Free);
+            *slot = Slot { usage: Usage::Written, salt, sealed: None, ..*slot };
         });
     }
 
@@ -241,12 +241,12 @@ impl SlotTable {
     }
 
     /// Returns whether the slot is still needed but no longer written to.
-    pub(crate) fn is_at_rest(&self, slot: u32) -> bool {
+    pub(crate) fn is_immutable(&self, slot: u32) -> bool {
         let slot = &self.slots[slot as usize];
         match slot.usage {
-            Use::Written => slot.sealed.is_some(),
-            Use::Held(_) => true,
-            Use::Free | Use::Leaving => false,
+            Usage::Written => slot.sealed.is_some(),
+            Usage::Held(_) => true,
+            Usage::Free | Usage::Retired => false,
         }
     }
 
@@ -254,24 +254,24 @@ impl SlotTable {
     /// became true.
     pub(crate) fn held(&self) -> impl Iterator<Item = (u32, u64)> {
         (0..).zip(&self.slots).filter_map(|(number, slot)| match slot.usage {
-            Use::Held(since) => Some((number, since)),
-            Use::Free | Use::Written | Use::Leaving => None,
+            Usage::Held(since) => Some((number, since)),
+            Usage::Free | Usage::Written | Usage::Retired => None,
         })
     }
 
     /// Returns the number of retired slots that wait for pins to be dropped.
-    pub(crate) fn leaving_count(&self) -> usize {
-        self.limbo.count()
+    pub(crate) fn retired_count(&self) -> usize {
+        self.retired.count()
     }
 
     /// Returns the handle through which readers take pins.
     pub(crate) fn pins(&self) -> Arc<Pins> {
-        self.limbo.pins()
+        self.retired.pins()
     }
 
     /// Retires every used slot that neither a writer nor a checkpoint needs. This is the only
     /// condition for freeing a slot. Pinned readers may still use a retired slot; see
-    /// [`SlotTable::free_unread`].
+    /// [`SlotTable::free_unpinned`].
     ///
     /// The condition is safe because all live data is either in the oldest checkpoint's slots, or
     /// was written since then to a slot that a writer needs.
@@ -280,27 +280,29 @@ impl SlotTable {
         for (number, slot) in (0..).zip(&mut self.slots) {
             let is_held = needs.checkpoints.contains(&number) && !mutant::is(Mutant::HeldSlotFreed);
             slot.usage = match slot.usage {
-                Use::Free | Use::Leaving => continue,
-                Use::Written | Use::Held(_) if needs.writers.contains(&number) => Use::Written,
-                Use::Written if is_held => Use::Held(written_bytes),
-                Use::Held(since) if is_held => Use::Held(since),
-                Use::Written | Use::Held(_) => {
+                Usage::Free | Usage::Retired => continue,
+                Usage::Written | Usage::Held(_) if needs.writers.contains(&number) => {
+                    Usage::Written
+                }
+                Usage::Written if is_held => Usage::Held(written_bytes),
+                Usage::Held(since) if is_held => Usage::Held(since),
+                Usage::Written | Usage::Held(_) => {
                     unneeded.push(number);
-                    Use::Leaving
+                    Usage::Retired
                 }
             };
         }
         if !unneeded.is_empty() {
-            self.limbo.give_up(unneeded);
+            self.retired.retire(unneeded);
         }
     }
 
     /// Frees the retired slots that no pin protects any more.
-    pub(crate) fn free_unread(&mut self) {
-        for slot in self.limbo.take_free() {
+    pub(crate) fn free_unpinned(&mut self) {
+        for slot in self.retired.take_free() {
             self.change(slot, |slot| {
-                assert!(slot.usage == Use::Leaving);
-                slot.usage = Use::Free;
+                assert!(slot.usage == Usage::Retired);
+                slot.usage = Usage::Free;
             });
         }
     }
@@ -329,7 +331,7 @@ impl SlotTable {
     /// Returns whether the disk counts as full: the last preallocation ran out of space and too few
     /// slots are free, or the checkpoint reserve cannot be allocated.
     pub(crate) fn is_starved(&self) -> bool {
-        self.is_held_up || self.is_short()
+        self.is_spare_starved || self.is_short()
     }
 
     fn is_short(&self) -> bool {
@@ -338,28 +340,28 @@ impl SlotTable {
 
     /// Returns whether the last preallocation ran out of space, and fewer than twice the target
     /// number of slots are free.
-    pub(crate) fn is_soon_starved(&self) -> bool {
+    pub(crate) fn is_nearly_starved(&self) -> bool {
         self.retry_at_us.is_some() && self.ready_count() < 2 * self.ready_target
     }
 
     /// Sets whether the checkpoint reserve, which has priority over slots, cannot be allocated.
-    pub(crate) fn hold_up(&mut self, is_held_up: bool) {
-        self.is_held_up = is_held_up;
+    pub(crate) fn set_spare_starved(&mut self, is_spare_starved: bool) {
+        self.is_spare_starved = is_spare_starved;
     }
 
     /// Returns when to retry preallocation, if a retry is needed.
     pub(crate) fn next_due_us(&self) -> Option<u64> {
-        self.retry_at_us.filter(|_| self.making.is_none() && self.is_short())
+        self.retry_at_us.filter(|_| self.preallocation.is_none() && self.is_short())
     }
 
     /// Starts preallocating a slot if too few are free.
     pub(crate) fn replenish(&mut self, now_us: u64, disk: &mut dyn Disk) {
         let is_early = self.retry_at_us.is_some_and(|at| now_us < at);
-        if self.making.is_some() || is_early || self.ready_count() >= self.ready_target {
+        if self.preallocation.is_some() || is_early || self.ready_count() >= self.ready_target {
             return;
         }
         let slot = u32::try_from(self.slots.len()).expect("slots are numbered in 32 bits");
-        self.making = Some(Making { slot, file: None, step: Step::Creating });
+        self.preallocation = Some(Preallocation { slot, file: None, step: Step::Creating });
         let mode = OpenMode::CreateNew;
         self.submit(disk, Op::Open { path: slot_temporary_path(slot), mode });
     }
@@ -371,34 +373,36 @@ impl SlotTable {
         result: io::Result<Done>,
         disk: &mut dyn Disk,
     ) -> Result<(), Fault> {
-        let mut making = self.making.take().expect("a slot is being preallocated");
+        let mut preallocation = self.preallocation.take().expect("a slot is being preallocated");
         match result {
-            Ok(done) => self.proceed(making, &done, disk),
-            Err(_) if making.step == Step::Syncing && mutant::is(Mutant::SyncErrorIgnored) => {
-                self.proceed(making, &Done::Nothing, disk);
+            Ok(done) => self.proceed(preallocation, &done, disk),
+            Err(_)
+                if preallocation.step == Step::Syncing && mutant::is(Mutant::SyncErrorIgnored) =>
+            {
+                self.proceed(preallocation, &Done::Nothing, disk);
             }
-            Err(error) if making.may_be_full() && is_full(&error) => {
+            Err(error) if preallocation.may_be_full() && is_full(&error) => {
                 self.retry_at_us = Some(now_us.saturating_add(RETRY_US));
-                making.step = match making.file {
+                preallocation.step = match preallocation.file {
                     Some(_) => Step::Closing,
                     None => return Ok(()),
                 };
-                self.submit(disk, making.op());
-                self.making = Some(making);
+                self.submit(disk, preallocation.op());
+                self.preallocation = Some(preallocation);
             }
             Err(source) => {
-                let what = format!("{} {}", making.verb(), slot_path(making.slot));
+                let what = format!("{} {}", preallocation.verb(), slot_path(preallocation.slot));
                 return Err(Fault { what, source });
             }
         }
         Ok(())
     }
 
-    fn proceed(&mut self, mut making: Making, done: &Done, disk: &mut dyn Disk) {
+    fn proceed(&mut self, mut preallocation: Preallocation, done: &Done, disk: &mut dyn Disk) {
         if let Done::Opened { file, .. } = done {
-            making.file = Some(*file);
+            preallocation.file = Some(*file);
         }
-        let next = match making.step {
+        let next = match preallocation.step {
             Step::Creating => Step::Allocating,
             Step::Allocating => Step::Zeroing { offset: 0 },
             Step::Zeroing { offset } => {
@@ -409,8 +413,8 @@ impl SlotTable {
             Step::Syncing => Step::Renaming,
             Step::Renaming if !mutant::is(Mutant::SlotDirNotSynced) => Step::SyncingDir,
             Step::Renaming | Step::SyncingDir => {
-                let file = making.file.expect("the first step opened the file");
-                self.ready.insert(making.slot);
+                let file = preallocation.file.expect("the first step opened the file");
+                self.ready.insert(preallocation.slot);
                 self.slots.push(Slot::free(file));
                 self.retry_at_us = None;
                 return;
@@ -418,22 +422,29 @@ impl SlotTable {
             Step::Closing => Step::Removing,
             Step::Removing => return,
         };
-        making.step = next;
+        preallocation.step = next;
         let op = match next {
-            Step::Allocating => Op::Allocate { file: making.open_file(), bytes: self.slot_bytes },
+            Step::Allocating => {
+                Op::Allocate { file: preallocation.open_file(), bytes: self.slot_bytes }
+            }
             Step::Zeroing { offset } => {
                 let buf = WriteBuf::Owned(Arc::clone(&self.zeros));
-                Op::Write { file: making.open_file(), offset, buf, sync: WriteSync::Deferred }
+                Op::Write {
+                    file: preallocation.open_file(),
+                    offset,
+                    buf,
+                    sync: WriteSync::Deferred,
+                }
             }
             Step::Creating
             | Step::Syncing
             | Step::Renaming
             | Step::SyncingDir
             | Step::Closing
-            | Step::Removing => making.op(),
+            | Step::Removing => preallocation.op(),
         };
         self.submit(disk, op);
-        self.making = Some(making);
+        self.preallocation = Some(preallocation);
     }
 
     /// Submits a preallocation step. If no slot is available for entries, the step gets priority
@@ -447,15 +458,15 @@ impl SlotTable {
 
 impl Slot {
     fn free(file: FileId) -> Slot {
-        Slot { file, usage: Use::Free, readers: 0, salt: 0, sealed: None }
+        Slot { file, usage: Usage::Free, readers: 0, salt: 0, sealed: None }
     }
 
     fn is_ready(&self) -> bool {
-        self.usage == Use::Free && self.readers == 0
+        self.usage == Usage::Free && self.readers == 0
     }
 }
 
-impl Making {
+impl Preallocation {
     fn open_file(&self) -> FileId {
         self.file.expect("the first step opened the file")
     }
@@ -539,7 +550,7 @@ mod tests {
         let Needs { writers, checkpoints } = &mut model.needs;
         match what {
             0 | 1 => {
-                let Some(slot) = table.ready_for(Purpose::Upkeep) else { return };
+                let Some(slot) = table.ready_for(Purpose::Essential) else { return };
                 assert!(model.is_free(slot), "slot {slot} is still needed");
                 table.take(slot, step as u64);
                 model.needs.writers.insert(slot);
@@ -580,7 +591,7 @@ mod tests {
                 let left: Vec<(u32, usize)> = left.map(|slot| (slot, step)).collect();
                 model.left.extend(left);
                 table.free_unneeded(&model.needs, 0);
-                table.free_unread();
+                table.free_unpinned();
                 for slot in 0..COUNT {
                     let is_free = table.ready.contains(&slot);
                     prop_assert_eq!(is_free, model.is_free(slot), "slot {} after {}", slot, step);
@@ -592,7 +603,7 @@ mod tests {
     /// Regression: the garbage collector took the last free slot, and the next append waited for
     /// preallocation.
     #[test]
-    fn each_purpose_leaves_what_is_reserved_from_it() {
+    fn each_purpose_respects_its_reserve() {
         let options =
             Options { slots_ready: 2, slots_to_free: 2, slots_to_keep: 2, ..Options::default() };
         let mut slots = SlotTable::new((0..14).map(FileId).collect(), &options);
@@ -602,7 +613,7 @@ mod tests {
             }
             slots.ready_count()
         };
-        let order = [Purpose::Cleaning, Purpose::Entries, Purpose::Upkeep];
+        let order = [Purpose::Cleaning, Purpose::Entries, Purpose::Essential];
         assert_eq!(order.map(&mut left_by), [5, 4, 0]);
     }
 }

@@ -5,7 +5,7 @@
 
 use crate::format::SEGMENT_HEADER_BYTES;
 use crate::segment::frame::{LogTag, Record};
-use crate::segment::header::{Head, SegmentHeader};
+use crate::segment::header::{FirstBlock, SegmentHeader};
 use crate::segment::reader::{self, FrameAt, SegmentReader};
 use crate::segment::window::Window;
 
@@ -25,7 +25,7 @@ pub(crate) struct Walk {
 /// The result of [`Walk::step`].
 #[derive(Debug)]
 pub(crate) enum Step {
-    /// A valid frame. Its bytes stay available until [`Walk::pass`].
+    /// A valid frame. Its bytes stay available until [`Walk::consume_frame`].
     Frame(WalkedFrame),
     /// The walk needs more bytes.
     Read,
@@ -56,7 +56,7 @@ impl Walk {
 
     /// Returns whether to read more: fewer than `ahead_bytes` are buffered, and the slot has more
     /// data.
-    pub(crate) fn wants(&self, ahead_bytes: usize) -> bool {
+    pub(crate) fn needs_more(&self, ahead_bytes: usize) -> bool {
         self.window.rest().len() < ahead_bytes && self.read_offset() < self.slot_bytes
     }
 
@@ -72,7 +72,7 @@ impl Walk {
     }
 
     /// Discards the bytes of the most recently returned frame.
-    pub(crate) fn pass(&mut self) {
+    pub(crate) fn consume_frame(&mut self) {
         if let Some(reader) = &self.reader {
             self.window.skip_to(reader.offset());
         }
@@ -91,10 +91,10 @@ impl Walk {
         let mut records = Vec::new();
         match reader.step(self.window.rest(), &mut records) {
             reader::Step::Frame(FrameAt { offset, .. }) => {
-                records.retain(|record| record.is_sound);
+                records.retain(|record| record.is_intact);
                 Step::Frame(WalkedFrame { offset, records })
             }
-            reader::Step::Wait if !reader.is_lost() => Step::Read,
+            reader::Step::Wait if !reader.is_resyncing() => Step::Read,
             reader::Step::Wait | reader::Step::Bad(_) | reader::Step::End => Step::End,
         }
     }
@@ -105,11 +105,11 @@ impl Walk {
             return Step::Read;
         };
         match SegmentHeader::classify(block, self.log_id, self.slot, self.slot_bytes) {
-            Head::Blank | Head::Bad(_) => Step::End,
-            Head::Segment(header) => {
+            FirstBlock::Blank | FirstBlock::Bad(_) => Step::End,
+            FirstBlock::Segment(header) => {
                 let tag = LogTag::of(self.log_id);
                 self.reader = Some(SegmentReader::new(tag, &header, self.slot_bytes));
-                self.pass();
+                self.consume_frame();
                 self.next()
             }
         }

@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_come_in_at_the_end_and_go_at_the_start() {
+    fn window_appends_at_end_and_consumes_from_start() {
         let mut window = Window::default();
         window.push(b"abcd");
         window.skip(3);

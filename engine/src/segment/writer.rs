@@ -13,7 +13,7 @@ use std::sync::Arc;
 use crate::buffer::{Frame, FramePool};
 use crate::format::{BLOCK_BYTES, FRAME_HEADER_BYTES, RECORD_HEADER_BYTES, SEGMENT_HEADER_BYTES};
 use crate::segment::frame::{
-    FrameHeader, FrameKind, FramePlace, LogTag, Predecessor, Staged, encode, padded_frame_bytes,
+    FrameExtent, FrameHeader, FrameKind, LogTag, Predecessor, Staged, encode, padded_frame_bytes,
 };
 use crate::segment::header::{Segment, SegmentHeader, SegmentKind, ValidEnd};
 use crate::segment::reader::block_of;
@@ -47,7 +47,7 @@ struct OpenSegment {
 /// The log state that a segment header carries over from earlier segments. All zero for value
 /// segments.
 #[derive(Clone, Copy, Default, Debug)]
-pub(crate) struct Restated {
+pub(crate) struct CarriedState {
     pub(crate) before: ValidEnd,
     pub(crate) hard_state: HardState,
     pub(crate) log_start: Position,
@@ -66,7 +66,7 @@ pub(crate) struct FrameContent {
 
 /// A frame ready to be written.
 #[derive(Debug)]
-pub(crate) struct Built {
+pub(crate) struct BuiltFrame {
     pub(crate) seq: u64,
     pub(crate) slot: u32,
     pub(crate) offset: u64,
@@ -100,13 +100,13 @@ impl SegmentWriter {
 
     /// Resumes an existing chain after frame `last_seq`. If `open` gives a segment and its salt,
     /// writing continues in that segment.
-    pub(crate) fn going_on(
+    pub(crate) fn resume(
         self,
         (last_seq, prev): (u64, Predecessor),
         open: Option<(Segment, u64)>,
     ) -> SegmentWriter {
         if let Some((segment, salt)) = open {
-            self.tail.write().begin_life(segment.slot, salt);
+            self.tail.write().begin_segment(segment.slot, salt);
         }
         let open = open.map(|(segment, salt)| OpenSegment { segment, salt, header: None });
         SegmentWriter { last_seq, prev, open, ..self }
@@ -134,12 +134,12 @@ impl SegmentWriter {
     /// Opens a new segment in `slot`.
     ///
     /// Requires: no segment is open, and no slot in use has the same segment number or salt.
-    pub(crate) fn open(&mut self, slot: u32, (number, salt): (u64, u64), restated: Restated) {
+    pub(crate) fn open(&mut self, slot: u32, (number, salt): (u64, u64), carried: CarriedState) {
         assert!(self.open.is_none());
         if self.kind == SegmentKind::Values {
             (self.last_seq, self.prev) = (0, Predecessor::default());
         }
-        let Restated { before, hard_state, log_start } = restated;
+        let CarriedState { before, hard_state, log_start } = carried;
         let header = SegmentHeader {
             log_id: self.log_id,
             slot,
@@ -164,7 +164,7 @@ impl SegmentWriter {
             has_records: false,
         };
         self.open = Some(OpenSegment { segment, salt, header: Some(header) });
-        self.tail.write().begin_life(slot, salt);
+        self.tail.write().begin_segment(slot, salt);
     }
 
     /// Seals the open segment, if any, and returns it.
@@ -175,9 +175,9 @@ impl SegmentWriter {
     /// Returns the extent that the next frame would have with a body of `body_bytes`.
     ///
     /// Requires: a segment is open.
-    pub(crate) fn next_place(&self, body_bytes: usize) -> FramePlace {
+    pub(crate) fn next_extent(&self, body_bytes: usize) -> FrameExtent {
         let OpenSegment { segment, salt, .. } = self.open.expect("a segment is open");
-        FramePlace {
+        FrameExtent {
             seq: self.last_seq + 1,
             slot: segment.slot,
             block: block_of(segment.end),
@@ -189,13 +189,13 @@ impl SegmentWriter {
     /// Builds the next frame.
     ///
     /// Requires: a segment is open and has enough free space for the frame.
-    pub(crate) fn write(&mut self, content: FrameContent, records: &[Staged]) -> Built {
-        let place = self.next_place(body_bytes(records));
-        let mut header = self.frame_header(place, content);
+    pub(crate) fn write(&mut self, content: FrameContent, records: &[Staged]) -> BuiltFrame {
+        let extent = self.next_extent(body_bytes(records));
+        let mut header = self.frame_header(extent, content);
         let open = self.open.as_mut().expect("a segment is open");
         let opened = open.header.take();
         let start = if opened.is_some() { SEGMENT_HEADER_BYTES } else { 0 };
-        let (bytes, offset) = (place.bytes as usize, place.offset() - start as u64);
+        let (bytes, offset) = (extent.bytes as usize, extent.offset() - start as u64);
         let mut buf = self.pool.take(start + bytes);
         let (head, rest) = buf.as_mut_slice().split_at_mut(start);
         if let Some(segment) = opened {
@@ -206,28 +206,28 @@ impl SegmentWriter {
         let held_bytes = buf.len() + BLOCK_BYTES;
         let frame = self.pool.freeze(buf, start + bytes);
         self.prev = header.as_predecessor(crc);
-        self.last_seq = place.seq;
+        self.last_seq = extent.seq;
         let segment = &mut open.segment;
         segment.end += bytes as u64;
         assert!(segment.end <= self.slot_bytes);
-        (segment.last_seq, segment.last_crc) = (place.seq, crc);
+        (segment.last_seq, segment.last_crc) = (extent.seq, crc);
         segment.has_records |= !records.is_empty();
         if content.kind == FrameKind::Data && !records.is_empty() {
             let frame = Arc::clone(&frame);
             self.tail.write().push(RecentFrame { header, frame, start, held_bytes });
         }
         let opens = opened.map(|segment| segment.salt);
-        Built { seq: place.seq, slot: place.slot, offset, frame, opens }
+        BuiltFrame { seq: extent.seq, slot: extent.slot, offset, frame, opens }
     }
 
-    fn frame_header(&self, place: FramePlace, content: FrameContent) -> FrameHeader {
+    fn frame_header(&self, extent: FrameExtent, content: FrameContent) -> FrameHeader {
         let FrameContent { kind, durable_seq, replaces, hard_state, first_index, last } = content;
         FrameHeader {
-            salt: place.salt,
-            seq: place.seq,
+            salt: extent.salt,
+            seq: extent.seq,
             durable_seq,
-            slot: place.slot,
-            block: place.block,
+            slot: extent.slot,
+            block: extent.block,
             body_bytes: 0,
             table_crc: 0,
             record_count: 0,
@@ -247,15 +247,15 @@ pub(crate) fn body_bytes(records: &[Staged]) -> usize {
 }
 
 /// Yields the payload location of each record, for records stored in `frame`.
-pub(crate) fn payload_places(
-    frame: FramePlace,
+pub(crate) fn payload_locations(
+    frame: FrameExtent,
     records: &[Staged],
 ) -> impl Iterator<Item = Location> + '_ {
     let first = FRAME_HEADER_BYTES + records.len() * RECORD_HEADER_BYTES;
     let first = Location::new(frame.slot, frame.offset()).plus(first);
     records.iter().scan(first, |next, record| {
-        let place = *next;
-        *next = place.plus(record.body_bytes() - RECORD_HEADER_BYTES);
-        Some(place)
+        let location = *next;
+        *next = location.plus(record.body_bytes() - RECORD_HEADER_BYTES);
+        Some(location)
     })
 }

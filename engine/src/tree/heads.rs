@@ -45,8 +45,8 @@ impl Heads {
         let shared = between.unwrap_or_else(|| first.key().shared_bytes(last.key()));
         heads.fenced = between.is_some();
         heads.skip = u16::try_from(shared).unwrap_or(u16::MAX);
-        for (place, item) in heads.lines.as_flattened_mut().iter_mut().zip(sorted) {
-            *place = head(item.key().as_slice(), heads.skip.into());
+        for (stored, item) in heads.lines.as_flattened_mut().iter_mut().zip(sorted) {
+            *stored = head(item.key().as_slice(), heads.skip.into());
         }
         heads
     }
@@ -67,9 +67,9 @@ impl Heads {
         }
         let target = head(key, self.skip.into());
         let below = self.count_below(target);
-        let alike = self.lines.as_flattened()[below..].iter().take_while(|head| **head == target);
+        let equal = self.lines.as_flattened()[below..].iter().take_while(|head| **head == target);
         // Clamp to the item count, because the filler equals a head of all ones.
-        let end = sorted.len().min(below + alike.count());
+        let end = sorted.len().min(below + equal.count());
         match sorted[below..end].binary_search_by(|item| item.key().as_slice().cmp(key)) {
             Ok(at) => Ok(below + at),
             Err(at) => Err(below + at),
@@ -105,7 +105,7 @@ impl Heads {
     }
 
     /// Prefetches the heads by reading the first word of each line and the very last word, because
-    /// the lines may not be aligned with CPU cache lines. See [`super::warm`].
+    /// the lines may not be aligned with CPU cache lines. See [`super::prefetch`].
     #[inline]
     pub(super) fn touch(&self) -> usize {
         let lines = self.lines.iter().fold(0, |sum, line| sum ^ line[0] as usize);
@@ -131,9 +131,9 @@ impl Heads {
         let skip = usize::from(self.skip);
         assert!(sorted.is_sorted_by(|a, b| a.key().as_slice() < b.key().as_slice()));
         assert!(!self.fenced || skip <= fences.shared_bytes().unwrap_or(0));
-        for (at, place) in self.lines.as_flattened().iter().enumerate() {
+        for (at, stored) in self.lines.as_flattened().iter().enumerate() {
             let expected = sorted.get(at).map_or(VACANT, |item| head(item.key().as_slice(), skip));
-            assert_eq!(*place, expected);
+            assert_eq!(*stored, expected);
         }
         for item in sorted {
             let key = item.key().as_slice();
@@ -173,7 +173,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_head_is_the_padded_bytes_after_the_prefix() {
+    fn head_is_zero_padded_bytes_after_prefix() {
         for length in 0..40_u8 {
             let key = (1..=length).collect::<Vec<u8>>();
             for skip in 0..=key.len() {
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_with_equal_heads_and_heads_of_ones_are_told_apart() {
+    fn search_distinguishes_equal_and_all_ones_heads() {
         let zeros = (0..20).map(|n| vec![0; n]);
         let ones = (0..20).map(|n| vec![255; n + 1]);
         let keys = zeros.chain(ones).map(|bytes| Key::new(&bytes)).collect::<Vec<_>>();

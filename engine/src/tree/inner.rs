@@ -4,12 +4,14 @@ use super::fences::Fences;
 use super::heads::{FANOUT, Heads};
 use super::key::Key;
 use super::leaf::ITEMS_MAX;
-use super::node::{Node, Path, WIDTH_JOINED_MAX, WIDTH_MIN, insert_tightly, touch_owners, trim};
+use super::node::{
+    Node, Path, WIDTH_JOINED_MAX, WIDTH_MIN, insert_with_linear_growth, touch_ref_counts, trim,
+};
 
 /// The number of siblings on each side that are checked for free space before a full leaf is split.
-const REACH: usize = 6;
+const SIBLING_DISTANCE_MAX: usize = 6;
 /// The minimum free capacity of a sibling that makes moving items worthwhile.
-const ROOM_MIN: u64 = 4;
+const FREE_ITEMS_MIN: u64 = 4;
 
 /// An inner node. Each separator is greater than all keys of the child to its left, and at most the
 /// keys of the child to its right.
@@ -24,7 +26,7 @@ pub(super) struct Inner<V> {
 
 impl<V> Clone for Inner<V> {
     fn clone(&self) -> Inner<V> {
-        touch_owners(&self.children);
+        touch_ref_counts(&self.children);
         Inner {
             heads: self.heads.clone(),
             separators: self.separators.clone(),
@@ -87,13 +89,13 @@ impl<V> Inner<V> {
     }
 
     /// Inserts the node that child `at` split off, with its separator.
-    fn adopt(&mut self, at: usize, (separator, node): (Key, Node<V>), fences: Fences<'_>) {
+    fn insert_split(&mut self, at: usize, (separator, node): (Key, Node<V>), fences: Fences<'_>) {
         let count = node.count();
         self.counts[at] -= count;
-        insert_tightly(&mut self.counts, at + 1, count);
-        insert_tightly(&mut self.separators, at, separator);
+        insert_with_linear_growth(&mut self.counts, at + 1, count);
+        insert_with_linear_growth(&mut self.separators, at, separator);
         self.heads.insert(at, &self.separators, fences);
-        insert_tightly(&mut self.children, at + 1, node);
+        insert_with_linear_growth(&mut self.children, at + 1, node);
     }
 
     fn trim(&mut self) {
@@ -113,12 +115,12 @@ impl<V: Clone> Inner<V> {
         value: V,
     ) -> Option<(Key, Inner<V>)> {
         let mut at = self.route(key);
-        if self.children[at].is_full_leaf() && self.relieve(at, fences) {
+        if self.children[at].is_full_leaf() && self.shift_to_sibling(at, fences) {
             at = self.route(key);
         }
         self.counts[at] += 1;
         let split = self.children[at].insert(fences.of_child(&self.separators, at), key, value)?;
-        self.adopt(at, split, fences);
+        self.insert_split(at, split, fences);
         if self.children.len() <= FANOUT {
             return None;
         }
@@ -136,7 +138,7 @@ impl<V: Clone> Inner<V> {
         let value =
             self.children[at].remove(fences.of_child(&self.separators, at), path, level + 1);
         if self.children[at].width() < WIDTH_MIN {
-            self.widen(at, fences);
+            self.rebalance_child(at, fences);
         }
         value
     }
@@ -166,37 +168,39 @@ impl<V: Clone> Inner<V> {
     /// Shifts items from the full leaf `at` toward the nearest sibling with free space, through the
     /// leaves in between. Returns whether there was such a sibling. Splitting alone would leave
     /// leaves a third empty.
-    fn relieve(&mut self, at: usize, fences: Fences<'_>) -> bool {
-        let near = (1..=REACH).flat_map(|steps| [at.checked_sub(steps), Some(at + steps)]);
+    fn shift_to_sibling(&mut self, at: usize, fences: Fences<'_>) -> bool {
+        let near =
+            (1..=SIBLING_DISTANCE_MAX).flat_map(|steps| [at.checked_sub(steps), Some(at + steps)]);
         let has_room = |to: &usize| {
-            self.counts.get(*to).is_some_and(|count| count + ROOM_MIN <= ITEMS_MAX as u64)
+            self.counts.get(*to).is_some_and(|count| count + FREE_ITEMS_MIN <= ITEMS_MAX as u64)
         };
         let Some(to) = near.flatten().find(has_room) else { return false };
         let moved = (ITEMS_MAX - self.children[to].width()) / 2;
         for left in to..at {
-            self.share(left, self.children[left].width() + moved, fences);
+            self.redistribute(left, self.children[left].width() + moved, fences);
         }
         for left in (at..to).rev() {
-            self.share(left, self.children[left].width() - moved, fences);
+            self.redistribute(left, self.children[left].width() - moved, fences);
         }
         self.heads = Heads::of(&self.separators, fences);
         true
     }
 
-    /// Rebalances leaves `left` and `left + 1` with [`super::leaf::Leaf::share`]. The caller must
-    /// recompute this node's heads.
-    fn share(&mut self, left: usize, width: usize, fences: Fences<'_>) {
+    /// Rebalances leaves `left` and `left + 1` with [`super::leaf::Leaf::redistribute`]. The caller
+    /// must recompute this node's heads.
+    fn redistribute(&mut self, left: usize, width: usize, fences: Fences<'_>) {
         let low = fences.of_child(&self.separators, left).low;
         let high = fences.of_child(&self.separators, left + 1).high;
         let [first, second] =
             self.children.get_disjoint_mut([left, left + 1]).expect("both siblings exist");
-        let separator = first.leaf_mut().share(second.leaf_mut(), width, Fences { low, high });
+        let separator =
+            first.leaf_mut().redistribute(second.leaf_mut(), width, Fences { low, high });
         (self.counts[left], self.counts[left + 1]) = (first.count(), second.count());
         self.separators[left] = separator;
     }
 
     /// Merges or rebalances the underfull child `at` with a sibling.
-    fn widen(&mut self, at: usize, fences: Fences<'_>) {
+    fn rebalance_child(&mut self, at: usize, fences: Fences<'_>) {
         let left = at.saturating_sub(1);
         let separator = self.separators.remove(left);
         self.heads.remove(left);
@@ -204,7 +208,7 @@ impl<V: Clone> Inner<V> {
         self.counts[left] += self.counts.remove(left + 1);
         let within = fences.of_child(&self.separators, left);
         if let Some(split) = self.children[left].join(separator, right, within) {
-            self.adopt(left, split, fences);
+            self.insert_split(left, split, fences);
         }
         self.trim();
     }

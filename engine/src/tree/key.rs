@@ -14,10 +14,10 @@ pub(super) enum Key {
 impl Key {
     pub(super) fn new(bytes: &[u8]) -> Key {
         let mut short = [0; SHORT_BYTES_MAX];
-        let Some(place) = short.get_mut(..bytes.len()) else {
+        let Some(prefix) = short.get_mut(..bytes.len()) else {
             return Key::Long(bytes.into());
         };
-        place.copy_from_slice(bytes);
+        prefix.copy_from_slice(bytes);
         Key::Short(u8::try_from(bytes.len()).expect("at most 30"), short)
     }
 
@@ -73,7 +73,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn a_key_gives_back_its_bytes_at_every_length() {
+    fn key_round_trips_at_every_length() {
         for length in 0..70 {
             let bytes = (0..length).collect::<Vec<u8>>();
             assert_eq!(Key::new(&bytes).as_slice(), bytes);
@@ -82,7 +82,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_separator_is_above_the_lower_key_and_as_short_as_it_can_be(
+        fn separator_is_shortest_key_above_lower_bound(
             shared in 0_usize..40,
             a in prop::collection::vec(0_u8..3, 0..40),
             b in prop::collection::vec(0_u8..3, 0..40),

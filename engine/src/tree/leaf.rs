@@ -84,7 +84,7 @@ impl<V> Leaf<V> {
         let at = self.search(key).expect_err("the key is absent");
         let item = Item { key: Key::new(key), value };
         if self.items.len() < ITEMS_MAX {
-            self.make_room(1);
+            self.reserve(1);
             self.items.insert(at, item);
             self.heads.insert(at, &self.items, fences);
             return None;
@@ -92,7 +92,7 @@ impl<V> Leaf<V> {
         // Split at the end for ascending inserts, so that the leaves stay full.
         let kept = if fences.is_rightmost() && at == ITEMS_MAX { ITEMS_MAX } else { ITEMS_MAX / 2 };
         let mut right = Leaf::EMPTY;
-        right.make_room(ITEMS_MAX);
+        right.reserve(ITEMS_MAX);
         right.items.extend(self.items.drain(kept..));
         match at.checked_sub(kept) {
             Some(at) => right.items.insert(at, item),
@@ -121,7 +121,7 @@ impl<V> Leaf<V> {
     ) -> Option<(Key, Leaf<V>)> {
         let width = self.items.len() + right.items.len();
         if width > WIDTH_JOINED_MAX {
-            return Some((self.share(&mut right, width / 2, fences), right));
+            return Some((self.redistribute(&mut right, width / 2, fences), right));
         }
         self.items.reserve_exact(right.items.len());
         self.items.append(&mut right.items);
@@ -133,12 +133,17 @@ impl<V> Leaf<V> {
     /// separator.
     ///
     /// Requires: neither leaf ends up empty or overfull, and `fences` encloses both.
-    pub(super) fn share(&mut self, right: &mut Leaf<V>, width: usize, fences: Fences<'_>) -> Key {
+    pub(super) fn redistribute(
+        &mut self,
+        right: &mut Leaf<V>,
+        width: usize,
+        fences: Fences<'_>,
+    ) -> Key {
         if let Some(taken) = width.checked_sub(self.items.len()) {
-            self.make_room(taken);
+            self.reserve(taken);
             self.items.extend(right.items.drain(..taken));
         } else {
-            right.make_room(self.items.len() - width);
+            right.reserve(self.items.len() - width);
             right.items.splice(..0, self.items.drain(width..));
         }
         self.separate(right, fences)
@@ -161,7 +166,7 @@ impl<V> Leaf<V> {
 
     /// Ensures capacity for `more` items. A leaf grows to its full capacity in one step, because
     /// smaller steps cost more in fragmentation than they save.
-    fn make_room(&mut self, more: usize) {
+    fn reserve(&mut self, more: usize) {
         if self.items.len() + more > self.items.capacity() {
             self.items.reserve_exact(ITEMS_MAX - self.items.len());
         }

@@ -5,7 +5,7 @@ use super::heads::FANOUT;
 use super::inner::Inner;
 use super::key::Key;
 use super::leaf::{ITEMS_MAX, Leaf};
-use super::warm::touch;
+use super::prefetch::touch;
 use triomphe::{Arc, UniqueArc};
 
 /// A node with fewer items or children than this after a removal is merged or rebalanced with a
@@ -49,7 +49,7 @@ impl Path {
 
     #[inline]
     pub(super) fn set(&mut self, level: usize, at: usize) {
-        self.0[level] = place(at);
+        self.0[level] = path_index(at);
     }
 }
 
@@ -120,7 +120,7 @@ impl<V> Node<V> {
         }
     }
 
-    /// Prefetches the node's reference count and heads; see [`super::warm`].
+    /// Prefetches the node's reference count and heads; see [`super::prefetch`].
     #[inline]
     pub(super) fn touch(&self) -> usize {
         // The reference count precedes the heads, and is read before the node is modified.
@@ -151,11 +151,11 @@ impl<V> Node<V> {
             match node.kind() {
                 Kind::Inner(inner) => {
                     let at = inner.route(key);
-                    *step = place(at);
+                    *step = path_index(at);
                     node = &inner.children()[at];
                 }
                 Kind::Leaf(leaf) => {
-                    *step = place(leaf.search(key).ok()?);
+                    *step = path_index(leaf.search(key).ok()?);
                     return Some(path);
                 }
             }
@@ -271,8 +271,8 @@ impl<V: Clone> Node<V> {
         value: V,
     ) -> Option<(Key, Node<V>)> {
         match self.kind_mut() {
-            Kind::Inner(inner) => inner.insert(fences, key, value).map(shared),
-            Kind::Leaf(leaf) => leaf.insert(fences, key, value).map(shared),
+            Kind::Inner(inner) => inner.insert(fences, key, value).map(into_node),
+            Kind::Leaf(leaf) => leaf.insert(fences, key, value).map(into_node),
         }
     }
 
@@ -294,40 +294,40 @@ impl<V: Clone> Node<V> {
     ) -> Option<(Key, Node<V>)> {
         match (self.kind_mut(), Arc::unwrap_or_clone(right.0)) {
             (Kind::Inner(left), Kind::Inner(right)) => {
-                left.join(separator, right, fences).map(shared)
+                left.join(separator, right, fences).map(into_node)
             }
-            (Kind::Leaf(left), Kind::Leaf(right)) => left.join(right, fences).map(shared),
+            (Kind::Leaf(left), Kind::Leaf(right)) => left.join(right, fences).map(into_node),
             _ => unreachable!("all leaves have the same depth"),
         }
     }
 }
 
-fn shared<V>((separator, node): (Key, impl Into<Node<V>>)) -> (Key, Node<V>) {
+fn into_node<V>((separator, node): (Key, impl Into<Node<V>>)) -> (Key, Node<V>) {
     (separator, node.into())
 }
 
 /// Prefetches the reference counts of `nodes` before they are all updated. Plain loads overlap,
 /// whereas atomic updates are serialized.
-pub(super) fn touch_owners<V>(nodes: &[Node<V>]) {
+pub(super) fn touch_ref_counts<V>(nodes: &[Node<V>]) {
     touch(nodes.iter().map(|node| Arc::strong_count(&node.0)));
 }
 
 /// Inserts into a vector, growing its capacity by `GROWTH` instead of doubling it.
-pub(super) fn insert_tightly<T>(places: &mut Vec<T>, at: usize, new: T) {
-    if places.len() == places.capacity() {
-        places.reserve_exact(GROWTH);
+pub(super) fn insert_with_linear_growth<T>(vec: &mut Vec<T>, at: usize, new: T) {
+    if vec.len() == vec.capacity() {
+        vec.reserve_exact(GROWTH);
     }
-    places.insert(at, new);
+    vec.insert(at, new);
 }
 
 /// Shrinks a vector that has at least two growth steps of spare capacity.
-pub(super) fn trim<T>(places: &mut Vec<T>) {
-    if places.capacity() >= places.len() + 2 * GROWTH {
-        places.shrink_to(places.len().next_multiple_of(GROWTH));
+pub(super) fn trim<T>(vec: &mut Vec<T>) {
+    if vec.capacity() >= vec.len() + 2 * GROWTH {
+        vec.shrink_to(vec.len().next_multiple_of(GROWTH));
     }
 }
 
 #[inline]
-fn place(at: usize) -> u8 {
+fn path_index(at: usize) -> u8 {
     u8::try_from(at).expect("at most the fanout")
 }

@@ -40,7 +40,7 @@ impl<'a, V> Iterator for Range<'a, V> {
             }
             match self.front.leaves.next() {
                 Some(leaf) => self.front.items = leaf.leaf().items().iter(),
-                None => self.front = Place::of(self.root, rank).and_after(),
+                None => self.front = Cursor::of(self.root, rank).and_after(),
             }
         }
     }
@@ -60,7 +60,7 @@ impl<V> DoubleEndedIterator for Range<'_, V> {
             }
             match self.back.leaves.next_back() {
                 Some(leaf) => self.back.items = leaf.leaf().items().iter(),
-                None => self.back = Place::of(self.root, rank).and_before(),
+                None => self.back = Cursor::of(self.root, rank).and_before(),
             }
         }
     }
@@ -73,7 +73,7 @@ impl<'a, V> Side<'a, V> {
 }
 
 /// The position of the item with a given rank.
-struct Place<'a, V> {
+struct Cursor<'a, V> {
     /// The children of the leaf's parent. Empty if the leaf is the root.
     siblings: &'a [Node<V>],
     leaf_at: usize,
@@ -81,8 +81,8 @@ struct Place<'a, V> {
     item_at: usize,
 }
 
-impl<'a, V> Place<'a, V> {
-    fn of(root: &'a Node<V>, rank: u64) -> Place<'a, V> {
+impl<'a, V> Cursor<'a, V> {
+    fn of(root: &'a Node<V>, rank: u64) -> Cursor<'a, V> {
         let (mut node, mut rank) = (root, rank);
         let (mut siblings, mut leaf_at) = (&[][..], 0);
         while let Kind::Inner(inner) = node.kind() {
@@ -95,7 +95,7 @@ impl<'a, V> Place<'a, V> {
             node = &siblings[leaf_at];
         }
         let item_at = usize::try_from(rank).expect("within a leaf");
-        Place { siblings, leaf_at, items: node.leaf().items(), item_at }
+        Cursor { siblings, leaf_at, items: node.leaf().items(), item_at }
     }
 
     fn and_after(self) -> Side<'a, V> {

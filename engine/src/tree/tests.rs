@@ -96,7 +96,7 @@ fn scattered(count: u64) -> impl DoubleEndedIterator<Item = u64> {
 }
 
 #[test]
-fn an_empty_tree_has_nothing_to_find() {
+fn empty_tree_has_no_keys() {
     let mut pair = Pair::default();
     pair.check();
     pair.check_range(b"", None);
@@ -107,7 +107,7 @@ fn an_empty_tree_has_nothing_to_find() {
 }
 
 #[test]
-fn the_empty_key_is_a_key() {
+fn empty_key_is_valid() {
     let mut pair = Pair::of(scattered(200));
     pair.insert(b"", 7);
     pair.check();
@@ -129,7 +129,7 @@ fn keys_inserted_in_any_order_come_out_sorted() {
 }
 
 #[test]
-fn ascending_keys_leave_full_leaves_behind() {
+fn ascending_inserts_fill_leaves() {
     let pair = Pair::of(0..ITEMS_MAX as u64 * 100);
     assert_eq!(leaves(&pair.tree.root), 100);
 }
@@ -148,7 +148,7 @@ fn keys_in_any_order_fill_seven_eighths_of_their_leaves() {
 }
 
 #[test]
-fn a_tree_shrinks_to_one_leaf_as_keys_are_removed_in_any_order() {
+fn tree_shrinks_to_one_leaf_in_any_removal_order() {
     let count = 20_000;
     let orders: [Vec<u64>; 3] =
         [(0..count).collect(), (0..count).rev().collect(), scattered(count).collect()];
@@ -176,7 +176,7 @@ fn leaves_stay_at_least_half_full_on_average_when_most_keys_are_removed() {
 }
 
 #[test]
-fn a_view_does_not_change_with_the_tree() {
+fn view_is_unaffected_by_later_changes() {
     let mut pair = Pair::of(scattered(10_000));
     let view = pair.clone();
     for n in scattered(10_000) {
@@ -191,30 +191,30 @@ fn a_view_does_not_change_with_the_tree() {
 }
 
 #[test]
-fn keys_of_any_form_may_be_warmed() {
+fn prefetch_accepts_any_key() {
     for count in [0, 1, 60, 5_000] {
         let pair = Pair::of(scattered(count));
         let numbers = scattered(count).map(key);
         let others = [vec![], vec![0; 100], vec![255; 100], b"key".to_vec(), b"key-".to_vec()];
         let keys = numbers.chain(others).collect::<Vec<_>>();
-        let hints = pair.tree.warm(&keys.iter().map(Vec::as_slice).collect::<Vec<_>>());
+        let hints = pair.tree.prefetch(&keys.iter().map(Vec::as_slice).collect::<Vec<_>>());
         assert_eq!(hints.len(), keys.len());
         for (key, hint) in keys.iter().zip(hints) {
             assert_eq!(pair.tree.get_hinted(key, hint), pair.tree.get(key));
         }
-        assert_eq!(pair.tree.warm(&[]), []);
+        assert_eq!(pair.tree.prefetch(&[]), []);
     }
 }
 
 #[test]
-fn hints_lead_to_their_keys_and_mislead_nobody_after_the_tree_has_changed() {
+fn hints_are_accurate_and_stale_hints_are_harmless() {
     let key = |number: u32| format!("{number:05}").into_bytes();
     let mut tree = Tree::new();
     for number in (0..20_000).step_by(2) {
         tree.insert(&key(number), number);
     }
     let keys: Vec<_> = (0..20_000).step_by(2).map(key).collect();
-    let hints = tree.warm(&keys.iter().map(Vec::as_slice).collect::<Vec<_>>());
+    let hints = tree.prefetch(&keys.iter().map(Vec::as_slice).collect::<Vec<_>>());
     let leads = |(key, hint): &(&Vec<u8>, &Hint)| tree.root.follow(&hint.0.unwrap(), key).is_some();
     assert!(keys.iter().zip(&hints).filter(leads).count() > keys.len() * 9 / 10);
     // Insert and remove keys until the tree is a single leaf, so that the hints become stale.
@@ -235,7 +235,7 @@ fn hints_lead_to_their_keys_and_mislead_nobody_after_the_tree_has_changed() {
 }
 
 #[test]
-fn a_look_for_an_absent_key_copies_nothing() {
+fn lookup_of_absent_key_copies_nothing() {
     let mut pair = Pair::of(scattered(10_000));
     let view = pair.clone();
     pair.update(b"absent", 1);
@@ -256,7 +256,7 @@ fn counts_agree_with_scans_over_many_ranges() {
 }
 
 #[test]
-fn remains_free_at_most_so_many_nodes_a_step_and_spare_what_others_share() {
+fn deferred_drop_is_bounded_and_keeps_shared_nodes() {
     let pair = Pair::of(scattered(20_000));
     let nodes = leaves(&pair.tree.root) + 10;
     let mut other = pair.clone();
@@ -264,12 +264,12 @@ fn remains_free_at_most_so_many_nodes_a_step_and_spare_what_others_share() {
         other.update(&key(n), 0);
     }
     let mut shared = pair.tree.clone().dismantle();
-    assert!(shared.work(1), "the root is shared, and nothing below it is touched");
+    assert!(shared.release_nodes(1), "the root is shared, and nothing below it is touched");
     pair.check();
 
     let Pair { tree, .. } = pair;
-    let mut remains = tree.dismantle();
-    let steps = (1..=nodes).find(|_| remains.work(10)).unwrap();
+    let mut deferred_drop = tree.dismantle();
+    let steps = (1..=nodes).find(|_| deferred_drop.release_nodes(10)).unwrap();
     assert!(steps > 5_000 / ITEMS_MAX / 10 && steps <= nodes / 10 + 1);
     other.check();
 }
@@ -281,15 +281,15 @@ fn dismantling_the_last_owner_drops_every_value() {
     for n in scattered(10_000) {
         tree.insert(&key(n), std::sync::Arc::clone(&counted));
     }
-    let mut remains = tree.dismantle();
-    assert!(!remains.work(50));
+    let mut deferred_drop = tree.dismantle();
+    assert!(!deferred_drop.release_nodes(50));
     assert!(std::sync::Arc::strong_count(&counted) > 1);
-    while !remains.work(50) {}
+    while !deferred_drop.release_nodes(50) {}
     assert_eq!(std::sync::Arc::strong_count(&counted), 1);
 }
 
 #[test]
-fn a_built_tree_has_full_leaves_and_takes_changes() {
+fn built_tree_has_full_leaves_and_accepts_updates() {
     for count in [0, 1, 50, 51, 52, 51 * 64, 51 * 64 + 1, 30_000] {
         let mut builder = Builder::new();
         let mut model = Model::new();
@@ -341,7 +341,7 @@ fn runs_made_on_other_threads_join_into_one_tree() {
 
 #[test]
 #[should_panic = "keys must ascend"]
-fn a_builder_refuses_keys_out_of_order() {
+fn builder_rejects_unsorted_keys() {
     let mut builder = Builder::new();
     builder.push(b"b", 1);
     builder.push(b"a", 2);
@@ -349,7 +349,7 @@ fn a_builder_refuses_keys_out_of_order() {
 
 #[test]
 #[should_panic = "runs must ascend"]
-fn a_builder_refuses_runs_out_of_order() {
+fn builder_rejects_unsorted_runs() {
     let mut builder = Builder::new();
     builder.push(b"b", 1);
     let mut run = Run::new();
@@ -423,8 +423,8 @@ fn run(ops: Vec<Op>) {
             Op::Dismantle(nodes_max) => {
                 if let Some(view) = views.pop() {
                     view.check();
-                    let mut remains = view.tree.dismantle();
-                    remains.work(nodes_max);
+                    let mut deferred_drop = view.tree.dismantle();
+                    deferred_drop.release_nodes(nodes_max);
                 }
             }
             Op::Range(start, end) => pair.check_range(&start, end.as_deref()),
@@ -449,7 +449,7 @@ fn run(ops: Vec<Op>) {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
     #[test]
-    fn any_sequence_of_changes_leaves_what_a_btree_map_would_hold(
+    fn random_operations_match_btree_map(
         ops in prop::collection::vec(ops(), 0..120),
     ) {
         run(ops);

@@ -319,7 +319,7 @@ impl Run {
             (self.walk, self.frame) = (None, None);
             return None;
         }
-        if !self.is_reading && walk.wants(AHEAD_BYTES) {
+        if !self.is_reading && walk.needs_more(AHEAD_BYTES) {
             self.is_reading = true;
             return Some(read_of(walk, slot_bytes));
         }
@@ -371,7 +371,7 @@ impl Run {
             *next += 1;
         }
         if *next == frame.records.len() {
-            walk.pass();
+            walk.consume_frame();
             self.frame = None;
         }
         bytes

@@ -114,7 +114,7 @@ impl Reader {
     /// Caches a value just read from disk. The slot's salt is still valid, because a slot is not
     /// reused during a read.
     fn keep(&self, wanted: &Wanted, value: &[u8]) {
-        let life = self.tail.read().life(wanted.location.slot());
+        let life = self.tail.read().segment_salt(wanted.location.slot());
         self.cache.put(wanted, value, life);
     }
 
@@ -123,7 +123,7 @@ impl Reader {
         if let Some(cached) = tail.at(location, bytes) {
             return Found::InFrame(cached);
         }
-        let life = tail.life(location.slot());
+        let life = tail.segment_salt(location.slot());
         drop(tail);
         self.cache.get(location, life).map_or(Found::Nothing, Found::Kept)
     }

@@ -37,11 +37,11 @@ use crate::format::RECORD_COUNT_MAX;
 use crate::mutant::{self, Mutant};
 use crate::options::Options;
 use crate::random::Random;
-use crate::segment::frame::{FrameKind, FramePlace, Staged, padded_frame_bytes, record_bytes};
+use crate::segment::frame::{FrameExtent, FrameKind, Staged, padded_frame_bytes, record_bytes};
 use crate::segment::header::{Segment, SegmentKind};
 use crate::segment::recent::SharedFrames;
 use crate::segment::writer::{
-    Built, FrameContent, Restated, SegmentWriter, body_bytes, payload_places,
+    BuiltFrame, CarriedState, FrameContent, SegmentWriter, body_bytes, payload_locations,
 };
 use crate::types::{HardState, Location, Position, ValuesOwner};
 
@@ -206,7 +206,7 @@ impl ValueLog {
         owner: ValuesOwner,
         ready_slot: Option<u32>,
         shown: u64,
-    ) -> Option<Built> {
+    ) -> Option<BuiltFrame> {
         if !self.has_waiting(owner) || !self.in_flight.is_empty() {
             return None;
         }
@@ -223,7 +223,7 @@ impl ValueLog {
         self.leave_sealed(shown);
         self.number += 1;
         let names = (self.number, self.random.nonzero());
-        self.lane(owner).writer.open(slot, names, Restated::default());
+        self.lane(owner).writer.open(slot, names, CarriedState::default());
         let (unsettled, since) = (Vec::new(), Since::Needed);
         self.segments.push_back(Holding { slot, owner, unsettled, has_settled: false, since });
     }
@@ -247,8 +247,8 @@ impl ValueLog {
         staged
     }
 
-    fn build(&mut self, owner: ValuesOwner, staged: &[Staged]) -> Built {
-        let place = self.lane(owner).writer.next_place(body_bytes(staged));
+    fn build(&mut self, owner: ValuesOwner, staged: &[Staged]) -> BuiltFrame {
+        let place = self.lane(owner).writer.next_extent(body_bytes(staged));
         self.place(&place, staged);
         let writer = &mut self.lane(owner).writer;
         // Only one frame is in flight at a time, so all earlier frames are durable.
@@ -262,11 +262,11 @@ impl ValueLog {
     }
 
     /// Computes the location of each staged batch and marks the batch as pending in its segment.
-    fn place(&mut self, frame: &FramePlace, staged: &[Staged]) {
+    fn place(&mut self, frame: &FrameExtent, staged: &[Staged]) {
         let mut segments = self.segments.iter_mut();
         let segment = segments.find(|segment| segment.slot == frame.slot);
         let segment = segment.expect("the open segment is among them");
-        for (placed, location) in self.in_flight.iter_mut().zip(payload_places(*frame, staged)) {
+        for (placed, location) in self.in_flight.iter_mut().zip(payload_locations(*frame, staged)) {
             placed.location = location;
             segment.unsettled.push(placed.id);
         }

@@ -958,7 +958,7 @@ fn blocks_that_cannot_be_read_are_handed_up_as_damaged_ones_are() {
     for seed in 0..2 * blocks.len() {
         subject.restore();
         for (slot, offset) in [blocks[seed % blocks.len()], blocks[seed * 7 % blocks.len()]] {
-            subject.world.disk.refuse_page(&format!("seg/{slot:08x}.seg"), offset);
+            subject.world.disk.make_page_unreadable(&format!("seg/{slot:08x}.seg"), offset);
         }
         match subject.world.try_open() {
             Ok(recovered) => {
@@ -973,14 +973,14 @@ fn blocks_that_cannot_be_read_are_handed_up_as_damaged_ones_are() {
                 subject.world.settle();
                 subject.world.options.on_damage = OnDamage::Refuse;
                 subject.world.open_and_check("what could not be read was repaired");
-                subject.world.disk.mend();
+                subject.world.disk.clear_unreadable_pages();
                 subject.world.open_and_check("what can be read again");
                 subject.world.options.on_damage = OnDamage::HandUp;
             }
             Err(OpenError::Damaged { .. } | OpenError::Unreadable { .. }) => refused += 1,
             Err(error) => panic!("seed {seed}: {error}"),
         }
-        subject.world.disk.mend();
+        subject.world.disk.clear_unreadable_pages();
         subject.world.disk.kill();
     }
     assert!(faulty > 20 && refused > 2, "{faulty} {refused}");

@@ -228,7 +228,7 @@ fn one_wrong_read_does_not_hide_a_segment_whose_header_is_lost() {
         }
         let opened = world.try_open();
         assert!(opened.is_err(), "draw {draw}: {opened:?}");
-        world.disk.forgive();
+        world.disk.clear_pending_faults();
     }
 }
 

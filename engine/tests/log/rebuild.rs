@@ -41,7 +41,7 @@ fn directory_that_is_refused_opens_once_it_is_given_up() {
     let harms: [(&str, Harm); 4] = [
         ("a slot that is missing", |world| world.disk.remove_file("seg/00000000.seg")),
         ("a slot that was cut", |world| world.disk.set_len("seg/00000000.seg", 4096)),
-        ("a block that is lost", |world| world.disk.refuse_page("seg/00000000.seg", 0)),
+        ("a block that is lost", |world| world.disk.make_page_unreadable("seg/00000000.seg", 0)),
         ("checkpoints that rot", |world| {
             let files = world.disk.files().into_iter();
             let is_checkpoint =

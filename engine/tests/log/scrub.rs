@@ -5,7 +5,7 @@ use std::io::ErrorKind;
 
 use engine::disk::simulated::{OpKind, SimImage};
 use engine::fuzzing::World;
-use engine::{Check, Damage, Event, Location, Rot, ScrubPlace, ScrubStatus, ValueBatch};
+use engine::{Check, Corruption, Damage, Event, Location, ScrubPlace, ScrubStatus, ValueBatch};
 
 const SLOT_BYTES: u64 = 1 << 20;
 const PIECE_BYTES: u64 = 256 << 10;
@@ -22,13 +22,13 @@ fn status(world: &mut World) -> ScrubStatus {
 }
 
 /// Runs the engine until a pass ends, and returns the corruption reported.
-fn pass(world: &mut World) -> Vec<Rot> {
+fn pass(world: &mut World) -> Vec<Corruption> {
     let before = status(world).passes;
     world.turn_until("a pass", |world| status(world).passes > before);
     take_found(world)
 }
 
-fn take_found(world: &mut World) -> Vec<Rot> {
+fn take_found(world: &mut World) -> Vec<Corruption> {
     let events = std::mem::take(&mut world.events).into_iter();
     events
         .filter_map(|event| if let Event::Damaged(rot) = event { Some(rot) } else { None })
@@ -66,7 +66,11 @@ fn aged(seed: u64, bytes_per_second: u64) -> World {
 }
 
 /// Restores `image`, opens it, applies `damage` and returns the findings of one pass.
-fn reopened(world: &mut World, image: &SimImage, damage: impl FnOnce(&mut World)) -> Vec<Rot> {
+fn reopened(
+    world: &mut World,
+    image: &SimImage,
+    damage: impl FnOnce(&mut World),
+) -> Vec<Corruption> {
     world.engine = None;
     world.disk.restore(image);
     world.try_open().unwrap();
@@ -117,7 +121,7 @@ fn a_flipped_bit_of_a_sealed_segment_is_found_by_one_pass() {
             assert_eq!(found, []);
             continue;
         };
-        let [Rot::Segment(damage)] = &found[..] else { panic!("{number}: {found:?}") };
+        let [Corruption::Segment(damage)] = &found[..] else { panic!("{number}: {found:?}") };
         assert_eq!(damage.slot, place.slot());
         assert!(damage.offset <= place.offset() && damage.offset + 300_000 > place.offset());
         match damage.indices {
@@ -144,7 +148,7 @@ fn a_flipped_bit_of_a_slot_that_only_checkpoints_need_is_found() {
         let found = reopened(&mut world, &image, |world| {
             world.disk.flip_bit(&slot_path(0), offset * 8 + 3);
         });
-        let [Rot::Segment(Damage { slot: 0, offset: at, .. })] = &found[..] else {
+        let [Corruption::Segment(Damage { slot: 0, offset: at, .. })] = &found[..] else {
             panic!("{offset}: {found:?}")
         };
         assert!(*at <= offset, "{offset}: {at}");
@@ -171,7 +175,7 @@ fn a_flipped_bit_of_a_kept_checkpoint_is_found() {
                 _ if offset < block_end => 4_096,
                 _ => bytes - 4_096,
             };
-            let [Rot::Checkpoint { index, offset: at, .. }] = &found[..] else {
+            let [Corruption::Checkpoint { index, offset: at, .. }] = &found[..] else {
                 panic!("{offset}: {found:?}")
             };
             assert_eq!((*index, *at), (info.at.index, start));
@@ -196,12 +200,13 @@ fn damage_behind_damage_is_found_too() {
             world.disk.flip_bit(&format!("ckpt/{:016x}.ckpt", info.at.index), 12 * 8);
         }
     });
-    let (segments, checkpoints): (Vec<&Rot>, Vec<&Rot>) =
-        found.iter().partition(|rot| matches!(rot, Rot::Segment(_)));
+    let (segments, checkpoints): (Vec<&Corruption>, Vec<&Corruption>) =
+        found.iter().partition(|rot| matches!(rot, Corruption::Segment(_)));
     assert!(segments.len() > 10, "{found:?}");
     assert_eq!(checkpoints.len(), 4, "{found:?}");
     // Each pass reports every location exactly once.
-    let unique: std::collections::BTreeSet<String> = found.iter().map(Rot::to_string).collect();
+    let unique: std::collections::BTreeSet<String> =
+        found.iter().map(Corruption::to_string).collect();
     assert_eq!(unique.len(), found.len());
     assert_eq!(pass(&mut world), found);
     assert_eq!(status(&mut world).damaged, 2 * found.len() as u64);
@@ -267,7 +272,7 @@ fn a_slot_that_goes_from_the_log_to_values_is_read_as_what_it_is_now() {
     assert_eq!(pass(&mut world), []);
     world.disk.flip_bit(&slot_path(places[0].slot()), (places[0].offset() + 1_000) * 8);
     let found = pass(&mut world);
-    let [Rot::Segment(damage)] = &found[..] else { panic!("{found:?}") };
+    let [Corruption::Segment(damage)] = &found[..] else { panic!("{found:?}") };
     assert_eq!((damage.slot, damage.check), (places[0].slot(), Check::RecordChecksum));
 }
 
@@ -282,7 +287,8 @@ fn a_block_that_the_device_refuses_is_damage_and_its_neighbours_are_not() {
             world.disk.fail_after(OpKind::Read, 0, ErrorKind::Other);
             world.disk.fail_after(OpKind::Read, 1 + block, ErrorKind::Other);
         });
-        let [Rot::Segment(Damage { slot: 0, offset, check: Check::Unreadable, .. })] = &found[..]
+        let [Corruption::Segment(Damage { slot: 0, offset, check: Check::Unreadable, .. })] =
+            &found[..]
         else {
             panic!("{block}: {found:?}")
         };
@@ -309,7 +315,7 @@ fn a_checkpoint_that_the_device_refuses_is_damage_of_that_block() {
         world.disk.fail_after(OpKind::Read, reads, ErrorKind::Other);
     });
     let oldest = world.engine().checkpoints().last().unwrap().at.index;
-    let expected = Rot::Checkpoint { index: oldest, offset: 0, check: Check::Unreadable };
+    let expected = Corruption::Checkpoint { index: oldest, offset: 0, check: Check::Unreadable };
     assert_eq!(found, [expected]);
 }
 
@@ -344,7 +350,7 @@ fn the_last_frame_of_a_segment_of_values_is_searched_if_it_was_sealed_since_the_
     for (at, check) in [(last.offset() + 1_000, Check::RecordChecksum), (frame, Check::Magic)] {
         world.disk.flip_bit(&slot_path(slot), at * 8);
         let found = pass(&mut world);
-        let [Rot::Segment(damage)] = &found[..] else { panic!("{found:?}") };
+        let [Corruption::Segment(damage)] = &found[..] else { panic!("{found:?}") };
         assert_eq!((damage.slot, damage.offset, damage.check), (slot, frame, check));
         world.disk.flip_bit(&slot_path(slot), at * 8);
     }

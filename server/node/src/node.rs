@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use engine::disk::open::{AnyDisk, OpenDiskError, medium_warning, open_disk};
+use engine::disk::open::{AnyDisk, OpenDiskError, durability_warning, open_disk};
 use engine::disk::signal::Signal;
 use engine::{DirLock, Engine, Identity, OnDamage, OpenError, Recovered};
 use parking_lot::{Mutex, RwLock};
@@ -433,7 +433,7 @@ impl Starter {
             Err(_) if self.stops.load(Ordering::Relaxed) => return Ok(()),
             locked => Some(locked?),
         };
-        if let Some(warning) = medium_warning(&path) {
+        if let Some(warning) = durability_warning(&path) {
             tracing::warn!(path = %path.display(), "{warning}");
         }
         let (mut disk, fallback) = open_disk(&path, self.config.io.backend())?;

@@ -1,7 +1,7 @@
 //! Handles engine events: completed writes and reads, checkpoints, disk space and corruption.
 
 use engine::disk::Disk;
-use engine::{CheckpointError, CheckpointOrigin, Entry, Event, ReadError, Rot};
+use engine::{CheckpointError, CheckpointOrigin, Corruption, Entry, Event, ReadError};
 use raft::{LoadId, LogIndex, WriteNumber};
 
 use crate::log_store::{batches_of, log_id_of};
@@ -81,8 +81,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                      from its peers; repeated corruption indicates a failing disk"
                 );
                 match rot {
-                    Rot::Segment(damage) => self.mender.found(damage.slot),
-                    Rot::Checkpoint { .. } => self.checkpointer.want(),
+                    Corruption::Segment(damage) => self.mender.found(damage.slot),
+                    Corruption::Checkpoint { .. } => self.checkpointer.want(),
                 }
             }
             Event::SlowWrite { latency_us } => {

@@ -8,7 +8,7 @@ use clap::Subcommand;
 use ctl::outcome::{Exit, Failure};
 use ctl::output::OutputArgs;
 use engine::disk::offline::OfflineDisk;
-use engine::{Hole, HoleFate, Inspection, LockWait, LookLock, OpenError, SegmentKind};
+use engine::{Hole, HoleFate, InspectLock, Inspection, LockWait, OpenError, SegmentKind};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::Value;
 
@@ -152,7 +152,7 @@ pub(super) fn inspect(dir: &Path) -> Result<Value, Failure> {
 /// A data directory that is locked for inspection, so that no node can open it meanwhile.
 struct InspectedDir<'a> {
     dir: &'a Path,
-    _lock: LookLock,
+    _lock: InspectLock,
 }
 
 impl<'a> InspectedDir<'a> {
@@ -169,7 +169,7 @@ impl<'a> InspectedDir<'a> {
                 format!("{} is not a holdfast data directory: it has no META file", dir.display());
             return Err(Failure::new(Exit::Of(66), message));
         }
-        let lock = LookLock::acquire_with(dir, on_wait).map_err(|error| unreadable(&error))?;
+        let lock = InspectLock::acquire_with(dir, on_wait).map_err(|error| unreadable(&error))?;
         Ok(InspectedDir { dir, _lock: lock })
     }
 

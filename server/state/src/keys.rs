@@ -240,7 +240,7 @@ impl Keys {
     }
 
     pub(crate) fn warm(&self, keys: &[&[u8]]) -> Vec<Hint> {
-        self.tree.warm(keys)
+        self.tree.prefetch(keys)
     }
 
     pub(crate) fn mortal(&self) -> &Mortal {

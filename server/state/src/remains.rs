@@ -23,7 +23,7 @@ impl fmt::Debug for Remains {
 impl Remains {
     pub(crate) fn with<V: Clone + Send + Sync + 'static>(mut self, tree: Tree<V>) -> Remains {
         let mut nodes = tree.dismantle();
-        self.0.push(Box::new(move |nodes_max| nodes.work(nodes_max)));
+        self.0.push(Box::new(move |nodes_max| nodes.release_nodes(nodes_max)));
         self
     }
 

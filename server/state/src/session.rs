@@ -263,7 +263,7 @@ impl Sessions {
     pub(crate) fn warm(&self, ids: impl Iterator<Item = u64>) -> Vec<Hint> {
         let keys: SmallVec<[_; 64]> = ids.map(key_of).collect();
         let keys: SmallVec<[_; 64]> = keys.iter().map(|key| &key[..]).collect();
-        let hints = self.table.warm(&keys);
+        let hints = self.table.prefetch(&keys);
         let find = |(key, hint): (&&[u8], &Hint)| self.table.get_hinted(key, *hint);
         let sessions: SmallVec<[_; 64]> = keys.iter().zip(&hints).filter_map(find).collect();
         let firsts = sessions.iter().filter_map(|session| *session.window.front()?);

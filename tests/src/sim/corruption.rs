@@ -219,7 +219,7 @@ impl Corrupter {
         }
         let CoveredFrame { slot, offset, bytes, .. } = *self.random.pick(&frames);
         let block = self.random.below(bytes / BLOCK_BYTES as u64);
-        node.disk().refuse_page(&slot_path(slot), offset + block * BLOCK_BYTES as u64);
+        node.disk().make_page_unreadable(&slot_path(slot), offset + block * BLOCK_BYTES as u64);
         // An unreadable block does not show in the disk copy that verification uses.
         ctx.fault_budget.mark_persistent(node.id());
         true

@@ -538,7 +538,7 @@ impl World {
         let faults = self.disk_faults();
         for node in &mut self.nodes {
             node.disk().set_faults(faults.clone());
-            node.disk().forgive();
+            node.disk().clear_pending_faults();
             node.burn_fuse(u64::MAX);
         }
         self.revive();

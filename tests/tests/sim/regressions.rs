@@ -26,7 +26,7 @@ pub(crate) const ALL: &[Regression] = &[
         seed: 1019,
         profile: "mixed",
         story: "an entry committed before its frame was written was applied with the location of \
-                the entry that it replaced; tested in engine/src/log/places.rs",
+                the entry that it replaced; tested in engine/src/log/locations.rs",
     },
     Regression {
         seed: 21,

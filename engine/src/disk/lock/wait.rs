@@ -21,9 +21,9 @@ use super::{LOCK, failed};
 use crate::error::OpenError;
 
 /// How long a node waits for a running process to release the lock.
-const RUNNING_MAX: Duration = Duration::from_secs(2);
+const RUNNING_WAIT_MAX: Duration = Duration::from_secs(2);
 /// How long to wait for the device to complete the I/O of an exited process.
-const ENDED_MAX: Duration = Duration::from_mins(10);
+const EXITED_WAIT_MAX: Duration = Duration::from_mins(10);
 
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_millis(50);
@@ -56,12 +56,12 @@ pub(super) fn lock(
     operation: FlockOperation,
     on_wait: &mut dyn FnMut(&LockWait<'_>) -> ControlFlow<()>,
 ) -> Result<(), OpenError> {
-    let refused = |source| failed("lock", &dir.join(LOCK), source);
-    let is_look = operation == FlockOperation::NonBlockingLockShared;
-    let running_max = if is_look { Duration::ZERO } else { RUNNING_MAX };
+    let lock_error = |source| failed("lock", &dir.join(LOCK), source);
+    let is_shared = operation == FlockOperation::NonBlockingLockShared;
+    let running_max = if is_shared { Duration::ZERO } else { RUNNING_WAIT_MAX };
     let (mut waited, mut pause) = (Duration::ZERO, PAUSE_MIN);
     let mut next_report = Duration::ZERO;
-    while !is_taken(file, operation).map_err(refused)? {
+    while !try_lock(file, operation).map_err(lock_error)? {
         if waited >= next_report {
             next_report = waited + Duration::from_secs(1);
             match running_holder(file) {
@@ -69,11 +69,11 @@ pub(super) fn lock(
                     let (dir, holder) = (dir.display().to_string(), format!(" (pid {pid})"));
                     return Err(OpenError::Locked { dir, holder });
                 }
-                None if waited >= ENDED_MAX => return Err(refused(stuck())),
+                None if waited >= EXITED_WAIT_MAX => return Err(lock_error(timeout_error())),
                 None if !waited.is_zero() => {
                     let wait = LockWait { dir, seconds: waited.as_secs() };
                     if on_wait(&wait).is_break() {
-                        return Err(refused(io::ErrorKind::Interrupted.into()));
+                        return Err(lock_error(io::ErrorKind::Interrupted.into()));
                     }
                 }
                 Some(_) | None => {}
@@ -92,8 +92,8 @@ pub(super) fn lock_dir(dir: &Path, operation: FlockOperation) -> Result<File, Op
     let file = File::open(dir).map_err(|source| failed("open", dir, source))?;
     let mut waited = Duration::ZERO;
     // Errors count as success, because NFS and some other file systems cannot lock directories.
-    while !is_taken(&file, operation).unwrap_or(true) {
-        if waited >= RUNNING_MAX {
+    while !try_lock(&file, operation).unwrap_or(true) {
+        if waited >= RUNNING_WAIT_MAX {
             let holder = format!(", which has locked the directory but not its {LOCK} file");
             return Err(OpenError::Locked { dir: dir.display().to_string(), holder });
         }
@@ -103,7 +103,7 @@ pub(super) fn lock_dir(dir: &Path, operation: FlockOperation) -> Result<File, Op
     Ok(file)
 }
 
-fn is_taken(file: &File, operation: FlockOperation) -> io::Result<bool> {
+fn try_lock(file: &File, operation: FlockOperation) -> io::Result<bool> {
     match flock(file, operation) {
         Ok(()) => Ok(true),
         Err(Errno::WOULDBLOCK | Errno::INTR) => Ok(false),
@@ -111,7 +111,7 @@ fn is_taken(file: &File, operation: FlockOperation) -> io::Result<bool> {
     }
 }
 
-fn stuck() -> io::Error {
+fn timeout_error() -> io::Error {
     let why = "the lock has been held for 10 minutes, but its holder is not visible; either the \
         device has not completed the pending writes of an exited process (see the kernel log), or \
         another container uses the directory";
@@ -167,7 +167,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_process_that_has_ended_is_told_from_its_name() {
+    fn zombie_state_is_parsed_after_process_name() {
         assert!(is_zombie("7 (holdfast) Z 1 7 7"));
         assert!(is_zombie("7 (a) R (b) Z 1 7 7"));
         assert!(!is_zombie("7 (holdfast) S 1 7 7"));

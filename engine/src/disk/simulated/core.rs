@@ -21,13 +21,13 @@ pub(super) struct Core {
     pub(super) now_us: u64,
     pub(super) volume: Volume,
     /// In-flight operations, ordered by due time and then by submission.
-    pub(super) flights: BTreeMap<(u64, OpNumber), Flight>,
+    pub(super) in_flight_ops: BTreeMap<(u64, OpNumber), InFlightOp>,
     /// In-flight operations of a killed process, held until the next process starts.
-    left_behind: Vec<(OpNumber, Flight)>,
+    orphaned: Vec<(OpNumber, InFlightOp)>,
     /// Completions that have not been polled yet.
     ready: VecDeque<(OpNumber, Completion)>,
     /// Operations that are in flight or whose completions have not been polled.
-    unseen: BTreeSet<OpNumber>,
+    unpolled: BTreeSet<OpNumber>,
     /// The current process number. Handles with an older number are dead.
     pub(super) process: u64,
     open: BTreeMap<FileId, Inode>,
@@ -35,11 +35,11 @@ pub(super) struct Core {
     ops: OpNumber,
     injected: Vec<Injected>,
     /// Pages that fail every read.
-    refused: BTreeSet<(Inode, u64)>,
+    unreadable_pages: BTreeSet<(Inode, u64)>,
     stalled_until_us: u64,
 }
 
-pub(super) struct Flight {
+pub(super) struct InFlightOp {
     /// `None` if the submitting process was killed, so no completion is delivered.
     tag: Option<Tag>,
     action: Action,
@@ -55,8 +55,8 @@ enum Action {
     Read { inode: Inode, offset: u64, buf: AlignedBuf },
     Sync { inode: Inode, covered: Covered },
     SyncDir { path: String, covered: Covered },
-    Names,
-    Refused(io::Error),
+    DirChange,
+    Rejected(io::Error),
 }
 
 struct Injected {
@@ -73,16 +73,16 @@ impl Core {
             counters: SimCounters::default(),
             now_us: 0,
             volume: Volume::default(),
-            flights: BTreeMap::new(),
-            left_behind: Vec::new(),
+            in_flight_ops: BTreeMap::new(),
+            orphaned: Vec::new(),
             ready: VecDeque::new(),
-            unseen: BTreeSet::new(),
+            unpolled: BTreeSet::new(),
             process: 0,
             open: BTreeMap::new(),
             opened: 0,
             ops: 0,
             injected: Vec::new(),
-            refused: BTreeSet::new(),
+            unreadable_pages: BTreeSet::new(),
             stalled_until_us: 0,
         }
     }
@@ -94,9 +94,9 @@ impl Core {
         let kind = OpKind::of(&op);
         let fault = self.fault_of(kind);
         let due_us = self.now_us.max(self.stalled_until_us) + self.latency_us(kind);
-        let action = self.begin(number, op, fault).unwrap_or_else(Action::Refused);
-        self.unseen.insert(number);
-        self.flights.insert((due_us, number), Flight { tag: Some(tag), action, fault });
+        let action = self.begin(number, op, fault).unwrap_or_else(Action::Rejected);
+        self.unpolled.insert(number);
+        self.in_flight_ops.insert((due_us, number), InFlightOp { tag: Some(tag), action, fault });
     }
 
     fn latency_us(&mut self, kind: OpKind) -> u64 {
@@ -154,16 +154,16 @@ impl Core {
                 Action::Sync { inode: self.inode(file)?, covered: self.covered(number) }
             }
             Op::SyncDir { path } => Action::SyncDir { path, covered: self.covered(number) },
-            Op::Rename { from, to } => self.begin_names(number, Effect::Rename { from, to }),
-            Op::Remove { path } => self.begin_names(number, Effect::Remove { path }),
-            Op::MakeDir { path } => self.begin_names(number, Effect::MakeDir { path }),
+            Op::Rename { from, to } => self.begin_dir_change(number, Effect::Rename { from, to }),
+            Op::Remove { path } => self.begin_dir_change(number, Effect::Remove { path }),
+            Op::MakeDir { path } => self.begin_dir_change(number, Effect::MakeDir { path }),
         };
         Ok(action)
     }
 
-    fn begin_names(&mut self, number: OpNumber, effect: Effect) -> Action {
+    fn begin_dir_change(&mut self, number: OpNumber, effect: Effect) -> Action {
         self.volume.start(number, effect);
-        Action::Names
+        Action::DirChange
     }
 
     fn begin_write(
@@ -180,18 +180,18 @@ impl Core {
         let end = offset + buf.as_slice().len() as u64;
         let target = match fault {
             Some(Fault::Lost) => None,
-            Some(Fault::Misdirected) => self.volume.elsewhere(pages.len(), &mut self.random),
+            Some(Fault::Misdirected) => self.volume.random_location(pages.len(), &mut self.random),
             Some(Fault::Error(_) | Fault::Flipped) | None => Some((inode, offset)),
         };
         if let Some((inode, offset)) = target {
-            self.replace_refused(inode, offset, offset + (pages.len() * PAGE_BYTES) as u64);
+            self.remap_unreadable(inode, offset, offset + (pages.len() * PAGE_BYTES) as u64);
             self.volume.start(number, Effect::Write { inode, offset, pages, sync });
         }
         Action::Write { inode, end }
     }
 
     fn covered(&self, before: OpNumber) -> Covered {
-        Covered { before, unseen: self.unseen.clone() }
+        Covered { before, unpolled: self.unpolled.clone() }
     }
 
     fn inode(&self, file: FileId) -> io::Result<Inode> {
@@ -205,38 +205,38 @@ impl Core {
 
     fn check_readable(&self, inode: Inode, offset: u64, bytes: u64) -> io::Result<()> {
         let pages = (inode, offset)..(inode, offset + bytes);
-        match self.refused.range(pages).next() {
+        match self.unreadable_pages.range(pages).next() {
             Some(_) => Err(io::Error::other("the simulated disk cannot read this page")),
             None => Ok(()),
         }
     }
 
-    pub(super) fn refuse(&mut self, path: &str, offset: u64) {
+    pub(super) fn make_unreadable(&mut self, path: &str, offset: u64) {
         let inode = self.volume.open(path).expect("the file exists");
-        self.refused.insert((inode, offset));
+        self.unreadable_pages.insert((inode, offset));
     }
 
     /// Makes rewritten pages readable again, as a device does by remapping bad sectors.
-    fn replace_refused(&mut self, inode: Inode, offset: u64, end: u64) {
-        if !self.refused.is_empty() {
-            self.refused.retain(|page| *page < (inode, offset) || *page >= (inode, end));
+    fn remap_unreadable(&mut self, inode: Inode, offset: u64, end: u64) {
+        if !self.unreadable_pages.is_empty() {
+            self.unreadable_pages.retain(|page| *page < (inode, offset) || *page >= (inode, end));
         }
     }
 
-    pub(super) fn mend(&mut self) {
-        self.refused.clear();
+    pub(super) fn clear_unreadable_pages(&mut self) {
+        self.unreadable_pages.clear();
     }
 
     pub(super) fn advance(&mut self, now_us: u64) {
         self.now_us = self.now_us.max(now_us);
-        while let Some(entry) = self.flights.first_entry() {
+        while let Some(entry) = self.in_flight_ops.first_entry() {
             let (due_us, number) = *entry.key();
             if due_us > self.now_us {
                 break;
             }
-            let flight = entry.remove();
-            let tag = flight.tag;
-            let result = self.land(number, flight);
+            let in_flight = entry.remove();
+            let tag = in_flight.tag;
+            let result = self.complete(number, in_flight);
             if let Some(tag) = tag {
                 self.ready.push_back((number, Completion { tag, result }));
             }
@@ -245,7 +245,7 @@ impl Core {
 
     pub(super) fn next_due(&self) -> Option<u64> {
         if self.ready.is_empty() {
-            self.flights.keys().next().map(|(due_us, _)| *due_us)
+            self.in_flight_ops.keys().next().map(|(due_us, _)| *due_us)
         } else {
             Some(self.now_us)
         }
@@ -266,38 +266,38 @@ impl Core {
     pub(super) fn deliver(&mut self, out: &mut Vec<Completion>) {
         self.advance(self.now_us);
         for (number, completion) in self.ready.drain(..) {
-            self.unseen.remove(&number);
+            self.unpolled.remove(&number);
             out.push(completion);
         }
     }
 
-    fn land(&mut self, number: OpNumber, flight: Flight) -> io::Result<Done> {
-        match flight.fault {
-            Some(Fault::Error(kind)) => self.land_failed(number, flight.action, kind),
-            fault => self.land_well(number, flight.action, fault),
+    fn complete(&mut self, number: OpNumber, in_flight: InFlightOp) -> io::Result<Done> {
+        match in_flight.fault {
+            Some(Fault::Error(kind)) => self.complete_failed(number, in_flight.action, kind),
+            fault => self.complete_ok(number, in_flight.action, fault),
         }
     }
 
-    fn land_well(
+    fn complete_ok(
         &mut self,
         number: OpNumber,
         action: Action,
         fault: Option<Fault>,
     ) -> io::Result<Done> {
         match action {
-            Action::Refused(error) => return Err(error),
-            Action::Open { path, mode } => return self.land_open(number, &path, mode),
+            Action::Rejected(error) => return Err(error),
+            Action::Open { path, mode } => return self.complete_open(number, &path, mode),
             Action::Read { inode, offset, buf } => return Ok(self.read(inode, offset, buf, fault)),
             Action::Close { file } => {
                 self.open.remove(&file).ok_or_else(|| data_dir::not_open(file))?;
             }
             Action::Write { inode, end } => {
-                self.check_room(number, inode, end)?;
-                self.volume.arrive(number)?;
+                self.check_capacity(number, inode, end)?;
+                self.volume.apply_pending(number)?;
             }
             Action::Allocate { inode, bytes } => {
-                self.check_room(number, inode, bytes)?;
-                self.volume.arrive(number)?;
+                self.check_capacity(number, inode, bytes)?;
+                self.volume.apply_pending(number)?;
             }
             Action::Sync { inode, covered } => self.volume.file_mut(inode).sync(&covered),
             Action::SyncDir { path, covered } => {
@@ -305,19 +305,19 @@ impl Core {
                 self.volume.sync_dir(&path, &covered);
                 self.forget_unlinked();
             }
-            Action::Names => self.volume.arrive(number)?,
+            Action::DirChange => self.volume.apply_pending(number)?,
         }
         Ok(Done::Nothing)
     }
 
-    fn land_failed(
+    fn complete_failed(
         &mut self,
         number: OpNumber,
         action: Action,
         kind: io::ErrorKind,
     ) -> io::Result<Done> {
-        let abandoned = self.volume.abandon(number);
-        match (action, abandoned) {
+        let cancelled = self.volume.cancel(number);
+        match (action, cancelled) {
             (Action::Write { .. }, Some(Effect::Write { inode, offset, pages, .. })) => {
                 let file = self.volume.file_mut(inode);
                 if kind == io::ErrorKind::WriteZero {
@@ -336,10 +336,10 @@ impl Core {
         Err(io::Error::new(kind, "injected by the simulated disk"))
     }
 
-    fn land_open(&mut self, number: OpNumber, path: &str, mode: OpenMode) -> io::Result<Done> {
+    fn complete_open(&mut self, number: OpNumber, path: &str, mode: OpenMode) -> io::Result<Done> {
         path::check_file(path)?;
         if mode == OpenMode::CreateNew {
-            self.volume.arrive(number)?;
+            self.volume.apply_pending(number)?;
         }
         let inode = self.volume.open(path)?;
         let file = FileId(self.opened);
@@ -355,13 +355,13 @@ impl Core {
         mut buf: AlignedBuf,
         fault: Option<Fault>,
     ) -> Done {
-        let elsewhere = match fault {
+        let random_location = match fault {
             Some(Fault::Misdirected) => {
-                self.volume.elsewhere(buf.len() / PAGE_BYTES, &mut self.random)
+                self.volume.random_location(buf.len() / PAGE_BYTES, &mut self.random)
             }
             _ => None,
         };
-        let (inode, offset) = elsewhere.unwrap_or((inode, offset));
+        let (inode, offset) = random_location.unwrap_or((inode, offset));
         let read = self.volume.file(inode).current.read(offset, buf.as_mut_slice());
         self.counters.bytes_read += read as u64;
         if fault == Some(Fault::Flipped) && read > 0 {
@@ -374,7 +374,7 @@ impl Core {
     }
 
     /// Fails operation `number` if growing the file to `bytes` would exceed the disk's capacity.
-    fn check_room(&mut self, number: OpNumber, inode: Inode, bytes: u64) -> io::Result<()> {
+    fn check_capacity(&mut self, number: OpNumber, inode: Inode, bytes: u64) -> io::Result<()> {
         let Some(capacity) = self.faults.capacity_bytes else {
             return Ok(());
         };
@@ -382,13 +382,13 @@ impl Core {
         if more == 0 || self.volume.used_bytes() + more <= capacity {
             return Ok(());
         }
-        self.volume.abandon(number);
+        self.volume.cancel(number);
         self.counters.full_errors += 1;
         Err(io::Error::new(io::ErrorKind::StorageFull, "the simulated disk is full"))
     }
 
     fn forget_unlinked(&mut self) {
-        let reading = self.flights.values().filter_map(|flight| flight.action.inode());
+        let reading = self.in_flight_ops.values().filter_map(|in_flight| in_flight.action.inode());
         let open = self.open.values().copied().chain(reading).collect();
         self.volume.forget_unlinked(&open);
     }
@@ -409,17 +409,19 @@ impl Core {
         self.injected.iter().any(|injected| injected.kind == kind)
     }
 
-    pub(super) fn forgive(&mut self) {
+    pub(super) fn clear_pending_faults(&mut self) {
         self.injected.clear();
     }
 
     pub(super) fn stall(&mut self, us: u64) {
         self.counters.stalls += 1;
         self.stalled_until_us = self.now_us + us;
-        let stalled = std::mem::take(&mut self.flights);
+        let stalled = std::mem::take(&mut self.in_flight_ops);
         let until = self.stalled_until_us;
-        self.flights =
-            stalled.into_iter().map(|((due, op), flight)| ((due.max(until), op), flight)).collect();
+        self.in_flight_ops = stalled
+            .into_iter()
+            .map(|((due, op), in_flight)| ((due.max(until), op), in_flight))
+            .collect();
     }
 
     /// Returns how long after the next process starts a killed process's operation can take effect.
@@ -429,47 +431,47 @@ impl Core {
 
     /// Kills the current process. Each of its in-flight operations may or may not take effect.
     pub(super) fn end_process(&mut self) {
-        let mut left_behind = Vec::new();
+        let mut orphaned = Vec::new();
         if self.late_us() == 0 {
             self.volume.kill(&mut self.random);
         } else {
-            left_behind = self.leave_behind();
+            orphaned = self.take_orphaned();
         }
         self.forget_process();
-        self.left_behind = left_behind;
+        self.orphaned = orphaned;
         self.forget_unlinked();
     }
 
     /// Returns the in-flight changes that the device has already accepted, and discards the rest.
-    fn leave_behind(&mut self) -> Vec<(OpNumber, Flight)> {
-        let mut left_behind = std::mem::take(&mut self.left_behind);
-        for ((_, number), flight) in std::mem::take(&mut self.flights) {
-            let is_taken = flight.action.is_change() && self.random.chance(900_000);
-            if flight.tag.is_none() || is_taken {
-                left_behind.push((number, Flight { tag: None, ..flight }));
+    fn take_orphaned(&mut self) -> Vec<(OpNumber, InFlightOp)> {
+        let mut orphaned = std::mem::take(&mut self.orphaned);
+        for ((_, number), in_flight) in std::mem::take(&mut self.in_flight_ops) {
+            let is_taken = in_flight.action.is_change() && self.random.chance(900_000);
+            if in_flight.tag.is_none() || is_taken {
+                orphaned.push((number, InFlightOp { tag: None, ..in_flight }));
             } else {
-                self.volume.abandon(number);
+                self.volume.cancel(number);
             }
         }
-        left_behind
+        orphaned
     }
 
     /// Schedules the killed process's remaining operations to take effect while the new process
     /// runs.
     pub(super) fn begin_process(&mut self) {
         let late_us = self.late_us().max(1);
-        for (number, flight) in std::mem::take(&mut self.left_behind) {
+        for (number, in_flight) in std::mem::take(&mut self.orphaned) {
             let due_us = self.now_us + self.random.below(late_us);
-            self.flights.insert((due_us, number), flight);
+            self.in_flight_ops.insert((due_us, number), in_flight);
         }
     }
 
     pub(super) fn forget_process(&mut self) {
         self.process += 1;
-        self.flights.clear();
-        self.left_behind.clear();
+        self.in_flight_ops.clear();
+        self.orphaned.clear();
         self.ready.clear();
-        self.unseen.clear();
+        self.unpolled.clear();
         self.open.clear();
     }
 
@@ -487,7 +489,7 @@ impl Core {
         } else if random.chance(self.faults.crash_drops_all_ppm) {
             self.crash(&mut |_| Fate::Old);
         } else {
-            let mut pages = Pages { torn_ppm: self.faults.torn_ppm, random, last: None };
+            let mut pages = CrashFates { torn_ppm: self.faults.torn_ppm, random, last: None };
             self.crash(&mut |item| pages.choose(item));
         }
     }
@@ -509,7 +511,7 @@ impl Core {
 
 impl Action {
     fn is_change(&self) -> bool {
-        matches!(self, Action::Write { .. } | Action::Allocate { .. } | Action::Names)
+        matches!(self, Action::Write { .. } | Action::Allocate { .. } | Action::DirChange)
     }
 
     fn inode(&self) -> Option<Inode> {
@@ -521,14 +523,14 @@ impl Action {
             Action::Open { .. }
             | Action::Close { .. }
             | Action::SyncDir { .. }
-            | Action::Names
-            | Action::Refused(_) => None,
+            | Action::DirChange
+            | Action::Rejected(_) => None,
         }
     }
 }
 
 /// Chooses fates for a seeded crash: per page, and per sector within torn pages.
-struct Pages {
+struct CrashFates {
     torn_ppm: u32,
     random: Random,
     last: Option<(std::sync::Arc<str>, u64, PageFate)>,
@@ -540,7 +542,7 @@ enum PageFate {
     Torn,
 }
 
-impl Pages {
+impl CrashFates {
     fn choose(&mut self, item: &Unsynced) -> Fate {
         let Unsynced::Sector { path, offset, versions, .. } = item else {
             return self.kept_or_dropped();

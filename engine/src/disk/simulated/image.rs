@@ -138,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cut_file_grows_with_zeros_and_not_with_what_was_there() {
+    fn truncated_file_regrows_with_zeros() {
         let mut image = Image::from_bytes(&[7; 3 * PAGE_BYTES]);
         image.set_bytes(PAGE_BYTES as u64 + 10);
         image.set_bytes(3 * PAGE_BYTES as u64);
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_does_not_see_later_changes() {
+    fn copy_does_not_see_later_changes() {
         let mut image = Image::from_bytes(&[1; PAGE_BYTES]);
         let copy = image.clone();
         image.flip_bit(0);
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_ends_at_the_end_of_the_file() {
+    fn read_stops_at_end_of_file() {
         let image = Image::from_bytes(&[5; PAGE_BYTES + 3]);
         let mut out = [0; 2 * PAGE_BYTES];
         assert_eq!(image.read(PAGE_BYTES as u64, &mut out), 3);

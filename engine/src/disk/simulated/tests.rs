@@ -53,7 +53,7 @@ fn bytes_of_pages(disk: &SimDisk, path: &str) -> Vec<u8> {
 }
 
 #[test]
-fn durable_bytes_survive_and_deferred_ones_need_a_sync() {
+fn durable_writes_survive_and_deferred_writes_need_sync() {
     let (disk, mut handle, file) = disk_with_file();
     run(&mut handle, write(file, 0, 2, WriteSync::Durable)).unwrap();
     run(&mut handle, write(file, PAGE, 3, WriteSync::Deferred)).unwrap();
@@ -65,7 +65,7 @@ fn durable_bytes_survive_and_deferred_ones_need_a_sync() {
 }
 
 #[test]
-fn a_sync_covers_only_what_was_seen_before_it() {
+fn sync_covers_only_polled_writes() {
     let (disk, mut handle, file) = disk_with_file();
     handle.submit(Class::Commit, Tag(1), write(file, 0, 2, WriteSync::Deferred));
     handle.submit(Class::Commit, Tag(2), Op::Sync { file });
@@ -78,7 +78,7 @@ fn a_sync_covers_only_what_was_seen_before_it() {
 }
 
 #[test]
-fn a_write_in_flight_may_survive_or_not_even_if_it_was_to_be_durable() {
+fn in_flight_durable_write_may_be_lost() {
     for (fate, byte) in [(Fate::New, 2), (Fate::Old, 1), (Fate::Zero, 0)] {
         let (disk, mut handle, file) = disk_with_file();
         handle.submit(Class::Commit, Tag(1), write(file, 0, 2, WriteSync::Durable));
@@ -89,7 +89,7 @@ fn a_write_in_flight_may_survive_or_not_even_if_it_was_to_be_durable() {
 }
 
 #[test]
-fn every_sector_of_a_torn_page_has_its_own_fate() {
+fn sectors_of_torn_page_are_independent() {
     let (disk, mut handle, file) = disk_with_file();
     handle.submit(Class::Commit, Tag(1), write(file, PAGE, 2, WriteSync::Durable));
     let image = disk.snapshot();
@@ -112,7 +112,7 @@ fn every_sector_of_a_torn_page_has_its_own_fate() {
 }
 
 #[test]
-fn a_seeded_crash_tears_keeps_and_drops() {
+fn seeded_crash_tears_keeps_and_drops_pages() {
     let mut counters = SimCounters::default();
     let (mut kept, mut dropped) = (0, 0);
     for seed in 0..200 {
@@ -131,7 +131,7 @@ fn a_seeded_crash_tears_keeps_and_drops() {
 }
 
 #[test]
-fn a_new_name_needs_a_sync_of_its_directory() {
+fn new_file_needs_directory_sync() {
     let disk = SimDisk::new(3, SimFaults::none());
     let mut handle = disk.handle();
     run(&mut handle, Op::MakeDir { path: "seg".to_owned() }).unwrap();
@@ -150,7 +150,7 @@ fn a_new_name_needs_a_sync_of_its_directory() {
 }
 
 #[test]
-fn a_rename_is_undone_whole_unless_its_directory_was_synced() {
+fn unsynced_rename_is_undone_atomically() {
     let renamed = |synced: bool| {
         let disk = SimDisk::new(3, SimFaults::none());
         disk.write_file("META.tmp", b"new");
@@ -170,7 +170,7 @@ fn a_rename_is_undone_whole_unless_its_directory_was_synced() {
 }
 
 #[test]
-fn names_are_lost_with_a_directory_that_was_never_synced() {
+fn files_are_lost_with_unsynced_directory() {
     let disk = SimDisk::new(3, SimFaults::none());
     let mut handle = disk.handle();
     run(&mut handle, Op::MakeDir { path: "seg".to_owned() }).unwrap();
@@ -183,7 +183,7 @@ fn names_are_lost_with_a_directory_that_was_never_synced() {
 }
 
 #[test]
-fn a_removed_file_comes_back_with_its_bytes_until_the_directory_is_synced() {
+fn unsynced_removal_is_undone_with_data() {
     let (disk, mut handle, file) = disk_with_file();
     run(&mut handle, write(file, 0, 2, WriteSync::Durable)).unwrap();
     run(&mut handle, Op::Remove { path: "seg/a".to_owned() }).unwrap();
@@ -193,7 +193,7 @@ fn a_removed_file_comes_back_with_its_bytes_until_the_directory_is_synced() {
 }
 
 #[test]
-fn a_size_needs_a_sync() {
+fn size_change_needs_sync() {
     let (disk, mut handle, file) = disk_with_file();
     run(&mut handle, Op::Allocate { file, bytes: 6 * PAGE }).unwrap();
     disk.crash_drop_all();
@@ -208,7 +208,7 @@ fn a_size_needs_a_sync() {
 }
 
 #[test]
-fn bytes_beyond_a_lost_size_do_not_come_back_when_the_file_grows() {
+fn data_beyond_lost_size_does_not_reappear() {
     let (disk, mut handle, file) = disk_with_file();
     run(&mut handle, write(file, 4 * PAGE, 9, WriteSync::Deferred)).unwrap();
     disk.crash_with(|item| match item {
@@ -220,7 +220,7 @@ fn bytes_beyond_a_lost_size_do_not_come_back_when_the_file_grows() {
 }
 
 #[test]
-fn a_dead_process_gets_nothing_and_changes_nothing() {
+fn dead_handle_has_no_effects_or_completions() {
     let (disk, mut old, file) = disk_with_file();
     old.submit(Class::Commit, Tag(1), write(file, 0, 2, WriteSync::Durable));
     disk.crash_drop_all();
@@ -238,7 +238,7 @@ fn a_dead_process_gets_nothing_and_changes_nothing() {
 }
 
 #[test]
-fn the_death_of_a_process_loses_nothing_that_had_completed() {
+fn kill_keeps_completed_writes() {
     let (disk, mut handle, file) = disk_with_file();
     run(&mut handle, write(file, 0, 2, WriteSync::Deferred)).unwrap();
     disk.kill();
@@ -253,7 +253,7 @@ fn the_death_of_a_process_loses_nothing_that_had_completed() {
 /// Models the io_uring writes of a killed process when no lock makes the next process wait for
 /// them.
 #[test]
-fn a_late_write_of_a_killed_process_lands_on_what_the_next_one_has_written() {
+fn late_write_of_killed_process_overwrites_newer_data() {
     let mut landed = 0;
     for seed in 0..20 {
         let disk = SimDisk::new(seed, SimFaults { late_us: 1_000, ..SimFaults::none() });
@@ -275,7 +275,7 @@ fn a_late_write_of_a_killed_process_lands_on_what_the_next_one_has_written() {
 }
 
 #[test]
-fn a_failed_sync_leaves_pages_that_no_later_sync_brings_back() {
+fn later_sync_does_not_restore_pages_lost_by_failed_sync() {
     let (mut lost, mut kept, mut reverted) = (0, 0, 0);
     for seed in 0..100 {
         let (disk, mut handle, file) = disk_with_file();
@@ -296,7 +296,7 @@ fn a_failed_sync_leaves_pages_that_no_later_sync_brings_back() {
 }
 
 #[test]
-fn a_failed_write_reports_its_error_and_a_short_one_leaves_a_prefix() {
+fn failed_write_reports_error_and_short_write_leaves_prefix() {
     let (disk, mut handle, file) = disk_with_file();
     disk.fail_after(OpKind::Write, 1, io::ErrorKind::Other);
     run(&mut handle, write(file, 0, 2, WriteSync::Durable)).unwrap();
@@ -313,7 +313,7 @@ fn a_failed_write_reports_its_error_and_a_short_one_leaves_a_prefix() {
 }
 
 #[test]
-fn a_lost_write_and_a_misdirected_one_report_success() {
+fn lost_and_misdirected_writes_report_success() {
     let (disk, mut handle, file) = disk_with_file();
     disk.lose_next_write();
     run(&mut handle, write(file, 0, 2, WriteSync::Durable)).unwrap();
@@ -328,7 +328,7 @@ fn a_lost_write_and_a_misdirected_one_report_success() {
 }
 
 #[test]
-fn a_full_disk_refuses_to_grow_and_still_overwrites() {
+fn full_disk_rejects_growth_but_allows_overwrites() {
     let (disk, mut handle, file) = disk_with_file();
     disk.set_capacity(Some(5 * PAGE));
     let error = run(&mut handle, Op::Allocate { file, bytes: 6 * PAGE }).unwrap_err();
@@ -339,7 +339,7 @@ fn a_full_disk_refuses_to_grow_and_still_overwrites() {
 }
 
 #[test]
-fn a_flipped_bit_stays_flipped() {
+fn flipped_bit_survives_crash() {
     let (disk, ..) = disk_with_file();
     disk.flip_bit("seg/a", 8 * 4096 + 3);
     assert_eq!(disk.read_file("seg/a").unwrap()[4096], 1 ^ 8);
@@ -348,7 +348,7 @@ fn a_flipped_bit_stays_flipped() {
 }
 
 #[test]
-fn a_stalled_disk_completes_nothing_before_its_time() {
+fn stall_delays_all_completions() {
     let (disk, mut handle, file) = disk_with_file();
     let start_us = disk.now_us();
     handle.submit(Class::Commit, Tag(1), write(file, 0, 2, WriteSync::Durable));
@@ -361,7 +361,7 @@ fn a_stalled_disk_completes_nothing_before_its_time() {
 }
 
 #[test]
-fn waiting_stops_at_its_timeout() {
+fn wait_returns_at_timeout() {
     let (disk, mut handle, file) = disk_with_file();
     let start_us = disk.now_us();
     disk.stall(1_000);
@@ -404,13 +404,13 @@ fn trace(seed: u64) -> (Vec<(u64, String)>, Vec<u8>, SimCounters) {
 }
 
 #[test]
-fn the_same_seed_brings_the_same_run_and_another_seed_another() {
+fn seed_determines_run() {
     assert_eq!(trace(11), trace(11));
     assert_ne!(trace(11), trace(12));
 }
 
 #[test]
-fn listing_what_is_unsynced_changes_nothing() {
+fn listing_unsynced_changes_has_no_effect() {
     let (disk, mut handle, file) = disk_with_file();
     handle.submit(Class::Commit, Tag(1), write(file, 0, 2, WriteSync::Durable));
     let items = disk.unsynced();

@@ -67,27 +67,27 @@ pub(super) struct Volume {
     names: BTreeMap<String, Node>,
     durable_names: BTreeMap<String, Node>,
     changes: Vec<Change>,
-    flying: BTreeMap<OpNumber, Effect>,
+    pending_effects: BTreeMap<OpNumber, Effect>,
     inodes: u64,
 }
 
 impl Volume {
     /// Records the pending effect of a submitted operation.
     pub(super) fn start(&mut self, op: OpNumber, effect: Effect) {
-        self.flying.insert(op, effect);
+        self.pending_effects.insert(op, effect);
     }
 
     /// Applies an operation's pending effect, making it visible to the process.
-    pub(super) fn arrive(&mut self, op: OpNumber) -> io::Result<()> {
-        match self.flying.remove(&op) {
+    pub(super) fn apply_pending(&mut self, op: OpNumber) -> io::Result<()> {
+        match self.pending_effects.remove(&op) {
             Some(effect) => self.perform(op, effect),
             None => Ok(()),
         }
     }
 
     /// Cancels and returns an operation's pending effect.
-    pub(super) fn abandon(&mut self, op: OpNumber) -> Option<Effect> {
-        self.flying.remove(&op)
+    pub(super) fn cancel(&mut self, op: OpNumber) -> Option<Effect> {
+        self.pending_effects.remove(&op)
     }
 
     fn perform(&mut self, op: OpNumber, effect: Effect) -> io::Result<()> {
@@ -215,17 +215,17 @@ impl Volume {
 
     /// Drops files that no name, unsynced change, in-flight operation or open handle refers to.
     pub(super) fn forget_unlinked(&mut self, open: &BTreeSet<Inode>) {
-        let flying = self.flying.values().filter_map(Effect::inode);
+        let pending_effects = self.pending_effects.values().filter_map(Effect::inode);
         let added = self.changes.iter().filter_map(|change| change.adds.as_ref()?.1.inode());
         let named = self.names.values().chain(self.durable_names.values()).filter_map(Node::inode);
         let kept: BTreeSet<Inode> =
-            named.chain(added).chain(flying).chain(open.iter().copied()).collect();
+            named.chain(added).chain(pending_effects).chain(open.iter().copied()).collect();
         self.files.retain(|inode, _| kept.contains(inode));
     }
 
     /// Simulates a process kill: each in-flight operation takes effect with a probability of 50%.
     pub(super) fn kill(&mut self, random: &mut Random) {
-        for (op, effect) in std::mem::take(&mut self.flying) {
+        for (op, effect) in std::mem::take(&mut self.pending_effects) {
             if random.chance(500_000) {
                 // An effect that can no longer be applied is ignored.
                 drop(self.perform(op, effect));
@@ -235,8 +235,8 @@ impl Volume {
 
     /// Simulates power loss: `crash` chooses the fate of every unsynced change.
     pub(super) fn crash(&mut self, crash: &mut Crash<'_>) {
-        for (op, effect) in std::mem::take(&mut self.flying) {
-            self.catch(op, effect);
+        for (op, effect) in std::mem::take(&mut self.pending_effects) {
+            self.interrupt(op, effect);
         }
         for (inode, path) in self.paths() {
             self.file_mut(inode).crash(&path, crash);
@@ -257,7 +257,7 @@ impl Volume {
 
     /// Turns an operation in flight at power loss into an unsynced change, even if it is a durable
     /// write.
-    fn catch(&mut self, op: OpNumber, effect: Effect) {
+    fn interrupt(&mut self, op: OpNumber, effect: Effect) {
         match effect {
             Effect::Write { inode, offset, pages, sync: _ } => {
                 self.file_mut(inode).write_cached(op, offset, &pages);
@@ -306,7 +306,7 @@ impl Volume {
     }
 
     /// Durably creates or replaces a file, and creates its directory if needed.
-    pub(super) fn place(&mut self, path: &str, bytes: &[u8]) {
+    pub(super) fn write_durably(&mut self, path: &str, bytes: &[u8]) {
         path::check_file(path).expect("the path is inside the data directory");
         let inode = self.add_file(File::with_bytes(bytes));
         for names in [&mut self.names, &mut self.durable_names] {
@@ -319,14 +319,18 @@ impl Volume {
     }
 
     /// Durably removes a file.
-    pub(super) fn take_away(&mut self, path: &str) {
+    pub(super) fn remove_durably(&mut self, path: &str) {
         self.names.remove(path);
         self.durable_names.remove(path);
         self.changes.retain(|change| change.path() != path);
     }
 
     /// Picks a random file and offset for a misdirected operation of `pages` pages.
-    pub(super) fn elsewhere(&self, pages: usize, random: &mut Random) -> Option<(Inode, u64)> {
+    pub(super) fn random_location(
+        &self,
+        pages: usize,
+        random: &mut Random,
+    ) -> Option<(Inode, u64)> {
         let candidates: Vec<(Inode, u64)> = self
             .inodes()
             .into_iter()
@@ -335,8 +339,8 @@ impl Volume {
                 Some((inode, room.checked_sub(pages as u64)? + 1))
             })
             .collect();
-        let (inode, places) = *candidates.get(random.index(candidates.len().max(1)))?;
-        Some((inode, random.below(places) * PAGE_BYTES as u64))
+        let (inode, offsets) = *candidates.get(random.index(candidates.len().max(1)))?;
+        Some((inode, random.below(offsets) * PAGE_BYTES as u64))
     }
 }
 

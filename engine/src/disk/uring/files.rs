@@ -18,42 +18,42 @@ use io_uring::Submitter;
 use io_uring::squeue::{Entry, Flags};
 use io_uring::types::Fd;
 
-use crate::disk::medium::DurableBy;
+use crate::disk::file_system::DurableBy;
 use crate::disk::{FileId, data_dir};
 use crate::mutant::{self, Mutant};
 
 /// The maximum table size. The kernel also caps it at the process's descriptor limit.
-const PLACES_MAX: usize = 1_024;
+const TABLE_SIZE_MAX: usize = 1_024;
 const VACANT: RawFd = -1;
-const NOWHERE: u32 = u32::MAX;
+const UNREGISTERED: u32 = u32::MAX;
 
 pub(super) struct OpenFile {
     pub(super) fd: OwnedFd,
     pub(super) durable_by: DurableBy,
-    /// The file's index in the table, or [`NOWHERE`]. Accessed only by the ring's thread.
-    place: AtomicU32,
+    /// The file's index in the table, or [`UNREGISTERED`]. Accessed only by the ring's thread.
+    index: AtomicU32,
 }
 
 impl OpenFile {
-    /// Returns the table index or descriptor to put in a submission entry. [`OpenFile::aim`] sets
-    /// the flag that distinguishes the two.
+    /// Returns the table index or descriptor to put in a submission entry.
+    /// [`OpenFile::with_file_flags`] sets the flag that distinguishes the two.
     pub(super) fn target(&self) -> Fd {
-        match self.place() {
-            Some(place) => Fd(place.cast_signed()),
+        match self.index() {
+            Some(index) => Fd(index.cast_signed()),
             None => Fd(self.fd.as_raw_fd()),
         }
     }
 
-    pub(super) fn aim(&self, entry: Entry) -> Entry {
-        match self.place() {
+    pub(super) fn with_file_flags(&self, entry: Entry) -> Entry {
+        match self.index() {
             Some(_) => entry.flags(Flags::FIXED_FILE),
             None => entry,
         }
     }
 
-    fn place(&self) -> Option<u32> {
-        let place = self.place.load(Ordering::Relaxed);
-        (place != NOWHERE).then_some(place)
+    fn index(&self) -> Option<u32> {
+        let index = self.index.load(Ordering::Relaxed);
+        (index != UNREGISTERED).then_some(index)
     }
 }
 
@@ -65,7 +65,7 @@ pub(super) struct Files {
     opened: u32,
     vacant: Vec<u32>,
     /// Indices of closed files that are still registered with the kernel.
-    left: Vec<u32>,
+    closed_indices: Vec<u32>,
 }
 
 impl Files {
@@ -77,14 +77,14 @@ impl Files {
     /// Registers the lock file and every open file with a new ring.
     ///
     /// Requires: no operation is in flight on the previous ring.
-    pub(super) fn move_to(&mut self, ring: &Submitter<'_>) -> io::Result<()> {
+    pub(super) fn register_with(&mut self, ring: &Submitter<'_>) -> io::Result<()> {
         let lock = self.lock.as_ref().filter(|_| !mutant::is(Mutant::LockEndsWithProcess));
-        let places = register_table(ring, lock.map_or(VACANT, AsRawFd::as_raw_fd))?;
-        self.vacant = (1..places).rev().collect();
-        self.left.clear();
+        let table_size = register_table(ring, lock.map_or(VACANT, AsRawFd::as_raw_fd))?;
+        self.vacant = (1..table_size).rev().collect();
+        self.closed_indices.clear();
         let open: Vec<Arc<OpenFile>> = self.open.values().cloned().collect();
         for file in open {
-            file.place.store(self.register(ring, &file.fd), Ordering::Relaxed);
+            file.index.store(self.register(ring, &file.fd), Ordering::Relaxed);
         }
         Ok(())
     }
@@ -95,20 +95,20 @@ impl Files {
         fd: OwnedFd,
         durable_by: DurableBy,
     ) -> FileId {
-        let place = AtomicU32::new(self.register(ring, &fd));
+        let index = AtomicU32::new(self.register(ring, &fd));
         let id = FileId(self.opened);
         self.opened = self.opened.checked_add(1).expect("a process opens fewer than 2^32 files");
-        self.open.insert(id, Arc::new(OpenFile { fd, durable_by, place }));
+        self.open.insert(id, Arc::new(OpenFile { fd, durable_by, index }));
         id
     }
 
     fn register(&mut self, ring: &Submitter<'_>, fd: &OwnedFd) -> u32 {
-        let Some(place) = self.vacant.pop() else { return NOWHERE };
-        if ring.register_files_update(place, &[fd.as_raw_fd()]).is_ok() {
-            return place;
+        let Some(index) = self.vacant.pop() else { return UNREGISTERED };
+        if ring.register_files_update(index, &[fd.as_raw_fd()]).is_ok() {
+            return index;
         }
-        self.vacant.push(place);
-        NOWHERE
+        self.vacant.push(index);
+        UNREGISTERED
     }
 
     pub(super) fn file(&self, id: FileId) -> io::Result<Arc<OpenFile>> {
@@ -121,7 +121,7 @@ impl Files {
         let file = self.open.remove(&id).ok_or_else(|| data_dir::not_open(id))?;
         match Arc::try_unwrap(file) {
             Ok(file) => {
-                self.left.extend(file.place());
+                self.closed_indices.extend(file.index());
                 Ok(file.fd)
             }
             Err(file) => {
@@ -136,10 +136,10 @@ impl Files {
 
     /// Unregisters closed files. Call this before their descriptors are closed, so that the close
     /// drops the last reference and a kernel worker bears its cost.
-    pub(super) fn leave_places(&mut self, ring: &Submitter<'_>) {
-        for place in self.left.drain(..) {
-            if ring.register_files_update(place, &[VACANT]).is_ok() {
-                self.vacant.push(place);
+    pub(super) fn unregister_closed(&mut self, ring: &Submitter<'_>) {
+        for index in self.closed_indices.drain(..) {
+            if ring.register_files_update(index, &[VACANT]).is_ok() {
+                self.vacant.push(index);
             }
         }
     }
@@ -152,14 +152,14 @@ impl Files {
 
     /// Simulates a full table.
     #[cfg(test)]
-    pub(super) fn forget_places(&mut self) {
+    pub(super) fn fill_table(&mut self) {
         self.vacant.clear();
     }
 }
 
 /// Registers a file table that is empty except for `first` at index 0. Returns the table's size.
 fn register_table(ring: &Submitter<'_>, first: RawFd) -> io::Result<u32> {
-    let mut table = vec![VACANT; PLACES_MAX];
+    let mut table = vec![VACANT; TABLE_SIZE_MAX];
     table[0] = first;
     loop {
         match ring.register_files(&table) {

@@ -11,7 +11,7 @@ use crate::disk::signal::Signal;
 
 /// Sets of io_uring setup flags, best first. A kernel that lacks a flag returns EINVAL.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Rung {
+pub(super) enum SetupFlags {
     /// Completion work runs only when the owner requests it (Linux 6.1).
     Deferred,
     /// Completions do not interrupt the owner (Linux 5.19).
@@ -20,50 +20,51 @@ pub(super) enum Rung {
     Plain,
 }
 
-const LADDER: [Rung; 3] = [Rung::Deferred, Rung::Cooperative, Rung::Plain];
+const SETUP_ORDER: [SetupFlags; 3] =
+    [SetupFlags::Deferred, SetupFlags::Cooperative, SetupFlags::Plain];
 
 /// A new ring that is not yet bound to a thread.
-pub(super) struct Made {
+pub(super) struct NewRing {
     pub(super) ring: IoUring,
-    pub(super) rung: Rung,
+    pub(super) setup_flags: SetupFlags,
     /// Whether the ring supports `ftruncate` (Linux 6.9).
     pub(super) can_truncate: bool,
 }
 
 /// The function that creates a ring. Tests replace it.
-pub(super) type Setup<'a> = &'a mut dyn FnMut(Rung, &Builder) -> io::Result<IoUring>;
+pub(super) type Setup<'a> = &'a mut dyn FnMut(SetupFlags, &Builder) -> io::Result<IoUring>;
 
 /// Creates a ring with `entries` submission entries, and checks that it supports the required
 /// features.
-pub(super) fn make(entries: u32) -> io::Result<Made> {
-    make_with(&mut |_, builder| builder.build(entries))
+pub(super) fn create_ring(entries: u32) -> io::Result<NewRing> {
+    create_ring_with(&mut |_, builder| builder.build(entries))
 }
 
-/// Like [`make`], but the ring raises `completed` for its completions. It does not defer completion
-/// work, because the kernel does not always raise the signal for deferred completions (observed on
-/// Linux 7.3).
-pub(super) fn make_signalling(entries: u32, completed: &Signal) -> io::Result<Made> {
-    let made = make_with(&mut |rung, builder| match rung {
-        Rung::Deferred => Err(Errno::INVAL.into()),
-        Rung::Cooperative | Rung::Plain => builder.build(entries),
+/// Like [`create_ring`], but the ring raises `completed` for its completions. It does not defer
+/// completion work, because the kernel does not always raise the signal for deferred completions
+/// (observed on Linux 7.3).
+pub(super) fn create_signalling_ring(entries: u32, completed: &Signal) -> io::Result<NewRing> {
+    let new_ring = create_ring_with(&mut |setup_flags, builder| match setup_flags {
+        SetupFlags::Deferred => Err(Errno::INVAL.into()),
+        SetupFlags::Cooperative | SetupFlags::Plain => builder.build(entries),
     })?;
-    made.ring.submitter().register_eventfd(completed.as_raw_fd())?;
-    Ok(made)
+    new_ring.ring.submitter().register_eventfd(completed.as_raw_fd())?;
+    Ok(new_ring)
 }
 
-pub(super) fn make_with(setup: Setup<'_>) -> io::Result<Made> {
-    let mut made = climb(setup).map_err(|error| explain(&error))?;
-    made.can_truncate = check(&made.ring)?;
-    Ok(made)
+pub(super) fn create_ring_with(setup: Setup<'_>) -> io::Result<NewRing> {
+    let mut new_ring = try_setup_flags(setup).map_err(|error| explain(&error))?;
+    new_ring.can_truncate = check(&new_ring.ring)?;
+    Ok(new_ring)
 }
 
 /// Tries each set of flags in turn. Only EINVAL means unsupported flags; any other error applies to
 /// every ring.
-fn climb(setup: Setup<'_>) -> io::Result<Made> {
+fn try_setup_flags(setup: Setup<'_>) -> io::Result<NewRing> {
     let mut refused = Errno::INVAL.into();
-    for rung in LADDER {
-        match setup(rung, &builder(rung)) {
-            Ok(ring) => return Ok(Made { ring, rung, can_truncate: false }),
+    for setup_flags in SETUP_ORDER {
+        match setup(setup_flags, &builder(setup_flags)) {
+            Ok(ring) => return Ok(NewRing { ring, setup_flags, can_truncate: false }),
             Err(error) if Errno::from_io_error(&error) == Some(Errno::INVAL) => refused = error,
             Err(error) => return Err(error),
         }
@@ -71,19 +72,21 @@ fn climb(setup: Setup<'_>) -> io::Result<Made> {
     Err(refused)
 }
 
-fn builder(rung: Rung) -> Builder {
+fn builder(setup_flags: SetupFlags) -> Builder {
     let mut builder = IoUring::builder();
-    match rung {
+    match setup_flags {
         // Start disabled, so that the thread that enables the ring becomes its single issuer,
         // regardless of which thread opened the disk.
-        Rung::Deferred => builder
+        SetupFlags::Deferred => builder
             .setup_r_disabled()
             .setup_single_issuer()
             .setup_defer_taskrun()
             .setup_taskrun_flag()
             .setup_submit_all(),
-        Rung::Cooperative => builder.setup_coop_taskrun().setup_taskrun_flag().setup_submit_all(),
-        Rung::Plain => &mut builder,
+        SetupFlags::Cooperative => {
+            builder.setup_coop_taskrun().setup_taskrun_flag().setup_submit_all()
+        }
+        SetupFlags::Plain => &mut builder,
     };
     builder.dontfork();
     builder
@@ -143,43 +146,46 @@ pub(super) fn explain(error: &io::Error) -> io::Error {
 mod tests {
     use super::*;
 
-    fn refusing(errno: Errno, allowed: Option<Rung>) -> (io::Result<Made>, Vec<Rung>) {
+    fn refusing(
+        errno: Errno,
+        allowed: Option<SetupFlags>,
+    ) -> (io::Result<NewRing>, Vec<SetupFlags>) {
         let mut tried = Vec::new();
-        let made = make_with(&mut |rung, builder| {
-            tried.push(rung);
-            if allowed == Some(rung) { builder.build(8) } else { Err(errno.into()) }
+        let new_ring = create_ring_with(&mut |setup_flags, builder| {
+            tried.push(setup_flags);
+            if allowed == Some(setup_flags) { builder.build(8) } else { Err(errno.into()) }
         });
-        (made, tried)
+        (new_ring, tried)
     }
 
     #[test]
-    fn unknown_settings_are_left_out_step_by_step() {
-        let (made, tried) = refusing(Errno::INVAL, None);
-        assert_eq!(made.err().unwrap().kind(), io::ErrorKind::InvalidInput);
-        assert_eq!(tried, LADDER);
+    fn unsupported_setup_flags_are_tried_in_order() {
+        let (new_ring, tried) = refusing(Errno::INVAL, None);
+        assert_eq!(new_ring.err().unwrap().kind(), io::ErrorKind::InvalidInput);
+        assert_eq!(tried, SETUP_ORDER);
     }
 
     #[test]
-    fn a_forbidden_ring_is_refused_at_once_with_the_reason() {
+    fn forbidden_ring_fails_immediately_with_reason() {
         for (errno, word) in
             [(Errno::PERM, "seccomp"), (Errno::NOSYS, "built without"), (Errno::NOMEM, "cgroup")]
         {
-            let (made, tried) = refusing(errno, None);
-            assert!(made.err().unwrap().to_string().contains(word));
-            assert_eq!(tried, [Rung::Deferred]);
+            let (new_ring, tried) = refusing(errno, None);
+            assert!(new_ring.err().unwrap().to_string().contains(word));
+            assert_eq!(tried, [SetupFlags::Deferred]);
         }
     }
 
     #[test]
-    fn every_rung_that_the_kernel_accepts_is_taken() {
-        if let Err(error) = make(8) {
+    fn first_accepted_setup_flags_are_used() {
+        if let Err(error) = create_ring(8) {
             eprintln!("skipped: {error}");
             return;
         }
-        for rung in LADDER {
-            let (made, tried) = refusing(Errno::INVAL, Some(rung));
-            assert_eq!(made.unwrap().rung, rung);
-            assert_eq!(tried.last(), Some(&rung));
+        for setup_flags in SETUP_ORDER {
+            let (new_ring, tried) = refusing(Errno::INVAL, Some(setup_flags));
+            assert_eq!(new_ring.unwrap().setup_flags, setup_flags);
+            assert_eq!(tried.last(), Some(&setup_flags));
         }
     }
 }

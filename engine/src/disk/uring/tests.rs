@@ -3,7 +3,7 @@
 use super::*;
 use crate::DirLock;
 use crate::buffer::AlignedBuf;
-use crate::disk::medium::DurableBy;
+use crate::disk::file_system::DurableBy;
 use crate::disk::{FileId, OpenMode, WriteBuf, WriteSync, data_dir};
 
 const PAGE: usize = 4096;
@@ -38,25 +38,29 @@ fn write(file: FileId) -> Op {
 }
 
 /// Returns a disk whose ring has exactly the given setup flags, if the kernel supports them.
-fn disk_on(rung: Rung, dir: &Path) -> Option<UringDisk> {
-    let made = setup::make_with(&mut |tried, builder| {
-        if tried == rung { builder.build(SUBMISSION_ENTRIES) } else { Err(Errno::INVAL.into()) }
+fn disk_on(setup_flags: SetupFlags, dir: &Path) -> Option<UringDisk> {
+    let new_ring = setup::create_ring_with(&mut |tried, builder| {
+        if tried == setup_flags {
+            builder.build(SUBMISSION_ENTRIES)
+        } else {
+            Err(Errno::INVAL.into())
+        }
     });
     let dir = DataDir::open(dir, PageCache::Avoid).unwrap();
-    UringDisk::with_ring(made.ok()?, dir).ok()
+    UringDisk::with_ring(new_ring.ok()?, dir).ok()
 }
 
 #[test]
-fn every_rung_writes_wakes_and_waits() {
-    for rung in [Rung::Deferred, Rung::Cooperative, Rung::Plain] {
+fn all_setup_flags_support_write_wake_and_wait() {
+    for setup_flags in [SetupFlags::Deferred, SetupFlags::Cooperative, SetupFlags::Plain] {
         let dir = tempfile::tempdir().unwrap();
-        let Some(mut disk) = disk_on(rung, dir.path()) else { continue };
+        let Some(mut disk) = disk_on(setup_flags, dir.path()) else { continue };
         let file = create(&mut disk);
         run(&mut disk, write(file)).unwrap();
         let waker = disk.waker();
-        let ringer = thread::spawn(move || waker.wake());
+        let notifier = thread::spawn(move || waker.wake());
         disk.wait(None);
-        ringer.join().unwrap();
+        notifier.join().unwrap();
         run(&mut disk, Op::Sync { file }).unwrap();
         run(&mut disk, Op::Close { file }).unwrap();
     }
@@ -86,7 +90,7 @@ fn stuck_read(disk: &mut UringDisk, dir: &Path) {
 }
 
 #[test]
-fn a_disk_that_moves_with_operations_in_flight_ends_them_with_an_error() {
+fn moving_disk_to_another_thread_fails_in_flight_operations() {
     let dir = tempfile::tempdir().unwrap();
     let Some(mut disk) = disk(dir.path()) else { return };
     let file = create(&mut disk);
@@ -107,22 +111,22 @@ fn a_disk_that_moves_with_operations_in_flight_ends_them_with_an_error() {
 }
 
 #[test]
-fn a_wait_on_a_broken_ring_returns() {
+fn wait_on_broken_ring_returns() {
     let dir = tempfile::tempdir().unwrap();
     let Some(mut disk) = disk(dir.path()) else { return };
     let file = create(&mut disk);
-    disk.break_down(&Errno::BADF.into());
+    disk.fail_all(&Errno::BADF.into());
     disk.wait(None);
     let error = run(&mut disk, write(file)).unwrap_err();
     assert!(error.to_string().contains("io_uring failed"), "{error}");
 }
 
 #[test]
-fn files_beyond_the_table_of_registered_ones_work_by_descriptor() {
+fn unregistered_files_work_by_descriptor() {
     let dir = tempfile::tempdir().unwrap();
     let Some(mut disk) = disk(dir.path()) else { return };
     let registered = create(&mut disk);
-    disk.files.forget_places();
+    disk.files.fill_table();
     let op = Op::Open { path: "a".to_owned(), mode: OpenMode::Existing };
     let Done::Opened { file, .. } = run(&mut disk, op).unwrap() else { panic!("not opened") };
     run(&mut disk, write(file)).unwrap();
@@ -134,7 +138,7 @@ fn files_beyond_the_table_of_registered_ones_work_by_descriptor() {
 }
 
 #[test]
-fn a_file_with_operations_in_flight_is_not_closed() {
+fn close_fails_while_operations_are_in_flight() {
     let dir = tempfile::tempdir().unwrap();
     let Some(mut disk) = disk(dir.path()) else { return };
     let file = create(&mut disk);
@@ -154,18 +158,18 @@ fn a_file_with_operations_in_flight_is_not_closed() {
 /// Completes `steps` of an operation, interrupts the next step, and returns whether that step is
 /// resubmitted.
 fn is_submitted_again(disk: &mut UringDisk, op: Op, steps: Vec<(u32, Option<OwnedFd>)>) -> bool {
-    let mut flight = Flight::new(Tag(0), op, &mut disk.files).unwrap();
-    let around = Surroundings { dir: &disk.dir, can_truncate: true };
+    let mut in_flight = InFlightOp::new(Tag(0), op, &mut disk.files).unwrap();
+    let context = RingContext { dir: &disk.dir, can_truncate: true };
     for (result, opened) in steps {
-        assert!(matches!(flight.advance(Ok(result), opened, &around), Next::Submit));
+        assert!(matches!(in_flight.advance(Ok(result), opened, &context), Next::Submit));
     }
-    matches!(flight.advance(Err(Errno::INTR), None, &around), Next::Submit)
+    matches!(in_flight.advance(Err(Errno::INTR), None, &context), Next::Submit)
 }
 
 /// After a failed sync the kernel may have dropped the dirty pages, and a retry would falsely
 /// succeed (P4).
 #[test]
-fn an_interrupted_sync_is_never_submitted_again_and_everything_else_is() {
+fn interrupted_steps_are_retried_except_syncs() {
     let dir = tempfile::tempdir().unwrap();
     let Some(mut disk) = disk(dir.path()) else { return };
     let direct = create(&mut disk);
@@ -191,7 +195,7 @@ fn is_locked(dir: &Path) -> bool {
 /// Regression: `LOCK` was released while a killed process had writes in flight, and they overwrote
 /// data that the next process had acknowledged.
 #[test]
-fn a_ring_keeps_its_directory_locked_when_the_process_has_closed_everything_else() {
+fn ring_keeps_directory_locked_after_descriptors_close() {
     let dir = tempfile::tempdir().unwrap();
     let lock = DirLock::acquire(dir.path()).unwrap();
     let Some(mut disk) = disk(dir.path()) else { return };
@@ -213,7 +217,7 @@ fn a_ring_keeps_its_directory_locked_when_the_process_has_closed_everything_else
 /// Regression: on FUSE and virtio-fs the ring made 39 durable writes without any sync, because it
 /// trusted `RWF_DSYNC` on every file system.
 #[test]
-fn a_durable_write_is_followed_by_a_sync_where_its_flag_promises_nothing() {
+fn durable_write_is_synced_where_dsync_is_untrusted() {
     let dir = tempfile::tempdir().unwrap();
     let Some(mut disk) = disk(dir.path()) else { return };
     let mut steps = |durable_by, sync| {
@@ -221,10 +225,10 @@ fn a_durable_write_is_followed_by_a_sync_where_its_flag_promises_nothing() {
         let file = disk.files.add(&disk.ring.submitter(), fd, durable_by);
         let buf = WriteBuf::Owned(Arc::new(AlignedBuf::zeroed(PAGE)));
         let op = Op::Write { file, offset: 0, buf, sync };
-        let mut flight = Flight::new(Tag(0), op, &mut disk.files).unwrap();
-        let around = Surroundings { dir: &disk.dir, can_truncate: true };
+        let mut in_flight = InFlightOp::new(Tag(0), op, &mut disk.files).unwrap();
+        let context = RingContext { dir: &disk.dir, can_truncate: true };
         let written = u32::try_from(PAGE).unwrap();
-        (1..9).find(|_| !matches!(flight.advance(Ok(written), None, &around), Next::Submit))
+        (1..9).find(|_| !matches!(in_flight.advance(Ok(written), None, &context), Next::Submit))
     };
     assert_eq!(steps(DurableBy::Flag, WriteSync::Durable), Some(1));
     assert_eq!(steps(DurableBy::Sync, WriteSync::Durable), Some(2));

@@ -1,7 +1,7 @@
 //! Corruption tracking in the log index: which live entries are in holes, and where the readable
 //! ones are stored.
 
-use super::{FramePlace, FrameRef, LogIndex, Stored};
+use super::{FrameExtent, FrameRef, LogIndex, Stored};
 use crate::damage::{Check, FaultyRange, Hole, HoleFate};
 use crate::format::TERM_UNKNOWN;
 use crate::types::Position;
@@ -9,39 +9,39 @@ use crate::types::Position;
 impl LogIndex {
     /// Applies a REPAIR record from the given frame. Returns whether the entry was faulty;
     /// otherwise the record has no effect.
-    pub(crate) fn repair(&mut self, at: Position, place: FramePlace) -> Result<bool, Check> {
+    pub(crate) fn repair(&mut self, at: Position, extent: FrameExtent) -> Result<bool, Check> {
         if at.index <= self.start.index {
             return Ok(false);
         }
-        let is_its_term = |term: u64| term == at.term || term == TERM_UNKNOWN;
-        if !self.term_at(at.index).is_some_and(is_its_term) {
+        let matches_term = |term: u64| term == at.term || term == TERM_UNKNOWN;
+        if !self.term_at(at.index).is_some_and(matches_term) {
             return Err(Check::Indices);
         }
         let is_faulty = self.is_faulty(at.index);
         if is_faulty {
             self.learn_term(at);
-            self.holes.read_at(at.index, place);
+            self.holes.read_at(at.index, extent);
         }
         Ok(is_faulty)
     }
 
     /// Marks the entry just applied as readable: its frame is corrupt, but its own payload is
     /// intact.
-    pub(crate) fn spare_entry(&mut self, index: u64, place: FramePlace) {
-        self.holes.read_at(index, place);
+    pub(crate) fn mark_readable(&mut self, index: u64, extent: FrameExtent) {
+        self.holes.read_at(index, extent);
     }
 
     /// Like [`LogIndex::end_frame`], for a frame with an intact header and record table but some
     /// corrupt payloads.
-    pub(crate) fn end_damaged_frame(&mut self, place: FramePlace, hole: Hole) {
-        self.push_frame(place, Stored::Damaged);
-        self.keep_hole(place.seq, hole);
+    pub(crate) fn end_damaged_frame(&mut self, extent: FrameExtent, hole: Hole) {
+        self.push_frame(extent, Stored::Damaged);
+        self.keep_hole(extent.seq, hole);
     }
 
     /// Applies a hole that is known only to have appended the entries up to `last`.
     ///
     /// Requires: no frame is open, and `last` is not before the last entry.
-    pub(crate) fn lose_upto(&mut self, last: Position, place: FramePlace, hole: Hole) {
+    pub(crate) fn append_lost_upto(&mut self, last: Position, extent: FrameExtent, hole: Hole) {
         assert!(self.open_first.is_none());
         let first = self.last.index + 1;
         if last.index < first {
@@ -53,12 +53,12 @@ impl LogIndex {
         self.push_run(last.term, last.index);
         self.last = last;
         let (last, stored) = (last.index, Stored::Damaged);
-        self.frames.push_back(FrameRef { first, last, place, stored });
-        self.keep_hole(place.seq, hole);
+        self.frames.push_back(FrameRef { first, last, extent, stored });
+        self.keep_hole(extent.seq, hole);
     }
 
     fn keep_hole(&mut self, seq: u64, hole: Hole) {
-        if self.frames.back().is_some_and(|frame| frame.place.seq == seq) {
+        if self.frames.back().is_some_and(|frame| frame.extent.seq == seq) {
             self.holes.insert(hole);
         }
     }
@@ -94,11 +94,11 @@ impl LogIndex {
         if frame.stored != Stored::Damaged {
             return frame;
         }
-        if let Some(place) = self.holes.place_of(index) {
+        if let Some(extent) = self.holes.extent_of(index) {
             let last = self.holes.read_together(index, frame.last);
-            let is_own = place.seq == frame.place.seq;
+            let is_own = extent.seq == frame.extent.seq;
             let stored = if is_own { Stored::Entries } else { Stored::Repairs };
-            return FrameRef { first: index, last, place, stored };
+            return FrameRef { first: index, last, extent, stored };
         }
         let faulty = self.holes.faulty_within(index, frame.last);
         let last = faulty.first().map_or(index, |range| range.1);
@@ -111,7 +111,7 @@ impl LogIndex {
         let is_damaged = |frame: &FrameRef| {
             frame.stored == Stored::Damaged && (frame.first..=frame.last).contains(&index)
         };
-        frame.is_some_and(is_damaged) && self.holes.place_of(index).is_none()
+        frame.is_some_and(is_damaged) && self.holes.extent_of(index).is_none()
     }
 
     /// Returns all ranges of live entries that have no readable copy.
@@ -119,7 +119,7 @@ impl LogIndex {
         let mut ranges = Vec::new();
         for frame in self.damaged_frames() {
             let hole =
-                self.holes.find(frame.place.seq).expect("a hole with live entries is tracked");
+                self.holes.find(frame.extent.seq).expect("a hole with live entries is tracked");
             for (first, last) in self.holes.faulty_within(frame.first, frame.last) {
                 ranges.push(self.faulty_range(first, last, hole.clone()));
             }
@@ -131,7 +131,7 @@ impl LogIndex {
     ///
     /// Requires: `frame` is a corrupt frame returned by [`LogIndex::frame_of`].
     pub(crate) fn faulty_in(&self, frame: &FrameRef) -> FaultyRange {
-        let hole = self.holes.find(frame.place.seq).expect("a hole with live entries is tracked");
+        let hole = self.holes.find(frame.extent.seq).expect("a hole with live entries is tracked");
         self.faulty_range(frame.first, frame.last, hole.clone())
     }
 
@@ -172,7 +172,7 @@ impl LogIndex {
     }
 
     fn frame_numbered(&self, seq: u64) -> Option<&FrameRef> {
-        let at = self.frames.binary_search_by_key(&seq, |frame| frame.place.seq).ok()?;
+        let at = self.frames.binary_search_by_key(&seq, |frame| frame.extent.seq).ok()?;
         self.frames.get(at)
     }
 
@@ -180,7 +180,8 @@ impl LogIndex {
     pub(crate) fn fate_of_hole(&self, seq: u64) -> HoleFate {
         let frame = self.frame_numbered(seq).filter(|frame| frame.stored == Stored::Damaged);
         let Some(frame) = frame else { return HoleFate::Unneeded };
-        let is_elsewhere = |index| self.holes.place_of(index).is_some_and(|place| place.seq != seq);
+        let is_elsewhere =
+            |index| self.holes.extent_of(index).is_some_and(|extent| extent.seq != seq);
         if !self.holes.faulty_within(frame.first, frame.last).is_empty() {
             HoleFate::Faulty
         } else if (frame.first..=frame.last).any(is_elsewhere) {
@@ -195,7 +196,7 @@ impl LogIndex {
             return;
         }
         let frames = &self.frames;
-        let is_there = |seq: u64| frames.binary_search_by_key(&seq, |f| f.place.seq).is_ok();
+        let is_there = |seq: u64| frames.binary_search_by_key(&seq, |f| f.extent.seq).is_ok();
         self.holes.keep(is_there);
     }
 }

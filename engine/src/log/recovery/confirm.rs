@@ -13,7 +13,7 @@ use crate::error::OpenError;
 use crate::format::BLOCK_BYTES;
 use crate::mutant::{self, Mutant};
 use crate::segment::frame::FrameHeader;
-use crate::segment::header::{Head, SegmentHeader, SegmentKind};
+use crate::segment::header::{FirstBlock, SegmentHeader, SegmentKind};
 use crate::segment::scan::Failure;
 
 impl Recovery<'_> {
@@ -45,7 +45,7 @@ impl Recovery<'_> {
         self.bytes_scanned += first.len() as u64;
         let refused = self.slots.read(slot, offset, first.len() as u64, &mut second);
         match (first == second, refused.first()) {
-            (true, _) if self.doubted != Some((slot, offset)) => Ok(()),
+            (true, _) if self.suspect != Some((slot, offset)) => Ok(()),
             (false, Some(refused)) => Err(self.unreadable(slot, *refused)),
             _ => Err(self.unsteady(slot, offset)),
         }
@@ -64,16 +64,18 @@ impl Recovery<'_> {
             return Ok(());
         }
         let newest = newest.map_or(0, |header| header.number);
-        let (log_id, slot_bytes) = (self.known.log_id, self.known.slot_bytes);
+        let (log_id, slot_bytes) = (self.input.log_id, self.input.slot_bytes);
         let is_newer = match SegmentHeader::classify(&self.bytes, log_id, slot, slot_bytes) {
-            Head::Segment(header) => header.kind == SegmentKind::Log && header.number > newest,
-            Head::Blank | Head::Bad(_) => false,
+            FirstBlock::Segment(header) => {
+                header.kind == SegmentKind::Log && header.number > newest
+            }
+            FirstBlock::Blank | FirstBlock::Bad(_) => false,
         };
-        let is_confirmed = !is_newer && self.doubted != Some((slot, 0));
+        let is_confirmed = !is_newer && self.suspect != Some((slot, 0));
         if is_confirmed { Ok(()) } else { Err(self.unsteady(slot, 0)) }
     }
 
     fn unsteady(&self, slot: u32, offset: u64) -> OpenError {
-        OpenError::Unsteady { dir: self.known.dir.to_owned(), slot, offset }
+        OpenError::Unsteady { dir: self.input.dir.to_owned(), slot, offset }
     }
 }

@@ -5,7 +5,7 @@ use crate::damage::{Check, Damage, Hole, HoleFate, Proof};
 use crate::error::OpenError;
 use crate::format::BLOCK_BYTES;
 use crate::mutant::{self, Mutant};
-use crate::segment::frame::{FrameHeader, FramePlace, Record, RecordKind};
+use crate::segment::frame::{FrameExtent, FrameHeader, Record, RecordKind};
 use crate::segment::header::SegmentHeader;
 use crate::segment::scan::{Failure, Scan, ScannedHole};
 
@@ -21,25 +21,25 @@ impl Recovery<'_> {
     ) -> Result<(), OpenError> {
         let slot = segment.slot;
         let Failure { offset, seq, check, .. } = hole.failure;
-        let misplaced = || self.misplaced(slot, offset, seq);
+        let index_mismatch = || self.index_mismatch(slot, offset, seq);
         if hole.before.last != log.index.last() {
-            return Err(misplaced());
+            return Err(index_mismatch());
         }
         let (indices, proof) = (Some(hole.indices()), Some(proof));
         let damage = Damage { slot, offset, seq, indices, check, proof };
         let found = Hole { damage, end: hole.end, last_seq: hole.last_seq };
-        let place = hole_place(segment, hole);
+        let extent = hole_extent(segment, hole);
         if let (Some(header), Some(records)) = (hole.header, scan.records_in(hole)) {
-            replay_damaged_frame(&header, records, place, log).map_err(|_| misplaced())?;
-            log.index.end_damaged_frame(place, found.clone());
+            replay_damaged_frame(&header, records, extent, log).map_err(|_| index_mismatch())?;
+            log.index.end_damaged_frame(extent, found.clone());
         } else if !mutant::is(Mutant::HoleSkipped) {
             (hole.first_index()..=hole.after.last.index)
-                .for_each(|index| log.places.push_faulty(index));
-            log.index.lose_upto(hole.after.last, place, found.clone());
+                .for_each(|index| log.locations.push_faulty(index));
+            log.index.append_lost_upto(hole.after.last, extent, found.clone());
         }
         if let Some(header) = hole.header {
             log.hard_state = header.hard_state;
-            log.promised_seq = log.promised_seq.max(header.durable_seq);
+            log.watermark_seq = log.watermark_seq.max(header.durable_seq);
         }
         log.data_seq = hole.last_seq;
         log.frames += hole.last_seq + 1 - seq;
@@ -53,27 +53,27 @@ impl Recovery<'_> {
 fn replay_damaged_frame(
     header: &FrameHeader,
     records: &[Record],
-    place: FramePlace,
+    extent: FrameExtent,
     log: &mut RecoveredLog,
 ) -> Result<(), Check> {
     for record in records {
         let is_entry = matches!(record.kind, RecordKind::Entry(_));
-        if record.is_sound {
-            replay_record(record, place, &mut log.index, &mut log.places)?;
+        if record.is_intact {
+            replay_record(record, extent, &mut log.index, &mut log.locations)?;
             if is_entry {
-                log.index.spare_entry(record.at.index, place);
+                log.index.mark_readable(record.at.index, extent);
             }
         } else if is_entry {
             log.index.entry(record.at)?;
-            log.places.push_faulty(record.at.index);
+            log.locations.push_faulty(record.at.index);
         }
     }
     check_frame(header, &log.index)
 }
 
-fn hole_place(segment: &SegmentHeader, hole: &ScannedHole) -> FramePlace {
+fn hole_extent(segment: &SegmentHeader, hole: &ScannedHole) -> FrameExtent {
     let blocks = |bytes: u64| u32::try_from(bytes).expect("a slot is at most 1 GiB");
-    FramePlace {
+    FrameExtent {
         seq: hole.last_seq,
         slot: segment.slot,
         block: blocks(hole.failure.offset / BLOCK_BYTES as u64),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::{RecoveredLog, Recovery, record_place};
+use super::{RecoveredLog, Recovery, record_location};
 use crate::segment::frame::RecordKind;
 use crate::segment::scan::Scan;
 use crate::types::{Entry, Position};
@@ -20,18 +20,18 @@ impl Recovery<'_> {
         let holes = scan.holes.iter().map(|hole| (hole.failure.offset, scan.records_in(hole)));
         let damaged = holes.filter_map(|(offset, records)| Some((offset, records?)));
         for (offset, records) in frames.chain(damaged) {
-            for record in records.iter().filter(|record| record.is_sound) {
+            for record in records.iter().filter(|record| record.is_intact) {
                 let (RecordKind::Entry(kind) | RecordKind::Repair(kind)) = record.kind else {
                     continue;
                 };
                 let Position { index, term } = record.at;
-                if Some(kind) != self.known.marked_kind || index <= applied {
+                if Some(kind) != self.input.marked_kind || index <= applied {
                     continue;
                 }
-                let place = record_place(slot, offset, record);
-                let start = usize::try_from(place.offset()).expect("a slot is at most 1 GiB");
+                let location = record_location(slot, offset, record);
+                let start = usize::try_from(location.offset()).expect("a slot is at most 1 GiB");
                 let payload = Bytes::copy_from_slice(&self.bytes[start..start + record.bytes]);
-                self.marked.push((place, Entry { index, term, kind, payload }));
+                self.marked.push((location, Entry { index, term, kind, payload }));
             }
         }
     }
@@ -42,11 +42,12 @@ impl Recovery<'_> {
     pub(super) fn live_marked(self, log: &RecoveredLog) -> Vec<Entry> {
         // Compare terms too: an empty payload has the same location as the next payload, which may
         // belong to the entry that replaced it.
-        let is_live = |place, Entry { index, term, .. }: &Entry| {
-            log.places.find(*index) == Some(place) && log.index.term_at(*index) == Some(*term)
+        let is_live = |location, Entry { index, term, .. }: &Entry| {
+            log.locations.find(*index) == Some(location) && log.index.term_at(*index) == Some(*term)
         };
         let marked = self.marked.into_iter();
-        let live = marked.filter_map(|(place, entry)| is_live(place, &entry).then_some(entry));
+        let live =
+            marked.filter_map(|(location, entry)| is_live(location, &entry).then_some(entry));
         let by_index: BTreeMap<u64, Entry> = live.map(|entry| (entry.index, entry)).collect();
         by_index.into_values().collect()
     }

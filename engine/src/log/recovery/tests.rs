@@ -8,10 +8,10 @@ use crate::format::BLOCK_BYTES;
 use crate::log::index::FrameRef;
 use crate::log::{Acknowledged, Log};
 use crate::options::{OnDamage, Options};
-use crate::segment::writer::Built;
+use crate::segment::writer::BuiltFrame;
 use crate::types::{Append, Entry};
 
-mod lies;
+mod misreads;
 
 const SLOT_BYTES: usize = 64 << 10;
 const SLOTS: usize = 3;
@@ -35,16 +35,16 @@ impl Slots for Memory {
     }
 
     /// Delivers the data in chunks that end at arbitrary offsets within frames and headers.
-    fn read_along(
+    fn read_streaming(
         &mut self,
         slot: u32,
         bytes: u64,
         into: &mut Vec<u8>,
-        seen: &mut dyn FnMut(&[u8]),
+        on_progress: &mut dyn FnMut(&[u8]),
     ) -> Vec<u64> {
         let unreadable = self.read(slot, 0, bytes, into);
-        (0..into.len()).step_by(5_003).for_each(|count| seen(&into[..count]));
-        seen(into);
+        (0..into.len()).step_by(5_003).for_each(|count| on_progress(&into[..count]));
+        on_progress(into);
         unreadable
     }
 }
@@ -63,18 +63,18 @@ impl Memory {
     }
 
     fn recover_as(&mut self, on_damage: OnDamage, held: &[u32]) -> Result<RecoveredLog, OpenError> {
-        let found = recover(self, &known(held, on_damage))?;
+        let found = recover(self, &input(held, on_damage))?;
         // Every test entry has the marked kind, so all readable live entries must be returned.
         let marked = found.marked.iter().map(|entry| (entry.index, Some(entry.term)));
         let live = found.index.start().index + 1..=found.index.last().index;
-        let sound = live.filter(|index| !found.index.is_faulty(*index));
-        assert!(marked.eq(sound.map(|index| (index, found.index.term_at(index)))));
+        let intact = live.filter(|index| !found.index.is_faulty(*index));
+        assert!(marked.eq(intact.map(|index| (index, found.index.term_at(index)))));
         Ok(found)
     }
 }
 
-fn known(held: &[u32], on_damage: OnDamage) -> Known<'_> {
-    Known {
+fn input(held: &[u32], on_damage: OnDamage) -> RecoveryInput<'_> {
+    RecoveryInput {
         dir: "data",
         log_id: LOG_ID,
         slot_bytes: SLOT_BYTES as u64,
@@ -91,12 +91,12 @@ struct State {
     voted: HardState,
     last: Position,
     runs: Vec<(u64, u64)>,
-    places: Vec<(u64, u64, FramePlace)>,
+    locations: Vec<(u64, u64, FrameExtent)>,
 }
 
 fn state_of(hard_state: HardState, index: &LogIndex) -> State {
-    let frames = index.frames_from(0).map(|frame| (frame.first, frame.last, frame.place));
-    State { voted: hard_state, last: index.last(), runs: index.runs(), places: frames.collect() }
+    let frames = index.frames_from(0).map(|frame| (frame.first, frame.last, frame.extent));
+    State { voted: hard_state, last: index.last(), runs: index.runs(), locations: frames.collect() }
 }
 
 /// A log, its slots, and its expected state after each frame.
@@ -147,7 +147,7 @@ impl Model {
     }
 
     /// Builds all frames that can start now, and marks the slots that they open as used.
-    fn build(&mut self) -> Vec<Built> {
+    fn build(&mut self) -> Vec<BuiltFrame> {
         let mut frames = Vec::new();
         loop {
             let ready = self.used.iter().position(|used| !used);
@@ -163,7 +163,7 @@ impl Model {
         }
     }
 
-    fn write(&mut self, built: &Built) {
+    fn write(&mut self, built: &BuiltFrame) {
         let start = usize::try_from(built.offset).unwrap();
         let bytes = built.frame.as_slice();
         self.slots.0[built.slot as usize][start..start + bytes.len()].copy_from_slice(bytes);
@@ -238,13 +238,13 @@ fn small_log() -> Model {
 }
 
 #[test]
-fn every_flipped_bit_is_harmless_or_refused_with_its_place_or_an_unpromised_tail_and_reported() {
+fn bit_flip_is_harmless_or_rejected_or_reported_as_torn_tail() {
     let model = small_log();
-    let sound = model.slots.clone().recover().unwrap();
-    let expected = state_of(sound.hard_state, &sound.index);
-    let last_seq = sound.last_seq;
-    assert!(sound.torn.is_none());
-    let newest = sound.chain.back().unwrap();
+    let intact = model.slots.clone().recover().unwrap();
+    let expected = state_of(intact.hard_state, &intact.index);
+    let last_seq = intact.last_seq;
+    assert!(intact.torn.is_none());
+    let newest = intact.chain.back().unwrap();
     let (mut harmless, mut refused, mut cut) = (0u32, 0u32, 0u32);
     for slot in 0..SLOTS {
         let used = model.slots.0[slot].iter().rposition(|byte| *byte != 0).unwrap() + 1;
@@ -285,39 +285,41 @@ fn every_flipped_bit_is_harmless_or_refused_with_its_place_or_an_unpromised_tail
 }
 
 #[test]
-fn a_flipped_bit_of_a_promised_frame_names_the_frame_that_it_is_in() {
+fn bit_flip_in_covered_frame_identifies_frame() {
     let model = small_log();
     let frames: Vec<_> = {
         let found = model.slots.clone().recover().unwrap();
         found.index.frames_from(0).copied().collect()
     };
-    let (newest, promised) = frames.split_last().unwrap();
-    assert!(newest.place.seq > promised.last().unwrap().place.seq);
-    for frame in promised {
-        let offset = frame.place.block as usize * BLOCK_BYTES;
+    let (newest, covered) = frames.split_last().unwrap();
+    assert!(newest.extent.seq > covered.last().unwrap().extent.seq);
+    for frame in covered {
+        let offset = frame.extent.block as usize * BLOCK_BYTES;
         for byte in [4, 20, 60, 130, 170] {
             let mut flipped = model.slots.clone();
-            flipped.0[frame.place.slot as usize][offset + byte] ^= 4;
+            flipped.0[frame.extent.slot as usize][offset + byte] ^= 4;
             let error = flipped.recover().unwrap_err();
             let OpenError::Damaged { damage, .. } = error else { panic!("{error}") };
-            assert_eq!((damage.slot, damage.offset), (frame.place.slot, offset as u64));
-            assert_eq!(damage.seq, frame.place.seq);
+            assert_eq!((damage.slot, damage.offset), (frame.extent.slot, offset as u64));
+            assert_eq!(damage.seq, frame.extent.seq);
         }
     }
 }
 
 /// Returns the recovered state without its terms, which are unknown for some faulty entries.
-fn but_for_terms(found: &RecoveredLog) -> (HardState, Position, Vec<(u64, u64, FramePlace)>) {
-    let State { voted, last, places, .. } = state_of(found.hard_state, &found.index);
-    (voted, last, places)
+fn state_without_terms(
+    found: &RecoveredLog,
+) -> (HardState, Position, Vec<(u64, u64, FrameExtent)>) {
+    let State { voted, last, locations, .. } = state_of(found.hard_state, &found.index);
+    (voted, last, locations)
 }
 
 #[test]
-fn every_flipped_bit_that_is_handed_up_leaves_all_but_the_entries_of_its_frame_as_they_were() {
+fn tolerated_bit_flip_affects_only_entries_of_its_frame() {
     let model = small_log();
-    let sound = model.slots.clone().recover().unwrap();
-    let frames: Vec<_> = sound.index.frames_from(0).copied().collect();
-    let terms = sound.index.runs();
+    let intact = model.slots.clone().recover().unwrap();
+    let frames: Vec<_> = intact.index.frames_from(0).copied().collect();
+    let terms = intact.index.runs();
     let term_of = |runs: &[(u64, u64)], index| {
         runs.iter().rev().find(|run| run.1 <= index).map_or(0, |run| run.0)
     };
@@ -331,13 +333,13 @@ fn every_flipped_bit_that_is_handed_up_leaves_all_but_the_entries_of_its_frame_a
             }
             flipped.0[slot][byte] ^= mask;
             match flipped.hand_up() {
-                Ok(found) if found.last_seq == sound.last_seq => {
-                    assert_eq!(but_for_terms(&found), but_for_terms(&sound));
+                Ok(found) if found.last_seq == intact.last_seq => {
+                    assert_eq!(state_without_terms(&found), state_without_terms(&intact));
                     for faulty in found.index.faulty() {
                         let hit = |frame: &&FrameRef| {
-                            let start = frame.place.block as usize * BLOCK_BYTES;
-                            frame.place.slot as usize == slot
-                                && (start..start + frame.place.bytes as usize).contains(&byte)
+                            let start = frame.extent.block as usize * BLOCK_BYTES;
+                            frame.extent.slot as usize == slot
+                                && (start..start + frame.extent.bytes as usize).contains(&byte)
                         };
                         let frame = frames.iter().find(hit).unwrap();
                         let (entries, hit) =
@@ -350,11 +352,11 @@ fn every_flipped_bit_that_is_handed_up_leaves_all_but_the_entries_of_its_frame_a
                     let last = found.index.last().index;
                     for index in (1..=last).filter(|index| !found.index.is_faulty(*index)) {
                         assert_eq!(term_of(&found.index.runs(), index), term_of(&terms, index));
-                        assert!(found.places.find(index).is_some());
+                        assert!(found.locations.find(index).is_some());
                     }
                 }
                 Ok(found) => {
-                    assert_eq!(found.last_seq, sound.last_seq - 1);
+                    assert_eq!(found.last_seq, intact.last_seq - 1);
                     cut += 1;
                 }
                 Err(OpenError::Damaged { .. } | OpenError::SegmentMissing { .. }) => refused += 1,
@@ -369,19 +371,19 @@ fn every_flipped_bit_that_is_handed_up_leaves_all_but_the_entries_of_its_frame_a
 
 /// Simulates torn writes of `frames`. For each sector, `fate` selects old data (0), new data (1),
 /// zeros (2) or garbage.
-fn tear(before: &Memory, frames: &[Built], mut fate: impl FnMut(usize) -> u8) -> Memory {
+fn tear(before: &Memory, frames: &[BuiltFrame], mut fate: impl FnMut(usize) -> u8) -> Memory {
     let mut slots = before.clone();
     let mut number = 0;
     for built in frames {
         let start = usize::try_from(built.offset).unwrap();
         let slot = &mut slots.0[built.slot as usize];
         for (at, sector) in built.frame.as_slice().chunks(SECTOR_BYTES).enumerate() {
-            let place = start + at * SECTOR_BYTES..start + (at + 1) * SECTOR_BYTES;
+            let extent = start + at * SECTOR_BYTES..start + (at + 1) * SECTOR_BYTES;
             match fate(number) {
                 0 => {}
-                1 => slot[place].copy_from_slice(sector),
-                2 => slot[place].fill(0),
-                _ => slot[place].fill(0x5A),
+                1 => slot[extent].copy_from_slice(sector),
+                2 => slot[extent].fill(0),
+                _ => slot[extent].fill(0x5A),
             }
             number += 1;
         }
@@ -390,7 +392,7 @@ fn tear(before: &Memory, frames: &[Built], mut fate: impl FnMut(usize) -> u8) ->
 }
 
 #[test]
-fn one_torn_frame_is_cut_for_each_of_the_fates_of_its_sectors() {
+fn torn_frame_is_truncated_for_all_sector_fates() {
     let mut model = small_log();
     let acknowledged = model.log.durable_seq();
     model.append(Some(2), 8, 1, 1_500);
@@ -407,7 +409,7 @@ fn one_torn_frame_is_cut_for_each_of_the_fates_of_its_sectors() {
 }
 
 #[test]
-fn a_torn_roll_is_cut_for_each_subset_of_its_sectors() {
+fn torn_roll_is_truncated_for_all_sector_subsets() {
     let mut model = small_log();
     model.slots.0.push(vec![0x77; SLOT_BYTES]);
     model.used.push(false);
@@ -442,7 +444,7 @@ fn a_torn_roll_is_cut_for_each_subset_of_its_sectors() {
 }
 
 #[test]
-fn a_segment_header_alone_restates_the_hard_state_of_a_segment_left_out() {
+fn segment_header_preserves_hard_state_of_skipped_segment() {
     let mut model = Model::new();
     model.append(Some(1), 1, 2, 20);
     model.settle();
@@ -464,7 +466,7 @@ fn a_segment_header_alone_restates_the_hard_state_of_a_segment_left_out() {
 }
 
 #[test]
-fn a_frame_of_a_torn_roll_is_not_found_behind_the_same_frame_of_the_next_one() {
+fn stale_frame_of_torn_roll_is_not_resurrected() {
     let mut model = Model::new();
     model.append(Some(1), 1, 2, 20);
     model.settle();
@@ -495,7 +497,7 @@ fn a_frame_of_a_torn_roll_is_not_found_behind_the_same_frame_of_the_next_one() {
 }
 
 #[test]
-fn frames_in_flight_end_the_log_before_the_first_that_is_not_whole() {
+fn log_ends_before_first_incomplete_in_flight_frame() {
     let mut model = small_log();
     let acknowledged = model.log.durable_seq();
     let mut frames = Vec::new();
@@ -527,7 +529,7 @@ fn frames_in_flight_end_the_log_before_the_first_that_is_not_whole() {
 }
 
 #[test]
-fn a_segment_that_is_no_longer_needed_may_be_gone() {
+fn obsolete_segment_may_be_missing() {
     let mut model = Model::new();
     model.append(None, 1, 3, 20);
     model.settle();
@@ -559,7 +561,7 @@ fn log_with_a_used_slot() -> Model {
 /// Regression: if the write that reopens a used slot is acknowledged and lost, the slot's first two
 /// blocks are still consistent. Recovery read no further, and truncated acknowledged entries.
 #[test]
-fn a_lost_write_that_opened_a_used_slot_is_found_however_long_it_was() {
+fn lost_write_that_reopened_slot_is_detected_at_any_length() {
     for bytes in [20, 5_000, 10_000, 16_000] {
         let mut model = log_with_a_used_slot();
         model.append(None, 3, 1, bytes);
@@ -578,7 +580,7 @@ fn a_lost_write_that_opened_a_used_slot_is_found_however_long_it_was() {
 }
 
 #[test]
-fn a_slot_outside_of_the_chain_is_read_no_further_than_a_lost_life_would_show() {
+fn slot_outside_chain_is_read_only_as_far_as_needed() {
     let mut model = log_with_a_used_slot();
     let (start, slot) = (START_BYTES, SLOT_BYTES as u64);
     let second = START_BYTES + slot / 4;
@@ -600,7 +602,7 @@ fn a_slot_outside_of_the_chain_is_read_no_further_than_a_lost_life_would_show() 
 }
 
 #[test]
-fn the_promise_alone_tells_torn_from_corrupt() {
+fn watermark_alone_distinguishes_torn_from_corrupt() {
     let later = |durable_seq| Proof::LaterFrame { durable_seq };
     assert_eq!(decide(9, &[]), Verdict::Torn);
     assert_eq!(decide(9, &[later(8)]), Verdict::Torn);

@@ -110,13 +110,13 @@ mod tests {
     #[test]
     fn p99_covers_only_the_operations_of_the_interval() {
         let mut before = Latencies::default();
-        (0..50).for_each(|_| before.note(1_000_000));
+        (0..50).for_each(|_| before.record(1_000_000));
         assert_eq!(Point::between(&before, &before), Point::default());
         let mut after = before;
-        (0..99).for_each(|_| after.note(60));
-        after.note(60_000_000);
+        (0..99).for_each(|_| after.record(60));
+        after.record(60_000_000);
         assert_eq!(Point::between(&before, &after), Point { count: 100, p99_us: Some(64) });
-        after.note(60_000_000);
+        after.record(60_000_000);
         assert_eq!(Point::between(&before, &after), Point { count: 101, p99_us: Some(1 << 23) });
         assert_eq!(Point::between(&after, &Latencies::default()), Point::default());
     }

@@ -235,7 +235,7 @@ impl Requests {
             }
             sum_us += shared.sum_us.load(Ordering::Relaxed);
         }
-        Latencies::of(counts, sum_us)
+        Latencies::from_counts(counts, sum_us)
     }
 }
 

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
-use engine::disk::open::{Backend, Mount, medium_warning, mount};
+use engine::disk::open::{Backend, Mount, durability_warning, mount};
 use node::config::NodeConfig;
 use node::descriptors::connections_allowed;
 use rustix::fs::statvfs;
@@ -50,7 +50,7 @@ fn file_system(dir: &Path) -> Finding {
         |mount| (mount.kind.clone(), describe_mount(&mount)),
     );
     let text = format!("{}: {how}", dir.display());
-    if let Some(warning) = medium_warning(dir) {
+    if let Some(warning) = durability_warning(dir) {
         let advice = "put the data directory on a local disk, mounted with its default options";
         return Finding::bad("medium", format!("{text}: {warning}"), advice);
     }

@@ -10,7 +10,7 @@ use ctl::output::OutputArgs;
 use ctl::shell;
 use engine::disk::offline::OfflineDisk;
 use engine::disk::open::{Backend, open_disk};
-use engine::{DirLock, LookLock, Meta};
+use engine::{DirLock, InspectLock, Meta};
 use raft::{DoubtId, LogIndex};
 use replica::identity::Charter;
 use serde_json::json;
@@ -195,7 +195,7 @@ pub(super) fn force_vote(args: &ForceVoteArgs) -> Result<Exit, Failure> {
 
 /// Reads `META` and the membership record in it, without modifying the directory.
 fn read_membership(dir: &Path) -> Result<(Meta, Charter), Failure> {
-    let _lock = LookLock::acquire_with(dir, &mut lock_wait::print_wait)
+    let _lock = InspectLock::acquire_with(dir, &mut lock_wait::print_wait)
         .map_err(|error| Failure::failed(error.to_string()))?;
     let of_dir = |error: &dyn Display| Failure::failed(format!("{}: {error}", dir.display()));
     let disk = OfflineDisk::open(dir, |_| {}).map_err(|error| of_dir(&error))?;

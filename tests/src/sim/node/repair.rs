@@ -51,7 +51,7 @@ impl Node {
         assert!(self.process.is_none());
         let backup = self.meta.as_ref().expect("the node has been a member");
         let (log_id, doubt) = (self.random.next_u128(), DoubtId(self.random.number() | 1));
-        self.disk.forgive();
+        self.disk.clear_pending_faults();
         self.disk.write_file(META_PATH, backup);
         let changed = engine::change_meta(self.disk.handle(), Path::new("simulated"), |meta| {
             let mut charter =

@@ -14,7 +14,7 @@ use crate::types::Location;
 
 /// Payload locations by entry index.
 #[derive(Clone, Default, Debug)]
-pub(crate) struct Places {
+pub(crate) struct EntryLocations {
     /// The index of the last applied entry.
     applied: u64,
     /// The entry index of `locations[0]`.
@@ -22,15 +22,15 @@ pub(crate) struct Places {
     locations: VecDeque<Option<Location>>,
 }
 
-impl Places {
+impl EntryLocations {
     /// Creates an empty table that tracks only entries after `applied`.
-    pub(crate) fn starting_after(applied: u64) -> Places {
-        Places { applied, first: applied + 1, locations: VecDeque::new() }
+    pub(crate) fn starting_after(applied: u64) -> EntryLocations {
+        EntryLocations { applied, first: applied + 1, locations: VecDeque::new() }
     }
 
     /// Sets the location of entry `index` and drops all later entries.
-    pub(crate) fn push(&mut self, index: u64, place: Location) {
-        self.push_any(index, Some(place));
+    pub(crate) fn push(&mut self, index: u64, location: Location) {
+        self.push_any(index, Some(location));
     }
 
     /// Records entry `index` as faulty and drops all later entries.
@@ -40,14 +40,14 @@ impl Places {
 
     /// Sets the location of a repaired entry. Does nothing if the entry's replacement is already
     /// queued.
-    pub(crate) fn repair(&mut self, index: u64, place: Location) {
+    pub(crate) fn repair(&mut self, index: u64, location: Location) {
         let at = index.checked_sub(self.first).and_then(|at| usize::try_from(at).ok());
         if let Some(faulty) = at.and_then(|at| self.locations.get_mut(at)) {
-            faulty.get_or_insert(place);
+            faulty.get_or_insert(location);
         }
     }
 
-    fn push_any(&mut self, index: u64, place: Option<Location>) {
+    fn push_any(&mut self, index: u64, location: Option<Location>) {
         if index <= self.applied {
             return;
         }
@@ -59,7 +59,7 @@ impl Places {
             self.locations.clear();
             self.first = index;
         }
-        self.locations.push_back(place);
+        self.locations.push_back(location);
     }
 
     /// Drops the entries from `index` on, which are being replaced.
@@ -94,78 +94,78 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_that_is_replaced_takes_those_above_with_it() {
-        let mut places = Places::starting_after(4);
-        (5..=9).for_each(|index| places.push(index, at(index)));
-        places.push(7, at(70));
-        assert_eq!(places.find(6), Some(at(6)));
-        assert_eq!(places.find(7), Some(at(70)));
-        assert_eq!(places.find(8), None);
+    fn replacing_entry_drops_later_locations() {
+        let mut locations = EntryLocations::starting_after(4);
+        (5..=9).for_each(|index| locations.push(index, at(index)));
+        locations.push(7, at(70));
+        assert_eq!(locations.find(6), Some(at(6)));
+        assert_eq!(locations.find(7), Some(at(70)));
+        assert_eq!(locations.find(8), None);
     }
 
     /// Regression: a new leader's entry was committed while still queued, and was applied with the
     /// location of the entry that it replaced, so its value was read from the wrong offset.
     #[test]
-    fn an_entry_that_is_about_to_be_replaced_has_no_place() {
-        let mut places = Places::starting_after(4);
-        (5..=9).for_each(|index| places.push(index, at(index)));
-        places.truncate_from(7);
-        assert_eq!((places.find(6), places.find(7)), (Some(at(6)), None));
-        places.truncate_from(2);
-        assert_eq!(places.find(5), None);
-        places.push(5, at(50));
-        assert_eq!(places.find(5), Some(at(50)));
+    fn entry_with_queued_replacement_has_no_location() {
+        let mut locations = EntryLocations::starting_after(4);
+        (5..=9).for_each(|index| locations.push(index, at(index)));
+        locations.truncate_from(7);
+        assert_eq!((locations.find(6), locations.find(7)), (Some(at(6)), None));
+        locations.truncate_from(2);
+        assert_eq!(locations.find(5), None);
+        locations.push(5, at(50));
+        assert_eq!(locations.find(5), Some(at(50)));
     }
 
     #[test]
-    fn a_faulty_entry_has_a_place_when_it_is_repaired_and_not_replaced() {
-        let mut places = Places::starting_after(4);
-        places.push(5, at(5));
-        places.push_faulty(6);
-        places.push_faulty(7);
-        places.push(8, at(8));
-        assert_eq!((places.find(6), places.find(8)), (None, Some(at(8))));
-        places.repair(6, at(60));
-        places.repair(8, at(80));
-        assert_eq!((places.find(6), places.find(8)), (Some(at(60)), Some(at(8))));
-        places.truncate_from(7);
-        places.repair(7, at(70));
-        places.repair(3, at(30));
-        assert_eq!((places.find(6), places.find(7)), (Some(at(60)), None));
+    fn repair_sets_location_unless_entry_is_replaced() {
+        let mut locations = EntryLocations::starting_after(4);
+        locations.push(5, at(5));
+        locations.push_faulty(6);
+        locations.push_faulty(7);
+        locations.push(8, at(8));
+        assert_eq!((locations.find(6), locations.find(8)), (None, Some(at(8))));
+        locations.repair(6, at(60));
+        locations.repair(8, at(80));
+        assert_eq!((locations.find(6), locations.find(8)), (Some(at(60)), Some(at(8))));
+        locations.truncate_from(7);
+        locations.repair(7, at(70));
+        locations.repair(3, at(30));
+        assert_eq!((locations.find(6), locations.find(7)), (Some(at(60)), None));
     }
 
     #[test]
-    fn what_is_applied_is_forgotten_and_what_follows_stays() {
-        let mut places = Places::starting_after(4);
-        (5..=9).for_each(|index| places.push(index, at(index)));
-        places.forget_upto(7);
-        assert_eq!((places.find(7), places.find(8)), (None, Some(at(8))));
-        places.push(3, at(3));
-        assert_eq!((places.find(3), places.find(9)), (None, Some(at(9))));
-        places.forget_upto(20);
-        places.push(21, at(21));
-        assert_eq!((places.find(9), places.find(21)), (None, Some(at(21))));
+    fn only_applied_entries_are_forgotten() {
+        let mut locations = EntryLocations::starting_after(4);
+        (5..=9).for_each(|index| locations.push(index, at(index)));
+        locations.forget_upto(7);
+        assert_eq!((locations.find(7), locations.find(8)), (None, Some(at(8))));
+        locations.push(3, at(3));
+        assert_eq!((locations.find(3), locations.find(9)), (None, Some(at(9))));
+        locations.forget_upto(20);
+        locations.push(21, at(21));
+        assert_eq!((locations.find(9), locations.find(21)), (None, Some(at(21))));
     }
 
     /// Regression: a segment began after entry 13 and later replaced all entries from 12 on.
     /// Recovery needed no earlier segment, so it saw entry 14 first. It then mistook 12 and 13 for
     /// applied entries and dropped their locations, and the node could not apply them.
     #[test]
-    fn an_entry_before_all_that_have_a_place_takes_theirs() {
-        let mut places = Places::starting_after(11);
-        (14..=15).for_each(|index| places.push(index, at(index)));
-        places.push(12, at(2));
-        assert_eq!((places.find(12), places.find(14)), (Some(at(2)), None));
-        places.push(13, at(3));
-        places.push(11, at(1));
-        assert_eq!((places.find(13), places.find(11)), (Some(at(3)), None));
+    fn entry_before_first_location_replaces_all() {
+        let mut locations = EntryLocations::starting_after(11);
+        (14..=15).for_each(|index| locations.push(index, at(index)));
+        locations.push(12, at(2));
+        assert_eq!((locations.find(12), locations.find(14)), (Some(at(2)), None));
+        locations.push(13, at(3));
+        locations.push(11, at(1));
+        assert_eq!((locations.find(13), locations.find(11)), (Some(at(3)), None));
     }
 
     #[test]
-    fn a_log_that_goes_on_elsewhere_begins_anew() {
-        let mut places = Places::starting_after(0);
-        places.push(1, at(1));
-        places.push(100, at(2));
-        assert_eq!((places.find(1), places.find(100)), (None, Some(at(2))));
+    fn index_gap_drops_earlier_locations() {
+        let mut locations = EntryLocations::starting_after(0);
+        locations.push(1, at(1));
+        locations.push(100, at(2));
+        assert_eq!((locations.find(1), locations.find(100)), (None, Some(at(2))));
     }
 }

@@ -1,30 +1,30 @@
 //! Frees a tree incrementally, a bounded number of nodes at a time.
 
-use super::node::{Kind, Node, touch_owners};
+use super::node::{Kind, Node, touch_ref_counts};
 
 /// The nodes of a tree that have yet to be freed; see [`super::Tree::dismantle`].
 ///
 /// Dropping this value frees all remaining nodes immediately.
-pub struct Remains<V> {
+pub struct DeferredDrop<V> {
     /// The stack of nodes to release. It holds at most one parent's children per level.
     nodes: Vec<Node<V>>,
 }
 
-impl<V> Remains<V> {
-    pub(super) fn new(root: Node<V>) -> Remains<V> {
-        Remains { nodes: vec![root] }
+impl<V> DeferredDrop<V> {
+    pub(super) fn new(root: Node<V>) -> DeferredDrop<V> {
+        DeferredDrop { nodes: vec![root] }
     }
 
     /// Releases up to `nodes_max` nodes, freeing those that are not shared. Returns true when none
     /// remain.
-    pub fn work(&mut self, nodes_max: usize) -> bool {
+    pub fn release_nodes(&mut self, nodes_max: usize) -> bool {
         for _ in 0..nodes_max {
             match self.nodes.pop() {
                 // Only the last owner of a node releases its children.
                 Some(node) => {
                     if let Some(Kind::Inner(inner)) = node.into_unshared() {
                         let children = inner.into_children();
-                        touch_owners(&children);
+                        touch_ref_counts(&children);
                         self.nodes.extend(children);
                     }
                 }

@@ -20,7 +20,7 @@ impl Hint {
     pub const NONE: Hint = Hint(None);
 }
 
-pub(super) fn warm<V>(root: &Node<V>, keys: &[&[u8]]) -> Vec<Hint> {
+pub(super) fn prefetch<V>(root: &Node<V>, keys: &[&[u8]]) -> Vec<Hint> {
     let mut hints = Vec::with_capacity(keys.len());
     for keys in keys.chunks(GROUP) {
         let (mut nodes, mut paths) = ([root; GROUP], [Path::FIRST; GROUP]);

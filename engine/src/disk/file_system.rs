@@ -46,12 +46,12 @@ pub(super) enum DurableBy {
 
 /// A file system type, identified by its `statfs` magic number.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Medium(u32);
+pub(super) struct FileSystem(u32);
 
-impl Medium {
+impl FileSystem {
     /// Returns the type of the file system that contains `file`.
-    pub(super) fn of(file: impl AsFd) -> io::Result<Medium> {
-        Ok(Medium(magic(&fstatfs(file)?)))
+    pub(super) fn of(file: impl AsFd) -> io::Result<FileSystem> {
+        Ok(FileSystem(magic(&fstatfs(file)?)))
     }
 
     /// Returns how to make a direct write durable on this file system.
@@ -69,7 +69,7 @@ impl Medium {
 
     /// Returns whether a direct write can remain in flight after its process has exited, even if it
     /// was a blocking system call.
-    pub(super) fn leaves_direct_writes(self) -> bool {
+    pub(super) fn direct_writes_outlive_process(self) -> bool {
         matches!(self.0, NFS | SMB | CIFS)
     }
 
@@ -88,7 +88,7 @@ fn magic(stat: &StatFs) -> u32 {
 }
 
 /// Disables copy-on-write for files created in `dir` from now on.
-pub(super) fn overwrite_in_place(dir: &OwnedFd) -> io::Result<()> {
+pub(super) fn disable_copy_on_write(dir: &OwnedFd) -> io::Result<()> {
     let flags = ioctl_getflags(dir)?;
     if !flags.contains(IFlags::NOCOW) {
         ioctl_setflags(dir, flags | IFlags::NOCOW)?;
@@ -98,14 +98,14 @@ pub(super) fn overwrite_in_place(dir: &OwnedFd) -> io::Result<()> {
 
 /// Returns a warning for the log if the file system of `dir` can lose synced data on power loss.
 pub(super) fn warning(dir: &File) -> io::Result<Option<String>> {
-    if Medium::of(dir)?.is_memory() {
+    if FileSystem::of(dir)?.is_memory() {
         return Ok(Some(
             "it is on an in-memory file system: all data is lost when the machine stops".to_owned(),
         ));
     }
     let info = std::fs::read_to_string(format!("/proc/self/fdinfo/{}", dir.as_raw_fd()))?;
     let mounts = std::fs::read_to_string("/proc/self/mountinfo")?;
-    let option = mount_id(&info).and_then(|id| careless_option(&mounts, id));
+    let option = mount_id(&info).and_then(|id| no_sync_option(&mounts, id));
     Ok(option.map(|option| {
         format!(
             "its file system is mounted with the option `{option}`: a power failure can lose \
@@ -150,13 +150,13 @@ fn mount_id(info: &str) -> Option<&str> {
 
 /// Returns the option, if any, that makes syncs ineffective on mount `id`. `mounts` is the text of
 /// `/proc/PID/mountinfo`.
-fn careless_option<'a>(mounts: &'a str, id: &str) -> Option<&'a str> {
+fn no_sync_option<'a>(mounts: &'a str, id: &str) -> Option<&'a str> {
     let mount = mounts.lines().find(|line| line.split(' ').next() == Some(id))?;
     let options = mount.rsplit(' ').next()?;
-    let is_careless = |option: &&str| {
+    let disables_sync = |option: &&str| {
         matches!(*option, "volatile" | "fsync=volatile" | "nobarrier" | "barrier=0")
     };
-    options.split(',').find(is_careless)
+    options.split(',').find(disables_sync)
 }
 
 #[cfg(test)]
@@ -164,23 +164,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_flag_of_a_write_is_trusted_where_it_was_proved_and_nowhere_else() {
+    fn dsync_flag_is_trusted_only_on_ext4_and_xfs() {
         const FUSE: u32 = 0x6573_5546;
         const OVERLAY: u32 = 0x794C_7630;
         const NINE_P: u32 = 0x0102_1997;
         for proved in [EXT4, XFS] {
-            assert_eq!(Medium(proved).durable_by(), DurableBy::Flag);
+            assert_eq!(FileSystem(proved).durable_by(), DurableBy::Flag);
         }
         for other in [BTRFS, ZFS, BCACHEFS, NILFS, TMPFS, FUSE, OVERLAY, NINE_P, SMB, NFS, 0] {
-            assert_eq!(Medium(other).durable_by(), DurableBy::Sync, "{other:#x}");
+            assert_eq!(FileSystem(other).durable_by(), DurableBy::Sync, "{other:#x}");
         }
     }
 
     #[test]
-    fn a_killed_process_leaves_no_direct_write_behind_on_a_network() {
-        assert!([NFS, SMB, CIFS].into_iter().all(|network| Medium(network).leaves_direct_writes()));
+    fn direct_writes_outlive_process_on_network_file_systems() {
         assert!(
-            ![EXT4, XFS, BTRFS, ZFS].into_iter().any(|local| Medium(local).leaves_direct_writes())
+            [NFS, SMB, CIFS]
+                .into_iter()
+                .all(|network| FileSystem(network).direct_writes_outlive_process())
+        );
+        assert!(
+            ![EXT4, XFS, BTRFS, ZFS]
+                .into_iter()
+                .any(|local| FileSystem(local).direct_writes_outlive_process())
         );
     }
 
@@ -191,24 +197,24 @@ mod tests {
         3 22 0:31 / /c rw,volatile - tmpfs tmpfs rw\n";
 
     #[test]
-    fn a_mount_whose_syncs_promise_nothing_is_told_by_its_option() {
+    fn mount_options_that_disable_sync_are_detected() {
         assert_eq!(mount_id("pos:\t0\nflags:\t0200000\nmnt_id:\t36\nino:\t2\n"), Some("36"));
-        let options = ["22", "36", "37", "3", "99"].map(|id| careless_option(MOUNTS, id));
+        let options = ["22", "36", "37", "3", "99"].map(|id| no_sync_option(MOUNTS, id));
         assert_eq!(options, [None, Some("volatile"), Some("nobarrier"), None, None]);
     }
 
     #[test]
-    fn a_mount_is_told_with_its_own_options_and_those_of_its_file_system() {
+    fn mount_includes_mount_and_file_system_options() {
         let Mount { kind, source, options } = mount_in(MOUNTS, "22").unwrap();
         assert_eq!([&*kind, &*source, &*options], ["ext4", "/dev/vda", "rw,relatime,rw,discard"]);
         assert_eq!(mount_in(MOUNTS, "99"), None);
     }
 
     #[test]
-    fn a_directory_in_memory_is_warned_of() {
+    fn in_memory_file_system_causes_warning() {
         let Ok(dir) = tempfile::tempdir_in("/dev/shm") else { return };
         let dir = File::open(dir.path()).unwrap();
-        if Medium::of(&dir).unwrap().is_memory() {
+        if FileSystem::of(&dir).unwrap().is_memory() {
             assert!(warning(&dir).unwrap().unwrap().contains("in-memory"));
         }
     }

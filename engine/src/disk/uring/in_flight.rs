@@ -1,8 +1,8 @@
 //! The state machine of one in-flight operation: it builds the submission entry for the current
 //! step, and derives the next step from the result.
 //!
-//! A `Flight` owns all memory that its entry points to. The table that holds it ensures that it is
-//! not accessed between the submission and completion of a step.
+//! An `InFlightOp` owns all memory that its entry points to. The table that holds it ensures that
+//! it is not accessed between the submission and completion of a step.
 
 use std::ffi::CString;
 use std::io;
@@ -18,12 +18,12 @@ use rustix::io::{Errno, ReadWriteFlags};
 use super::files::{Files, OpenFile};
 use crate::buffer::AlignedBuf;
 use crate::disk::data_dir::{self, DataDir, RETRIES_MAX};
-use crate::disk::medium::DurableBy;
+use crate::disk::file_system::DurableBy;
 use crate::disk::schedule::Permit;
 use crate::disk::{Done, FileId, Op, OpenMode, READ_BYTES_MAX, Tag, WriteBuf, WriteSync, path};
 use crate::format::BLOCK_BYTES;
 
-pub(super) struct Flight {
+pub(super) struct InFlightOp {
     /// The scheduler's permit, set when the operation starts.
     pub(super) permit: Option<Permit>,
     pub(super) tag: Tag,
@@ -85,9 +85,9 @@ enum OpenStep {
     /// The first attempt, with `O_DIRECT` if the file system supports it.
     First,
     /// A retry with buffered I/O, after `O_DIRECT` was rejected.
-    Again,
+    Buffered,
     /// The file is open for buffered I/O; drop the pages that an earlier process left in the cache.
-    Forget(OwnedFd),
+    DropCache(OwnedFd),
 }
 
 #[derive(Clone, Copy)]
@@ -103,18 +103,18 @@ pub(super) enum Next {
     /// A file was opened and needs a `FileId`.
     Opened { fd: OwnedFd, direct: bool },
     /// The operation is complete.
-    Ended(io::Result<Done>),
+    Completed(io::Result<Done>),
 }
 
 /// The disk state that a step needs.
-pub(super) struct Surroundings<'a> {
+pub(super) struct RingContext<'a> {
     pub(super) dir: &'a DataDir,
     pub(super) can_truncate: bool,
 }
 
-impl Flight {
+impl InFlightOp {
     /// Validates an operation and resolves its paths and file IDs.
-    pub(super) fn new(tag: Tag, op: Op, files: &mut Files) -> io::Result<Flight> {
+    pub(super) fn new(tag: Tag, op: Op, files: &mut Files) -> io::Result<InFlightOp> {
         let work = match op {
             Op::Open { path, mode } => {
                 Work::Open { path: file_path(&path)?, mode, step: OpenStep::First }
@@ -137,7 +137,7 @@ impl Flight {
             Op::Remove { path } => Work::Remove { path: file_path(&path)? },
             Op::MakeDir { path } => Work::MakeDir { path: file_path(&path)?, exists: false },
         };
-        Ok(Flight { permit: None, tag, work, retries: 0 })
+        Ok(InFlightOp { permit: None, tag, work, retries: 0 })
     }
 
     /// Builds the submission entry for the current step. The entry points into `self`, which must
@@ -147,8 +147,8 @@ impl Flight {
         match &mut self.work {
             Work::Open { path, mode, step } => match step {
                 OpenStep::First => open(root, path, data_dir::open_flags(*mode, dir.is_direct())),
-                OpenStep::Again => open(root, path, data_dir::reopen_flags(*mode)),
-                OpenStep::Forget(fd) => {
+                OpenStep::Buffered => open(root, path, data_dir::reopen_flags(*mode)),
+                OpenStep::DropCache(fd) => {
                     let advice = Advice::DontNeed as i32;
                     opcode::Fadvise::new(Fd(fd.as_raw_fd()), 0, advice).build()
                 }
@@ -161,10 +161,10 @@ impl Flight {
             }
             Work::Allocate { file, bytes, step } => match step {
                 AllocateStep::Reserve => {
-                    file.aim(opcode::Fallocate::new(file.target(), *bytes).build())
+                    file.with_file_flags(opcode::Fallocate::new(file.target(), *bytes).build())
                 }
                 AllocateStep::SetSize => {
-                    file.aim(opcode::Ftruncate::new(file.target(), *bytes).build())
+                    file.with_file_flags(opcode::Ftruncate::new(file.target(), *bytes).build())
                 }
             },
             Work::Write { file, offset, buf, sync, is_written } => {
@@ -198,7 +198,7 @@ impl Flight {
     /// Returns whether the current step opens a descriptor.
     pub(super) fn is_opening(&self) -> bool {
         match &self.work {
-            Work::Open { step, .. } => !matches!(step, OpenStep::Forget(_)),
+            Work::Open { step, .. } => !matches!(step, OpenStep::DropCache(_)),
             Work::SyncDir { dir, .. } => dir.is_none(),
             Work::MakeDir { exists, .. } => *exists,
             Work::Close { .. }
@@ -217,16 +217,16 @@ impl Flight {
         &mut self,
         result: Result<u32, Errno>,
         opened: Option<OwnedFd>,
-        around: &Surroundings<'_>,
+        context: &RingContext<'_>,
     ) -> Next {
-        if self.is_to_be_retried(result) {
+        if self.should_retry(result) {
             self.retries += 1;
             return Next::Submit;
         }
         match &mut self.work {
-            Work::Open { mode, step, .. } => advance_open(*mode, step, result, opened, around),
+            Work::Open { mode, step, .. } => advance_open(*mode, step, result, opened, context),
             Work::Allocate { file, bytes, step } => {
-                advance_allocate(file, *bytes, step, result, around)
+                advance_allocate(file, *bytes, step, result, context)
             }
             Work::Write { file, buf, sync, is_written, .. } => {
                 let needs_sync = *sync == WriteSync::Durable && file.durable_by == DurableBy::Sync;
@@ -238,7 +238,7 @@ impl Flight {
                     *dir = Some(opened);
                     Next::Submit
                 }
-                (result, _) => Next::Ended(nothing(result)),
+                (result, _) => Next::Completed(nothing(result)),
             },
             Work::MakeDir { exists: exists @ false, .. } if result == Err(Errno::EXIST) => {
                 *exists = true;
@@ -247,22 +247,22 @@ impl Flight {
             Work::MakeDir { path, .. } if result.is_ok() => {
                 // io_uring has no ioctl opcode, so this blocks. Directories are created only during
                 // startup.
-                around.dir.prepare(&path.to_string_lossy());
-                Next::Ended(Ok(Done::Nothing))
+                context.dir.disable_copy_on_write(&path.to_string_lossy());
+                Next::Completed(Ok(Done::Nothing))
             }
             // An interrupted close still releases the descriptor.
-            Work::Close { .. } if result == Err(Errno::INTR) => Next::Ended(Ok(Done::Nothing)),
+            Work::Close { .. } if result == Err(Errno::INTR) => Next::Completed(Ok(Done::Nothing)),
             Work::Close { .. }
             | Work::Sync { .. }
             | Work::Rename { .. }
             | Work::Remove { .. }
-            | Work::MakeDir { .. } => Next::Ended(nothing(result)),
+            | Work::MakeDir { .. } => Next::Completed(nothing(result)),
         }
     }
 
     /// Returns whether to resubmit the step after EINTR or EAGAIN, which mean that it had no
     /// effect.
-    fn is_to_be_retried(&self, result: Result<u32, Errno>) -> bool {
+    fn should_retry(&self, result: Result<u32, Errno>) -> bool {
         matches!(result, Err(Errno::INTR | Errno::AGAIN))
             && self.work.is_repeatable()
             && self.retries < RETRIES_MAX
@@ -304,21 +304,21 @@ fn advance_open(
     step: &mut OpenStep,
     result: Result<u32, Errno>,
     opened: Option<OwnedFd>,
-    around: &Surroundings<'_>,
+    context: &RingContext<'_>,
 ) -> Next {
-    let direct = around.dir.is_direct() && matches!(step, OpenStep::First);
-    match (std::mem::replace(step, OpenStep::Again), result, opened) {
-        (OpenStep::Forget(fd), result, _) => match result {
+    let direct = context.dir.is_direct() && matches!(step, OpenStep::First);
+    match (std::mem::replace(step, OpenStep::Buffered), result, opened) {
+        (OpenStep::DropCache(fd), result, _) => match result {
             Ok(_) => Next::Opened { fd, direct: false },
-            Err(errno) => Next::Ended(Err(errno.into())),
+            Err(errno) => Next::Completed(Err(errno.into())),
         },
         (_, Ok(_), Some(fd)) if direct => Next::Opened { fd, direct },
         (_, Ok(_), Some(fd)) => {
-            *step = OpenStep::Forget(fd);
+            *step = OpenStep::DropCache(fd);
             Next::Submit
         }
-        (_, Err(errno), _) if direct && data_dir::is_refusal(errno) => Next::Submit,
-        (_, Err(errno), _) => Next::Ended(Err(data_dir::open_error(errno, mode))),
+        (_, Err(errno), _) if direct && data_dir::is_direct_unsupported(errno) => Next::Submit,
+        (_, Err(errno), _) => Next::Completed(Err(data_dir::open_error(errno, mode))),
         (_, Ok(_), None) => unreachable!("a successful open returns a descriptor"),
     }
 }
@@ -328,24 +328,24 @@ fn advance_allocate(
     bytes: u64,
     step: &mut AllocateStep,
     result: Result<u32, Errno>,
-    around: &Surroundings<'_>,
+    context: &RingContext<'_>,
 ) -> Next {
     match (*step, result) {
         // Set the size even if the file system cannot reserve space.
         (AllocateStep::Reserve, Ok(_) | Err(Errno::OPNOTSUPP)) => {}
         (AllocateStep::Reserve | AllocateStep::SetSize, result) => {
-            return Next::Ended(nothing(result));
+            return Next::Completed(nothing(result));
         }
     }
     match data_dir::file_bytes(&file.fd) {
-        Ok(now) if now == bytes => Next::Ended(Ok(Done::Nothing)),
-        Ok(_) if around.can_truncate => {
+        Ok(now) if now == bytes => Next::Completed(Ok(Done::Nothing)),
+        Ok(_) if context.can_truncate => {
             *step = AllocateStep::SetSize;
             Next::Submit
         }
         // Older kernels cannot truncate through the ring. This call blocks, but truncation is rare.
-        Ok(_) => Next::Ended(nothing(fs::ftruncate(&file.fd, bytes))),
-        Err(error) => Next::Ended(Err(error)),
+        Ok(_) => Next::Completed(nothing(fs::ftruncate(&file.fd, bytes))),
+        Err(error) => Next::Completed(Err(error)),
     }
 }
 
@@ -357,16 +357,16 @@ fn advance_write(
 ) -> Next {
     let written = match result {
         Ok(written) => written as usize,
-        Err(errno) => return Next::Ended(Err(errno.into())),
+        Err(errno) => return Next::Completed(Err(errno.into())),
     };
     if *is_written {
-        return Next::Ended(Ok(Done::Nothing));
+        return Next::Completed(Ok(Done::Nothing));
     }
     if written != bytes {
-        return Next::Ended(Err(data_dir::short_write(written, bytes)));
+        return Next::Completed(Err(data_dir::short_write(written, bytes)));
     }
     *is_written = true;
-    if needs_sync { Next::Submit } else { Next::Ended(Ok(Done::Nothing)) }
+    if needs_sync { Next::Submit } else { Next::Completed(Ok(Done::Nothing)) }
 }
 
 /// Continues a read until the buffer is full or the file ends.
@@ -377,7 +377,7 @@ fn advance_read(
 ) -> Next {
     let count = match result {
         Ok(count) => count as usize,
-        Err(errno) => return Next::Ended(Err(errno.into())),
+        Err(errno) => return Next::Completed(Err(errno.into())),
     };
     *read += count;
     let wanted = buf.as_ref().map_or(0, AlignedBuf::len);
@@ -387,7 +387,7 @@ fn advance_read(
         return Next::Submit;
     }
     let buf = buf.take().expect("a running read owns its buffer");
-    Next::Ended(Ok(Done::Read { buf, read: *read }))
+    Next::Completed(Ok(Done::Read { buf, read: *read }))
 }
 
 fn open(root: Fd, path: &CString, flags: OFlags) -> Entry {
@@ -407,7 +407,7 @@ fn write(file: &OpenFile, offset: u64, buf: &WriteBuf, sync: WriteSync) -> Entry
     let entry = opcode::Write::new(file.target(), bytes.as_ptr(), count)
         .offset(offset)
         .rw_flags(flags.bits().cast_signed());
-    file.aim(entry.build())
+    file.with_file_flags(entry.build())
 }
 
 fn read_entry(file: &OpenFile, offset: u64, buf: &mut AlignedBuf, read: usize) -> Entry {
@@ -415,11 +415,11 @@ fn read_entry(file: &OpenFile, offset: u64, buf: &mut AlignedBuf, read: usize) -
     let count = length(rest.len().min(READ_BYTES_MAX)).expect("a read is at most READ_BYTES_MAX");
     let entry =
         opcode::Read::new(file.target(), rest.as_mut_ptr(), count).offset(offset + read as u64);
-    file.aim(entry.build())
+    file.with_file_flags(entry.build())
 }
 
 fn sync_entry(file: &OpenFile) -> Entry {
-    file.aim(opcode::Fsync::new(file.target()).flags(FsyncFlags::DATASYNC).build())
+    file.with_file_flags(opcode::Fsync::new(file.target()).flags(FsyncFlags::DATASYNC).build())
 }
 
 /// Rejects lengths of 2 GiB or more, which the kernel would truncate.
@@ -464,13 +464,13 @@ mod tests {
     ) -> Option<bool> {
         match advance_write(4_096, needs_sync, is_written, result) {
             Next::Submit => None,
-            Next::Ended(result) => Some(result.is_ok()),
+            Next::Completed(result) => Some(result.is_ok()),
             Next::Opened { .. } => panic!("a write opens nothing"),
         }
     }
 
     #[test]
-    fn a_write_that_was_cut_short_is_an_error_and_is_never_followed_by_a_sync() {
+    fn short_write_fails_without_sync() {
         for needs_sync in [false, true] {
             for count in [0, 512, 4_095] {
                 assert_eq!(written(&mut false, needs_sync, Ok(count)), Some(false));
@@ -479,7 +479,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_whose_flag_proves_nothing_ends_with_its_sync() {
+    fn write_without_dsync_support_completes_after_sync() {
         let mut is_written = false;
         assert_eq!(written(&mut is_written, true, Ok(4_096)), None);
         assert_eq!(written(&mut is_written, true, Ok(0)), Some(true));
@@ -489,15 +489,15 @@ mod tests {
 
     /// Data that a dead process left in the page cache may never have reached the device (P5).
     #[test]
-    fn a_file_behind_the_page_cache_is_opened_without_what_lies_there() {
+    fn buffered_open_drops_cached_pages() {
         let path = tempfile::tempdir().unwrap();
         let dir = DataDir::open(path.path(), PageCache::Use).unwrap();
-        let around = Surroundings { dir: &dir, can_truncate: true };
+        let context = RingContext { dir: &dir, can_truncate: true };
         let mut step = OpenStep::First;
         let opened = Some(File::open(path.path()).unwrap().into());
-        let next = advance_open(OpenMode::Existing, &mut step, Ok(0), opened, &around);
-        assert!(matches!((next, &step), (Next::Submit, OpenStep::Forget(_))));
-        let next = advance_open(OpenMode::Existing, &mut step, Ok(0), None, &around);
+        let next = advance_open(OpenMode::Existing, &mut step, Ok(0), opened, &context);
+        assert!(matches!((next, &step), (Next::Submit, OpenStep::DropCache(_))));
+        let next = advance_open(OpenMode::Existing, &mut step, Ok(0), None, &context);
         assert!(matches!(next, Next::Opened { direct: false, .. }));
     }
 }

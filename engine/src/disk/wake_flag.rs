@@ -7,19 +7,19 @@
 
 use std::sync::atomic::{AtomicU8, Ordering};
 
-const QUIET: u8 = 0;
+const IDLE: u8 = 0;
 const WAITING: u8 = 1;
-const RUNG: u8 = 2;
+const NOTIFIED: u8 = 2;
 
 #[derive(Debug, Default)]
-pub(super) struct Bell(AtomicU8);
+pub(super) struct WakeFlag(AtomicU8);
 
-impl Bell {
+impl WakeFlag {
     /// Records a notification. Returns whether the owner is asleep or about to sleep, in which case
     /// the caller must wake it.
     #[must_use]
-    pub(super) fn ring(&self) -> bool {
-        self.0.swap(RUNG, Ordering::AcqRel) == WAITING
+    pub(super) fn notify(&self) -> bool {
+        self.0.swap(NOTIFIED, Ordering::AcqRel) == WAITING
     }
 
     /// Announces that the owner is about to sleep. If a notification is pending, consumes it and
@@ -28,20 +28,20 @@ impl Bell {
     pub(super) fn arm(&self) -> bool {
         let before = self.0.swap(WAITING, Ordering::AcqRel);
         assert!(before != WAITING, "only one thread waits at a time");
-        if before == RUNG {
+        if before == NOTIFIED {
             self.disarm();
         }
-        before == QUIET
+        before == IDLE
     }
 
     /// Returns whether a notification is pending.
-    pub(super) fn is_rung(&self) -> bool {
-        self.0.load(Ordering::Acquire) == RUNG
+    pub(super) fn is_notified(&self) -> bool {
+        self.0.load(Ordering::Acquire) == NOTIFIED
     }
 
     /// Marks the owner as awake, which consumes all notifications so far.
     pub(super) fn disarm(&self) {
-        self.0.swap(QUIET, Ordering::AcqRel);
+        self.0.swap(IDLE, Ordering::AcqRel);
     }
 }
 
@@ -50,22 +50,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_ring_before_the_wait_keeps_the_owner_awake_once() {
-        let bell = Bell::default();
-        assert!(!bell.ring());
-        assert!(!bell.ring());
-        assert!(!bell.arm());
-        assert!(bell.arm());
+    fn early_notification_cancels_one_wait() {
+        let wake_flag = WakeFlag::default();
+        assert!(!wake_flag.notify());
+        assert!(!wake_flag.notify());
+        assert!(!wake_flag.arm());
+        assert!(wake_flag.arm());
     }
 
     #[test]
-    fn only_the_first_ring_of_a_wait_has_to_wake() {
-        let bell = Bell::default();
-        assert!(bell.arm());
-        assert!(bell.ring());
-        assert!(!bell.ring());
-        assert!(bell.is_rung());
-        bell.disarm();
-        assert!(!bell.is_rung());
+    fn only_first_notification_needs_wakeup() {
+        let wake_flag = WakeFlag::default();
+        assert!(wake_flag.arm());
+        assert!(wake_flag.notify());
+        assert!(!wake_flag.notify());
+        assert!(wake_flag.is_notified());
+        wake_flag.disarm();
+        assert!(!wake_flag.is_notified());
     }
 }

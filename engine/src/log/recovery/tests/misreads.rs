@@ -4,16 +4,16 @@
 use super::*;
 
 /// Slots that return wrong data for the single read numbered `at`.
-struct Lying<'a> {
+struct MisreadOnce<'a> {
     truth: &'a Memory,
     /// The data that the faulty read returns, from its block `from` on.
-    lie: &'a Memory,
+    wrong_data: &'a Memory,
     at: usize,
     from: usize,
     reads: usize,
 }
 
-impl Slots for Lying<'_> {
+impl Slots for MisreadOnce<'_> {
     fn count(&self) -> u32 {
         self.truth.count()
     }
@@ -21,10 +21,10 @@ impl Slots for Lying<'_> {
     fn read(&mut self, slot: u32, offset: u64, bytes: u64, into: &mut Vec<u8>) -> Vec<u64> {
         self.truth.clone().read(slot, offset, bytes, into);
         if self.reads == self.at {
-            let mut lie = Vec::new();
-            self.lie.clone().read(slot, offset, bytes, &mut lie);
-            let from = (self.from * BLOCK_BYTES).min(lie.len());
-            into[from..].copy_from_slice(&lie[from..]);
+            let mut wrong_data = Vec::new();
+            self.wrong_data.clone().read(slot, offset, bytes, &mut wrong_data);
+            let from = (self.from * BLOCK_BYTES).min(wrong_data.len());
+            into[from..].copy_from_slice(&wrong_data[from..]);
         }
         self.reads += 1;
         Vec::new()
@@ -34,7 +34,7 @@ impl Slots for Lying<'_> {
 /// Slots that return different data on each read of one block.
 struct Unsteady {
     slots: Memory,
-    place: (u32, usize),
+    target: (u32, usize),
     /// The number of remaining reads that return wrong data.
     wrong: u8,
 }
@@ -46,9 +46,9 @@ impl Slots for Unsteady {
 
     fn read(&mut self, slot: u32, offset: u64, bytes: u64, into: &mut Vec<u8>) -> Vec<u64> {
         self.slots.read(slot, offset, bytes, into);
-        let (place, at) = self.place;
+        let (target, at) = self.target;
         let start = usize::try_from(offset).unwrap();
-        if self.wrong > 0 && slot == place && (start..start + into.len()).contains(&at) {
+        if self.wrong > 0 && slot == target && (start..start + into.len()).contains(&at) {
             into[at - start..at - start + BLOCK_BYTES].fill(0x80 + self.wrong);
             self.wrong -= 1;
         }
@@ -57,7 +57,7 @@ impl Slots for Unsteady {
 }
 
 fn recover_from(slots: &mut dyn Slots, on_damage: OnDamage) -> Result<RecoveredLog, OpenError> {
-    recover(slots, &known(&[], on_damage))
+    recover(slots, &input(&[], on_damage))
 }
 
 /// Returns logs whose last frame no watermark covers, each with earlier images of its slots.
@@ -66,14 +66,14 @@ fn logs() -> Vec<(Model, Vec<Memory>)> {
     // A log with a single frame.
     let mut model = Model::new();
     let empty = model.slots.clone();
-    write_unpromised(&mut model, 1, 20);
+    write_uncovered(&mut model, 1, 20);
     logs.push((model, vec![empty]));
     // The newest segment has one frame, in a blank slot or in a reused one.
     for mut model in [small_log(), log_with_a_used_slot()] {
         let before = model.slots.clone();
         let next = model.log.index().last().index + 1;
         model.reopen();
-        write_unpromised(&mut model, next, 6_000);
+        write_uncovered(&mut model, next, 6_000);
         logs.push((model, vec![before]));
     }
     // The newest segment has several frames.
@@ -81,14 +81,14 @@ fn logs() -> Vec<(Model, Vec<Memory>)> {
     let mut before = Vec::new();
     for (index, bytes) in [(8, 40), (9, 9_000), (10, 40)] {
         before.push(model.slots.clone());
-        write_unpromised(&mut model, index, bytes);
+        write_uncovered(&mut model, index, bytes);
     }
     logs.push((model, before));
     logs
 }
 
 /// Appends an entry whose frame is acknowledged, but not covered by a later watermark.
-fn write_unpromised(model: &mut Model, index: u64, bytes: usize) {
+fn write_uncovered(model: &mut Model, index: u64, bytes: usize) {
     model.append(None, index, 1, bytes);
     for built in model.build() {
         model.write(&built);
@@ -97,22 +97,22 @@ fn write_unpromised(model: &mut Model, index: u64, bytes: usize) {
 }
 
 #[test]
-fn one_wrong_read_leaves_the_log_as_it_is_or_refuses_it() {
+fn single_misread_recovers_same_log_or_fails() {
     let (mut same, mut refused) = (0, 0);
-    for (model, mut lies) in logs() {
+    for (model, mut wrong_images) in logs() {
         let truth = &model.slots;
-        let sound = truth.clone().recover().unwrap();
+        let intact = truth.clone().recover().unwrap();
         let of_all = |fill| Memory(vec![vec![fill; SLOT_BYTES]; truth.0.len()]);
         let mut rotated = truth.clone();
         rotated.0.rotate_left(1);
-        lies.extend([of_all(0), of_all(0x5A), rotated]);
-        for lie in &lies {
+        wrong_images.extend([of_all(0), of_all(0x5A), rotated]);
+        for wrong_data in &wrong_images {
             let mut at = 0;
             loop {
                 let mut reads = 0;
                 for from in 0..8 {
                     for on_damage in [OnDamage::Refuse, OnDamage::HandUp] {
-                        let mut slots = Lying { truth, lie, at, from, reads: 0 };
+                        let mut slots = MisreadOnce { truth, wrong_data, at, from, reads: 0 };
                         let found = recover_from(&mut slots, on_damage);
                         reads = slots.reads;
                         let Ok(found) = found else {
@@ -120,9 +120,9 @@ fn one_wrong_read_leaves_the_log_as_it_is_or_refuses_it() {
                             continue;
                         };
                         let state = |log: &RecoveredLog| state_of(log.hard_state, &log.index);
-                        assert_eq!(state(&found), state(&sound), "read {at} from block {from}");
-                        assert_eq!(found.last_seq, sound.last_seq);
-                        assert_eq!((&found.chain, found.torn), (&sound.chain, sound.torn));
+                        assert_eq!(state(&found), state(&intact), "read {at} from block {from}");
+                        assert_eq!(found.last_seq, intact.last_seq);
+                        assert_eq!((&found.chain, found.torn), (&intact.chain, intact.torn));
                         assert!(found.holes.is_empty());
                         same += 1;
                     }
@@ -138,31 +138,31 @@ fn one_wrong_read_leaves_the_log_as_it_is_or_refuses_it() {
 }
 
 #[test]
-fn a_frame_that_reads_otherwise_each_time_is_neither_cut_nor_kept() {
+fn repeatedly_inconsistent_reads_fail_recovery() {
     let mut model = small_log();
-    write_unpromised(&mut model, 8, 40);
+    write_uncovered(&mut model, 8, 40);
     let newest = model.log.slots_in_use().last().unwrap();
-    let sound = model.slots.clone().recover().unwrap();
-    let frame = sound.index.frames_from(0).last().unwrap();
-    let offset = u64::from(frame.place.block) * BLOCK_BYTES as u64;
+    let intact = model.slots.clone().recover().unwrap();
+    let frame = intact.index.frames_from(0).last().unwrap();
+    let offset = u64::from(frame.extent.block) * BLOCK_BYTES as u64;
     let at = usize::try_from(offset).unwrap();
-    let open = |place, wrong| {
-        let mut slots = Unsteady { slots: model.slots.clone(), place, wrong };
+    let open = |target, wrong| {
+        let mut slots = Unsteady { slots: model.slots.clone(), target, wrong };
         recover_from(&mut slots, OnDamage::Refuse)
     };
     // The first read is wrong, and later reads are correct.
-    assert_eq!(open((newest, at), 1).unwrap().last_seq, sound.last_seq);
+    assert_eq!(open((newest, at), 1).unwrap().last_seq, intact.last_seq);
     for wrong in 2..=4 {
         match open((newest, at), wrong) {
-            Ok(found) => assert_eq!((wrong, found.last_seq), (2, sound.last_seq)),
-            Err(OpenError::Unsteady { slot, offset: told, .. }) => {
-                assert_eq!((slot, told), (newest, offset));
+            Ok(found) => assert_eq!((wrong, found.last_seq), (2, intact.last_seq)),
+            Err(OpenError::Unsteady { slot, offset: reported, .. }) => {
+                assert_eq!((slot, reported), (newest, offset));
             }
             Err(other) => panic!("{other}"),
         }
     }
     // At the end of the log no frame exists, and each read returns different data.
-    let end = usize::try_from(sound.chain.back().unwrap().end).unwrap();
+    let end = usize::try_from(intact.chain.back().unwrap().end).unwrap();
     for wrong in 1..=4 {
         let Err(OpenError::Unsteady { slot, offset, .. }) = open((newest, end), wrong) else {
             panic!("inconsistent reads at the end of the log must fail recovery");
@@ -174,12 +174,12 @@ fn a_frame_that_reads_otherwise_each_time_is_neither_cut_nor_kept() {
 /// Stale frames of any length can follow the end of the log. Rereading one block is enough to
 /// identify them.
 #[test]
-fn the_end_of_the_log_is_read_again_by_one_block() {
+fn end_of_log_is_confirmed_by_rereading_one_block() {
     let mut model = Model::new();
-    (1..=4).for_each(|index| write_unpromised(&mut model, index, 6_000));
+    (1..=4).for_each(|index| write_uncovered(&mut model, index, 6_000));
     for _ in 0..2 {
         model.reopen();
-        write_unpromised(&mut model, 1, 6_000);
+        write_uncovered(&mut model, 1, 6_000);
     }
     let found = model.slots.clone().recover().unwrap();
     let newest = found.chain.back().unwrap();
