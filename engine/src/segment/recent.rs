@@ -70,6 +70,10 @@ impl RecentFrames {
     ///
     /// Requires: the frame follows all cached frames of its segment.
     pub(crate) fn push(&mut self, frame: RecentFrame) {
+        debug_assert!(
+            self.frames.back().is_none_or(|last| last.header.seq < frame.header.seq),
+            "frames must be cached in sequence order"
+        );
         let slot_frames = self.slot_frames_mut(frame.header.slot);
         assert!(slot_frames.blocks.back().is_none_or(|last| *last < frame.header.block));
         slot_frames.blocks.push_back(frame.header.block);

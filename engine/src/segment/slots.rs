@@ -414,6 +414,7 @@ impl SlotTable {
             Step::Renaming if !mutant::is(Mutant::SlotDirNotSynced) => Step::SyncingDir,
             Step::Renaming | Step::SyncingDir => {
                 let file = preallocation.file.expect("the first step opened the file");
+                assert!(preallocation.slot as usize == self.slots.len(), "slot numbers are dense");
                 self.ready.insert(preallocation.slot);
                 self.slots.push(Slot::free(file));
                 self.retry_at_us = None;

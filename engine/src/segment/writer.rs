@@ -190,6 +190,7 @@ impl SegmentWriter {
     ///
     /// Requires: a segment is open and has enough free space for the frame.
     pub(crate) fn write(&mut self, content: FrameContent, records: &[Staged]) -> BuiltFrame {
+        debug_assert!(self.kind.allows(content.kind), "the frame kind must match the segment");
         let extent = self.next_extent(body_bytes(records));
         let mut header = self.frame_header(extent, content);
         let open = self.open.as_mut().expect("a segment is open");

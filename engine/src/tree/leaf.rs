@@ -34,6 +34,7 @@ impl<V> Leaf<V> {
 
     /// Requires: `items` is sorted, within the fences, and at most `ITEMS_MAX` long.
     pub(super) fn new(items: Vec<Item<V>>, fences: Fences<'_>) -> Leaf<V> {
+        debug_assert!(items.len() <= ITEMS_MAX);
         Leaf { heads: Heads::of(&items, fences), items }
     }
 
@@ -146,6 +147,7 @@ impl<V> Leaf<V> {
             right.reserve(self.items.len() - width);
             right.items.splice(..0, self.items.drain(width..));
         }
+        debug_assert!(self.items.len() <= ITEMS_MAX && right.items.len() <= ITEMS_MAX);
         self.separate(right, fences)
     }
 
