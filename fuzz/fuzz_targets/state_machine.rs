@@ -6,6 +6,8 @@
 #![no_main]
 #![allow(dead_code, reason = "each target uses a part of what they share")]
 
+#[path = "../../server/state/tests/state_machine/budgets.rs"]
+mod budgets;
 #[path = "../../server/state/tests/state_machine/fuzzing.rs"]
 mod fuzzing;
 #[path = "../../server/state/tests/state_machine/generator.rs"]
@@ -16,8 +18,6 @@ mod harness;
 mod model;
 #[path = "../../server/state/tests/state_machine/model_locks.rs"]
 mod model_locks;
-#[path = "../../server/state/tests/state_machine/portions.rs"]
-mod portions;
 #[path = "../../server/state/tests/state_machine/trial.rs"]
 mod trial;
 

@@ -4,7 +4,9 @@
 use bytes::{Bytes, BytesMut};
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
 use engine::Location;
-use state::{Command, EntryBuilder, Loaded, Origin, Restorer, State, ViewProgress, encode_command};
+use state::{
+    Command, EntryBuilder, LoadedValues, Origin, Restorer, State, ViewProgress, encode_command,
+};
 use std::hint::black_box;
 
 const KEYS: u64 = 100_000;
@@ -33,7 +35,7 @@ fn entry(first: u64, origin: impl Fn(u64) -> Origin) -> Bytes {
 
 fn apply(state: &mut State, payload: &Bytes) {
     let mut out = Vec::with_capacity(64);
-    let (place, loaded) = (Location::new(0, 4096), Loaded::new());
+    let (place, loaded) = (Location::new(0, 4096), LoadedValues::new());
     let index = state.applied_index() + 1;
     state.apply(index, payload, place, &loaded, &mut out).expect("the entry is valid");
     black_box(&out);

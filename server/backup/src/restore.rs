@@ -11,7 +11,7 @@ use ctl::outcome::{Exit, Failure};
 use ctl::output::{Format, Output, OutputArgs};
 use protocol::{ErrorCode, KEY_TTL_MS_MAX, KEY_TTL_MS_MIN};
 use serde_json::json;
-use state::{OWN_KEYS, Record as OwnKey, ahead_of};
+use state::{RESERVED_KEYS, Record as OwnKey, bump_counter};
 use support::clock::Clock;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -102,7 +102,7 @@ fn seekable_offset(mut file: &File) -> Result<Option<u64>, BackupError> {
 /// Advances the revision and the fencing token past any value that the source cluster may have
 /// issued after the backup. Returns the new revision.
 async fn bump_revision(header: &Header, client: &Client) -> Result<u64, Failure> {
-    let number = ahead_of(header.revision.max(header.token), Clock::start().wall_ms() / 1_000);
+    let number = bump_counter(header.revision.max(header.token), Clock::start().wall_ms() / 1_000);
     let begun = Instant::now();
     let error = loop {
         match client.jump_ahead(number).await {
@@ -146,7 +146,7 @@ async fn put_all(
             }
         };
         for record in block {
-            if *record.key < *OWN_KEYS {
+            if *record.key < *RESERVED_KEYS {
                 puts.put(record).await?;
             } else if !puts.skip_reserved {
                 reserved.push(record);

@@ -15,7 +15,7 @@ use ctl::outcome::{Exit, Failure};
 use ctl::output::{Format, Output, OutputArgs};
 use ctl::signals::{Signals, exit_of};
 use protocol::{ErrorCode, Request, Response};
-use state::OWN_KEYS;
+use state::RESERVED_KEYS;
 use support::clock::Clock;
 
 use crate::format::{Header, Record, Totals, Writer};
@@ -93,7 +93,7 @@ async fn save(client: &Client, target: &mut Target) -> Result<(Header, Totals, u
     let keys = client.count(0, KeyRange::all()).await.map_err(Failure::from);
     let keys = keys.map_err(|it| it.hint_if(ErrorCode::PermissionDenied, PERMISSION_HINT))?.count;
     let retrying = client.with_timeout(client.timeout().max(RETRY_TIMEOUT));
-    let end = Some(Bytes::from_static(OWN_KEYS));
+    let end = Some(Bytes::from_static(RESERVED_KEYS));
     let mut pages = retrying.pages(Scan::new(KeyRange { start: Bytes::new(), end }));
     let mut page = pages.next().await?;
     let revision = page.as_ref().map_or(status.revision, |page| page.revision);
@@ -111,7 +111,7 @@ async fn save(client: &Client, target: &mut Target) -> Result<(Header, Totals, u
     let keys = writer.totals().keys;
     // Users and roles are stored in reserved keys, which sort after all other keys and need a
     // permission to read.
-    let reserved = Scan { revision, ..Scan::new(KeyRange::from(OWN_KEYS)) };
+    let reserved = Scan { revision, ..Scan::new(KeyRange::from(RESERVED_KEYS)) };
     let mut pages = retrying.pages(reserved);
     loop {
         match pages.next().await {

@@ -11,7 +11,7 @@ use std::io::Write;
 use bytes::Bytes;
 use client::{Client, Condition, ErrorCode, Expiry, KeyRange, Operation, RangeItem};
 use serde_json::Value;
-use state::{ADMIN_ROLE, OWN_KEYS, Over, Record, Right, Verb, is_name};
+use state::{ADMIN_ROLE, Grant, RESERVED_KEYS, Record, ResourceKind, Verb, is_valid_name};
 
 pub use self::admins::ReservedKeys;
 use crate::connect::escaped;
@@ -36,7 +36,7 @@ struct Token {
 
 impl Records {
     async fn read(client: &Client) -> Result<Records, Failure> {
-        let (mut range, mut items) = (KeyRange::from(OWN_KEYS), Vec::new());
+        let (mut range, mut items) = (KeyRange::from(RESERVED_KEYS), Vec::new());
         loop {
             let page = client.range_keys(range.clone(), 0).await.map_err(Failure::from);
             let mut page =
@@ -83,7 +83,7 @@ impl Records {
         std::iter::once(ADMIN_ROLE).chain(named).collect()
     }
 
-    fn grants_of(&self, wanted: &str) -> Vec<Right<'_>> {
+    fn grants_of(&self, wanted: &str) -> Vec<Grant<'_>> {
         let grants = self.iter().filter_map(|record| {
             let Record::Grant { role, grant } = record else { return None };
             (role == wanted).then_some(grant)
@@ -140,7 +140,7 @@ fn warn(text: &str) {
 
 /// Rejects an invalid user or role name.
 fn check_name(what: &str, name: &str) -> Result<(), Failure> {
-    if is_name(name) {
+    if is_valid_name(name) {
         return Ok(());
     }
     Err(Failure::usage(format!("`{}` is not a valid {what} name", escaped(name.as_bytes())))
@@ -187,12 +187,12 @@ fn permissions(records: &Records, role: &str, format: Format) -> Vec<String> {
 }
 
 /// Describes one permission, such as `read,write keys with prefix app/`.
-fn describe_grant(grant: &Right<'_>, format: Format) -> String {
+fn describe_grant(grant: &Grant<'_>, format: Format) -> String {
     let is_json = format == Format::Json;
     let verbs: Vec<&str> = grant.verbs.iter().map(Verb::name).collect();
     let over = match grant.over {
-        Over::Keys => "keys",
-        Over::Locks => "locks",
+        ResourceKind::Keys => "keys",
+        ResourceKind::Locks => "locks",
     };
     let verbs = verbs.join(",");
     let prefix_end = state::prefix_end(grant.start);

@@ -722,7 +722,7 @@ mod tests {
     use bytes::{Bytes, BytesMut};
     use protocol::IfNotLeader;
     use replica::{ClientId, Proposal, ReplyTo, Room};
-    use state::{Command, Flip, Origin, ValueRef, encode_command};
+    use state::{BitFlip, Command, Origin, ValueRef, encode_command};
 
     use super::*;
 
@@ -788,7 +788,7 @@ mod tests {
             wait: None,
             level: 0,
         }));
-        while !shared.state.write().flip(Flip::Value, 0) {
+        while !shared.state.write().flip(BitFlip::Value, 0) {
             std::thread::yield_now();
         }
         while !shared.state.read().is_quarantined() {

@@ -32,7 +32,7 @@ use replica::peer_message::{encode_snapshot_meta, kind_of};
 use replica::{BodyError, Loader};
 use state::bytes_reader::{Malformed, length_u32};
 use state::{
-    ApplyError, Command, EntryBuilder, Loaded, Origin, State, ViewProgress, encode_command,
+    ApplyError, Command, EntryBuilder, LoadedValues, Origin, State, ViewProgress, encode_command,
 };
 use support::clock::Clock;
 use support::random::random;
@@ -156,7 +156,7 @@ fn leave(dir: &Path) -> Result<Alone, SurvivorError> {
     let (last, mut state) = read_all(dir, &meta)?;
     let at = Position { index: last.index + 1, ..last };
     end_sessions(&mut state, at.index)?;
-    state.jump_ahead(Clock::start().wall_ms() / 1000);
+    state.bump_revision(Clock::start().wall_ms() / 1000);
 
     let incarnation = u128::from_le_bytes(random()?);
     let founding = Founding::new(vec![Member { id: NodeId(meta.node), incarnation }])?;
@@ -222,7 +222,7 @@ fn end_sessions(state: &mut State, index: u64) -> Result<(), ApplyError> {
     }
     // No value lies in it, so nothing will ever look for its place.
     let nowhere = Location::new(0, 0);
-    state.apply(index, &entry.finish(), nowhere, &Loaded::new(), &mut Vec::new())
+    state.apply(index, &entry.finish(), nowhere, &LoadedValues::new(), &mut Vec::new())
 }
 
 /// The last step: writes the state down in the place of the log.
@@ -304,16 +304,19 @@ impl Log {
             state.set_applied_index(*index);
             return Ok(());
         }
-        let loaded = self.load(state.compared(payload));
+        let loaded = self.load(state.values_to_load(payload));
         let loaded = loaded?.map_err(|source| SurvivorError::Read { index: *index, source })?;
         let place = self.engine.place(*index).expect("what was read back lies in a frame");
         Ok(state.apply(*index, payload, place, &loaded, &mut Vec::new())?)
     }
 
     /// Reads values that an entry compares.
-    fn load(&mut self, wanted: Vec<Wanted>) -> Result<Result<Loaded, ReadError>, EngineError> {
+    fn load(
+        &mut self,
+        wanted: Vec<Wanted>,
+    ) -> Result<Result<LoadedValues, ReadError>, EngineError> {
         if wanted.is_empty() {
-            return Ok(Ok(Loaded::new()));
+            return Ok(Ok(LoadedValues::new()));
         }
         let locations: Vec<Location> = wanted.iter().map(|wanted| wanted.location).collect();
         self.engine.read_values(0, wanted, Reading::Once);

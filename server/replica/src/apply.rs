@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 
 use engine::disk::Disk;
 use raft::{Batch, Kind, LogId, LogIndex, Micros, RoleKind};
-use state::{Portion, Progress, Source, State, time_of};
+use state::{ApplyBudget, EntrySource, Progress, State, time_of};
 
 use crate::{Outbox, Replica, ReplicaError, Stop, TURN_APPLY_BYTES};
 
@@ -33,7 +33,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     ///
     /// Must be called before the first turn.
     pub fn remove_in_portions_of(&mut self, keys: u64) {
-        self.turn_portion = Portion::of(keys);
+        self.turn_portion = ApplyBudget::new(keys);
     }
 
     /// Applies committed entries until the turn's budget is spent, or an entry has no log location
@@ -64,8 +64,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             self.applied_bytes += u64::from(batch.bytes());
             self.committed.pop_front();
         }
-        self.checkpointer.bury_remains(state.take_remains());
-        if state.rights_changes() != self.rights_told {
+        self.checkpointer.bury_remains(state.take_deferred_drop());
+        if state.access_control_version() != self.rights_told {
             self.publish_rights(&state);
         }
         drop(state);
@@ -80,11 +80,11 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
 
     /// Makes connections reload the permissions, and audits changes of the authentication mode.
     pub(crate) fn publish_rights(&mut self, state: &State) {
-        self.rights_told = state.rights_changes();
+        self.rights_told = state.access_control_version();
         self.rights_changes.fetch_add(1, Ordering::Release);
         // A replay after a restart repeats old changes, which were logged when they happened.
         let revision = (self.applied.index > self.replay_upto).then(|| state.revision());
-        self.authentication.update(state.rights().has_users(), revision);
+        self.authentication.update(state.access_control().is_enforced(), revision);
     }
 
     /// Returns whether the entry was applied completely.
@@ -101,9 +101,9 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             let loaded = loaded.map_err(|source| ReplicaError::Value { index: index.0, source })?;
             let Some(loaded) = loaded else { return Ok(false) };
             self.prepare_watches(state, payload);
-            let source = Source { payload, place, loaded: &loaded };
+            let source = EntrySource { payload, place, loaded: &loaded };
             let progress = state
-                .apply_portion(index.0, &source, &mut self.portion, &mut self.outcomes)
+                .apply_step(index.0, &source, &mut self.portion, &mut self.outcomes)
                 .map_err(|source| ReplicaError::Apply { index, source })?;
             if progress == Progress::Part {
                 return Ok(false);

@@ -10,7 +10,7 @@ use engine::disk::Disk;
 use engine::{CheckpointOrigin, Engine, Position, Room, ValueSlots};
 use raft::{Micros, SnapshotMeta};
 use state::bytes_reader::length_u32;
-use state::{Remains, State, ViewProgress};
+use state::{DeferredDrop, State, ViewProgress};
 
 use crate::peer_message::encode_snapshot_meta;
 use crate::{Finding, Outbox, Replica};
@@ -72,7 +72,7 @@ pub(crate) struct Checkpointer {
     retry_at: Micros,
     buffer: Vec<u8>,
     /// Trees of closed views and replaced states, which are freed in steps.
-    remains: Vec<Remains>,
+    remains: Vec<DeferredDrop>,
 }
 
 impl Checkpointer {
@@ -196,11 +196,11 @@ impl Checkpointer {
 
     /// Schedules a replaced state to be freed in steps.
     pub(crate) fn bury(&mut self, state: State) {
-        self.remains.extend(state.dismantle());
+        self.remains.extend(state.into_deferred_drops());
     }
 
     /// Schedules the tree nodes left by a large delete to be freed in steps.
-    pub(crate) fn bury_remains(&mut self, remains: Option<Remains>) {
+    pub(crate) fn bury_remains(&mut self, remains: Option<DeferredDrop>) {
         self.remains.extend(remains);
     }
 
@@ -263,12 +263,12 @@ impl Checkpointer {
         self.buffer.clear();
         let progress = state.view_next(room, &mut self.buffer);
         engine.checkpoint_push(CheckpointOrigin::Local, &self.buffer);
-        self.remains.extend(state.view_remains());
+        self.remains.extend(state.view_release_streamed());
         if let Some(pace) = &mut self.pace {
             pace.streamed(self.buffer.len());
         }
         if progress == ViewProgress::Done {
-            if !state.view_is_sound() {
+            if !state.view_is_valid() {
                 return Streamed::Rotten;
             }
             engine.checkpoint_finish(CheckpointOrigin::Local);

@@ -34,14 +34,15 @@ impl ValueIndex for Cleanable<'_> {
     }
 
     fn is_live(&self, key: &[u8], at: Location, checksum: u32) -> bool {
-        self.0.lies_at(key, at, checksum)
+        self.0.is_stored_at(key, at, checksum)
     }
 
     fn retain_live(&self, place: Location, values: &mut Vec<StoredValue<'_>>) {
-        let mut hints = self.0.warm(values.len(), values.iter().map(|value| value.key)).into_iter();
+        let mut hints =
+            self.0.prefetch(values.len(), values.iter().map(|value| value.key)).into_iter();
         values.retain(|value| {
             let key = (value.key, hints.next().unwrap_or(Hint::NONE));
-            self.0.lies_at_hinted(key, place.plus(value.start), value.checksum)
+            self.0.is_stored_at_hinted(key, place.plus(value.start), value.checksum)
         });
     }
 
@@ -62,7 +63,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
 #[cfg(test)]
 mod tests {
     use bytes::BytesMut;
-    use state::{CommandRef, EntryBuilder, Loaded, Origin, encode_command_ref};
+    use state::{CommandRef, EntryBuilder, LoadedValues, Origin, encode_command_ref};
 
     use super::*;
     use crate::peer_message::kind_code;
@@ -81,7 +82,9 @@ mod tests {
                 entry.push(&command);
             }
             let (payload, place) = (entry.finish(), Location::new(slot, 0));
-            state.apply(slot.into(), &payload, place, &Loaded::new(), &mut Vec::new()).unwrap();
+            state
+                .apply(slot.into(), &payload, place, &LoadedValues::new(), &mut Vec::new())
+                .unwrap();
             entries.push((payload, place));
         }
         let (index, (payload, place), mut values) =

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use engine::disk::Disk;
 use raft::{Lane, Micros};
-use state::{CREDENTIAL_LEVEL, Command, Keep};
+use state::{CREDENTIAL_LEVEL, Command, Retention};
 
 use crate::peer_message::{PeerMessage, Relay};
 use crate::{Outbox, Replica, Stop};
@@ -75,17 +75,17 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         let state = state.read();
         let keep = if !has_room {
             // Accepting new writes takes priority over retaining history.
-            Keep { since_ms: u64::MAX, changes: 0, value_bytes: 0 }
+            Retention { since_ms: u64::MAX, changes: 0, value_bytes: 0 }
         } else if is_short {
             let half = state.retained().map_or(0, |retained| retained.changes / 2);
-            Keep { since_ms, changes: changes.min(half), value_bytes }
+            Retention { since_ms, changes: changes.min(half), value_bytes }
         } else {
-            Keep { since_ms, changes, value_bytes }
+            Retention { since_ms, changes, value_bytes }
         };
         let revision = if needs_room {
             state.compactable(&keep)
         } else {
-            state.compactable_beside(scan, &keep)
+            state.compactable_with_pins(scan, &keep)
         };
         drop(state);
         if let Some(revision) = revision {

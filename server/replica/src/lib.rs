@@ -21,7 +21,7 @@ use raft::{
     Batch, LoadId, LogId, LogIndex, Membership, Micros, Raft, Ready, RecoverError, SnapshotMeta,
 };
 use state::bytes_reader::Malformed;
-use state::{Applied, ApplyError, EntryBuilder, Portion, State};
+use state::{Applied, ApplyBudget, ApplyError, EntryBuilder, State};
 use thiserror::Error;
 
 use crate::audit::AuthenticationAudit;
@@ -252,8 +252,8 @@ pub struct Replica<D: Disk, O: Outbox> {
     /// budget.
     committed: VecDeque<Batch>,
     /// The apply budget left in this turn. Each turn starts with `turn_portion`.
-    portion: Portion,
-    turn_portion: Portion,
+    portion: ApplyBudget,
+    turn_portion: ApplyBudget,
     /// Entry bytes applied in this turn.
     applied_bytes: u64,
     values: Values,
@@ -332,7 +332,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         let stored = stored_of(recovered, snapshot, charter.doubt)?;
         let raft = raft::Config { stands_from: charter.admitted, ..options.raft.clone() };
         let raft = Raft::recover(raft, stored, options.seed)?;
-        let authentication = AuthenticationAudit::new(state.rights().has_users());
+        let authentication = AuthenticationAudit::new(state.access_control().is_enforced());
         let receiver = Receiver::of_parts(&mut engine, options.raft.entry_bytes_max as usize);
         let mut replica = Replica {
             raft,
@@ -347,8 +347,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             authentication,
             has_replayed: false,
             committed: VecDeque::new(),
-            portion: Portion::of(TURN_KEYS),
-            turn_portion: Portion::of(TURN_KEYS),
+            portion: ApplyBudget::new(TURN_KEYS),
+            turn_portion: ApplyBudget::new(TURN_KEYS),
             applied_bytes: 0,
             values: Values::default(),
             rescues: Rescues::default(),

@@ -54,7 +54,7 @@ impl Mender {
         value: &Bytes,
     ) {
         let Wanted { location, ref key, checksum, .. } = wanted;
-        if !state.lies_at(key, location, checksum) || engine.room() != Room::Plenty {
+        if !state.is_stored_at(key, location, checksum) || engine.room() != Room::Plenty {
             return;
         }
         let mut batch = ValueBatch::default();
@@ -115,7 +115,7 @@ impl Mender {
                 return wanted;
             }
             let lies_there = |value: &Wanted| self.looked_for.contains(&value.location.slot());
-            if let Some(value) = item.wanted(key).filter(lies_there) {
+            if let Some(value) = item.value_request(key).filter(lies_there) {
                 bytes += u64::from(value.value_bytes);
                 wanted.push(value);
             }

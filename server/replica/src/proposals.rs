@@ -43,7 +43,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         let command = &*if has_level { Cow::Borrowed(command) } else { strip_credential(command) };
         let bytes = self.entry.bytes() + command.len();
         let has_room = bytes <= self.options.raft.entry_bytes_max as usize;
-        if !has_room || !self.entry.takes(command) {
+        if !has_room || !self.entry.accepts(command) {
             self.propose_entry();
         }
         let position = length_u32(self.entry_waiters.len());
@@ -98,7 +98,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         let waiters = std::mem::take(&mut self.entry_waiters);
         let askers = std::mem::take(&mut self.entry_askers);
         let payload = self.entry.finish();
-        let is_long = self.state.read().takes_portions(&payload, &self.portion);
+        let is_long = self.state.read().exceeds_budget(&payload, &self.portion);
         let proposed =
             if is_long { self.raft.propose_long(payload) } else { self.raft.propose(payload) };
         match proposed {

@@ -259,7 +259,7 @@ mod tests {
     use bytes::BytesMut;
     use protocol::LeaderHint;
     use raft::{Link, LogIndex};
-    use state::{CommandRef, EntryBuilder, Loaded, Origin, encode_command_ref};
+    use state::{CommandRef, EntryBuilder, LoadedValues, Origin, encode_command_ref};
 
     use super::*;
     use crate::identity::Member;
@@ -330,7 +330,7 @@ mod tests {
             encode_command_ref(Origin::NONE, &command, &mut encoded);
             builder.push(&encoded);
             let place = Location::new(1, 4096 * u64::from(number));
-            let (loaded, mut outcomes) = (Loaded::new(), Vec::new());
+            let (loaded, mut outcomes) = (LoadedValues::new(), Vec::new());
             let payload = builder.finish();
             self.state.apply(number.into(), &payload, place, &loaded, &mut outcomes).unwrap();
         }
@@ -341,7 +341,7 @@ mod tests {
         }
 
         fn begin_for(&mut self, purpose: Purpose) -> Option<Read> {
-            let wanted = KEYS.map(|key| self.state.get(key).unwrap().wanted(key).unwrap());
+            let wanted = KEYS.map(|key| self.state.get(key).unwrap().value_request(key).unwrap());
             let gone = || Err(ReadError::Beyond { last: engine::Position::default() });
             let results = vec![gone(), Ok(value(2)), gone()];
             let read = Read { purpose, wanted: wanted.into(), results };

@@ -6,7 +6,7 @@ use std::thread::JoinHandle;
 use engine::{CheckpointInfo, CheckpointSink, Location, ValueBatch};
 use raft::SnapshotMeta;
 use state::bytes_reader::{Malformed, Reader};
-use state::{Arrived, RestoreError, Restorer, State};
+use state::{ReceivedPrefix, RestoreError, Restorer, State};
 use thiserror::Error;
 
 use crate::peer_message::decode_snapshot_meta;
@@ -53,9 +53,9 @@ impl BodyReader {
         BodyReader { head: Vec::new(), meta: None, restorer: Restorer::new() }
     }
 
-    /// Creates a decoder for a peer's snapshot; see [`Restorer::of_peer`].
+    /// Creates a decoder for a peer's snapshot; see [`Restorer::for_peer`].
     pub fn of_peer(batch_bytes_max: usize) -> BodyReader {
-        BodyReader { restorer: Restorer::of_peer(batch_bytes_max), ..BodyReader::new() }
+        BodyReader { restorer: Restorer::for_peer(batch_bytes_max), ..BodyReader::new() }
     }
 
     /// See [`Restorer::take_batch`].
@@ -65,7 +65,7 @@ impl BodyReader {
 
     /// See [`Restorer::placed`].
     pub fn placed(&mut self, place: Location) {
-        self.restorer.placed(place);
+        self.restorer.set_batch_location(place);
     }
 
     /// See [`Restorer::seal`].
@@ -73,14 +73,14 @@ impl BodyReader {
         self.restorer.seal();
     }
 
-    /// See [`Restorer::arrived`].
-    pub fn arrived(&mut self) -> Option<&mut Arrived> {
-        self.restorer.arrived()
+    /// See [`Restorer::received`].
+    pub fn arrived(&mut self) -> Option<&mut ReceivedPrefix> {
+        self.restorer.received()
     }
 
     /// See [`Restorer::resumes`].
     pub fn resumes(&mut self, is_resuming: bool) {
-        self.restorer.resumes(is_resuming);
+        self.restorer.set_resuming(is_resuming);
     }
 
     /// The state's log position and membership, once the header is decoded.
@@ -106,7 +106,7 @@ impl BodyReader {
         self.meta = Some(decode_snapshot_meta(&mut reader)?);
         reader.finish("checkpoint header")?;
         let rest = self.head.split_off(4 + length);
-        self.restorer.pass_over(&std::mem::take(&mut self.head));
+        self.restorer.record_raw(&std::mem::take(&mut self.head));
         Ok(self.restorer.push(&rest)?)
     }
 
@@ -214,7 +214,7 @@ impl CheckpointSink for Loader {
 }
 
 fn read_pieces(arrived: &Receiver<Vec<u8>>, threads: usize) -> Result<BodyReader, BodyError> {
-    let restorer = Restorer::on_threads(threads);
+    let restorer = Restorer::with_threads(threads);
     let mut body = BodyReader { restorer, ..BodyReader::new() };
     for piece in arrived {
         body.push(&piece)?;

@@ -20,7 +20,7 @@ use std::sync::Arc;
 use engine::disk::Disk;
 use raft::{Lane, LogIndex, Membership, Micros, NodeId};
 use state::mutant::{self, Mutant};
-use state::{Checked, HISTORY_LEVEL, State};
+use state::{CheckStatus, HISTORY_LEVEL, State};
 
 use crate::peer_message::PeerMessage;
 use crate::{Outbox, Replica, ReplicaError, Stop};
@@ -216,9 +216,9 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             state.check(items_max)
         };
         match checked {
-            Checked::More => {}
-            Checked::Sound => self.self_check.passes += 1,
-            Checked::Rotten => return self.quarantine(Finding::Rotten),
+            CheckStatus::More => {}
+            CheckStatus::Sound => self.self_check.passes += 1,
+            CheckStatus::Rotten => return self.quarantine(Finding::Rotten),
         }
         self.name_entry();
         if let Some((index, hash)) = self.self_check.owed(self.applied.index) {

@@ -165,7 +165,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.expiry_due = Micros(self.now.0 + EXPIRY_US);
         let state = self.state.read();
         let now_ms = self.wall_ms.max(state.time_ms());
-        state.first_end_ms().filter(|ms| *ms <= now_ms).map(|_| Command::Expire)
+        state.next_expiry_ms().filter(|ms| *ms <= now_ms).map(|_| Command::Expire)
     }
 
     /// Tracks opened and closed sessions on the leader. A new leader loads the sessions from the

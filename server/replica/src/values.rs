@@ -12,7 +12,7 @@ use bytes::Bytes;
 use engine::disk::Disk;
 use engine::{Engine, Location, ReadError, Reading, Wanted};
 use raft::{Lane, Link, NodeId, SendId};
-use state::{ItemRef, Loaded, State};
+use state::{ItemRef, LoadedValues, State};
 
 use crate::former::Former;
 use crate::peer_message::PeerMessage;
@@ -141,7 +141,7 @@ impl Values {
         index: u64,
         payload: &[u8],
     ) {
-        for wanted in state.compared_later(payload) {
+        for wanted in state.values_to_prefetch(payload) {
             if self.compared_bytes < COMPARED_BYTES_MAX && !engine.reader().has(&wanted) {
                 self.compare(engine, index, wanted);
             }
@@ -156,10 +156,10 @@ impl Values {
         state: &State,
         index: u64,
         payload: &[u8],
-    ) -> Result<Option<Loaded>, ReadError> {
-        let mut loaded = Loaded::new();
+    ) -> Result<Option<LoadedValues>, ReadError> {
+        let mut loaded = LoadedValues::new();
         let mut is_complete = true;
-        let all = state.compared(payload);
+        let all = state.values_to_load(payload);
         for wanted in all.iter().cloned() {
             let location = wanted.location;
             let value = match engine.reader().recent(&wanted) {
@@ -189,7 +189,7 @@ impl Values {
         let is_it = |item: &ItemRef<'_>| item.mod_revision == revision;
         let past = || state.versions(key, revision + 1).next().and_then(|(_, item)| item);
         let item = state.get(key).filter(is_it).or_else(|| past().filter(is_it));
-        item.and_then(|item| item.wanted(key)).or_else(|| self.former.find(key, revision))
+        item.and_then(|item| item.value_request(key)).or_else(|| self.former.find(key, revision))
     }
 
     /// Records that every retained checkpoint covers the entries up to `index`.
@@ -332,7 +332,7 @@ mod tests {
             let key = Bytes::from(index.to_le_bytes().to_vec());
             let put = entry(&Command::Put { key: key.clone(), value: value.clone() });
             let place = Location::new(index, 1 << 16);
-            state.apply(index.into(), &put, place, &Loaded::new(), &mut Vec::new()).unwrap();
+            state.apply(index.into(), &put, place, &LoadedValues::new(), &mut Vec::new()).unwrap();
             let expect = Expect::Value(value.clone());
             let compare = entry(&Command::CompareAndSet { key, expect, value: None });
             values.prefetch(&mut engine, &state, 40, &compare);

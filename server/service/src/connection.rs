@@ -205,7 +205,7 @@ impl Shared {
     /// Why a client does not get in.
     fn refuses(&self, caller: &mut Caller, is_private: bool) -> Option<String> {
         let state = self.state.read();
-        let has_users = state.rights().has_users();
+        let has_users = state.access_control().is_enforced();
         let is_user = caller.number(&state) != 0;
         match caller {
             Caller::Nobody if is_private || has_users => Some(

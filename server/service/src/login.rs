@@ -85,7 +85,7 @@ impl Caller {
 
     /// Its number; 0 if it is nobody, or no longer anybody.
     pub fn number(&mut self, state: &State) -> u64 {
-        let rights = state.rights();
+        let rights = state.access_control();
         let (name, proof) = match self {
             Caller::Nobody => return 0,
             Caller::Administrator => return ADMINISTRATOR,
@@ -93,7 +93,7 @@ impl Caller {
         };
         let holds = match proof {
             Proof::Certificate { names } => {
-                if let Some(known) = names.iter().find(|name| rights.number_of(name).is_some()) {
+                if let Some(known) = names.iter().find(|name| rights.user_id(name).is_some()) {
                     name.clone_from(known);
                 }
                 true
@@ -104,7 +104,7 @@ impl Caller {
             }
             Proof::Token { key } => state.get(key).is_some(),
         };
-        rights.number_of(name).filter(|_| holds).unwrap_or(0)
+        rights.user_id(name).filter(|_| holds).unwrap_or(0)
     }
 
     /// The id that its commands carry, so that they are rejected once the proof is revoked.
@@ -363,7 +363,7 @@ mod tests {
 
     use bytes::BytesMut;
     use engine::Location;
-    use state::{CommandRef, EntryBuilder, Loaded, Origin, encode_command_ref};
+    use state::{CommandRef, EntryBuilder, LoadedValues, Origin, encode_command_ref};
     use tokio::task::JoinSet;
 
     use super::*;
@@ -377,7 +377,7 @@ mod tests {
         entry.push(&command);
         let mut state = state.write();
         let (index, place) = (state.applied_index() + 1, Location::new(0, 0));
-        state.apply(index, &entry.finish(), place, &Loaded::new(), &mut Vec::new()).unwrap();
+        state.apply(index, &entry.finish(), place, &LoadedValues::new(), &mut Vec::new()).unwrap();
     }
 
     fn with_user() -> Arc<RwLock<State>> {
@@ -397,7 +397,7 @@ mod tests {
         put(&state, token, b"");
         let mut by_password = keeper.admit(password("right"), &state, true).await.unwrap();
         let mut by_token = keeper.admit(Login::Token("t".to_owned()), &state, true).await.unwrap();
-        let number = state.read().rights().number_of("u").unwrap();
+        let number = state.read().access_control().user_id("u").unwrap();
         assert_eq!(by_password.number(&state.read()), number);
         assert_eq!(by_token.number(&state.read()), number);
         put(&state, Record::User("u"), &PasswordHash::new("other", [2; 16]).to_bytes());

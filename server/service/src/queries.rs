@@ -13,7 +13,7 @@ use protocol::{
 };
 use state::bytes_reader::length_u32;
 use state::mutant::{self, Mutant};
-use state::{ItemRef as StoredItem, LockView, Order, RevisionError, Seen, State, ValueRef};
+use state::{ItemRef as StoredItem, LockView, Order, RevisionError, ScannedKey, State, ValueRef};
 
 use crate::wire::Wire;
 
@@ -165,7 +165,7 @@ impl View<'_> {
     /// The next item of a page. If its value is not in memory, the page lacks it.
     fn see(&self, key: &[u8], item: &StoredItem<'_>, page: &mut Page) -> Item {
         let value = self.value(key, item, Bytes::copy_from_slice);
-        page.note_item(if value.is_none() { item.wanted(key) } else { None });
+        page.note_item(if value.is_none() { item.value_request(key) } else { None });
         to_item(item, value.unwrap_or_default())
     }
 
@@ -288,7 +288,7 @@ impl View<'_> {
     fn answer_readers(&self) -> Response {
         let place =
             |(name, revision)| ConsumerOffset { name: Bytes::copy_from_slice(name), revision };
-        let readers = self.state.readers().map(place).collect();
+        let readers = self.state.consumers().map(place).collect();
         Response::Readers { revision: self.state.revision(), readers }
     }
 
@@ -326,7 +326,7 @@ fn walk(
     };
     let range = (&scan.range.start[..], scan.range.end.as_deref());
     let mut last = None;
-    for Seen { key, item, cost: own } in state.scan_at(range, order, at) {
+    for ScannedKey { key, item, cost: own } in state.scan_at(range, order, at) {
         if *cost > LOOK_COST_MAX
             && let Some(last) = last
         {
@@ -409,7 +409,7 @@ mod tests {
     use bytes::BytesMut;
     use engine::disk::simulated::{SimDisk, SimFaults};
     use protocol::{Operation, OperationResult};
-    use state::{Command, EntryBuilder, Loaded, Origin, encode_command};
+    use state::{Command, EntryBuilder, LoadedValues, Origin, encode_command};
 
     use super::*;
     use crate::connection::Frames;
@@ -434,7 +434,7 @@ mod tests {
         }
         let place = engine::Location::new(0, 1 << 16);
         let payload = entry.finish();
-        state.apply(1, &payload, place, &Loaded::new(), &mut Vec::new()).unwrap();
+        state.apply(1, &payload, place, &LoadedValues::new(), &mut Vec::new()).unwrap();
         let view = View { state: &state, reader: &reader, now_ms: 0 };
         let looked = view.answer(9, query, &mut Frames::new(BytesMut::new()));
         let Looked::Lacks(fetch) = looked else { panic!("values are not in memory: {looked:?}") };

@@ -9,7 +9,7 @@ use protocol::{
 };
 use replica::{AcquireWait, MembersAsk, Room};
 use state::{
-    CommandRef, ExpectRef, LockTerms, Origin, Outcome, Undone, Wait, encode_command_ref,
+    AbortReason, CommandRef, ExpectRef, LockTerms, Origin, Outcome, Wait, encode_command_ref,
     encode_lock_names, encode_operations,
 };
 
@@ -23,7 +23,7 @@ use own_keys::leave_out_own_keys;
 // An entry with a command beyond the state's limits would stop every replica: whatever the protocol lets through is within them.
 const _: () = assert!(protocol::KEY_BYTES_MAX <= state::KEY_BYTES_MAX);
 const _: () = assert!(protocol::LABEL_BYTES_MAX <= state::KEY_BYTES_MAX);
-const _: () = assert!(protocol::LABEL_BYTES_MAX <= state::READER_BYTES_MAX);
+const _: () = assert!(protocol::LABEL_BYTES_MAX <= state::CONSUMER_NAME_BYTES_MAX);
 const _: () = assert!(protocol::VALUE_BYTES_MAX <= state::VALUE_BYTES_MAX);
 
 /// What a connection does with a request.
@@ -323,7 +323,7 @@ pub fn reply_of(outcome: Outcome) -> Response {
             let message = format!(
                 "the limit of {} change feed readers is reached; remove one with `holdfast tail \
                  --forget`",
-                state::READERS_MAX
+                state::CONSUMERS_MAX
             );
             refused(ErrorCode::TooLarge, Certainty::NotDone, &message)
         }
@@ -380,22 +380,24 @@ pub fn reply_of(outcome: Outcome) -> Response {
     }
 }
 
-fn undone(operation: u32, why: Undone) -> Response {
+fn undone(operation: u32, why: AbortReason) -> Response {
     let (code, why) = match why {
-        Undone::ConditionFailed => (ErrorCode::ConditionFailed, "its condition is false"),
-        Undone::NotHolder => (ErrorCode::NotHolder, "the lock is not held with this token"),
-        Undone::NotANumber => (ErrorCode::NotACounter, "the key's value is not an integer"),
-        Undone::Overflow => (ErrorCode::NotACounter, "the result would overflow a 64-bit integer"),
-        Undone::SessionUnknown => {
+        AbortReason::ConditionFailed => (ErrorCode::ConditionFailed, "its condition is false"),
+        AbortReason::NotHolder => (ErrorCode::NotHolder, "the lock is not held with this token"),
+        AbortReason::NotANumber => (ErrorCode::NotACounter, "the key's value is not an integer"),
+        AbortReason::Overflow => {
+            (ErrorCode::NotACounter, "the result would overflow a 64-bit integer")
+        }
+        AbortReason::SessionUnknown => {
             (ErrorCode::ConditionFailed, "there is no session to attach the ephemeral key to")
         }
-        Undone::KeyExists => {
+        AbortReason::KeyExists => {
             (ErrorCode::ConditionFailed, "a key with that name and sequence number already exists")
         }
-        Undone::TokenPassed => {
+        AbortReason::TokenPassed => {
             (ErrorCode::TokenPassed, "the fencing register holds a higher token")
         }
-        Undone::TooManyKeys => {
+        AbortReason::TooManyKeys => {
             let message = format!(
                 "the transaction was aborted: its deletes and range conditions cover more than \
                  {TRANSACTION_KEYS_MAX} keys; use smaller ranges, or delete the range outside a \
@@ -403,7 +405,7 @@ fn undone(operation: u32, why: Undone) -> Response {
             );
             return refused(ErrorCode::TooLarge, Certainty::NotDone, &message);
         }
-        Undone::TooManyValues => {
+        AbortReason::TooManyValues => {
             let message = format!(
                 "the transaction was aborted: the ranges whose values it compares contain more \
                  than {TRANSACTION_RANGE_VALUES_MAX} keys or {TRANSACTION_RANGE_VALUES_BYTES_MAX} \

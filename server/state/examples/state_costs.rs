@@ -12,8 +12,8 @@ use bytes::BytesMut;
 use engine::Location;
 use mimalloc::MiMalloc;
 use state::{
-    Checked, CommandRef, EntryBuilder, HISTORY_LEVEL, Loaded, LockTerms, Origin, Portion, Progress,
-    Source, State, Wait, encode_command_ref, encode_raise,
+    ApplyBudget, CheckStatus, CommandRef, EntryBuilder, EntrySource, HISTORY_LEVEL, LoadedValues,
+    LockTerms, Origin, Progress, State, Wait, encode_command_ref, encode_raise,
 };
 use support::clock::Clock;
 
@@ -25,7 +25,7 @@ static ALLOCATOR: MiMalloc = MiMalloc;
 const ENTRY_COMMANDS: usize = 256;
 
 /// The apply budget of a node, in keys per event-loop iteration.
-const TURN_KEYS: u64 = 4_096;
+const BUDGET_KEYS: u64 = 4_096;
 
 fn main() {
     let count = env::args()
@@ -37,9 +37,9 @@ fn main() {
     let put_ns = put_all(&mut state, &numbers);
     let key_bytes = (resident_bytes() - before).div_ceil(count.into());
     eprintln!("a new key: {key_bytes} bytes, {put_ns} ns");
-    let begun = Clock::start();
-    while state.check(512) == Checked::More {}
-    eprintln!("a key of a pass: {} ns", per(begun, count));
+    let started = Clock::start();
+    while state.check(512) == CheckStatus::More {}
+    eprintln!("a key of a pass: {} ns", per(started, count));
     eprintln!("a change without history: {} ns", put_all(&mut state, &numbers));
     let raise = encode_raise(1, HISTORY_LEVEL);
     apply(&mut state, &raise);
@@ -47,18 +47,18 @@ fn main() {
     let put_ns = put_all(&mut state, &numbers);
     let change_bytes = resident_bytes().saturating_sub(before).div_ceil(count.into());
     eprintln!("a change with history: {change_bytes} bytes, {put_ns} ns");
-    let begun = Clock::start();
+    let started = Clock::start();
     for &number in &numbers {
         state.get_at(&key(number), revision).expect("the key existed at that revision");
     }
-    eprintln!("a read of the past: {} ns", per(begun, count));
-    let begun = Clock::start();
-    let all = state::Keep { since_ms: u64::MAX, changes: 0, value_bytes: 0 };
+    eprintln!("a read of the past: {} ns", per(started, count));
+    let started = Clock::start();
+    let all = state::Retention { since_ms: u64::MAX, changes: 0, value_bytes: 0 };
     let floor = state.compactable(&all).expect("history is enabled");
     let compact = CommandRef::Compact { revision: floor, by_leader: true };
     apply(&mut state, &entry(&[compact]));
     state.trim(u64::MAX);
-    eprintln!("a change that is dropped: {} ns", per(begun, count));
+    eprintln!("a change that is dropped: {} ns", per(started, count));
     delete_all(&mut state, count);
     hold_locks(&mut state, count.into());
 }
@@ -109,9 +109,9 @@ fn run_all(
             });
         }
         let payload = builder.finish();
-        let begun = Clock::start();
+        let started = Clock::start();
         apply(state, &payload);
-        ns += begun.now().0 * 1_000;
+        ns += started.now().0 * 1_000;
         first = next;
     }
     ns / count
@@ -121,17 +121,18 @@ fn run_all(
 fn delete_all(state: &mut State, count: u32) {
     let payload = entry(&[CommandRef::DeleteRange { start: b"", end: None }]);
     let index = state.applied_index() + 1;
-    let source = Source { payload: &payload, place: Location::new(0, 0), loaded: &Loaded::new() };
-    let (begun, mut longest_us, mut outcomes) = (Clock::start(), 0, Vec::new());
+    let source =
+        EntrySource { payload: &payload, place: Location::new(0, 0), loaded: &LoadedValues::new() };
+    let (started, mut longest_us, mut outcomes) = (Clock::start(), 0, Vec::new());
     loop {
-        let (turn, mut portion) = (Clock::start(), Portion::of(TURN_KEYS));
-        let progress = state.apply_portion(index, &source, &mut portion, &mut outcomes);
+        let (turn, mut budget) = (Clock::start(), ApplyBudget::new(BUDGET_KEYS));
+        let progress = state.apply_step(index, &source, &mut budget, &mut outcomes);
         longest_us = longest_us.max(turn.now().0);
         if progress.expect("the entry is valid") == Progress::Whole {
             break;
         }
     }
-    let ns = per(begun, count);
+    let ns = per(started, count);
     eprintln!("a deleted key: {ns} ns, in portions of which the longest took {longest_us} us");
 }
 
@@ -142,9 +143,9 @@ fn put_all(state: &mut State, numbers: &[u32]) -> u64 {
         let keys: Vec<[u8; 24]> = some.iter().map(|number| key(*number)).collect();
         let puts = keys.iter().map(|key| CommandRef::Put { key, value: &[7; 100] });
         let payload = entry(&puts.collect::<Vec<_>>());
-        let begun = Clock::start();
+        let started = Clock::start();
         apply(state, &payload);
-        ns += begun.now().0 * 1_000;
+        ns += started.now().0 * 1_000;
     }
     ns / numbers.len() as u64
 }
@@ -152,7 +153,7 @@ fn put_all(state: &mut State, numbers: &[u32]) -> u64 {
 fn apply(state: &mut State, payload: &[u8]) {
     let index = state.applied_index() + 1;
     let slot = u32::try_from(index / 1_000).expect("the slot fits in a u32");
-    let (place, nothing) = (Location::new(slot, 1 << 16), Loaded::new());
+    let (place, nothing) = (Location::new(slot, 1 << 16), LoadedValues::new());
     state.apply(index, payload, place, &nothing, &mut Vec::new()).expect("the entry is valid");
 }
 
@@ -167,8 +168,8 @@ fn entry(commands: &[CommandRef<'_>]) -> bytes::Bytes {
     builder.finish()
 }
 
-fn per(begun: Clock, count: u32) -> u64 {
-    begun.now().0 * 1_000 / u64::from(count)
+fn per(started: Clock, count: u32) -> u64 {
+    started.now().0 * 1_000 / u64::from(count)
 }
 
 /// Returns a deterministic pseudo-random permutation of `0..count`.

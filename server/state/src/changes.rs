@@ -134,16 +134,16 @@ impl Changes {
         if number < self.first {
             return None;
         }
-        let (chunk, place) = self.place(number);
-        self.chunks.get(chunk)?.changes.get(place)
+        let (chunk, offset) = self.locate(number);
+        self.chunks.get(chunk)?.changes.get(offset)
     }
 
     pub(crate) fn get_mut(&mut self, number: u64) -> Option<&mut Change> {
         if number < self.first {
             return None;
         }
-        let (chunk, place) = self.place(number);
-        Arc::make_mut(&mut self.chunks.get_mut(chunk)?.changes).get_mut(place)
+        let (chunk, offset) = self.locate(number);
+        Arc::make_mut(&mut self.chunks.get_mut(chunk)?.changes).get_mut(offset)
     }
 
     pub(crate) fn last(&self) -> Option<&Change> {
@@ -152,9 +152,9 @@ impl Changes {
 
     /// Iterates over the changes from `number` on, in order.
     pub(crate) fn from(&self, number: u64) -> impl Iterator<Item = &Change> {
-        let (chunk, place) = self.place(number.max(self.first));
+        let (chunk, offset) = self.locate(number.max(self.first));
         let chunks = self.chunks.iter().skip(chunk);
-        chunks.flat_map(|chunk| chunk.changes.iter()).skip(place)
+        chunks.flat_map(|chunk| chunk.changes.iter()).skip(offset)
     }
 
     /// Returns the number of the first change at or after `revision`.
@@ -163,8 +163,8 @@ impl Changes {
         // The preceding chunk starts below `revision`, but may end with changes at or after it.
         let Some(chunk) = after.checked_sub(1) else { return self.first };
         let changes = &self.chunks[chunk].changes;
-        let place = changes.partition_point(|change| change.revision() < revision);
-        (self.first_in_chunks + (chunk * CHUNK_CHANGES + place) as u64).max(self.first)
+        let offset = changes.partition_point(|change| change.revision() < revision);
+        (self.first_in_chunks + (chunk * CHUNK_CHANGES + offset) as u64).max(self.first)
     }
 
     /// Returns the number of the change that produced `item` for `key`, searching below the number
@@ -173,8 +173,8 @@ impl Changes {
     /// Requires: the change is in the list.
     pub(crate) fn find(&self, key: &[u8], item: &Item, end: u64) -> u64 {
         /// Sub-revisions wrap around at this modulus.
-        const PLACES: u64 = 1 << 16;
-        let mut number = self.first_of(item.mod_revision) + item.writes.place();
+        const SUB_REVISIONS: u64 = 1 << 16;
+        let mut number = self.first_of(item.mod_revision) + item.version_word.sub_revision();
         let mut found = None;
         while number < end && self.begins_before(number, item.mod_revision) {
             let change = self.get(number).filter(|change| change.revision() == item.mod_revision);
@@ -183,7 +183,7 @@ impl Changes {
                 Some(_) => {}
                 None => break,
             }
-            number += PLACES;
+            number += SUB_REVISIONS;
         }
         found.expect("the change that produced the item is retained")
     }
@@ -191,11 +191,11 @@ impl Changes {
     /// Returns whether change `number` can belong to `revision`, judging only by its chunk's first
     /// revision.
     fn begins_before(&self, number: u64, revision: u64) -> bool {
-        self.chunks.get(self.place(number).0).is_some_and(|chunk| chunk.revision <= revision)
+        self.chunks.get(self.locate(number).0).is_some_and(|chunk| chunk.revision <= revision)
     }
 
     /// Returns the chunk index of a change and its offset within the chunk.
-    fn place(&self, number: u64) -> (usize, usize) {
+    fn locate(&self, number: u64) -> (usize, usize) {
         let number = usize::try_from(number - self.first_in_chunks)
             .expect("a count of in-memory items fits in a usize");
         (number / CHUNK_CHANGES, number % CHUNK_CHANGES)

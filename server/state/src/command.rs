@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use protocol::{LOCK_DELAY_MS_MAX, LOCK_SET_MAX, LockMode};
 
-use crate::readers::READER_BYTES_MAX;
+use crate::consumers::CONSUMER_NAME_BYTES_MAX;
 use crate::{FIRST_LEVEL, HISTORY_LEVEL};
 
 /// The maximum length of a key, lock name or session label, in bytes.
@@ -114,7 +114,7 @@ impl<'a> LockNames<'a> {
         std::iter::once(self.first).chain(others)
     }
 
-    fn is_sound(self) -> bool {
+    fn is_valid(self) -> bool {
         if self.others.is_empty() {
             return (1..=KEY_BYTES_MAX).contains(&self.first.len());
         }
@@ -193,7 +193,7 @@ pub enum Command<B = Bytes> {
     /// Commits the offset of a change feed consumer. Compaction retains the consumer's unread
     /// changes, within limits.
     KeepPlace {
-        /// The consumer's name, 1 to [`READER_BYTES_MAX`] bytes.
+        /// The consumer's name, 1 to [`CONSUMER_NAME_BYTES_MAX`] bytes.
         reader: B,
         /// The last revision that the consumer has read completely; 0 deletes the consumer.
         revision: u64,
@@ -438,7 +438,7 @@ impl<'a> CommandRef<'a> {
             }
             CommandRef::KeepPlace { reader, .. } => {
                 check_name("reader name", reader)?;
-                at_most("reader name", reader, READER_BYTES_MAX)
+                at_most("reader name", reader, CONSUMER_NAME_BYTES_MAX)
             }
             CommandRef::SessionOpen { label, .. } => at_most("label", label, KEY_BYTES_MAX),
             // The entry decoder validates the individual operations.
@@ -457,8 +457,8 @@ impl<'a> CommandRef<'a> {
             }
             CommandRef::LockAcquire { name, others, terms, .. } => {
                 check_name("lock name", name)?;
-                let is_sound = LockNames { first: name, others }.is_sound() && terms.is_valid();
-                if is_sound { Ok(()) } else { Err(CommandError::LockTerms) }
+                let is_valid = LockNames { first: name, others }.is_valid() && terms.is_valid();
+                if is_valid { Ok(()) } else { Err(CommandError::LockTerms) }
             }
             CommandRef::LockRelease { name, .. }
             | CommandRef::LockRevoke { name, .. }

@@ -17,9 +17,9 @@ use crate::bytes_reader::length_u32;
 use crate::codec::Reader;
 use crate::command::{Command, CommandError, CommandRef, ExpectRef, LockTerms, Origin, Wait};
 use crate::hash::{Domain, ItemHash};
-use crate::keys::Doomed;
-use crate::operation::{ConditionRef, Operation, Operations, Placed};
-use crate::rights::Credential;
+use crate::keys::DeleteSet;
+use crate::operation::{ConditionRef, LocatedOperation, Operation, Operations};
+use crate::rbac::Credential;
 
 /// The only entry format version that this release writes and reads.
 pub const ENTRY_VERSION: u16 = 1;
@@ -42,11 +42,11 @@ const DELETE_RANGE: u8 = 3;
 const COMPARE_AND_SET: u8 = 4;
 const COMPACT: u8 = 5;
 const TRANSACTION: u8 = 6;
-const JUMP_AHEAD: u8 = 7;
-const KEEP_PLACE: u8 = 8;
+const BUMP_REVISION: u8 = 7;
+const COMMIT_OFFSET: u8 = 8;
 const EXPIRE: u8 = 9;
 /// Flag in the kind byte: the command ends with a user ID and a credential.
-const BY_USER: u8 = 0x80;
+const HAS_PRINCIPAL: u8 = 0x80;
 const SESSION_OPEN: u8 = 16;
 const SESSION_CLOSE: u8 = 17;
 const SESSION_EXPIRE: u8 = 18;
@@ -188,7 +188,7 @@ pub fn encode_command_ref(origin: Origin, command: &CommandRef<'_>, out: &mut By
     let start = out.len();
     // Reserve space for the principal, so that appending it later does not reallocate and copy the
     // value.
-    out.reserve(bytes + SIGNATURE_BYTES);
+    out.reserve(bytes + PRINCIPAL_BYTES);
     out.put_u32_le(length_u32(bytes));
     out.put_u8(parts.kind);
     out.put_u8(parts.variant);
@@ -205,21 +205,21 @@ pub fn encode_command_ref(origin: Origin, command: &CommandRef<'_>, out: &mut By
     out.put_bytes(0, start + bytes - out.len());
 }
 
-/// The size of the user ID and credential that [`sign_command`] appends.
-const SIGNATURE_BYTES: usize = 16;
+/// The size of the user ID and credential that [`set_principal`] appends.
+const PRINCIPAL_BYTES: usize = 16;
 
 /// Appends the user ID and credential to an encoded command. The user ID requires
 /// [`HISTORY_LEVEL`](super::HISTORY_LEVEL); see [`strip_credential`] for the credential.
 ///
 /// Requires: `command` is one command from [`encode_command`], and `user` is not 0.
-pub fn sign_command(user: u64, credential: Credential, command: &mut BytesMut) {
+pub fn set_principal(user: u64, credential: Credential, command: &mut BytesMut) {
     assert_ne!(user, 0, "0 is not a valid user ID");
     command.put_u64_le(user);
     command.put_u64_le(credential.0);
     let bytes = length_u32(command.len());
     let (length, after) = command.split_first_chunk_mut().expect("an encoded command has a header");
     *length = bytes.to_le_bytes();
-    *after.first_mut().expect("an encoded command has a kind byte") |= BY_USER;
+    *after.first_mut().expect("an encoded command has a kind byte") |= HAS_PRINCIPAL;
 }
 
 /// Returns the command without its credential, as it must be written below
@@ -228,9 +228,9 @@ pub fn sign_command(user: u64, credential: Credential, command: &mut BytesMut) {
 /// Requires: `command` is one valid encoded command.
 pub fn strip_credential(command: &[u8]) -> Cow<'_, [u8]> {
     const NONE: [u8; 8] = Credential::NONE.0.to_le_bytes();
-    let is_signed = command.get(KIND_OFFSET).is_some_and(|kind| kind & BY_USER != 0);
+    let has_principal = command.get(KIND_OFFSET).is_some_and(|kind| kind & HAS_PRINCIPAL != 0);
     match command.split_last_chunk() {
-        Some((rest, credential)) if is_signed && *credential != NONE => {
+        Some((rest, credential)) if has_principal && *credential != NONE => {
             [rest, &NONE].concat().into()
         }
         _ => command.into(),
@@ -278,7 +278,7 @@ impl EntryBuilder {
     /// Returns whether the command may join this entry. An entry must not load more values than one
     /// transaction may. A transaction that compares the values of a range must be first, so that
     /// the values to load are known before the entry is applied.
-    pub fn takes(&self, encoded_command: &[u8]) -> bool {
+    pub fn accepts(&self, encoded_command: &[u8]) -> bool {
         let Some(operations) = operations_of(encoded_command) else { return true };
         self.ordered + ordered_compares(operations) <= TRANSACTION_ORDERED_MAX
             && (self.count == 0 || !operations.compares_ranges())
@@ -332,7 +332,7 @@ pub fn time_of(payload: &[u8]) -> u64 {
 
 /// A decoded command of an entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Decoded<'a> {
+pub struct DecodedCommand<'a> {
     /// The session and sequence number of the request.
     pub origin: Origin,
     /// The ID of the user whose permissions apply, or 0 for an unauthenticated command.
@@ -361,15 +361,15 @@ pub struct NewItem<'a> {
     pub key_offset: usize,
 }
 
-impl<'a> Decoded<'a> {
+impl<'a> DecodedCommand<'a> {
     /// Iterates over all items that the command may write, regardless of its conditions.
     pub fn new_items(&self) -> impl Iterator<Item = NewItem<'a>> + use<'a> {
-        let Decoded { value_checksum, key_offset, .. } = *self;
+        let DecodedCommand { value_checksum, key_offset, .. } = *self;
         let own = match self.command.change() {
             Some((key, Some(value))) => Some(NewItem { key, value, value_checksum, key_offset }),
             _ => None,
         };
-        let put = |Placed { operation, value_checksum, key_offset }| {
+        let put = |LocatedOperation { operation, value_checksum, key_offset }| {
             let Operation::Put { key, value, .. } = operation else { return None };
             Some(NewItem { key, value, value_checksum, key_offset })
         };
@@ -427,7 +427,7 @@ impl<'a> EntryReader<'a> {
     /// once.
     pub(crate) fn decode(
         payload: &'a [u8],
-    ) -> Result<(EntryReader<'a>, Vec<Decoded<'a>>), EntryError> {
+    ) -> Result<(EntryReader<'a>, Vec<DecodedCommand<'a>>), EntryError> {
         let entry = EntryReader::open_header(payload)?;
         let count_max = payload.len() / COMMAND_HEADER_BYTES;
         let mut commands = Vec::with_capacity(count_max.min(entry.count as usize));
@@ -436,7 +436,7 @@ impl<'a> EntryReader<'a> {
     }
 
     /// Validates the commands in order and passes each to `take`.
-    fn check(&self, mut take: impl FnMut(Decoded<'a>)) -> Result<(), EntryError> {
+    fn check(&self, mut take: impl FnMut(DecodedCommand<'a>)) -> Result<(), EntryError> {
         let mut reader = Reader::new(self.commands);
         for position in 0..self.count {
             let key_offset = self.next_key_offset(reader);
@@ -487,7 +487,7 @@ impl<'a> EntryReader<'a> {
     }
 
     /// Iterates over the commands in order.
-    pub fn commands(&self) -> impl Iterator<Item = Decoded<'a>> + use<'a> {
+    pub fn commands(&self) -> impl Iterator<Item = DecodedCommand<'a>> + use<'a> {
         let (entry, mut reader) = (*self, Reader::new(self.commands));
         let next = move |_| {
             let key_offset = entry.next_key_offset(reader);
@@ -497,8 +497,8 @@ impl<'a> EntryReader<'a> {
     }
 
     /// Returns the position of the first command that cannot be applied at the first feature level.
-    pub(crate) fn first_of_history(&self) -> Option<u32> {
-        let is_it = |Decoded { command, user, .. }: Decoded<'_>| {
+    pub(crate) fn first_needing_history(&self) -> Option<u32> {
+        let is_it = |DecodedCommand { command, user, .. }: DecodedCommand<'_>| {
             let is_harmless = matches!(
                 command,
                 CommandRef::Compact { .. } | CommandRef::JumpAhead { .. } | CommandRef::Expire
@@ -511,7 +511,9 @@ impl<'a> EntryReader<'a> {
 
     /// Iterates over the commands of an unvalidated entry that may compare values. Stops at
     /// malformed bytes, which applying the entry will report.
-    pub(crate) fn comparing(payload: &'a [u8]) -> impl Iterator<Item = Decoded<'a>> + use<'a> {
+    pub(crate) fn comparing(
+        payload: &'a [u8],
+    ) -> impl Iterator<Item = DecodedCommand<'a>> + use<'a> {
         let may_compare = |kind, variant| kind == TRANSACTION || is_value_compared(kind, variant);
         EntryReader::select(payload, may_compare)
     }
@@ -519,8 +521,8 @@ impl<'a> EntryReader<'a> {
     /// Whether an entry compacts the history, and if so, whether a client requested that.
     pub fn compaction(payload: &'a [u8]) -> Option<Compaction> {
         let compactions = EntryReader::select(payload, |kind, _| kind == COMPACT);
-        let kind = |decoded: Decoded<'_>| {
-            if decoded.command.is_of_leader() {
+        let kind = |decoded: DecodedCommand<'_>| {
+            if decoded.command.is_leader_only() {
                 Compaction::Automatic
             } else {
                 Compaction::Requested
@@ -531,26 +533,26 @@ impl<'a> EntryReader<'a> {
 
     /// Iterates over the key sets that an unvalidated entry deletes outside of transactions.
     /// `time_ms` is the cluster time before the entry. Stops at malformed bytes.
-    pub(crate) fn doomed(
+    pub(crate) fn delete_set(
         payload: &'a [u8],
         time_ms: u64,
-    ) -> impl Iterator<Item = Doomed<'a>> + use<'a> {
+    ) -> impl Iterator<Item = DeleteSet<'a>> + use<'a> {
         let removes =
             |kind, _| matches!(kind, DELETE_RANGE | EXPIRE | SESSION_CLOSE | SESSION_EXPIRE);
         let now_ms = time_ms.max(time_of(payload));
         EntryReader::select(payload, removes).filter_map(move |decoded| {
             if decoded.command == CommandRef::Expire {
-                return Some(Doomed::due(now_ms));
+                return Some(DeleteSet::expired(now_ms));
             }
             if let CommandRef::DeleteRange { start, end } = decoded.command {
-                return Some(Doomed::Range(start, end));
+                return Some(DeleteSet::Range(start, end));
             }
             let (CommandRef::SessionClose { session } | CommandRef::SessionExpire { session, .. }) =
                 decoded.command
             else {
                 return None;
             };
-            Some(Doomed::of_session(session))
+            Some(DeleteSet::of_session(session))
         })
     }
 
@@ -558,7 +560,7 @@ impl<'a> EntryReader<'a> {
     fn select(
         payload: &'a [u8],
         is_wanted: impl Fn(u8, u8) -> bool,
-    ) -> impl Iterator<Item = Decoded<'a>> {
+    ) -> impl Iterator<Item = DecodedCommand<'a>> {
         let mut rest = EntryReader::open_header(payload).map_or(&[][..], |entry| entry.commands);
         std::iter::from_fn(move || {
             loop {
@@ -628,10 +630,10 @@ impl<'a> Parts<'a> {
             }
             CommandRef::Expire => Parts { kind: EXPIRE, ..NO_PARTS },
             CommandRef::JumpAhead { number } => {
-                Parts { kind: JUMP_AHEAD, argument: number, ..NO_PARTS }
+                Parts { kind: BUMP_REVISION, argument: number, ..NO_PARTS }
             }
             CommandRef::KeepPlace { reader, revision } => {
-                Parts { kind: KEEP_PLACE, argument: revision, key: reader, ..NO_PARTS }
+                Parts { kind: COMMIT_OFFSET, argument: revision, key: reader, ..NO_PARTS }
             }
             CommandRef::SessionOpen { ttl_ms, nonce, label } => {
                 *number = nonce.to_le_bytes();
@@ -720,8 +722,8 @@ impl<'a> Parts<'a> {
                 CommandRef::Compact { revision: argument, by_leader }
             }
             (EXPIRE, 0) => CommandRef::Expire,
-            (JUMP_AHEAD, 0) => CommandRef::JumpAhead { number: argument },
-            (KEEP_PLACE, 0) => CommandRef::KeepPlace { reader: key, revision: argument },
+            (BUMP_REVISION, 0) => CommandRef::JumpAhead { number: argument },
+            (COMMIT_OFFSET, 0) => CommandRef::KeepPlace { reader: key, revision: argument },
             (SESSION_OPEN, 0) => {
                 let nonce = u128::from_le_bytes(value.try_into().ok()?);
                 CommandRef::SessionOpen { ttl_ms: argument, nonce, label: key }
@@ -771,16 +773,16 @@ fn check_command<'a>(
     reader: &mut Reader<'a>,
     position: u32,
     key_offset: usize,
-) -> Result<Decoded<'a>, EntryError> {
+) -> Result<DecodedCommand<'a>, EntryError> {
     let wrong_length = EntryError::Length { position };
-    let Sent { parts, origin, user, credential, value_checksum } =
+    let RawCommand { parts, origin, user, credential, value_checksum } =
         decode_parts(reader).ok_or(wrong_length)?;
     let form = EntryError::Form { position, kind: parts.kind, variant: parts.variant };
     let command = parts.to_command().filter(|command| parts.is_canonical(command)).ok_or(form)?;
     command.check(origin).map_err(|source| EntryError::Limit { position, source })?;
     if let CommandRef::Transaction { operations } = command {
         let operations = Operations::new(operations, 0);
-        if !operations.is_sound() {
+        if !operations.is_valid() {
             return Err(EntryError::Operations { position });
         }
         if position > 0 && operations.compares_ranges() {
@@ -788,14 +790,14 @@ fn check_command<'a>(
         }
     }
     verify_value(position, parts.value, value_checksum)?;
-    Ok(Decoded { origin, user, credential, command, value_checksum, key_offset })
+    Ok(DecodedCommand { origin, user, credential, command, value_checksum, key_offset })
 }
 
 /// Returns the kind, variant and length of the next command.
 fn peek_command(bytes: &[u8]) -> Option<(u8, u8, usize)> {
     let mut reader = Reader::new(bytes);
     let (bytes, kind, variant) = (reader.u32()? as usize, reader.u8()?, reader.u8()?);
-    (bytes > 0).then_some((kind & !BY_USER, variant, bytes))
+    (bytes > 0).then_some((kind & !HAS_PRINCIPAL, variant, bytes))
 }
 
 fn is_value_compared(kind: u8, variant: u8) -> bool {
@@ -804,7 +806,7 @@ fn is_value_compared(kind: u8, variant: u8) -> bool {
 
 /// Decodes and validates a single command that [`encode_command`] has encoded, such as one
 /// forwarded by a peer.
-pub fn open_command(encoded: &[u8]) -> Result<Decoded<'_>, EntryError> {
+pub fn open_command(encoded: &[u8]) -> Result<DecodedCommand<'_>, EntryError> {
     let mut reader = Reader::new(encoded);
     let decoded = check_command(&mut reader, 0, 0)?;
     match reader.remaining() {
@@ -814,9 +816,9 @@ pub fn open_command(encoded: &[u8]) -> Result<Decoded<'_>, EntryError> {
 }
 
 /// Decodes a command without validating it.
-fn decode_command<'a>(reader: &mut Reader<'a>, key_offset: usize) -> Option<Decoded<'a>> {
-    let Sent { parts, origin, user, credential, value_checksum } = decode_parts(reader)?;
-    Some(Decoded {
+fn decode_command<'a>(reader: &mut Reader<'a>, key_offset: usize) -> Option<DecodedCommand<'a>> {
+    let RawCommand { parts, origin, user, credential, value_checksum } = decode_parts(reader)?;
+    Some(DecodedCommand {
         origin,
         user,
         credential,
@@ -827,7 +829,7 @@ fn decode_command<'a>(reader: &mut Reader<'a>, key_offset: usize) -> Option<Deco
 }
 
 /// The raw fields of a command, with its origin and principal.
-struct Sent<'a> {
+struct RawCommand<'a> {
     parts: Parts<'a>,
     origin: Origin,
     user: u64,
@@ -838,11 +840,11 @@ struct Sent<'a> {
 /// Reads the raw fields of the next command. Returns `None` if its lengths are inconsistent or its
 /// padding is not zero.
 #[inline]
-fn decode_parts<'a>(reader: &mut Reader<'a>) -> Option<Sent<'a>> {
+fn decode_parts<'a>(reader: &mut Reader<'a>) -> Option<RawCommand<'a>> {
     let mut command = *reader;
     let bytes = command.u32()? as usize;
     let kind = command.u8()?;
-    let (kind, is_signed) = (kind & !BY_USER, kind & BY_USER != 0);
+    let (kind, has_principal) = (kind & !HAS_PRINCIPAL, kind & HAS_PRINCIPAL != 0);
     let variant = command.u8()?;
     let key_bytes = usize::from(command.u16()?);
     let value_bytes = command.u32()? as usize;
@@ -862,16 +864,16 @@ fn decode_parts<'a>(reader: &mut Reader<'a>) -> Option<Sent<'a>> {
     let padding = parts.encoded_bytes() - COMMAND_HEADER_BYTES - key_bytes - value_bytes;
     let padding = command.take(padding - appendix_bytes)?;
     let (user, credential) =
-        if is_signed { read_signature(&mut command)? } else { (0, Credential::NONE) };
-    let signed_bytes = if is_signed { SIGNATURE_BYTES } else { 0 };
+        if has_principal { read_principal(&mut command)? } else { (0, Credential::NONE) };
+    let principal_bytes = if has_principal { PRINCIPAL_BYTES } else { 0 };
     let sound =
-        parts.encoded_bytes() + signed_bytes == bytes && padding.iter().all(|&byte| byte == 0);
+        parts.encoded_bytes() + principal_bytes == bytes && padding.iter().all(|&byte| byte == 0);
     *reader = command;
-    sound.then_some(Sent { parts, origin, user, credential, value_checksum })
+    sound.then_some(RawCommand { parts, origin, user, credential, value_checksum })
 }
 
-/// Reads the user ID and credential that [`sign_command`] appended.
-fn read_signature(command: &mut Reader<'_>) -> Option<(u64, Credential)> {
+/// Reads the user ID and credential that [`set_principal`] appended.
+fn read_principal(command: &mut Reader<'_>) -> Option<(u64, Credential)> {
     let (user, credential) = (command.u64()?, Credential(command.u64()?));
     (user != 0).then_some((user, credential))
 }

@@ -23,12 +23,12 @@ pub(crate) enum Domain {
     Key = 2,
     Session = 3,
     Lowest = 4,
-    Answer = 5,
+    CachedResponse = 5,
     Lock = 6,
     Waiter = 7,
     /// A request fingerprint; not part of the sum.
     Request = 8,
-    Reader = 9,
+    Consumer = 9,
     /// A lock holder other than the first, which is hashed with the lock.
     Holder = 10,
     /// Derives a user ID; not part of the sum.
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn padding_length_and_domain_are_told_apart() {
+    fn padding_length_and_domain_change_the_hash() {
         assert_ne!(of(b"a"), of(b"a\0"));
         assert_ne!(of(b""), of(b"\0\0\0\0\0\0\0\0"));
         let lock = ItemHash::new(Domain::Lock).bytes(b"a").finish();
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_fixed_for_ever() {
+    fn hash_values_are_stable() {
         assert_eq!(of(b""), 0x4DEA_EB36_9B3C_8B29_52E1_1810_F8E9_8D2E);
         assert_eq!(of(b"holdfast"), 0x4060_5FA8_47DD_6A43_0769_0E48_F540_20CB);
     }

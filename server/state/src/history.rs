@@ -9,7 +9,7 @@
 //! - `kept_from` is the floor or the revision after it. All changes from that revision on are
 //!   retained, so a watch may start there. `first_kept` is the number of the first such change,
 //!   which may not exist yet.
-//! - `gone` has a tombstone for every absent key that was deleted since `kept_from`, and possibly
+//! - `tombstones` has a tombstone for every absent key that was deleted since `kept_from`, and possibly
 //!   some older ones.
 //! - `superseded` totals the values that a change in the list has overwritten or deleted.
 
@@ -31,15 +31,15 @@ pub(crate) struct History {
     kept_from: u64,
     first_kept: u64,
     changes: Changes,
-    gone: Gone,
-    stamps: Stamps,
+    tombstones: Tombstones,
+    meta_runs: MetaRuns,
     superseded: Superseded,
     /// An upper bound on the size of the changes in a checkpoint.
     encoded_bytes: u64,
 }
 
 /// Tombstones of deleted keys.
-pub(crate) type Gone = Tree<Item>;
+pub(crate) type Tombstones = Tree<Item>;
 
 /// The resolution of revision times: consecutive revisions of one user within this interval share a
 /// record.
@@ -47,7 +47,7 @@ const TIME_STEP_MS: u64 = 100;
 
 /// The time of a revision and the user who caused it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Stamp {
+pub struct RevisionMeta {
     /// The cluster time, in milliseconds.
     pub ms: u64,
     /// The user ID, or 0 for unauthenticated commands and for the cluster's own actions.
@@ -56,7 +56,7 @@ pub struct Stamp {
 
 /// The extent of the retained history.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Retained {
+pub struct HistoryExtent {
     /// The oldest revision that can be read.
     pub revision: u64,
     /// The cluster time of the oldest retained change in milliseconds, or `None` if no change is
@@ -68,7 +68,7 @@ pub struct Retained {
 
 /// The retention limits of the history.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Keep {
+pub struct Retention {
     /// Changes before this cluster time, in milliseconds, may be compacted.
     pub since_ms: u64,
     /// The maximum number of retained changes.
@@ -78,14 +78,14 @@ pub struct Keep {
 }
 
 /// The time and user of the retained revisions, run-length encoded.
-pub(crate) type Stamps = VecDeque<Stamped>;
+pub(crate) type MetaRuns = VecDeque<MetaRun>;
 
 /// A run of revisions with the same time and user. It starts at `revision` and ends where the next
 /// run starts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Stamped {
+pub(crate) struct MetaRun {
     pub(crate) revision: u64,
-    pub(crate) stamp: Stamp,
+    pub(crate) meta: RevisionMeta,
 }
 
 /// Size totals of the values in the log that only old revisions reference.
@@ -127,8 +127,8 @@ impl History {
             kept_from,
             first_kept: 0,
             changes: Changes::default(),
-            gone: Gone::new(),
-            stamps: Stamps::new(),
+            tombstones: Tombstones::new(),
+            meta_runs: MetaRuns::new(),
             superseded: Superseded::default(),
             encoded_bytes: 0,
         }
@@ -164,14 +164,14 @@ impl History {
         self.changes.get_mut(number)
     }
 
-    pub(crate) fn stamps(&self) -> &Stamps {
-        &self.stamps
+    pub(crate) fn meta_runs(&self) -> &MetaRuns {
+        &self.meta_runs
     }
 
     /// Returns the time and user of a revision, if they are still retained.
-    pub(crate) fn stamp_of(&self, revision: u64) -> Option<Stamp> {
-        let later = self.stamps.partition_point(|stamped| stamped.revision <= revision);
-        later.checked_sub(1).map(|last| self.stamps[last].stamp)
+    pub(crate) fn revision_meta(&self, revision: u64) -> Option<RevisionMeta> {
+        let later = self.meta_runs.partition_point(|run| run.revision <= revision);
+        later.checked_sub(1).map(|last| self.meta_runs[last].meta)
     }
 
     /// Returns the bytes that superseded values occupy in each log slot.
@@ -188,22 +188,22 @@ impl History {
         self.superseded.located_bytes
     }
 
-    pub(crate) fn into_parts(self) -> (Changes, Gone) {
-        (self.changes, self.gone)
+    pub(crate) fn into_parts(self) -> (Changes, Tombstones) {
+        (self.changes, self.tombstones)
     }
 
-    pub(crate) fn retained(&self) -> Retained {
-        let first = self.stamps.front().map(|stamped| stamped.stamp.ms);
-        Retained { revision: self.floor, ms: first, changes: self.len() }
+    pub(crate) fn retained(&self) -> HistoryExtent {
+        let first = self.meta_runs.front().map(|run| run.meta.ms);
+        HistoryExtent { revision: self.floor, ms: first, changes: self.len() }
     }
 
     /// Returns the revision to compact to so that the history meets the retention limits, or `None`
     /// if it already does. `next` is the current revision plus one.
-    pub(crate) fn compactable(&self, keep: &Keep, next: u64) -> Option<u64> {
+    pub(crate) fn compactable(&self, keep: &Retention, next: u64) -> Option<u64> {
         // The state at `since_ms` must stay readable; it is the revision before the first later
         // one.
-        let later = self.stamps.partition_point(|stamped| stamped.stamp.ms < keep.since_ms);
-        let by_age = self.stamps.get(later).map_or(next, |stamped| stamped.revision - 1);
+        let later = self.meta_runs.partition_point(|run| run.meta.ms < keep.since_ms);
+        let by_age = self.meta_runs.get(later).map_or(next, |run| run.revision - 1);
         let by_count = match self.len().saturating_sub(keep.changes) {
             0 => 0,
             many => self.changes.get(self.changes.first() + many).map_or(next, Change::revision),
@@ -224,10 +224,10 @@ impl History {
                 self.superseded.add(key.as_slice(), &item);
                 item
             }
-            None => self.take_gone(&key),
+            None => self.take_tombstone(&key),
         };
         if after.is_absent() {
-            self.gone.insert(key.as_slice(), after.clone());
+            self.tombstones.insert(key.as_slice(), after.clone());
         }
         let change = Change { key, before, after };
         self.encoded_bytes += records::change_bytes_max(&change);
@@ -241,37 +241,39 @@ impl History {
         self.encoded_bytes -= records::change_bytes_max(&change);
         let Change { key, before, after } = change;
         if after.is_absent() {
-            self.gone.remove(key.as_slice());
+            self.tombstones.remove(key.as_slice());
         }
         if !before.is_absent() {
             self.superseded.subtract(key.as_slice(), &before);
             return (key, Some(before));
         }
         if before.mod_revision > 0 {
-            self.gone.insert(key.as_slice(), before);
+            self.tombstones.insert(key.as_slice(), before);
         }
         (key, None)
     }
 
     /// Removes and returns the tombstone of a key that is being created. If the delete is
     /// compacted, the key counts as never having existed.
-    fn take_gone(&mut self, key: &Key) -> Item {
-        let gone = if self.gone.is_empty() { None } else { self.gone.remove(key.as_slice()) };
-        gone.filter(|gone| gone.mod_revision >= self.kept_from)
+    fn take_tombstone(&mut self, key: &Key) -> Item {
+        let tombstones =
+            if self.tombstones.is_empty() { None } else { self.tombstones.remove(key.as_slice()) };
+        tombstones
+            .filter(|tombstones| tombstones.mod_revision >= self.kept_from)
             .unwrap_or_else(|| Item::absent(0, 0))
     }
 
     /// Records the time and user of a revision, unless the current run already covers them.
-    pub(crate) fn note(&mut self, stamped: Stamped) {
+    pub(crate) fn record_meta(&mut self, run: MetaRun) {
         // The first retained revision always starts a run, so the result does not depend on how far
         // trimming has progressed.
-        let is_first = stamped.revision <= self.kept_from;
-        let Stamp { ms, user } = stamped.stamp;
-        let is_other = |Stamped { stamp: last, .. }: &Stamped| {
+        let is_first = run.revision <= self.kept_from;
+        let RevisionMeta { ms, user } = run.meta;
+        let is_other = |MetaRun { meta: last, .. }: &MetaRun| {
             last.user != user || ms.saturating_sub(last.ms) >= TIME_STEP_MS
         };
-        if is_first || self.stamps.back().is_none_or(is_other) {
-            self.stamps.push_back(stamped);
+        if is_first || self.meta_runs.back().is_none_or(is_other) {
+            self.meta_runs.push_back(run);
         }
     }
 
@@ -299,17 +301,17 @@ impl History {
             }
             if first.after.is_absent()
                 && self
-                    .gone
+                    .tombstones
                     .get(first.key.as_slice())
-                    .is_some_and(|gone| gone.is_same_version(&first.after))
+                    .is_some_and(|tombstones| tombstones.is_same_version(&first.after))
             {
-                self.gone.remove(first.key.as_slice());
+                self.tombstones.remove(first.key.as_slice());
             }
             self.encoded_bytes -= records::change_bytes_max(first);
             self.changes.drop_first();
         }
-        while self.stamps.get(1).is_some_and(|second| second.revision <= self.kept_from) {
-            self.stamps.pop_front();
+        while self.meta_runs.get(1).is_some_and(|second| second.revision <= self.kept_from) {
+            self.meta_runs.pop_front();
         }
     }
 
@@ -335,8 +337,8 @@ impl History {
         newest: Option<&'a Item>,
         at: ChangePosition,
     ) -> (Option<&'a Item>, usize) {
-        let (version, looked_at) = self.version_at(key, newest, at);
-        (version.filter(|item| !item.is_absent()), looked_at)
+        let (version, visited_count) = self.version_at(key, newest, at);
+        (version.filter(|item| !item.is_absent()), visited_count)
     }
 
     /// Like [`History::as_of`], but returns the tombstone of a deleted key.
@@ -361,13 +363,13 @@ impl History {
             return (newest, 1);
         }
         let later = self.changes.from(end);
-        for (looked_at, later) in (2..).zip(later) {
+        for (visited_count, later) in (2..).zip(later) {
             if later.key.as_slice() == key {
-                return (Some(&later.before), 2 * looked_at);
+                return (Some(&later.before), 2 * visited_count);
             }
             let earlier = versions.next();
             if earlier.is_none_or(|earlier| is_made(earlier, versions.end)) {
-                return (earlier, 2 * looked_at);
+                return (earlier, 2 * visited_count);
             }
         }
         unreachable!("a key that is newer than the position has a later change");
@@ -393,14 +395,14 @@ impl History {
     }
 
     fn all_versions<'a, 'k>(&'a self, key: &'k [u8], newest: Option<&'a Item>) -> Versions<'a, 'k> {
-        let newest = newest.or_else(|| self.gone.get(key));
+        let newest = newest.or_else(|| self.tombstones.get(key));
         Versions { history: self, key, newest, last: None, end: self.changes.end() }
     }
 
     /// Iterates over the tombstones in a range: all absent keys that were deleted since the floor,
     /// and possibly older ones.
-    pub(crate) fn gone<'a>(&'a self, start: &[u8], end: Option<&[u8]>) -> Range<'a, Item> {
-        self.gone.range(start, end)
+    pub(crate) fn tombstones<'a>(&'a self, start: &[u8], end: Option<&[u8]>) -> Range<'a, Item> {
+        self.tombstones.range(start, end)
     }
 }
 

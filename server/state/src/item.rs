@@ -19,7 +19,7 @@ use crate::value::{Digest, Stored, ValueRef};
 pub const INLINE_BYTES_MAX: usize = 64;
 
 /// The values that were loaded for an entry's comparisons, by location.
-pub type Loaded = BTreeMap<Location, Bytes>;
+pub type LoadedValues = BTreeMap<Location, Bytes>;
 
 /// A borrowed view of a key's value and metadata.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -48,7 +48,7 @@ impl ItemRef<'_> {
     }
 
     /// Returns the request that reads the value from the log, or `None` if the value is inline.
-    pub fn wanted(&self, key: &[u8]) -> Option<Wanted> {
+    pub fn value_request(&self, key: &[u8]) -> Option<Wanted> {
         let ValueRef::At(location) = self.value else { return None };
         let key = Bytes::copy_from_slice(key);
         Some(Wanted { location, key, value_bytes: self.value_bytes, checksum: self.checksum })
@@ -61,13 +61,13 @@ impl ItemRef<'_> {
 /// A revision may have more than 65,536 changes, so the sub-revision is stored modulo 65,536.
 /// Changes with the same sub-revision are distinguished by their keys.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Writes(pub(super) u64);
+pub(crate) struct VersionWord(pub(super) u64);
 
 const VERSION_BITS: u32 = 48;
 
-impl Writes {
-    pub(crate) fn new(version: u64, place: u64) -> Writes {
-        Writes(version | place << VERSION_BITS)
+impl VersionWord {
+    pub(crate) fn new(version: u64, sub_revision: u64) -> VersionWord {
+        VersionWord(version | sub_revision << VERSION_BITS)
     }
 
     /// Returns the version, which is 0 for a tombstone.
@@ -76,7 +76,7 @@ impl Writes {
     }
 
     /// Returns the sub-revision modulo 65,536.
-    pub(crate) fn place(self) -> u64 {
+    pub(crate) fn sub_revision(self) -> u64 {
         self.0 >> VERSION_BITS
     }
 }
@@ -88,7 +88,7 @@ pub(crate) struct Item {
     pub(crate) value: Stored,
     pub(crate) create_revision: u64,
     pub(crate) mod_revision: u64,
-    pub(crate) writes: Writes,
+    pub(crate) version_word: VersionWord,
     /// The expiry, encoded by [`Expiry::to_word`].
     pub(crate) end: u64,
 }
@@ -109,12 +109,12 @@ pub(crate) struct NewValue<'a> {
 impl Item {
     /// Creates the tombstone for a delete at this revision and sub-revision. (0, 0) stands for a
     /// key without a known delete.
-    pub(crate) fn absent(revision: u64, place: u64) -> Item {
+    pub(crate) fn absent(revision: u64, sub_revision: u64) -> Item {
         Item {
             value: Stored::Missing(Digest::default()),
             create_revision: 0,
             mod_revision: revision,
-            writes: Writes::new(0, place),
+            version_word: VersionWord::new(0, sub_revision),
             end: 0,
         }
     }
@@ -123,7 +123,7 @@ impl Item {
     /// item.
     pub(crate) fn set(
         before: Option<&Item>,
-        (revision, place): (u64, u64),
+        (revision, sub_revision): (u64, u64),
         value: NewValue<'_>,
     ) -> Item {
         let digest = Digest::new(value.bytes.len(), value.checksum)
@@ -137,13 +137,16 @@ impl Item {
             value: Stored::new(digest, found),
             create_revision: before.map_or(revision, |item| item.create_revision),
             mod_revision: revision,
-            writes: Writes::new(before.map_or(1, |item| item.writes.version() + 1), place),
+            version_word: VersionWord::new(
+                before.map_or(1, |item| item.version_word.version() + 1),
+                sub_revision,
+            ),
             end: value.end.map_or_else(|| before.map_or(0, |item| item.end), Expiry::to_word),
         }
     }
 
     pub(crate) fn is_absent(&self) -> bool {
-        self.writes.version() == 0
+        self.version_word.version() == 0
     }
 
     pub(crate) fn to_ref(&self) -> ItemRef<'_> {
@@ -153,7 +156,7 @@ impl Item {
             checksum: self.value.checksum(),
             create_revision: self.create_revision,
             mod_revision: self.mod_revision,
-            version: self.writes.version(),
+            version: self.version_word.version(),
             end: Expiry::from_word(self.end),
         }
     }
@@ -161,22 +164,22 @@ impl Item {
     /// Hashes the item. `key` is a hasher that has already absorbed the key.
     pub(crate) fn hash(&self, key: ItemHash) -> u128 {
         let value = u64::from(self.value.bytes()) | u64::from(self.value.checksum()) << 32;
-        key.words([value, self.create_revision, self.mod_revision, self.writes.0, self.end])
+        key.words([value, self.create_revision, self.mod_revision, self.version_word.0, self.end])
             .finish()
     }
 
     /// Returns whether an inline value matches its length and checksum. The state hash covers only
     /// the checksum, so it cannot detect a corrupt value.
-    pub(crate) fn is_sound(&self) -> bool {
+    pub(crate) fn is_valid(&self) -> bool {
         match self.value.to_ref() {
-            ValueRef::Inline(bytes) => self.resembles(bytes),
+            ValueRef::Inline(bytes) => self.may_equal(bytes),
             ValueRef::At(_) => true,
         }
     }
 
     /// Returns whether the same change produced both items.
     pub(crate) fn is_same_version(&self, other: &Item) -> bool {
-        let version = |item: &Item| (item.mod_revision, item.writes, item.value.digest());
+        let version = |item: &Item| (item.mod_revision, item.version_word, item.value.digest());
         version(self) == version(other)
     }
 
@@ -194,7 +197,7 @@ impl Item {
         }
     }
 
-    pub(crate) fn lies_at(&self, location: Location, checksum: u32) -> bool {
+    pub(crate) fn is_stored_at(&self, location: Location, checksum: u32) -> bool {
         self.location() == Some(location) && self.value.checksum() == checksum
     }
 
@@ -205,7 +208,7 @@ impl Item {
 
     /// Returns whether the value has the length and checksum of `expected`. If so, only comparing
     /// the bytes can decide equality.
-    pub(crate) fn resembles(&self, expected: &[u8]) -> bool {
+    pub(crate) fn may_equal(&self, expected: &[u8]) -> bool {
         self.value.bytes() as usize == expected.len()
             && self.value.checksum() == crc32fast::hash(expected)
     }

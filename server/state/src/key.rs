@@ -98,7 +98,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn keys_order_as_their_bytes_do(
+        fn keys_sort_like_their_bytes(
             shared in 0_usize..40,
             a in prop::collection::vec(0_u8..3, 0..40),
             b in prop::collection::vec(0_u8..3, 0..40),

@@ -6,13 +6,13 @@ use engine::Location;
 use engine::tree::{self, Hint, Range, Tree};
 use protocol::Expiry;
 
-#[cfg(any(test, feature = "simulated"))]
-use crate::check::Flip;
-use crate::check::{Checked, Pass};
+use crate::deferred_drop::DeferredDrop;
+use crate::expiry_index::ExpiryIndex;
 use crate::hash::ItemHash;
 use crate::item::{Item, NewValue, hash_key};
-use crate::mortal::Mortal;
-use crate::remains::Remains;
+#[cfg(any(test, feature = "simulated"))]
+use crate::self_check::BitFlip;
+use crate::self_check::{CheckStatus, Pass};
 use crate::snapshot::records;
 use crate::value::ValueRef;
 
@@ -27,22 +27,22 @@ pub fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
 
 /// A set of keys that are deleted in one revision.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Doomed<'a> {
+pub(crate) enum DeleteSet<'a> {
     /// The keys in `start..end`; an end of `None` is unbounded.
     Range(&'a [u8], Option<&'a [u8]>),
     /// The keys whose expiry is in `first..=last`.
-    Mortal(Expiry, Expiry),
+    Expiring(Expiry, Expiry),
 }
 
-impl Doomed<'_> {
+impl DeleteSet<'_> {
     /// Selects the ephemeral keys of a session.
     pub(crate) fn of_session(session: u64) -> Self {
-        Doomed::Mortal(Expiry::Session(session), Expiry::Session(session))
+        DeleteSet::Expiring(Expiry::Session(session), Expiry::Session(session))
     }
 
     /// Selects the keys whose TTL has passed at `now_ms`.
-    pub(crate) fn due(now_ms: u64) -> Self {
-        Doomed::Mortal(Expiry::Time(0), Expiry::Time(now_ms))
+    pub(crate) fn expired(now_ms: u64) -> Self {
+        DeleteSet::Expiring(Expiry::Time(0), Expiry::Time(now_ms))
     }
 }
 
@@ -142,7 +142,7 @@ pub(crate) struct Keys {
     tree: Tree<Item>,
     totals: Totals,
     pass: Pass,
-    mortal: Mortal,
+    expiry_index: ExpiryIndex,
 }
 
 impl Keys {
@@ -163,18 +163,18 @@ impl Keys {
         self.tree.iter().map(hash).fold(0, u128::wrapping_add)
     }
 
-    /// Continues the verification pass over the keys; see [`super::check`].
-    pub(crate) fn check(&mut self, keys_max: usize) -> Checked {
+    /// Continues the verification pass over the keys; see [`super::self_check`].
+    pub(crate) fn check(&mut self, keys_max: usize) -> CheckStatus {
         let weigh =
-            |key: &[u8], item: &Item| item.is_sound().then(|| (item.hash(hash_key(key)), 1));
+            |key: &[u8], item: &Item| item.is_valid().then(|| (item.hash(hash_key(key)), 1));
         let items = self.tree.range(self.pass.next(), None);
         self.pass.advance((self.totals.hash, keys_max), items, weigh)
     }
 
     /// See [`super::State::flip`].
     #[cfg(any(test, feature = "simulated"))]
-    pub(crate) fn flip(&mut self, flip: Flip, choice: usize) -> bool {
-        let is_value = flip == Flip::Value;
+    pub(crate) fn flip(&mut self, flip: BitFlip, choice: usize) -> bool {
+        let is_value = flip == BitFlip::Value;
         let has_value = |item: &Item| matches!(item.value.to_ref(), ValueRef::Inline(bytes) if !bytes.is_empty());
         let items = self.tree.iter().filter(|(_, item)| !is_value || has_value(item));
         let keys: Vec<Vec<u8>> = items.map(|(key, _)| key.to_vec()).collect();
@@ -184,9 +184,9 @@ impl Keys {
             ValueRef::Inline(bytes) if is_value => {
                 let mut flipped = bytes.to_vec();
                 flipped[0] ^= 1;
-                item.value.place(ValueRef::Inline(&flipped));
+                item.value.set_storage(ValueRef::Inline(&flipped));
             }
-            _ if flip == Flip::Revision => item.mod_revision ^= 1 << 62,
+            _ if flip == BitFlip::Revision => item.mod_revision ^= 1 << 62,
             ValueRef::Inline(_) | ValueRef::At(_) => item.end ^= 1 << (choice % 64),
         }
         true
@@ -206,13 +206,13 @@ impl Keys {
     }
 
     /// Returns whether the key's current value has this checksum and is stored at `location`.
-    pub(crate) fn lies_at(
+    pub(crate) fn is_stored_at(
         &self,
         (key, hint): (&[u8], Hint),
         location: Location,
         checksum: u32,
     ) -> bool {
-        self.tree.get_hinted(key, hint).is_some_and(|item| item.lies_at(location, checksum))
+        self.tree.get_hinted(key, hint).is_some_and(|item| item.is_stored_at(location, checksum))
     }
 
     /// Moves the key's value to `to` if it is still at `from`. Returns the item if it moved.
@@ -223,12 +223,12 @@ impl Keys {
         to: Location,
         checksum: u32,
     ) -> Option<&Item> {
-        if !self.lies_at((key, Hint::NONE), from, checksum) {
+        if !self.is_stored_at((key, Hint::NONE), from, checksum) {
             return None;
         }
         let item = self.tree.get_mut(key).expect("the lookup above found it");
         let bytes = item.footprint(key);
-        item.value.place(ValueRef::At(to));
+        item.value.set_storage(ValueRef::At(to));
         self.totals.live.subtract(from, bytes);
         self.totals.live.add(to, bytes);
         Some(item)
@@ -243,16 +243,16 @@ impl Keys {
         self.tree.prefetch(keys)
     }
 
-    pub(crate) fn mortal(&self) -> &Mortal {
-        &self.mortal
+    pub(crate) fn expiry_index(&self) -> &ExpiryIndex {
+        &self.expiry_index
     }
 
-    pub(crate) fn mortal_mut(&mut self) -> &mut Mortal {
-        &mut self.mortal
+    pub(crate) fn expiry_index_mut(&mut self) -> &mut ExpiryIndex {
+        &mut self.expiry_index
     }
 
-    pub(crate) fn dismantle(self) -> Remains {
-        self.mortal.dismantle().with(self.tree)
+    pub(crate) fn dismantle(self) -> DeferredDrop {
+        self.expiry_index.dismantle().with(self.tree)
     }
 
     pub(crate) fn item(&self, key: &[u8]) -> Option<&Item> {
@@ -276,23 +276,27 @@ impl Keys {
         self.tree.range(start, end)
     }
 
-    pub(crate) fn count_doomed(&self, doomed: Doomed<'_>) -> u64 {
-        match doomed {
-            Doomed::Range(start, end) => self.count(start, end),
-            Doomed::Mortal(first, last) => self.mortal.count(first, last),
+    pub(crate) fn count_delete_set(&self, delete_set: DeleteSet<'_>) -> u64 {
+        match delete_set {
+            DeleteSet::Range(start, end) => self.count(start, end),
+            DeleteSet::Expiring(first, last) => self.expiry_index.count(first, last),
         }
     }
 
     /// Returns the first `keys_max` keys of a delete set, each with its expiry.
-    pub(crate) fn doomed(&self, doomed: Doomed<'_>, keys_max: u64) -> Vec<(Expiry, Box<[u8]>)> {
+    pub(crate) fn delete_set(
+        &self,
+        delete_set: DeleteSet<'_>,
+        keys_max: u64,
+    ) -> Vec<(Expiry, Box<[u8]>)> {
         let keys_max = usize::try_from(keys_max).unwrap_or(usize::MAX);
-        match doomed {
-            Doomed::Range(start, end) => {
+        match delete_set {
+            DeleteSet::Range(start, end) => {
                 let keys = self.range(start, end).take(keys_max);
                 keys.map(|(key, item)| (Expiry::from_word(item.end), key.into())).collect()
             }
-            Doomed::Mortal(first, last) => {
-                let keys = self.mortal.range(first, last).take(keys_max);
+            DeleteSet::Expiring(first, last) => {
+                let keys = self.expiry_index.range(first, last).take(keys_max);
                 keys.map(|(end, key)| (end, key.into())).collect()
             }
         }
@@ -309,7 +313,7 @@ impl Keys {
         let after = Item::set(item.as_deref(), at, value);
         self.pass.changed(key, self.totals.replace(key, item.as_deref(), Some(&after)));
         let end = item.as_ref().map_or(0, |item| item.end);
-        change_end(&mut self.mortal, key, end, after.end);
+        update_expiry(&mut self.expiry_index, key, end, after.end);
         if let Some(item) = item {
             return (Some(mem::replace(item, after.clone())), after);
         }
@@ -326,7 +330,7 @@ impl Keys {
         let item = self.tree.get_mut(key);
         self.pass.changed(key, self.totals.replace(key, item.as_deref(), Some(&before)));
         let end = item.as_ref().map_or(0, |item| item.end);
-        change_end(&mut self.mortal, key, end, before.end);
+        update_expiry(&mut self.expiry_index, key, end, before.end);
         match item {
             Some(item) => *item = before,
             None => self.tree.add(key, before),
@@ -336,7 +340,7 @@ impl Keys {
     pub(crate) fn remove(&mut self, key: &[u8]) -> Option<Item> {
         let item = self.tree.remove(key)?;
         self.pass.changed(key, self.totals.replace(key, Some(&item), None));
-        change_end(&mut self.mortal, key, item.end, 0);
+        update_expiry(&mut self.expiry_index, key, item.end, 0);
         Some(item)
     }
 }
@@ -344,15 +348,15 @@ impl Keys {
 /// Updates the expiry index when a key's encoded expiry changes. 0 means that the key never expires
 /// or does not exist.
 #[inline]
-fn change_end(mortal: &mut Mortal, key: &[u8], before: u64, after: u64) {
+fn update_expiry(expiry_index: &mut ExpiryIndex, key: &[u8], before: u64, after: u64) {
     if before == after {
         return;
     }
     if before != 0 {
-        mortal.remove(before, key);
+        expiry_index.remove(before, key);
     }
     if after != 0 {
-        mortal.insert(after, key);
+        expiry_index.insert(after, key);
     }
 }
 
@@ -360,7 +364,7 @@ fn change_end(mortal: &mut Mortal, key: &[u8], before: u64, after: u64) {
 pub(crate) struct KeysBuilder {
     tree: tree::Builder<Item>,
     totals: Totals,
-    mortal: Mortal,
+    expiry_index: ExpiryIndex,
     count: u64,
     /// `recent` counts the keys whose `mod_revision` is at least this revision.
     recent_from: u64,
@@ -371,22 +375,30 @@ pub(crate) struct KeysBuilder {
 impl KeysBuilder {
     /// Creates a builder that also counts the keys modified at or after `recent_from`.
     pub(crate) fn new(recent_from: u64) -> KeysBuilder {
-        let (tree, totals, mortal) = Default::default();
-        KeysBuilder { tree, totals, mortal, count: 0, recent_from, recent: 0, last: Vec::new() }
+        let (tree, totals, expiry_index) = Default::default();
+        KeysBuilder {
+            tree,
+            totals,
+            expiry_index,
+            count: 0,
+            recent_from,
+            recent: 0,
+            last: Vec::new(),
+        }
     }
 
     /// Returns whether `key` sorts after all keys added so far.
-    fn takes(&self, key: &[u8]) -> bool {
+    fn accepts(&self, key: &[u8]) -> bool {
         self.count == 0 || *self.last < *key
     }
 
     /// Appends a key. Fails unless it sorts after all keys added so far.
     pub(crate) fn push(&mut self, key: &[u8], item: Item) -> Result<(), NotAscending> {
-        if !self.takes(key) {
+        if !self.accepts(key) {
             return Err(NotAscending);
         }
         self.totals.add(key, hash_key(key), &item);
-        change_end(&mut self.mortal, key, 0, item.end);
+        update_expiry(&mut self.expiry_index, key, 0, item.end);
         self.recent += u64::from(item.mod_revision >= self.recent_from);
         self.tree.push(key, item);
         self.last.clear();
@@ -397,14 +409,14 @@ impl KeysBuilder {
 
     /// Appends a chunk of keys that another thread has built. Fails unless they sort after all keys
     /// added so far.
-    pub(crate) fn push_stretch(&mut self, stretch: KeysStretch) -> Result<(), NotAscending> {
-        let KeysStretch { run, totals, mortal, first, last, count, recent, .. } = stretch;
-        if !self.takes(&first) {
+    pub(crate) fn push_chunk(&mut self, chunk: KeysChunk) -> Result<(), NotAscending> {
+        let KeysChunk { run, totals, expiry_index, first, last, count, recent, .. } = chunk;
+        if !self.accepts(&first) {
             return Err(NotAscending);
         }
         self.totals.merge(&totals);
-        for (key, end) in mortal {
-            self.mortal.insert(end, &key);
+        for (key, end) in expiry_index {
+            self.expiry_index.insert(end, &key);
         }
         self.tree.push_run(run);
         self.last = last;
@@ -415,8 +427,8 @@ impl KeysBuilder {
 
     /// Returns the keys, and how many of them were modified at or after `recent_from`.
     pub(crate) fn finish(self) -> (Keys, u64) {
-        let KeysBuilder { tree, totals, mortal, recent, .. } = self;
-        (Keys { tree: tree.finish(), totals, pass: Pass::default(), mortal }, recent)
+        let KeysBuilder { tree, totals, expiry_index, recent, .. } = self;
+        (Keys { tree: tree.finish(), totals, pass: Pass::default(), expiry_index }, recent)
     }
 }
 
@@ -425,11 +437,11 @@ impl KeysBuilder {
 pub(crate) struct NotAscending;
 
 /// A chunk of consecutive keys that can be built on any thread.
-pub(crate) struct KeysStretch {
+pub(crate) struct KeysChunk {
     run: tree::Run<Item>,
     totals: Totals,
     /// The chunk's expiring keys, each with its encoded expiry.
-    mortal: Vec<(Box<[u8]>, u64)>,
+    expiry_index: Vec<(Box<[u8]>, u64)>,
     /// The position of the chunk's first key among all keys of the checkpoint.
     pub(crate) first_key: u64,
     pub(crate) count: u64,
@@ -440,12 +452,12 @@ pub(crate) struct KeysStretch {
     last: Vec<u8>,
 }
 
-impl KeysStretch {
-    pub(crate) fn new(first_key: u64, recent_from: u64) -> KeysStretch {
-        KeysStretch {
+impl KeysChunk {
+    pub(crate) fn new(first_key: u64, recent_from: u64) -> KeysChunk {
+        KeysChunk {
             run: tree::Run::new(),
             totals: Totals::default(),
-            mortal: Vec::new(),
+            expiry_index: Vec::new(),
             first_key,
             count: 0,
             recent_from,
@@ -456,7 +468,7 @@ impl KeysStretch {
     }
 
     /// Returns whether `key` sorts after all keys in the chunk.
-    pub(crate) fn takes(&self, key: &[u8]) -> bool {
+    pub(crate) fn accepts(&self, key: &[u8]) -> bool {
         self.count == 0 || *self.last < *key
     }
 
@@ -469,7 +481,7 @@ impl KeysStretch {
         }
         self.totals.add(key, hash_key(key), &item);
         if item.end != 0 {
-            self.mortal.push((key.into(), item.end));
+            self.expiry_index.push((key.into(), item.end));
         }
         self.recent += u64::from(item.mod_revision >= self.recent_from);
         self.run.push(key, item);

@@ -13,30 +13,30 @@
 //! - The feature level never decreases.
 //! - An acquire is in a lock's queue exactly while its live session records it as `Queued`.
 
-mod ahead;
+mod budget;
 pub mod bytes_reader;
 mod changes;
-mod check;
 mod codec;
 mod command;
-mod compared;
+mod compare;
+mod consumers;
+mod deferred_drop;
 mod entry;
+mod expiry_index;
 mod hash;
 mod history;
 mod item;
 mod key;
 mod keys;
 mod lock;
-mod mortal;
 #[doc(hidden)]
 pub mod mutant;
 mod operation;
 mod outcome;
-mod portion;
-mod readers;
-mod remains;
+mod rbac;
 mod restore;
-mod rights;
+mod revision_bump;
+mod self_check;
 mod session;
 mod snapshot;
 mod store;
@@ -46,59 +46,61 @@ mod value;
 use std::mem;
 use std::sync::Arc;
 
-pub use ahead::ahead_of;
+pub use budget::{ApplyBudget, Progress};
+use budget::{IncrementalDelete, PartialEntry};
 use bytes::Bytes;
 use changes::Change;
 pub use changes::ChangeRef;
-pub use check::Checked;
-#[cfg(any(test, feature = "simulated"))]
-pub use check::Flip;
 use command::LockNames;
 pub use command::{
     Command, CommandError, CommandRef, Expect, ExpectRef, KEY_BYTES_MAX, LockTerms, NUMBER_MAX,
     Origin, SESSION_TTL_MS_MAX, SESSION_TTL_MS_MIN, SESSION_WINDOW, VALUE_BYTES_MAX, Wait,
     encode_lock_names,
 };
-use compared::Ranges;
+use compare::Ranges;
+use consumers::Consumers;
+pub use consumers::{CONSUMER_NAME_BYTES_MAX, CONSUMERS_MAX};
+pub use deferred_drop::DeferredDrop;
 use engine::tree::Hint;
 use engine::{Location, Wanted};
 pub use entry::Compaction;
 pub use entry::{
-    COMMAND_ALIGN_BYTES, COMMAND_HEADER_BYTES, Decoded, ENTRY_HEADER_BYTES, ENTRY_VERSION,
+    COMMAND_ALIGN_BYTES, COMMAND_HEADER_BYTES, DecodedCommand, ENTRY_HEADER_BYTES, ENTRY_VERSION,
     EntryBuilder, EntryError, EntryReader, NewItem, encode_command, encode_command_ref,
-    encode_raise, open_command, sign_command, strip_credential, time_of,
+    encode_raise, open_command, set_principal, strip_credential, time_of,
 };
 use hash::{Domain, ItemHash};
 use history::History;
-pub use history::{Keep, Retained, Stamp};
-pub use item::{INLINE_BYTES_MAX, ItemRef, Loaded};
+pub use history::{HistoryExtent, Retention, RevisionMeta};
+pub use item::{INLINE_BYTES_MAX, ItemRef, LoadedValues};
 use item::{Item, NewValue};
-use keys::Doomed;
+use keys::DeleteSet;
 pub use keys::prefix_end;
 pub use lock::{Claim, Holder, Lock, LockView, Queue, Waiter};
-use lock::{Grant, Locks};
+use lock::{LockGrant, Locks};
 use mutant::Mutant;
 pub use operation::{
-    ConditionRef, OPERATION_HEADER_BYTES, Operation, Operations, Placed, encode_operations,
+    ConditionRef, LocatedOperation, OPERATION_HEADER_BYTES, Operation, Operations,
+    encode_operations,
 };
-pub use outcome::{Applied, Outcome, RESOLVED, Undone};
-use portion::{Begun, Removal};
-pub use portion::{Portion, Progress};
+pub use outcome::{AbortReason, Applied, Outcome, RESOLVED};
 use protocol::{ChangePosition, Expiry};
-use readers::Readers;
-pub use readers::{READER_BYTES_MAX, READERS_MAX};
-pub use remains::Remains;
-pub use restore::{Arrived, RestoreError, Restorer};
-pub use rights::{
-    ADMIN_ROLE, ADMINISTRATOR, ADMINISTRATOR_NAME, Credential, Demand, Granted, NAME_BYTES_MAX,
-    OWN_KEYS, Over, Record, Refused, Right, Rights, Target, Verb, Verbs, is_name,
+pub use rbac::{
+    ADMIN_ROLE, ADMINISTRATOR, ADMINISTRATOR_NAME, AccessControl, Credential, Denial, Grant,
+    NAME_BYTES_MAX, Permission, RESERVED_KEYS, Record, ResourceKind, Target, UserPermissions, Verb,
+    Verbs, is_valid_name,
 };
+pub use restore::{ReceivedPrefix, RestoreError, Restorer};
+pub use revision_bump::bump_counter;
+#[cfg(any(test, feature = "simulated"))]
+pub use self_check::BitFlip;
+pub use self_check::CheckStatus;
 pub use session::SessionView;
-use session::{Admission, Answer, Sessions};
+use session::{Admission, CachedResponse, Sessions};
 use smallvec::SmallVec;
 pub use snapshot::{Expander, Piece, SNAPSHOT_VERSION, ViewProgress};
 use store::Store;
-pub use store::{Order, RevisionError, Seen};
+pub use store::{Order, RevisionError, ScannedKey};
 pub use transaction::sequential_key;
 pub use value::ValueRef;
 
@@ -118,15 +120,15 @@ pub const CREDENTIAL_LEVEL: u16 = 2;
 pub const SUPPORTED_LEVEL: u16 = CREDENTIAL_LEVEL;
 
 /// Minimum number of requests in a batch for which prefetching pays off.
-const WARM_REQUESTS_MIN: usize = 4;
-const WARM_KEYS_MIN: u64 = 50_000;
+const PREFETCH_REQUESTS_MIN: usize = 4;
+const PREFETCH_KEYS_MIN: u64 = 50_000;
 /// Minimum number of sessions for which prefetching pays off. It is low because each session's
 /// window is a separate allocation.
-const WARM_SESSIONS_MIN: u64 = 100;
+const PREFETCH_SESSIONS_MIN: u64 = 100;
 
 /// Commands that are prefetched together. With more, prefetched data would be evicted from the L1
 /// cache before use.
-const WARM_GROUP: usize = 64;
+const PREFETCH_GROUP: usize = 64;
 
 /// The replicated state. All reads take `&State`.
 #[derive(Clone)]
@@ -137,14 +139,14 @@ pub struct State {
     store: Store,
     sessions: Sessions,
     locks: Locks,
-    readers: Readers,
+    consumers: Consumers,
     view: Option<snapshot::View>,
-    check: check::Check,
+    check: self_check::Check,
     /// Progress within the entry that is partially applied, if any.
-    begun: Option<Begun>,
-    removal: Option<Box<Removal>>,
+    partial_entry: Option<PartialEntry>,
+    incremental_delete: Option<Box<IncrementalDelete>>,
     /// The store as it was before the last incremental delete, awaiting a deferred drop.
-    former: Option<Box<Store>>,
+    replaced_store: Option<Box<Store>>,
     /// Outcomes of queued acquires that the current command has resolved. Empty between commands.
     resolved: Vec<Applied>,
     /// Sequence numbers of queued acquires that the current command has evicted from its session's
@@ -171,7 +173,7 @@ struct Hints {
     session: Hint,
 }
 
-fn in_memory(count: u64) -> usize {
+fn to_usize(count: u64) -> usize {
     usize::try_from(count).expect("a count of in-memory items fits in a usize")
 }
 
@@ -191,12 +193,12 @@ impl State {
             store: Store::new(),
             sessions: Sessions::new(),
             locks: Locks::new(),
-            readers: Readers::default(),
+            consumers: Consumers::default(),
             view: None,
-            check: check::Check::default(),
-            begun: None,
-            removal: None,
-            former: None,
+            check: self_check::Check::default(),
+            partial_entry: None,
+            incremental_delete: None,
+            replaced_store: None,
             resolved: Vec::new(),
             withdrawn: Vec::new(),
         }
@@ -204,24 +206,26 @@ impl State {
 
     /// Returns the values that must be loaded from the log before the next entry is applied,
     /// because its conditions compare them. Values that the entry itself writes need no loading.
-    pub fn compared(&self, payload: &[u8]) -> Vec<Wanted> {
+    pub fn values_to_load(&self, payload: &[u8]) -> Vec<Wanted> {
         // Only the first command of an entry may compare the values of a range.
-        let is_past_first = self.begun.as_ref().is_some_and(|begun| begun.commands > 0);
+        let is_past_first =
+            self.partial_entry.as_ref().is_some_and(|partial_entry| partial_entry.commands > 0);
         let ranges = if is_past_first { Ranges::Without } else { Ranges::With };
-        compared::wanted(&self.store.keys, payload, ranges)
+        compare::values_to_load(&self.store.keys, payload, ranges)
     }
 
     /// Returns the values that a later entry will probably compare, for prefetching. Ranges are
     /// left out.
-    pub fn compared_later(&self, payload: &[u8]) -> Vec<Wanted> {
-        compared::wanted(&self.store.keys, payload, Ranges::Without)
+    pub fn values_to_prefetch(&self, payload: &[u8]) -> Vec<Wanted> {
+        compare::values_to_load(&self.store.keys, payload, Ranges::Without)
     }
 
     /// Returns whether applying the entry now would delete more keys than the budget allows in one
     /// step.
-    pub fn takes_portions(&self, payload: &[u8], portion: &Portion) -> bool {
-        let doomed = EntryReader::doomed(payload, self.time_ms);
-        !portion.holds(doomed.map(|doomed| self.store.keys.count_doomed(doomed)).sum())
+    pub fn exceeds_budget(&self, payload: &[u8], budget: &ApplyBudget) -> bool {
+        let delete_set = EntryReader::delete_set(payload, self.time_ms);
+        !budget
+            .covers(delete_set.map(|delete_set| self.store.keys.count_delete_set(delete_set)).sum())
     }
 
     /// Applies one entry whose payload is stored at `place` in this node's log. Appends the
@@ -229,48 +233,49 @@ impl State {
     /// that the command resolved.
     ///
     /// Requires: `index` is [`State::applied_index`] plus one, and `loaded` contains the values
-    /// that [`State::compared`] returns.
+    /// that [`State::values_to_load`] returns.
     pub fn apply(
         &mut self,
         index: u64,
         payload: &[u8],
         place: Location,
-        loaded: &Loaded,
+        loaded: &LoadedValues,
         out: &mut Vec<Applied>,
     ) -> Result<(), ApplyError> {
-        let source = Source { payload, place, loaded };
-        let progress = self.apply_portion(index, &source, &mut Portion::ALL.clone(), out)?;
+        let source = EntrySource { payload, place, loaded };
+        let progress = self.apply_step(index, &source, &mut ApplyBudget::ALL.clone(), out)?;
         assert_eq!(progress, Progress::Whole);
         Ok(())
     }
 
     /// Like [`State::apply`], but stops when the budget is spent. After [`Progress::Part`], `out`
     /// has no outcomes of this entry yet, and the next call must pass the same entry.
-    pub fn apply_portion(
+    pub fn apply_step(
         &mut self,
         index: u64,
-        source: &Source<'_>,
-        portion: &mut Portion,
+        source: &EntrySource<'_>,
+        budget: &mut ApplyBudget,
         out: &mut Vec<Applied>,
     ) -> Result<Progress, ApplyError> {
         assert_eq!(index, self.applied_index + 1, "entries must be applied in order without gaps");
         let (entry, commands) =
             EntryReader::decode(source.payload).map_err(|source| ApplyError { index, source })?;
         let first = out.len();
-        let mut begun = if let Some(begun) = self.begun.take() {
-            begun
+        let mut partial_entry = if let Some(partial_entry) = self.partial_entry.take() {
+            partial_entry
         } else {
             let begin = self.begin(&entry, &commands, source.place);
             begin.map_err(|source| ApplyError { index, source })?;
-            Begun::default()
+            PartialEntry::default()
         };
-        out.append(&mut begun.outcomes);
-        let commands = &commands[begun.commands as usize..];
+        out.append(&mut partial_entry.outcomes);
+        let commands = &commands[partial_entry.commands as usize..];
         for (position, group) in
-            (begun.commands..).step_by(WARM_GROUP).zip(commands.chunks(WARM_GROUP))
+            (partial_entry.commands..).step_by(PREFETCH_GROUP).zip(commands.chunks(PREFETCH_GROUP))
         {
-            if let Some(next) = self.apply_group(position, group, source, portion, out) {
-                self.begun = Some(Begun { commands: next, outcomes: out.split_off(first) });
+            if let Some(next) = self.apply_group(position, group, source, budget, out) {
+                self.partial_entry =
+                    Some(PartialEntry { commands: next, outcomes: out.split_off(first) });
                 return Ok(Progress::Part);
             }
         }
@@ -283,25 +288,22 @@ impl State {
     fn apply_group(
         &mut self,
         first: u32,
-        commands: &[Decoded<'_>],
-        source: &Source<'_>,
-        portion: &mut Portion,
+        commands: &[DecodedCommand<'_>],
+        source: &EntrySource<'_>,
+        budget: &mut ApplyBudget,
         out: &mut Vec<Applied>,
     ) -> Option<u32> {
         let keys = commands.iter().filter_map(|decoded| Some(decoded.command.change()?.0));
-        let mut keys = self.warm(commands.len(), keys).into_iter();
-        let mut sessions = self.warm_sessions(commands).into_iter();
+        let mut keys = self.prefetch(commands.len(), keys).into_iter();
+        let mut sessions = self.prefetch_sessions(commands).into_iter();
         for (position, decoded) in (first..).zip(commands) {
             let Origin { session, sequence, .. } = decoded.origin;
             let hints = Hints {
                 key: decoded.command.change().and_then(|_| keys.next()).unwrap_or(Hint::NONE),
                 session: if session == 0 { None } else { sessions.next() }.unwrap_or(Hint::NONE),
             };
-            let outcome = if portion.is_spent() {
-                None
-            } else {
-                self.execute(decoded, hints, source, portion)
-            };
+            let outcome =
+                if budget.is_spent() { None } else { self.execute(decoded, hints, source, budget) };
             let Some(outcome) = outcome else { return Some(position) };
             out.push(Applied { session, sequence, position, outcome });
             out.append(&mut self.resolved);
@@ -311,13 +313,13 @@ impl State {
 
     /// Returns whether an entry is partially applied.
     pub fn is_within_entry(&self) -> bool {
-        self.begun.is_some()
+        self.partial_entry.is_some()
     }
 
     /// Takes the store that an incremental delete has replaced, so that the caller can drop it in
     /// steps.
-    pub fn take_remains(&mut self) -> Option<Remains> {
-        self.former.take().map(|former| former.dismantle())
+    pub fn take_deferred_drop(&mut self) -> Option<DeferredDrop> {
+        self.replaced_store.take().map(|replaced_store| replaced_store.dismantle())
     }
 
     /// Checks the entry against the feature level, then applies its header: the time and a new
@@ -325,11 +327,11 @@ impl State {
     fn begin(
         &mut self,
         entry: &EntryReader<'_>,
-        commands: &[Decoded<'_>],
+        commands: &[DecodedCommand<'_>],
         place: Location,
     ) -> Result<(), EntryError> {
         if self.level == FIRST_LEVEL
-            && let Some(position) = entry.first_of_history()
+            && let Some(position) = entry.first_needing_history()
         {
             return Err(EntryError::TooEarly { position });
         }
@@ -351,8 +353,8 @@ impl State {
 
     /// Prefetches the index nodes for the keys of a batch of `requests`. Returns one hint per key,
     /// or no hints if the batch or the index is too small to benefit.
-    pub fn warm<'a>(&self, requests: usize, keys: impl Iterator<Item = &'a [u8]>) -> Vec<Hint> {
-        if requests < WARM_REQUESTS_MIN || self.store.keys.len() < WARM_KEYS_MIN {
+    pub fn prefetch<'a>(&self, requests: usize, keys: impl Iterator<Item = &'a [u8]>) -> Vec<Hint> {
+        if requests < PREFETCH_REQUESTS_MIN || self.store.keys.len() < PREFETCH_KEYS_MIN {
             return Vec::new();
         }
         self.store.keys.warm(&keys.collect::<SmallVec<[_; 64]>>())
@@ -360,8 +362,10 @@ impl State {
 
     /// Prefetches the sessions of `commands`. Returns one hint per command that has a session, or
     /// no hints if prefetching does not pay off.
-    fn warm_sessions(&self, commands: &[Decoded<'_>]) -> Vec<Hint> {
-        if commands.len() < WARM_REQUESTS_MIN || self.sessions.table.len() < WARM_SESSIONS_MIN {
+    fn prefetch_sessions(&self, commands: &[DecodedCommand<'_>]) -> Vec<Hint> {
+        if commands.len() < PREFETCH_REQUESTS_MIN
+            || self.sessions.table.len() < PREFETCH_SESSIONS_MIN
+        {
             return Vec::new();
         }
         let sessions = commands.iter().map(|decoded| decoded.origin.session);
@@ -395,16 +399,17 @@ impl State {
 
     /// Returns the number of keys.
     pub fn keys(&self) -> usize {
-        in_memory(self.store.keys.len())
+        to_usize(self.store.keys.len())
     }
 
     /// Splits the state into parts that can be dropped in steps, because dropping a large state is
     /// slow.
-    pub fn dismantle(self) -> impl Iterator<Item = Remains> {
-        let removal = self.removal.map(|removal| removal.into_store());
-        let former = self.former.map(|former| *former);
-        let stores = [Some(self.store), removal, former].into_iter().flatten();
-        let tables = Remains::default().with(self.sessions.table).with(self.locks.table);
+    pub fn into_deferred_drops(self) -> impl Iterator<Item = DeferredDrop> {
+        let incremental_delete =
+            self.incremental_delete.map(|incremental_delete| incremental_delete.into_store());
+        let replaced_store = self.replaced_store.map(|replaced_store| *replaced_store);
+        let stores = [Some(self.store), incremental_delete, replaced_store].into_iter().flatten();
+        let tables = DeferredDrop::default().with(self.sessions.table).with(self.locks.table);
         stores.map(Store::dismantle).chain([tables])
     }
 
@@ -466,7 +471,7 @@ impl State {
         self.get_hinted(key, Hint::NONE, revision)
     }
 
-    /// Like [`State::get_at`], with a hint from [`State::warm`].
+    /// Like [`State::get_at`], with a hint from [`State::prefetch`].
     pub fn get_hinted(&self, key: &[u8], hint: Hint, revision: u64) -> Option<ItemRef<'_>> {
         self.store.get_at(key, hint, revision)
     }
@@ -481,7 +486,7 @@ impl State {
         range: (&[u8], Option<&[u8]>),
         order: Order,
         at: ChangePosition,
-    ) -> impl Iterator<Item = Seen<'a>> + use<'a> {
+    ) -> impl Iterator<Item = ScannedKey<'a>> + use<'a> {
         self.store.scan_at(range, order, at)
     }
 
@@ -495,9 +500,9 @@ impl State {
     }
 
     /// Returns the time and the user of a revision, or zeros if they are no longer known.
-    pub fn stamp_of(&self, revision: u64) -> Stamp {
+    pub fn revision_meta(&self, revision: u64) -> RevisionMeta {
         let history = self.store.history.as_ref();
-        history.and_then(|history| history.stamp_of(revision)).unwrap_or_default()
+        history.and_then(|history| history.revision_meta(revision)).unwrap_or_default()
     }
 
     /// Iterates over the readable versions of a key, newest first. Yields each revision that
@@ -522,29 +527,29 @@ impl State {
     }
 
     /// Returns the extent of the history, or `None` if the feature level keeps no history.
-    pub fn retained(&self) -> Option<Retained> {
+    pub fn retained(&self) -> Option<HistoryExtent> {
         self.store.history.as_ref().map(History::retained)
     }
 
     /// Returns the revision to compact to so that the history meets the retention limits, or `None`
     /// if it already does.
-    pub fn compactable(&self, keep: &Keep) -> Option<u64> {
+    pub fn compactable(&self, keep: &Retention) -> Option<u64> {
         self.store.history.as_ref()?.compactable(keep, self.store.revision + 1)
     }
 
     /// Like [`State::compactable`], but also retains the revisions that consumers and a scan at
     /// revision `scan` still need. This protection ends when old versions outnumber the keys or old
     /// values take more space than the current ones.
-    pub fn compactable_beside(&self, scan: Option<u64>, keep: &Keep) -> Option<u64> {
+    pub fn compactable_with_pins(&self, scan: Option<u64>, keep: &Retention) -> Option<u64> {
         let upto = self.compactable(keep)?;
         // A consumer or scan whose revision is already compacted retains nothing.
         let readable = self.oldest_revision()..upto;
-        let read = self.readers().map(|(_, revision)| revision).chain(scan);
+        let read = self.consumers().map(|(_, revision)| revision).chain(scan);
         let Some(revision) = read.filter(|read| readable.contains(read)).min() else {
             return Some(upto);
         };
         let Store { keys, history, .. } = &self.store;
-        let most = Keep {
+        let most = Retention {
             since_ms: 0,
             changes: keep.changes.max(keys.len()),
             value_bytes: keep.value_bytes.max(keys.located_bytes()),
@@ -578,28 +583,34 @@ impl State {
     }
 
     /// Returns whether the key's current value has this checksum and is stored at `location`.
-    pub fn lies_at(&self, key: &[u8], location: Location, checksum: u32) -> bool {
-        self.lies_at_hinted((key, Hint::NONE), location, checksum)
+    pub fn is_stored_at(&self, key: &[u8], location: Location, checksum: u32) -> bool {
+        self.is_stored_at_hinted((key, Hint::NONE), location, checksum)
     }
 
-    /// Like [`State::lies_at`], with a hint from [`State::warm`].
-    pub fn lies_at_hinted(&self, key: (&[u8], Hint), location: Location, checksum: u32) -> bool {
-        self.store.keys.lies_at(key, location, checksum)
+    /// Like [`State::is_stored_at`], with a hint from [`State::prefetch`].
+    pub fn is_stored_at_hinted(
+        &self,
+        key: (&[u8], Hint),
+        location: Location,
+        checksum: u32,
+    ) -> bool {
+        self.store.keys.is_stored_at(key, location, checksum)
     }
 
     /// Records that the key's current value has moved to `to`, provided that it is still at `from`.
     /// Locations are node-local, so the replicated state does not change.
     pub fn relocate(&mut self, key: &[u8], from: Location, to: Location, checksum: u32) {
         self.store.relocate(key, from, to, checksum);
-        if let Some(removal) = &mut self.removal {
-            removal.relocate(key, from, to, checksum);
+        if let Some(incremental_delete) = &mut self.incremental_delete {
+            incremental_delete.relocate(key, from, to, checksum);
         }
     }
 
     /// Returns the earliest cluster time at which an [`Expire`](Command::Expire) has work to do: a
     /// key's TTL or a lock delay ends.
-    pub fn first_end_ms(&self) -> Option<u64> {
-        let (key, lock) = (self.store.keys.mortal().first_time(), self.locks.first_opening());
+    pub fn next_expiry_ms(&self) -> Option<u64> {
+        let (key, lock) =
+            (self.store.keys.expiry_index().first_time(), self.locks.next_delay_end_ms());
         key.into_iter().chain(lock).min()
     }
 
@@ -613,7 +624,7 @@ impl State {
 
     /// Returns the number of locks that are held, awaited or in their lock delay.
     pub fn locks_count(&self) -> usize {
-        in_memory(self.locks.table.len())
+        to_usize(self.locks.table.len())
     }
 
     /// Returns the total length of all lock queues. A multi-lock acquire counts once per lock.
@@ -633,17 +644,17 @@ impl State {
 
     /// Returns the number of live sessions.
     pub fn sessions_count(&self) -> usize {
-        in_memory(self.sessions.table.len())
+        to_usize(self.sessions.table.len())
     }
 
     /// Returns the access control table.
-    pub fn rights(&self) -> &Arc<Rights> {
-        self.store.rights()
+    pub fn access_control(&self) -> &Arc<AccessControl> {
+        self.store.access_control()
     }
 
-    /// Returns a counter that increases whenever [`State::rights`] may have changed.
-    pub fn rights_changes(&self) -> u64 {
-        self.store.rights_changes()
+    /// Returns a counter that increases whenever [`State::access_control`] may have changed.
+    pub fn access_control_version(&self) -> u64 {
+        self.store.access_control_version()
     }
 
     /// Returns the live session with this ID.
@@ -699,41 +710,41 @@ impl State {
         // At the first feature level, the hash must equal the one that the first release computes.
         let Some(history) = &self.store.history else { return scalars.finish() };
         let scalars = scalars.words([self.level.into(), history.floor(), history.kept_from()]);
-        scalars.finish().wrapping_add(self.readers.sum())
+        scalars.finish().wrapping_add(self.consumers.sum())
     }
 
     /// Executes a command. Returns `None` if the budget ran out; executing the command again
     /// resumes it.
     fn execute(
         &mut self,
-        decoded: &Decoded<'_>,
+        decoded: &DecodedCommand<'_>,
         hints: Hints,
-        source: &Source<'_>,
-        portion: &mut Portion,
+        source: &EntrySource<'_>,
+        budget: &mut ApplyBudget,
     ) -> Option<Outcome> {
-        if decoded.command.has_window() {
-            return self.execute_once(decoded, hints, source, portion);
+        if decoded.command.is_deduplicated() {
+            return self.execute_once(decoded, hints, source, budget);
         }
-        let refused = self.refused_sender(decoded).or_else(|| self.refused(decoded));
-        if let Some(refused) = refused {
-            return Some(Outcome::Forbidden(refused));
+        let denial = self.sender_denial(decoded).or_else(|| self.denial(decoded));
+        if let Some(denial) = denial {
+            return Some(Outcome::Forbidden(denial));
         }
-        let stamp = self.stamp(decoded);
+        let meta = self.meta(decoded);
         let outcome = match decoded.command {
             CommandRef::Compact { revision, by_leader } => self.compact(revision, by_leader),
             CommandRef::Expire => {
-                let deleted = self.remove(Doomed::due(self.time_ms), stamp, portion)?;
-                let grants = self.locks.open(self.time_ms);
+                let deleted = self.remove(DeleteSet::expired(self.time_ms), meta, budget)?;
+                let grants = self.locks.end_delays(self.time_ms);
                 self.grant_all(grants);
                 Outcome::Deleted { revision: self.store.revision, deleted }
             }
-            CommandRef::JumpAhead { number } => self.go_on_behind(number),
-            CommandRef::KeepPlace { reader, revision } => self.keep_place(reader, revision),
+            CommandRef::JumpAhead { number } => self.bump_if_empty(number),
+            CommandRef::KeepPlace { reader, revision } => self.commit_offset(reader, revision),
             CommandRef::SessionOpen { ttl_ms, nonce, label } => {
                 self.sessions.open(ttl_ms, nonce, label, decoded.user)
             }
             CommandRef::SessionClose { session } => {
-                return self.end_session(session, lock::End::Closed, stamp, portion);
+                return self.end_session(session, lock::EndReason::Closed, meta, budget);
             }
             CommandRef::SessionExpire { session, generation } => {
                 match self.sessions.view(session) {
@@ -741,7 +752,7 @@ impl State {
                         if view.generation == generation
                             || mutant::is(Mutant::ExpiryIgnoresGeneration) =>
                     {
-                        return self.end_session(session, lock::End::Died, stamp, portion);
+                        return self.end_session(session, lock::EndReason::Expired, meta, budget);
                     }
                     _ => Outcome::SessionClosed { session, existed: false },
                 }
@@ -767,20 +778,20 @@ impl State {
     /// executed command has no cached response yet, so the window admits it again when it resumes.
     fn execute_once(
         &mut self,
-        decoded: &Decoded<'_>,
+        decoded: &DecodedCommand<'_>,
         hints: Hints,
-        source: &Source<'_>,
-        portion: &mut Portion,
+        source: &EntrySource<'_>,
+        budget: &mut ApplyBudget,
     ) -> Option<Outcome> {
         // Authorize before touching the window: only the session's owner may read or advance it.
-        if let Some(refused) = self.refused_sender(decoded) {
-            return Some(Outcome::Forbidden(refused));
+        if let Some(denial) = self.sender_denial(decoded) {
+            return Some(Outcome::Forbidden(denial));
         }
         let origin = decoded.origin;
         if origin.session == 0 {
-            return match self.refused(decoded) {
-                Some(refused) => Some(Outcome::Forbidden(refused)),
-                None => self.perform(decoded, hints.key, source, portion),
+            return match self.denial(decoded) {
+                Some(denial) => Some(Outcome::Forbidden(denial)),
+                None => self.perform(decoded, hints.key, source, budget),
             };
         }
         // The first release stores no request fingerprints.
@@ -788,20 +799,21 @@ impl State {
         let fingerprint = if is_compared { decoded.fingerprint() } else { 0 };
         let admission =
             self.sessions.admit((origin, hints.session), fingerprint, &mut self.withdrawn);
-        self.withdraw_fallen(origin.session);
+        self.withdraw_evicted(origin.session);
         match admission {
-            Admission::Answered(Outcome::SessionUnknown) => {
-                let refused = self.refused(decoded).map(Outcome::Forbidden);
-                Some(refused.unwrap_or(Outcome::SessionUnknown))
+            Admission::Reply(Outcome::SessionUnknown) => {
+                let denial = self.denial(decoded).map(Outcome::Forbidden);
+                Some(denial.unwrap_or(Outcome::SessionUnknown))
             }
             // A retry gets the cached response even if the permission has since been revoked.
-            Admission::Answered(outcome) => Some(outcome),
+            Admission::Reply(outcome) => Some(outcome),
             Admission::Execute => {
-                if let Some(refused) = self.refused(decoded) {
-                    return Some(Outcome::Forbidden(refused));
+                if let Some(denial) = self.denial(decoded) {
+                    return Some(Outcome::Forbidden(denial));
                 }
-                let outcome = self.perform(decoded, hints.key, source, portion)?;
-                self.sessions.record((origin, hints.session), Answer { outcome, fingerprint });
+                let outcome = self.perform(decoded, hints.key, source, budget)?;
+                self.sessions
+                    .record((origin, hints.session), CachedResponse { outcome, fingerprint });
                 Some(outcome)
             }
         }
@@ -809,32 +821,34 @@ impl State {
 
     /// Returns the access control table that the command must be checked against. Returns `None` if
     /// access control is off, or if the sender is the administrator or the leader itself.
-    fn asked_rights(&self, decoded: &Decoded<'_>) -> Option<&Rights> {
-        let Decoded { user, command, .. } = *decoded;
-        let rights = self.store.rights();
-        let is_free = self.level == FIRST_LEVEL || !rights.has_users() || user == ADMINISTRATOR;
-        let is_free = is_free || user == 0 && command.is_of_leader();
-        (!is_free && !mutant::is(Mutant::RightsIgnored)).then_some(rights)
+    fn applicable_access_control(&self, decoded: &DecodedCommand<'_>) -> Option<&AccessControl> {
+        let DecodedCommand { user, command, .. } = *decoded;
+        let access_control = self.store.access_control();
+        let is_exempt =
+            self.level == FIRST_LEVEL || !access_control.is_enforced() || user == ADMINISTRATOR;
+        let is_exempt = is_exempt || user == 0 && command.is_leader_only();
+        (!is_exempt && !mutant::is(Mutant::RightsIgnored)).then_some(access_control)
     }
 
     /// Checks that the sender is a user with a valid credential, and that it owns the session.
-    fn refused_sender(&self, decoded: &Decoded<'_>) -> Option<Refused> {
-        let rights = self.asked_rights(decoded)?;
-        let Decoded { user, credential, command, origin, .. } = *decoded;
-        if !rights.knows(user) {
-            return Some(Refused::Everything);
+    fn sender_denial(&self, decoded: &DecodedCommand<'_>) -> Option<Denial> {
+        let access_control = self.applicable_access_control(decoded)?;
+        let DecodedCommand { user, credential, command, origin, .. } = *decoded;
+        if !access_control.user_exists(user) {
+            return Some(Denial::Everything);
         }
         let is_checked =
             self.level >= CREDENTIAL_LEVEL && !mutant::is(Mutant::CredentialNotChecked);
-        if is_checked && !rights.is_valid(credential) {
-            return Some(Refused::Credential);
+        if is_checked && !access_control.is_valid(credential) {
+            return Some(Denial::Credential);
         }
         let session = if let CommandRef::SessionClose { session } = command {
             session
         } else {
             origin.session
         };
-        (session != 0 && !rights.may_use(user, self.owner_of(session))).then_some(Refused::Session)
+        (session != 0 && !access_control.may_use(user, self.owner_of(session)))
+            .then_some(Denial::Session)
     }
 
     /// Returns the user who opened a session, or 0 if it was opened without authentication or does
@@ -844,51 +858,51 @@ impl State {
     }
 
     /// Returns the first permission that the command needs and its sender lacks.
-    fn refused(&self, decoded: &Decoded<'_>) -> Option<Refused> {
-        let rights = self.asked_rights(decoded)?;
-        let Decoded { user, command, .. } = *decoded;
-        let refused = command.refused(|demand| rights.permits(user, demand));
-        if refused.is_some() || !matches!(command, CommandRef::Transaction { .. }) {
-            return refused;
+    fn denial(&self, decoded: &DecodedCommand<'_>) -> Option<Denial> {
+        let access_control = self.applicable_access_control(decoded)?;
+        let DecodedCommand { user, command, .. } = *decoded;
+        let denial = command.first_denial(|permission| access_control.permits(user, permission));
+        if denial.is_some() || !matches!(command, CommandRef::Transaction { .. }) {
+            return denial;
         }
-        let is_others = |session| !rights.may_use(user, self.owner_of(session));
-        command.ends_of_keys().any(is_others).then_some(Refused::Session)
+        let is_foreign = |session| !access_control.may_use(user, self.owner_of(session));
+        command.ephemeral_owners().any(is_foreign).then_some(Denial::Session)
     }
 
     /// Returns the time and user to record for the revision that this command creates.
-    fn stamp(&self, decoded: &Decoded<'_>) -> Stamp {
-        Stamp { ms: self.time_ms, user: decoded.user }
+    fn meta(&self, decoded: &DecodedCommand<'_>) -> RevisionMeta {
+        RevisionMeta { ms: self.time_ms, user: decoded.user }
     }
 
     fn perform(
         &mut self,
-        decoded: &Decoded<'_>,
+        decoded: &DecodedCommand<'_>,
         hint: Hint,
-        source: &Source<'_>,
-        portion: &mut Portion,
+        source: &EntrySource<'_>,
+        budget: &mut ApplyBudget,
     ) -> Option<Outcome> {
-        let (Origin { session, sequence, .. }, stamp) = (decoded.origin, self.stamp(decoded));
+        let (Origin { session, sequence, .. }, meta) = (decoded.origin, self.meta(decoded));
         let new_value = |value| source.new_value(decoded.key_offset, value, decoded.value_checksum);
         let outcome = match decoded.command {
-            CommandRef::Put { key, value } => self.put(key, hint, new_value(value), stamp),
-            CommandRef::Delete { key } => self.delete(key, stamp),
+            CommandRef::Put { key, value } => self.put(key, hint, new_value(value), meta),
+            CommandRef::Delete { key } => self.delete(key, meta),
             CommandRef::DeleteRange { start, end } => {
-                let deleted = self.remove(Doomed::Range(start, end), stamp, portion)?;
+                let deleted = self.remove(DeleteSet::Range(start, end), meta, budget)?;
                 Outcome::Deleted { revision: self.store.revision, deleted }
             }
             CommandRef::CompareAndSet { key, expect, value } => {
                 let swapped = transaction::is_as_expected(&self.store.keys, key, expect, source);
                 if swapped {
                     match value {
-                        Some(value) => self.put(key, hint, new_value(value), stamp),
-                        None => self.delete(key, stamp),
+                        Some(value) => self.put(key, hint, new_value(value), meta),
+                        None => self.delete(key, meta),
                     };
                 }
                 let mod_revision = self.store.keys.mod_revision(key);
                 Outcome::CompareAndSet { revision: self.store.revision, swapped, mod_revision }
             }
             CommandRef::Transaction { .. } => {
-                self.transact(decoded.operations(), stamp, source, portion)
+                self.transact(decoded.operations(), meta, source, budget)
             }
             CommandRef::LockAcquire { name: first, others, terms, wait } => {
                 let (names, claim) = (LockNames { first, others }, Claim { session, sequence });
@@ -910,42 +924,47 @@ impl State {
         Some(outcome)
     }
 
-    fn put(&mut self, key: &[u8], hint: Hint, value: NewValue<'_>, stamp: Stamp) -> Outcome {
-        let mut edit = self.store.edit(stamp);
+    fn put(&mut self, key: &[u8], hint: Hint, value: NewValue<'_>, meta: RevisionMeta) -> Outcome {
+        let mut edit = self.store.edit(meta);
         edit.put(key, hint, value);
         Outcome::Put { revision: edit.finish() }
     }
 
-    fn delete(&mut self, key: &[u8], stamp: Stamp) -> Outcome {
-        let mut edit = self.store.edit(stamp);
+    fn delete(&mut self, key: &[u8], meta: RevisionMeta) -> Outcome {
+        let mut edit = self.store.edit(meta);
         let deleted = u64::from(edit.delete(key));
         Outcome::Deleted { revision: edit.finish(), deleted }
     }
 
     /// Deletes a set of keys in one revision and returns their number. Returns `None` if the budget
     /// ran out before the last key.
-    fn remove(&mut self, doomed: Doomed<'_>, stamp: Stamp, portion: &mut Portion) -> Option<u64> {
-        let mut removal = match self.removal.take() {
-            Some(removal) => removal,
-            None if portion.holds(self.store.keys.count_doomed(doomed)) => {
-                let mut edit = self.store.edit(stamp);
-                let deleted = edit.delete_first(doomed, u64::MAX);
+    fn remove(
+        &mut self,
+        delete_set: DeleteSet<'_>,
+        meta: RevisionMeta,
+        budget: &mut ApplyBudget,
+    ) -> Option<u64> {
+        let mut incremental_delete = match self.incremental_delete.take() {
+            Some(incremental_delete) => incremental_delete,
+            None if budget.covers(self.store.keys.count_delete_set(delete_set)) => {
+                let mut edit = self.store.edit(meta);
+                let deleted = edit.delete_first(delete_set, u64::MAX);
                 edit.finish();
-                portion.spend(deleted);
+                budget.spend(deleted);
                 return Some(deleted);
             }
-            None => Box::new(Removal::of(&self.store)),
+            None => Box::new(IncrementalDelete::of(&self.store)),
         };
-        removal.go_on(stamp, doomed, portion);
-        if !removal.is_done(doomed) {
+        incremental_delete.resume(meta, delete_set, budget);
+        if !incremental_delete.is_done(delete_set) {
             if mutant::is(Mutant::DeleteSeenInPart) {
-                self.store = removal.clone().into_store();
+                self.store = incremental_delete.clone().into_store();
             }
-            self.removal = Some(removal);
+            self.incremental_delete = Some(incremental_delete);
             return None;
         }
-        let (store, deleted) = removal.finish(stamp);
-        self.former = Some(Box::new(mem::replace(&mut self.store, store)));
+        let (store, deleted) = incremental_delete.finish(meta);
+        self.replaced_store = Some(Box::new(mem::replace(&mut self.store, store)));
         Some(deleted)
     }
 
@@ -981,7 +1000,7 @@ impl State {
             return Outcome::Cancelled { existed: false };
         };
         self.sessions.resolve(claim.session, claim.sequence, Outcome::NotAcquired);
-        self.answer_later(claim, Outcome::NotAcquired);
+        self.push_resolved(claim, Outcome::NotAcquired);
         self.grant_all(grants);
         Outcome::Cancelled { existed: true }
     }
@@ -991,18 +1010,18 @@ impl State {
     fn end_session(
         &mut self,
         session: u64,
-        end: lock::End,
-        stamp: Stamp,
-        portion: &mut Portion,
+        end: lock::EndReason,
+        meta: RevisionMeta,
+        budget: &mut ApplyBudget,
     ) -> Option<Outcome> {
         let existed = self.sessions.view(session).is_some();
         if existed {
-            self.remove(Doomed::of_session(session), stamp, portion)?;
+            self.remove(DeleteSet::of_session(session), meta, budget)?;
             self.sessions.end(session);
             let ended = self.locks.end_session(session, end, self.lock_ms());
-            portion.spend((ended.withdrawn.len() + ended.grants.len()) as u64);
+            budget.spend((ended.withdrawn.len() + ended.grants.len()) as u64);
             for claim in ended.withdrawn {
-                self.answer_later(claim, Outcome::SessionEnded);
+                self.push_resolved(claim, Outcome::SessionEnded);
             }
             self.grant_all(ended.grants);
         }
@@ -1011,25 +1030,25 @@ impl State {
 
     /// Withdraws the queued acquires that the client has abandoned by advancing its session's
     /// window past them.
-    fn withdraw_fallen(&mut self, session: u64) {
+    fn withdraw_evicted(&mut self, session: u64) {
         let sequences = mem::take(&mut self.withdrawn);
         if sequences.is_empty() {
             return;
         }
         let claims = || sequences.iter().map(|&sequence| Claim { session, sequence });
         let grants = self.locks.withdraw_all(claims(), self.lock_ms());
-        claims().for_each(|claim| self.answer_later(claim, Outcome::NotAcquired));
+        claims().for_each(|claim| self.push_resolved(claim, Outcome::NotAcquired));
         self.grant_all(grants);
     }
 
-    fn grant_all(&mut self, grants: impl IntoIterator<Item = Grant>) {
-        for Grant { claim, token } in grants {
+    fn grant_all(&mut self, grants: impl IntoIterator<Item = LockGrant>) {
+        for LockGrant { claim, token } in grants {
             self.sessions.resolve(claim.session, claim.sequence, Outcome::Granted { token });
-            self.answer_later(claim, Outcome::Granted { token });
+            self.push_resolved(claim, Outcome::Granted { token });
         }
     }
 
-    fn answer_later(&mut self, claim: Claim, outcome: Outcome) {
+    fn push_resolved(&mut self, claim: Claim, outcome: Outcome) {
         let Claim { session, sequence } = claim;
         self.resolved.push(Applied { session, sequence, position: RESOLVED, outcome });
     }
@@ -1037,16 +1056,16 @@ impl State {
 
 /// An entry to apply, with the location and loaded values that applying it needs.
 #[derive(Clone, Copy, Debug)]
-pub struct Source<'a> {
+pub struct EntrySource<'a> {
     /// The encoded entry.
     pub payload: &'a [u8],
     /// The location of `payload` in this node's log.
     pub place: Location,
-    /// The values that [`State::compared`] returned for this entry.
-    pub loaded: &'a Loaded,
+    /// The values that [`State::values_to_load`] returned for this entry.
+    pub loaded: &'a LoadedValues,
 }
 
-impl<'a> Source<'a> {
+impl<'a> EntrySource<'a> {
     fn new_value<'v>(&self, key_offset: usize, bytes: &'v [u8], checksum: u32) -> NewValue<'v> {
         let place = self.place.plus(key_offset);
         NewValue { bytes, checksum, place, end: Some(Expiry::Never) }

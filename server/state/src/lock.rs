@@ -27,12 +27,12 @@ use engine::tree::Tree;
 use protocol::LockMode;
 use smallvec::SmallVec;
 
-use crate::check::{Checked, Sum};
 use crate::command::{LockNames, LockTerms, Wait};
 use crate::hash::{Domain, ItemHash};
 use crate::key::Key;
 use crate::mutant::{self, Mutant};
 use crate::outcome::Outcome;
+use crate::self_check::{CheckStatus, Sum};
 
 /// A summary of a held lock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -106,31 +106,31 @@ pub struct Waiter {
 
 /// The grant of a previously queued claim.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Grant {
+pub(crate) struct LockGrant {
     pub(crate) claim: Claim,
     pub(crate) token: u64,
 }
 
 /// The effects of a session's end on locks, in the order of the session's acquires.
-pub(crate) struct Ended {
+pub(crate) struct SessionEndEffects {
     /// The session's queued claims, which were withdrawn.
     pub(crate) withdrawn: Vec<Claim>,
     /// The grants to waiters that the session's claims had blocked.
-    pub(crate) grants: Vec<Grant>,
+    pub(crate) grants: Vec<LockGrant>,
 }
 
 /// The reason why a session ends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum End {
+pub(crate) enum EndReason {
     /// The owner closed the session, so its locks are free immediately.
     Closed,
     /// The session expired. Its owner may still be running, so lock delays apply.
-    Died,
+    Expired,
 }
 
 /// The status of a claim in one of its locks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Standing {
+enum ClaimStatus {
     /// The claim holds the lock with this fencing token.
     Holds(u64),
     /// The claim is queued with this ticket.
@@ -139,10 +139,10 @@ enum Standing {
 
 /// The locks of a claim with its status in each, ordered by lock name.
 #[derive(Clone)]
-enum Places {
+enum ClaimLocks {
     /// Most claims cover one lock, and storing it inline keeps a million claims small.
-    One((Key, Standing)),
-    Many(Vec<(Key, Standing)>),
+    One((Key, ClaimStatus)),
+    Many(Vec<(Key, ClaimStatus)>),
 }
 
 /// A list of lock names, usually of length one.
@@ -152,7 +152,7 @@ type Names = SmallVec<[Key; 1]>;
 #[derive(Clone)]
 pub(crate) struct Locks {
     pub(crate) table: Tree<Lock>,
-    claims: BTreeMap<Claim, Places>,
+    claims: BTreeMap<Claim, ClaimLocks>,
     /// The locks that are in their lock delay, ordered by the time at which it ends.
     closed: BTreeSet<(u64, Key)>,
     /// The total length of all queues.
@@ -161,18 +161,18 @@ pub(crate) struct Locks {
     sum: Sum,
 }
 
-impl Places {
-    fn as_slice(&self) -> &[(Key, Standing)] {
+impl ClaimLocks {
+    fn as_slice(&self) -> &[(Key, ClaimStatus)] {
         match self {
-            Places::One(place) => slice::from_ref(place),
-            Places::Many(places) => places,
+            ClaimLocks::One(lock_status) => slice::from_ref(lock_status),
+            ClaimLocks::Many(locks) => locks,
         }
     }
 
-    fn push(&mut self, place: (Key, Standing)) {
+    fn push(&mut self, lock_status: (Key, ClaimStatus)) {
         match self {
-            Places::One(first) => *self = Places::Many(vec![first.clone(), place]),
-            Places::Many(places) => places.push(place),
+            ClaimLocks::One(first) => *self = ClaimLocks::Many(vec![first.clone(), lock_status]),
+            ClaimLocks::Many(locks) => locks.push(lock_status),
         }
     }
 
@@ -181,13 +181,13 @@ impl Places {
     }
 }
 
-impl FromIterator<(Key, Standing)> for Places {
-    fn from_iter<I: IntoIterator<Item = (Key, Standing)>>(places: I) -> Places {
-        let mut places = places.into_iter();
-        let first = places.next().expect("a claim has at least one lock");
-        match places.next() {
-            None => Places::One(first),
-            Some(second) => Places::Many([first, second].into_iter().chain(places).collect()),
+impl FromIterator<(Key, ClaimStatus)> for ClaimLocks {
+    fn from_iter<I: IntoIterator<Item = (Key, ClaimStatus)>>(locks: I) -> ClaimLocks {
+        let mut locks = locks.into_iter();
+        let first = locks.next().expect("a claim has at least one lock");
+        match locks.next() {
+            None => ClaimLocks::One(first),
+            Some(second) => ClaimLocks::Many([first, second].into_iter().chain(locks).collect()),
         }
     }
 }
@@ -218,7 +218,7 @@ impl Lock {
     /// Returns whether a claim with `mode` can be granted in addition to the current holders.
     ///
     /// Requires: [`Lock::agrees_with`] accepts `mode`.
-    fn has_room(&self, mode: LockMode) -> bool {
+    fn can_grant(&self, mode: LockMode) -> bool {
         let is_open = self.queue().closed_until_ms == 0 || mutant::is(Mutant::ClosedLockGranted);
         let Some(first) = self.holders.first() else { return is_open };
         is_open
@@ -254,10 +254,10 @@ impl Locks {
         self.sum.total()
     }
 
-    /// Continues the verification pass over the locks; see [`super::check`].
-    pub(crate) fn check(&mut self, items_max: usize) -> Checked {
+    /// Continues the verification pass over the locks; see [`super::self_check`].
+    pub(crate) fn check(&mut self, items_max: usize) -> CheckStatus {
         self.sum.check(&self.table, items_max, |name, lock| {
-            (hash_whole(name, lock), 1 + lock.holders.len() + lock.queue().waiters.len())
+            (hash_with_claims(name, lock), 1 + lock.holders.len() + lock.queue().waiters.len())
         })
     }
 
@@ -272,7 +272,7 @@ impl Locks {
     }
 
     pub(crate) fn recompute_sum(&self) -> u128 {
-        let hash = |(name, lock): (&[u8], &Lock)| hash_whole(name, lock);
+        let hash = |(name, lock): (&[u8], &Lock)| hash_with_claims(name, lock);
         self.table.iter().map(hash).fold(0, u128::wrapping_add)
     }
 
@@ -301,7 +301,7 @@ impl Locks {
     }
 
     /// Returns the cluster time at which the earliest lock delay ends.
-    pub(crate) fn first_opening(&self) -> Option<u64> {
+    pub(crate) fn next_delay_end_ms(&self) -> Option<u64> {
         self.closed.first().map(|(ms, _)| *ms)
     }
 
@@ -318,17 +318,17 @@ impl Locks {
             if !lock.agrees_with(terms.mode) {
                 return Outcome::LimitDiffers;
             }
-            is_free &= lock.queue().waiters.is_empty() && lock.has_room(terms.mode);
+            is_free &= lock.queue().waiters.is_empty() && lock.can_grant(terms.mode);
         }
         if is_free {
             self.grants += 1;
             let holder = Holder { claim, token: self.grants, terms, since_ms: now_ms };
-            let places = names.iter().map(Key::new).map(|name| {
+            let locks = names.iter().map(Key::new).map(|name| {
                 self.change(&name, |lock| add_holder(lock, &name, holder));
-                (name, Standing::Holds(holder.token))
+                (name, ClaimStatus::Holds(holder.token))
             });
-            let places = places.collect();
-            self.claims.insert(claim, places);
+            let locks = locks.collect();
+            self.claims.insert(claim, locks);
             return Outcome::Granted { token: self.grants };
         }
         if wait == Wait::Try && mutant::is(Mutant::TriedLockGranted) {
@@ -337,7 +337,7 @@ impl Locks {
         if wait == Wait::Try {
             return Outcome::NotAcquired;
         }
-        let places = names.iter().map(Key::new).map(|name| {
+        let locks = names.iter().map(Key::new).map(|name| {
             let mut waiter = Waiter { claim, ticket: 0, terms, since_ms: now_ms };
             self.change(&name, |lock| {
                 let queue = lock.queue_mut();
@@ -347,10 +347,10 @@ impl Locks {
                 hash_waiter(&name, waiter)
             });
             self.waits += 1;
-            (name, Standing::Waits(waiter.ticket))
+            (name, ClaimStatus::Waits(waiter.ticket))
         });
-        let places = places.collect();
-        self.claims.insert(claim, places);
+        let locks = locks.collect();
+        self.claims.insert(claim, locks);
         Outcome::Queued
     }
 
@@ -363,14 +363,14 @@ impl Locks {
         session: Option<u64>,
         token: u64,
         now_ms: u64,
-    ) -> Result<(u64, Vec<Grant>), NotHolder> {
+    ) -> Result<(u64, Vec<LockGrant>), NotHolder> {
         let holder = self.table.get(name).and_then(|lock| lock.holder(token));
         let claim = holder.ok_or(NotHolder)?.claim;
         if session.is_some_and(|session| claim.session != session) {
             return Err(NotHolder);
         }
         let left = self.end(claim, 0);
-        Ok((claim.session, self.pass_on(left, now_ms)))
+        Ok((claim.session, self.grant_waiters(left, now_ms)))
     }
 
     /// Removes a claim from all of its queues and returns the resulting grants. Returns `None` if
@@ -380,12 +380,12 @@ impl Locks {
         name: &[u8],
         claim: Claim,
         now_ms: u64,
-    ) -> Option<Vec<Grant>> {
-        let places = self.claims.get(&claim)?.as_slice();
-        let waits = |(own, standing): &(Key, Standing)| {
-            own.as_slice() == name && matches!(standing, Standing::Waits(_))
+    ) -> Option<Vec<LockGrant>> {
+        let locks = self.claims.get(&claim)?.as_slice();
+        let waits = |(own, status): &(Key, ClaimStatus)| {
+            own.as_slice() == name && matches!(status, ClaimStatus::Waits(_))
         };
-        places.iter().any(waits).then(|| self.withdraw_all([claim], now_ms))
+        locks.iter().any(waits).then(|| self.withdraw_all([claim], now_ms))
     }
 
     /// Removes all `claims` from their queues, and only then grants the waiters that they blocked.
@@ -395,36 +395,42 @@ impl Locks {
         &mut self,
         claims: impl IntoIterator<Item = Claim>,
         now_ms: u64,
-    ) -> Vec<Grant> {
+    ) -> Vec<LockGrant> {
         let left = claims.into_iter().flat_map(|claim| self.end(claim, 0)).collect();
-        self.pass_on(left, now_ms)
+        self.grant_waiters(left, now_ms)
     }
 
     /// Ends every claim of a session. Grants follow only after all claims are removed, so that no
     /// lock passes to the ending session.
-    pub(crate) fn end_session(&mut self, session: u64, end: End, now_ms: u64) -> Ended {
+    pub(crate) fn end_session(
+        &mut self,
+        session: u64,
+        end: EndReason,
+        now_ms: u64,
+    ) -> SessionEndEffects {
         let [first, last] = [0, u64::MAX].map(|sequence| Claim { session, sequence });
         let own = self.claims.range(first..=last);
-        let waits = |places: &Places| matches!(places.as_slice(), [(_, Standing::Waits(_)), ..]);
-        let own = own.map(|(claim, places)| (*claim, waits(places))).collect::<Vec<_>>();
-        let died_ms = if end == End::Died { now_ms } else { 0 };
+        let waits =
+            |locks: &ClaimLocks| matches!(locks.as_slice(), [(_, ClaimStatus::Waits(_)), ..]);
+        let own = own.map(|(claim, locks)| (*claim, waits(locks))).collect::<Vec<_>>();
+        let expired_ms = if end == EndReason::Expired { now_ms } else { 0 };
         let (mut withdrawn, mut held, mut left) = (Vec::new(), Names::new(), Names::new());
         for (claim, waits) in own {
             if !waits {
-                held.extend(self.end(claim, died_ms));
+                held.extend(self.end(claim, expired_ms));
             } else if !mutant::is(Mutant::WaiterOutlivesSession) {
                 left.extend(self.end(claim, 0));
                 withdrawn.push(claim);
             }
         }
         held.extend(left);
-        Ended { withdrawn, grants: self.pass_on(held, now_ms) }
+        SessionEndEffects { withdrawn, grants: self.grant_waiters(held, now_ms) }
     }
 
     /// Ends the lock delays that are due at `now_ms` and returns the resulting grants.
-    pub(crate) fn open(&mut self, now_ms: u64) -> Vec<Grant> {
+    pub(crate) fn end_delays(&mut self, now_ms: u64) -> Vec<LockGrant> {
         let mut names = Names::new();
-        while self.first_opening().is_some_and(|ms| ms <= now_ms)
+        while self.next_delay_end_ms().is_some_and(|ms| ms <= now_ms)
             && let Some((_, name)) = self.closed.pop_first()
         {
             self.change(&name, |lock| {
@@ -433,27 +439,27 @@ impl Locks {
             });
             names.push(name);
         }
-        self.pass_on(names, now_ms)
+        self.grant_waiters(names, now_ms)
     }
 
     /// Adds a lock from a snapshot.
     ///
     /// Requires: no lock with this name exists.
     pub(crate) fn restore(&mut self, name: &[u8], lock: Lock) {
-        self.sum.add(name, hash_whole(name, &lock));
+        self.sum.add(name, hash_with_claims(name, &lock));
         self.waits += lock.queue().waiters.len();
         let holders =
-            lock.holders.iter().map(|holder| (holder.claim, Standing::Holds(holder.token)));
+            lock.holders.iter().map(|holder| (holder.claim, ClaimStatus::Holds(holder.token)));
         let waiters = lock
             .queue()
             .waiters
             .iter()
-            .map(|waiter| (waiter.claim, Standing::Waits(waiter.ticket)));
-        for (claim, standing) in holders.chain(waiters) {
-            let place = (Key::new(name), standing);
+            .map(|waiter| (waiter.claim, ClaimStatus::Waits(waiter.ticket)));
+        for (claim, status) in holders.chain(waiters) {
+            let lock_status = (Key::new(name), status);
             match self.claims.entry(claim) {
-                Entry::Vacant(entry) => drop(entry.insert(Places::One(place))),
-                Entry::Occupied(entry) => entry.into_mut().push(place),
+                Entry::Vacant(entry) => drop(entry.insert(ClaimLocks::One(lock_status))),
+                Entry::Occupied(entry) => entry.into_mut().push(lock_status),
             }
         }
         if lock.queue().closed_until_ms > 0 {
@@ -465,42 +471,42 @@ impl Locks {
     /// Returns the fencing token of a granted claim, 0 for a queued claim, or `None` for an unknown
     /// claim. Consults only the claim's first lock.
     pub(crate) fn token_of(&self, claim: Claim) -> Option<u64> {
-        let (_, standing) = self.claims.get(&claim)?.as_slice().first()?;
-        Some(if let Standing::Holds(token) = standing { *token } else { 0 })
+        let (_, status) = self.claims.get(&claim)?.as_slice().first()?;
+        Some(if let ClaimStatus::Holds(token) = status { *token } else { 0 })
     }
 
     /// Grants the locks in `names`, in that order, to as many waiters as possible.
-    fn pass_on(&mut self, mut names: Names, now_ms: u64) -> Vec<Grant> {
+    fn grant_waiters(&mut self, mut names: Names, now_ms: u64) -> Vec<LockGrant> {
         let (mut grants, mut at) = (Vec::new(), 0);
         while let Some(name) = names.get(at).cloned() {
             at += 1;
-            while let Some(claim) = self.next_of(&name) {
+            while let Some(claim) = self.grantable_waiter(&name) {
                 self.grants += u64::from(!mutant::is(Mutant::TokenRepeats));
                 let token = self.grants;
                 let own = self.claims.get(&claim).expect("every waiter has a claim").names();
                 own.iter().for_each(|own| self.promote(own, token, now_ms));
-                let places = own.iter().map(|own| (own.clone(), Standing::Holds(token)));
-                self.claims.insert(claim, places.collect());
+                let locks = own.iter().map(|own| (own.clone(), ClaimStatus::Holds(token)));
+                self.claims.insert(claim, locks.collect());
                 // The grant may have unblocked the next waiter in the claim's other queues.
                 names.extend(own.into_iter().filter(|own| *own != name));
-                grants.push(Grant { claim, token });
+                grants.push(LockGrant { claim, token });
             }
         }
         grants
     }
 
     /// Returns the first waiter of a lock if all of the waiter's locks can be granted to it now.
-    fn next_of(&self, name: &[u8]) -> Option<Claim> {
+    fn grantable_waiter(&self, name: &[u8]) -> Option<Claim> {
         let Waiter { claim, terms, .. } = *self.table.get(name)?.queue().waiters.front()?;
         let is_next = |name: &[u8]| {
             self.table.get(name).is_some_and(|lock| {
                 lock.queue().waiters.front().is_some_and(|first| first.claim == claim)
-                    && lock.has_room(terms.mode)
+                    && lock.can_grant(terms.mode)
             })
         };
-        let mut places = self.claims.get(&claim)?.as_slice().iter();
+        let mut locks = self.claims.get(&claim)?.as_slice().iter();
         let is_free = is_next(name)
-            && (mutant::is(Mutant::SetGrantedInPart) || places.all(|(name, _)| is_next(name)));
+            && (mutant::is(Mutant::SetGrantedInPart) || locks.all(|(name, _)| is_next(name)));
         is_free.then_some(claim)
     }
 }
@@ -544,19 +550,19 @@ impl Locks {
         });
     }
 
-    /// Removes a claim from all of its locks, and returns those that have waiters. If `died_ms` is
+    /// Removes a claim from all of its locks, and returns those that have waiters. If `expired_ms` is
     /// not 0, the holder's session expired at that time and its lock delay starts.
     ///
     /// Requires: the claim exists.
-    fn end(&mut self, claim: Claim, died_ms: u64) -> Names {
-        let places = self.claims.remove(&claim).expect("the claim exists");
+    fn end(&mut self, claim: Claim, expired_ms: u64) -> Names {
+        let locks = self.claims.remove(&claim).expect("the claim exists");
         let mut left = Names::new();
-        for (name, standing) in places.as_slice() {
-            let is_waited_for = match standing {
-                Standing::Holds(token) => self.let_go(name, *token, died_ms),
-                Standing::Waits(ticket) => self.leave_queue(name, *ticket),
+        for (name, status) in locks.as_slice() {
+            let has_waiters = match status {
+                ClaimStatus::Holds(token) => self.remove_holder(name, *token, expired_ms),
+                ClaimStatus::Waits(ticket) => self.remove_waiter(name, *ticket),
             };
-            if is_waited_for {
+            if has_waiters {
                 left.push(name.clone());
             }
         }
@@ -564,42 +570,45 @@ impl Locks {
     }
 
     /// Removes the holder with `token` from one lock. Returns whether the lock has waiters.
-    fn let_go(&mut self, name: &[u8], token: u64, died_ms: u64) -> bool {
-        let (mut closed, mut is_waited_for) = (None, false);
+    fn remove_holder(&mut self, name: &[u8], token: u64, expired_ms: u64) -> bool {
+        let (mut closed, mut has_waiters) = (None, false);
         self.change(name, |lock| {
             let at = lock.holders.binary_search_by_key(&token, |holder| holder.token);
             let at = at.expect("a granted claim is among the lock's holders");
             // The first holder is hashed with the lock. If it leaves, the second holder loses its
             // separate hash.
-            let apart = lock.holders.get(at.max(1)).map_or(0, |apart| hash_holder(name, *apart));
+            let separate_hash = lock
+                .holders
+                .get(at.max(1))
+                .map_or(0, |separate_hash| hash_holder(name, *separate_hash));
             let delay_ms = u64::from(lock.holders.remove(at).terms.delay_ms);
-            if died_ms > 0 && delay_ms > 0 {
-                let until_ms = lock.queue().closed_until_ms.max(died_ms + delay_ms);
+            if expired_ms > 0 && delay_ms > 0 {
+                let until_ms = lock.queue().closed_until_ms.max(expired_ms + delay_ms);
                 closed = Some((lock.queue().closed_until_ms, until_ms));
                 lock.queue_mut().closed_until_ms = until_ms;
             }
-            is_waited_for = !lock.queue().waiters.is_empty();
-            apart.wrapping_neg()
+            has_waiters = !lock.queue().waiters.is_empty();
+            separate_hash.wrapping_neg()
         });
         if let Some((before_ms, until_ms)) = closed {
             self.closed.remove(&(before_ms, Key::new(name)));
             self.closed.insert((until_ms, Key::new(name)));
         }
-        is_waited_for
+        has_waiters
     }
 
     /// Removes a waiter from one queue. Returns whether other waiters remain.
-    fn leave_queue(&mut self, name: &[u8], ticket: u64) -> bool {
+    fn remove_waiter(&mut self, name: &[u8], ticket: u64) -> bool {
         self.waits -= 1;
-        let mut is_waited_for = false;
+        let mut has_waiters = false;
         self.change(name, |lock| {
             let waiters = &mut lock.queue_mut().waiters;
             let at = waiters.binary_search_by_key(&ticket, |waiter| waiter.ticket);
             let waiter = waiters.remove(at.expect("a waiter is in its lock's queue"));
-            is_waited_for = !waiters.is_empty();
+            has_waiters = !waiters.is_empty();
             hash_waiter(name, waiter.expect("the search returned a valid index")).wrapping_neg()
         });
-        is_waited_for
+        has_waiters
     }
 }
 
@@ -617,12 +626,12 @@ pub(crate) struct NotHolder;
 /// one of them is nonzero.
 fn hash_lock(name: &[u8], lock: &Lock) -> u128 {
     let mut words = [0, 0, 0, lock.queue().next_ticket];
-    let mut later = [lock.queue().closed_until_ms, 0, 0];
+    let mut extension = [lock.queue().closed_until_ms, 0, 0];
     if let Some(Holder { claim, token, terms, since_ms }) = lock.holders.first() {
         words = [claim.session, claim.sequence, *token, lock.queue().next_ticket];
-        later = [lock.queue().closed_until_ms, terms.to_word(), *since_ms];
+        extension = [lock.queue().closed_until_ms, terms.to_word(), *since_ms];
     }
-    hash(Domain::Lock, name, words, later)
+    hash(Domain::Lock, name, words, extension)
 }
 
 /// Hashes a holder other than the first.
@@ -640,14 +649,14 @@ fn hash<const N: usize, const M: usize>(
     domain: Domain,
     name: &[u8],
     words: [u64; N],
-    later: [u64; M],
+    extension: [u64; M],
 ) -> u128 {
     let hash = ItemHash::new(domain).bytes(name).words(words);
-    if later == [0; M] { hash.finish() } else { hash.words(later).finish() }
+    if extension == [0; M] { hash.finish() } else { hash.words(extension).finish() }
 }
 
 /// Hashes a lock with all of its holders and waiters.
-pub(crate) fn hash_whole(name: &[u8], lock: &Lock) -> u128 {
+pub(crate) fn hash_with_claims(name: &[u8], lock: &Lock) -> u128 {
     let holders = lock.holders.iter().skip(1).map(|holder| hash_holder(name, *holder));
     let waiters = lock.queue().waiters.iter().map(|waiter| hash_waiter(name, *waiter));
     holders.chain(waiters).fold(hash_lock(name, lock), u128::wrapping_add)

@@ -126,7 +126,7 @@ const _: () = assert!(SEQUENTIAL_VALUE_BYTES_MAX as usize <= INLINE_BYTES_MAX);
 
 /// An operation with its position in the entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Placed<'a> {
+pub struct LocatedOperation<'a> {
     /// The decoded operation.
     pub operation: Operation<'a>,
     /// The CRC-32 of the operation's value.
@@ -155,7 +155,7 @@ impl<'a> Operations<'a> {
     }
 
     /// Returns whether the operations are canonically encoded and within the limits.
-    pub(crate) fn is_sound(self) -> bool {
+    pub(crate) fn is_valid(self) -> bool {
         self.check(false, &mut 0).is_some()
     }
 
@@ -165,8 +165,9 @@ impl<'a> Operations<'a> {
         while !rest.bytes.is_empty() {
             let (placed, after) = rest.split_first()?;
             let is_condition = matches!(placed.operation, Operation::Condition(_));
-            let is_sound = placed.operation.keeps_limits() && rest.begins_with(&placed.operation);
-            if !is_sound || is_condition != are_conditions {
+            let is_valid =
+                placed.operation.is_within_limits() && rest.begins_with(&placed.operation);
+            if !is_valid || is_condition != are_conditions {
                 return None;
             }
             if let Operation::If { conditions, then, otherwise } = placed.operation {
@@ -184,7 +185,7 @@ impl<'a> Operations<'a> {
     }
 
     /// Splits off the first operation. Returns `None` if it is truncated or has an unknown type.
-    fn split_first(self) -> Option<(Placed<'a>, Operations<'a>)> {
+    fn split_first(self) -> Option<(LocatedOperation<'a>, Operations<'a>)> {
         let header = Header::read(&mut Reader::new(self.bytes))?;
         let (own, after) = self.split_at(header.bytes.into())?;
         let (_, body) = own.split_at(OPERATION_HEADER_BYTES as u64)?;
@@ -192,7 +193,7 @@ impl<'a> Operations<'a> {
         let (value, rest) = rest.split_at(header.value_bytes.into())?;
         let operation = header.to_operation(key.bytes, value.bytes, rest)?;
         let (value_checksum, key_offset) = (header.value_checksum, body.offset);
-        Some((Placed { operation, value_checksum, key_offset }, after))
+        Some((LocatedOperation { operation, value_checksum, key_offset }, after))
     }
 
     /// Returns whether the list starts with the canonical header and padding of `operation`.
@@ -214,7 +215,7 @@ impl<'a> Operations<'a> {
     /// Iterates over the top-level operations in order.
     ///
     /// Requires: the operations are valid.
-    pub fn iter(self) -> impl Iterator<Item = Placed<'a>> + use<'a> {
+    pub fn iter(self) -> impl Iterator<Item = LocatedOperation<'a>> + use<'a> {
         let mut rest = self;
         std::iter::from_fn(move || {
             let (first, after) = rest.split_first()?;
@@ -225,7 +226,7 @@ impl<'a> Operations<'a> {
 
     /// Iterates over all operations in encoding order, including nested ones. Stops at malformed
     /// bytes.
-    pub fn walk(self) -> impl Iterator<Item = Placed<'a>> + use<'a> {
+    pub fn walk(self) -> impl Iterator<Item = LocatedOperation<'a>> + use<'a> {
         let mut rest = self;
         std::iter::from_fn(move || {
             let (first, mut after) = rest.split_first()?;
@@ -256,7 +257,7 @@ impl<'a> Operations<'a> {
 }
 
 impl Operation<'_> {
-    fn keeps_limits(&self) -> bool {
+    fn is_within_limits(&self) -> bool {
         let is_key = |key: &[u8]| (1..=KEY_BYTES_MAX).contains(&key.len());
         // The successor of a maximum-length key is one byte longer, and must be usable as a range
         // end.

@@ -1,6 +1,6 @@
 //! The outcomes of commands.
 
-use crate::rights::Refused;
+use crate::rbac::Denial;
 
 /// An outcome, with the identity of the request that it answers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -61,10 +61,10 @@ pub enum Outcome {
         /// The store's revision, which is unchanged.
         revision: u64,
         /// The position of the failed operation in the client's request, from 0. Meaningless for
-        /// [`Undone::TooManyKeys`] and [`Undone::TooManyValues`].
+        /// [`AbortReason::TooManyKeys`] and [`AbortReason::TooManyValues`].
         operation: u32,
         /// The reason for the abort.
-        why: Undone,
+        why: AbortReason,
     },
     /// The history was compacted.
     Compacted {
@@ -149,12 +149,12 @@ pub enum Outcome {
     /// not executed.
     SequenceReused,
     /// The user lacks permission, and the command was not executed.
-    Forbidden(Refused),
+    Forbidden(Denial),
 }
 
 /// The reason why a transaction was aborted. Sessions persist the discriminant.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Undone {
+pub enum AbortReason {
     /// A required condition is false.
     ConditionFailed = 0,
     /// A required lock is not held with the given token.
@@ -176,18 +176,18 @@ pub enum Undone {
     TooManyValues = 8,
 }
 
-impl Undone {
+impl AbortReason {
     /// All variants, indexed by discriminant.
-    const ALL: [Undone; 9] = [
-        Undone::ConditionFailed,
-        Undone::NotHolder,
-        Undone::NotANumber,
-        Undone::Overflow,
-        Undone::TooManyKeys,
-        Undone::SessionUnknown,
-        Undone::KeyExists,
-        Undone::TokenPassed,
-        Undone::TooManyValues,
+    const ALL: [AbortReason; 9] = [
+        AbortReason::ConditionFailed,
+        AbortReason::NotHolder,
+        AbortReason::NotANumber,
+        AbortReason::Overflow,
+        AbortReason::TooManyKeys,
+        AbortReason::SessionUnknown,
+        AbortReason::KeyExists,
+        AbortReason::TokenPassed,
+        AbortReason::TooManyValues,
     ];
 }
 
@@ -257,7 +257,7 @@ impl Outcome {
             12 => Outcome::TransactionUndone {
                 revision: first,
                 operation: u32::try_from(second & u64::from(u32::MAX)).ok()?,
-                why: *Undone::ALL.get(usize::try_from(second >> 32).ok()?)?,
+                why: *AbortReason::ALL.get(usize::try_from(second >> 32).ok()?)?,
             },
             _ => return None,
         };

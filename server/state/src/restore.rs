@@ -17,22 +17,24 @@ use crate::item::Item;
 use crate::key::Key;
 use crate::keys::KeysBuilder;
 use crate::snapshot::records::{
-    Counts, Framing, Header, HeaderError, Kind, Past, Place, Problem, SNAPSHOT_VERSION,
-    SNAPSHOT_VERSION_MIN,
+    Counts, Framing, Header, HeaderError, HistoryBounds, Kind, Problem, RecordExtent,
+    SNAPSHOT_VERSION, SNAPSHOT_VERSION_MIN,
 };
 use crate::{FIRST_LEVEL, State};
 
-mod arrived;
 mod decoders;
 mod history;
 mod items;
 mod locks;
-mod placing;
-pub use arrived::Arrived;
+mod received;
+mod value_batcher;
 use decoders::{Bounds, Decoders, Wait};
 use history::HistoryBuilder;
-use items::{Values, decode_item, decode_reader, decode_session, decode_stamp, fits_store};
-use placing::{Placing, Ready};
+use items::{
+    Values, check_revisions, decode_consumer, decode_item, decode_revision_meta, decode_session,
+};
+pub use received::ReceivedPrefix;
+use value_batcher::{Ready, ValueBatcher};
 
 /// A snapshot is invalid or corrupt. The caller should fetch it again or use another one.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -127,7 +129,7 @@ pub struct Restorer {
     /// The number of restored keys that were modified within the retained history.
     recent: u64,
     history: Option<HistoryBuilder>,
-    origin: Origin,
+    input_kind: InputKind,
     /// Threads that decode the keys of a checkpoint, if enabled.
     decoders: Option<Decoders>,
     /// The first error, which every later call reports again.
@@ -135,11 +137,11 @@ pub struct Restorer {
 }
 
 /// The source of the bytes being restored.
-enum Origin {
+enum InputKind {
     /// A local checkpoint, in which large values are locations.
     Checkpoint,
     /// A peer's snapshot, whose large values must be written to local storage.
-    Peer(Placing),
+    Peer(ValueBatcher),
 }
 
 impl Default for Restorer {
@@ -159,7 +161,7 @@ impl Restorer {
             keys: None,
             recent: 0,
             history: None,
-            origin: Origin::Checkpoint,
+            input_kind: InputKind::Checkpoint,
             decoders: None,
             failure: None,
         }
@@ -167,54 +169,57 @@ impl Restorer {
 
     /// Creates a restorer for a local checkpoint that decodes keys on `threads` threads, or on the
     /// caller's thread if that is 0.
-    pub fn on_threads(threads: usize) -> Restorer {
+    pub fn with_threads(threads: usize) -> Restorer {
         let decoders = (threads > 0).then(|| Decoders::start(threads));
         Restorer { decoders, ..Restorer::new() }
     }
 
     /// Creates a restorer for a peer's snapshot. Large values are collected into batches of about
     /// `batch_bytes_max` bytes.
-    pub fn of_peer(batch_bytes_max: usize) -> Restorer {
-        Restorer { origin: Origin::Peer(Placing::new(batch_bytes_max)), ..Restorer::new() }
+    pub fn for_peer(batch_bytes_max: usize) -> Restorer {
+        Restorer {
+            input_kind: InputKind::Peer(ValueBatcher::new(batch_bytes_max)),
+            ..Restorer::new()
+        }
     }
 
-    /// Sets whether the next bytes replay what [`Restorer::arrived`] returned before a restart,
+    /// Sets whether the next bytes replay what [`Restorer::received`] returned before a restart,
     /// instead of coming from the peer.
-    pub fn resumes(&mut self, is_resuming: bool) {
-        if let Origin::Peer(placing) = &mut self.origin {
-            placing.is_resuming = is_resuming;
+    pub fn set_resuming(&mut self, is_resuming: bool) {
+        if let InputKind::Peer(batcher) = &mut self.input_kind {
+            batcher.is_resuming = is_resuming;
         }
     }
 
     /// Returns the part of a peer's snapshot that is received and stored, or `None` when restoring
     /// a checkpoint.
-    pub fn arrived(&mut self) -> Option<&mut Arrived> {
-        match &mut self.origin {
-            Origin::Checkpoint => None,
-            Origin::Peer(placing) => Some(&mut placing.arrived),
+    pub fn received(&mut self) -> Option<&mut ReceivedPrefix> {
+        match &mut self.input_kind {
+            InputKind::Checkpoint => None,
+            InputKind::Peer(batcher) => Some(&mut batcher.received),
         }
     }
 
     /// Records bytes of the snapshot stream for resumption without decoding them, such as bytes
     /// that precede the state.
-    pub fn pass_over(&mut self, bytes: &[u8]) {
-        if let Some(arrived) = self.arrived() {
-            arrived.add(bytes);
+    pub fn record_raw(&mut self, bytes: &[u8]) {
+        if let Some(received) = self.received() {
+            received.add(bytes);
         }
     }
 
     /// Takes the next full batch of values, which the caller must write to a value segment.
     pub fn take_batch(&mut self) -> Option<ValueBatch> {
-        match &mut self.origin {
-            Origin::Checkpoint => None,
-            Origin::Peer(placing) => placing.full.pop_front(),
+        match &mut self.input_kind {
+            InputKind::Checkpoint => None,
+            InputKind::Peer(batcher) => batcher.full.pop_front(),
         }
     }
 
     /// Reports the location at which the oldest pending batch was written.
-    pub fn placed(&mut self, place: Location) {
-        if let Origin::Peer(placing) = &mut self.origin {
-            placing.give_place(place);
+    pub fn set_batch_location(&mut self, place: Location) {
+        if let InputKind::Peer(batcher) = &mut self.input_kind {
+            batcher.set_batch_location(place);
         }
         if let Err(problem) = self.add_ready() {
             self.failure.get_or_insert(RestoreError::Items(problem));
@@ -223,16 +228,16 @@ impl Restorer {
 
     /// Marks the end of the input, which turns the remaining values into a final batch.
     pub fn seal(&mut self) {
-        if let Origin::Peer(placing) = &mut self.origin {
-            placing.end_batch();
+        if let InputKind::Peer(batcher) = &mut self.input_kind {
+            batcher.end_batch();
         }
     }
 
     /// Returns whether every value has a location.
-    pub fn is_placed(&self) -> bool {
-        match &self.origin {
-            Origin::Checkpoint => true,
-            Origin::Peer(placing) => placing.is_done(),
+    pub fn all_values_stored(&self) -> bool {
+        match &self.input_kind {
+            InputKind::Checkpoint => true,
+            InputKind::Peer(batcher) => batcher.is_done(),
         }
     }
 
@@ -242,7 +247,7 @@ impl Restorer {
             let mut buffer = std::mem::take(&mut self.buffer);
             buffer.extend_from_slice(bytes);
             let mut rest = buffer.as_slice();
-            let taken = self.take_all(&mut rest).and_then(|()| self.take_stretches(Wait::No));
+            let taken = self.take_all(&mut rest).and_then(|()| self.take_chunks(Wait::No));
             self.failure = taken.err();
             // Keep the incomplete record in the same buffer, because a large value arrives in many
             // pieces.
@@ -260,8 +265,8 @@ impl Restorer {
         if let Some(failure) = self.failure {
             return Err(failure);
         }
-        assert!(self.is_placed(), "every batch must have a location before `finish`");
-        self.take_last_stretches()?;
+        assert!(self.all_values_stored(), "every batch must have a location before `finish`");
+        self.take_last_chunks()?;
         self.end_keys();
         let Some(header) = self.header else {
             return Err(RestoreError::Truncated { missing: 1 });
@@ -278,8 +283,8 @@ impl Restorer {
             0 => {}
             count => return Err(RestoreError::Queued { count }),
         }
-        let (mortal, sessions) = (self.state.store.keys.mortal(), &self.state.sessions);
-        let owned = mortal.range(Expiry::Session(1), Expiry::Session(u64::MAX >> 1));
+        let (expiry_index, sessions) = (self.state.store.keys.expiry_index(), &self.state.sessions);
+        let owned = expiry_index.range(Expiry::Session(1), Expiry::Session(u64::MAX >> 1));
         for (end, _) in owned {
             if let Expiry::Session(session) = end
                 && sessions.view(session).is_none()
@@ -302,12 +307,12 @@ impl Restorer {
     }
 
     /// Flushes the decoder threads and waits for all remaining keys.
-    fn take_last_stretches(&mut self) -> Result<(), RestoreError> {
+    fn take_last_chunks(&mut self) -> Result<(), RestoreError> {
         let bounds = self.bounds();
         if let Some(decoders) = &mut self.decoders {
             decoders.end(bounds);
         }
-        self.take_stretches(Wait::Yes)
+        self.take_chunks(Wait::Yes)
     }
 
     /// Moves the keys into the store after the last one has been added.
@@ -318,20 +323,21 @@ impl Restorer {
     }
 
     fn bounds(&self) -> Bounds {
-        let past = self.header.and_then(|header| header.past);
-        let recent_from = past.map_or(u64::MAX, |past| past.kept_from);
+        let history_bounds = self.header.and_then(|header| header.history_bounds);
+        let recent_from =
+            history_bounds.map_or(u64::MAX, |history_bounds| history_bounds.kept_from);
         Bounds { revision: self.state.store.revision, recent_from }
     }
 
     /// Appends the chunks of keys that the decoder threads have finished.
-    fn take_stretches(&mut self, wait: Wait) -> Result<(), RestoreError> {
+    fn take_chunks(&mut self, wait: Wait) -> Result<(), RestoreError> {
         let Some((decoders, keys)) = self.decoders.as_mut().zip(self.keys.as_mut()) else {
             return Ok(());
         };
         while let Some(decoded) = decoders.next(wait) {
-            let added = decoded.and_then(|stretch| {
-                let number = stretch.first_key;
-                keys.push_stretch(stretch).map_err(|_| (number, OUT_OF_ORDER))
+            let added = decoded.and_then(|chunk| {
+                let number = chunk.first_key;
+                keys.push_chunk(chunk).map_err(|_| (number, OUT_OF_ORDER))
             });
             added.map_err(|(number, problem)| RestoreError::Item {
                 kind: Kind::Key.name(),
@@ -358,9 +364,9 @@ impl Restorer {
             };
             let place = header.framing().find(&self.left, rest).map_err(refuse(kind))?;
             let Some(place) = place else { break };
-            let Some(record) = rest.get(..place.head_bytes + place.bytes) else { break };
+            let Some(record) = rest.get(..place.prefix_bytes + place.bytes) else { break };
             if kind == Kind::Change {
-                self.take_last_stretches()?;
+                self.take_last_chunks()?;
             }
             self.take_record(record, place).map_err(refuse(place.kind))?;
             self.left.take(place.kind);
@@ -379,15 +385,15 @@ impl Restorer {
         let Some(header) = header else { return Ok(None) };
         let Header { applied_index, time_ms, revision, grants, sessions_opened, .. } = header;
         let counters = [applied_index, time_ms, revision, grants, sessions_opened];
-        let is_past_sound = match header.past {
-            None => header.level == FIRST_LEVEL && header.counts.readers == 0,
-            Some(Past { floor, kept_from }) => {
+        let are_bounds_valid = match header.history_bounds {
+            None => header.level == FIRST_LEVEL && header.counts.consumers == 0,
+            Some(HistoryBounds { floor, kept_from }) => {
                 header.level > FIRST_LEVEL
                     && floor <= revision
                     && matches!(kept_from.checked_sub(floor), Some(0 | 1))
             }
         };
-        if counters.into_iter().any(|counter| counter > COUNTER_MAX) || !is_past_sound {
+        if counters.into_iter().any(|counter| counter > COUNTER_MAX) || !are_bounds_valid {
             return Err(RestoreError::Counter);
         }
         let state = &mut self.state;
@@ -397,37 +403,40 @@ impl Restorer {
         state.store.revision = revision;
         state.locks.grants = grants;
         state.sessions.opened = sessions_opened;
-        self.history = header.past.map(|past| HistoryBuilder::new(past, revision));
+        self.history = header
+            .history_bounds
+            .map(|history_bounds| HistoryBuilder::new(history_bounds, revision));
         self.left = header.counts;
         self.header = Some(header);
         self.keys = Some(KeysBuilder::new(self.bounds().recent_from));
-        self.pass_over(bytes.get(..header.bytes()).unwrap_or_default());
+        self.record_raw(bytes.get(..header.bytes()).unwrap_or_default());
         Ok(Some(header.bytes()))
     }
 
-    fn take_record(&mut self, record: &[u8], place: Place) -> Result<(), Problem> {
-        let (_, body) = record.split_at_checked(place.head_bytes).expect("the record is complete");
+    fn take_record(&mut self, record: &[u8], place: RecordExtent) -> Result<(), Problem> {
+        let (_, body) =
+            record.split_at_checked(place.prefix_bytes).expect("the record is complete");
         match place.kind {
-            Kind::Reader => self.take_reader(body)?,
+            Kind::Consumer => self.take_consumer(body)?,
             Kind::Session => self.take_session(body)?,
             Kind::Lock => self.take_lock(body)?,
-            Kind::Key | Kind::Former | Kind::Change => return self.take_item(place.kind, body),
-            Kind::Stamp => return self.take_stamp(body),
+            Kind::Key | Kind::Previous | Kind::Change => return self.take_item(place.kind, body),
+            Kind::RevisionMeta => return self.take_revision_meta(body),
         }
-        self.pass_over(record);
+        self.record_raw(record);
         Ok(())
     }
 
-    fn take_reader(&mut self, record: &[u8]) -> Result<(), Problem> {
-        let (name, revision) = decode_reader(record)?;
-        let State { readers, store, .. } = &mut self.state;
+    fn take_consumer(&mut self, record: &[u8]) -> Result<(), Problem> {
+        let (name, revision) = decode_consumer(record)?;
+        let State { consumers, store, .. } = &mut self.state;
         if revision > store.revision {
             return Err("its position is beyond the current revision");
         }
-        if readers.last().is_some_and(|last| *last >= name) {
+        if consumers.last().is_some_and(|last| *last >= name) {
             return Err(OUT_OF_ORDER);
         }
-        readers.insert(name, revision);
+        consumers.insert(name, revision);
         Ok(())
     }
 
@@ -448,7 +457,7 @@ impl Restorer {
     }
 
     fn take_lock(&mut self, record: &[u8]) -> Result<(), Problem> {
-        let framing = self.header.map_or(Framing::Bare, |header| header.framing());
+        let framing = self.header.map_or(Framing::Unprefixed, |header| header.framing());
         let (name, lock) = locks::decode_lock(framing, record)?;
         let State { locks, sessions, .. } = &mut self.state;
         if locks.table.iter().next_back().is_some_and(|(last, _)| *last >= *name) {
@@ -467,28 +476,30 @@ impl Restorer {
             decoders.take(record, bounds);
             return Ok(());
         }
-        let values = match &self.origin {
-            Origin::Peer(placing) if !placing.is_resuming => Values::Here,
-            Origin::Peer(_) | Origin::Checkpoint => Values::Located,
+        let values = match &self.input_kind {
+            InputKind::Peer(batcher) if !batcher.is_resuming => Values::Embedded,
+            InputKind::Peer(_) | InputKind::Checkpoint => Values::Located,
         };
         let decoded = decode_item(kind, record, values)?;
-        fits_store(&decoded.item, bounds.revision)?;
-        match &mut self.origin {
-            Origin::Checkpoint if kind == Kind::Key => self.add_key(decoded.key, decoded.item),
-            Origin::Checkpoint => self.add(Ready::Item(kind, Key::new(decoded.key), decoded.item)),
-            Origin::Peer(placing) => {
-                placing.add(kind, decoded);
+        check_revisions(&decoded.item, bounds.revision)?;
+        match &mut self.input_kind {
+            InputKind::Checkpoint if kind == Kind::Key => self.add_key(decoded.key, decoded.item),
+            InputKind::Checkpoint => {
+                self.add(Ready::Item(kind, Key::new(decoded.key), decoded.item))
+            }
+            InputKind::Peer(batcher) => {
+                batcher.add(kind, decoded);
                 self.add_ready()
             }
         }
     }
 
-    fn take_stamp(&mut self, record: &[u8]) -> Result<(), Problem> {
-        let stamp = decode_stamp(record)?;
-        match &mut self.origin {
-            Origin::Checkpoint => self.add(Ready::Stamp(stamp)),
-            Origin::Peer(placing) => {
-                placing.add_stamp(stamp);
+    fn take_revision_meta(&mut self, record: &[u8]) -> Result<(), Problem> {
+        let meta = decode_revision_meta(record)?;
+        match &mut self.input_kind {
+            InputKind::Checkpoint => self.add(Ready::RevisionMeta(meta)),
+            InputKind::Peer(batcher) => {
+                batcher.add_revision_meta(meta);
                 self.add_ready()
             }
         }
@@ -496,9 +507,9 @@ impl Restorer {
 
     /// Adds the queued records that no longer wait for a value location.
     fn add_ready(&mut self) -> Result<(), Problem> {
-        let framing = self.header.map_or(Framing::Bare, |header| header.framing());
-        while let Origin::Peer(placing) = &mut self.origin
-            && let Some(ready) = placing.next(framing)
+        let framing = self.header.map_or(Framing::Unprefixed, |header| header.framing());
+        while let InputKind::Peer(batcher) = &mut self.input_kind
+            && let Some(ready) = batcher.next(framing)
         {
             self.add(ready)?;
         }
@@ -517,10 +528,10 @@ impl Restorer {
         self.end_keys();
         let history = self.history.as_mut().ok_or("the snapshot header declares no history")?;
         match ready {
-            Ready::Item(Kind::Former, key, item) => history.add_former(key, item),
+            Ready::Item(Kind::Previous, key, item) => history.add_previous(key, item),
             Ready::Item(_, key, item) => history.add_change(&self.state.store.keys, &key, item),
-            Ready::Stamp(stamp) => {
-                history.add_stamp(stamp);
+            Ready::RevisionMeta(meta) => {
+                history.add_revision_meta(meta);
                 Ok(())
             }
         }

@@ -17,11 +17,11 @@ use std::collections::{BTreeMap, VecDeque};
 use engine::tree::{self, Hint, Tree};
 use smallvec::SmallVec;
 
-use crate::check::{Checked, Sum};
 use crate::command::{Origin, SESSION_TTL_MS_MAX, SESSION_TTL_MS_MIN, SESSION_WINDOW};
 use crate::hash::{Domain, ItemHash, low_word};
 use crate::mutant::{self, Mutant};
 use crate::outcome::Outcome;
+use crate::self_check::{CheckStatus, Sum};
 
 /// A borrowed view of a session.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -46,18 +46,18 @@ pub(crate) struct Session {
     pub(crate) lowest: u64,
     pub(crate) label: Box<[u8]>,
     pub(crate) user: u64,
-    pub(crate) window: VecDeque<Option<Answer>>,
+    pub(crate) window: VecDeque<Option<CachedResponse>>,
 }
 
 /// The cached response to an executed command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Answer {
+pub(crate) struct CachedResponse {
     pub(crate) outcome: Outcome,
     /// The fingerprint of the request, or 0 if unknown, as at the first feature level.
     pub(crate) fingerprint: u32,
 }
 
-impl Answer {
+impl CachedResponse {
     /// Encodes the response. The fingerprint occupies the upper half of the outcome's tag word.
     pub(crate) fn to_words(self) -> [u64; 3] {
         let words = self.outcome.to_words();
@@ -65,11 +65,11 @@ impl Answer {
         [tag | u64::from(self.fingerprint) << 32, first, second]
     }
 
-    /// The inverse of [`Answer::to_words`]. Returns `None` for words that it never produces.
-    pub(crate) fn from_words([tag, first, second]: [u64; 3]) -> Option<Answer> {
+    /// The inverse of [`CachedResponse::to_words`]. Returns `None` for words that it never produces.
+    pub(crate) fn from_words([tag, first, second]: [u64; 3]) -> Option<CachedResponse> {
         let outcome = Outcome::from_words([tag & u64::from(u32::MAX), first, second])?;
         let fingerprint = u32::try_from(tag >> 32).expect("the upper half fits in a u32");
-        Some(Answer { outcome, fingerprint })
+        Some(CachedResponse { outcome, fingerprint })
     }
 }
 
@@ -80,11 +80,11 @@ impl Session {
     }
 
     /// Iterates over the cached responses, each with its sequence number.
-    pub(crate) fn answers(&self) -> impl Iterator<Item = (u64, Answer)> {
+    pub(crate) fn responses(&self) -> impl Iterator<Item = (u64, CachedResponse)> {
         // The sum cannot overflow for an occupied position, because a command carried that sequence
         // number.
         let numbered = (0..).zip(&self.window);
-        numbered.filter_map(|(offset, answer)| Some((self.lowest + offset, (*answer)?)))
+        numbered.filter_map(|(offset, response)| Some((self.lowest + offset, (*response)?)))
     }
 
     fn hash(&self, id: u64) -> u128 {
@@ -95,8 +95,9 @@ impl Session {
     }
 
     pub(crate) fn hash_with_window(&self, id: u64) -> u128 {
-        let answers = self.answers().map(|(sequence, answer)| hash_answer(id, sequence, answer));
-        let sum = answers.fold(self.hash(id), u128::wrapping_add);
+        let responses =
+            self.responses().map(|(sequence, response)| hash_response(id, sequence, response));
+        let sum = responses.fold(self.hash(id), u128::wrapping_add);
         sum.wrapping_add(hash_lowest(id, self.lowest))
     }
 
@@ -107,10 +108,10 @@ impl Session {
         let mut moved =
             hash_lowest(id, lowest_unanswered).wrapping_sub(hash_lowest(id, self.lowest));
         for sequence in self.lowest..lowest_unanswered {
-            let Some(answer) = self.window.pop_front() else { break };
-            let Some(answer) = answer else { continue };
-            moved = moved.wrapping_sub(hash_answer(id, sequence, answer));
-            if answer.outcome == Outcome::Queued {
+            let Some(response) = self.window.pop_front() else { break };
+            let Some(response) = response else { continue };
+            moved = moved.wrapping_sub(hash_response(id, sequence, response));
+            if response.outcome == Outcome::Queued {
                 withdrawn.push(sequence);
             }
         }
@@ -119,18 +120,18 @@ impl Session {
     }
 
     /// Locates a sequence number relative to the window.
-    fn place(&self, sequence: u64) -> Place {
+    fn position(&self, sequence: u64) -> WindowPosition {
         match sequence.checked_sub(self.lowest) {
-            None => Place::Below,
-            Some(offset) if offset < SESSION_WINDOW => {
-                Place::At(usize::try_from(offset).expect("the offset is below the window size"))
-            }
-            Some(_) => Place::Above,
+            None => WindowPosition::Below,
+            Some(offset) if offset < SESSION_WINDOW => WindowPosition::At(
+                usize::try_from(offset).expect("the offset is below the window size"),
+            ),
+            Some(_) => WindowPosition::Above,
         }
     }
 }
 
-enum Place {
+enum WindowPosition {
     Below,
     At(usize),
     Above,
@@ -152,8 +153,8 @@ fn hash_lowest(id: u64, lowest: u64) -> u128 {
     ItemHash::new(Domain::Lowest).words([id, lowest]).finish()
 }
 
-fn hash_answer(id: u64, sequence: u64, answer: Answer) -> u128 {
-    ItemHash::new(Domain::Answer).words([id, sequence]).words(answer.to_words()).finish()
+fn hash_response(id: u64, sequence: u64, response: CachedResponse) -> u128 {
+    ItemHash::new(Domain::CachedResponse).words([id, sequence]).words(response.to_words()).finish()
 }
 
 /// The result of looking up a command in its session's window.
@@ -161,7 +162,7 @@ pub(crate) enum Admission {
     /// The command is new: execute it and record its outcome.
     Execute,
     /// Reply with this outcome and do not execute the command.
-    Answered(Outcome),
+    Reply(Outcome),
 }
 
 /// The session table.
@@ -186,8 +187,8 @@ impl Sessions {
         self.sum.total()
     }
 
-    /// Continues the verification pass over the sessions; see [`super::check`].
-    pub(crate) fn check(&mut self, items_max: usize) -> Checked {
+    /// Continues the verification pass over the sessions; see [`super::self_check`].
+    pub(crate) fn check(&mut self, items_max: usize) -> CheckStatus {
         self.sum.check(&self.table, items_max, |key, session| {
             (session.hash_with_window(id_of(key)), 1 + session.window.len())
         })
@@ -222,7 +223,7 @@ impl Sessions {
 
     pub(crate) fn open(&mut self, ttl_ms: u64, nonce: u128, label: &[u8], user: u64) -> Outcome {
         if let Some(&id) = self.nonces.get(&nonce) {
-            return self.open_again(id);
+            return self.reopen(id);
         }
         let session = Session {
             generation: 1,
@@ -240,7 +241,7 @@ impl Sessions {
         Outcome::SessionOpened { session: id, generation: 1, ttl_ms }
     }
 
-    fn open_again(&mut self, id: u64) -> Outcome {
+    fn reopen(&mut self, id: u64) -> Outcome {
         let session =
             self.table.get_mut(&key_of(id)).expect("every nonce belongs to a live session");
         self.sum.subtract(&key_of(id), session.hash(id));
@@ -267,7 +268,7 @@ impl Sessions {
         let find = |(key, hint): (&&[u8], &Hint)| self.table.get_hinted(key, *hint);
         let sessions: SmallVec<[_; 64]> = keys.iter().zip(&hints).filter_map(find).collect();
         let firsts = sessions.iter().filter_map(|session| *session.window.front()?);
-        tree::touch(firsts.map(|answer| answer.fingerprint as usize));
+        tree::touch(firsts.map(|response| response.fingerprint as usize));
         hints
     }
 
@@ -280,22 +281,22 @@ impl Sessions {
         withdrawn: &mut Vec<u64>,
     ) -> Admission {
         let Some(session) = self.table.get_mut_hinted(&key_of(origin.session), hint) else {
-            return Admission::Answered(Outcome::SessionUnknown);
+            return Admission::Reply(Outcome::SessionUnknown);
         };
         if origin.lowest_unanswered > session.lowest {
             self.sum.add(&key_of(origin.session), session.advance(origin, withdrawn));
         }
-        match session.place(origin.sequence) {
-            Place::Below => Admission::Answered(Outcome::SequenceStale),
-            Place::Above => Admission::Answered(Outcome::SequenceTooFar),
-            Place::At(place) => match session.window.get(place) {
-                Some(Some(answer)) if answer.fingerprint.min(fingerprint) == 0 => {
-                    Admission::Answered(answer.outcome)
+        match session.position(origin.sequence) {
+            WindowPosition::Below => Admission::Reply(Outcome::SequenceStale),
+            WindowPosition::Above => Admission::Reply(Outcome::SequenceTooFar),
+            WindowPosition::At(position) => match session.window.get(position) {
+                Some(Some(response)) if response.fingerprint.min(fingerprint) == 0 => {
+                    Admission::Reply(response.outcome)
                 }
-                Some(Some(answer)) if answer.fingerprint != fingerprint => {
-                    Admission::Answered(Outcome::SequenceReused)
+                Some(Some(response)) if response.fingerprint != fingerprint => {
+                    Admission::Reply(Outcome::SequenceReused)
                 }
-                Some(Some(answer)) => Admission::Answered(answer.outcome),
+                Some(Some(response)) => Admission::Reply(response.outcome),
                 _ => Admission::Execute,
             },
         }
@@ -304,27 +305,27 @@ impl Sessions {
     /// Caches the response to an executed command.
     ///
     /// Requires: [`admit`](Sessions::admit) returned [`Admission::Execute`] for it.
-    pub(crate) fn record(&mut self, (origin, hint): (Origin, Hint), answer: Answer) {
+    pub(crate) fn record(&mut self, (origin, hint): (Origin, Hint), response: CachedResponse) {
         let session = self
             .table
             .get_mut_hinted(&key_of(origin.session), hint)
             .expect("an admitted command has a live session");
-        let Place::At(place) = session.place(origin.sequence) else {
+        let WindowPosition::At(position) = session.position(origin.sequence) else {
             panic!("an admitted sequence number is in the window");
         };
-        if mutant::is(Mutant::AnswerForgotten) && answer.outcome != Outcome::Queued {
+        if mutant::is(Mutant::AnswerForgotten) && response.outcome != Outcome::Queued {
             return;
         }
         // Allocate exactly, because many sessions only ever acquire one lock.
         if session.window.capacity() == 0 {
-            session.window.reserve_exact(place + 1);
+            session.window.reserve_exact(position + 1);
         }
-        while session.window.len() <= place {
+        while session.window.len() <= position {
             session.window.push_back(None);
         }
-        let before = session.window[place].replace(answer);
+        let before = session.window[position].replace(response);
         assert_eq!(before, None, "a command is executed once");
-        let hash = hash_answer(origin.session, origin.sequence, answer);
+        let hash = hash_response(origin.session, origin.sequence, response);
         self.sum.add(&key_of(origin.session), hash);
     }
 
@@ -333,22 +334,22 @@ impl Sessions {
     /// Requires: the claim was queued until now, and its session is live.
     pub(crate) fn resolve(&mut self, id: u64, sequence: u64, outcome: Outcome) {
         let session = self.table.get_mut(&key_of(id)).expect("a waiter has a live session");
-        let Place::At(place) = session.place(sequence) else {
+        let WindowPosition::At(position) = session.position(sequence) else {
             panic!("a waiter's sequence number is in the window");
         };
-        let queued = session.window[place].expect("a waiter's acquire was executed");
+        let queued = session.window[position].expect("a waiter's acquire was executed");
         assert_eq!(queued.outcome, Outcome::Queued, "only a queued acquire can be resolved");
-        let resolved = Answer { outcome, ..queued };
-        session.window[place] = Some(resolved);
-        let queued = hash_answer(id, sequence, queued);
-        let resolved = hash_answer(id, sequence, resolved);
+        let resolved = CachedResponse { outcome, ..queued };
+        session.window[position] = Some(resolved);
+        let queued = hash_response(id, sequence, queued);
+        let resolved = hash_response(id, sequence, resolved);
         self.sum.add(&key_of(id), resolved.wrapping_sub(queued));
     }
 
     /// Counts the queued acquires by scanning all windows.
     pub(crate) fn queued_count(&self) -> usize {
-        let answers = self.table.iter().flat_map(|(_, session)| session.answers());
-        answers.filter(|(_, answer)| answer.outcome == Outcome::Queued).count()
+        let responses = self.table.iter().flat_map(|(_, session)| session.responses());
+        responses.filter(|(_, response)| response.outcome == Outcome::Queued).count()
     }
 
     /// Returns whether the session has a queued acquire with this sequence number.
@@ -356,11 +357,11 @@ impl Sessions {
         let Some(session) = self.table.get(&key_of(id)) else {
             return false;
         };
-        let Place::At(place) = session.place(sequence) else {
+        let WindowPosition::At(position) = session.position(sequence) else {
             return false;
         };
-        let answer = session.window.get(place).copied().flatten();
-        answer.is_some_and(|answer| answer.outcome == Outcome::Queued)
+        let response = session.window.get(position).copied().flatten();
+        response.is_some_and(|response| response.outcome == Outcome::Queued)
     }
 
     pub(crate) fn has_nonce(&self, nonce: u128) -> bool {

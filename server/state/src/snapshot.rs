@@ -18,12 +18,12 @@ use std::ops::ControlFlow;
 use engine::tree::Tree;
 
 use crate::State;
+use crate::consumers::Consumers;
+use crate::deferred_drop::DeferredDrop;
 use crate::history::History;
 use crate::item::{Item, hash_key};
-use crate::lock::{Lock, hash_whole};
+use crate::lock::{Lock, hash_with_claims};
 use crate::mutant::{self, Mutant};
-use crate::readers::Readers;
-use crate::remains::Remains;
 use crate::session::{Session, id_of};
 
 mod changes;
@@ -32,7 +32,7 @@ pub(crate) mod records;
 use changes::ChangesView;
 pub use expand::{Expander, Piece};
 pub use records::SNAPSHOT_VERSION;
-use records::{Counts, Framing, Header, Kind, Past};
+use records::{Counts, Framing, Header, HistoryBounds, Kind};
 
 /// Whether a view has more bytes to stream.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -48,7 +48,7 @@ pub enum ViewProgress {
 pub(crate) struct View {
     stage: Stage,
     framing: Framing,
-    readers: Readers,
+    consumers: Consumers,
     sessions: Tree<Session>,
     locks: Tree<Lock>,
     keys: Tree<Item>,
@@ -59,7 +59,7 @@ pub(crate) struct View {
     /// corrupt.
     left: u128,
     /// Whether a streamed inline value did not match its checksum.
-    is_rotten: bool,
+    is_corrupt: bool,
     /// The key at which streaming of the current table resumes.
     next_key: Vec<u8>,
     /// Encoded bytes that did not fit in the last piece. The first `spilled` of them are already
@@ -92,14 +92,14 @@ impl State {
         self.view = Some(View {
             framing: header.framing(),
             stage: Stage::Header(header),
-            readers: self.readers.clone(),
+            consumers: self.consumers.clone(),
             sessions: self.sessions.table.clone(),
             locks: self.locks.table.clone(),
             keys: self.store.keys.view(),
             changes: ChangesView::of(self.store.history.as_ref()),
             slots: self.value_slots(),
             left: self.hash_items(),
-            is_rotten: false,
+            is_corrupt: false,
             next_key: Vec::new(),
             spill: Vec::new(),
             spilled: 0,
@@ -120,11 +120,11 @@ impl State {
         assert!(bytes_max > 0, "a piece holds at least one byte");
         let view = self.view.as_mut().expect("a view is open");
         let limit = out.len() + bytes_max;
-        view.give_spill(limit, out);
+        view.emit_spill(limit, out);
         while out.len() < limit && !matches!(view.stage, Stage::Done) {
             view.stage = view.step(limit, out);
         }
-        view.keep_spill(limit, out);
+        view.store_spill(limit, out);
         view.progress()
     }
 
@@ -132,27 +132,27 @@ impl State {
     /// checkpoint, because the log before a checkpoint is discarded.
     ///
     /// Requires: a view is open and completely streamed.
-    pub fn view_is_sound(&self) -> bool {
+    pub fn view_is_valid(&self) -> bool {
         let view = self.view.as_ref().expect("a view is open");
         assert_eq!(view.progress(), ViewProgress::Done, "the view must be completely streamed");
-        view.left == 0 && !view.is_rotten
+        view.left == 0 && !view.is_corrupt
     }
 
     /// Takes the sessions and locks out of the view once they are streamed, for dropping in steps.
     /// They change often, and releasing them early avoids copy-on-write costs.
-    pub fn view_remains(&mut self) -> Option<Remains> {
+    pub fn view_release_streamed(&mut self) -> Option<DeferredDrop> {
         let View { stage, sessions, locks, .. } = self.view.as_mut()?;
         let is_past = matches!(stage, Stage::Keys | Stage::Changes | Stage::Done);
         let has_any = !sessions.is_empty() || !locks.is_empty();
         (is_past && has_any)
-            .then(|| Remains::default().with(mem::take(sessions)).with(mem::take(locks)))
+            .then(|| DeferredDrop::default().with(mem::take(sessions)).with(mem::take(locks)))
     }
 
     /// Closes the view, even if it is not completely streamed, and returns its trees for dropping
     /// in steps. Returns `None` if no view is open.
-    pub fn view_end(&mut self) -> Option<Remains> {
+    pub fn view_end(&mut self) -> Option<DeferredDrop> {
         let View { sessions, locks, keys, changes, .. } = self.view.take()?;
-        let trees = Remains::default().with(sessions).with(locks).with(keys);
+        let trees = DeferredDrop::default().with(sessions).with(locks).with(keys);
         Some(trees.with_changes(changes.into_changes()))
     }
 
@@ -161,15 +161,15 @@ impl State {
     pub fn view_bytes_estimate(&self) -> u64 {
         let sessions =
             self.sessions.table.iter().map(|(_, session)| records::session_bytes(session));
-        let readers = self.readers.iter().map(|(name, _)| records::reader_bytes(name));
+        let consumers = self.consumers.iter().map(|(name, _)| records::consumer_bytes(name));
         let header = self.header();
         let lock_bytes =
             |(name, lock): (&[u8], &Lock)| records::lock_bytes(header.framing(), name, lock);
         let locks = self.locks.table.iter().map(lock_bytes);
         let heads =
-            (header.counts.sum() - header.counts.changes) * header.framing().head_bytes() as u64;
+            (header.counts.sum() - header.counts.changes) * header.framing().prefix_bytes() as u64;
         let changes = self.store.history.as_ref().map_or(0, History::encoded_bytes_max);
-        let others = sessions.sum::<u64>() + locks.sum::<u64>() + readers.sum::<u64>();
+        let others = sessions.sum::<u64>() + locks.sum::<u64>() + consumers.sum::<u64>();
         let others = others + heads + changes;
         header.bytes() as u64 + others + self.store.keys.encoded_bytes()
     }
@@ -191,7 +191,7 @@ impl State {
             grants: self.locks.grants,
             sessions_opened: self.sessions.opened,
             counts: Counts {
-                readers: self.readers.len() as u64,
+                consumers: self.consumers.len() as u64,
                 sessions: self.sessions.table.len(),
                 locks: self.locks.table.len(),
                 keys: self.store.keys.len(),
@@ -200,8 +200,10 @@ impl State {
             located_bytes: self.store.keys.located_bytes()
                 + history.map_or(0, History::located_bytes),
             hash: self.hash(),
-            past: history
-                .map(|history| Past { floor: history.floor(), kept_from: history.kept_from() }),
+            history_bounds: history.map(|history| HistoryBounds {
+                floor: history.floor(),
+                kept_from: history.kept_from(),
+            }),
         }
     }
 }
@@ -214,9 +216,9 @@ impl View {
         let (flow, next) = match self.stage {
             Stage::Header(header) => {
                 header.encode(out);
-                for (name, revision) in self.readers.iter() {
-                    let encode = |out: &mut Vec<u8>| records::encode_reader(name, revision, out);
-                    framing.put(Kind::Reader, out, encode);
+                for (name, revision) in self.consumers.iter() {
+                    let encode = |out: &mut Vec<u8>| records::encode_consumer(name, revision, out);
+                    framing.put(Kind::Consumer, out, encode);
                 }
                 (ControlFlow::Continue(()), Stage::Sessions)
             }
@@ -232,7 +234,7 @@ impl View {
             }
             Stage::Locks => {
                 let flow = stream(&self.locks, next_key, |name, lock| {
-                    self.left = self.left.wrapping_sub(hash_whole(name, lock));
+                    self.left = self.left.wrapping_sub(hash_with_claims(name, lock));
                     let encode = |out: &mut Vec<u8>| records::encode_lock(framing, name, lock, out);
                     if !mutant::is(Mutant::SnapshotWithoutLocks) {
                         framing.put(Kind::Lock, out, encode);
@@ -244,7 +246,7 @@ impl View {
             Stage::Keys => {
                 let flow = stream(&self.keys, next_key, |key, item| {
                     self.left = self.left.wrapping_sub(item.hash(hash_key(key)));
-                    self.is_rotten |= !item.is_sound();
+                    self.is_corrupt |= !item.is_valid();
                     self.changes.pass_key(item);
                     framing.put(Kind::Key, out, |out| records::encode_item(key, item, out));
                     out.len() < limit
@@ -257,7 +259,7 @@ impl View {
         if flow.is_break() { self.stage } else { next }
     }
 
-    fn give_spill(&mut self, limit: usize, out: &mut Vec<u8>) {
+    fn emit_spill(&mut self, limit: usize, out: &mut Vec<u8>) {
         let rest = &self.spill[self.spilled..];
         let given = rest.len().min(limit - out.len());
         out.extend_from_slice(&rest[..given]);
@@ -265,7 +267,7 @@ impl View {
     }
 
     /// Moves the bytes beyond `limit` from `out` into the spill buffer.
-    fn keep_spill(&mut self, limit: usize, out: &mut Vec<u8>) {
+    fn store_spill(&mut self, limit: usize, out: &mut Vec<u8>) {
         if self.spilled == self.spill.len() {
             self.spill.clear();
             self.spilled = 0;

@@ -13,25 +13,25 @@ use engine::tree::Hint;
 use protocol::ChangePosition;
 
 use crate::changes::Change;
-use crate::history::{History, Stamp, Stamped};
+use crate::deferred_drop::DeferredDrop;
+use crate::history::{History, MetaRun, RevisionMeta};
 use crate::item::{Item, ItemRef, NewValue};
-use crate::keys::{Doomed, Keys};
+use crate::keys::{DeleteSet, Keys};
 use crate::mutant::{self, Mutant};
-use crate::remains::Remains;
-use crate::rights::{OWN_KEYS, Rights};
+use crate::rbac::{AccessControl, RESERVED_KEYS};
 
 #[derive(Clone)]
 pub(crate) struct Store {
     pub(crate) revision: u64,
     pub(crate) keys: Keys,
     pub(crate) history: Option<History>,
-    rights: Cached,
+    access_control: AccessControlCache,
 }
 
 /// The access control table, built on first use and invalidated when a reserved key changes.
 #[derive(Clone, Default)]
-struct Cached {
-    rights: OnceLock<Arc<Rights>>,
+struct AccessControlCache {
+    table: OnceLock<Arc<AccessControl>>,
     changes: u64,
 }
 
@@ -46,7 +46,7 @@ pub enum Order {
 
 /// A key that a scan has visited.
 #[derive(Clone, Copy, Debug)]
-pub struct Seen<'a> {
+pub struct ScannedKey<'a> {
     /// The visited key.
     pub key: &'a [u8],
     /// The item at the scanned revision, or `None` if the key was absent.
@@ -85,22 +85,26 @@ const FIRST_REVISION: u64 = 1;
 
 impl Store {
     pub(crate) fn new() -> Store {
-        let (keys, rights) = (Keys::new(), Cached::default());
-        Store { revision: FIRST_REVISION, keys, history: None, rights }
+        let (keys, access_control) = (Keys::new(), AccessControlCache::default());
+        Store { revision: FIRST_REVISION, keys, history: None, access_control }
     }
 
     /// Returns the access control table, and rebuilds it if a reserved key has changed.
-    pub(crate) fn rights(&self) -> &Arc<Rights> {
-        self.rights.rights.get_or_init(|| {
-            let own = || self.keys.range(OWN_KEYS, None);
-            let rights = Rights::of(own().map(|(key, item)| (key, item.create_revision)));
-            Arc::new(rights.with_credentials(own().map(|(key, item)| (key, item.mod_revision))))
+    pub(crate) fn access_control(&self) -> &Arc<AccessControl> {
+        self.access_control.table.get_or_init(|| {
+            let reserved = || self.keys.range(RESERVED_KEYS, None);
+            let access_control =
+                AccessControl::of(reserved().map(|(key, item)| (key, item.create_revision)));
+            Arc::new(
+                access_control
+                    .with_credentials(reserved().map(|(key, item)| (key, item.mod_revision))),
+            )
         })
     }
 
     /// Returns the number of writes to reserved keys since this store was created.
-    pub(crate) fn rights_changes(&self) -> u64 {
-        self.rights.changes
+    pub(crate) fn access_control_version(&self) -> u64 {
+        self.access_control.changes
     }
 
     /// Starts recording history, if it is not already on.
@@ -113,13 +117,13 @@ impl Store {
     }
 
     /// Starts the changes of the next revision, with its time and user.
-    pub(crate) fn edit(&mut self, stamp: Stamp) -> Edit<'_> {
-        self.go_on(stamp, 0)
+    pub(crate) fn edit(&mut self, meta: RevisionMeta) -> Edit<'_> {
+        self.resume(meta, 0)
     }
 
     /// Resumes an edit. `changes` is the count that [`Edit::pause`] returned.
-    pub(crate) fn go_on(&mut self, stamp: Stamp, changes: u64) -> Edit<'_> {
-        Edit { store: self, stamp, changes }
+    pub(crate) fn resume(&mut self, meta: RevisionMeta, changes: u64) -> Edit<'_> {
+        Edit { store: self, meta, changes }
     }
 
     /// Checks that `revision` can be read and returns it, resolving 0 to the current revision.
@@ -202,35 +206,36 @@ impl Store {
         (start, end): (&[u8], Option<&[u8]>),
         order: Order,
         at: ChangePosition,
-    ) -> Box<dyn Iterator<Item = Seen<'a>> + 'a> {
+    ) -> Box<dyn Iterator<Item = ScannedKey<'a>> + 'a> {
         let newest = self.keys.range(start, end);
         let history = self.history.as_ref().filter(|_| at.revision < self.revision);
         let Some(history) = history else {
-            let newest = newest.map(|(key, item)| Seen { key, item: Some(item.to_ref()), cost: 0 });
+            let newest =
+                newest.map(|(key, item)| ScannedKey { key, item: Some(item.to_ref()), cost: 0 });
             return match order {
                 Order::Ascending => Box::new(newest),
                 Order::Descending => Box::new(newest.rev()),
             };
         };
         let newest = newest.map(|(key, item)| (key, Some(item)));
-        let gone = history.gone(start, end).map(|(key, _)| (key, None));
+        let tombstones = history.tombstones(start, end).map(|(key, _)| (key, None));
         let as_of = move |(key, newest): (&'a [u8], Option<&'a Item>)| {
             let (item, cost) = history.as_of(key, newest, at);
-            Seen { key, item: item.map(Item::to_ref), cost }
+            ScannedKey { key, item: item.map(Item::to_ref), cost }
         };
         match order {
-            Order::Ascending => Box::new(merged(newest, gone, |a, b| a < b).map(as_of)),
+            Order::Ascending => Box::new(merged(newest, tombstones, |a, b| a < b).map(as_of)),
             Order::Descending => {
-                Box::new(merged(newest.rev(), gone.rev(), |a, b| a > b).map(as_of))
+                Box::new(merged(newest.rev(), tombstones.rev(), |a, b| a > b).map(as_of))
             }
         }
     }
 
     /// Converts the store for dropping in steps, because dropping a large store is slow.
-    pub(crate) fn dismantle(self) -> Remains {
+    pub(crate) fn dismantle(self) -> DeferredDrop {
         let Store { keys, history, .. } = self;
-        let (changes, gone) = history.map(History::into_parts).unwrap_or_default();
-        keys.dismantle().with(gone).with_changes(changes)
+        let (changes, tombstones) = history.map(History::into_parts).unwrap_or_default();
+        keys.dismantle().with(tombstones).with_changes(changes)
     }
 
     /// Records that the key's current value has moved to `to`, provided that it is still at `from`.
@@ -248,15 +253,15 @@ impl Store {
 pub(crate) struct Edit<'a> {
     store: &'a mut Store,
     /// The time and user of the revision.
-    stamp: Stamp,
+    meta: RevisionMeta,
     /// The number of changes so far.
     changes: u64,
 }
 
 impl Edit<'_> {
     pub(crate) fn put(&mut self, key: &[u8], hint: Hint, value: NewValue<'_>) {
-        self.note_own(key);
-        let (before, after) = self.store.keys.put((key, hint), self.next_place(), value);
+        self.invalidate_if_reserved(key);
+        let (before, after) = self.store.keys.put((key, hint), self.next_position(), value);
         if let Some(history) = &mut self.store.history {
             history.add(key, before, after);
         }
@@ -268,8 +273,8 @@ impl Edit<'_> {
         let Some(before) = self.store.keys.remove(key) else {
             return false;
         };
-        self.note_own(key);
-        let (revision, place) = self.next_place();
+        self.invalidate_if_reserved(key);
+        let (revision, place) = self.next_position();
         if let Some(history) = &mut self.store.history {
             history.add(key, Some(before), Item::absent(revision, place));
         }
@@ -278,15 +283,17 @@ impl Edit<'_> {
     }
 
     /// Deletes up to `keys_max` keys of a delete set and returns their number.
-    pub(crate) fn delete_first(&mut self, doomed: Doomed<'_>, keys_max: u64) -> u64 {
-        let keys = self.store.keys.doomed(doomed, keys_max);
+    pub(crate) fn delete_first(&mut self, delete_set: DeleteSet<'_>, keys_max: u64) -> u64 {
+        let keys = self.store.keys.delete_set(delete_set, keys_max);
         for (end, key) in &keys {
             let was_there = self.delete(key);
-            match doomed {
-                Doomed::Range(..) => assert!(was_there, "the lookup above found it"),
+            match delete_set {
+                DeleteSet::Range(..) => assert!(was_there, "the lookup above found it"),
                 // After a bit flip, the key may be missing or have a different expiry. Remove the
                 // index entry anyway, so that the delete terminates.
-                Doomed::Mortal(..) => self.store.keys.mortal_mut().remove(end.to_word(), key),
+                DeleteSet::Expiring(..) => {
+                    self.store.keys.expiry_index_mut().remove(end.to_word(), key);
+                }
             }
         }
         keys.len() as u64
@@ -294,7 +301,7 @@ impl Edit<'_> {
 
     /// Returns the cluster time of the revision, in milliseconds.
     pub(crate) fn ms(&self) -> u64 {
-        self.stamp.ms
+        self.meta.ms
     }
 
     /// Returns the revision that this edit creates.
@@ -335,22 +342,22 @@ impl Edit<'_> {
         if self.changes > 0 && !mutant::is(Mutant::RevisionReused) {
             *revision += 1;
             if let Some(history) = history {
-                history.note(Stamped { revision: *revision, stamp: self.stamp });
+                history.record_meta(MetaRun { revision: *revision, meta: self.meta });
             }
         }
         *revision
     }
 
     /// Invalidates the access control table if `key` is reserved.
-    fn note_own(&mut self, key: &[u8]) {
-        if key >= OWN_KEYS {
-            let changes = self.store.rights.changes + 1;
-            self.store.rights = Cached { rights: OnceLock::new(), changes };
+    fn invalidate_if_reserved(&mut self, key: &[u8]) {
+        if key >= RESERVED_KEYS {
+            let changes = self.store.access_control.changes + 1;
+            self.store.access_control = AccessControlCache { table: OnceLock::new(), changes };
         }
     }
 
-    fn next_place(&self) -> (u64, u64) {
-        // Sub-revisions are stored modulo 65,536; see `Writes`.
+    fn next_position(&self) -> (u64, u64) {
+        // Sub-revisions are stored modulo 65,536; see `VersionWord`.
         (self.revision(), self.changes & 0xFFFF)
     }
 }

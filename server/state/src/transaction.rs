@@ -12,41 +12,41 @@ use protocol::{
     TRANSACTION_RANGE_VALUES_MAX,
 };
 
+use crate::budget::ApplyBudget;
 use crate::command::ExpectRef;
-use crate::compared::{compares, count_in_ranges};
-use crate::history::Stamp;
+use crate::compare::{compares, count_in_ranges};
+use crate::history::RevisionMeta;
 use crate::item::{Item, NewValue};
-use crate::keys::{Doomed, Keys};
+use crate::keys::{DeleteSet, Keys};
 use crate::lock::Locks;
 use crate::mutant::{self, Mutant};
-use crate::operation::{ConditionRef, Operation, Operations, Placed};
-use crate::outcome::{Outcome, Undone};
-use crate::portion::Portion;
+use crate::operation::{ConditionRef, LocatedOperation, Operation, Operations};
+use crate::outcome::{AbortReason, Outcome};
 use crate::session::Sessions;
 use crate::store::Edit;
-use crate::{Source, State};
+use crate::{EntrySource, State};
 
 /// The execution state of one transaction.
-struct Run<'s> {
+struct Execution<'s> {
     edit: Edit<'s>,
     locks: &'s Locks,
     sessions: &'s Sessions,
-    source: &'s Source<'s>,
+    source: &'s EntrySource<'s>,
     branches: u64,
     /// The index of the next `if` in `branches`.
     branch: u32,
-    walked: Walked,
+    visited: VisitedKeys,
 }
 
 /// The number of keys that the transaction's deletes and range conditions have visited.
 #[derive(Default)]
-struct Walked(u64);
+struct VisitedKeys(u64);
 
-impl Walked {
+impl VisitedKeys {
     /// Accounts for `keys` more keys before they are visited. Fails if that exceeds the limit.
-    fn add(&mut self, keys: u64) -> Result<(), Undone> {
+    fn add(&mut self, keys: u64) -> Result<(), AbortReason> {
         if self.0 + keys > TRANSACTION_KEYS_MAX {
-            return Err(Undone::TooManyKeys);
+            return Err(AbortReason::TooManyKeys);
         }
         self.0 += keys;
         Ok(())
@@ -56,40 +56,41 @@ impl Walked {
 /// The operation that aborted a transaction, and the reason.
 struct Failed {
     number: u32,
-    why: Undone,
+    why: AbortReason,
 }
 
 impl State {
     pub(crate) fn transact(
         &mut self,
         operations: Operations<'_>,
-        stamp: Stamp,
-        source: &Source<'_>,
-        portion: &mut Portion,
+        meta: RevisionMeta,
+        source: &EntrySource<'_>,
+        budget: &mut ApplyBudget,
     ) -> Outcome {
         let State { store, locks, sessions, .. } = self;
-        let mut walked = Walked::default();
+        let mut visited = VisitedKeys::default();
         let loaded = count_in_ranges(&store.keys, operations.conditions());
-        portion.spend(loaded.unwrap_or(TRANSACTION_RANGE_VALUES_MAX) as u64);
-        let decide = |_| branches(operations, &store.keys, locks, source, &mut walked);
-        let branches = match loaded.ok_or(Undone::TooManyValues).and_then(decide) {
+        budget.spend(loaded.unwrap_or(TRANSACTION_RANGE_VALUES_MAX) as u64);
+        let decide = |_| branches(operations, &store.keys, locks, source, &mut visited);
+        let branches = match loaded.ok_or(AbortReason::TooManyValues).and_then(decide) {
             Ok(branches) => branches,
             Err(why) => {
-                portion.spend(walked.0);
+                budget.spend(visited.0);
                 return Outcome::TransactionUndone { revision: store.revision, operation: 0, why };
             }
         };
-        let edit = store.edit(stamp);
-        let mut run = Run { edit, locks, sessions, source, branches, branch: 0, walked };
-        let result = run.carry_out_all(operations);
-        portion.spend(run.walked.0);
+        let edit = store.edit(meta);
+        let mut execution =
+            Execution { edit, locks, sessions, source, branches, branch: 0, visited };
+        let result = execution.execute_all(operations);
+        budget.spend(execution.visited.0);
         match result {
             Ok(()) => {
-                let changed = run.edit.is_changed();
-                Outcome::Transaction { revision: run.edit.finish(), changed, branches }
+                let changed = execution.edit.is_changed();
+                Outcome::Transaction { revision: execution.edit.finish(), changed, branches }
             }
             Err(Failed { number, why }) => {
-                run.edit.undo();
+                execution.edit.undo();
                 Outcome::TransactionUndone { revision: store.revision, operation: number, why }
             }
         }
@@ -102,9 +103,9 @@ fn branches(
     operations: Operations<'_>,
     keys: &Keys,
     locks: &Locks,
-    source: &Source<'_>,
-    walked: &mut Walked,
-) -> Result<u64, Undone> {
+    source: &EntrySource<'_>,
+    visited: &mut VisitedKeys,
+) -> Result<u64, AbortReason> {
     let mut branches = 0;
     let lists = operations.walk().filter_map(|placed| {
         let Operation::If { conditions, .. } = placed.operation else { return None };
@@ -116,7 +117,7 @@ fn branches(
             let Operation::Condition(condition) = placed.operation else {
                 unreachable!("the condition list of an `if` contains only conditions")
             };
-            all_hold = holds(&condition, keys, locks, source, walked)?;
+            all_hold = holds(&condition, keys, locks, source, visited)?;
             if !all_hold {
                 break;
             }
@@ -128,7 +129,8 @@ fn branches(
 
 /// Counts the `if` operations, including nested ones.
 fn count_branches(operations: Operations<'_>) -> u32 {
-    let is_branch = |placed: &Placed<'_>| matches!(placed.operation, Operation::If { .. });
+    let is_branch =
+        |placed: &LocatedOperation<'_>| matches!(placed.operation, Operation::If { .. });
     operations.walk().filter(is_branch).map(|_| 1).sum()
 }
 
@@ -136,23 +138,23 @@ fn holds(
     condition: &ConditionRef<'_>,
     keys: &Keys,
     locks: &Locks,
-    source: &Source<'_>,
-    walked: &mut Walked,
-) -> Result<bool, Undone> {
+    source: &EntrySource<'_>,
+    visited: &mut VisitedKeys,
+) -> Result<bool, AbortReason> {
     let holds = match *condition {
         Condition::Value { key, relation, value } => {
             keys.item(key).is_some_and(|item| compares(key, item, (relation, value), source))
         }
         Condition::Values { start, end, relation, value } => {
             let count = keys.count(start, end);
-            walked.add(count)?;
+            visited.add(count)?;
             let is_met = |(key, item)| compares(key, item, (relation, value), source);
             count > 0 && keys.range(start, end).all(is_met)
         }
         Condition::Number { start, end, property, relation, number } => {
-            walked.add(keys.count(start, end))?;
+            visited.add(keys.count(start, end))?;
             let number_of = |item: &Item| match property {
-                Property::Version => item.writes.version(),
+                Property::Version => item.version_word.version(),
                 Property::CreateRevision => item.create_revision,
                 Property::ModRevision => item.mod_revision,
             };
@@ -173,7 +175,7 @@ pub(crate) fn is_as_expected(
     keys: &Keys,
     key: &[u8],
     expect: ExpectRef<'_>,
-    source: &Source<'_>,
+    source: &EntrySource<'_>,
 ) -> bool {
     match expect {
         ExpectRef::Absent => keys.item(key).is_none(),
@@ -190,32 +192,33 @@ pub fn sequential_key(prefix: &[u8], revision: u64) -> Vec<u8> {
     [prefix, format!("{revision:0SEQUENTIAL_DIGITS$}").as_bytes()].concat()
 }
 
-impl Run<'_> {
-    fn carry_out_all(&mut self, operations: Operations<'_>) -> Result<(), Failed> {
-        operations.iter().try_for_each(|placed| self.carry_out(&placed))
+impl Execution<'_> {
+    fn execute_all(&mut self, operations: Operations<'_>) -> Result<(), Failed> {
+        operations.iter().try_for_each(|placed| self.execute(&placed))
     }
 
-    fn carry_out(&mut self, placed: &Placed<'_>) -> Result<(), Failed> {
+    fn execute(&mut self, placed: &LocatedOperation<'_>) -> Result<(), Failed> {
         match placed.operation {
             Operation::If { then, otherwise, .. } => {
                 let is_taken = self.branches >> self.branch & 1 == 1;
                 self.branch += 1;
                 if is_taken {
-                    self.carry_out_all(then)?;
+                    self.execute_all(then)?;
                     self.branch += count_branches(otherwise);
                 } else {
                     self.branch += count_branches(then);
-                    self.carry_out_all(otherwise)?;
+                    self.execute_all(otherwise)?;
                 }
             }
             Operation::Condition(_) => unreachable!("conditions occur only in an `if`"),
             Operation::Require { condition, number } => {
                 let (keys, locks) = (self.edit.keys(), self.locks);
-                let is_met = holds(&condition, keys, locks, self.source, &mut self.walked);
+                let is_met = holds(&condition, keys, locks, self.source, &mut self.visited);
                 let is_met = is_met.map_err(|why| Failed { number, why })?;
                 if !is_met && !mutant::is(Mutant::RequirementIgnored) {
                     let is_lock = matches!(condition, Condition::Holds { .. });
-                    let why = if is_lock { Undone::NotHolder } else { Undone::ConditionFailed };
+                    let why =
+                        if is_lock { AbortReason::NotHolder } else { AbortReason::ConditionFailed };
                     return Err(Failed { number, why });
                 }
             }
@@ -225,18 +228,18 @@ impl Run<'_> {
             Operation::PutSequential { prefix, value, life, number } => {
                 let key = sequential_key(prefix, self.edit.revision());
                 if self.edit.keys().item(&key).is_some() {
-                    return Err(Failed { number, why: Undone::KeyExists });
+                    return Err(Failed { number, why: AbortReason::KeyExists });
                 }
                 self.put(placed, &key, value, (life, number))?;
             }
             Operation::Delete { start, end } => {
-                let walked = self.walked.add(self.edit.keys().count(start, end));
-                walked.map_err(|why| Failed { number: 0, why })?;
-                self.edit.delete_first(Doomed::Range(start, end), u64::MAX);
+                let visited = self.visited.add(self.edit.keys().count(start, end));
+                visited.map_err(|why| Failed { number: 0, why })?;
+                self.edit.delete_first(DeleteSet::Range(start, end), u64::MAX);
             }
             Operation::Add { key, amount, number } => {
                 let after = self.number(key, number)?.checked_add(amount);
-                let after = after.ok_or(Failed { number, why: Undone::Overflow })?;
+                let after = after.ok_or(Failed { number, why: AbortReason::Overflow })?;
                 self.set_number(placed, key, after);
             }
             Operation::Advance { key, token, number } => {
@@ -244,7 +247,7 @@ impl Run<'_> {
                 let token =
                     i64::try_from(token).expect("validation limits tokens to the range of i64");
                 if token < seen && !mutant::is(Mutant::RegisterFalls) {
-                    return Err(Failed { number, why: Undone::TokenPassed });
+                    return Err(Failed { number, why: AbortReason::TokenPassed });
                 }
                 self.set_number(placed, key, token);
             }
@@ -254,7 +257,7 @@ impl Run<'_> {
 
     fn put(
         &mut self,
-        placed: &Placed<'_>,
+        placed: &LocatedOperation<'_>,
         key: &[u8],
         value: &[u8],
         (life, number): (Lifetime, u32),
@@ -262,7 +265,7 @@ impl Run<'_> {
         if let Lifetime::Session(session) = life
             && self.sessions.view(session).is_none()
         {
-            return Err(Failed { number, why: Undone::SessionUnknown });
+            return Err(Failed { number, why: AbortReason::SessionUnknown });
         }
         let value = self.source.new_value(placed.key_offset, value, placed.value_checksum);
         self.edit.put(key, Hint::NONE, NewValue { end: Some(life.end(self.edit.ms())), ..value });
@@ -273,10 +276,10 @@ impl Run<'_> {
     /// operation in an error.
     fn number(&self, key: &[u8], number: u32) -> Result<i64, Failed> {
         let Some(item) = self.edit.keys().item(key) else { return Ok(0) };
-        item.to_ref().number().ok_or(Failed { number, why: Undone::NotANumber })
+        item.to_ref().number().ok_or(Failed { number, why: AbortReason::NotANumber })
     }
 
-    fn set_number(&mut self, placed: &Placed<'_>, key: &[u8], number: i64) {
+    fn set_number(&mut self, placed: &LocatedOperation<'_>, key: &[u8], number: i64) {
         let text = number.to_string();
         let (value, checksum) = (text.as_bytes(), crc32fast::hash(text.as_bytes()));
         let value = self.source.new_value(placed.key_offset, value, checksum);

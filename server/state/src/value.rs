@@ -57,7 +57,7 @@ impl Stored {
     }
 
     /// Replaces the storage of the value, keeping its length and checksum.
-    pub(crate) fn place(&mut self, value: ValueRef<'_>) {
+    pub(crate) fn set_storage(&mut self, value: ValueRef<'_>) {
         *self = Stored::new(self.digest(), value);
     }
 

@@ -14,7 +14,7 @@ use protocol::{
     Condition, Error, ErrorCode, KeyRange, Lifetime, Login, Operation, Origin, Request, Response,
 };
 use service::login::{Caller, Proof};
-use state::{ADMIN_ROLE, Over, Record, Right, State, Verb, Verbs};
+use state::{ADMIN_ROLE, Grant, Record, ResourceKind, State, Verb, Verbs};
 use support::password::token_hash;
 
 use super::client::Client;
@@ -183,7 +183,7 @@ fn step(number: u64) -> Vec<Operation> {
     let put = |record: Record<'_>| Operation::put(record.to_key(), "");
     let KeyRange { start, end } = KeyRange::prefix(prefix(number));
     let verbs = Verbs::of([Verb::Read, Verb::Write]);
-    let grant = Right { verbs, over: Over::Keys, start: &start, end: end.as_deref() };
+    let grant = Grant { verbs, over: ResourceKind::Keys, start: &start, end: end.as_deref() };
     let mut operations = vec![
         Operation::Require(Condition::absent(step_key(number))),
         Operation::put(step_key(number), ""),

@@ -17,7 +17,7 @@ use std::path::Path;
 use engine::disk::simulated::{OpKind, SimDisk, SimFaults};
 use engine::format::{BLOCK_BYTES, META_PATH, SEGMENT_HEADER_BYTES, slot_path};
 use engine::{Dumped, FrameView, SegmentKind};
-use state::Flip;
+use state::BitFlip;
 
 use super::context::Context;
 use super::nemesis::FaultAction;
@@ -261,8 +261,10 @@ impl Corrupter {
 
     fn flip_memory(&mut self, node: &Node, ctx: &mut Context) -> bool {
         let Some(replica) = node.replica() else { return false };
-        let (flip, choice) =
-            (*self.random.pick(&[Flip::Key, Flip::Key, Flip::Lock]), self.random.index(1 << 16));
+        let (flip, choice) = (
+            *self.random.pick(&[BitFlip::Key, BitFlip::Key, BitFlip::Lock]),
+            self.random.index(1 << 16),
+        );
         let state = replica.state();
         let is_done = state.write().flip(flip, choice);
         if is_done {

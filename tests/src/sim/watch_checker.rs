@@ -8,7 +8,7 @@ use std::fmt;
 
 use bytes::Bytes;
 use protocol::{ChangePosition, Event, Item, Watch};
-use state::{ItemRef, OWN_KEYS, RevisionError, State};
+use state::{ItemRef, RESERVED_KEYS, RevisionError, State};
 
 use super::values::expand;
 
@@ -68,7 +68,7 @@ impl Change {
 
     /// This change as `watch` must report it, or `None` if the watch filters it out.
     fn wanted_by(&self, watch: &Watch) -> Option<Change> {
-        let is_visible = *self.key < *OWN_KEYS && watch.range.contains(&self.key);
+        let is_visible = *self.key < *RESERVED_KEYS && watch.range.contains(&self.key);
         let is_wanted = is_visible && watch.kind.includes(self.after.is_some());
         let shown = |held: KeyVersion| if watch.keys_only { held.without_value() } else { held };
         is_wanted.then(|| Change {
@@ -126,7 +126,7 @@ impl WatchChecker {
             at.changes += 1;
             let change = Change {
                 revision: change.revision,
-                time_ms: state.stamp_of(change.revision).ms,
+                time_ms: state.revision_meta(change.revision).ms,
                 key: Bytes::copy_from_slice(change.key),
                 before: change.before.map(KeyVersion::stored),
                 after: change.after.map(KeyVersion::stored),

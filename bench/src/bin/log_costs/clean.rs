@@ -11,7 +11,7 @@ use bench::load::random::Random;
 use bytes::Bytes;
 use engine::{Options, Status};
 use replica::Cleanable;
-use state::{Loaded, State};
+use state::{LoadedValues, State};
 
 use crate::driver::{Driver, entry_of};
 
@@ -110,7 +110,7 @@ impl Store {
         {
             let index = self.applied + 1;
             let place = driver.engine.place(index).expect("the entry is durable");
-            let loaded = Loaded::new();
+            let loaded = LoadedValues::new();
             let applied = self.state.apply(index, payload, place, &loaded, &mut self.outcomes);
             applied.map_err(io::Error::other)?;
             driver.engine.forget_places_upto(index);

@@ -1,14 +1,14 @@
 //! Finds a cluster's administrators, and protects the last one from accidental removal.
 //!
 //! A user is an administrator through the role `admin`, or through any role with the verb `admin`.
-//! This module predicts the effect of a change with the server's own [`Rights`], so every command
+//! This module predicts the effect of a change with the server's own [`AccessControl`], so every command
 //! that removes users, roles or permissions gets the same check.
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use client::{Client, Condition, Operation};
-use state::{ADMIN_ROLE, Demand, Record, Rights, Verb};
+use state::{ADMIN_ROLE, AccessControl, Permission, Record, Verb};
 
 use super::{Records, concurrent_change_failure, warn};
 use crate::outcome::Failure;
@@ -64,14 +64,14 @@ impl ReservedKeys {
     pub fn administrators(&self) -> Vec<&str> {
         let rights = self.rights();
         let is_admin = |user: &&str| {
-            rights.number_of(user).is_some_and(|id| rights.permits(id, &Demand::ADMIN))
+            rights.user_id(user).is_some_and(|id| rights.permits(id, &Permission::ADMIN))
         };
         self.users().filter(is_admin).collect()
     }
 
-    fn rights(&self) -> Rights {
+    fn rights(&self) -> AccessControl {
         // The revision only affects user ids.
-        Rights::of(self.0.iter().map(|key| (&key[..], 0)))
+        AccessControl::of(self.0.iter().map(|key| (&key[..], 0)))
     }
 
     fn records(&self) -> impl Iterator<Item = Record<'_>> {
@@ -122,7 +122,7 @@ impl Removal {
             return Err(loss.rejection(&before.administrators()));
         }
         let remaining_admin_records =
-            if after.rights().has_users() { after.remaining_admin_records() } else { Vec::new() };
+            if after.rights().is_enforced() { after.remaining_admin_records() } else { Vec::new() };
         let conditions = remaining_admin_records
             .into_iter()
             .map(Record::to_key)
@@ -141,10 +141,10 @@ impl Removal {
 
 impl Loss {
     fn between(before: &ReservedKeys, after: &ReservedKeys) -> Option<Loss> {
-        if !before.rights().has_users() {
+        if !before.rights().is_enforced() {
             return None;
         }
-        if !after.rights().has_users() {
+        if !after.rights().is_enforced() {
             return Some(Loss::Authentication);
         }
         let is_last = !before.administrators().is_empty() && after.administrators().is_empty();

@@ -4,7 +4,7 @@
 use client::{Client, Error, ErrorCode, KeyRange, Operation, Scan, Watch};
 use protocol::{Consistency, LockMode, Origin, Request, Wait};
 use serde_json::json;
-use state::{OWN_KEYS, Verb};
+use state::{RESERVED_KEYS, Verb};
 
 use super::role::{SelectionArgs, VerbArg};
 use crate::connect::{ConnectArgs, block_on};
@@ -87,7 +87,7 @@ async fn probe_keys(client: &Client, verb: VerbArg, range: KeyRange) -> Result<(
         }
         VerbArg::Watch => Request::Watch(Watch { wait: false, ..Watch::new(range) }),
         VerbArg::Tail => Request::Readers { consistency },
-        VerbArg::Backup => Request::Scan(first(KeyRange::from(OWN_KEYS))),
+        VerbArg::Backup => Request::Scan(first(KeyRange::from(RESERVED_KEYS))),
         // Compacting to revision 1 discards nothing.
         VerbArg::Admin => Request::Compact { revision: 1 },
     };

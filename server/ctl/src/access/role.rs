@@ -5,7 +5,7 @@ use std::io::Write;
 use clap::ValueEnum;
 use client::Operation;
 use serde_json::{Value, json};
-use state::{ADMIN_ROLE, OWN_KEYS, Over, Record, Right, Verb, Verbs, prefix_end};
+use state::{ADMIN_ROLE, Grant, RESERVED_KEYS, Record, ResourceKind, Verb, Verbs, prefix_end};
 
 use super::admins::{LastAdminArgs, Removal};
 use super::{Records, check_name, confirm, not_found, permissions};
@@ -160,9 +160,9 @@ impl SelectionArgs {
     /// The range to which `verbs` apply. Cluster-wide verbs accept no selection and get the
     /// unbounded range.
     pub(super) fn range_of(&self, verbs: &[Verb]) -> Result<Range, Failure> {
-        let Some(whole) = verbs.iter().find(|verb| !verb.has_names()) else { return self.range() };
+        let Some(whole) = verbs.iter().find(|verb| !verb.is_scoped()) else { return self.range() };
         let is_named = self.one.is_some() || self.prefix.is_some() || self.to.is_some();
-        if self.locks || is_named || verbs.iter().any(|verb| verb.has_names() && !self.all) {
+        if self.locks || is_named || verbs.iter().any(|verb| verb.is_scoped() && !self.all) {
             let message = format!(
                 "the {} permission applies to the whole cluster, not to selected keys or locks",
                 whole.name()
@@ -247,9 +247,9 @@ fn grant(
         return Err(Failure::usage("the watch permission does not apply to locks")
             .hint("with --locks, use read or write"));
     }
-    let over = if names.locks { Over::Locks } else { Over::Keys };
+    let over = if names.locks { ResourceKind::Locks } else { ResourceKind::Keys };
     let verbs = Verbs::of(verbs);
-    let grant = Right { verbs, over, start: &start, end: end.as_deref() };
+    let grant = Grant { verbs, over, start: &start, end: end.as_deref() };
     let keys = [Record::Role(name).to_key(), Record::Grant { role: name, grant }.to_key()];
     block_on(async {
         let client = connect.cluster()?.client;
@@ -275,7 +275,7 @@ fn revoke(
 ) -> Result<Exit, Failure> {
     let verbs: Vec<Verb> = verbs.iter().map(|verb| verb.verb()).collect();
     let (start, end) = names.range_of(&verbs)?;
-    let over = if names.locks { Over::Locks } else { Over::Keys };
+    let over = if names.locks { ResourceKind::Locks } else { ResourceKind::Keys };
     let taken = Verbs::of(verbs);
     block_on(async {
         let client = connect.cluster()?.client;
@@ -289,7 +289,7 @@ fn revoke(
             removal.deleted.push(Record::Grant { role: name, grant }.to_key().into());
             let left = Verbs::of(grant.verbs.iter().filter(|verb| !taken.has(*verb)));
             if left != Verbs::default() {
-                let grant = Right { verbs: left, ..grant };
+                let grant = Grant { verbs: left, ..grant };
                 removal.added.push(Record::Grant { role: name, grant }.to_key().into());
             }
         }
@@ -366,4 +366,4 @@ fn show(
     Ok(Exit::Done)
 }
 
-const _: () = assert!(OWN_KEYS.len() + 3_500 + 255 + 8 <= state::KEY_BYTES_MAX);
+const _: () = assert!(RESERVED_KEYS.len() + 3_500 + 255 + 8 <= state::KEY_BYTES_MAX);

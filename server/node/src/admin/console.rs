@@ -234,7 +234,7 @@ fn sessions(shared: &Shared, after: u64) -> Value {
         object.insert("session".to_owned(), session.session.into());
         insert_bytes(&mut object, "label", session.label);
         object.insert("ttl_ms".to_owned(), session.ttl_ms.into());
-        object.insert("user".to_owned(), state.rights().name_of(session.user).into());
+        object.insert("user".to_owned(), state.access_control().user_name(session.user).into());
         object
     });
     let sessions: Vec<Map<String, Value>> = sessions.collect();

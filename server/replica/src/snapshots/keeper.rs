@@ -5,7 +5,7 @@
 
 use engine::disk::Disk;
 use engine::{CheckpointOrigin, Engine, Position};
-use state::Arrived;
+use state::ReceivedPrefix;
 
 /// A part covers at least half a slot, and at least the bytes before it divided by this, so that
 /// there are few parts.
@@ -41,7 +41,7 @@ impl Keeper {
         &mut self,
         engine: &mut Engine<D>,
         at: Position,
-        arrived: &mut Arrived,
+        arrived: &mut ReceivedPrefix,
     ) {
         let part_bytes = (engine.meta().slot_bytes / 2).max(self.kept / PART_SHARE);
         if matches!(self.phase, Phase::Waiting) && arrived.upto - self.kept >= part_bytes {
@@ -58,8 +58,8 @@ impl Keeper {
         }
     }
 
-    fn begin<D: Disk>(&mut self, engine: &mut Engine<D>, at: Position, arrived: Arrived) {
-        let Arrived { bytes, slots, upto } = arrived;
+    fn begin<D: Disk>(&mut self, engine: &mut Engine<D>, at: Position, arrived: ReceivedPrefix) {
+        let ReceivedPrefix { bytes, slots, upto } = arrived;
         let slots = engine.value_slots(slots.into_iter().collect());
         let begun = engine.checkpoint_begin(at, CheckpointOrigin::Part, bytes.len() as u64, slots);
         self.kept = upto;

@@ -276,7 +276,7 @@ impl Receiver {
         let room = engine.checkpoint_room(origin).min(TURN_BYTES_MAX);
         let mut bytes = Vec::new();
         if room > 0 && state.view_next(room, &mut bytes) == ViewProgress::Done {
-            if !state.view_is_sound() {
+            if !state.view_is_valid() {
                 self.phase = Phase::Writing(state);
                 return Progress::Failed("the snapshot was corrupted in memory".to_owned());
             }

@@ -11,7 +11,7 @@ use crate::nodes::Nodes;
 use crate::sha256::sha256;
 
 #[test]
-fn three_founders_of_6152b35_one_of_them_killed() {
+fn opens_three_initial_members_of_6152b35_after_a_crash() {
     check("6152b35/plain");
 }
 
@@ -34,16 +34,16 @@ fn check(name: &str) {
     let mut nodes = Nodes::of(&set);
     nodes.start_all();
     let leader = nodes.leader();
-    nodes.level();
+    nodes.catch_up();
     for id in nodes.ids() {
         check_contents(&mut nodes, id, &set.contents);
     }
     check_hashes(&nodes);
-    pass_locks_on(&mut nodes, leader, &set.contents);
+    check_lock_handoff(&mut nodes, leader, &set.contents);
     let (key, value) = (Bytes::from("new"), Bytes::from(vec![7; 1000]));
     let put = nodes.propose(leader, Origin::NONE, &Command::Put { key, value });
     assert_eq!(put, Outcome::Put { revision: set.contents.revision + 1 });
-    nodes.level();
+    nodes.catch_up();
     check_hashes(&nodes);
 }
 
@@ -74,13 +74,13 @@ fn check_hashes(nodes: &Nodes) {
     let past = nodes.ids().into_iter().map(|id| nodes.read(id, State::hash_history));
     let past: Vec<u128> = past.collect();
     assert!(past.iter().all(|hash| *hash == past[0]), "{past:x?}");
-    let anew = nodes.ids().into_iter().map(|id| nodes.read(id, State::recompute_hash));
-    assert!(anew.eq(hashes));
+    let recomputed = nodes.ids().into_iter().map(|id| nodes.read(id, State::recompute_hash));
+    assert!(recomputed.eq(hashes));
 }
 
 /// Checks that the holding sessions can release their locks, and that each lock passes to its
 /// oldest waiter.
-fn pass_locks_on(nodes: &mut Nodes, leader: u64, contents: &Contents) {
+fn check_lock_handoff(nodes: &mut Nodes, leader: u64, contents: &Contents) {
     for (name, (token, waiters)) in &contents.locks {
         let Some(token) = *token else { continue };
         let name = Bytes::copy_from_slice(name.as_bytes());

@@ -22,8 +22,8 @@ fn put(nodes: &mut Nodes) {
     let (key, value) = (Bytes::from("key"), Bytes::from("value"));
     let put = nodes.propose(leader, Origin::NONE, &Command::Put { key, value });
     assert!(matches!(put, Outcome::Put { .. }), "{put:?}");
-    nodes.pass(2_000);
-    nodes.level();
+    nodes.advance(2_000);
+    nodes.catch_up();
 }
 
 fn levels(nodes: &Nodes) -> Vec<u16> {
@@ -31,7 +31,7 @@ fn levels(nodes: &Nodes) -> Vec<u16> {
 }
 
 #[test]
-fn level_rises_when_every_member_supports_it_and_older_releases_are_refused_from_then_on() {
+fn level_rises_after_last_upgrade_and_then_rejects_older_releases() {
     let mut nodes = Nodes::of(&Set::unpack("6152b35/plain"));
     for id in nodes.ids() {
         nodes.start(id, |replica| replica.support_levels_upto(FIRST_LEVEL));
@@ -60,7 +60,7 @@ fn level_rises_when_every_member_supports_it_and_older_releases_are_refused_from
     put(&mut nodes);
 
     restart(&mut nodes, 2, FIRST_LEVEL);
-    let refused = nodes.run_until(|nodes| nodes.ended.remove(&2));
+    let refused = nodes.run_until(|nodes| nodes.stopped.remove(&2));
     assert!(matches!(refused, ReplicaError::Level { .. }));
     assert!(refused.to_string().contains("start this node with the release"), "{refused}");
     put(&mut nodes);
@@ -71,19 +71,18 @@ fn level_rises_when_every_member_supports_it_and_older_releases_are_refused_from
 
 /// Covers a node that was offline during the upgrade or has just joined.
 #[test]
-fn node_that_is_too_old_for_its_cluster_hears_of_it_before_its_log_tells() {
+fn outdated_node_learns_the_level_from_a_peer_before_the_log() {
     let mut nodes = Nodes::of(&Set::unpack("6152b35/plain"));
     nodes.start_all();
-    nodes.level();
+    nodes.catch_up();
     let level = SUPPORTED_LEVEL + 1;
-    nodes.tell(1, 2, PeerMessage::Levels { state: level, supported: level });
-    let refused = nodes.run_until(|nodes| nodes.ended.remove(&1));
+    nodes.deliver(1, 2, PeerMessage::Levels { state: level, supported: level });
+    let refused = nodes.run_until(|nodes| nodes.stopped.remove(&1));
     assert!(matches!(refused, ReplicaError::Level { supported: SUPPORTED_LEVEL, .. }));
 }
 
 #[test]
-fn level_that_rises_too_early_is_noticed() {
-    state::mutant::Mutant::LevelOfAny.assert_caught_by(
-        "levels::level_rises_when_every_member_supports_it_and_older_releases_are_refused_from_then_on",
-    );
+fn early_level_raise_mutant_is_caught() {
+    state::mutant::Mutant::LevelOfAny
+        .assert_caught_by("levels::level_rises_after_last_upgrade_and_then_rejects_older_releases");
 }

@@ -25,12 +25,12 @@ use crate::contents::Set;
 const STEP_US: u64 = 1_000;
 
 #[derive(Default)]
-pub(crate) struct Sent {
+pub(crate) struct RecordingOutbox {
     messages: Vec<(NodeId, PeerMessage)>,
     answers: BTreeMap<u64, Answer>,
 }
 
-impl Outbox for Sent {
+impl Outbox for RecordingOutbox {
     fn send(&mut self, to: NodeId, _: Link, _: Lane, message: PeerMessage) {
         self.messages.push((to, message));
     }
@@ -51,7 +51,7 @@ impl Outbox for Sent {
 }
 
 struct Running {
-    replica: Replica<SimHandle, Sent>,
+    replica: Replica<SimHandle, RecordingOutbox>,
     inbox: Vec<Input>,
     /// The ordinal of this node's start. A link between two nodes is numbered by the later of their
     /// starts.
@@ -65,7 +65,7 @@ pub(crate) struct Nodes {
     disks: BTreeMap<u64, SimDisk>,
     running: BTreeMap<u64, Running>,
     /// The errors with which nodes have stopped.
-    pub(crate) ended: BTreeMap<u64, ReplicaError>,
+    pub(crate) stopped: BTreeMap<u64, ReplicaError>,
     now_us: u64,
     starts: u64,
     requests: u64,
@@ -82,8 +82,8 @@ impl Nodes {
             (id, disk)
         };
         let disks = set.nodes().into_iter().map(disk).collect();
-        let (running, ended) = (BTreeMap::new(), BTreeMap::new());
-        Nodes { disks, running, ended, now_us: 0, starts: 0, requests: 0 }
+        let (running, stopped) = (BTreeMap::new(), BTreeMap::new());
+        Nodes { disks, running, stopped, now_us: 0, starts: 0, requests: 0 }
     }
 
     pub(crate) fn ids(&self) -> Vec<u64> {
@@ -91,7 +91,11 @@ impl Nodes {
     }
 
     /// Starts a node, configures it with `prepare`, and connects it to the running nodes.
-    pub(crate) fn start(&mut self, id: u64, prepare: impl Fn(&mut Replica<SimHandle, Sent>)) {
+    pub(crate) fn start(
+        &mut self,
+        id: u64,
+        prepare: impl Fn(&mut Replica<SimHandle, RecordingOutbox>),
+    ) {
         self.starts += 1;
         let mut started = open(id, self.starts, self.disks[&id].handle());
         prepare(&mut started.replica);
@@ -113,30 +117,30 @@ impl Nodes {
     }
 
     fn end(&mut self, id: u64) {
-        let ended = self.running.remove(&id).expect("the node is running");
+        let stopped = self.running.remove(&id).expect("the node is running");
         for running in self.running.values_mut() {
-            let link = Link(ended.start.max(running.start));
+            let link = Link(stopped.start.max(running.start));
             running.inbox.push(Input::PeerLost { peer: NodeId(id), link });
         }
     }
 
-    pub(crate) fn read<T>(&self, id: u64, look: impl FnOnce(&State) -> T) -> T {
-        look(&self.running[&id].replica.state().read())
+    pub(crate) fn read<T>(&self, id: u64, probe: impl FnOnce(&State) -> T) -> T {
+        probe(&self.running[&id].replica.state().read())
     }
 
-    /// Steps until `look` returns `Some`. Panics after one minute of simulated time.
-    pub(crate) fn run_until<T>(&mut self, mut look: impl FnMut(&mut Nodes) -> Option<T>) -> T {
+    /// Steps until `probe` returns `Some`. Panics after one minute of simulated time.
+    pub(crate) fn run_until<T>(&mut self, mut probe: impl FnMut(&mut Nodes) -> Option<T>) -> T {
         for _ in 0..60_000 {
-            if let Some(found) = look(self) {
+            if let Some(found) = probe(self) {
                 return found;
             }
             self.step();
         }
-        panic!("timed out after a simulated minute; stopped nodes: {:?}", self.ended);
+        panic!("timed out after a simulated minute; stopped nodes: {:?}", self.stopped);
     }
 
     /// Advances the simulated time by `ms` milliseconds.
-    pub(crate) fn pass(&mut self, ms: u64) {
+    pub(crate) fn advance(&mut self, ms: u64) {
         (0..ms * 1_000 / STEP_US).for_each(|_| self.step());
     }
 
@@ -149,7 +153,7 @@ impl Nodes {
     }
 
     /// Runs until all running nodes have applied the longest log among them.
-    pub(crate) fn level(&mut self) {
+    pub(crate) fn catch_up(&mut self) {
         self.run_until(|nodes| {
             let last = nodes.running.values().map(|node| node.replica.raft().last_index()).max();
             let mut applied =
@@ -169,7 +173,7 @@ impl Nodes {
                 ValueRef::At(_) => Bytes::new(),
             };
             let history = [item.create_revision, item.mod_revision, item.version];
-            let located = item.wanted(key);
+            let located = item.value_request(key);
             items.push((Bytes::copy_from_slice(key), value, history, located.is_some()));
             wanted.extend(located);
         }
@@ -216,7 +220,7 @@ impl Nodes {
     }
 
     /// Delivers a message from node `from` to node `id`.
-    pub(crate) fn tell(&mut self, id: u64, from: u64, message: PeerMessage) {
+    pub(crate) fn deliver(&mut self, id: u64, from: u64, message: PeerMessage) {
         let link = Link(self.running[&id].start.max(self.running[&from].start));
         self.push(id, Input::Peer { from: NodeId(from), link, message });
     }
@@ -239,11 +243,11 @@ impl Nodes {
 
     fn step(&mut self) {
         self.now_us += STEP_US;
-        let (mut messages, mut ended) = (Vec::new(), Vec::new());
+        let (mut messages, mut stopped) = (Vec::new(), Vec::new());
         for (id, node) in &mut self.running {
             self.disks[id].advance(self.now_us);
             if let Err(error) = node.replica.turn(Micros(self.now_us), 1, &mut node.inbox) {
-                ended.push((*id, error));
+                stopped.push((*id, error));
             }
             let sent = std::mem::take(&mut node.replica.outbox().messages);
             messages.extend(sent.into_iter().map(|(to, message)| (*id, node.start, to.0, message)));
@@ -254,9 +258,9 @@ impl Nodes {
                 receiver.inbox.push(Input::Peer { from, link, message });
             }
         }
-        for (id, error) in ended {
+        for (id, error) in stopped {
             self.end(id);
-            self.ended.insert(id, error);
+            self.stopped.insert(id, error);
         }
     }
 }
@@ -293,7 +297,8 @@ fn open(id: u64, start: u64, disk: SimHandle) -> Running {
         cluster_id: charter.founding.cluster_id(),
         seed: id,
     };
-    let replica = Replica::new(options, engine, (&recovered, loader), &charter, Sent::default());
+    let replica =
+        Replica::new(options, engine, (&recovered, loader), &charter, RecordingOutbox::default());
     let replica = replica.expect("an earlier release's directory recovers");
     let Charter { founding, admitted, .. } = charter;
     let (index, roster) = (LogIndex(0), Roster::of_founders(&founding));

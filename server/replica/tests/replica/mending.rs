@@ -13,7 +13,11 @@ use crate::space::put;
 fn place(cluster: &mut Cluster, id: u64, key: &[u8]) -> Location {
     let state = cluster.node(id).state();
     let state = state.read();
-    state.get(key).and_then(|item| item.wanted(key)).expect("the value is not inline").location
+    state
+        .get(key)
+        .and_then(|item| item.value_request(key))
+        .expect("the value is not inline")
+        .location
 }
 
 /// Partitions a follower until it needs a snapshot, and returns its ID.

@@ -118,7 +118,7 @@ impl Ground {
             let wanted = (0..KEYS).map(|number| {
                 let state = state.read();
                 let item = state.get(&key(number)).expect("the key exists");
-                item.wanted(&key(number)).expect("the value is not inline")
+                item.value_request(&key(number)).expect("the value is not inline")
             });
             let fetch = Input::Fetch { reply_to, wanted: wanted.collect(), pin };
             self.cluster.push(id, fetch);

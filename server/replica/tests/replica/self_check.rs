@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use raft::LogIndex;
 use replica::{Answer, Finding, ReplicaError};
-use state::{Command, Flip, Origin, Outcome, Wait};
+use state::{BitFlip, Command, Origin, Outcome, Wait};
 
 use crate::cluster::Cluster;
 
@@ -34,7 +34,7 @@ fn put(cluster: &mut Cluster, leader: u64, keys: u64) {
 }
 
 /// Flips a bit in the node's state, as soon as the state has an item of that kind.
-fn flip(cluster: &mut Cluster, id: u64, flip: Flip) {
+fn flip(cluster: &mut Cluster, id: u64, flip: BitFlip) {
     cluster.run_until(|cluster| cluster.node(id).state().write().flip(flip, 5).then_some(()));
 }
 
@@ -62,7 +62,7 @@ fn assert_same_states(cluster: &mut Cluster) {
 
 #[test]
 fn flipped_bit_is_found_within_one_pass_and_mended() {
-    for what in [Flip::Key, Flip::Value, Flip::Session, Flip::Lock] {
+    for what in [BitFlip::Key, BitFlip::Value, BitFlip::Session, BitFlip::Lock] {
         for is_leader in [false, true] {
             let (mut cluster, leader) = filled();
             let id = if is_leader { leader } else { leader % 3 + 1 };
@@ -86,7 +86,7 @@ fn node_that_a_majority_contradicts_loads_its_state_anew() {
     for is_leader in [false, true] {
         let (mut cluster, leader) = filled();
         let id = if is_leader { leader } else { leader % 3 + 1 };
-        flip(&mut cluster, id, Flip::Time);
+        flip(&mut cluster, id, BitFlip::Time);
         put(&mut cluster, leader, 64);
         ended(&mut cluster, id);
         assert!(matches!(cluster.renew(id), Finding::Minority(_)));
@@ -102,7 +102,7 @@ fn node_that_is_contradicted_again_stops_and_says_what_to_do() {
     let (mut cluster, leader) = filled();
     let id = leader % 3 + 1;
     for _ in 0..2 {
-        flip(&mut cluster, id, Flip::Time);
+        flip(&mut cluster, id, BitFlip::Time);
         put(&mut cluster, leader, 64);
         ended(&mut cluster, id);
         if matches!(cluster.node(id).ended(), Err(ReplicaError::Quarantined { .. })) {
@@ -119,7 +119,7 @@ fn two_that_contradict_each_other_without_a_third_both_load_their_states_anew() 
     let (mut cluster, leader) = filled();
     let (other, third) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     cluster.cut_off(third);
-    flip(&mut cluster, other, Flip::Time);
+    flip(&mut cluster, other, BitFlip::Time);
     put(&mut cluster, leader, 64);
     for id in [leader, other] {
         ended(&mut cluster, id);

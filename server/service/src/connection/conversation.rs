@@ -17,7 +17,7 @@ use protocol::{
 use raft::Micros;
 use replica::{AcquireWait, Answer, ClientId, Input, Proposal, ReplyTo};
 use state::mutant::{self, Mutant};
-use state::{HISTORY_LEVEL, Outcome, State, sign_command};
+use state::{HISTORY_LEVEL, Outcome, State, set_principal};
 
 use super::Shared;
 use super::admission::Work;
@@ -267,7 +267,7 @@ impl<W: Wire> Conversation<W> {
         match plan {
             Plan::Write { room, wait, mut level, operations } => {
                 if self.guard.user() != 0 {
-                    sign_command(self.guard.user(), self.guard.credential(), &mut self.commands);
+                    set_principal(self.guard.user(), self.guard.credential(), &mut self.commands);
                     level = level.max(HISTORY_LEVEL);
                 }
                 let command = self.commands.split().freeze();

@@ -13,7 +13,7 @@ use protocol::{
 use replica::founding::{Founder, Part};
 use replica::simulated::{Node, charter, member};
 use replica::{ClientId, Input};
-use state::{Over, Record, Right, Verb, Verbs, prefix_end};
+use state::{Grant, Record, ResourceKind, Verb, Verbs, prefix_end};
 
 use super::{Budget, Conversation, Frames, Seats, Shared, answer_hello};
 use crate::edge::{ClientOutbox, Clients, Closing};
@@ -299,7 +299,7 @@ impl Asker {
         let end = prefix_end(prefix.as_bytes());
         let verbs = Verbs::of([Verb::Read, Verb::Write]);
         let (start, end) = (prefix.as_bytes(), end.as_deref());
-        let grant = Right { verbs, over: Over::Keys, start, end };
+        let grant = Grant { verbs, over: ResourceKind::Keys, start, end };
         let records = [
             Record::User(user),
             Record::Member { user, role },
@@ -309,7 +309,7 @@ impl Asker {
         let operations = records.map(|record| Operation::put(record.to_key(), "")).into();
         let mut requests = BytesMut::new();
         Request::Transaction { origin: Origin::NONE, operations }.encode_into(1, &mut requests);
-        while !founder.server.shared.state.read().rights().has_users() {
+        while !founder.server.shared.state.read().access_control().is_enforced() {
             founder.ask(&requests);
         }
         let Asker { server, .. } = founder;

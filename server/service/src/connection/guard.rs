@@ -8,7 +8,8 @@ use std::sync::atomic::Ordering;
 
 use protocol::{Condition, Error, ErrorCode, KeyRange, Operation};
 use state::{
-    ADMINISTRATOR, CommandRef, Credential, Demand, Granted, Refused, Rights, State, Target, Verb,
+    ADMINISTRATOR, AccessControl, CommandRef, Credential, Denial, Permission, State, Target,
+    UserPermissions, Verb,
 };
 
 use super::Shared;
@@ -20,11 +21,11 @@ use crate::queries::Query;
 #[derive(Debug)]
 pub struct Guard {
     caller: Caller,
-    rights: Arc<Rights>,
+    rights: Arc<AccessControl>,
     /// Whether everybody may do everything, by those.
     is_open: bool,
     /// What its user may do, by those.
-    granted: Option<Arc<Granted>>,
+    granted: Option<Arc<UserPermissions>>,
     /// The change of rights that they were taken at.
     seen: Option<u64>,
     /// Its number; 0 if it is nobody.
@@ -77,12 +78,12 @@ impl Guard {
 
     /// The same from a state at hand.
     pub(super) fn refresh_from(&mut self, state: &State) {
-        let newest = state.rights();
+        let newest = state.access_control();
         if !Arc::ptr_eq(newest, &self.rights) {
             self.rights = Arc::clone(newest);
-            self.is_open = !newest.has_users();
+            self.is_open = !newest.is_enforced();
             self.user = self.caller.number(state);
-            self.granted = newest.of_user(self.user).cloned();
+            self.granted = newest.permissions_of(self.user).cloned();
         }
     }
 
@@ -101,7 +102,7 @@ impl Guard {
         self.credential
     }
 
-    /// See [`Rights::hides_reserved_keys`].
+    /// See [`AccessControl::hides_reserved_keys`].
     #[inline]
     pub fn hides_reserved_keys(&self) -> bool {
         self.rights.hides_reserved_keys()
@@ -116,12 +117,12 @@ impl Guard {
     ///
     /// Requires: the guard was refreshed after the command was applied.
     #[cold]
-    pub(super) fn explain(&self, refused: Refused) -> Error {
+    pub(super) fn explain(&self, refused: Denial) -> Error {
         match (refused, self.check_user()) {
             // The command was signed before authentication was enabled, or before the feature
             // level rose. A retry is signed in full.
-            (Refused::Everything | Refused::Credential, Ok(())) => permissions_changed(),
-            (Refused::Credential, Err(error)) => {
+            (Denial::Everything | Denial::Credential, Ok(())) => permissions_changed(),
+            (Denial::Credential, Err(error)) => {
                 audit::refused(self.caller.name(), format_args!("no permission to {refused}"));
                 error
             }
@@ -152,9 +153,9 @@ impl Guard {
 
     /// Whether it may do this.
     #[inline]
-    pub fn check(&self, demand: &Demand<'_>) -> Result<(), Error> {
+    pub fn check(&self, demand: &Permission<'_>) -> Result<(), Error> {
         self.check_user()?;
-        if self.permits(demand) { Ok(()) } else { Err(self.refusal(Refused::of(demand))) }
+        if self.permits(demand) { Ok(()) } else { Err(self.refusal(Denial::of(demand))) }
     }
 
     /// Whether it may send this command. Where another node leads, that one says so.
@@ -167,46 +168,46 @@ impl Guard {
         if self.is_open() || !self.leads {
             return Ok(());
         }
-        let refused = command.refused(|demand| self.permits(demand));
+        let refused = command.first_denial(|demand| self.permits(demand));
         refused.map_or(Ok(()), |refused| Err(self.refusal(refused)))
     }
 
     /// Whether it may do what only administrators do, and what is not looked at again when it is applied.
     pub fn check_admin(&self) -> Result<(), Error> {
-        if self.is_behind { Err(not_known_yet()) } else { self.check(&Demand::ADMIN) }
+        if self.is_behind { Err(not_known_yet()) } else { self.check(&Permission::ADMIN) }
     }
 
     /// Whether it may keep a session alive that has this owner.
     pub(super) fn check_session(&self, owner: u64) -> Result<(), Error> {
         self.check_user()?;
         let is_own = self.is_open() || self.rights.may_use(self.user, owner);
-        if is_own { Ok(()) } else { Err(self.refusal(Refused::Session)) }
+        if is_own { Ok(()) } else { Err(self.refusal(Denial::Session)) }
     }
 
     /// Whether it may watch these keys. Unlike the checks, this writes no audit line.
     pub(super) fn may_watch(&self, range: &KeyRange) -> bool {
-        self.permits(&Demand::keys(Verb::Watch, &range.start, range.end.as_deref()))
+        self.permits(&Permission::keys(Verb::Watch, &range.start, range.end.as_deref()))
     }
 
     /// Whether it may know this.
     pub(super) fn check_query(&self, query: &Query) -> Result<(), Error> {
         let keys = |verb, range: &KeyRange| {
-            self.check(&Demand::keys(verb, &range.start, range.end.as_deref()))
+            self.check(&Permission::keys(verb, &range.start, range.end.as_deref()))
         };
         match query {
             _ if self.is_open() => Ok(()),
             Query::Get { key, .. } | Query::History { key, .. } => {
-                self.check(&Demand::key(Verb::Read, key))
+                self.check(&Permission::key(Verb::Read, key))
             }
             Query::Scan(scan) => keys(Verb::Read, &scan.range),
             Query::Count(count) => keys(Verb::Read, &count.range),
             Query::Watch(watch) => keys(Verb::Watch, &watch.range),
             Query::Transaction(transcript) => self.check_reads(&transcript.operations),
-            Query::Readers => self.check(&Demand { verb: Verb::Tail, target: Target::Nothing }),
-            Query::Lock { name } => self.check(&Demand::lock(Verb::Read, name)),
+            Query::Readers => self.check(&Permission { verb: Verb::Tail, target: Target::Nothing }),
+            Query::Lock { name } => self.check(&Permission::lock(Verb::Read, name)),
             Query::Locks { range, .. } => {
                 let target = Target::Locks(&range.start, range.end.as_deref());
-                self.check(&Demand { verb: Verb::Read, target })
+                self.check(&Permission { verb: Verb::Read, target })
             }
         }
     }
@@ -219,7 +220,7 @@ impl Guard {
             }
             Operation::Read(scan) => {
                 let KeyRange { start, end } = &scan.range;
-                self.check(&Demand::keys(Verb::Read, start, end.as_deref()))
+                self.check(&Permission::keys(Verb::Read, start, end.as_deref()))
             }
             // These are in the command.
             Operation::Require(
@@ -237,14 +238,14 @@ impl Guard {
     }
 
     #[inline]
-    fn permits(&self, demand: &Demand<'_>) -> bool {
-        let may = |granted: &Arc<Granted>| granted.permits(demand);
+    fn permits(&self, demand: &Permission<'_>) -> bool {
+        let may = |granted: &Arc<UserPermissions>| granted.permits(demand);
         self.is_open || self.user == ADMINISTRATOR || self.granted.as_ref().is_some_and(may)
     }
 
     /// Says what its user has no right to, here and in the log.
     #[cold]
-    pub(super) fn refusal(&self, refused: Refused) -> Error {
+    pub(super) fn refusal(&self, refused: Denial) -> Error {
         let name = self.caller.name();
         audit::refused(name, format_args!("no permission to {refused}"));
         let message = format!("permission denied: user {name} may not {refused}");

@@ -103,7 +103,7 @@ impl Confirmed {
             let Query::Get { key, .. } = &read.query else { return None };
             Some(&key[..])
         });
-        let found = state.warm(self.len(), keys);
+        let found = state.prefetch(self.len(), keys);
         if found.is_empty() {
             return;
         }

@@ -34,10 +34,10 @@ fn is_wanted(watch: &Watch, change: &ChangeRef<'_>) -> bool {
 
 /// Who made a revision. Of a user who is no longer there the number is left; there is no name where nobody had to say who he is.
 fn user_of(state: &State, revision: u64) -> Cow<'_, str> {
-    match state.stamp_of(revision).user {
+    match state.revision_meta(revision).user {
         0 => Cow::default(),
         user => {
-            let name = state.rights().name_of(user);
+            let name = state.access_control().user_name(user);
             name.map_or_else(|| format!("#{user:x}").into(), Cow::Borrowed)
         }
     }
@@ -130,7 +130,7 @@ impl View<'_> {
         };
         Event {
             revision: change.revision,
-            time_ms: self.state.stamp_of(change.revision).ms,
+            time_ms: self.state.revision_meta(change.revision).ms,
             user: user_of(self.state, change.revision).into(),
             key: Bytes::copy_from_slice(change.key),
             item: change.after.map(&mut see),

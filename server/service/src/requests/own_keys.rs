@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use protocol::{Condition, KeyRange, Operation, Request};
-use state::OWN_KEYS;
+use state::RESERVED_KEYS;
 
 /// Ends ranges that begin before the cluster's own keys in front of them.
 #[inline]
@@ -78,6 +78,6 @@ fn shorten(range: &mut KeyRange) {
 }
 
 fn shortened(start: &Bytes, end: Option<&Bytes>) -> Option<Bytes> {
-    let goes_beyond = end.is_none_or(|end| **end > *OWN_KEYS);
-    (**start < *OWN_KEYS && goes_beyond).then(|| Bytes::from_static(OWN_KEYS))
+    let goes_beyond = end.is_none_or(|end| **end > *RESERVED_KEYS);
+    (**start < *RESERVED_KEYS && goes_beyond).then(|| Bytes::from_static(RESERVED_KEYS))
 }

@@ -2,7 +2,7 @@
 
 use protocol::{Condition, Lifetime};
 use serde_json::{Map, Value};
-use state::{ConditionRef, Operation, Operations, Placed};
+use state::{ConditionRef, LocatedOperation, Operation, Operations};
 use support::json::insert_bytes;
 
 /// A summary of an operation. Values are shown only by their length.
@@ -107,7 +107,7 @@ fn lists<'a>(operation: &Operation<'a>) -> impl Iterator<Item = (&'static str, O
 /// Appends a line for each operation, with the lists of an `if` indented below it. `base` is the
 /// file offset of the entry.
 pub(super) fn lines(operations: Operations<'_>, base: u64, depth: usize, out: &mut Vec<String>) {
-    for Placed { operation, key_offset, .. } in operations.iter() {
+    for LocatedOperation { operation, key_offset, .. } in operations.iter() {
         let Summary { name, key, value_bytes, detail } = Summary::of(&operation);
         let (at, indent) = (base + key_offset as u64, 2 * depth);
         let value = value_bytes.map_or_else(String::new, |bytes| format!(", {bytes}-byte value"));
@@ -123,7 +123,7 @@ pub(super) fn lines(operations: Operations<'_>, base: u64, depth: usize, out: &m
 
 /// Converts the operations to a JSON array. `base` is the file offset of the entry.
 pub(super) fn objects(operations: Operations<'_>, base: u64) -> Value {
-    let object = |placed: Placed<'_>| {
+    let object = |placed: LocatedOperation<'_>| {
         let Summary { name, key, value_bytes, detail } = Summary::of(&placed.operation);
         let mut object = Map::new();
         object.insert("operation".to_owned(), name.into());

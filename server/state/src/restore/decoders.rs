@@ -11,14 +11,14 @@ use std::thread::JoinHandle;
 use parking_lot::Mutex;
 
 use super::super::codec::Reader;
-use super::super::keys::KeysStretch;
+use super::super::keys::KeysChunk;
 use super::super::snapshot::records::{Kind, Problem};
 use super::OUT_OF_ORDER;
-use super::items::{DecodedItem, Values, decode_item, fits_store};
+use super::items::{DecodedItem, Values, check_revisions, decode_item};
 use crate::bytes_reader::length_u32;
 
 /// The size of the chunk that a worker decodes at a time.
-const STRETCH_BYTES: usize = 1 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
 
 /// A chunk of length-prefixed key records. `first_key` is the position of its first key in the
 /// checkpoint.
@@ -39,21 +39,21 @@ pub(super) struct Bounds {
 }
 
 /// A decoded chunk, or the position of an invalid key and the reason.
-type Decoded = Result<KeysStretch, (u64, Problem)>;
+type DecodedChunk = Result<KeysChunk, (u64, Problem)>;
 
 /// The worker threads and their outstanding chunks.
 pub(super) struct Decoders {
     jobs: SyncSender<Job>,
-    decoded: Receiver<(u64, Decoded)>,
+    decoded: Receiver<(u64, DecodedChunk)>,
     threads: Vec<JoinHandle<()>>,
     /// The chunk that is being filled.
     bytes: Vec<u8>,
     keys_in_bytes: u64,
     /// The number of key records received so far.
     keys: u64,
-    given: u64,
+    dispatched: u64,
     taken: u64,
-    early: BTreeMap<u64, Decoded>,
+    early: BTreeMap<u64, DecodedChunk>,
 }
 
 impl Decoders {
@@ -76,7 +76,7 @@ impl Decoders {
             bytes: Vec::new(),
             keys_in_bytes: 0,
             keys: 0,
-            given: 0,
+            dispatched: 0,
             taken: 0,
             early: BTreeMap::new(),
         }
@@ -89,15 +89,15 @@ impl Decoders {
         self.bytes.extend_from_slice(record);
         self.keys += 1;
         self.keys_in_bytes += 1;
-        if self.bytes.len() >= STRETCH_BYTES {
-            self.hand_over(bounds);
+        if self.bytes.len() >= CHUNK_BYTES {
+            self.dispatch(bounds);
         }
     }
 
-    fn hand_over(&mut self, bounds: Bounds) {
-        let (number, first_key) = (self.given, self.keys - self.keys_in_bytes);
+    fn dispatch(&mut self, bounds: Bounds) {
+        let (number, first_key) = (self.dispatched, self.keys - self.keys_in_bytes);
         let bytes = std::mem::take(&mut self.bytes);
-        self.given += 1;
+        self.dispatched += 1;
         self.keys_in_bytes = 0;
         let job = Job { number, first_key, bounds, bytes };
         self.jobs.send(job).expect("the workers run until the sender is dropped");
@@ -106,14 +106,14 @@ impl Decoders {
     /// Dispatches the last, partially filled chunk.
     pub(super) fn end(&mut self, bounds: Bounds) {
         if !self.bytes.is_empty() {
-            self.hand_over(bounds);
+            self.dispatch(bounds);
         }
     }
 
     /// Returns the next chunk in order. Returns `None` if no chunk is outstanding, or if the next
     /// one is unfinished and `wait` is `Wait::No`.
-    pub(super) fn next(&mut self, wait: Wait) -> Option<Decoded> {
-        while self.taken < self.given {
+    pub(super) fn next(&mut self, wait: Wait) -> Option<DecodedChunk> {
+        while self.taken < self.dispatched {
             if let Some(decoded) = self.early.remove(&self.taken) {
                 self.taken += 1;
                 return Some(decoded);
@@ -148,7 +148,7 @@ impl Drop for Decoders {
 }
 
 /// The main loop of a worker thread.
-fn work(waiting: &Mutex<Receiver<Job>>, done: &Sender<(u64, Decoded)>) {
+fn work(waiting: &Mutex<Receiver<Job>>, done: &Sender<(u64, DecodedChunk)>) {
     loop {
         let next = waiting.lock().recv();
         let Ok(job) = next else { return };
@@ -158,19 +158,19 @@ fn work(waiting: &Mutex<Receiver<Job>>, done: &Sender<(u64, Decoded)>) {
     }
 }
 
-fn decode(job: &Job) -> Decoded {
-    let mut stretch = KeysStretch::new(job.first_key, job.bounds.recent_from);
+fn decode(job: &Job) -> DecodedChunk {
+    let mut chunk = KeysChunk::new(job.first_key, job.bounds.recent_from);
     let mut reader = Reader::new(&job.bytes);
     while let Some(length) = reader.u32() {
-        let number = job.first_key + stretch.count;
+        let number = job.first_key + chunk.count;
         let record = reader.take(length as usize).expect("a chunk contains only complete records");
         let decoded = decode_item(Kind::Key, record, Values::Located);
         let DecodedItem { key, item, .. } = decoded.map_err(|problem| (number, problem))?;
-        if !stretch.takes(key) {
+        if !chunk.accepts(key) {
             return Err((number, OUT_OF_ORDER));
         }
-        fits_store(&item, job.bounds.revision).map_err(|problem| (number, problem))?;
-        stretch.push(key, item);
+        check_revisions(&item, job.bounds.revision).map_err(|problem| (number, problem))?;
+        chunk.push(key, item);
     }
-    Ok(stretch)
+    Ok(chunk)
 }

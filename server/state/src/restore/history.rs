@@ -6,23 +6,23 @@ use std::hash::{BuildHasher, RandomState};
 
 use hashbrown::HashTable;
 
-use super::super::history::{History, Stamp, Stamped};
+use super::super::history::{History, MetaRun, RevisionMeta};
 use super::super::item::Item;
 use super::super::key::Key;
 use super::super::keys::Keys;
-use super::super::snapshot::records::{Past, Problem};
+use super::super::snapshot::records::{HistoryBounds, Problem};
 
 pub(super) struct HistoryBuilder {
     history: History,
     /// The store's revision, which no change may exceed.
     revision: u64,
     /// The time and user of the next change, if they differ from those of the previous change.
-    stamp: Option<Stamp>,
+    meta: Option<RevisionMeta>,
     /// The previous item of the next change's key, if that change is the key's first.
-    former: Option<(Key, Item)>,
+    previous: Option<(Key, Item)>,
     /// The keys that have a change so far. The table is never iterated, so its random order cannot
     /// affect the result.
-    seen: HashTable<Seen>,
+    seen: HashTable<ChangedKey>,
     hasher: RandomState,
     /// The number of changes that produced a key's current item.
     newest: u64,
@@ -31,7 +31,7 @@ pub(super) struct HistoryBuilder {
 }
 
 /// A key that has a change. The key's bytes are stored in its latest change.
-struct Seen {
+struct ChangedKey {
     hash: u64,
     /// The number of the key's latest change so far.
     last: u64,
@@ -41,12 +41,12 @@ struct Seen {
 }
 
 impl HistoryBuilder {
-    pub(super) fn new(past: Past, revision: u64) -> HistoryBuilder {
+    pub(super) fn new(past: HistoryBounds, revision: u64) -> HistoryBuilder {
         HistoryBuilder {
             history: History::new(past.floor, past.kept_from),
             revision,
-            stamp: None,
-            former: None,
+            meta: None,
+            previous: None,
             seen: HashTable::new(),
             hasher: RandomState::new(),
             newest: 0,
@@ -54,15 +54,15 @@ impl HistoryBuilder {
         }
     }
 
-    pub(super) fn add_stamp(&mut self, stamp: Stamp) {
-        self.stamp = Some(stamp);
+    pub(super) fn add_revision_meta(&mut self, meta: RevisionMeta) {
+        self.meta = Some(meta);
     }
 
-    pub(super) fn add_former(&mut self, key: Key, item: Item) -> Result<(), Problem> {
+    pub(super) fn add_previous(&mut self, key: Key, item: Item) -> Result<(), Problem> {
         if item.mod_revision >= self.history.kept_from() {
             return Err("its revision must be older than the retained history, but is not");
         }
-        match self.former.replace((key, item)) {
+        match self.previous.replace((key, item)) {
             None => Ok(()),
             Some(_) => Err("two previous versions are adjacent; a change must follow each one"),
         }
@@ -75,8 +75,8 @@ impl HistoryBuilder {
         key: &Key,
         mut after: Item,
     ) -> Result<(), Problem> {
-        let number = self.check_place(&after)?;
-        let (last, newest_revision) = self.see(keys, key, number);
+        let number = self.check_position(&after)?;
+        let (last, newest_revision) = self.record_change(keys, key, number);
         let as_newest = |item: &Item| {
             let found = newest_revision.filter(|revision| *revision == item.mod_revision);
             found.and_then(|_| keys.item(key.as_slice())).filter(|it| it.is_same_version(item))
@@ -97,9 +97,9 @@ impl HistoryBuilder {
         }
         let last = last.and_then(|last| self.history.changes().get(last)).map(|last| &last.after);
         self.open -= u64::from(last.is_some_and(is_open));
-        let before = match (self.former.take(), last) {
+        let before = match (self.previous.take(), last) {
             (None, last) => last.filter(|item| !item.is_absent()).cloned(),
-            (Some((former, item)), None) if former == *key => Some(item),
+            (Some((previous, item)), None) if previous == *key => Some(item),
             (Some(_), _) => return Err("the previous version of its key is recorded twice"),
         };
         if !follows(before.as_ref(), &after) {
@@ -107,32 +107,33 @@ impl HistoryBuilder {
                 "its version or create revision is inconsistent with the key's previous version",
             );
         }
-        if let Some(stamp) = self.stamp.take() {
-            self.history.note(Stamped { revision: after.mod_revision, stamp });
+        if let Some(meta) = self.meta.take() {
+            self.history.record_meta(MetaRun { revision: after.mod_revision, meta });
         }
         self.history.add(key.as_slice(), before, after);
         Ok(())
     }
 
     /// Records change `number` as the latest of its key. Returns the number of the key's previous
-    /// change and [`Seen::newest_revision`].
-    fn see(&mut self, keys: &Keys, key: &Key, number: u64) -> (Option<u64>, Option<u64>) {
+    /// change and [`ChangedKey::newest_revision`].
+    fn record_change(&mut self, keys: &Keys, key: &Key, number: u64) -> (Option<u64>, Option<u64>) {
         let (hash, changes) = (self.hasher.hash_one(key.as_slice()), self.history.changes());
-        let is_it = |seen: &Seen| {
+        let is_it = |seen: &ChangedKey| {
             seen.hash == hash && changes.get(seen.last).is_some_and(|last| last.key == *key)
         };
         if let Some(seen) = self.seen.find_mut(hash, is_it) {
             return (Some(std::mem::replace(&mut seen.last, number)), seen.newest_revision);
         }
         let newest_revision = keys.item(key.as_slice()).map(|item| item.mod_revision);
-        self.seen
-            .insert_unique(hash, Seen { hash, last: number, newest_revision }, |seen| seen.hash);
+        self.seen.insert_unique(hash, ChangedKey { hash, last: number, newest_revision }, |seen| {
+            seen.hash
+        });
         (None, newest_revision)
     }
 
     /// Checks that the revision and sub-revision of `after` follow the last change. Returns the
     /// number that the change will get.
-    fn check_place(&self, after: &Item) -> Result<u64, Problem> {
+    fn check_position(&self, after: &Item) -> Result<u64, Problem> {
         let changes = self.history.changes();
         let (number, revision) = (changes.end(), after.mod_revision);
         if !(self.history.kept_from()..=self.revision).contains(&revision)
@@ -141,8 +142,9 @@ impl HistoryBuilder {
             return Err("its revision is out of order");
         }
         let before = changes.last().filter(|last| last.revision() == revision);
-        let place = before.map_or(0, |before| (before.after.writes.place() + 1) & 0xFFFF);
-        if after.writes.place() != place {
+        let sub_revision =
+            before.map_or(0, |before| (before.after.version_word.sub_revision() + 1) & 0xFFFF);
+        if after.version_word.sub_revision() != sub_revision {
             return Err("its position among the changes of its revision is wrong");
         }
         Ok(number)
@@ -151,7 +153,7 @@ impl HistoryBuilder {
     /// Returns the history if its changes end in the current keys. `recent` is the number of
     /// current keys that were modified within the history.
     pub(super) fn finish(self, recent: u64) -> Result<History, Problem> {
-        if self.former.is_some() || self.open > 0 || self.newest != recent {
+        if self.previous.is_some() || self.open > 0 || self.newest != recent {
             return Err("the latest changes in the history do not match the current keys");
         }
         Ok(self.history)
@@ -161,10 +163,10 @@ impl HistoryBuilder {
 /// Returns whether one put or delete can turn `before` into `after`.
 fn follows(before: Option<&Item>, after: &Item) -> bool {
     match before {
-        None => after.writes.version() == 1 && after.create_revision == after.mod_revision,
+        None => after.version_word.version() == 1 && after.create_revision == after.mod_revision,
         Some(_) if after.is_absent() => true,
         Some(before) => {
-            after.writes.version() == before.writes.version() + 1
+            after.version_word.version() == before.version_word.version() + 1
                 && after.create_revision == before.create_revision
         }
     }

@@ -7,13 +7,13 @@ use engine::Location;
 
 use super::super::codec::Reader;
 use super::super::command::{KEY_BYTES_MAX, SESSION_WINDOW};
-use super::super::history::Stamp;
-use super::super::item::{INLINE_BYTES_MAX, Item, Writes};
+use super::super::history::RevisionMeta;
+use super::super::item::{INLINE_BYTES_MAX, Item, VersionWord};
 use super::super::key::Key;
-use super::super::session::{Answer, Session};
+use super::super::session::{CachedResponse, Session};
 use super::super::snapshot::records::{
-    ANSWER_BYTES, ITEM_HEADER_BYTES, Kind, LOCATION_BYTES, Problem, SESSION_HEADER_BYTES, TOO_LONG,
-    USER_BYTES, VALUE_HERE, VALUE_LOCATED, VALUE_NEWEST,
+    ITEM_HEADER_BYTES, Kind, LOCATION_BYTES, Problem, RESPONSE_BYTES, SESSION_HEADER_BYTES,
+    TOO_LONG, USER_BYTES, VALUE_EMBEDDED, VALUE_LOCATED, VALUE_NEWEST,
 };
 use super::super::value::{Digest, Stored, ValueRef};
 use super::COUNTER_MAX;
@@ -22,15 +22,15 @@ use super::COUNTER_MAX;
 /// 48 bits.
 const VERSION_MAX: u64 = 1 << 47;
 
-pub(super) const CUT: Problem = "its fields do not match its declared length";
+pub(super) const LENGTH_MISMATCH: Problem = "its fields do not match its declared length";
 
 /// A bound on slot numbers that no data directory reaches.
 const SLOTS_MAX: u32 = 1 << 22;
 
 /// Checks that an item's version and revisions are possible in a store at `revision`.
-pub(super) fn fits_store(item: &Item, revision: u64) -> Result<(), Problem> {
-    let Item { create_revision, mod_revision, writes, .. } = *item;
-    if writes.version() > VERSION_MAX {
+pub(super) fn check_revisions(item: &Item, revision: u64) -> Result<(), Problem> {
+    let Item { create_revision, mod_revision, version_word, .. } = *item;
+    if version_word.version() > VERSION_MAX {
         return Err("its version is invalid");
     }
     if create_revision > mod_revision || mod_revision > revision {
@@ -41,21 +41,22 @@ pub(super) fn fits_store(item: &Item, revision: u64) -> Result<(), Problem> {
 
 pub(super) fn decode_session(record: &[u8]) -> Result<(u64, Session), Problem> {
     let mut reader = Reader::new(record);
-    let (id, mut session, label_bytes, answers) = read_session_header(&mut reader).ok_or(CUT)?;
-    if label_bytes > KEY_BYTES_MAX || answers as u64 > SESSION_WINDOW {
+    let (id, mut session, label_bytes, responses) =
+        read_session_header(&mut reader).ok_or(LENGTH_MISMATCH)?;
+    if label_bytes > KEY_BYTES_MAX || responses as u64 > SESSION_WINDOW {
         return Err(TOO_LONG);
     }
     if session.lowest == 0 || session.generation == 0 || session.generation > COUNTER_MAX {
         return Err("its lowest sequence number or its generation number is out of range");
     }
-    let label = reader.take(label_bytes).ok_or(CUT)?;
-    if reader.remaining() == USER_BYTES + answers * ANSWER_BYTES {
+    let label = reader.take(label_bytes).ok_or(LENGTH_MISMATCH)?;
+    if reader.remaining() == USER_BYTES + responses * RESPONSE_BYTES {
         session.user = reader.u64().filter(|user| *user != 0).ok_or("its user ID is invalid")?;
     }
-    let answers = reader.take(answers * ANSWER_BYTES);
-    let answers = answers.filter(|_| reader.remaining() == 0).ok_or(CUT)?;
+    let responses = reader.take(responses * RESPONSE_BYTES);
+    let responses = responses.filter(|_| reader.remaining() == 0).ok_or(LENGTH_MISMATCH)?;
     session.label = label.into();
-    session.window = decode_window(session.lowest, answers)?;
+    session.window = decode_window(session.lowest, responses)?;
     Ok((id, session))
 }
 
@@ -72,15 +73,18 @@ fn read_session_header(reader: &mut Reader<'_>) -> Option<(u64, Session, usize, 
         window: VecDeque::new(),
     };
     let label_bytes = reader.u32()? as usize;
-    let answers = reader.u32()? as usize;
+    let responses = reader.u32()? as usize;
     assert_eq!(before - reader.remaining(), SESSION_HEADER_BYTES);
-    Some((id, session, label_bytes, answers))
+    Some((id, session, label_bytes, responses))
 }
 
-fn decode_window(lowest: u64, answers: &[u8]) -> Result<VecDeque<Option<Answer>>, Problem> {
+fn decode_window(
+    lowest: u64,
+    responses: &[u8],
+) -> Result<VecDeque<Option<CachedResponse>>, Problem> {
     let mut window = VecDeque::new();
-    let mut reader = Reader::new(answers);
-    while let Some((sequence, words)) = read_answer(&mut reader) {
+    let mut reader = Reader::new(responses);
+    while let Some((sequence, words)) = read_response(&mut reader) {
         let place = sequence.checked_sub(lowest).filter(|place| *place < SESSION_WINDOW);
         let place = place.ok_or("a cached response has an out-of-range sequence number")?;
         let place = usize::try_from(place).expect("the offset is below the window size");
@@ -89,30 +93,30 @@ fn decode_window(lowest: u64, answers: &[u8]) -> Result<VecDeque<Option<Answer>>
         }
         window.resize(place, None);
         window.push_back(Some(
-            Answer::from_words(words).ok_or("a cached response has an unknown type")?,
+            CachedResponse::from_words(words).ok_or("a cached response has an unknown type")?,
         ));
     }
     Ok(window)
 }
 
-fn read_answer(reader: &mut Reader<'_>) -> Option<(u64, [u64; 3])> {
+fn read_response(reader: &mut Reader<'_>) -> Option<(u64, [u64; 3])> {
     Some((reader.u64()?, [reader.u64()?, reader.u64()?, reader.u64()?]))
 }
 
 /// Decodes the time and user of a run of revisions.
-pub(super) fn decode_stamp(record: &[u8]) -> Result<Stamp, Problem> {
+pub(super) fn decode_revision_meta(record: &[u8]) -> Result<RevisionMeta, Problem> {
     let mut reader = Reader::new(record);
-    let ms = reader.u64().ok_or(CUT)?;
+    let ms = reader.u64().ok_or(LENGTH_MISMATCH)?;
     let user = match reader.remaining() {
         0 => 0,
-        _ => reader.u64().filter(|user| *user != 0).ok_or(CUT)?,
+        _ => reader.u64().filter(|user| *user != 0).ok_or(LENGTH_MISMATCH)?,
     };
-    if reader.remaining() == 0 { Ok(Stamp { ms, user }) } else { Err(CUT) }
+    if reader.remaining() == 0 { Ok(RevisionMeta { ms, user }) } else { Err(LENGTH_MISMATCH) }
 }
 
 /// Decodes the name and offset of a consumer.
-pub(super) fn decode_reader(record: &[u8]) -> Result<(Key, u64), Problem> {
-    let (revision, name) = record.split_first_chunk().ok_or(CUT)?;
+pub(super) fn decode_consumer(record: &[u8]) -> Result<(Key, u64), Problem> {
+    let (revision, name) = record.split_first_chunk().ok_or(LENGTH_MISMATCH)?;
     if name.is_empty() {
         return Err("its name is empty");
     }
@@ -125,7 +129,7 @@ pub(super) enum Values {
     /// As locations in this node's log, as in a checkpoint.
     Located,
     /// Embedded in the record, as in a peer's snapshot.
-    Here,
+    Embedded,
 }
 
 /// A decoded item record.
@@ -145,7 +149,7 @@ pub(super) fn decode_item(
 ) -> Result<DecodedItem<'_>, Problem> {
     let mut reader = Reader::new(record);
     let ItemRecord { key_bytes, value_bytes, checksum, form, mut item } =
-        read_item_header(&mut reader).ok_or(CUT)?;
+        read_item_header(&mut reader).ok_or(LENGTH_MISMATCH)?;
     item.value = Stored::Missing(Digest::new(value_bytes, checksum).ok_or(TOO_LONG)?);
     if key_bytes == 0 || key_bytes > KEY_BYTES_MAX {
         return Err(TOO_LONG);
@@ -153,10 +157,10 @@ pub(super) fn decode_item(
     if item.is_absent() && kind != Kind::Change {
         return Err("its version is invalid");
     }
-    let key = reader.take(key_bytes).ok_or(CUT)?;
+    let key = reader.take(key_bytes).ok_or(LENGTH_MISMATCH)?;
     let rest = reader.take(reader.remaining()).unwrap_or_default();
     match form {
-        VALUE_HERE if rest.len() == value_bytes => {
+        VALUE_EMBEDDED if rest.len() == value_bytes => {
             if crc32fast::hash(rest) != checksum {
                 return Err("its value does not match its checksum");
             }
@@ -164,7 +168,7 @@ pub(super) fn decode_item(
                 return Err("its value is too large to be stored inline in a checkpoint");
             }
             if value_bytes <= INLINE_BYTES_MAX {
-                item.value.place(ValueRef::Inline(rest));
+                item.value.set_storage(ValueRef::Inline(rest));
             }
             Ok(DecodedItem { key, item, value: rest })
         }
@@ -175,7 +179,7 @@ pub(super) fn decode_item(
         {
             let location = Reader::new(rest).u64().and_then(Location::from_u64);
             let location = location.filter(|location| location.slot() < SLOTS_MAX);
-            item.value.place(ValueRef::At(location.ok_or("its location is invalid")?));
+            item.value.set_storage(ValueRef::At(location.ok_or("its location is invalid")?));
             Ok(DecodedItem { key, item, value: &[] })
         }
         VALUE_NEWEST
@@ -207,7 +211,7 @@ fn read_item_header(reader: &mut Reader<'_>) -> Option<ItemRecord> {
             value: Stored::Missing(Digest::default()),
             create_revision: reader.u64()?,
             mod_revision: reader.u64()?,
-            writes: Writes(reader.u64()?),
+            version_word: VersionWord(reader.u64()?),
             end: reader.u64()?,
         },
     };

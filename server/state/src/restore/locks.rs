@@ -9,9 +9,9 @@ use super::super::command::{KEY_BYTES_MAX, LockTerms};
 use super::super::key::Key;
 use super::super::lock::{Claim, Holder, Lock, Locks, Queue, Waiter};
 use super::super::session::Sessions;
-use super::super::snapshot::records::{CLAIM_BYTES, Framing, LONE_WAITER_BYTES, Problem};
+use super::super::snapshot::records::{CLAIM_BYTES, Framing, Problem, V2_WAITER_BYTES};
 use super::COUNTER_MAX;
-use super::items::CUT;
+use super::items::LENGTH_MISMATCH;
 
 /// The part of a lock record that precedes its claims.
 struct Header<'a> {
@@ -25,31 +25,33 @@ struct Header<'a> {
 pub(super) fn decode_lock(framing: Framing, record: &[u8]) -> Result<(Key, Lock), Problem> {
     let mut reader = Reader::new(record);
     let header = match framing {
-        Framing::Bare => read_lone_header(&mut reader),
-        Framing::Headed => read_header(&mut reader),
+        Framing::Unprefixed => read_v2_header(&mut reader),
+        Framing::Prefixed => read_header(&mut reader),
     };
-    let Header { holder, mut queue, name, holders, waiters } = header.ok_or(CUT)?;
+    let Header { holder, mut queue, name, holders, waiters } = header.ok_or(LENGTH_MISMATCH)?;
     if name.is_empty() || name.len() > KEY_BYTES_MAX {
         return Err("its name is empty or too long");
     }
     if queue.next_ticket > COUNTER_MAX || queue.closed_until_ms > COUNTER_MAX {
         return Err("its queue counter or the end of its lock delay is out of range");
     }
-    let waiter_bytes = if framing == Framing::Bare { LONE_WAITER_BYTES } else { CLAIM_BYTES };
+    let waiter_bytes = if framing == Framing::Unprefixed { V2_WAITER_BYTES } else { CLAIM_BYTES };
     let claims = holders.checked_mul(CLAIM_BYTES).zip(waiters.checked_mul(waiter_bytes));
     if claims.and_then(|(holders, waiters)| holders.checked_add(waiters))
         != Some(reader.remaining())
     {
-        return Err(CUT);
+        return Err(LENGTH_MISMATCH);
     }
     let mut held = SmallVec::from_iter(holder);
     for _ in 0..holders {
-        let (claim, token, terms, since_ms) = read_claim(&mut reader, framing).ok_or(CUT)?;
+        let (claim, token, terms, since_ms) =
+            read_claim(&mut reader, framing).ok_or(LENGTH_MISMATCH)?;
         held.push(Holder { claim, token, terms, since_ms });
     }
     let mut ticket_min = 0;
     for _ in 0..waiters {
-        let (claim, ticket, terms, since_ms) = read_claim(&mut reader, framing).ok_or(CUT)?;
+        let (claim, ticket, terms, since_ms) =
+            read_claim(&mut reader, framing).ok_or(LENGTH_MISMATCH)?;
         if ticket < ticket_min || ticket >= queue.next_ticket {
             return Err("its queue is out of order");
         }
@@ -68,7 +70,7 @@ fn read_header<'a>(reader: &mut Reader<'a>) -> Option<Header<'a>> {
 }
 
 /// Reads a version 2 lock header, which includes the lock's only holder.
-fn read_lone_header<'a>(reader: &mut Reader<'a>) -> Option<Header<'a>> {
+fn read_v2_header<'a>(reader: &mut Reader<'a>) -> Option<Header<'a>> {
     let (name_bytes, waiters) = (reader.u32()? as usize, reader.u32()? as usize);
     let claim = Claim { session: reader.u64()?, sequence: reader.u64()? };
     let holder = Holder { claim, token: reader.u64()?, terms: LockTerms::PLAIN, since_ms: 0 };
@@ -86,7 +88,7 @@ fn read_lone_header<'a>(reader: &mut Reader<'a>) -> Option<Header<'a>> {
 fn read_claim(reader: &mut Reader<'_>, framing: Framing) -> Option<(Claim, u64, LockTerms, u64)> {
     let claim = Claim { session: reader.u64()?, sequence: reader.u64()? };
     let number = reader.u64()?;
-    if framing == Framing::Bare {
+    if framing == Framing::Unprefixed {
         return Some((claim, number, LockTerms::PLAIN, 0));
     }
     Some((claim, number, LockTerms::from_word(reader.u64()?), reader.u64()?))

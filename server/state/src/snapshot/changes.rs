@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 use engine::tree::Tree;
 
 use super::super::changes::{Change, Changes};
-use super::super::history::{History, Stamped, Stamps};
+use super::super::history::{History, MetaRun, MetaRuns};
 use super::super::item::Item;
 use super::records::{self, Framing, Kind};
 
@@ -15,14 +15,14 @@ use super::records::{self, Framing, Kind};
 pub(super) struct ChangesView {
     kept_from: u64,
     changes: Changes,
-    stamps: Stamps,
+    meta_runs: MetaRuns,
     /// The number of the next change to encode.
     next: u64,
-    /// The index of the first element of `stamps` that is not yet encoded.
-    next_stamp: usize,
+    /// The index of the first element of `meta_runs` that is not yet encoded.
+    next_meta_run: usize,
     /// The revision of the last encoded change.
     last_revision: u64,
-    latest: Latest,
+    latest: LatestRevisions,
 }
 
 /// A bitmap of the retained revisions that are the `mod_revision` of a current key.
@@ -30,12 +30,12 @@ pub(super) struct ChangesView {
 /// The encoder must know for each change whether it is its key's latest. Looking up every key would
 /// cost about as much as the original writes.
 #[derive(Clone, Default)]
-struct Latest(Vec<u64>);
+struct LatestRevisions(Vec<u64>);
 
-impl Latest {
+impl LatestRevisions {
     /// Sets the bit for the revision `kept_from + offset`.
     fn add(&mut self, offset: u64) {
-        let (word, bit) = Latest::place(offset);
+        let (word, bit) = LatestRevisions::place(offset);
         if word >= self.0.len() {
             self.0.resize(word + 1, 0);
         }
@@ -43,7 +43,7 @@ impl Latest {
     }
 
     fn contains(&self, offset: u64) -> bool {
-        let (word, bit) = Latest::place(offset);
+        let (word, bit) = LatestRevisions::place(offset);
         self.0.get(word).is_some_and(|bits| bits & bit != 0)
     }
 
@@ -58,8 +58,14 @@ impl ChangesView {
         let Some(history) = history else { return ChangesView::default() };
         let changes = history.changes().clone();
         let next = changes.first();
-        let stamps = history.stamps().clone();
-        ChangesView { kept_from: history.kept_from(), changes, stamps, next, ..Default::default() }
+        let meta_runs = history.meta_runs().clone();
+        ChangesView {
+            kept_from: history.kept_from(),
+            changes,
+            meta_runs,
+            next,
+            ..Default::default()
+        }
     }
 
     /// Records the `mod_revision` of a current key. Every key passes through here before the
@@ -92,14 +98,15 @@ impl ChangesView {
                 return ControlFlow::Break(());
             }
             let revision = change.revision();
-            let is_made = |stamped: &&Stamped| stamped.revision <= revision;
-            let stamps = self.stamps.range(self.next_stamp..).take_while(is_made);
+            let is_made = |run: &&MetaRun| run.revision <= revision;
+            let meta_runs = self.meta_runs.range(self.next_meta_run..).take_while(is_made);
             let (passed, last) =
-                stamps.fold((0, None), |(passed, _), stamped| (passed + 1, Some(stamped.stamp)));
-            if let Some(stamp) = last {
-                Framing::Headed.put(Kind::Stamp, out, |out| records::encode_stamp(stamp, out));
+                meta_runs.fold((0, None), |(passed, _), run| (passed + 1, Some(run.meta)));
+            if let Some(meta) = last {
+                Framing::Prefixed
+                    .put(Kind::RevisionMeta, out, |out| records::encode_revision_meta(meta, out));
             }
-            self.next_stamp += passed;
+            self.next_meta_run += passed;
             let is_first = mem::replace(&mut self.last_revision, revision) != revision;
             let is_only = is_first && changes.peek().is_none_or(|next| next.revision() != revision);
             let is_newest = || {
@@ -126,10 +133,10 @@ fn encode_change(
     let Change { key, before, after } = change;
     let key = key.as_slice();
     if !before.is_absent() && before.mod_revision < kept_from {
-        Framing::Headed.put(Kind::Former, out, |out| records::encode_item(key, before, out));
+        Framing::Prefixed.put(Kind::Previous, out, |out| records::encode_item(key, before, out));
     }
     // Repeating an inline value is cheaper than looking up the key.
     let has_value = after.location().is_none() || !is_newest();
     let encode = if has_value { records::encode_item } else { records::encode_newest };
-    Framing::Headed.put(Kind::Change, out, |out| encode(key, after, out));
+    Framing::Prefixed.put(Kind::Change, out, |out| encode(key, after, out));
 }

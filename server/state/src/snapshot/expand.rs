@@ -7,7 +7,7 @@ use engine::{Location, Wanted};
 
 use super::super::codec::Reader;
 use super::records::{
-    Counts, Framing, Header, ITEM_HEADER_BYTES, Place, VALUE_HERE, VALUE_LOCATED,
+    Counts, Framing, Header, ITEM_HEADER_BYTES, RecordExtent, VALUE_EMBEDDED, VALUE_LOCATED,
 };
 
 /// A piece of an expanded snapshot.
@@ -25,11 +25,11 @@ pub enum Piece {
 pub struct Expander {
     buffer: Vec<u8>,
     /// `None` until the header is decoded.
-    left: Option<Left>,
+    remaining: Option<Remaining>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Left {
+struct Remaining {
     framing: Framing,
     /// The number of records still expected.
     counts: Counts,
@@ -40,25 +40,29 @@ struct Left {
 /// The checkpoint cannot be decoded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("the checkpoint's state cannot be decoded")]
-pub struct NotAState;
+pub struct InvalidCheckpoint;
 
 impl Expander {
     /// Returns how many bytes longer the snapshot is than the checkpoint, or `None` before the
     /// header is decoded.
     pub fn located_bytes(&self) -> Option<u64> {
-        self.left.map(|left| left.located_bytes)
+        self.remaining.map(|remaining| remaining.located_bytes)
     }
 
     /// Consumes the next bytes of the checkpoint and appends the pieces of all complete records.
     /// Returns the expanded size of those records.
-    pub fn push(&mut self, bytes: &[u8], pieces: &mut Vec<Piece>) -> Result<u64, NotAState> {
+    pub fn push(
+        &mut self,
+        bytes: &[u8],
+        pieces: &mut Vec<Piece>,
+    ) -> Result<u64, InvalidCheckpoint> {
         let mut buffer = std::mem::take(&mut self.buffer);
         buffer.extend_from_slice(bytes);
         let mut rest = buffer.as_slice();
         let mut added = 0;
         while !rest.is_empty() {
             let Some((taken, bytes)) = self.take_next(rest, pieces)? else { break };
-            rest = rest.get(taken..).ok_or(NotAState)?;
+            rest = rest.get(taken..).ok_or(InvalidCheckpoint)?;
             added += bytes;
         }
         self.buffer = rest.to_vec();
@@ -71,22 +75,24 @@ impl Expander {
         &mut self,
         rest: &[u8],
         pieces: &mut Vec<Piece>,
-    ) -> Result<Option<(usize, u64)>, NotAState> {
-        let Some(left) = &mut self.left else {
-            let Some(header) = Header::decode(rest).map_err(|_| NotAState)? else {
+    ) -> Result<Option<(usize, u64)>, InvalidCheckpoint> {
+        let Some(remaining) = &mut self.remaining else {
+            let Some(header) = Header::decode(rest).map_err(|_| InvalidCheckpoint)? else {
                 return Ok(None);
             };
             let (framing, counts) = (header.framing(), header.counts);
-            self.left = Some(Left { framing, counts, located_bytes: header.located_bytes });
-            let bytes = rest.get(..header.bytes()).ok_or(NotAState)?;
+            self.remaining =
+                Some(Remaining { framing, counts, located_bytes: header.located_bytes });
+            let bytes = rest.get(..header.bytes()).ok_or(InvalidCheckpoint)?;
             return Ok(Some((bytes.len(), put(bytes, pieces))));
         };
-        let place = left.framing.find(&left.counts, rest).map_err(|_| NotAState)?;
-        let Some(place) = place else { return Ok(None) };
-        let Some(record) = rest.get(..place.head_bytes + place.bytes) else { return Ok(None) };
-        left.counts.take(place.kind);
-        let bytes = if place.kind.is_item() {
-            put_item(record, place, pieces).ok_or(NotAState)?
+        let extent =
+            remaining.framing.find(&remaining.counts, rest).map_err(|_| InvalidCheckpoint)?;
+        let Some(extent) = extent else { return Ok(None) };
+        let Some(record) = rest.get(..extent.prefix_bytes + extent.bytes) else { return Ok(None) };
+        remaining.counts.take(extent.kind);
+        let bytes = if extent.kind.is_item() {
+            put_item(record, extent, pieces).ok_or(InvalidCheckpoint)?
         } else {
             put(record, pieces)
         };
@@ -94,8 +100,8 @@ impl Expander {
     }
 }
 
-fn put_item(record: &[u8], place: Place, pieces: &mut Vec<Piece>) -> Option<u64> {
-    let (head, item) = record.split_at_checked(place.head_bytes)?;
+fn put_item(record: &[u8], extent: RecordExtent, pieces: &mut Vec<Piece>) -> Option<u64> {
+    let (prefix, item) = record.split_at_checked(extent.prefix_bytes)?;
     let mut reader = Reader::new(item);
     let key_bytes = reader.u32()? as usize;
     let (value_bytes, checksum, form) = (reader.u32()?, reader.u32()?, reader.u32()?);
@@ -108,11 +114,12 @@ fn put_item(record: &[u8], place: Place, pieces: &mut Vec<Piece>) -> Option<u64>
     let key = middle.get(ITEM_HEADER_BYTES - 16..)?;
     let location = Location::from_u64(Reader::new(location).u64()?)?;
     let mut bytes = 0;
-    if let Some((kind, _)) = head.split_first_chunk::<4>() {
+    if let Some((kind, _)) = prefix.split_first_chunk::<4>() {
         let whole = u32::try_from(ITEM_HEADER_BYTES + key_bytes).ok()?.checked_add(value_bytes)?;
         bytes += put(kind, pieces) + put(&whole.to_le_bytes(), pieces);
     }
-    bytes += put(lengths, pieces) + put(&VALUE_HERE.to_le_bytes(), pieces) + put(middle, pieces);
+    bytes +=
+        put(lengths, pieces) + put(&VALUE_EMBEDDED.to_le_bytes(), pieces) + put(middle, pieces);
     let key = Bytes::copy_from_slice(key);
     pieces.push(Piece::Value(Wanted { location, key, value_bytes, checksum }));
     Some(bytes + u64::from(value_bytes))

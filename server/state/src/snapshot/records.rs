@@ -7,11 +7,11 @@
 use super::super::changes::Change;
 use super::super::codec::Reader;
 use super::super::command::{KEY_BYTES_MAX, SESSION_WINDOW, VALUE_BYTES_MAX};
-use super::super::history::Stamp;
+use super::super::consumers::CONSUMER_NAME_BYTES_MAX;
+use super::super::history::RevisionMeta;
 use super::super::item::{INLINE_BYTES_MAX, Item};
 use super::super::key::Key;
 use super::super::lock::{Claim, Holder, Lock, Waiter};
-use super::super::readers::READER_BYTES_MAX;
 use super::super::session::Session;
 use super::super::value::ValueRef;
 use crate::bytes_reader::length_u32;
@@ -25,26 +25,26 @@ pub(crate) const SNAPSHOT_VERSION_MIN: u32 = 2;
 pub(crate) const MAGIC: [u8; 8] = *b"hfstate\0";
 /// The header size in version 2. Version 3 adds three words.
 const HEADER_BYTES_MIN: usize = 112;
-const PAST_BYTES: usize = 24;
+const HISTORY_BOUNDS_BYTES: usize = 24;
 /// The header's checksum and a zero `u32`.
 const HEADER_END_BYTES: usize = 8;
-const HEAD_BYTES: usize = 8;
+const PREFIX_BYTES: usize = 8;
 pub(crate) const SESSION_HEADER_BYTES: usize = 56;
-pub(crate) const ANSWER_BYTES: usize = 32;
+pub(crate) const RESPONSE_BYTES: usize = 32;
 /// The size of a lock header in version 2, which includes the lock's only holder.
-pub(crate) const LONE_LOCK_HEADER_BYTES: usize = 40;
-pub(crate) const LONE_WAITER_BYTES: usize = 24;
+pub(crate) const V2_LOCK_HEADER_BYTES: usize = 40;
+pub(crate) const V2_WAITER_BYTES: usize = 24;
 pub(crate) const LOCK_HEADER_BYTES: usize = 28;
 /// The size of an encoded holder or waiter.
 pub(crate) const CLAIM_BYTES: usize = 40;
 pub(crate) const ITEM_HEADER_BYTES: usize = 48;
 pub(crate) const LOCATION_BYTES: usize = 8;
 /// The size of a revision metadata record that includes a user ID.
-const STAMP_BYTES_MAX: usize = 16;
-pub(crate) const READER_HEADER_BYTES: usize = 8;
+const REVISION_META_BYTES_MAX: usize = 16;
+pub(crate) const CONSUMER_HEADER_BYTES: usize = 8;
 
 /// Value encoding in an item record: the value follows the key.
-pub(crate) const VALUE_HERE: u32 = 0;
+pub(crate) const VALUE_EMBEDDED: u32 = 0;
 /// Value encoding in an item record: the value's location follows the key.
 pub(crate) const VALUE_LOCATED: u32 = 1;
 /// Value encoding in a change record: the value is that of the key's current item.
@@ -58,13 +58,13 @@ pub(crate) enum Kind {
     /// The current item of a key.
     Key = 3,
     /// The item that a key had before its first retained change, which is the next record.
-    Former = 4,
+    Previous = 4,
     /// The item or tombstone that a change produced.
     Change = 5,
     /// The time and user of the changes that follow.
-    Stamp = 6,
+    RevisionMeta = 6,
     /// The offset of a consumer.
-    Reader = 7,
+    Consumer = 7,
 }
 
 impl Kind {
@@ -73,37 +73,37 @@ impl Kind {
             Kind::Session => "session",
             Kind::Lock => "lock",
             Kind::Key => "key",
-            Kind::Former => "previous version",
+            Kind::Previous => "previous version",
             Kind::Change => "change",
-            Kind::Stamp => "stamp",
-            Kind::Reader => "reader",
+            Kind::RevisionMeta => "stamp",
+            Kind::Consumer => "reader",
         }
     }
 
     /// Returns whether records of this kind use the item encoding.
     pub(crate) fn is_item(self) -> bool {
-        matches!(self, Kind::Key | Kind::Former | Kind::Change)
+        matches!(self, Kind::Key | Kind::Previous | Kind::Change)
     }
 
     /// Returns the maximum record length, or `None` for locks, whose queues are unbounded.
     fn bytes_max(self) -> Option<usize> {
         match self {
             Kind::Session => {
-                let answers = usize::try_from(SESSION_WINDOW).ok()?;
-                Some(SESSION_HEADER_BYTES + KEY_BYTES_MAX + answers * ANSWER_BYTES)
+                let responses = usize::try_from(SESSION_WINDOW).ok()?;
+                Some(SESSION_HEADER_BYTES + KEY_BYTES_MAX + responses * RESPONSE_BYTES)
             }
             Kind::Lock => None,
-            Kind::Key | Kind::Former | Kind::Change => {
+            Kind::Key | Kind::Previous | Kind::Change => {
                 Some(ITEM_HEADER_BYTES + KEY_BYTES_MAX + VALUE_BYTES_MAX)
             }
-            Kind::Stamp => Some(STAMP_BYTES_MAX),
-            Kind::Reader => Some(READER_HEADER_BYTES + READER_BYTES_MAX),
+            Kind::RevisionMeta => Some(REVISION_META_BYTES_MAX),
+            Kind::Consumer => Some(CONSUMER_HEADER_BYTES + CONSUMER_NAME_BYTES_MAX),
         }
     }
 
     fn from_u32(kind: u32) -> Option<Kind> {
-        let items = [Kind::Key, Kind::Former, Kind::Change, Kind::Stamp];
-        let others = [Kind::Session, Kind::Lock, Kind::Reader];
+        let items = [Kind::Key, Kind::Previous, Kind::Change, Kind::RevisionMeta];
+        let others = [Kind::Session, Kind::Lock, Kind::Consumer];
         items.into_iter().chain(others).find(|known| *known as u32 == kind)
     }
 }
@@ -122,12 +122,12 @@ pub(crate) struct Header {
     pub(crate) located_bytes: u64,
     pub(crate) hash: u128,
     /// The bounds of the history; `None` at the first feature level.
-    pub(crate) past: Option<Past>,
+    pub(crate) history_bounds: Option<HistoryBounds>,
 }
 
 /// The lower bounds of the retained history.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Past {
+pub(crate) struct HistoryBounds {
     /// The oldest revision that can be read.
     pub(crate) floor: u64,
     /// The first revision whose changes are all retained.
@@ -138,7 +138,7 @@ pub(crate) struct Past {
 /// versions are not counted, because a change always follows them.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub(crate) struct Counts {
-    pub(crate) readers: u64,
+    pub(crate) consumers: u64,
     pub(crate) sessions: u64,
     pub(crate) locks: u64,
     pub(crate) keys: u64,
@@ -155,22 +155,22 @@ pub(crate) enum HeaderError {
 
 impl Header {
     fn version(&self) -> u32 {
-        if self.past.is_some() { SNAPSHOT_VERSION } else { SNAPSHOT_VERSION_MIN }
+        if self.history_bounds.is_some() { SNAPSHOT_VERSION } else { SNAPSHOT_VERSION_MIN }
     }
 
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         let start = out.len();
         let Header { applied_index, time_ms, revision, grants, sessions_opened, .. } = *self;
-        let Counts { readers, sessions, locks, keys, changes } = self.counts;
+        let Counts { consumers, sessions, locks, keys, changes } = self.counts;
         out.extend_from_slice(&MAGIC);
         put_lengths([self.version()], out);
-        let readers = u16::try_from(readers).expect("there are at most 1,000 consumers");
+        let consumers = u16::try_from(consumers).expect("there are at most 1,000 consumers");
         out.extend_from_slice(&self.level.to_le_bytes());
-        out.extend_from_slice(&readers.to_le_bytes());
+        out.extend_from_slice(&consumers.to_le_bytes());
         put_words([applied_index, time_ms, revision, grants, sessions_opened], out);
         put_words([sessions, locks, keys, self.located_bytes], out);
         out.extend_from_slice(&self.hash.to_le_bytes());
-        if let Some(Past { floor, kept_from }) = self.past {
+        if let Some(HistoryBounds { floor, kept_from }) = self.history_bounds {
             put_words([floor, kept_from, changes], out);
         }
         put_lengths([crc32fast::hash(&out[start..]), 0], out);
@@ -199,17 +199,17 @@ impl Header {
     }
 
     pub(crate) fn bytes(&self) -> usize {
-        HEADER_BYTES_MIN + if self.past.is_some() { PAST_BYTES } else { 0 }
+        HEADER_BYTES_MIN + if self.history_bounds.is_some() { HISTORY_BOUNDS_BYTES } else { 0 }
     }
 
     /// Returns the record framing of this snapshot's version.
     pub(crate) fn framing(&self) -> Framing {
-        if self.past.is_some() { Framing::Headed } else { Framing::Bare }
+        if self.history_bounds.is_some() { Framing::Prefixed } else { Framing::Unprefixed }
     }
 }
 
 fn read_header(reader: &mut Reader<'_>, version: u32) -> Option<Header> {
-    let (level, readers) = (reader.u16()?, reader.u16()?);
+    let (level, consumers) = (reader.u16()?, reader.u16()?);
     let mut header = Header {
         level,
         applied_index: reader.u64()?,
@@ -222,14 +222,15 @@ fn read_header(reader: &mut Reader<'_>, version: u32) -> Option<Header> {
             locks: reader.u64()?,
             keys: reader.u64()?,
             changes: 0,
-            readers: readers.into(),
+            consumers: consumers.into(),
         },
         located_bytes: reader.u64()?,
         hash: reader.u128()?,
-        past: None,
+        history_bounds: None,
     };
     if version == SNAPSHOT_VERSION {
-        header.past = Some(Past { floor: reader.u64()?, kept_from: reader.u64()? });
+        header.history_bounds =
+            Some(HistoryBounds { floor: reader.u64()?, kept_from: reader.u64()? });
         header.counts.changes = reader.u64()?;
     }
     Some(header)
@@ -239,58 +240,58 @@ fn read_header(reader: &mut Reader<'_>, version: u32) -> Option<Header> {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Framing {
     /// Version 2: records have no prefix.
-    Bare,
+    Unprefixed,
     /// Version 3: each record has a prefix with its kind and length.
-    Headed,
+    Prefixed,
 }
 
 /// The kind and extent of a record.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Place {
+pub(crate) struct RecordExtent {
     pub(crate) kind: Kind,
     /// The length of the record's prefix.
-    pub(crate) head_bytes: usize,
+    pub(crate) prefix_bytes: usize,
     /// The length of the record without its prefix.
     pub(crate) bytes: usize,
 }
 
 impl Framing {
     /// Returns the length of a record's prefix.
-    pub(crate) fn head_bytes(self) -> usize {
+    pub(crate) fn prefix_bytes(self) -> usize {
         match self {
-            Framing::Bare => 0,
-            Framing::Headed => HEAD_BYTES,
+            Framing::Unprefixed => 0,
+            Framing::Prefixed => PREFIX_BYTES,
         }
     }
 
     /// Appends the record that `encode` writes, with its prefix if the framing has one.
     pub(crate) fn put(self, kind: Kind, out: &mut Vec<u8>, encode: impl FnOnce(&mut Vec<u8>)) {
         let start = out.len();
-        if self == Framing::Headed {
+        if self == Framing::Prefixed {
             put_lengths([kind as u32, 0], out);
         }
         encode(out);
-        if self == Framing::Headed {
-            let bytes = length_u32(out.len() - start - HEAD_BYTES);
-            out[start + 4..start + HEAD_BYTES].copy_from_slice(&bytes.to_le_bytes());
+        if self == Framing::Prefixed {
+            let bytes = length_u32(out.len() - start - PREFIX_BYTES);
+            out[start + 4..start + PREFIX_BYTES].copy_from_slice(&bytes.to_le_bytes());
         }
     }
 
     /// Returns the kind and extent of the record at the start of `bytes`, given the records still
     /// expected. Returns `None` if more bytes are needed to determine them.
-    pub(crate) fn find(self, left: &Counts, bytes: &[u8]) -> Result<Option<Place>, Problem> {
+    pub(crate) fn find(self, left: &Counts, bytes: &[u8]) -> Result<Option<RecordExtent>, Problem> {
         let Some(expected) = left.next_kind() else {
             return Err("there are more records than the header declares");
         };
-        if self == Framing::Bare {
-            let found = bare_bytes(expected, bytes)?;
-            return Ok(found.map(|bytes| Place { kind: expected, head_bytes: 0, bytes }));
+        if self == Framing::Unprefixed {
+            let found = unprefixed_bytes(expected, bytes)?;
+            return Ok(found.map(|bytes| RecordExtent { kind: expected, prefix_bytes: 0, bytes }));
         }
         let mut reader = Reader::new(bytes);
         let Some((kind, bytes)) = reader.u32().zip(reader.u32()) else { return Ok(None) };
         let kind = Kind::from_u32(kind).ok_or("it has an unknown kind")?;
         let is_next = kind == expected
-            || expected == Kind::Change && matches!(kind, Kind::Former | Kind::Stamp);
+            || expected == Kind::Change && matches!(kind, Kind::Previous | Kind::RevisionMeta);
         if !is_next {
             return Err("it is out of order");
         }
@@ -298,7 +299,7 @@ impl Framing {
         if kind.bytes_max().is_some_and(|max| bytes > max) {
             return Err(TOO_LONG);
         }
-        Ok(Some(Place { kind, head_bytes: HEAD_BYTES, bytes }))
+        Ok(Some(RecordExtent { kind, prefix_bytes: PREFIX_BYTES, bytes }))
     }
 }
 
@@ -310,9 +311,9 @@ pub(crate) const TOO_LONG: Problem = "its declared length exceeds the limit";
 impl Counts {
     /// Returns the kind of the next expected record, or `None` after the last.
     pub(crate) fn next_kind(&self) -> Option<Kind> {
-        let Counts { readers, sessions, locks, keys, changes } = *self;
+        let Counts { consumers, sessions, locks, keys, changes } = *self;
         let kinds = [
-            (readers, Kind::Reader),
+            (consumers, Kind::Consumer),
             (sessions, Kind::Session),
             (locks, Kind::Lock),
             (keys, Kind::Key),
@@ -323,11 +324,11 @@ impl Counts {
 
     pub(crate) fn of(&self, kind: Kind) -> u64 {
         match kind {
-            Kind::Reader => self.readers,
+            Kind::Consumer => self.consumers,
             Kind::Session => self.sessions,
             Kind::Lock => self.locks,
             Kind::Key => self.keys,
-            Kind::Former | Kind::Change | Kind::Stamp => self.changes,
+            Kind::Previous | Kind::Change | Kind::RevisionMeta => self.changes,
         }
     }
 
@@ -336,35 +337,35 @@ impl Counts {
     /// Requires: a record of this kind was expected next.
     pub(crate) fn take(&mut self, kind: Kind) {
         match kind {
-            Kind::Reader => self.readers -= 1,
+            Kind::Consumer => self.consumers -= 1,
             Kind::Session => self.sessions -= 1,
             Kind::Lock => self.locks -= 1,
             Kind::Key => self.keys -= 1,
             Kind::Change => self.changes -= 1,
-            Kind::Former | Kind::Stamp => {}
+            Kind::Previous | Kind::RevisionMeta => {}
         }
     }
 
     pub(crate) fn sum(&self) -> u64 {
-        let Counts { readers, sessions, locks, keys, changes } = *self;
-        [readers, locks, keys, changes].into_iter().fold(sessions, u64::saturating_add)
+        let Counts { consumers, sessions, locks, keys, changes } = *self;
+        [consumers, locks, keys, changes].into_iter().fold(sessions, u64::saturating_add)
     }
 }
 
 /// Returns the length of a version 2 record, or `None` if its length fields are incomplete.
-fn bare_bytes(kind: Kind, bytes: &[u8]) -> Result<Option<usize>, Problem> {
+fn unprefixed_bytes(kind: Kind, bytes: &[u8]) -> Result<Option<usize>, Problem> {
     let field = |at: usize| Reader::new(bytes.get(at..)?).u32().map(|length| length as usize);
     let found = match kind {
         Kind::Session => {
             let lengths = field(SESSION_HEADER_BYTES - 8).zip(field(SESSION_HEADER_BYTES - 4));
-            lengths.map(|(label, answers)| SESSION_HEADER_BYTES + label + answers * ANSWER_BYTES)
+            lengths
+                .map(|(label, responses)| SESSION_HEADER_BYTES + label + responses * RESPONSE_BYTES)
         }
         Kind::Lock => {
             let lengths = field(0).zip(field(4));
-            lengths
-                .map(|(name, waiters)| LONE_LOCK_HEADER_BYTES + name + waiters * LONE_WAITER_BYTES)
+            lengths.map(|(name, waiters)| V2_LOCK_HEADER_BYTES + name + waiters * V2_WAITER_BYTES)
         }
-        Kind::Key | Kind::Former | Kind::Change => {
+        Kind::Key | Kind::Previous | Kind::Change => {
             let Some(((key, value), form)) = field(0).zip(field(4)).zip(field(12)) else {
                 return Ok(None);
             };
@@ -374,7 +375,9 @@ fn bare_bytes(kind: Kind, bytes: &[u8]) -> Result<Option<usize>, Problem> {
             let is_located = form == VALUE_LOCATED as usize;
             Some(ITEM_HEADER_BYTES + key + if is_located { LOCATION_BYTES } else { value })
         }
-        Kind::Stamp | Kind::Reader => return Err("its kind requires a later snapshot version"),
+        Kind::RevisionMeta | Kind::Consumer => {
+            return Err("its kind requires a later snapshot version");
+        }
     };
     Ok(found)
 }
@@ -391,14 +394,14 @@ fn put_lengths<const N: usize>(lengths: [u32; N], out: &mut Vec<u8>) {
     }
 }
 
-pub(crate) fn encode_stamp(Stamp { ms, user }: Stamp, out: &mut Vec<u8>) {
+pub(crate) fn encode_revision_meta(RevisionMeta { ms, user }: RevisionMeta, out: &mut Vec<u8>) {
     put_words([ms], out);
     if user != 0 {
         put_words([user], out);
     }
 }
 
-pub(crate) fn encode_reader(name: &Key, revision: u64, out: &mut Vec<u8>) {
+pub(crate) fn encode_consumer(name: &Key, revision: u64, out: &mut Vec<u8>) {
     put_words([revision], out);
     out.extend_from_slice(name.as_slice());
 }
@@ -408,22 +411,22 @@ pub(crate) fn encode_session(id: u64, session: &Session, out: &mut Vec<u8>) {
     out.extend_from_slice(&session.nonce.to_le_bytes());
     put_words([session.lowest], out);
     let kept = if mutant::is(Mutant::SnapshotWithoutAnswers) { 0 } else { usize::MAX };
-    let answers = session.answers().take(kept).count();
-    put_lengths([length_u32(session.label.len()), length_u32(answers)], out);
+    let responses = session.responses().take(kept).count();
+    put_lengths([length_u32(session.label.len()), length_u32(responses)], out);
     out.extend_from_slice(&session.label);
     if session.user != 0 {
         put_words([session.user], out);
     }
-    for (sequence, answer) in session.answers().take(kept) {
+    for (sequence, response) in session.responses().take(kept) {
         put_words([sequence], out);
-        put_words(answer.to_words(), out);
+        put_words(response.to_words(), out);
     }
 }
 
 pub(crate) fn encode_lock(framing: Framing, name: &[u8], lock: &Lock, out: &mut Vec<u8>) {
     let waiters = length_u32(lock.queue().waiters.len());
-    if framing == Framing::Bare {
-        return encode_lone_lock((name, waiters), lock, out);
+    if framing == Framing::Unprefixed {
+        return encode_v2_lock((name, waiters), lock, out);
     }
     put_lengths([length_u32(name.len()), length_u32(lock.holders.len()), waiters], out);
     put_words([lock.queue().next_ticket, lock.queue().closed_until_ms], out);
@@ -437,7 +440,7 @@ pub(crate) fn encode_lock(framing: Framing, name: &[u8], lock: &Lock, out: &mut 
 }
 
 /// Encodes a lock in the version 2 format: one holder, without terms or times.
-fn encode_lone_lock((name, waiters): (&[u8], u32), lock: &Lock, out: &mut Vec<u8>) {
+fn encode_v2_lock((name, waiters): (&[u8], u32), lock: &Lock, out: &mut Vec<u8>) {
     let holder = lock.holders.first().expect("at the first feature level each lock is held");
     put_lengths([length_u32(name.len()), waiters], out);
     let Claim { session, sequence } = holder.claim;
@@ -450,7 +453,7 @@ fn encode_lone_lock((name, waiters): (&[u8], u32), lock: &Lock, out: &mut Vec<u8
 
 pub(crate) fn encode_item(key: &[u8], item: &Item, out: &mut Vec<u8>) {
     let form = match item.value.to_ref() {
-        ValueRef::Inline(_) => VALUE_HERE,
+        ValueRef::Inline(_) => VALUE_EMBEDDED,
         ValueRef::At(_) => VALUE_LOCATED,
     };
     put_item_header(key, item, form, out);
@@ -467,28 +470,28 @@ pub(crate) fn encode_newest(key: &[u8], item: &Item, out: &mut Vec<u8>) {
 
 fn put_item_header(key: &[u8], item: &Item, form: u32, out: &mut Vec<u8>) {
     put_lengths([length_u32(key.len()), item.value.bytes(), item.value.checksum(), form], out);
-    put_words([item.create_revision, item.mod_revision, item.writes.0, item.end], out);
+    put_words([item.create_revision, item.mod_revision, item.version_word.0, item.end], out);
     out.extend_from_slice(key);
 }
 
-pub(crate) fn reader_bytes(name: &Key) -> u64 {
-    (READER_HEADER_BYTES + name.as_slice().len()) as u64
+pub(crate) fn consumer_bytes(name: &Key) -> u64 {
+    (CONSUMER_HEADER_BYTES + name.as_slice().len()) as u64
 }
 
 /// The size of the user ID in the record of an authenticated session.
 pub(crate) const USER_BYTES: usize = 8;
 
 pub(crate) fn session_bytes(session: &Session) -> u64 {
-    let answers = session.answers().count() * ANSWER_BYTES;
+    let responses = session.responses().count() * RESPONSE_BYTES;
     let user = if session.user == 0 { 0 } else { USER_BYTES };
-    (SESSION_HEADER_BYTES + session.label.len() + user + answers) as u64
+    (SESSION_HEADER_BYTES + session.label.len() + user + responses) as u64
 }
 
 pub(crate) fn lock_bytes(framing: Framing, name: &[u8], lock: &Lock) -> u64 {
     let (holders, waiters) = (lock.holders.len(), lock.queue().waiters.len());
     let others = match framing {
-        Framing::Bare => LONE_LOCK_HEADER_BYTES + waiters * LONE_WAITER_BYTES,
-        Framing::Headed => LOCK_HEADER_BYTES + (holders + waiters) * CLAIM_BYTES,
+        Framing::Unprefixed => V2_LOCK_HEADER_BYTES + waiters * V2_WAITER_BYTES,
+        Framing::Prefixed => LOCK_HEADER_BYTES + (holders + waiters) * CLAIM_BYTES,
     };
     (others + name.len()) as u64
 }
@@ -505,13 +508,13 @@ pub(crate) fn item_bytes(key: usize, item: &Item) -> u64 {
 /// Returns an upper bound on the size of a change in a checkpoint, including the records that may
 /// precede it. The bound does not depend on where the values are stored.
 pub(crate) fn change_bytes_max(change: &Change) -> u64 {
-    const HEADS_BYTES: usize = 3 * HEAD_BYTES + STAMP_BYTES_MAX;
+    const PREFIXES_BYTES: usize = 3 * PREFIX_BYTES + REVISION_META_BYTES_MAX;
     let key = change.key.as_slice().len();
     let bytes = |item: &Item| match item.value.bytes() as usize {
         bytes if bytes > INLINE_BYTES_MAX => ITEM_HEADER_BYTES + key + LOCATION_BYTES,
         bytes => ITEM_HEADER_BYTES + key + bytes,
     };
-    (HEADS_BYTES + bytes(&change.before) + bytes(&change.after)) as u64
+    (PREFIXES_BYTES + bytes(&change.before) + bytes(&change.after)) as u64
 }
 
 /// Returns the bytes that a value in the log adds to its record when a checkpoint is expanded.

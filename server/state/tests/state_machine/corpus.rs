@@ -23,12 +23,12 @@ fn replay(target: &str, seeds: &[(&str, Vec<u8>)], run: fn(&[u8])) {
     inputs::replay(target, seeds.len(), run);
 }
 
-fn led_by(first: u8, bytes: &[u8]) -> Vec<u8> {
+fn prefixed(first: u8, bytes: &[u8]) -> Vec<u8> {
     [&[first], bytes].concat()
 }
 
 #[test]
-fn corpus_of_snapshot_decode_gives_a_sound_state_or_an_error() {
+fn snapshot_decode_corpus_gives_a_valid_state_or_an_error() {
     let empty = Node::new();
     let mut some = Node::new();
     let mut clients = Clients::new(3, SPREAD);
@@ -36,26 +36,26 @@ fn corpus_of_snapshot_decode_gives_a_sound_state_or_an_error() {
         some.apply(&clients.entry(4));
     }
     let seeds = [
-        ("own-empty", led_by(0, &checkpoint(&empty.state))),
-        ("own", led_by(0, &checkpoint(&some.state))),
-        ("own-in-pieces", led_by(7 << 2, &checkpoint(&some.state))),
-        ("peers-empty", led_by(1, &snapshot(&empty))),
-        ("peers", led_by(1, &snapshot(&some))),
-        ("peers-in-pieces", led_by(60 << 2 | 1, &snapshot(&some))),
+        ("own-empty", prefixed(0, &checkpoint(&empty.state))),
+        ("own", prefixed(0, &checkpoint(&some.state))),
+        ("own-in-pieces", prefixed(7 << 2, &checkpoint(&some.state))),
+        ("peers-empty", prefixed(1, &snapshot(&empty))),
+        ("peers", prefixed(1, &snapshot(&some))),
+        ("peers-in-pieces", prefixed(60 << 2 | 1, &snapshot(&some))),
     ];
     replay("snapshot_decode", &seeds, fuzzing::snapshot_decode);
 }
 
 #[test]
-fn corpus_of_state_machine_gives_what_the_model_gives() {
+fn state_machine_corpus_matches_the_model() {
     let choices: Vec<u8> =
         (0..600_u32).map(|at| u8::try_from(at * at * 31 % 251).unwrap()).collect();
     let seeds = [
-        ("few", led_by(0, &choices)),
-        ("many", led_by(1, &choices)),
-        ("entry", led_by(2, &entry(9, &golden::every_command()))),
-        ("entry-of-one", led_by(2, &golden::one_put())),
-        ("entry-of-none", led_by(2, &encode_raise(9, 1))),
+        ("few", prefixed(0, &choices)),
+        ("many", prefixed(1, &choices)),
+        ("entry", prefixed(2, &entry(9, &golden::every_command()))),
+        ("entry-of-one", prefixed(2, &golden::one_put())),
+        ("entry-of-none", prefixed(2, &encode_raise(9, 1))),
     ];
     replay("state_machine", &seeds, fuzzing::state_machine);
 }

@@ -67,7 +67,7 @@ fn an_origin() -> impl Strategy<Value = Origin> {
 
 proptest! {
     #[test]
-    fn what_is_written_is_read(
+    fn entries_round_trip(
         now_ms: u64,
         commands in prop::collection::vec((an_origin(), a_command()), 1..20),
     ) {
@@ -92,7 +92,7 @@ proptest! {
     }
 
     #[test]
-    fn damaged_entries_are_applied_whole_or_not_at_all(
+    fn corrupt_entries_are_applied_completely_or_not_at_all(
         seed: u64,
         place: prop::sample::Index,
         bit in 0_u8..8,
@@ -117,7 +117,7 @@ proptest! {
 }
 
 #[test]
-fn every_cut_and_every_addition_is_noticed() {
+fn truncation_and_trailing_bytes_are_rejected() {
     let payload = entry(1, &[(from(1, 1), put("key", "value")), (from(1, 2), delete("key"))]);
     for length in 0..payload.len() {
         assert!(EntryReader::open(&payload[..length]).is_err(), "{length}");
@@ -129,7 +129,7 @@ fn every_cut_and_every_addition_is_noticed() {
 }
 
 #[test]
-fn a_value_that_changed_on_its_way_is_noticed() {
+fn corrupt_value_fails_its_checksum() {
     let mut payload = entry(1, &[(Origin::NONE, put("key", "value"))]).to_vec();
     let place = payload.windows(5).position(|window| window == b"value").unwrap();
     payload[place] = b'V';
@@ -138,7 +138,7 @@ fn a_value_that_changed_on_its_way_is_noticed() {
 }
 
 #[test]
-fn what_is_not_canonical_is_not_an_entry() {
+fn non_canonical_entry_is_rejected() {
     let sound = entry(1, &[(Origin::NONE, put("key", "value"))]).to_vec();
     let with = |place: usize, byte: u8| {
         let mut bytes = sound.clone();
@@ -201,7 +201,7 @@ fn the_largest_value_passes_through_an_entry_and_a_snapshot() {
 }
 
 #[test]
-fn a_builder_serves_one_entry_after_the_other() {
+fn builder_is_reusable() {
     let mut encoded = BytesMut::new();
     encode_command(Origin::NONE, &put("k", "v"), &mut encoded);
     let mut builder = EntryBuilder::new();

@@ -8,7 +8,7 @@ use state::{
 };
 
 use crate::generator::{Clients, Random, Spread};
-use crate::harness::{Arrival, Node, checkpoint, forge_header, snapshot};
+use crate::harness::{Download, Node, checkpoint, forge_header, snapshot};
 use crate::trial::Trial;
 
 const FEW: Spread = Spread { keys: 8, sessions: 4, locks: 3, tokens: 12 };
@@ -24,16 +24,20 @@ const BYTES_MAX: usize = 4_096;
 /// and the piece size.
 pub(crate) fn snapshot_decode(data: &[u8]) {
     let Some((how, bytes)) = data.split_first() else { return };
-    let (is_own, is_sealed) = (how & 1 == 0, how & 2 == 0);
+    let (is_own, is_forged) = (how & 1 == 0, how & 2 == 0);
     let piece_bytes = match how >> 2 {
         0 => usize::MAX,
         count => usize::from(count),
     };
     let read = |bytes: &[u8]| {
-        if is_own { read_own(bytes, piece_bytes) } else { read_peers(bytes, piece_bytes) }
+        if is_own {
+            read_checkpoint(bytes, piece_bytes)
+        } else {
+            read_peer_snapshot(bytes, piece_bytes)
+        }
     };
     let mut bytes = bytes.to_vec();
-    if is_sealed && let Some(stated) = bytes.get(88..104).filter(|_| bytes.len() >= 112) {
+    if is_forged && let Some(stated) = bytes.get(88..104).filter(|_| bytes.len() >= 112) {
         let stated = u128::from_le_bytes(stated.try_into().unwrap());
         forge_header(&mut bytes, stated);
         // Like an attacker, use each error to correct the header.
@@ -49,7 +53,7 @@ pub(crate) fn snapshot_decode(data: &[u8]) {
     read(&bytes).ok();
 }
 
-fn read_own(bytes: &[u8], piece_bytes: usize) -> Result<(), RestoreError> {
+fn read_checkpoint(bytes: &[u8], piece_bytes: usize) -> Result<(), RestoreError> {
     let (mut expander, mut restorer) = (Expander::default(), Restorer::new());
     let mut is_state = true;
     for piece in bytes.chunks(piece_bytes) {
@@ -63,30 +67,30 @@ fn read_own(bytes: &[u8], piece_bytes: usize) -> Result<(), RestoreError> {
     Ok(())
 }
 
-fn read_peers(bytes: &[u8], piece_bytes: usize) -> Result<(), RestoreError> {
-    let mut arrival = Arrival::new();
+fn read_peer_snapshot(bytes: &[u8], piece_bytes: usize) -> Result<(), RestoreError> {
+    let mut download = Download::new();
     for piece in bytes.chunks(piece_bytes) {
-        arrival.push(piece)?;
+        download.push(piece)?;
     }
-    let node = arrival.finish()?;
+    let node = download.finish()?;
     check_state(&node.state);
     assert!(snapshot(&node) == bytes);
     assert!(snapshot(&read_with_a_restart(bytes, piece_bytes)) == bytes);
-    go_on(node);
+    apply_more(node);
     Ok(())
 }
 
 /// Restores a valid snapshot with a process restart halfway through.
 fn read_with_a_restart(bytes: &[u8], piece_bytes: usize) -> Node {
-    let mut arrival = Arrival::new();
+    let mut download = Download::new();
     for piece in bytes[..bytes.len() / 2].chunks(piece_bytes) {
-        arrival.push(piece).unwrap();
+        download.push(piece).unwrap();
     }
-    let upto = arrival.restart();
+    let upto = download.restart();
     for piece in bytes[upto..].chunks(piece_bytes) {
-        arrival.push(piece).unwrap();
+        download.push(piece).unwrap();
     }
-    arrival.finish().unwrap()
+    download.finish().unwrap()
 }
 
 fn check_state(state: &State) {
@@ -94,10 +98,10 @@ fn check_state(state: &State) {
 }
 
 /// Checks that a restored state can apply further entries and take a snapshot.
-fn go_on(mut node: Node) {
+fn apply_more(mut node: Node) {
     let mut clients = Clients::new(1, FEW);
     for _ in 0..10 {
-        clients.look_at(&node.state);
+        clients.observe(&node.state);
         node.apply(&clients.entry(6));
     }
     snapshot(&node);
@@ -133,14 +137,14 @@ fn apply_any(payload: &[u8]) {
     let result = node.apply_payload(applied + 1, &Bytes::copy_from_slice(payload), &mut out);
     assert_eq!(node.state.hash(), node.state.recompute_hash());
     if result.is_ok() {
-        assert!(written_again(payload) == payload);
+        assert!(reencode(payload) == payload);
     } else {
         assert!(out.is_empty());
         assert_eq!((node.state.hash(), node.state.applied_index()), (hash, applied));
     }
 }
 
-fn written_again(payload: &[u8]) -> Bytes {
+fn reencode(payload: &[u8]) -> Bytes {
     let reader = EntryReader::open(payload).unwrap();
     if let Some(level) = reader.raises_to() {
         return encode_raise(reader.time_ms(), level);

@@ -100,7 +100,7 @@ impl Clients {
     }
 
     /// Reads the revision, the feature level and the lock holders before generating the next entry.
-    pub(crate) fn look_at(&mut self, state: &State) {
+    pub(crate) fn observe(&mut self, state: &State) {
         self.held.clear();
         self.revision = state.revision();
         self.has_history = state.level() >= HISTORY_LEVEL;
@@ -119,7 +119,7 @@ impl Clients {
         let is_taken = |(origin, command): &(Origin, Command)| {
             let mut encoded = BytesMut::new();
             encode_command(*origin, command, &mut encoded);
-            let is_taken = builder.count() == 0 || builder.takes(&encoded);
+            let is_taken = builder.count() == 0 || builder.accepts(&encoded);
             if is_taken {
                 builder.push(&encoded);
             }

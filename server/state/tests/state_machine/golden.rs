@@ -128,7 +128,7 @@ fn history_commands() -> Vec<(Origin, Command)> {
 }
 
 #[test]
-fn an_entry_of_every_later_command_keeps_its_bytes() {
+fn an_entry_of_every_history_level_command_keeps_its_bytes() {
     check("entry_history.bin", &entry(1_700_000_000_001, &history_commands()));
 }
 
@@ -196,7 +196,7 @@ fn the_document_shows_the_entry_of_one_put() {
 }
 
 #[test]
-fn commands_of_the_document_are_those_with_golden_bytes() {
+fn documented_commands_all_have_golden_bytes() {
     let document = document();
     let (_, table) = document.split_once("\n| kind | command |").unwrap();
     let (table, _) = table.split_once("\n\n").unwrap();

@@ -4,9 +4,9 @@
 use bytes::{Bytes, BytesMut};
 use engine::{Location, Wanted};
 use state::{
-    Applied, ApplyError, Command, EntryBuilder, Expander, Expect, FIRST_LEVEL, ItemRef, Loaded,
-    Origin, Outcome, Piece, RESOLVED, RestoreError, Restorer, State, ValueRef, ViewProgress, Wait,
-    encode_command, encode_raise,
+    Applied, ApplyError, Command, EntryBuilder, Expander, Expect, FIRST_LEVEL, ItemRef,
+    LoadedValues, Origin, Outcome, Piece, RESOLVED, RestoreError, Restorer, State, ValueRef,
+    ViewProgress, Wait, encode_command, encode_raise,
 };
 
 pub(crate) fn bytes(text: &str) -> Bytes {
@@ -54,17 +54,17 @@ pub(crate) fn release(name: &str, token: u64) -> Command {
     Command::LockRelease { name: bytes(name), token }
 }
 
-pub(crate) fn late(session: u64, sequence: u64, outcome: Outcome) -> Applied {
+pub(crate) fn resolved(session: u64, sequence: u64, outcome: Outcome) -> Applied {
     Applied { session, sequence, position: RESOLVED, outcome }
 }
 
 /// A fake log that stores each payload in its own slot.
 #[derive(Clone, Default)]
-pub(crate) struct Shelf {
+pub(crate) struct FakeLog {
     payloads: Vec<Bytes>,
 }
 
-impl Shelf {
+impl FakeLog {
     pub(crate) fn put(&mut self, payload: &Bytes) -> Location {
         self.payloads.push(payload.clone());
         Location::new(u32::try_from(self.payloads.len() - 1).unwrap(), 0)
@@ -84,7 +84,7 @@ impl Shelf {
 #[derive(Clone, Default)]
 pub(crate) struct Node {
     pub(crate) state: State,
-    pub(crate) shelf: Shelf,
+    pub(crate) log: FakeLog,
 }
 
 impl Node {
@@ -114,10 +114,10 @@ impl Node {
         payload: &Bytes,
         out: &mut Vec<Applied>,
     ) -> Result<(), ApplyError> {
-        let place = self.shelf.put(payload);
-        let compared = self.state.compared(payload);
-        let loaded = compared.iter().map(|wanted| (wanted.location, self.shelf.read(wanted)));
-        let loaded: Loaded = loaded.collect();
+        let place = self.log.put(payload);
+        let compared = self.state.values_to_load(payload);
+        let loaded = compared.iter().map(|wanted| (wanted.location, self.log.read(wanted)));
+        let loaded: LoadedValues = loaded.collect();
         self.state.apply(index, payload, place, &loaded, out)
     }
 
@@ -133,8 +133,8 @@ impl Node {
 
     /// Applies one command that must not resolve any queued acquire.
     pub(crate) fn outcome(&mut self, origin: Origin, command: Command) -> Outcome {
-        let (outcome, late) = self.run(origin, command);
-        assert_eq!(late, []);
+        let (outcome, resolved) = self.run(origin, command);
+        assert_eq!(resolved, []);
         outcome
     }
 
@@ -157,7 +157,7 @@ impl Node {
     pub(crate) fn value_in(&self, key: &[u8], item: &ItemRef<'_>) -> Bytes {
         match item.value {
             ValueRef::Inline(value) => Bytes::copy_from_slice(value),
-            ValueRef::At(_) => self.shelf.read(&item.wanted(key).unwrap()),
+            ValueRef::At(_) => self.log.read(&item.value_request(key).unwrap()),
         }
     }
 
@@ -199,7 +199,7 @@ pub(crate) fn checkpoint(state: &State) -> Vec<u8> {
 }
 
 /// Expands a checkpoint into a peer snapshot, feeding it in pieces of `piece_bytes`.
-pub(crate) fn expand(checkpoint: &[u8], shelf: &Shelf, piece_bytes: usize) -> Vec<u8> {
+pub(crate) fn expand(checkpoint: &[u8], log: &FakeLog, piece_bytes: usize) -> Vec<u8> {
     let (mut expander, mut pieces, mut bytes) = (Expander::default(), Vec::new(), 0);
     for piece in checkpoint.chunks(piece_bytes) {
         bytes += expander.push(piece, &mut pieces).unwrap();
@@ -208,7 +208,7 @@ pub(crate) fn expand(checkpoint: &[u8], shelf: &Shelf, piece_bytes: usize) -> Ve
     for piece in pieces {
         match piece {
             Piece::Bytes(bytes) => snapshot.extend_from_slice(&bytes),
-            Piece::Value(wanted) => snapshot.extend_from_slice(&shelf.read(&wanted)),
+            Piece::Value(wanted) => snapshot.extend_from_slice(&log.read(&wanted)),
         }
     }
     assert_eq!(snapshot.len() as u64, bytes);
@@ -219,7 +219,7 @@ pub(crate) fn expand(checkpoint: &[u8], shelf: &Shelf, piece_bytes: usize) -> Ve
 
 /// Returns the snapshot that the node would send to a peer.
 pub(crate) fn snapshot(node: &Node) -> Vec<u8> {
-    expand(&checkpoint(&node.state), &node.shelf, usize::MAX)
+    expand(&checkpoint(&node.state), &node.log, usize::MAX)
 }
 
 /// Creates a node from a peer snapshot.
@@ -230,22 +230,22 @@ pub(crate) fn restore(snapshot: &[u8]) -> Node {
 pub(crate) fn try_restore<'a>(
     pieces: impl IntoIterator<Item = &'a [u8]>,
 ) -> Result<Node, RestoreError> {
-    let mut arrival = Arrival::new();
+    let mut download = Download::new();
     for piece in pieces {
-        arrival.push(piece)?;
+        download.push(piece)?;
     }
-    arrival.finish()
+    download.finish()
 }
 
 /// A snapshot download in progress.
-pub(crate) struct Arrival {
+pub(crate) struct Download {
     restorer: Restorer,
-    shelf: Shelf,
+    log: FakeLog,
 }
 
-impl Arrival {
-    pub(crate) fn new() -> Arrival {
-        Arrival { restorer: Restorer::of_peer(300), shelf: Shelf::default() }
+impl Download {
+    pub(crate) fn new() -> Download {
+        Download { restorer: Restorer::for_peer(300), log: FakeLog::default() }
     }
 
     pub(crate) fn push(&mut self, piece: &[u8]) -> Result<(), RestoreError> {
@@ -256,19 +256,19 @@ impl Arrival {
 
     fn place(&mut self) {
         while let Some(mut batch) = self.restorer.take_batch() {
-            self.restorer.placed(self.shelf.put(&batch.take()));
+            self.restorer.set_batch_location(self.log.put(&batch.take()));
         }
     }
 
     /// Simulates a restart that resumes from the persisted progress. Returns the offset at which
     /// the download continues.
     pub(crate) fn restart(&mut self) -> usize {
-        let kept = self.restorer.arrived().unwrap().take();
-        self.restorer = Restorer::of_peer(300);
-        self.restorer.resumes(true);
+        let kept = self.restorer.received().unwrap().take();
+        self.restorer = Restorer::for_peer(300);
+        self.restorer.set_resuming(true);
         self.restorer.push(&kept.bytes).unwrap();
-        self.restorer.resumes(false);
-        let arrived = self.restorer.arrived().unwrap();
+        self.restorer.set_resuming(false);
+        let arrived = self.restorer.received().unwrap();
         assert_eq!((arrived.upto, &arrived.bytes), (kept.upto, &kept.bytes));
         usize::try_from(kept.upto).unwrap()
     }
@@ -276,7 +276,7 @@ impl Arrival {
     pub(crate) fn finish(mut self) -> Result<Node, RestoreError> {
         self.restorer.seal();
         self.place();
-        Ok(Node { state: self.restorer.finish()?, shelf: self.shelf })
+        Ok(Node { state: self.restorer.finish()?, log: self.log })
     }
 }
 

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use state::{
-    Command, HISTORY_LEVEL, Keep, Origin, Outcome, READERS_MAX, RevisionError, State, Wait,
+    CONSUMERS_MAX, Command, HISTORY_LEVEL, Origin, Outcome, Retention, RevisionError, State, Wait,
 };
 
 use crate::harness::*;
@@ -29,7 +29,7 @@ fn value_at(node: &Node, key: &str, revision: u64) -> Option<String> {
 }
 
 #[test]
-fn a_key_is_read_as_it_was_before_and_after_each_change() {
+fn key_can_be_read_at_every_revision() {
     let mut node = node();
     let long = "long ".repeat(40);
     for command in [put("a", "1"), put("a", &long), delete("a"), put("b", "x"), put("a", "2")] {
@@ -42,14 +42,14 @@ fn a_key_is_read_as_it_was_before_and_after_each_change() {
 
 #[cfg(feature = "mutants")]
 #[test]
-fn a_read_that_sees_too_much_is_noticed() {
+fn read_of_later_revision_mutant_is_caught() {
     state::mutant::Mutant::PastTooNew
-        .assert_caught_by("history::a_key_is_read_as_it_was_before_and_after_each_change");
+        .assert_caught_by("history::key_can_be_read_at_every_revision");
 }
 
 /// Revisions from before the feature level was raised have no history.
 #[test]
-fn history_begins_when_every_member_can_keep_it() {
+fn history_starts_when_the_feature_level_is_raised() {
     let mut node = Node::new();
     run(&mut node, put("a", "1"));
     run(&mut node, put("a", "2"));
@@ -67,7 +67,7 @@ fn two(first: &str, second: &str) -> (String, String) {
 /// Regression test: after an idle hour, one write between two pages of a range read made the second
 /// page unreadable.
 #[test]
-fn the_newest_revision_stays_readable_when_all_before_it_is_given_up() {
+fn current_revision_stays_readable_after_full_compaction() {
     let mut node = node();
     run(&mut node, put("a", "1"));
     compact(&mut node, 3);
@@ -78,7 +78,7 @@ fn the_newest_revision_stays_readable_when_all_before_it_is_given_up() {
 /// Regression test: an idle new cluster compacts its first revision, which has no changes.
 /// `holdfast tail --from 1` then failed, although every change was retained.
 #[test]
-fn changes_since_the_first_revision_are_there_until_one_is_given_up() {
+fn watch_from_revision_1_works_until_a_change_is_compacted() {
     let mut node = node();
     compact(&mut node, 2);
     run(&mut node, put("a", "1"));
@@ -95,7 +95,7 @@ fn changes_since_the_first_revision_are_there_until_one_is_given_up() {
 /// Regression test: a replica restored from a snapshot recorded a different time for the next
 /// change than replicas with untrimmed changes, so their snapshots differed.
 #[test]
-fn replicas_give_the_same_snapshot_whatever_they_remember_of_compacted_changes() {
+fn snapshots_do_not_depend_on_untrimmed_changes() {
     let mut node = node();
     run(&mut node, put("a", "1"));
     compact(&mut node, 3);
@@ -109,10 +109,10 @@ fn replicas_give_the_same_snapshot_whatever_they_remember_of_compacted_changes()
 /// Regression test: reads of the revisions that a bump skipped returned the data from before the
 /// bump.
 #[test]
-fn revisions_that_a_last_survivor_does_not_know_cannot_be_read() {
+fn revisions_skipped_by_a_bump_are_unreadable() {
     let mut node = node();
     run(&mut node, put("a", "1"));
-    node.state.jump_ahead(1_800_000_000);
+    node.state.bump_revision(1_800_000_000);
     let refused = node.state.readable(3);
     assert!(matches!(refused, Err(RevisionError::Compacted { .. })), "{refused:?}");
     run(&mut node, put("a", "2"));
@@ -122,14 +122,14 @@ fn revisions_that_a_last_survivor_does_not_know_cannot_be_read() {
 
 /// Regression test: deletes did not free a full disk until the retention period ended.
 #[test]
-fn a_leader_that_needs_the_space_gives_up_all_that_was() {
+fn full_compaction_frees_all_superseded_values() {
     let mut node = node();
     let long = "long ".repeat(40);
     run(&mut node, put("a", &long));
     run(&mut node, delete("a"));
     let held = |state: &State| (0..9).map(|slot| state.superseded_bytes(slot)).sum::<u64>();
     assert!(held(&node.state) > 200);
-    let nothing = Keep { since_ms: u64::MAX, changes: 0, value_bytes: 0 };
+    let nothing = Retention { since_ms: u64::MAX, changes: 0, value_bytes: 0 };
     let revision = node.state.compactable(&nothing).unwrap();
     assert_eq!(compact(&mut node, revision), Outcome::Compacted { revision: 3 });
     trim(&mut node.state);
@@ -139,7 +139,7 @@ fn a_leader_that_needs_the_space_gives_up_all_that_was() {
 }
 
 #[test]
-fn history_is_compacted_by_age_by_number_and_by_what_old_values_take() {
+fn history_is_compacted_by_age_count_and_size() {
     let mut node = node();
     let long = "long ".repeat(40);
     // Creates revisions 2 to 11, one second apart.
@@ -149,13 +149,13 @@ fn history_is_compacted_by_age_by_number_and_by_what_old_values_take() {
         node.apply_payload(index, &payload, &mut Vec::new()).unwrap();
     }
     let newest_ms = node.state.time_ms();
-    let all = Keep { since_ms: 0, changes: u64::MAX, value_bytes: u64::MAX };
+    let all = Retention { since_ms: 0, changes: u64::MAX, value_bytes: u64::MAX };
     assert_eq!(node.state.compactable(&all), None);
     // The state of four seconds ago and all later revisions must stay readable.
-    let by_age = Keep { since_ms: newest_ms - 4_000, ..all };
+    let by_age = Retention { since_ms: newest_ms - 4_000, ..all };
     assert_eq!(node.state.compactable(&by_age), Some(6));
-    assert_eq!(node.state.compactable(&Keep { changes: 3, ..all }), Some(9));
-    let by_bytes = Keep { value_bytes: 600, ..all };
+    assert_eq!(node.state.compactable(&Retention { changes: 3, ..all }), Some(9));
+    let by_bytes = Retention { value_bytes: 600, ..all };
     while let Some(revision) = node.state.compactable(&by_bytes) {
         compact(&mut node, revision);
         trim(&mut node.state);
@@ -166,31 +166,31 @@ fn history_is_compacted_by_age_by_number_and_by_what_old_values_take() {
 
 /// Regression test: a backup of a large store under load failed because its revision was compacted.
 #[test]
-fn what_is_being_read_is_kept_until_there_are_more_old_versions_than_keys() {
+fn scan_pins_its_revision_until_old_versions_outnumber_keys() {
     let mut node = node();
     for key in ["a", "b", "c", "d"] {
         run(&mut node, put(key, "1"));
     }
-    let nothing = Keep { since_ms: u64::MAX, changes: 0, value_bytes: 0 };
+    let nothing = Retention { since_ms: u64::MAX, changes: 0, value_bytes: 0 };
     let read = node.state.revision();
-    assert_eq!(node.state.compactable_beside(Some(read), &nothing), Some(read));
+    assert_eq!(node.state.compactable_with_pins(Some(read), &nothing), Some(read));
     assert_eq!(compact(&mut node, read), Outcome::Compacted { revision: read });
     trim(&mut node.state);
     for value in ["2", "3", "4"] {
         run(&mut node, put("a", value));
-        assert_eq!(node.state.compactable_beside(Some(read), &nothing), None);
+        assert_eq!(node.state.compactable_with_pins(Some(read), &nothing), None);
     }
     run(&mut node, put("a", "5"));
-    assert_eq!(node.state.compactable_beside(Some(read), &nothing), Some(read + 1));
+    assert_eq!(node.state.compactable_with_pins(Some(read), &nothing), Some(read + 1));
     // A scan of an already compacted revision retains nothing.
     let next = node.state.revision() + 1;
-    assert_eq!(node.state.compactable_beside(Some(read - 1), &nothing), Some(next));
+    assert_eq!(node.state.compactable_with_pins(Some(read - 1), &nothing), Some(next));
 }
 
 /// Regression test: a consumer that was offline for longer than the retention period had to start
 /// over.
 #[test]
-fn readers_that_come_back_find_what_they_have_not_read() {
+fn consumer_offsets_hold_back_compaction() {
     let mut node = node();
     let keep = |reader, revision| {
         let reader = Bytes::copy_from_slice(format!("{reader}").as_bytes());
@@ -199,15 +199,15 @@ fn readers_that_come_back_find_what_they_have_not_read() {
     for key in ["a", "b", "c", "d"] {
         run(&mut node, put(key, "1"));
     }
-    let nothing = Keep { since_ms: u64::MAX, changes: 0, value_bytes: 0 };
+    let nothing = Retention { since_ms: u64::MAX, changes: 0, value_bytes: 0 };
     assert_eq!(run(&mut node, keep(1, 6)), Outcome::RevisionAhead { revision: 5 });
     assert_eq!(run(&mut node, keep(1, 4)), Outcome::PlaceKept);
     assert_eq!(run(&mut node, keep(2, 5)), Outcome::PlaceKept);
-    assert_eq!(node.state.compactable_beside(None, &nothing), Some(4));
+    assert_eq!(node.state.compactable_with_pins(None, &nothing), Some(4));
     assert_eq!(run(&mut node, keep(1, 0)), Outcome::PlaceKept);
-    assert_eq!(node.state.compactable_beside(None, &nothing), Some(5));
-    assert!(node.state.readers().eq([(&b"2"[..], 5)]));
-    (1..READERS_MAX)
+    assert_eq!(node.state.compactable_with_pins(None, &nothing), Some(5));
+    assert!(node.state.consumers().eq([(&b"2"[..], 5)]));
+    (1..CONSUMERS_MAX)
         .for_each(|reader| assert_eq!(run(&mut node, keep(10 + reader, 1)), Outcome::PlaceKept));
     assert_eq!(run(&mut node, keep(1, 1)), Outcome::TooManyReaders);
     assert_eq!(run(&mut node, keep(2, 3)), Outcome::PlaceKept);
@@ -217,7 +217,7 @@ fn readers_that_come_back_find_what_they_have_not_read() {
 /// Regression test: after a restore, the new cluster reused revisions and fencing tokens that
 /// clients had seen from the old one.
 #[test]
-fn an_empty_store_goes_on_behind_what_another_one_has_given_out() {
+fn bump_of_an_empty_store_advances_all_counters() {
     let mut node = node();
     let session = node.open(1);
     run(&mut node, put("a", "1"));

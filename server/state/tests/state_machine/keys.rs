@@ -22,7 +22,7 @@ fn an_empty_store_is_at_revision_1_and_each_put_raises_it() {
 }
 
 #[test]
-fn a_key_knows_when_it_was_created_and_changed_and_how_often() {
+fn key_tracks_create_revision_mod_revision_and_version() {
     let mut node = Node::new();
     for value in ["first", "same!", "longer than before", ""] {
         none(&mut node, put("k", value));
@@ -55,7 +55,7 @@ fn deleting_nothing_keeps_the_revision() {
 }
 
 #[test]
-fn a_range_delete_is_one_revision_and_spares_its_end() {
+fn range_delete_is_one_revision_and_excludes_its_end() {
     let mut node = Node::new();
     for key in ["a", "b", "bb", "c", "d"] {
         none(&mut node, put(key, "1"));
@@ -75,7 +75,7 @@ fn a_range_delete_is_one_revision_and_spares_its_end() {
 }
 
 #[test]
-fn compare_and_set_changes_only_what_is_expected() {
+fn compare_and_set_writes_only_if_its_precondition_holds() {
     let mut node = Node::new();
     let absent = || Expect::Absent;
     let value = |text| Expect::Value(bytes(text));
@@ -133,7 +133,7 @@ fn range_stops_at_limit_and_bytes_but_gives_at_least_one_item() {
 }
 
 #[test]
-fn keys_short_and_long_live_in_one_order() {
+fn short_and_long_keys_sort_together() {
     let mut node = Node::new();
     let keys = ["k".repeat(29), "k".repeat(30), "k".repeat(31), "k".repeat(4096)];
     for key in &keys {
@@ -143,7 +143,7 @@ fn keys_short_and_long_live_in_one_order() {
 }
 
 #[test]
-fn time_follows_the_leaders_and_never_goes_back() {
+fn cluster_time_follows_the_leader_and_never_decreases() {
     let mut node = Node::new();
     let mut out = Vec::new();
     for (index, now_ms, expected) in [(1, 500, 500), (2, 400, 500), (3, 501, 501)] {
@@ -154,7 +154,7 @@ fn time_follows_the_leaders_and_never_goes_back() {
 }
 
 #[test]
-fn the_hash_depends_on_what_is_there_and_not_on_how_it_came() {
+fn hash_depends_on_contents_and_not_on_applied_index() {
     let mut node = Node::new();
     let empty = node.state.hash();
     none(&mut node, put("a", "1"));
@@ -163,10 +163,10 @@ fn the_hash_depends_on_what_is_there_and_not_on_how_it_came() {
     let mut other = Node::new();
     none(&mut other, put("a", "2"));
     assert_ne!(other.state.hash(), one);
-    let mut late = Node::new();
-    late.state.set_applied_index(0x1000);
+    let mut resolved = Node::new();
+    resolved.state.set_applied_index(0x1000);
     let mut out = Vec::new();
     let payload = entry(1_001, &[(Origin::NONE, put("a", "1"))]);
-    late.apply_payload(0x1001, &payload, &mut out).unwrap();
-    assert_eq!(late.state.hash(), one);
+    resolved.apply_payload(0x1001, &payload, &mut out).unwrap();
+    assert_eq!(resolved.state.hash(), one);
 }

@@ -1,7 +1,8 @@
 //! Deletes that span several apply steps, and freeing the store that they replace.
 
 use state::{
-    Applied, Command, HISTORY_LEVEL, Loaded, Origin, Outcome, Portion, Progress, Source, State,
+    Applied, ApplyBudget, Command, EntrySource, HISTORY_LEVEL, LoadedValues, Origin, Outcome,
+    Progress, State,
 };
 
 use crate::harness::*;
@@ -24,10 +25,10 @@ fn delete_most(node: &mut Node, look: impl Fn(&State)) -> (Vec<Applied>, u32) {
     let command = Command::DeleteRange { start: bytes("100"), end: None };
     let index = node.state.applied_index() + 1;
     let payload = entry(1_000 + index, &[(Origin::NONE, command)]);
-    let (place, loaded) = (node.shelf.put(&payload), Loaded::new());
-    let source = Source { payload: &payload, place, loaded: &loaded };
+    let (place, loaded) = (node.log.put(&payload), LoadedValues::new());
+    let source = EntrySource { payload: &payload, place, loaded: &loaded };
     let (mut out, mut portions) = (Vec::new(), 1);
-    while node.state.apply_portion(index, &source, &mut Portion::of(30), &mut out).unwrap()
+    while node.state.apply_step(index, &source, &mut ApplyBudget::new(30), &mut out).unwrap()
         == Progress::Part
     {
         look(&node.state);
@@ -37,7 +38,7 @@ fn delete_most(node: &mut Node, look: impl Fn(&State)) -> (Vec<Applied>, u32) {
 }
 
 #[test]
-fn large_delete_is_one_change_that_nobody_sees_half_done() {
+fn large_delete_is_atomic_for_readers() {
     for level in [None, Some(HISTORY_LEVEL)] {
         let mut node = filled(level);
         let (mut whole, revision) = (node.clone(), node.state.revision());
@@ -55,18 +56,18 @@ fn large_delete_is_one_change_that_nobody_sees_half_done() {
 }
 
 #[test]
-fn what_a_large_delete_leaves_behind_is_dropped_in_steps() {
+fn store_replaced_by_a_large_delete_is_dropped_in_steps() {
     let mut node = filled(Some(HISTORY_LEVEL));
     delete_most(&mut node, |_| {});
-    let mut remains = node.state.take_remains().expect("the delete replaced the store");
+    let mut remains = node.state.take_deferred_drop().expect("the delete replaced the store");
     assert!(!remains.work(1));
     while !remains.work(1) {}
-    assert!(node.state.take_remains().is_none());
+    assert!(node.state.take_deferred_drop().is_none());
     assert_eq!(node.all_keys().len(), 100);
 }
 
 #[test]
-fn delete_that_is_seen_half_done_is_noticed() {
+fn partially_visible_delete_mutant_is_caught() {
     state::mutant::Mutant::DeleteSeenInPart
-        .assert_caught_by("large_deletes::large_delete_is_one_change_that_nobody_sees_half_done");
+        .assert_caught_by("large_deletes::large_delete_is_atomic_for_readers");
 }

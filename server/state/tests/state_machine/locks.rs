@@ -36,17 +36,17 @@ fn a_lock_is_exclusive_and_every_grant_has_a_greater_token() {
 }
 
 #[test]
-fn a_released_lock_passes_on_in_the_order_of_asking() {
+fn released_lock_is_granted_in_fifo_order() {
     let (mut node, [a, b, c]) = three();
     node.outcome(from(a, 1), acquire("l", Wait::Queue));
     assert_eq!(node.outcome(from(c, 1), acquire("l", Wait::Queue)), Outcome::Queued);
     assert_eq!(node.outcome(from(b, 1), acquire("l", Wait::Queue)), Outcome::Queued);
     let waiters = node.state.waiters().collect::<Vec<_>>();
     assert_eq!(waiters, [(c, 1, b"l".as_slice()), (b, 1, b"l".as_slice())]);
-    let (outcome, late_outcomes) = node.run(from(a, 2), release("l", 1));
-    assert_eq!((outcome, late_outcomes), (Outcome::Released, vec![late(c, 1, granted(2))]));
-    let (_, late_outcomes) = node.run(from(c, 2), release("l", 2));
-    assert_eq!(late_outcomes, [late(b, 1, granted(3))]);
+    let (outcome, resolved_outcomes) = node.run(from(a, 2), release("l", 1));
+    assert_eq!((outcome, resolved_outcomes), (Outcome::Released, vec![resolved(c, 1, granted(2))]));
+    let (_, resolved_outcomes) = node.run(from(c, 2), release("l", 2));
+    assert_eq!(resolved_outcomes, [resolved(b, 1, granted(3))]);
 }
 
 #[test]
@@ -55,9 +55,9 @@ fn lock_passes_to_next_waiter_when_session_expires() {
     node.outcome(from(a, 1), acquire("l", Wait::Queue));
     node.outcome(from(b, 1), acquire("l", Wait::Queue));
     let expire = Command::SessionExpire { session: a, generation: 1 };
-    let (outcome, late_outcomes) = node.run(Origin::NONE, expire);
+    let (outcome, resolved_outcomes) = node.run(Origin::NONE, expire);
     assert_eq!(outcome, Outcome::SessionClosed { session: a, existed: true });
-    assert_eq!(late_outcomes, [late(b, 1, granted(2))]);
+    assert_eq!(resolved_outcomes, [resolved(b, 1, granted(2))]);
     assert_eq!(holder(&node, "l"), Some((b, 2)));
 }
 
@@ -73,7 +73,7 @@ fn only_the_holder_releases_and_only_under_its_token() {
 }
 
 #[test]
-fn a_retried_queued_acquire_attaches_again_and_then_learns_its_outcome() {
+fn retried_acquire_queues_once_and_learns_its_outcome() {
     let (mut node, [a, b, _]) = three();
     node.outcome(from(a, 1), acquire("l", Wait::Queue));
     for _ in 0..3 {
@@ -88,19 +88,19 @@ fn a_retried_queued_acquire_attaches_again_and_then_learns_its_outcome() {
 }
 
 #[test]
-fn a_cancelled_waiter_is_not_granted_and_its_retry_says_so() {
+fn cancelled_waiter_is_not_granted_and_its_retry_fails() {
     let (mut node, [a, b, c]) = three();
     node.outcome(from(a, 1), acquire("l", Wait::Queue));
     node.outcome(from(b, 1), acquire("l", Wait::Queue));
     node.outcome(from(c, 1), acquire("l", Wait::Queue));
     let cancel = |session| Command::LockCancel { name: bytes("l"), session, sequence: 1 };
-    let (outcome, late_outcomes) = node.run(Origin::NONE, cancel(b));
+    let (outcome, resolved_outcomes) = node.run(Origin::NONE, cancel(b));
     assert_eq!(outcome, Outcome::Cancelled { existed: true });
-    assert_eq!(late_outcomes, [late(b, 1, Outcome::NotAcquired)]);
+    assert_eq!(resolved_outcomes, [resolved(b, 1, Outcome::NotAcquired)]);
     let retried = node.outcome(from(b, 1), acquire("l", Wait::Queue));
     assert_eq!(retried, Outcome::NotAcquired);
-    let (_, late_outcomes) = node.run(from(a, 2), release("l", 1));
-    assert_eq!(late_outcomes, [late(c, 1, granted(2))]);
+    let (_, resolved_outcomes) = node.run(from(a, 2), release("l", 1));
+    assert_eq!(resolved_outcomes, [resolved(c, 1, granted(2))]);
 }
 
 #[test]
@@ -121,15 +121,15 @@ fn claims_of_one_session_exclude_each_other() {
     assert_eq!(node.outcome(origin(1), acquire("l", Wait::Queue)), granted(1));
     assert_eq!(node.outcome(origin(2), acquire("l", Wait::Try)), Outcome::NotAcquired);
     assert_eq!(node.outcome(origin(3), acquire("l", Wait::Queue)), Outcome::Queued);
-    let (outcome, late_outcomes) = node.run(origin(4), release("l", 1));
-    assert_eq!((outcome, late_outcomes), (Outcome::Released, vec![late(a, 3, granted(2))]));
+    let (outcome, resolved_outcomes) = node.run(origin(4), release("l", 1));
+    assert_eq!((outcome, resolved_outcomes), (Outcome::Released, vec![resolved(a, 3, granted(2))]));
     assert_eq!(node.outcome(origin(5), release("l", 1)), Outcome::NotHolder);
     assert_eq!(node.outcome(origin(6), release("l", 2)), Outcome::Released);
     assert_eq!(holder(&node, "l"), None);
 }
 
 #[test]
-fn a_session_that_ends_frees_what_it_holds_and_waits_no_more() {
+fn session_end_releases_locks_and_withdraws_acquires() {
     let (mut node, [a, b, c]) = three();
     let origin = |sequence| waiting_from(a, sequence, 1);
     node.outcome(origin(1), acquire("z", Wait::Queue));
@@ -139,31 +139,31 @@ fn a_session_that_ends_frees_what_it_holds_and_waits_no_more() {
     node.outcome(origin(4), acquire("z", Wait::Queue));
     node.outcome(from(c, 1), acquire("z", Wait::Queue));
     node.outcome(waiting_from(c, 2, 1), acquire("a", Wait::Queue));
-    let (outcome, late_outcomes) = node.run(Origin::NONE, Command::SessionClose { session: a });
+    let (outcome, resolved_outcomes) = node.run(Origin::NONE, Command::SessionClose { session: a });
     assert_eq!(outcome, Outcome::SessionClosed { session: a, existed: true });
     let expected = [
-        late(a, 2, Outcome::SessionEnded),
-        late(a, 4, Outcome::SessionEnded),
-        late(c, 1, granted(4)),
-        late(c, 2, granted(5)),
+        resolved(a, 2, Outcome::SessionEnded),
+        resolved(a, 4, Outcome::SessionEnded),
+        resolved(c, 1, granted(4)),
+        resolved(c, 2, granted(5)),
     ];
-    assert_eq!(late_outcomes, expected);
+    assert_eq!(resolved_outcomes, expected);
     assert_eq!(node.state.waiters().count(), 0);
     assert_eq!(holder(&node, "m"), Some((b, 2)));
 }
 
 #[test]
-fn an_acquire_whose_client_gave_up_leaves_the_queue() {
+fn abandoned_acquire_leaves_the_queue() {
     let (mut node, [a, b, c]) = three();
     node.outcome(from(a, 1), acquire("l", Wait::Queue));
     node.outcome(from(b, 1), acquire("l", Wait::Queue));
     node.outcome(from(c, 1), acquire("l", Wait::Queue));
     // The client of session `b` abandons all sequence numbers below 2.
-    let (outcome, late_outcomes) = node.run(from(b, 2), put("k", "v"));
+    let (outcome, resolved_outcomes) = node.run(from(b, 2), put("k", "v"));
     assert_eq!(outcome, Outcome::Put { revision: 2 });
-    assert_eq!(late_outcomes, [late(b, 1, Outcome::NotAcquired)]);
-    let (_, late_outcomes) = node.run(from(a, 2), release("l", 1));
-    assert_eq!(late_outcomes, [late(c, 1, granted(2))]);
+    assert_eq!(resolved_outcomes, [resolved(b, 1, Outcome::NotAcquired)]);
+    let (_, resolved_outcomes) = node.run(from(a, 2), release("l", 1));
+    assert_eq!(resolved_outcomes, [resolved(c, 1, granted(2))]);
 }
 
 #[test]
@@ -174,10 +174,10 @@ fn queues_and_tokens_survive_a_snapshot() {
     node.outcome(from(b, 1), acquire("l", Wait::Queue));
     let mut node = restore(&snapshot(&node));
     assert_eq!(node.outcome(from(b, 1), acquire("l", Wait::Queue)), Outcome::Queued);
-    let (_, late_outcomes) = node.run(Origin::NONE, Command::SessionClose { session: a });
-    assert_eq!(late_outcomes, [late(c, 1, granted(2))]);
-    let (_, late_outcomes) = node.run(from(c, 2), release("l", 2));
-    assert_eq!(late_outcomes, [late(b, 1, granted(3))]);
+    let (_, resolved_outcomes) = node.run(Origin::NONE, Command::SessionClose { session: a });
+    assert_eq!(resolved_outcomes, [resolved(c, 1, granted(2))]);
+    let (_, resolved_outcomes) = node.run(from(c, 2), release("l", 2));
+    assert_eq!(resolved_outcomes, [resolved(b, 1, granted(3))]);
 }
 
 fn claim(names: &[&'static str], mode: LockMode, delay_ms: u32, wait: Wait) -> Command {
@@ -209,25 +209,25 @@ fn readers_share_a_lock_and_wait_behind_a_writer_that_came_first() {
     assert_eq!(node.outcome(from(c, 1), read()), Outcome::Queued);
     assert_eq!(node.outcome(from(d, 1), read()), Outcome::Queued);
     assert_eq!(node.run(from(a, 2), release("l", 1)).1, []);
-    assert_eq!(node.run(from(b, 2), release("l", 2)).1, [late(writer, 1, granted(3))]);
-    let both = [late(c, 1, granted(4)), late(d, 1, granted(5))];
+    assert_eq!(node.run(from(b, 2), release("l", 2)).1, [resolved(writer, 1, granted(3))]);
+    let both = [resolved(c, 1, granted(4)), resolved(d, 1, granted(5))];
     assert_eq!(node.run(from(writer, 2), release("l", 3)).1, both);
 }
 
 /// Regression test: readers stayed queued after the writer that blocked them had cancelled.
 #[test]
-fn those_behind_a_waiter_that_gives_up_need_not_wait_for_it() {
+fn cancelling_a_waiter_unblocks_later_waiters() {
     let (mut node, [a, writer, b, ..]) = five();
     node.outcome(from(a, 1), queue(&["l"], LockMode::Shared));
     node.outcome(from(writer, 1), acquire("l", Wait::Queue));
     node.outcome(from(b, 1), queue(&["l"], LockMode::Shared));
     let cancel = Command::LockCancel { name: bytes("l"), session: writer, sequence: 1 };
-    let told = [late(writer, 1, Outcome::NotAcquired), late(b, 1, granted(2))];
-    assert_eq!(node.run(Origin::NONE, cancel).1, told);
+    let resolved_outcomes = [resolved(writer, 1, Outcome::NotAcquired), resolved(b, 1, granted(2))];
+    assert_eq!(node.run(Origin::NONE, cancel).1, resolved_outcomes);
 }
 
 #[test]
-fn a_limited_lock_has_so_many_holders_and_all_name_the_same_limit() {
+fn semaphore_enforces_its_limit_and_rejects_other_limits() {
     let (mut node, [a, b, c, d, _]) = five();
     let two = || queue(&["l"], LockMode::Limited(2));
     assert_eq!(node.outcome(from(a, 1), two()), granted(1));
@@ -237,14 +237,14 @@ fn a_limited_lock_has_so_many_holders_and_all_name_the_same_limit() {
     for (sequence, other) in (1..).zip(others) {
         assert_eq!(node.outcome(from(d, sequence), queue(&["l"], other)), Outcome::LimitDiffers);
     }
-    assert_eq!(node.run(from(b, 2), release("l", 2)).1, [late(c, 1, granted(3))]);
+    assert_eq!(node.run(from(b, 2), release("l", 2)).1, [resolved(c, 1, granted(3))]);
     assert_eq!(holder(&node, "l"), Some((a, 1)));
 }
 
 /// Two clients that acquire the same locks one at a time can deadlock; an atomic acquire prevents
 /// that.
 #[test]
-fn locks_are_taken_at_once_or_not_at_all() {
+fn multi_lock_acquire_is_atomic() {
     let (mut node, [a, b, c, d, _]) = five();
     assert_eq!(node.outcome(from(a, 1), acquire("y", Wait::Queue)), granted(1));
     assert_eq!(node.outcome(from(d, 1), acquire("x", Wait::Queue)), granted(2));
@@ -255,17 +255,17 @@ fn locks_are_taken_at_once_or_not_at_all() {
     assert_eq!(node.outcome(from(c, 1), acquire("x", Wait::Try)), Outcome::NotAcquired);
     assert_eq!(node.outcome(from(c, 2), acquire("x", Wait::Queue)), Outcome::Queued);
     assert_eq!(holder(&node, "x"), None);
-    assert_eq!(node.run(from(a, 2), release("y", 1)).1, [late(b, 1, granted(3))]);
+    assert_eq!(node.run(from(a, 2), release("y", 1)).1, [resolved(b, 1, granted(3))]);
     assert_eq!((holder(&node, "x"), holder(&node, "y")), (Some((b, 3)), Some((b, 3))));
     // Releasing one name releases all locks of the claim.
-    assert_eq!(node.run(from(b, 2), release("y", 3)).1, [late(c, 2, granted(4))]);
+    assert_eq!(node.run(from(b, 2), release("y", 3)).1, [resolved(c, 2, granted(4))]);
     assert_eq!((holder(&node, "x"), holder(&node, "y")), (Some((c, 4)), None));
 }
 
 /// The lock delay gives a holder that cannot use fencing tokens time to notice that it has lost the
 /// lock.
 #[test]
-fn a_lock_stays_closed_for_a_while_when_its_holder_has_died() {
+fn lock_delay_applies_after_session_expiry() {
     let (mut node, [a, b, c, ..]) = five();
     let closing = || claim(&["l"], LockMode::Exclusive, 500, Wait::Queue);
     node.outcome(from(a, 1), closing());
@@ -273,20 +273,20 @@ fn a_lock_stays_closed_for_a_while_when_its_holder_has_died() {
     let expire = Command::SessionExpire { session: a, generation: 1 };
     let (died, closed) = (node.apply_at(10_000, &[(Origin::NONE, expire)]), 10_500);
     assert_eq!(died.len(), 1, "the lock must not be granted yet: {died:?}");
-    assert_eq!(node.state.first_end_ms(), Some(closed));
+    assert_eq!(node.state.next_expiry_ms(), Some(closed));
     assert_eq!(node.outcome(from(c, 1), acquire("l", Wait::Try)), Outcome::NotAcquired);
     let expire = || [(Origin::NONE, Command::Expire)];
     assert_eq!(node.apply_at(closed - 1, &expire()).len(), 1);
-    assert_eq!(node.apply_at(closed, &expire())[1], late(b, 1, granted(2)));
+    assert_eq!(node.apply_at(closed, &expire())[1], resolved(b, 1, granted(2)));
     // Closing a session explicitly triggers no lock delay.
     node.outcome(from(c, 2), acquire("l", Wait::Queue));
     let close = Command::SessionClose { session: b };
-    assert_eq!(node.run(Origin::NONE, close).1, [late(c, 2, granted(3))]);
-    assert_eq!(node.state.first_end_ms(), None);
+    assert_eq!(node.run(Origin::NONE, close).1, [resolved(c, 2, granted(3))]);
+    assert_eq!(node.state.next_expiry_ms(), None);
 }
 
 #[test]
-fn a_revoked_lock_passes_on_whoever_held_it() {
+fn revoked_lock_passes_to_the_next_waiter() {
     let (mut node, [a, b, ..]) = five();
     node.outcome(from(a, 1), acquire("l", Wait::Queue));
     node.outcome(from(b, 1), acquire("l", Wait::Queue));
@@ -294,40 +294,42 @@ fn a_revoked_lock_passes_on_whoever_held_it() {
     assert_eq!(node.outcome(Origin::NONE, revoke(9)), Outcome::NotHolder);
     assert_eq!(
         node.run(Origin::NONE, revoke(1)),
-        (Outcome::Revoked { session: a }, vec![late(b, 1, granted(2))])
+        (Outcome::Revoked { session: a }, vec![resolved(b, 1, granted(2))])
     );
     assert_eq!(node.outcome(from(a, 2), release("l", 1)), Outcome::NotHolder);
 }
 
 #[cfg(feature = "mutants")]
 #[test]
-fn locks_that_are_not_kept_are_noticed() {
+fn lock_mutants_are_caught() {
     state::mutant::Mutant::SharedBesideExclusive
         .assert_caught_by("locks::readers_share_a_lock_and_wait_behind_a_writer_that_came_first");
-    state::mutant::Mutant::SetGrantedInPart
-        .assert_caught_by("locks::locks_are_taken_at_once_or_not_at_all");
+    state::mutant::Mutant::SetGrantedInPart.assert_caught_by("locks::multi_lock_acquire_is_atomic");
     state::mutant::Mutant::ClosedLockGranted
-        .assert_caught_by("locks::a_lock_stays_closed_for_a_while_when_its_holder_has_died");
+        .assert_caught_by("locks::lock_delay_applies_after_session_expiry");
 }
 
 /// Regression test: withdrawing the first acquire granted the second, which had left the window
 /// with it, and every node panicked.
 #[test]
-fn acquires_that_are_given_up_at_once_leave_before_anybody_is_next() {
+fn abandoned_acquires_are_all_withdrawn_before_any_grant() {
     let (mut node, [a, b, ..]) = five();
     let read = || queue(&["l"], LockMode::Shared);
     node.outcome(from(a, 1), read());
     assert_eq!(node.outcome(waiting_from(b, 1, 1), acquire("l", Wait::Queue)), Outcome::Queued);
     assert_eq!(node.outcome(waiting_from(b, 2, 1), read()), Outcome::Queued);
-    let (outcome, told) = node.run(from(b, 3), put("k", "1"));
+    let (outcome, resolved_outcomes) = node.run(from(b, 3), put("k", "1"));
     assert_eq!(outcome, Outcome::Put { revision: 2 });
-    assert_eq!(told, [1, 2].map(|sequence| late(b, sequence, Outcome::NotAcquired)));
+    assert_eq!(
+        resolved_outcomes,
+        [1, 2].map(|sequence| resolved(b, sequence, Outcome::NotAcquired))
+    );
 }
 
 /// Compatibility with the first release: the ticket counter is not reset when a lock passes to its
 /// last waiter.
 #[test]
-fn lock_that_has_passed_on_remembers_its_tickets() {
+fn ticket_counter_survives_a_lock_handoff() {
     let mut node = Node::new();
     let [a, b] = [node.open(1), node.open(2)];
     node.outcome(from(a, 1), acquire("name", Wait::Queue));
@@ -341,7 +343,7 @@ fn lock_that_has_passed_on_remembers_its_tickets() {
 
 /// Replaying entries of the first release must grant the same tokens as that release did.
 #[test]
-fn locks_of_an_ended_session_pass_on_in_the_order_in_which_it_has_asked_for_them() {
+fn locks_of_an_ended_session_are_granted_in_acquire_order() {
     let mut node = Node::new();
     let [s, x, y] = [node.open(1), node.open(2), node.open(3)];
     let own = |sequence| waiting_from(s, sequence, 2);
@@ -350,6 +352,10 @@ fn locks_of_an_ended_session_pass_on_in_the_order_in_which_it_has_asked_for_them
     assert_eq!(node.outcome(own(2), acquire("a", Wait::Queue)), Outcome::Queued);
     node.outcome(from(x, 1), acquire("a", Wait::Queue));
     node.outcome(from(y, 1), acquire("b", Wait::Queue));
-    let told = [late(s, 2, Outcome::SessionEnded), late(y, 1, granted(3)), late(x, 1, granted(4))];
-    assert_eq!(node.run(Origin::NONE, Command::SessionClose { session: s }).1, told);
+    let resolved_outcomes = [
+        resolved(s, 2, Outcome::SessionEnded),
+        resolved(y, 1, granted(3)),
+        resolved(x, 1, granted(4)),
+    ];
+    assert_eq!(node.run(Origin::NONE, Command::SessionClose { session: s }).1, resolved_outcomes);
 }

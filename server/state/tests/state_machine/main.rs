@@ -2,9 +2,10 @@
 #![expect(clippy::unwrap_used, reason = "an error fails the test")]
 #![expect(clippy::wildcard_enum_match_arm, reason = "tests match what they expect")]
 
-mod check;
+mod budgets;
 mod corpus;
 mod entries;
+mod expiry;
 mod fuzzing;
 mod generator;
 mod golden;
@@ -16,9 +17,8 @@ mod locks;
 mod model;
 mod model_locks;
 mod model_test;
-mod mortal;
-mod portions;
-mod rights;
+mod permissions;
+mod self_check;
 mod sessions;
 mod snapshots;
 mod transactions;

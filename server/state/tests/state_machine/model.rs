@@ -6,12 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use protocol::{Condition, Expiry, Property};
 use state::{
-    Applied, Command, ConditionRef, Expect, Operation, Operations, Origin, Outcome, Placed,
-    RESOLVED, SESSION_TTL_MS_MAX, SESSION_TTL_MS_MIN, SESSION_WINDOW, Undone,
+    AbortReason, Applied, Command, ConditionRef, Expect, LocatedOperation, Operation, Operations,
+    Origin, Outcome, RESOLVED, SESSION_TTL_MS_MAX, SESSION_TTL_MS_MIN, SESSION_WINDOW,
 };
 
+use crate::budgets::Step;
 use crate::model_locks::{Grants, ModelLocks};
-use crate::portions::Step;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct ModelItem {
@@ -60,8 +60,8 @@ pub(crate) struct Model {
     sessions: Vec<ModelSession>,
     opened: u64,
     /// The offset of each consumer.
-    pub(crate) readers: BTreeMap<Bytes, u64>,
-    late: Vec<Applied>,
+    pub(crate) consumers: BTreeMap<Bytes, u64>,
+    resolved: Vec<Applied>,
 }
 
 impl Model {
@@ -78,8 +78,8 @@ impl Model {
             steps: Vec::new(),
             sessions: Vec::new(),
             opened: 0,
-            readers: BTreeMap::new(),
-            late: Vec::new(),
+            consumers: BTreeMap::new(),
+            resolved: Vec::new(),
         }
     }
 
@@ -91,7 +91,7 @@ impl Model {
             self.steps.push((self.revision, self.keys.clone()));
             let Origin { session, sequence, .. } = *origin;
             out.push(Applied { session, sequence, position, outcome });
-            out.append(&mut self.late);
+            out.append(&mut self.resolved);
             if self.floor.is_some() {
                 self.past.insert(self.revision, self.keys.clone());
             }
@@ -165,8 +165,8 @@ impl Model {
                 return Outcome::NotEmpty { keys, locks };
             }
             Command::JumpAhead { number } => {
-                for given_out in [&mut self.revision, &mut self.locks.grants, &mut self.opened] {
-                    *given_out = *number.max(given_out);
+                for counter in [&mut self.revision, &mut self.locks.grants, &mut self.opened] {
+                    *counter = *number.max(counter);
                 }
                 self.floor = self.floor.map(|_| self.revision);
                 self.kept_from = self.revision + 1;
@@ -176,8 +176,8 @@ impl Model {
                 return Outcome::RevisionAhead { revision: self.revision };
             }
             Command::KeepPlace { reader, revision } => {
-                self.readers.insert(reader.clone(), *revision);
-                self.readers.retain(|_, revision| *revision > 0);
+                self.consumers.insert(reader.clone(), *revision);
+                self.consumers.retain(|_, revision| *revision > 0);
                 return Outcome::PlaceKept;
             }
             Command::SessionOpen { ttl_ms, nonce, .. } => return self.open(*ttl_ms, *nonce),
@@ -192,7 +192,7 @@ impl Model {
                 let existed = self.locks.waits(name, claim);
                 if existed {
                     let grants = self.locks.withdraw(&[claim]);
-                    self.answer_late(claim, Outcome::NotAcquired);
+                    self.resolve(claim, Outcome::NotAcquired);
                     self.grant(grants);
                 }
                 return Outcome::Cancelled { existed };
@@ -230,7 +230,7 @@ impl Model {
         let answers = session.answers.clone();
         let gone: Vec<_> = gone.iter().map(|answer| (origin.session, answer.sequence)).collect();
         let grants = self.locks.withdraw(&gone);
-        self.late.extend(gone.into_iter().map(|claim| late(claim, Outcome::NotAcquired)));
+        self.resolved.extend(gone.into_iter().map(|claim| resolved(claim, Outcome::NotAcquired)));
         self.grant(grants);
         if origin.sequence < lowest {
             return Some(Outcome::SequenceStale);
@@ -239,7 +239,7 @@ impl Model {
             return Some(Outcome::SequenceTooFar);
         }
         let answer = answers.iter().find(|answer| answer.sequence == origin.sequence)?;
-        let is_other = answer.command.as_ref().is_some_and(|first| !is_repeated(first, command));
+        let is_other = answer.command.as_ref().is_some_and(|first| !is_retry(first, command));
         let is_other = is_other && self.floor.is_some();
         Some(if is_other { Outcome::SequenceReused } else { answer.outcome })
     }
@@ -315,7 +315,7 @@ impl Model {
         let branches = (0..).zip(&chosen).map(|(at, held)| u64::from(*held) << at).sum();
         let mut chosen = chosen.into_iter();
         let mut changed = false;
-        match self.carry_out(operations, &mut chosen, &mut changed) {
+        match self.execute_operations(operations, &mut chosen, &mut changed) {
             Ok(()) => {
                 self.revision += u64::from(changed);
                 Outcome::Transaction { revision: self.revision, changed, branches }
@@ -331,7 +331,7 @@ impl Model {
     fn choose(&self, operations: Operations<'_>, chosen: &mut Vec<bool>) {
         for placed in operations.iter() {
             if let Operation::If { conditions, then, otherwise } = placed.operation {
-                let holds = |placed: Placed<'_>| match placed.operation {
+                let holds = |placed: LocatedOperation<'_>| match placed.operation {
                     Operation::Condition(condition) => self.holds(&condition),
                     other => panic!("{other:?}"),
                 };
@@ -373,12 +373,12 @@ impl Model {
         }
     }
 
-    fn carry_out(
+    fn execute_operations(
         &mut self,
         operations: Operations<'_>,
         chosen: &mut impl Iterator<Item = bool>,
         changed: &mut bool,
-    ) -> Result<(), (u32, Undone)> {
+    ) -> Result<(), (u32, AbortReason)> {
         for placed in operations.iter() {
             match placed.operation {
                 Operation::If { then, otherwise, .. } => {
@@ -388,17 +388,18 @@ impl Model {
                         list.walk().filter(|p| matches!(p.operation, Operation::If { .. })).count()
                     };
                     if held {
-                        self.carry_out(then, chosen, changed)?;
+                        self.execute_operations(then, chosen, changed)?;
                         chosen.by_ref().take(nested(otherwise)).for_each(drop);
                     } else {
                         chosen.by_ref().take(nested(then)).for_each(drop);
-                        self.carry_out(otherwise, chosen, changed)?;
+                        self.execute_operations(otherwise, chosen, changed)?;
                     }
                 }
                 Operation::Condition(_) => panic!("a condition occurs outside an `if`"),
                 Operation::Require { condition, number } => {
                     let is_lock = matches!(condition, Condition::Holds { .. });
-                    let why = if is_lock { Undone::NotHolder } else { Undone::ConditionFailed };
+                    let why =
+                        if is_lock { AbortReason::NotHolder } else { AbortReason::ConditionFailed };
                     if !self.holds(&condition) {
                         return Err((number, why));
                     }
@@ -408,7 +409,7 @@ impl Model {
                     if let Expiry::Session(session) = end
                         && self.session_mut(session).is_none()
                     {
-                        return Err((number, Undone::SessionUnknown));
+                        return Err((number, AbortReason::SessionUnknown));
                     }
                     let (key, value) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
                     self.change(&key, &value).end = end;
@@ -422,8 +423,9 @@ impl Model {
                 Operation::Add { key, amount, number } => {
                     let stored = self.keys.get(key).map(|item| item.value.to_vec());
                     let stored = String::from_utf8(stored.unwrap_or(b"0".to_vec())).unwrap();
-                    let stored: i64 = stored.parse().map_err(|_| (number, Undone::NotANumber))?;
-                    let sum = stored.checked_add(amount).ok_or((number, Undone::Overflow))?;
+                    let stored: i64 =
+                        stored.parse().map_err(|_| (number, AbortReason::NotANumber))?;
+                    let sum = stored.checked_add(amount).ok_or((number, AbortReason::Overflow))?;
                     self.change(&Bytes::copy_from_slice(key), &sum.to_string().into());
                     *changed = true;
                 }
@@ -432,12 +434,12 @@ impl Model {
                     let name = format!("{}{:020}", prefix.escape_ascii(), self.revision + 1);
                     let name = Bytes::from(name);
                     if self.keys.contains_key(&name) {
-                        return Err((number, Undone::KeyExists));
+                        return Err((number, AbortReason::KeyExists));
                     }
                     if let Expiry::Session(session) = end
                         && self.session_mut(session).is_none()
                     {
-                        return Err((number, Undone::SessionUnknown));
+                        return Err((number, AbortReason::SessionUnknown));
                     }
                     self.change(&name, &Bytes::copy_from_slice(value)).end = end;
                     *changed = true;
@@ -445,9 +447,9 @@ impl Model {
                 Operation::Advance { key, token, number } => {
                     let seen = self.keys.get(key).map(|item| item.value.to_vec());
                     let seen = String::from_utf8(seen.unwrap_or(b"0".to_vec())).unwrap();
-                    let seen: i64 = seen.parse().map_err(|_| (number, Undone::NotANumber))?;
+                    let seen: i64 = seen.parse().map_err(|_| (number, AbortReason::NotANumber))?;
                     if token.cast_signed() < seen {
-                        return Err((number, Undone::TokenPassed));
+                        return Err((number, AbortReason::TokenPassed));
                     }
                     self.change(&Bytes::copy_from_slice(key), &token.to_string().into());
                     *changed = true;
@@ -457,15 +459,15 @@ impl Model {
         Ok(())
     }
 
-    fn delete(&mut self, doomed: impl Fn(&Bytes) -> bool) -> Outcome {
-        let deleted = self.remove(doomed);
+    fn delete(&mut self, matches: impl Fn(&Bytes) -> bool) -> Outcome {
+        let deleted = self.remove(matches);
         self.revision += u64::from(deleted > 0);
         Outcome::Deleted { revision: self.revision, deleted }
     }
 
     /// Deletes the matching keys in the next revision.
-    fn remove(&mut self, doomed: impl Fn(&Bytes) -> bool) -> u64 {
-        let removed: Vec<_> = self.keys.keys().filter(|key| doomed(key)).cloned().collect();
+    fn remove(&mut self, matches: impl Fn(&Bytes) -> bool) -> u64 {
+        let removed: Vec<_> = self.keys.keys().filter(|key| matches(key)).cloned().collect();
         for key in &removed {
             self.keys.remove(key);
             self.removed.insert((self.revision + 1, key.clone()));
@@ -505,7 +507,7 @@ impl Model {
         self.delete(|key| owned.contains(key));
         let (withdrawn, grants) = self.locks.end_session(id, died_ms);
         for claim in withdrawn {
-            self.late.push(late(claim, Outcome::SessionEnded));
+            self.resolved.push(resolved(claim, Outcome::SessionEnded));
         }
         self.grant(grants);
         closed(id, true)
@@ -521,12 +523,12 @@ impl Model {
 
     fn grant(&mut self, grants: Grants) {
         for (claim, token) in grants {
-            self.answer_late(claim, Outcome::Granted { token });
+            self.resolve(claim, Outcome::Granted { token });
         }
     }
 
-    fn answer_late(&mut self, claim: (u64, u64), outcome: Outcome) {
-        self.late.push(late(claim, outcome));
+    fn resolve(&mut self, claim: (u64, u64), outcome: Outcome) {
+        self.resolved.push(resolved(claim, outcome));
         let session = self.session_mut(claim.0).unwrap();
         let answer = session.answers.iter_mut().find(|answer| answer.sequence == claim.1);
         answer.unwrap().outcome = outcome;
@@ -534,7 +536,7 @@ impl Model {
 }
 
 /// Returns whether `again` is a retry of `first`. A retried acquire may have a different wait mode.
-fn is_repeated(first: &Command, again: &Command) -> bool {
+fn is_retry(first: &Command, again: &Command) -> bool {
     match (first, again) {
         (Command::LockAcquire { wait, .. }, Command::LockAcquire { name, others, terms, .. }) => {
             let (name, others) = (name.clone(), others.clone());
@@ -555,7 +557,7 @@ fn names_of(name: &Bytes, others: &Bytes) -> Vec<Bytes> {
     names
 }
 
-fn late((session, sequence): (u64, u64), outcome: Outcome) -> Applied {
+fn resolved((session, sequence): (u64, u64), outcome: Outcome) -> Applied {
     Applied { session, sequence, position: RESOLVED, outcome }
 }
 

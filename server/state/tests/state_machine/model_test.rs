@@ -19,13 +19,13 @@ fn restored_hash(checkpoint: &[u8]) -> u128 {
 }
 
 /// Counts each kind of outcome, so that a test fails if its histories miss one.
-type Tally = BTreeMap<(bool, String), usize>;
+type OutcomeCounts = BTreeMap<(bool, String), usize>;
 
-fn count(tally: &mut Tally, applied: &[Applied]) {
+fn count(counts: &mut OutcomeCounts, applied: &[Applied]) {
     for applied in applied {
         let name = format!("{:?}", applied.outcome);
         let name = name.split(' ').next().unwrap_or_default().to_owned();
-        *tally.entry((applied.position == RESOLVED, name)).or_default() += 1;
+        *counts.entry((applied.position == RESOLVED, name)).or_default() += 1;
     }
 }
 
@@ -40,22 +40,22 @@ impl Drop for Seed {
     }
 }
 
-fn check(seed: u64, spread: Spread, entries: usize, tally: &mut Tally) {
+fn check(seed: u64, spread: Spread, entries: usize, counts: &mut OutcomeCounts) {
     let _seed = Seed(seed);
     let mut trial = Trial::new(Clients::new(seed, spread));
     for _ in 0..entries {
-        count(tally, &trial.step());
+        count(counts, &trial.step());
     }
     trial.finish();
 }
 
 #[test]
 fn random_histories_give_the_models_outcomes_and_survive_snapshots() {
-    let mut tally = Tally::new();
+    let mut counts = OutcomeCounts::new();
     for seed in 0..280 {
-        check(seed, SMALL, 80, &mut tally);
+        check(seed, SMALL, 80, &mut counts);
     }
-    let late = ["Granted", "NotAcquired", "SessionEnded"].map(|name| (true, name));
+    let resolved = ["Granted", "NotAcquired", "SessionEnded"].map(|name| (true, name));
     let own = [
         "Cancelled",
         "Compacted",
@@ -80,9 +80,9 @@ fn random_histories_give_the_models_outcomes_and_survive_snapshots() {
         "Transaction",
         "TransactionUndone",
     ];
-    for (is_late, name) in own.map(|name| (false, name)).into_iter().chain(late) {
-        let times = tally.get(&(is_late, name.to_owned())).copied().unwrap_or_default();
-        assert!(times >= 50, "{name} (late: {is_late}) was seen {times} times: {tally:?}");
+    for (is_late, name) in own.map(|name| (false, name)).into_iter().chain(resolved) {
+        let times = counts.get(&(is_late, name.to_owned())).copied().unwrap_or_default();
+        assert!(times >= 50, "{name} (late: {is_late}) was seen {times} times: {counts:?}");
     }
 }
 
@@ -92,9 +92,9 @@ fn random_histories_give_the_models_outcomes_and_survive_snapshots() {
 fn a_million_steps_give_the_models_outcomes() {
     let mut steps = 0;
     for seed in 1_000.. {
-        let mut tally = Tally::new();
-        check(seed, if seed % 4 == 0 { WIDE } else { SMALL }, 400, &mut tally);
-        steps += tally.values().sum::<usize>();
+        let mut counts = OutcomeCounts::new();
+        check(seed, if seed % 4 == 0 { WIDE } else { SMALL }, 400, &mut counts);
+        steps += counts.values().sum::<usize>();
         if steps >= 1_000_000 {
             return;
         }
@@ -104,12 +104,12 @@ fn a_million_steps_give_the_models_outcomes() {
 #[test]
 fn wide_histories_give_the_models_outcomes_and_survive_snapshots() {
     for seed in 0..3 {
-        check(seed, WIDE, 500, &mut Tally::new());
+        check(seed, WIDE, 500, &mut OutcomeCounts::new());
     }
 }
 
 #[test]
-fn a_view_streamed_while_ten_thousand_commands_are_applied_shows_its_beginning() {
+fn view_is_unaffected_by_concurrent_commands() {
     for seed in 0..4 {
         let mut clients = Clients::new(seed, WIDE);
         let mut node = Node::new();
@@ -122,7 +122,7 @@ fn a_view_streamed_while_ten_thousand_commands_are_applied_shows_its_beginning()
         let (mut applied, mut released) = (0, 0);
         let mut progress = ViewProgress::More;
         while applied < 10_000 || progress == ViewProgress::More {
-            clients.look_at(&node.state);
+            clients.observe(&node.state);
             let commands = clients.entry(40);
             applied += commands.len();
             let mut out = Vec::new();
@@ -132,13 +132,13 @@ fn a_view_streamed_while_ten_thousand_commands_are_applied_shows_its_beginning()
             let before = streamed.len();
             progress = node.state.view_next(bytes_max, &mut streamed);
             assert!(streamed.len() - before <= bytes_max);
-            released += usize::from(node.state.view_remains().is_some());
+            released += usize::from(node.state.view_release_streamed().is_some());
         }
         assert!(streamed == expected, "seed {seed}");
         assert_eq!(released, 1, "seed {seed}");
         node.state.view_end();
         assert_eq!(node.state.hash(), node.state.recompute_hash());
-        let streamed = expand(&streamed, &node.shelf, 1_000);
+        let streamed = expand(&streamed, &node.log, 1_000);
         assert_eq!(restore(&streamed).state.hash(), restored_hash(&expected));
         assert_ne!(checkpoint(&node.state), expected);
     }

@@ -9,7 +9,7 @@ fn expire(session: u64, generation: u64) -> Command {
 }
 
 #[test]
-fn a_retried_put_answers_the_first_outcome_and_changes_nothing() {
+fn retried_put_returns_the_cached_response() {
     let mut node = Node::new();
     let session = node.open(1);
     let origin = waiting_from(session, 1, 1);
@@ -59,7 +59,7 @@ fn a_sequence_below_the_lowest_unanswered_is_stale() {
 }
 
 #[test]
-fn a_sequence_beyond_the_window_is_refused_until_the_window_moves() {
+fn sequence_beyond_the_window_is_rejected_until_it_advances() {
     let mut node = Node::new();
     let session = node.open(1);
     let beyond = SESSION_WINDOW + 1;
@@ -71,7 +71,7 @@ fn a_sequence_beyond_the_window_is_refused_until_the_window_moves() {
 }
 
 #[test]
-fn a_window_at_the_end_of_all_numbers_is_still_a_window() {
+fn window_works_at_the_maximum_sequence_number() {
     let mut node = Node::new();
     let session = node.open(1);
     let origin = from(session, u64::MAX);
@@ -94,7 +94,7 @@ fn a_command_of_an_unknown_session_is_not_executed() {
 }
 
 #[test]
-fn a_retried_open_finds_the_living_session_under_a_new_generation() {
+fn retried_open_returns_the_session_with_a_new_generation() {
     let mut node = Node::new();
     let open = |ttl_ms, nonce| Command::SessionOpen { ttl_ms, nonce, label: bytes("worker") };
     let opened =
@@ -113,18 +113,17 @@ fn a_retried_open_finds_the_living_session_under_a_new_generation() {
 
 #[cfg(feature = "mutants")]
 #[test]
-fn mutants_of_sessions_are_caught() {
-    state::mutant::Mutant::ExpiryIgnoresGeneration.assert_caught_by(
-        "sessions::a_retried_open_finds_the_living_session_under_a_new_generation",
-    );
+fn session_mutants_are_caught() {
+    state::mutant::Mutant::ExpiryIgnoresGeneration
+        .assert_caught_by("sessions::retried_open_returns_the_session_with_a_new_generation");
     state::mutant::Mutant::SequenceNotCompared
-        .assert_caught_by("sessions::a_sequence_that_is_used_again_for_another_request_is_refused");
+        .assert_caught_by("sessions::reused_sequence_number_is_rejected");
 }
 
 /// Regression test: a second write with the same sequence number got the first one's response, and
 /// its client assumed success.
 #[test]
-fn a_sequence_that_is_used_again_for_another_request_is_refused() {
+fn reused_sequence_number_is_rejected() {
     let mut node = Node::new();
     node.raise(HISTORY_LEVEL);
     let session = node.open(1);
@@ -155,7 +154,7 @@ fn sessions_without_a_nonce_are_never_shared() {
 }
 
 #[test]
-fn a_time_to_live_is_brought_within_its_limits() {
+fn session_ttl_is_clamped() {
     let mut node = Node::new();
     for (nonce, wished, granted) in [(1, 0, 1_000), (2, 10_000, 10_000), (3, u64::MAX, 86_400_000)]
     {
@@ -181,7 +180,7 @@ fn expiry_of_an_absent_session_does_nothing() {
 }
 
 #[test]
-fn answers_survive_a_snapshot() {
+fn cached_responses_survive_a_snapshot() {
     let mut node = Node::new();
     let session = node.open(1);
     let origin = waiting_from(session, 5, 3);
@@ -195,7 +194,7 @@ fn answers_survive_a_snapshot() {
 /// Sessions are prefetched before their commands run, and closing one in between invalidates the
 /// hints of others.
 #[test]
-fn commands_of_many_sessions_do_in_one_entry_what_they_do_one_by_one() {
+fn batching_commands_of_many_sessions_does_not_change_outcomes() {
     let commands: Vec<_> = (1..=400)
         .map(|number| number * 7 % 400 + 1)
         .flat_map(|session| {

@@ -50,7 +50,7 @@ fn feature_level_never_falls_and_is_part_of_state_hash_and_snapshot() {
 }
 
 #[test]
-fn a_checkpoint_keeps_where_values_lie_and_a_peer_may_not_name_places() {
+fn value_locations_are_valid_in_checkpoints_but_not_in_peer_snapshots() {
     let node = some_node();
     let bytes = checkpoint(&node.state);
     assert!(bytes.len() < snapshot(&node).len(), "a value is stored in the log");
@@ -73,7 +73,7 @@ fn pieces_of_any_size_give_the_same_bytes_and_the_same_state() {
         state.view_begin();
         while state.view_next(bytes_max, &mut streamed) == ViewProgress::More {}
         assert_eq!(streamed, expected);
-        assert_eq!(expand(&streamed, &node.shelf, bytes_max), sent);
+        assert_eq!(expand(&streamed, &node.log, bytes_max), sent);
         let restored = try_restore(sent.chunks(bytes_max)).unwrap();
         assert_eq!(snapshot(&restored), sent);
     }
@@ -87,7 +87,7 @@ fn an_empty_state_has_a_snapshot_too() {
 }
 
 #[test]
-fn a_view_can_be_given_up_and_begun_again() {
+fn view_can_be_aborted_and_reopened() {
     let mut state = some_node().state;
     let expected = checkpoint(&state);
     state.view_begin();
@@ -100,7 +100,7 @@ fn a_view_can_be_given_up_and_begun_again() {
 }
 
 #[test]
-fn every_flipped_bit_is_noticed() {
+fn every_bit_flip_is_detected() {
     let bytes = snapshot(&some_node());
     for place in 0..bytes.len() {
         for bit in 0..8 {
@@ -113,7 +113,7 @@ fn every_flipped_bit_is_noticed() {
 }
 
 #[test]
-fn every_cut_and_every_addition_is_noticed() {
+fn truncation_and_trailing_bytes_are_rejected() {
     let mut bytes = snapshot(&some_node());
     for length in 0..bytes.len() {
         let result = try_restore([&bytes[..length]]).err();
@@ -135,7 +135,7 @@ fn an_error_is_reported_again_by_every_later_call() {
 }
 
 #[test]
-fn another_version_is_refused_by_name() {
+fn unsupported_version_is_rejected() {
     let mut bytes = snapshot(&some_node());
     bytes[8] = 4;
     assert_eq!(try_restore([bytes.as_slice()]).err(), Some(RestoreError::Version { found: 4 }));
@@ -145,7 +145,7 @@ fn another_version_is_refused_by_name() {
 const APPLIED_INDEX: std::ops::Range<usize> = 16..24;
 
 #[test]
-fn a_header_that_states_another_length_of_the_values_is_refused() {
+fn header_with_wrong_value_size_is_rejected() {
     let mut bytes = snapshot(&some_node());
     let hash = u128::from_le_bytes(bytes[88..104].try_into().unwrap());
     bytes[80..88].fill(0);
@@ -156,7 +156,7 @@ fn a_header_that_states_another_length_of_the_values_is_refused() {
 
 /// Regression test: the restorer added 1 to the floor before checking its range.
 #[test]
-fn a_header_whose_history_begins_at_the_highest_number_is_refused() {
+fn header_with_overflowing_floor_is_rejected() {
     const CHECKSUM: usize = 128;
     let mut bytes = include_bytes!("../golden_state/snapshot_history.bin").to_vec();
     let (revision, floor) = (32..40, 104..112);
@@ -169,7 +169,7 @@ fn a_header_whose_history_begins_at_the_highest_number_is_refused() {
 
 proptest! {
     #[test]
-    fn damaged_snapshots_never_panic(
+    fn corrupt_snapshots_never_panic(
         splices in prop::collection::vec((any::<prop::sample::Index>(), any::<[u8; 8]>()), 1..4),
         piece in 1_usize..300,
     ) {
@@ -224,7 +224,7 @@ fn a_checkpoint_that_several_threads_decode_gives_the_same_state() {
     let node = many_keys();
     let bytes = checkpoint(&node.state);
     for threads in [0, 1, 3] {
-        let mut restorer = Restorer::on_threads(threads);
+        let mut restorer = Restorer::with_threads(threads);
         bytes.chunks(300_000).for_each(|piece| restorer.push(piece).unwrap());
         let state = restorer.finish().unwrap();
         assert_eq!(state.hash(), node.state.hash());
@@ -233,12 +233,12 @@ fn a_checkpoint_that_several_threads_decode_gives_the_same_state() {
 }
 
 #[test]
-fn damage_that_another_thread_finds_is_named_by_the_number_of_its_key() {
+fn decoder_thread_reports_the_position_of_a_corrupt_key() {
     let mut bytes = checkpoint(&many_keys().state);
     // Change the first byte of a key in the last chunk, so that the key is out of order.
     let at = bytes.windows(24).rposition(|window| window == b"key-00000000000000039000").unwrap();
     bytes[at] = b'a';
-    let mut restorer = Restorer::on_threads(2);
+    let mut restorer = Restorer::with_threads(2);
     let pushed = bytes.chunks(300_000).try_for_each(|piece| restorer.push(piece));
     let result = pushed.and_then(|()| restorer.finish().map(drop));
     let (kind, number, problem) = ("key", 39_000, "it is out of order");

@@ -6,8 +6,8 @@ use protocol::{
     TRANSACTION_KEYS_MAX, TRANSACTION_RANGE_VALUES_BYTES_MAX, TRANSACTION_RANGE_VALUES_MAX,
 };
 use state::{
-    Command, EntryError, EntryReader, HISTORY_LEVEL, Order, Origin, Outcome, Portion, Progress,
-    Source, Undone, Wait, encode_operations,
+    AbortReason, ApplyBudget, Command, EntryError, EntryReader, EntrySource, HISTORY_LEVEL, Order,
+    Origin, Outcome, Progress, Wait, encode_operations,
 };
 
 use crate::harness::*;
@@ -32,7 +32,7 @@ fn choose(condition: Condition, then: Operation, otherwise: Operation) -> Operat
 
 /// A transaction cannot be paused, so it has a key limit that a plain range delete does not have.
 #[test]
-fn transaction_over_too_many_keys_is_undone_as_a_whole() {
+fn transaction_over_too_many_keys_is_aborted() {
     let mut node = node();
     let key = |number: u64| format!("{number:06}");
     let puts = (0..=TRANSACTION_KEYS_MAX).map(|number| (Origin::NONE, put(&key(number), "1")));
@@ -51,7 +51,7 @@ fn transaction_over_too_many_keys_is_undone_as_a_whole() {
     let looks_twice = [Operation::Require(is_new(half)), Operation::Delete(from(half))];
     let chooses = [choose(is_new(0), Operation::put("a", "1"), Operation::put("a", "2"))];
     for operations in [&all[..], &looks_twice, &chooses] {
-        let why = Undone::TooManyKeys;
+        let why = AbortReason::TooManyKeys;
         let undone = Outcome::TransactionUndone { revision, operation: 0, why };
         assert_eq!(run(&mut node, operations), undone);
         assert_eq!(node.state.count(b"", None), TRANSACTION_KEYS_MAX + 1);
@@ -68,13 +68,13 @@ fn require_values(prefix: &'static str, relation: Relation, value: &str) -> Oper
     Operation::Require(Condition::every_value(KeyRange::prefix(prefix), relation, bytes(value)))
 }
 
-fn why_undone(outcome: Outcome) -> Option<Undone> {
+fn why_undone(outcome: Outcome) -> Option<AbortReason> {
     let Outcome::TransactionUndone { why, .. } = outcome else { return None };
     Some(why)
 }
 
 #[test]
-fn condition_on_the_values_of_a_range_holds_when_there_are_some_and_it_does_for_each() {
+fn range_value_condition_needs_a_nonempty_range_of_matching_values() {
     let mut node = node();
     // These values are too long to be inline, so they must be loaded.
     let [low, middle, high] = ["a", "b", "c"].map(|letter| letter.repeat(100));
@@ -92,7 +92,7 @@ fn condition_on_the_values_of_a_range_holds_when_there_are_some_and_it_does_for_
         (vec![set(&low), require_values("j/", Relation::Greater, &low)], false),
         (vec![set(&middle), require_values("j/", Relation::Equal, &middle)], true),
     ] {
-        let expected = (!is_met).then_some(Undone::ConditionFailed);
+        let expected = (!is_met).then_some(AbortReason::ConditionFailed);
         assert_eq!(why_undone(run(&mut node, &operations)), expected, "{operations:?}");
     }
 }
@@ -100,7 +100,7 @@ fn condition_on_the_values_of_a_range_holds_when_there_are_some_and_it_does_for_
 /// Values are loaded before the entry is applied, so the limit applies to the state before the
 /// transaction, even if it first deletes keys.
 #[test]
-fn transaction_that_compares_too_many_values_is_undone_and_has_none_loaded() {
+fn transaction_comparing_too_many_values_aborts_without_loading() {
     let mut node = node();
     let (short, long) = ("v".repeat(100), "v".repeat(TRANSACTION_RANGE_VALUES_BYTES_MAX / 4));
     let many = (0..=TRANSACTION_RANGE_VALUES_MAX).map(|at| put(&format!("many/{at}"), &short));
@@ -110,8 +110,8 @@ fn transaction_that_compares_too_many_values_is_undone_and_has_none_loaded() {
         let one_less = Operation::delete(format!("{prefix}0"));
         let operations = [one_less, require_values(prefix, Relation::Greater, "")];
         let payload = entry(1, &[(Origin::NONE, transaction(&operations))]);
-        assert_eq!(node.state.compared(&payload), []);
-        assert_eq!(why_undone(run(&mut node, &operations)), Some(Undone::TooManyValues));
+        assert_eq!(node.state.values_to_load(&payload), []);
+        assert_eq!(why_undone(run(&mut node, &operations)), Some(AbortReason::TooManyValues));
         run(&mut node, &operations[..1]);
         assert_eq!(why_undone(run(&mut node, &operations)), None);
     }
@@ -120,21 +120,21 @@ fn transaction_that_compares_too_many_values_is_undone_and_has_none_loaded() {
 /// Regression test: range values were looked up when an entry was appended, and again for each
 /// apply step of a following delete.
 #[test]
-fn values_of_a_range_are_asked_for_when_their_transaction_is_next_and_at_no_other_time() {
+fn range_values_are_loaded_only_when_their_transaction_is_next() {
     let mut node = node();
     let puts = (0..10).map(|at| (Origin::NONE, put(&format!("j/{at}"), &"v".repeat(100))));
     node.apply(&puts.collect::<Vec<_>>());
     let compare = transaction(&[require_values("j/", Relation::Less, "w")]);
     let payload = entry(1, &[(Origin::NONE, compare), (Origin::NONE, delete("j/0"))]);
-    assert_eq!(node.state.compared_later(&payload), []);
-    let wanted = node.state.compared(&payload);
+    assert_eq!(node.state.values_to_prefetch(&payload), []);
+    let wanted = node.state.values_to_load(&payload);
     assert_eq!(wanted.len(), 10);
-    let loaded = wanted.iter().map(|wanted| (wanted.location, node.shelf.read(wanted))).collect();
-    let source = Source { payload: &payload, place: node.shelf.put(&payload), loaded: &loaded };
+    let loaded = wanted.iter().map(|wanted| (wanted.location, node.log.read(wanted))).collect();
+    let source = EntrySource { payload: &payload, place: node.log.put(&payload), loaded: &loaded };
     let index = node.state.applied_index() + 1;
-    let progress = node.state.apply_portion(index, &source, &mut Portion::of(5), &mut Vec::new());
+    let progress = node.state.apply_step(index, &source, &mut ApplyBudget::new(5), &mut Vec::new());
     assert_eq!(progress, Ok(Progress::Part));
-    assert_eq!(node.state.compared(&payload), []);
+    assert_eq!(node.state.values_to_load(&payload), []);
 }
 
 /// An earlier delete in the entry could shrink a range that was too large to load, and the
@@ -150,7 +150,7 @@ fn transaction_that_compares_the_values_of_a_range_is_the_first_of_its_entry() {
 
 /// This matches etcd's semantics, on which its users rely.
 #[test]
-fn conditions_see_the_state_before_the_transaction_even_in_an_if_behind_a_put() {
+fn if_conditions_see_the_state_before_the_transaction() {
     let mut node = node();
     let is_new = || Condition::absent("a");
     let inner = choose(is_new(), Operation::put("inner", "new"), Operation::put("inner", "old"));
@@ -160,7 +160,7 @@ fn conditions_see_the_state_before_the_transaction_even_in_an_if_behind_a_put() 
 }
 
 #[test]
-fn requirement_sees_what_was_done_before_it_and_one_that_fails_leaves_nothing() {
+fn require_sees_earlier_operations_and_rolls_back_on_failure() {
     let mut node = node();
     let long = "long ".repeat(40);
     node.outcome(Origin::NONE, put("kept", &long));
@@ -177,7 +177,7 @@ fn requirement_sees_what_was_done_before_it_and_one_that_fails_leaves_nothing() 
         Operation::put("never", "1"),
     ];
     let undone = |operation, why| Outcome::TransactionUndone { revision: 4, operation, why };
-    assert_eq!(run(&mut node, &operations), undone(5, Undone::ConditionFailed));
+    assert_eq!(run(&mut node, &operations), undone(5, AbortReason::ConditionFailed));
     run(&mut untouched, &[]);
     assert_eq!(node.state.hash(), untouched.state.hash());
     assert_eq!(snapshot(&node), snapshot(&untouched));
@@ -188,16 +188,16 @@ fn requirement_sees_what_was_done_before_it_and_one_that_fails_leaves_nothing() 
 
 #[cfg(feature = "mutants")]
 #[test]
-fn a_requirement_that_binds_nobody_is_noticed() {
+fn transaction_mutants_are_caught() {
     state::mutant::Mutant::RegisterFalls
-        .assert_caught_by("transactions::register_refuses_a_token_that_a_later_one_has_passed");
+        .assert_caught_by("transactions::fencing_register_rejects_a_lower_token");
     state::mutant::Mutant::RequirementIgnored.assert_caught_by(
-        "transactions::requirement_sees_what_was_done_before_it_and_one_that_fails_leaves_nothing",
+        "transactions::require_sees_earlier_operations_and_rolls_back_on_failure",
     );
 }
 
 #[test]
-fn numbers_are_text_that_a_put_can_set_and_a_get_can_read() {
+fn counters_are_stored_as_decimal_text() {
     let mut node = node();
     node.outcome(Origin::NONE, put("seven", "7"));
     run(&mut node, &[Operation::add("seven", -9), Operation::add("new", 3)]);
@@ -208,11 +208,11 @@ fn numbers_are_text_that_a_put_can_set_and_a_get_can_read() {
     let undone = |why| Outcome::TransactionUndone { revision: 4, operation: 0, why };
     let long = "9".repeat(100);
     for (value, amount, why) in [
-        ("seven", 1, Undone::NotANumber),
-        ("", 1, Undone::NotANumber),
-        (long.as_str(), 1, Undone::NotANumber),
-        ("9223372036854775807", 1, Undone::Overflow),
-        ("-9223372036854775808", -1, Undone::Overflow),
+        ("seven", 1, AbortReason::NotANumber),
+        ("", 1, AbortReason::NotANumber),
+        (long.as_str(), 1, AbortReason::NotANumber),
+        ("9223372036854775807", 1, AbortReason::Overflow),
+        ("-9223372036854775808", -1, AbortReason::Overflow),
     ] {
         let mut node = node.clone();
         node.outcome(Origin::NONE, put("seven", value));
@@ -223,7 +223,7 @@ fn numbers_are_text_that_a_put_can_set_and_a_get_can_read() {
 /// A holder that was paused beyond its session's TTL must not overwrite the work of the next
 /// holder.
 #[test]
-fn write_under_a_token_that_was_passed_on_is_refused() {
+fn write_with_a_stale_fencing_token_is_rejected() {
     let mut node = node();
     let (first, second) = (node.open(1), node.open(2));
     node.outcome(from(first, 1), acquire("l", Wait::Queue));
@@ -232,14 +232,14 @@ fn write_under_a_token_that_was_passed_on_is_refused() {
         |token| [Operation::Require(Condition::holds("l", token)), Operation::put("a", "1")];
     assert!(matches!(run(&mut node, &write(1)), Outcome::Transaction { changed: true, .. }));
     node.run(Origin::NONE, Command::SessionExpire { session: first, generation: 1 });
-    let why = Undone::NotHolder;
+    let why = AbortReason::NotHolder;
     let refused = Outcome::TransactionUndone { revision: 2, operation: 0, why };
     assert_eq!(run(&mut node, &write(1)), refused);
     assert!(matches!(run(&mut node, &write(2)), Outcome::Transaction { changed: true, .. }));
 }
 
 #[test]
-fn condition_on_a_range_holds_when_it_does_for_each_key_and_absent_ones_count_as_zero() {
+fn range_condition_checks_every_key_and_treats_an_empty_range_as_zero() {
     let mut node = node();
     for key in ["j/1", "j/2", "j/2", "k"] {
         node.outcome(Origin::NONE, put(key, "x"));
@@ -299,7 +299,7 @@ fn state_between_two_changes_of_a_revision_can_be_read() {
 }
 
 #[test]
-fn sequence_of_a_transaction_answers_again_and_changes_nothing() {
+fn retried_transaction_returns_the_cached_response() {
     let mut node = node();
     let session = node.open(1);
     let count = transaction(&[Operation::add("count", 1)]);
@@ -322,7 +322,7 @@ fn key_that_a_transaction_sets_many_times_survives_a_snapshot() {
 
 /// A range read returns sequential keys in creation order, regardless of which client created them.
 #[test]
-fn keys_with_a_number_sort_as_they_were_made() {
+fn sequential_keys_sort_in_creation_order() {
     let mut node = node();
     let make = |value: &'static str| Operation::put_sequential(Lifetime::Endless, "queue/", value);
     for value in ["first", "second"] {
@@ -334,20 +334,20 @@ fn keys_with_a_number_sort_as_they_were_made() {
     assert_eq!(node.value("queue/00000000000000000004").unwrap(), "second");
     // Two sequential puts with the same prefix in one transaction would create the same key.
     let twice = run(&mut node, &[make("third"), make("fourth")]);
-    let why = Undone::KeyExists;
+    let why = AbortReason::KeyExists;
     assert_eq!(twice, Outcome::TransactionUndone { revision: 5, operation: 1, why });
 }
 
 /// A paused holder must not use an external resource after the next holder has raised the register.
 #[test]
-fn register_refuses_a_token_that_a_later_one_has_passed() {
+fn fencing_register_rejects_a_lower_token() {
     let mut node = node();
     let advance = |token| [Operation::advance("printer", token), Operation::put("job", "mine")];
     for token in [5, 5, 9] {
         assert!(matches!(run(&mut node, &advance(token)), Outcome::Transaction { .. }));
     }
-    let why = Undone::TokenPassed;
-    let late = run(&mut node, &advance(5));
-    assert_eq!(late, Outcome::TransactionUndone { revision: 4, operation: 0, why });
+    let why = AbortReason::TokenPassed;
+    let resolved = run(&mut node, &advance(5));
+    assert_eq!(resolved, Outcome::TransactionUndone { revision: 4, operation: 0, why });
     assert_eq!(node.value("printer").unwrap(), "9");
 }

@@ -6,13 +6,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use protocol::Expiry;
 use state::{
-    Applied, Checked, Claim, FIRST_LEVEL, ItemRef, Order, Restorer, RevisionError, ViewProgress,
+    Applied, CheckStatus, Claim, FIRST_LEVEL, ItemRef, Order, Restorer, RevisionError, ViewProgress,
 };
 
+use crate::budgets;
 use crate::generator::{Clients, Random};
 use crate::harness::{Node, checkpoint, restore, snapshot, trim};
 use crate::model::{Model, ModelItem};
-use crate::portions;
 
 pub(crate) struct Trial {
     pub(crate) clients: Clients,
@@ -38,7 +38,7 @@ impl Trial {
 
     /// Applies a random entry to the node, the replica and the model, and returns its outcomes.
     pub(crate) fn step(&mut self) -> Vec<Applied> {
-        self.clients.look_at(&self.node.state);
+        self.clients.observe(&self.node.state);
         if self.clients.random.below(40) == 0 {
             self.raise();
         }
@@ -48,13 +48,13 @@ impl Trial {
         assert_eq!(self.node.apply(&commands), expected);
         assert_same(&self.node, &self.model);
         assert_same_past(&self.node, &self.model, &mut self.clients.random);
-        assert_changes_lead_on(&self.node, &self.model, &mut self.clients.random);
+        assert_changes_replay(&self.node, &self.model, &mut self.clients.random);
         match self.clients.random.below(20) {
             0 | 1 => self.replica = restore(&snapshot(&self.node)),
             2 => self.replica = reopen(&self.node),
             _ => {
                 let Trial { replica, model, sizes, .. } = self;
-                assert_eq!(portions::apply(replica, &commands, &model.steps, sizes), expected);
+                assert_eq!(budgets::apply(replica, &commands, &model.steps, sizes), expected);
             }
         }
         assert_eq!(self.replica.state.hash(), self.node.state.hash());
@@ -74,7 +74,7 @@ impl Trial {
 
     fn check(&mut self) {
         let items_max = 1 + self.clients.random.below_usize(20);
-        assert_ne!(self.node.state.check(items_max), Checked::Rotten);
+        assert_ne!(self.node.state.check(items_max), CheckStatus::Rotten);
     }
 
     fn stream(&mut self) {
@@ -88,7 +88,7 @@ impl Trial {
         });
         if state.view_next(bytes_max, &mut view.bytes) == ViewProgress::Done {
             assert!(view.bytes == view.expected, "the view must match the state at its start");
-            assert!(state.view_is_sound());
+            assert!(state.view_is_valid());
             state.view_end();
             self.view = None;
         }
@@ -103,15 +103,16 @@ impl Trial {
 fn reopen(node: &Node) -> Node {
     let mut restorer = Restorer::new();
     restorer.push(&checkpoint(&node.state)).unwrap();
-    Node { state: restorer.finish().unwrap(), shelf: node.shelf.clone() }
+    Node { state: restorer.finish().unwrap(), log: node.log.clone() }
 }
 
 fn assert_same(node: &Node, model: &Model) {
     let state = &node.state;
     assert_eq!(state.revision(), model.revision);
     assert_eq!(state.sessions().collect::<Vec<_>>(), model.sessions());
-    let readers = state.readers().map(|(name, revision)| (Bytes::copy_from_slice(name), revision));
-    assert_eq!(readers.collect::<BTreeMap<_, _>>(), model.readers);
+    let consumers =
+        state.consumers().map(|(name, revision)| (Bytes::copy_from_slice(name), revision));
+    assert_eq!(consumers.collect::<BTreeMap<_, _>>(), model.consumers);
     let mut keys = Vec::new();
     state.range(b"", None, usize::MAX, usize::MAX, |key, item| {
         keys.push((Bytes::copy_from_slice(key), to_model(node, key, &item)));
@@ -122,7 +123,7 @@ fn assert_same(node: &Node, model: &Model) {
         Expiry::Never | Expiry::Session(_) => None,
     });
     let openings = model.locks.closed.values().copied();
-    assert_eq!(state.first_end_ms(), times.chain(openings).min());
+    assert_eq!(state.next_expiry_ms(), times.chain(openings).min());
     let seen = state.locks(b"").map(|(name, lock)| {
         let of = |claim: Claim| (claim.session, claim.sequence);
         let holders = lock.holders.iter().map(|holder| (of(holder.claim), holder.token));
@@ -181,7 +182,7 @@ fn assert_same_past(node: &Node, model: &Model, random: &mut Random) {
 }
 
 /// Checks that replaying the changes from any retained revision reproduces every later state.
-fn assert_changes_lead_on(node: &Node, model: &Model, random: &mut Random) {
+fn assert_changes_replay(node: &Node, model: &Model, random: &mut Random) {
     let Some(floor) = model.floor else { return };
     let first = floor + 1 + random.below(model.revision - floor + 1);
     let Ok(changes) = node.state.changes_after((first - 1).into()) else {

@@ -13,7 +13,7 @@ use raft::NodeId;
 use replica::founding::{Founder, Part};
 use replica::identity::{ClusterId, Member};
 use state::{
-    CommandRef, EntryBuilder, HISTORY_LEVEL, Loaded, Origin, encode_command_ref, encode_raise,
+    CommandRef, EntryBuilder, HISTORY_LEVEL, LoadedValues, Origin, encode_command_ref, encode_raise,
 };
 
 use super::super::frames::STALLS_MAX;
@@ -71,7 +71,7 @@ fn node_after(puts: impl IntoIterator<Item = (Vec<u8>, Vec<u8>)>) -> Arc<Shared>
     let (mut state, entry) = (State::new(), entry.finish());
     let log = log_of(&entry);
     let place = log.place(1).unwrap();
-    state.apply(1, &entry, place, &Loaded::new(), &mut Vec::new()).unwrap();
+    state.apply(1, &entry, place, &LoadedValues::new(), &mut Vec::new()).unwrap();
     Arc::new(Shared {
         inbox: Arc::new(Inbox::default()),
         clients: Arc::new(Clients::default()),
@@ -125,7 +125,7 @@ fn puts_and_gets_of_a_large_index_find_their_own_keys_and_values() {
     let (wire, budget) = (Frames::new(BytesMut::new()), Budget::new(Budget::BYTES_MAX_DEFAULT));
     let mut connection =
         Conversation::begin(&node_after(puts), ClientId(1), wire, Arc::new(budget));
-    assert!(!connection.shared.state.read().warm(4, [&b"k"[..]].into_iter()).is_empty());
+    assert!(!connection.shared.state.read().prefetch(4, [&b"k"[..]].into_iter()).is_empty());
     for number in 0..500 {
         let get = Request::Get { consistency: Consistency::Linearizable, key: key(number).into() };
         get.encode_into(number as u64 + 1, &mut connection.wire.intake.buffer);
@@ -363,7 +363,7 @@ fn change(connection: &Conversation<impl Wire>, key: &[u8], count: u64) {
         entry.begin(1);
         entry.push(&command);
         let (index, place) = (state.applied_index() + 1, engine::Location::new(0, 1 << 16));
-        state.apply(index, &entry.finish(), place, &Loaded::new(), &mut Vec::new()).unwrap();
+        state.apply(index, &entry.finish(), place, &LoadedValues::new(), &mut Vec::new()).unwrap();
     }
 }
 
@@ -371,7 +371,7 @@ fn change(connection: &Conversation<impl Wire>, key: &[u8], count: u64) {
 fn begin_history(connection: &Conversation<impl Wire>) {
     let (place, raise) = (engine::Location::new(0, 1 << 16), encode_raise(1, HISTORY_LEVEL));
     let mut state = connection.shared.state.write();
-    state.apply(2, &raise, place, &Loaded::new(), &mut Vec::new()).unwrap();
+    state.apply(2, &raise, place, &LoadedValues::new(), &mut Vec::new()).unwrap();
 }
 
 /// All nodes of a cluster were started anew under a watch. The first that it reached had not applied its log, knew of no

@@ -2,26 +2,26 @@
 
 use bytes::Bytes;
 use protocol::{Scan, Watch};
-use state::{Over, Record, Right, Verbs};
+use state::{Grant, Record, ResourceKind, Verbs};
 
 use super::*;
 use crate::login::Proof;
 use crate::queries::{Count, Transcript};
 
 /// A right, which is over the names from `b` to before `d` if it has any.
-type Need = (Verb, Over);
+type Need = (Verb, ResourceKind);
 
-const READ_KEYS: Need = (Verb::Read, Over::Keys);
-const WATCH_KEYS: Need = (Verb::Watch, Over::Keys);
-const READ_LOCKS: Need = (Verb::Read, Over::Locks);
-const TAIL: Need = (Verb::Tail, Over::Keys);
+const READ_KEYS: Need = (Verb::Read, ResourceKind::Keys);
+const WATCH_KEYS: Need = (Verb::Watch, ResourceKind::Keys);
+const READ_LOCKS: Need = (Verb::Read, ResourceKind::Locks);
+const TAIL: Need = (Verb::Tail, ResourceKind::Keys);
 const RIGHTS: [Need; 6] = [
     READ_KEYS,
     WATCH_KEYS,
     READ_LOCKS,
     TAIL,
-    (Verb::Write, Over::Keys),
-    (Verb::Write, Over::Locks),
+    (Verb::Write, ResourceKind::Keys),
+    (Verb::Write, ResourceKind::Locks),
 ];
 
 /// Names, and whether they are within a right.
@@ -42,12 +42,12 @@ fn ranges() -> [(KeyRange, bool); 7] {
 
 /// That of the user `u`, who has this right alone.
 fn guard_with((verb, over): Need) -> Guard {
-    let (start, end) = if verb.has_names() {
+    let (start, end) = if verb.is_scoped() {
         (b"b".as_slice(), Some(b"d".as_slice()))
     } else {
         (b"".as_slice(), None)
     };
-    let grant = Right { verbs: Verbs::of([verb]), over, start, end };
+    let grant = Grant { verbs: Verbs::of([verb]), over, start, end };
     let records = [
         Record::User("u"),
         Record::Member { user: "u", role: "r" },
@@ -55,8 +55,8 @@ fn guard_with((verb, over): Need) -> Guard {
     ];
     let keys = records.map(Record::to_key);
     let rights = Rights::of(keys.iter().map(|key| (key.as_slice(), 7)));
-    let user = rights.number_of("u").unwrap();
-    let granted = rights.of_user(user).cloned();
+    let user = rights.user_id("u").unwrap();
+    let granted = rights.permissions_of(user).cloned();
     let caller = Caller::User { name: "u".to_owned(), proof: Proof::Password { revision: 7 } };
     Guard { rights: Arc::new(rights), is_open: false, granted, user, ..Guard::new(caller) }
 }
@@ -122,7 +122,7 @@ fn queries() -> Vec<(Query, Need, bool)> {
 }
 
 fn refusal_of((verb, over): Need) -> Error {
-    let refused = if over == Over::Locks { Refused::Lock(verb) } else { Refused::Keys(verb) };
+    let refused = if over == ResourceKind::Locks { Denial::Lock(verb) } else { Denial::Keys(verb) };
     Error::not_done(
         ErrorCode::PermissionDenied,
         format!("permission denied: user u may not {refused}"),
@@ -146,7 +146,7 @@ fn query_is_answered_only_with_its_right_over_all_that_it_names() {
 
 #[test]
 fn every_query_is_answered_without_users_and_to_administrators_but_none_without_a_login() {
-    let (open, admin) = (Guard::default(), guard_with((Verb::Admin, Over::Keys)));
+    let (open, admin) = (Guard::default(), guard_with((Verb::Admin, ResourceKind::Keys)));
     let nobody = Guard { is_open: false, ..Guard::default() };
     for (query, ..) in queries() {
         assert_eq!(open.check_query(&query), Ok(()), "{query:?}");

@@ -1,14 +1,14 @@
 //! Users and permissions, on a node whose state may lag.
 
 use protocol::KeyRange;
-use state::{OWN_KEYS, Over, Record, Refused, Right, Verb, Verbs};
+use state::{Denial, Grant, RESERVED_KEYS, Record, ResourceKind, Verb, Verbs};
 
 use super::*;
 use crate::login::Proof;
 
 fn grant_key() -> Vec<u8> {
     let verbs = Verbs::of([Verb::Read, Verb::Write]);
-    let grant = Right { verbs, over: Over::Keys, start: b"", end: None };
+    let grant = Grant { verbs, over: ResourceKind::Keys, start: b"", end: None };
     Record::Grant { role: "r", grant }.to_key()
 }
 
@@ -59,7 +59,11 @@ fn users_are_hidden_from_ranges_before_authentication_is_enabled() {
     let users = [Record::Preparation.to_key(), Record::User("u").to_key()];
     assert_eq!(count(&users, KeyRange::all()), 1);
     assert_eq!(count(&[grant_key()], KeyRange::from("b")), 1);
-    assert_eq!(count(&users, KeyRange::from(OWN_KEYS)), 2, "`user list` and backups read them");
+    assert_eq!(
+        count(&users, KeyRange::from(RESERVED_KEYS)),
+        2,
+        "`user list` and backups read them"
+    );
 }
 
 #[test]
@@ -98,7 +102,7 @@ fn command_rejected_for_its_credential_is_retried_only_if_the_login_is_still_val
         if is_revoked {
             apply(&connection, &Record::User("u").to_key());
         }
-        let rejected = Answer::Outcome(Outcome::Forbidden(Refused::Credential));
+        let rejected = Answer::Outcome(Outcome::Forbidden(Denial::Credential));
         connection.shared.clients.answer(proposal.reply_to, rejected);
         connection.take_answers();
         assert_eq!((error_code(&mut connection), connection.is_stranger), (code, is_revoked));

@@ -27,7 +27,7 @@ pub enum Verb {
 
 impl Verb {
     /// Returns whether the verb applies to a range of keys or locks instead of the whole cluster.
-    pub fn has_names(self) -> bool {
+    pub fn is_scoped(self) -> bool {
         matches!(self, Verb::Read | Verb::Write | Verb::Watch)
     }
 
@@ -65,56 +65,58 @@ pub enum Target<'a> {
 
 /// A permission that a request needs: an action on a resource.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Demand<'a> {
+pub struct Permission<'a> {
     /// The requested action.
     pub verb: Verb,
     /// The keys or locks that the action applies to.
     pub target: Target<'a>,
 }
 
-impl<'a> Demand<'a> {
+impl<'a> Permission<'a> {
     /// The permission that only administrators have.
-    pub const ADMIN: Demand<'static> = Demand { verb: Verb::Admin, target: Target::Nothing };
+    pub const ADMIN: Permission<'static> =
+        Permission { verb: Verb::Admin, target: Target::Nothing };
 
     /// Creates the permission to perform `verb` on one key.
-    pub fn key(verb: Verb, key: &'a [u8]) -> Demand<'a> {
-        Demand { verb, target: Target::Key(key) }
+    pub fn key(verb: Verb, key: &'a [u8]) -> Permission<'a> {
+        Permission { verb, target: Target::Key(key) }
     }
 
     /// Creates the permission to perform `verb` on all keys in `start..end`.
-    pub fn keys(verb: Verb, start: &'a [u8], end: Option<&'a [u8]>) -> Demand<'a> {
-        Demand { verb, target: Target::Keys(start, end) }
+    pub fn keys(verb: Verb, start: &'a [u8], end: Option<&'a [u8]>) -> Permission<'a> {
+        Permission { verb, target: Target::Keys(start, end) }
     }
 
     /// Creates the permission to perform `verb` on one lock.
-    pub fn lock(verb: Verb, name: &'a [u8]) -> Demand<'a> {
-        Demand { verb, target: Target::Lock(name) }
+    pub fn lock(verb: Verb, name: &'a [u8]) -> Permission<'a> {
+        Permission { verb, target: Target::Lock(name) }
     }
 }
 
 impl<'a> CommandRef<'a> {
     /// Returns the first required permission that `permits` denies.
-    pub fn refused(&self, permits: impl Fn(&Demand<'_>) -> bool) -> Option<Refused> {
-        let refused = |demand: Demand<'_>| (!permits(&demand)).then(|| Refused::of(&demand));
+    pub fn first_denial(&self, permits: impl Fn(&Permission<'_>) -> bool) -> Option<Denial> {
+        let denial =
+            |permission: Permission<'_>| (!permits(&permission)).then(|| Denial::of(&permission));
         match *self {
             CommandRef::Put { key, .. } | CommandRef::Delete { key } => {
-                refused(Demand::key(Verb::Write, key))
+                denial(Permission::key(Verb::Write, key))
             }
             CommandRef::DeleteRange { start, end } => {
-                refused(Demand::keys(Verb::Write, start, end))
+                denial(Permission::keys(Verb::Write, start, end))
             }
-            CommandRef::CompareAndSet { key, .. } => refused(Demand::key(Verb::Write, key))
-                .or_else(|| refused(Demand::key(Verb::Read, key))),
+            CommandRef::CompareAndSet { key, .. } => denial(Permission::key(Verb::Write, key))
+                .or_else(|| denial(Permission::key(Verb::Read, key))),
             CommandRef::Transaction { operations } => {
                 let all = Operations::new(operations, 0).walk();
-                all.map(|placed| placed.operation).find_map(|it| of_operation(&it, refused))
+                all.map(|placed| placed.operation).find_map(|it| of_operation(&it, denial))
             }
             CommandRef::KeepPlace { .. } => {
-                refused(Demand { verb: Verb::Tail, target: Target::Nothing })
+                denial(Permission { verb: Verb::Tail, target: Target::Nothing })
             }
             CommandRef::LockAcquire { name, others, .. } => {
                 let mut names = LockNames { first: name, others }.iter();
-                names.find_map(|name| refused(Demand::lock(Verb::Write, name)))
+                names.find_map(|name| denial(Permission::lock(Verb::Write, name)))
             }
             // Session ownership is checked separately. A session may always release its locks, even
             // after its user has lost the permission to acquire them.
@@ -126,12 +128,12 @@ impl<'a> CommandRef<'a> {
             | CommandRef::LockRevoke { .. }
             | CommandRef::Expire
             | CommandRef::SessionExpire { .. }
-            | CommandRef::LockCancel { .. } => refused(Demand::ADMIN),
+            | CommandRef::LockCancel { .. } => denial(Permission::ADMIN),
         }
     }
 
     /// Iterates over the sessions to which the command attaches ephemeral keys.
-    pub(crate) fn ends_of_keys(&self) -> impl Iterator<Item = u64> + use<'a> {
+    pub(crate) fn ephemeral_owners(&self) -> impl Iterator<Item = u64> + use<'a> {
         let operations =
             if let CommandRef::Transaction { operations } = *self { operations } else { &[] };
         Operations::new(operations, 0).walk().filter_map(|placed| {
@@ -145,7 +147,7 @@ impl<'a> CommandRef<'a> {
     }
 
     /// Returns whether the command is deduplicated through its session's window.
-    pub(crate) fn has_window(&self) -> bool {
+    pub(crate) fn is_deduplicated(&self) -> bool {
         matches!(
             self,
             CommandRef::Put { .. }
@@ -159,7 +161,7 @@ impl<'a> CommandRef<'a> {
     }
 
     /// Returns whether only the leader itself issues this command.
-    pub(crate) fn is_of_leader(&self) -> bool {
+    pub(crate) fn is_leader_only(&self) -> bool {
         matches!(
             self,
             CommandRef::Compact { by_leader: true, .. }
@@ -172,7 +174,7 @@ impl<'a> CommandRef<'a> {
 
 /// The reason why access was denied, without the names of the keys or locks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Refused {
+pub enum Denial {
     /// The user lacks this verb on the keys or on the cluster.
     Keys(Verb),
     /// The user lacks this verb on the lock.
@@ -185,28 +187,28 @@ pub enum Refused {
     Credential,
 }
 
-impl Refused {
+impl Denial {
     /// Returns the denial of a permission.
-    pub fn of(demand: &Demand<'_>) -> Refused {
-        let is_lock = matches!(demand.target, Target::Lock(_) | Target::Locks(..));
-        if is_lock { Refused::Lock(demand.verb) } else { Refused::Keys(demand.verb) }
+    pub fn of(permission: &Permission<'_>) -> Denial {
+        let is_lock = matches!(permission.target, Target::Lock(_) | Target::Locks(..));
+        if is_lock { Denial::Lock(permission.verb) } else { Denial::Keys(permission.verb) }
     }
 }
 
-impl fmt::Display for Refused {
+impl fmt::Display for Denial {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Refused::Keys(Verb::Read) => "read these keys",
-            Refused::Keys(Verb::Write) => "write these keys",
-            Refused::Keys(Verb::Watch) => "watch these keys",
-            Refused::Keys(Verb::Tail) => "save a change feed position",
-            Refused::Keys(Verb::Backup) => "create a backup",
-            Refused::Keys(Verb::Admin) => "perform administrative operations",
-            Refused::Lock(Verb::Read) => "inspect this lock",
-            Refused::Lock(_) => "acquire this lock",
-            Refused::Session => "use another user's session",
-            Refused::Everything => "do anything: the user no longer exists",
-            Refused::Credential => "do anything with a revoked password or token",
+            Denial::Keys(Verb::Read) => "read these keys",
+            Denial::Keys(Verb::Write) => "write these keys",
+            Denial::Keys(Verb::Watch) => "watch these keys",
+            Denial::Keys(Verb::Tail) => "save a change feed position",
+            Denial::Keys(Verb::Backup) => "create a backup",
+            Denial::Keys(Verb::Admin) => "perform administrative operations",
+            Denial::Lock(Verb::Read) => "inspect this lock",
+            Denial::Lock(_) => "acquire this lock",
+            Denial::Session => "use another user's session",
+            Denial::Everything => "do anything: the user no longer exists",
+            Denial::Credential => "do anything with a revoked password or token",
         })
     }
 }
@@ -215,30 +217,29 @@ impl fmt::Display for Refused {
 /// of which one runs.
 fn of_operation(
     operation: &Operation<'_>,
-    refused: impl Fn(Demand<'_>) -> Option<Refused>,
-) -> Option<Refused> {
+    denial: impl Fn(Permission<'_>) -> Option<Denial>,
+) -> Option<Denial> {
     match *operation {
         // The caller's walk visits the nested operations.
         Operation::If { .. } => None,
         Operation::Condition(condition) | Operation::Require { condition, .. } => match condition {
-            Condition::Value { key, .. } => refused(Demand::key(Verb::Read, key)),
+            Condition::Value { key, .. } => denial(Permission::key(Verb::Read, key)),
             Condition::Values { start, end, .. } | Condition::Number { start, end, .. } => {
-                refused(Demand::keys(Verb::Read, start, end))
+                denial(Permission::keys(Verb::Read, start, end))
             }
-            Condition::Holds { lock, .. } => refused(Demand::lock(Verb::Read, lock)),
+            Condition::Holds { lock, .. } => denial(Permission::lock(Verb::Read, lock)),
         },
         Operation::Put { key, .. } | Operation::Advance { key, .. } => {
-            refused(Demand::key(Verb::Write, key))
+            denial(Permission::key(Verb::Write, key))
         }
         // The reply reveals the key's value, so the operation also needs read permission.
-        Operation::Add { key, .. } => {
-            refused(Demand::key(Verb::Write, key)).or_else(|| refused(Demand::key(Verb::Read, key)))
-        }
-        Operation::Delete { start, end } => refused(Demand::keys(Verb::Write, start, end)),
+        Operation::Add { key, .. } => denial(Permission::key(Verb::Write, key))
+            .or_else(|| denial(Permission::key(Verb::Read, key))),
+        Operation::Delete { start, end } => denial(Permission::keys(Verb::Write, start, end)),
         Operation::PutSequential { prefix, .. } => {
             // The revision suffix starts with a decimal digit.
             let [first, end] = [b'0', b'9' + 1].map(|digit| [prefix, &[digit]].concat());
-            refused(Demand::keys(Verb::Write, &first, Some(&end)))
+            denial(Permission::keys(Verb::Write, &first, Some(&end)))
         }
     }
 }

@@ -6,42 +6,42 @@
 use engine::tree::Tree;
 use protocol::Expiry;
 
-use crate::remains::Remains;
+use crate::deferred_drop::DeferredDrop;
 
 /// The set of (expiry, key) pairs. Invariant: it contains exactly the keys that can expire.
 #[derive(Clone, Default)]
-pub(crate) struct Mortal(Tree<()>);
+pub(crate) struct ExpiryIndex(Tree<()>);
 
 /// Encodes an index key that sorts by expiry and then by key.
 #[expect(clippy::big_endian_bytes, reason = "big-endian bytes sort like the numbers")]
-fn place(end: u64, key: &[u8]) -> Vec<u8> {
+fn index_key(end: u64, key: &[u8]) -> Vec<u8> {
     [&end.to_be_bytes(), key].concat()
 }
 
-/// Decodes an index key from [`place`] into the expiry and the key.
+/// Decodes an index key from [`index_key`] into the expiry and the key.
 #[expect(clippy::big_endian_bytes, reason = "the inverse of the big-endian encoding")]
-fn end_and_key(place: &[u8]) -> (Expiry, &[u8]) {
-    let (end, key) = place.split_first_chunk().expect("an index key starts with the expiry");
+fn split_index_key(index_key: &[u8]) -> (Expiry, &[u8]) {
+    let (end, key) = index_key.split_first_chunk().expect("an index key starts with the expiry");
     (Expiry::from_word(u64::from_be_bytes(*end)), key)
 }
 
 /// Returns the range of index keys whose expiry is in `first..=last`.
-fn reach(first: Expiry, last: Expiry) -> (Vec<u8>, Option<Vec<u8>>) {
+fn index_range(first: Expiry, last: Expiry) -> (Vec<u8>, Option<Vec<u8>>) {
     let after = last.to_word().checked_add(1);
-    (place(first.to_word(), &[]), after.map(|after| place(after, &[])))
+    (index_key(first.to_word(), &[]), after.map(|after| index_key(after, &[])))
 }
 
-impl Mortal {
+impl ExpiryIndex {
     /// Adds a key with its encoded expiry.
     ///
-    /// Requires: `end` does not encode `End::Never`.
+    /// Requires: `end` does not encode `Expiry::Never`.
     pub(crate) fn insert(&mut self, end: u64, key: &[u8]) {
-        self.0.insert(&place(end, key), ());
+        self.0.insert(&index_key(end, key), ());
     }
 
     /// Removes a key. Tolerates a missing entry, which a bit flip in memory can cause.
     pub(crate) fn remove(&mut self, end: u64, key: &[u8]) {
-        self.0.remove(&place(end, key));
+        self.0.remove(&index_key(end, key));
     }
 
     /// Iterates over the keys whose expiry is in `first..=last`, each with its expiry.
@@ -50,12 +50,12 @@ impl Mortal {
         first: Expiry,
         last: Expiry,
     ) -> impl Iterator<Item = (Expiry, &[u8])> {
-        let (start, end) = reach(first, last);
-        self.0.range(&start, end.as_deref()).map(|(place, ())| end_and_key(place))
+        let (start, end) = index_range(first, last);
+        self.0.range(&start, end.as_deref()).map(|(index_key, ())| split_index_key(index_key))
     }
 
     pub(crate) fn count(&self, first: Expiry, last: Expiry) -> u64 {
-        let (start, end) = reach(first, last);
+        let (start, end) = index_range(first, last);
         self.0.count(&start, end.as_deref())
     }
 
@@ -67,7 +67,7 @@ impl Mortal {
     }
 
     /// Converts the index for dropping in steps.
-    pub(crate) fn dismantle(self) -> Remains {
-        Remains::default().with(self.0)
+    pub(crate) fn dismantle(self) -> DeferredDrop {
+        DeferredDrop::default().with(self.0)
     }
 }

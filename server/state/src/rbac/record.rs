@@ -1,11 +1,11 @@
 //! The encoding of users, roles, grants and tokens as reserved keys. Only password hashes and token
 //! labels are stored in values. `docs/internals/state-format.md` specifies the layout.
 
-use super::demand::Verb;
+use super::permission::Verb;
 
 /// The start of the reserved key range. Applications are unlikely to use it, because numbers and
 /// hashes have at most 32 bytes.
-pub const OWN_KEYS: &[u8] = &[0xff; 33];
+pub const RESERVED_KEYS: &[u8] = &[0xff; 33];
 
 /// The maximum length of a user or role name, in bytes.
 pub const NAME_BYTES_MAX: usize = 255;
@@ -42,7 +42,7 @@ pub enum Record<'a> {
         /// The name of the role.
         role: &'a str,
         /// The granted verbs and their range.
-        grant: Right<'a>,
+        grant: Grant<'a>,
     },
     /// Defines a bearer token that authenticates a user. The key's value is the token's label.
     Token {
@@ -55,11 +55,11 @@ pub enum Record<'a> {
 
 /// A set of verbs that is granted on a range of keys or locks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Right<'a> {
+pub struct Grant<'a> {
     /// The granted verbs.
     pub verbs: Verbs,
     /// Whether the range contains keys or lock names.
-    pub over: Over,
+    pub over: ResourceKind,
     /// The inclusive start of the range.
     pub start: &'a [u8],
     /// The exclusive end of the range; `None` is unbounded.
@@ -68,7 +68,7 @@ pub struct Right<'a> {
 
 /// The kind of resource that a grant covers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Over {
+pub enum ResourceKind {
     /// The grant covers a range of keys.
     Keys,
     /// The grant covers a range of lock names.
@@ -98,7 +98,7 @@ impl Verbs {
 
 /// Returns whether `name` is a valid user or role name. Names appear in keys, certificates and
 /// command lines, so they exclude whitespace and control characters.
-pub fn is_name(name: &str) -> bool {
+pub fn is_valid_name(name: &str) -> bool {
     (1..=NAME_BYTES_MAX).contains(&name.len())
         && !name.chars().any(|letter| letter.is_control() || letter.is_whitespace())
 }
@@ -115,14 +115,14 @@ impl<'a> Record<'a> {
             Record::Token { hash, user } => (TOKEN, [hash, user.as_bytes()]),
         };
         let [first, second] = parts;
-        let mut key = [OWN_KEYS, &[kind], first].concat();
+        let mut key = [RESERVED_KEYS, &[kind], first].concat();
         if let Record::Member { .. } | Record::Grant { .. } = self {
             key.push(0);
         }
         key.extend_from_slice(second);
-        if let Record::Grant { grant: Right { verbs, over, start, end }, .. } = self {
+        if let Record::Grant { grant: Grant { verbs, over, start, end }, .. } = self {
             let length = u16::try_from(start.len()).expect("a key is at most 4 KiB");
-            key.extend([verbs.0, u8::from(over == Over::Locks), u8::from(end.is_some())]);
+            key.extend([verbs.0, u8::from(over == ResourceKind::Locks), u8::from(end.is_some())]);
             key.extend(length.to_le_bytes());
             key.extend_from_slice(start);
             key.extend_from_slice(end.unwrap_or_default());
@@ -132,8 +132,9 @@ impl<'a> Record<'a> {
 
     /// Decodes a reserved key. Returns `None` if the key is not a valid record.
     pub fn of(key: &'a [u8]) -> Option<Record<'a>> {
-        let (kind, rest) = key.strip_prefix(OWN_KEYS)?.split_first()?;
-        let name = |bytes: &'a [u8]| std::str::from_utf8(bytes).ok().filter(|name| is_name(name));
+        let (kind, rest) = key.strip_prefix(RESERVED_KEYS)?.split_first()?;
+        let name =
+            |bytes: &'a [u8]| std::str::from_utf8(bytes).ok().filter(|name| is_valid_name(name));
         let split = |bytes: &'a [u8]| {
             let end = bytes.iter().position(|byte| *byte == 0)?;
             Some((name(bytes.get(..end)?)?, bytes.get(end + 1..)?))
@@ -148,7 +149,7 @@ impl<'a> Record<'a> {
             }
             GRANT => {
                 let (role, grant) = split(rest)?;
-                Record::Grant { role, grant: Right::read(grant)? }
+                Record::Grant { role, grant: Grant::read(grant)? }
             }
             TOKEN => {
                 let (hash, user) = rest.split_first_chunk()?;
@@ -160,22 +161,22 @@ impl<'a> Record<'a> {
 
     /// Returns the common prefix of all user keys.
     pub fn users() -> Vec<u8> {
-        [OWN_KEYS, &[USER]].concat()
+        [RESERVED_KEYS, &[USER]].concat()
     }
 
     /// Returns the common prefix of all token keys.
     pub fn tokens() -> Vec<u8> {
-        [OWN_KEYS, &[TOKEN]].concat()
+        [RESERVED_KEYS, &[TOKEN]].concat()
     }
 }
 
-impl<'a> Right<'a> {
-    fn read(bytes: &'a [u8]) -> Option<Right<'a>> {
+impl<'a> Grant<'a> {
+    fn read(bytes: &'a [u8]) -> Option<Grant<'a>> {
         let ([verbs, over, has_end, low, high], names) = bytes.split_first_chunk()?;
         let (start, end) = names.split_at_checked(u16::from_le_bytes([*low, *high]).into())?;
         let over = match over {
-            0 => Over::Keys,
-            1 => Over::Locks,
+            0 => ResourceKind::Keys,
+            1 => ResourceKind::Locks,
             _ => return None,
         };
         let end = match has_end {
@@ -183,6 +184,6 @@ impl<'a> Right<'a> {
             1 => Some(end),
             _ => return None,
         };
-        Some(Right { verbs: Verbs(*verbs), over, start, end })
+        Some(Grant { verbs: Verbs(*verbs), over, start, end })
     }
 }

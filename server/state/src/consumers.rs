@@ -8,14 +8,14 @@ use crate::key::Key;
 use crate::{Outcome, State};
 
 /// The maximum number of consumers. A listing returns all of them in one response.
-pub const READERS_MAX: usize = 1_000;
+pub const CONSUMERS_MAX: usize = 1_000;
 /// The maximum length of a consumer's name, in bytes.
-pub const READER_BYTES_MAX: usize = 255;
+pub const CONSUMER_NAME_BYTES_MAX: usize = 255;
 
 #[derive(Clone, Default)]
-pub(crate) struct Readers(BTreeMap<Key, u64>);
+pub(crate) struct Consumers(BTreeMap<Key, u64>);
 
-impl Readers {
+impl Consumers {
     pub(crate) fn len(&self) -> usize {
         self.0.len()
     }
@@ -35,7 +35,7 @@ impl Readers {
     /// Returns the sum of the hashes of all consumers.
     pub(crate) fn sum(&self) -> u128 {
         let hash = |(name, revision): (&Key, u64)| {
-            ItemHash::new(Domain::Reader).bytes(name.as_slice()).word(revision).finish()
+            ItemHash::new(Domain::Consumer).bytes(name.as_slice()).word(revision).finish()
         };
         self.iter().map(hash).fold(0, u128::wrapping_add)
     }
@@ -43,20 +43,20 @@ impl Readers {
 
 impl State {
     /// Iterates over the consumers in name order as (name, offset).
-    pub fn readers(&self) -> impl Iterator<Item = (&[u8], u64)> {
-        self.readers.iter().map(|(name, revision)| (name.as_slice(), revision))
+    pub fn consumers(&self) -> impl Iterator<Item = (&[u8], u64)> {
+        self.consumers.iter().map(|(name, revision)| (name.as_slice(), revision))
     }
 
     /// Stores the offset of a consumer. Revision 0 deletes the consumer.
-    pub(crate) fn keep_place(&mut self, name: &[u8], revision: u64) -> Outcome {
+    pub(crate) fn commit_offset(&mut self, name: &[u8], revision: u64) -> Outcome {
         let (name, newest) = (Key::new(name), self.store.revision);
         if revision > newest {
             return Outcome::RevisionAhead { revision: newest };
         }
         if revision == 0 {
-            self.readers.0.remove(&name);
-        } else if self.readers.len() < READERS_MAX || self.readers.0.contains_key(&name) {
-            self.readers.insert(name, revision);
+            self.consumers.0.remove(&name);
+        } else if self.consumers.len() < CONSUMERS_MAX || self.consumers.0.contains_key(&name) {
+            self.consumers.insert(name, revision);
         } else {
             return Outcome::TooManyReaders;
         }

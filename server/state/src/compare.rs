@@ -10,8 +10,8 @@ use protocol::{
     Condition, Relation, TRANSACTION_RANGE_VALUES_BYTES_MAX, TRANSACTION_RANGE_VALUES_MAX,
 };
 
-use crate::Source;
-use crate::entry::{Decoded, EntryReader};
+use crate::EntrySource;
+use crate::entry::{DecodedCommand, EntryReader};
 use crate::item::Item;
 use crate::keys::Keys;
 use crate::operation::ConditionRef;
@@ -26,22 +26,27 @@ pub(crate) enum Ranges {
 }
 
 /// Returns the values that must be loaded before the entry is applied.
-pub(crate) fn wanted(keys: &Keys, payload: &[u8], ranges: Ranges) -> Vec<Wanted> {
-    let mut wanted = Vec::new();
+pub(crate) fn values_to_load(keys: &Keys, payload: &[u8], ranges: Ranges) -> Vec<Wanted> {
+    let mut requests = Vec::new();
     for command in EntryReader::comparing(payload) {
         // A transaction that exceeds the range limits is aborted, so it needs no values.
         if ranges == Ranges::Without || count_in_ranges(keys, command.conditions()).is_some() {
-            add_wanted(keys, &command, ranges, &mut wanted);
+            add_values_to_load(keys, &command, ranges, &mut requests);
         }
     }
-    wanted
+    requests
 }
 
-fn add_wanted(keys: &Keys, command: &Decoded<'_>, ranges: Ranges, wanted: &mut Vec<Wanted>) {
+fn add_values_to_load(
+    keys: &Keys,
+    command: &DecodedCommand<'_>,
+    ranges: Ranges,
+    requests: &mut Vec<Wanted>,
+) {
     for condition in command.conditions() {
         let mut add = |key, item: &Item, relation, other| {
             let is_needed = needs_bytes(item, (relation, other));
-            wanted.extend(is_needed.then(|| item.to_ref().wanted(key)).flatten());
+            requests.extend(is_needed.then(|| item.to_ref().value_request(key)).flatten());
         };
         match condition {
             Condition::Value { key, relation, value } => {
@@ -79,7 +84,7 @@ pub(crate) fn compares(
     key: &[u8],
     item: &Item,
     (relation, other): (Relation, &[u8]),
-    source: &Source<'_>,
+    source: &EntrySource<'_>,
 ) -> bool {
     if !needs_bytes(item, (relation, other)) {
         return relation == Relation::NotEqual;
@@ -94,5 +99,5 @@ pub(crate) fn compares(
 /// Returns whether the comparison needs the value's bytes. Length and checksum decide most equality
 /// tests.
 fn needs_bytes(item: &Item, (relation, other): (Relation, &[u8])) -> bool {
-    relation.is_order() || item.resembles(other)
+    relation.is_order() || item.may_equal(other)
 }

@@ -17,7 +17,7 @@ use crate::State;
 
 /// The result of one step of a verification pass.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Checked {
+pub enum CheckStatus {
     /// The pass has more items to verify.
     More,
     /// The pass is complete and found no corruption.
@@ -60,21 +60,21 @@ impl Pass {
         (total, weight_max): (u128, usize),
         items: impl Iterator<Item = (&'a [u8], I)>,
         weigh: impl Fn(&[u8], I) -> Option<(u128, usize)>,
-    ) -> Checked {
+    ) -> CheckStatus {
         let mut weight = 0;
         for (key, item) in items {
             if weight >= weight_max {
                 // A corrupt key could make the pass loop forever.
                 let ascends = self.next() < key;
                 key.clone_into(&mut self.next);
-                return if ascends { Checked::More } else { Checked::Rotten };
+                return if ascends { CheckStatus::More } else { CheckStatus::Rotten };
             }
-            let Some((hash, more)) = weigh(key, item) else { return Checked::Rotten };
+            let Some((hash, more)) = weigh(key, item) else { return CheckStatus::Rotten };
             self.sum = self.sum.wrapping_add(hash);
             weight += more;
         }
         self.next.clear();
-        if mem::take(&mut self.sum) == total { Checked::Sound } else { Checked::Rotten }
+        if mem::take(&mut self.sum) == total { CheckStatus::Sound } else { CheckStatus::Rotten }
     }
 }
 
@@ -105,7 +105,7 @@ impl Sum {
         table: &Tree<V>,
         weight_max: usize,
         weigh: impl Fn(&[u8], &V) -> (u128, usize),
-    ) -> Checked {
+    ) -> CheckStatus {
         let items = table.range(self.pass.next(), None);
         self.pass.advance((self.total, weight_max), items, |key, item| Some(weigh(key, item)))
     }
@@ -131,17 +131,17 @@ impl State {
     /// Verifies about `items_max` more items. After the last item, the next call starts a new pass.
     ///
     /// Requires: `items_max` is not 0.
-    pub fn check(&mut self, items_max: usize) -> Checked {
+    pub fn check(&mut self, items_max: usize) -> CheckStatus {
         let (checked, next) = match self.check.kind {
             Kind::Keys => (self.store.keys.check(items_max), Kind::Sessions),
             Kind::Sessions => (self.sessions.check(items_max), Kind::Locks),
             Kind::Locks => (self.locks.check(items_max), Kind::Keys),
         };
-        if checked != Checked::Sound {
+        if checked != CheckStatus::Sound {
             return checked;
         }
         self.check.kind = next;
-        if matches!(next, Kind::Keys) { Checked::Sound } else { Checked::More }
+        if matches!(next, Kind::Keys) { CheckStatus::Sound } else { CheckStatus::More }
     }
 
     /// Marks the state as corrupt, so that the node stops serving reads from it.
@@ -158,7 +158,7 @@ impl State {
 /// The target of an injected bit flip, for tests.
 #[cfg(any(test, feature = "simulated"))]
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Flip {
+pub enum BitFlip {
     /// The expiry of a key.
     Key,
     /// The `mod_revision` of a key, which then lies far in the future.
@@ -177,17 +177,17 @@ pub enum Flip {
 impl State {
     /// Flips one bit of one item without updating the hash, as faulty memory would. Returns `false`
     /// if no suitable item exists.
-    pub fn flip(&mut self, flip: Flip, choice: usize) -> bool {
+    pub fn flip(&mut self, flip: BitFlip, choice: usize) -> bool {
         if self.is_within_entry() {
             // An incremental delete works on a copy-on-write clone of the store, and the flip would
             // reach only one of the two copies.
             return false;
         }
         match flip {
-            Flip::Key | Flip::Revision | Flip::Value => self.store.keys.flip(flip, choice),
-            Flip::Session => self.sessions.flip(choice),
-            Flip::Lock => self.locks.flip(choice),
-            Flip::Time => {
+            BitFlip::Key | BitFlip::Revision | BitFlip::Value => self.store.keys.flip(flip, choice),
+            BitFlip::Session => self.sessions.flip(choice),
+            BitFlip::Lock => self.locks.flip(choice),
+            BitFlip::Time => {
                 self.time_ms ^= 1 << 45;
                 true
             }

@@ -10,17 +10,19 @@
 //! their credentials first.
 
 mod credential;
-mod demand;
+mod permission;
+mod range_set;
 mod record;
-mod spans;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 pub use credential::Credential;
-pub use demand::{Demand, Refused, Target, Verb};
-pub use record::{ADMIN_ROLE, NAME_BYTES_MAX, OWN_KEYS, Over, Record, Right, Verbs, is_name};
-use spans::Spans;
+pub use permission::{Denial, Permission, Target, Verb};
+use range_set::RangeSet;
+pub use record::{
+    ADMIN_ROLE, Grant, NAME_BYTES_MAX, RESERVED_KEYS, Record, ResourceKind, Verbs, is_valid_name,
+};
 
 use crate::hash::{Domain, ItemHash, low_word};
 
@@ -31,12 +33,12 @@ pub const ADMINISTRATOR_NAME: &str = "admin";
 
 /// The access control table: all users with their permissions and credentials.
 #[derive(Clone, Debug, Default)]
-pub struct Rights {
+pub struct AccessControl {
     /// The permissions of each user, by user ID.
-    users: BTreeMap<u64, Arc<Granted>>,
-    numbers: BTreeMap<Box<str>, u64>,
+    users: BTreeMap<u64, Arc<UserPermissions>>,
+    user_ids: BTreeMap<Box<str>, u64>,
     /// Users exist, but access control is not enforced yet.
-    are_prepared: bool,
+    is_preparing: bool,
     /// The passwords and tokens that are valid.
     credentials: BTreeSet<Credential>,
     /// Whether any key in the reserved range is a [`Record`].
@@ -47,25 +49,25 @@ pub struct Rights {
 
 /// The combined permissions of all roles of one user.
 #[derive(Clone, Debug, Default)]
-pub struct Granted {
+pub struct UserPermissions {
     /// The user's name.
     name: Box<str>,
     is_admin: bool,
     /// The backup permission: read access to everything, including the reserved keys.
     reads_all: bool,
     tails: bool,
-    reads: Spans,
-    writes: Spans,
-    watches: Spans,
-    reads_locks: Spans,
-    writes_locks: Spans,
+    reads: RangeSet,
+    writes: RangeSet,
+    watches: RangeSet,
+    reads_locks: RangeSet,
+    writes_locks: RangeSet,
 }
 
-impl Rights {
+impl AccessControl {
     /// Builds the table from the reserved keys, each with its `create_revision`.
-    pub fn of<'a>(keys: impl Iterator<Item = (&'a [u8], u64)>) -> Rights {
-        let mut rights = Rights::default();
-        let mut grants: BTreeMap<&str, Vec<Right<'a>>> = BTreeMap::new();
+    pub fn of<'a>(keys: impl Iterator<Item = (&'a [u8], u64)>) -> AccessControl {
+        let mut rights = AccessControl::default();
+        let mut grants: BTreeMap<&str, Vec<Grant<'a>>> = BTreeMap::new();
         let mut memberships = Vec::new();
         for (key, create_revision) in keys {
             let record = Record::of(key);
@@ -73,36 +75,41 @@ impl Rights {
             rights.has_application_keys |= record.is_none();
             match record {
                 Some(Record::User(name)) => {
-                    let number = number_of(name, create_revision);
-                    rights.numbers.insert(name.into(), number);
-                    let granted = Granted { name: name.into(), ..Granted::default() };
-                    rights.users.insert(number, Arc::new(granted));
+                    let user_id = derive_user_id(name, create_revision);
+                    rights.user_ids.insert(name.into(), user_id);
+                    let permissions =
+                        UserPermissions { name: name.into(), ..UserPermissions::default() };
+                    rights.users.insert(user_id, Arc::new(permissions));
                 }
                 Some(Record::Member { user, role }) => memberships.push((user, role)),
                 Some(Record::Grant { role, grant }) => grants.entry(role).or_default().push(grant),
-                Some(Record::Preparation) => rights.are_prepared = true,
+                Some(Record::Preparation) => rights.is_preparing = true,
                 Some(Record::Role(_) | Record::Token { .. }) | None => {}
             }
         }
         for (user, role) in memberships {
-            let number = rights.numbers.get(user);
-            let Some(granted) = number.and_then(|number| rights.users.get_mut(number)) else {
+            let user_id = rights.user_ids.get(user);
+            let Some(permissions) = user_id.and_then(|user_id| rights.users.get_mut(user_id))
+            else {
                 continue;
             };
-            let granted = Arc::make_mut(granted);
-            granted.is_admin |= role == ADMIN_ROLE;
+            let permissions = Arc::make_mut(permissions);
+            permissions.is_admin |= role == ADMIN_ROLE;
             // Once a user has the admin role, a leftover preparation key must not disable access
             // control.
-            rights.are_prepared &= role != ADMIN_ROLE;
-            grants.get(role).into_iter().flatten().for_each(|grant| granted.add(grant));
+            rights.is_preparing &= role != ADMIN_ROLE;
+            grants.get(role).into_iter().flatten().for_each(|grant| permissions.add(grant));
         }
-        rights.users.values_mut().for_each(|granted| Arc::make_mut(granted).settle());
+        rights.users.values_mut().for_each(|permissions| Arc::make_mut(permissions).normalize());
         rights
     }
 
     /// Adds the passwords and tokens among the reserved keys, each with its `mod_revision`.
     #[must_use]
-    pub fn with_credentials<'a>(mut self, keys: impl Iterator<Item = (&'a [u8], u64)>) -> Rights {
+    pub fn with_credentials<'a>(
+        mut self,
+        keys: impl Iterator<Item = (&'a [u8], u64)>,
+    ) -> AccessControl {
         self.credentials
             .extend(keys.filter_map(|(key, revision)| Credential::of_key(key, revision)));
         self
@@ -122,52 +129,52 @@ impl Rights {
     }
 
     /// Returns whether access control is enforced, so that clients must authenticate.
-    pub fn has_users(&self) -> bool {
-        !self.users.is_empty() && !self.are_prepared
+    pub fn is_enforced(&self) -> bool {
+        !self.users.is_empty() && !self.is_preparing
     }
 
     /// Returns the ID of the user with this name.
-    pub fn number_of(&self, name: &str) -> Option<u64> {
-        self.numbers.get(name).copied()
+    pub fn user_id(&self, name: &str) -> Option<u64> {
+        self.user_ids.get(name).copied()
     }
 
     /// Returns the name of the user with this ID, if the user still exists.
-    pub fn name_of(&self, user: u64) -> Option<&str> {
+    pub fn user_name(&self, user: u64) -> Option<&str> {
         if user == ADMINISTRATOR {
             return Some(ADMINISTRATOR_NAME);
         }
-        self.users.get(&user).map(|granted| &*granted.name)
+        self.users.get(&user).map(|permissions| &*permissions.name)
     }
 
     /// Returns whether the ID belongs to an existing user or to the administrator.
-    pub fn knows(&self, user: u64) -> bool {
+    pub fn user_exists(&self, user: u64) -> bool {
         user == ADMINISTRATOR || self.users.contains_key(&user)
     }
 
     /// Returns whether `user` may use a session that `owner` opened. Every user may use a session
     /// that was opened without authentication, and administrators may use all sessions.
     pub fn may_use(&self, user: u64, owner: u64) -> bool {
-        owner == 0 || owner == user || self.permits(user, &Demand::ADMIN)
+        owner == 0 || owner == user || self.permits(user, &Permission::ADMIN)
     }
 
     /// Returns whether a user has a permission. Only administrators may modify the reserved keys.
-    pub fn permits(&self, user: u64, demand: &Demand<'_>) -> bool {
+    pub fn permits(&self, user: u64, permission: &Permission<'_>) -> bool {
         if user == ADMINISTRATOR {
             return true;
         }
-        self.users.get(&user).is_some_and(|granted| granted.permits(demand))
+        self.users.get(&user).is_some_and(|permissions| permissions.permits(permission))
     }
 
     /// Returns the permissions of one user, for callers that check them repeatedly.
-    pub fn of_user(&self, user: u64) -> Option<&Arc<Granted>> {
+    pub fn permissions_of(&self, user: u64) -> Option<&Arc<UserPermissions>> {
         self.users.get(&user)
     }
 }
 
-impl Granted {
-    fn add(&mut self, Right { verbs, over, start, end }: &Right<'_>) {
+impl UserPermissions {
+    fn add(&mut self, Grant { verbs, over, start, end }: &Grant<'_>) {
         // Cluster-wide verbs take effect only in a grant that covers all keys.
-        if *over == Over::Keys && start.is_empty() && end.is_none() {
+        if *over == ResourceKind::Keys && start.is_empty() && end.is_none() {
             self.tails |= verbs.has(Verb::Tail);
             self.reads_all |= verbs.has(Verb::Backup);
             self.is_admin |= verbs.has(Verb::Admin);
@@ -175,29 +182,29 @@ impl Granted {
         // Clamp key ranges below the reserved keys, so that an unbounded grant does not expose
         // password hashes.
         let end = match end {
-            Some(end) if *over == Over::Locks || *end < OWN_KEYS => Some(*end),
-            None if *over == Over::Locks => None,
-            _ => Some(OWN_KEYS),
+            Some(end) if *over == ResourceKind::Locks || *end < RESERVED_KEYS => Some(*end),
+            None if *over == ResourceKind::Locks => None,
+            _ => Some(RESERVED_KEYS),
         };
-        let grant = |verb, spans: &mut Spans| {
+        let grant = |verb, ranges: &mut RangeSet| {
             if verbs.has(verb) {
-                spans.add(start, end);
+                ranges.add(start, end);
             }
         };
         match over {
-            Over::Keys => {
+            ResourceKind::Keys => {
                 grant(Verb::Read, &mut self.reads);
                 grant(Verb::Write, &mut self.writes);
                 grant(Verb::Watch, &mut self.watches);
             }
-            Over::Locks => {
+            ResourceKind::Locks => {
                 grant(Verb::Read, &mut self.reads_locks);
                 grant(Verb::Write, &mut self.writes_locks);
             }
         }
     }
 
-    fn settle(&mut self) {
+    fn normalize(&mut self) {
         let all = [
             &mut self.reads,
             &mut self.writes,
@@ -205,35 +212,35 @@ impl Granted {
             &mut self.reads_locks,
             &mut self.writes_locks,
         ];
-        all.into_iter().for_each(Spans::settle);
+        all.into_iter().for_each(RangeSet::normalize);
     }
 
     /// Returns whether the user has this permission.
     #[inline]
-    pub fn permits(&self, Demand { verb, target }: &Demand<'_>) -> bool {
+    pub fn permits(&self, Permission { verb, target }: &Permission<'_>) -> bool {
         let (keys, locks) = match verb {
             _ if self.is_admin => return true,
             Verb::Read if self.reads_all => return true,
             Verb::Read => (&self.reads, &self.reads_locks),
             Verb::Write => (&self.writes, &self.writes_locks),
-            Verb::Watch => (&self.watches, &Spans::NONE),
+            Verb::Watch => (&self.watches, &RangeSet::NONE),
             Verb::Tail => return self.tails,
             Verb::Backup => return self.reads_all,
             Verb::Admin => return false,
         };
         match *target {
             Target::Nothing => true,
-            Target::Key(key) => keys.hold(key),
-            Target::Keys(start, end) => keys.cover(start, end),
-            Target::Lock(name) => locks.hold(name),
-            Target::Locks(start, end) => locks.cover(start, end),
+            Target::Key(key) => keys.contains(key),
+            Target::Keys(start, end) => keys.contains_range(start, end),
+            Target::Lock(name) => locks.contains(name),
+            Target::Locks(start, end) => locks.contains_range(start, end),
         }
     }
 }
 
 /// Derives a user ID from the name and the creation revision. A re-created user thus gets a new ID,
 /// and users created in one revision get different IDs.
-fn number_of(name: &str, create_revision: u64) -> u64 {
+fn derive_user_id(name: &str, create_revision: u64) -> u64 {
     let hash = ItemHash::new(Domain::User).words([create_revision]).bytes(name.as_bytes());
     low_word(hash.finish()).max(ADMINISTRATOR + 1)
 }

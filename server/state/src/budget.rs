@@ -8,29 +8,29 @@
 
 use engine::Location;
 
-use crate::history::Stamp;
-use crate::keys::Doomed;
+use crate::history::RevisionMeta;
+use crate::keys::DeleteSet;
 use crate::outcome::Applied;
 use crate::store::Store;
 
 /// The work allowed in one apply step, counted in keys that deletes and transactions remove or
 /// visit. The other costs of a command are small.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Portion {
+pub struct ApplyBudget {
     keys_max: u64,
     keys: u64,
 }
 
-impl Portion {
+impl ApplyBudget {
     /// An unlimited budget.
-    pub const ALL: Portion = Portion::of(u64::MAX);
+    pub const ALL: ApplyBudget = ApplyBudget::new(u64::MAX);
 
     /// Creates a budget of about `keys_max` keys.
     ///
     /// Requires: `keys_max` is not 0.
-    pub const fn of(keys_max: u64) -> Portion {
+    pub const fn new(keys_max: u64) -> ApplyBudget {
         assert!(keys_max > 0, "a budget must allow progress");
-        Portion { keys_max, keys: 0 }
+        ApplyBudget { keys_max, keys: 0 }
     }
 
     /// Returns whether the budget is exhausted, so that no further command may start.
@@ -39,7 +39,7 @@ impl Portion {
     }
 
     /// Returns whether a full budget suffices to delete this many keys in one step.
-    pub(crate) fn holds(&self, keys: u64) -> bool {
+    pub(crate) fn covers(&self, keys: u64) -> bool {
         keys <= self.keys_max
     }
 
@@ -64,7 +64,7 @@ pub enum Progress {
 
 /// The progress within a partially applied entry.
 #[derive(Clone, Default)]
-pub(crate) struct Begun {
+pub(crate) struct PartialEntry {
     /// The number of completed commands.
     pub(crate) commands: u32,
     /// The outcomes of the completed commands.
@@ -73,31 +73,36 @@ pub(crate) struct Begun {
 
 /// A delete that spans several apply steps and works on a clone of the store.
 #[derive(Clone)]
-pub(crate) struct Removal {
+pub(crate) struct IncrementalDelete {
     store: Store,
     removed: u64,
 }
 
-impl Removal {
-    pub(crate) fn of(store: &Store) -> Removal {
-        Removal { store: store.clone(), removed: 0 }
+impl IncrementalDelete {
+    pub(crate) fn of(store: &Store) -> IncrementalDelete {
+        IncrementalDelete { store: store.clone(), removed: 0 }
     }
 
     /// Deletes as many of the remaining keys as the budget allows.
-    pub(crate) fn go_on(&mut self, stamp: Stamp, doomed: Doomed<'_>, portion: &mut Portion) {
-        let mut edit = self.store.go_on(stamp, self.removed);
-        portion.spend(edit.delete_first(doomed, portion.left()));
+    pub(crate) fn resume(
+        &mut self,
+        meta: RevisionMeta,
+        delete_set: DeleteSet<'_>,
+        budget: &mut ApplyBudget,
+    ) {
+        let mut edit = self.store.resume(meta, self.removed);
+        budget.spend(edit.delete_first(delete_set, budget.left()));
         self.removed = edit.pause();
     }
 
     /// Returns whether all keys of the set are deleted.
-    pub(crate) fn is_done(&self, doomed: Doomed<'_>) -> bool {
-        self.store.keys.count_doomed(doomed) == 0
+    pub(crate) fn is_done(&self, delete_set: DeleteSet<'_>) -> bool {
+        self.store.keys.count_delete_set(delete_set) == 0
     }
 
     /// Commits the revision. Returns the resulting store and the number of deleted keys.
-    pub(crate) fn finish(mut self, stamp: Stamp) -> (Store, u64) {
-        self.store.go_on(stamp, self.removed).finish();
+    pub(crate) fn finish(mut self, meta: RevisionMeta) -> (Store, u64) {
+        self.store.resume(meta, self.removed).finish();
         (self.store, self.removed)
     }
 

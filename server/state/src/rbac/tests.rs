@@ -2,43 +2,44 @@
 
 use super::*;
 
-type Granted<'a> = (Verb, Over, &'a [u8], Option<&'a [u8]>);
+type GrantSpec<'a> = (Verb, ResourceKind, &'a [u8], Option<&'a [u8]>);
 
 /// The naive model: checks one name against each grant, without merging ranges.
-fn model(grants: &[Granted<'_>], verb: Verb, over: Over, name: &[u8]) -> bool {
+fn model(grants: &[GrantSpec<'_>], verb: Verb, over: ResourceKind, name: &[u8]) -> bool {
     grants.iter().any(|(granted, names, start, end)| {
         (*granted, *names) == (verb, over)
             && *start <= name
             && end.is_none_or(|end| name < end)
-            && (over == Over::Locks || name < OWN_KEYS)
+            && (over == ResourceKind::Locks || name < RESERVED_KEYS)
     })
 }
 
-fn rights(grants: &[Granted<'_>]) -> Rights {
+fn rights(grants: &[GrantSpec<'_>]) -> AccessControl {
     let mut keys = vec![
         Record::User("u").to_key(),
         Record::Member { user: "u", role: "r" }.to_key(),
         Record::Member { user: "u", role: "s" }.to_key(),
     ];
     for (place, (verb, over, start, end)) in grants.iter().enumerate() {
-        let grant = Right { verbs: Verbs::of([*verb]), over: *over, start, end: *end };
+        let grant = Grant { verbs: Verbs::of([*verb]), over: *over, start, end: *end };
         // Spread the grants over two roles, whose permissions must be combined.
         keys.push(Record::Grant { role: ["r", "s"][place % 2], grant }.to_key());
     }
     keys.sort_unstable();
-    Rights::of(keys.iter().map(|key| (key.as_slice(), 7)))
+    AccessControl::of(keys.iter().map(|key| (key.as_slice(), 7)))
 }
 
-const NAMES: [&[u8]; 9] = [b"", b"a", b"a\0", b"b", b"ba", b"c", b"\xff", OWN_KEYS, &[0xff; 34]];
+const NAMES: [&[u8]; 9] =
+    [b"", b"a", b"a\0", b"b", b"ba", b"c", b"\xff", RESERVED_KEYS, &[0xff; 34]];
 
 #[test]
-fn what_is_permitted_is_what_a_naive_model_permits() {
+fn permissions_match_the_naive_model() {
     let range = |start: usize, end: usize| (NAMES[start], NAMES.get(end).copied());
     let ranges =
         [range(1, 2), range(1, 3), range(3, 5), range(5, 5), range(5, 3), range(4, 9), range(0, 9)];
     for first in ranges {
         for second in ranges {
-            for over in [Over::Keys, Over::Locks] {
+            for over in [ResourceKind::Keys, ResourceKind::Locks] {
                 let grants = [
                     (Verb::Read, over, first.0, first.1),
                     (Verb::Read, over, second.0, second.1),
@@ -51,17 +52,18 @@ fn what_is_permitted_is_what_a_naive_model_permits() {
 }
 
 /// Returns whether the user `u` has the permission.
-fn permits(rights: &Rights, demand: &Demand<'_>) -> bool {
-    rights.permits(rights.number_of("u").unwrap(), demand)
+fn permits(rights: &AccessControl, permission: &Permission<'_>) -> bool {
+    rights.permits(rights.user_id("u").unwrap(), permission)
 }
 
-fn check(rights: &Rights, grants: &[Granted<'_>], over: Over) {
+fn check(rights: &AccessControl, grants: &[GrantSpec<'_>], over: ResourceKind) {
     for verb in [Verb::Read, Verb::Write, Verb::Watch] {
         let may = |name: &[u8]| model(grants, verb, over, name);
         for name in NAMES {
-            let target = if over == Over::Keys { Target::Key(name) } else { Target::Lock(name) };
+            let target =
+                if over == ResourceKind::Keys { Target::Key(name) } else { Target::Lock(name) };
             assert_eq!(
-                permits(rights, &Demand { verb, target }),
+                permits(rights, &Permission { verb, target }),
                 may(name),
                 "{grants:?} {verb:?} {name:?}"
             );
@@ -73,12 +75,12 @@ fn check(rights: &Rights, grants: &[Granted<'_>], over: Over) {
                 // the lower one.
                 let all = NAMES.into_iter().filter(|name| within(name)).all(may);
                 let is_open = end.is_none() && !has_no_end(grants, verb, over);
-                let target = if over == Over::Keys {
+                let target = if over == ResourceKind::Keys {
                     Target::Keys(start, end)
                 } else {
                     Target::Locks(start, end)
                 };
-                let permits = permits(rights, &Demand { verb, target });
+                let permits = permits(rights, &Permission { verb, target });
                 assert_eq!(permits, all && !is_open, "{grants:?} {verb:?} {start:?} {end:?}");
             }
         }
@@ -87,33 +89,35 @@ fn check(rights: &Rights, grants: &[Granted<'_>], over: Over) {
 
 /// Returns whether a grant of `verb` is unbounded. Key grants never are, because they end before
 /// the reserved keys.
-fn has_no_end(grants: &[Granted<'_>], verb: Verb, over: Over) -> bool {
-    over == Over::Locks
+fn has_no_end(grants: &[GrantSpec<'_>], verb: Verb, over: ResourceKind) -> bool {
+    over == ResourceKind::Locks
         && grants.iter().any(|(granted, _, _, end)| *granted == verb && end.is_none())
 }
 
 #[test]
-fn nobody_but_administrators_and_backups_sees_how_passwords_are_kept() {
+fn only_admin_and_backup_can_read_password_hashes() {
     let everything = [Verb::Read, Verb::Write, Verb::Watch, Verb::Tail]
-        .map(|verb| (verb, Over::Keys, &b""[..], None));
+        .map(|verb| (verb, ResourceKind::Keys, &b""[..], None));
     let own = Record::User("u").to_key();
     for verb in [Verb::Read, Verb::Write, Verb::Watch] {
-        assert!(!permits(&rights(&everything), &Demand::key(verb, &own)), "{verb:?}");
-        assert!(permits(&rights(&everything), &Demand::keys(verb, b"", Some(OWN_KEYS))));
+        assert!(!permits(&rights(&everything), &Permission::key(verb, &own)), "{verb:?}");
+        assert!(permits(&rights(&everything), &Permission::keys(verb, b"", Some(RESERVED_KEYS))));
     }
-    let backup = rights(&[(Verb::Backup, Over::Keys, b"", None)]);
-    assert!(permits(&backup, &Demand::key(Verb::Read, &own)));
-    assert!(!permits(&backup, &Demand::key(Verb::Write, &own)));
-    let admin = rights(&[(Verb::Admin, Over::Keys, b"", None)]);
-    assert!(permits(&admin, &Demand::key(Verb::Write, &own)));
-    assert!(admin.permits(ADMINISTRATOR, &Demand::ADMIN) && !admin.permits(8, &Demand::ADMIN));
+    let backup = rights(&[(Verb::Backup, ResourceKind::Keys, b"", None)]);
+    assert!(permits(&backup, &Permission::key(Verb::Read, &own)));
+    assert!(!permits(&backup, &Permission::key(Verb::Write, &own)));
+    let admin = rights(&[(Verb::Admin, ResourceKind::Keys, b"", None)]);
+    assert!(permits(&admin, &Permission::key(Verb::Write, &own)));
+    assert!(
+        admin.permits(ADMINISTRATOR, &Permission::ADMIN) && !admin.permits(8, &Permission::ADMIN)
+    );
 }
 
 #[test]
-fn records_are_read_as_they_were_written_and_nothing_else_is() {
-    let grant = Right {
+fn records_round_trip_and_invalid_keys_are_rejected() {
+    let grant = Grant {
         verbs: Verbs::of([Verb::Read, Verb::Tail]),
-        over: Over::Locks,
+        over: ResourceKind::Locks,
         start: b"a\0b",
         end: Some(b"c"),
     };
@@ -123,15 +127,15 @@ fn records_are_read_as_they_were_written_and_nothing_else_is() {
         Record::Member { user: "u", role: "r" },
         Record::Role("r"),
         Record::Grant { role: "r", grant },
-        Record::Grant { role: "r", grant: Right { end: None, ..grant } },
+        Record::Grant { role: "r", grant: Grant { end: None, ..grant } },
         Record::Token { hash: [7; 32], user: "u" },
     ];
     for record in records {
         let key = record.to_key();
         assert_eq!(Record::of(&key), Some(record));
-        assert!(key.as_slice() > OWN_KEYS);
+        assert!(key.as_slice() > RESERVED_KEYS);
     }
-    let own = |rest: &[u8]| [OWN_KEYS, rest].concat();
+    let own = |rest: &[u8]| [RESERVED_KEYS, rest].concat();
     for key in [
         own(b""),
         own(b"u"),
@@ -147,34 +151,38 @@ fn records_are_read_as_they_were_written_and_nothing_else_is() {
 }
 
 #[test]
-fn user_that_is_added_again_has_none_of_the_rights_of_its_namesake() {
+fn recreated_user_gets_a_new_id() {
     let user = Record::User("u").to_key();
-    let number = |revision| Rights::of([(&*user, revision)].into_iter()).number_of("u");
+    let number = |revision| AccessControl::of([(&*user, revision)].into_iter()).user_id("u");
     assert_eq!(number(7), number(7));
     assert_ne!(number(7), number(8));
-    assert!(!Rights::default().has_users());
+    assert!(!AccessControl::default().is_enforced());
 }
 
 #[test]
-fn nobody_is_asked_while_rights_are_prepared() {
+fn access_control_is_not_enforced_during_preparation() {
     let admin = Record::Member { user: "u", role: ADMIN_ROLE };
     let [user, preparation, admin] =
         [Record::User("u"), Record::Preparation, admin].map(Record::to_key);
-    let has_users = |keys: &[&[u8]]| Rights::of(keys.iter().map(|key| (*key, 7))).has_users();
-    assert!(has_users(&[&user]) && !has_users(&[&preparation, &user]));
-    assert!(has_users(&[&admin, &preparation, &user]), "a leftover preparation key has no effect");
+    let is_enforced =
+        |keys: &[&[u8]]| AccessControl::of(keys.iter().map(|key| (*key, 7))).is_enforced();
+    assert!(is_enforced(&[&user]) && !is_enforced(&[&preparation, &user]));
+    assert!(
+        is_enforced(&[&admin, &preparation, &user]),
+        "a leftover preparation key has no effect"
+    );
 }
 
 /// Regression test: user IDs were the creation revision, so users created together shared their
 /// permissions.
 #[test]
-fn users_that_were_added_together_have_their_own_rights() {
+fn users_created_in_one_revision_have_separate_permissions() {
     let keys = [
         Record::Member { user: "root", role: ADMIN_ROLE }.to_key(),
         Record::User("app").to_key(),
         Record::User("root").to_key(),
     ];
-    let rights = Rights::of(keys.iter().map(|key| (&**key, 7)));
-    let may = |name| rights.permits(rights.number_of(name).unwrap(), &Demand::ADMIN);
+    let rights = AccessControl::of(keys.iter().map(|key| (&**key, 7)));
+    let may = |name| rights.permits(rights.user_id(name).unwrap(), &Permission::ADMIN);
     assert!(may("root") && !may("app"));
 }

@@ -12,22 +12,22 @@ type Part = Box<dyn FnMut(usize) -> bool + Send>;
 
 /// Data structures that remain to be freed in steps.
 #[derive(Default)]
-pub struct Remains(Vec<Part>);
+pub struct DeferredDrop(Vec<Part>);
 
-impl fmt::Debug for Remains {
+impl fmt::Debug for DeferredDrop {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Remains")
+        f.write_str("DeferredDrop")
     }
 }
 
-impl Remains {
-    pub(crate) fn with<V: Clone + Send + Sync + 'static>(mut self, tree: Tree<V>) -> Remains {
+impl DeferredDrop {
+    pub(crate) fn with<V: Clone + Send + Sync + 'static>(mut self, tree: Tree<V>) -> DeferredDrop {
         let mut nodes = tree.dismantle();
         self.0.push(Box::new(move |nodes_max| nodes.release_nodes(nodes_max)));
         self
     }
 
-    pub(crate) fn with_changes(mut self, mut changes: Changes) -> Remains {
+    pub(crate) fn with_changes(mut self, mut changes: Changes) -> DeferredDrop {
         self.0.push(Box::new(move |chunks_max| !(0..chunks_max).all(|_| changes.drop_chunk())));
         self
     }

@@ -4,7 +4,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use state::{Applied, Checked, Command, Loaded, Origin, Portion, Progress, Source};
+use state::{
+    Applied, ApplyBudget, CheckStatus, Command, EntrySource, LoadedValues, Origin, Progress,
+};
 
 use crate::generator::Random;
 use crate::harness::*;
@@ -24,16 +26,16 @@ pub(crate) fn apply(
 ) -> Vec<Applied> {
     let index = node.state.applied_index() + 1;
     let payload = entry(1_000 + index, commands);
-    let place = node.shelf.put(&payload);
+    let place = node.log.put(&payload);
     let (mut out, mut last) = (Vec::new(), 0);
     loop {
-        let compared = node.state.compared(&payload);
-        let loaded = compared.iter().map(|wanted| (wanted.location, node.shelf.read(wanted)));
-        let loaded: Loaded = loaded.collect();
-        let source = Source { payload: &payload, place, loaded: &loaded };
-        let mut portion = Portion::of(1 + random.below(4));
-        let progress = node.state.apply_portion(index, &source, &mut portion, &mut out).unwrap();
-        node.state.take_remains();
+        let compared = node.state.values_to_load(&payload);
+        let loaded = compared.iter().map(|wanted| (wanted.location, node.log.read(wanted)));
+        let loaded: LoadedValues = loaded.collect();
+        let source = EntrySource { payload: &payload, place, loaded: &loaded };
+        let mut budget = ApplyBudget::new(1 + random.below(4));
+        let progress = node.state.apply_step(index, &source, &mut budget, &mut out).unwrap();
+        node.state.take_deferred_drop();
         assert_eq!(node.state.hash(), node.state.recompute_hash());
         if progress == Progress::Whole {
             assert!(!node.state.is_within_entry());
@@ -41,15 +43,15 @@ pub(crate) fn apply(
         }
         assert!(node.state.is_within_entry() && out.is_empty());
         assert_eq!(node.state.applied_index(), index - 1);
-        last += place_among(node, &steps[last..]);
-        move_a_value(node, random);
-        assert_ne!(node.state.check(1 + random.below_usize(5)), Checked::Rotten);
+        last += matching_step(node, &steps[last..]);
+        relocate_random_value(node, random);
+        assert_ne!(node.state.check(1 + random.below_usize(5)), CheckStatus::Rotten);
     }
 }
 
 /// Returns the index of the step that the node's state matches, and checks that all read methods
 /// agree with it.
-fn place_among(node: &Node, steps: &[Step]) -> usize {
+fn matching_step(node: &Node, steps: &[Step]) -> usize {
     let state = &node.state;
     let (mut keys, revision) = (BTreeMap::new(), state.revision());
     state.range(b"", None, usize::MAX, usize::MAX, |key, item| {
@@ -62,15 +64,15 @@ fn place_among(node: &Node, steps: &[Step]) -> usize {
 }
 
 /// Relocates a random value, as the garbage collector does.
-fn move_a_value(node: &mut Node, random: &mut Random) {
-    let long = node.state.scan(b"", None).filter_map(|(key, item)| item.wanted(key));
+fn relocate_random_value(node: &mut Node, random: &mut Random) {
+    let long = node.state.scan(b"", None).filter_map(|(key, item)| item.value_request(key));
     let long = long.collect::<Vec<_>>();
     if long.is_empty() {
         return;
     }
     let wanted = &long[random.below_usize(long.len())];
-    let value = node.shelf.read(wanted);
-    let to = node.shelf.put(&Bytes::from([&wanted.key[..], &value[..]].concat()));
+    let value = node.log.read(wanted);
+    let to = node.log.put(&Bytes::from([&wanted.key[..], &value[..]].concat()));
     node.state.relocate(&wanted.key, wanted.location, to, wanted.checksum);
-    assert!(node.state.lies_at(&wanted.key, to, wanted.checksum));
+    assert!(node.state.is_stored_at(&wanted.key, to, wanted.checksum));
 }

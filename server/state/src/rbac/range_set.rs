@@ -1,9 +1,9 @@
 //! A set of key or lock name ranges.
 
-/// A union of ranges. Invariant after [`Spans::settle`]: the ranges are sorted, and neither touch
+/// A union of ranges. Invariant after [`RangeSet::normalize`]: the ranges are sorted, and neither touch
 /// nor overlap.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Spans(Vec<Span>);
+pub(super) struct RangeSet(Vec<Span>);
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Span {
@@ -12,8 +12,8 @@ struct Span {
     end: Option<Box<[u8]>>,
 }
 
-impl Spans {
-    pub(super) const NONE: Spans = Spans(Vec::new());
+impl RangeSet {
+    pub(super) const NONE: RangeSet = RangeSet(Vec::new());
 
     /// Adds a range. An empty or inverted range is ignored.
     pub(super) fn add(&mut self, start: &[u8], end: Option<&[u8]>) {
@@ -23,7 +23,7 @@ impl Spans {
     }
 
     /// Sorts the ranges and merges those that touch or overlap.
-    pub(super) fn settle(&mut self) {
+    pub(super) fn normalize(&mut self) {
         self.0.sort_unstable_by(|a, b| a.start.cmp(&b.start));
         self.0.dedup_by(|next, span| {
             let Some(end) = &span.end else { return true };
@@ -38,15 +38,15 @@ impl Spans {
     }
 
     /// Returns whether a range contains `name`.
-    pub(super) fn hold(&self, name: &[u8]) -> bool {
+    pub(super) fn contains(&self, name: &[u8]) -> bool {
         self.from(name).is_some_and(|span| span.end.as_deref().is_none_or(|end| name < end))
     }
 
     /// Returns whether the set contains every name in `start..end`. An empty range is treated as
     /// the single name `start`.
-    pub(super) fn cover(&self, start: &[u8], end: Option<&[u8]>) -> bool {
+    pub(super) fn contains_range(&self, start: &[u8], end: Option<&[u8]>) -> bool {
         if end.is_some_and(|end| end <= start) {
-            return self.hold(start);
+            return self.contains(start);
         }
         self.from(start).is_some_and(|span| match (span.end.as_deref(), end) {
             (None, _) => true,

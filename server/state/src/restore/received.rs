@@ -4,15 +4,15 @@
 
 use std::collections::BTreeSet;
 
-use super::super::history::Stamp;
+use super::super::history::RevisionMeta;
 use super::super::item::Item;
 use super::super::snapshot::records::{
-    Framing, Kind, encode_item, encode_newest, encode_stamp, located_bytes,
+    Framing, Kind, encode_item, encode_newest, encode_revision_meta, located_bytes,
 };
 
-/// The progress of a snapshot download since the last call of [`Arrived::take`].
+/// The progress of a snapshot download since the last call of [`ReceivedPrefix::take`].
 #[derive(Debug, Default)]
-pub struct Arrived {
+pub struct ReceivedPrefix {
     /// The newly received records, in checkpoint format.
     pub bytes: Vec<u8>,
     /// The log slots that store the values of those records.
@@ -21,16 +21,16 @@ pub struct Arrived {
     pub upto: u64,
 }
 
-impl Arrived {
+impl ReceivedPrefix {
     /// Appends bytes that are identical in a checkpoint and in a snapshot.
     pub(super) fn add(&mut self, bytes: &[u8]) {
         self.bytes.extend_from_slice(bytes);
         self.upto += bytes.len() as u64;
     }
 
-    pub(super) fn add_stamp(&mut self, framing: Framing, stamp: Stamp) {
+    pub(super) fn add_revision_meta(&mut self, framing: Framing, meta: RevisionMeta) {
         let mut record = Vec::new();
-        framing.put(Kind::Stamp, &mut record, |out| encode_stamp(stamp, out));
+        framing.put(Kind::RevisionMeta, &mut record, |out| encode_revision_meta(meta, out));
         self.add(&record);
     }
 
@@ -49,8 +49,11 @@ impl Arrived {
 
     /// Takes the accumulated records and slots for the caller to persist. The offset is preserved.
     #[must_use]
-    pub fn take(&mut self) -> Arrived {
+    pub fn take(&mut self) -> ReceivedPrefix {
         let upto = self.upto;
-        Arrived { upto, ..std::mem::replace(self, Arrived { upto, ..Arrived::default() }) }
+        ReceivedPrefix {
+            upto,
+            ..std::mem::replace(self, ReceivedPrefix { upto, ..ReceivedPrefix::default() })
+        }
     }
 }

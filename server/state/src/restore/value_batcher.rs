@@ -7,15 +7,15 @@ use std::collections::VecDeque;
 
 use engine::{Location, ValueBatch, value_footprint};
 
-use super::super::history::Stamp;
+use super::super::history::RevisionMeta;
 use super::super::item::{INLINE_BYTES_MAX, Item};
 use super::super::key::Key;
 use super::super::snapshot::records::{Framing, Kind};
 use super::super::value::ValueRef;
-use super::arrived::Arrived;
 use super::items::DecodedItem;
+use super::received::ReceivedPrefix;
 
-pub(super) struct Placing {
+pub(super) struct ValueBatcher {
     batch_bytes_max: usize,
     /// The batch that is being filled; `number` is its ordinal.
     batch: ValueBatch,
@@ -26,7 +26,7 @@ pub(super) struct Placing {
     placed: u64,
     /// The queued records in order, starting with the first whose value has no location.
     waiting: VecDeque<Waiting>,
-    pub(super) arrived: Arrived,
+    pub(super) received: ReceivedPrefix,
     /// Whether the current input replays records that were received before a restart.
     pub(super) is_resuming: bool,
 }
@@ -35,7 +35,7 @@ pub(super) struct Placing {
 pub(super) enum Ready {
     Item(Kind, Key, Item),
     /// The time and user of the changes that follow.
-    Stamp(Stamp),
+    RevisionMeta(RevisionMeta),
 }
 
 struct Waiting {
@@ -45,16 +45,16 @@ struct Waiting {
     value: Option<(u64, usize)>,
 }
 
-impl Placing {
-    pub(super) fn new(batch_bytes_max: usize) -> Placing {
-        Placing {
+impl ValueBatcher {
+    pub(super) fn new(batch_bytes_max: usize) -> ValueBatcher {
+        ValueBatcher {
             batch_bytes_max,
             batch: ValueBatch::default(),
             number: 0,
             full: VecDeque::new(),
             placed: 0,
             waiting: VecDeque::new(),
-            arrived: Arrived::default(),
+            received: ReceivedPrefix::default(),
             is_resuming: false,
         }
     }
@@ -72,8 +72,8 @@ impl Placing {
         self.waiting.push_back(Waiting { ready: Ready::Item(kind, Key::new(key), item), value });
     }
 
-    pub(super) fn add_stamp(&mut self, stamp: Stamp) {
-        self.waiting.push_back(Waiting { ready: Ready::Stamp(stamp), value: None });
+    pub(super) fn add_revision_meta(&mut self, meta: RevisionMeta) {
+        self.waiting.push_back(Waiting { ready: Ready::RevisionMeta(meta), value: None });
     }
 
     /// Appends a value to the current batch. Returns the batch number and the offset of the key in
@@ -94,13 +94,13 @@ impl Placing {
     }
 
     /// Assigns locations to the values of the oldest pending batch, which was written at `place`.
-    pub(super) fn give_place(&mut self, place: Location) {
+    pub(super) fn set_batch_location(&mut self, place: Location) {
         for waiting in &mut self.waiting {
             if let Some((number, start)) = waiting.value
                 && number == self.placed
                 && let Ready::Item(_, _, item) = &mut waiting.ready
             {
-                item.value.place(ValueRef::At(place.plus(start)));
+                item.value.set_storage(ValueRef::At(place.plus(start)));
                 waiting.value = None;
             }
         }
@@ -112,9 +112,9 @@ impl Placing {
         let waiting = self.waiting.pop_front_if(|waiting| waiting.value.is_none())?;
         match &waiting.ready {
             Ready::Item(kind, key, item) => {
-                self.arrived.add_item(framing, *kind, key.as_slice(), item);
+                self.received.add_item(framing, *kind, key.as_slice(), item);
             }
-            Ready::Stamp(stamp) => self.arrived.add_stamp(framing, *stamp),
+            Ready::RevisionMeta(meta) => self.received.add_revision_meta(framing, *meta),
         }
         Some(waiting.ready)
     }

@@ -4,9 +4,9 @@
 use bytes::{Bytes, BytesMut};
 use protocol::{Condition, KeyRange, Lifetime, Operation, Relation};
 use state::{
-    ADMIN_ROLE, ADMINISTRATOR, CREDENTIAL_LEVEL, Command, Credential, EntryBuilder, EntryError,
-    Expect, HISTORY_LEVEL, LockTerms, Origin, Outcome, Over, Record, Refused, Right, Verb, Verbs,
-    Wait, encode_command, encode_lock_names, sign_command, strip_credential,
+    ADMIN_ROLE, ADMINISTRATOR, CREDENTIAL_LEVEL, Command, Credential, Denial, EntryBuilder,
+    EntryError, Expect, Grant, HISTORY_LEVEL, LockTerms, Origin, Outcome, Record, ResourceKind,
+    Verb, Verbs, Wait, encode_command, encode_lock_names, set_principal, strip_credential,
 };
 
 use crate::golden::check;
@@ -14,12 +14,12 @@ use crate::harness::*;
 use crate::transactions::transaction;
 
 /// A required permission: a verb on one name, or on a prefix if the name ends in a slash.
-type Need = (Verb, Over, &'static str);
+type Need = (Verb, ResourceKind, &'static str);
 
 const READ: Verb = Verb::Read;
 const WRITE: Verb = Verb::Write;
-const KEYS: Over = Over::Keys;
-const LOCKS: Over = Over::Locks;
+const KEYS: ResourceKind = ResourceKind::Keys;
+const LOCKS: ResourceKind = ResourceKind::Locks;
 
 fn signed(user: u64, origin: Origin, command: &Command) -> BytesMut {
     signed_with((user, Credential::NONE), origin, command)
@@ -33,7 +33,7 @@ fn signed_with(
     let mut encoded = BytesMut::new();
     encode_command(origin, command, &mut encoded);
     if user != 0 {
-        sign_command(user, credential, &mut encoded);
+        set_principal(user, credential, &mut encoded);
     }
     encoded
 }
@@ -72,14 +72,14 @@ fn node(needs: &[Need]) -> (Node, u64) {
     for (verb, over, name) in needs {
         let names = if name.ends_with('/') { KeyRange::prefix(*name) } else { one(name) };
         let verbs = Verbs::of([*verb]);
-        let grant = if verb.has_names() {
-            Right { verbs, over: *over, start: name.as_bytes(), end: names.end.as_deref() }
+        let grant = if verb.is_scoped() {
+            Grant { verbs, over: *over, start: name.as_bytes(), end: names.end.as_deref() }
         } else {
-            Right { verbs, over: *over, start: b"", end: None }
+            Grant { verbs, over: *over, start: b"", end: None }
         };
         set(&mut node, Record::Grant { role: "r", grant });
     }
-    let user = node.state.rights().number_of("u").unwrap();
+    let user = node.state.access_control().user_id("u").unwrap();
     (node, user)
 }
 
@@ -92,7 +92,7 @@ fn one(key: &str) -> KeyRange {
 }
 
 #[test]
-fn signed_commands_and_sessions_of_users_keep_their_bytes() {
+fn authenticated_commands_and_sessions_keep_their_bytes() {
     let (mut node, user) = node(&[(READ, KEYS, "a"), (WRITE, LOCKS, "l"), (Verb::Tail, KEYS, "")]);
     let open = Command::SessionOpen { ttl_ms: 10_000, nonce: 5, label: bytes("golden") };
     let mut entry = EntryBuilder::new();
@@ -114,7 +114,7 @@ fn signed_commands_and_sessions_of_users_keep_their_bytes() {
 }
 
 #[test]
-fn each_revision_says_who_made_it_also_behind_a_snapshot() {
+fn revision_author_is_recorded_and_survives_a_snapshot() {
     let (mut node, user) = node(&[(WRITE, KEYS, "a"), (WRITE, KEYS, "b")]);
     let first = node.state.revision() + 1;
     // These revisions are close enough in time that consecutive ones of one user share a metadata
@@ -124,7 +124,8 @@ fn each_revision_says_who_made_it_also_behind_a_snapshot() {
         assert!(!is_forbidden(run(&mut node, sender, Origin::NONE, &put(key, "2"))));
     }
     for node in [&node, &restore(&snapshot(&node))] {
-        let made = (first..).take(senders.len()).map(|revision| node.state.stamp_of(revision).user);
+        let made =
+            (first..).take(senders.len()).map(|revision| node.state.revision_meta(revision).user);
         assert_eq!(made.collect::<Vec<_>>(), senders);
     }
 }
@@ -249,7 +250,7 @@ fn origin(node: &mut Node, user: u64, command: &Command) -> Origin {
 }
 
 #[test]
-fn command_is_carried_out_only_with_each_right_that_it_needs() {
+fn command_requires_each_of_its_permissions() {
     for (command, needs) in commands() {
         let (mut all, user) = node(&needs);
         let origin_of = |node: &mut Node, user| origin(node, user, &command);
@@ -277,17 +278,17 @@ fn command_is_carried_out_only_with_each_right_that_it_needs() {
 
 #[cfg(feature = "mutants")]
 #[test]
-fn rights_that_bind_nobody_are_noticed() {
+fn ignored_permissions_mutant_is_caught() {
     state::mutant::Mutant::RightsIgnored
-        .assert_caught_by("rights::command_is_carried_out_only_with_each_right_that_it_needs");
+        .assert_caught_by("permissions::command_requires_each_of_its_permissions");
 }
 
 #[test]
-fn session_is_its_users_alone_also_behind_a_snapshot() {
+fn session_ownership_is_enforced_and_survives_a_snapshot() {
     let (mut node, user) = node(&[(WRITE, KEYS, "a")]);
     set(&mut node, Record::User("v"));
     set(&mut node, Record::Member { user: "v", role: "r" });
-    let other = node.state.rights().number_of("v").unwrap();
+    let other = node.state.access_control().user_id("v").unwrap();
     let session = origin(&mut node, user, &release("l", 1)).session;
     let close = Command::SessionClose { session };
     let mut restored = restore(&snapshot(&node));
@@ -317,11 +318,11 @@ fn session_is_its_users_alone_also_behind_a_snapshot() {
 }
 
 #[test]
-fn administrators_end_the_sessions_of_others() {
+fn administrator_can_close_any_session() {
     let (mut node, user) = node(&[]);
     set(&mut node, Record::User("root"));
     set(&mut node, Record::Member { user: "root", role: ADMIN_ROLE });
-    let root = node.state.rights().number_of("root").unwrap();
+    let root = node.state.access_control().user_id("root").unwrap();
     let session = origin(&mut node, user, &release("l", 1)).session;
     let closed = run(&mut node, root, Origin::NONE, &Command::SessionClose { session });
     assert_eq!(closed, Outcome::SessionClosed { session, existed: true });
@@ -330,7 +331,7 @@ fn administrators_end_the_sessions_of_others() {
 /// Users may already exist during a restore, because they come from the backup or one of them runs
 /// the restore.
 #[test]
-fn numbers_jump_ahead_where_there_are_users_and_nothing_else() {
+fn revision_bump_ignores_reserved_keys() {
     let (mut node, _) = node(&[]);
     let jump = Command::JumpAhead { number: 1 << 40 };
     let one = Outcome::NotEmpty { keys: 1, locks: 0 };
@@ -342,7 +343,7 @@ fn numbers_jump_ahead_where_there_are_users_and_nothing_else() {
 
 /// The response is lost, and the permission is revoked before the client retries.
 #[test]
-fn what_was_done_is_told_although_the_right_to_it_has_gone() {
+fn retry_gets_cached_response_after_permission_is_revoked() {
     let (mut node, user) = node(&[(WRITE, KEYS, "a")]);
     let origin = from(origin(&mut node, user, &release("l", 1)).session, 1);
     let done = run(&mut node, user, origin, &put("a", "2"));
@@ -353,7 +354,7 @@ fn what_was_done_is_told_although_the_right_to_it_has_gone() {
 }
 
 #[test]
-fn without_users_nobody_is_asked_and_the_last_one_takes_the_question_along() {
+fn deleting_the_last_user_disables_access_control() {
     let (mut node, _) = node(&[]);
     assert!(is_forbidden(run(&mut node, 0, Origin::NONE, &put("a", "2"))));
     let key = Record::User("u").to_key().into();
@@ -377,7 +378,7 @@ fn command_is_rejected_once_its_credential_is_revoked() {
         [password, token, Credential::CERTIFICATE, Credential::NONE].map(|credential| {
             let outcome =
                 apply(node, &signed_with((user, credential), Origin::NONE, &put("a", "2")));
-            outcome.unwrap() != Outcome::Forbidden(Refused::Credential)
+            outcome.unwrap() != Outcome::Forbidden(Denial::Credential)
         })
     };
     assert_eq!(accepted(&mut node), [true, true, true, false]);

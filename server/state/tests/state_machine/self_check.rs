@@ -1,10 +1,10 @@
 //! The memory self-check detects bit flips while the state keeps changing.
 
-use state::{Checked, Flip, Outcome, State, Wait};
+use state::{BitFlip, CheckStatus, Outcome, State, Wait};
 
 use crate::harness::{Node, acquire, delete, from, put, waiting_from};
 
-const FLIPS: [Flip; 4] = [Flip::Key, Flip::Value, Flip::Session, Flip::Lock];
+const FLIPS: [BitFlip; 4] = [BitFlip::Key, BitFlip::Value, BitFlip::Session, BitFlip::Lock];
 
 /// Creates a state with up to 100 keys and five sessions, of which one holds a lock and the others
 /// wait for it.
@@ -29,10 +29,10 @@ fn change(node: &mut Node, number: u64) {
 }
 
 /// Runs a verification pass to its end, with a write after every step.
-fn pass(node: &mut Node, items_max: usize) -> Checked {
+fn pass(node: &mut Node, items_max: usize) -> CheckStatus {
     for number in 0.. {
         match node.state.check(items_max) {
-            Checked::More => change(node, number),
+            CheckStatus::More => change(node, number),
             end => return end,
         }
     }
@@ -40,33 +40,33 @@ fn pass(node: &mut Node, items_max: usize) -> Checked {
 }
 
 #[test]
-fn pass_beside_changes_finds_nothing_where_nothing_is() {
+fn self_check_during_writes_has_no_false_positives() {
     let mut node = filled();
     for items_max in 1..20 {
-        assert_eq!(pass(&mut node, items_max), Checked::Sound);
+        assert_eq!(pass(&mut node, items_max), CheckStatus::Sound);
     }
 }
 
 #[test]
-fn flipped_bit_is_found_by_the_next_whole_pass() {
+fn bit_flip_is_detected_by_the_next_complete_pass() {
     for flip in FLIPS {
         for choice in 0..40 {
             let mut node = filled();
             // Advance the pass, so that it may already have visited the flipped item.
             for _ in 0..choice {
-                assert_ne!(node.state.check(3), Checked::Rotten);
+                assert_ne!(node.state.check(3), CheckStatus::Rotten);
             }
             assert!(node.state.flip(flip, choice));
-            let found = (0..2).any(|_| finish(&mut node.state) == Checked::Rotten);
+            let found = (0..2).any(|_| finish(&mut node.state) == CheckStatus::Rotten);
             assert!(found, "{flip:?} {choice}");
         }
     }
 }
 
-fn finish(state: &mut State) -> Checked {
+fn finish(state: &mut State) -> CheckStatus {
     loop {
         let checked = state.check(3);
-        if checked != Checked::More {
+        if checked != CheckStatus::More {
             return checked;
         }
     }
@@ -75,10 +75,10 @@ fn finish(state: &mut State) -> Checked {
 /// An overwrite subtracts the corrupt item's hash instead of the original one, so the incremental
 /// sum stays wrong.
 #[test]
-fn flipped_bit_is_found_after_its_key_was_set_again() {
+fn bit_flip_is_detected_after_its_key_is_overwritten() {
     for choice in 0..10 {
         let mut node = filled();
-        assert!(node.state.flip(Flip::Key, choice));
+        assert!(node.state.flip(BitFlip::Key, choice));
         for number in 0..100 {
             let key = format!("{number:02}");
             let mut out = Vec::new();
@@ -86,22 +86,22 @@ fn flipped_bit_is_found_after_its_key_was_set_again() {
             let index = node.state.applied_index() + 1;
             node.apply_payload(index, &payload, &mut out).unwrap();
         }
-        assert_eq!(finish(&mut node.state), Checked::Rotten, "{choice}");
+        assert_eq!(finish(&mut node.state), CheckStatus::Rotten, "{choice}");
     }
 }
 
 #[test]
-fn flipped_bit_is_seen_by_the_checkpoint_that_holds_it() {
+fn bit_flip_is_detected_while_writing_a_checkpoint() {
     let streams = |node: &mut Node| {
         node.state.view_begin();
         let mut out = Vec::new();
         while node.state.view_next(1_000, &mut out) == state::ViewProgress::More {}
-        let is_sound = node.state.view_is_sound();
+        let is_valid = node.state.view_is_valid();
         node.state.view_end();
-        is_sound
+        is_valid
     };
     // Regression test: a flipped revision made the checkpoint allocate all available memory.
-    for flip in FLIPS.into_iter().chain([Flip::Revision]) {
+    for flip in FLIPS.into_iter().chain([BitFlip::Revision]) {
         let mut node = filled();
         node.raise(1);
         assert!(streams(&mut node));

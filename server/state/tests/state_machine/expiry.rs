@@ -1,7 +1,9 @@
 //! Ephemeral keys and keys with a TTL.
 
 use protocol::{Condition, Expiry, Lifetime, Operation};
-use state::{Command, Origin, Outcome, Portion, RestoreError, Restorer, Undone, encode_operations};
+use state::{
+    AbortReason, ApplyBudget, Command, Origin, Outcome, RestoreError, Restorer, encode_operations,
+};
 
 use crate::harness::*;
 
@@ -12,7 +14,7 @@ fn run(node: &mut Node, operations: &[Operation]) -> Outcome {
 
 /// A key that is overwritten without its session must survive the end of that session.
 #[test]
-fn keys_of_a_session_end_with_it_by_one_revision_and_others_stay() {
+fn session_end_deletes_its_ephemeral_keys_in_one_revision() {
     let mut node = Node::new();
     node.raise(1);
     let session = node.open(1);
@@ -24,15 +26,15 @@ fn keys_of_a_session_end_with_it_by_one_revision_and_others_stay() {
     node.outcome(Origin::NONE, Command::SessionClose { session });
     assert_eq!(node.all_keys(), ["b", "c", "e"]);
     assert_eq!(node.state.revision(), revision + 1);
-    let late = run(&mut node, &[Operation::put("b", ""), own("late")]);
-    let why = Undone::SessionUnknown;
-    assert_eq!(late, Outcome::TransactionUndone { revision: revision + 1, operation: 1, why });
+    let resolved = run(&mut node, &[Operation::put("b", ""), own("late")]);
+    let why = AbortReason::SessionUnknown;
+    assert_eq!(resolved, Outcome::TransactionUndone { revision: revision + 1, operation: 1, why });
     assert_eq!(node.value("b").as_deref(), Some(&b"mine"[..]));
 }
 
 /// A rate-limit counter would never expire if every increment renewed its TTL.
 #[test]
-fn each_put_begins_the_time_anew_and_a_count_does_not() {
+fn put_renews_the_ttl_and_add_does_not() {
     let mut node = Node::new();
     node.raise(1);
     let end = |node: &Node| node.state.get(b"k").map(|item| item.end);
@@ -43,23 +45,23 @@ fn each_put_begins_the_time_anew_and_a_count_does_not() {
     assert_eq!(end(&node), Some(Expiry::Time(first)));
     let condition = Condition::absent("k");
     run(&mut node, &[counter(), Operation::Require(condition)]);
-    assert_eq!((end(&node), node.state.first_end_ms()), (Some(Expiry::Time(first)), Some(first)));
+    assert_eq!((end(&node), node.state.next_expiry_ms()), (Some(Expiry::Time(first)), Some(first)));
     run(&mut node, &[counter()]);
     assert_eq!(end(&node), Some(Expiry::Time(first + 3)));
     node.outcome(Origin::NONE, put("k", "3"));
-    assert_eq!((end(&node), node.state.first_end_ms()), (Some(Expiry::Never), None));
+    assert_eq!((end(&node), node.state.next_expiry_ms()), (Some(Expiry::Never), None));
 }
 
 #[test]
-fn all_keys_whose_time_has_come_go_by_one_revision() {
+fn expired_keys_are_deleted_in_one_revision() {
     let mut node = Node::new();
     node.raise(1);
     let lasting = |key: &'static str, ms| Operation::put_for(Lifetime::Millis(ms), key, "");
     run(&mut node, &[lasting("a", 1), lasting("b", 9), lasting("c", 0), Operation::put("d", "")]);
     let expire = |now_ms| entry(now_ms, &[(Origin::NONE, Command::Expire)]);
-    let (now_ms, one) = (node.state.time_ms(), Portion::of(1));
-    assert!(!node.state.takes_portions(&expire(now_ms), &one));
-    assert!(node.state.takes_portions(&expire(now_ms + 1), &one), "two keys have expired by then");
+    let (now_ms, one) = (node.state.time_ms(), ApplyBudget::new(1));
+    assert!(!node.state.exceeds_budget(&expire(now_ms), &one));
+    assert!(node.state.exceeds_budget(&expire(now_ms + 1), &one), "two keys have expired by then");
     let revision = node.state.revision() + 1;
     let due = |deleted| Outcome::Deleted { revision, deleted };
     assert_eq!(node.outcome(Origin::NONE, Command::Expire), due(2));
@@ -69,7 +71,7 @@ fn all_keys_whose_time_has_come_go_by_one_revision() {
 
 /// Regression test: an out-of-range session ID caused a panic when its ephemeral keys were counted.
 #[test]
-fn highest_number_is_no_session() {
+fn out_of_range_session_id_matches_no_keys() {
     let mut node = Node::new();
     node.raise(1);
     run(&mut node, &[Operation::put_for(Lifetime::Millis(9), "k", "")]);
@@ -77,14 +79,14 @@ fn highest_number_is_no_session() {
         let closed = Outcome::SessionClosed { session, existed: false };
         assert_eq!(node.outcome(Origin::NONE, Command::SessionClose { session }), closed);
         let close = entry(1, &[(Origin::NONE, Command::SessionClose { session })]);
-        assert!(!node.state.takes_portions(&close, &Portion::of(1)));
+        assert!(!node.state.exceeds_budget(&close, &ApplyBudget::new(1)));
     }
     assert_eq!(node.all_keys(), ["k"]);
 }
 
 /// An ephemeral key without a session would never be deleted.
 #[test]
-fn snapshot_with_keys_of_a_session_that_it_lacks_is_refused() {
+fn snapshot_with_orphaned_ephemeral_keys_is_rejected() {
     let mut node = Node::new();
     node.raise(1);
     let session = node.open(1);
