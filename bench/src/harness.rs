@@ -183,7 +183,7 @@ impl Servers {
     pub fn leader_other_than(&mut self, former: Option<usize>) -> Result<usize, Error> {
         let (runtime, Plan { target, endpoints, tls, .. }) = (run::runtime(1)?, &self.common);
         let leads = async |addr: &str| {
-            let connect = Box::pin(link::connect(*target, addr, tls.as_ref()));
+            let connect = Box::pin(targets::connect(*target, addr, tls.as_ref()));
             matches!(
                 tokio::time::timeout(PROBE_TIMEOUT, connect).await,
                 Ok(Ok(Connected::Leader(_)))

@@ -166,7 +166,7 @@ impl Worker {
     /// outcome.
     async fn try_connect(&mut self, addr: &str) -> Result<(), String> {
         let leader_cache = &self.shared.leader_cache;
-        let connect = link::connect(self.shared.target, addr, self.shared.tls.as_ref());
+        let connect = targets::connect(self.shared.target, addr, self.shared.tls.as_ref());
         let problem = match timeout(CONNECT_TIMEOUT, Box::pin(connect)).await {
             Ok(Ok(Connected::Leader(link))) => {
                 leader_cache.set_leader(addr);

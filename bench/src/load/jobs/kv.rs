@@ -148,7 +148,7 @@ impl Job for KvJob {
                 }
             }
             Err(failure) if counts => {
-                self.meter.counters().failed(&failure.code, failure.is_unknown)
+                self.meter.counters().failed(&failure.code, failure.is_unknown);
             }
             Ok(_) | Err(_) => {}
         }

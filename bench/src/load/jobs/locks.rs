@@ -302,7 +302,7 @@ impl Job for LockJob {
         match &failure {
             None if counts => self.meter.done(start_ns, end_ns),
             Some(failure) if counts => {
-                self.meter.counters().failed(&failure.code, failure.is_unknown)
+                self.meter.counters().failed(&failure.code, failure.is_unknown);
             }
             None | Some(_) => {}
         }
