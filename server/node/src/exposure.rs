@@ -4,7 +4,7 @@
 //! that had no TLS goes on as it was, with a warning, and so does a node that joins others: they have decided for it.
 
 use engine::disk::offline::OfflineDisk;
-use replica::identity::Charter;
+use replica::membership::Charter;
 
 use crate::config::{NodeConfig, is_local};
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use protocol::LeaderHint;
 use raft::{Lane, Link, LogIndex, NodeId};
+use replica::membership::Roster;
 use replica::peer_message::PeerMessage;
-use replica::roster::Roster;
 use replica::{Answer, ClientId, Outbox, ReplyTo};
 use service::edge::{ClientOutbox, Clients};
 

@@ -23,13 +23,12 @@ use parking_lot::Mutex;
 pub use queue::{PeerQueue, PeerQueues, Replaced};
 use raft::{Link, LogIndex, NodeId};
 use replica::Input;
-use replica::founding::{Founder, Heard, Refusal, Search};
-use replica::identity::Charter;
+use replica::bootstrap::{Founder, Heard, Refusal, Search};
+use replica::membership::{Charter, Roster};
 use replica::peer_message::{
     BODY_BYTES_MAX, COPIED_BYTES_MAX, HELLO_BYTES_MAX, Hello, KEEP_ALIVE_AFTER, Parts,
     PeerFrameError, PeerMessage, decode, encode, encode_refusal, keep_alive,
 };
-use replica::roster::Roster;
 use resolver::{ResolveError, Resolver};
 use service::inbox::Inbox;
 use service::socket;
@@ -695,9 +694,8 @@ mod tests {
     use std::collections::BTreeMap;
 
     use raft::SendId;
-    use replica::founding::Part;
-    use replica::identity::{Founding, Member};
-    use replica::roster::Card;
+    use replica::bootstrap::Part;
+    use replica::membership::{Card, Founding, Member};
     use tokio::time::advance;
 
     use super::*;

@@ -26,9 +26,9 @@ use engine::{
     Reading, Wanted,
 };
 use raft::{Kind, LogIndex, NodeId, SnapshotMeta};
-use replica::identity::{Charter, ClusterId, Founding, Member};
-use replica::log_store::{MEMBERSHIP_KIND, UnknownKind, log_id_of, position_of};
-use replica::peer_message::{encode_snapshot_meta, kind_of};
+use replica::log_store::{MEMBERSHIP_KIND, UnknownKind, kind_of, log_id_of, position_of};
+use replica::membership::{Charter, ClusterId, Founding, Member};
+use replica::peer_message::encode_snapshot_meta;
 use replica::{BodyError, Loader};
 use state::bytes_reader::{Malformed, length_u32};
 use state::{
@@ -376,7 +376,7 @@ impl Log {
 mod tests {
     use bytes::Bytes;
     use engine::{Append, Check, Damage, HardState, Hole};
-    use replica::peer_message::kind_code;
+    use replica::log_store::kind_code;
     use state::{ValueRef, Wait};
 
     use super::*;

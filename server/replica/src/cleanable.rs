@@ -6,7 +6,7 @@ use engine::{Location, StoredValue, ValueIndex};
 use raft::Kind;
 use state::{EntryReader, INLINE_BYTES_MAX, NewItem, State};
 
-use crate::peer_message::kind_of;
+use crate::log_store::kind_of;
 use crate::{Outbox, Replica};
 
 /// Lets [`engine::Engine::clean`] find and relocate the live values of a state.
@@ -66,7 +66,7 @@ mod tests {
     use state::{CommandRef, EntryBuilder, LoadedValues, Origin, encode_command_ref};
 
     use super::*;
-    use crate::peer_message::kind_code;
+    use crate::log_store::kind_code;
 
     /// With 50,000 keys or more, the index lookups are batched.
     #[test]

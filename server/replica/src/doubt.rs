@@ -8,7 +8,7 @@ use engine::EngineError;
 use engine::disk::Disk;
 use raft::Micros;
 
-use crate::identity::Charter;
+use crate::membership::Charter;
 use crate::{Outbox, Replica, ReplicaError};
 
 /// Retry delay after the disk was too full to record the end of recovery.

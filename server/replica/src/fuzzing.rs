@@ -7,11 +7,11 @@ use protocol::{IfNotLeader, LeaderHint};
 use raft::{Lane, Link, LogIndex, NodeId};
 use state::{Command, Origin, encode_command};
 
-use crate::founding::{Founder, Heard, Part, Search};
+use crate::bootstrap::{Founder, Heard, Part, Search};
+use crate::membership::Roster;
 use crate::peer_message::{
     BODY_BYTES_MAX, HELLO_BYTES_MAX, PeerMessage, decode, encode, encode_frame,
 };
-use crate::roster::Roster;
 use crate::simulated::{Node, charter, member};
 use crate::{Answer, ClientId, Input, Outbox, Proposal, ReplyTo, Room};
 

@@ -1,7 +1,5 @@
 //! The inputs and outputs of the replica's event loop.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use engine::disk::Disk;
 use engine::{Pin, ReadError, Wanted};
@@ -14,10 +12,8 @@ use state::Outcome;
 use tokio::sync::oneshot;
 
 use crate::answers::shutting_down;
-use crate::founding::Known;
-use crate::identity::Member;
-use crate::peer_message::PeerMessage;
-use crate::roster::{Card, Roster};
+use crate::membership::{Known, Member, Nodes, Roster};
+use crate::peer_message::{PeerMessage, Room};
 use crate::values::Purpose;
 use crate::{Replica, ReportTo, Stop, Took};
 
@@ -159,15 +155,6 @@ pub enum MembersAsk {
     Transfer(Option<u64>),
 }
 
-/// What the peer transport knows about other nodes.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Nodes {
-    /// The peer address of each node.
-    pub addresses: BTreeMap<NodeId, String>,
-    /// The nodes that are waiting to join.
-    pub joining: Vec<Card>,
-}
-
 /// A command to append to the log.
 #[derive(Debug)]
 pub struct Proposal {
@@ -183,15 +170,6 @@ pub struct Proposal {
     pub wait: Option<AcquireWait>,
     /// The feature level that the state must have.
     pub level: u16,
-}
-
-/// Whether a command adds data. Such commands are rejected first when the disk fills up.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Room {
-    /// The command stores data.
-    Needs,
-    /// The command only deletes data, releases a lock or closes a session.
-    Frees,
 }
 
 /// How long a lock acquire may stay in the lock's queue.

@@ -25,26 +25,26 @@ use state::{Applied, ApplyBudget, ApplyError, EntryBuilder, State};
 use thiserror::Error;
 
 use crate::audit::AuthenticationAudit;
-use crate::identity::{Charter, ClusterId};
 use crate::log_store::{StoredError, UnknownKind, stored_of};
+use crate::membership::{Charter, ClusterId};
 
 mod answers;
 mod apply;
 mod audit;
+pub mod bootstrap;
 mod checkpoints;
 mod cleanable;
 mod disk;
 mod doubt;
 mod former;
-pub mod founding;
 #[cfg(feature = "simulated")]
 pub mod fuzzing;
 mod history;
-pub mod identity;
 mod input;
 mod levels;
 pub mod log_store;
 mod members;
+pub mod membership;
 mod mend;
 #[cfg(test)]
 mod mutant_tests;
@@ -59,7 +59,6 @@ mod repairs;
 mod report;
 mod rescue;
 mod restore;
-pub mod roster;
 mod scans;
 mod self_check;
 mod sessions;
@@ -78,12 +77,12 @@ mod watches;
 use checkpoints::Checkpointer;
 pub use cleanable::Cleanable;
 pub use history::HistoryLimits;
-pub use input::{
-    AcquireWait, Answer, ClientId, Input, MembersAsk, Nodes, Outbox, Proposal, ReplyTo, Room,
-};
+pub use input::{AcquireWait, Answer, ClientId, Input, MembersAsk, Outbox, Proposal, ReplyTo};
 use levels::Levels;
 use members::CatchingUp;
+pub use membership::Nodes;
 use mend::Mender;
+pub use peer_message::Room;
 use peers::Peers;
 use reads::{Alone, Reads};
 use relays::{Asker, Relays};

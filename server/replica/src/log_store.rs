@@ -4,11 +4,9 @@
 use engine::format::TERM_UNKNOWN;
 use engine::{Append, Entry, HardState, Position};
 use raft::{
-    Batch, DoubtId, LogId, LogIndex, Membership, NodeId, SnapshotMeta, Stored, Term, Write,
+    Batch, DoubtId, Kind, LogId, LogIndex, Membership, NodeId, SnapshotMeta, Stored, Term, Write,
 };
 use thiserror::Error;
-
-use crate::peer_message::{kind_code, kind_of};
 
 /// The stored kind of membership entries. Pass it as [`engine::Options::marked_kind`] so that
 /// recovery returns them.
@@ -22,6 +20,27 @@ pub struct UnknownKind {
     pub index: u64,
     /// The stored kind code.
     pub kind: u8,
+}
+
+/// The code under which an entry kind is stored and sent.
+pub fn kind_code(kind: Kind) -> u8 {
+    match kind {
+        Kind::Normal => 1,
+        Kind::Noop => 2,
+        Kind::Membership => MEMBERSHIP_KIND,
+        Kind::Barrier => 4,
+    }
+}
+
+/// The entry kind for a stored or received code.
+pub fn kind_of(code: u8) -> Option<Kind> {
+    match code {
+        1 => Some(Kind::Normal),
+        2 => Some(Kind::Noop),
+        MEMBERSHIP_KIND => Some(Kind::Membership),
+        4 => Some(Kind::Barrier),
+        _ => None,
+    }
 }
 
 /// Converts a Raft write to an engine append. Truncation is implicit: an entry at or below the last

@@ -12,7 +12,7 @@ use raft::{
 use state::mutant::{self, Mutant};
 
 use crate::input::{MembersAsk, Nodes};
-use crate::roster::{Card, Roster};
+use crate::membership::{Card, Roster};
 use crate::{Answer, Outbox, Replica, ReplicaError, ReplyTo};
 
 /// A learner has caught up after this many consecutive rounds that each took at most an election
@@ -437,7 +437,7 @@ fn with_quorum(current: &Membership, election: usize) -> Result<Option<Membershi
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::identity::{Founding, Member};
+    use crate::membership::{Founding, Member};
 
     fn member(id: u64, incarnation: u128) -> Member {
         Member { id: NodeId(id), incarnation }

@@ -23,14 +23,12 @@ use raft::{
 use state::bytes_reader::{Malformed, Reader, length_u32};
 use thiserror::Error;
 
-use crate::founding::Known;
-use crate::identity::{Founding, Member};
-use crate::log_store::MEMBERSHIP_KIND;
-use crate::roster::{ADDRESS_BYTES_MAX, Roster};
+use crate::log_store::{kind_code, kind_of};
+use crate::membership::{ADDRESS_BYTES_MAX, Founding, Known, Member, Roster};
 
-mod relay;
+mod forward;
 
-pub use relay::{Relay, Relayed};
+pub use forward::{Relay, Relayed, Room};
 
 /// The protocol version that this release writes in frames.
 pub const PEER_VERSION: u8 = Versions::SPOKEN.newest;
@@ -846,27 +844,6 @@ fn decode_chunk(frame: &Bytes) -> Result<PeerMessage, Malformed> {
     Ok(PeerMessage::SnapshotChunk { send, offset, total, bytes })
 }
 
-/// The code under which an entry kind is stored and sent.
-pub fn kind_code(kind: Kind) -> u8 {
-    match kind {
-        Kind::Normal => 1,
-        Kind::Noop => 2,
-        Kind::Membership => MEMBERSHIP_KIND,
-        Kind::Barrier => 4,
-    }
-}
-
-/// The entry kind for a stored or received code.
-pub fn kind_of(code: u8) -> Option<Kind> {
-    match code {
-        1 => Some(Kind::Normal),
-        2 => Some(Kind::Noop),
-        MEMBERSHIP_KIND => Some(Kind::Membership),
-        4 => Some(Kind::Barrier),
-        _ => None,
-    }
-}
-
 fn log_id(reader: &mut Reader<'_>, what: &'static str) -> Result<LogId, Malformed> {
     Ok(LogId { term: Term(reader.u64(what)?), index: LogIndex(reader.u64(what)?) })
 }
@@ -902,7 +879,6 @@ mod tests {
     use protocol::ErrorCode;
 
     use super::*;
-    use crate::Room;
 
     fn joined(message: &PeerMessage) -> BytesMut {
         let mut wire = BytesMut::new();

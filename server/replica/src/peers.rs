@@ -6,11 +6,9 @@ use engine::disk::Disk;
 use raft::{Lane, Link, LogIndex, Membership, Micros, NodeId};
 use state::mutant::{self, Mutant};
 
-use crate::founding::Known;
-use crate::identity::Member;
+use crate::membership::{Known, Member, Roster};
 use crate::peer_message::PeerMessage;
 use crate::rescue::Given;
-use crate::roster::Roster;
 use crate::snapshots::Means;
 use crate::{Asker, Outbox, Replica};
 
@@ -184,8 +182,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::identity::Founding;
-    use crate::roster::Card;
+    use crate::membership::{Card, Founding};
 
     fn member(id: u64, incarnation: u128) -> Member {
         Member { id: NodeId(id), incarnation }

@@ -155,7 +155,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::identity::Member;
+    use crate::membership::Member;
 
     /// Regression: each duplicate of an empty response moved the next request earlier, until the
     /// time underflowed and the node crashed.

@@ -262,8 +262,7 @@ mod tests {
     use state::{CommandRef, EntryBuilder, LoadedValues, Origin, encode_command_ref};
 
     use super::*;
-    use crate::identity::Member;
-    use crate::roster::Roster;
+    use crate::membership::{Member, Roster};
     use crate::{Answer, ClientId, ReplyTo};
 
     const LINK: Link = Link(3);

@@ -6,7 +6,7 @@ use engine::disk::simulated::{SimDisk, SimFaults, SimHandle};
 use engine::{Identity, Options};
 use raft::{Micros, NodeId};
 
-use crate::identity::{Charter, Founding, Member};
+use crate::membership::{Charter, Founding, Member};
 use crate::{HistoryLimits, Input, Loader, Outbox, Replica, ReplicaError, ReplicaOptions};
 
 /// A replica and its simulated disk.

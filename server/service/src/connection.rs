@@ -19,8 +19,8 @@ use parking_lot::{Mutex, RwLock};
 use protocol::{
     Error, ErrorCode, Frame, HANDSHAKE_BODY_BYTES_MAX, Hello, Limits, Login, Welcome, frame,
 };
-use replica::founding::Founder;
-use replica::identity::ClusterId;
+use replica::bootstrap::Founder;
+use replica::membership::ClusterId;
 use replica::{Answer, ClientId, Input, ReplyTo};
 use state::State;
 use support::certificates::Certificate;

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
 use protocol::{Error, ErrorCode};
-use replica::founding::Founder;
+use replica::bootstrap::Founder;
 use replica::{Check, ClientId};
 use tls::Port;
 use tokio::net::{TcpListener, TcpStream};
@@ -145,8 +145,8 @@ async fn serve(
 #[cfg(test)]
 mod tests {
     use raft::NodeId;
-    use replica::founding::{Heard, Part};
-    use replica::identity::Member;
+    use replica::bootstrap::{Heard, Part};
+    use replica::membership::Member;
 
     use super::*;
 

@@ -11,12 +11,11 @@ use std::collections::BTreeMap;
 use bytes::{Bytes, BytesMut};
 use raft::{Lane, Link, LogIndex, NodeId};
 use replica::Input;
-use replica::founding::{Founder, Heard, Refusal, Search};
-use replica::identity::Charter;
+use replica::bootstrap::{Founder, Heard, Refusal, Search};
+use replica::membership::{Charter, Roster};
 use replica::peer_message::{
     BODY_BYTES_MAX, HELLO_BYTES_MAX, Hello, Parts, PeerMessage, decode, encode, keep_alive,
 };
-use replica::roster::Roster;
 
 use super::network::{ConnId, Host, Network, Port};
 use super::random::Random;

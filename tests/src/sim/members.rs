@@ -6,8 +6,7 @@
 use std::collections::BTreeMap;
 
 use raft::{LogIndex, Membership, NodeId, Raft, RoleKind, Voters};
-use replica::identity::Member;
-use replica::roster::Roster;
+use replica::membership::{Member, Roster};
 
 /// Counts of membership events, by name.
 pub type Changes = BTreeMap<&'static str, u64>;

@@ -14,11 +14,10 @@ use engine::{Engine, Identity, OnDamage, Recovered};
 use parking_lot::Mutex;
 use protocol::{LeaderHint, Limits};
 use raft::{Lane, Link, LogIndex, Membership, Micros, NodeId, RoleKind};
-use replica::founding::{Founder, Part};
-use replica::identity::{Charter, Member};
+use replica::bootstrap::{Founder, Part};
 use replica::log_store::MEMBERSHIP_KIND;
+use replica::membership::{Charter, Member, Roster};
 use replica::peer_message::PeerMessage;
-use replica::roster::Roster;
 use replica::{
     Answer, Finding, HistoryLimits, Input, Loader, Outbox, Renewals, Replica, ReplicaError,
     ReplicaOptions, ReplyTo,

@@ -9,11 +9,9 @@ use engine::disk::simulated::{SimDisk, SimFaults, SimHandle};
 use engine::{Identity, OnDamage, Opened, Options};
 use protocol::{IfNotLeader, LeaderHint};
 use raft::{Lane, Link, LogIndex, Micros, NodeId};
-use replica::founding::Known;
-use replica::identity::Charter;
 use replica::log_store::MEMBERSHIP_KIND;
+use replica::membership::{Charter, Known, Roster};
 use replica::peer_message::PeerMessage;
-use replica::roster::Roster;
 use replica::{
     Answer, ClientId, HistoryLimits, Input, Loader, Outbox, Proposal, Replica, ReplicaError,
     ReplicaOptions, ReplyTo, Room,

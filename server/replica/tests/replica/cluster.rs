@@ -9,9 +9,8 @@ use engine::disk::simulated::{SimDisk, SimFaults, SimHandle};
 use engine::{Identity, OnDamage, Opened, Options};
 use protocol::{IfNotLeader, LeaderHint};
 use raft::{DoubtId, Lane, Link, LogIndex, Message, Micros, NodeId};
-use replica::identity::{self, Charter, Founding};
+use replica::membership::{self, Charter, Founding, Roster};
 use replica::peer_message::PeerMessage;
-use replica::roster::Roster;
 use replica::{
     AcquireWait, Answer, ClientId, Finding, HistoryLimits, Input, Loader, MembersAsk, Nodes,
     Outbox, Proposal, Replica, ReplicaError, ReplicaOptions, ReplyTo, Room, Took,

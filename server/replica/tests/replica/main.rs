@@ -22,9 +22,8 @@ use bytes::Bytes;
 use cluster::Cluster;
 use protocol::{Certainty, ErrorCode, IfNotLeader, MemberChange, Response};
 use raft::{AppendOutcome, Link, LogIndex, Message, NodeId, PeerReport, RoleKind};
-use replica::identity::Member;
+use replica::membership::{Card, Member};
 use replica::peer_message::PeerMessage;
-use replica::roster::Card;
 use replica::{Answer, Input, MembersAsk, Nodes, Took};
 use state::{Command, Origin, Outcome, Wait};
 

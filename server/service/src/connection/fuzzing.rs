@@ -10,7 +10,7 @@ use protocol::{
     HANDSHAKE_BODY_BYTES_MAX, Hello, Limits, Operation, Origin, Request, Response, Welcome, frame,
     kind,
 };
-use replica::founding::{Founder, Part};
+use replica::bootstrap::{Founder, Part};
 use replica::simulated::{Node, charter, member};
 use replica::{ClientId, Input};
 use state::{Grant, Record, ResourceKind, Verb, Verbs, prefix_end};

@@ -12,7 +12,7 @@ use engine::disk::offline::OfflineDisk;
 use engine::disk::open::{Backend, open_disk};
 use engine::{DirLock, InspectLock, Meta};
 use raft::{DoubtId, LogIndex};
-use replica::identity::Charter;
+use replica::membership::Charter;
 use serde_json::json;
 use support::random::random;
 use tokio::time::Instant;

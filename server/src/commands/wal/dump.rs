@@ -7,7 +7,7 @@ use ctl::output::{Format, Output};
 use engine::{
     Dumped, FrameView, HardState, HoleView, Position, RecordView, SegmentKind, SegmentView,
 };
-use replica::peer_message::kind_of;
+use replica::log_store::kind_of;
 use serde_json::{Map, Value, json};
 use state::{CommandRef, EntryReader};
 use support::json::insert_bytes;

@@ -5,7 +5,7 @@ use std::path::Path;
 use engine::HoleFate;
 use engine::format::META_PATH;
 use raft::{DoubtId, LogIndex, NodeId};
-use replica::identity::Charter;
+use replica::membership::Charter;
 
 use super::Node;
 use crate::sim::corruption::durable_copy;

@@ -10,8 +10,8 @@ use engine::{Append, Engine, Event, Identity, Options};
 use parking_lot::{Mutex, RwLock};
 use protocol::{Item, Limits, RangeItem, frame};
 use raft::NodeId;
-use replica::founding::{Founder, Part};
-use replica::identity::{ClusterId, Member};
+use replica::bootstrap::{Founder, Part};
+use replica::membership::{ClusterId, Member};
 use state::{
     CommandRef, EntryBuilder, HISTORY_LEVEL, LoadedValues, Origin, encode_command_ref, encode_raise,
 };

@@ -20,10 +20,8 @@ use raft::{DoubtId, LogIndex, NodeId};
 use state::mutant::{self, Mutant};
 use thiserror::Error;
 
-use crate::Nodes;
-use crate::identity::{Charter, ClusterId, Founding, Member};
+use crate::membership::{Card, Charter, ClusterId, Founding, Known, Member, Nodes, Roster};
 use crate::peer_message::Hello;
-use crate::roster::{Card, Roster};
 
 /// Maximum number of nodes that are tracked as waiting to join.
 const JOINING_MAX: usize = 32;
@@ -139,19 +137,6 @@ impl Refusal {
             | Refusal::WrongCluster { .. } => false,
         }
     }
-}
-
-/// A member's view of its cluster, as sent in a hello.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Known {
-    /// The initial membership, which identifies the cluster.
-    pub founding: Founding,
-    /// Index of the membership entry that admitted the sender; 0 for initial members.
-    pub admitted: LogIndex,
-    /// Index of the newest committed membership entry that the sender knows.
-    pub index: LogIndex,
-    /// The members as of `index`.
-    pub roster: Roster,
 }
 
 /// The local node's identity and peer configuration.

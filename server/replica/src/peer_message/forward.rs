@@ -7,7 +7,6 @@ use raft::LogId;
 use state::bytes_reader::{Malformed, Reader};
 
 use super::{log_id, put_log_id, put_string, put_u64};
-use crate::Room;
 
 const COMMAND_THAT_NEEDS_ROOM: u8 = 0;
 const COMMAND_THAT_FREES: u8 = 1;
@@ -19,6 +18,15 @@ const PLACED: u8 = 0;
 const ALIVE: u8 = 1;
 const REFUSED: u8 = 2;
 const MEMBERS: u8 = 3;
+
+/// Whether a command adds data. Such commands are rejected first when the disk fills up.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Room {
+    /// The command stores data.
+    Needs,
+    /// The command only deletes data, releases a lock or closes a session.
+    Frees,
+}
 
 /// A client request that is forwarded to the leader.
 #[derive(Clone, PartialEq, Eq, Debug)]
