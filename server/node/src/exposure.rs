@@ -4,7 +4,7 @@
 //! that had no TLS goes on as it was, with a warning, and so does a node that joins others: they have decided for it.
 
 use engine::disk::offline::OfflineDisk;
-use replica::membership::Charter;
+use replica::membership::LocalMembership;
 
 use crate::config::{NodeConfig, is_local};
 
@@ -52,7 +52,7 @@ pub fn judge(config: &NodeConfig) -> Exposure {
 fn began_without_tls(config: &NodeConfig) -> bool {
     let Ok(disk) = OfflineDisk::open(&config.data, |_| {}) else { return false };
     let Ok(meta) = engine::read_meta(disk, &config.data) else { return false };
-    Charter::decode(&meta.application).is_ok_and(|charter| !charter.is_guarded)
+    LocalMembership::decode(&meta.application).is_ok_and(|charter| !charter.is_guarded)
 }
 
 #[cfg(test)]

@@ -16,10 +16,10 @@ use engine::{DirLock, Engine, Identity, OnDamage, OpenError, Recovered};
 use parking_lot::{Mutex, RwLock};
 use protocol::Limits;
 use raft::{LogIndex, Membership, Micros, NodeId};
-use replica::bootstrap::{Founder, Part, Refusal};
+use replica::bootstrap::{LocalNode, MembershipGate, Refusal};
 use replica::log_store::MEMBERSHIP_KIND;
-use replica::membership::{Charter, Member};
-use replica::{Input, Loader, Renewals, Replica, ReplicaError, ReplicaOptions};
+use replica::membership::{LocalMembership, Member};
+use replica::{Input, Loader, Replica, ReplicaError, ReplicaOptions, StateReloads};
 use service::connection::{self, Budget, Seats, Shared};
 use service::counters::Tallies;
 use service::edge::{Clients, Closing};
@@ -107,7 +107,7 @@ pub enum NodeError {
     Disk(#[from] OpenDiskError),
     /// What makes this node a member, in META.
     #[error("invalid META file in {path}: {source}")]
-    Charter {
+    LocalMembership {
         /// The data directory.
         path: PathBuf,
         /// Why.
@@ -230,7 +230,7 @@ fn run_as(
         notify::tell(Stage::Stopping, "stopping; a leader transfers leadership first");
         asked
     });
-    let mut renewals = Renewals::default();
+    let mut renewals = StateReloads::default();
     loop {
         let peers =
             listeners.peers.iter().map(StdListener::try_clone).collect::<io::Result<_>>()?;
@@ -288,7 +288,7 @@ impl Life {
         config: &NodeConfig,
         (ports, peers): (&Ports, Vec<StdListener>),
         phase: &Arc<RwLock<Phase>>,
-        renewals: Renewals,
+        renewals: StateReloads,
         (clock, tallies): (Clock, &Arc<Tallies>),
     ) -> Result<Life, NodeError> {
         let clients = Arc::new(Clients::counted(Arc::clone(tallies)));
@@ -349,7 +349,7 @@ impl Life {
 
 impl Lived {
     /// What the next replica starts with, if there is to be one.
-    fn renewals(&self) -> Option<Renewals> {
+    fn renewals(&self) -> Option<StateReloads> {
         match &self.result {
             Err(NodeError::Replica(ReplicaError::Quarantined { renewals, .. })) => {
                 (!self.is_asked).then_some(*renewals)
@@ -408,7 +408,7 @@ struct Starter {
     /// Known once the log's options are.
     entry_bytes_max: u32,
     /// From the replicas before this one.
-    renewals: Renewals,
+    renewals: StateReloads,
     /// The same for all replicas of this process.
     clock: Clock,
 }
@@ -481,7 +481,8 @@ impl Starter {
         // From here on clients are answered, if only with what this node waits for. The first nodes of a cluster wait for
         // each other: whoever starts one after the other would wait for ever if this were not enough.
         notify::tell(Stage::Ready, waits_for(&founder.lock()));
-        let Some(charter) = chartered(&mut engine, &self.config, &links, &mut self.heard).await?
+        let Some(charter) =
+            become_member(&mut engine, &self.config, &links, &mut self.heard).await?
         else {
             return Ok(());
         };
@@ -535,30 +536,30 @@ impl Starter {
         result
     }
 
-    fn founder(&self, engine: &Engine<AnyDisk>) -> Result<Founder, NodeError> {
+    fn founder(&self, engine: &Engine<AnyDisk>) -> Result<MembershipGate, NodeError> {
         let meta = engine.meta();
         let charter = charter_of(engine).map_err(|source| {
             let path = self.config.data.clone();
-            NodeError::Charter { path, source }
+            NodeError::LocalMembership { path, source }
         })?;
         let listed = self.config.peers.iter();
-        let part = Part {
+        let part = LocalNode {
             me: Member { id: NodeId(self.config.id), incarnation: meta.incarnation },
             address: self.config.peer_address().to_owned(),
             listed: listed.map(|(id, address)| (NodeId(*id), address.clone())).collect(),
             joins: self.config.join,
         };
-        Ok(Founder::new(part, charter.as_ref()))
+        Ok(MembershipGate::new(part, charter.as_ref()))
     }
 }
 
 const LOADING: &str = "loading the state";
 
 /// What comes next for a node whose log is open, for its service manager.
-fn waits_for(founder: &Founder) -> &'static str {
-    if founder.known().is_some() {
+fn waits_for(founder: &MembershipGate) -> &'static str {
+    if founder.view().is_some() {
         LOADING
-    } else if founder.joins() {
+    } else if founder.is_joining() {
         "waiting to be added to the cluster: run `holdfast member add`"
     } else {
         "waiting for all initial members to bootstrap the cluster; `holdfast status` lists the \
@@ -567,17 +568,17 @@ fn waits_for(founder: &Founder) -> &'static str {
 }
 
 /// What makes this node a member, if it is one.
-fn charter_of(engine: &Engine<AnyDisk>) -> Result<Option<Charter>, Malformed> {
+fn charter_of(engine: &Engine<AnyDisk>) -> Result<Option<LocalMembership>, Malformed> {
     let stored = &engine.meta().application;
-    if stored.is_empty() { Ok(None) } else { Charter::decode(stored).map(Some) }
+    if stored.is_empty() { Ok(None) } else { LocalMembership::decode(stored).map(Some) }
 }
 
 /// A member without an address would never be linked, and nothing would be sent to it. And where nobody has joined or
 /// left, another list than the founders' is a mistake.
 fn check_peers(
     config: &NodeConfig,
-    charter: &Charter,
-    founder: &Founder,
+    charter: &LocalMembership,
+    founder: &MembershipGate,
     membership: &Membership,
 ) -> Result<(), NodeError> {
     // One in doubt has lost what it knew of members that came later.
@@ -602,12 +603,12 @@ fn check_peers(
 }
 
 /// The durable charter of this node, waiting for the peers if need be; `None` when asked to stop.
-async fn chartered(
+async fn become_member(
     engine: &mut Engine<AnyDisk>,
     config: &NodeConfig,
     links: &Links,
     heard: &mut mpsc::UnboundedReceiver<PeerEvent>,
-) -> Result<Option<Charter>, NodeError> {
+) -> Result<Option<LocalMembership>, NodeError> {
     // The founder was made of it: it can be read.
     if let Ok(Some(charter)) = charter_of(engine) {
         let is_strict = config.tls.as_ref().is_some_and(|tls| !tls.takes_both);
@@ -615,11 +616,11 @@ async fn chartered(
             return Ok(Some(charter));
         }
         // It has been switched to TLS, and does not go back because somebody forgets the flags.
-        let charter = Charter { is_guarded: true, ..charter };
+        let charter = LocalMembership { is_guarded: true, ..charter };
         engine.set_application_meta(charter.encode()).map_err(ReplicaError::from)?;
         return Ok(Some(charter));
     }
-    let alone = links.founder.lock().alone();
+    let alone = links.founder.lock().bootstrap_alone();
     let charter = match alone {
         Some(charter) => {
             if links.me() != NodeId(1) {
@@ -640,9 +641,9 @@ async fn chartered(
     };
     // Whoever joins others without TLS does as they do.
     let is_guarded = config.tls.is_some() || !config.join;
-    let charter = Charter { is_guarded, ..charter };
+    let charter = LocalMembership { is_guarded, ..charter };
     engine.set_application_meta(charter.encode()).map_err(ReplicaError::from)?;
-    links.chartered(&charter);
+    links.become_member(&charter);
     tracing::info!(cluster = %charter.founding.cluster_id(), "this node is now a cluster member");
     Ok(Some(charter))
 }
@@ -691,7 +692,7 @@ fn entry_bytes_max(config: &NodeConfig, options: &engine::Options) -> Result<u32
 
 fn replica_options(
     config: &NodeConfig,
-    charter: &Charter,
+    charter: &LocalMembership,
     entry_bytes_max: u32,
 ) -> io::Result<ReplicaOptions> {
     let ticks = |ms: u64| u32::try_from((ms / config.tick_ms).max(1)).unwrap_or(u32::MAX);
@@ -721,7 +722,7 @@ mod tests {
 
     use bytes::{Bytes, BytesMut};
     use protocol::IfNotLeader;
-    use replica::{ClientId, Proposal, ReplyTo, Room};
+    use replica::{ClientId, Proposal, ReplyTo, SpaceNeed};
     use state::{BitFlip, Command, Origin, ValueRef, encode_command};
 
     use super::*;
@@ -784,7 +785,7 @@ mod tests {
             reply_to: ReplyTo::new(ClientId(1), 1),
             if_not_leader: IfNotLeader::Refuse,
             command: command.freeze(),
-            room: Room::Needs,
+            room: SpaceNeed::Needs,
             wait: None,
             level: 0,
         }));

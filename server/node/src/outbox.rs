@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use protocol::LeaderHint;
 use raft::{Lane, Link, LogIndex, NodeId};
-use replica::membership::Roster;
+use replica::membership::MemberTable;
 use replica::peer_message::PeerMessage;
 use replica::{Answer, ClientId, Outbox, ReplyTo};
 use service::edge::{ClientOutbox, Clients};
@@ -62,7 +62,7 @@ impl Outbox for NetworkOutbox {
         self.clients.leader(leader);
     }
 
-    fn members(&mut self, index: LogIndex, roster: &Roster, in_force: Roster) {
+    fn members(&mut self, index: LogIndex, roster: &MemberTable, in_force: MemberTable) {
         self.links.members(index, roster, in_force);
     }
 

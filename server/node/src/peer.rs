@@ -23,8 +23,8 @@ use parking_lot::Mutex;
 pub use queue::{PeerQueue, PeerQueues, Replaced};
 use raft::{Link, LogIndex, NodeId};
 use replica::Input;
-use replica::bootstrap::{Founder, Heard, Refusal, Search};
-use replica::membership::{Charter, Roster};
+use replica::bootstrap::{DialScope, HelloOutcome, MembershipGate, Refusal};
+use replica::membership::{LocalMembership, MemberTable};
 use replica::peer_message::{
     BODY_BYTES_MAX, COPIED_BYTES_MAX, HELLO_BYTES_MAX, Hello, KEEP_ALIVE_AFTER, Parts,
     PeerFrameError, PeerMessage, decode, encode, encode_refusal, keep_alive,
@@ -47,7 +47,7 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// the next.
 const HEAD_START: Duration = Duration::from_millis(100);
 const SILENCE_MAX: Duration = Duration::from_secs(5);
-/// A node that has been linked with no leader for so long looks for others, see [`Search`].
+/// A node that has been linked with no leader for so long looks for others, see [`DialScope`].
 const SEARCH_AFTER: Duration = Duration::from_secs(3);
 const RETRY_MIN: Duration = Duration::from_millis(20);
 const RETRY_MAX: Duration = Duration::from_millis(500);
@@ -67,8 +67,8 @@ const WRITE_BYTES_TARGET: usize = 256 << 10;
 /// What the links tell whoever starts the node.
 #[derive(Debug)]
 pub enum PeerEvent {
-    /// This node is a member now; make its charter durable, then call [`Links::chartered`].
-    Found(Charter),
+    /// This node is a member now; make its charter durable, then call [`Links::become_member`].
+    Found(LocalMembership),
     /// This node must not run.
     Fatal(Refusal),
     /// The node is asked to stop.
@@ -116,7 +116,7 @@ impl From<Replaced> for LinkError {
 /// All links of a node.
 pub struct Links {
     /// What is known of the founding; shared with whoever makes it durable.
-    pub founder: Arc<Mutex<Founder>>,
+    pub founder: Arc<Mutex<MembershipGate>>,
     /// Where this node's clients reach it.
     pub advertise: String,
     /// Into the replica.
@@ -148,7 +148,7 @@ struct Led {
 impl Links {
     /// Links of a node that nothing runs yet for.
     pub fn new(
-        founder: Arc<Mutex<Founder>>,
+        founder: Arc<Mutex<MembershipGate>>,
         advertise: String,
         ports: &Ports,
         inbox: Arc<Inbox>,
@@ -172,13 +172,13 @@ impl Links {
     }
 
     /// The charter of this node is durable.
-    pub fn chartered(&self, charter: &Charter) {
-        self.founder.lock().chartered(charter);
+    pub fn become_member(&self, charter: &LocalMembership) {
+        self.founder.lock().become_member(charter);
         self.changed.notify_one();
     }
 
-    /// See [`Founder::members`].
-    pub fn members(&self, index: LogIndex, roster: &Roster, in_force: Roster) {
+    /// See [`MembershipGate::members`].
+    pub fn members(&self, index: LogIndex, roster: &MemberTable, in_force: MemberTable) {
         self.founder.lock().members(index, roster, in_force);
         self.changed.notify_one();
     }
@@ -199,21 +199,21 @@ impl Links {
         }
     }
 
-    fn search(&self) -> Search {
+    fn search(&self) -> DialScope {
         self.note_leader();
         let led = *self.led.lock();
         if led.linked.elapsed() < SEARCH_AFTER {
-            Search::Nobody
+            DialScope::Nobody
         } else if led.by == Some(self.me()) {
-            Search::Members
+            DialScope::Members
         } else {
-            Search::Everybody
+            DialScope::Everybody
         }
     }
 
     /// Judges a hello; it may tell of members that this node did not know.
-    fn hear(&self, hello: &Hello) -> Result<Heard, Refusal> {
-        let heard = self.founder.lock().hear(hello);
+    fn hear(&self, hello: &Hello) -> Result<HelloOutcome, Refusal> {
+        let heard = self.founder.lock().handle_hello(hello);
         self.changed.notify_one();
         heard
     }
@@ -242,10 +242,10 @@ impl Links {
         }
     }
 
-    /// See [`Founder::dials`].
+    /// See [`MembershipGate::dials`].
     fn dials(&self) -> Vec<NodeId> {
         let search = self.search();
-        self.founder.lock().dials(search, |peer| self.queues.to(peer).is_open())
+        self.founder.lock().dial_targets(search, |peer| self.queues.to(peer).is_open())
     }
 
     /// Starts a task for everybody who is to be dialled and is not yet.
@@ -272,7 +272,7 @@ impl Links {
     async fn dial(self: Arc<Links>, peer: NodeId) {
         // Of two members that dial each other the one with the smaller id does it first, and more often: where both dial at
         // the same moment, each may keep what the other has given up, and the next time must be another one for each.
-        let is_first = peer > self.me() || self.founder.lock().joins();
+        let is_first = peer > self.me() || self.founder.lock().is_joining();
         let (pause_min, pause_max) =
             if is_first { (RETRY_MIN, RETRY_MAX) } else { (RETRY_MAX, 2 * RETRY_MAX) };
         if !is_first {
@@ -325,7 +325,7 @@ impl Links {
     }
 
     fn note_address(&self, peer: NodeId, address: &str) {
-        if let Some(elsewhere) = self.founder.lock().reached(peer, address) {
+        if let Some(elsewhere) = self.founder.lock().record_address(peer, address) {
             tracing::warn!(
                 %peer,
                 "connected to the peer at {address} (from --peers), not at {elsewhere}, which the \
@@ -439,11 +439,11 @@ impl Links {
         write_message(stream, &PeerMessage::Hello(hello)).await
     }
 
-    fn go_on(&self, heard: Heard) -> Result<(), LinkError> {
+    fn go_on(&self, heard: HelloOutcome) -> Result<(), LinkError> {
         match heard {
-            Heard::Linked => Ok(()),
-            Heard::Later => Err(LinkError::Unfounded),
-            Heard::Found(charter) => {
+            HelloOutcome::Linked => Ok(()),
+            HelloOutcome::Later => Err(LinkError::Unfounded),
+            HelloOutcome::Found(charter) => {
                 self.tell(PeerEvent::Found(charter));
                 Err(LinkError::Unfounded)
             }
@@ -453,7 +453,7 @@ impl Links {
     fn report(&self, error: &LinkError) {
         match error {
             LinkError::Refusal(refusal) if refusal.is_fatal_for(self.me()) => {
-                if self.founder.lock().known().is_some() {
+                if self.founder.lock().view().is_some() {
                     tracing::error!(%refusal, "this node is stopping");
                     self.inbox.push(Input::Stop);
                 } else {
@@ -694,8 +694,8 @@ mod tests {
     use std::collections::BTreeMap;
 
     use raft::SendId;
-    use replica::bootstrap::Part;
-    use replica::membership::{Card, Founding, Member};
+    use replica::bootstrap::LocalNode;
+    use replica::membership::{InitialMembership, Member, MemberInfo};
     use tokio::time::advance;
 
     use super::*;
@@ -705,11 +705,11 @@ mod tests {
     /// Those of node 4, whose configuration lists nobody.
     fn links() -> Arc<Links> {
         let me = Member { id: NodeId(4), incarnation: 400 };
-        let part = Part { me, address: String::new(), listed: BTreeMap::new(), joins: false };
-        links_of(Founder::new(part, None))
+        let part = LocalNode { me, address: String::new(), listed: BTreeMap::new(), joins: false };
+        links_of(MembershipGate::new(part, None))
     }
 
-    fn links_of(founder: Founder) -> Arc<Links> {
+    fn links_of(founder: MembershipGate) -> Arc<Links> {
         let founder = Arc::new(Mutex::new(founder));
         let (inbox, (events, _)) = (Inbox::default(), mpsc::unbounded_channel());
         Links::new(founder, String::new(), &Ports::default(), Arc::new(inbox), events)
@@ -723,13 +723,13 @@ mod tests {
         links.queues.to(NodeId(1)).open(Link(1));
         links.follows(Some(NodeId(1)));
         advance(2 * SEARCH_AFTER).await;
-        assert_eq!(links.search(), Search::Nobody);
+        assert_eq!(links.search(), DialScope::Nobody);
         links.queues.to(NodeId(1)).close(Link(1));
-        assert_eq!(links.search(), Search::Nobody);
+        assert_eq!(links.search(), DialScope::Nobody);
         advance(SEARCH_AFTER).await;
-        assert_eq!(links.search(), Search::Everybody);
+        assert_eq!(links.search(), DialScope::Everybody);
         links.follows(Some(links.me()));
-        assert_eq!(links.search(), Search::Members);
+        assert_eq!(links.search(), DialScope::Members);
     }
 
     /// Two followers said nothing to each other, and their link was torn down and made anew every
@@ -761,11 +761,11 @@ mod tests {
         let address = |listener: &TcpListener| listener.local_addr().unwrap().to_string();
         let [me, peer] = [1, 2].map(|id| Member { id: NodeId(id), incarnation: 7 });
         let listed = BTreeMap::from([(peer.id, address(&new))]);
-        let part = Part { me, address: String::new(), listed, joins: false };
-        let founding = Founding::new(vec![me, peer]).unwrap();
-        let mut founder = Founder::new(part, Some(&Charter::of_founder(founding)));
-        let card = Card { member: peer, address: address(&old), becomes_voter: false };
-        let roster = founder.known().unwrap().roster.with(card);
+        let part = LocalNode { me, address: String::new(), listed, joins: false };
+        let founding = InitialMembership::new(vec![me, peer]).unwrap();
+        let mut founder = MembershipGate::new(part, Some(&LocalMembership::initial(founding)));
+        let card = MemberInfo { member: peer, address: address(&old), becomes_voter: false };
+        let roster = founder.view().unwrap().roster.with(card);
         founder.members(LogIndex(9), &roster, roster.clone());
         let dialled = async {
             drop(old.accept().await.unwrap()); // Whoever is there hangs up.

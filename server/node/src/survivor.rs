@@ -27,7 +27,7 @@ use engine::{
 };
 use raft::{Kind, LogIndex, NodeId, SnapshotMeta};
 use replica::log_store::{MEMBERSHIP_KIND, UnknownKind, kind_of, log_id_of, position_of};
-use replica::membership::{Charter, ClusterId, Founding, Member};
+use replica::membership::{ClusterId, InitialMembership, LocalMembership, Member};
 use replica::peer_message::encode_snapshot_meta;
 use replica::{BodyError, Loader};
 use state::bytes_reader::{Malformed, length_u32};
@@ -62,7 +62,7 @@ pub enum SurvivorError {
     Engine(#[from] EngineError),
     /// It never belonged to a cluster, or says so in words of another release.
     #[error("META has no cluster membership that this release can read: {0}")]
-    Charter(#[from] Malformed),
+    LocalMembership(#[from] Malformed),
     /// Nothing would be left.
     #[error("the log is empty: this node has no data to recover")]
     Empty,
@@ -136,14 +136,14 @@ pub fn go_on_alone(
 
 /// Whether [`go_on_alone`] was ended in between: `me` founded a cluster whose state begins behind a log that ends at
 /// `last`. One that was let in, or rebuilt, and has received nothing yet has an empty log.
-pub fn is_cut_off(charter: &Charter, me: Member, last: LogIndex) -> bool {
+pub fn is_cut_off(charter: &LocalMembership, me: Member, last: LogIndex) -> bool {
     charter.founding.members() == [me] && last > LogIndex(0) && charter.admitted > last
 }
 
 /// A member of a new cluster, whose log is still the old one.
 struct Alone {
     meta: Meta,
-    charter: Charter,
+    charter: LocalMembership,
     /// Where the new cluster begins.
     at: Position,
     state: State,
@@ -152,16 +152,16 @@ struct Alone {
 /// The first two steps.
 fn leave(dir: &Path) -> Result<Alone, SurvivorError> {
     let meta = read_meta(dir)?;
-    let former = Charter::decode(&meta.application)?;
+    let former = LocalMembership::decode(&meta.application)?;
     let (last, mut state) = read_all(dir, &meta)?;
     let at = Position { index: last.index + 1, ..last };
     end_sessions(&mut state, at.index)?;
     state.bump_revision(Clock::start().wall_ms() / 1000);
 
     let incarnation = u128::from_le_bytes(random()?);
-    let founding = Founding::new(vec![Member { id: NodeId(meta.node), incarnation }])?;
+    let founding = InitialMembership::new(vec![Member { id: NodeId(meta.node), incarnation }])?;
     let admitted = LogIndex(at.index);
-    let charter = Charter { founding, admitted, doubt: None, ..former };
+    let charter = LocalMembership { founding, admitted, doubt: None, ..former };
     let (disk, _) = open_disk(dir, Backend::Syscall)?;
     engine::change_meta(disk, dir, |meta| {
         meta.incarnation = incarnation;
@@ -230,7 +230,7 @@ fn replace_log(
     dir: &Path,
     meta: &Meta,
     state: &mut State,
-    (at, charter): (Position, &Charter),
+    (at, charter): (Position, &LocalMembership),
 ) -> Result<(), SurvivorError> {
     let (disk, _) = open_disk(dir, Backend::Syscall)?;
     let mut log = Log::new(engine::open(disk, dir, options(meta)?, identity(meta))?.engine);
@@ -410,13 +410,13 @@ mod tests {
     /// A member of three, as a `kill -9` leaves it: with a session that holds a lock, and a value that lies in the log.
     fn member_of_three(dir: &Path) {
         let member = |id| Member { id: NodeId(id), incarnation: u128::from(id) };
-        let founding = Founding::new([1, NODE, 3].map(member).to_vec()).unwrap();
+        let founding = InitialMembership::new([1, NODE, 3].map(member).to_vec()).unwrap();
         let identity = Identity { node: NODE, incarnation: member(NODE).incarnation, log_id: 9 };
         let options = Options { slot_bytes: 8 << 20, ..Options::default() };
         let _lock = DirLock::acquire(dir).unwrap();
         let (disk, _) = open_disk(dir, Backend::Syscall).unwrap();
         let mut log = Log::new(engine::open(disk, dir, options, identity).unwrap().engine);
-        log.engine.set_application_meta(Charter::of_founder(founding).encode()).unwrap();
+        log.engine.set_application_meta(LocalMembership::initial(founding).encode()).unwrap();
         let open = Command::SessionOpen { ttl_ms: 10_000, nonce: 1, label: Bytes::new() };
         let held = Origin { session: 1, sequence: 1, lowest_unanswered: 1 };
         let acquire = Command::acquire(Bytes::from("lock"), Wait::Try);

@@ -20,7 +20,10 @@ use raft::{DoubtId, LogIndex, NodeId};
 use state::mutant::{self, Mutant};
 use thiserror::Error;
 
-use crate::membership::{Card, Charter, ClusterId, Founding, Known, Member, Nodes, Roster};
+use crate::membership::{
+    ClusterId, ClusterView, InitialMembership, KnownNodes, LocalMembership, Member, MemberInfo,
+    MemberTable,
+};
 use crate::peer_message::Hello;
 
 /// Maximum number of nodes that are tracked as waiting to join.
@@ -28,18 +31,18 @@ const JOINING_MAX: usize = 32;
 
 /// The outcome of a peer's hello.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Heard {
+pub enum HelloOutcome {
     /// Both nodes are members of the same cluster and may exchange messages.
     Linked,
     /// At least one of the two nodes is not a member yet. Close the link and retry later.
     Later,
-    /// This node has become a member. Persist the record, then call [`Founder::chartered`].
-    Found(Charter),
+    /// This node has become a member. Persist the record, then call [`MembershipGate::become_member`].
+    Found(LocalMembership),
 }
 
 /// Which nodes a member dials in addition to the members with a larger ID.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Search {
+pub enum DialScope {
     /// No other nodes, because this node follows a leader.
     Nobody,
     /// All members, because a leader must also reach members that have lost its address.
@@ -141,7 +144,7 @@ impl Refusal {
 
 /// The local node's identity and peer configuration.
 #[derive(Clone, Debug)]
-pub struct Part {
+pub struct LocalNode {
     /// This node's ID and incarnation.
     pub me: Member,
     /// The peer address that this node advertises.
@@ -154,36 +157,36 @@ pub struct Part {
 
 /// Bootstraps the cluster, and decides which peers this node dials and accepts.
 #[derive(Clone, Debug)]
-pub struct Founder {
-    part: Part,
+pub struct MembershipGate {
+    part: LocalNode,
     /// Incarnations of the configured peers that are not members yet either.
     heard: BTreeMap<NodeId, u128>,
-    known: Option<Known>,
+    known: Option<ClusterView>,
     /// The newest membership in this node's log, committed or not. Supplies peer addresses.
-    in_force: Roster,
+    in_force: MemberTable,
     /// The view of the peer that reported this node's admission. Needed because a new member's log
     /// is empty until the leader replicates to it.
-    told: Option<Known>,
+    told: Option<ClusterView>,
     /// The address at which each peer was last reached.
     reached: BTreeMap<NodeId, String>,
     /// Nodes that are waiting to join.
-    joining: BTreeMap<NodeId, Card>,
+    joining: BTreeMap<NodeId, MemberInfo>,
 }
 
-impl Founder {
+impl MembershipGate {
     /// Creates the gate. `charter` is the persisted membership record, if this node has one.
-    pub fn new(part: Part, charter: Option<&Charter>) -> Founder {
-        let mut founder = Founder {
+    pub fn new(part: LocalNode, charter: Option<&LocalMembership>) -> MembershipGate {
+        let mut founder = MembershipGate {
             part,
             heard: BTreeMap::new(),
             known: None,
-            in_force: Roster::default(),
+            in_force: MemberTable::default(),
             told: None,
             reached: BTreeMap::new(),
             joining: BTreeMap::new(),
         };
         if let Some(charter) = charter {
-            founder.chartered(charter);
+            founder.become_member(charter);
         }
         founder
     }
@@ -194,26 +197,26 @@ impl Founder {
     }
 
     /// This node's view of the cluster, or `None` if it is not a member yet.
-    pub fn known(&self) -> Option<&Known> {
+    pub fn view(&self) -> Option<&ClusterView> {
         self.known.as_ref()
     }
 
     /// The configured peers that have not replied yet.
-    pub fn missing(&self) -> Vec<NodeId> {
+    pub fn missing_peers(&self) -> Vec<NodeId> {
         self.others().map(|(id, _)| *id).filter(|id| !self.heard.contains_key(id)).collect()
     }
 
     /// Whether this node is still waiting to be added to a cluster.
-    pub fn joins(&self) -> bool {
+    pub fn is_joining(&self) -> bool {
         self.part.joins && self.known.is_none()
     }
 
     /// The record of node `id`, if it has connected and is waiting to join.
-    pub fn joining(&self, id: NodeId) -> Option<&Card> {
+    pub fn joining(&self, id: NodeId) -> Option<&MemberInfo> {
         self.joining.get(&id)
     }
 
-    /// The most likely address of a member: the first of [`Founder::addresses`].
+    /// The most likely address of a member: the first of [`MembershipGate::addresses`].
     pub fn address(&self, id: NodeId) -> Option<&str> {
         self.known_addresses(id).next()
     }
@@ -238,8 +241,7 @@ impl Founder {
 
     fn address_of_member(&self, id: NodeId) -> Option<&str> {
         let known = self.known.as_ref().map(|known| &known.roster);
-        let cards =
-            [Some(&self.in_force), known].into_iter().flatten().filter_map(|of| of.card(id));
+        let cards = [Some(&self.in_force), known].into_iter().flatten().filter_map(|of| of.get(id));
         // Initial members have an empty address in the membership.
         let mut addresses = cards.map(|card| card.address.as_str()).filter(|at| !at.is_empty());
         addresses.next()
@@ -247,20 +249,20 @@ impl Founder {
 
     /// Records that a member was reached at `address`. If the membership has a different address,
     /// returns that address the first time.
-    pub fn reached(&mut self, id: NodeId, address: &str) -> Option<String> {
+    pub fn record_address(&mut self, id: NodeId, address: &str) -> Option<String> {
         let before = self.reached.insert(id, address.to_owned());
         let elsewhere = self.address_of_member(id).filter(|of_member| *of_member != address)?;
         (before.as_deref() != Some(address)).then(|| elsewhere.to_owned())
     }
 
     /// The addresses of all known nodes, and the nodes that are waiting to join.
-    pub fn nodes(&self) -> Nodes {
-        let known = self.known.iter().flat_map(|known| known.roster.cards());
+    pub fn nodes(&self) -> KnownNodes {
+        let known = self.known.iter().flat_map(|known| known.roster.members());
         let ids = known.map(|card| card.member.id).chain(self.part.listed.keys().copied());
         let mut addresses: BTreeMap<NodeId, String> =
             ids.filter_map(|id| self.address(id).map(|address| (id, address.to_owned()))).collect();
         addresses.insert(self.part.me.id, self.part.address.clone());
-        Nodes { addresses, joining: self.joining.values().cloned().collect() }
+        KnownNodes { addresses, joining: self.joining.values().cloned().collect() }
     }
 
     /// The nodes that this node dials.
@@ -268,12 +270,16 @@ impl Founder {
     /// Of two members, the one with the smaller ID dials. A joining node dials every node it knows,
     /// since none of them knows it. `search` adds nodes with smaller IDs unless they are already
     /// linked: two nodes that dialed each other would replace each other's links forever.
-    pub fn dials(&self, search: Search, is_linked: impl Fn(NodeId) -> bool) -> Vec<NodeId> {
+    pub fn dial_targets(
+        &self,
+        search: DialScope,
+        is_linked: impl Fn(NodeId) -> bool,
+    ) -> Vec<NodeId> {
         let me = self.part.me.id;
-        let asks_all = search == Search::Everybody || self.joins();
-        let looks = asks_all || search == Search::Members;
-        let known = self.known.iter().flat_map(|known| known.roster.cards());
-        let cards = known.chain(self.in_force.cards()).map(|card| card.member.id);
+        let asks_all = search == DialScope::Everybody || self.is_joining();
+        let looks = asks_all || search == DialScope::Members;
+        let known = self.known.iter().flat_map(|known| known.roster.members());
+        let cards = known.chain(self.in_force.members()).map(|card| card.member.id);
         let listed = self.part.listed.keys().copied();
         let listed = listed.filter(|_| asks_all || self.known.is_none());
         let all: BTreeSet<NodeId> = cards.chain(listed).collect();
@@ -282,7 +288,7 @@ impl Founder {
     }
 
     /// Returns the membership record for a single-node cluster, if no peers are configured.
-    pub fn alone(&self) -> Option<Charter> {
+    pub fn bootstrap_alone(&self) -> Option<LocalMembership> {
         if self.known.is_some() || self.part.joins || self.others().next().is_some() {
             return None;
         }
@@ -291,11 +297,11 @@ impl Founder {
 
     /// Records that the membership record is durable. From now on, hellos announce this node as a
     /// member.
-    pub fn chartered(&mut self, charter: &Charter) {
+    pub fn become_member(&mut self, charter: &LocalMembership) {
         let (founding, admitted) = (charter.founding.clone(), charter.admitted);
-        let roster = Roster::of_founders(&founding);
+        let roster = MemberTable::initial(&founding);
         let index = LogIndex(0);
-        self.known.get_or_insert(Known { founding, admitted, index, roster });
+        self.known.get_or_insert(ClusterView { founding, admitted, index, roster });
         if let Some(told) = self.told.take().filter(|told| told.founding == charter.founding) {
             self.learn(told.index, &told.roster);
         }
@@ -303,19 +309,19 @@ impl Founder {
 
     /// Updates the view from this node's log. `roster` is the newest committed membership, from the
     /// entry at `index`; `in_force` is the newest membership, committed or not.
-    pub fn members(&mut self, index: LogIndex, roster: &Roster, in_force: Roster) {
+    pub fn members(&mut self, index: LogIndex, roster: &MemberTable, in_force: MemberTable) {
         self.in_force = in_force;
         self.learn(index, roster);
     }
 
     /// Adopts a committed membership, unless a newer one is already known.
-    fn learn(&mut self, index: LogIndex, roster: &Roster) {
+    fn learn(&mut self, index: LogIndex, roster: &MemberTable) {
         let known = self.known.as_mut().filter(|known| known.index <= index);
         if let Some(known) = known {
             let is_news = index > known.index;
             (known.index, known.roster) = (index, roster.clone());
             // A waiting node that only shares a member's ID is dropped too; it will dial again.
-            self.joining.retain(|id, _| !is_news || known.roster.card(*id).is_none());
+            self.joining.retain(|id, _| !is_news || known.roster.get(*id).is_none());
         }
     }
 
@@ -326,13 +332,13 @@ impl Founder {
             to,
             advertise: advertise.to_owned(),
             address: self.part.address.clone(),
-            joins: self.joins(),
+            joins: self.is_joining(),
             known: self.known.clone(),
         }
     }
 
     /// Validates a peer's hello and updates the view of the cluster.
-    pub fn hear(&mut self, hello: &Hello) -> Result<Heard, Refusal> {
+    pub fn handle_hello(&mut self, hello: &Hello) -> Result<HelloOutcome, Refusal> {
         let here = self.part.me.id;
         if hello.to != here {
             return Err(Refusal::WrongAddress { wanted: hello.to, here });
@@ -348,7 +354,7 @@ impl Founder {
                     // Configuration and peer agree on the address.
                     self.reached.insert(hello.from.id, hello.address.clone());
                 }
-                Ok(Heard::Linked)
+                Ok(HelloOutcome::Linked)
             }
             (Some(ours), None) => {
                 let standing = standing(ours, hello.from, None);
@@ -358,12 +364,12 @@ impl Founder {
                 // The cluster's leader may not be among the configured peers.
                 self.in_force = theirs.roster.clone();
                 let heard = self.adopt(theirs, hello.from);
-                if matches!(heard, Ok(Heard::Found(_))) {
+                if matches!(heard, Ok(HelloOutcome::Found(_))) {
                     self.told = Some(theirs.clone());
                 }
                 heard
             }
-            (None, None) if hello.joins => Ok(Heard::Later),
+            (None, None) if hello.joins => Ok(HelloOutcome::Later),
             (None, None) => self.collect(hello.from),
         }
     }
@@ -374,24 +380,24 @@ impl Founder {
         &mut self,
         hello: &Hello,
         standing: Result<(), Refusal>,
-    ) -> Result<Heard, Refusal> {
+    ) -> Result<HelloOutcome, Refusal> {
         let Member { id, .. } = hello.from;
         match standing {
-            Ok(()) => Ok(Heard::Later), // Our hello tells the peer that it is a member.
+            Ok(()) => Ok(HelloOutcome::Later), // Our hello tells the peer that it is a member.
             Err(_) if hello.joins => {
                 if self.joining.len() >= JOINING_MAX && !self.joining.contains_key(&id) {
-                    return Ok(Heard::Later);
+                    return Ok(HelloOutcome::Later);
                 }
                 let (member, address) = (hello.from, hello.address.clone());
-                self.joining.insert(id, Card { member, address, becomes_voter: true });
-                Ok(Heard::Later)
+                self.joining.insert(id, MemberInfo { member, address, becomes_voter: true });
+                Ok(HelloOutcome::Later)
             }
             Err(Refusal::Removed { .. }) => Err(Refusal::NotListed { id, here: self.part.me.id }),
             Err(refusal) => Err(refusal),
         }
     }
 
-    fn adopt(&self, theirs: &Known, peer: Member) -> Result<Heard, Refusal> {
+    fn adopt(&self, theirs: &ClusterView, peer: Member) -> Result<HelloOutcome, Refusal> {
         let me = self.part.me;
         match standing(theirs, me, None) {
             Ok(()) => {
@@ -399,17 +405,22 @@ impl Founder {
                 let admitted = if is_founder { LogIndex(0) } else { theirs.index };
                 let founding = theirs.founding.clone();
                 let doubt = (!is_founder).then(|| doubt_of(me));
-                Ok(Heard::Found(Charter { founding, admitted, doubt, is_guarded: true }))
+                Ok(HelloOutcome::Found(LocalMembership {
+                    founding,
+                    admitted,
+                    doubt,
+                    is_guarded: true,
+                }))
             }
-            Err(_) if self.part.joins => Ok(Heard::Later),
+            Err(_) if self.part.joins => Ok(HelloOutcome::Later),
             Err(Refusal::Removed { id }) => Err(Refusal::FoundedWithoutUs { peer: peer.id, id }),
             Err(refusal) => Err(refusal),
         }
     }
 
-    fn collect(&mut self, peer: Member) -> Result<Heard, Refusal> {
+    fn collect(&mut self, peer: Member) -> Result<HelloOutcome, Refusal> {
         if self.part.joins {
-            return Ok(Heard::Later);
+            return Ok(HelloOutcome::Later);
         }
         if !self.part.listed.contains_key(&peer.id) {
             return Err(Refusal::NotListed { id: peer.id, here: self.part.me.id });
@@ -417,17 +428,17 @@ impl Founder {
         // Keep the latest incarnation: a peer may be wiped and restarted before the bootstrap
         // completes.
         self.heard.insert(peer.id, peer.incarnation);
-        Ok(self.complete().map_or(Heard::Later, Heard::Found))
+        Ok(self.complete().map_or(HelloOutcome::Later, HelloOutcome::Found))
     }
 
-    fn complete(&self) -> Option<Charter> {
+    fn complete(&self) -> Option<LocalMembership> {
         if self.heard.len() < self.others().count() {
             return None;
         }
         let heard = self.heard.iter();
         let others = heard.map(|(id, incarnation)| Member { id: *id, incarnation: *incarnation });
         let members = others.chain([self.part.me]).collect();
-        Founding::new(members).ok().map(Charter::of_founder)
+        InitialMembership::new(members).ok().map(LocalMembership::initial)
     }
 
     fn others(&self) -> impl Iterator<Item = (&NodeId, &String)> {
@@ -444,7 +455,10 @@ fn doubt_of(me: Member) -> DoubtId {
 }
 
 /// Checks two members against the newer of their two memberships.
-fn judge((ours, me): (&Known, Member), (theirs, peer): (&Known, Member)) -> Result<(), Refusal> {
+fn judge(
+    (ours, me): (&ClusterView, Member),
+    (theirs, peer): (&ClusterView, Member),
+) -> Result<(), Refusal> {
     if ours.founding != theirs.founding {
         return Err(Refusal::WrongCluster {
             id: peer.id,
@@ -459,9 +473,13 @@ fn judge((ours, me): (&Known, Member), (theirs, peer): (&Known, Member)) -> Resu
 }
 
 /// Checks that `member` is in the membership of `known`, or was `admitted` after it.
-fn standing(known: &Known, member: Member, admitted: Option<LogIndex>) -> Result<(), Refusal> {
+fn standing(
+    known: &ClusterView,
+    member: Member,
+    admitted: Option<LogIndex>,
+) -> Result<(), Refusal> {
     let is_news = admitted.is_some_and(|admitted| admitted > known.index);
-    match known.roster.card(member.id) {
+    match known.roster.get(member.id) {
         Some(card) if card.member == member || mutant::is(Mutant::WipedAccepted) => Ok(()),
         _ if is_news => Ok(()),
         Some(_) => Err(Refusal::Wiped { id: member.id }),
@@ -481,42 +499,43 @@ mod tests {
         Member { id: NodeId(id), incarnation: u128::from(id) * 100 }
     }
 
-    fn part(me: Member, listed: impl IntoIterator<Item = u64>, joins: bool) -> Part {
+    fn part(me: Member, listed: impl IntoIterator<Item = u64>, joins: bool) -> LocalNode {
         let listed = listed.into_iter().map(|id| (NodeId(id), format!("n{id}:1"))).collect();
-        Part { me, address: format!("n{}:1", me.id), listed, joins }
+        LocalNode { me, address: format!("n{}:1", me.id), listed, joins }
     }
 
-    fn founder(id: u64) -> Founder {
-        Founder::new(part(member(id), 1..=3, false), None)
+    fn founder(id: u64) -> MembershipGate {
+        MembershipGate::new(part(member(id), 1..=3, false), None)
     }
 
-    fn joiner(me: Member) -> Founder {
-        Founder::new(part(me, [1, 2], true), None)
+    fn joiner(me: Member) -> MembershipGate {
+        MembershipGate::new(part(me, [1, 2], true), None)
     }
 
-    fn card(id: u64) -> Card {
-        Card { member: member(id), address: format!("n{id}:1"), becomes_voter: true }
+    fn card(id: u64) -> MemberInfo {
+        MemberInfo { member: member(id), address: format!("n{id}:1"), becomes_voter: true }
     }
 
-    fn hear(founder: &mut Founder, other: &Founder) -> Result<Heard, Refusal> {
+    fn hear(founder: &mut MembershipGate, other: &MembershipGate) -> Result<HelloOutcome, Refusal> {
         let to = founder.me().id;
-        founder.hear(&other.hello(to, ""))
+        founder.handle_hello(&other.hello(to, ""))
     }
 
-    fn found(founder: &mut Founder, others: &[&Founder]) -> Charter {
+    fn found(founder: &mut MembershipGate, others: &[&MembershipGate]) -> LocalMembership {
         let last = others.iter().map(|other| hear(founder, other).unwrap()).last();
-        let Some(Heard::Found(charter)) = last else { panic!("not bootstrapped: {last:?}") };
-        founder.chartered(&charter);
+        let Some(HelloOutcome::Found(charter)) = last else { panic!("not bootstrapped: {last:?}") };
+        founder.become_member(&charter);
         charter
     }
 
     /// Returns three nodes that have bootstrapped a cluster.
-    fn cluster() -> [Founder; 3] {
+    fn cluster() -> [MembershipGate; 3] {
         let mut all = [founder(1), founder(2), founder(3)];
         let fresh = all.clone();
         for founder in &mut all {
             let me = founder.me().id;
-            let others: Vec<&Founder> = fresh.iter().filter(|other| other.me().id != me).collect();
+            let others: Vec<&MembershipGate> =
+                fresh.iter().filter(|other| other.me().id != me).collect();
             found(founder, &others);
         }
         all
@@ -525,20 +544,20 @@ mod tests {
     #[test]
     fn all_three_found_the_same_cluster_once_each_has_heard_the_others() {
         let (mut a, mut b, mut c) = (founder(1), founder(2), founder(3));
-        assert_eq!(hear(&mut a, &b), Ok(Heard::Later));
-        assert_eq!(a.missing(), [NodeId(3)]);
+        assert_eq!(hear(&mut a, &b), Ok(HelloOutcome::Later));
+        assert_eq!(a.missing_peers(), [NodeId(3)]);
         let first = found(&mut a, &[&c]);
         let second = found(&mut b, &[&a]);
         let third = found(&mut c, &[&a]);
         assert!(first == second && second == third);
-        assert_eq!(hear(&mut a, &b), Ok(Heard::Linked));
+        assert_eq!(hear(&mut a, &b), Ok(HelloOutcome::Linked));
     }
 
     #[test]
     fn node_that_lost_its_disk_is_told_that_it_was_wiped() {
         let [mut a, ..] = cluster();
         let fresh = Member { id: NodeId(2), incarnation: 7 };
-        let mut wiped = Founder::new(part(fresh, 1..=3, false), None);
+        let mut wiped = MembershipGate::new(part(fresh, 1..=3, false), None);
         let refusal = hear(&mut wiped, &a).unwrap_err();
         assert_eq!(refusal, Refusal::Wiped { id: NodeId(2) });
         assert!(refusal.is_fatal_for(NodeId(2)));
@@ -548,17 +567,17 @@ mod tests {
     #[test]
     fn unfounded_peer_that_restarts_empty_is_founded_with_its_last_incarnation() {
         let (mut a, b, c) = (founder(1), founder(2), founder(3));
-        assert_eq!(hear(&mut a, &b), Ok(Heard::Later));
+        assert_eq!(hear(&mut a, &b), Ok(HelloOutcome::Later));
         let restarted = Member { id: NodeId(2), incarnation: 8 };
-        let b2 = Founder::new(part(restarted, 1..=3, false), None);
-        assert_eq!(hear(&mut a, &b2), Ok(Heard::Later));
+        let b2 = MembershipGate::new(part(restarted, 1..=3, false), None);
+        assert_eq!(hear(&mut a, &b2), Ok(HelloOutcome::Later));
         let charter = found(&mut a, &[&c]);
         assert_eq!(charter.founding.incarnation_of(NodeId(2)), Some(8));
     }
 
     #[test]
     fn node_of_another_cluster_is_refused_by_name() {
-        let mut a = Founder::new(part(member(1), [1, 2], false), None);
+        let mut a = MembershipGate::new(part(member(1), [1, 2], false), None);
         let mut b = founder(2);
         found(&mut a, &[&b.clone()]);
         found(&mut b, &[&founder(1), &founder(3)]);
@@ -569,9 +588,9 @@ mod tests {
     #[test]
     fn wrong_address_and_unlisted_caller_are_refused() {
         let (mut a, b) = (founder(1), founder(2));
-        let lost = a.hear(&b.hello(NodeId(3), ""));
+        let lost = a.handle_hello(&b.hello(NodeId(3), ""));
         assert!(matches!(lost, Err(Refusal::WrongAddress { .. })));
-        let stranger = Founder::new(part(member(9), [1], false), None);
+        let stranger = MembershipGate::new(part(member(9), [1], false), None);
         assert!(matches!(hear(&mut a, &stranger), Err(Refusal::NotListed { .. })));
         let [mut a, ..] = cluster();
         assert!(matches!(hear(&mut a, &stranger), Err(Refusal::NotListed { .. })));
@@ -579,41 +598,41 @@ mod tests {
 
     #[test]
     fn cluster_of_one_needs_nobody() {
-        let alone = Founder::new(part(member(1), [1], false), None);
-        assert_eq!(alone.alone().unwrap().founding.members(), [member(1)]);
-        assert!(founder(1).alone().is_none());
-        assert!(Founder::new(part(member(1), [], true), None).alone().is_none());
+        let alone = MembershipGate::new(part(member(1), [1], false), None);
+        assert_eq!(alone.bootstrap_alone().unwrap().founding.members(), [member(1)]);
+        assert!(founder(1).bootstrap_alone().is_none());
+        assert!(MembershipGate::new(part(member(1), [], true), None).bootstrap_alone().is_none());
     }
 
     #[test]
     fn joining_node_founds_nothing_and_waits_until_a_membership_names_it() {
         let [mut a, mut b, _] = cluster();
         let mut four = joiner(member(4));
-        assert_eq!(four.dials(Search::Nobody, nobody), [NodeId(1), NodeId(2)]);
-        assert_eq!(hear(&mut four, &founder(1)), Ok(Heard::Later));
-        assert_eq!(hear(&mut a, &four), Ok(Heard::Later));
-        assert_eq!(hear(&mut four, &a), Ok(Heard::Later));
+        assert_eq!(four.dial_targets(DialScope::Nobody, nobody), [NodeId(1), NodeId(2)]);
+        assert_eq!(hear(&mut four, &founder(1)), Ok(HelloOutcome::Later));
+        assert_eq!(hear(&mut a, &four), Ok(HelloOutcome::Later));
+        assert_eq!(hear(&mut four, &a), Ok(HelloOutcome::Later));
         let card = a.joining(NodeId(4)).unwrap().clone();
         assert_eq!((card.member, card.address.as_str()), (member(4), "n4:1"));
 
-        let roster = a.known().unwrap().roster.with(card);
-        a.members(LogIndex(9), &roster, Roster::default());
+        let roster = a.view().unwrap().roster.with(card);
+        a.members(LogIndex(9), &roster, MemberTable::default());
         assert_eq!(a.joining(NodeId(4)), None);
         assert_eq!(
-            (a.dials(Search::Nobody, nobody), a.address(NodeId(4))),
+            (a.dial_targets(DialScope::Nobody, nobody), a.address(NodeId(4))),
             (vec![NodeId(2), NodeId(3), NodeId(4)], Some("n4:1"))
         );
-        let Ok(Heard::Found(charter)) = hear(&mut four, &a) else {
+        let Ok(HelloOutcome::Found(charter)) = hear(&mut four, &a) else {
             panic!("the node should be admitted")
         };
         assert_eq!(charter.admitted, LogIndex(9));
         assert!(charter.doubt.is_some());
-        four.chartered(&charter);
-        assert_eq!(hear(&mut a, &four), Ok(Heard::Linked));
+        four.become_member(&charter);
+        assert_eq!(hear(&mut a, &four), Ok(HelloOutcome::Linked));
         // Other members may not know of the admission yet, and the new node may have applied
         // nothing.
-        assert_eq!(hear(&mut b, &four), Ok(Heard::Linked));
-        assert_eq!(hear(&mut four, &b), Ok(Heard::Linked));
+        assert_eq!(hear(&mut b, &four), Ok(HelloOutcome::Linked));
+        assert_eq!(hear(&mut four, &b), Ok(HelloOutcome::Linked));
     }
 
     /// Regression: adding a member stored all addresses in the membership. After all nodes moved,
@@ -621,19 +640,23 @@ mod tests {
     #[test]
     fn configured_address_is_tried_beside_that_of_the_membership() {
         let [mut a, two, _] = cluster();
-        let moved = Card { address: "old:1".to_owned(), ..card(2) };
-        a.members(LogIndex(9), &a.known().unwrap().roster.with(moved.clone()), Roster::default());
+        let moved = MemberInfo { address: "old:1".to_owned(), ..get(2) };
+        a.members(
+            LogIndex(9),
+            &a.view().unwrap().roster.with(moved.clone()),
+            MemberTable::default(),
+        );
         assert_eq!(a.addresses(NodeId(2)), ["old:1", "n2:1"]);
         assert_eq!(a.addresses(NodeId(3)), ["n3:1"]);
         let mut b = a.clone();
-        assert_eq!(a.reached(NodeId(2), "n2:1").as_deref(), Some("old:1"));
-        assert_eq!(a.reached(NodeId(2), "n2:1"), None);
+        assert_eq!(a.record_address(NodeId(2), "n2:1").as_deref(), Some("old:1"));
+        assert_eq!(a.record_address(NodeId(2), "n2:1"), None);
         assert_eq!(a.addresses(NodeId(2)), ["n2:1", "old:1"]);
         assert_eq!(a.nodes().addresses[&NodeId(2)], "n2:1");
-        assert_eq!(a.reached(NodeId(3), "n3:1"), None);
-        assert_eq!(a.reached(NodeId(2), "old:1"), None);
+        assert_eq!(a.record_address(NodeId(3), "n3:1"), None);
+        assert_eq!(a.record_address(NodeId(2), "old:1"), None);
         // A peer's advertised address is trusted if it matches the configuration.
-        assert_eq!(hear(&mut b, &two), Ok(Heard::Linked));
+        assert_eq!(hear(&mut b, &two), Ok(HelloOutcome::Linked));
         assert_eq!(b.address(NodeId(2)), Some("n2:1"));
     }
 
@@ -642,40 +665,44 @@ mod tests {
     #[test]
     fn node_that_was_let_in_calls_members_of_whom_its_log_does_not_tell_yet() {
         let [mut a, b, _] = cluster();
-        a.members(LogIndex(9), &Roster::default().with(card(4)).with(card(5)), Roster::default());
+        a.members(
+            LogIndex(9),
+            &MemberTable::default().with(card(4)).with(card(5)),
+            MemberTable::default(),
+        );
         let mut four = joiner(member(4));
-        let Ok(Heard::Found(charter)) = hear(&mut four, &a) else {
+        let Ok(HelloOutcome::Found(charter)) = hear(&mut four, &a) else {
             panic!("the node should be admitted")
         };
         // While the record is being persisted, two nodes dial: a member that has not seen the
         // admission, and a member of another cluster.
-        let mut foreign = Founder::new(part(member(7), [7], false), None);
-        foreign.chartered(&foreign.alone().unwrap());
+        let mut foreign = MembershipGate::new(part(member(7), [7], false), None);
+        foreign.become_member(&foreign.bootstrap_alone().unwrap());
         for other in [b, foreign] {
-            assert_eq!(hear(&mut four, &other), Ok(Heard::Later));
+            assert_eq!(hear(&mut four, &other), Ok(HelloOutcome::Later));
         }
-        four.chartered(&charter);
+        four.become_member(&charter);
         // An empty log yields the initial members without their addresses.
-        let founders = Roster::of_founders(&charter.founding);
+        let founders = MemberTable::initial(&charter.founding);
         four.members(
             LogIndex(0),
             &founders,
-            founders.with(Card { address: String::new(), ..card(5) }),
+            founders.with(MemberInfo { address: String::new(), ..get(5) }),
         );
-        assert_eq!(four.dials(Search::Nobody, nobody), [NodeId(5)]);
+        assert_eq!(four.dial_targets(DialScope::Nobody, nobody), [NodeId(5)]);
         assert_eq!(four.address(NodeId(5)), Some("n5:1"));
     }
 
     #[test]
     fn removed_node_learns_of_it_from_whoever_knows_and_is_let_in_by_whoever_does_not() {
         let [mut a, mut b, mut c] = cluster();
-        let roster = a.known().unwrap().roster.without(NodeId(3));
-        a.members(LogIndex(9), &roster, Roster::default());
+        let roster = a.view().unwrap().roster.without(NodeId(3));
+        a.members(LogIndex(9), &roster, MemberTable::default());
         let removed = Refusal::Removed { id: NodeId(3) };
         assert!(removed.is_fatal_for(NodeId(3)));
         assert_eq!(hear(&mut a, &c), Err(removed.clone()));
         assert_eq!(hear(&mut c, &a), Err(removed));
-        assert_eq!(hear(&mut b, &c), Ok(Heard::Linked));
+        assert_eq!(hear(&mut b, &c), Ok(HelloOutcome::Linked));
     }
 
     /// Regression: members stayed disconnected when neither side dialed. For example, node 3
@@ -685,28 +712,34 @@ mod tests {
     fn member_that_follows_nobody_calls_everybody_it_has_heard_of() {
         let [mut a, _, c] = cluster();
         let is_two = |id| id == NodeId(2);
-        assert_eq!(c.dials(Search::Nobody, nobody), []);
-        assert_eq!(c.dials(Search::Everybody, nobody), [NodeId(1), NodeId(2)]);
-        assert_eq!(c.dials(Search::Members, is_two), [NodeId(1)]);
-        let card_of =
-            |id| Card { member: member(id), address: format!("n{id}:1"), becomes_voter: false };
-        a.members(LogIndex(9), &Roster::default().with(card_of(4)), Roster::default());
-        assert_eq!(a.dials(Search::Everybody, is_two), [NodeId(2), NodeId(3), NodeId(4)]);
+        assert_eq!(c.dial_targets(DialScope::Nobody, nobody), []);
+        assert_eq!(c.dial_targets(DialScope::Everybody, nobody), [NodeId(1), NodeId(2)]);
+        assert_eq!(c.dial_targets(DialScope::Members, is_two), [NodeId(1)]);
+        let card_of = |id| MemberInfo {
+            member: member(id),
+            address: format!("n{id}:1"),
+            becomes_voter: false,
+        };
+        a.members(LogIndex(9), &MemberTable::default().with(card_of(4)), MemberTable::default());
+        assert_eq!(a.dial_targets(DialScope::Everybody, is_two), [NodeId(2), NodeId(3), NodeId(4)]);
         // A leader does not dial configured nodes that are no longer members.
         let mut five = joiner(member(5));
-        let roster = Roster::default().with(card_of(5)).with(card_of(4));
-        let known = Known { roster, ..a.known().unwrap().clone() };
-        five.chartered(&Charter::of_founder(known.founding.clone()));
+        let roster = MemberTable::default().with(card_of(5)).with(card_of(4));
+        let known = ClusterView { roster, ..a.view().unwrap().clone() };
+        five.become_member(&LocalMembership::initial(known.founding.clone()));
         five.members(known.index, &known.roster, known.roster.clone());
-        assert_eq!(five.dials(Search::Members, nobody), [NodeId(4)]);
-        assert_eq!(five.dials(Search::Everybody, nobody), [NodeId(1), NodeId(2), NodeId(4)]);
+        assert_eq!(five.dial_targets(DialScope::Members, nobody), [NodeId(4)]);
+        assert_eq!(
+            five.dial_targets(DialScope::Everybody, nobody),
+            [NodeId(1), NodeId(2), NodeId(4)]
+        );
     }
 
     #[test]
     fn node_with_our_own_id_is_refused() {
         let [mut a, ..] = cluster();
         let namesake =
-            Founder::new(part(Member { id: NodeId(1), incarnation: 5 }, 1..=3, false), None);
+            MembershipGate::new(part(Member { id: NodeId(1), incarnation: 5 }, 1..=3, false), None);
         assert_eq!(hear(&mut a, &namesake), Err(Refusal::Namesake { id: NodeId(1) }));
     }
 
@@ -717,15 +750,15 @@ mod tests {
         let mut a = founder(2);
         found(&mut a, &[&founder(1), &founder(3)]);
         let mut fresh = joiner(Member { id: NodeId(1), incarnation: 7 << 64 });
-        assert_eq!(hear(&mut a, &fresh), Ok(Heard::Later));
+        assert_eq!(hear(&mut a, &fresh), Ok(HelloOutcome::Later));
         let card = a.joining(NodeId(1)).unwrap().clone();
-        a.members(LogIndex(9), &a.known().unwrap().roster.with(card), Roster::default());
-        let Ok(Heard::Found(charter)) = hear(&mut fresh, &a) else {
+        a.members(LogIndex(9), &a.view().unwrap().roster.with(card), MemberTable::default());
+        let Ok(HelloOutcome::Found(charter)) = hear(&mut fresh, &a) else {
             panic!("the node should be admitted")
         };
         assert_eq!(charter.doubt, Some(DoubtId(7)));
         // An initial member has no earlier votes or acknowledgements, so it needs no recovery.
-        let Ok(Heard::Found(charter)) = hear(&mut founder(3), &a) else {
+        let Ok(HelloOutcome::Found(charter)) = hear(&mut founder(3), &a) else {
             panic!("the node should be admitted")
         };
         assert_eq!(charter.doubt, None);
@@ -735,9 +768,9 @@ mod tests {
     #[test]
     fn learner_that_was_let_in_does_not_wait_any_more() {
         let [mut a, ..] = cluster();
-        assert_eq!(hear(&mut a, &joiner(member(4))), Ok(Heard::Later));
-        let card = Card { becomes_voter: false, ..a.joining(NodeId(4)).unwrap().clone() };
-        a.members(LogIndex(9), &a.known().unwrap().roster.with(card), Roster::default());
+        assert_eq!(hear(&mut a, &joiner(member(4))), Ok(HelloOutcome::Later));
+        let card = MemberInfo { becomes_voter: false, ..a.joining(NodeId(4)).unwrap().clone() };
+        a.members(LogIndex(9), &a.view().unwrap().roster.with(card), MemberTable::default());
         assert_eq!(a.joining(NodeId(4)), None);
     }
 
@@ -746,11 +779,11 @@ mod tests {
         let [mut a, ..] = cluster();
         let fresh = Member { id: NodeId(2), incarnation: 7 };
         let mut wiped = joiner(fresh);
-        assert_eq!(hear(&mut a, &wiped), Ok(Heard::Later));
-        assert_eq!(hear(&mut wiped, &a), Ok(Heard::Later));
+        assert_eq!(hear(&mut a, &wiped), Ok(HelloOutcome::Later));
+        assert_eq!(hear(&mut wiped, &a), Ok(HelloOutcome::Later));
         let card = a.joining(NodeId(2)).unwrap().clone();
-        let roster = a.known().unwrap().roster.with(card);
-        a.members(LogIndex(9), &roster, Roster::default());
-        assert!(matches!(hear(&mut wiped, &a), Ok(Heard::Found(_))));
+        let roster = a.view().unwrap().roster.with(card);
+        a.members(LogIndex(9), &roster, MemberTable::default());
+        assert!(matches!(hear(&mut wiped, &a), Ok(HelloOutcome::Found(_))));
     }
 }

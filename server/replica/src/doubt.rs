@@ -8,7 +8,7 @@ use engine::EngineError;
 use engine::disk::Disk;
 use raft::Micros;
 
-use crate::membership::Charter;
+use crate::membership::LocalMembership;
 use crate::{Outbox, Replica, ReplicaError};
 
 /// Retry delay after the disk was too full to record the end of recovery.
@@ -32,7 +32,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
              caught up; check whether an older copy of its data directory was restored, or \
              another process is running on a copy"
         );
-        let charter = Charter { doubt, ..self.charter.clone() };
+        let charter = LocalMembership { doubt, ..self.charter.clone() };
         // A full disk is fatal here. Otherwise the node would catch up, restart without its
         // recovery state, and vote.
         self.engine.set_application_meta(charter.encode())?;
@@ -44,7 +44,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         if !self.raft.can_end_doubt() || self.doubts_until.is_some_and(|until| self.now < until) {
             return Ok(());
         }
-        let charter = Charter { doubt: None, ..self.charter.clone() };
+        let charter = LocalMembership { doubt: None, ..self.charter.clone() };
         // This write blocks, but it is small and happens once per recovery.
         match self.engine.set_application_meta(charter.encode()) {
             Err(EngineError::NoSpace) => {

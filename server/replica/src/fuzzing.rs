@@ -7,13 +7,13 @@ use protocol::{IfNotLeader, LeaderHint};
 use raft::{Lane, Link, LogIndex, NodeId};
 use state::{Command, Origin, encode_command};
 
-use crate::bootstrap::{Founder, Heard, Part, Search};
-use crate::membership::Roster;
+use crate::bootstrap::{DialScope, HelloOutcome, LocalNode, MembershipGate};
+use crate::membership::MemberTable;
 use crate::peer_message::{
     BODY_BYTES_MAX, HELLO_BYTES_MAX, PeerMessage, decode, encode, encode_frame,
 };
 use crate::simulated::{Node, charter, member};
-use crate::{Answer, ClientId, Input, Outbox, Proposal, ReplyTo, Room};
+use crate::{Answer, ClientId, Input, Outbox, Proposal, ReplyTo, SpaceNeed};
 
 /// Longer inputs say nothing that shorter ones do not.
 const BYTES_MAX: usize = 8_192;
@@ -60,25 +60,25 @@ fn message_of(kind: u8, body: &[u8]) -> Option<PeerMessage> {
 /// Nodes in every state of their founding hear the same hellos.
 fn say_hello(mut records: &[u8]) {
     const HELLO: u8 = 1;
-    let part = |joins| Part {
+    let part = |joins| LocalNode {
         me: member(1),
         address: "node-1:7401".to_owned(),
         listed: (1..=3).map(|id| (NodeId(id), format!("node-{id}:7401"))).collect(),
         joins,
     };
     let mut founders = [
-        Founder::new(part(false), None),
-        Founder::new(part(true), None),
-        Founder::new(part(false), Some(&charter(3))),
+        MembershipGate::new(part(false), None),
+        MembershipGate::new(part(true), None),
+        MembershipGate::new(part(false), Some(&charter(3))),
     ];
     while let Some((_, body)) = next_record(&mut records) {
         let Some(PeerMessage::Hello(hello)) = message_of(HELLO, body) else { continue };
         for founder in &mut founders {
-            if let Ok(Heard::Found(charter)) = founder.hear(&hello) {
-                founder.chartered(&charter);
+            if let Ok(HelloOutcome::Found(charter)) = founder.handle_hello(&hello) {
+                founder.become_member(&charter);
             }
             assert!(
-                !founder.dials(Search::Everybody, |_| false).contains(&NodeId(1)),
+                !founder.dial_targets(DialScope::Everybody, |_| false).contains(&NodeId(1)),
                 "nobody dials itself"
             );
             founder.nodes();
@@ -113,7 +113,7 @@ impl Outbox for Said {
 
     fn leader(&mut self, _: Option<LeaderHint>) {}
 
-    fn members(&mut self, _: LogIndex, _: &Roster, _: Roster) {}
+    fn members(&mut self, _: LogIndex, _: &MemberTable, _: MemberTable) {}
 
     fn flush(&mut self) {}
 }
@@ -188,7 +188,7 @@ impl Linked {
             reply_to,
             if_not_leader: IfNotLeader::Relay,
             command,
-            room: Room::Needs,
+            room: SpaceNeed::Needs,
             wait: None,
             level: 0,
         };

@@ -9,7 +9,7 @@ use engine::disk::Disk;
 use raft::{Lane, Micros};
 use state::{CREDENTIAL_LEVEL, Command, Retention};
 
-use crate::peer_message::{PeerMessage, Relay};
+use crate::peer_message::{Forward, PeerMessage};
 use crate::{Outbox, Replica, Stop};
 
 /// How often the leader checks the retention limits.
@@ -44,7 +44,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         if let Some(revision) = self.scans.take_unreported()
             && let Some((leader, link)) = self.leader_supporting(CREDENTIAL_LEVEL)
         {
-            let report = PeerMessage::Relay { id: 0, relay: Relay::Scan { revision } };
+            let report = PeerMessage::Relay { id: 0, relay: Forward::Scan { revision } };
             self.out.send(leader, link, Lane::Urgent, report);
         }
     }

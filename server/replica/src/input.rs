@@ -12,10 +12,10 @@ use state::Outcome;
 use tokio::sync::oneshot;
 
 use crate::answers::shutting_down;
-use crate::membership::{Known, Member, Nodes, Roster};
-use crate::peer_message::{PeerMessage, Room};
+use crate::membership::{ClusterView, KnownNodes, Member, MemberTable};
+use crate::peer_message::{PeerMessage, SpaceNeed};
 use crate::values::Purpose;
-use crate::{Replica, ReportTo, Stop, Took};
+use crate::{LatencyBreakdown, Replica, ReportTo, Stop};
 
 /// Identifies a client connection within one run of this node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -98,9 +98,9 @@ pub enum Input {
         /// The destination of the reply.
         reply_to: ReplyTo,
         /// The request.
-        ask: MembersAsk,
+        ask: MembersRequest,
         /// The peer addresses and joining nodes that the transport knows.
-        nodes: Nodes,
+        nodes: KnownNodes,
     },
     /// A link to another member of the cluster was established.
     PeerUp {
@@ -109,7 +109,7 @@ pub enum Input {
         /// The incarnation of the peer's data directory.
         incarnation: u128,
         /// The cluster view from the peer's hello.
-        known: Option<Known>,
+        known: Option<ClusterView>,
         /// The new link.
         link: Link,
         /// The peer's client address.
@@ -144,7 +144,7 @@ pub enum Input {
 
 /// An operator's request about the membership.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum MembersAsk {
+pub enum MembersRequest {
     /// Lists the members.
     List,
     /// Like `List`, but a node that is not the leader forwards the request.
@@ -165,7 +165,7 @@ pub struct Proposal {
     /// The command, encoded by `encode_command`.
     pub command: Bytes,
     /// Whether the command needs disk space.
-    pub room: Room,
+    pub room: SpaceNeed,
     /// Set for a lock acquire that may wait.
     pub wait: Option<AcquireWait>,
     /// The feature level that the state must have.
@@ -216,7 +216,7 @@ pub enum Answer {
     /// The fetched values, in request order.
     Values(Vec<Result<Bytes, ReadError>>),
     /// The latency breakdown of a slow request. The actual reply follows.
-    Took(Took),
+    Took(LatencyBreakdown),
     /// This node's status.
     Status(Box<NodeStatus>),
     /// A response to pass to the client unchanged.
@@ -246,7 +246,7 @@ pub trait Outbox {
     fn leader(&mut self, leader: Option<LeaderHint>);
     /// Reports the members. `roster` is the newest applied membership, as of `index`; `in_force` is
     /// the newest one in the log.
-    fn members(&mut self, index: LogIndex, roster: &Roster, in_force: Roster);
+    fn members(&mut self, index: LogIndex, roster: &MemberTable, in_force: MemberTable);
     /// Wakes the peers and clients for which output was queued.
     fn flush(&mut self);
 }

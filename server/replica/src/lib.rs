@@ -26,7 +26,7 @@ use thiserror::Error;
 
 use crate::audit::AuthenticationAudit;
 use crate::log_store::{StoredError, UnknownKind, stored_of};
-use crate::membership::{Charter, ClusterId};
+use crate::membership::{ClusterId, LocalMembership};
 
 mod answers;
 mod apply;
@@ -77,28 +77,28 @@ mod watches;
 use checkpoints::Checkpointer;
 pub use cleanable::Cleanable;
 pub use history::HistoryLimits;
-pub use input::{AcquireWait, Answer, ClientId, Input, MembersAsk, Outbox, Proposal, ReplyTo};
+pub use input::{AcquireWait, Answer, ClientId, Input, MembersRequest, Outbox, Proposal, ReplyTo};
 use levels::Levels;
 use members::CatchingUp;
-pub use membership::Nodes;
+pub use membership::KnownNodes;
 use mend::Mender;
-pub use peer_message::Room;
+pub use peer_message::SpaceNeed;
 use peers::Peers;
 use reads::{Alone, Reads};
 use relays::{Asker, Relays};
 use repairs::Repairs;
-pub use report::{Check, Report, ReportTo, Tally};
+pub use report::{Check, Counters, Report, ReportTo};
 use rescue::Rescues;
 pub use restore::{BodyError, BodyReader, Loader};
 use scans::Scans;
 use self_check::SelfCheck;
-pub use self_check::{Finding, Renewals};
+pub use self_check::{Finding, StateReloads};
 use sessions::Deadlines;
 use shutdown::Stop;
 use snapshots::{Patience, Receiver, Senders};
 use space::Space;
 use time::ReplicatedTime;
-pub use took::Took;
+pub use took::LatencyBreakdown;
 use took::Way;
 use values::Values;
 use waiters::{Waiter, Waiters};
@@ -186,7 +186,7 @@ pub enum ReplicaError {
         /// How the corruption was detected.
         finding: Finding,
         /// The reload history to pass to the next replica.
-        renewals: Renewals,
+        renewals: StateReloads,
     },
     /// The state differs from the majority's, even after a reload.
     #[error(
@@ -264,13 +264,13 @@ pub struct Replica<D: Disk, O: Outbox> {
     /// Raft loads of entries that a peer needs and this node cannot read.
     unreadable: Vec<LoadId>,
     /// This node's membership record, as persisted.
-    charter: Charter,
+    charter: LocalMembership,
     /// Retry time after the disk was too full to record the end of recovery.
     doubts_until: Option<Micros>,
     catching_up: Option<CatchingUp>,
     levels: Levels,
     self_check: SelfCheck,
-    tally: Tally,
+    tally: Counters,
     way: Way,
     /// When the leader next checks the history retention limits.
     history_due: Micros,
@@ -323,7 +323,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         options: ReplicaOptions,
         mut engine: Engine<D>,
         (recovered, loader): (&Recovered, Loader),
-        charter: &Charter,
+        charter: &LocalMembership,
         out: O,
     ) -> Result<Replica<D, O>, ReplicaError> {
         let (snapshot, state) = load_state(loader, recovered, charter.founding.membership())?;
@@ -360,7 +360,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             catching_up: None,
             levels: Levels::default(),
             self_check: SelfCheck::default(),
-            tally: Tally::default(),
+            tally: Counters::default(),
             way: Way::default(),
             history_due: Micros(0),
             expiry_due: Micros(0),

@@ -11,8 +11,9 @@ use raft::{
 };
 use state::mutant::{self, Mutant};
 
-use crate::input::{MembersAsk, Nodes};
-use crate::membership::{Card, Roster};
+use crate::KnownNodes;
+use crate::input::MembersRequest;
+use crate::membership::{MemberInfo, MemberTable};
 use crate::{Answer, Outbox, Replica, ReplicaError, ReplyTo};
 
 /// A learner has caught up after this many consecutive rounds that each took at most an election
@@ -49,7 +50,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     /// Closes the links to replaced members. A replaced process may keep running, and its messages
     /// must not count for its successor with the same ID.
     pub(crate) fn part_from_namesakes(&mut self) {
-        let roster = Roster::of(self.raft.membership()).unwrap_or_default();
+        let roster = MemberTable::from_membership(self.raft.membership()).unwrap_or_default();
         for (peer, link) in self.peers.namesakes(&roster, self.raft.membership_index()) {
             tracing::info!(%peer, "peer was replaced; closing its connection");
             self.part_from(peer, link);
@@ -77,19 +78,24 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.raft.peer_lost(peer, link);
     }
 
-    pub(crate) fn handle_members_ask(&mut self, reply_to: ReplyTo, ask: MembersAsk, nodes: &Nodes) {
+    pub(crate) fn handle_members_ask(
+        &mut self,
+        reply_to: ReplyTo,
+        ask: MembersRequest,
+        nodes: &KnownNodes,
+    ) {
         let answer = match ask {
-            MembersAsk::ListViaLeader if self.may_relay(protocol::IfNotLeader::Relay) => {
+            MembersRequest::ListViaLeader if self.may_relay(protocol::IfNotLeader::Relay) => {
                 return self.relay_members(reply_to);
             }
             _ if self.raft.role() != RoleKind::Leader => Err(self.not_leader()),
-            MembersAsk::List | MembersAsk::ListViaLeader => {
+            MembersRequest::List | MembersRequest::ListViaLeader => {
                 Ok(Response::Members(Box::new(self.members(nodes))))
             }
-            MembersAsk::Change(change) => {
+            MembersRequest::Change(change) => {
                 self.change_members(change, nodes).map(|()| Response::ChangingMembers)
             }
-            MembersAsk::Transfer(node) => self.hand_over(node),
+            MembersRequest::Transfer(node) => self.hand_over(node),
         };
         let answer = answer.map_or_else(Answer::Error, |reply| Answer::Reply(Box::new(reply)));
         self.out.answer(reply_to, answer);
@@ -131,7 +137,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     fn change_members(
         &mut self,
         change: MemberChange,
-        nodes: &Nodes,
+        nodes: &KnownNodes,
     ) -> Result<(), protocol::Error> {
         let current = self.raft.membership();
         let roster = roster_of(current, self.raft.last_index())
@@ -182,7 +188,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             self.catching_up = None;
             return;
         }
-        let roster = Roster::of(membership).unwrap_or_default();
+        let roster = MemberTable::from_membership(membership).unwrap_or_default();
         let is_linked = |node: &NodeId| self.peers.link(*node).is_some();
         let joining: Vec<NodeId> = joining(membership, &roster).filter(is_linked).collect();
         let timeout = self.options.raft.tick.0 * u64::from(self.options.raft.election_ticks);
@@ -209,7 +215,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         if quick_rounds + 1 < QUICK_ROUNDS {
             return;
         }
-        let card = roster.card(node).expect("a joining learner is in the member table");
+        let card = roster.get(node).expect("a joining learner is in the member table");
         let next = with_vote(membership, &roster, card.clone());
         // With a commit quorum below a majority, a leader may run with fewer voters than the new
         // membership needs. The promotion would then stop all commits, so it waits.
@@ -225,11 +231,11 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.catching_up = None;
     }
 
-    pub(crate) fn members(&self, nodes: &Nodes) -> Members {
+    pub(crate) fn members(&self, nodes: &KnownNodes) -> Members {
         let membership = self.raft.membership();
         // Include members that were just removed, so that their old join requests are not listed as
         // waiting.
-        let roster = Roster::of(membership).unwrap_or_default();
+        let roster = MemberTable::from_membership(membership).unwrap_or_default();
         let me = self.raft.id();
         let own = protocol::PeerStatus {
             node: me.0,
@@ -247,7 +253,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         let in_doubt = |node| self.raft.peers().any(|peer| peer.id == node && peer.is_in_doubt);
         let status = |peer: protocol::PeerStatus| {
             let id = NodeId(peer.node);
-            let address = || roster.card(id).map(|card| card.address.clone());
+            let address = || roster.get(id).map(|card| card.address.clone());
             MemberStatus {
                 peer_addr: nodes.addresses.get(&id).cloned().or_else(address).unwrap_or_default(),
                 role: role_of(membership, &roster, id),
@@ -267,8 +273,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     }
 }
 
-fn role_of(membership: &Membership, roster: &Roster, id: NodeId) -> MemberRole {
-    let becomes_voter = roster.card(id).is_some_and(|card| card.becomes_voter);
+fn role_of(membership: &Membership, roster: &MemberTable, id: NodeId) -> MemberRole {
+    let becomes_voter = roster.get(id).is_some_and(|card| card.becomes_voter);
     if membership.voters.ids.contains(&id) {
         MemberRole::Voter
     } else if membership.is_voter(id) {
@@ -281,25 +287,34 @@ fn role_of(membership: &Membership, roster: &Roster, id: NodeId) -> MemberRole {
 }
 
 /// The member table of a membership, without the removed nodes that its context may still list.
-pub(crate) fn roster_of(membership: &Membership, index: LogIndex) -> Result<Roster, ReplicaError> {
-    let roster =
-        Roster::of(membership).map_err(|source| ReplicaError::Members { index, source })?;
-    let ids = roster.cards().iter().map(|card| card.member.id);
+pub(crate) fn roster_of(
+    membership: &Membership,
+    index: LogIndex,
+) -> Result<MemberTable, ReplicaError> {
+    let roster = MemberTable::from_membership(membership)
+        .map_err(|source| ReplicaError::Members { index, source })?;
+    let ids = roster.members().iter().map(|card| card.member.id);
     let gone: Vec<NodeId> = ids.filter(|id| !membership.contains(*id)).collect();
     Ok(gone.into_iter().fold(roster, |roster, id| roster.without(id)))
 }
 
 /// The nodes that are waiting to join, except those that are already members and do not know it
 /// yet.
-fn waiting<'a>(roster: &'a Roster, nodes: &'a Nodes) -> impl Iterator<Item = &'a Card> {
+fn waiting<'a>(
+    roster: &'a MemberTable,
+    nodes: &'a KnownNodes,
+) -> impl Iterator<Item = &'a MemberInfo> {
     let is_member =
-        |card: &Card| roster.card(card.member.id).is_some_and(|of| of.member == card.member);
+        |card: &MemberInfo| roster.get(card.member.id).is_some_and(|of| of.member == card.member);
     nodes.joining.iter().filter(move |card| !is_member(card))
 }
 
 /// The learners that are to be promoted, in ID order.
-fn joining<'a>(membership: &'a Membership, roster: &'a Roster) -> impl Iterator<Item = NodeId> {
-    let becomes_voter = |id: &NodeId| roster.card(*id).is_some_and(|card| card.becomes_voter);
+fn joining<'a>(
+    membership: &'a Membership,
+    roster: &'a MemberTable,
+) -> impl Iterator<Item = NodeId> {
+    let becomes_voter = |id: &NodeId| roster.get(*id).is_some_and(|card| card.becomes_voter);
     membership.learners.iter().copied().filter(becomes_voter)
 }
 
@@ -314,16 +329,16 @@ fn next_of(joining: &[NodeId], last: Option<CatchingUp>) -> Option<NodeId> {
 /// why it is invalid.
 fn next_membership(
     current: &Membership,
-    roster: &Roster,
+    roster: &MemberTable,
     change: MemberChange,
-    nodes: &Nodes,
+    nodes: &KnownNodes,
 ) -> Result<Option<Membership>, String> {
     // Store the current addresses, so that nodes that join later can reach every member.
-    let addressed = roster.cards().iter().map(|card| {
+    let addressed = roster.members().iter().map(|card| {
         let known = nodes.addresses.get(&card.member.id);
-        Card { address: known.unwrap_or(&card.address).clone(), ..card.clone() }
+        MemberInfo { address: known.unwrap_or(&card.address).clone(), ..card.clone() }
     });
-    let roster = addressed.fold(Roster::default(), |roster, card| roster.with(card));
+    let roster = addressed.fold(MemberTable::default(), |roster, card| roster.with(card));
     match change {
         MemberChange::Add { node, votes } => add(current, &roster, (NodeId(node), votes), nodes),
         MemberChange::Promote { node } => promote(current, &roster, NodeId(node)),
@@ -334,12 +349,12 @@ fn next_membership(
 
 fn add(
     current: &Membership,
-    roster: &Roster,
+    roster: &MemberTable,
     (node, votes): (NodeId, bool),
-    nodes: &Nodes,
+    nodes: &KnownNodes,
 ) -> Result<Option<Membership>, String> {
     let waiting = waiting(roster, nodes).find(|card| card.member.id == node);
-    match (roster.card(node), waiting) {
+    match (roster.get(node), waiting) {
         (Some(_), Some(_)) => Err(format!(
             "node {node} is already a member, with a different data directory than the node \
              {node} that is waiting to join; run `holdfast member replace {node}` to replace the \
@@ -358,7 +373,8 @@ fn add(
             let mut next = current.clone();
             let at = next.learners.partition_point(|other| *other < node);
             next.learners.insert(at, node);
-            next.context = roster.with(Card { becomes_voter: votes, ..card.clone() }).encode();
+            next.context =
+                roster.with(MemberInfo { becomes_voter: votes, ..card.clone() }).encode();
             Ok(Some(next))
         }
     }
@@ -366,20 +382,20 @@ fn add(
 
 fn promote(
     current: &Membership,
-    roster: &Roster,
+    roster: &MemberTable,
     node: NodeId,
 ) -> Result<Option<Membership>, String> {
-    let card = roster.card(node).ok_or_else(|| format!("node {node} is not a member"))?;
+    let card = roster.get(node).ok_or_else(|| format!("node {node} is not a member"))?;
     if card.becomes_voter || current.voters.ids.contains(&node) {
         return Ok(None);
     }
     check_room_for_vote(current, roster)?;
-    let context = roster.with(Card { becomes_voter: true, ..card.clone() }).encode();
+    let context = roster.with(MemberInfo { becomes_voter: true, ..card.clone() }).encode();
     Ok(Some(Membership { context, ..current.clone() }))
 }
 
 /// Checks that another voter fits, counting the learners that are already due for promotion.
-fn check_room_for_vote(current: &Membership, roster: &Roster) -> Result<(), String> {
+fn check_room_for_vote(current: &Membership, roster: &MemberTable) -> Result<(), String> {
     if current.voters.ids.len() + joining(current, roster).count() < VOTERS_MAX {
         return Ok(());
     }
@@ -390,13 +406,13 @@ fn check_room_for_vote(current: &Membership, roster: &Roster) -> Result<(), Stri
 }
 
 /// Returns the membership with the learner promoted. Quorums are reset to a majority.
-fn with_vote(current: &Membership, roster: &Roster, card: Card) -> Membership {
+fn with_vote(current: &Membership, roster: &MemberTable, card: MemberInfo) -> Membership {
     let node = card.member.id;
     let voters = current.voters.ids.iter().copied().chain([node]);
     Membership {
         voters: Voters::by_majority(voters),
         learners: current.learners.iter().copied().filter(|id| *id != node).collect(),
-        context: roster.with(Card { becomes_voter: false, ..card }).encode(),
+        context: roster.with(MemberInfo { becomes_voter: false, ..card }).encode(),
         ..current.clone()
     }
 }
@@ -437,24 +453,24 @@ fn with_quorum(current: &Membership, election: usize) -> Result<Option<Membershi
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::membership::{Founding, Member};
+    use crate::membership::{InitialMembership, Member};
 
     fn member(id: u64, incarnation: u128) -> Member {
         Member { id: NodeId(id), incarnation }
     }
 
     fn founded() -> Membership {
-        Founding::new((1..=3).map(|id| member(id, 1)).collect()).unwrap().membership()
+        InitialMembership::new((1..=3).map(|id| member(id, 1)).collect()).unwrap().membership()
     }
 
-    fn nodes(joining: &[Member]) -> Nodes {
-        let card = |member: &Member| Card {
+    fn nodes(joining: &[Member]) -> KnownNodes {
+        let card = |member: &Member| MemberInfo {
             member: *member,
             address: format!("n{}:1", member.id),
             becomes_voter: true,
         };
         let addresses = (1..=3).map(|id| (NodeId(id), format!("n{id}:1"))).collect();
-        Nodes { addresses, joining: joining.iter().map(card).collect() }
+        KnownNodes { addresses, joining: joining.iter().map(card).collect() }
     }
 
     fn next(
@@ -475,11 +491,13 @@ mod tests {
         let change = MemberChange::Add { node: 4, votes: true };
         let next = next(&founded(), change, &[member(4, 9)]).unwrap().unwrap();
         assert_eq!((&next.learners, &next.voters.ids), (&ids(&[4]), &ids(&[1, 2, 3])));
-        let roster = Roster::of(&next).unwrap();
-        assert!(roster.card(NodeId(4)).unwrap().becomes_voter);
-        assert!(roster.cards().iter().all(|card| card.address == format!("n{}:1", card.member.id)));
+        let roster = MemberTable::from_membership(&next).unwrap();
+        assert!(roster.get(NodeId(4)).unwrap().becomes_voter);
+        assert!(
+            roster.members().iter().all(|card| card.address == format!("n{}:1", card.member.id))
+        );
 
-        let voting = with_vote(&next, &roster, roster.card(NodeId(4)).unwrap().clone());
+        let voting = with_vote(&next, &roster, roster.get(NodeId(4)).unwrap().clone());
         assert_eq!((voting.learners, voting.voters.ids), (ids(&[]), ids(&[1, 2, 3, 4])));
         assert_eq!(voting.voters.quorums, Quorums::majority(4));
     }
@@ -504,7 +522,7 @@ mod tests {
         assert!(refused(add(2), &[member(2, 9)]).contains("member replace 2"));
         assert!(refused(MemberChange::Promote { node: 4 }, &[]).contains("not a member"));
         assert!(refused(MemberChange::Quorum { election: 1 }, &[]).contains("use 2 to 3"));
-        let alone = Founding::new(vec![member(1, 1)]).unwrap().membership();
+        let alone = InitialMembership::new(vec![member(1, 1)]).unwrap().membership();
         let last = next(&alone, MemberChange::Remove { node: 1 }, &[]).unwrap_err();
         assert!(last.contains("only voter"));
     }
@@ -513,7 +531,9 @@ mod tests {
     #[test]
     fn nobody_is_let_in_to_vote_when_there_are_as_many_voters_as_can_be() {
         let of = |voters| {
-            Founding::new((1..=voters).map(|id| member(id, 1)).collect()).unwrap().membership()
+            InitialMembership::new((1..=voters).map(|id| member(id, 1)).collect())
+                .unwrap()
+                .membership()
         };
         let most = VOTERS_MAX as u64;
         let full = of(most);
@@ -552,8 +572,8 @@ mod tests {
         let next = next(&founded(), MemberChange::Remove { node: 2 }, &[]).unwrap().unwrap();
         assert_eq!(next.voters.ids, ids(&[1, 3]));
         let roster = roster_of(&next, LogIndex(5)).unwrap();
-        assert_eq!(roster.card(NodeId(2)), None);
+        assert_eq!(roster.get(NodeId(2)), None);
         let joint = Membership { outgoing: Some(founded().voters), ..next };
-        assert!(roster_of(&joint, LogIndex(5)).unwrap().card(NodeId(2)).is_some());
+        assert!(roster_of(&joint, LogIndex(5)).unwrap().get(NodeId(2)).is_some());
     }
 }

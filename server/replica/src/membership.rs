@@ -29,23 +29,23 @@ pub struct ClusterId(pub u128);
 
 /// The initial membership of a cluster. Its encoding is identical on every node.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub struct Founding {
+pub struct InitialMembership {
     members: Vec<Member>,
 }
 
-impl Founding {
+impl InitialMembership {
     /// Maximum number of initial members.
     pub const MEMBERS_COUNT_MAX: usize = 9;
 
     /// Creates an initial membership from members in any order.
-    pub fn new(mut members: Vec<Member>) -> Result<Founding, Malformed> {
+    pub fn new(mut members: Vec<Member>) -> Result<InitialMembership, Malformed> {
         members.sort_unstable();
         let unique = members.windows(2).all(|pair| pair[0].id != pair[1].id);
         let labelled = members.iter().all(|member| member.id.0 != 0);
         if members.is_empty() || members.len() > Self::MEMBERS_COUNT_MAX || !unique || !labelled {
             return Err(Malformed { what: "initial membership" });
         }
-        Ok(Founding { members })
+        Ok(InitialMembership { members })
     }
 
     /// The initial members, sorted by ID.
@@ -61,7 +61,7 @@ impl Founding {
     /// The Raft membership that every log of the cluster starts with.
     pub fn membership(&self) -> Membership {
         let voters = self.members.iter().map(|member| member.id);
-        let context = Roster::of_founders(self).encode();
+        let context = MemberTable::initial(self).encode();
         Membership { context, ..Membership::of_voters(voters) }
     }
 
@@ -84,8 +84,8 @@ impl Founding {
         }
     }
 
-    /// Reads what [`Founding::encode_into`] wrote.
-    pub fn decode(reader: &mut Reader<'_>) -> Result<Founding, Malformed> {
+    /// Reads what [`InitialMembership::encode_into`] wrote.
+    pub fn decode(reader: &mut Reader<'_>) -> Result<InitialMembership, Malformed> {
         let count = reader.u32("initial membership")? as usize;
         if count > Self::MEMBERS_COUNT_MAX {
             return Err(Malformed { what: "initial membership" });
@@ -98,16 +98,16 @@ impl Founding {
         if !members.is_sorted() {
             return Err(Malformed { what: "initial membership" });
         }
-        Founding::new(members)
+        InitialMembership::new(members)
     }
 }
 
 /// The record that makes a node a member. It is persisted in the engine's `META` file, which treats
 /// it as opaque, before the node acts as a member.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub struct Charter {
+pub struct LocalMembership {
     /// The initial membership, which identifies the cluster.
-    pub founding: Founding,
+    pub founding: InitialMembership,
     /// Index of the membership entry that admitted this node; 0 for initial members.
     pub admitted: LogIndex,
     /// Set while this node is recovering: it may have lost votes or acknowledged entries.
@@ -117,15 +117,15 @@ pub struct Charter {
     pub is_guarded: bool,
 }
 
-impl Charter {
+impl LocalMembership {
     /// Older releases stored the number of initial members in place of the version. Versions are
     /// larger than any such count.
     const VERSION: u32 = 3 << 16;
     const UNGUARDED_VERSION: u32 = 2 << 16;
 
     /// The record of an initial member.
-    pub fn of_founder(founding: Founding) -> Charter {
-        Charter { founding, admitted: LogIndex(0), doubt: None, is_guarded: true }
+    pub fn initial(founding: InitialMembership) -> LocalMembership {
+        LocalMembership { founding, admitted: LogIndex(0), doubt: None, is_guarded: true }
     }
 
     /// Encodes version (u32), admission index (u64), recovery ID (u64, 0 for none) and the initial
@@ -139,8 +139,8 @@ impl Charter {
         out
     }
 
-    /// Reads what [`Charter::encode`] wrote.
-    pub fn decode(bytes: &[u8]) -> Result<Charter, Malformed> {
+    /// Reads what [`LocalMembership::encode`] wrote.
+    pub fn decode(bytes: &[u8]) -> Result<LocalMembership, Malformed> {
         const WHAT: &str = "cluster metadata";
         let mut reader = Reader::new(bytes);
         let is_guarded = match reader.u32(WHAT)? {
@@ -154,9 +154,9 @@ impl Charter {
         };
         let admitted = LogIndex(reader.u64(WHAT)?);
         let doubt = Some(reader.u64(WHAT)?).filter(|doubt| *doubt != 0).map(DoubtId);
-        let founding = Founding::decode(&mut reader)?;
+        let founding = InitialMembership::decode(&mut reader)?;
         reader.finish(WHAT)?;
-        Ok(Charter { founding, admitted, doubt, is_guarded })
+        Ok(LocalMembership { founding, admitted, doubt, is_guarded })
     }
 }
 
@@ -171,7 +171,7 @@ pub const ADDRESS_BYTES_MAX: usize = 255;
 
 /// One member's entry in the member table.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub struct Card {
+pub struct MemberInfo {
     /// The member's ID and the incarnation of its data directory.
     pub member: Member,
     /// The member's peer address. Empty for initial members, whose address comes from `--peers`.
@@ -182,39 +182,39 @@ pub struct Card {
 
 /// The members of one membership, sorted by ID.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
-pub struct Roster {
-    cards: Vec<Card>,
+pub struct MemberTable {
+    cards: Vec<MemberInfo>,
 }
 
-impl Roster {
+impl MemberTable {
     /// The table of a cluster's initial membership.
-    pub fn of_founders(founding: &Founding) -> Roster {
-        let card = |member: &Member| Card {
+    pub fn initial(founding: &InitialMembership) -> MemberTable {
+        let card = |member: &Member| MemberInfo {
             member: *member,
             address: String::new(),
             becomes_voter: false,
         };
-        Roster { cards: founding.members().iter().map(card).collect() }
+        MemberTable { cards: founding.members().iter().map(card).collect() }
     }
 
     /// Decodes the table from the context of a Raft membership.
-    pub fn of(membership: &Membership) -> Result<Roster, Malformed> {
-        Roster::decode(&mut Reader::new(&membership.context))
+    pub fn from_membership(membership: &Membership) -> Result<MemberTable, Malformed> {
+        MemberTable::decode(&mut Reader::new(&membership.context))
     }
 
     /// All members, sorted by ID.
-    pub fn cards(&self) -> &[Card] {
+    pub fn members(&self) -> &[MemberInfo] {
         &self.cards
     }
 
     /// The member with this ID.
-    pub fn card(&self, id: NodeId) -> Option<&Card> {
+    pub fn get(&self, id: NodeId) -> Option<&MemberInfo> {
         self.cards.iter().find(|card| card.member.id == id)
     }
 
     /// Returns a copy with `card` added, replacing any member with the same ID.
     #[must_use]
-    pub fn with(&self, card: Card) -> Roster {
+    pub fn with(&self, card: MemberInfo) -> MemberTable {
         let mut roster = self.without(card.member.id);
         let at = roster.cards.partition_point(|other| other.member.id < card.member.id);
         roster.cards.insert(at, card);
@@ -223,9 +223,9 @@ impl Roster {
 
     /// Returns a copy without the member `id`.
     #[must_use]
-    pub fn without(&self, id: NodeId) -> Roster {
+    pub fn without(&self, id: NodeId) -> MemberTable {
         let others = self.cards.iter().filter(|card| card.member.id != id);
-        Roster { cards: others.cloned().collect() }
+        MemberTable { cards: others.cloned().collect() }
     }
 
     /// Encodes the table as a membership context: the count (u32), then for each member the ID
@@ -236,10 +236,10 @@ impl Roster {
         Bytes::from(out)
     }
 
-    /// Like [`Roster::encode`], but appends to `out`.
+    /// Like [`MemberTable::encode`], but appends to `out`.
     pub fn encode_into(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&length_u32(self.cards.len()).to_le_bytes());
-        for Card { member, address, becomes_voter } in &self.cards {
+        for MemberInfo { member, address, becomes_voter } in &self.cards {
             assert!(address.len() <= ADDRESS_BYTES_MAX);
             out.extend_from_slice(&member.id.0.to_le_bytes());
             out.extend_from_slice(&member.incarnation.to_le_bytes());
@@ -250,8 +250,8 @@ impl Roster {
         }
     }
 
-    /// Reads what [`Roster::encode`] wrote.
-    pub fn decode(reader: &mut Reader<'_>) -> Result<Roster, Malformed> {
+    /// Reads what [`MemberTable::encode`] wrote.
+    pub fn decode(reader: &mut Reader<'_>) -> Result<MemberTable, Malformed> {
         const WHAT: &str = "member list";
         let count = reader.u32(WHAT)? as usize;
         if count > 2 * raft::VOTERS_MAX + raft::LEARNERS_MAX {
@@ -266,33 +266,33 @@ impl Roster {
             if address.len() > ADDRESS_BYTES_MAX {
                 return Err(Malformed { what: WHAT });
             }
-            cards.push(Card { member, address, becomes_voter });
+            cards.push(MemberInfo { member, address, becomes_voter });
         }
         let is_sorted = cards.is_sorted_by(|a, b| a.member.id < b.member.id);
-        if is_sorted { Ok(Roster { cards }) } else { Err(Malformed { what: WHAT }) }
+        if is_sorted { Ok(MemberTable { cards }) } else { Err(Malformed { what: WHAT }) }
     }
 }
 
 /// A member's view of its cluster, as sent in a hello.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Known {
+pub struct ClusterView {
     /// The initial membership, which identifies the cluster.
-    pub founding: Founding,
+    pub founding: InitialMembership,
     /// Index of the membership entry that admitted the sender; 0 for initial members.
     pub admitted: LogIndex,
     /// Index of the newest committed membership entry that the sender knows.
     pub index: LogIndex,
     /// The members as of `index`.
-    pub roster: Roster,
+    pub roster: MemberTable,
 }
 
 /// What the peer transport knows about other nodes.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Nodes {
+pub struct KnownNodes {
     /// The peer address of each node.
     pub addresses: BTreeMap<NodeId, String>,
     /// The nodes that are waiting to join.
-    pub joining: Vec<Card>,
+    pub joining: Vec<MemberInfo>,
 }
 
 #[cfg(test)]
@@ -305,59 +305,64 @@ mod tests {
 
     #[test]
     fn founding_is_the_same_whatever_the_order_of_its_members() {
-        let one = Founding::new(vec![member(2, 20), member(1, 10)]).unwrap();
-        let other = Founding::new(vec![member(1, 10), member(2, 20)]).unwrap();
+        let one = InitialMembership::new(vec![member(2, 20), member(1, 10)]).unwrap();
+        let other = InitialMembership::new(vec![member(1, 10), member(2, 20)]).unwrap();
         assert_eq!(one, other);
         assert_eq!(one.cluster_id(), other.cluster_id());
     }
 
     #[test]
     fn another_incarnation_is_another_cluster() {
-        let one = Founding::new(vec![member(1, 10), member(2, 20)]).unwrap();
-        let other = Founding::new(vec![member(1, 10), member(2, 21)]).unwrap();
+        let one = InitialMembership::new(vec![member(1, 10), member(2, 20)]).unwrap();
+        let other = InitialMembership::new(vec![member(1, 10), member(2, 21)]).unwrap();
         assert_ne!(one.cluster_id(), other.cluster_id());
     }
 
     #[test]
     fn encoded_founding_decodes_and_every_cut_of_it_is_refused() {
-        let founding = Founding::new(vec![member(1, 10), member(2, 20)]).unwrap();
+        let founding = InitialMembership::new(vec![member(1, 10), member(2, 20)]).unwrap();
         let mut bytes = Vec::new();
         founding.encode_into(&mut bytes);
-        assert_eq!(Founding::decode(&mut Reader::new(&bytes)), Ok(founding));
+        assert_eq!(InitialMembership::decode(&mut Reader::new(&bytes)), Ok(founding));
         for end in 0..bytes.len() {
-            assert!(Founding::decode(&mut Reader::new(&bytes[..end])).is_err());
+            assert!(InitialMembership::decode(&mut Reader::new(&bytes[..end])).is_err());
         }
     }
 
     #[test]
     fn encoded_charter_decodes_and_that_of_an_older_release_is_refused_by_name() {
-        let founding = Founding::new(vec![member(1, 10), member(2, 20)]).unwrap();
+        let founding = InitialMembership::new(vec![member(1, 10), member(2, 20)]).unwrap();
         let admitted = LogIndex(7);
         let doubt = Some(DoubtId(9));
-        let charter = Charter { founding, admitted, doubt, is_guarded: true };
+        let charter = LocalMembership { founding, admitted, doubt, is_guarded: true };
         let bytes = charter.encode();
-        assert_eq!(Charter::decode(&bytes), Ok(charter.clone()));
+        assert_eq!(LocalMembership::decode(&bytes), Ok(charter.clone()));
         for end in 0..bytes.len() {
-            assert!(Charter::decode(&bytes[..end]).is_err());
+            assert!(LocalMembership::decode(&bytes[..end]).is_err());
         }
         let mut older = Vec::new();
         charter.founding.encode_into(&mut older);
-        assert!(Charter::decode(&older).unwrap_err().to_string().contains("a different version"));
+        assert!(
+            LocalMembership::decode(&older)
+                .unwrap_err()
+                .to_string()
+                .contains("a different version")
+        );
     }
 
     /// Golden bytes for the format in docs/internals/state-format.md.
     #[test]
     fn charter_has_these_bytes() {
-        let founding = Founding::new(vec![member(3, 0x0102)]).unwrap();
+        let founding = InitialMembership::new(vec![member(3, 0x0102)]).unwrap();
         let (admitted, doubt) = (LogIndex(7), Some(DoubtId(9)));
-        let charter = Charter { founding, admitted, doubt, is_guarded: true };
+        let charter = LocalMembership { founding, admitted, doubt, is_guarded: true };
         let mut expected = vec![0, 0, 3, 0, 7, 0, 0, 0, 0, 0, 0, 0, 9, 0, 0, 0, 0, 0, 0, 0];
         expected.extend([1, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0, 2, 1]);
         expected.extend([0; 14]);
         assert_eq!(charter.encode(), expected);
         // Releases without TLS wrote version 2.
         expected[2] = 2;
-        assert_eq!(Charter { is_guarded: false, ..charter }.encode(), expected);
+        assert_eq!(LocalMembership { is_guarded: false, ..charter }.encode(), expected);
     }
 
     /// Regression: the decoder accepted unsorted members, so one cluster had many encodings.
@@ -368,39 +373,39 @@ mod tests {
             bytes.extend_from_slice(&id.to_le_bytes());
             bytes.extend_from_slice(&[0; 16]);
         }
-        assert!(Founding::decode(&mut Reader::new(&bytes)).is_err());
+        assert!(InitialMembership::decode(&mut Reader::new(&bytes)).is_err());
     }
 
     #[test]
     fn two_members_under_one_label_are_refused() {
-        assert!(Founding::new(vec![member(1, 10), member(1, 20)]).is_err());
+        assert!(InitialMembership::new(vec![member(1, 10), member(1, 20)]).is_err());
     }
 
-    fn card(id: u64, address: &str) -> Card {
+    fn card(id: u64, address: &str) -> MemberInfo {
         let member = Member { id: NodeId(id), incarnation: u128::from(id) << 90 };
-        Card { member, address: address.to_owned(), becomes_voter: id == 4 }
+        MemberInfo { member, address: address.to_owned(), becomes_voter: id == 4 }
     }
 
-    fn roster() -> Roster {
-        Roster::default().with(card(4, "d:1")).with(card(1, "")).with(card(2, "b:1"))
+    fn roster() -> MemberTable {
+        MemberTable::default().with(card(4, "d:1")).with(card(1, "")).with(card(2, "b:1"))
     }
 
     #[test]
     fn card_takes_the_place_of_the_one_with_its_id() {
         let roster = roster().with(card(2, "c:1"));
-        let ids: Vec<u64> = roster.cards().iter().map(|card| card.member.id.0).collect();
+        let ids: Vec<u64> = roster.members().iter().map(|card| card.member.id.0).collect();
         assert_eq!(ids, [1, 2, 4]);
-        assert_eq!(roster.card(NodeId(2)), Some(&card(2, "c:1")));
-        assert_eq!(roster.without(NodeId(2)).card(NodeId(2)), None);
+        assert_eq!(roster.get(NodeId(2)), Some(&card(2, "c:1")));
+        assert_eq!(roster.without(NodeId(2)).get(NodeId(2)), None);
     }
 
     #[test]
     fn encoded_roster_decodes_and_every_cut_of_it_is_refused() {
         let roster = roster();
         let bytes = roster.encode();
-        assert_eq!(Roster::decode(&mut Reader::new(&bytes)), Ok(roster));
+        assert_eq!(MemberTable::decode(&mut Reader::new(&bytes)), Ok(roster));
         for end in 0..bytes.len() {
-            assert!(Roster::decode(&mut Reader::new(&bytes[..end])).is_err());
+            assert!(MemberTable::decode(&mut Reader::new(&bytes[..end])).is_err());
         }
     }
 
@@ -408,12 +413,12 @@ mod tests {
     #[test]
     fn roster_has_these_bytes() {
         let member = Member { id: NodeId(4), incarnation: 0x0102 };
-        let card = Card { member, address: "d:1".to_owned(), becomes_voter: true };
+        let card = MemberInfo { member, address: "d:1".to_owned(), becomes_voter: true };
         let mut expected = vec![1, 0, 0, 0, 4, 0, 0, 0, 0, 0, 0, 0, 2, 1];
         expected.extend([0; 14]);
         expected.extend([1, 3, 0]);
         expected.extend(b"d:1");
-        assert_eq!(Roster::default().with(card).encode(), expected);
+        assert_eq!(MemberTable::default().with(card).encode(), expected);
     }
 
     #[test]
@@ -421,6 +426,6 @@ mod tests {
         let address = "x".repeat(ADDRESS_BYTES_MAX);
         let count = 2 * raft::VOTERS_MAX + raft::LEARNERS_MAX;
         let cards = (1..=count as u64).map(|id| card(id, &address)).collect();
-        assert!(Roster { cards }.encode().len() <= raft::CONTEXT_BYTES_MAX);
+        assert!(MemberTable { cards }.encode().len() <= raft::CONTEXT_BYTES_MAX);
     }
 }

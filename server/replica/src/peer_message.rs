@@ -24,14 +24,14 @@ use state::bytes_reader::{Malformed, Reader, length_u32};
 use thiserror::Error;
 
 use crate::log_store::{kind_code, kind_of};
-use crate::membership::{ADDRESS_BYTES_MAX, Founding, Known, Member, Roster};
+use crate::membership::{ADDRESS_BYTES_MAX, ClusterView, InitialMembership, Member, MemberTable};
 
 mod forward;
 
-pub use forward::{Relay, Relayed, Room};
+pub use forward::{Forward, ForwardReply, SpaceNeed};
 
 /// The protocol version that this release writes in frames.
-pub const PEER_VERSION: u8 = Versions::SPOKEN.newest;
+pub const PEER_VERSION: u8 = Versions::SUPPORTED.newest;
 /// The fixed version of hello and refusal frames.
 const GREETING_VERSION: u8 = 5;
 /// Maximum body size before the handshake completes.
@@ -58,7 +58,7 @@ pub struct Versions {
 
 impl Versions {
     /// The versions that this build supports.
-    pub const SPOKEN: Versions = Versions { oldest: 5, newest: 5 };
+    pub const SUPPORTED: Versions = Versions { oldest: 5, newest: 5 };
 
     /// The newest version that both ranges contain, which a link then uses.
     pub fn common(self, others: Versions) -> Option<u8> {
@@ -170,14 +170,14 @@ pub enum PeerMessage {
         /// The request ID, chosen by the sender.
         id: u64,
         /// The forwarded request.
-        relay: Relay,
+        relay: Forward,
     },
     /// The leader's response to a forwarded request.
     Relayed {
         /// The request ID.
         id: u64,
         /// The response.
-        relayed: Relayed,
+        relayed: ForwardReply,
     },
 }
 
@@ -195,7 +195,7 @@ pub struct Hello {
     /// Whether the sender is waiting to join a cluster.
     pub joins: bool,
     /// The sender's view of the cluster, if it is a member.
-    pub known: Option<Known>,
+    pub known: Option<ClusterView>,
 }
 
 /// A frame cannot be decoded. The link must be closed.
@@ -222,7 +222,7 @@ pub enum PeerFrameError {
     /// The two nodes have no protocol version in common.
     #[error(
         "the peer supports peer protocol version {theirs}, but this node supports {}: {APART}",
-        Versions::SPOKEN
+        Versions::SUPPORTED
     )]
     Version {
         /// The versions that the peer supports.
@@ -251,7 +251,7 @@ pub fn encode(message: &PeerMessage) -> Parts {
 /// Encodes the refusal for a peer that supports only the versions `theirs`. Releases older than
 /// `GREETING_VERSION` can decode it too.
 pub fn encode_refusal(theirs: Versions) -> Parts {
-    let ours = Versions::SPOKEN;
+    let ours = Versions::SUPPORTED;
     let reason = format!(
         "the peer supports peer protocol version {ours}, but this node supports {theirs}: {APART}"
     );
@@ -267,7 +267,7 @@ pub fn keep_alive() -> Parts {
 }
 
 pub(crate) fn encode_frame(kind: u8, body: &[u8], tail: Vec<Bytes>) -> Parts {
-    let Versions { oldest, newest } = Versions::SPOKEN;
+    let Versions { oldest, newest } = Versions::SUPPORTED;
     let speaks = if kind == FrameKind::Hello as u8 { [oldest, newest] } else { [0; 2] };
     encode_frame_as([kind, version_of(kind), speaks[0], speaks[1]], body, tail)
 }
@@ -343,9 +343,9 @@ fn decode_frame(
     } else if kind == FrameKind::Hello as u8 {
         Versions { oldest, newest }
     } else {
-        Versions::SPOKEN
+        Versions::SUPPORTED
     };
-    if theirs.common(Versions::SPOKEN).is_none() {
+    if theirs.common(Versions::SUPPORTED).is_none() {
         return Err(PeerFrameError::Version { theirs });
     }
     Ok(Some((kind, frame.slice(HEADER_BYTES..))))
@@ -606,7 +606,7 @@ fn decode_body(kind: u8, frame: &Bytes) -> Result<PeerMessage, Malformed> {
     if kind == FrameKind::Relay as u8 {
         let mut reader = Reader::new(frame);
         let id = reader.u64("relayed request")?;
-        return Ok(PeerMessage::Relay { id, relay: Relay::decode(frame, reader)? });
+        return Ok(PeerMessage::Relay { id, relay: Forward::decode(frame, reader)? });
     }
     let mut reader = Reader::new(frame);
     let message = decode_small(kind, &mut reader)?;
@@ -664,7 +664,7 @@ fn decode_small(kind: u8, reader: &mut Reader<'_>) -> Result<PeerMessage, Malfor
     }
     if is(FrameKind::Relayed) {
         let id = reader.u64(WHAT)?;
-        return Ok(PeerMessage::Relayed { id, relayed: Relayed::decode(reader)? });
+        return Ok(PeerMessage::Relayed { id, relayed: ForwardReply::decode(reader)? });
     }
     decode_raft(kind, reader).map(PeerMessage::Raft)
 }
@@ -694,13 +694,13 @@ fn decode_hello(reader: &mut Reader<'_>) -> Result<Hello, Malformed> {
     Ok(Hello { from, to, advertise, address, joins, known })
 }
 
-fn decode_known(reader: &mut Reader<'_>) -> Result<Known, Malformed> {
+fn decode_known(reader: &mut Reader<'_>) -> Result<ClusterView, Malformed> {
     const WHAT: &str = "membership";
-    Ok(Known {
-        founding: Founding::decode(reader)?,
+    Ok(ClusterView {
+        founding: InitialMembership::decode(reader)?,
         admitted: LogIndex(reader.u64(WHAT)?),
         index: LogIndex(reader.u64(WHAT)?),
-        roster: Roster::decode(reader)?,
+        roster: MemberTable::decode(reader)?,
     })
 }
 
@@ -895,7 +895,7 @@ mod tests {
     /// Returns at least one message of every kind.
     fn samples() -> Vec<PeerMessage> {
         let member = |id| Member { id: NodeId(id), incarnation: u128::from(id) << 100 | 7 };
-        let founding = Founding::new(vec![member(1), member(2)]).unwrap();
+        let founding = InitialMembership::new(vec![member(1), member(2)]).unwrap();
         let (term, payload) = (Term(5), Bytes::from_static(b"payload"));
         let batches = vec![
             Batch::new(
@@ -931,8 +931,8 @@ mod tests {
             Message::ReadReply { term, request: 4, index: None },
         ];
         let (send, offset) = (SendId(6), 4096);
-        let roster = Roster::of_founders(&founding);
-        let known = Known { founding, admitted: LogIndex(0), index: LogIndex(8), roster };
+        let roster = MemberTable::initial(&founding);
+        let known = ClusterView { founding, admitted: LogIndex(0), index: LogIndex(8), roster };
         let hello = |known| Hello {
             from: member(1),
             to: NodeId(2),
@@ -942,10 +942,10 @@ mod tests {
             known,
         };
         let command = payload.clone();
-        let command = Relay::Command { room: Room::Frees, wait_ms: 70, command };
-        let placed = Relayed::Placed { entry: log_id(5, 11), position: 3 };
+        let command = Forward::Command { room: SpaceNeed::Frees, wait_ms: 70, command };
+        let placed = ForwardReply::Placed { entry: log_id(5, 11), position: 3 };
         let (code, message) = (ErrorCode::Unavailable, "no leader".to_owned());
-        let refused = Relayed::Refused { code, retry_after_ms: 50, message };
+        let refused = ForwardReply::Refused { code, retry_after_ms: 50, message };
         raft.into_iter()
             .map(PeerMessage::Raft)
             .chain([
@@ -956,10 +956,10 @@ mod tests {
                 PeerMessage::SnapshotChunk { send, offset, total: 8192, bytes: payload.clone() },
                 PeerMessage::SnapshotGone { send },
                 PeerMessage::Relay { id: 9, relay: command },
-                PeerMessage::Relay { id: 9, relay: Relay::KeepAlive { session: 5 } },
-                PeerMessage::Relay { id: 0, relay: Relay::Scan { revision: 5 } },
+                PeerMessage::Relay { id: 9, relay: Forward::KeepAlive { session: 5 } },
+                PeerMessage::Relay { id: 0, relay: Forward::Scan { revision: 5 } },
                 PeerMessage::Relayed { id: 9, relayed: placed },
-                PeerMessage::Relayed { id: 9, relayed: Relayed::Alive { ttl_ms: 10_000 } },
+                PeerMessage::Relayed { id: 9, relayed: ForwardReply::Alive { ttl_ms: 10_000 } },
                 PeerMessage::Relayed { id: 9, relayed: refused },
                 PeerMessage::ValuePull { id: 9, key: payload.clone(), revision: 0x1234 },
                 PeerMessage::Value { id: 9, value: Some(payload) },
@@ -1018,7 +1018,7 @@ mod tests {
                 let is_open = matches!(
                     message,
                     PeerMessage::SnapshotChunk { .. }
-                        | PeerMessage::Relay { relay: Relay::Command { .. }, .. }
+                        | PeerMessage::Relay { relay: Forward::Command { .. }, .. }
                 );
                 assert!(decoded.is_err() || is_open, "{bytes} bytes of {message:?}");
             }

@@ -6,7 +6,7 @@ use engine::disk::Disk;
 use raft::{Lane, Link, LogIndex, Membership, Micros, NodeId};
 use state::mutant::{self, Mutant};
 
-use crate::membership::{Known, Member, Roster};
+use crate::membership::{ClusterView, Member, MemberTable};
 use crate::peer_message::PeerMessage;
 use crate::rescue::Given;
 use crate::snapshots::Means;
@@ -22,7 +22,7 @@ struct Peer {
     /// Index of the entry that admitted the peer; 0 for initial members.
     admitted: LogIndex,
     /// The membership and its index, from the peer's hello.
-    members: Option<(LogIndex, Roster)>,
+    members: Option<(LogIndex, MemberTable)>,
     /// When the peer was first seen to be removed.
     removed: Option<Micros>,
     advertise: String,
@@ -38,7 +38,7 @@ impl Peers {
     pub(crate) fn up(
         &mut self,
         member: Member,
-        known: Option<Known>,
+        known: Option<ClusterView>,
         link: Link,
         advertise: String,
     ) {
@@ -52,17 +52,17 @@ impl Peers {
     /// Whether a peer reported a different membership for some index than this node's log has.
     /// Reports are of committed memberships, so they stay valid after a link closes. Indexes that
     /// the log no longer covers are ignored.
-    pub(crate) fn know_others(&self, members_at: impl Fn(LogIndex) -> Option<Roster>) -> bool {
+    pub(crate) fn know_others(&self, members_at: impl Fn(LogIndex) -> Option<MemberTable>) -> bool {
         let mut known = self.seen.values().filter_map(|peer| peer.members.as_ref());
         known.any(|(index, theirs)| members_at(*index).is_some_and(|ours| ours != *theirs))
     }
 
     /// The links to nodes whose incarnation differs from that in `roster`, the membership at
     /// `index`. Nodes admitted after `index` are skipped.
-    pub(crate) fn namesakes(&self, roster: &Roster, index: LogIndex) -> Vec<(NodeId, Link)> {
+    pub(crate) fn namesakes(&self, roster: &MemberTable, index: LogIndex) -> Vec<(NodeId, Link)> {
         let linked = self.seen.iter().filter_map(|(id, peer)| Some((*id, peer.link?, peer)));
         let is_another = |id, peer: &Peer| {
-            let card = roster.card(id);
+            let card = roster.get(id);
             peer.admitted <= index
                 && card.is_some_and(|card| card.member.incarnation != peer.incarnation)
         };
@@ -182,7 +182,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::membership::{Card, Founding};
+    use crate::membership::{InitialMembership, MemberInfo};
 
     fn member(id: u64, incarnation: u128) -> Member {
         Member { id: NodeId(id), incarnation }
@@ -190,15 +190,15 @@ mod tests {
 
     /// The view of a peer that was admitted at index `admitted` and knows the membership at
     /// `index`.
-    fn known(admitted: u64, index: u64, members: &[Member]) -> Known {
-        let founding = Founding::new(vec![member(1, 10)]).unwrap();
+    fn known(admitted: u64, index: u64, members: &[Member]) -> ClusterView {
+        let founding = InitialMembership::new(vec![member(1, 10)]).unwrap();
         let (admitted, index) = (LogIndex(admitted), LogIndex(index));
-        Known { founding, admitted, index, roster: roster(members) }
+        ClusterView { founding, admitted, index, roster: roster(members) }
     }
 
-    fn roster(members: &[Member]) -> Roster {
-        let card = |member| Card { member, address: String::new(), becomes_voter: false };
-        members.iter().fold(Roster::default(), |roster, member| roster.with(card(*member)))
+    fn roster(members: &[Member]) -> MemberTable {
+        let card = |member| MemberInfo { member, address: String::new(), becomes_voter: false };
+        members.iter().fold(MemberTable::default(), |roster, member| roster.with(card(*member)))
     }
 
     /// Regression: a node could not read the entry that grew the cluster from three members to

@@ -10,9 +10,9 @@ use state::bytes_reader::length_u32;
 use state::{CREDENTIAL_LEVEL, Command, Origin, encode_command, strip_credential};
 
 use crate::answers::shutting_down;
-use crate::peer_message::Relayed;
+use crate::peer_message::ForwardReply;
 use crate::waiters::Waiter;
-use crate::{Answer, Asker, Outbox, Proposal, Replica, Room, Stop};
+use crate::{Answer, Asker, Outbox, Proposal, Replica, SpaceNeed, Stop};
 
 /// An entry is proposed once it holds this many bytes. Further commands start a new entry.
 const ENTRY_BYTES_TARGET: usize = 256 << 10;
@@ -55,7 +55,12 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     }
 
     /// Returns the error with which a command of `bytes` bytes must be rejected, if any.
-    pub(crate) fn refusal(&self, bytes: usize, room: Room, level: u16) -> Option<protocol::Error> {
+    pub(crate) fn refusal(
+        &self,
+        bytes: usize,
+        room: SpaceNeed,
+        level: u16,
+    ) -> Option<protocol::Error> {
         if self.stop != Stop::No {
             return Some(shutting_down(Certainty::NotDone));
         }
@@ -106,7 +111,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                 self.way.proposed(entry.index, self.now);
                 self.waiters.proposed(entry, waiters);
                 for (position, asker) in askers {
-                    self.answer_asker(asker, Relayed::Placed { entry, position });
+                    self.answer_asker(asker, ForwardReply::Placed { entry, position });
                 }
             }
             Err(error) => {

@@ -9,7 +9,7 @@ use protocol::ErrorCode;
 use raft::{LogIndex, Micros, ReadError, ReadReady, ReadToken, RoleKind};
 use state::mutant::{self, Mutant};
 
-use crate::peer_message::Relayed;
+use crate::peer_message::ForwardReply;
 use crate::{Answer, Asker, Outbox, Replica, ReplyTo};
 
 /// How long a confirmed read on a follower waits for entries while the leader is reachable.
@@ -190,7 +190,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                 self.out.answer(reply_to, answer);
             }
             (Reader::Relayed(asker, _), Answer::Alive { ttl_ms }) => {
-                self.answer_asker(asker, Relayed::Alive { ttl_ms });
+                self.answer_asker(asker, ForwardReply::Alive { ttl_ms });
             }
             (Reader::Relayed(asker, _), Answer::Error(error)) => self.refuse_asker(asker, error),
             (Reader::Relayed(..), answer) => {

@@ -22,9 +22,9 @@ use state::{
 };
 
 use crate::answers::shutting_down;
-use crate::peer_message::{PeerMessage, Relay, Relayed};
+use crate::peer_message::{Forward, ForwardReply, PeerMessage};
 use crate::waiters::Waiter;
-use crate::{AcquireWait, Answer, Nodes, Outbox, Proposal, Replica, ReplyTo, Stop};
+use crate::{AcquireWait, Answer, KnownNodes, Outbox, Proposal, Replica, ReplyTo, Stop};
 
 /// Timeout for the leader's response and the entry's commit, while that leader remains the leader.
 const PATIENCE_US: u64 = 5_000_000;
@@ -212,7 +212,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             command = stripped.into();
         }
         let wait_ms = wait.map_or(0, |wait| wait.wait_ms.unwrap_or(u64::MAX));
-        self.relay(reply_to, level, Relay::Command { room, wait_ms, command });
+        self.relay(reply_to, level, Forward::Command { room, wait_ms, command });
     }
 
     /// Forwards a session keep-alive to the leader.
@@ -223,16 +223,16 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             let ttl_ms = session.ttl_ms;
             return self.out.answer(reply_to, Answer::Alive { ttl_ms });
         }
-        self.relay(reply_to, HISTORY_LEVEL, Relay::KeepAlive { session });
+        self.relay(reply_to, HISTORY_LEVEL, Forward::KeepAlive { session });
     }
 
     /// Requests the member list from the leader, which alone tracks replication lag.
     pub(crate) fn relay_members(&mut self, reply_to: ReplyTo) {
-        self.relay(reply_to, CREDENTIAL_LEVEL, Relay::Members);
+        self.relay(reply_to, CREDENTIAL_LEVEL, Forward::Members);
     }
 
     /// Sends a request to the leader, which must support feature level `level`.
-    fn relay(&mut self, reply_to: ReplyTo, level: u16, relay: Relay) {
+    fn relay(&mut self, reply_to: ReplyTo, level: u16, relay: Forward) {
         let bytes = relay.command_bytes();
         let (leader, link) = match self.reached_leader(level) {
             Ok(reached) if self.relays.has_room(bytes) => reached,
@@ -270,18 +270,18 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     }
 
     /// Handles the leader's response to a forwarded request.
-    pub(crate) fn handle_relayed(&mut self, from: NodeId, id: u64, relayed: Relayed) {
+    pub(crate) fn handle_relayed(&mut self, from: NodeId, id: u64, relayed: ForwardReply) {
         let Some(Asked { leader, .. }) = self.relays.asked.get(&id) else { return };
         if *leader != from {
             return;
         }
         match relayed {
-            Relayed::Placed { entry, position } => self.handle_place(id, entry, position),
-            Relayed::Alive { ttl_ms } => self.answer_relayed(id, Answer::Alive { ttl_ms }),
-            Relayed::Members(members) => {
+            ForwardReply::Placed { entry, position } => self.handle_place(id, entry, position),
+            ForwardReply::Alive { ttl_ms } => self.answer_relayed(id, Answer::Alive { ttl_ms }),
+            ForwardReply::Members(members) => {
                 self.answer_relayed(id, Answer::Reply(Box::new(Response::Members(members))));
             }
-            Relayed::Refused { code, retry_after_ms, message } => {
+            ForwardReply::Refused { code, retry_after_ms, message } => {
                 // These codes describe the remote node, and the client would attribute them to this
                 // one.
                 let is_its_own = matches!(code, ErrorCode::NotLeader | ErrorCode::ShuttingDown);
@@ -351,20 +351,20 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     }
 
     /// Handles a request that a peer forwarded to this node.
-    pub(crate) fn handle_relay(&mut self, asker: Asker, relay: Relay) {
+    pub(crate) fn handle_relay(&mut self, asker: Asker, relay: Forward) {
         let (room, wait_ms, command) = match relay {
-            Relay::Command { room, wait_ms, command } => (room, wait_ms, command),
-            Relay::KeepAlive { .. } if self.stop != Stop::No => {
+            Forward::Command { room, wait_ms, command } => (room, wait_ms, command),
+            Forward::KeepAlive { .. } if self.stop != Stop::No => {
                 return self.refuse_asker(asker, shutting_down(Certainty::NotDone));
             }
-            Relay::KeepAlive { session } => return self.reads.open_relayed(asker, session),
-            Relay::Scan { revision } => return self.scans.note(revision),
-            Relay::Members if self.raft.role() != RoleKind::Leader => {
+            Forward::KeepAlive { session } => return self.reads.open_relayed(asker, session),
+            Forward::Scan { revision } => return self.scans.note(revision),
+            Forward::Members if self.raft.role() != RoleKind::Leader => {
                 return self.refuse_asker(asker, self.not_leader());
             }
-            Relay::Members => {
-                let members = Box::new(self.members(&Nodes::default()));
-                return self.answer_asker(asker, Relayed::Members(members));
+            Forward::Members => {
+                let members = Box::new(self.members(&KnownNodes::default()));
+                return self.answer_asker(asker, ForwardReply::Members(members));
             }
         };
         let decoded = match open_command(&command) {
@@ -396,10 +396,10 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         assert_eq!(error.certainty, Certainty::NotDone, "peers treat a rejection as not executed");
         let protocol::Error { code, message, retry_after_ms, .. } = error;
         let retry_after_ms = retry_after_ms.unwrap_or(0);
-        self.answer_asker(asker, Relayed::Refused { code, retry_after_ms, message });
+        self.answer_asker(asker, ForwardReply::Refused { code, retry_after_ms, message });
     }
 
-    pub(crate) fn answer_asker(&mut self, asker: Asker, relayed: Relayed) {
+    pub(crate) fn answer_asker(&mut self, asker: Asker, relayed: ForwardReply) {
         let Asker { peer, link, id } = asker;
         self.out.send(peer, link, Lane::Urgent, PeerMessage::Relayed { id, relayed });
     }

@@ -20,7 +20,7 @@ pub struct Report {
     /// The storage engine's status.
     pub engine: engine::Status,
     /// The replica's counters.
-    pub tally: Tally,
+    pub tally: Counters,
     /// Time since this process last completed a checkpoint, or since the replica started.
     pub checkpoint_age: Micros,
     /// The size of the newest checkpoint, in bytes.
@@ -53,7 +53,7 @@ impl Check {
 
 /// Counters that a replica maintains for metrics.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Tally {
+pub struct Counters {
     /// The number of commands applied.
     pub commands: u64,
     /// The number of times that a different node became leader.
@@ -69,7 +69,7 @@ pub struct Tally {
     checkpoint_done: Micros,
 }
 
-impl Tally {
+impl Counters {
     pub(crate) fn leads(&mut self, leader: Option<NodeId>) {
         if leader.is_some() && leader != self.last_leader {
             self.leader_changes += u64::from(self.last_leader.is_some());
@@ -150,7 +150,7 @@ mod tests {
 
     #[test]
     fn leader_that_comes_back_after_an_election_without_a_winner_is_no_other_one() {
-        let mut tally = Tally::default();
+        let mut tally = Counters::default();
         for leader in [None, Some(1), None, Some(1), Some(2), None, Some(1)] {
             tally.leads(leader.map(NodeId));
         }

@@ -262,7 +262,7 @@ mod tests {
     use state::{CommandRef, EntryBuilder, LoadedValues, Origin, encode_command_ref};
 
     use super::*;
-    use crate::membership::{Member, Roster};
+    use crate::membership::{Member, MemberTable};
     use crate::{Answer, ClientId, ReplyTo};
 
     const LINK: Link = Link(3);
@@ -287,7 +287,7 @@ mod tests {
 
         fn leader(&mut self, _: Option<LeaderHint>) {}
 
-        fn members(&mut self, _: LogIndex, _: &Roster, _: Roster) {}
+        fn members(&mut self, _: LogIndex, _: &MemberTable, _: MemberTable) {}
 
         fn flush(&mut self) {}
     }

@@ -70,7 +70,7 @@ impl fmt::Display for Finding {
 
 /// The history of state reloads, which a process carries from one replica to the next.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Renewals {
+pub struct StateReloads {
     /// The number of state reloads.
     pub count: u64,
     /// Whether the last reload was caused by a hash mismatch, and no majority has confirmed the
@@ -135,7 +135,7 @@ pub(crate) struct SelfCheck {
     /// The number of completed passes over the state.
     passes: u64,
     found: Option<Finding>,
-    renewals: Renewals,
+    renewals: StateReloads,
 }
 
 impl SelfCheck {
@@ -178,7 +178,7 @@ impl SelfCheck {
 
 impl<D: Disk, O: Outbox> Replica<D, O> {
     /// Passes the process's history of state reloads to a new replica.
-    pub fn resume(&mut self, renewals: Renewals) {
+    pub fn resume(&mut self, renewals: StateReloads) {
         self.self_check.renewals = renewals;
     }
 
@@ -187,14 +187,14 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     ///
     /// The replica must be [stopped](Replica::is_stopped).
     pub fn ended(&self) -> Result<(), ReplicaError> {
-        let Renewals { count, is_disputed } = self.self_check.renewals;
+        let StateReloads { count, is_disputed } = self.self_check.renewals;
         match self.self_check.found {
             None => Ok(()),
             Some(Finding::Minority(index)) if is_disputed => Err(ReplicaError::Minority { index }),
             Some(Finding::Split(index)) if is_disputed => Err(ReplicaError::Split { index }),
             Some(finding) => {
                 let is_disputed = finding != Finding::Rotten;
-                let renewals = Renewals { count: count + 1, is_disputed };
+                let renewals = StateReloads { count: count + 1, is_disputed };
                 Err(ReplicaError::Quarantined { finding, renewals })
             }
         }

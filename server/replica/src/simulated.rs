@@ -6,7 +6,7 @@ use engine::disk::simulated::{SimDisk, SimFaults, SimHandle};
 use engine::{Identity, Options};
 use raft::{Micros, NodeId};
 
-use crate::membership::{Charter, Founding, Member};
+use crate::membership::{InitialMembership, LocalMembership, Member};
 use crate::{HistoryLimits, Input, Loader, Outbox, Replica, ReplicaError, ReplicaOptions};
 
 /// A replica and its simulated disk.
@@ -23,9 +23,9 @@ pub fn member(id: u64) -> Member {
 }
 
 /// Nodes 1 to `count`.
-pub fn charter(count: u64) -> Charter {
-    let founding = Founding::new((1..=count).map(member).collect());
-    Charter::of_founder(founding.expect("a few nodes with ids of their own"))
+pub fn charter(count: u64) -> LocalMembership {
+    let founding = InitialMembership::new((1..=count).map(member).collect());
+    LocalMembership::initial(founding.expect("a few nodes with ids of their own"))
 }
 
 impl<O: Outbox> Node<O> {

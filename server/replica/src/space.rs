@@ -21,7 +21,7 @@ use protocol::ErrorCode;
 use raft::Micros;
 use state::State;
 
-use crate::{Outbox, Replica, Room, Stop};
+use crate::{Outbox, Replica, SpaceNeed, Stop};
 
 /// The largest replication credit that a node grants its leader.
 const CREDIT_BYTES_MAX: u32 = 32 << 20;
@@ -89,9 +89,9 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     }
 
     /// Returns the error for a command of `bytes` bytes if there is no space for it.
-    pub(crate) fn lack_of_room(&self, bytes: usize, needs: Room) -> Option<protocol::Error> {
+    pub(crate) fn lack_of_room(&self, bytes: usize, needs: SpaceNeed) -> Option<protocol::Error> {
         let room = self.room();
-        if needs == Room::Needs && room != engine::Room::Plenty {
+        if needs == SpaceNeed::Needs && room != engine::Room::Plenty {
             return Some(protocol::Error::not_done(
                 ErrorCode::ResourceExhausted,
                 "no disk space for new data on the leader or on a majority of the nodes; free \

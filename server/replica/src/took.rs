@@ -16,7 +16,7 @@ const TURNS_MAX: usize = 4_096;
 
 /// The latency of a request by stage, in microseconds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Took {
+pub struct LatencyBreakdown {
     /// Time until the event loop proposed the request.
     pub turn: u64,
     /// Time spent waiting for the local disk.
@@ -87,14 +87,14 @@ impl Way {
 
     /// The breakdown for a command in the entry at `index` that arrived at `since` and is applied
     /// `now`.
-    fn took(&self, index: LogIndex, since: Micros, now: Micros) -> Took {
+    fn took(&self, index: LogIndex, since: Micros, now: Micros) -> LatencyBreakdown {
         let committed = self.committed.when(index).unwrap_or(now);
         // If another node proposed the entry, that time is attributed to the peers.
         let proposed = self.proposed.when(index).unwrap_or(since);
         // If a quorum committed the entry first, the request did not wait for the local disk.
         let durable = self.durable.when(index).filter(|at| *at <= committed).unwrap_or(proposed);
         let between = |from: Micros, to: Micros| to.0.saturating_sub(from.0);
-        Took {
+        LatencyBreakdown {
             turn: between(since, proposed),
             disk: between(proposed, durable),
             peers: between(durable, committed),
@@ -118,7 +118,10 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         if self.is_late(reply_to) {
             let peers = confirmed.0.saturating_sub(reply_to.since.0);
             let applying = self.now.0 - confirmed.0;
-            self.out.answer(reply_to, Answer::Took(Took { peers, applying, ..Took::default() }));
+            self.out.answer(
+                reply_to,
+                Answer::Took(LatencyBreakdown { peers, applying, ..LatencyBreakdown::default() }),
+            );
         }
     }
 
@@ -141,9 +144,9 @@ mod tests {
         way.committed(LogIndex(5), Micros(700));
         way.durable(LogIndex(5), Micros(800));
         let took = |index| way.took(LogIndex(index), Micros(100), Micros(1_000));
-        assert_eq!(took(4), Took { turn: 100, disk: 100, peers: 400, applying: 300 });
+        assert_eq!(took(4), LatencyBreakdown { turn: 100, disk: 100, peers: 400, applying: 300 });
         // A quorum stored this entry before the local disk did.
-        assert_eq!(took(5), Took { turn: 100, disk: 0, peers: 500, applying: 300 });
+        assert_eq!(took(5), LatencyBreakdown { turn: 100, disk: 0, peers: 500, applying: 300 });
         way.applied(LogIndex(5));
         assert!(
             way.proposed.0.is_empty() && way.durable.0.is_empty() && way.committed.0.is_empty()

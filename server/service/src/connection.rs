@@ -19,7 +19,7 @@ use parking_lot::{Mutex, RwLock};
 use protocol::{
     Error, ErrorCode, Frame, HANDSHAKE_BODY_BYTES_MAX, Hello, Limits, Login, Welcome, frame,
 };
-use replica::bootstrap::Founder;
+use replica::bootstrap::MembershipGate;
 use replica::membership::ClusterId;
 use replica::{Answer, ClientId, Input, ReplyTo};
 use state::State;
@@ -88,7 +88,7 @@ pub struct Shared {
     /// The table of connections.
     pub clients: Arc<Clients>,
     /// Who belongs to the cluster.
-    pub founder: Arc<Mutex<Founder>>,
+    pub founder: Arc<Mutex<MembershipGate>>,
     /// What reads look at.
     pub state: Arc<RwLock<State>>,
     /// Values that are in memory.

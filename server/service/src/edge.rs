@@ -7,7 +7,7 @@ use std::time::Duration;
 use parking_lot::{Mutex, RwLock};
 use protocol::{LeaderHint, Response};
 use raft::{Lane, Link, LogIndex, NodeId};
-use replica::membership::Roster;
+use replica::membership::MemberTable;
 use replica::peer_message::PeerMessage;
 use replica::{Answer, ClientId, Outbox, ReplyTo};
 use tokio::sync::{Notify, watch};
@@ -237,7 +237,7 @@ impl Outbox for ClientOutbox {
         self.clients.follow(leader);
     }
 
-    fn members(&mut self, _: LogIndex, _: &Roster, _: Roster) {}
+    fn members(&mut self, _: LogIndex, _: &MemberTable, _: MemberTable) {}
 
     fn flush(&mut self) {
         for queue in self.touched.drain(..) {

@@ -115,7 +115,7 @@ mod tests {
     use bytes::Bytes;
     use protocol::IfNotLeader;
     use raft::{Link, NodeId};
-    use replica::{ClientId, Proposal, ReplyTo, Room};
+    use replica::{ClientId, Proposal, ReplyTo, SpaceNeed};
 
     use super::*;
 
@@ -131,7 +131,7 @@ mod tests {
                 reply_to,
                 if_not_leader: IfNotLeader::Refuse,
                 command,
-                room: Room::Needs,
+                room: SpaceNeed::Needs,
                 wait: None,
                 level: 0,
             };

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
 use protocol::{Error, ErrorCode};
-use replica::bootstrap::Founder;
+use replica::bootstrap::MembershipGate;
 use replica::{Check, ClientId};
 use tls::Port;
 use tokio::net::{TcpListener, TcpStream};
@@ -31,7 +31,7 @@ pub enum Phase {
     /// Its log is being opened.
     Opening,
     /// The cluster is being formed; after that the state is loaded.
-    Founding(Arc<Mutex<Founder>>),
+    Founding(Arc<Mutex<MembershipGate>>),
     /// It serves.
     Serving(Arc<Shared>),
 }
@@ -51,25 +51,25 @@ impl Phase {
         let reason = || self.shared().err().unwrap_or_default();
         let mut checks = vec![Check::new("log", !matches!(self, Phase::Opening), reason)];
         if let Phase::Founding(founder) = self {
-            let is_member = founder.lock().known().is_some();
+            let is_member = founder.lock().view().is_some();
             checks.push(Check::new(if is_member { "state" } else { "member" }, false, reason));
         }
         checks
     }
 }
 
-fn founding_reason(founder: &Founder) -> String {
-    if founder.known().is_some() {
+fn founding_reason(founder: &MembershipGate) -> String {
+    if founder.view().is_some() {
         return "this node is loading its state".to_owned();
     }
-    if founder.joins() {
+    if founder.is_joining() {
         let id = founder.me().id;
         return format!(
             "this node is waiting to join the cluster: run `holdfast member add {id}`, or `member \
              replace {id}` if it replaces a member with that ID"
         );
     }
-    let missing: Vec<String> = founder.missing().iter().map(ToString::to_string).collect();
+    let missing: Vec<String> = founder.missing_peers().iter().map(ToString::to_string).collect();
     if missing.is_empty() {
         return "the cluster is bootstrapping".to_owned();
     }
@@ -145,7 +145,7 @@ async fn serve(
 #[cfg(test)]
 mod tests {
     use raft::NodeId;
-    use replica::bootstrap::{Heard, Part};
+    use replica::bootstrap::{HelloOutcome, LocalNode};
     use replica::membership::Member;
 
     use super::*;
@@ -160,8 +160,8 @@ mod tests {
     fn node_that_cannot_serve_yet_says_what_it_waits_for_now() {
         let founder = |id| {
             let listed = (1..=3).map(|id| (NodeId(id), String::new())).collect();
-            let part = Part { me: member(id), address: String::new(), listed, joins: false };
-            Founder::new(part, None)
+            let part = LocalNode { me: member(id), address: String::new(), listed, joins: false };
+            MembershipGate::new(part, None)
         };
         let others = founder;
         let founder = Arc::new(Mutex::new(founder(1)));
@@ -171,11 +171,11 @@ mod tests {
         let mut founding = None;
         for (id, then) in [(2, "waiting for nodes 3"), (3, "is bootstrapping")] {
             let hello = others(id).hello(NodeId(1), "");
-            founding = Some(founder.lock().hear(&hello).unwrap());
+            founding = Some(founder.lock().handle_hello(&hello).unwrap());
             assert!(reason().ends_with(then), "{}", reason());
         }
-        let Some(Heard::Found(charter)) = founding else { panic!("{founding:?}") };
-        founder.lock().chartered(&charter);
+        let Some(HelloOutcome::Found(charter)) = founding else { panic!("{founding:?}") };
+        founder.lock().become_member(&charter);
         assert_eq!(reason(), "this node is loading its state");
     }
 }

@@ -7,7 +7,7 @@ use protocol::{
     Certainty, Consistency, Error, ErrorCode, KeyRange, Operation, Request, Response, Scan,
     TRANSACTION_KEYS_MAX, TRANSACTION_RANGE_VALUES_BYTES_MAX, TRANSACTION_RANGE_VALUES_MAX, Watch,
 };
-use replica::{AcquireWait, MembersAsk, Room};
+use replica::{AcquireWait, MembersRequest, SpaceNeed};
 use state::{
     AbortReason, CommandRef, ExpectRef, LockTerms, Origin, Outcome, Wait, encode_command_ref,
     encode_lock_names, encode_operations,
@@ -32,7 +32,7 @@ pub enum Plan {
     /// Through the log.
     Write {
         /// Whether it needs room.
-        room: Room,
+        room: SpaceNeed,
         /// For an acquire that may wait.
         wait: Option<AcquireWait>,
         /// The feature level that the state must have.
@@ -52,7 +52,7 @@ pub enum Plan {
     /// What this node counts.
     Figures,
     /// About the members.
-    Members(MembersAsk),
+    Members(MembersRequest),
     /// At once.
     Ping,
 }
@@ -115,9 +115,11 @@ fn plan_into(request: Request, command: &mut Draft<'_>) -> Result<Plan, Error> {
     Ok(match request {
         Request::Ping => Plan::Ping,
         Request::Status => Plan::Status,
-        Request::Members => Plan::Members(MembersAsk::List),
-        Request::ChangeMembers(change) => plan_members(command.guard, MembersAsk::Change(change))?,
-        Request::Transfer { node } => plan_members(command.guard, MembersAsk::Transfer(node))?,
+        Request::Members => Plan::Members(MembersRequest::List),
+        Request::ChangeMembers(change) => {
+            plan_members(command.guard, MembersRequest::Change(change))?
+        }
+        Request::Transfer { node } => plan_members(command.guard, MembersRequest::Transfer(node))?,
         Request::SessionKeepAlive { session } => Plan::KeepAlive { session },
         Request::Get { consistency, key } => Plan::Read(Query::get(key, 0), consistency),
         Request::Range { consistency, range, limit, keys_only } => {
@@ -151,15 +153,15 @@ fn plan_into(request: Request, command: &mut Draft<'_>) -> Result<Plan, Error> {
         Request::Figures => Plan::Figures,
         Request::Compact { revision } => {
             let compact = CommandRef::Compact { revision, by_leader: false };
-            plan_write(protocol::Origin::NONE, Room::Frees, &compact, command)?
+            plan_write(protocol::Origin::NONE, SpaceNeed::Frees, &compact, command)?
         }
         Request::JumpAhead { number } => {
             let jump = CommandRef::JumpAhead { number };
-            plan_write(protocol::Origin::NONE, Room::Needs, &jump, command)?
+            plan_write(protocol::Origin::NONE, SpaceNeed::Needs, &jump, command)?
         }
         Request::KeepPlace { reader, revision } => {
             let keep = CommandRef::KeepPlace { reader: &reader, revision };
-            let room = if revision == 0 { Room::Frees } else { Room::Needs };
+            let room = if revision == 0 { SpaceNeed::Frees } else { SpaceNeed::Needs };
             plan_write(protocol::Origin::NONE, room, &keep, command)?
         }
         Request::Readers { consistency } => Plan::Read(Query::Readers, consistency),
@@ -176,22 +178,22 @@ fn plan_into(request: Request, command: &mut Draft<'_>) -> Result<Plan, Error> {
         }
         Request::LockRelease { origin: protocol::Origin::NONE, name, token } => {
             let revoke = CommandRef::LockRevoke { name: &name, token };
-            plan_write(protocol::Origin::NONE, Room::Frees, &revoke, command)?
+            plan_write(protocol::Origin::NONE, SpaceNeed::Frees, &revoke, command)?
         }
         Request::Put { origin, key, value } => {
             let put = CommandRef::Put { key: &key, value: &value };
-            plan_write(origin, Room::Needs, &put, command)?
+            plan_write(origin, SpaceNeed::Needs, &put, command)?
         }
         Request::Delete { origin, key } => {
-            plan_write(origin, Room::Frees, &CommandRef::Delete { key: &key }, command)?
+            plan_write(origin, SpaceNeed::Frees, &CommandRef::Delete { key: &key }, command)?
         }
         Request::DeleteRange { origin, range } => {
             let KeyRange { start, end } = &range;
             let delete = CommandRef::DeleteRange { start, end: end.as_deref() };
-            plan_write(origin, Room::Frees, &delete, command)?
+            plan_write(origin, SpaceNeed::Frees, &delete, command)?
         }
         Request::CompareAndSet { origin, key, expect, value } => {
-            let room = if value.is_some() { Room::Needs } else { Room::Frees };
+            let room = if value.is_some() { SpaceNeed::Needs } else { SpaceNeed::Frees };
             let (expect, value) = (expect_of(&expect), value.as_deref());
             let swap = CommandRef::CompareAndSet { key: &key, expect, value };
             plan_write(origin, room, &swap, command)?
@@ -201,15 +203,15 @@ fn plan_into(request: Request, command: &mut Draft<'_>) -> Result<Plan, Error> {
         }
         Request::SessionOpen { nonce, ttl_ms, label } => {
             let open = CommandRef::SessionOpen { ttl_ms, nonce, label: &label };
-            plan_write(protocol::Origin::NONE, Room::Needs, &open, command)?
+            plan_write(protocol::Origin::NONE, SpaceNeed::Needs, &open, command)?
         }
         Request::SessionClose { session } => {
             let close = CommandRef::SessionClose { session };
-            plan_write(protocol::Origin::NONE, Room::Frees, &close, command)?
+            plan_write(protocol::Origin::NONE, SpaceNeed::Frees, &close, command)?
         }
         Request::LockRelease { origin, name, token } => {
             let release = CommandRef::LockRelease { name: &name, token };
-            plan_write(origin, Room::Frees, &release, command)?
+            plan_write(origin, SpaceNeed::Frees, &release, command)?
         }
     })
 }
@@ -220,13 +222,13 @@ struct Draft<'a> {
     bytes: &'a mut BytesMut,
 }
 
-fn plan_members(guard: &Guard, ask: MembersAsk) -> Result<Plan, Error> {
+fn plan_members(guard: &Guard, ask: MembersRequest) -> Result<Plan, Error> {
     guard.check_admin().map(|()| Plan::Members(ask))
 }
 
 fn plan_write(
     origin: protocol::Origin,
-    room: Room,
+    room: SpaceNeed,
     command: &CommandRef<'_>,
     out: &mut Draft<'_>,
 ) -> Result<Plan, Error> {
@@ -244,7 +246,8 @@ fn plan_transaction(
     command: &mut Draft<'_>,
 ) -> Result<Plan, Error> {
     command.guard.check_reads(&operations)?;
-    let room = if operations.iter().any(Operation::stores) { Room::Needs } else { Room::Frees };
+    let room =
+        if operations.iter().any(Operation::stores) { SpaceNeed::Needs } else { SpaceNeed::Frees };
     let encoded = encode_operations(&operations);
     let transaction = CommandRef::Transaction { operations: &encoded };
     plan_write(origin, room, &transaction, command)?;
@@ -267,7 +270,7 @@ fn plan_acquire(
     };
     // Both a place in the queue and a grant are stored. If a withdrawal was refused, the lock would go to somebody who has stopped
     // waiting.
-    let room = if wait == protocol::Wait::NO_LONGER { Room::Frees } else { Room::Needs };
+    let room = if wait == protocol::Wait::NO_LONGER { SpaceNeed::Frees } else { SpaceNeed::Needs };
     let (name, others) = names.split_first().expect("the protocol wants at least one");
     let others = encode_lock_names(others.iter().map(Bytes::as_ref));
     let acquire = CommandRef::LockAcquire { name, others: &others, terms, wait: in_queue };
@@ -426,7 +429,7 @@ fn refused(code: ErrorCode, certainty: Certainty, message: &str) -> Response {
 mod tests {
     use super::*;
 
-    fn room_of(request: Request) -> Room {
+    fn room_of(request: Request) -> SpaceNeed {
         match plan(request, &Guard::default(), &mut BytesMut::new()) {
             Ok(Plan::Write { room, .. }) => room,
             other => panic!("{other:?}"),
@@ -462,7 +465,7 @@ mod tests {
             acquire(protocol::Wait::Millis(1)),
             Request::LockRelease { origin, name: bytes(), token: 1 },
         ];
-        assert!(stores.into_iter().all(|request| room_of(request) == Room::Needs));
-        assert!(frees.into_iter().all(|request| room_of(request) == Room::Frees));
+        assert!(stores.into_iter().all(|request| room_of(request) == SpaceNeed::Needs));
+        assert!(frees.into_iter().all(|request| room_of(request) == SpaceNeed::Frees));
     }
 }

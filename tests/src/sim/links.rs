@@ -11,8 +11,8 @@ use std::collections::BTreeMap;
 use bytes::{Bytes, BytesMut};
 use raft::{Lane, Link, LogIndex, NodeId};
 use replica::Input;
-use replica::bootstrap::{Founder, Heard, Refusal, Search};
-use replica::membership::{Charter, Roster};
+use replica::bootstrap::{DialScope, HelloOutcome, MembershipGate, Refusal};
+use replica::membership::{LocalMembership, MemberTable};
 use replica::peer_message::{
     BODY_BYTES_MAX, HELLO_BYTES_MAX, Hello, Parts, PeerMessage, decode, encode, keep_alive,
 };
@@ -37,14 +37,14 @@ pub enum LinkEvent {
     /// Send a keep-alive if the link has been idle.
     KeepAlive(ConnId),
     /// Dial more peers if there has been no leader for a while.
-    Search,
+    DialScope,
 }
 
 /// A handshake result that the process must act on.
 #[derive(Debug)]
 pub enum HandshakeEvent {
     /// This node has become a member and must persist its membership record.
-    Found(Charter),
+    Found(LocalMembership),
     /// The process must exit.
     Fatal(Refusal),
 }
@@ -76,7 +76,7 @@ struct Conn {
 /// All peer links of one process.
 #[derive(Debug)]
 pub struct Links {
-    founder: Founder,
+    founder: MembershipGate,
     advertise: String,
     peers: BTreeMap<NodeId, Peer>,
     conns: BTreeMap<ConnId, Conn>,
@@ -102,9 +102,9 @@ pub fn host_of(node: NodeId) -> Host {
 
 impl Links {
     /// Creates the links of a newly started process and schedules the first dials.
-    pub fn new(founder: Founder, advertise: String, now_us: u64, random: Random) -> Links {
+    pub fn new(founder: MembershipGate, advertise: String, now_us: u64, random: Random) -> Links {
         let mut links = Links {
-            later: vec![(now_us + SEARCH_US, LinkEvent::Search)],
+            later: vec![(now_us + SEARCH_US, LinkEvent::DialScope)],
             peers: BTreeMap::new(),
             founder,
             advertise,
@@ -128,18 +128,18 @@ impl Links {
     }
 
     /// This node's knowledge of the membership.
-    pub fn founder(&self) -> &Founder {
+    pub fn founder(&self) -> &MembershipGate {
         &self.founder
     }
 
     /// Notes that this node's membership record is durable.
-    pub fn chartered(&mut self, charter: &Charter) {
-        self.founder.chartered(charter);
+    pub fn become_member(&mut self, charter: &LocalMembership) {
+        self.founder.become_member(charter);
         self.dial_new();
     }
 
-    /// See [`Founder::members`].
-    pub fn members(&mut self, index: LogIndex, roster: &Roster, in_force: Roster) {
+    /// See [`MembershipGate::members`].
+    pub fn members(&mut self, index: LogIndex, roster: &MemberTable, in_force: MemberTable) {
         self.founder.members(index, roster, in_force);
         self.dial_new();
     }
@@ -160,24 +160,24 @@ impl Links {
         if others.any(|leader| self.is_linked(*leader)) { self.now_us } else { self.led_us }
     }
 
-    fn search(&self) -> Search {
+    fn search(&self) -> DialScope {
         if self.now_us < self.led_us() + SEARCH_US {
-            Search::Nobody
+            DialScope::Nobody
         } else if self.leader == Some(self.founder.me().id) {
-            Search::Members
+            DialScope::Members
         } else {
-            Search::Everybody
+            DialScope::Everybody
         }
     }
 
     /// All peers that this node knows of.
     pub fn known_peers(&self) -> Vec<NodeId> {
-        self.founder.dials(Search::Everybody, |_| false)
+        self.founder.dial_targets(DialScope::Everybody, |_| false)
     }
 
     /// The peers that should be dialled and whose address is known.
     fn dials(&self) -> Vec<NodeId> {
-        let mut dials = self.founder.dials(self.search(), |peer| self.is_linked(peer));
+        let mut dials = self.founder.dial_targets(self.search(), |peer| self.is_linked(peer));
         dials.retain(|id| self.founder.address(*id).is_some());
         dials
     }
@@ -197,7 +197,7 @@ impl Links {
     /// Whether this node dials `peer` first and retries more often. The member with the smaller id
     /// does, and so does a joining node.
     fn is_first(&self, peer: NodeId) -> bool {
-        peer > self.founder.me().id || self.founder.joins()
+        peer > self.founder.me().id || self.founder.is_joining()
     }
 
     /// Advances the links' clock.
@@ -216,9 +216,9 @@ impl Links {
             LinkEvent::Dial(peer) => self.dial(peer, network),
             LinkEvent::Check(conn) => self.check(conn, network),
             LinkEvent::KeepAlive(conn) => self.keep_alive(conn, network),
-            LinkEvent::Search => {
+            LinkEvent::DialScope => {
                 self.dial_new();
-                self.later.push((self.now_us + SEARCH_US, LinkEvent::Search));
+                self.later.push((self.now_us + SEARCH_US, LinkEvent::DialScope));
             }
         }
     }
@@ -315,7 +315,7 @@ impl Links {
 
     fn handle_hello(&mut self, id: ConnId, hello: &Hello, network: &mut Network) {
         let is_dialled = self.conns.get(&id).is_some_and(|conn| conn.is_dialled);
-        let heard = self.founder.hear(hello);
+        let heard = self.founder.handle_hello(hello);
         self.dial_new();
         let me = self.founder.me().id;
         let answers =
@@ -325,14 +325,14 @@ impl Links {
             self.send_hello(id, hello.from.id, network);
         }
         match heard {
-            Ok(Heard::Linked) => self.link(id, hello),
-            Ok(Heard::Later) => self.end(id, network),
-            Ok(Heard::Found(charter)) => {
+            Ok(HelloOutcome::Linked) => self.link(id, hello),
+            Ok(HelloOutcome::Later) => self.end(id, network),
+            Ok(HelloOutcome::Found(charter)) => {
                 self.handshake_events.push(HandshakeEvent::Found(charter));
                 self.end(id, network);
             }
             Err(refusal) => {
-                if refusal.is_fatal_for(me) && self.founder.known().is_some() {
+                if refusal.is_fatal_for(me) && self.founder.view().is_some() {
                     self.inputs.push(Input::Stop);
                 } else if refusal.is_fatal_for(me) {
                     self.handshake_events.push(HandshakeEvent::Fatal(refusal));

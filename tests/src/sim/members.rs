@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use raft::{LogIndex, Membership, NodeId, Raft, RoleKind, Voters};
-use replica::membership::{Member, Roster};
+use replica::membership::{Member, MemberTable};
 
 /// Counts of membership events, by name.
 pub type Changes = BTreeMap<&'static str, u64>;
@@ -51,9 +51,9 @@ impl Members {
     /// before the first membership is committed.
     pub fn contains(&self, member: Member) -> bool {
         let Some(membership) = self.committed() else { return true };
-        let roster = Roster::of(membership).unwrap_or_default();
+        let roster = MemberTable::from_membership(membership).unwrap_or_default();
         membership.contains(member.id)
-            && roster.card(member.id).is_some_and(|card| card.member == member)
+            && roster.get(member.id).is_some_and(|card| card.member == member)
     }
 
     /// Whether no member's log holds a membership that may still be committed.

@@ -14,13 +14,13 @@ use engine::{Engine, Identity, OnDamage, Recovered};
 use parking_lot::Mutex;
 use protocol::{LeaderHint, Limits};
 use raft::{Lane, Link, LogIndex, Membership, Micros, NodeId, RoleKind};
-use replica::bootstrap::{Founder, Part};
+use replica::bootstrap::{LocalNode, MembershipGate};
 use replica::log_store::MEMBERSHIP_KIND;
-use replica::membership::{Charter, Member, Roster};
+use replica::membership::{LocalMembership, Member, MemberTable};
 use replica::peer_message::PeerMessage;
 use replica::{
-    Answer, Finding, HistoryLimits, Input, Loader, Outbox, Renewals, Replica, ReplicaError,
-    ReplicaOptions, ReplyTo,
+    Answer, Finding, HistoryLimits, Input, Loader, Outbox, Replica, ReplicaError, ReplicaOptions,
+    ReplyTo, StateReloads,
 };
 use service::connection::{Seats, Shared};
 use service::edge::Clients;
@@ -58,7 +58,7 @@ pub struct SimOutbox {
     /// The current leader, and whether the connections still have to be notified of it.
     leader: Option<LeaderHint>,
     is_leader_changed: bool,
-    members: Option<(LogIndex, Roster, Roster)>,
+    members: Option<(LogIndex, MemberTable, MemberTable)>,
     closed: Vec<(NodeId, Link)>,
 }
 
@@ -80,7 +80,7 @@ impl Outbox for SimOutbox {
         self.is_leader_changed = true;
     }
 
-    fn members(&mut self, index: LogIndex, roster: &Roster, in_force: Roster) {
+    fn members(&mut self, index: LogIndex, roster: &MemberTable, in_force: MemberTable) {
         self.members = Some((index, roster.clone(), in_force));
     }
 
@@ -192,7 +192,7 @@ pub enum Exit {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum MachineRole {
     /// An initial member, which bootstraps the cluster.
-    Founder,
+    MembershipGate,
     /// Has an empty disk and waits to be added to the cluster.
     Joining,
     /// Was added to a running cluster.
@@ -229,7 +229,7 @@ pub struct Node {
     /// Memory limits of the current process.
     bounds: Bounds,
     /// The record of state reloads, handed to the next replica.
-    renewals: Renewals,
+    renewals: StateReloads,
 }
 
 /// A node's client address.
@@ -249,7 +249,7 @@ impl Node {
         let peers: Vec<NodeId> = (1..=plan.nodes as u64).map(NodeId).collect();
         Node {
             id: NodeId(at as u64 + 1),
-            machine_role: if at < plan.nodes { MachineRole::Founder } else { MachineRole::Retired },
+            machine_role: if at < plan.nodes { MachineRole::MembershipGate } else { MachineRole::Retired },
             peers,
             disk: SimDisk::new(random.number(), plan.disk.clone()),
             process: None,
@@ -265,7 +265,7 @@ impl Node {
             before: None,
             meta: None,
             bounds: Bounds::default(),
-            renewals: Renewals::default(),
+            renewals: StateReloads::default(),
         }
     }
 
@@ -416,7 +416,7 @@ impl Node {
         let charter = charter_of(&opened.engine)?;
         let founder = self.founder(&opened.engine, charter.as_ref());
         let links_random = self.random.split();
-        let charter = charter.or_else(|| founder.alone());
+        let charter = charter.or_else(|| founder.bootstrap_alone());
         let links = Links::new(founder, address_of(self.id), started_us, links_random);
         let (hard_state, last) = (&opened.recovered.hard_state, opened.recovered.last);
         ctx.oracle.started(self.id, (hard_state.term, hard_state.vote), last.index);
@@ -483,19 +483,19 @@ impl Node {
         heard.into_iter().any(|id| members.contains(id))
     }
 
-    fn founder(&self, engine: &Engine<Power>, charter: Option<&Charter>) -> Founder {
-        let part = Part {
+    fn founder(&self, engine: &Engine<Power>, charter: Option<&LocalMembership>) -> MembershipGate {
+        let part = LocalNode {
             me: Member { id: self.id, incarnation: engine.meta().incarnation },
             address: address_of(self.id),
             listed: self.peers.iter().map(|peer| (*peer, address_of(*peer))).collect(),
             joins: matches!(self.machine_role, MachineRole::Joining | MachineRole::Joined),
         };
-        Founder::new(part, charter)
+        MembershipGate::new(part, charter)
     }
 
     /// Starts serving as a member: persists the membership record if it is new, and builds the
     /// replica.
-    fn serve(&mut self, charter: &Charter, ctx: &mut Context) -> Result<(), Exit> {
+    fn serve(&mut self, charter: &LocalMembership, ctx: &mut Context) -> Result<(), Exit> {
         let Some(process) = &mut self.process else { return Ok(()) };
         let Phase::Founding { mut engine, recovered, loader } =
             std::mem::replace(&mut process.phase, Phase::Ended)
@@ -503,11 +503,11 @@ impl Node {
             unreachable!("a process starts serving only once");
         };
         let fuse = process.fuse.clone();
-        if process.links.founder().known().is_none() {
+        if process.links.founder().view().is_none() {
             engine
                 .set_application_meta(charter.encode())
                 .map_err(|error| exit_of(&fuse, &error))?;
-            process.links.chartered(charter);
+            process.links.become_member(charter);
         }
         if self.machine_role == MachineRole::Joining {
             self.machine_role = MachineRole::Joined;
@@ -921,12 +921,12 @@ fn check_state(state: &State, ctx: &mut Context) -> Result<(), String> {
 }
 
 /// The node's stored membership record, if it is a member.
-fn charter_of(engine: &Engine<Power>) -> Result<Option<Charter>, Exit> {
+fn charter_of(engine: &Engine<Power>) -> Result<Option<LocalMembership>, Exit> {
     let stored = &engine.meta().application;
     if stored.is_empty() {
         return Ok(None);
     }
-    Charter::decode(stored).map(Some).map_err(|error| Exit::Failed(error.to_string()))
+    LocalMembership::decode(stored).map(Some).map_err(|error| Exit::Failed(error.to_string()))
 }
 
 /// Whether a disk fault can cause `error`. Committed entries must always decode and apply.

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use hyper::StatusCode;
 use protocol::{MemberRole, MemberStatus, Members, NodeStatus, PeerState, PeerStatus, Response};
-use replica::{Answer, Input, MembersAsk, Nodes, ReplyTo};
+use replica::{Answer, Input, KnownNodes, MembersRequest, ReplyTo};
 use serde_json::{Value, json};
 use support::json::role_name;
 use tokio::time::timeout;
@@ -33,8 +33,8 @@ impl Admin {
     async fn members_from_leader(&self) -> Option<Box<Members>> {
         let shared = self.phase.read().shared().ok()?;
         let presence = shared.clients.enter(self.next_client_id());
-        let (reply_to, nodes) = (ReplyTo::new(presence.client, 0), Nodes::default());
-        shared.inbox.push(Input::Members { reply_to, ask: MembersAsk::ListViaLeader, nodes });
+        let (reply_to, nodes) = (ReplyTo::new(presence.client, 0), KnownNodes::default());
+        shared.inbox.push(Input::Members { reply_to, ask: MembersRequest::ListViaLeader, nodes });
         loop {
             presence.queue.ready().await;
             let mut answers = Vec::new();

@@ -2,7 +2,7 @@
 
 use engine::Latencies;
 use protocol::Role;
-use replica::{Report, Tally};
+use replica::{Counters, Report};
 use service::counters::Class;
 use support::json::role_name;
 
@@ -250,8 +250,9 @@ pub(crate) const METRICS: &[Metric] = &[
         labels: &["result"],
         help: "Checkpoints since the node started, by result: `ok` or `failed`",
         read: |at| {
-            let counts =
-                |tally: &Tally| [("ok", tally.checkpoints), ("failed", tally.checkpoints_failed)];
+            let counts = |tally: &Counters| {
+                [("ok", tally.checkpoints), ("failed", tally.checkpoints_failed)]
+            };
             let counts = at.report.iter().flat_map(|report| counts(&report.tally));
             of_each(counts, |(result, count)| Sample::of([&result], count))
         },

@@ -21,7 +21,7 @@ const MEMBERS: u8 = 3;
 
 /// Whether a command adds data. Such commands are rejected first when the disk fills up.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Room {
+pub enum SpaceNeed {
     /// The command stores data.
     Needs,
     /// The command only deletes data, releases a lock or closes a session.
@@ -30,11 +30,11 @@ pub enum Room {
 
 /// A client request that is forwarded to the leader.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Relay {
+pub enum Forward {
     /// Proposes a command.
     Command {
         /// Whether the command needs disk space.
-        room: Room,
+        room: SpaceNeed,
         /// How long a lock acquire may wait, in milliseconds; 0 for other commands.
         wait_ms: u64,
         /// The command, encoded as in a log entry.
@@ -58,7 +58,7 @@ pub enum Relay {
 
 /// The leader's response to a forwarded request.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Relayed {
+pub enum ForwardReply {
     /// The command is in the leader's log. The forwarding node learns the outcome by applying the
     /// entry.
     Placed {
@@ -85,32 +85,32 @@ pub enum Relayed {
     },
 }
 
-impl Relay {
+impl Forward {
     /// The size of the forwarded command; 0 for other requests.
     pub fn command_bytes(&self) -> usize {
-        if let Relay::Command { command, .. } = self { command.len() } else { 0 }
+        if let Forward::Command { command, .. } = self { command.len() } else { 0 }
     }
 
     /// Appends the request to `body`, and its command, uncopied, to `tail`.
     pub(super) fn encode_into(&self, body: &mut Vec<u8>, tail: &mut Vec<Bytes>) {
         match self {
-            Relay::Command { room, wait_ms, command } => {
+            Forward::Command { room, wait_ms, command } => {
                 body.push(match room {
-                    Room::Needs => COMMAND_THAT_NEEDS_ROOM,
-                    Room::Frees => COMMAND_THAT_FREES,
+                    SpaceNeed::Needs => COMMAND_THAT_NEEDS_ROOM,
+                    SpaceNeed::Frees => COMMAND_THAT_FREES,
                 });
                 put_u64(body, *wait_ms);
                 tail.push(command.clone());
             }
-            Relay::KeepAlive { session } => {
+            Forward::KeepAlive { session } => {
                 body.push(KEEP_ALIVE);
                 put_u64(body, *session);
             }
-            Relay::Scan { revision } => {
+            Forward::Scan { revision } => {
                 body.push(SCAN);
                 put_u64(body, *revision);
             }
-            Relay::Members => {
+            Forward::Members => {
                 body.push(LIST_MEMBERS);
                 put_u64(body, 0);
             }
@@ -118,50 +118,50 @@ impl Relay {
     }
 
     /// Decodes the rest of `frame`, starting at the position of `reader`.
-    pub(super) fn decode(frame: &Bytes, mut reader: Reader<'_>) -> Result<Relay, Malformed> {
+    pub(super) fn decode(frame: &Bytes, mut reader: Reader<'_>) -> Result<Forward, Malformed> {
         const WHAT: &str = "relayed request";
         let (kind, number) = (reader.u8(WHAT)?, reader.u64(WHAT)?);
         let room = match kind {
-            COMMAND_THAT_NEEDS_ROOM => Room::Needs,
-            COMMAND_THAT_FREES => Room::Frees,
+            COMMAND_THAT_NEEDS_ROOM => SpaceNeed::Needs,
+            COMMAND_THAT_FREES => SpaceNeed::Frees,
             KEEP_ALIVE => {
                 reader.finish(WHAT)?;
-                return Ok(Relay::KeepAlive { session: number });
+                return Ok(Forward::KeepAlive { session: number });
             }
             SCAN => {
                 reader.finish(WHAT)?;
-                return Ok(Relay::Scan { revision: number });
+                return Ok(Forward::Scan { revision: number });
             }
             LIST_MEMBERS if number == 0 => {
                 reader.finish(WHAT)?;
-                return Ok(Relay::Members);
+                return Ok(Forward::Members);
             }
             _ => return Err(Malformed { what: WHAT }),
         };
         let command = frame.slice(frame.len() - reader.remaining()..);
-        Ok(Relay::Command { room, wait_ms: number, command })
+        Ok(Forward::Command { room, wait_ms: number, command })
     }
 }
 
-impl Relayed {
+impl ForwardReply {
     pub(super) fn encode_into(&self, body: &mut Vec<u8>) {
         match self {
-            Relayed::Placed { entry, position } => {
+            ForwardReply::Placed { entry, position } => {
                 body.push(PLACED);
                 put_log_id(body, *entry);
                 body.extend_from_slice(&position.to_le_bytes());
             }
-            Relayed::Alive { ttl_ms } => {
+            ForwardReply::Alive { ttl_ms } => {
                 body.push(ALIVE);
                 put_u64(body, *ttl_ms);
             }
-            Relayed::Members(members) => {
+            ForwardReply::Members(members) => {
                 let mut frame = BytesMut::new();
                 Response::Members(members.clone()).encode_into(0, &mut frame);
                 body.push(MEMBERS);
                 body.extend_from_slice(&frame[HEADER_BYTES..]);
             }
-            Relayed::Refused { code, retry_after_ms, message } => {
+            ForwardReply::Refused { code, retry_after_ms, message } => {
                 body.push(REFUSED);
                 body.extend_from_slice(&code.to_u16().to_le_bytes());
                 body.extend_from_slice(&retry_after_ms.to_le_bytes());
@@ -170,22 +170,23 @@ impl Relayed {
         }
     }
 
-    pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Relayed, Malformed> {
+    pub(super) fn decode(reader: &mut Reader<'_>) -> Result<ForwardReply, Malformed> {
         const WHAT: &str = "response to a relayed request";
         match reader.u8(WHAT)? {
-            PLACED => {
-                Ok(Relayed::Placed { entry: log_id(reader, WHAT)?, position: reader.u32(WHAT)? })
-            }
-            ALIVE => Ok(Relayed::Alive { ttl_ms: reader.u64(WHAT)? }),
+            PLACED => Ok(ForwardReply::Placed {
+                entry: log_id(reader, WHAT)?,
+                position: reader.u32(WHAT)?,
+            }),
+            ALIVE => Ok(ForwardReply::Alive { ttl_ms: reader.u64(WHAT)? }),
             MEMBERS => {
                 let body = Bytes::copy_from_slice(reader.bytes(reader.remaining(), WHAT)?);
                 let Ok(Response::Members(members)) = Response::decode(kind::MEMBER_LIST, body)
                 else {
                     return Err(Malformed { what: WHAT });
                 };
-                Ok(Relayed::Members(members))
+                Ok(ForwardReply::Members(members))
             }
-            REFUSED => Ok(Relayed::Refused {
+            REFUSED => Ok(ForwardReply::Refused {
                 code: ErrorCode::from_u16(reader.u16(WHAT)?),
                 retry_after_ms: reader.u32(WHAT)?,
                 message: reader.string(WHAT)?.to_owned(),
@@ -202,12 +203,12 @@ mod tests {
     #[test]
     fn member_list_request_and_response_have_fixed_bytes() {
         let mut body = Vec::new();
-        Relay::Members.encode_into(&mut body, &mut Vec::new());
+        Forward::Members.encode_into(&mut body, &mut Vec::new());
         assert_eq!(body, [4, 0, 0, 0, 0, 0, 0, 0, 0]);
         let frame = Bytes::from(body);
-        assert_eq!(Relay::decode(&frame, Reader::new(&frame)), Ok(Relay::Members));
+        assert_eq!(Forward::decode(&frame, Reader::new(&frame)), Ok(Forward::Members));
 
-        let response = Relayed::Members(Box::new(Members {
+        let response = ForwardReply::Members(Box::new(Members {
             leader: 7,
             changing: false,
             election_quorum: 2,
@@ -218,9 +219,9 @@ mod tests {
         let mut body = Vec::new();
         response.encode_into(&mut body);
         assert_eq!(body, [3, 7, 0, 0, 0, 0, 0, 0, 0, 0, 2, 2, 0, 0, 0, 0, 0, 0, 0, 0]);
-        assert_eq!(Relayed::decode(&mut Reader::new(&body)), Ok(response));
+        assert_eq!(ForwardReply::decode(&mut Reader::new(&body)), Ok(response));
         for length in 0..body.len() {
-            assert!(Relayed::decode(&mut Reader::new(&body[..length])).is_err(), "{length}");
+            assert!(ForwardReply::decode(&mut Reader::new(&body[..length])).is_err(), "{length}");
         }
     }
 }

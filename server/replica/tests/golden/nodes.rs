@@ -10,11 +10,11 @@ use engine::{Identity, OnDamage, Opened, Options};
 use protocol::{IfNotLeader, LeaderHint};
 use raft::{Lane, Link, LogIndex, Micros, NodeId};
 use replica::log_store::MEMBERSHIP_KIND;
-use replica::membership::{Charter, Known, Roster};
+use replica::membership::{ClusterView, LocalMembership, MemberTable};
 use replica::peer_message::PeerMessage;
 use replica::{
     Answer, ClientId, HistoryLimits, Input, Loader, Outbox, Proposal, Replica, ReplicaError,
-    ReplicaOptions, ReplyTo, Room,
+    ReplicaOptions, ReplyTo, SpaceNeed,
 };
 use state::{Command, Origin, Outcome, State, ValueRef, encode_command};
 
@@ -43,7 +43,7 @@ impl Outbox for RecordingOutbox {
 
     fn leader(&mut self, _: Option<LeaderHint>) {}
 
-    fn members(&mut self, _: LogIndex, _: &Roster, _: Roster) {}
+    fn members(&mut self, _: LogIndex, _: &MemberTable, _: MemberTable) {}
 
     fn flush(&mut self) {}
 }
@@ -55,11 +55,11 @@ struct Running {
     /// starts.
     start: u64,
     incarnation: u128,
-    known: Known,
+    known: ClusterView,
 }
 
 /// The nodes of a set, running or stopped.
-pub(crate) struct Nodes {
+pub(crate) struct KnownNodes {
     disks: BTreeMap<u64, SimDisk>,
     running: BTreeMap<u64, Running>,
     /// The errors with which nodes have stopped.
@@ -69,9 +69,9 @@ pub(crate) struct Nodes {
     requests: u64,
 }
 
-impl Nodes {
+impl KnownNodes {
     /// Creates the disks of all nodes without starting any.
-    pub(crate) fn of(set: &Set) -> Nodes {
+    pub(crate) fn of(set: &Set) -> KnownNodes {
         let disk = |(id, files): (u64, Vec<(String, Vec<u8>)>)| {
             let disk = SimDisk::new(id, SimFaults::none());
             for (path, bytes) in &files {
@@ -81,7 +81,7 @@ impl Nodes {
         };
         let disks = set.nodes().into_iter().map(disk).collect();
         let (running, stopped) = (BTreeMap::new(), BTreeMap::new());
-        Nodes { disks, running, stopped, now_us: 0, starts: 0, requests: 0 }
+        KnownNodes { disks, running, stopped, now_us: 0, starts: 0, requests: 0 }
     }
 
     pub(crate) fn ids(&self) -> Vec<u64> {
@@ -127,7 +127,7 @@ impl Nodes {
     }
 
     /// Steps until `probe` returns `Some`. Panics after one minute of simulated time.
-    pub(crate) fn run_until<T>(&mut self, mut probe: impl FnMut(&mut Nodes) -> Option<T>) -> T {
+    pub(crate) fn run_until<T>(&mut self, mut probe: impl FnMut(&mut KnownNodes) -> Option<T>) -> T {
         for _ in 0..60_000 {
             if let Some(found) = probe(self) {
                 return found;
@@ -200,7 +200,7 @@ impl Nodes {
         let mut encoded = BytesMut::new();
         encode_command(origin, command, &mut encoded);
         let reply_to = self.reply_to();
-        let (command, room) = (encoded.freeze(), Room::Frees);
+        let (command, room) = (encoded.freeze(), SpaceNeed::Frees);
         self.push(
             id,
             Input::Propose(Proposal {
@@ -286,7 +286,8 @@ fn open(id: u64, start: u64, disk: SimHandle) -> Running {
     let opened = engine::open_with(disk, path, options, identity, &mut loader);
     let Opened { engine, recovered, .. } = opened.expect("an earlier release's directory opens");
     let incarnation = engine.meta().incarnation;
-    let charter = Charter::decode(&engine.meta().application).expect("the node was a member");
+    let charter =
+        LocalMembership::decode(&engine.meta().application).expect("the node was a member");
     let options = ReplicaOptions {
         history: Some(HistoryLimits::default()),
         raft: raft::Config { entry_bytes_max, ..raft::Config::new(NodeId(id)) },
@@ -298,8 +299,8 @@ fn open(id: u64, start: u64, disk: SimHandle) -> Running {
     let replica =
         Replica::new(options, engine, (&recovered, loader), &charter, RecordingOutbox::default());
     let replica = replica.expect("an earlier release's directory recovers");
-    let Charter { founding, admitted, .. } = charter;
-    let (index, roster) = (LogIndex(0), Roster::of_founders(&founding));
-    let known = Known { founding, admitted, index, roster };
+    let LocalMembership { founding, admitted, .. } = charter;
+    let (index, roster) = (LogIndex(0), MemberTable::initial(&founding));
+    let known = ClusterView { founding, admitted, index, roster };
     Running { replica, inbox: Vec::new(), start, incarnation, known }
 }

@@ -9,11 +9,12 @@ use engine::disk::simulated::{SimDisk, SimFaults, SimHandle};
 use engine::{Identity, OnDamage, Opened, Options};
 use protocol::{IfNotLeader, LeaderHint};
 use raft::{DoubtId, Lane, Link, LogIndex, Message, Micros, NodeId};
-use replica::membership::{self, Charter, Founding, Roster};
+use replica::membership::{self, InitialMembership, LocalMembership, MemberTable};
 use replica::peer_message::PeerMessage;
 use replica::{
-    AcquireWait, Answer, ClientId, Finding, HistoryLimits, Input, Loader, MembersAsk, Nodes,
-    Outbox, Proposal, Replica, ReplicaError, ReplicaOptions, ReplyTo, Room, Took,
+    AcquireWait, Answer, ClientId, Finding, HistoryLimits, Input, KnownNodes, LatencyBreakdown,
+    Loader, MembersRequest, Outbox, Proposal, Replica, ReplicaError, ReplicaOptions, ReplyTo,
+    SpaceNeed,
 };
 use state::{Command, Origin, Outcome, Wait, encode_command};
 
@@ -25,7 +26,7 @@ pub(crate) struct Sent {
     messages: Vec<(NodeId, PeerMessage)>,
     answers: BTreeMap<u64, Answer>,
     /// The latency breakdowns of slow replies, by request.
-    took: BTreeMap<u64, Took>,
+    took: BTreeMap<u64, LatencyBreakdown>,
     closed: Vec<NodeId>,
     /// The offsets of the snapshot chunks that this node requested.
     pulls: Vec<u64>,
@@ -50,7 +51,7 @@ impl Sent {
     }
 
     /// The latency breakdown of a request, if it was slow.
-    pub(crate) fn took(&self, request: u64) -> Option<Took> {
+    pub(crate) fn took(&self, request: u64) -> Option<LatencyBreakdown> {
         self.took.get(&request).copied()
     }
 
@@ -98,7 +99,7 @@ impl Outbox for Sent {
 
     fn leader(&mut self, _: Option<LeaderHint>) {}
 
-    fn members(&mut self, _: LogIndex, _: &Roster, _: Roster) {}
+    fn members(&mut self, _: LogIndex, _: &MemberTable, _: MemberTable) {}
 
     fn flush(&mut self) {}
 }
@@ -260,7 +261,11 @@ impl Cluster {
     pub(crate) fn rebuild(&mut self, id: u64) {
         let disk = SimDisk::new(id, SimFaults::none());
         let doubt = Some(DoubtId(7));
-        let charter = Charter { admitted: LogIndex(1), doubt, ..Charter::of_founder(founding()) };
+        let charter = LocalMembership {
+            admitted: LogIndex(1),
+            doubt,
+            ..LocalMembership::initial(founding())
+        };
         let mut engine = open(id, &disk, self.settings).0.engine;
         engine.set_application_meta(charter.encode()).expect("no fault is injected");
         self.member(id).disk = disk;
@@ -299,12 +304,12 @@ impl Cluster {
 
     /// Submits a command to a node and returns the request ID.
     pub(crate) fn propose(&mut self, id: u64, origin: Origin, command: &Command) -> u64 {
-        self.propose_waiting(id, origin, command, (Room::Needs, None))
+        self.propose_waiting(id, origin, command, (SpaceNeed::Needs, None))
     }
 
     /// Submits a command that needs no disk space, and returns the request ID.
     pub(crate) fn propose_freeing(&mut self, id: u64, command: &Command) -> u64 {
-        self.propose_waiting(id, Origin::NONE, command, (Room::Frees, None))
+        self.propose_waiting(id, Origin::NONE, command, (SpaceNeed::Frees, None))
     }
 
     pub(crate) fn disk(&mut self, id: u64) -> &SimDisk {
@@ -317,7 +322,7 @@ impl Cluster {
         let command = Command::acquire(name.clone(), Wait::Queue);
         let Origin { session, sequence, .. } = origin;
         let wait = AcquireWait { session, sequence, name, wait_ms: Some(wait_ms) };
-        self.propose_waiting(id, origin, &command, (Room::Needs, Some(wait)))
+        self.propose_waiting(id, origin, &command, (SpaceNeed::Needs, Some(wait)))
     }
 
     fn propose_waiting(
@@ -325,7 +330,7 @@ impl Cluster {
         id: u64,
         origin: Origin,
         command: &Command,
-        (room, wait): (Room, Option<AcquireWait>),
+        (room, wait): (SpaceNeed, Option<AcquireWait>),
     ) -> u64 {
         let mut encoded = BytesMut::new();
         encode_command(origin, command, &mut encoded);
@@ -356,8 +361,8 @@ impl Cluster {
     }
 
     /// Submits a membership request and returns the request ID.
-    pub(crate) fn ask(&mut self, id: u64, ask: MembersAsk) -> u64 {
-        let (reply_to, nodes) = (self.reply_to(), Nodes::default());
+    pub(crate) fn ask(&mut self, id: u64, ask: MembersRequest) -> u64 {
+        let (reply_to, nodes) = (self.reply_to(), KnownNodes::default());
         self.push(id, Input::Members { reply_to, ask, nodes });
         reply_to.request
     }
@@ -417,9 +422,9 @@ fn up(peer: u64, link: Link) -> Input {
     Input::PeerUp { peer: NodeId(peer), incarnation, known: None, link, advertise }
 }
 
-fn founding() -> Founding {
-    let founder = |id| identity::Member { id: NodeId(id), incarnation: u128::from(id) };
-    Founding::new((1..=3).map(founder).collect()).expect("valid initial members")
+fn founding() -> InitialMembership {
+    let founder = |id| membership::Member { id: NodeId(id), incarnation: u128::from(id) };
+    InitialMembership::new((1..=3).map(founder).collect()).expect("valid initial members")
 }
 
 fn open(id: u64, disk: &SimDisk, settings: Settings) -> (Opened<SimHandle>, Loader) {
@@ -443,14 +448,14 @@ fn start(id: u64, disk: SimDisk, settings: Settings) -> Member {
         raft: raft::Config { entry_bytes_max: 128 << 10, ..raft::Config::new(NodeId(id)) },
         checkpoint_interval_bytes: settings.interval_bytes,
         advertise: format!("node-{id}"),
-        cluster_id: identity::ClusterId(7),
+        cluster_id: membership::ClusterId(7),
         seed: id,
     };
     let (Opened { engine, recovered, .. }, loader) = open(id, &disk, settings);
     let stored = &engine.meta().application;
     let charter = match stored.as_slice() {
-        [] => Charter::of_founder(founding()),
-        stored => Charter::decode(stored).expect("the stored record is valid"),
+        [] => LocalMembership::initial(founding()),
+        stored => LocalMembership::decode(stored).expect("the stored record is valid"),
     };
     let replica = Replica::new(options, engine, (&recovered, loader), &charter, Sent::default());
     let peers = (1..=3).filter(|peer| *peer != id);

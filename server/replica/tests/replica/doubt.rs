@@ -8,12 +8,12 @@ use engine::disk::simulated::OpKind;
 use protocol::{Certainty, ErrorCode, MemberChange};
 use raft::{Link, LogIndex, Message, Micros, NodeId, Round};
 use replica::peer_message::PeerMessage;
-use replica::{Answer, Input, MembersAsk, ReplicaError};
+use replica::{Answer, Input, MembersRequest, ReplicaError};
 
 use crate::cluster::Cluster;
 
 fn remove(cluster: &mut Cluster, leader: u64, node: u64) -> Answer {
-    let request = cluster.ask(leader, MembersAsk::Change(MemberChange::Remove { node }));
+    let request = cluster.ask(leader, MembersRequest::Change(MemberChange::Remove { node }));
     cluster.answer(leader, request)
 }
 

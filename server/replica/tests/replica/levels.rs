@@ -3,7 +3,7 @@
 use bytes::{Bytes, BytesMut};
 use protocol::{ErrorCode, IfNotLeader};
 use raft::RoleKind;
-use replica::{Answer, Input, Proposal, Room};
+use replica::{Answer, Input, Proposal, SpaceNeed};
 use state::{Command, HISTORY_LEVEL, Origin, Outcome, encode_command};
 
 use crate::cluster::Cluster;
@@ -14,7 +14,7 @@ fn propose(cluster: &mut Cluster, leader: u64) -> Answer {
     let place = Command::KeepPlace { reader: Bytes::from_static(b"reader"), revision: 1 };
     encode_command(Origin::NONE, &place, &mut command);
     let (reply_to, command) = (cluster.reply_to(), command.freeze());
-    let (room, wait, level) = (Room::Needs, None, HISTORY_LEVEL);
+    let (room, wait, level) = (SpaceNeed::Needs, None, HISTORY_LEVEL);
     cluster.push(
         leader,
         Input::Propose(Proposal {

@@ -22,9 +22,9 @@ use bytes::Bytes;
 use cluster::Cluster;
 use protocol::{Certainty, ErrorCode, IfNotLeader, MemberChange, Response};
 use raft::{AppendOutcome, Link, LogIndex, Message, NodeId, PeerReport, RoleKind};
-use replica::membership::{Card, Member};
+use replica::membership::{Member, MemberInfo};
 use replica::peer_message::PeerMessage;
-use replica::{Answer, Input, MembersAsk, Nodes, Took};
+use replica::{Answer, Input, KnownNodes, LatencyBreakdown, MembersRequest};
 use state::{Command, Origin, Outcome, Wait};
 
 /// Returns a cluster in which one session holds the lock, its leader, and a second session.
@@ -97,7 +97,8 @@ fn late_answer_comes_with_where_its_time_went() {
     assert!(matches!(cluster.answer(leader, late), Answer::Outcome(Outcome::Put { .. })));
     let sent = cluster.node(leader).outbox();
     assert_eq!(sent.took(prompt), None);
-    let Took { turn, disk, peers, applying } = sent.took(late).expect("the request was slow");
+    let LatencyBreakdown { turn, disk, peers, applying } =
+        sent.took(late).expect("the request was slow");
     assert!(peers > 600_000 && turn + disk + applying < 50_000, "{:?}", sent.took(late));
 }
 
@@ -216,9 +217,9 @@ fn member_is_not_said_to_wait_for_its_own_place() {
     let (mut cluster, leader) = Cluster::led();
     for (incarnation, waiting) in [(2, vec![]), (9, vec![2])] {
         let member = Member { id: NodeId(2), incarnation };
-        let card = Card { member, address: String::new(), becomes_voter: true };
-        let nodes = Nodes { joining: vec![card], ..Nodes::default() };
-        let (reply_to, ask) = (cluster.reply_to(), MembersAsk::List);
+        let card = MemberInfo { member, address: String::new(), becomes_voter: true };
+        let nodes = KnownNodes { joining: vec![card], ..KnownNodes::default() };
+        let (reply_to, ask) = (cluster.reply_to(), MembersRequest::List);
         cluster.push(leader, Input::Members { reply_to, ask, nodes });
         let Answer::Reply(reply) = cluster.answer(leader, reply_to.request) else {
             panic!("the leader did not list the members")
@@ -237,7 +238,7 @@ fn node_answers_reads_by_itself_only_while_nobody_else_has_a_vote() {
         // Retry until the previous membership change has completed.
         loop {
             let (reply_to, change) = (cluster.reply_to(), MemberChange::Remove { node });
-            let (ask, nodes) = (MembersAsk::Change(change), Nodes::default());
+            let (ask, nodes) = (MembersRequest::Change(change), KnownNodes::default());
             cluster.push(leader, Input::Members { reply_to, ask, nodes });
             let Answer::Error(error) = cluster.answer(leader, reply_to.request) else { break };
             assert_eq!(error.code, ErrorCode::Unavailable, "{error}");

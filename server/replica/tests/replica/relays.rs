@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use protocol::{Certainty, ErrorCode, IfNotLeader};
 use raft::{Link, LogId, NodeId, RoleKind, Term};
-use replica::peer_message::{PeerMessage, Relay, Relayed};
-use replica::{Answer, Input, Room};
+use replica::peer_message::{Forward, ForwardReply, PeerMessage};
+use replica::{Answer, Input, SpaceNeed};
 use state::{Command, Outcome};
 
 use crate::cluster::Cluster;
@@ -278,8 +278,11 @@ fn leader_of_an_older_release_is_asked_for_nothing() {
 #[test]
 fn command_that_is_none_closes_the_link_of_the_peer_that_relays_it() {
     let (mut cluster, leader, follower) = relaying();
-    let relay =
-        Relay::Command { room: Room::Needs, wait_ms: 0, command: Bytes::from_static(b"put") };
+    let relay = Forward::Command {
+        room: SpaceNeed::Needs,
+        wait_ms: 0,
+        command: Bytes::from_static(b"put"),
+    };
     let (from, message) = (NodeId(follower), PeerMessage::Relay { id: 1, relay });
     cluster.push(leader, Input::Peer { from, link: Link(1), message });
     cluster.step();
@@ -298,7 +301,7 @@ fn place_in_an_entry_of_another_term_is_not_taken_for_its_own() {
     }
     for input in &mut places {
         if let Input::Peer { message: PeerMessage::Relayed { relayed, .. }, .. } = input
-            && let Relayed::Placed { entry: LogId { term, .. }, .. } = relayed
+            && let ForwardReply::Placed { entry: LogId { term, .. }, .. } = relayed
         {
             *term = Term(term.0 - 1);
         }

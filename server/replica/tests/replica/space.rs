@@ -7,7 +7,7 @@ use std::sync::{Arc, LazyLock};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use protocol::{Certainty, ErrorCode};
-use replica::{Answer, MembersAsk};
+use replica::{Answer, MembersRequest};
 use state::{Command, Origin, Outcome};
 
 use crate::cluster::Cluster;
@@ -177,7 +177,7 @@ fn deletes_that_free_nothing_go_on_on_a_full_disk() {
 /// Starts a leadership transfer to a partitioned node, so that the transfer times out.
 fn hand_over_in_vain(cluster: &mut Cluster, leader: u64, target: u64) {
     cluster.cut_off(target);
-    let request = cluster.ask(leader, MembersAsk::Transfer(Some(target)));
+    let request = cluster.ask(leader, MembersRequest::Transfer(Some(target)));
     let answer = cluster.answer(leader, request);
     assert!(matches!(answer, Answer::Reply(_)), "{answer:?}");
 }

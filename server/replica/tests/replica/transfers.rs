@@ -1,12 +1,12 @@
 //! Responses to leadership transfer requests.
 
 use protocol::{ErrorCode, Response};
-use replica::{Answer, MembersAsk};
+use replica::{Answer, MembersRequest};
 
 use crate::cluster::Cluster;
 
 fn transfer(cluster: &mut Cluster, leader: u64, node: u64) -> Result<(), ErrorCode> {
-    let request = cluster.ask(leader, MembersAsk::Transfer(Some(node)));
+    let request = cluster.ask(leader, MembersRequest::Transfer(Some(node)));
     let answer = cluster.answer(leader, request);
     if let Answer::Error(error) = answer {
         return Err(error.code);

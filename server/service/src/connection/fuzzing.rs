@@ -10,7 +10,7 @@ use protocol::{
     HANDSHAKE_BODY_BYTES_MAX, Hello, Limits, Operation, Origin, Request, Response, Welcome, frame,
     kind,
 };
-use replica::bootstrap::{Founder, Part};
+use replica::bootstrap::{LocalNode, MembershipGate};
 use replica::simulated::{Node, charter, member};
 use replica::{ClientId, Input};
 use state::{Grant, Record, ResourceKind, Verb, Verbs, prefix_end};
@@ -162,9 +162,13 @@ impl Server {
         let inbox = Arc::new(Inbox::default());
         let clients = Arc::new(Clients::default());
         let charter = charter(1);
-        let part =
-            Part { me: member(1), address: String::new(), listed: BTreeMap::new(), joins: false };
-        let founder = Arc::new(Mutex::new(Founder::new(part, Some(&charter))));
+        let part = LocalNode {
+            me: member(1),
+            address: String::new(),
+            listed: BTreeMap::new(),
+            joins: false,
+        };
+        let founder = Arc::new(Mutex::new(MembershipGate::new(part, Some(&charter))));
         let node = Node::start(1, ClientOutbox::new(Arc::clone(&clients)));
         let shared = Arc::new(Shared {
             inbox,

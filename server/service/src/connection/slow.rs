@@ -1,7 +1,7 @@
 //! Tells the log of requests that took long, without a key or a value.
 
 use raft::Micros;
-use replica::Took;
+use replica::LatencyBreakdown;
 
 use super::conversation::Conversation;
 use super::inflight::Asked;
@@ -10,7 +10,7 @@ use crate::wire::Wire;
 
 impl<W: Wire> Conversation<W> {
     /// The answer to a request comes late, which had arrived at the replica then.
-    pub(super) fn tell_slow(&self, asked: Option<Asked>, since: Micros, took: Took) {
+    pub(super) fn tell_slow(&self, asked: Option<Asked>, since: Micros, took: LatencyBreakdown) {
         let tallies = &self.shared.clients.tallies;
         let now = tallies.requests.last_turn();
         let Some((asked, left_out)) = asked.zip(tallies.slow.pace.may_tell(now)) else { return };
@@ -36,7 +36,11 @@ impl<W: Wire> Conversation<W> {
         if asked.since.0 > 0 && now.0.saturating_sub(asked.since.0) >= tallies.slow.from_us {
             let disk = now.0.saturating_sub(fetched.0);
             let peers = fetched.0.saturating_sub(asked.since.0);
-            self.tell_slow(Some(asked), asked.since, Took { disk, peers, ..Took::default() });
+            self.tell_slow(
+                Some(asked),
+                asked.since,
+                LatencyBreakdown { disk, peers, ..LatencyBreakdown::default() },
+            );
         }
     }
 }

@@ -12,7 +12,7 @@ use engine::disk::offline::OfflineDisk;
 use engine::disk::open::{Backend, open_disk};
 use engine::{DirLock, InspectLock, Meta};
 use raft::{DoubtId, LogIndex};
-use replica::membership::Charter;
+use replica::membership::LocalMembership;
 use serde_json::json;
 use support::random::random;
 use tokio::time::Instant;
@@ -194,14 +194,14 @@ pub(super) fn force_vote(args: &ForceVoteArgs) -> Result<Exit, Failure> {
 }
 
 /// Reads `META` and the membership record in it, without modifying the directory.
-fn read_membership(dir: &Path) -> Result<(Meta, Charter), Failure> {
+fn read_membership(dir: &Path) -> Result<(Meta, LocalMembership), Failure> {
     let _lock = InspectLock::acquire_with(dir, &mut lock_wait::print_wait)
         .map_err(|error| Failure::failed(error.to_string()))?;
     let of_dir = |error: &dyn Display| Failure::failed(format!("{}: {error}", dir.display()));
     let disk = OfflineDisk::open(dir, |_| {}).map_err(|error| of_dir(&error))?;
     let meta = engine::read_meta(disk, dir);
     let meta = meta.map_err(|error| Failure::failed(error.to_string()))?;
-    let charter = Charter::decode(&meta.application).map_err(|error| of_dir(&error))?;
+    let charter = LocalMembership::decode(&meta.application).map_err(|error| of_dir(&error))?;
     Ok((meta, charter))
 }
 
@@ -228,18 +228,19 @@ fn lock(dir: &Path) -> Result<DirLock, Failure> {
 fn change(
     dir: &Path,
     _lock: &DirLock,
-    change: impl FnOnce(&mut Meta, &mut Charter),
+    change: impl FnOnce(&mut Meta, &mut LocalMembership),
 ) -> Result<(), Failure> {
     let failed = |error: &dyn Display| Failure::failed(error.to_string());
     let (disk, _) = open_disk(dir, Backend::Syscall).map_err(|error| failed(&error))?;
     let mut member = Ok(());
-    let changed = engine::change_meta(disk, dir, |meta| match Charter::decode(&meta.application) {
-        Ok(mut charter) => {
-            change(meta, &mut charter);
-            meta.application = charter.encode();
-        }
-        Err(error) => member = Err(Failure::failed(format!("{}: {error}", dir.display()))),
-    });
+    let changed =
+        engine::change_meta(disk, dir, |meta| match LocalMembership::decode(&meta.application) {
+            Ok(mut charter) => {
+                change(meta, &mut charter);
+                meta.application = charter.encode();
+            }
+            Err(error) => member = Err(Failure::failed(format!("{}: {error}", dir.display()))),
+        });
     changed.map_err(|error| failed(&error))?;
     member
 }

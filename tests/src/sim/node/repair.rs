@@ -5,7 +5,7 @@ use std::path::Path;
 use engine::HoleFate;
 use engine::format::META_PATH;
 use raft::{DoubtId, LogIndex, NodeId};
-use replica::membership::Charter;
+use replica::membership::LocalMembership;
 
 use super::Node;
 use crate::sim::corruption::durable_copy;
@@ -54,8 +54,8 @@ impl Node {
         self.disk.clear_pending_faults();
         self.disk.write_file(META_PATH, backup);
         let changed = engine::change_meta(self.disk.handle(), Path::new("simulated"), |meta| {
-            let mut charter =
-                Charter::decode(&meta.application).expect("the backup has a membership record");
+            let mut charter = LocalMembership::decode(&meta.application)
+                .expect("the backup has a membership record");
             charter.doubt = Some(doubt);
             charter.admitted = charter.admitted.max(LogIndex(1));
             meta.log_id = log_id;

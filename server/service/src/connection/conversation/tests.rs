@@ -10,7 +10,7 @@ use engine::{Append, Engine, Event, Identity, Options};
 use parking_lot::{Mutex, RwLock};
 use protocol::{Item, Limits, RangeItem, frame};
 use raft::NodeId;
-use replica::bootstrap::{Founder, Part};
+use replica::bootstrap::{LocalNode, MembershipGate};
 use replica::membership::{ClusterId, Member};
 use state::{
     CommandRef, EntryBuilder, HISTORY_LEVEL, LoadedValues, Origin, encode_command_ref, encode_raise,
@@ -91,10 +91,10 @@ fn node_after(puts: impl IntoIterator<Item = (Vec<u8>, Vec<u8>)>) -> Arc<Shared>
 }
 
 /// Of a node without peers.
-fn founder() -> Arc<Mutex<Founder>> {
+fn founder() -> Arc<Mutex<MembershipGate>> {
     let me = Member { id: NodeId(1), incarnation: 1 };
-    let part = Part { me, address: String::new(), listed: BTreeMap::new(), joins: false };
-    Arc::new(Mutex::new(Founder::new(part, None)))
+    let part = LocalNode { me, address: String::new(), listed: BTreeMap::new(), joins: false };
+    Arc::new(Mutex::new(MembershipGate::new(part, None)))
 }
 
 fn get(key: &'static [u8]) -> Request {
