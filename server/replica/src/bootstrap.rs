@@ -640,7 +640,7 @@ mod tests {
     #[test]
     fn configured_address_is_tried_beside_that_of_the_membership() {
         let [mut a, two, _] = cluster();
-        let moved = MemberInfo { address: "old:1".to_owned(), ..get(2) };
+        let moved = MemberInfo { address: "old:1".to_owned(), ..card(2) };
         a.members(
             LogIndex(9),
             &a.view().unwrap().roster.with(moved.clone()),
@@ -687,7 +687,7 @@ mod tests {
         four.members(
             LogIndex(0),
             &founders,
-            founders.with(MemberInfo { address: String::new(), ..get(5) }),
+            founders.with(MemberInfo { address: String::new(), ..card(5) }),
         );
         assert_eq!(four.dial_targets(DialScope::Nobody, nobody), [NodeId(5)]);
         assert_eq!(four.address(NodeId(5)), Some("n5:1"));

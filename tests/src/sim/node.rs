@@ -249,7 +249,11 @@ impl Node {
         let peers: Vec<NodeId> = (1..=plan.nodes as u64).map(NodeId).collect();
         Node {
             id: NodeId(at as u64 + 1),
-            machine_role: if at < plan.nodes { MachineRole::MembershipGate } else { MachineRole::Retired },
+            machine_role: if at < plan.nodes {
+                MachineRole::MembershipGate
+            } else {
+                MachineRole::Retired
+            },
             peers,
             disk: SimDisk::new(random.number(), plan.disk.clone()),
             process: None,
