@@ -6,7 +6,7 @@
 //!
 //! Invariants:
 //! - An entry is applied completely or, if it is invalid, not at all. If applying takes several
-//!   [steps](Portion), readers see each command either completely or not at all.
+//!   [steps](ApplyBudget), readers see each command either completely or not at all.
 //! - The revision starts at 1 and increases by one for each command that changes a key. Only an
 //!   explicit revision bump increases it otherwise.
 //! - The cluster time is the maximum time of all applied entries, so it never decreases.

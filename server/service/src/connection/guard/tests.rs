@@ -54,7 +54,7 @@ fn guard_with((verb, over): Need) -> Guard {
         Record::Grant { role: "r", grant },
     ];
     let keys = records.map(Record::to_key);
-    let rights = Rights::of(keys.iter().map(|key| (key.as_slice(), 7)));
+    let rights = AccessControl::of(keys.iter().map(|key| (key.as_slice(), 7)));
     let user = rights.user_id("u").unwrap();
     let granted = rights.permissions_of(user).cloned();
     let caller = Caller::User { name: "u".to_owned(), proof: Proof::Password { revision: 7 } };
