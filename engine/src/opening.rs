@@ -696,7 +696,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_names_of_our_own_shape_are_touched() {
+    fn only_canonical_file_names_are_recognized() {
         for name in ["0.seg", "0000000g.seg", "00000001.seg.bak", "00000001", "0000000A.seg"] {
             assert!(slot_number(name).is_none(), "{name}");
         }

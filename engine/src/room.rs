@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn what_frees_space_is_paced_by_checkpoints() {
+    fn low_space_budget_is_renewed_by_checkpoints() {
         let mut gauge = Gauge::new(SLOT);
         assert_eq!(gauge.observe(Reading { is_starved: false, ..starved(5 * SLOT) }), None);
         assert_eq!(gauge.observe(starved(6 * SLOT)), Some(Room::Low), "counted from here on");
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_further_slot_the_rest_of_the_open_one_is_kept() {
+    fn rest_of_active_segment_is_reserved_when_no_slot_is_left() {
         let mut gauge = Gauge::new(SLOT);
         let reading = Reading { is_exhausted: true, open_bytes_left: SLOT / 4, ..starved(0) };
         assert_eq!(gauge.observe(reading), Some(Room::Low));

@@ -109,7 +109,7 @@ fn write(file: FileId, page: usize, byte: u8, sync: WriteSync) -> Op {
     Op::Write { file, offset: (page * PAGE) as u64, buf: filled(1, byte), sync }
 }
 
-fn written_bytes_come_back(mut bench: Bench) {
+fn written_bytes_are_read_back(mut bench: Bench) {
     let file = bench.create("a");
     bench.write(file, 0, 7);
     bench.run(write(file, 1, 8, WriteSync::Deferred)).unwrap();
@@ -127,7 +127,7 @@ fn written_bytes_come_back(mut bench: Bench) {
     assert_eq!(bench.read(again, 0, 4), expected);
 }
 
-fn many_operations_in_flight_end_once_each(mut bench: Bench) {
+fn each_concurrent_operation_completes_once(mut bench: Bench) {
     const COUNT: usize = 300;
     let file = bench.create("a");
     let classes = [
@@ -154,7 +154,7 @@ fn many_operations_in_flight_end_once_each(mut bench: Bench) {
     }
 }
 
-fn a_read_beyond_the_end_is_short(mut bench: Bench) {
+fn read_past_end_is_short(mut bench: Bench) {
     let file = bench.create("a");
     bench.write(file, 0, 1);
     bench.write(file, 1, 2);
@@ -163,7 +163,7 @@ fn a_read_beyond_the_end_is_short(mut bench: Bench) {
     assert_eq!(bench.read(file, 80, 1), []);
 }
 
-fn an_open_finds_what_its_mode_expects_or_fails(mut bench: Bench) {
+fn open_enforces_its_mode(mut bench: Bench) {
     let error = bench.try_open("a", OpenMode::Existing).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::NotFound);
     bench.create("a");
@@ -174,7 +174,7 @@ fn an_open_finds_what_its_mode_expects_or_fails(mut bench: Bench) {
     assert_eq!(error.kind(), ErrorKind::NotFound);
 }
 
-fn a_size_is_set_up_and_down(mut bench: Bench) {
+fn allocate_grows_and_shrinks_file(mut bench: Bench) {
     let file = bench.create("a");
     for pages in [16, 3, 5, 0, 1] {
         let bytes = (pages * PAGE) as u64;
@@ -185,7 +185,7 @@ fn a_size_is_set_up_and_down(mut bench: Bench) {
     assert_eq!(bench.read(file, 0, 2), [0; PAGE]);
 }
 
-fn names_are_made_changed_listed_and_removed(mut bench: Bench) {
+fn files_are_created_renamed_listed_and_removed(mut bench: Bench) {
     bench.run(Op::MakeDir { path: "seg".to_owned() }).unwrap();
     bench.run(Op::MakeDir { path: "seg".to_owned() }).unwrap();
     bench.run(Op::SyncDir { path: String::new() }).unwrap();
@@ -204,7 +204,7 @@ fn names_are_made_changed_listed_and_removed(mut bench: Bench) {
     assert_eq!(bench.disk.list("none").unwrap_err().kind(), ErrorKind::NotFound);
 }
 
-fn what_is_not_there_is_not_found(mut bench: Bench) {
+fn missing_path_is_not_found(mut bench: Bench) {
     let (from, to) = ("none".to_owned(), "other".to_owned());
     assert_eq!(bench.kind_of(Op::Rename { from, to }), ErrorKind::NotFound);
     assert_eq!(bench.kind_of(Op::Remove { path: "none".to_owned() }), ErrorKind::NotFound);
@@ -213,7 +213,7 @@ fn what_is_not_there_is_not_found(mut bench: Bench) {
     assert_eq!(bench.kind_of(Op::MakeDir { path: "file".to_owned() }), ErrorKind::NotADirectory);
 }
 
-fn names_outside_the_directory_are_refused(mut bench: Bench) {
+fn paths_outside_directory_are_rejected(mut bench: Bench) {
     let bad = || "../x".to_owned();
     let mode = OpenMode::CreateNew;
     for op in [
@@ -230,7 +230,7 @@ fn names_outside_the_directory_are_refused(mut bench: Bench) {
     assert_eq!(bench.disk.list("").unwrap(), Vec::<String>::new());
 }
 
-fn a_closed_file_is_gone_and_its_name_is_not_used_again(mut bench: Bench) {
+fn closed_file_id_is_invalid_and_not_reused(mut bench: Bench) {
     let file = bench.create("a");
     bench.run(Op::Close { file }).unwrap();
     for op in [
@@ -246,7 +246,7 @@ fn a_closed_file_is_gone_and_its_name_is_not_used_again(mut bench: Bench) {
     assert_ne!(again, file);
 }
 
-fn files_come_and_go_by_the_thousand(mut bench: Bench) {
+fn many_files_can_be_created_and_removed(mut bench: Bench) {
     for round in 0..1_500_u32 {
         let file = bench.create("a");
         if round % 100 == 0 {
@@ -258,7 +258,7 @@ fn files_come_and_go_by_the_thousand(mut bench: Bench) {
     assert_eq!(bench.disk.list("").unwrap(), Vec::<String>::new());
 }
 
-fn a_wake_before_the_wait_is_not_lost(mut bench: Bench) {
+fn wake_before_wait_is_not_lost(mut bench: Bench) {
     let waker = bench.disk.waker();
     for timeout in [None, Some(Duration::MAX), None] {
         waker.wake();
@@ -268,7 +268,7 @@ fn a_wake_before_the_wait_is_not_lost(mut bench: Bench) {
 }
 
 /// In each of 2,000 rounds, the waiting thread can continue only after a wake-up.
-fn a_wake_from_another_thread_ends_the_wait(mut bench: Bench) {
+fn wake_from_another_thread_interrupts_wait(mut bench: Bench) {
     const ROUNDS: u64 = 2_000;
     let waker = bench.disk.waker();
     let rung = Arc::new(AtomicU64::new(0));
@@ -293,7 +293,7 @@ fn a_wake_from_another_thread_ends_the_wait(mut bench: Bench) {
 }
 
 /// Concurrent wake-ups and completions must not mask each other.
-fn writes_go_on_while_others_wake(mut bench: Bench) {
+fn writes_complete_during_concurrent_wakes(mut bench: Bench) {
     let file = bench.create("a");
     let waker = bench.disk.waker();
     let (stop, stopped) = mpsc::channel::<()>();
@@ -312,7 +312,7 @@ fn writes_go_on_while_others_wake(mut bench: Bench) {
 }
 
 /// Runs long enough for completions to arrive at every point of the polling loop.
-fn completions_that_race_with_the_owner_are_all_seen(mut bench: Bench) {
+fn completions_racing_with_poll_are_not_lost(mut bench: Bench) {
     const INFLIGHT: usize = 4;
     const COUNT: usize = 3_000;
     let file = bench.create("a");
@@ -344,7 +344,7 @@ fn completions_that_race_with_the_owner_are_all_seen(mut bench: Bench) {
     }
 }
 
-fn a_wait_ends_at_its_timeout(mut bench: Bench) {
+fn wait_returns_on_timeout(mut bench: Bench) {
     bench.disk.wait(Some(Duration::from_millis(2)));
     bench.disk.wait(Some(Duration::ZERO));
     let mut out = Vec::new();
@@ -352,7 +352,7 @@ fn a_wait_ends_at_its_timeout(mut bench: Bench) {
     assert!(out.is_empty());
 }
 
-fn an_idle_disk_moves_to_another_thread(mut bench: Bench) {
+fn idle_disk_can_move_to_another_thread(mut bench: Bench) {
     let file = bench.create("a");
     bench.write(file, 0, 1);
     let mut bench = std::thread::spawn(move || {
@@ -368,7 +368,7 @@ fn an_idle_disk_moves_to_another_thread(mut bench: Bench) {
     assert_eq!(bench.read(file, 0, 4), expected);
 }
 
-fn a_dropped_disk_leaves_whole_writes(mut bench: Bench) {
+fn dropped_disk_leaves_no_partial_writes(mut bench: Bench) {
     let file = bench.create("a");
     bench.run(Op::Allocate { file, bytes: 64 * PAGE as u64 }).unwrap();
     for page in 0..64 {
@@ -391,23 +391,23 @@ macro_rules! suite {
         mod $backend {
             use super::*;
             suite!(@tests $make;
-                written_bytes_come_back
-                many_operations_in_flight_end_once_each
-                a_read_beyond_the_end_is_short
-                an_open_finds_what_its_mode_expects_or_fails
-                a_size_is_set_up_and_down
-                names_are_made_changed_listed_and_removed
-                what_is_not_there_is_not_found
-                names_outside_the_directory_are_refused
-                a_closed_file_is_gone_and_its_name_is_not_used_again
-                files_come_and_go_by_the_thousand
-                a_wake_before_the_wait_is_not_lost
-                a_wake_from_another_thread_ends_the_wait
-                writes_go_on_while_others_wake
-                completions_that_race_with_the_owner_are_all_seen
-                a_wait_ends_at_its_timeout
-                an_idle_disk_moves_to_another_thread
-                a_dropped_disk_leaves_whole_writes
+                written_bytes_are_read_back
+                each_concurrent_operation_completes_once
+                read_past_end_is_short
+                open_enforces_its_mode
+                allocate_grows_and_shrinks_file
+                files_are_created_renamed_listed_and_removed
+                missing_path_is_not_found
+                paths_outside_directory_are_rejected
+                closed_file_id_is_invalid_and_not_reused
+                many_files_can_be_created_and_removed
+                wake_before_wait_is_not_lost
+                wake_from_another_thread_interrupts_wait
+                writes_complete_during_concurrent_wakes
+                completions_racing_with_poll_are_not_lost
+                wait_returns_on_timeout
+                idle_disk_can_move_to_another_thread
+                dropped_disk_leaves_no_partial_writes
             );
         }
     };
@@ -445,7 +445,7 @@ suite!(syscall_inline_commits, syscall_inline);
 suite!(simulated, |_| Ok(Box::new(SimDisk::new(1, SimFaults::none()).handle())));
 
 #[test]
-fn real_files_are_their_owners_alone_and_links_are_not_followed() {
+fn files_are_owner_only_and_symlinks_are_not_followed() {
     use std::os::unix::fs::{MetadataExt, symlink};
     for make in [uring, syscall] {
         let dir = tempfile::tempdir().unwrap();
@@ -460,7 +460,7 @@ fn real_files_are_their_owners_alone_and_links_are_not_followed() {
 }
 
 #[test]
-fn a_disk_says_what_it_is() {
+fn disk_reports_backend_and_direct_io() {
     let dir = tempfile::tempdir().unwrap();
     let disk = syscall(dir.path(), PageCache::Use).unwrap();
     assert_eq!((disk.backend(), disk.is_direct()), ("syscall", false));
@@ -470,7 +470,7 @@ fn a_disk_says_what_it_is() {
 }
 
 #[test]
-fn a_disk_may_move_to_another_thread_unless_that_would_end_its_operations() {
+fn disk_works_on_another_thread_after_may_move() {
     for make in [uring, syscall] {
         let dir = tempfile::tempdir().unwrap();
         let Ok(mut disk) = make(dir.path(), PageCache::Avoid) else { continue };
@@ -496,7 +496,7 @@ fn a_disk_may_move_to_another_thread_unless_that_would_end_its_operations() {
 /// Regression: with deferred completions, io_uring sometimes raised no signal for operations that
 /// completed together.
 #[test]
-fn an_owner_that_waits_for_the_signal_alone_misses_no_completion() {
+fn signal_is_raised_for_every_completion() {
     use engine::disk::open::{Backend, open_disk};
     use engine::disk::signal::Signal;
     use rustix::event::{Timespec, epoll};

@@ -63,18 +63,18 @@ fn expected() -> Option<&'static str> {
 }
 
 #[test]
-fn automatic_choice_uses_system_calls_where_the_ring_is_forbidden_and_says_so() {
-    run_forbidden("under_the_filter_automatic_choice_is_system_calls");
+fn auto_backend_falls_back_when_io_uring_is_forbidden() {
+    run_forbidden("under_seccomp_auto_backend_falls_back");
 }
 
 #[test]
-fn a_forbidden_ring_that_is_asked_for_by_name_is_refused() {
-    run_forbidden("under_the_filter_a_ring_by_name_is_refused");
+fn explicit_io_uring_fails_when_forbidden() {
+    run_forbidden("under_seccomp_explicit_io_uring_fails");
 }
 
 #[test]
 #[ignore = "run under a filter by another test"]
-fn under_the_filter_automatic_choice_is_system_calls() {
+fn under_seccomp_auto_backend_falls_back() {
     let Some(expected) = expected() else { return };
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let _lock = DirLock::acquire(dir.path()).unwrap();
@@ -111,7 +111,7 @@ fn append<D: engine::disk::Disk>(disk: D, dir: &Path, round: u64) -> &'static st
 
 #[test]
 #[ignore = "run under a filter by another test"]
-fn under_the_filter_a_ring_by_name_is_refused() {
+fn under_seccomp_explicit_io_uring_fails() {
     let Some(expected) = expected() else { return };
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let error = open_disk(dir.path(), Backend::Uring).err().unwrap();

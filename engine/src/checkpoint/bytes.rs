@@ -381,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn a_body_of_any_length_comes_back() {
+    fn body_of_any_length_round_trips() {
         let full = CHECKPOINT_BLOCK_BODY_BYTES;
         for bytes in [0, 1, 4064, 4065, full - 1, full, full + 1, 3 * full] {
             let body: Vec<u8> = (0u8..251).cycle().take(bytes).collect();
@@ -392,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn a_table_of_slots_comes_back_and_is_padded() {
+    fn slot_table_round_trips_and_is_padded() {
         for count in 0..10 {
             let slots: Vec<u32> = (0..count).map(|slot| slot * 7).collect();
             let table = encode_slots(&slots);
@@ -413,7 +413,7 @@ mod tests {
     }
 
     #[test]
-    fn every_flipped_bit_outside_the_padding_is_noticed() {
+    fn every_bit_flip_outside_padding_is_detected() {
         let file = file_of(b"state");
         let used = CHECKPOINT_HEADER_BYTES + CHECKPOINT_BLOCK_HEADER_BYTES + 5;
         let footer = 2 * CHECKPOINT_HEADER_BYTES;
@@ -427,13 +427,13 @@ mod tests {
     }
 
     #[test]
-    fn an_index_that_cannot_be_counted_on_from_is_refused() {
+    fn index_above_maximum_is_rejected() {
         assert_eq!(body_of(&file_at(NUMBER_MAX + 1, b"state")), Err(Check::Range));
         assert_eq!(body_of(&file_at(NUMBER_MAX, b"state")), Ok(b"state".to_vec()));
     }
 
     #[test]
-    fn a_length_that_the_file_does_not_have_is_refused_before_it_is_used() {
+    fn truncated_file_and_wrong_log_id_are_rejected() {
         let file = file_of(&[7; 9000]);
         let cut = CheckpointHeader::decode(&file, 9, file.len() as u64 - 1);
         assert_eq!(cut.unwrap_err(), Check::Length);

@@ -380,7 +380,7 @@ mod tests {
     /// Regression: the unlink failed, the slots were reused, and after a restart a snapshot part
     /// referenced them.
     #[test]
-    fn slots_of_parts_are_held_until_a_full_file_system_has_removed_their_names() {
+    fn part_slots_are_retained_until_unlink_succeeds_on_full_disk() {
         let mut retained = Retained::new(Vec::new(), vec![part(vec![4]), part(vec![])]);
         retained.drop_parts();
         while let Some(is_name) = step(&mut retained, 0) {
@@ -399,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_that_cannot_be_synced_is_final_also_for_want_of_space() {
+    fn directory_sync_failure_is_fatal_even_on_full_disk() {
         let mut retained = Retained::new(Vec::new(), vec![part(vec![4])]);
         retained.drop_parts();
         assert_eq!(step(&mut retained, 0), Some(true));

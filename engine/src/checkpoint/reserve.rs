@@ -207,7 +207,7 @@ mod tests {
     /// On a btrfs that another process has filled, overwriting an existing slot can fail, which
     /// would stop the node.
     #[test]
-    fn a_file_system_that_copies_what_is_overwritten_is_low_before_it_is_full() {
+    fn copy_on_write_file_system_is_low_before_it_is_full() {
         let mut spare = Spare::new(None);
         let mut is_low = |free| {
             spare.look(0, Some(free));
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_system_that_overwrites_in_place_is_looked_at_once() {
+    fn in_place_file_system_is_polled_only_once() {
         let mut spare = Spare::new(None);
         spare.look(0, None);
         assert_eq!((spare.is_starved(), spare.next_due_us()), (false, None));

@@ -110,7 +110,7 @@ fn piece(bytes: &[u8], offset: u64, length: usize) -> Bytes {
 }
 
 #[test]
-fn every_flipped_bit_of_a_segment_is_found_once_with_its_frame() {
+fn every_bit_flip_in_segment_is_reported_once() {
     let image = image(1 << 20, &[60, 5_000, 1, 300, 60]);
     assert_eq!(image.check(Some(image.known), &image.bytes), []);
     let end = usize::try_from(image.known.end).unwrap();
@@ -131,7 +131,7 @@ fn every_flipped_bit_of_a_segment_is_found_once_with_its_frame() {
 
 /// As in recovery, an invalid frame that no watermark covers may be an unacknowledged write.
 #[test]
-fn where_no_end_is_known_a_flipped_bit_is_found_if_a_later_frame_promises_its_frame() {
+fn bit_flip_in_segment_without_known_end_is_reported_if_watermark_covers_it() {
     let image = image(1 << 20, &[60, 5_000, 1, 300, 60]);
     assert_eq!(image.check(None, &image.bytes), []);
     let promised = image.scan.frames.last().unwrap().header.durable_seq;
@@ -157,7 +157,7 @@ fn where_no_end_is_known_a_flipped_bit_is_found_if_a_later_frame_promises_its_fr
 }
 
 #[test]
-fn damage_of_every_frame_is_found_behind_that_of_the_header_and_of_each_other() {
+fn scrub_continues_after_corrupt_header_and_frames() {
     let image = image(1 << 20, &[60, 5_000, 1, 300, 60, 4_000]);
     let records: Vec<usize> = image
         .scan
@@ -182,7 +182,7 @@ fn damage_of_every_frame_is_found_behind_that_of_the_header_and_of_each_other() 
 }
 
 #[test]
-fn frames_longer_than_a_piece_are_checked_whole() {
+fn frames_longer_than_a_chunk_are_fully_verified() {
     let image = image(4 << 20, &[700_000, 900_000, 10, 300_000]);
     assert_eq!(image.check(Some(image.known), &image.bytes), []);
     assert_eq!(image.check(None, &image.bytes), []);
@@ -196,7 +196,7 @@ fn frames_longer_than_a_piece_are_checked_whole() {
 }
 
 #[test]
-fn a_life_that_is_not_the_one_looked_for_and_a_wrong_last_frame_are_damage() {
+fn stale_segment_and_wrong_last_frame_are_reported() {
     let image = image(1 << 20, &[60, 60]);
     let other = Segment { number: image.known.number + 1, ..image.known };
     let found = image.check(Some(other), &image.bytes);
@@ -209,7 +209,7 @@ fn a_life_that_is_not_the_one_looked_for_and_a_wrong_last_frame_are_damage() {
 }
 
 #[test]
-fn a_block_that_cannot_be_read_behind_the_last_frame_of_an_unknown_end_is_named() {
+fn unreadable_block_after_last_frame_is_reported_if_end_is_unknown() {
     let image = image(1 << 20, &[60, 60]);
     let mut check = SegmentCheck::new(&image.meta, 0, None);
     let mut found = Vec::new();
@@ -249,7 +249,7 @@ fn check_checkpoint(meta: &Meta, kept: &Kept, bytes: &[u8]) -> Vec<(u64, Check)>
 }
 
 #[test]
-fn every_flipped_bit_of_a_checkpoint_is_found_once_with_its_block() {
+fn every_bit_flip_in_checkpoint_is_reported_once() {
     let (meta, kept, mut bytes) = checkpoint(700);
     assert_eq!(check_checkpoint(&meta, &kept, &bytes), []);
     let (block, footer) = (BLOCK_BYTES, bytes.len() - BLOCK_BYTES);
@@ -265,7 +265,7 @@ fn every_flipped_bit_of_a_checkpoint_is_found_once_with_its_block() {
 }
 
 #[test]
-fn every_damaged_block_of_a_checkpoint_is_found_behind_the_others() {
+fn scrub_continues_after_corrupt_checkpoint_block() {
     let (meta, kept, bytes) = checkpoint(500_000);
     let starts =
         [0, 1, 3, 7].map(|block| if block == 0 { 0 } else { 4_096 + (block - 1) * 65_536 });
@@ -285,7 +285,7 @@ fn every_damaged_block_of_a_checkpoint_is_found_behind_the_others() {
 /// Regression: the scrubber had its own rules for resuming after corruption, and reported different
 /// locations than recovery.
 #[test]
-fn an_open_and_the_scrubber_name_the_same_places() {
+fn recovery_and_scrubber_report_same_locations() {
     let image = image(1 << 20, &[60, 5_000, 1, 300, 9_000, 60, 60]);
     let (meta, known) = (&image.meta, image.known);
     let FirstBlock::Segment(header) =

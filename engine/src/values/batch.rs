@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_pushed_is_found_where_it_was_said_to_lie() {
+    fn pushed_pairs_decode_at_returned_offsets() {
         let mut batch = ValueBatch::default();
         let pairs: [(&[u8], &[u8], u32); 3] = [(b"a", b"", 1), (b"", b"value", 2), (b"k", b"v", 3)];
         let starts: Vec<usize> =
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn a_length_that_reaches_beyond_the_payload_ends_it_with_an_error() {
+    fn length_beyond_payload_is_an_error() {
         let mut batch = ValueBatch::default();
         batch.push(b"key", b"value", 0);
         let payload = batch.take();

@@ -153,7 +153,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_is_kept_without_room_nor_what_would_fill_much_of_it() {
+    fn disabled_cache_and_oversized_values_store_nothing() {
         let none = ValueCache::new(0);
         none.put(&wanted(1), b"value", 7);
         assert_eq!((none.get(wanted(1).location, 7).as_deref(), none.held_bytes()), (None, 0));
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_is_found_in_the_life_of_the_slot_that_it_was_read_in() {
+    fn lookup_requires_matching_salt() {
         let cache = ValueCache::new(1 << 20);
         cache.put(&wanted(1), b"value", 7);
         assert_eq!(cache.get(wanted(1).location, 7).as_deref(), Some(&b"keyvalue"[..]));
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn many_are_looked_at_together_also_of_one_shard() {
+    fn peek_all_handles_locations_in_same_shard() {
         let cache = ValueCache::new(1 << 20);
         cache.put(&wanted(1), b"one", 7);
         cache.put(&wanted(3), b"three", 7);
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn it_holds_no_more_than_it_may_and_a_scan_leaves_what_is_wanted_often() {
+    fn cache_respects_limit_and_resists_scans() {
         let cache = ValueCache::new(4 << 20);
         let is_there = |number| cache.get(wanted(number).location, 1).is_some();
         (0..100).for_each(|number| cache.put(&wanted(number), &[7; 1_000], 1));

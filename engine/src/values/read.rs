@@ -325,13 +325,13 @@ mod tests {
     }
 
     #[test]
-    fn values_near_each_other_are_read_at_once_and_others_apart() {
+    fn only_nearby_values_are_coalesced() {
         let spans = spans_of(vec![wanted(1 << 20, 10), wanted(8_192, 5_000), wanted(16, 100)]);
         assert_eq!(spans, [(0, 16_384, vec![2, 1]), (1 << 20, (1 << 20) + 4_096, vec![0])]);
     }
 
     #[test]
-    fn a_span_ends_at_its_limit_unless_one_value_is_larger() {
+    fn span_size_is_limited_except_for_one_large_value() {
         let spans = spans_of(vec![wanted(0, 1 << 20), wanted(1 << 21, 200_000)]);
         assert_eq!(spans.len(), 2);
         let many = (0..100).map(|at| wanted(at * 4_096, 4_000)).collect();
@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_are_another_key_or_another_value_are_refused() {
+    fn wrong_key_length_or_checksum_is_rejected() {
         let value = b"value";
         let mut right = wanted(0, 5);
         right.checksum = crc(value);

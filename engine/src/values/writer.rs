@@ -381,7 +381,7 @@ mod tests {
     /// Regression: the scrubber read such a segment before its first frame was written, and
     /// reported it as corrupt.
     #[test]
-    fn a_segment_that_is_dropped_while_its_first_frame_is_in_flight_is_not_scrubbed() {
+    fn segment_dropped_with_first_frame_in_flight_is_not_scrubbed() {
         let tail = Arc::new(RwLock::new(RecentFrames::new(0)));
         let mut values = ValueLog::new(1, &Options::default(), (0, 1), &tail);
         let id = values.append(ValuesOwner::Snapshot, Bytes::from_static(&[7; 64]));

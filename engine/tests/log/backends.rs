@@ -178,7 +178,7 @@ fn check_coverage(files: &Files) {
 }
 
 #[test]
-fn every_backend_leaves_the_same_bytes_in_every_file() {
+fn all_backends_write_identical_files() {
     let simulated = SimDisk::new(1, SimFaults::none());
     work(|| simulated.handle());
     let paths = simulated.files().into_iter();

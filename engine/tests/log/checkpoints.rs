@@ -26,7 +26,7 @@ fn with_two() -> (World, Position, Position) {
 }
 
 #[test]
-fn the_log_starts_after_the_older_of_two_checkpoints() {
+fn log_starts_after_older_checkpoint() {
     let (mut world, older, newer) = with_two();
     assert_eq!(world.engine().status().log_start, older);
     let recovered = world.open_and_check("reopen");
@@ -37,7 +37,7 @@ fn the_log_starts_after_the_older_of_two_checkpoints() {
 }
 
 #[test]
-fn any_flipped_bit_of_the_newest_checkpoint_falls_back_to_the_older_one() {
+fn corrupt_newest_checkpoint_falls_back_to_older() {
     let (mut world, older, newer) = with_two();
     let sound = world.disk.snapshot();
     let file = world.disk.read_file(&path_of(newer)).unwrap();
@@ -60,7 +60,7 @@ fn any_flipped_bit_of_the_newest_checkpoint_falls_back_to_the_older_one() {
 /// Regression: a snapshot became corrupt after recovery had used it, and the log that it had
 /// replaced came back.
 #[test]
-fn a_log_that_an_open_has_dropped_for_a_snapshot_does_not_come_back() {
+fn log_replaced_by_snapshot_is_not_resurrected() {
     let mut world = World::opened(34);
     world.append_entries(1, 5, 300);
     world.settle();
@@ -78,7 +78,7 @@ fn a_log_that_an_open_has_dropped_for_a_snapshot_does_not_come_back() {
 }
 
 #[test]
-fn with_both_checkpoints_bad_the_log_alone_is_too_short_and_refused() {
+fn two_corrupt_checkpoints_require_complete_log() {
     let (mut world, older, newer) = with_two();
     for at in [older, newer] {
         world.disk.flip_bit(&path_of(at), 100 * 8);
@@ -95,7 +95,7 @@ fn with_both_checkpoints_bad_the_log_alone_is_too_short_and_refused() {
 }
 
 #[test]
-fn both_checkpoints_bad_and_segments_recycled_is_refused_and_nothing_deleted() {
+fn two_corrupt_checkpoints_with_reused_slots_fail_open_without_deleting() {
     let mut world = World::opened(32);
     let mut newest = Vec::new();
     for _ in 0..6 {
@@ -119,7 +119,7 @@ fn both_checkpoints_bad_and_segments_recycled_is_refused_and_nothing_deleted() {
 /// The exception described in `docs/internals/durability.md`: only an older segment header records
 /// the log start.
 #[test]
-fn a_torn_roll_into_a_recycled_slot_and_a_rotten_newest_checkpoint_are_refused_together() {
+fn torn_roll_into_reused_slot_with_corrupt_checkpoint_fails_open() {
     let mut world = World::opened(51);
     world.append_entries(1, 1, 10);
     let opens = |unsynced: &Unsynced| match unsynced {
@@ -145,7 +145,7 @@ fn a_torn_roll_into_a_recycled_slot_and_a_rotten_newest_checkpoint_are_refused_t
 }
 
 #[test]
-fn a_bad_snapshot_that_the_log_does_not_reach_is_refused() {
+fn corrupt_snapshot_beyond_log_end_fails_open() {
     let mut world = World::opened(33);
     world.append_entries(1, 3, 100);
     world.checkpoint_here();
@@ -158,7 +158,7 @@ fn a_bad_snapshot_that_the_log_does_not_reach_is_refused() {
 }
 
 #[test]
-fn a_snapshot_at_which_the_log_has_another_term_replaces_it_at_the_next_open() {
+fn snapshot_with_conflicting_term_replaces_log_on_open() {
     let mut world = World::opened(34);
     world.append_entries(1, 10, 100);
     world.settle();
@@ -174,7 +174,7 @@ fn a_snapshot_at_which_the_log_has_another_term_replaces_it_at_the_next_open() {
 }
 
 #[test]
-fn a_snapshot_that_the_log_holds_keeps_the_suffix() {
+fn snapshot_matching_log_keeps_suffix() {
     let mut world = World::opened(35);
     world.append_entries(1, 10, 100);
     world.settle();
@@ -186,7 +186,7 @@ fn a_snapshot_that_the_log_holds_keeps_the_suffix() {
 }
 
 #[test]
-fn a_write_that_the_disk_lost_is_found_before_the_checkpoint_counts() {
+fn lost_checkpoint_write_fails_verification() {
     let (mut world, _, newer) = with_two();
     world.checkpoint_begin(world.oracle.certain().last(), LOCAL).unwrap();
     let at = world.oracle.certain().last();
@@ -212,7 +212,7 @@ fn a_write_that_the_disk_lost_is_found_before_the_checkpoint_counts() {
 }
 
 #[test]
-fn without_space_a_checkpoint_fails_leaves_nothing_and_can_be_repeated() {
+fn checkpoint_without_space_fails_cleanly_and_can_be_retried() {
     let (mut world, _, _) = with_two();
     let at = world.oracle.certain().last();
     let files = world.disk.files();
@@ -267,7 +267,7 @@ fn abort(world: &mut World, origin: CheckpointOrigin, files: &[String]) {
 }
 
 #[test]
-fn an_aborted_checkpoint_leaves_nothing() {
+fn aborted_checkpoint_leaves_no_file() {
     for is_complete in [false, true] {
         let (mut world, ..) = with_two();
         let (at, files) = (world.oracle.certain().last(), world.disk.files());
@@ -290,7 +290,7 @@ fn an_aborted_checkpoint_leaves_nothing() {
 /// Regression: an abort was ignored once the rename had been submitted. The aborted checkpoint
 /// became durable, and checkpoints at lower indices were then rejected.
 #[test]
-fn a_checkpoint_aborted_after_its_rename_ends_as_aborted_and_can_be_begun_again() {
+fn checkpoint_aborted_after_rename_can_be_retried() {
     for origin in [LOCAL, CheckpointOrigin::Installed] {
         let (mut world, ..) = with_two();
         let (at, files) = (world.oracle.certain().last(), world.disk.files());
@@ -305,7 +305,7 @@ fn a_checkpoint_aborted_after_its_rename_ends_as_aborted_and_can_be_begun_again(
 }
 
 #[test]
-fn an_abort_and_a_power_cut_leave_the_log_or_a_sound_checkpoint() {
+fn power_loss_after_abort_leaves_log_or_valid_checkpoint() {
     for origin in [LOCAL, CheckpointOrigin::Installed] {
         for (turns, then) in (0..12).flat_map(|turns| [(turns, 0), (turns, 1), (turns, 9)]) {
             for fate in [Fate::Old, Fate::New] {
@@ -328,7 +328,7 @@ fn an_abort_and_a_power_cut_leave_the_log_or_a_sound_checkpoint() {
 
 /// A local checkpoint is in progress when a peer's snapshot at a higher index finishes first.
 #[test]
-fn a_checkpoint_that_a_newer_one_overtakes_ends_as_not_newer() {
+fn overtaken_checkpoint_fails_as_not_newer() {
     let (mut world, _, newer) = with_two();
     let at = world.oracle.certain().last();
     begin_small(&mut world, at, LOCAL);
@@ -347,7 +347,7 @@ fn a_checkpoint_that_a_newer_one_overtakes_ends_as_not_newer() {
 }
 
 #[test]
-fn a_checkpoint_that_is_not_durable_not_new_or_not_alone_is_refused() {
+fn undurable_stale_or_concurrent_checkpoint_is_rejected() {
     let (mut world, _, newer) = with_two();
     let durable = world.engine().status().durable;
     let ahead = Position { index: durable.index + 1, ..durable };
@@ -364,7 +364,7 @@ fn a_checkpoint_that_is_not_durable_not_new_or_not_alone_is_refused() {
 /// power loss that kept the checkpoint but not the frame, the log would have contradicted the
 /// checkpoint.
 #[test]
-fn a_checkpoint_at_an_entry_whose_frame_is_in_flight_is_refused_although_the_log_was_longer() {
+fn checkpoint_at_in_flight_replacement_is_rejected() {
     let mut world = World::opened(38);
     world.append_entries(1, 12, 100);
     world.settle();
@@ -383,7 +383,7 @@ fn a_checkpoint_at_an_entry_whose_frame_is_in_flight_is_refused_although_the_log
 }
 
 #[test]
-fn a_frame_of_replaced_entries_that_completes_late_vouches_for_none_that_replaced_them() {
+fn late_frame_of_replaced_entries_does_not_make_replacements_durable() {
     let mut world = World::opened(39);
     world.append_entries(1, 2, 9_000);
     world.turn_now().unwrap();
@@ -397,7 +397,7 @@ fn a_frame_of_replaced_entries_that_completes_late_vouches_for_none_that_replace
 }
 
 #[test]
-fn a_large_body_is_read_back_in_any_pieces() {
+fn large_body_is_readable_at_any_offset() {
     let mut world = World::opened(36);
     world.append_entries(1, 1, 10);
     world.settle();
@@ -420,7 +420,7 @@ fn a_large_body_is_read_back_in_any_pieces() {
 }
 
 #[test]
-fn a_pinned_checkpoint_stays_until_it_is_unpinned() {
+fn pinned_checkpoint_is_retained_until_unpinned() {
     let (mut world, older, _) = with_two();
     assert!(world.engine().pin_checkpoint(older.index).is_some());
     world.append_entries(1, 1, 10);
@@ -436,7 +436,7 @@ fn a_pinned_checkpoint_stays_until_it_is_unpinned() {
 /// up from the log after the checkpoint that it receives, so a slow peer needed one snapshot after
 /// another.
 #[test]
-fn the_log_after_a_pinned_checkpoint_stays_until_it_is_unpinned() {
+fn log_after_pinned_checkpoint_is_retained_until_unpinned() {
     let (mut world, older, newer) = with_two();
     world.engine().pin_checkpoint(older.index).unwrap();
     for _ in 0..4 {
@@ -464,7 +464,7 @@ fn the_log_after_a_pinned_checkpoint_stays_until_it_is_unpinned() {
 }
 
 #[test]
-fn the_log_goes_on_while_a_checkpoint_is_written() {
+fn appends_continue_during_checkpoint() {
     let mut world = World::opened(37);
     world.append_entries(1, 1, 10);
     world.settle();
@@ -483,7 +483,7 @@ fn the_log_goes_on_while_a_checkpoint_is_written() {
 }
 
 #[test]
-fn a_load_that_is_refused_in_the_middle_leaves_nothing_in_flight() {
+fn load_rejected_by_sink_leaves_nothing_in_flight() {
     let mut world = World::opened(32);
     world.append_entries(1, 3, 500);
     world.settle();

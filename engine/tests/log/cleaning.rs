@@ -232,7 +232,7 @@ fn mix_of_cold_and_hot(shelf: &mut Shelf, world: &mut World, rounds: u64) {
 }
 
 #[test]
-fn a_few_cold_values_keep_no_slot_each() {
+fn cold_values_do_not_each_retain_a_slot() {
     let slots_after = |percent| {
         let (mut world, mut shelf) = (eager(), Shelf::default());
         world.options.clean_below_percent = percent;
@@ -251,7 +251,7 @@ fn a_few_cold_values_keep_no_slot_each() {
 /// The values of repaired entries are in repair frames, which the garbage collector scans like any
 /// other. It also moves the live values after the corrupt frame, so no slot is skipped.
 #[test]
-fn values_of_repaired_entries_are_moved_too() {
+fn values_of_repaired_entries_are_moved() {
     let (mut world, mut shelf) = (eager(), Shelf::default());
     for key in [1, 2] {
         shelf.put(&mut world, &[key], 9_000);
@@ -291,7 +291,7 @@ fn values_of_repaired_entries_are_moved_too() {
 /// Regression: a full node took checkpoints endlessly while its oldest one was being sent, because
 /// values moved since that checkpoint counted as freeable.
 #[test]
-fn what_was_moved_after_a_checkpoint_that_is_read_comes_back_when_it_is_not() {
+fn slots_retained_by_pinned_checkpoint_are_not_counted_as_freeable() {
     let (mut world, mut shelf) = (eager(), Shelf::default());
     world.options.clean_below_percent = 0;
     world.open_and_check("without a cleaner");
@@ -328,7 +328,7 @@ fn what_was_moved_after_a_checkpoint_that_is_read_comes_back_when_it_is_not() {
 }
 
 #[test]
-fn what_one_run_moves_lies_in_the_order_of_the_keys() {
+fn moved_values_are_sorted_by_key() {
     let (mut world, mut shelf) = (eager(), Shelf::default());
     for key in [7, 3, 9, 1, 8, 2, 6, 4, 5, 0] {
         shelf.put(&mut world, &[key], 10_000);
@@ -343,7 +343,7 @@ fn what_one_run_moves_lies_in_the_order_of_the_keys() {
 }
 
 #[test]
-fn the_power_may_go_at_any_operation() {
+fn power_loss_at_any_operation_loses_no_value() {
     for seed in 0..60 {
         let (mut world, mut shelf) = (eager(), Shelf::seeded(seed));
         (0..60).for_each(|_| shelf.step(&mut world));
@@ -365,7 +365,7 @@ fn the_power_may_go_at_any_operation() {
 }
 
 #[test]
-fn a_long_script_neither_loses_a_value_nor_runs_out_of_slots() {
+fn long_script_keeps_all_values_in_bounded_space() {
     let (mut moved, mut slots) = (0, 0);
     for seed in 100..110 {
         let (mut world, mut shelf) = (eager(), Shelf::seeded(seed));
@@ -385,7 +385,7 @@ fn a_long_script_neither_loses_a_value_nor_runs_out_of_slots() {
 }
 
 #[test]
-fn a_reader_that_pinned_before_a_value_moved_finds_it_where_it_was() {
+fn pinned_reader_finds_moved_value_at_old_location() {
     let (mut world, mut shelf) = (eager(), Shelf::default());
     shelf.put(&mut world, &[1], 9_000);
     shelf.settle(&mut world);
@@ -401,7 +401,7 @@ fn a_reader_that_pinned_before_a_value_moved_finds_it_where_it_was() {
 }
 
 #[test]
-fn a_slot_with_a_damaged_value_keeps_that_alone_and_is_left_alone() {
+fn slot_with_corrupt_value_is_skipped_after_moving_the_rest() {
     let (mut world, mut shelf) = (eager(), Shelf::default());
     world.options.clean_below_percent = 0;
     world.open_and_check("without a cleaner");
@@ -445,7 +445,7 @@ fn a_slot_with_a_damaged_value_keeps_that_alone_and_is_left_alone() {
 }
 
 #[test]
-fn nobody_writes_and_no_time_passes_so_nothing_is_copied() {
+fn zero_base_rate_copies_only_during_writes() {
     let (mut world, mut shelf) = (eager(), Shelf::default());
     world.options.clean_bytes_per_second = 0;
     world.open_and_check("without an allowance");
@@ -460,7 +460,7 @@ fn nobody_writes_and_no_time_passes_so_nothing_is_copied() {
 /// Regression: with a single queue, snapshot values waited for a slot that only the garbage
 /// collector's writes behind them could free, which deadlocked both.
 #[test]
-fn a_snapshot_does_not_hold_the_cleaner_up() {
+fn snapshot_does_not_block_cleaner() {
     let (mut world, mut shelf) = (eager(), Shelf::default());
     // With this threshold, garbage collection starts only when the disk is full.
     world.options.clean_below_percent = 1;
@@ -503,7 +503,7 @@ fn a_snapshot_does_not_hold_the_cleaner_up() {
 }
 
 #[test]
-fn segments_of_values_are_verified_like_those_of_the_log() {
+fn verify_detects_corrupt_value_segment() {
     let (mut world, mut shelf) = (eager(), Shelf::default());
     mix_of_cold_and_hot(&mut shelf, &mut world, 20);
     shelf.put(&mut world, &[1], 100);
@@ -528,7 +528,7 @@ fn segments_of_values_are_verified_like_those_of_the_log() {
 }
 
 #[test]
-fn victim_whose_last_value_goes_is_not_read_to_its_end() {
+fn scan_stops_when_victim_has_no_live_values() {
     let steps_if = |is_removed: bool| {
         let (mut world, mut shelf) = (eager(), Shelf::default());
         world.options.clean_below_percent = 0;

@@ -17,22 +17,22 @@ fn replay(name: &str, inputs_min: usize, target: fn(&[u8])) {
 }
 
 #[test]
-fn the_corpus_of_log_recover_breaks_no_promise() {
+fn log_recover_corpus_passes() {
     replay("log_recover", 10, log_recover);
 }
 
 #[test]
-fn the_corpus_of_checkpoint_decode_breaks_no_promise() {
+fn checkpoint_decode_corpus_passes() {
     replay("checkpoint_decode", 10, checkpoint_decode);
 }
 
 #[test]
-fn the_corpus_of_store_ops_breaks_no_promise() {
+fn store_ops_corpus_passes() {
     replay("store_ops", 8, store_ops);
 }
 
 #[test]
-fn inputs_of_every_short_corpus_length_are_accepted() {
+fn short_corpus_inputs_do_not_panic() {
     for target in [log_recover, checkpoint_decode, store_ops] {
         for bytes in 0..24u8 {
             for mode in 0..2 {

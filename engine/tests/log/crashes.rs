@@ -54,7 +54,7 @@ fn crash_with(
 const FATES: [Fate; 4] = [Fate::Old, Fate::New, Fate::Garbage, Fate::Zero];
 
 #[test]
-fn a_torn_frame_is_cut_whichever_of_its_sectors_survive() {
+fn torn_frame_is_truncated_for_any_subset_of_sectors() {
     let (mut world, image, oracle) = cut_in(|world| {
         world.append_entries(2, 1, 600);
         world.turn_now().unwrap();
@@ -75,7 +75,7 @@ fn a_torn_frame_is_cut_whichever_of_its_sectors_survive() {
 }
 
 #[test]
-fn frames_in_flight_are_cut_from_the_first_torn_one_on() {
+fn in_flight_frames_are_truncated_at_first_torn_frame() {
     let (mut world, image, oracle) = cut_in(|world| {
         for _ in 0..4 {
             world.append_entries(2, 1, 9_000);
@@ -104,7 +104,7 @@ fn frames_in_flight_are_cut_from_the_first_torn_one_on() {
 /// A segment header records where the previous segment ends, so no earlier frame may be in flight
 /// when the header is written.
 #[test]
-fn a_segment_is_opened_only_when_the_one_before_it_is_durable() {
+fn segment_opens_only_after_previous_is_durable() {
     let (mut world, _, _) = cut_in(|world| {
         world.append_entries(2, 15, 60_000);
         world.settle();
@@ -131,7 +131,7 @@ fn a_segment_is_opened_only_when_the_one_before_it_is_durable() {
 /// the log was empty and the slot was rewritten. A second power loss kept only the padding of that
 /// write, which made the old header valid again and resurrected a discarded entry.
 #[test]
-fn a_first_write_that_was_cut_does_not_come_back_when_its_slot_is_written_again() {
+fn torn_first_write_is_not_resurrected_by_slot_rewrite() {
     let mut world = World::opened(24);
     world.append_entries(1, 1, 50);
     world.turn_now().unwrap();
@@ -155,7 +155,7 @@ fn a_first_write_that_was_cut_does_not_come_back_when_its_slot_is_written_again(
 }
 
 #[test]
-fn a_torn_roll_leaves_the_segment_before_it_as_it_was() {
+fn torn_roll_leaves_previous_segment_intact() {
     let (mut world, image, oracle) = cut_in(|world| {
         world.open_and_roll("a new segment");
         world.append(Some(HardState { term: 3, vote: 1 }), None, Vec::new());
@@ -174,7 +174,7 @@ fn a_torn_roll_leaves_the_segment_before_it_as_it_was() {
 }
 
 #[test]
-fn a_crash_at_any_operation_of_any_phase_loses_nothing() {
+fn crash_at_any_operation_loses_nothing() {
     for reopened in [false, true] {
         let mut operations = 0;
         loop {
@@ -217,7 +217,7 @@ fn life(world: &mut World) {
 }
 
 #[test]
-fn an_install_survives_a_crash_at_any_operation() {
+fn install_survives_crash_at_any_operation() {
     let mut operations = 0;
     loop {
         let mut world = World::opened(operations);
@@ -246,7 +246,7 @@ fn an_install_survives_a_crash_at_any_operation() {
 }
 
 #[test]
-fn a_kill_loses_nothing_that_was_acknowledged() {
+fn kill_loses_no_acknowledged_write() {
     let mut world = World::opened(21);
     for round in 0..60u64 {
         world.append_entries(1, round % 7 + 1, 1_000);
@@ -259,7 +259,7 @@ fn a_kill_loses_nothing_that_was_acknowledged() {
 }
 
 #[test]
-fn a_replaced_suffix_stays_replaced_across_crashes() {
+fn replaced_suffix_stays_replaced_across_crashes() {
     let mut world = World::opened(22);
     world.append_entries(1, 10, 40);
     world.settle();
@@ -277,7 +277,7 @@ fn a_replaced_suffix_stays_replaced_across_crashes() {
 }
 
 #[test]
-fn what_an_open_has_found_survives_the_next_power_cut() {
+fn recovered_state_survives_next_power_loss() {
     for seed in 0..40 {
         let mut world = World::opened(seed);
         world.append_entries(1, 3, 200);
@@ -376,7 +376,7 @@ fn every_slot_is_synced_before_it_is_read() {
 }
 
 #[test]
-fn half_made_files_go_at_the_next_open_and_not_when_it_is_refused() {
+fn temporary_files_are_deleted_only_by_successful_open() {
     let mut world = World::opened(5);
     world.append_entries(1, 3, 200);
     world.settle();

@@ -182,7 +182,7 @@ fn several_frames() -> Sound {
 }
 
 #[test]
-fn a_slot_of_any_other_length_is_refused_by_its_name_and_length() {
+fn slot_with_wrong_length_fails_open() {
     let mut sound = several_frames();
     let slot_bytes = sound.world.options.slot_bytes;
     let slots = sound.world.disk.files().iter().filter(|path| path.starts_with("seg/")).count();
@@ -223,7 +223,7 @@ fn content_end(file: &[u8], frame: &FrameView) -> u64 {
 
 #[test]
 #[ignore = "long: scripts/soak runs it"]
-fn a_last_segment_that_is_zeros_from_any_byte_on_holds_the_frames_before_it() {
+fn zeroed_tail_keeps_earlier_frames() {
     let mut sound = several_frames();
     let (path, end) = (sound.last().path(), sound.last().end());
     let file = sound.world.disk.read_file(&path).unwrap();
@@ -254,7 +254,7 @@ fn a_last_segment_that_is_zeros_from_any_byte_on_holds_the_frames_before_it() {
 
 #[test]
 #[ignore = "long: scripts/soak runs it"]
-fn zeros_where_a_checkpoint_or_a_note_promises_more_are_refused() {
+fn zeroed_frames_covered_by_watermark_fail_open() {
     let mut world = World::opened(83);
     world.options.note_after_us = NEVER_US;
     world.open_and_check("without notes");
@@ -350,7 +350,7 @@ fn content_bits(sound: &Sound, at: usize) -> u32 {
 
 #[test]
 #[ignore = "long: scripts/soak runs it"]
-fn every_flipped_bit_of_the_first_segment_is_harmless_or_refused_with_its_place() {
+fn bit_flip_in_first_segment_is_harmless_or_located() {
     let mut sound = three_segments(Last::Note);
     let end = sound.segments[0].end();
     let (refused, cut) = flip_segment(&mut sound, 0, 0..end);
@@ -360,7 +360,7 @@ fn every_flipped_bit_of_the_first_segment_is_harmless_or_refused_with_its_place(
 
 #[test]
 #[ignore = "long: scripts/soak runs it"]
-fn every_flipped_bit_of_the_middle_segment_is_harmless_or_refused_with_its_place() {
+fn bit_flip_in_middle_segment_is_harmless_or_located() {
     let mut sound = three_segments(Last::Note);
     let end = sound.segments[1].end();
     let (refused, cut) = flip_segment(&mut sound, 1, 0..end);
@@ -372,7 +372,7 @@ fn every_flipped_bit_of_the_middle_segment_is_harmless_or_refused_with_its_place
 /// detected, and the NOTE itself holds no data.
 #[test]
 #[ignore = "long: scripts/soak runs it"]
-fn every_flipped_bit_of_an_idle_log_s_last_data_is_refused_and_none_of_its_note_loses_anything() {
+fn bit_flip_in_idle_log_tail_loses_nothing_silently() {
     let mut sound = three_segments(Last::Note);
     let frames = sound.last().frames.clone();
     let [.., data, note] = &frames[..] else { panic!("{frames:?}") };
@@ -390,7 +390,7 @@ fn every_flipped_bit_of_an_idle_log_s_last_data_is_refused_and_none_of_its_note_
 
 #[test]
 #[ignore = "long: scripts/soak runs it"]
-fn every_flipped_bit_of_a_last_frame_that_nobody_promised_cuts_that_frame_alone() {
+fn bit_flip_in_uncovered_last_frame_truncates_only_that_frame() {
     let mut sound = three_segments(Last::Data);
     let file = sound.world.disk.read_file(&sound.last().path()).unwrap();
     let last = *sound.last().frames.last().unwrap();
@@ -405,7 +405,7 @@ fn every_flipped_bit_of_a_last_frame_that_nobody_promised_cuts_that_frame_alone(
 
 #[test]
 #[ignore = "long: scripts/soak runs it"]
-fn every_flipped_bit_of_a_checkpoint_leaves_the_log_and_is_reported() {
+fn bit_flip_in_checkpoint_is_reported_and_keeps_log() {
     let mut sound = three_segments(Last::Note);
     let older = "ckpt/0000000000000001.ckpt";
     let newest = "ckpt/0000000000000002.ckpt";
@@ -438,7 +438,7 @@ fn every_flipped_bit_of_a_checkpoint_leaves_the_log_and_is_reported() {
 
 /// Samples the bits of `META`. The unit tests of `META` flip every bit.
 #[test]
-fn a_flipped_bit_of_meta_is_reported_and_takes_nothing_from_the_log() {
+fn bit_flip_in_meta_is_reported_and_keeps_log() {
     let mut sound = three_segments(Last::Note);
     let bytes = sound.world.disk.read_file("META").unwrap().len() as u64;
     for bit in (0..bytes * 8).step_by(61) {

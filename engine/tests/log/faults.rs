@@ -7,7 +7,7 @@ use engine::fuzzing::{Content, World};
 use engine::{Damage, EngineError, Event, OpenError, Proof, ReadError};
 
 #[test]
-fn a_failed_write_is_final_and_nothing_is_acknowledged_after_it() {
+fn failed_write_halts_engine_and_stops_acknowledgements() {
     // Each seed completes the writes in flight in a different order.
     (0..20).for_each(fail_a_write);
 }
@@ -42,7 +42,7 @@ fn fail_a_write(seed: u64) {
 }
 
 #[test]
-fn any_failing_operation_of_a_running_engine_is_final_and_loses_nothing() {
+fn any_io_error_halts_engine_and_loses_nothing() {
     let kinds = [
         OpKind::Write,
         OpKind::Sync,
@@ -113,7 +113,7 @@ fn open_in_spite_of_faults(world: &mut World) {
 }
 
 #[test]
-fn nothing_that_completes_together_with_a_fault_is_reported() {
+fn completions_in_same_turn_as_failure_are_not_reported() {
     let mut world = World::opened(49);
     world.append_entries(1, 2, 100);
     world.settle();
@@ -150,7 +150,7 @@ fn rot_newest(world: &mut World) {
 }
 
 #[test]
-fn rot_of_a_promised_frame_is_refused_with_its_place() {
+fn corrupt_frame_covered_by_watermark_fails_open() {
     let mut world = World::opened(42);
     world.append_entries(1, 4, 100);
     world.settle();
@@ -165,7 +165,7 @@ fn rot_of_a_promised_frame_is_refused_with_its_place() {
 }
 
 #[test]
-fn rot_of_an_unpromised_last_frame_is_cut_and_reported() {
+fn corrupt_uncovered_last_frame_is_truncated_and_reported() {
     let mut world = World::opened(43);
     world.append_entries(1, 4, 100);
     world.turn_until("durable", |world| world.oracle.is_settled());
@@ -178,7 +178,7 @@ fn rot_of_an_unpromised_last_frame_is_cut_and_reported() {
 }
 
 #[test]
-fn rot_that_a_checkpoint_promises_is_refused() {
+fn corrupt_frame_covered_by_checkpoint_fails_open() {
     let mut world = World::opened(44);
     world.options.note_after_us = u64::MAX;
     world.open_and_check("without notes");
@@ -193,7 +193,7 @@ fn rot_that_a_checkpoint_promises_is_refused() {
 }
 
 #[test]
-fn a_lost_write_is_found_when_a_later_frame_is_durable() {
+fn lost_write_is_detected_by_later_frame() {
     let mut world = World::opened(45);
     world.append_entries(1, 1, 100);
     world.settle();
@@ -204,7 +204,7 @@ fn a_lost_write_is_found_when_a_later_frame_is_durable() {
 }
 
 #[test]
-fn a_lost_write_that_opened_a_segment_is_found_too() {
+fn lost_first_write_of_segment_is_detected() {
     let mut world = World::opened(46);
     world.append_entries(1, 1, 100);
     world.settle();
@@ -221,7 +221,7 @@ fn a_lost_write_that_opened_a_segment_is_found_too() {
 }
 
 #[test]
-fn a_lost_write_that_opened_a_segment_in_a_used_slot_is_found_too() {
+fn lost_first_write_in_reused_slot_is_detected() {
     let mut world = World::opened(46);
     for _ in 0..3 {
         world.append_entries(1, 8, 200_000);
@@ -242,7 +242,7 @@ fn a_lost_write_that_opened_a_segment_in_a_used_slot_is_found_too() {
 }
 
 #[test]
-fn a_misdirected_write_is_found() {
+fn misdirected_write_is_detected() {
     let mut found = 0;
     for seed in 0..20 {
         let mut world = World::opened(seed);
@@ -259,7 +259,7 @@ fn a_misdirected_write_is_found() {
 }
 
 #[test]
-fn an_unreadable_block_is_a_damaged_frame_and_not_the_end_of_the_log() {
+fn unreadable_block_is_not_treated_as_log_end() {
     let mut world = World::opened(47);
     world.append_entries(1, 3, 100);
     world.settle();
@@ -287,7 +287,7 @@ fn an_unreadable_block_is_a_damaged_frame_and_not_the_end_of_the_log() {
 /// Regression: a read error was treated as corruption, so an intact newest checkpoint was
 /// quarantined and the node fell back to the older one.
 #[test]
-fn a_checkpoint_or_meta_that_cannot_be_read_is_refused_and_nothing_is_moved_aside() {
+fn unreadable_checkpoint_or_meta_fails_open_without_quarantine() {
     let mut world = World::opened(40);
     for _ in 0..3 {
         world.append_entries(1, 3, 100);
@@ -318,7 +318,7 @@ fn a_checkpoint_or_meta_that_cannot_be_read_is_refused_and_nothing_is_moved_asid
 }
 
 #[test]
-fn rot_that_a_reader_meets_is_an_error_with_its_place() {
+fn read_of_corrupt_entry_reports_its_index() {
     let mut world = World::opened(48);
     world.options.tail_bytes_max = 0;
     world.open_and_check("without a cache");

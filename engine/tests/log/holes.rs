@@ -257,7 +257,7 @@ fn data_seqs(subject: &Subject) -> Vec<u64> {
 }
 
 #[test]
-fn damage_to_any_region_of_any_frame_hands_up_its_entries_and_nothing_else() {
+fn corruption_in_any_frame_region_marks_only_its_entries_faulty() {
     let mut subject = adding();
     let seqs = data_seqs(&subject);
     assert!(seqs.len() >= 9, "{}", seqs.len());
@@ -284,7 +284,7 @@ fn damage_to_any_region_of_any_frame_hands_up_its_entries_and_nothing_else() {
 }
 
 #[test]
-fn a_directory_with_faulty_entries_is_refused_unless_they_are_asked_for() {
+fn faulty_entries_fail_open_unless_requested() {
     let mut subject = adding();
     subject.world.options.on_damage = OnDamage::Refuse;
     for seq in data_seqs(&subject) {
@@ -302,7 +302,7 @@ fn a_directory_with_faulty_entries_is_refused_unless_they_are_asked_for() {
 }
 
 #[test]
-fn frames_in_a_row_are_one_hole_and_one_for_each_segment_that_they_lie_in() {
+fn consecutive_corrupt_frames_form_one_hole_per_segment() {
     let mut subject = adding();
     let all: Vec<u64> = subject.frames.iter().map(|frame| frame.seq).collect();
     let mut borders = 0;
@@ -332,7 +332,7 @@ fn frames_in_a_row_are_one_hole_and_one_for_each_segment_that_they_lie_in() {
 }
 
 #[test]
-fn two_holes_of_one_segment_are_told_apart() {
+fn separate_corrupt_frames_form_separate_holes() {
     let mut subject = adding();
     let all = data_seqs(&subject);
     for (at, first) in all.iter().enumerate() {
@@ -364,7 +364,7 @@ fn replacing() -> Subject {
 }
 
 #[test]
-fn a_hole_in_which_entries_were_replaced_is_handed_up_only_if_its_table_tells_which() {
+fn hole_that_replaced_entries_requires_intact_record_table() {
     let mut subject = replacing();
     let replacing = subject.frames.iter().find(|frame| frame.replaces).unwrap().clone();
     subject.flip(replacing.seq, replacing.used - 1);
@@ -388,7 +388,7 @@ fn a_hole_in_which_entries_were_replaced_is_handed_up_only_if_its_table_tells_wh
 }
 
 #[test]
-fn a_hole_whose_entries_have_all_been_replaced_takes_nothing_from_the_log() {
+fn hole_with_only_replaced_entries_loses_nothing() {
     let mut world = World::opened(83);
     world.append_entries(1, 5, 100);
     world.settle();
@@ -425,7 +425,7 @@ fn a_hole_whose_entries_have_all_been_replaced_takes_nothing_from_the_log() {
 }
 
 #[test]
-fn a_lost_note_or_vote_behind_which_the_log_goes_on_takes_nothing_from_it() {
+fn corrupt_note_or_vote_inside_log_loses_nothing() {
     let mut subject = adding();
     subject.world.options.on_damage = OnDamage::Refuse;
     let last = subject.frames.last().unwrap().seq;
@@ -446,7 +446,7 @@ fn a_lost_note_or_vote_behind_which_the_log_goes_on_takes_nothing_from_it() {
 }
 
 #[test]
-fn damage_that_nothing_behind_it_describes_is_refused() {
+fn corruption_without_later_description_fails_open() {
     let mut world = World::opened(85);
     world.options.note_after_us = 1 << 40;
     world.open_and_check("without notes");
@@ -477,7 +477,7 @@ fn damage_that_nothing_behind_it_describes_is_refused() {
 /// Frame s had been durable, s + 1 is torn, and s + 2 is intact with a watermark of s. The hole's
 /// description in s + 2 also includes s + 1, which was never durable.
 #[test]
-fn a_hole_that_is_promised_in_part_is_refused() {
+fn partly_covered_hole_fails_open() {
     let mut world = World::opened(86);
     world.options.note_after_us = 1 << 40;
     world.open_and_check("without notes");
@@ -516,7 +516,7 @@ fn a_hole_that_is_promised_in_part_is_refused() {
 /// next segment was lost. The watermark that covers the lost frame has the torn frame's sequence
 /// number. Treating the torn frame as a hole would resurrect the truncated frames.
 #[test]
-fn what_another_segment_promises_makes_no_hole_of_a_torn_tail() {
+fn watermark_of_other_segment_does_not_turn_torn_tail_into_hole() {
     for (votes, checkpoint) in [(false, false), (true, false), (false, true), (true, true)] {
         let mut world = World::opened(88);
         world.options.note_after_us = 1 << 40;
@@ -578,7 +578,7 @@ fn what_another_segment_promises_makes_no_hole_of_a_torn_tail() {
 /// entry on each of three nodes, all entries of the frame were lost, although each was intact on
 /// two nodes.
 #[test]
-fn a_damaged_payload_takes_one_entry_and_its_neighbours_in_the_frame_are_read() {
+fn corrupt_payload_affects_only_its_entry() {
     let mut subject = adding();
     let frame = subject.frames.iter().max_by_key(|frame| frame.entries.len()).unwrap().clone();
     let last = subject.content.last().index;
@@ -624,7 +624,7 @@ fn repair(subject: &mut Subject, faulty: &[u64]) {
 }
 
 #[test]
-fn repaired_entries_are_read_at_once_and_after_the_next_open_which_refuses_nothing() {
+fn repaired_entries_are_readable_before_and_after_restart() {
     let (mut subject, faulty) = damaged();
     repair(&mut subject, &faulty);
     subject.world.settle();
@@ -658,7 +658,7 @@ fn repaired_entries_are_read_at_once_and_after_the_next_open_which_refuses_nothi
 /// A repair is readable before it is durable, so a caller that needs durability must wait for
 /// `Event::Repaired`.
 #[test]
-fn a_repair_is_told_when_it_is_durable_and_may_be_read_before() {
+fn repair_is_readable_early_and_reported_when_durable() {
     let (mut subject, faulty) = damaged();
     let (first, rest) = faulty.split_at(3);
     let repaired = |world: &mut World| {
@@ -694,7 +694,7 @@ fn a_repair_is_told_when_it_is_durable_and_may_be_read_before() {
 }
 
 #[test]
-fn a_read_over_faulty_entries_ends_before_the_first_of_them_and_goes_on_behind_them() {
+fn read_stops_before_first_faulty_entry() {
     for tail_bytes_max in [0, 1 << 20] {
         let (mut subject, mut faulty) = damaged();
         subject.world.options.tail_bytes_max = tail_bytes_max;
@@ -722,7 +722,7 @@ fn a_read_over_faulty_entries_ends_before_the_first_of_them_and_goes_on_behind_t
 }
 
 #[test]
-fn a_crash_at_any_moment_of_a_repair_loses_nothing_and_what_was_acknowledged_is_repaired() {
+fn crash_during_repair_keeps_acknowledged_repairs() {
     let mut repaired = 0;
     let mut operations = 0;
     loop {
@@ -764,7 +764,7 @@ fn a_crash_at_any_moment_of_a_repair_loses_nothing_and_what_was_acknowledged_is_
 }
 
 #[test]
-fn a_torn_repair_is_cut_and_leaves_the_entries_faulty() {
+fn torn_repair_leaves_entries_faulty() {
     let (mut subject, faulty) = damaged();
     let image = subject.world.disk.snapshot();
     for sector in 0..16u64 {
@@ -789,7 +789,7 @@ fn a_torn_repair_is_cut_and_leaves_the_entries_faulty() {
 }
 
 #[test]
-fn a_repaired_entry_has_the_place_of_its_repair() {
+fn repaired_entry_is_located_in_its_repair_record() {
     let (mut subject, faulty) = damaged();
     let sound = (1..=subject.content.last().index).find(|index| !faulty.contains(index)).unwrap();
     let place_of_sound = subject.world.engine().place(sound);
@@ -813,7 +813,7 @@ fn a_repaired_entry_has_the_place_of_its_repair() {
 }
 
 #[test]
-fn a_damaged_repair_leaves_the_entries_faulty_and_they_are_repaired_again() {
+fn corrupt_repair_can_be_repaired_again() {
     let (mut subject, faulty) = damaged();
     repair(&mut subject, &faulty);
     subject.world.settle();
@@ -839,7 +839,7 @@ fn a_damaged_repair_leaves_the_entries_faulty_and_they_are_repaired_again() {
 }
 
 #[test]
-fn a_lower_entry_replaces_faulty_ones_as_it_replaces_any() {
+fn faulty_entries_can_be_replaced() {
     for repaired in [false, true] {
         let (mut subject, faulty) = damaged();
         if repaired {
@@ -866,7 +866,7 @@ fn a_lower_entry_replaces_faulty_ones_as_it_replaces_any() {
 }
 
 #[test]
-fn checkpoints_make_faulty_and_repaired_entries_superfluous_and_their_slots_are_freed() {
+fn checkpoints_purge_faulty_and_repaired_entries() {
     for repaired in [false, true] {
         let (mut subject, faulty) = damaged();
         if repaired {
@@ -894,7 +894,7 @@ fn checkpoints_make_faulty_and_repaired_entries_superfluous_and_their_slots_are_
 
 /// A block was unreadable, and becomes readable again after its entries have been repaired.
 #[test]
-fn a_repair_of_what_is_sound_after_all_changes_nothing() {
+fn repair_is_ignored_if_original_is_intact() {
     let mut subject = adding();
     let seq = data_seqs(&subject)[1];
     subject.flip(seq, 4);
@@ -916,7 +916,7 @@ fn a_repair_of_what_is_sound_after_all_changes_nothing() {
 /// Covers many large repairs that span several frames, are out of order and are interleaved with
 /// new entries.
 #[test]
-fn repairs_are_batched_like_entries_and_need_no_order() {
+fn repairs_are_batched_in_any_order() {
     let mut world = World::opened(87);
     for _ in 0..4 {
         world.append_entries(1, 20, 9_000);
@@ -945,7 +945,7 @@ fn repairs_are_batched_like_entries_and_need_no_order() {
 
 /// An unreadable block must not be treated as absent.
 #[test]
-fn blocks_that_cannot_be_read_are_handed_up_as_damaged_ones_are() {
+fn unreadable_blocks_make_entries_faulty() {
     let mut subject = adding();
     let blocks: Vec<(u32, u64)> = subject
         .frames
@@ -988,7 +988,7 @@ fn blocks_that_cannot_be_read_are_handed_up_as_damaged_ones_are() {
 
 /// A transient read error either has no effect or fails the open. It never makes an entry faulty.
 #[test]
-fn a_read_that_fails_once_makes_no_entry_faulty() {
+fn transient_read_error_makes_no_entry_faulty() {
     let mut subject = adding();
     let (mut opened, mut refused) = (0, 0);
     for seed in 0..200 {
@@ -1018,7 +1018,7 @@ fn a_read_that_fails_once_makes_no_entry_faulty() {
 
 /// Corrupts a durable frame after a power loss has torn the frames in flight.
 #[test]
-fn rot_beside_a_torn_tail_changes_nothing_about_where_the_log_ends() {
+fn corruption_before_torn_tail_does_not_change_log_end() {
     let (mut opened, mut refused) = (0, 0);
     for seed in 0..300u64 {
         let mut world = World::opened(9_000 + seed);
@@ -1084,7 +1084,7 @@ fn rot_beside_a_torn_tail_changes_nothing_about_where_the_log_ends() {
 
 #[test]
 #[should_panic(expected = "is not faulty")]
-fn a_repair_of_an_entry_that_is_sound_is_its_callers_mistake() {
+fn repair_of_intact_entry_panics() {
     let (mut subject, faulty) = damaged();
     let last = subject.content.last().index;
     let sound = (1..=last).find(|index| !faulty.contains(index)).unwrap();
@@ -1093,7 +1093,7 @@ fn a_repair_of_an_entry_that_is_sound_is_its_callers_mistake() {
 
 #[test]
 #[should_panic(expected = "is being replaced")]
-fn a_repair_of_an_entry_that_is_about_to_be_replaced_is_its_callers_mistake() {
+fn repair_of_entry_being_replaced_panics() {
     let (mut subject, faulty) = damaged();
     subject.world.append_after(faulty[0] - 1, 9, 1, 10);
     repair(&mut subject, &faulty);
@@ -1102,7 +1102,7 @@ fn a_repair_of_an_entry_that_is_about_to_be_replaced_is_its_callers_mistake() {
 /// Corrupts random frames of random logs. An accepted log must differ from the intact one in
 /// exactly the corrupted entries.
 #[test]
-fn random_damage_is_handed_up_exactly_or_refused() {
+fn random_corruption_is_reported_exactly_or_fails_open() {
     let (mut opened, mut refused) = (0, 0);
     for seed in 0..60u64 {
         let mut state = seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1;

@@ -26,7 +26,7 @@ fn try_images_of(mut scenarios: impl Iterator<Item = u64>, images: u64) -> Tally
 }
 
 #[test]
-fn every_crash_image_of_many_scenarios_holds_what_was_acknowledged() {
+fn crash_images_keep_acknowledged_writes() {
     let tally = try_images(1);
     assert!(tally.scenarios >= 10, "{tally:?}");
     assert!(tally.points_in_open > 50, "{tally:?}");
@@ -38,14 +38,14 @@ fn every_crash_image_of_many_scenarios_holds_what_was_acknowledged() {
 
 #[test]
 #[ignore = "long: scripts/soak runs it"]
-fn every_crash_image_of_more_scenarios_holds_what_was_acknowledged() {
+fn more_crash_images_keep_acknowledged_writes() {
     let tally = try_images(2);
     assert!(tally.torn > 1_000, "{tally:?}");
 }
 
 /// Runs every fourth scenario: those that garbage-collect and reuse slots.
 #[test]
-fn every_crash_image_beside_a_cleaner_has_every_value_of_what_it_may_go_on_from() {
+fn crash_images_with_cleaner_keep_all_checkpoint_values() {
     let tally = try_images_of((3_003..).step_by(4), images() / 2);
     assert!(tally.scenarios_cleaned * 10 >= tally.scenarios * 9, "{tally:?}");
     assert!(tally.slots_cleaned > tally.scenarios * 5, "{tally:?}");

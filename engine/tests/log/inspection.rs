@@ -46,7 +46,7 @@ fn assert_finds_what_an_open_finds(world: &mut World, what: &str) -> Option<Insp
 }
 
 #[test]
-fn every_flipped_byte_of_a_log_is_found_as_an_open_finds_it() {
+fn verify_matches_open_after_bit_flips() {
     let mut world = World::opened(71);
     world.append_entries(1, 6, 3_000);
     world.settle();
@@ -70,7 +70,7 @@ fn every_flipped_byte_of_a_log_is_found_as_an_open_finds_it() {
 }
 
 #[test]
-fn crashes_at_any_moment_are_seen_as_an_open_sees_them() {
+fn verify_matches_open_after_crashes() {
     for seed in 0..60 {
         let mut world = World::opened(7_100 + seed);
         world.append_entries(1, 4 + seed % 7, 9_000);
@@ -88,7 +88,7 @@ fn crashes_at_any_moment_are_seen_as_an_open_sees_them() {
 
 /// Only `verify` reads all of the older checkpoint.
 #[test]
-fn an_older_checkpoint_that_is_damaged_is_named() {
+fn verify_reports_corrupt_older_checkpoint() {
     let mut world = World::opened(72);
     world.append_entries(1, 2, 100);
     world.checkpoint_here();
@@ -104,7 +104,7 @@ fn an_older_checkpoint_that_is_damaged_is_named() {
 
 /// An open reads just two blocks of a slot that only a checkpoint needs.
 #[test]
-fn damage_in_a_slot_that_only_a_checkpoint_needs_is_found_with_its_place() {
+fn verify_reports_corruption_in_checkpoint_only_slot() {
     let mut world = World::opened(73);
     world.append_entries(1, 4, 50_000);
     world.settle();
@@ -127,7 +127,7 @@ fn damage_in_a_slot_that_only_a_checkpoint_needs_is_found_with_its_place() {
 }
 
 #[test]
-fn a_dump_shows_every_entry_once_and_stops_when_it_is_told_to() {
+fn dump_shows_each_entry_once_and_stops_on_break() {
     let mut world = World::opened(74);
     world.append_entries(3, 20, 700);
     world.settle();

@@ -46,7 +46,7 @@ fn wanted(location: Location, value: &Bytes) -> Wanted {
 /// A stale location in a reused slot points to another value with the same key and length. The read
 /// must not return that value.
 #[test]
-fn a_used_slot_never_gives_the_value_of_another_life() {
+fn stale_location_never_returns_another_value() {
     let mut world = small_slots(91);
     let mut known = Vec::new();
     let (mut gone, mut at_same_place) = (0, 0);
@@ -75,7 +75,7 @@ fn a_used_slot_never_gives_the_value_of_another_life() {
 /// a later segment refers to the missing data. The newest segment is excluded: nothing refers to
 /// it, so its loss is undetectable.
 #[test]
-fn a_slot_with_the_bytes_of_its_life_before_is_refused() {
+fn slot_reverted_to_older_content_fails_open() {
     let mut world = small_slots(92);
     let mut lives = Vec::new();
     let mut newest = String::new();
@@ -119,7 +119,7 @@ fn a_slot_with_the_bytes_of_its_life_before_is_refused() {
 }
 
 #[test]
-fn a_write_that_is_lost_or_lands_elsewhere_is_never_missed_in_silence() {
+fn lost_or_misdirected_write_is_always_detected() {
     let mut found = 0;
     for seed in 0..60 {
         let mut world = small_slots(9_300 + seed);
@@ -157,7 +157,7 @@ fn found(world: &mut World, recovered: &Recovered) -> (Content, Option<Checkpoin
 /// The device returns misdirected or bit-flipped data once, without an error. The disk is intact,
 /// so nothing may be truncated. Only a second read distinguishes this from a torn tail.
 #[test]
-fn one_wrong_read_of_an_open_loses_nothing_whichever_read_it_is() {
+fn one_bad_read_during_open_loses_nothing() {
     let (mut same, mut refused) = (0, 0);
     for seed in 0..24 {
         let mut world = small_slots(9_800 + seed);
@@ -207,7 +207,7 @@ fn one_wrong_read_of_an_open_loses_nothing_whichever_read_it_is() {
 /// was misdirected while the slot was searched for watermarks, and the log opened without that
 /// segment.
 #[test]
-fn one_wrong_read_does_not_hide_a_segment_whose_header_is_lost() {
+fn one_bad_read_does_not_hide_segment_with_corrupt_header() {
     let mut world = small_slots(9_900);
     for number in 0..3 {
         put(&mut world, &value(number));
@@ -237,7 +237,7 @@ fn one_wrong_read_does_not_hide_a_segment_whose_header_is_lost() {
 /// start, was also corrupt. The log then reached back into the old segment and silently ended
 /// before the lost one.
 #[test]
-fn lost_first_write_of_a_segment_is_noticed_also_when_something_else_has_rotted() {
+fn lost_first_write_is_detected_despite_other_corruption() {
     let mut world = small_slots(9_901);
     world.options.on_damage = OnDamage::HandUp;
     let (mut slots, mut noticed) = (BTreeMap::new(), 0);
@@ -301,7 +301,7 @@ fn put_durable(world: &mut World, value: &Bytes) {
 /// every case the engine halts and acknowledges nothing more, and the next open finds all
 /// acknowledged writes.
 #[test]
-fn a_failed_sync_is_final_whatever_became_of_its_pages() {
+fn failed_sync_halts_engine_and_loses_nothing() {
     let mut halted = 0;
     for seed in 0..200 {
         let mut world = small_slots(9_500 + seed);

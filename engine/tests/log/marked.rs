@@ -37,7 +37,7 @@ fn every_second() -> World {
 }
 
 #[test]
-fn marked_entries_are_handed_up_unless_they_were_replaced_or_cut() {
+fn marked_entries_are_returned_unless_replaced_or_truncated() {
     let mut world = every_second();
     let recovered = world.open_and_check("as they were appended");
     assert_eq!(marked(&recovered), [(2, 1, "b"), (4, 1, "d"), (6, 1, "f")]);
@@ -55,7 +55,7 @@ fn marked_entries_are_handed_up_unless_they_were_replaced_or_cut() {
 }
 
 #[test]
-fn marked_entries_that_the_newest_checkpoint_holds_are_not_handed_up() {
+fn marked_entries_in_newest_checkpoint_are_not_returned() {
     let mut world = every_second();
     for (upto, left) in [(3, 2), (4, 1), (5, 1), (6, 0)] {
         let at = Position { index: upto, term: 1 };
@@ -67,7 +67,7 @@ fn marked_entries_that_the_newest_checkpoint_holds_are_not_handed_up() {
 }
 
 #[test]
-fn marked_entries_that_a_snapshot_has_replaced_are_not_handed_up() {
+fn marked_entries_replaced_by_snapshot_are_not_returned() {
     let at = Position { index: 3, term: 7 };
     for is_told in [false, true] {
         let mut world = every_second();
@@ -90,7 +90,7 @@ fn marked_entries_that_a_snapshot_has_replaced_are_not_handed_up() {
 /// An entry is replaced, appended again and then corrupted. Its first copy is no longer part of the
 /// log and must not be returned.
 #[test]
-fn a_marked_entry_that_is_faulty_is_not_handed_up_from_an_older_frame() {
+fn faulty_marked_entry_is_not_returned_from_older_frame() {
     let mut world = every_second();
     append(&mut world, 5, 2, &[(PLAIN, "another")]);
     world.settle();
@@ -112,7 +112,7 @@ fn a_marked_entry_that_is_faulty_is_not_handed_up_from_an_older_frame() {
 /// An empty payload has the same location as the next payload, which may belong to the entry that
 /// replaces it.
 #[test]
-fn a_marked_entry_without_a_payload_is_told_from_the_one_that_replaces_it() {
+fn empty_marked_entry_is_distinguished_from_its_replacement() {
     let mut world = World::opened(102);
     append(&mut world, 0, 1, &[(MARKED_KIND, ""), (MARKED_KIND, "")]);
     append(&mut world, 1, 2, &[(PLAIN, "b"), (MARKED_KIND, "c")]);

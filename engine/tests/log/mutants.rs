@@ -14,109 +14,79 @@ fn killer(mutant: Mutant) -> Option<&'static str> {
     Some(match mutant {
         Mutant::LockEndsWithProcess => return None,
         Mutant::AckInFlight | Mutant::AckOutOfOrder => {
-            "faults::a_failed_write_is_final_and_nothing_is_acknowledged_after_it"
+            "faults::failed_write_halts_engine_and_stops_acknowledgements"
         }
-        Mutant::PromiseInFlight => "crashes::frames_in_flight_are_cut_from_the_first_torn_one_on",
-        Mutant::NoNote => "faults::rot_of_a_promised_frame_is_refused_with_its_place",
-        Mutant::WriteErrorIgnored => {
-            "faults::nothing_that_completes_together_with_a_fault_is_reported"
-        }
-        Mutant::SyncErrorIgnored => {
-            "faults::any_failing_operation_of_a_running_engine_is_final_and_loses_nothing"
-        }
+        Mutant::PromiseInFlight => "crashes::in_flight_frames_are_truncated_at_first_torn_frame",
+        Mutant::NoNote => "faults::corrupt_frame_covered_by_watermark_fails_open",
+        Mutant::WriteErrorIgnored => "faults::completions_in_same_turn_as_failure_are_not_reported",
+        Mutant::SyncErrorIgnored => "faults::any_io_error_halts_engine_and_loses_nothing",
         Mutant::HardStateLost | Mutant::PayloadNotVerified => {
-            "crashes::a_torn_frame_is_cut_whichever_of_its_sectors_survive"
+            "crashes::torn_frame_is_truncated_for_any_subset_of_sectors"
         }
-        Mutant::RollInFlight => {
-            "crashes::a_segment_is_opened_only_when_the_one_before_it_is_durable"
-        }
+        Mutant::RollInFlight => "crashes::segment_opens_only_after_previous_is_durable",
         Mutant::HeaderPaddingCounts => {
-            "crashes::a_first_write_that_was_cut_does_not_come_back_when_its_slot_is_written_again"
+            "crashes::torn_first_write_is_not_resurrected_by_slot_rewrite"
         }
         Mutant::SlotDirNotSynced | Mutant::MetaDirNotSynced => {
-            "crashes::a_torn_roll_leaves_the_segment_before_it_as_it_was"
+            "crashes::torn_roll_leaves_previous_segment_intact"
         }
         Mutant::CheckpointDirNotSynced | Mutant::CheckpointNotSynced => {
-            "checkpoints::the_log_goes_on_while_a_checkpoint_is_written"
+            "checkpoints::appends_continue_during_checkpoint"
         }
-        Mutant::CheckpointNotVerified => {
-            "checkpoints::a_write_that_the_disk_lost_is_found_before_the_checkpoint_counts"
-        }
+        Mutant::CheckpointNotVerified => "checkpoints::lost_checkpoint_write_fails_verification",
         Mutant::CheckpointAheadOfDurable => {
-            "checkpoints::a_checkpoint_that_is_not_durable_not_new_or_not_alone_is_refused"
+            "checkpoints::undurable_stale_or_concurrent_checkpoint_is_rejected"
         }
         Mutant::OpenWithoutSync => "crashes::every_slot_is_synced_before_it_is_read",
-        Mutant::BadFrameIsEnd => "faults::a_lost_write_is_found_when_a_later_frame_is_durable",
-        Mutant::CheckpointProvesNothing => "faults::rot_that_a_checkpoint_promises_is_refused",
-        Mutant::OtherSlotProvesNothing => "faults::a_lost_write_that_opened_a_segment_is_found_too",
-        Mutant::EarlierLifeAccepted => {
-            "images::every_crash_image_of_many_scenarios_holds_what_was_acknowledged"
-        }
+        Mutant::BadFrameIsEnd => "faults::lost_write_is_detected_by_later_frame",
+        Mutant::CheckpointProvesNothing => "faults::corrupt_frame_covered_by_checkpoint_fails_open",
+        Mutant::OtherSlotProvesNothing => "faults::lost_first_write_of_segment_is_detected",
+        Mutant::EarlierLifeAccepted => "images::crash_images_keep_acknowledged_writes",
         Mutant::SlotFreedEarly => {
-            "checkpoints::both_checkpoints_bad_and_segments_recycled_is_refused_and_nothing_deleted"
+            "checkpoints::two_corrupt_checkpoints_with_reused_slots_fail_open_without_deleting"
         }
-        Mutant::HeldSlotFreed => {
-            "values::a_slot_is_kept_while_a_kept_checkpoint_names_it_and_used_anew_after"
-        }
+        Mutant::HeldSlotFreed => "values::slot_is_retained_while_a_checkpoint_references_it",
         Mutant::OlderCheckpointForgotten => {
-            "images::every_crash_image_beside_a_cleaner_has_every_value_of_what_it_may_go_on_from"
+            "images::crash_images_with_cleaner_keep_all_checkpoint_values"
         }
-        Mutant::PinIgnored => "values::a_pin_keeps_a_slot_that_nothing_needs_from_being_used_anew",
-        Mutant::DamageRemoved => {
-            "checkpoints::any_flipped_bit_of_the_newest_checkpoint_falls_back_to_the_older_one"
-        }
-        Mutant::ValueNotVerified => {
-            "values::what_is_not_the_wanted_value_is_an_error_of_that_value_alone"
-        }
-        Mutant::CacheAcrossLives => {
-            "values::a_value_that_was_read_needs_the_disk_no_more_until_its_slot_is_used_anew"
-        }
+        Mutant::PinIgnored => "values::pin_prevents_slot_reuse",
+        Mutant::DamageRemoved => "checkpoints::corrupt_newest_checkpoint_falls_back_to_older",
+        Mutant::ValueNotVerified => "values::mismatched_request_fails_only_that_value",
+        Mutant::CacheAcrossLives => "values::value_is_cached_until_its_slot_is_reused",
         Mutant::ValuesLeftToCheckpoints => {
-            "values::values_of_a_snapshot_stay_until_two_checkpoints_show_them_overwritten"
+            "values::snapshot_values_are_retained_for_two_more_checkpoints"
         }
-        Mutant::ValuesAnnouncedInFlight => "values::values_are_announced_when_they_are_durable",
+        Mutant::ValuesAnnouncedInFlight => "values::value_locations_are_reported_only_when_durable",
         Mutant::DroppedBeforeItsFile => {
-            "values::an_aborted_install_that_a_power_cut_brings_back_still_has_its_values"
+            "values::aborted_install_restored_by_power_loss_keeps_its_values"
         }
-        Mutant::DroppedInFlight => "values::a_slot_that_is_still_written_is_not_given_back",
-        Mutant::CleanerBehindSnapshot => "cleaning::a_snapshot_does_not_hold_the_cleaner_up",
+        Mutant::DroppedInFlight => "values::slot_with_write_in_flight_is_not_freed",
+        Mutant::CleanerBehindSnapshot => "cleaning::snapshot_does_not_block_cleaner",
         Mutant::ScrubTakesBadFrameForEnd => {
-            "scrub::a_flipped_bit_of_a_sealed_segment_is_found_by_one_pass"
+            "scrub::bit_flip_in_sealed_segment_is_found_in_one_pass"
         }
-        Mutant::ScrubStopsAtDamage => "scrub::damage_behind_damage_is_found_too",
-        Mutant::ScrubAcrossLives => {
-            "scrub::a_slot_that_is_used_anew_in_the_middle_of_a_pass_is_no_damage"
-        }
-        Mutant::ScrubGivesPieceUp => {
-            "scrub::a_block_that_the_device_refuses_is_damage_and_its_neighbours_are_not"
-        }
-        Mutant::ScrubUnpaced => {
-            "scrub::the_rate_is_kept_and_passes_do_not_follow_each_other_at_once"
-        }
-        Mutant::ReserveTaken => "space::entries_leave_the_slots_that_are_kept_for_a_hard_state",
-        Mutant::PaceIgnored => "space::room_says_what_may_be_proposed_and_checkpoints_pace_it",
-        Mutant::SlotsBeforeSpare => "space::space_for_the_next_checkpoint_comes_before_slots",
-        Mutant::LimitIgnored => "space::a_limit_is_a_full_file_system",
+        Mutant::ScrubStopsAtDamage => "scrub::pass_continues_after_corruption",
+        Mutant::ScrubAcrossLives => "scrub::slot_reused_during_pass_is_not_reported",
+        Mutant::ScrubGivesPieceUp => "scrub::only_the_unreadable_block_is_reported",
+        Mutant::ScrubUnpaced => "scrub::scrubber_respects_rate_and_pass_interval",
+        Mutant::ReserveTaken => "space::entries_do_not_use_hard_state_reserve",
+        Mutant::PaceIgnored => "space::low_space_limits_appends_between_checkpoints",
+        Mutant::SlotsBeforeSpare => "space::checkpoint_space_is_reserved_before_slots",
+        Mutant::LimitIgnored => "space::space_limit_behaves_like_full_disk",
         Mutant::HoleSkipped => {
-            "holes::damage_to_any_region_of_any_frame_hands_up_its_entries_and_nothing_else"
+            "holes::corruption_in_any_frame_region_marks_only_its_entries_faulty"
         }
-        Mutant::HoleUnproven => "holes::a_hole_that_is_promised_in_part_is_refused",
+        Mutant::HoleUnproven => "holes::partly_covered_hole_fails_open",
         Mutant::HoleProvenElsewhere => {
-            "holes::what_another_segment_promises_makes_no_hole_of_a_torn_tail"
+            "holes::watermark_of_other_segment_does_not_turn_torn_tail_into_hole"
         }
         Mutant::ReplacementOverlooked => {
-            "holes::a_hole_in_which_entries_were_replaced_is_handed_up_only_if_its_table_tells_which"
+            "holes::hole_that_replaced_entries_requires_intact_record_table"
         }
-        Mutant::FaultyOpened => {
-            "holes::a_directory_with_faulty_entries_is_refused_unless_they_are_asked_for"
-        }
-        Mutant::RepairForgotten => {
-            "holes::a_crash_at_any_moment_of_a_repair_loses_nothing_and_what_was_acknowledged_is_repaired"
-        }
-        Mutant::ReadOnceIsCut => {
-            "lies::one_wrong_read_of_an_open_loses_nothing_whichever_read_it_is"
-        }
-        Mutant::TailKept => "reads::recent_frames_take_no_more_memory_than_they_may",
+        Mutant::FaultyOpened => "holes::faulty_entries_fail_open_unless_requested",
+        Mutant::RepairForgotten => "holes::crash_during_repair_keeps_acknowledged_repairs",
+        Mutant::ReadOnceIsCut => "lies::one_bad_read_during_open_loses_nothing",
+        Mutant::TailKept => "reads::recent_frames_respect_memory_limit",
         other => panic!("{other:?} has no test that catches it"),
     })
 }
@@ -130,7 +100,7 @@ fn run(test: &str, mutant: Mutant) -> Output {
 /// The named tests are in this binary, so the same run shows that they pass without a mutant.
 
 #[test]
-fn every_mutant_is_caught_by_the_test_that_is_named_for_it() {
+fn all_mutants_are_caught() {
     for mutant in Mutant::ALL {
         let Some(test) = killer(mutant) else { continue };
         let Output { stdout, .. } = run(test, mutant);

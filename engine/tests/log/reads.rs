@@ -18,7 +18,7 @@ fn world(tail_bytes_max: usize) -> World {
 }
 
 #[test]
-fn any_range_is_read_as_it_was_appended() {
+fn any_range_reads_back_as_appended() {
     for tail in [0, 300_000, 64 << 20] {
         let mut world = world(tail);
         let content = world.oracle.certain();
@@ -40,7 +40,7 @@ fn any_range_is_read_as_it_was_appended() {
 }
 
 #[test]
-fn recent_frames_take_no_more_memory_than_they_may() {
+fn recent_frames_respect_memory_limit() {
     let held = |tail| world(tail).engine().status().tail_bytes;
     assert_eq!(held(0), 0);
     assert!((100_000..=300_000).contains(&held(300_000)));
@@ -48,7 +48,7 @@ fn recent_frames_take_no_more_memory_than_they_may() {
 }
 
 #[test]
-fn a_read_behind_the_start_or_beyond_the_end_says_so() {
+fn read_outside_log_is_an_error() {
     let mut world = world(0);
     world.checkpoint_here();
     world.append_entries(1, 2, 100);
@@ -64,7 +64,7 @@ fn a_read_behind_the_start_or_beyond_the_end_says_so() {
 }
 
 #[test]
-fn entries_that_wait_for_a_frame_are_read_when_they_are_in_one() {
+fn read_of_queued_entries_waits_for_their_frame() {
     let mut world = World::opened(52);
     world.append_entries(1, 3, 50);
     let entries = world.read(2, 3, 1 << 20).unwrap();
@@ -72,7 +72,7 @@ fn entries_that_wait_for_a_frame_are_read_when_they_are_in_one() {
 }
 
 #[test]
-fn a_read_that_a_replaced_suffix_overtakes_never_mixes_old_and_new() {
+fn read_concurrent_with_truncation_never_mixes_terms() {
     let mut world = world(0);
     let last = world.engine().status().last.index;
     for cut in 0..12 {
@@ -97,7 +97,7 @@ fn a_read_that_a_replaced_suffix_overtakes_never_mixes_old_and_new() {
 }
 
 #[test]
-fn a_slot_is_not_reused_under_a_reader() {
+fn slot_is_not_reused_during_read() {
     let mut world = World::opened(53);
     world.options.tail_bytes_max = 0;
     world.open_and_check("without a cache");

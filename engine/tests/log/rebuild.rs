@@ -24,7 +24,7 @@ fn rebuild(world: &World) {
 /// Regression: the old log's checkpoints were treated as lost checkpoints of the new log, so a node
 /// that had ever taken one could not be rebuilt.
 #[test]
-fn directory_with_checkpoints_opens_as_an_empty_log_once_it_is_given_up() {
+fn directory_with_checkpoints_is_empty_after_log_id_change() {
     let mut world = with_checkpoints(71);
     rebuild(&world);
     let recovered = world.try_open().unwrap();
@@ -35,7 +35,7 @@ fn directory_with_checkpoints_opens_as_an_empty_log_once_it_is_given_up() {
 
 /// Each of these faults fails the open with the advice to rebuild the node.
 #[test]
-fn directory_that_is_refused_opens_once_it_is_given_up() {
+fn rejected_directory_opens_after_log_id_change() {
     type Harm = fn(&World);
     let slot = "seg/00000000.seg";
     let harms: [(&str, Harm); 4] = [

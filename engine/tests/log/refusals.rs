@@ -26,7 +26,7 @@ fn refused(world: &mut World) -> OpenError {
 }
 
 #[test]
-fn slots_without_meta_are_refused() {
+fn slots_without_meta_are_rejected() {
     let mut world = world();
     world.disk.remove_file("META");
     let error = refused(&mut world);
@@ -34,7 +34,7 @@ fn slots_without_meta_are_refused() {
 }
 
 #[test]
-fn a_meta_of_which_both_copies_are_damaged_is_refused() {
+fn meta_with_both_copies_corrupt_is_rejected() {
     let mut world = world();
     world.disk.flip_bit("META", 40 * 8);
     world.disk.flip_bit("META", (4096 + 40) * 8);
@@ -49,7 +49,7 @@ fn a_meta_of_which_both_copies_are_damaged_is_refused() {
 /// Regression: a corrupt `META` failed the start with the advice to rebuild the node, and then
 /// failed the rebuild too.
 #[test]
-fn a_damaged_meta_is_read_from_its_second_copy_and_written_anew() {
+fn corrupt_meta_is_repaired_from_second_copy() {
     let mut world = world();
     let sound = world.disk.read_file("META").unwrap();
     for byte in [3, 10, 40, 4096 + 40] {
@@ -64,7 +64,7 @@ fn a_damaged_meta_is_read_from_its_second_copy_and_written_anew() {
 }
 
 #[test]
-fn another_nodes_directory_and_other_slots_are_refused() {
+fn wrong_node_or_slot_size_is_rejected() {
     let world = world();
     let open_as = |identity: Identity, options: Options| {
         open(world.disk.handle(), Path::new("data"), options, identity).err().unwrap()
@@ -78,7 +78,7 @@ fn another_nodes_directory_and_other_slots_are_refused() {
 }
 
 #[test]
-fn a_missing_or_cut_slot_is_refused() {
+fn missing_or_truncated_slot_is_rejected() {
     let mut world = world();
     let sound = world.disk.snapshot();
     world.disk.remove_file("seg/00000000.seg");
@@ -94,7 +94,7 @@ fn a_missing_or_cut_slot_is_refused() {
 }
 
 #[test]
-fn a_sealed_segment_whose_header_is_lost_is_refused() {
+fn sealed_segment_with_corrupt_header_is_rejected() {
     let mut world = world();
     world.open_and_roll("a new segment");
     world.append_entries(1, 1, 10);
@@ -105,7 +105,7 @@ fn a_sealed_segment_whose_header_is_lost_is_refused() {
 }
 
 #[test]
-fn options_out_of_range_are_refused_by_name() {
+fn invalid_options_are_rejected() {
     for options in [
         Options { slot_bytes: 1000, ..small_options() },
         Options { slot_bytes: (1 << 20) + 4096, ..small_options() },
@@ -119,7 +119,7 @@ fn options_out_of_range_are_refused_by_name() {
 }
 
 #[test]
-fn unknown_files_are_left_alone_and_reported() {
+fn unknown_files_are_kept_and_reported() {
     let mut world = world();
     world.disk.write_file("seg/notes.txt", b"mine");
     world.disk.write_file("ckpt/old", b"mine too");
@@ -129,7 +129,7 @@ fn unknown_files_are_left_alone_and_reported() {
 }
 
 #[test]
-fn a_first_open_without_space_says_how_much_is_needed() {
+fn first_open_without_space_reports_bytes_needed() {
     let mut world = World::new(1, small_options(), SimFaults::none());
     world.disk.set_capacity(Some(100_000));
     let error = world.try_open().err().unwrap();
@@ -139,7 +139,7 @@ fn a_first_open_without_space_says_how_much_is_needed() {
 }
 
 #[test]
-fn the_application_part_of_meta_is_durable_and_bounded() {
+fn application_meta_is_durable_and_bounded() {
     let mut world = world();
     world.engine().set_application_meta(b"founding".to_vec()).unwrap();
     world.disk.crash_drop_all();

@@ -15,7 +15,7 @@ fn live(world: &mut World, term: u64) {
 /// checkpoints. A small disk would fill up after a few restarts, and the node could never lead
 /// again.
 #[test]
-fn a_hundred_restarts_leave_a_directory_as_large_as_one() {
+fn restarts_do_not_grow_directory() {
     for is_killed in [false, true] {
         let mut world = World::opened(91);
         live(&mut world, 1);
@@ -36,7 +36,7 @@ fn a_hundred_restarts_leave_a_directory_as_large_as_one() {
 
 /// An earlier release filled disks this way, with only one or two entries per slot.
 #[test]
-fn a_directory_without_a_free_slot_goes_on_where_its_newest_segment_has_room() {
+fn full_directory_continues_in_newest_segment() {
     let mut world = World::opened(92);
     world.turn_until("slots", |world| world.engine().status().slots_ready > 0);
     let slots = world.engine().status().slots;
@@ -55,7 +55,7 @@ fn a_directory_without_a_free_slot_goes_on_where_its_newest_segment_has_room() {
 
 /// The remains of a torn write must never become part of the log, whatever is written later.
 #[test]
-fn behind_a_torn_write_a_new_segment_begins() {
+fn new_segment_begins_after_torn_write() {
     let mut world = World::opened(93);
     live(&mut world, 1);
     world.turn_until("slots", |world| world.engine().status().slots_ready > 0);

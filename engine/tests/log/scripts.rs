@@ -26,12 +26,12 @@ fn random_scripts_keep_every_acknowledged_write_and_invent_nothing() {
 }
 
 #[test]
-fn the_scrubber_beside_random_scripts_finds_nothing_on_a_sound_disk() {
+fn scrubber_finds_nothing_during_random_scripts() {
     for_each_script(run_script_scrubbed);
 }
 
 #[test]
-fn the_cleaner_beside_random_scripts_loses_no_value() {
+fn cleaner_loses_no_value_during_random_scripts() {
     for_each_script(run_script_cleaned);
 }
 

@@ -80,7 +80,7 @@ fn reopened(
 }
 
 #[test]
-fn a_pass_over_a_sound_directory_reads_all_of_it_and_finds_nothing() {
+fn pass_over_intact_directory_reads_everything_and_finds_nothing() {
     let mut world = aged(90, u64::MAX);
     let (slots, read_before) = (world.engine().status(), world.disk.counters().bytes_read);
     assert_eq!(pass(&mut world), []);
@@ -97,7 +97,7 @@ fn a_pass_over_a_sound_directory_reads_all_of_it_and_finds_nothing() {
 
 /// Flips one checksummed bit at a time. One pass must report it exactly once, with its location.
 #[test]
-fn a_flipped_bit_of_a_sealed_segment_is_found_by_one_pass() {
+fn bit_flip_in_sealed_segment_is_found_in_one_pass() {
     let mut world = aged(91, u64::MAX);
     world.settle();
     let image = world.disk.snapshot();
@@ -141,7 +141,7 @@ fn sealed(world: &mut World, slot: u32) -> bool {
 }
 
 #[test]
-fn a_flipped_bit_of_a_slot_that_only_checkpoints_need_is_found() {
+fn bit_flip_in_checkpoint_only_slot_is_found() {
     let mut world = aged(92, u64::MAX);
     let image = world.disk.snapshot();
     for offset in [0, 100, 4_100, 5_000, 20_000, 100_000] {
@@ -156,7 +156,7 @@ fn a_flipped_bit_of_a_slot_that_only_checkpoints_need_is_found() {
 }
 
 #[test]
-fn a_flipped_bit_of_a_kept_checkpoint_is_found() {
+fn bit_flip_in_retained_checkpoint_is_found() {
     let mut world = aged(93, u64::MAX);
     let image = world.disk.snapshot();
     let infos = world.engine().checkpoints().to_vec();
@@ -184,7 +184,7 @@ fn a_flipped_bit_of_a_kept_checkpoint_is_found() {
 }
 
 #[test]
-fn damage_behind_damage_is_found_too() {
+fn pass_continues_after_corruption() {
     let mut world = aged(94, u64::MAX);
     let image = world.disk.snapshot();
     let payloads = world.oracle.certain().entries;
@@ -215,7 +215,7 @@ fn damage_behind_damage_is_found_too() {
 /// Slots are freed, reused and sealed again, and checkpoints are deleted, while a slow scrubber
 /// runs.
 #[test]
-fn a_slot_that_is_used_anew_in_the_middle_of_a_pass_is_no_damage() {
+fn slot_reused_during_pass_is_not_reported() {
     let rates = [4 << 20, 40 << 20, 200 << 20, 10 << 20, 80 << 20, 400 << 20];
     for (seed, rate) in (95..).zip(rates) {
         let mut world = scrubbed(seed, rate);
@@ -256,7 +256,7 @@ fn place_large_values(world: &mut World) -> Vec<Location> {
 /// Regression: a value segment in a former log slot was checked against the old log segment's end,
 /// and reported as corrupt.
 #[test]
-fn a_slot_that_goes_from_the_log_to_values_is_read_as_what_it_is_now() {
+fn log_slot_reused_for_values_is_scrubbed_as_value_segment() {
     let mut world = scrubbed(104, 1 << 40);
     world.try_open().unwrap();
     for _ in 0..12 {
@@ -277,7 +277,7 @@ fn a_slot_that_goes_from_the_log_to_values_is_read_as_what_it_is_now() {
 }
 
 #[test]
-fn a_block_that_the_device_refuses_is_damage_and_its_neighbours_are_not() {
+fn only_the_unreadable_block_is_reported() {
     let mut world = aged(99, u64::MAX);
     let image = world.disk.snapshot();
     // Fail the read of a whole chunk, then the retry of one block that is inside a frame.
@@ -307,7 +307,7 @@ fn a_block_that_the_device_refuses_is_damage_and_its_neighbours_are_not() {
 }
 
 #[test]
-fn a_checkpoint_that_the_device_refuses_is_damage_of_that_block() {
+fn unreadable_checkpoint_block_is_reported() {
     let mut world = aged(100, u64::MAX);
     let image = world.disk.snapshot();
     let reads = reads_until_checkpoint(&mut world, &image);
@@ -335,7 +335,7 @@ fn reads_until_checkpoint(world: &mut World, image: &SimImage) -> u64 {
 /// No watermark covers the last frame of a value segment, but the process that sealed the segment
 /// knows where it ends.
 #[test]
-fn the_last_frame_of_a_segment_of_values_is_searched_if_it_was_sealed_since_the_open() {
+fn last_frame_of_value_segment_sealed_since_open_is_scrubbed() {
     let mut world = scrubbed(105, 1 << 40);
     world.try_open().unwrap();
     world.append_entries(1, 1, 100);
@@ -358,7 +358,7 @@ fn the_last_frame_of_a_segment_of_values_is_searched_if_it_was_sealed_since_the_
 }
 
 #[test]
-fn the_rate_is_kept_and_passes_do_not_follow_each_other_at_once() {
+fn scrubber_respects_rate_and_pass_interval() {
     const RATE: u64 = 4 << 20;
     let mut world = aged(101, RATE);
     let (started_us, read_before) = (world.disk.now_us(), world.disk.counters().bytes_read);
@@ -376,7 +376,7 @@ fn the_rate_is_kept_and_passes_do_not_follow_each_other_at_once() {
 }
 
 #[test]
-fn without_a_rate_nothing_is_read() {
+fn zero_rate_disables_scrubber() {
     let mut world = aged(102, 0);
     let read_before = world.disk.counters().bytes_read;
     for _ in 0..200 {

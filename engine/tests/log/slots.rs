@@ -4,7 +4,7 @@ use engine::fuzzing::World;
 use engine::{CheckpointOrigin, Event, HardState, Position, Room};
 
 #[test]
-fn slots_are_recycled_and_what_they_held_never_comes_back() {
+fn reused_slots_never_resurrect_old_data() {
     let mut world = World::opened(2);
     for round in 0..60 {
         world.append_entries(1, 4, 200_000);
@@ -19,7 +19,7 @@ fn slots_are_recycled_and_what_they_held_never_comes_back() {
 }
 
 #[test]
-fn a_hard_state_outlives_the_segments_it_was_written_in() {
+fn hard_state_survives_slot_reuse() {
     let mut world = World::opened(3);
     let hard_state = HardState { term: 9, vote: 2 };
     world.vote(9, 2);
@@ -33,7 +33,7 @@ fn a_hard_state_outlives_the_segments_it_was_written_in() {
 }
 
 #[test]
-fn opens_without_entries_use_no_slots_up() {
+fn opens_without_entries_consume_no_slots() {
     let mut world = World::opened(4);
     world.append_entries(1, 3, 100);
     world.settle();
@@ -47,7 +47,7 @@ fn opens_without_entries_use_no_slots_up() {
 }
 
 #[test]
-fn a_reset_gives_up_every_slot_before_it() {
+fn reset_frees_all_earlier_slots() {
     let mut world = World::opened(5);
     world.append_entries(1, 20, 200_000);
     world.settle();
@@ -70,7 +70,7 @@ fn a_reset_gives_up_every_slot_before_it() {
 }
 
 #[test]
-fn without_space_for_a_slot_room_is_low_and_what_is_acknowledged_stays() {
+fn full_disk_lowers_space_level_and_keeps_acknowledged_writes() {
     let mut world = World::opened(6);
     world.options.slots_ready = 2;
     world.open_and_check("with a reserve");
@@ -100,7 +100,7 @@ fn without_space_for_a_slot_room_is_low_and_what_is_acknowledged_stays() {
 }
 
 #[test]
-fn checkpoints_bring_a_full_directory_back() {
+fn checkpoints_free_space_in_full_directory() {
     let mut world = World::opened(8);
     world.turn_until("slots", |world| world.engine().status().slots_ready > 0);
     world.disk.set_capacity(Some(6 << 20));
@@ -116,7 +116,7 @@ fn checkpoints_bring_a_full_directory_back() {
 /// Regression: an open read every slot completely, so a directory with hundreds of value slots took
 /// minutes to open.
 #[test]
-fn an_open_reads_little_of_slots_outside_of_the_log() {
+fn open_reads_little_of_slots_outside_log() {
     const HELD: u32 = 10;
     let mut world = World::opened(9);
     world.append_entries(1, 80, 200_000);

@@ -55,7 +55,7 @@ fn checkpoint(world: &mut World) -> Result<CheckpointInfo, CheckpointError> {
 }
 
 #[test]
-fn the_reserve_is_there_before_entries_take_what_is_above_it() {
+fn appends_leave_reserve_intact() {
     let mut world = with_reserve(60);
     for _ in 0..20 {
         world.append_entries(1, 4, 200_000);
@@ -67,7 +67,7 @@ fn the_reserve_is_there_before_entries_take_what_is_above_it() {
 }
 
 #[test]
-fn a_young_directory_does_not_wait_for_the_whole_reserve() {
+fn new_directory_does_not_wait_for_full_reserve() {
     let mut world = World::new(61, options(), SimFaults::none());
     world.open_and_check("first open");
     world.append_entries(1, 8, 200_000);
@@ -77,7 +77,7 @@ fn a_young_directory_does_not_wait_for_the_whole_reserve() {
 }
 
 #[test]
-fn entries_leave_the_slots_that_are_kept_for_a_hard_state() {
+fn entries_do_not_use_hard_state_reserve() {
     let mut world = with_reserve(62);
     full(&world);
     for _ in 0..40 {
@@ -101,7 +101,7 @@ fn entries_leave_the_slots_that_are_kept_for_a_hard_state() {
 
 /// Regression: writing `META` on a full disk halted the engine, and did so again on every start.
 #[test]
-fn full_disk_refuses_a_new_meta_and_nothing_else_stops() {
+fn full_disk_fails_meta_update_without_halting() {
     let mut world = with_reserve(70);
     world.engine().set_application_meta(b"old".to_vec()).unwrap();
     full(&world);
@@ -121,7 +121,7 @@ fn full_disk_refuses_a_new_meta_and_nothing_else_stops() {
 }
 
 #[test]
-fn room_says_what_may_be_proposed_and_checkpoints_pace_it() {
+fn low_space_limits_appends_between_checkpoints() {
     let mut world = with_reserve(63);
     checkpoint(&mut world).unwrap();
     world.turn_until("spare", |world| world.engine().status().spare_bytes > 0);
@@ -154,7 +154,7 @@ fn room_says_what_may_be_proposed_and_checkpoints_pace_it() {
 }
 
 #[test]
-fn full_to_the_brim_two_checkpoints_bring_everything_back_that_is_not_needed() {
+fn two_checkpoints_free_unneeded_slots_on_full_disk() {
     let mut world = with_reserve(64);
     checkpoint(&mut world).unwrap();
     world.turn_until("spare", |world| world.engine().status().spare_bytes > 0);
@@ -205,7 +205,7 @@ fn freeable(world: &mut World) -> Vec<u32> {
 }
 
 #[test]
-fn a_checkpoint_that_somebody_reads_promises_nothing_that_it_keeps() {
+fn log_after_pinned_checkpoint_is_not_freeable() {
     let mut world = with_reserve(65);
     let older = checkpoint(&mut world).unwrap().at.index;
     world.append_entries(1, 8, 200_000);
@@ -221,7 +221,7 @@ fn a_checkpoint_that_somebody_reads_promises_nothing_that_it_keeps() {
 }
 
 #[test]
-fn a_checkpoint_is_written_on_a_full_file_system_also_after_a_start() {
+fn checkpoint_succeeds_on_full_disk_after_restart() {
     let mut world = with_reserve(66);
     // Space is reserved for the first checkpoint too, if its size is known.
     world.engine().expect_checkpoint(5_000);
@@ -243,7 +243,7 @@ fn a_checkpoint_is_written_on_a_full_file_system_also_after_a_start() {
 }
 
 #[test]
-fn space_for_the_next_checkpoint_comes_before_slots() {
+fn checkpoint_space_is_reserved_before_slots() {
     let mut world = with_reserve(67);
     checkpoint(&mut world).unwrap();
     world.turn_until("quiet", |world| world.disk.in_flight() == 0);
@@ -264,7 +264,7 @@ fn space_for_the_next_checkpoint_comes_before_slots() {
 }
 
 #[test]
-fn an_aborted_checkpoint_that_had_the_spare_file_leaves_space_for_the_next() {
+fn spare_file_is_recreated_after_aborted_checkpoint() {
     let mut world = with_reserve(68);
     checkpoint(&mut world).unwrap();
     world.turn_until("spare", |world| world.engine().status().spare_bytes > 0);
@@ -284,7 +284,7 @@ fn an_aborted_checkpoint_that_had_the_spare_file_leaves_space_for_the_next() {
 }
 
 #[test]
-fn a_power_cut_at_any_moment_of_two_checkpoints_on_a_full_file_system_leaves_space_for_another() {
+fn power_loss_during_checkpoints_on_full_disk_keeps_spare_space() {
     let mut world = with_reserve(72);
     for _ in 0..2 {
         world.append_entries(1, 1, 100);
@@ -323,7 +323,7 @@ fn a_power_cut_at_any_moment_of_two_checkpoints_on_a_full_file_system_leaves_spa
 }
 
 #[test]
-fn a_limit_is_a_full_file_system() {
+fn space_limit_behaves_like_full_disk() {
     let limit = 14 << 20;
     let options = Options { space_bytes_max: limit, ..options() };
     assert!(options.space_bytes_min() <= limit);
@@ -351,7 +351,7 @@ fn a_limit_is_a_full_file_system() {
 const STEPS: [(OpKind, u64); 3] = [(OpKind::Open, 3), (OpKind::Allocate, 3), (OpKind::Write, 3)];
 
 #[test]
-fn a_full_file_system_at_any_step_of_making_a_slot_is_met_again_later() {
+fn slot_creation_is_retried_after_full_disk_at_any_step() {
     for (kind, count) in STEPS {
         for skip in 0..count {
             let mut world = World::new(skip, options(), SimFaults::none());
@@ -373,7 +373,7 @@ fn a_full_file_system_at_any_step_of_making_a_slot_is_met_again_later() {
 }
 
 #[test]
-fn a_full_file_system_at_any_step_of_writing_a_checkpoint_ends_that_checkpoint_alone() {
+fn full_disk_at_any_checkpoint_step_fails_only_that_checkpoint() {
     // Test with a new file, and with a spare file that is shorter than the announced size.
     for with_spare in [false, true] {
         for (kind, count) in STEPS {
@@ -410,7 +410,7 @@ fn a_full_file_system_at_any_step_of_writing_a_checkpoint_ends_that_checkpoint_a
 }
 
 #[test]
-fn a_full_file_system_that_only_a_sync_or_a_rename_reports_is_final() {
+fn full_disk_error_from_sync_or_rename_is_fatal() {
     for kind in [OpKind::Sync, OpKind::Rename, OpKind::SyncDir] {
         let mut world = World::new(71, options(), SimFaults::none());
         world.try_open().unwrap();

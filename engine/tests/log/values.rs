@@ -82,7 +82,7 @@ fn churn(world: &mut World) {
 }
 
 #[test]
-fn values_are_read_back_from_memory_from_the_disk_and_after_a_start() {
+fn values_are_readable_from_memory_from_disk_and_after_restart() {
     let mut world = World::opened(61);
     world.append_entries(1, 3, 2_000);
     world.settle();
@@ -99,7 +99,7 @@ fn values_are_read_back_from_memory_from_the_disk_and_after_a_start() {
 }
 
 #[test]
-fn an_entry_that_replaces_another_has_its_own_place() {
+fn replacing_entry_has_new_location() {
     let mut world = World::opened(62);
     world.append_entries(1, 10, 3_000);
     world.settle();
@@ -119,7 +119,7 @@ fn an_entry_that_replaces_another_has_its_own_place() {
 /// its location was reported for the replacement, so a committed entry was applied with the wrong
 /// location.
 #[test]
-fn an_entry_that_waits_behind_the_one_it_replaces_is_never_at_its_place() {
+fn queued_replacement_never_has_location_of_replaced_entry() {
     for steps in 0..2 {
         let mut world = World::opened(71);
         world.append_after(0, 1, 60, 60_000);
@@ -146,7 +146,7 @@ fn an_entry_that_waits_behind_the_one_it_replaces_is_never_at_its_place() {
 }
 
 #[test]
-fn what_is_not_the_wanted_value_is_an_error_of_that_value_alone() {
+fn mismatched_request_fails_only_that_value() {
     let mut world = World::opened(63);
     world.append_entries(1, 30, 9_000);
     world.settle();
@@ -171,7 +171,7 @@ fn what_is_not_the_wanted_value_is_an_error_of_that_value_alone() {
 
 /// Regression: a read allocated the requested length, up to 4 GiB, before validating it.
 #[test]
-fn a_value_that_would_reach_beyond_its_slot_is_refused_unread() {
+fn value_past_slot_end_is_rejected_without_reading() {
     for tail_bytes_max in [0, 64 << 20] {
         let mut world = World::opened(71);
         world.options.tail_bytes_max = tail_bytes_max;
@@ -199,7 +199,7 @@ fn a_value_that_would_reach_beyond_its_slot_is_refused_unread() {
 
 /// Regression: the open panicked when a checkpoint referenced a slot without a file.
 #[test]
-fn a_directory_without_a_slot_that_a_checkpoint_names_is_refused_and_nothing_deleted() {
+fn missing_slot_referenced_by_checkpoint_fails_open_without_deleting() {
     let mut world = World::opened(72);
     world.append_entries(1, 3, 5_000);
     world.settle();
@@ -217,7 +217,7 @@ fn a_directory_without_a_slot_that_a_checkpoint_names_is_refused_and_nothing_del
 }
 
 #[test]
-fn a_read_that_the_device_refuses_halts_nothing_and_can_be_repeated() {
+fn failed_value_read_can_be_retried() {
     let mut world = World::opened(64);
     world.append_entries(1, 40, 9_000);
     world.settle();
@@ -231,7 +231,7 @@ fn a_read_that_the_device_refuses_halts_nothing_and_can_be_repeated() {
 }
 
 #[test]
-fn a_value_that_was_read_needs_the_disk_no_more_until_its_slot_is_used_anew() {
+fn value_is_cached_until_its_slot_is_reused() {
     let mut world = World::opened(68);
     world.append_entries(1, 40, 2_000);
     world.settle();
@@ -251,7 +251,7 @@ fn a_value_that_was_read_needs_the_disk_no_more_until_its_slot_is_used_anew() {
 }
 
 #[test]
-fn a_slot_is_kept_while_a_kept_checkpoint_names_it_and_used_anew_after() {
+fn slot_is_retained_while_a_checkpoint_references_it() {
     let mut world = World::opened(65);
     let (wanted, value) = fill_slot(&mut world, 0);
     world.slots = vec![0];
@@ -276,7 +276,7 @@ fn a_slot_is_kept_while_a_kept_checkpoint_names_it_and_used_anew_after() {
 }
 
 #[test]
-fn a_pin_keeps_a_slot_that_nothing_needs_from_being_used_anew() {
+fn pin_prevents_slot_reuse() {
     let mut world = World::opened(66);
     let (wanted, value) = fill_slot(&mut world, 0);
     let pin = world.engine().reader().pin();
@@ -322,7 +322,7 @@ fn place_values(world: &mut World, pair: &Bytes) -> Wanted {
 }
 
 #[test]
-fn values_are_announced_when_they_are_durable() {
+fn value_locations_are_reported_only_when_durable() {
     let mut world = World::opened(73);
     world.append_entries(1, 1, 100);
     world.settle();
@@ -336,7 +336,7 @@ fn values_are_announced_when_they_are_durable() {
 }
 
 #[test]
-fn an_installed_checkpoint_keeps_the_slots_of_its_values() {
+fn installed_checkpoint_retains_its_value_slots() {
     let mut world = World::opened(67);
     world.append_entries(1, 5, 100);
     world.settle();
@@ -353,7 +353,7 @@ fn an_installed_checkpoint_keeps_the_slots_of_its_values() {
 }
 
 #[test]
-fn values_of_a_snapshot_stay_until_two_checkpoints_show_them_overwritten() {
+fn snapshot_values_are_retained_for_two_more_checkpoints() {
     let mut world = World::opened(68);
     world.append_entries(1, 5, 100);
     world.settle();
@@ -381,7 +381,7 @@ fn values_of_a_snapshot_stay_until_two_checkpoints_show_them_overwritten() {
 /// A power loss could restore the superseded checkpoint's file while it is being deleted, so its
 /// values must be retained.
 #[test]
-fn an_install_that_a_newer_checkpoint_made_pointless_gives_nothing_back_at_once() {
+fn superseded_install_does_not_free_values_immediately() {
     let mut world = World::opened(76);
     world.append_entries(1, 20, 100);
     world.settle();
@@ -414,7 +414,7 @@ fn an_install_that_a_newer_checkpoint_made_pointless_gives_nothing_back_at_once(
 /// Regression: aborting an install while its last values were queued retained their slot, and all
 /// later ones, until a restart.
 #[test]
-fn values_that_are_given_up_before_they_have_a_place_keep_no_slot() {
+fn values_dropped_while_queued_retain_no_slot() {
     let mut world = World::opened(70);
     world.append_entries(1, 5, 100);
     world.settle();
@@ -432,7 +432,7 @@ fn values_that_are_given_up_before_they_have_a_place_keep_no_slot() {
 /// Regression: dropped values were retained for two checkpoints, which a node that needs a snapshot
 /// may be unable to take. Every failed transfer leaked the slots that it had filled.
 #[test]
-fn values_that_are_given_up_give_their_slots_back_at_once() {
+fn dropped_values_free_their_slots_immediately() {
     let mut world = World::opened(74);
     world.append_entries(1, 5, 100);
     world.settle();
@@ -450,7 +450,7 @@ fn values_that_are_given_up_give_their_slots_back_at_once() {
 }
 
 #[test]
-fn a_slot_that_is_still_written_is_not_given_back() {
+fn slot_with_write_in_flight_is_not_freed() {
     let mut world = World::opened(75);
     world.append_entries(1, 1, 100);
     world.settle();
@@ -467,7 +467,7 @@ fn a_slot_that_is_still_written_is_not_given_back() {
 }
 
 #[test]
-fn a_crash_at_any_operation_of_an_install_leaves_a_log_whose_values_can_be_read() {
+fn crash_during_install_leaves_readable_values() {
     let mut operations = 0;
     let mut installed = 0;
     loop {
@@ -522,7 +522,7 @@ fn give_up_and_begin_anew(world: &mut World, at: Position, turns: usize) {
 /// Regression: an aborted install's values were freed while its file was still being deleted. A
 /// power loss restored the file without its values.
 #[test]
-fn an_aborted_install_that_a_power_cut_brings_back_still_has_its_values() {
+fn aborted_install_restored_by_power_loss_keeps_its_values() {
     let mut brought_back = 0;
     for (turns, operations) in
         (8..24).flat_map(|turns| (1..120).step_by(3).map(move |n| (turns, n)))

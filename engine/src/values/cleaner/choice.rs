@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_cleaned_while_enough_is_live() {
+    fn no_victims_at_or_above_target_utilization() {
         let candidates = [candidate(1, 500, 0), candidate(2, 700, 0)];
         assert_eq!(chosen(&candidates, 60), [] as [u32; 0]);
         assert_eq!(chosen(&candidates, 61), [1]);
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn the_emptiest_go_first_and_fill_one_slot_together() {
+    fn emptiest_slots_are_chosen_up_to_one_slot_of_live_data() {
         let live = [400, 100, 300, 250, 900];
         let candidates: Vec<_> =
             (0..).zip(live).map(|(slot, live)| candidate(slot, live, 5)).collect();
@@ -105,26 +105,26 @@ mod tests {
     /// Regression: when slots were short, a slot with three quarter-slot values was repeatedly
     /// copied into an equally full slot.
     #[test]
-    fn a_run_gains_more_than_large_values_leave_empty() {
+    fn run_must_free_more_than_a_quarter_slot() {
         assert_eq!(chosen(&[candidate(1, 750, 9)], 100), [] as [u32; 0]);
         assert_eq!(chosen(&[candidate(1, 749, 9)], 100), [1]);
         assert_eq!(chosen(&[candidate(1, 450, 9), candidate(2, 500, 9)], 100), [1, 2]);
     }
 
     #[test]
-    fn of_many_that_are_nearly_empty_a_few_at_a_time_are_taken() {
+    fn victims_per_run_are_limited() {
         let candidates: Vec<_> = (0..100).map(|slot| candidate(slot, 1, 5)).collect();
         assert_eq!(chosen(&candidates, 60), [0, 1, 2, 3, 4, 5, 6, 7]);
     }
 
     #[test]
-    fn an_old_slot_goes_before_a_young_one_that_is_a_little_emptier() {
+    fn old_slot_is_preferred_to_slightly_emptier_young_slot() {
         let candidates = [candidate(1, 300, 100), candidate(2, 400, 100_000)];
         assert_eq!(chosen(&candidates, 60)[0], 2);
     }
 
     #[test]
-    fn what_is_empty_waits_for_checkpoints_and_what_is_nearly_full_stays() {
+    fn empty_and_nearly_full_slots_are_not_chosen() {
         let candidates = [candidate(1, 0, 9), candidate(2, 901, 9), candidate(3, 10, 9)];
         assert_eq!(chosen(&candidates, 70), [3]);
         assert_eq!(chosen(&candidates[..2], 100), [] as [u32; 0]);

@@ -129,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn writers_earn_what_their_own_space_costs_twice() {
+    fn writes_earn_twice_the_break_even_credit() {
         let mut pace = Pace::new(0);
         pace.begin(50, 100);
         pace.earn(10, 1_000_000);
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn time_earns_a_little_and_never_more_than_can_be_saved_up() {
+    fn time_earns_credit_up_to_the_cap() {
         let mut pace = Pace::new(1 << 20);
         pace.earn(500_000, 0);
         assert!(!pace.may_spend(Urgency::Steady, 1 << 20));
@@ -158,7 +158,7 @@ mod tests {
 
     /// Regression: victims were scanned at full CPU speed, which delayed requests by 100 ms.
     #[test]
-    fn victims_are_looked_through_as_writers_go_on_and_freely_when_they_pause() {
+    fn scanning_is_limited_only_while_writes_are_active() {
         let mut pace = Pace::new(0);
         pace.begin(0, 100);
         assert!(pace.may_look(Urgency::Steady));
@@ -175,14 +175,14 @@ mod tests {
     }
 
     #[test]
-    fn moments_too_short_to_earn_a_byte_add_up() {
+    fn fractional_credit_accumulates() {
         let mut pace = Pace::new(1_000);
         (0..=10_000).for_each(|now_us| pace.earn(now_us, 0));
         assert!(pace.may_spend(Urgency::Steady, 10));
     }
 
     #[test]
-    fn victims_of_which_nearly_all_is_live_do_not_drown_the_writers() {
+    fn copy_ratio_is_capped_for_nearly_full_victims() {
         let mut pace = Pace::new(0);
         pace.begin(100, 100);
         pace.earn(1, 1_000);
