@@ -10,8 +10,8 @@
 //! the `simulated` feature and a profile that unwinds, such as `test`, because a power loss is
 //! simulated by a caught panic.
 
-#![expect(clippy::print_stdout, reason = "it is a command")]
-#![expect(clippy::disallowed_methods, reason = "it tells how long it took")]
+#![expect(clippy::print_stdout, reason = "command-line output")]
+#![expect(clippy::disallowed_methods, reason = "reports the elapsed time")]
 
 use std::process::ExitCode;
 use std::time::Instant;
@@ -49,7 +49,7 @@ fn explore(images: u64, seed: u64) -> ExitCode {
         let scenario = seed.wrapping_mul(1_000_000) + tally.scenarios;
         let rest = (images - tally.images).min(IMAGES_PER_SCENARIO_MAX);
         if let Err(difference) = crash_images(scenario, rest, &mut tally) {
-            println!("a difference: {}", difference.what);
+            println!("check failed: {}", difference.what);
             let choice = difference.choice.map_or("none".to_owned(), |choice| choice.to_string());
             println!("replay: --replay {scenario}:{}:{choice}", difference.point);
             print(&tally, begun);
@@ -68,7 +68,7 @@ fn print(tally: &Tally, begun: Instant) {
     let Tally { scenarios, points, points_in_open, points_exhausted, images, .. } = tally;
     let Tally { whole, torn, replaced, cut_in_open, values_read, gone_on, .. } = tally;
     println!(
-        "{images} images of {points} moments ({points_exhausted} exhausted, {points_in_open} within an open) of \
+        "{images} images of {points} crash points ({points_exhausted} exhausted, {points_in_open} within an open) of \
          {scenarios} scenarios in {} s",
         begun.elapsed().as_secs()
     );
@@ -79,7 +79,7 @@ fn print(tally: &Tally, begun: Instant) {
     );
     println!(
         "  {slots_cleaned} slots emptied by the cleaner in {scenarios_cleaned} scenarios, {cleaned_reused} of them \
-         opened anew; {values_reused} segments of values replaced"
+         reused; {values_reused} segments of values replaced"
     );
 }
 
@@ -93,11 +93,11 @@ fn replay_one(which: &str) -> ExitCode {
     };
     match replay(scenario, point, choice, &mut |line| println!("{line}")) {
         Ok(()) => {
-            println!("it is opened as it must be");
+            println!("the image recovers correctly");
             ExitCode::SUCCESS
         }
         Err(difference) => {
-            println!("the scenario itself goes wrong: {}", difference.what);
+            println!("the scenario itself failed: {}", difference.what);
             ExitCode::FAILURE
         }
     }

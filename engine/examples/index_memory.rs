@@ -60,7 +60,7 @@ fn shuffled(count: u32) -> Vec<u32> {
         random ^= random >> 7;
         random ^= random << 17;
         let other = random % (at as u64 + 1);
-        numbers.swap(at, usize::try_from(other).expect("below a usize"));
+        numbers.swap(at, usize::try_from(other).expect("fits in usize"));
     }
     numbers
 }
@@ -77,7 +77,10 @@ fn key(n: u64) -> [u8; 24] {
 
 fn resident_bytes() -> u64 {
     let status = fs::read_to_string("/proc/self/status").expect("Linux");
-    let line = status.lines().find(|line| line.starts_with("VmRSS:")).expect("a process has one");
+    let line = status
+        .lines()
+        .find(|line| line.starts_with("VmRSS:"))
+        .expect("/proc/self/status has VmRSS");
     let kib = line.split_whitespace().nth(1).and_then(|n| n.parse::<u64>().ok());
     kib.expect("a number") * 1024
 }

@@ -6,7 +6,7 @@
 //!
 //! Prints writes/s, bandwidth, and the p50 and p99 latency from submission to completion.
 
-#![expect(clippy::print_stdout, reason = "it is a command")]
+#![expect(clippy::print_stdout, reason = "command-line output")]
 
 use std::error::Error;
 use std::path::{Path, PathBuf};
@@ -107,7 +107,9 @@ fn frame(pool: &FramePool, bytes: usize) -> Arc<Frame> {
 
 fn prepare(disk: &mut AnyDisk, pool: &FramePool) -> std::io::Result<FileId> {
     let open = Op::Open { path: FILE.to_owned(), mode: OpenMode::CreateNew };
-    let Done::Opened { file, .. } = run(disk, open)? else { unreachable!("an open opens") };
+    let Done::Opened { file, .. } = run(disk, open)? else {
+        unreachable!("an open completes with Done::Opened")
+    };
     run(disk, Op::Allocate { file, bytes: FILE_BYTES })?;
     let chunk = frame(pool, CHUNK_BYTES);
     for offset in (0..FILE_BYTES).step_by(CHUNK_BYTES) {
@@ -118,7 +120,7 @@ fn prepare(disk: &mut AnyDisk, pool: &FramePool) -> std::io::Result<FileId> {
     Ok(file)
 }
 
-#[expect(clippy::disallowed_methods, reason = "it measures time")]
+#[expect(clippy::disallowed_methods, reason = "the benchmark reads the clock")]
 fn now() -> Instant {
     Instant::now()
 }
@@ -166,7 +168,7 @@ fn measure(mut disk: AnyDisk, arguments: &Arguments) -> std::io::Result<String> 
     Ok(report(&disk, arguments, begin.elapsed(), latencies))
 }
 
-#[expect(clippy::cast_precision_loss, reason = "figures for reading")]
+#[expect(clippy::cast_precision_loss, reason = "approximate values for display")]
 fn report(
     disk: &AnyDisk,
     arguments: &Arguments,

@@ -9,7 +9,7 @@
 //! The state is an in-memory map, and each put is one log entry. Startup loads the newest
 //! checkpoint and replays the entries after it.
 
-#![expect(clippy::print_stdout, reason = "it is a command")]
+#![expect(clippy::print_stdout, reason = "command-line output")]
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -81,8 +81,8 @@ impl Map {
         }
         while applied < last.index {
             map.engine.read_entries(0, applied + 1, last.index, 1 << 20);
-            let is_it = |event: &Event| matches!(event, Event::Entries { .. });
-            let Event::Entries { result, .. } = map.wait_for(is_it)? else { continue };
+            let is_match = |event: &Event| matches!(event, Event::Entries { .. });
+            let Event::Entries { result, .. } = map.wait_for(is_match)? else { continue };
             for entry in result? {
                 map.apply(std::str::from_utf8(&entry.payload)?);
                 applied = entry.index;
@@ -145,9 +145,9 @@ impl Map {
     }
 
     /// Runs the event loop until a matching event arrives.
-    fn wait_for(&mut self, is_it: impl Fn(&Event) -> bool) -> Result<Event, Box<dyn Error>> {
+    fn wait_for(&mut self, is_match: impl Fn(&Event) -> bool) -> Result<Event, Box<dyn Error>> {
         loop {
-            if let Some(at) = self.events.iter().position(&is_it) {
+            if let Some(at) = self.events.iter().position(&is_match) {
                 return Ok(self.events.swap_remove(at));
             }
             self.turn()?;

@@ -12,8 +12,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::checkpoint::kept::Retained;
 use crate::checkpoint::reserve::Spare;
+use crate::checkpoint::retention::Retained;
 use crate::checkpoint::writer::CheckpointWriter;
 use crate::damage::FaultyRange;
 use crate::disk::blocking::Blocking;
@@ -27,10 +27,10 @@ use crate::log::{Acknowledged, Log};
 use crate::meta;
 use crate::mutant::{self, Mutant};
 use crate::reads::{self, Reads};
-use crate::room::Gauge;
 use crate::scrub::{self, Scrub};
 use crate::segment::slots::{Purpose, SlotTable};
 use crate::segment::writer::BuiltFrame;
+use crate::space_level::SpaceGauge;
 use crate::types::{Append, CheckpointOrigin, Location, Meta, Position};
 use crate::values::cleaner::schedule::Cleaning;
 use crate::values::read::Reader;
@@ -54,7 +54,7 @@ pub struct Engine<D: Disk> {
     retained: Retained,
     values: ValueLog,
     /// Number of state captures ([`Engine::value_slots`]) since the open.
-    shown: u64,
+    capture_seq: u64,
     cleaning: Cleaning,
     spare: Spare,
     /// Origin of the checkpoint that is using the spare file.
@@ -79,8 +79,8 @@ pub struct Engine<D: Disk> {
     log_bytes_at_begin: [u64; 3],
     completions: Vec<Completion>,
     /// Events produced between two calls to `turn`, which the next call delivers.
-    early: Vec<Event>,
-    gauge: Gauge,
+    pending_events: Vec<Event>,
+    gauge: SpaceGauge,
     halted: Option<EngineError>,
 }
 
@@ -120,7 +120,7 @@ impl<D: Disk> Engine<D> {
         let seq = retained.newest().map_or(0, |newest| newest.durable_seq);
         let before = log.bytes_after(seq);
         let scrub = Scrub::new(log.options().scrub_bytes_per_second);
-        let gauge = Gauge::new(meta.slot_bytes);
+        let gauge = SpaceGauge::new(meta.slot_bytes);
         Engine {
             disk,
             dir,
@@ -129,7 +129,7 @@ impl<D: Disk> Engine<D> {
             slots,
             retained,
             values,
-            shown: 0,
+            capture_seq: 0,
             cleaning,
             spare,
             spare_lent_to: None,
@@ -145,7 +145,7 @@ impl<D: Disk> Engine<D> {
             log_bytes_at_checkpoint: LogBytes { before, consumed: 0 },
             log_bytes_at_begin: [0; 3],
             completions: Vec::new(),
-            early: Vec::new(),
+            pending_events: Vec::new(),
             gauge,
             halted: None,
         }
@@ -197,7 +197,7 @@ impl<D: Disk> Engine<D> {
     pub fn append(&mut self, append: Append) {
         if let Some(at) = append.reset {
             let is_backed = self.retained.infos().iter().any(|info| info.at == at);
-            assert!(is_backed, "a reset to {at} without a checkpoint there would lose the state");
+            assert!(is_backed, "a reset to {at} requires a checkpoint there");
         }
         self.log.append(append);
     }
@@ -216,9 +216,9 @@ impl<D: Disk> Engine<D> {
     pub fn turn(&mut self, now_us: u64, events: &mut Vec<Event>) -> Result<(), EngineError> {
         self.check()?;
         let before = events.len();
-        events.append(&mut self.early);
+        events.append(&mut self.pending_events);
         self.disk.poll(&mut self.completions);
-        if let Err(fault) = self.take_completions(now_us, events) {
+        if let Err(fault) = self.handle_completions(now_us, events) {
             // Do not acknowledge writes that completed in the same batch as the failure.
             events.truncate(before);
             return Err(self.halt(fault.into()));
@@ -235,7 +235,7 @@ impl<D: Disk> Engine<D> {
     /// Blocks until a disk operation completes, the waker is called or `timeout` expires. Returns
     /// immediately if `turn` has pending work.
     pub fn wait(&mut self, timeout: Option<Duration>) {
-        if self.completions.is_empty() && self.early.is_empty() && self.halted.is_none() {
+        if self.completions.is_empty() && self.pending_events.is_empty() && self.halted.is_none() {
             self.disk.wait(timeout);
         }
     }
@@ -271,13 +271,13 @@ impl<D: Disk> Engine<D> {
 
     /// The next timer deadline, on the clock passed to `turn`. The caller must call `turn` by then.
     pub fn next_due_us(&self) -> Option<u64> {
-        if !self.completions.is_empty() || !self.early.is_empty() {
+        if !self.completions.is_empty() || !self.pending_events.is_empty() {
             return Some(0);
         }
         let has_ready_slot = self.slots.ready_for(Purpose::Entries).is_some();
         let dues = [
             self.log.next_due_us(has_ready_slot),
-            self.slots.next_due_us().filter(|_| self.spare.leaves_room()),
+            self.slots.next_due_us().filter(|_| self.spare.allows_new_slots()),
             self.spare.next_due_us(),
             self.cleaning.next_due_us(),
             self.scrub.next_due_us(),
@@ -361,7 +361,7 @@ impl<D: Disk> Engine<D> {
                 + self.slots.retired_count()
                 + self.values.segments_count(),
             slots_values: self.values.segments_count(),
-            slots_spared: self.cleaning.spared_count(),
+            slots_spared: self.cleaning.skipped_count(),
             value_bytes: self.values.frame_bytes(),
             values_moved: self.cleaning.moved().0,
             moved_bytes: self.cleaning.moved().1,
@@ -398,19 +398,19 @@ impl<D: Disk> Engine<D> {
         self.halted.get_or_insert(error).clone()
     }
 
-    fn take_completions(&mut self, now_us: u64, events: &mut Vec<Event>) -> Result<(), Fault> {
+    fn handle_completions(&mut self, now_us: u64, events: &mut Vec<Event>) -> Result<(), Fault> {
         let mut completions = std::mem::take(&mut self.completions);
         let mut acknowledged = Acknowledged::default();
         for completion in completions.drain(..) {
-            self.take(completion, now_us, &mut acknowledged, events)?;
+            self.handle_completion(completion, now_us, &mut acknowledged, events)?;
         }
         self.completions = completions;
-        events.append(&mut self.early);
+        events.append(&mut self.pending_events);
         self.report(acknowledged, events);
         Ok(())
     }
 
-    fn take(
+    fn handle_completion(
         &mut self,
         completion: Completion,
         now_us: u64,
@@ -435,25 +435,25 @@ impl<D: Disk> Engine<D> {
             Owner::Spare => self.spare.complete(now_us, result, &mut self.disk),
             Owner::Checkpoint(origin, _) => {
                 let writer = self.writers[checkpoints::writer_of(origin)].as_mut();
-                let writer = writer.expect("a writer stays while something of it is in flight");
+                let writer = writer.expect("a writer outlasts its operations");
                 if let Some(outcome) = writer.complete(result, &mut self.disk)? {
                     self.end_checkpoint(origin, outcome, events);
                 }
                 Ok(())
             }
             Owner::Read(number) => {
-                let (reads, mut context) = self.reading();
+                let (reads, mut context) = self.reads_with_context();
                 reads.complete(number, result, &mut context);
                 Ok(())
             }
-            Owner::Values => self.values_written(result, events),
+            Owner::Values => self.complete_value_write(result, events),
             Owner::Cleaner(slot) => {
                 self.slots.end_read(slot);
-                self.cleaning.arrived(result);
+                self.cleaning.complete_read(result);
                 Ok(())
             }
             Owner::Scrub => {
-                let (scrub, mut context) = self.scrubbing();
+                let (scrub, mut context) = self.scrub_with_context();
                 scrub.complete(result, &mut context, events);
                 Ok(())
             }
@@ -481,30 +481,31 @@ impl<D: Disk> Engine<D> {
     fn send(&mut self, now_us: u64, events: &mut Vec<Event>) -> bool {
         // The log start can advance when a checkpoint becomes durable or an old one loses its last
         // reader.
-        if self.retained.covered().is_some_and(|covered| self.log.maybe_purge_upto(covered)) {
+        if self.retained.purgeable_upto().is_some_and(|covered| self.log.maybe_purge_upto(covered))
+        {
             events.push(Event::LogStart { log_start: self.log.index().start() });
         }
         self.free_slots();
         let has_sent = self.send_frames(now_us, events) | self.send_values(events);
-        let (reads, mut context) = self.reading();
+        let (reads, mut context) = self.reads_with_context();
         reads.advance(&mut context);
-        events.append(&mut self.early);
+        events.append(&mut self.pending_events);
         self.retained.advance(now_us, &mut self.disk);
-        let (scrub, mut context) = self.scrubbing();
+        let (scrub, mut context) = self.scrub_with_context();
         scrub.advance(now_us, &mut context);
-        self.hold_space(now_us);
-        self.observe_room(events);
+        self.reserve_space(now_us);
+        self.update_space_level(events);
         has_sent
     }
 
     /// Borrows the reads together with their context. Their results are delivered by this `turn` or
     /// the next.
-    fn reading(&mut self) -> (&mut Reads, reads::Context<'_>) {
-        let Engine { log, reader, slots, retained, disk, early: events, reads, .. } = self;
+    fn reads_with_context(&mut self) -> (&mut Reads, reads::Context<'_>) {
+        let Engine { log, reader, slots, retained, disk, pending_events: events, reads, .. } = self;
         (reads, reads::Context { log, reader, slots, retained, disk, events })
     }
 
-    fn scrubbing(&mut self) -> (&mut Scrub, scrub::Context<'_>) {
+    fn scrub_with_context(&mut self) -> (&mut Scrub, scrub::Context<'_>) {
         let Engine { disk, meta, slots, retained, scrub, .. } = self;
         (scrub, scrub::Context { meta, slots, retained, disk })
     }

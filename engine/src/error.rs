@@ -152,7 +152,7 @@ pub enum OpenError {
     #[error(
         "{path} in {dir} cannot be read at byte {offset}, so its contents are unknown; try again, \
          or {}",
-        way_back(.path)
+        recovery_advice(.path)
     )]
     Unreadable {
         /// Path of the data directory.
@@ -257,7 +257,7 @@ pub enum OpenError {
 
 /// Recovery advice for an unreadable file. A rebuild needs the node's identity from `META`, so
 /// losing that file requires replacing the member.
-fn way_back(path: &str) -> &'static str {
+fn recovery_advice(path: &str) -> &'static str {
     if path == META_PATH {
         "start the node with --join and an empty directory and run `holdfast member replace ID`"
     } else {

@@ -8,15 +8,15 @@
 //!   acknowledged write and only written data, in order and without gaps. A small model state
 //!   supplies values for checkpoints and garbage collection.
 
-mod cabinet;
-mod census;
 mod checkpoint;
 mod fuse;
 mod image;
 mod images;
+mod model;
 mod oracle;
 mod points;
 mod script;
+mod slot_stats;
 mod snapshot;
 mod store;
 mod world;

@@ -71,7 +71,7 @@
 //! // After a restart, load the checkpoint and read the entries after it.
 //! let (disk, _) = open_disk(dir, Backend::Auto)?;
 //! let Opened { mut engine, recovered } = open(disk, dir, options([1, 2]), identity)?;
-//! let checkpoint = recovered.checkpoint.expect("one was durable");
+//! let checkpoint = recovered.checkpoint.expect("a checkpoint was durable");
 //! let mut state = Vec::new();
 //! engine.load_checkpoint(&checkpoint, &mut |bytes| {
 //!     state.extend_from_slice(bytes);
@@ -116,9 +116,9 @@ mod options;
 mod random;
 mod reads;
 mod report;
-mod room;
 mod scrub;
 mod segment;
+mod space_level;
 pub mod tree;
 mod types;
 mod values;

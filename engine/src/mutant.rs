@@ -10,7 +10,7 @@ use std::sync::OnceLock;
 /// One deliberate bug.
 #[cfg_attr(
     not(feature = "mutants"),
-    expect(unreachable_pub, reason = "only the feature makes it part of the interface")
+    expect(unreachable_pub, reason = "exported only with the `mutants` feature")
 )]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 #[non_exhaustive]
@@ -183,7 +183,7 @@ impl Mutant {
     /// Requires: no mutant check has run yet, and no other mutant has been chosen.
     pub fn choose(self) {
         let chosen = CHOSEN.get_or_init(|| Some(self));
-        assert_eq!(*chosen, Some(self), "a process has one mutant, and has it from its start on");
+        assert_eq!(*chosen, Some(self), "the mutant must be chosen once, before the first check");
     }
 }
 

@@ -19,9 +19,9 @@ use crate::checkpoint::bytes::{
     CheckpointHeader, Verifier, block_body_bytes, block_count, block_file_bytes, block_offset,
     decode_slots, footer_offset, open_block,
 };
-use crate::checkpoint::kept::{KEPT_COUNT, Kept, Retained};
 use crate::checkpoint::reader::verify;
 use crate::checkpoint::reserve::{Spare, SpareFile};
+use crate::checkpoint::retention::{CheckpointFile, RETAINED_COUNT, Retained};
 use crate::damage::Check;
 use crate::disk::blocking::Blocking;
 use crate::disk::limited::Limited;
@@ -67,9 +67,9 @@ pub trait CheckpointSink {
 }
 
 /// A sink that discards the checkpoint.
-struct Nobody;
+struct DiscardSink;
 
-impl CheckpointSink for Nobody {
+impl CheckpointSink for DiscardSink {
     fn begin(&mut self, _: &CheckpointInfo) {}
     fn push(&mut self, _: &[u8]) {}
 }
@@ -82,7 +82,7 @@ pub fn open<D: Disk>(
     options: Options,
     identity: Identity,
 ) -> Result<Opened<D>, OpenError> {
-    open_with(disk, dir_for_messages, options, identity, &mut Nobody)
+    open_with(disk, dir_for_messages, options, identity, &mut DiscardSink)
 }
 
 /// Opens the directory of `disk` and creates any missing files. Blocks. The caller must hold its
@@ -106,11 +106,11 @@ pub fn open_with<D: Disk>(
     let (mut meta, created) = opening.meta(&options, identity)?;
     let mut files = opening.slots(&meta)?;
     let checkpoints = opening.checkpoints(&meta, sink)?;
-    opening.check_named_slots(&files, &checkpoints)?;
+    opening.check_referenced_slots(&files, &checkpoints)?;
     let Options { on_damage, marked_kind, .. } = options;
     let log = opening.recover(&meta, &files, &checkpoints, on_damage, marked_kind)?;
-    let (kept, parts) = opening.settle(checkpoints, &log)?;
-    opening.mend_meta(&meta)?;
+    let (kept, parts) = opening.clean_up(checkpoints, &log)?;
+    opening.repair_meta(&meta)?;
     if files.is_empty() {
         files.push(opening.make_first_slot(&meta)?);
         meta.slots_min = 1;
@@ -129,11 +129,16 @@ pub fn open_with<D: Disk>(
     Ok(Opened { engine: Engine::new(disk, dir, parts), recovered })
 }
 
-fn recovered(created: bool, log: &RecoveredLog, kept: &[Kept], report: Report) -> Recovered {
+fn recovered(
+    created: bool,
+    log: &RecoveredLog,
+    kept: &[CheckpointFile],
+    report: Report,
+) -> Recovered {
     Recovered {
         created,
         hard_state: log.hard_state,
-        checkpoint: kept.first().map(Kept::info),
+        checkpoint: kept.first().map(CheckpointFile::info),
         log_start: log.index.start(),
         last: log.index.last(),
         terms: log.index.runs(),
@@ -160,19 +165,19 @@ struct Opening<'a> {
     /// Whether the spare file for the next checkpoint exists.
     has_spare: bool,
     /// Whether one of the two copies in `META` is missing or corrupt.
-    has_half_meta: bool,
+    needs_meta_repair: bool,
 }
 
 /// The checkpoint files found in a directory, classified but not yet modified.
 #[derive(Default)]
 struct Checkpoints {
     /// The valid checkpoints, newest first.
-    good: Vec<Kept>,
+    good: Vec<CheckpointFile>,
     bad: Vec<(u64, Check)>,
     /// Paths to delete: checkpoints older than the two retained ones, and unusable snapshot parts.
     superseded: Vec<String>,
     /// The parts of a snapshot that is newer than every checkpoint, in order.
-    parts: Vec<Kept>,
+    parts: Vec<CheckpointFile>,
 }
 
 impl Checkpoints {
@@ -180,7 +185,7 @@ impl Checkpoints {
     /// checkpoint references them, and it is retained until two newer ones are durable.
     fn held(&self) -> &[u32] {
         match self.good.first() {
-            Some(newest) if self.bad.len() < KEPT_COUNT => newest.slots(),
+            Some(newest) if self.bad.len() < RETAINED_COUNT => newest.slots(),
             _ => &[],
         }
     }
@@ -195,7 +200,7 @@ impl<'a> Opening<'a> {
             report: Report::default(),
             unfinished: Vec::new(),
             has_spare: false,
-            has_half_meta: false,
+            needs_meta_repair: false,
         }
     }
 }
@@ -209,7 +214,7 @@ impl Opening<'_> {
             self.check_meta(&meta, options, identity)?;
             meta
         } else {
-            self.refuse_leftovers()?;
+            self.reject_files_without_meta()?;
             let Identity { node, incarnation, log_id } = identity;
             let (format, slot_bytes) = (FORMAT_VERSION, options.slot_bytes);
             let application = Vec::new();
@@ -227,15 +232,15 @@ impl Opening<'_> {
 
     fn load_meta(&mut self) -> Result<Meta, OpenError> {
         let Loaded { meta, has_both_copies, damage } = meta::load(&mut self.io, &self.dir)?;
-        self.has_half_meta = !has_both_copies;
+        self.needs_meta_repair = !has_both_copies;
         self.report.meta_damage = damage;
         Ok(meta)
     }
 
     /// Rewrites `META` if only one of its two copies is intact. On a full disk, leaves that to the
     /// next open.
-    fn mend_meta(&mut self, meta: &Meta) -> Result<(), OpenError> {
-        if !self.has_half_meta || meta::is_too_large_for_copy(meta) {
+    fn repair_meta(&mut self, meta: &Meta) -> Result<(), OpenError> {
+        if !self.needs_meta_repair || meta::is_too_large_for_copy(meta) {
             return Ok(());
         }
         match meta::write_next(&mut self.io, meta) {
@@ -267,7 +272,7 @@ impl Opening<'_> {
 
     /// Rejects a directory that has slots or checkpoints but no `META`, because they may be the
     /// only copy of the data.
-    fn refuse_leftovers(&mut self) -> Result<(), OpenError> {
+    fn reject_files_without_meta(&mut self) -> Result<(), OpenError> {
         let names = self.io.list("")?;
         for dir in [SLOT_DIR, CHECKPOINT_DIR] {
             if !names.iter().any(|name| name == dir) {
@@ -352,7 +357,7 @@ impl Opening<'_> {
             }
         }
         for index in indices.into_iter().rev() {
-            if found.good.len() == KEPT_COUNT {
+            if found.good.len() == RETAINED_COUNT {
                 found.superseded.push(checkpoint_path(index));
                 continue;
             }
@@ -405,7 +410,12 @@ impl Opening<'_> {
     }
 
     /// Opens a snapshot part. Returns `None` unless its header, footer and slot table are valid.
-    fn part(&mut self, meta: &Meta, index: u64, path: &str) -> Result<Option<Kept>, OpenError> {
+    fn part(
+        &mut self,
+        meta: &Meta,
+        index: u64,
+        path: &str,
+    ) -> Result<Option<CheckpointFile>, OpenError> {
         let (file, bytes) = self.io.open(path)?;
         let part = self.read_checkpoint(meta, index, file, bytes, Extent::Ends).ok();
         if part.is_none() {
@@ -421,7 +431,7 @@ impl Opening<'_> {
         meta: &Meta,
         index: u64,
         extent: Extent<'_>,
-    ) -> Result<Result<Kept, Check>, OpenError> {
+    ) -> Result<Result<CheckpointFile, Check>, OpenError> {
         let path = checkpoint_path(index);
         let (file, bytes) = self.io.open(&path)?;
         match self.read_checkpoint(meta, index, file, bytes, extent) {
@@ -443,7 +453,7 @@ impl Opening<'_> {
         file: FileId,
         file_bytes: u64,
         extent: Extent<'_>,
-    ) -> Result<Kept, Unusable> {
+    ) -> Result<CheckpointFile, Unusable> {
         let mut bytes = Vec::new();
         self.io.read_exact(file, 0, CHECKPOINT_HEADER_BYTES as u64, &mut bytes)?;
         let (header, checksum) = CheckpointHeader::decode(&bytes, meta.log_id, file_bytes)?;
@@ -471,18 +481,24 @@ impl Opening<'_> {
         if is_older && mutant::is(Mutant::OlderCheckpointForgotten) {
             slots.clear();
         }
-        Ok(Kept::new(header.info, header.salt, file, ValueSlots { slots, shown: 0 }))
+        Ok(CheckpointFile::new(
+            header.info,
+            header.salt,
+            file,
+            ValueSlots { slots, capture_seq: 0 },
+        ))
     }
 
     /// Checks that every slot referenced by a checkpoint exists. This detects a missing last slot,
     /// which leaves no gap in the numbering.
-    fn check_named_slots(
+    fn check_referenced_slots(
         &self,
         files: &[FileId],
         checkpoints: &Checkpoints,
     ) -> Result<(), OpenError> {
-        let named = checkpoints.good.iter().chain(&checkpoints.parts).flat_map(Kept::slots);
-        match named.copied().find(|slot| *slot as usize >= files.len()) {
+        let referenced =
+            checkpoints.good.iter().chain(&checkpoints.parts).flat_map(CheckpointFile::slots);
+        match referenced.copied().find(|slot| *slot as usize >= files.len()) {
             Some(slot) => Err(OpenError::SlotMissing { dir: self.dir.clone(), slot }),
             None => Ok(()),
         }
@@ -513,7 +529,8 @@ impl Opening<'_> {
         on_damage: OnDamage,
         marked_kind: Option<u8>,
     ) -> Result<RecoveredLog, OpenError> {
-        let infos: Vec<CheckpointInfo> = checkpoints.good.iter().map(Kept::info).collect();
+        let infos: Vec<CheckpointInfo> =
+            checkpoints.good.iter().map(CheckpointFile::info).collect();
         let known = RecoveryInput {
             dir: &self.dir,
             log_id: meta.log_id,
@@ -538,11 +555,11 @@ impl Opening<'_> {
 
     /// Quarantines corrupt checkpoints and deletes unfinished and superseded files. Returns the
     /// valid checkpoints and snapshot parts.
-    fn settle(
+    fn clean_up(
         &mut self,
         checkpoints: Checkpoints,
         log: &RecoveredLog,
-    ) -> Result<(Vec<Kept>, Vec<Kept>), OpenError> {
+    ) -> Result<(Vec<CheckpointFile>, Vec<CheckpointFile>), OpenError> {
         for (index, check) in checkpoints.bad {
             assert!(index <= log.index.last().index);
             self.quarantine(index, check)?;
@@ -559,15 +576,15 @@ impl Opening<'_> {
         let taken = self.io.list(CHECKPOINT_DIR)?;
         let name = format!("{index:016x}.ckpt");
         let free = (0..=taken.len()).map(|n| format!("{name}.bad.{n}"));
-        let aside = free.into_iter().find(|aside| !taken.contains(aside));
-        let aside = aside.expect("one more name than there are files");
-        let aside = format!("{CHECKPOINT_DIR}/{aside}");
+        let target = free.into_iter().find(|target| !taken.contains(target));
+        let target = target.expect("one more name than there are files");
+        let target = format!("{CHECKPOINT_DIR}/{target}");
         if mutant::is(Mutant::DamageRemoved) {
             self.io.remove_if_exists(&checkpoint_path(index))?;
         } else {
-            self.io.rename(&checkpoint_path(index), &aside)?;
+            self.io.rename(&checkpoint_path(index), &target)?;
         }
-        self.report.quarantined.push((aside, check));
+        self.report.quarantined.push((target, check));
         Ok(())
     }
 

@@ -17,7 +17,7 @@ use crate::buffer::AlignedBuf;
 use crate::checkpoint::bytes::{
     block_body_bytes, block_count, block_file_bytes, block_offset, open_block,
 };
-use crate::checkpoint::kept::Retained;
+use crate::checkpoint::retention::Retained;
 use crate::damage::{Check, Damage};
 use crate::disk::owner::Owner;
 use crate::disk::{Class, Disk, Done, Op};
@@ -54,7 +54,7 @@ pub(crate) struct Reads {
     /// Reads waiting for the disk, keyed by the number in their I/O tag.
     waiting: BTreeMap<u64, Read>,
     /// Entry reads that have not started, or whose entries are not in a frame yet.
-    fresh: Vec<EntryRead>,
+    pending: Vec<EntryRead>,
     /// Value requests with outstanding disk reads, by request number.
     values: BTreeMap<u64, ValuesRead>,
     values_read: u64,
@@ -97,7 +97,15 @@ struct BodyRead {
 impl Reads {
     pub(crate) fn begin_entries(&mut self, id: u64, first: u64, last: u64, bytes_max: usize) {
         let entries = Vec::new();
-        self.fresh.push(EntryRead { id, first, last, bytes_max, entries, bytes: 0, generation: 0 });
+        self.pending.push(EntryRead {
+            id,
+            first,
+            last,
+            bytes_max,
+            entries,
+            bytes: 0,
+            generation: 0,
+        });
     }
 
     /// Number of values read from disk since the open.
@@ -132,7 +140,7 @@ impl Reads {
         }
     }
 
-    fn values_arrived(
+    fn complete_values(
         &mut self,
         number: u64,
         span: &Span,
@@ -140,8 +148,8 @@ impl Reads {
         context: &mut Context<'_>,
     ) {
         context.slots.end_read(span.slot);
-        let mut read = self.values.remove(&number).expect("it waits for all its spans");
-        read.arrived(span, bytes, context.reader);
+        let mut read = self.values.remove(&number).expect("a request outlasts its spans");
+        read.complete_span(span, bytes, context.reader);
         if read.outstanding > 0 {
             self.values.insert(number, read);
             return;
@@ -152,9 +160,9 @@ impl Reads {
     /// Completes the pending entry reads that memory can serve, and submits disk reads for the
     /// rest.
     pub(crate) fn advance(&mut self, context: &mut Context<'_>) {
-        for mut read in std::mem::take(&mut self.fresh) {
+        for mut read in std::mem::take(&mut self.pending) {
             read.restart(context.log);
-            self.go_on(read, context);
+            self.resume(read, context);
         }
     }
 
@@ -204,12 +212,14 @@ impl Reads {
         let read = self.waiting.remove(&number).expect("a read completes once");
         let bytes = match result {
             Ok(Done::Read { buf, read }) => Ok((buf, read)),
-            Ok(Done::Opened { .. } | Done::Nothing) => unreachable!("a read brings bytes"),
+            Ok(Done::Opened { .. } | Done::Nothing) => {
+                unreachable!("a read completes with Done::Read")
+            }
             Err(error) => Err(error),
         };
         match read {
-            Read::Entries(read, span) => self.entries_arrived(read, &span, bytes, context),
-            Read::Values(number, span) => self.values_arrived(number, &span, bytes, context),
+            Read::Entries(read, span) => self.complete_entries(read, &span, bytes, context),
+            Read::Values(number, span) => self.complete_values(number, &span, bytes, context),
             Read::Body(read) => {
                 context.retained.end_read(read.index);
                 let id = read.id;
@@ -219,7 +229,7 @@ impl Reads {
         }
     }
 
-    fn entries_arrived(
+    fn complete_entries(
         &mut self,
         mut read: EntryRead,
         span: &[FrameRef],
@@ -239,12 +249,12 @@ impl Reads {
         } else {
             read.restart(context.log);
         }
-        self.go_on(read, context);
+        self.resume(read, context);
     }
 
-    fn go_on(&mut self, mut read: EntryRead, context: &mut Context<'_>) {
+    fn resume(&mut self, mut read: EntryRead, context: &mut Context<'_>) {
         match read.progress(context.log) {
-            Progress::Wait => self.fresh.push(read),
+            Progress::Wait => self.pending.push(read),
             Progress::Done(result) => {
                 context.events.push(Event::Entries { id: read.id, result });
             }
@@ -329,10 +339,10 @@ impl EntryRead {
                 };
             };
             let records = trusted_records(&cached.header, &cached.frame.as_slice()[cached.start..])
-                .expect("a frame in memory is what was encoded");
+                .expect("an in-memory frame is valid");
             let whole = cached.frame.slice(0, cached.frame.as_slice().len());
             self.take_records(&frame, &records, &whole, cached.start)
-                .expect("a frame in memory is what was encoded");
+                .expect("an in-memory frame is valid");
         }
         Progress::Done(Ok(std::mem::take(&mut self.entries)))
     }

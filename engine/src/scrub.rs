@@ -6,7 +6,7 @@
 //! never modifies data or halts the engine: a read error is reported as corruption.
 //!
 //! Invariants:
-//! - At most one read, of at most [`PIECE_BYTES`], is in flight, and reads obey the rate limit.
+//! - At most one read, of at most [`CHUNK_BYTES`], is in flight, and reads obey the rate limit.
 //! - The scrubber never keeps a slot from being freed or reused, and delays a checkpoint's deletion
 //!   by at most one read. It discards a chunk if its slot was freed or reused during the read.
 //! - A pass reports each location once.
@@ -23,7 +23,7 @@ use checkpoint::CheckpointCheck;
 use segment::SegmentCheck;
 
 use crate::buffer::AlignedBuf;
-use crate::checkpoint::kept::Retained;
+use crate::checkpoint::retention::Retained;
 use crate::damage::Corruption;
 use crate::disk::blocking::UNREADABLE;
 use crate::disk::owner::Owner;
@@ -35,7 +35,7 @@ use crate::segment::slots::SlotTable;
 use crate::types::Meta;
 
 /// Maximum size of one scrubber read. A commit queued behind it waits about 250 µs.
-const PIECE_BYTES: usize = 256 << 10;
+const CHUNK_BYTES: usize = 256 << 10;
 
 /// Minimum interval between the starts of two passes, so that a small directory is not read
 /// continuously.
@@ -55,7 +55,7 @@ pub(crate) struct Scrub {
     /// Read rate limit; 0 disables the scrubber.
     bytes_per_second: u64,
     pass: Option<Pass>,
-    reading: Option<Reading>,
+    reading: Option<ChunkRead>,
     /// When the rate limit allows the next read.
     due_us: u64,
     /// When the next pass may begin.
@@ -83,12 +83,12 @@ enum Target {
 
 /// A chunk of the current segment or checkpoint that is being read.
 #[derive(Debug)]
-struct Reading {
+struct ChunkRead {
     offset: u64,
     /// The chunk's length in bytes.
     wanted: usize,
     /// The bytes read so far.
-    got: Bytes,
+    data: ReadBytes,
     /// Set after a read error. The chunk is then read block by block, so that a bad sector loses
     /// only its block.
     by_blocks: bool,
@@ -99,15 +99,15 @@ struct Reading {
 /// The bytes read, filled with [`UNREADABLE`] where a read failed, and the offsets of the
 /// unreadable blocks.
 #[derive(Debug, Default)]
-struct Bytes {
+struct ReadBytes {
     bytes: Vec<u8>,
-    refused: Vec<u64>,
+    unreadable: Vec<u64>,
 }
 
 /// Whether an unreadable block starts in `offset..offset + bytes`.
-fn is_refused(refused: &[u64], offset: u64, bytes: usize) -> bool {
+fn has_unreadable_block(unreadable: &[u64], offset: u64, bytes: usize) -> bool {
     let range = offset..offset + bytes as u64;
-    refused.iter().any(|at| range.contains(at))
+    unreadable.iter().any(|at| range.contains(at))
 }
 
 impl Scrub {
@@ -148,9 +148,9 @@ impl Scrub {
             self.pass_due_us = now_us.saturating_add(PASS_US_MIN);
             Pass::new(context)
         });
-        pass.drop_lost_target(context);
+        pass.drop_stale_target(context);
         let rest = self.reading.take().filter(|_| pass.target.is_some());
-        if let Some(reading) = rest.or_else(|| pass.next_piece(context)) {
+        if let Some(reading) = rest.or_else(|| pass.next_chunk(context)) {
             self.submit(reading, now_us, context);
         } else {
             self.pass = None;
@@ -158,9 +158,9 @@ impl Scrub {
         }
     }
 
-    fn submit(&mut self, mut reading: Reading, now_us: u64, context: &mut Context<'_>) {
+    fn submit(&mut self, mut reading: ChunkRead, now_us: u64, context: &mut Context<'_>) {
         let target = self.pass.as_ref().and_then(|pass| pass.target.as_ref());
-        let target = target.expect("a piece is of a target");
+        let target = target.expect("a chunk belongs to a target");
         let file = target.file(context);
         if let Target::Checkpoint { index, .. } = target {
             context.retained.begin_read(*index);
@@ -189,14 +189,14 @@ impl Scrub {
     ) {
         let mut reading = self.reading.take().expect("one read is in flight");
         reading.is_in_flight = false;
-        let pass = self.pass.as_mut().expect("a read is of a pass");
+        let pass = self.pass.as_mut().expect("a read belongs to a pass");
         if let Some(Target::Checkpoint { index, .. }) = pass.target {
             context.retained.end_read(index);
         }
         self.spare = reading.take(result);
-        pass.drop_lost_target(context);
+        pass.drop_stale_target(context);
         let Some(target) = &mut pass.target else { return };
-        if !reading.is_whole() {
+        if !reading.is_complete() {
             self.reading = Some(reading);
             return;
         }
@@ -214,16 +214,16 @@ impl Pass {
     }
 
     /// Abandons the current segment or checkpoint if it was freed, reused or deleted.
-    fn drop_lost_target(&mut self, context: &Context<'_>) {
-        self.target = self.target.take().filter(|target| target.is_there(context));
+    fn drop_stale_target(&mut self, context: &Context<'_>) {
+        self.target = self.target.take().filter(|target| target.still_exists(context));
     }
 
     /// The next chunk to read, from the current target or the next one. `None` at the end of the
     /// pass.
-    fn next_piece(&mut self, context: &Context<'_>) -> Option<Reading> {
+    fn next_chunk(&mut self, context: &Context<'_>) -> Option<ChunkRead> {
         loop {
-            if let Some((offset, bytes)) = self.target.as_ref().and_then(Target::next_piece) {
-                return Some(Reading::new(offset, bytes));
+            if let Some((offset, bytes)) = self.target.as_ref().and_then(Target::next_chunk) {
+                return Some(ChunkRead::new(offset, bytes));
             }
             self.target = Some(self.next_target(context)?);
         }
@@ -246,7 +246,7 @@ impl Pass {
 }
 
 impl Target {
-    fn is_there(&self, context: &Context<'_>) -> bool {
+    fn still_exists(&self, context: &Context<'_>) -> bool {
         match self {
             Target::Segment { .. } if mutant::is(Mutant::ScrubAcrossLives) => true,
             Target::Segment { slot, salt, .. } => {
@@ -260,7 +260,7 @@ impl Target {
         match self {
             Target::Segment { slot, .. } => context.slots.file(*slot),
             Target::Checkpoint { index, .. } => {
-                context.retained.find(*index).expect("it has just been there").file()
+                context.retained.find(*index).expect("stale targets were just dropped").file()
             }
         }
     }
@@ -274,24 +274,24 @@ impl Target {
         }
     }
 
-    fn next_piece(&self) -> Option<(u64, usize)> {
+    fn next_chunk(&self) -> Option<(u64, usize)> {
         match self {
-            Target::Segment { check, .. } => check.next_piece(),
-            Target::Checkpoint { check, .. } => check.next_piece(),
+            Target::Segment { check, .. } => check.next_chunk(),
+            Target::Checkpoint { check, .. } => check.next_chunk(),
         }
     }
 
     /// Verifies a chunk and returns the corruption that is now confirmed.
-    fn take(&mut self, piece: &Reading) -> Vec<Corruption> {
+    fn take(&mut self, chunk: &ChunkRead) -> Vec<Corruption> {
         match self {
             Target::Segment { check, .. } => {
                 let mut found = Vec::new();
-                check.take(&piece.got, &mut found);
+                check.take(&chunk.data, &mut found);
                 found.into_iter().map(Corruption::Segment).collect()
             }
             Target::Checkpoint { index, check } => {
                 let (index, mut found) = (*index, Vec::new());
-                check.take(piece.offset, &piece.got, &mut found);
+                check.take(chunk.offset, &chunk.data, &mut found);
                 let rot = |(offset, check)| Corruption::Checkpoint { index, offset, check };
                 found.into_iter().map(rot).collect()
             }
@@ -299,21 +299,21 @@ impl Target {
     }
 }
 
-impl Reading {
-    fn new(offset: u64, wanted: usize) -> Reading {
-        let got = Bytes::default();
-        Reading { offset, wanted, got, by_blocks: false, is_in_flight: false }
+impl ChunkRead {
+    fn new(offset: u64, wanted: usize) -> ChunkRead {
+        let data = ReadBytes::default();
+        ChunkRead { offset, wanted, data, by_blocks: false, is_in_flight: false }
     }
 
     /// The (offset, length) of the next read for this chunk.
     fn next_read(&self) -> (u64, usize) {
-        let got = self.got.bytes.len();
-        let bytes = if self.by_blocks { BLOCK_BYTES } else { self.wanted - got };
-        (self.offset + got as u64, bytes)
+        let data = self.data.bytes.len();
+        let bytes = if self.by_blocks { BLOCK_BYTES } else { self.wanted - data };
+        (self.offset + data as u64, bytes)
     }
 
-    fn is_whole(&self) -> bool {
-        self.got.bytes.len() == self.wanted
+    fn is_complete(&self) -> bool {
+        self.data.bytes.len() == self.wanted
     }
 
     /// Stores the result of a read. Returns the buffer for reuse, if the read succeeded.
@@ -321,7 +321,9 @@ impl Reading {
         let (offset, bytes) = self.next_read();
         let (buf, read) = match result {
             Ok(Done::Read { buf, read }) => (Some(buf), read.min(bytes)),
-            Ok(Done::Opened { .. } | Done::Nothing) => unreachable!("a read brings bytes"),
+            Ok(Done::Opened { .. } | Done::Nothing) => {
+                unreachable!("a read completes with Done::Read")
+            }
             Err(_) if bytes > BLOCK_BYTES && !mutant::is(Mutant::ScrubGivesPieceUp) => {
                 self.by_blocks = true;
                 return None;
@@ -329,12 +331,12 @@ impl Reading {
             Err(_) => (None, 0),
         };
         let given = buf.as_ref().map_or(&[][..], |buf| &buf.as_slice()[..read]);
-        self.got.bytes.extend_from_slice(given);
-        self.got.bytes.resize(self.got.bytes.len() + bytes - read, UNREADABLE);
+        self.data.bytes.extend_from_slice(given);
+        self.data.bytes.resize(self.data.bytes.len() + bytes - read, UNREADABLE);
         // Blocks beyond the end of a truncated file also count as unreadable.
         let missing = (offset..offset + bytes as u64).step_by(BLOCK_BYTES);
         let is_missing = |at: &u64| at + BLOCK_BYTES as u64 > offset + read as u64;
-        self.got.refused.extend(missing.filter(is_missing));
+        self.data.unreadable.extend(missing.filter(is_missing));
         buf
     }
 }

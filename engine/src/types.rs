@@ -62,7 +62,7 @@ impl Location {
 
     /// The slot's number.
     pub fn slot(self) -> u32 {
-        u32::try_from(self.0 >> 32).expect("half of a word")
+        u32::try_from(self.0 >> 32).expect("fits in 32 bits")
     }
 
     /// The offset in the slot, in bytes.
@@ -188,7 +188,7 @@ pub(crate) enum ValuesOwner {
     /// The caller, while receiving a snapshot.
     Snapshot,
     /// The caller, while repairing corrupt values.
-    Mender,
+    Repair,
     /// The garbage collector.
     Cleaner,
 }
@@ -200,7 +200,7 @@ pub struct ValueSlots {
     pub(crate) slots: Vec<u32>,
     /// Capture number: counts the calls to [`crate::Engine::value_slots`] since the open, which
     /// orders captures relative to value moves.
-    pub(crate) shown: u64,
+    pub(crate) capture_seq: u64,
 }
 
 /// The content of `META`: a data directory's identity and the application metadata.

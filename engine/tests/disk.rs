@@ -1,7 +1,7 @@
 //! Conformance tests for `Disk`, run on each backend with and without the page cache, and on the
 //! simulated disk.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
+#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::io::{self, ErrorKind};
 use std::path::Path;
@@ -25,18 +25,18 @@ const PAGE: usize = 4096;
 type AnyDisk = Box<dyn Disk + Send>;
 
 /// A disk and its directory, with helpers that run one operation at a time.
-struct Bench {
+struct Fixture {
     disk: AnyDisk,
     dir: TempDir,
     tags: u64,
 }
 
-impl Bench {
+impl Fixture {
     /// Returns `None` and prints a notice if the backend is unavailable.
-    fn new(make: fn(&Path) -> io::Result<AnyDisk>) -> Option<Bench> {
+    fn new(make: fn(&Path) -> io::Result<AnyDisk>) -> Option<Fixture> {
         let dir = tempfile::tempdir().unwrap();
         match make(dir.path()) {
-            Ok(disk) => Some(Bench { disk, dir, tags: 0 }),
+            Ok(disk) => Some(Fixture { disk, dir, tags: 0 }),
             Err(error) => {
                 eprintln!("skipped: {error}");
                 None
@@ -109,27 +109,27 @@ fn write(file: FileId, page: usize, byte: u8, sync: WriteSync) -> Op {
     Op::Write { file, offset: (page * PAGE) as u64, buf: filled(1, byte), sync }
 }
 
-fn written_bytes_are_read_back(mut bench: Bench) {
-    let file = bench.create("a");
-    bench.write(file, 0, 7);
-    bench.run(write(file, 1, 8, WriteSync::Deferred)).unwrap();
-    bench.run(Op::Sync { file }).unwrap();
+fn written_bytes_are_read_back(mut fixture: Fixture) {
+    let file = fixture.create("a");
+    fixture.write(file, 0, 7);
+    fixture.run(write(file, 1, 8, WriteSync::Deferred)).unwrap();
+    fixture.run(Op::Sync { file }).unwrap();
     let pool = FramePool::default();
     let mut buf = pool.take(2 * PAGE);
     buf.as_mut_slice().fill(9);
     let frame = WriteBuf::Frame(pool.freeze(buf, 2 * PAGE));
     let op = Op::Write { file, offset: 2 * PAGE as u64, buf: frame, sync: WriteSync::Durable };
-    bench.run(op).unwrap();
+    fixture.run(op).unwrap();
     let expected = [vec![7; PAGE], vec![8; PAGE], vec![9; 2 * PAGE]].concat();
-    assert_eq!(bench.read(file, 0, 4), expected);
-    let (again, bytes) = bench.try_open("a", OpenMode::Existing).unwrap();
+    assert_eq!(fixture.read(file, 0, 4), expected);
+    let (again, bytes) = fixture.try_open("a", OpenMode::Existing).unwrap();
     assert_eq!(bytes, 4 * PAGE as u64);
-    assert_eq!(bench.read(again, 0, 4), expected);
+    assert_eq!(fixture.read(again, 0, 4), expected);
 }
 
-fn each_concurrent_operation_completes_once(mut bench: Bench) {
+fn each_concurrent_operation_completes_once(mut fixture: Fixture) {
     const COUNT: usize = 300;
-    let file = bench.create("a");
+    let file = fixture.create("a");
     let classes = [
         Class::Commit,
         Class::Read,
@@ -143,77 +143,77 @@ fn each_concurrent_operation_completes_once(mut bench: Bench) {
     for page in 0..COUNT {
         let class = classes[page % classes.len()];
         let byte = u8::try_from(page % 251).unwrap();
-        expected.push(bench.submit(class, write(file, page, byte, WriteSync::Durable)));
+        expected.push(fixture.submit(class, write(file, page, byte, WriteSync::Durable)));
     }
-    let mut ends = bench.collect(COUNT);
+    let mut ends = fixture.collect(COUNT);
     assert!(ends.iter().all(|end| end.result.is_ok()));
     ends.sort_by_key(|end| end.tag);
     assert_eq!(ends.iter().map(|end| end.tag).collect::<Vec<_>>(), expected);
-    for (page, bytes) in bench.read(file, 0, COUNT).chunks(PAGE).enumerate() {
+    for (page, bytes) in fixture.read(file, 0, COUNT).chunks(PAGE).enumerate() {
         assert!(bytes.iter().all(|byte| usize::from(*byte) == page % 251), "page {page}");
     }
 }
 
-fn read_past_end_is_short(mut bench: Bench) {
-    let file = bench.create("a");
-    bench.write(file, 0, 1);
-    bench.write(file, 1, 2);
-    assert_eq!(bench.read(file, 1, 4), [2; PAGE]);
-    assert_eq!(bench.read(file, 2, 1), []);
-    assert_eq!(bench.read(file, 80, 1), []);
+fn read_past_end_is_short(mut fixture: Fixture) {
+    let file = fixture.create("a");
+    fixture.write(file, 0, 1);
+    fixture.write(file, 1, 2);
+    assert_eq!(fixture.read(file, 1, 4), [2; PAGE]);
+    assert_eq!(fixture.read(file, 2, 1), []);
+    assert_eq!(fixture.read(file, 80, 1), []);
 }
 
-fn open_enforces_its_mode(mut bench: Bench) {
-    let error = bench.try_open("a", OpenMode::Existing).unwrap_err();
+fn open_enforces_its_mode(mut fixture: Fixture) {
+    let error = fixture.try_open("a", OpenMode::Existing).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::NotFound);
-    bench.create("a");
-    let error = bench.try_open("a", OpenMode::CreateNew).unwrap_err();
+    fixture.create("a");
+    let error = fixture.try_open("a", OpenMode::CreateNew).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::AlreadyExists);
-    bench.try_open("a", OpenMode::Existing).unwrap();
-    let error = bench.try_open("none/a", OpenMode::CreateNew).unwrap_err();
+    fixture.try_open("a", OpenMode::Existing).unwrap();
+    let error = fixture.try_open("none/a", OpenMode::CreateNew).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::NotFound);
 }
 
-fn allocate_grows_and_shrinks_file(mut bench: Bench) {
-    let file = bench.create("a");
+fn allocate_grows_and_shrinks_file(mut fixture: Fixture) {
+    let file = fixture.create("a");
     for pages in [16, 3, 5, 0, 1] {
         let bytes = (pages * PAGE) as u64;
-        bench.run(Op::Allocate { file, bytes }).unwrap();
-        bench.run(Op::Sync { file }).unwrap();
-        assert_eq!(bench.try_open("a", OpenMode::Existing).unwrap().1, bytes);
+        fixture.run(Op::Allocate { file, bytes }).unwrap();
+        fixture.run(Op::Sync { file }).unwrap();
+        assert_eq!(fixture.try_open("a", OpenMode::Existing).unwrap().1, bytes);
     }
-    assert_eq!(bench.read(file, 0, 2), [0; PAGE]);
+    assert_eq!(fixture.read(file, 0, 2), [0; PAGE]);
 }
 
-fn files_are_created_renamed_listed_and_removed(mut bench: Bench) {
-    bench.run(Op::MakeDir { path: "seg".to_owned() }).unwrap();
-    bench.run(Op::MakeDir { path: "seg".to_owned() }).unwrap();
-    bench.run(Op::SyncDir { path: String::new() }).unwrap();
+fn files_are_created_renamed_listed_and_removed(mut fixture: Fixture) {
+    fixture.run(Op::MakeDir { path: "seg".to_owned() }).unwrap();
+    fixture.run(Op::MakeDir { path: "seg".to_owned() }).unwrap();
+    fixture.run(Op::SyncDir { path: String::new() }).unwrap();
     for (name, byte) in [("seg/a", 1), ("seg/b", 2), ("seg/c", 3)] {
-        let file = bench.create(name);
-        bench.write(file, 0, byte);
-        bench.run(Op::Close { file }).unwrap();
+        let file = fixture.create(name);
+        fixture.write(file, 0, byte);
+        fixture.run(Op::Close { file }).unwrap();
     }
-    bench.run(Op::Rename { from: "seg/a".to_owned(), to: "seg/b".to_owned() }).unwrap();
-    bench.run(Op::Remove { path: "seg/c".to_owned() }).unwrap();
-    bench.run(Op::SyncDir { path: "seg".to_owned() }).unwrap();
-    assert_eq!(bench.disk.list("seg").unwrap(), ["b"]);
-    assert_eq!(bench.disk.list("").unwrap(), ["seg"]);
-    let (file, _) = bench.try_open("seg/b", OpenMode::Existing).unwrap();
-    assert_eq!(bench.read(file, 0, 1), [1; PAGE]);
-    assert_eq!(bench.disk.list("none").unwrap_err().kind(), ErrorKind::NotFound);
+    fixture.run(Op::Rename { from: "seg/a".to_owned(), to: "seg/b".to_owned() }).unwrap();
+    fixture.run(Op::Remove { path: "seg/c".to_owned() }).unwrap();
+    fixture.run(Op::SyncDir { path: "seg".to_owned() }).unwrap();
+    assert_eq!(fixture.disk.list("seg").unwrap(), ["b"]);
+    assert_eq!(fixture.disk.list("").unwrap(), ["seg"]);
+    let (file, _) = fixture.try_open("seg/b", OpenMode::Existing).unwrap();
+    assert_eq!(fixture.read(file, 0, 1), [1; PAGE]);
+    assert_eq!(fixture.disk.list("none").unwrap_err().kind(), ErrorKind::NotFound);
 }
 
-fn missing_path_is_not_found(mut bench: Bench) {
+fn missing_path_is_not_found(mut fixture: Fixture) {
     let (from, to) = ("none".to_owned(), "other".to_owned());
-    assert_eq!(bench.kind_of(Op::Rename { from, to }), ErrorKind::NotFound);
-    assert_eq!(bench.kind_of(Op::Remove { path: "none".to_owned() }), ErrorKind::NotFound);
-    assert_eq!(bench.kind_of(Op::SyncDir { path: "none".to_owned() }), ErrorKind::NotFound);
-    bench.create("file");
-    assert_eq!(bench.kind_of(Op::MakeDir { path: "file".to_owned() }), ErrorKind::NotADirectory);
+    assert_eq!(fixture.kind_of(Op::Rename { from, to }), ErrorKind::NotFound);
+    assert_eq!(fixture.kind_of(Op::Remove { path: "none".to_owned() }), ErrorKind::NotFound);
+    assert_eq!(fixture.kind_of(Op::SyncDir { path: "none".to_owned() }), ErrorKind::NotFound);
+    fixture.create("file");
+    assert_eq!(fixture.kind_of(Op::MakeDir { path: "file".to_owned() }), ErrorKind::NotADirectory);
 }
 
-fn paths_outside_directory_are_rejected(mut bench: Bench) {
+fn paths_outside_directory_are_rejected(mut fixture: Fixture) {
     let bad = || "../x".to_owned();
     let mode = OpenMode::CreateNew;
     for op in [
@@ -224,15 +224,15 @@ fn paths_outside_directory_are_rejected(mut bench: Bench) {
         Op::Rename { from: "a".to_owned(), to: bad() },
     ] {
         let shown = format!("{op:?}");
-        let kind = bench.kind_of(op);
+        let kind = fixture.kind_of(op);
         assert!(matches!(kind, ErrorKind::InvalidInput | ErrorKind::NotFound), "{shown}: {kind}");
     }
-    assert_eq!(bench.disk.list("").unwrap(), Vec::<String>::new());
+    assert_eq!(fixture.disk.list("").unwrap(), Vec::<String>::new());
 }
 
-fn closed_file_id_is_invalid_and_not_reused(mut bench: Bench) {
-    let file = bench.create("a");
-    bench.run(Op::Close { file }).unwrap();
+fn closed_file_id_is_invalid_and_not_reused(mut fixture: Fixture) {
+    let file = fixture.create("a");
+    fixture.run(Op::Close { file }).unwrap();
     for op in [
         Op::Close { file },
         Op::Sync { file },
@@ -240,84 +240,84 @@ fn closed_file_id_is_invalid_and_not_reused(mut bench: Bench) {
         Op::Read { file, offset: 0, buf: AlignedBuf::zeroed(PAGE) },
         write(file, 0, 1, WriteSync::Durable),
     ] {
-        assert_eq!(bench.kind_of(op), ErrorKind::InvalidInput);
+        assert_eq!(fixture.kind_of(op), ErrorKind::InvalidInput);
     }
-    let (again, _) = bench.try_open("a", OpenMode::Existing).unwrap();
+    let (again, _) = fixture.try_open("a", OpenMode::Existing).unwrap();
     assert_ne!(again, file);
 }
 
-fn many_files_can_be_created_and_removed(mut bench: Bench) {
+fn many_files_can_be_created_and_removed(mut fixture: Fixture) {
     for round in 0..1_500_u32 {
-        let file = bench.create("a");
+        let file = fixture.create("a");
         if round % 100 == 0 {
-            bench.write(file, 0, 1);
+            fixture.write(file, 0, 1);
         }
-        bench.run(Op::Close { file }).unwrap();
-        bench.run(Op::Remove { path: "a".to_owned() }).unwrap();
+        fixture.run(Op::Close { file }).unwrap();
+        fixture.run(Op::Remove { path: "a".to_owned() }).unwrap();
     }
-    assert_eq!(bench.disk.list("").unwrap(), Vec::<String>::new());
+    assert_eq!(fixture.disk.list("").unwrap(), Vec::<String>::new());
 }
 
-fn wake_before_wait_is_not_lost(mut bench: Bench) {
-    let waker = bench.disk.waker();
+fn wake_before_wait_is_not_lost(mut fixture: Fixture) {
+    let waker = fixture.disk.waker();
     for timeout in [None, Some(Duration::MAX), None] {
         waker.wake();
         waker.wake();
-        bench.disk.wait(timeout);
+        fixture.disk.wait(timeout);
     }
 }
 
 /// In each of 2,000 rounds, the waiting thread can continue only after a wake-up.
-fn wake_from_another_thread_interrupts_wait(mut bench: Bench) {
+fn wake_from_another_thread_interrupts_wait(mut fixture: Fixture) {
     const ROUNDS: u64 = 2_000;
-    let waker = bench.disk.waker();
-    let rung = Arc::new(AtomicU64::new(0));
+    let waker = fixture.disk.waker();
+    let wakes = Arc::new(AtomicU64::new(0));
     let (answer, answered) = mpsc::channel();
-    let ringer = std::thread::spawn({
-        let rung = Arc::clone(&rung);
+    let waking_thread = std::thread::spawn({
+        let wakes = Arc::clone(&wakes);
         move || {
             for _ in 0..ROUNDS {
-                rung.fetch_add(1, Ordering::Release);
+                wakes.fetch_add(1, Ordering::Release);
                 waker.wake();
                 answered.recv().unwrap();
             }
         }
     });
     for round in 1..=ROUNDS {
-        while rung.load(Ordering::Acquire) < round {
-            bench.disk.wait(None);
+        while wakes.load(Ordering::Acquire) < round {
+            fixture.disk.wait(None);
         }
         answer.send(()).unwrap();
     }
-    ringer.join().unwrap();
+    waking_thread.join().unwrap();
 }
 
 /// Concurrent wake-ups and completions must not mask each other.
-fn writes_complete_during_concurrent_wakes(mut bench: Bench) {
-    let file = bench.create("a");
-    let waker = bench.disk.waker();
+fn writes_complete_during_concurrent_wakes(mut fixture: Fixture) {
+    let file = fixture.create("a");
+    let waker = fixture.disk.waker();
     let (stop, stopped) = mpsc::channel::<()>();
-    let ringer = std::thread::spawn(move || {
+    let waking_thread = std::thread::spawn(move || {
         while stopped.try_recv() == Err(mpsc::TryRecvError::Empty) {
             waker.wake();
             std::thread::yield_now();
         }
     });
     for page in 0..300 {
-        bench.write(file, page, 5);
+        fixture.write(file, page, 5);
     }
     drop(stop);
-    ringer.join().unwrap();
-    assert_eq!(bench.read(file, 0, 300), vec![5; 300 * PAGE]);
+    waking_thread.join().unwrap();
+    assert_eq!(fixture.read(file, 0, 300), vec![5; 300 * PAGE]);
 }
 
 /// Runs long enough for completions to arrive at every point of the polling loop.
-fn completions_racing_with_poll_are_not_lost(mut bench: Bench) {
+fn completions_racing_with_poll_are_not_lost(mut fixture: Fixture) {
     const INFLIGHT: usize = 4;
     const COUNT: usize = 3_000;
-    let file = bench.create("a");
+    let file = fixture.create("a");
     let bytes = (INFLIGHT * PAGE) as u64;
-    bench.run(Op::Allocate { file, bytes }).unwrap();
+    fixture.run(Op::Allocate { file, bytes }).unwrap();
     let buf = filled(1, 1);
     let mut left = COUNT;
     let write = |tag: u64| Op::Write {
@@ -327,56 +327,57 @@ fn completions_racing_with_poll_are_not_lost(mut bench: Bench) {
         sync: WriteSync::Deferred,
     };
     for tag in 0..INFLIGHT as u64 {
-        bench.disk.submit(Class::Commit, Tag(tag), write(tag));
+        fixture.disk.submit(Class::Commit, Tag(tag), write(tag));
     }
     let (mut ends, mut seen) = (Vec::new(), 0);
     while seen < COUNT + INFLIGHT {
-        bench.disk.wait(None);
-        bench.disk.poll(&mut ends);
+        fixture.disk.wait(None);
+        fixture.disk.poll(&mut ends);
         for end in ends.drain(..) {
             end.result.unwrap();
             seen += 1;
             if left > 0 {
                 left -= 1;
-                bench.disk.submit(Class::Commit, end.tag, write(end.tag.0));
+                fixture.disk.submit(Class::Commit, end.tag, write(end.tag.0));
             }
         }
     }
 }
 
-fn wait_returns_on_timeout(mut bench: Bench) {
-    bench.disk.wait(Some(Duration::from_millis(2)));
-    bench.disk.wait(Some(Duration::ZERO));
+fn wait_returns_on_timeout(mut fixture: Fixture) {
+    fixture.disk.wait(Some(Duration::from_millis(2)));
+    fixture.disk.wait(Some(Duration::ZERO));
     let mut out = Vec::new();
-    bench.disk.poll(&mut out);
+    fixture.disk.poll(&mut out);
     assert!(out.is_empty());
 }
 
-fn idle_disk_can_move_to_another_thread(mut bench: Bench) {
-    let file = bench.create("a");
-    bench.write(file, 0, 1);
-    let mut bench = std::thread::spawn(move || {
-        bench.write(file, 1, 2);
-        bench.submit(Class::Commit, write(file, 2, 3, WriteSync::Durable));
-        bench
+fn idle_disk_can_move_to_another_thread(mut fixture: Fixture) {
+    let file = fixture.create("a");
+    fixture.write(file, 0, 1);
+    let mut fixture = std::thread::spawn(move || {
+        fixture.write(file, 1, 2);
+        fixture.submit(Class::Commit, write(file, 2, 3, WriteSync::Durable));
+        fixture
     })
     .join()
     .unwrap();
     // The other thread queued the write but never polled, so the write starts on this thread.
-    bench.collect(1).remove(0).result.unwrap();
+    fixture.collect(1).remove(0).result.unwrap();
     let expected = [[1; PAGE], [2; PAGE], [3; PAGE]].concat();
-    assert_eq!(bench.read(file, 0, 4), expected);
+    assert_eq!(fixture.read(file, 0, 4), expected);
 }
 
-fn dropped_disk_leaves_no_partial_writes(mut bench: Bench) {
-    let file = bench.create("a");
-    bench.run(Op::Allocate { file, bytes: 64 * PAGE as u64 }).unwrap();
+fn dropped_disk_leaves_no_partial_writes(mut fixture: Fixture) {
+    let file = fixture.create("a");
+    fixture.run(Op::Allocate { file, bytes: 64 * PAGE as u64 }).unwrap();
     for page in 0..64 {
-        bench.submit(Class::Commit, write(file, page, 1, WriteSync::Durable));
-        bench.submit(Class::Read, Op::Read { file, offset: 0, buf: AlignedBuf::zeroed(64 * PAGE) });
+        fixture.submit(Class::Commit, write(file, page, 1, WriteSync::Durable));
+        fixture
+            .submit(Class::Read, Op::Read { file, offset: 0, buf: AlignedBuf::zeroed(64 * PAGE) });
     }
-    bench.disk.poll(&mut Vec::new());
-    let Bench { disk, dir, .. } = bench;
+    fixture.disk.poll(&mut Vec::new());
+    let Fixture { disk, dir, .. } = fixture;
     drop(disk);
     // The simulated disk creates no real files.
     let Ok(bytes) = std::fs::read(dir.path().join("a")) else { return };
@@ -415,8 +416,8 @@ macro_rules! suite {
         $(
             #[test]
             fn $name() {
-                if let Some(bench) = Bench::new($make) {
-                    super::$name(bench);
+                if let Some(fixture) = Fixture::new($make) {
+                    super::$name(fixture);
                 }
             }
         )*
@@ -450,12 +451,12 @@ fn files_are_owner_only_and_symlinks_are_not_followed() {
     for make in [uring, syscall] {
         let dir = tempfile::tempdir().unwrap();
         let Ok(disk) = make(dir.path(), PageCache::Avoid) else { continue };
-        let mut bench = Bench { disk, dir, tags: 0 };
-        bench.create("a");
-        let mode = bench.dir.path().join("a").metadata().unwrap().mode();
+        let mut fixture = Fixture { disk, dir, tags: 0 };
+        fixture.create("a");
+        let mode = fixture.dir.path().join("a").metadata().unwrap().mode();
         assert_eq!(mode & 0o777, 0o600);
-        symlink("a", bench.dir.path().join("link")).unwrap();
-        bench.try_open("link", OpenMode::Existing).unwrap_err();
+        symlink("a", fixture.dir.path().join("link")).unwrap();
+        fixture.try_open("link", OpenMode::Existing).unwrap_err();
     }
 }
 
@@ -510,20 +511,20 @@ fn signal_is_raised_for_every_completion() {
         let mut events = [epoll::Event { flags, data: epoll::EventData::new_u64(0) }];
         epoll::add(&edges, &signal, events[0].data, flags).unwrap();
         disk.signal(signal).unwrap();
-        let mut bench = Bench { disk: Box::new(disk), dir, tags: 0 };
-        let file = bench.create("a");
+        let mut fixture = Fixture { disk: Box::new(disk), dir, tags: 0 };
+        let file = fixture.create("a");
         // The larger batches exceed the number of operations that the device is given at a time.
         for at_once in 1..50 {
             for _ in 0..at_once {
-                bench.submit(Class::Commit, Op::Sync { file });
+                fixture.submit(Class::Commit, Op::Sync { file });
             }
             let mut out = Vec::new();
             while out.len() < at_once {
                 let before = out.len();
-                bench.disk.poll(&mut out);
+                fixture.disk.poll(&mut out);
                 if out.len() == before {
-                    let patience = Timespec { tv_sec: 60, tv_nsec: 0 };
-                    assert_ne!(epoll::wait(&edges, &mut events, Some(&patience)), Ok(0));
+                    let timeout = Timespec { tv_sec: 60, tv_nsec: 0 };
+                    assert_ne!(epoll::wait(&edges, &mut events, Some(&timeout)), Ok(0));
                 }
             }
         }

@@ -5,7 +5,7 @@
 //! ignored tests.
 
 #![cfg(target_os = "linux")]
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
+#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -22,10 +22,10 @@ use seccompiler::{BpfProgram, SeccompAction, SeccompFilter};
 /// `io_uring_setup`, `_enter` and `_register` have these numbers on every architecture.
 const IO_URING_CALLS: [i64; 3] = [425, 426, 427];
 /// Environment variable that tells the child process which errno the filter returns.
-const REFUSAL: &str = "HOLDFAST_TEST_IO_URING_REFUSAL";
+const ERRNO_VARIABLE: &str = "HOLDFAST_TEST_IO_URING_REFUSAL";
 
 /// The errnos that common seccomp profiles return, and the text expected in the fallback reason.
-const REFUSALS: [(Errno, &str); 2] =
+const ERRNOS: [(Errno, &str); 2] =
     [(Errno::PERM, "a seccomp profile forbids it"), (Errno::NOSYS, "a seccomp profile hides it")];
 
 fn forbid(errno: Errno) {
@@ -39,13 +39,13 @@ fn forbid(errno: Errno) {
 
 /// Runs `test` in a child process that starts under the seccomp filter, once per errno.
 fn run_forbidden(test: &'static str) {
-    for (errno, _) in REFUSALS {
+    for (errno, _) in ERRNOS {
         let child = thread::spawn(move || {
             // The filter applies only to this thread and its child processes.
             forbid(errno);
             Command::new(std::env::current_exe().unwrap())
                 .args(["--exact", test, "--ignored", "--nocapture"])
-                .env(REFUSAL, errno.raw_os_error().to_string())
+                .env(ERRNO_VARIABLE, errno.raw_os_error().to_string())
                 .output()
                 .unwrap()
         });
@@ -58,8 +58,8 @@ fn run_forbidden(test: &'static str) {
 
 /// The text expected in the fallback reason, or `None` if this process is not under the filter.
 fn expected() -> Option<&'static str> {
-    let errno: i32 = std::env::var(REFUSAL).ok()?.parse().unwrap();
-    Some(REFUSALS.iter().find(|(refusal, _)| refusal.raw_os_error() == errno).unwrap().1)
+    let errno: i32 = std::env::var(ERRNO_VARIABLE).ok()?.parse().unwrap();
+    Some(ERRNOS.iter().find(|(refusal, _)| refusal.raw_os_error() == errno).unwrap().1)
 }
 
 #[test]
@@ -86,7 +86,7 @@ fn under_seccomp_auto_backend_falls_back() {
         assert_eq!(append(disk, dir.path(), round), "syscall");
     }
     let (_, why) = open_disk(dir.path(), Backend::Syscall).unwrap();
-    assert_eq!(why, None, "what was asked for needs no reason");
+    assert_eq!(why, None, "an explicit backend has no fallback reason");
 }
 
 /// Opens the engine, checks that each earlier round's entry is present, and appends one. Returns

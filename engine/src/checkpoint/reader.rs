@@ -35,9 +35,9 @@ pub(crate) fn verify(
     body_bytes: u64,
     sink: &mut dyn FnMut(&[u8]) -> Result<(), Check>,
 ) -> Result<(), Unusable> {
-    io.read_pieces(file, pieces(body_bytes), &mut |piece| match piece.unreadable.first() {
+    io.read_pieces(file, chunks(body_bytes), &mut |chunk| match chunk.unreadable.first() {
         Some(refused) => Err(Unusable::Unreadable(*refused)),
-        None => Ok(verifier.blocks(piece.bytes, sink)?),
+        None => Ok(verifier.blocks(chunk.bytes, sink)?),
     })?;
     let mut footer = Vec::new();
     io.read_exact(file, footer_offset(body_bytes), CHECKPOINT_HEADER_BYTES as u64, &mut footer)?;
@@ -45,20 +45,20 @@ pub(crate) fn verify(
 }
 
 /// The (offset, length) of each read needed to cover all blocks of a checkpoint.
-pub(crate) fn pieces(body_bytes: u64) -> impl Iterator<Item = (u64, usize)> {
+pub(crate) fn chunks(body_bytes: u64) -> impl Iterator<Item = (u64, usize)> {
     let count = block_count(body_bytes).div_ceil(CHUNK_BLOCKS);
-    (0..count).map(move |number| piece_from(number * CHUNK_BLOCKS, body_bytes))
+    (0..count).map(move |number| chunk_from(number * CHUNK_BLOCKS, body_bytes))
 }
 
 /// The (offset, length) that `verifier` needs next.
-pub(crate) fn next_piece(verifier: &Verifier, body_bytes: u64) -> (u64, usize) {
+pub(crate) fn next_chunk(verifier: &Verifier, body_bytes: u64) -> (u64, usize) {
     if verifier.is_at_footer() {
         return (footer_offset(body_bytes), CHECKPOINT_HEADER_BYTES);
     }
-    piece_from(verifier.next_block(), body_bytes)
+    chunk_from(verifier.next_block(), body_bytes)
 }
 
-fn piece_from(first: u64, body_bytes: u64) -> (u64, usize) {
+fn chunk_from(first: u64, body_bytes: u64) -> (u64, usize) {
     let last = (first + CHUNK_BLOCKS).min(block_count(body_bytes)) - 1;
     let end = block_offset(last) + block_file_bytes(last, body_bytes) as u64;
     (block_offset(first), usize::try_from(end - block_offset(first)).expect("at most 1 MiB"))

@@ -51,7 +51,7 @@ enum State {
 
 /// When to poll the file system's free space.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Look {
+enum FreeSpacePoll {
     /// At the first opportunity.
     First,
     At(u64),
@@ -66,20 +66,26 @@ pub(crate) struct Spare {
     /// File size that the next checkpoint may need; 0 if no spare file is needed.
     needed_bytes: u64,
     retry_at_us: Option<u64>,
-    look: Look,
+    poll: FreeSpacePoll,
     /// Whether a copy-on-write file system has too little free space for overwrites.
-    is_tight: bool,
+    is_low_for_overwrites: bool,
 }
 
 impl Spare {
     /// `found` is the spare file that existed at startup, if any.
     pub(crate) fn new(found: Option<SpareFile>) -> Spare {
         let state = found.map_or(State::Missing, State::Ready);
-        Spare { state, needed_bytes: 0, retry_at_us: None, look: Look::First, is_tight: false }
+        Spare {
+            state,
+            needed_bytes: 0,
+            retry_at_us: None,
+            poll: FreeSpacePoll::First,
+            is_low_for_overwrites: false,
+        }
     }
 
     /// Sets the file size to reserve for the next checkpoint.
-    pub(crate) fn need(&mut self, bytes: u64) {
+    pub(crate) fn set_needed_bytes(&mut self, bytes: u64) {
         self.needed_bytes = bytes;
     }
 
@@ -91,7 +97,7 @@ impl Spare {
     }
 
     /// Records that the checkpoint that took the spare file has renamed or deleted it.
-    pub(crate) fn take_back(&mut self) {
+    pub(crate) fn end_loan(&mut self) {
         assert!(self.state == State::Lent);
         self.state = State::Missing;
     }
@@ -104,7 +110,7 @@ impl Spare {
         }
     }
 
-    fn is_short(&self) -> bool {
+    fn is_too_small(&self) -> bool {
         match self.state {
             State::Missing | State::Creating => self.needed_bytes > 0,
             State::Ready(file) | State::Growing { from: file, .. } => {
@@ -117,29 +123,31 @@ impl Spare {
     /// Whether the last allocation failed for lack of space, or there is too little space for
     /// overwrites.
     pub(crate) fn is_starved(&self) -> bool {
-        self.is_tight || self.retry_at_us.is_some() && self.is_short()
+        self.is_low_for_overwrites || self.retry_at_us.is_some() && self.is_too_small()
     }
 
     /// Whether new slots may be created without taking space from the next checkpoint.
-    pub(crate) fn leaves_room(&self) -> bool {
-        !self.is_tight && !self.is_short() || mutant::is(Mutant::SlotsBeforeSpare)
+    pub(crate) fn allows_new_slots(&self) -> bool {
+        !self.is_low_for_overwrites && !self.is_too_small() || mutant::is(Mutant::SlotsBeforeSpare)
     }
 
     /// When the next allocation retry or free-space poll is due, if any.
     pub(crate) fn next_due_us(&self) -> Option<u64> {
-        let rests = matches!(self.state, State::Missing | State::Ready(_));
-        let retry_at_us = self.retry_at_us.filter(|_| rests && self.is_short());
-        let look_at_us = if let Look::At(at_us) = self.look { Some(at_us) } else { None };
-        retry_at_us.into_iter().chain(look_at_us).min()
+        let is_idle = matches!(self.state, State::Missing | State::Ready(_));
+        let retry_at_us = self.retry_at_us.filter(|_| is_idle && self.is_too_small());
+        let poll_at_us = if let FreeSpacePoll::At(at_us) = self.poll { Some(at_us) } else { None };
+        retry_at_us.into_iter().chain(poll_at_us).min()
     }
 
     /// Polls free space when due, and creates or extends the spare file if it is too small.
     pub(crate) fn advance(&mut self, now_us: u64, disk: &mut dyn Disk) {
-        if self.look == Look::First || matches!(self.look, Look::At(at_us) if at_us <= now_us) {
-            self.look(now_us, disk.free_bytes());
+        if self.poll == FreeSpacePoll::First
+            || matches!(self.poll, FreeSpacePoll::At(at_us) if at_us <= now_us)
+        {
+            self.poll(now_us, disk.free_bytes());
         }
         let is_early = self.retry_at_us.is_some_and(|at| now_us < at);
-        if is_early || !self.is_short() {
+        if is_early || !self.is_too_small() {
             return;
         }
         match self.state {
@@ -153,12 +161,12 @@ impl Spare {
         }
     }
 
-    fn look(&mut self, now_us: u64, free_bytes: Option<u64>) {
+    fn poll(&mut self, now_us: u64, free_bytes: Option<u64>) {
         // Hysteresis: require twice the minimum to recover, so that the space level does not flap.
-        let wanted = if self.is_tight { 2 * FREE_BYTES_MIN } else { FREE_BYTES_MIN };
-        self.is_tight = free_bytes.is_some_and(|free| free < wanted);
-        let next = Look::At(now_us.saturating_add(RETRY_US));
-        self.look = if free_bytes.is_some() { next } else { Look::Never };
+        let wanted = if self.is_low_for_overwrites { 2 * FREE_BYTES_MIN } else { FREE_BYTES_MIN };
+        self.is_low_for_overwrites = free_bytes.is_some_and(|free| free < wanted);
+        let next = FreeSpacePoll::At(now_us.saturating_add(RETRY_US));
+        self.poll = if free_bytes.is_some() { next } else { FreeSpacePoll::Never };
     }
 
     /// Extends the file to 25% more than is needed.
@@ -210,9 +218,9 @@ mod tests {
     fn copy_on_write_file_system_is_low_before_it_is_full() {
         let mut spare = Spare::new(None);
         let mut is_low = |free| {
-            spare.look(0, Some(free));
+            spare.poll(0, Some(free));
             assert_eq!(spare.next_due_us(), Some(RETRY_US));
-            (spare.is_starved(), !spare.leaves_room())
+            (spare.is_starved(), !spare.allows_new_slots())
         };
         assert_eq!(is_low(FREE_BYTES_MIN), (false, false));
         assert_eq!(is_low(FREE_BYTES_MIN - 1), (true, true));
@@ -223,7 +231,7 @@ mod tests {
     #[test]
     fn in_place_file_system_is_polled_only_once() {
         let mut spare = Spare::new(None);
-        spare.look(0, None);
+        spare.poll(0, None);
         assert_eq!((spare.is_starved(), spare.next_due_us()), (false, None));
     }
 }

@@ -16,9 +16,9 @@ use crate::checkpoint::bytes::{
     CheckpointHeader, Verifier, block_file_bytes, block_offset, encode_slots, file_bytes_of,
     footer_offset, seal_block,
 };
-use crate::checkpoint::kept::Kept;
-use crate::checkpoint::reader::{CHUNK_BLOCKS, next_piece};
+use crate::checkpoint::reader::{CHUNK_BLOCKS, next_chunk};
 use crate::checkpoint::reserve::SpareFile;
+use crate::checkpoint::retention::CheckpointFile;
 use crate::damage::Check;
 use crate::disk::owner::Owner;
 use crate::disk::{Class, Disk, Done, FileId, Op, OpenMode, WriteBuf, WriteSync, is_full};
@@ -42,7 +42,7 @@ const GROWTH_BYTES: u64 = 64 << 20;
 /// The result of writing a checkpoint.
 #[derive(Debug)]
 pub(crate) enum Outcome {
-    Durable(Kept),
+    Durable(CheckpointFile),
     Failed(CheckpointError),
 }
 
@@ -176,9 +176,9 @@ impl CheckpointWriter {
     }
 
     /// Number of body bytes that `push` accepts now.
-    pub(crate) fn room(&self) -> usize {
-        let takes = matches!(self.state, State::Creating | State::Filling) && !self.is_finished;
-        if !takes || self.waiting.len() >= WAITING_MAX {
+    pub(crate) fn capacity(&self) -> usize {
+        let accepts = matches!(self.state, State::Creating | State::Filling) && !self.is_finished;
+        if !accepts || self.waiting.len() >= WAITING_MAX {
             return 0;
         }
         let blocks = usize::try_from(CHUNK_BLOCKS - self.sealed_in_fill).expect("at most 4");
@@ -187,12 +187,12 @@ impl CheckpointWriter {
 
     /// Appends to the body. Discards the bytes if the checkpoint has already failed.
     ///
-    /// Requires: `bytes` fits in [`Self::room`].
+    /// Requires: `bytes` fits in [`Self::capacity`].
     pub(crate) fn push(&mut self, bytes: &[u8], disk: &mut dyn Disk) {
         if self.failure.is_some() {
             return;
         }
-        assert!(bytes.len() <= self.room());
+        assert!(bytes.len() <= self.capacity());
         self.header.info.body_bytes += bytes.len() as u64;
         self.fill(bytes);
         self.advance(disk);
@@ -303,7 +303,7 @@ impl CheckpointWriter {
                 self.grow_to(end + GROWTH_BYTES, disk);
                 return;
             }
-            let Chunk { offset, buf } = self.waiting.pop_front().expect("it was just seen");
+            let Chunk { offset, buf } = self.waiting.pop_front().expect("the queue is not empty");
             self.written_bytes += buf.len() as u64;
             let (file, buf) = (self.open_file(), WriteBuf::Owned(Arc::new(buf)));
             self.submit(Op::Write { file, offset, buf, sync: WriteSync::Deferred }, disk);
@@ -323,11 +323,11 @@ impl CheckpointWriter {
 
     fn file_bytes(&self) -> u64 {
         file_bytes_of(self.header.info.stored_bytes())
-            .expect("a body that was written has a length")
+            .expect("a written body has a valid file size")
     }
 
     fn open_file(&self) -> FileId {
-        self.file.expect("the first step opened it")
+        self.file.expect("the first step opened the file")
     }
 
     /// Handles the completion of a disk operation. Returns the outcome once the checkpoint has
@@ -345,14 +345,14 @@ impl CheckpointWriter {
                 return Ok(None);
             }
             Ok(Done::Read { .. } | Done::Nothing) => {}
-            Err(error) => self.refused(error, disk)?,
+            Err(error) => self.handle_error(error, disk)?,
         }
         Ok(self.proceed(disk))
     }
 
     /// Handles an I/O error. A full file system or a failed read-back fails only this checkpoint;
     /// any other error halts the engine.
-    fn refused(&mut self, error: io::Error, disk: &mut dyn Disk) -> Result<(), Fault> {
+    fn handle_error(&mut self, error: io::Error, disk: &mut dyn Disk) -> Result<(), Fault> {
         let may_be_full = matches!(self.state, State::Creating | State::Filling | State::Trimming);
         if let Some(bytes) = self.spare_bytes.take()
             && is_full(&error)
@@ -421,7 +421,7 @@ impl CheckpointWriter {
                 self.state = State::Filling;
                 self.grow_to(self.allocated, disk);
             }
-            State::Filling => self.fill_on(disk),
+            State::Filling => self.continue_filling(disk),
             State::Trimming if !mutant::is(Mutant::CheckpointNotSynced) => {
                 self.state = State::Syncing;
                 self.submit(Op::Sync { file: self.open_file() }, disk);
@@ -440,7 +440,12 @@ impl CheckpointWriter {
             State::Renaming | State::SyncingDir => {
                 let CheckpointHeader { info, salt, .. } = self.header;
                 let slots = self.slots.clone();
-                return Some(Outcome::Durable(Kept::new(info, salt, self.open_file(), slots)));
+                return Some(Outcome::Durable(CheckpointFile::new(
+                    info,
+                    salt,
+                    self.open_file(),
+                    slots,
+                )));
             }
             State::Failing => match self.file {
                 Some(file) => self.close(file, disk),
@@ -461,7 +466,7 @@ impl CheckpointWriter {
         None
     }
 
-    fn fill_on(&mut self, disk: &mut dyn Disk) {
+    fn continue_filling(&mut self, disk: &mut dyn Disk) {
         // An extension is always the last operation submitted, so it is complete once nothing is in
         // flight.
         if self.is_growing && self.in_flight == 0 {
@@ -478,7 +483,7 @@ impl CheckpointWriter {
 
     /// Verifies the bytes that were read back, then reads the next chunk or renames the file.
     fn verify(&mut self, bytes: &[u8], disk: &mut dyn Disk) {
-        match self.check_piece(bytes) {
+        match self.verify_chunk(bytes) {
             _ if mutant::is(Mutant::CheckpointNotVerified) => self.rename(disk),
             Err(check) => {
                 let failure = self.unverified(check);
@@ -497,7 +502,7 @@ impl CheckpointWriter {
 
     /// Verifies one chunk. Returns the (offset, length) of the next chunk, or `None` after the
     /// footer.
-    fn check_piece(&mut self, bytes: &[u8]) -> Result<Option<(u64, usize)>, Check> {
+    fn verify_chunk(&mut self, bytes: &[u8]) -> Result<Option<(u64, usize)>, Check> {
         let body_bytes = self.header.info.stored_bytes();
         let verifier = match &mut self.verifier {
             Some(verifier) if verifier.is_at_footer() => {
@@ -517,6 +522,6 @@ impl CheckpointWriter {
                 self.verifier.insert(Verifier::new(read.0, read.1))
             }
         };
-        Ok(Some(next_piece(verifier, body_bytes)))
+        Ok(Some(next_chunk(verifier, body_bytes)))
     }
 }

@@ -2,8 +2,8 @@
 
 use super::{Engine, LogBytes};
 use crate::checkpoint::bytes::CheckpointHeader;
-use crate::checkpoint::kept::Kept;
 use crate::checkpoint::reader::stream;
+use crate::checkpoint::retention::CheckpointFile;
 use crate::checkpoint::writer::{CheckpointWriter, Outcome};
 use crate::damage::Check;
 use crate::disk::blocking::Blocking;
@@ -48,7 +48,7 @@ impl<D: Disk> Engine<D> {
     ///
     /// Errors: a part is corrupt, which makes all parts unusable.
     pub fn load_parts(&mut self, sink: &mut dyn FnMut(&[u8])) -> Result<(), Check> {
-        let files: Vec<FileId> = self.retained.parts().iter().map(Kept::file).collect();
+        let files: Vec<FileId> = self.retained.parts().iter().map(CheckpointFile::file).collect();
         let mut sink = |body: &[u8]| {
             sink(body);
             Ok(())
@@ -102,7 +102,7 @@ impl<D: Disk> Engine<D> {
         let is_same = |writer: &CheckpointWriter| writer.index() == at.index;
         let [local, installed, _] = &self.writers;
         let is_taken = match origin {
-            CheckpointOrigin::Part => self.retained.is_parting(),
+            CheckpointOrigin::Part => self.retained.is_deleting_parts(),
             CheckpointOrigin::Local | CheckpointOrigin::Installed => {
                 local.iter().chain(installed).any(is_same)
             }
@@ -111,9 +111,9 @@ impl<D: Disk> Engine<D> {
             return Err(CheckpointError::InProgress);
         }
         let durable = self.log.durable();
-        let is_its_term = |term: u64| term == at.term || term == TERM_UNKNOWN;
-        let is_durable =
-            at.index <= durable.index && self.log.index().term_at(at.index).is_none_or(is_its_term);
+        let term_matches = |term: u64| term == at.term || term == TERM_UNKNOWN;
+        let is_durable = at.index <= durable.index
+            && self.log.index().term_at(at.index).is_none_or(term_matches);
         let is_durable = match origin {
             CheckpointOrigin::Local => is_durable,
             // A snapshot's entries need not be in this log, and its values were durable when their
@@ -135,7 +135,8 @@ impl<D: Disk> Engine<D> {
         let announced = bytes_announced.min(CHECKPOINT_RESERVED_BYTES_MAX);
         let (spare, path) = match origin {
             CheckpointOrigin::Part => {
-                let number = u32::try_from(self.retained.parts().len()).expect("parts are few");
+                let number =
+                    u32::try_from(self.retained.parts().len()).expect("the part count fits in u32");
                 (None, part_path(at.index, number))
             }
             CheckpointOrigin::Local | CheckpointOrigin::Installed => {
@@ -183,7 +184,7 @@ impl<D: Disk> Engine<D> {
     /// Number of bytes that `checkpoint_push` accepts now. 0 if the disk is behind or no checkpoint
     /// of this origin is in progress.
     pub fn checkpoint_room(&self, origin: CheckpointOrigin) -> usize {
-        self.writers[writer_of(origin)].as_ref().map_or(0, CheckpointWriter::room)
+        self.writers[writer_of(origin)].as_ref().map_or(0, CheckpointWriter::capacity)
     }
 
     /// Appends to the body of the checkpoint in progress. Discards the bytes if the checkpoint has
@@ -239,7 +240,7 @@ impl<D: Disk> Engine<D> {
     /// Requests up to 1 MiB of a checkpoint's body. [`Event::CheckpointBytes`] delivers the result
     /// with `id`; an empty result marks the end of the body.
     pub fn read_checkpoint(&mut self, id: u64, index: u64, offset: u64, bytes: usize) {
-        let (reads, mut context) = self.reading();
+        let (reads, mut context) = self.reads_with_context();
         reads.begin_body(id, index, offset, bytes, &mut context);
     }
 
@@ -249,12 +250,13 @@ impl<D: Disk> Engine<D> {
         outcome: Outcome,
         events: &mut Vec<Event>,
     ) {
-        let writer = self.writers[writer_of(origin)].take().expect("it has just ended");
+        let writer =
+            self.writers[writer_of(origin)].take().expect("the writer just produced this outcome");
         self.checkpoint_bytes += writer.written_bytes();
         if self.spare_lent_to.take_if(|to| *to == origin).is_some() {
-            self.spare.take_back();
+            self.spare.end_loan();
         }
-        self.decide_on_values(origin, &outcome);
+        self.resolve_snapshot_values(origin, &outcome);
         match outcome {
             Outcome::Failed(error) => events.push(Event::CheckpointFailed { origin, error }),
             Outcome::Durable(kept) if origin == CheckpointOrigin::Part => {
@@ -285,14 +287,14 @@ impl<D: Disk> Engine<D> {
     /// Commits or drops the snapshot values that were waiting for a checkpoint to end. A durable
     /// installed checkpoint keeps its values even if a newer one finished first, because its file
     /// exists until its deletion is durable.
-    fn decide_on_values(&mut self, origin: CheckpointOrigin, outcome: &Outcome) {
+    fn resolve_snapshot_values(&mut self, origin: CheckpointOrigin, outcome: &Outcome) {
         if origin == CheckpointOrigin::Installed && matches!(outcome, Outcome::Durable(_)) {
-            self.values.settle(ValuesOwner::Snapshot, self.installed_upto, self.shown);
+            self.values.commit(ValuesOwner::Snapshot, self.installed_upto, self.capture_seq);
         }
         if !self.is_receiving()
             && let Some(upto) = self.drop_after.take()
         {
-            self.values.drop_values(ValuesOwner::Snapshot, upto, self.shown);
+            self.values.drop_values(ValuesOwner::Snapshot, upto, self.capture_seq);
         }
     }
 

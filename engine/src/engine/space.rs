@@ -3,12 +3,12 @@
 
 use super::Engine;
 use crate::checkpoint::bytes::file_bytes_of;
-use crate::checkpoint::kept::{KEPT_COUNT, Kept, Retained};
+use crate::checkpoint::retention::{CheckpointFile, RETAINED_COUNT, Retained};
 use crate::disk::Disk;
 use crate::event::Event;
 use crate::log::Log;
-use crate::room::Reading;
 use crate::segment::slots::Needs;
+use crate::space_level::SpaceInputs;
 use crate::types::Room;
 use crate::values::writer::ValueLog;
 
@@ -30,7 +30,7 @@ impl<D: Disk> Engine<D> {
                 let bytes = self.log.open_bytes_left() + slots * (slot_bytes / 4 * 3);
                 bytes.max(slot_bytes / 2)
             }
-            Room::Low => self.gauge.pace_bytes_left(self.log.consumed_bytes()),
+            Room::Low => self.gauge.budget_bytes_left(self.log.consumed_bytes()),
             Room::Full => 0,
         };
         bytes.saturating_sub(self.log.queued_bytes() as u64)
@@ -50,9 +50,9 @@ impl<D: Disk> Engine<D> {
     pub fn freeable_bytes(&self, at: u64, live_bytes: &dyn Fn(u32) -> u64) -> u64 {
         let pinned = self.retained.pinned();
         let upto = pinned.map_or(at, |kept| at.min(kept.info().keeps_after.index));
-        let shown = pinned.map_or(u64::MAX, Kept::shown);
+        let capture_seq = pinned.map_or(u64::MAX, CheckpointFile::capture_seq);
         let is_pinned = |slot| self.retained.is_pinned(slot);
-        let waiting = self.log.sealed_upto(upto).chain(self.values.settled_before(shown));
+        let waiting = self.log.sealed_upto(upto).chain(self.values.committed_before(capture_seq));
         let dead = |slot: u32, is_victim: bool| match live_bytes(slot) {
             _ if is_pinned(slot) => 0,
             0 => self.meta.slot_bytes,
@@ -75,27 +75,27 @@ impl<D: Disk> Engine<D> {
     pub(super) fn free_slots(&mut self) {
         let sealed = self.log.take_sealed().into_iter().chain(self.values.take_sealed());
         sealed.for_each(|segment| self.slots.seal(segment));
-        let is_news = self.log.release_segments()
-            | self.values.release_segments(self.retained.oldest_shown())
+        let has_changed = self.log.release_segments()
+            | self.values.release_segments(self.retained.oldest_capture_seq())
             | self.retained.take_changed();
-        if is_news {
+        if has_changed {
             let needs = needs(&self.log, &self.values, &self.retained);
             self.slots.free_unneeded(&needs, self.log.consumed_bytes());
-            self.cleaning.look_again();
+            self.cleaning.request_search();
         }
         self.slots.free_unpinned();
     }
 
     /// Preallocates space for the next checkpoint first, then slots.
-    pub(super) fn hold_space(&mut self, now_us: u64) {
-        self.spare.need(self.spare_bytes_needed());
+    pub(super) fn reserve_space(&mut self, now_us: u64) {
+        self.spare.set_needed_bytes(self.spare_bytes_needed());
         if !self.retained.is_removing() {
             // A deletion in progress frees about as much as the spare file needs, so the spare file
             // waits for it.
             self.spare.advance(now_us, &mut self.disk);
         }
         self.slots.set_spare_starved(self.spare.is_starved());
-        if self.spare.leaves_room() {
+        if self.spare.allows_new_slots() {
             self.slots.replenish(now_us, &mut self.disk);
         }
     }
@@ -109,18 +109,18 @@ impl<D: Disk> Engine<D> {
             0 => 0,
             bytes => file_bytes_of(bytes).unwrap_or(u64::MAX),
         };
-        let missing = KEPT_COUNT.saturating_sub(self.retained.infos().len());
+        let missing = RETAINED_COUNT.saturating_sub(self.retained.infos().len());
         bytes.saturating_mul(1 + missing as u64)
     }
 
-    pub(super) fn observe_room(&mut self, events: &mut Vec<Event>) {
-        let reading = Reading {
+    pub(super) fn update_space_level(&mut self, events: &mut Vec<Event>) {
+        let inputs = SpaceInputs {
             is_starved: self.slots.is_starved(),
             is_exhausted: self.slots.is_exhausted(),
             open_bytes_left: self.log.open_bytes_left(),
             consumed_bytes: self.log.consumed_bytes(),
         };
-        if let Some(room) = self.gauge.observe(reading) {
+        if let Some(room) = self.gauge.observe(inputs) {
             events.push(Event::RoomChanged(room));
         }
     }

@@ -27,7 +27,7 @@ impl<D: Disk> Engine<D> {
     /// Requires: the caller holds a [`crate::Pin`] taken before it looked up the locations. The pin
     /// may be dropped after this call, because reads in flight retain their slots.
     pub fn read_values(&mut self, id: u64, wanted: Vec<Wanted>, reading: Reading) {
-        let (reads, mut context) = self.reading();
+        let (reads, mut context) = self.reads_with_context();
         reads.begin_values(id, wanted, reading, &mut context);
     }
 
@@ -49,7 +49,7 @@ impl<D: Disk> Engine<D> {
     /// Requires: the batch is at most [`crate::Options::entry_bytes_max`] bytes.
     pub fn mend_values(&mut self, mut batch: ValueBatch) -> u64 {
         assert!(batch.len() <= self.entry_bytes_max(), "values are too large");
-        self.values.append(ValuesOwner::Mender, batch.take())
+        self.values.append(ValuesOwner::Repair, batch.take())
     }
 
     /// Records that the caller's state now points to repair batch `id`, for those of its values
@@ -57,14 +57,14 @@ impl<D: Disk> Engine<D> {
     ///
     /// Requires: batches are passed in the order of their [`Event::ValuesPlaced`] events.
     pub fn values_mended(&mut self, id: u64) {
-        self.values.settle(ValuesOwner::Mender, id, self.shown);
+        self.values.commit(ValuesOwner::Repair, id, self.capture_seq);
     }
 
     /// Captures the caller's current state for a checkpoint; `slots` are the slots that hold its
     /// values. The captured state does not reflect values that the garbage collector moves later.
     pub fn value_slots(&mut self, slots: Vec<u32>) -> ValueSlots {
-        self.shown += 1;
-        ValueSlots { slots, shown: self.shown }
+        self.capture_seq += 1;
+        ValueSlots { slots, capture_seq: self.capture_seq }
     }
 
     /// Drops the snapshot values appended so far, except those of a durable checkpoint, and frees
@@ -77,7 +77,7 @@ impl<D: Disk> Engine<D> {
         if self.is_receiving() && !mutant::is(Mutant::DroppedBeforeItsFile) {
             self.drop_after = Some(upto);
         } else {
-            self.values.drop_values(ValuesOwner::Snapshot, upto, self.shown);
+            self.values.drop_values(ValuesOwner::Snapshot, upto, self.capture_seq);
         }
     }
 
@@ -87,7 +87,7 @@ impl<D: Disk> Engine<D> {
     }
 
     /// Handles the completion of a write to a value segment.
-    pub(super) fn values_written(
+    pub(super) fn complete_value_write(
         &mut self,
         result: std::io::Result<Done>,
         events: &mut Vec<Event>,
@@ -95,14 +95,14 @@ impl<D: Disk> Engine<D> {
         if let Err(source) = result {
             return Err(Fault { what: "write values".to_owned(), source });
         }
-        self.announce_values(events);
+        self.report_placed_values(events);
         Ok(())
     }
 
-    fn announce_values(&mut self, events: &mut Vec<Event>) {
+    fn report_placed_values(&mut self, events: &mut Vec<Event>) {
         for PlacedValues { id, owner, location } in self.values.complete() {
             match owner {
-                ValuesOwner::Snapshot | ValuesOwner::Mender => {
+                ValuesOwner::Snapshot | ValuesOwner::Repair => {
                     events.push(Event::ValuesPlaced { id, location });
                 }
                 ValuesOwner::Cleaner => self.cleaning.placed(id, location),
@@ -116,17 +116,17 @@ impl<D: Disk> Engine<D> {
         let waits_behind_snapshot = mutant::is(Mutant::CleanerBehindSnapshot)
             && self.values.has_waiting(ValuesOwner::Snapshot);
         (!waits_behind_snapshot && self.send_values_of(ValuesOwner::Cleaner, events))
-            || self.send_values_of(ValuesOwner::Mender, events)
+            || self.send_values_of(ValuesOwner::Repair, events)
             || self.send_values_of(ValuesOwner::Snapshot, events)
     }
 
     fn send_values_of(&mut self, owner: ValuesOwner, events: &mut Vec<Event>) -> bool {
         let purpose = match owner {
             ValuesOwner::Cleaner => Purpose::Cleaning,
-            ValuesOwner::Snapshot | ValuesOwner::Mender => Purpose::Entries,
+            ValuesOwner::Snapshot | ValuesOwner::Repair => Purpose::Entries,
         };
         let ready_slot = self.slots.ready_for(purpose);
-        let Some(built) = self.values.next_frame(owner, ready_slot, self.shown) else {
+        let Some(built) = self.values.next_frame(owner, ready_slot, self.capture_seq) else {
             return false;
         };
         let BuiltFrame { slot, offset, frame, opens, .. } = built;
@@ -137,7 +137,7 @@ impl<D: Disk> Engine<D> {
         let op = Op::Write { file, offset, buf, sync: WriteSync::Durable };
         self.disk.submit(Class::Cleaning, Owner::Values.tag(), op);
         if mutant::is(Mutant::ValuesAnnouncedInFlight) {
-            self.announce_values(events);
+            self.report_placed_values(events);
         }
         true
     }
@@ -154,7 +154,7 @@ impl<D: Disk> Engine<D> {
             slots: &mut self.slots,
             values: &mut self.values,
             written_bytes: self.log.consumed_bytes(),
-            shown: self.shown,
+            capture_seq: self.capture_seq,
             disk: &mut self.disk,
         };
         self.cleaning.work(index, &mut context);

@@ -12,7 +12,7 @@ use crate::format::{
     BLOCK_BYTES, CHECKPOINT_BLOCK_BYTES, CHECKPOINT_HEADER_BYTES, CHECKPOINT_SLOT_BYTES,
 };
 
-use super::points::Truth;
+use super::points::Expected;
 use super::world::{IDENTITY, World, small_options};
 
 /// Size of a patch header: block, offset in the block (2 bytes), length, action.
@@ -35,7 +35,7 @@ fn decode(file: &[u8]) {
     let decoded = CheckpointHeader::decode(file, IDENTITY.log_id, file.len() as u64);
     let Ok((header, checksum)) = decoded else { return };
     let stored = header.info.stored_bytes();
-    let footer = usize::try_from(footer_offset(stored)).expect("it lies within the file");
+    let footer = usize::try_from(footer_offset(stored)).expect("the footer is within the file");
     let mut verifier = Verifier::new(header, checksum);
     let mut body_bytes = 0;
     let mut take = |body: &[u8]| {
@@ -57,7 +57,7 @@ fn decode(file: &[u8]) {
 /// A directory with two checkpoints, and its expected content.
 struct Base {
     image: SimImage,
-    truth: Truth,
+    expected: Expected,
     file: Vec<u8>,
     world: World,
 }
@@ -70,17 +70,17 @@ fn base() -> Base {
         world.append_entries(1, 2, 300);
         world.settle();
         let at = world.oracle.certain().last();
-        world.cabinet = world.cabinet_after(at.index).expect("all of it is durable");
-        world.slots = world.cabinet.slots().into_iter().collect();
-        world.cabinets.insert(at.index, world.cabinet.clone());
+        world.model = world.model_after(at.index).expect("all entries are durable");
+        world.slots = world.model.slots().into_iter().collect();
+        world.checkpoint_models.insert(at.index, world.model.clone());
         world.checkpoint_here();
     }
     world.append_entries(2, 2, 300);
     world.settle();
     world.disk.kill();
-    let (image, truth) = (world.disk.snapshot(), world.truth());
+    let (image, expected) = (world.disk.snapshot(), world.expected());
     let file = world.disk.read_file(PATH).expect("the newest checkpoint");
-    Base { image, truth, file, world }
+    Base { image, expected, file, world }
 }
 
 thread_local! {
@@ -99,17 +99,17 @@ fn open_patched(mode: u8, patches: &[u8]) {
         }
         let world = &mut base.world;
         world.disk.restore(&base.image);
-        world.believe(&base.truth);
+        world.set_expected(&base.expected);
         world.disk.write_file(PATH, &file);
         match world.try_open() {
             Ok(recovered) => {
-                let info = recovered.checkpoint.expect("one of the two is good");
+                let info = recovered.checkpoint.expect("one checkpoint is valid");
                 let body = load(world, &info);
                 assert_eq!(body.len() as u64, info.body_bytes);
-                let is_aside = !recovered.report.quarantined.is_empty();
-                assert_eq!(is_aside, info.at.index == 2);
+                let is_quarantined = !recovered.report.quarantined.is_empty();
+                assert_eq!(is_quarantined, info.at.index == 2);
                 if !is_sealed {
-                    assert_eq!(recovered.last, base.truth.oracle.certain().last());
+                    assert_eq!(recovered.last, base.expected.oracle.certain().last());
                     assert_eq!(body, super::world::body_of(info.at, body.len()));
                 }
             }
@@ -125,7 +125,7 @@ fn load(world: &mut World, info: &crate::types::CheckpointInfo) -> Vec<u8> {
         body.extend_from_slice(bytes);
         Ok(())
     });
-    loaded.expect("what an open accepts can be loaded");
+    loaded.expect("an accepted checkpoint can be loaded");
     body
 }
 

@@ -65,14 +65,14 @@ pub(super) fn recover_patched(data: &[u8]) {
 
 /// Returns blank slots, or the slots of a small log that was written over several opens.
 fn base(is_blank: bool) -> Vec<Vec<u8>> {
-    static SOUND: OnceLock<Vec<Vec<u8>>> = OnceLock::new();
+    static INTACT: OnceLock<Vec<Vec<u8>>> = OnceLock::new();
     if is_blank {
         return vec![vec![0; SLOT_BYTES]; SLOTS];
     }
-    SOUND.get_or_init(sound).clone()
+    INTACT.get_or_init(intact).clone()
 }
 
-fn sound() -> Vec<Vec<u8>> {
+fn intact() -> Vec<Vec<u8>> {
     let mut world = World::new(3, small_options(), crate::disk::simulated::SimFaults::none());
     world.open_and_check("first open");
     for round in 0..2 {

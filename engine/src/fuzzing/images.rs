@@ -14,7 +14,7 @@
 //! | I8 | Gives each entry after the checkpoint the same location as a full replay | `World::check_values` |
 //! | I9 | Has each retained checkpoint's values at their recorded locations, despite garbage collection | `World::check_values` |
 //! | I10 | Recovers identically after a power loss during the open | [`Explorer::cut_in_open`] |
-//! | I9, I8 | Still passes after free slots are reused | [`Explorer::go_on`] |
+//! | I9, I8 | Still passes after free slots are reused | [`Explorer::continue_run`] |
 //!
 //! `log.rs` asserts I1 to I3, and each recovery checks them for every frame. The `damage` and
 //! `faults` tests cover I7 and I11.
@@ -30,24 +30,24 @@ use crate::options::Options;
 use crate::random::Random;
 use crate::report::Recovered;
 
-use super::census::Census;
-use super::points::{Point, Recorder};
-use super::script::{cleaning_options, go_on, run_steps};
+use super::points::{CrashPoint, Recorder};
+use super::script::{cleaning_options, continue_run, run_steps};
+use super::slot_stats::SlotStats;
 use super::world::World;
 
 /// Maximum number of unsynced items for which all subsets are tried.
 const EXHAUSTIVE_MAX: usize = 12;
 /// Random images per crash point: `DRAWS` if the subsets are too many to enumerate, otherwise
-/// `DRAWS_BESIDE_ALL`.
+/// `DRAWS_IF_EXHAUSTIVE`.
 const DRAWS: u64 = 256;
-const DRAWS_BESIDE_ALL: u64 = 24;
+const DRAWS_IF_EXHAUSTIVE: u64 = 24;
 /// Sampling intervals, in images, for the extra checks: a power loss during the open, reading all
 /// values, and appending more entries.
 const CUT_IN_OPEN_EVERY: u64 = 16;
 const VALUES_EVERY: u64 = 8;
-const GO_ON_EVERY: u64 = 64;
+const CONTINUE_EVERY: u64 = 64;
 /// A script that fills slots before and after a checkpoint, so that free slots are reused.
-const USES_SLOTS_ANEW: [u8; 8] = [13, 7, 11, 0, 10, 0, 13, 7];
+const REUSE_SLOTS_SCRIPT: [u8; 8] = [13, 7, 11, 0, 10, 0, 13, 7];
 
 /// Selects what happens to the unsynced data at a crash point.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -118,12 +118,12 @@ pub struct Difference {
 /// Runs a scenario and checks its images until about `images_max` are done, counting them in
 /// `tally`. Starts at a crash point derived from `scenario` and wraps around.
 pub fn crash_images(scenario: u64, images_max: u64, tally: &mut Tally) -> Result<(), Difference> {
-    let (points, census) = points_of(scenario)?;
+    let (points, slot_stats) = points_of(scenario)?;
     tally.scenarios += 1;
-    census.add_to(tally);
+    slot_stats.add_to(tally);
     let mut explorer = Explorer::new(scenario);
     let end = tally.images.saturating_add(images_max);
-    let begin = usize::try_from(scenario % 1_009).expect("few") * 13 % points.len();
+    let begin = usize::try_from(scenario % 1_009).expect("the value is small") * 13 % points.len();
     let numbered = points.iter().enumerate();
     for (number, point) in numbered.clone().skip(begin).chain(numbered.take(begin)) {
         if tally.images >= end {
@@ -144,7 +144,7 @@ pub fn replay(
     show: &mut dyn FnMut(String),
 ) -> Result<(), Difference> {
     let (points, _) = points_of(scenario)?;
-    let point = points.get(point).expect("the scenario has this moment");
+    let point = points.get(point).expect("the scenario has this crash point");
     let mut explorer = Explorer::new(scenario);
     let differing = differing(point);
     explorer.world.disk.restore(&point.image);
@@ -153,8 +153,8 @@ pub fn replay(
         show(format!("differs: {:?}", items[*at]));
     }
     explorer.cut_power(point, &differing, choice);
-    point.truth.oracle.describe(show);
-    show(format!("in an open: {}, checkpoint: {:?}", point.in_open, point.truth.checkpoint));
+    point.expected.oracle.describe(show);
+    show(format!("in an open: {}, checkpoint: {:?}", point.in_open, point.expected.checkpoint));
     let shown = dump(explorer.world.disk.handle(), Path::new("data"), &mut |dumped| {
         show(match dumped {
             Dumped::Record(record) => format!("  {} {}", record.kind, record.at),
@@ -208,20 +208,20 @@ fn script_of(scenario: u64) -> Vec<u8> {
     script
 }
 
-fn points_of(scenario: u64) -> Result<(Vec<Point>, Census), Difference> {
+fn points_of(scenario: u64) -> Result<(Vec<CrashPoint>, SlotStats), Difference> {
     let script = script_of(scenario);
     let ran = catch_unwind(|| {
         let mut world = World::new(scenario, options(scenario), SimFaults::none());
         let recorder = Recorder::default();
         world.recorder = Some(recorder.clone());
         run_steps(&mut world, &script);
-        (recorder.take(), world.census)
+        (recorder.take(), world.slot_stats)
     });
     ran.map_err(|panic| difference(scenario, 0, None, panic.as_ref()))
 }
 
 /// Indices of the [`Unsynced`] items that differ from their durable state.
-fn differing(point: &Point) -> Vec<usize> {
+fn differing(point: &CrashPoint) -> Vec<usize> {
     let disk = crate::disk::simulated::SimDisk::new(0, SimFaults::none());
     disk.restore(&point.image);
     let items = disk.unsynced();
@@ -246,7 +246,7 @@ impl Explorer {
     fn explore(
         &mut self,
         number: usize,
-        point: &Point,
+        point: &CrashPoint,
         tally: &mut Tally,
     ) -> Result<(), Difference> {
         let differing = differing(point);
@@ -257,7 +257,7 @@ impl Explorer {
         let subsets = if is_small { 1 << differing.len() } else { 0 };
         let draws = match differing.len() {
             0 => 0,
-            _ if is_small => DRAWS_BESIDE_ALL,
+            _ if is_small => DRAWS_IF_EXHAUSTIVE,
             _ => DRAWS,
         };
         let seed = self.scenario.rotate_left(32) ^ (number as u64) << 16;
@@ -275,7 +275,7 @@ impl Explorer {
     /// Opens and checks one image. `count`, the image's serial number, selects the extra checks.
     fn try_image(
         &mut self,
-        point: &Point,
+        point: &CrashPoint,
         differing: &[usize],
         choice: Choice,
         count: u64,
@@ -285,7 +285,10 @@ impl Explorer {
         let found = self.world.open_and_check("the image");
         tally.images += 1;
         let report = &found.report;
-        assert!(report.quarantined.is_empty(), "a power cut damages no checkpoint: {report}");
+        assert!(
+            report.quarantined.is_empty(),
+            "a power loss must not corrupt a checkpoint: {report}"
+        );
         match (report.was_reset, report.torn) {
             (true, _) => tally.replaced += 1,
             (false, Some(_)) => tally.torn += 1,
@@ -299,16 +302,16 @@ impl Explorer {
             self.cut_in_open(point, differing, choice, count, &found);
             tally.cut_in_open += 1;
         }
-        if count.is_multiple_of(GO_ON_EVERY) {
-            self.go_on();
+        if count.is_multiple_of(CONTINUE_EVERY) {
+            self.continue_run();
             tally.gone_on += 1;
         }
     }
 
-    fn cut_power(&mut self, point: &Point, differing: &[usize], choice: Choice) {
+    fn cut_power(&mut self, point: &CrashPoint, differing: &[usize], choice: Choice) {
         self.world.disk.restore(&point.image);
         self.world.disk.reseed(1);
-        self.world.believe(&point.truth);
+        self.world.set_expected(&point.expected);
         let (mut at, mut next) = (0, 0);
         let mut fates = Fates::of(choice);
         self.world.disk.crash_with(|item| {
@@ -326,7 +329,7 @@ impl Explorer {
     /// state.
     fn cut_in_open(
         &mut self,
-        point: &Point,
+        point: &CrashPoint,
         differing: &[usize],
         choice: Choice,
         count: u64,
@@ -347,16 +350,16 @@ impl Explorer {
 
     /// Appends to the recovered log, crashes and checks again. With garbage collection, continues
     /// until the free slots are reused.
-    fn go_on(&mut self) {
+    fn continue_run(&mut self) {
         let world = &mut self.world;
         if world.options.clean_below_percent > 0 {
-            return go_on(world, &USES_SLOTS_ANEW);
+            return continue_run(world, &REUSE_SLOTS_SCRIPT);
         }
         let term = world.oracle.certain().hard_state.term.max(world.engine().status().last.term);
         world.append_entries(term + 1, 2, 700);
         world.settle();
         world.append_entries(term + 1, 1, 9_000);
-        world.turn_now().expect("the disk is sound");
+        world.turn_now().expect("the disk is healthy");
         world.disk.crash();
         world.open_and_check("the image after more work");
         world.check_values("the values after more work");
@@ -405,7 +408,7 @@ impl Fates {
 /// Picks a sector's fate. `style` selects a device behavior, `last` is the previous sector's fate,
 /// and `draw` is a random number below 16.
 fn drawn(style: u64, draw: u64, last: Fate) -> Fate {
-    let survives = |is_so| if is_so { Fate::New } else { Fate::Old };
+    let survives = |is_kept| if is_kept { Fate::New } else { Fate::Old };
     match style {
         // Runs of sectors share a fate, so frames survive or vanish whole, and tear where a run
         // ends.
@@ -436,6 +439,6 @@ fn difference(
         .downcast_ref::<String>()
         .cloned()
         .or_else(|| panic.downcast_ref::<&str>().map(|what| (*what).to_owned()));
-    let what = what.unwrap_or_else(|| "it panicked".to_owned());
+    let what = what.unwrap_or_else(|| "unknown panic".to_owned());
     Difference { scenario, point, choice, what }
 }

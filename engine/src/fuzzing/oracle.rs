@@ -131,7 +131,7 @@ impl Oracle {
     }
 
     /// A counter that increases with every write and every acknowledgement.
-    pub(super) fn told(&self) -> usize {
+    pub(super) fn progress(&self) -> usize {
         self.steps.len() + self.acknowledged
     }
 
@@ -151,8 +151,8 @@ impl Oracle {
 
     /// Whether `entry` was appended, even if it has since been replaced.
     pub(super) fn was_appended(&self, entry: &Entry) -> bool {
-        let is_it = |step: &Step| matches!(step, Step::Entry(appended) if appended == entry);
-        self.base.entries.get(&entry.index) == Some(entry) || self.steps.iter().any(is_it)
+        let is_match = |step: &Step| matches!(step, Step::Entry(appended) if appended == entry);
+        self.base.entries.get(&entry.index) == Some(entry) || self.steps.iter().any(is_match)
     }
 
     /// Whether every write is durable.

@@ -9,24 +9,24 @@ use crate::disk::Op;
 use crate::disk::simulated::{SimDisk, SimImage, Unsynced};
 use crate::types::CheckpointInfo;
 
-use super::cabinet::Cabinet;
+use super::model::ModelState;
 use super::oracle::Oracle;
 
 /// The state that recovery must find.
 #[derive(Clone, Default, Debug)]
-pub(super) struct Truth {
+pub(super) struct Expected {
     pub(super) oracle: Oracle,
     /// The newest checkpoint that was reported durable.
     pub(super) checkpoint: Option<CheckpointInfo>,
     /// The model state of each checkpoint that was begun, by checkpoint index.
-    pub(super) cabinets: BTreeMap<u64, Cabinet>,
+    pub(super) checkpoint_models: BTreeMap<u64, ModelState>,
 }
 
 /// One crash point.
 #[derive(Clone, Debug)]
-pub(super) struct Point {
+pub(super) struct CrashPoint {
     pub(super) image: SimImage,
-    pub(super) truth: Truth,
+    pub(super) expected: Expected,
     /// Whether a directory was being opened.
     pub(super) in_open: bool,
 }
@@ -37,18 +37,18 @@ pub(super) struct Recorder(Rc<RefCell<Recording>>);
 
 #[derive(Default, Debug)]
 struct Recording {
-    truth: Truth,
+    expected: Expected,
     in_open: bool,
     /// Fingerprint of the last crash point, used to skip duplicates.
     last: Option<(Vec<Unsynced>, usize, u64)>,
-    points: Vec<Point>,
+    points: Vec<CrashPoint>,
 }
 
 impl Recorder {
     /// Sets the expected state for subsequent crash points.
-    pub(super) fn expect(&self, truth: Truth, in_open: bool) {
+    pub(super) fn expect(&self, expected: Expected, in_open: bool) {
         let mut recording = self.0.borrow_mut();
-        recording.truth = truth;
+        recording.expected = expected;
         recording.in_open = in_open;
     }
 
@@ -64,20 +64,20 @@ impl Recorder {
     pub(super) fn note(&self, device: &SimDisk) {
         let recording = &mut *self.0.borrow_mut();
         let unsynced = device.unsynced();
-        let told = recording.truth.oracle.told();
-        let durable = recording.truth.checkpoint.map_or(0, |info| info.at.index);
-        let moment = Some((unsynced, told, durable));
-        if recording.last != moment {
-            recording.last = moment;
-            recording.points.push(Point {
+        let progress = recording.expected.oracle.progress();
+        let durable = recording.expected.checkpoint.map_or(0, |info| info.at.index);
+        let fingerprint = Some((unsynced, progress, durable));
+        if recording.last != fingerprint {
+            recording.last = fingerprint;
+            recording.points.push(CrashPoint {
                 image: device.snapshot(),
-                truth: recording.truth.clone(),
+                expected: recording.expected.clone(),
                 in_open: recording.in_open,
             });
         }
     }
 
-    pub(super) fn take(&self) -> Vec<Point> {
+    pub(super) fn take(&self) -> Vec<CrashPoint> {
         std::mem::take(&mut self.0.borrow_mut().points)
     }
 }

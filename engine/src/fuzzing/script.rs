@@ -7,7 +7,7 @@ use crate::event::Event;
 use crate::options::Options;
 use crate::types::{CheckpointOrigin, HardState, Position, ValueSlots};
 
-use super::cabinet::Cabinet;
+use super::model::ModelState;
 use super::snapshot::Snapshot;
 use super::world::{World, small_options};
 
@@ -19,7 +19,7 @@ pub(super) const STEPS_MAX: usize = 48;
 /// If a checkpoint step's amount exceeds this, the checkpoint's file is begun after a delay.
 const LATE_FROM: u64 = 200;
 /// If a snapshot step's amount is at least this, the snapshot is aborted.
-const GIVEN_UP_FROM: u8 = 192;
+const ABORTED_FROM: u8 = 192;
 /// At this rate, scrubbing one chunk takes as long as about a dozen frame writes.
 const SCRUB_BYTES_PER_SECOND: u64 = 256 << 20;
 
@@ -61,12 +61,12 @@ fn run(script: &[u8], options: Options) {
 /// Opens a new directory, runs a script and crashes.
 pub(super) fn run_steps(world: &mut World, script: &[u8]) {
     world.open_and_check("first open");
-    go_on(world, script);
+    continue_run(world, script);
 }
 
 /// Runs a script on an open engine, then crashes.
-pub(super) fn go_on(world: &mut World, script: &[u8]) {
-    let mut runner = Runner::at_the_end_of(world);
+pub(super) fn continue_run(world: &mut World, script: &[u8]) {
+    let mut runner = Runner::resume(world);
     for (number, step) in script.chunks_exact(2).take(STEPS_MAX).enumerate() {
         runner.step(world, step[0], step[1], number);
         world.count_slots();
@@ -81,13 +81,13 @@ pub(super) struct Runner {
     snapshots: u64,
     /// The incoming snapshot whose values are being written, and how many entries it is ahead of
     /// the log.
-    arriving: Option<(Snapshot, u64)>,
+    incoming: Option<(Snapshot, u64)>,
     /// The checkpoint in progress: position, origin and bytes pushed.
     pushing: Option<(Position, CheckpointOrigin, usize)>,
     /// Whether to also store the incoming snapshot as a part.
     keeps_part: bool,
     /// Turns left until the incoming snapshot is aborted.
-    give_up_in: Option<u64>,
+    abort_in: Option<u64>,
     /// Position of a durable snapshot to which the log has not been reset yet.
     pending_reset: Option<Position>,
 }
@@ -99,7 +99,7 @@ fn body_bytes(world: &World) -> usize {
 
 impl Runner {
     /// A runner that continues the recovered log as leader of a new term.
-    pub(super) fn at_the_end_of(world: &mut World) -> Runner {
+    pub(super) fn resume(world: &mut World) -> Runner {
         let last = world.engine().status().last;
         let term = world.oracle.certain().hard_state.term.max(last.term) + 1;
         Runner { term, ..Runner::default() }
@@ -127,7 +127,7 @@ impl Runner {
         let last = world.engine().status().last.index;
         let newest = world.engine().checkpoints().first().map_or(0, |info| info.at.index);
         let begun = self.pushing.map_or(0, |(at, ..)| at.index.min(last));
-        let floor = newest.min(last).max(begun).max(world.cabinet.applied);
+        let floor = newest.min(last).max(begun).max(world.model.applied);
         world.append_after(last.saturating_sub(back % 7).max(floor), self.term, back % 3 + 1, 40);
     }
 
@@ -152,12 +152,12 @@ impl Runner {
 
     fn turns(&mut self, world: &mut World, count: u64) {
         for _ in 0..count {
-            world.turn().expect("the disk is sound");
+            world.turn().expect("the disk is healthy");
             world.clean();
             for event in std::mem::take(&mut world.events) {
                 self.take(world, &event);
             }
-            self.give_up_if_due(world);
+            self.abort_if_due(world);
             self.push(world);
             self.reset_if_durable(world);
         }
@@ -167,7 +167,7 @@ impl Runner {
         // The disk is healthy, so the scrubber must find nothing.
         assert!(!matches!(event, Event::Damaged(_)), "{event:?}");
         if let Event::ValuesPlaced { id, location } = event {
-            self.arriving.iter_mut().for_each(|(snapshot, _)| snapshot.place(*id, *location));
+            self.incoming.iter_mut().for_each(|(snapshot, _)| snapshot.place(*id, *location));
             self.begin_if_arrived(world);
         }
         if let Event::CheckpointFailed { origin, .. } = event
@@ -178,29 +178,32 @@ impl Runner {
         }
     }
 
-    fn is_at_a_checkpoint(&self) -> bool {
-        self.arriving.is_some() || self.pushing.is_some() || self.pending_reset.is_some()
+    fn is_checkpointing(&self) -> bool {
+        self.incoming.is_some() || self.pushing.is_some() || self.pending_reset.is_some()
     }
 
     /// Begins a local checkpoint. If `amount` exceeds `LATE_FROM`, the excess is the number of
     /// turns between capturing the state and beginning the file.
     fn begin(&mut self, world: &mut World, amount: u64) {
-        if self.is_at_a_checkpoint() {
+        if self.is_checkpointing() {
             return;
         }
         // Submit queued writes first, because checkpoints at entries in flight are the interesting
         // case.
-        world.turn_now().expect("the disk is sound");
+        world.turn_now().expect("the disk is healthy");
         let at = applied(world, amount);
         // An entry cannot be applied until it has a location.
-        let Some(cabinet) = world.cabinet_after(at.index) else { return };
-        let slots = show(world, &cabinet);
-        world.cabinet = cabinet.clone();
+        let Some(model) = world.model_after(at.index) else { return };
+        let slots = capture(world, &model);
+        world.model = model.clone();
         self.turns(world, amount.saturating_sub(LATE_FROM));
         let is_acknowledged = world.oracle.certain().term_at(at.index) == Some(at.term);
-        match self.begin_of(world, (at, CheckpointOrigin::Local), cabinet, slots) {
+        match self.begin_of(world, (at, CheckpointOrigin::Local), model, slots) {
             Ok(()) => {
-                assert!(world.surely_holds(at), "a checkpoint at {at} passes what is durable");
+                assert!(
+                    world.surely_holds(at),
+                    "the checkpoint at {at} is ahead of the durable log"
+                );
             }
             Err(CheckpointError::NotDurable { .. }) => {
                 // While a replacing frame is in flight, either version of the entry may be the
@@ -216,11 +219,11 @@ impl Runner {
         &mut self,
         world: &mut World,
         (at, origin): (Position, CheckpointOrigin),
-        cabinet: Cabinet,
+        model: ModelState,
         slots: ValueSlots,
     ) -> Result<(), CheckpointError> {
         world.engine().checkpoint_begin(at, origin, 1 << 16, slots)?;
-        world.cabinets.insert(at.index, cabinet);
+        world.checkpoint_models.insert(at.index, model);
         self.pushing = Some((at, origin, 0));
         Ok(())
     }
@@ -228,41 +231,41 @@ impl Runner {
     /// Receives a snapshot from a peer. A large `amount` aborts it after some turns, at whatever
     /// stage it has reached.
     fn receive(&mut self, world: &mut World, amount: u8) {
-        if self.is_at_a_checkpoint() {
+        if self.is_checkpointing() {
             return;
         }
         self.snapshots += 1;
         let name = Position { index: self.snapshots, term: self.term };
         let (count, bytes) = (u64::from(amount % 5) * 3, usize::from(amount) * 61);
         let snapshot = Snapshot::queue(world, name, count, bytes);
-        self.arriving = Some((snapshot, u64::from(amount % 9 + 1)));
+        self.incoming = Some((snapshot, u64::from(amount % 9 + 1)));
         self.keeps_part = amount % 4 == 3;
-        self.give_up_in = (amount >= GIVEN_UP_FROM).then_some(u64::from(amount % 32));
+        self.abort_in = (amount >= ABORTED_FROM).then_some(u64::from(amount % 32));
         self.begin_if_arrived(world);
     }
 
     fn begin_if_arrived(&mut self, world: &mut World) {
-        let arrived = self.arriving.take_if(|(snapshot, _)| snapshot.is_placed());
+        let arrived = self.incoming.take_if(|(snapshot, _)| snapshot.is_placed());
         let Some((snapshot, ahead)) = arrived else { return };
         let index = world.engine().status().last.index + ahead;
         let at = Position { index, term: self.term };
-        let cabinet = snapshot.into_cabinet(index);
-        let slots = show(world, &cabinet);
+        let model = snapshot.into_model(index);
+        let slots = capture(world, &model);
         // Recovery may have found a part of another snapshot.
         world.engine().drop_parts();
         if self.keeps_part {
-            keep_part(world, at, &cabinet);
+            keep_part(world, at, &model);
         }
-        if self.begin_of(world, (at, CheckpointOrigin::Installed), cabinet, slots).is_err() {
+        if self.begin_of(world, (at, CheckpointOrigin::Installed), model, slots).is_err() {
             world.engine().drop_parts();
             world.engine().values_dropped();
         }
     }
 
-    fn give_up_if_due(&mut self, world: &mut World) {
-        match &mut self.give_up_in {
+    fn abort_if_due(&mut self, world: &mut World) {
+        match &mut self.abort_in {
             Some(0) => {
-                (self.give_up_in, self.arriving) = (None, None);
+                (self.abort_in, self.incoming) = (None, None);
                 world.engine().checkpoint_abort(CheckpointOrigin::Installed);
                 world.engine().drop_parts();
                 world.engine().values_dropped();
@@ -279,7 +282,7 @@ impl Runner {
                 pushed == bytes || world.checkpoint_push(at, origin, &mut pushed, bytes);
             self.pushing = Some((at, origin, pushed));
             if is_complete && world.checkpoint.is_some_and(|info| info.at == at) {
-                (self.pushing, self.give_up_in) = (None, None);
+                (self.pushing, self.abort_in) = (None, None);
                 let is_installed = origin == CheckpointOrigin::Installed;
                 self.pending_reset = is_installed.then_some(at);
             }
@@ -290,7 +293,7 @@ impl Runner {
     fn reset_if_durable(&mut self, world: &mut World) {
         if let Some(at) = self.pending_reset.take() {
             world.append(None, Some(at), Vec::new());
-            world.cabinet = world.cabinets[&at.index].clone();
+            world.model = world.checkpoint_models[&at.index].clone();
             world.engine().drop_parts();
         }
     }
@@ -322,19 +325,19 @@ impl Runner {
 
 /// Stores a whole snapshot as a single part. The body is a unique ID, because another snapshot may
 /// arrive at the same index, and a crash may bring back the deleted part.
-fn keep_part(world: &mut World, at: Position, cabinet: &Cabinet) {
-    let (slots, origin) = (show(world, cabinet), CheckpointOrigin::Part);
+fn keep_part(world: &mut World, at: Position, model: &ModelState) {
+    let (slots, origin) = (capture(world, model), CheckpointOrigin::Part);
     if world.engine().checkpoint_begin(at, origin, 1 << 12, slots).is_ok() {
-        let name = PART | world.cabinets.len() as u64;
-        world.cabinets.insert(name, cabinet.clone());
+        let name = PART | world.checkpoint_models.len() as u64;
+        world.checkpoint_models.insert(name, model.clone());
         world.engine().checkpoint_push(origin, &name.to_le_bytes());
         world.engine().checkpoint_finish(origin);
     }
 }
 
-/// Captures the slots of `cabinet` for a checkpoint.
-fn show(world: &mut World, cabinet: &Cabinet) -> ValueSlots {
-    world.engine().value_slots(cabinet.slots().into_iter().collect())
+/// Captures the slots of `model` for a checkpoint.
+fn capture(world: &mut World, model: &ModelState) -> ValueSlots {
+    world.engine().value_slots(model.slots().into_iter().collect())
 }
 
 /// Picks an applied position near the end of the log. It need not be durable locally, because other
@@ -342,7 +345,7 @@ fn show(world: &mut World, cabinet: &Cabinet) -> ValueSlots {
 fn applied(world: &World, back: u64) -> Position {
     let newest = world.oracle.newest();
     let last = newest.last().index;
-    let index = last.saturating_sub(back % 4).max(newest.start.index).max(world.cabinet.applied);
+    let index = last.saturating_sub(back % 4).max(newest.start.index).max(world.model.applied);
     let term = newest.term_at(index).expect("the log reaches from its start to its end");
     Position { index, term }
 }

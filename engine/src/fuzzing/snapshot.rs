@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use super::cabinet::{Cabinet, KEY_BYTES, Value};
+use super::model::{KEY_BYTES, ModelState, Value};
 use super::oracle::payload;
 use super::world::World;
 use crate::codec::crc;
@@ -56,7 +56,7 @@ impl Snapshot {
     }
 
     /// Converts the snapshot into the model state at `index`.
-    pub(super) fn into_cabinet(self, index: u64) -> Cabinet {
-        Cabinet::of_snapshot(index, self.placed)
+    pub(super) fn into_model(self, index: u64) -> ModelState {
+        ModelState::of_snapshot(index, self.placed)
     }
 }

@@ -20,14 +20,14 @@ pub fn store_ops(data: &[u8]) {
     let Some((flags, script)) = data.split_first() else { return };
     let mut world = World::new(u64::from(*flags), options(*flags), SimFaults::none());
     world.open_and_check("first open");
-    let mut runner = Runner::at_the_end_of(&mut world);
+    let mut runner = Runner::resume(&mut world);
     for (number, step) in script.chunks_exact(2).take(STEPS_MAX).enumerate() {
         let [op, amount] = [step[0], step[1]];
         match op >> 4 {
             8 | 9 => read_entries(&mut world, u64::from(op & 15), u64::from(amount)),
             10 | 11 => read_values(&mut world),
             12 => read_body(&mut world, amount),
-            13 => look(&world),
+            13 => verify_copy(&world),
             14 => flip_and_open(&mut world, &mut runner, amount, number),
             _ => runner.step(&mut world, op, amount, number),
         }
@@ -57,7 +57,7 @@ fn read_entries(world: &mut World, back: u64, bytes: u64) {
     let newest = world.oracle.newest();
     let last = newest.last().index;
     let first = last.saturating_sub(back).max(1);
-    let bytes = usize::try_from(bytes << 6).expect("few");
+    let bytes = usize::try_from(bytes << 6).expect("the value is small");
     match world.read(first, first + back, bytes) {
         Ok(entries) => {
             assert!(!entries.is_empty());
@@ -86,14 +86,14 @@ fn read_body(world: &mut World, amount: u8) {
     let offset = u64::from(amount) * 7 % info.body_bytes.max(1);
     let bytes = usize::from(amount) + 1;
     let found = world.read_body(info.at.index, offset, bytes).expect("a durable checkpoint");
-    let body = body_of(info.at, usize::try_from(info.body_bytes).expect("it was pushed"));
+    let body = body_of(info.at, usize::try_from(info.body_bytes).expect("the body fits in memory"));
     let start = usize::try_from(offset).expect("within the body");
     assert!(!found.is_empty());
     assert_eq!(found[..], body[start..start + found.len()]);
 }
 
 /// Checks that `verify` finds a copy of the disk intact and does not modify it.
-fn look(world: &World) {
+fn verify_copy(world: &World) {
     let copy = SimDisk::new(1, SimFaults::none());
     copy.restore(&world.disk.snapshot());
     copy.crash_keep_all();
@@ -101,7 +101,7 @@ fn look(world: &World) {
         disk.files().iter().map(|path| disk.read_file(path)).collect()
     };
     let before = files(&copy);
-    let found = verify(copy.handle(), Path::new("data")).expect("a sound disk");
+    let found = verify(copy.handle(), Path::new("data")).expect("the disk is intact");
     assert!(found.damaged.is_empty());
     assert!(found.rotten.is_empty(), "{:?}", found.rotten);
     assert!(files(&copy) == before);
@@ -116,9 +116,9 @@ fn flip_and_open(world: &mut World, runner: &mut Runner, amount: u8, number: usi
         return;
     }
     world.disk.kill();
-    let (image, truth) = (world.disk.snapshot(), world.truth());
-    let sound = world.try_open().expect("a sound disk");
-    let certain = world.read_content(&sound);
+    let (image, expected) = (world.disk.snapshot(), world.expected());
+    let intact = world.try_open().expect("the disk is intact");
+    let certain = world.read_content(&intact);
     world.disk.restore(&image);
     let bytes_of = |path: &str| world.disk.read_file(path).map_or(0, |file| file.len() as u64);
     let mut files = world.disk.files();
@@ -133,8 +133,9 @@ fn flip_and_open(world: &mut World, runner: &mut Runner, amount: u8, number: usi
             let found = world.read_content(&recovered);
             // If the snapshot that replaced the log is quarantined, recovery returns the log from
             // before it.
-            let is_aside = recovered.checkpoint != sound.checkpoint && sound.report.was_reset;
-            let certain = if is_aside { truth.oracle.certain() } else { certain };
+            let is_quarantined =
+                recovered.checkpoint != intact.checkpoint && intact.report.was_reset;
+            let certain = if is_quarantined { expected.oracle.certain() } else { certain };
             assert_eq!(found.last(), certain.last(), "bit {bit} of {path}");
             assert_eq!(found.hard_state, certain.hard_state, "bit {bit} of {path}");
             assert!(
@@ -149,6 +150,6 @@ fn flip_and_open(world: &mut World, runner: &mut Runner, amount: u8, number: usi
         Err(_) => {}
     }
     world.disk.restore(&image);
-    world.believe(&truth);
-    runner.reopen(world, "an open of what has not been flipped");
+    world.set_expected(&expected);
+    runner.reopen(world, "an open after undoing the bit flip");
 }

@@ -5,11 +5,11 @@ use std::path::Path;
 
 use bytes::Bytes;
 
-use super::cabinet::{Cabinet, Value};
-use super::census::Census;
 use super::fuse::{Fuse, FusedDisk, PowerCut};
+use super::model::{ModelState, Value};
 use super::oracle::{Content, Oracle, payload};
-use super::points::{Recorder, Truth};
+use super::points::{Expected, Recorder};
+use super::slot_stats::SlotStats;
 use crate::disk::simulated::{SimDisk, SimFaults};
 use crate::engine::Engine;
 use crate::error::{CheckpointError, EngineError, OpenError, ReadError};
@@ -74,14 +74,14 @@ pub struct World {
     /// Engine events that the test has not consumed yet.
     pub events: Vec<Event>,
     /// The model state, as far as the script has applied the log.
-    pub(super) cabinet: Cabinet,
+    pub(super) model: ModelState,
     /// The model state of each checkpoint that was begun, by index, and of each snapshot part, by
     /// ID.
-    pub(super) cabinets: BTreeMap<u64, Cabinet>,
+    pub(super) checkpoint_models: BTreeMap<u64, ModelState>,
     /// Records crash points, if set.
     pub(super) recorder: Option<Recorder>,
     /// Statistics on garbage-collected and reused slots.
-    pub(super) census: Census,
+    pub(super) slot_stats: SlotStats,
     opens: u64,
     seed: u64,
 }
@@ -98,10 +98,10 @@ impl World {
             checkpoint: None,
             slots: Vec::new(),
             events: Vec::new(),
-            cabinet: Cabinet::default(),
-            cabinets: BTreeMap::new(),
+            model: ModelState::default(),
+            checkpoint_models: BTreeMap::new(),
             recorder: None,
-            census: Census::default(),
+            slot_stats: SlotStats::default(),
             opens: 0,
             seed,
         }
@@ -144,32 +144,32 @@ impl World {
         self.events.clear();
         self.opens += 1;
         let options = Options { seed: [self.seed, self.opens], ..self.options.clone() };
-        self.tell_recorder(true);
+        self.update_recorder(true);
         let disk = FusedDisk::new(&self.disk, &self.fuse, self.recorder.clone());
         let opened = open(disk, Path::new("data"), options, IDENTITY);
-        self.tell_recorder(false);
+        self.update_recorder(false);
         let Opened { engine, recovered } = opened?;
         self.engine = Some(engine);
         Ok(recovered)
     }
 
-    fn tell_recorder(&self, in_open: bool) {
+    fn update_recorder(&self, in_open: bool) {
         if let Some(recorder) = &self.recorder {
-            recorder.expect(self.truth(), in_open);
+            recorder.expect(self.expected(), in_open);
         }
     }
 
-    pub(super) fn truth(&self) -> Truth {
-        let (oracle, cabinets) = (self.oracle.clone(), self.cabinets.clone());
-        Truth { oracle, checkpoint: self.checkpoint, cabinets }
+    pub(super) fn expected(&self) -> Expected {
+        let (oracle, checkpoint_models) = (self.oracle.clone(), self.checkpoint_models.clone());
+        Expected { oracle, checkpoint: self.checkpoint, checkpoint_models }
     }
 
     /// Replaces the state that the next open must find.
-    pub(super) fn believe(&mut self, truth: &Truth) {
-        let Truth { oracle, checkpoint, cabinets } = truth.clone();
+    pub(super) fn set_expected(&mut self, expected: &Expected) {
+        let Expected { oracle, checkpoint, checkpoint_models } = expected.clone();
         self.oracle = oracle;
         self.checkpoint = checkpoint;
-        self.cabinets = cabinets;
+        self.checkpoint_models = checkpoint_models;
         self.events.clear();
     }
 
@@ -220,14 +220,14 @@ impl World {
         self.oracle.recovered(&content, recovered.checkpoint, what);
         self.checkpoint = recovered.checkpoint;
         let applied = self.checkpoint.map_or(0, |info| info.at.index);
-        self.cabinet = self.cabinet_at(applied);
+        self.model = self.model_at(applied);
     }
 
     /// The model state of the checkpoint at `index`. Empty if a test began that checkpoint without
     /// one.
-    fn cabinet_at(&self, index: u64) -> Cabinet {
-        let known = self.cabinets.get(&index).cloned();
-        known.unwrap_or_else(|| Cabinet::of_snapshot(index, Vec::new()))
+    fn model_at(&self, index: u64) -> ModelState {
+        let known = self.checkpoint_models.get(&index).cloned();
+        known.unwrap_or_else(|| ModelState::of_snapshot(index, Vec::new()))
     }
 
     fn check_body(&mut self, info: &CheckpointInfo) {
@@ -249,7 +249,8 @@ impl World {
         copy.crash_drop_all();
         let options = Options { seed: [self.seed, u64::MAX], ..self.options.clone() };
         let opened = open(copy.handle(), Path::new("data"), options, IDENTITY);
-        let Recovered { log_start, last, terms, .. } = opened.expect("a sound disk").recovered;
+        let Recovered { log_start, last, terms, .. } =
+            opened.expect("the disk is intact").recovered;
         let run = terms.iter().rev().find(|run| run.1 <= at.index);
         at == log_start || at.index <= last.index && run.is_some_and(|run| run.0 == at.term)
     }
@@ -288,8 +289,8 @@ impl World {
     pub fn read_values(&mut self, wanted: Vec<Wanted>) -> Vec<Result<Bytes, ReadError>> {
         self.engine().read_values(79, wanted, Reading::Again);
         loop {
-            let is_it = |event: &Event| matches!(event, Event::Values { .. });
-            if let Some(at) = self.events.iter().position(is_it)
+            let is_match = |event: &Event| matches!(event, Event::Values { .. });
+            if let Some(at) = self.events.iter().position(is_match)
                 && let Event::Values { results, .. } = self.events.remove(at)
             {
                 return results;
@@ -301,19 +302,19 @@ impl World {
     /// The model state after applying up to `index`, or `None` if an entry has no location yet.
     ///
     /// Requires: `index` is not below the applied index.
-    pub(super) fn cabinet_after(&mut self, index: u64) -> Option<Cabinet> {
-        let mut cabinet = self.cabinet.clone();
+    pub(super) fn model_after(&mut self, index: u64) -> Option<ModelState> {
+        let mut model = self.model.clone();
         let entries = self.oracle.newest().entries;
-        for next in cabinet.applied + 1..=index {
-            cabinet.apply(self.engine().place(next)?, &entries.get(&next)?.payload);
+        for next in model.applied + 1..=index {
+            model.apply(self.engine().place(next)?, &entries.get(&next)?.payload);
         }
-        Some(cabinet)
+        Some(model)
     }
 
     /// Updates the slot statistics, if crash points are being recorded.
     pub(super) fn count_slots(&mut self) {
         if self.recorder.is_some() {
-            self.census.take(&self.disk, self.options.slot_bytes, &self.cabinet.slots());
+            self.slot_stats.take(&self.disk, self.options.slot_bytes, &self.model.slots());
         }
     }
 
@@ -322,10 +323,10 @@ impl World {
         let now_us = self.disk.now_us();
         let engine = self.engine.as_mut().expect("the engine runs");
         if engine.cleans(now_us) {
-            let before = self.cabinet.slots();
-            engine.clean(&mut self.cabinet);
-            let after = self.cabinet.slots();
-            self.census.emptied(before.difference(&after).copied());
+            let before = self.model.slots();
+            engine.clean(&mut self.model);
+            let after = self.model.slots();
+            self.slot_stats.emptied(before.difference(&after).copied());
         }
     }
 
@@ -334,21 +335,22 @@ impl World {
     /// all that log replay gives a state machine (I8).
     pub(super) fn check_values(&mut self, what: &str) {
         let kept = self.engine().checkpoints().to_vec();
-        let kept = kept.iter().map(|info| self.cabinet_at(info.at.index));
-        let mut cabinets: Vec<Cabinet> = kept.chain([self.cabinet.clone()]).collect();
+        let kept = kept.iter().map(|info| self.model_at(info.at.index));
+        let mut checkpoint_models: Vec<ModelState> = kept.chain([self.model.clone()]).collect();
         // The body of a snapshot part is its ID.
         let mut bodies = Vec::new();
         let loaded = self.engine().load_parts(&mut |body| bodies.push(body.to_vec()));
         assert_eq!(loaded, Ok(()), "{what}: a part is damaged");
-        cabinets.extend(bodies.into_iter().map(|body| {
+        checkpoint_models.extend(bodies.into_iter().map(|body| {
             let name = body.try_into().expect("a part was written whole");
-            self.cabinets[&u64::from_le_bytes(name)].clone()
+            self.checkpoint_models[&u64::from_le_bytes(name)].clone()
         }));
-        let mut values: Vec<Value> = cabinets.iter().flat_map(Cabinet::values).cloned().collect();
+        let mut values: Vec<Value> =
+            checkpoint_models.iter().flat_map(ModelState::values).cloned().collect();
         let entries = self.oracle.certain().entries;
-        for (index, Entry { payload, .. }) in entries.range(self.cabinet.applied + 1..) {
+        for (index, Entry { payload, .. }) in entries.range(self.model.applied + 1..) {
             let Some(place) = self.engine().place(*index) else {
-                panic!("{what}: entry {index} after {} has no place", self.cabinet.applied);
+                panic!("{what}: entry {index} after {} has no place", self.model.applied);
             };
             values.extend(Value::of(place, payload));
         }
@@ -365,11 +367,11 @@ impl World {
     pub fn place_values(&mut self, batch: ValueBatch) -> Location {
         let appended = self.engine().append_values(batch);
         loop {
-            let is_it = |event: &Event| matches!(event, Event::ValuesPlaced { .. });
-            if let Some(at) = self.events.iter().position(is_it)
+            let is_match = |event: &Event| matches!(event, Event::ValuesPlaced { .. });
+            if let Some(at) = self.events.iter().position(is_match)
                 && let Event::ValuesPlaced { id, location } = self.events.remove(at)
             {
-                assert_eq!(id, appended, "batches get their places in order");
+                assert_eq!(id, appended, "batches become durable in order");
                 return location;
             }
             self.turn().expect("values do not halt the engine");
@@ -380,8 +382,8 @@ impl World {
     pub fn read_body(&mut self, index: u64, offset: u64, bytes: usize) -> Result<Bytes, ReadError> {
         self.engine().read_checkpoint(78, index, offset, bytes);
         loop {
-            let is_it = |event: &Event| matches!(event, Event::CheckpointBytes { .. });
-            if let Some(at) = self.events.iter().position(is_it)
+            let is_match = |event: &Event| matches!(event, Event::CheckpointBytes { .. });
+            if let Some(at) = self.events.iter().position(is_match)
                 && let Event::CheckpointBytes { result, .. } = self.events.remove(at)
             {
                 return result;
@@ -411,7 +413,7 @@ impl World {
             self.events.push(event);
         }
         if let Some(recorder) = &self.recorder {
-            recorder.expect(self.truth(), false);
+            recorder.expect(self.expected(), false);
             recorder.note(&self.disk);
         }
         result
@@ -541,7 +543,7 @@ impl World {
         let (mut pushed, mut is_complete) = (0, false);
         for _ in 0..TURNS_MAX {
             is_complete = is_complete || self.checkpoint_push(at, origin, &mut pushed, body_bytes);
-            self.turn().expect("the disk is sound");
+            self.turn().expect("the disk is healthy");
             let ended = self.events.iter().position(|event| {
                 matches!(event, Event::CheckpointDurable { .. } | Event::CheckpointFailed { .. })
             });
@@ -549,7 +551,7 @@ impl World {
                 if let Event::CheckpointFailed { error, .. } = self.events.remove(ended) {
                     return Err(error);
                 }
-                return Ok(self.checkpoint.expect("it was reported"));
+                return Ok(self.checkpoint.expect("the checkpoint was reported durable"));
             }
         }
         panic!("the checkpoint at {at} never ends");
@@ -559,7 +561,7 @@ impl World {
     pub fn checkpoint_here(&mut self) -> CheckpointInfo {
         self.settle();
         let at = self.oracle.certain().last();
-        self.checkpoint(at, CheckpointOrigin::Local, 5_000).expect("the disk has room")
+        self.checkpoint(at, CheckpointOrigin::Local, 5_000).expect("the disk has space")
     }
 
     /// Installs a snapshot at `at` and resets the log to it.

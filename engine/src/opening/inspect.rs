@@ -6,9 +6,10 @@ use std::ops::ControlFlow;
 use std::path::Path;
 
 use super::{
-    CheckpointName, Checkpoints, Extent, Nobody, Opening, SlotFiles, checkpoint_name, recovered,
+    CheckpointName, Checkpoints, DiscardSink, Extent, Opening, SlotFiles, checkpoint_name,
+    recovered,
 };
-use crate::checkpoint::kept::Kept;
+use crate::checkpoint::retention::CheckpointFile;
 use crate::damage::{Check, Damage};
 use crate::disk::{Disk, FileId};
 use crate::error::OpenError;
@@ -70,13 +71,13 @@ pub fn verify<D: Disk>(mut disk: D, dir_for_messages: &Path) -> Result<Inspectio
     let mut opening = Opening::new(&mut disk, dir_for_messages);
     let meta = opening.load_meta()?;
     let files = opening.slots(&meta)?;
-    let checkpoints = opening.checkpoints(&meta, &mut Nobody)?;
+    let checkpoints = opening.checkpoints(&meta, &mut DiscardSink)?;
     let mut damaged = opening.damaged(&meta, &checkpoints)?;
     damaged.extend(opening.report.meta_damage.map(|check| (META_PATH.to_owned(), check)));
-    opening.check_named_slots(&files, &checkpoints)?;
+    opening.check_referenced_slots(&files, &checkpoints)?;
     let log = opening.recover(&meta, &files, &checkpoints, OnDamage::Refuse, None)?;
     let (held, rotten) = opening.held(&meta, &files, &checkpoints, &log)?;
-    let kept: Vec<CheckpointInfo> = checkpoints.good.iter().map(Kept::info).collect();
+    let kept: Vec<CheckpointInfo> = checkpoints.good.iter().map(CheckpointFile::info).collect();
     let recovered = recovered(false, &log, &checkpoints.good, opening.report);
     Ok(Inspection { meta, recovered, checkpoints: kept, damaged, held, rotten })
 }
@@ -93,7 +94,7 @@ impl Opening<'_> {
         let mut damaged: Vec<(String, Check)> = bad.collect();
         for kept in found.good.iter().skip(1) {
             let index = kept.info().at.index;
-            if let Err(check) = self.checkpoint(meta, index, Extent::Whole(&mut Nobody))? {
+            if let Err(check) = self.checkpoint(meta, index, Extent::Whole(&mut DiscardSink))? {
                 damaged.push((checkpoint_path(index), check));
             }
         }
@@ -110,9 +111,10 @@ impl Opening<'_> {
         log: &RecoveredLog,
     ) -> Result<(Vec<HeldSegment>, Vec<Damage>), OpenError> {
         let in_log: BTreeSet<u32> = log.chain.iter().map(|segment| segment.slot).collect();
-        let named: BTreeSet<u32> = checkpoints.good.iter().flat_map(Kept::slots).copied().collect();
+        let referenced: BTreeSet<u32> =
+            checkpoints.good.iter().flat_map(CheckpointFile::slots).copied().collect();
         let (mut segments, mut rotten) = (Vec::new(), Vec::new());
-        for slot in named.difference(&in_log) {
+        for slot in referenced.difference(&in_log) {
             let (head, bytes, refused) = self.slot(meta, files, *slot);
             if let Some(offset) = refused.first() {
                 let (dir, path, offset) = (self.dir.clone(), slot_path(*slot), *offset);
@@ -326,7 +328,7 @@ impl Opening<'_> {
         let names = self.io.list(CHECKPOINT_DIR)?;
         for name in names.iter().rev() {
             let Some(CheckpointName::Durable(index)) = checkpoint_name(name) else { continue };
-            let found = self.checkpoint(meta, index, Extent::Whole(&mut Nobody))?;
+            let found = self.checkpoint(meta, index, Extent::Whole(&mut DiscardSink))?;
             let path = checkpoint_path(index);
             show(Dumped::Checkpoint(&path, found.map(|kept| kept.info())))?;
         }

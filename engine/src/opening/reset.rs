@@ -51,14 +51,18 @@ impl Opening<'_> {
             let name = checkpoint_name(name);
             name.is_some_and(|name| !matches!(name, CheckpointName::Quarantined))
         };
-        self.remove_those(SLOT_DIR, is_slot)?;
-        self.remove_those(CHECKPOINT_DIR, is_checkpoint)
+        self.remove_matching(SLOT_DIR, is_slot)?;
+        self.remove_matching(CHECKPOINT_DIR, is_checkpoint)
     }
 
-    fn remove_those(&mut self, dir: &str, are: impl Fn(&str) -> bool) -> Result<(), OpenError> {
+    fn remove_matching(
+        &mut self,
+        dir: &str,
+        is_match: impl Fn(&str) -> bool,
+    ) -> Result<(), OpenError> {
         // The first open may have crashed before it created this directory.
         self.io.run("create directory", dir, Op::MakeDir { path: dir.to_owned() })?;
-        for name in self.io.list(dir)?.into_iter().filter(|name| are(name)) {
+        for name in self.io.list(dir)?.into_iter().filter(|name| is_match(name)) {
             self.io.remove_if_exists(&format!("{dir}/{name}"))?;
         }
         self.io.sync_dir(dir)

@@ -12,7 +12,7 @@ use crate::damage::{Check, Damage, Proof};
 use crate::format::{BLOCK_BYTES, SEGMENT_HEADER_BYTES};
 use crate::log::recovery::{Verdict, decide};
 use crate::mutant::{self, Mutant};
-use crate::scrub::{Bytes, PIECE_BYTES, is_refused};
+use crate::scrub::{CHUNK_BYTES, ReadBytes, has_unreadable_block};
 use crate::segment::frame::{FrameHeader, LogTag, Record};
 use crate::segment::header::{FirstBlock, Segment, SegmentHeader};
 use crate::segment::reader::{BadFrames, FrameAt, SegmentReader, Step, block_of, corrupt_range};
@@ -34,7 +34,7 @@ pub(super) struct SegmentCheck {
     /// Offset of the last frame with a valid header.
     last_start: u64,
     /// Offsets of unreadable blocks.
-    refused: Vec<u64>,
+    unreadable: Vec<u64>,
     /// Invalid frames that no later frame's watermark covers yet.
     unproven: Vec<Damage>,
     /// The current frame's records. The vector is reused to avoid allocations.
@@ -63,7 +63,7 @@ impl SegmentCheck {
             state: State::Header,
             window: Window::default(),
             last_start: 0,
-            refused: Vec::new(),
+            unreadable: Vec::new(),
             unproven: Vec::new(),
             records: Vec::new(),
         }
@@ -80,19 +80,19 @@ impl SegmentCheck {
     }
 
     /// The (offset, length) of the next chunk to read, or `None` at the end.
-    pub(super) fn next_piece(&self) -> Option<(u64, usize)> {
+    pub(super) fn next_chunk(&self) -> Option<(u64, usize)> {
         let left = self.limit().saturating_sub(self.offset());
-        let bytes = usize::try_from(left).unwrap_or(usize::MAX).min(PIECE_BYTES);
+        let bytes = usize::try_from(left).unwrap_or(usize::MAX).min(CHUNK_BYTES);
         let is_needed = bytes > 0 && !matches!(self.state, State::Ended);
         is_needed.then(|| (self.offset(), bytes))
     }
 
     /// Verifies the requested chunk and adds the corruption that is now confirmed to `found`.
-    pub(super) fn take(&mut self, piece: &Bytes, found: &mut Vec<Damage>) {
-        self.window.push(&piece.bytes);
-        self.refused.extend_from_slice(&piece.refused);
+    pub(super) fn take(&mut self, chunk: &ReadBytes, found: &mut Vec<Damage>) {
+        self.window.push(&chunk.bytes);
+        self.unreadable.extend_from_slice(&chunk.unreadable);
         while self.step(found) {}
-        if self.next_piece().is_none() {
+        if self.next_chunk().is_none() {
             self.end(found);
         }
     }
@@ -215,7 +215,7 @@ impl SegmentCheck {
             Some(segment) => found.extend(self.wrong_end(segment)),
             // No watermark covers the deferred frames, so drop them, unless an unreadable block
             // might hide one.
-            None => found.extend(self.refused_end()),
+            None => found.extend(self.unreadable_end()),
         }
         self.unproven.clear();
         self.state = State::Ended;
@@ -229,9 +229,9 @@ impl SegmentCheck {
         (!is_right).then(|| self.damage((self.last_start, 0), segment.last_seq, None, Check::Chain))
     }
 
-    fn refused_end(&self) -> Option<Damage> {
+    fn unreadable_end(&self) -> Option<Damage> {
         let first = self.unproven.first()?;
-        let offset = *self.refused.iter().find(|offset| **offset >= first.offset)?;
+        let offset = *self.unreadable.iter().find(|offset| **offset >= first.offset)?;
         Some(Damage { offset, check: Check::Unreadable, ..first.clone() })
     }
 
@@ -245,8 +245,8 @@ impl SegmentCheck {
         check: Check,
     ) -> Damage {
         let (offset, bytes) = place;
-        let is_refused = is_refused(&self.refused, offset, bytes);
-        let check = if is_refused { Check::Unreadable } else { check };
+        let has_unreadable_block = has_unreadable_block(&self.unreadable, offset, bytes);
+        let check = if has_unreadable_block { Check::Unreadable } else { check };
         Damage { slot: self.slot, offset, seq, indices, check, proof: None }
     }
 }
@@ -254,8 +254,8 @@ impl SegmentCheck {
 /// Verifies a completely read slot whose segment end is unknown, and returns any corruption.
 pub(crate) fn check_slot(meta: &Meta, slot: u32, bytes: &[u8]) -> Vec<Damage> {
     let (mut check, mut found) = (SegmentCheck::new(meta, slot, None), Vec::new());
-    for piece in bytes.chunks(PIECE_BYTES) {
-        check.take(&Bytes { bytes: piece.to_vec(), refused: Vec::new() }, &mut found);
+    for chunk in bytes.chunks(CHUNK_BYTES) {
+        check.take(&ReadBytes { bytes: chunk.to_vec(), unreadable: Vec::new() }, &mut found);
     }
     found
 }

@@ -4,9 +4,9 @@ use std::ops::Range;
 
 use super::checkpoint::CheckpointCheck;
 use super::segment::SegmentCheck;
-use super::{Bytes, PIECE_BYTES};
+use super::{CHUNK_BYTES, ReadBytes};
 use crate::checkpoint::bytes::CheckpointHeader;
-use crate::checkpoint::kept::Kept;
+use crate::checkpoint::retention::CheckpointFile;
 use crate::damage::{Check, Damage, Proof};
 use crate::disk::FileId;
 use crate::disk::simulated::SimFaults;
@@ -40,7 +40,7 @@ fn image(slot_bytes: u64, payloads: &[usize]) -> Image {
     let bytes = world.disk.read_file("seg/00000000.seg").unwrap();
     let FirstBlock::Segment(header) = SegmentHeader::classify(&bytes, meta.log_id, 0, slot_bytes)
     else {
-        panic!("it was opened");
+        panic!("the slot has no segment header");
     };
     let tag = LogTag::of(meta.log_id);
     let scan = Scanner::new(&header, tag, bytes.len() as u64, None).end(&bytes);
@@ -61,9 +61,9 @@ impl Image {
     fn check(&self, known: Option<Segment>, bytes: &[u8]) -> Vec<Damage> {
         let mut check = SegmentCheck::new(&self.meta, 0, known);
         let mut found = Vec::new();
-        while let Some((offset, length)) = check.next_piece() {
-            assert!(length <= PIECE_BYTES);
-            check.take(&piece(bytes, offset, length), &mut found);
+        while let Some((offset, length)) = check.next_chunk() {
+            assert!(length <= CHUNK_BYTES);
+            check.take(&chunk(bytes, offset, length), &mut found);
         }
         found
     }
@@ -104,9 +104,9 @@ impl Image {
     }
 }
 
-fn piece(bytes: &[u8], offset: u64, length: usize) -> Bytes {
+fn chunk(bytes: &[u8], offset: u64, length: usize) -> ReadBytes {
     let start = usize::try_from(offset).unwrap();
-    Bytes { bytes: bytes[start..start + length].to_vec(), refused: Vec::new() }
+    ReadBytes { bytes: bytes[start..start + length].to_vec(), unreadable: Vec::new() }
 }
 
 #[test]
@@ -213,19 +213,19 @@ fn unreadable_block_after_last_frame_is_reported_if_end_is_unknown() {
     let image = image(1 << 20, &[60, 60]);
     let mut check = SegmentCheck::new(&image.meta, 0, None);
     let mut found = Vec::new();
-    let refused = 900_000 / BLOCK_BYTES as u64 * BLOCK_BYTES as u64;
-    while let Some((offset, length)) = check.next_piece() {
-        let mut piece = piece(&image.bytes, offset, length);
-        let is_here = (offset..offset + length as u64).contains(&refused);
-        piece.refused.extend(is_here.then_some(refused));
-        check.take(&piece, &mut found);
+    let unreadable = 900_000 / BLOCK_BYTES as u64 * BLOCK_BYTES as u64;
+    while let Some((offset, length)) = check.next_chunk() {
+        let mut chunk = chunk(&image.bytes, offset, length);
+        let is_here = (offset..offset + length as u64).contains(&unreadable);
+        chunk.unreadable.extend(is_here.then_some(unreadable));
+        check.take(&chunk, &mut found);
     }
     let [Damage { offset, check: Check::Unreadable, .. }] = found[..] else { panic!("{found:?}") };
-    assert_eq!(offset, refused);
+    assert_eq!(offset, unreadable);
 }
 
 /// Writes a checkpoint with a body of `body_bytes`.
-fn checkpoint(body_bytes: usize) -> (Meta, Kept, Vec<u8>) {
+fn checkpoint(body_bytes: usize) -> (Meta, CheckpointFile, Vec<u8>) {
     let mut world = World::opened(8);
     world.append_entries(1, 3, 100);
     world.settle();
@@ -235,15 +235,16 @@ fn checkpoint(body_bytes: usize) -> (Meta, Kept, Vec<u8>) {
     let meta = world.engine().meta().clone();
     let bytes = world.disk.read_file(&crate::format::checkpoint_path(at.index)).unwrap();
     let (header, _) = CheckpointHeader::decode(&bytes, meta.log_id, u64::MAX).unwrap();
-    let kept = Kept::new(info, header.salt, FileId(0), crate::types::ValueSlots::default());
+    let kept =
+        CheckpointFile::new(info, header.salt, FileId(0), crate::types::ValueSlots::default());
     (meta, kept, bytes)
 }
 
-fn check_checkpoint(meta: &Meta, kept: &Kept, bytes: &[u8]) -> Vec<(u64, Check)> {
+fn check_checkpoint(meta: &Meta, kept: &CheckpointFile, bytes: &[u8]) -> Vec<(u64, Check)> {
     let mut check = CheckpointCheck::new(meta, kept);
     let mut found = Vec::new();
-    while let Some((offset, length)) = check.next_piece() {
-        check.take(offset, &piece(bytes, offset, length), &mut found);
+    while let Some((offset, length)) = check.next_chunk() {
+        check.take(offset, &chunk(bytes, offset, length), &mut found);
     }
     found
 }
@@ -291,7 +292,7 @@ fn recovery_and_scrubber_report_same_locations() {
     let FirstBlock::Segment(header) =
         SegmentHeader::classify(&image.bytes, meta.log_id, 0, meta.slot_bytes)
     else {
-        panic!("it was opened");
+        panic!("the slot has no segment header");
     };
     let (end, last_seq, last) = (known.end, known.last_seq, image.scan.last);
     let mut random = Random::new([1, 2]);

@@ -58,7 +58,7 @@ impl ValueBatch {
 }
 
 fn length(bytes: &[u8]) -> u32 {
-    u32::try_from(bytes.len()).expect("what fits a frame is at most a quarter of 1 GiB")
+    u32::try_from(bytes.len()).expect("a frame is at most 256 MiB")
 }
 
 /// A key-value pair borrowed from a record's payload.
@@ -99,7 +99,7 @@ fn split_value(bytes: &[u8], before: usize) -> Option<(StoredValue<'_>, &[u8])> 
 }
 
 #[cfg(test)]
-#[expect(clippy::indexing_slicing, reason = "a test that is out of bounds fails, as it should")]
+#[expect(clippy::indexing_slicing, reason = "a panic fails the test")]
 mod tests {
     use super::*;
 

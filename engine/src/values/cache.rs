@@ -3,7 +3,7 @@
 //! Eviction is frequency-aware, so that a scan does not evict hot values.
 //!
 //! Invariant: a lookup never returns a value from an earlier use of its slot. Uses are
-//! distinguished by their segment's salt; see [`crate::segment::recent::RecentFrames::life`].
+//! distinguished by their segment's salt; see [`crate::segment::recent::RecentFrames::salt`].
 
 use std::hash::{BuildHasher, BuildHasherDefault, Hasher};
 
@@ -26,14 +26,14 @@ const SHARD_BYTES: usize = 16 << 20;
 const SHARDS_MIN: usize = 16;
 /// Larger values are not cached. For them the disk's latency is small compared with the transfer,
 /// and they would evict many others.
-const KEPT_BYTES_MAX: usize = 256 << 10;
+const CACHED_BYTES_MAX: usize = 256 << 10;
 
 /// Multiplicative hasher for locations. Clients cannot choose locations, so it need not resist hash
 /// flooding.
 #[derive(Default)]
-struct Spread(u64);
+struct LocationHasher(u64);
 
-impl Hasher for Spread {
+impl Hasher for LocationHasher {
     fn write(&mut self, bytes: &[u8]) {
         for byte in bytes {
             self.write_u64((*byte).into());
@@ -56,24 +56,24 @@ impl Hasher for Spread {
 
 /// A cached key and value, concatenated as in the log.
 #[derive(Clone, Debug)]
-struct Kept {
-    life: u64,
+struct CachedValue {
+    salt: u64,
     bytes: Box<[u8]>,
 }
 
 #[derive(Clone, Debug)]
-struct BytesHeld;
+struct ByteWeighter;
 
-impl Weighter<Location, Kept> for BytesHeld {
-    fn weight(&self, _: &Location, kept: &Kept) -> u64 {
-        (kept.bytes.len() + OVERHEAD_BYTES) as u64
+impl Weighter<Location, CachedValue> for ByteWeighter {
+    fn weight(&self, _: &Location, cached: &CachedValue) -> u64 {
+        (cached.bytes.len() + OVERHEAD_BYTES) as u64
     }
 }
 
-type Shard = Cache<Location, Kept, BytesHeld, BuildHasherDefault<Spread>>;
+type Shard = Cache<Location, CachedValue, ByteWeighter, BuildHasherDefault<LocationHasher>>;
 
 /// A borrowed key and value in the cache. Holding it blocks insertions into its shard.
-pub(crate) type Lent<'a> = MappedRwLockReadGuard<'a, [u8]>;
+pub(crate) type CacheGuard<'a> = MappedRwLockReadGuard<'a, [u8]>;
 
 /// A value cache with a byte limit that includes per-entry overhead.
 #[derive(Debug)]
@@ -81,7 +81,7 @@ pub(crate) struct ValueCache {
     /// The number of shards is a power of two.
     shards: Vec<RwLock<Shard>>,
     /// Maximum size of a cached key plus value.
-    kept_bytes_max: usize,
+    cached_bytes_max: usize,
 }
 
 impl ValueCache {
@@ -94,42 +94,45 @@ impl ValueCache {
                 .build()
                 .expect("both capacities are given");
             let (hasher, lifecycle) = (BuildHasherDefault::default(), DefaultLifecycle::default());
-            RwLock::new(Cache::with_options(options, BytesHeld, hasher, lifecycle))
+            RwLock::new(Cache::with_options(options, ByteWeighter, hasher, lifecycle))
         };
-        let kept_bytes_max = KEPT_BYTES_MAX.min(bytes_max / SHARDS_MIN / 4);
-        ValueCache { shards: (0..count).map(shard).collect(), kept_bytes_max }
+        let cached_bytes_max = CACHED_BYTES_MAX.min(bytes_max / SHARDS_MIN / 4);
+        ValueCache { shards: (0..count).map(shard).collect(), cached_bytes_max }
     }
 
-    /// The key and value at `location`, if they were cached while the slot had the salt `life`.
-    pub(crate) fn get(&self, location: Location, life: u64) -> Option<Lent<'_>> {
-        let is_of_life = |kept: &&Kept| kept.life == life || mutant::is(Mutant::CacheAcrossLives);
+    /// The key and value at `location`, if they were cached while the slot had the salt `salt`.
+    pub(crate) fn get(&self, location: Location, salt: u64) -> Option<CacheGuard<'_>> {
+        let salt_matches =
+            |cached: &&CachedValue| cached.salt == salt || mutant::is(Mutant::CacheAcrossLives);
         RwLockReadGuard::try_map(self.shard(location).read(), |shard| {
-            shard.get(&location).filter(is_of_life).map(|kept| &*kept.bytes)
+            shard.get(&location).filter(salt_matches).map(|cached| &*cached.bytes)
         })
         .ok()
     }
 
-    /// Passes the cached bytes at `locations` to `look`, without checking salts or counting an
+    /// Passes the cached bytes at `locations` to `visit`, without checking salts or counting an
     /// access. Skips shards that are write-locked.
     ///
     /// Acquiring a lock waits for all earlier memory loads. All locks are therefore taken first, so
     /// that the lookups' CPU cache misses overlap.
-    pub(crate) fn peek_all(&self, locations: &[Location], look: impl FnOnce(&[&[u8]])) {
+    pub(crate) fn peek_all(&self, locations: &[Location], visit: impl FnOnce(&[&[u8]])) {
         // A blocking `read` could deadlock with a writer that waits for a lock already held here.
         let enter = |at: &Location| Some((self.shard(*at).try_read()?, *at));
         let mut shards = Vec::with_capacity(locations.len());
         shards.extend(locations.iter().filter_map(enter));
         let mut found = Vec::with_capacity(locations.len());
-        let kept = shards.iter().filter_map(|(shard, at)| shard.peek(at));
-        found.extend(kept.map(|kept| &*kept.bytes));
-        look(&found);
+        let cached = shards.iter().filter_map(|(shard, at)| shard.peek(at));
+        found.extend(cached.map(|cached| &*cached.bytes));
+        visit(&found);
     }
 
     /// Caches a copy of the value, because the value may be a small slice of a large read buffer.
-    pub(crate) fn put(&self, wanted: &Wanted, value: &[u8], life: u64) {
-        if wanted.bytes() <= self.kept_bytes_max {
+    pub(crate) fn put(&self, wanted: &Wanted, value: &[u8], salt: u64) {
+        if wanted.bytes() <= self.cached_bytes_max {
             let bytes = [&wanted.key, value].concat().into();
-            self.shard(wanted.location).write().insert(wanted.location, Kept { life, bytes });
+            self.shard(wanted.location)
+                .write()
+                .insert(wanted.location, CachedValue { salt, bytes });
         }
     }
 
@@ -140,8 +143,8 @@ impl ValueCache {
 
     fn shard(&self, location: Location) -> &RwLock<Shard> {
         // Use the hash's middle bits, because the shard's table uses the high and the low bits.
-        let hash = BuildHasherDefault::<Spread>::default().hash_one(location) >> 32;
-        let hash = usize::try_from(hash).expect("half of a word");
+        let hash = BuildHasherDefault::<LocationHasher>::default().hash_one(location) >> 32;
+        let hash = usize::try_from(hash).expect("fits in 32 bits");
         &self.shards[hash & (self.shards.len() - 1)]
     }
 }
@@ -193,13 +196,13 @@ mod tests {
     #[test]
     fn cache_respects_limit_and_resists_scans() {
         let cache = ValueCache::new(4 << 20);
-        let is_there = |number| cache.get(wanted(number).location, 1).is_some();
+        let is_cached = |number| cache.get(wanted(number).location, 1).is_some();
         (0..100).for_each(|number| cache.put(&wanted(number), &[7; 1_000], 1));
         for _ in 0..3 {
-            assert!((0..100).all(is_there));
+            assert!((0..100).all(is_cached));
         }
         (1_000..50_000).for_each(|number| cache.put(&wanted(number), &[7; 1_000], 1));
         assert!(cache.held_bytes() <= 4 << 20);
-        assert!((0..100).filter(|number| is_there(*number)).count() > 90);
+        assert!((0..100).filter(|number| is_cached(*number)).count() > 90);
     }
 }

@@ -1,4 +1,4 @@
-//! The garbage collector. It copies the live values of mostly dead slots into value segments and
+//! The garbage collector, named *cleaner* as in log-structured file systems. It copies the live values of mostly dead slots into value segments and
 //! updates their locations in the caller's state.
 //!
 //! A run chooses victim slots, reads them completely and collects the values that the caller
@@ -25,18 +25,18 @@ use crate::types::Location;
 use crate::values::batch::{StoredValue, ValueBatch, value_footprint, values_in};
 
 mod choice;
-mod pace;
+mod rate_limiter;
 pub(crate) mod schedule;
 
 pub(crate) use choice::{Candidate, choose};
-pub(crate) use pace::{Pace, Urgency};
+pub(crate) use rate_limiter::{RateLimiter, Urgency};
 
 /// Size of one read from a victim slot.
 const READ_BYTES: u64 = 512 << 10;
 /// The next read is submitted while fewer than this many bytes are buffered.
-const AHEAD_BYTES: usize = 1 << 20;
+const READ_AHEAD_BYTES: usize = 1 << 20;
 /// Record bytes scanned for live values per step.
-const LOOK_BYTES: usize = 128 << 10;
+const SCAN_BYTES: usize = 128 << 10;
 /// Values relocated per step.
 const MOVE_COUNT: usize = 256;
 /// Target size of a batch of copied values.
@@ -65,7 +65,7 @@ pub trait ValueIndex {
 
 /// A live value read from a victim slot.
 #[derive(Debug)]
-struct Live {
+struct LiveValue {
     from: Location,
     value: Box<[u8]>,
     checksum: u32,
@@ -73,7 +73,7 @@ struct Live {
 
 /// A value that was copied into a batch but not yet relocated.
 #[derive(Debug)]
-struct Moved {
+struct CopiedValue {
     key: Box<[u8]>,
     from: Location,
     /// Offset of the key in the batch.
@@ -87,7 +87,7 @@ struct Batch {
     id: u64,
     /// The batch's location, once it is durable.
     place: Option<Location>,
-    values: VecDeque<Moved>,
+    values: VecDeque<CopiedValue>,
 }
 
 /// An action that a garbage collection step requests from the engine.
@@ -98,9 +98,9 @@ pub(crate) enum Request {
     /// Append this batch to a value segment.
     Append(ValueBatch),
     /// Record that the caller's state now points to the batch with this ID.
-    Settle(u64),
+    Commit(u64),
     /// Charge this many scanned bytes to the rate limiter.
-    Looked(usize),
+    Scanned(usize),
     /// End the run and release its victim slots.
     End { victims: Vec<u32> },
 }
@@ -109,11 +109,11 @@ pub(crate) enum Request {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Next {
     /// Read or scan a victim slot.
-    Look,
+    Scan,
     /// Append a batch of about this many bytes.
     Copy(usize),
     /// Finish a batch or a run, which is not rate-limited.
-    Unpaced,
+    Unlimited,
 }
 
 /// A garbage collection run in progress.
@@ -128,7 +128,7 @@ struct Run {
     is_reading: bool,
     /// Whether the scan is blocked on the read in flight.
     needs_read: bool,
-    live: BTreeMap<Box<[u8]>, Live>,
+    live: BTreeMap<Box<[u8]>, LiveValue>,
     /// Total footprint of the values in `live`.
     live_bytes: usize,
     batch: Option<Batch>,
@@ -142,7 +142,7 @@ pub(crate) struct Cleaner {
     batch_bytes: usize,
     run: Option<Run>,
     /// Slots with a live value that could not be read. They are skipped until the next open.
-    spared: BTreeSet<u32>,
+    skipped: BTreeSet<u32>,
     moved_values: u64,
     moved_bytes: u64,
 }
@@ -155,7 +155,7 @@ impl Cleaner {
             slot_bytes,
             batch_bytes: BATCH_BYTES.min(record_bytes_max),
             run: None,
-            spared: BTreeSet::new(),
+            skipped: BTreeSet::new(),
             moved_values: 0,
             moved_bytes: 0,
         }
@@ -167,13 +167,13 @@ impl Cleaner {
     }
 
     /// Whether `slot` is skipped because a live value in it could not be read.
-    pub(crate) fn spares(&self, slot: u32) -> bool {
-        self.spared.contains(&slot)
+    pub(crate) fn skips(&self, slot: u32) -> bool {
+        self.skipped.contains(&slot)
     }
 
     /// Number of slots that are skipped because of an unreadable live value.
-    pub(crate) fn spared_count(&self) -> usize {
-        self.spared.len()
+    pub(crate) fn skipped_count(&self) -> usize {
+        self.skipped.len()
     }
 
     /// The number and total size of the values moved since the open.
@@ -203,9 +203,9 @@ impl Cleaner {
     pub(crate) fn next_step(&self) -> Option<Next> {
         let run = self.run.as_ref()?;
         match &run.batch {
-            Some(batch) => batch.place.map(|_| Next::Unpaced),
-            None if !run.is_read() => (!run.needs_read).then_some(Next::Look),
-            None if run.live.is_empty() => Some(Next::Unpaced),
+            Some(batch) => batch.place.map(|_| Next::Unlimited),
+            None if !run.is_read() => (!run.needs_read).then_some(Next::Scan),
+            None if run.live.is_empty() => Some(Next::Unlimited),
             None => Some(Next::Copy(run.live_bytes.min(self.batch_bytes))),
         }
     }
@@ -213,22 +213,22 @@ impl Cleaner {
     /// Records the ID that was assigned to the batch just appended.
     pub(crate) fn appended(&mut self, id: u64) {
         let batch = self.run.as_mut().and_then(|run| run.batch.as_mut());
-        batch.expect("a batch has just been given away").id = id;
+        batch.expect("a batch was just appended").id = id;
     }
 
     /// Records that batch `id` is durable at `place`.
     pub(crate) fn placed(&mut self, id: u64, place: Location) {
         let batch = self.run.as_mut().and_then(|run| run.batch.as_mut());
-        let batch = batch.expect("a run stays until its batch is durable");
+        let batch = batch.expect("a run lasts until its batch is durable");
         assert_eq!(batch.id, id);
         batch.place = Some(place);
     }
 
     /// Handles the completion of a read from a victim slot.
-    pub(crate) fn arrived(&mut self, result: std::io::Result<Done>) {
-        let run = self.run.as_mut().expect("a run stays while it reads");
+    pub(crate) fn complete_read(&mut self, result: std::io::Result<Done>) {
+        let run = self.run.as_mut().expect("a run outlasts its reads");
         (run.is_reading, run.needs_read) = (false, false);
-        let walk = run.walk.as_mut().expect("what was read for is still there");
+        let walk = run.walk.as_mut().expect("a slot scan outlasts its read");
         match result {
             Ok(Done::Read { buf, read }) if read > 0 => {
                 walk.push(buf.as_slice().get(..read).unwrap_or_default());
@@ -247,7 +247,7 @@ impl Cleaner {
                 let Some(moved) = batch.values.pop_front() else {
                     let id = batch.id;
                     run.batch = None;
-                    return Some(Request::Settle(id));
+                    return Some(Request::Commit(id));
                 };
                 let to = place.plus(moved.start);
                 index.relocate(&moved.key, moved.from, to, moved.checksum);
@@ -255,7 +255,7 @@ impl Cleaner {
             return None;
         }
         if !run.is_read() {
-            return run.look(index, (self.log_id, self.slot_bytes));
+            return run.scan(index, (self.log_id, self.slot_bytes));
         }
         if run.live.is_empty() {
             return Some(self.end(index));
@@ -267,7 +267,7 @@ impl Cleaner {
     /// Builds the next batch from the collected values that are still live. The batch is empty if
     /// none remain.
     fn next_batch(&mut self, index: &dyn ValueIndex) -> ValueBatch {
-        let run = self.run.as_mut().expect("the caller has one");
+        let run = self.run.as_mut().expect("a run is in progress");
         let (mut batch, mut values) = (ValueBatch::default(), VecDeque::new());
         while let Some(first) = run.live.first_entry() {
             let footprint = value_footprint(first.key().len(), first.get().value.len());
@@ -275,12 +275,12 @@ impl Cleaner {
                 break;
             }
             run.live_bytes -= footprint;
-            let (key, Live { from, value, checksum }) = first.remove_entry();
+            let (key, LiveValue { from, value, checksum }) = first.remove_entry();
             if !index.is_live(&key, from, checksum) {
                 continue;
             }
             let start = batch.push(&key, &value, checksum);
-            values.push_back(Moved { key, from, start, checksum });
+            values.push_back(CopiedValue { key, from, start, checksum });
         }
         self.moved_values += values.len() as u64;
         self.moved_bytes += batch.len() as u64;
@@ -291,8 +291,8 @@ impl Cleaner {
     /// Ends the run. A victim that still has live bytes contains an unreadable value, and is
     /// skipped from now on.
     fn end(&mut self, index: &dyn ValueIndex) -> Request {
-        let run = self.run.take().expect("the caller has one");
-        self.spared.extend(run.victims.iter().filter(|slot| index.live_bytes(**slot) > 0));
+        let run = self.run.take().expect("a run is in progress");
+        self.skipped.extend(run.victims.iter().filter(|slot| index.live_bytes(**slot) > 0));
         Request::End { victims: run.victims }
     }
 }
@@ -304,7 +304,7 @@ impl Run {
     }
 
     /// Scans some records of the current frame, or advances to the next frame or victim.
-    fn look(
+    fn scan(
         &mut self,
         index: &dyn ValueIndex,
         (log_id, slot_bytes): (u128, u64),
@@ -319,7 +319,7 @@ impl Run {
             (self.walk, self.frame) = (None, None);
             return None;
         }
-        if !self.is_reading && walk.needs_more(AHEAD_BYTES) {
+        if !self.is_reading && walk.needs_more(READ_AHEAD_BYTES) {
             self.is_reading = true;
             return Some(read_of(walk, slot_bytes));
         }
@@ -342,16 +342,16 @@ impl Run {
                 }
             }
         }
-        Some(Request::Looked(self.look_at_frame(index)))
+        Some(Request::Scanned(self.scan_frame(index)))
     }
 
     /// Collects the live values from the next records of the current frame. Returns the bytes
     /// scanned.
-    fn look_at_frame(&mut self, index: &dyn ValueIndex) -> usize {
+    fn scan_frame(&mut self, index: &dyn ValueIndex) -> usize {
         let (Some(walk), Some((frame, next))) = (&mut self.walk, &mut self.frame) else { return 0 };
         let mut bytes = 0;
         while let Some(record) = frame.records.get(*next)
-            && bytes < LOOK_BYTES
+            && bytes < SCAN_BYTES
         {
             let payload = walk.payload(record);
             let place = Location::new(walk.slot(), frame.offset).plus(record.start);
@@ -365,7 +365,7 @@ impl Run {
             }
             index.retain_live(place, &mut values);
             for value in values {
-                self.live_bytes += keep(&mut self.live, place, value);
+                self.live_bytes += collect_live(&mut self.live, place, value);
             }
             bytes += record.bytes;
             *next += 1;
@@ -386,11 +386,15 @@ fn read_of(walk: &Walk, slot_bytes: u64) -> Request {
 }
 
 /// Adds a copy of `value` to `live` and returns its footprint.
-fn keep(live: &mut BTreeMap<Box<[u8]>, Live>, place: Location, value: StoredValue<'_>) -> usize {
+fn collect_live(
+    live: &mut BTreeMap<Box<[u8]>, LiveValue>,
+    place: Location,
+    value: StoredValue<'_>,
+) -> usize {
     assert!(value.start.is_multiple_of(RECORD_ALIGN_BYTES));
     let from = place.plus(value.start);
     let StoredValue { key, value, checksum, .. } = value;
-    let replaced = live.insert(key.into(), Live { from, value: value.into(), checksum });
-    assert!(replaced.is_none(), "a key is live in one place");
+    let replaced = live.insert(key.into(), LiveValue { from, value: value.into(), checksum });
+    assert!(replaced.is_none(), "a key is live at only one location");
     value_footprint(key.len(), value.len())
 }

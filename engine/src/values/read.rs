@@ -22,7 +22,7 @@ use crate::segment::recent::{Cached, SharedFrames};
 use crate::segment::slots::SlotTable;
 use crate::tree::touch;
 use crate::types::{Location, Wanted};
-use crate::values::cache::{Lent, ValueCache};
+use crate::values::cache::{CacheGuard, ValueCache};
 
 /// Nearby values are coalesced into one read of up to this size.
 const SPAN_BYTES_MAX: u64 = 256 << 10;
@@ -30,7 +30,7 @@ const SPAN_BYTES_MAX: u64 = 256 << 10;
 const GAP_BYTES_MAX: u64 = 4 << 10;
 
 /// Bytes of a value to prefetch into the CPU cache. The hardware prefetcher loads the rest.
-const WARM_BYTES_MAX: usize = 512;
+const PREFETCH_BYTES_MAX: usize = 512;
 const CACHE_LINE_BYTES: usize = 64;
 
 /// A handle for reading in-memory values and pinning slots from any thread.
@@ -57,12 +57,12 @@ impl Reader {
     /// Returns the value if it is in a recent frame (without copying) or in the cache. A copy that
     /// fails verification counts as absent, so that the caller reads from disk.
     pub fn recent(&self, wanted: &Wanted) -> Option<Bytes> {
-        let bytes = match self.look(wanted.location, wanted.bytes()) {
+        let bytes = match self.lookup(wanted.location, wanted.bytes()) {
             Found::InFrame(cached) => cached.frame.slice(cached.start, wanted.bytes()),
-            Found::Kept(bytes) => Bytes::copy_from_slice(&bytes),
+            Found::InCache(bytes) => Bytes::copy_from_slice(&bytes),
             Found::Nothing => return None,
         };
-        wanted.take_from(&bytes).ok()
+        wanted.verify(&bytes).ok()
     }
 
     /// Like [`Reader::recent`], but lends the value to `take` without copying it.
@@ -76,12 +76,12 @@ impl Reader {
         take: impl FnOnce(&[u8]) -> R,
     ) -> Option<R> {
         let length = key.len() + value_bytes as usize;
-        let found = self.look(location, length);
+        let found = self.lookup(location, length);
         let bytes = match &found {
             Found::InFrame(cached) => {
                 cached.frame.as_slice().get(cached.start..cached.start + length)?
             }
-            Found::Kept(bytes) => bytes,
+            Found::InCache(bytes) => bytes,
             Found::Nothing => return None,
         };
         let (own_key, value) = bytes.split_at_checked(key.len())?;
@@ -113,19 +113,19 @@ impl Reader {
 
     /// Caches a value just read from disk. The slot's salt is still valid, because a slot is not
     /// reused during a read.
-    fn keep(&self, wanted: &Wanted, value: &[u8]) {
+    fn cache_value(&self, wanted: &Wanted, value: &[u8]) {
         let life = self.tail.read().segment_salt(wanted.location.slot());
         self.cache.put(wanted, value, life);
     }
 
-    fn look(&self, location: Location, bytes: usize) -> Found<'_> {
+    fn lookup(&self, location: Location, bytes: usize) -> Found<'_> {
         let tail = self.tail.read();
         if let Some(cached) = tail.at(location, bytes) {
             return Found::InFrame(cached);
         }
         let life = tail.segment_salt(location.slot());
         drop(tail);
-        self.cache.get(location, life).map_or(Found::Nothing, Found::Kept)
+        self.cache.get(location, life).map_or(Found::Nothing, Found::InCache)
     }
 
     /// Bytes in the value cache, including per-entry overhead.
@@ -135,7 +135,7 @@ impl Reader {
 }
 
 fn touch_lines(values: &[&[u8]]) {
-    let starts = values.iter().map(|bytes| &bytes[..bytes.len().min(WARM_BYTES_MAX)]);
+    let starts = values.iter().map(|bytes| &bytes[..bytes.len().min(PREFETCH_BYTES_MAX)]);
     let lines = starts.flat_map(|bytes| bytes.iter().step_by(CACHE_LINE_BYTES).chain(bytes.last()));
     touch(lines.map(|byte| usize::from(*byte)));
 }
@@ -143,7 +143,7 @@ fn touch_lines(values: &[&[u8]]) {
 /// The result of an in-memory lookup by location.
 enum Found<'a> {
     InFrame(Cached),
-    Kept(Lent<'a>),
+    InCache(CacheGuard<'a>),
     Nothing,
 }
 
@@ -158,7 +158,7 @@ impl Wanted {
     }
 
     /// Verifies that `bytes` start with the requested key and value, and returns the value.
-    fn take_from(&self, bytes: &Bytes) -> Result<Bytes, ReadError> {
+    fn verify(&self, bytes: &Bytes) -> Result<Bytes, ReadError> {
         let damaged = |check| ReadError::ValueDamaged { location: self.location, check };
         if bytes.len() < self.bytes() {
             return Err(damaged(Check::Unreadable));
@@ -238,7 +238,7 @@ impl ValuesRead {
             let start = wanted.location.offset() / block * block;
             let end = wanted.end().next_multiple_of(block);
             match spans.last_mut() {
-                Some(span) if span.takes(wanted.location.slot(), start, end) => {
+                Some(span) if span.can_include(wanted.location.slot(), start, end) => {
                     span.end = span.end.max(end);
                     span.values.push(at);
                 }
@@ -253,7 +253,7 @@ impl ValuesRead {
     }
 
     /// Handles the completed disk read of `span`.
-    pub(crate) fn arrived(
+    pub(crate) fn complete_span(
         &mut self,
         span: &Span,
         bytes: io::Result<(AlignedBuf, usize)>,
@@ -276,9 +276,9 @@ impl ValuesRead {
                     let start = usize::try_from(wanted.location.offset() - span.start)
                         .expect("a span is small")
                         .min(whole.len());
-                    let value = wanted.take_from(&whole.slice(start..));
+                    let value = wanted.verify(&whole.slice(start..));
                     if let (Reading::Again, Ok(value)) = (self.reading, &value) {
-                        reader.keep(wanted, value);
+                        reader.cache_value(wanted, value);
                     }
                     self.results[*at] = Some(value);
                 }
@@ -288,12 +288,12 @@ impl ValuesRead {
 
     pub(crate) fn finish(self) -> Vec<Result<Bytes, ReadError>> {
         let results = self.results.into_iter();
-        results.map(|result| result.expect("every span has been answered")).collect()
+        results.map(|result| result.expect("every span has completed")).collect()
     }
 }
 
 impl Span {
-    fn takes(&self, slot: u32, start: u64, end: u64) -> bool {
+    fn can_include(&self, slot: u32, start: u64, end: u64) -> bool {
         self.slot == slot
             && start <= self.end + GAP_BYTES_MAX
             && end.max(self.end) - self.start <= SPAN_BYTES_MAX
@@ -346,13 +346,13 @@ mod tests {
         let mut right = wanted(0, 5);
         right.checksum = crc(value);
         let bytes = Bytes::from_static(b"keyvalue and more");
-        assert_eq!(right.take_from(&bytes).unwrap(), &value[..]);
+        assert_eq!(right.verify(&bytes).unwrap(), &value[..]);
         let other_key = Wanted { key: Bytes::from_static(b"kez"), ..right.clone() };
         let other_length = Wanted { value_bytes: 4, ..right.clone() };
         let other_value = Wanted { checksum: 1, ..right.clone() };
         for wrong in [other_key, other_length, other_value] {
-            assert!(wrong.take_from(&bytes).is_err(), "{wrong:?}");
+            assert!(wrong.verify(&bytes).is_err(), "{wrong:?}");
         }
-        assert!(right.take_from(&bytes.slice(..7)).is_err());
+        assert!(right.verify(&bytes.slice(..7)).is_err());
     }
 }

@@ -68,23 +68,23 @@ struct Lane {
 
 /// A value segment that has not been handed over to the checkpoints yet.
 #[derive(Debug)]
-struct Holding {
+struct RetainedSegment {
     slot: u32,
     owner: ValuesOwner,
     /// IDs of the batches that the owner has neither committed nor dropped.
-    unsettled: Vec<u64>,
+    pending: Vec<u64>,
     /// Whether any batch was committed, so that a state may reference this segment.
-    has_settled: bool,
-    since: Since,
+    has_committed: bool,
+    retention: Retention,
 }
 
 /// The retention state of a value segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Since {
+enum Retention {
     /// The segment is active or has pending batches.
     Needed,
     /// The segment became sealed and committed after this many state captures.
-    Settled(u64),
+    Committed(u64),
     /// The segment is sealed and all its batches were dropped.
     Dropped,
 }
@@ -92,7 +92,7 @@ enum Since {
 /// The owner's decision on its pending batches.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Decision {
-    Settle,
+    Commit,
     Drop,
 }
 
@@ -103,14 +103,14 @@ pub(crate) struct ValueLog {
     /// Indexed by `lane_of(owner)`.
     lanes: [Lane; 3],
     /// ID of the newest batch.
-    named: u64,
+    newest_id: u64,
     /// Number of the newest value segment.
     number: u64,
     /// The batches of the frame in flight; empty if there is no such frame.
     in_flight: Vec<PlacedValues>,
     frame_bytes: u64,
     /// The segments that this writer retains, oldest first.
-    segments: VecDeque<Holding>,
+    segments: VecDeque<RetainedSegment>,
     /// Sealed segments that `take_sealed` has not returned yet.
     sealed: Vec<Segment>,
 }
@@ -136,7 +136,7 @@ impl ValueLog {
             // Use a different random stream than the log, so that the salts differ.
             random: Random::new([seed, !stream]),
             lanes: [0; 3].map(lane),
-            named: 0,
+            newest_id: 0,
             number,
             in_flight: Vec::new(),
             frame_bytes: 0,
@@ -147,15 +147,15 @@ impl ValueLog {
 
     /// Queues a batch and returns its ID.
     pub(crate) fn append(&mut self, owner: ValuesOwner, payload: Bytes) -> u64 {
-        self.named += 1;
-        let id = self.named;
+        self.newest_id += 1;
+        let id = self.newest_id;
         self.lane(owner).queue.push_back(Queued { id, payload });
         id
     }
 
     /// ID of the most recently appended batch.
     pub(crate) fn newest_id(&self) -> u64 {
-        self.named
+        self.newest_id
     }
 
     /// Bytes of value frames written since the open.
@@ -168,12 +168,11 @@ impl ValueLog {
         self.segments.len()
     }
 
-    /// The slots of the segments committed before state capture `shown`. Further checkpoints
+    /// The slots of the segments committed before state capture `capture_seq`. Further checkpoints
     /// release them, even if that capture stays the oldest retained one.
-    pub(crate) fn settled_before(&self, shown: u64) -> impl Iterator<Item = u32> {
-        let is_settled =
-            move |segment: &&Holding| matches!(segment.since, Since::Settled(at) if at < shown);
-        self.segments.iter().filter(is_settled).map(|segment| segment.slot)
+    pub(crate) fn committed_before(&self, capture_seq: u64) -> impl Iterator<Item = u32> {
+        let is_committed = move |segment: &&RetainedSegment| matches!(segment.retention, Retention::Committed(at) if at < capture_seq);
+        self.segments.iter().filter(is_committed).map(|segment| segment.slot)
     }
 
     /// The slots of the segments that this writer retains.
@@ -199,33 +198,39 @@ impl ValueLog {
     }
 
     /// Builds the next frame for `owner`, if it has queued batches and no frame is in flight. A new
-    /// segment uses `ready_slot`; without one, the batches wait. `shown` is the number of state
+    /// segment uses `ready_slot`; without one, the batches wait. `capture_seq` is the number of state
     /// captures.
     pub(crate) fn next_frame(
         &mut self,
         owner: ValuesOwner,
         ready_slot: Option<u32>,
-        shown: u64,
+        capture_seq: u64,
     ) -> Option<BuiltFrame> {
         if !self.has_waiting(owner) || !self.in_flight.is_empty() {
             return None;
         }
         if self.needs_slot(owner) {
-            self.roll(owner, ready_slot?, shown);
+            self.roll(owner, ready_slot?, capture_seq);
         }
         let staged = self.stage(owner);
         Some(self.build(owner, &staged))
     }
 
     /// Seals the active segment of `owner` and opens a new one in `slot`.
-    fn roll(&mut self, owner: ValuesOwner, slot: u32, shown: u64) {
+    fn roll(&mut self, owner: ValuesOwner, slot: u32, capture_seq: u64) {
         self.seal(owner);
-        self.leave_sealed(shown);
+        self.update_retention(capture_seq);
         self.number += 1;
         let names = (self.number, self.random.nonzero());
         self.lane(owner).writer.open(slot, names, CarriedState::default());
-        let (unsettled, since) = (Vec::new(), Since::Needed);
-        self.segments.push_back(Holding { slot, owner, unsettled, has_settled: false, since });
+        let (pending, retention) = (Vec::new(), Retention::Needed);
+        self.segments.push_back(RetainedSegment {
+            slot,
+            owner,
+            pending,
+            has_committed: false,
+            retention,
+        });
     }
 
     /// Dequeues as many batches as fit in one frame.
@@ -240,7 +245,7 @@ impl ValueLog {
             if !fits && !staged.is_empty() {
                 break;
             }
-            let Queued { id, payload } = queue.pop_front().expect("just seen");
+            let Queued { id, payload } = queue.pop_front().expect("the queue is not empty");
             self.in_flight.push(PlacedValues { id, owner, location: Location::new(0, 0) });
             staged.push(Staged::Values(payload));
         }
@@ -265,10 +270,10 @@ impl ValueLog {
     fn place(&mut self, frame: &FrameExtent, staged: &[Staged]) {
         let mut segments = self.segments.iter_mut();
         let segment = segments.find(|segment| segment.slot == frame.slot);
-        let segment = segment.expect("the open segment is among them");
+        let segment = segment.expect("the active segment is retained");
         for (placed, location) in self.in_flight.iter_mut().zip(payload_locations(*frame, staged)) {
             placed.location = location;
-            segment.unsettled.push(placed.id);
+            segment.pending.push(placed.id);
         }
     }
 
@@ -291,30 +296,30 @@ impl ValueLog {
     }
 
     /// Commits the batches of `owner` up to `id`: the caller's state now points to them. Those
-    /// still queued are dropped. `shown` is the number of state captures.
-    pub(crate) fn settle(&mut self, owner: ValuesOwner, id: u64, shown: u64) {
-        self.decide(owner, id, Decision::Settle, shown);
+    /// still queued are dropped. `capture_seq` is the number of state captures.
+    pub(crate) fn commit(&mut self, owner: ValuesOwner, id: u64, capture_seq: u64) {
+        self.decide(owner, id, Decision::Commit, capture_seq);
     }
 
     /// Drops the uncommitted batches of `owner` up to `id`.
     ///
     /// Requires: no checkpoint references them, not even one that a power loss could restore.
-    pub(crate) fn drop_values(&mut self, owner: ValuesOwner, id: u64, shown: u64) {
-        self.decide(owner, id, Decision::Drop, shown);
+    pub(crate) fn drop_values(&mut self, owner: ValuesOwner, id: u64, capture_seq: u64) {
+        self.decide(owner, id, Decision::Drop, capture_seq);
     }
 
-    fn decide(&mut self, owner: ValuesOwner, id: u64, decision: Decision, shown: u64) {
+    fn decide(&mut self, owner: ValuesOwner, id: u64, decision: Decision, capture_seq: u64) {
         self.lane(owner).queue.retain(|queued| queued.id > id);
         for segment in self.segments.iter_mut().filter(|segment| segment.owner == owner) {
-            let before = segment.unsettled.len();
-            segment.unsettled.retain(|named| *named > id);
-            let has_decided = segment.unsettled.len() < before;
-            segment.has_settled |= has_decided && decision == Decision::Settle;
+            let before = segment.pending.len();
+            segment.pending.retain(|pending| *pending > id);
+            let has_decided = segment.pending.len() < before;
+            segment.has_committed |= has_decided && decision == Decision::Commit;
         }
         if owner == ValuesOwner::Snapshot {
             self.seal_decided();
         }
-        self.leave_sealed(shown);
+        self.update_retention(capture_seq);
     }
 
     /// Seals the snapshot lane's segment once it has no pending batches, because another snapshot
@@ -323,20 +328,23 @@ impl ValueLog {
         let Lane { queue, writer } = &self.lanes[lane_of(ValuesOwner::Snapshot)];
         let Some(open) = writer.segment() else { return };
         let is_decided =
-            |segment: &Holding| segment.slot == open.slot && segment.unsettled.is_empty();
+            |segment: &RetainedSegment| segment.slot == open.slot && segment.pending.is_empty();
         if queue.is_empty() && self.segments.iter().any(is_decided) {
             self.seal(ValuesOwner::Snapshot);
         }
     }
 
     /// Marks each sealed segment without pending batches as committed or dropped.
-    fn leave_sealed(&mut self, shown: u64) {
+    fn update_retention(&mut self, capture_seq: u64) {
         let open = self.lanes.each_ref().map(|lane| lane.writer.segment().map(|open| open.slot));
         for segment in &mut self.segments {
             let is_sealed = !open.contains(&Some(segment.slot));
-            if is_sealed && segment.unsettled.is_empty() && segment.since == Since::Needed {
-                segment.since =
-                    if segment.has_settled { Since::Settled(shown) } else { Since::Dropped };
+            if is_sealed && segment.pending.is_empty() && segment.retention == Retention::Needed {
+                segment.retention = if segment.has_committed {
+                    Retention::Committed(capture_seq)
+                } else {
+                    Retention::Dropped
+                };
             }
         }
     }
@@ -350,14 +358,14 @@ impl ValueLog {
         self.segments.retain(|segment| {
             let is_written =
                 in_flight == Some(segment.slot) && !mutant::is(Mutant::DroppedInFlight);
-            let is_left = match segment.since {
-                Since::Needed => false,
-                Since::Settled(shown) => oldest.is_some_and(|oldest| {
-                    shown < oldest || mutant::is(Mutant::ValuesLeftToCheckpoints)
+            let is_releasable = match segment.retention {
+                Retention::Needed => false,
+                Retention::Committed(capture_seq) => oldest.is_some_and(|oldest| {
+                    capture_seq < oldest || mutant::is(Mutant::ValuesLeftToCheckpoints)
                 }),
-                Since::Dropped => true,
+                Retention::Dropped => true,
             };
-            is_written || !is_left
+            is_written || !is_releasable
         });
         self.segments.len() < before
     }
@@ -367,7 +375,7 @@ fn lane_of(owner: ValuesOwner) -> usize {
     match owner {
         ValuesOwner::Cleaner => 0,
         ValuesOwner::Snapshot => 1,
-        ValuesOwner::Mender => 2,
+        ValuesOwner::Repair => 2,
     }
 }
 
@@ -388,7 +396,7 @@ mod tests {
         assert!(values.next_frame(ValuesOwner::Snapshot, Some(3), 0).is_some());
         values.drop_values(ValuesOwner::Snapshot, id, 0);
         assert!(values.take_sealed().is_empty());
-        assert!(!values.release_segments(None), "it is written to");
+        assert!(!values.release_segments(None), "a write is in flight");
         assert_eq!(values.complete().len(), 1);
         assert!(values.release_segments(None));
         assert_eq!(values.slots_in_use().count(), 0);

@@ -30,7 +30,7 @@ fn deadline() -> Instant {
     Instant::now() + Duration::from_mins(1)
 }
 
-#[expect(clippy::disallowed_methods, reason = "likewise")]
+#[expect(clippy::disallowed_methods, reason = "real devices need a wall-clock timeout")]
 fn is_over(deadline: Instant) -> bool {
     Instant::now() > deadline
 }
@@ -52,8 +52,8 @@ impl<D: Disk> Node<D> {
         }
     }
 
-    fn take(&mut self, is_it: impl Fn(&Event) -> bool) -> Option<Event> {
-        let at = self.events.iter().position(is_it)?;
+    fn take(&mut self, is_match: impl Fn(&Event) -> bool) -> Option<Event> {
+        let at = self.events.iter().position(is_match)?;
         Some(self.events.remove(at))
     }
 
@@ -67,8 +67,8 @@ impl<D: Disk> Node<D> {
         let write = append.write;
         self.wait_for_slots();
         self.engine.append(append);
-        let is_it = |event: &Event| matches!(event, Event::Durable { write: w } if *w == write);
-        self.turn_until(|node| node.take(is_it).is_some());
+        let is_match = |event: &Event| matches!(event, Event::Durable { write: w } if *w == write);
+        self.turn_until(|node| node.take(is_match).is_some());
     }
 
     /// Advances the clock until a NOTE frame covers the durable frames.
@@ -92,17 +92,17 @@ impl<D: Disk> Node<D> {
             self.turn_until(has_room);
         }
         self.engine.checkpoint_finish(ORIGIN);
-        let is_it = |event: &Event| matches!(event, Event::CheckpointDurable { .. });
-        self.turn_until(|node| node.take(is_it).is_some());
+        let is_match = |event: &Event| matches!(event, Event::CheckpointDurable { .. });
+        self.turn_until(|node| node.take(is_match).is_some());
         self.turn_until(|node| node.engine.status().spare_bytes > 0);
     }
 
     fn read_all(&mut self, first: u64, last: u64) {
         self.engine.read_entries(1, first, last, 1 << 30);
-        let is_it = |event: &Event| matches!(event, Event::Entries { .. });
+        let is_match = |event: &Event| matches!(event, Event::Entries { .. });
         let mut answer = None;
         self.turn_until(|node| {
-            answer = node.take(is_it);
+            answer = node.take(is_match);
             answer.is_some()
         });
         let Some(Event::Entries { result, .. }) = answer else { panic!("no answer") };

@@ -13,7 +13,7 @@ fn path_of(at: Position) -> String {
 }
 
 /// A world with checkpoints at indices 3 and 6 and a log that ends at 9.
-fn with_two() -> (World, Position, Position) {
+fn with_two_checkpoints() -> (World, Position, Position) {
     let mut world = World::opened(31);
     let mut at = Vec::new();
     for _ in 0..2 {
@@ -27,7 +27,7 @@ fn with_two() -> (World, Position, Position) {
 
 #[test]
 fn log_starts_after_older_checkpoint() {
-    let (mut world, older, newer) = with_two();
+    let (mut world, older, newer) = with_two_checkpoints();
     assert_eq!(world.engine().status().log_start, older);
     let recovered = world.open_and_check("reopen");
     assert_eq!(recovered.log_start, older);
@@ -38,12 +38,12 @@ fn log_starts_after_older_checkpoint() {
 
 #[test]
 fn corrupt_newest_checkpoint_falls_back_to_older() {
-    let (mut world, older, newer) = with_two();
-    let sound = world.disk.snapshot();
+    let (mut world, older, newer) = with_two_checkpoints();
+    let intact = world.disk.snapshot();
     let file = world.disk.read_file(&path_of(newer)).unwrap();
     let used = (0..100).chain(4096..4096 + 5_032).chain(file.len() - 4096..file.len() - 4000);
     for byte in used.step_by(13) {
-        world.disk.restore(&sound);
+        world.disk.restore(&intact);
         world.disk.flip_bit(&path_of(newer), byte as u64 * 8 + byte as u64 % 8);
         let recovered = world.try_open().unwrap();
         assert_eq!(recovered.checkpoint.map(|info| info.at), Some(older), "byte {byte}");
@@ -79,7 +79,7 @@ fn log_replaced_by_snapshot_is_not_resurrected() {
 
 #[test]
 fn two_corrupt_checkpoints_require_complete_log() {
-    let (mut world, older, newer) = with_two();
+    let (mut world, older, newer) = with_two_checkpoints();
     for at in [older, newer] {
         world.disk.flip_bit(&path_of(at), 100 * 8);
     }
@@ -102,7 +102,7 @@ fn two_corrupt_checkpoints_with_reused_slots_fail_open_without_deleting() {
         world.append_entries(1, 4, 200_000);
         newest.push(world.checkpoint_here().at);
     }
-    world.open_and_roll("rolls, so that the new start is stated");
+    world.open_and_roll("a new segment records the log start");
     world.append_entries(1, 1, 10);
     world.settle();
     for at in newest.iter().rev().take(2) {
@@ -187,7 +187,7 @@ fn snapshot_matching_log_keeps_suffix() {
 
 #[test]
 fn lost_checkpoint_write_fails_verification() {
-    let (mut world, _, newer) = with_two();
+    let (mut world, _, newer) = with_two_checkpoints();
     world.checkpoint_begin(world.oracle.certain().last(), LOCAL).unwrap();
     let at = world.oracle.certain().last();
     world.disk.lose_next_write();
@@ -202,7 +202,11 @@ fn lost_checkpoint_write_fails_verification() {
         if let Some(error) = failed {
             break error;
         }
-        assert_ne!(world.checkpoint.map(|info| info.at), Some(at), "it counts unverified");
+        assert_ne!(
+            world.checkpoint.map(|info| info.at),
+            Some(at),
+            "an unverified checkpoint became durable"
+        );
     };
     assert!(matches!(error, CheckpointError::Unverified { .. }), "{error}");
     assert_eq!(world.checkpoint.map(|info| info.at), Some(newer));
@@ -213,7 +217,7 @@ fn lost_checkpoint_write_fails_verification() {
 
 #[test]
 fn checkpoint_without_space_fails_cleanly_and_can_be_retried() {
-    let (mut world, _, _) = with_two();
+    let (mut world, _, _) = with_two_checkpoints();
     let at = world.oracle.certain().last();
     let files = world.disk.files();
     world.disk.fail_after(OpKind::Allocate, 1, ErrorKind::StorageFull);
@@ -269,7 +273,7 @@ fn abort(world: &mut World, origin: CheckpointOrigin, files: &[String]) {
 #[test]
 fn aborted_checkpoint_leaves_no_file() {
     for is_complete in [false, true] {
-        let (mut world, ..) = with_two();
+        let (mut world, ..) = with_two_checkpoints();
         let (at, files) = (world.oracle.certain().last(), world.disk.files());
         for turns in 0..12 {
             begin_small(&mut world, at, LOCAL);
@@ -292,7 +296,7 @@ fn aborted_checkpoint_leaves_no_file() {
 #[test]
 fn checkpoint_aborted_after_rename_can_be_retried() {
     for origin in [LOCAL, CheckpointOrigin::Installed] {
-        let (mut world, ..) = with_two();
+        let (mut world, ..) = with_two_checkpoints();
         let (at, files) = (world.oracle.certain().last(), world.disk.files());
         begin_small(&mut world, at, origin);
         world.engine().checkpoint_finish(origin);
@@ -309,7 +313,7 @@ fn power_loss_after_abort_leaves_log_or_valid_checkpoint() {
     for origin in [LOCAL, CheckpointOrigin::Installed] {
         for (turns, then) in (0..12).flat_map(|turns| [(turns, 0), (turns, 1), (turns, 9)]) {
             for fate in [Fate::Old, Fate::New] {
-                let (mut world, ..) = with_two();
+                let (mut world, ..) = with_two_checkpoints();
                 let last = world.oracle.certain().last();
                 let ahead = Position { index: last.index + 5, term: 2 };
                 let at = if origin == LOCAL { last } else { ahead };
@@ -329,7 +333,7 @@ fn power_loss_after_abort_leaves_log_or_valid_checkpoint() {
 /// A local checkpoint is in progress when a peer's snapshot at a higher index finishes first.
 #[test]
 fn overtaken_checkpoint_fails_as_not_newer() {
-    let (mut world, _, newer) = with_two();
+    let (mut world, _, newer) = with_two_checkpoints();
     let at = world.oracle.certain().last();
     begin_small(&mut world, at, LOCAL);
     let ahead = Position { index: at.index + 5, term: 2 };
@@ -348,7 +352,7 @@ fn overtaken_checkpoint_fails_as_not_newer() {
 
 #[test]
 fn undurable_stale_or_concurrent_checkpoint_is_rejected() {
-    let (mut world, _, newer) = with_two();
+    let (mut world, _, newer) = with_two_checkpoints();
     let durable = world.engine().status().durable;
     let ahead = Position { index: durable.index + 1, ..durable };
     let begin = |world: &mut World, at| world.checkpoint_begin(at, LOCAL).unwrap_err();
@@ -421,7 +425,7 @@ fn large_body_is_readable_at_any_offset() {
 
 #[test]
 fn pinned_checkpoint_is_retained_until_unpinned() {
-    let (mut world, older, _) = with_two();
+    let (mut world, older, _) = with_two_checkpoints();
     assert!(world.engine().pin_checkpoint(older.index).is_some());
     world.append_entries(1, 1, 10);
     world.checkpoint_here();
@@ -437,7 +441,7 @@ fn pinned_checkpoint_is_retained_until_unpinned() {
 /// another.
 #[test]
 fn log_after_pinned_checkpoint_is_retained_until_unpinned() {
-    let (mut world, older, newer) = with_two();
+    let (mut world, older, newer) = with_two_checkpoints();
     world.engine().pin_checkpoint(older.index).unwrap();
     for _ in 0..4 {
         world.append_entries(1, 4, 200_000);

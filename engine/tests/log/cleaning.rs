@@ -28,7 +28,7 @@ impl Item {
 
 /// A model key-value store on top of the engine: its current items and those of each checkpoint.
 #[derive(Clone, Default)]
-struct Shelf {
+struct Store {
     items: BTreeMap<Bytes, Item>,
     saved: BTreeMap<u64, BTreeMap<Bytes, Item>>,
     applied: u64,
@@ -37,7 +37,7 @@ struct Shelf {
     random: u64,
 }
 
-impl ValueIndex for Shelf {
+impl ValueIndex for Store {
     fn live_bytes(&self, slot: u32) -> u64 {
         let there = self.items.iter().filter(|(_, item)| item.location.slot() == slot);
         there.map(|(key, item)| engine::value_footprint(key.len(), item.value.len()) as u64).sum()
@@ -60,9 +60,9 @@ impl ValueIndex for Shelf {
     }
 }
 
-impl Shelf {
-    fn seeded(seed: u64) -> Shelf {
-        Shelf { random: seed, ..Shelf::default() }
+impl Store {
+    fn seeded(seed: u64) -> Store {
+        Store { random: seed, ..Store::default() }
     }
 
     fn below(&mut self, bound: u64) -> u64 {
@@ -92,7 +92,7 @@ impl Shelf {
             }
             self.turn(world);
         }
-        panic!("the cleaner never rests");
+        panic!("the cleaner never becomes idle");
     }
 
     /// Writes `keys` in one entry, each with a value of `value_bytes`. A size of 0 deletes the
@@ -220,25 +220,25 @@ fn eager() -> World {
 }
 
 /// Writes cold keys, interleaved with hot keys that are overwritten in every round.
-fn mix_of_cold_and_hot(shelf: &mut Shelf, world: &mut World, rounds: u64) {
+fn mix_of_cold_and_hot(store: &mut Store, world: &mut World, rounds: u64) {
     for round in 0..rounds {
         for hot in 0..12 {
-            shelf.put(world, &[1_000 + hot], 60_000);
+            store.put(world, &[1_000 + hot], 60_000);
         }
-        shelf.put(world, &[500 + round], 9_000);
-        shelf.checkpoint(world, 0);
+        store.put(world, &[500 + round], 9_000);
+        store.checkpoint(world, 0);
     }
-    shelf.clean(world);
+    store.clean(world);
 }
 
 #[test]
 fn cold_values_do_not_each_retain_a_slot() {
     let slots_after = |percent| {
-        let (mut world, mut shelf) = (eager(), Shelf::default());
+        let (mut world, mut store) = (eager(), Store::default());
         world.options.clean_below_percent = percent;
         world.open_and_check("with this target");
-        mix_of_cold_and_hot(&mut shelf, &mut world, 40);
-        shelf.check(&mut world, "after the churn");
+        mix_of_cold_and_hot(&mut store, &mut world, 40);
+        store.check(&mut world, "after the churn");
         let status = world.engine().status();
         assert_eq!(status.slots_spared, 0);
         assert_eq!(status.values_moved > 0, percent > 0);
@@ -252,10 +252,10 @@ fn cold_values_do_not_each_retain_a_slot() {
 /// other. It also moves the live values after the corrupt frame, so no slot is skipped.
 #[test]
 fn values_of_repaired_entries_are_moved() {
-    let (mut world, mut shelf) = (eager(), Shelf::default());
+    let (mut world, mut store) = (eager(), Store::default());
     for key in [1, 2] {
-        shelf.put(&mut world, &[key], 9_000);
-        shelf.settle(&mut world);
+        store.put(&mut world, &[key], 9_000);
+        store.settle(&mut world);
     }
     world.disk.kill();
     // Corrupt the first entry's value.
@@ -269,97 +269,97 @@ fn values_of_repaired_entries_are_moved() {
     world.roll();
     let lost = world.oracle.certain().entries[&1].clone();
     world.repair(vec![lost]);
-    let mut shelf = Shelf::default();
-    shelf.settle(&mut world);
-    let slots = |shelf: &Shelf| -> Vec<u32> {
+    let mut store = Store::default();
+    store.settle(&mut world);
+    let slots = |store: &Store| -> Vec<u32> {
         let keys = [b"key 00001", b"key 00002"];
-        keys.iter().map(|key| shelf.items[&key[..]].location.slot()).collect()
+        keys.iter().map(|key| store.items[&key[..]].location.slot()).collect()
     };
-    let before = slots(&shelf);
+    let before = slots(&store);
     assert_ne!(before[0], before[1]);
-    mix_of_cold_and_hot(&mut shelf, &mut world, 12);
-    let after = slots(&shelf);
+    mix_of_cold_and_hot(&mut store, &mut world, 12);
+    let after = slots(&store);
     assert_ne!(after[0], before[0]);
     assert_ne!(after[1], before[1]);
     assert_eq!(world.engine().status().slots_spared, 0);
-    shelf.check(&mut world, "after the churn");
+    store.check(&mut world, "after the churn");
     world.disk.crash();
-    shelf.reopen(&mut world, "after a power cut");
-    shelf.check(&mut world, "after a power cut");
+    store.reopen(&mut world, "after a power cut");
+    store.check(&mut world, "after a power cut");
 }
 
 /// Regression: a full node took checkpoints endlessly while its oldest one was being sent, because
 /// values moved since that checkpoint counted as freeable.
 #[test]
 fn slots_retained_by_pinned_checkpoint_are_not_counted_as_freeable() {
-    let (mut world, mut shelf) = (eager(), Shelf::default());
+    let (mut world, mut store) = (eager(), Store::default());
     world.options.clean_below_percent = 0;
     world.open_and_check("without a cleaner");
     for round in 0..30 {
-        (0..12).for_each(|hot| shelf.put(&mut world, &[1_000 + hot], 60_000));
-        shelf.put(&mut world, &[500 + round], 100_000);
-        shelf.checkpoint(&mut world, 0);
+        (0..12).for_each(|hot| store.put(&mut world, &[1_000 + hot], 60_000));
+        store.put(&mut world, &[500 + round], 100_000);
+        store.checkpoint(&mut world, 0);
     }
     world.options.clean_below_percent = 70;
-    shelf.reopen(&mut world, "with a cleaner");
+    store.reopen(&mut world, "with a cleaner");
     let read = world.checkpoint.unwrap().at.index;
     world.engine().pin_checkpoint(read).unwrap();
     while world.engine().status().slots_values <= 2 {
-        shelf.turn(&mut world);
+        store.turn(&mut world);
     }
-    shelf.clean(&mut world);
+    store.clean(&mut world);
     assert!(world.engine().status().slots_values > 2, "{:?}", world.engine().status());
     // Delete all the moved values.
     let all: Vec<u64> = (0..2_000).collect();
-    shelf.put(&mut world, &all, 0);
-    let freeable = |world: &mut World, shelf: &mut Shelf| {
+    store.put(&mut world, &all, 0);
+    let freeable = |world: &mut World, store: &mut Store| {
         for _ in 0..2 {
-            shelf.put(world, &[0], 0);
-            shelf.checkpoint(world, 0);
+            store.put(world, &[0], 0);
+            store.checkpoint(world, 0);
         }
-        shelf.clean(world);
-        world.engine().freeable_bytes(shelf.applied, &|slot| shelf.live_bytes(slot))
+        store.clean(world);
+        world.engine().freeable_bytes(store.applied, &|slot| store.live_bytes(slot))
     };
-    assert_eq!(freeable(&mut world, &mut shelf), 0);
+    assert_eq!(freeable(&mut world, &mut store), 0);
     let held = world.engine().status().slots_held;
     world.engine().unpin_checkpoint(read);
-    assert_eq!(freeable(&mut world, &mut shelf), 0);
+    assert_eq!(freeable(&mut world, &mut store), 0);
     assert!(world.engine().status().slots_held < held);
 }
 
 #[test]
 fn moved_values_are_sorted_by_key() {
-    let (mut world, mut shelf) = (eager(), Shelf::default());
+    let (mut world, mut store) = (eager(), Store::default());
     for key in [7, 3, 9, 1, 8, 2, 6, 4, 5, 0] {
-        shelf.put(&mut world, &[key], 10_000);
-        shelf.put(&mut world, &[1_000], 200_000);
+        store.put(&mut world, &[key], 10_000);
+        store.put(&mut world, &[1_000], 200_000);
     }
-    mix_of_cold_and_hot(&mut shelf, &mut world, 6);
+    mix_of_cold_and_hot(&mut store, &mut world, 6);
     let locations: Vec<Location> =
-        shelf.items.values().take(10).map(|item| item.location).collect();
+        store.items.values().take(10).map(|item| item.location).collect();
     assert!(world.engine().status().values_moved >= 10);
     assert!(locations.is_sorted(), "{locations:?}");
-    shelf.check(&mut world, "after the run");
+    store.check(&mut world, "after the run");
 }
 
 #[test]
 fn power_loss_at_any_operation_loses_no_value() {
     for seed in 0..60 {
-        let (mut world, mut shelf) = (eager(), Shelf::seeded(seed));
-        (0..60).for_each(|_| shelf.step(&mut world));
+        let (mut world, mut store) = (eager(), Store::seeded(seed));
+        (0..60).for_each(|_| store.step(&mut world));
         for _ in 0..6 {
-            let operations = 1 + shelf.below(120);
+            let operations = 1 + store.below(120);
             let what = format!("seed {seed}, power for {operations} operations");
             world.with_power_for(operations, |world| {
-                (0..40).for_each(|_| shelf.step(world));
+                (0..40).for_each(|_| store.step(world));
             });
-            match shelf.below(3) {
+            match store.below(3) {
                 0 => world.disk.crash_drop_all(),
                 1 => world.disk.crash_keep_all(),
                 _ => world.disk.crash(),
             }
-            shelf.reopen(&mut world, &what);
-            shelf.check(&mut world, &what);
+            store.reopen(&mut world, &what);
+            store.check(&mut world, &what);
         }
     }
 }
@@ -368,11 +368,11 @@ fn power_loss_at_any_operation_loses_no_value() {
 fn long_script_keeps_all_values_in_bounded_space() {
     let (mut moved, mut slots) = (0, 0);
     for seed in 100..110 {
-        let (mut world, mut shelf) = (eager(), Shelf::seeded(seed));
+        let (mut world, mut store) = (eager(), Store::seeded(seed));
         for step in 0..500 {
-            shelf.step(&mut world);
+            store.step(&mut world);
             if step % 10 == 0 {
-                shelf.check(&mut world, &format!("seed {seed}, step {step}"));
+                store.check(&mut world, &format!("seed {seed}, step {step}"));
             }
         }
         let status = world.engine().status();
@@ -386,90 +386,90 @@ fn long_script_keeps_all_values_in_bounded_space() {
 
 #[test]
 fn pinned_reader_finds_moved_value_at_old_location() {
-    let (mut world, mut shelf) = (eager(), Shelf::default());
-    shelf.put(&mut world, &[1], 9_000);
-    shelf.settle(&mut world);
+    let (mut world, mut store) = (eager(), Store::default());
+    store.put(&mut world, &[1], 9_000);
+    store.settle(&mut world);
     let pin = world.engine().reader().pin();
     let (wanted, value) =
-        (shelf.wanted().remove(0), shelf.items.values().next().unwrap().value.clone());
-    mix_of_cold_and_hot(&mut shelf, &mut world, 12);
-    assert_ne!(shelf.items[b"key 00001".as_slice()].location, wanted.location);
+        (store.wanted().remove(0), store.items.values().next().unwrap().value.clone());
+    mix_of_cold_and_hot(&mut store, &mut world, 12);
+    assert_ne!(store.items[b"key 00001".as_slice()].location, wanted.location);
     assert_eq!(world.read_values(vec![wanted.clone()]).remove(0).unwrap(), value);
     drop(pin);
-    mix_of_cold_and_hot(&mut shelf, &mut world, 12);
+    mix_of_cold_and_hot(&mut store, &mut world, 12);
     assert!(world.read_values(vec![wanted]).remove(0).is_err());
 }
 
 #[test]
 fn slot_with_corrupt_value_is_skipped_after_moving_the_rest() {
-    let (mut world, mut shelf) = (eager(), Shelf::default());
+    let (mut world, mut store) = (eager(), Store::default());
     world.options.clean_below_percent = 0;
     world.open_and_check("without a cleaner");
     for key in 0..6 {
-        shelf.put(&mut world, &[key], 9_000);
-        shelf.settle(&mut world);
-        shelf.put(&mut world, &[1_000], 150_000);
-        shelf.settle(&mut world);
+        store.put(&mut world, &[key], 9_000);
+        store.settle(&mut world);
+        store.put(&mut world, &[1_000], 150_000);
+        store.settle(&mut world);
     }
     for _ in 0..2 {
-        shelf.put(&mut world, &[1_000, 1_001], 100_000);
-        shelf.checkpoint(&mut world, 0);
+        store.put(&mut world, &[1_000, 1_001], 100_000);
+        store.checkpoint(&mut world, 0);
     }
-    mix_of_cold_and_hot(&mut shelf, &mut world, 0);
+    mix_of_cold_and_hot(&mut store, &mut world, 0);
     for _ in 0..3 {
-        (0..10).for_each(|hot| shelf.put(&mut world, &[1_000 + hot], 100_000));
-        shelf.checkpoint(&mut world, 0);
+        (0..10).for_each(|hot| store.put(&mut world, &[1_000 + hot], 100_000));
+        store.checkpoint(&mut world, 0);
     }
-    let before = shelf.items.clone();
+    let before = store.items.clone();
     let damaged = before[&Bytes::from("key 00002")].location;
     world.disk.flip_bit(&format!("seg/{:08x}.seg", damaged.slot()), (damaged.offset() + 100) * 8);
     world.options.clean_below_percent = 70;
-    shelf.reopen(&mut world, "with a cleaner");
-    shelf.clean(&mut world);
+    store.reopen(&mut world, "with a cleaner");
+    store.clean(&mut world);
     for _ in 0..4 {
-        (0..10).for_each(|hot| shelf.put(&mut world, &[1_000 + hot], 100_000));
-        shelf.checkpoint(&mut world, 0);
-        shelf.clean(&mut world);
+        (0..10).for_each(|hot| store.put(&mut world, &[1_000 + hot], 100_000));
+        store.checkpoint(&mut world, 0);
+        store.clean(&mut world);
     }
     assert_eq!(world.engine().status().slots_spared, 1);
-    let results = world.read_values(shelf.wanted());
-    for ((key, item), result) in shelf.items.iter().zip(results) {
+    let results = world.read_values(store.wanted());
+    for ((key, item), result) in store.items.iter().zip(results) {
         if item.location == damaged {
             assert!(result.is_err(), "{key:?}");
         } else {
             assert_eq!(result.unwrap(), item.value, "{key:?}");
         }
     }
-    let moved = |key: &str| shelf.items[key.as_bytes()].location != before[key.as_bytes()].location;
+    let moved = |key: &str| store.items[key.as_bytes()].location != before[key.as_bytes()].location;
     assert!(moved("key 00001") && !moved("key 00002") && moved("key 00003"));
 }
 
 #[test]
 fn zero_base_rate_copies_only_during_writes() {
-    let (mut world, mut shelf) = (eager(), Shelf::default());
+    let (mut world, mut store) = (eager(), Store::default());
     world.options.clean_bytes_per_second = 0;
     world.open_and_check("without an allowance");
-    mix_of_cold_and_hot(&mut shelf, &mut world, 4);
+    mix_of_cold_and_hot(&mut store, &mut world, 4);
     let moved = world.engine().status().values_moved;
-    shelf.clean(&mut world);
+    store.clean(&mut world);
     assert_eq!(world.engine().status().values_moved, moved);
-    mix_of_cold_and_hot(&mut shelf, &mut world, 8);
-    assert!(world.engine().status().values_moved > moved, "writers pay for it");
+    mix_of_cold_and_hot(&mut store, &mut world, 8);
+    assert!(world.engine().status().values_moved > moved, "writes earn copy credit");
 }
 
 /// Regression: with a single queue, snapshot values waited for a slot that only the garbage
 /// collector's writes behind them could free, which deadlocked both.
 #[test]
 fn snapshot_does_not_block_cleaner() {
-    let (mut world, mut shelf) = (eager(), Shelf::default());
+    let (mut world, mut store) = (eager(), Store::default());
     // With this threshold, garbage collection starts only when the disk is full.
     world.options.clean_below_percent = 1;
     (world.options.slots_to_free, world.options.slots_to_keep) = (2, 2);
     world.open_and_check("with a reserve");
     for round in 0..20 {
-        (0..12).for_each(|hot| shelf.put(&mut world, &[1_000 + hot], 60_000));
-        shelf.put(&mut world, &[500 + round], 60_000);
-        shelf.checkpoint(&mut world, 0);
+        (0..12).for_each(|hot| store.put(&mut world, &[1_000 + hot], 60_000));
+        store.put(&mut world, &[500 + round], 60_000);
+        store.checkpoint(&mut world, 0);
     }
     world.turn_until("the reserve", |world| world.engine().status().slots_ready >= 5);
     assert_eq!(world.engine().status().values_moved, 0);
@@ -484,31 +484,32 @@ fn snapshot_does_not_block_cleaner() {
     world.turn_until("no slot", |world| world.engine().values_starve());
     // A collected slot becomes free only after two checkpoints.
     for _ in 0..4 {
-        (0..2_000).for_each(|_| shelf.turn(&mut world));
-        shelf.put(&mut world, &[500], 100);
-        shelf.checkpoint(&mut world, 0);
+        (0..2_000).for_each(|_| store.turn(&mut world));
+        store.put(&mut world, &[500], 100);
+        store.checkpoint(&mut world, 0);
     }
     let placed = |world: &World, id: &u64| {
-        let is_it = |event: &Event| matches!(event, Event::ValuesPlaced { id: of, .. } if of == id);
-        world.events.iter().any(is_it)
+        let is_match =
+            |event: &Event| matches!(event, Event::ValuesPlaced { id: of, .. } if of == id);
+        world.events.iter().any(is_match)
     };
     let last = batches.last().unwrap();
     world.turn_until("the snapshot's values", |world| placed(world, last));
     assert!(world.engine().status().values_moved >= 15);
-    shelf.check(&mut world, "after the run");
+    store.check(&mut world, "after the run");
     assert!(batches.iter().all(|id| placed(&world, id)));
     world.disk.crash();
-    shelf.reopen(&mut world, "after a power cut");
-    shelf.check(&mut world, "after a power cut");
+    store.reopen(&mut world, "after a power cut");
+    store.check(&mut world, "after a power cut");
 }
 
 #[test]
 fn verify_detects_corrupt_value_segment() {
-    let (mut world, mut shelf) = (eager(), Shelf::default());
-    mix_of_cold_and_hot(&mut shelf, &mut world, 20);
-    shelf.put(&mut world, &[1], 100);
-    shelf.checkpoint(&mut world, 0);
-    let moved: Vec<Location> = shelf.items.values().map(|item| item.location).collect();
+    let (mut world, mut store) = (eager(), Store::default());
+    mix_of_cold_and_hot(&mut store, &mut world, 20);
+    store.put(&mut world, &[1], 100);
+    store.checkpoint(&mut world, 0);
+    let moved: Vec<Location> = store.items.values().map(|item| item.location).collect();
     world.engine = None;
     let verify = |world: &World| {
         engine::verify(world.disk.handle(), std::path::Path::new("data")).unwrap().rotten
@@ -530,24 +531,24 @@ fn verify_detects_corrupt_value_segment() {
 #[test]
 fn scan_stops_when_victim_has_no_live_values() {
     let steps_if = |is_removed: bool| {
-        let (mut world, mut shelf) = (eager(), Shelf::default());
+        let (mut world, mut store) = (eager(), Store::default());
         world.options.clean_below_percent = 0;
         world.open_and_check("without a cleaner");
-        shelf.put(&mut world, &[1], 9_000);
+        store.put(&mut world, &[1], 9_000);
         for _ in 0..4 {
-            (0..12).for_each(|_| shelf.put(&mut world, &[2], 60_000));
-            shelf.checkpoint(&mut world, 0);
+            (0..12).for_each(|_| store.put(&mut world, &[2], 60_000));
+            store.checkpoint(&mut world, 0);
         }
         world.options.clean_below_percent = 70;
-        shelf.reopen(&mut world, "with a cleaner");
+        store.reopen(&mut world, "with a cleaner");
         let mut steps = 0;
         for _ in 0..1_000 {
             world.turn().unwrap();
             let now_us = world.disk.now_us();
             if world.engine().cleans(now_us) {
-                world.engine().clean(&mut shelf);
+                world.engine().clean(&mut store);
                 steps += 1;
-                shelf.items.retain(|key, _| !is_removed || key != "key 00001");
+                store.items.retain(|key, _| !is_removed || key != "key 00001");
             }
         }
         assert_eq!(world.engine().status().slots_spared, 0);

@@ -14,7 +14,7 @@ use engine::{HardState, Position};
 
 /// Prepares a world with ready slots and three acknowledged entries, runs `work`, and returns the
 /// disk image and oracle at that point.
-fn cut_in(work: impl FnOnce(&mut World)) -> (World, SimImage, Oracle) {
+fn image_after(work: impl FnOnce(&mut World)) -> (World, SimImage, Oracle) {
     let mut world = World::opened(7);
     world.vote(2, 3);
     world.append_entries(2, 3, 50);
@@ -55,7 +55,7 @@ const FATES: [Fate; 4] = [Fate::Old, Fate::New, Fate::Garbage, Fate::Zero];
 
 #[test]
 fn torn_frame_is_truncated_for_any_subset_of_sectors() {
-    let (mut world, image, oracle) = cut_in(|world| {
+    let (mut world, image, oracle) = image_after(|world| {
         world.append_entries(2, 1, 600);
         world.turn_now().unwrap();
     });
@@ -76,7 +76,7 @@ fn torn_frame_is_truncated_for_any_subset_of_sectors() {
 
 #[test]
 fn in_flight_frames_are_truncated_at_first_torn_frame() {
-    let (mut world, image, oracle) = cut_in(|world| {
+    let (mut world, image, oracle) = image_after(|world| {
         for _ in 0..4 {
             world.append_entries(2, 1, 9_000);
             world.turn_now().unwrap();
@@ -105,7 +105,7 @@ fn in_flight_frames_are_truncated_at_first_torn_frame() {
 /// when the header is written.
 #[test]
 fn segment_opens_only_after_previous_is_durable() {
-    let (mut world, _, _) = cut_in(|world| {
+    let (mut world, _, _) = image_after(|world| {
         world.append_entries(2, 15, 60_000);
         world.settle();
         for _ in 0..3 {
@@ -156,7 +156,7 @@ fn torn_first_write_is_not_resurrected_by_slot_rewrite() {
 
 #[test]
 fn torn_roll_leaves_previous_segment_intact() {
-    let (mut world, image, oracle) = cut_in(|world| {
+    let (mut world, image, oracle) = image_after(|world| {
         world.open_and_roll("a new segment");
         world.append(Some(HardState { term: 3, vote: 1 }), None, Vec::new());
         world.append_entries(3, 1, 100);
@@ -181,14 +181,14 @@ fn crash_at_any_operation_loses_nothing() {
             let mut world = World::new(operations, engine::fuzzing::small_options(), healthy());
             if reopened {
                 world.open_and_check("first open");
-                life(&mut world);
+                workload(&mut world);
             }
             let ended = world.with_power_for(operations, |world| {
-                world.open_and_check("an open with little power");
-                life(world);
+                world.open_and_check("an open before the power loss");
+                workload(world);
             });
             world.open_and_check("after the cut");
-            life(&mut world);
+            workload(&mut world);
             if ended {
                 break;
             }
@@ -203,7 +203,7 @@ fn healthy() -> engine::disk::simulated::SimFaults {
 }
 
 /// A workload with a vote, entries, a replaced suffix and two checkpoints.
-fn life(world: &mut World) {
+fn workload(world: &mut World) {
     let term = world.engine().status().last.term + 1;
     world.vote(term, 1);
     world.append_entries(term, 3, 30_000);
@@ -296,7 +296,7 @@ fn recovered_state_survives_next_power_loss() {
 }
 
 /// A disk wrapper that asserts that each slot is synced before it is read.
-struct Watching {
+struct SyncCheckingDisk {
     disk: SimHandle,
     slots: BTreeMap<Tag, String>,
     files: BTreeMap<FileId, String>,
@@ -305,7 +305,7 @@ struct Watching {
     reads: Rc<Cell<u32>>,
 }
 
-impl Disk for Watching {
+impl Disk for SyncCheckingDisk {
     fn submit(&mut self, class: Class, tag: Tag, op: Op) {
         if let Op::Open { path, .. } = &op
             && path.starts_with("seg/")
@@ -362,7 +362,7 @@ fn every_slot_is_synced_before_it_is_read() {
     world.append_entries(1, 8, 200_000);
     world.settle();
     let reads = Rc::new(Cell::new(0));
-    let disk = Watching {
+    let disk = SyncCheckingDisk {
         disk: world.disk.handle(),
         slots: BTreeMap::new(),
         files: BTreeMap::new(),
@@ -383,11 +383,11 @@ fn temporary_files_are_deleted_only_by_successful_open() {
     world.disk.write_file("seg/00000007.tmp", &[0; 4096]);
     world.disk.write_file("ckpt/0000000000000003.1.tmp", &[1; 4096]);
     let files = world.disk.files();
-    let sound = world.disk.read_file("META").unwrap();
+    let intact = world.disk.read_file("META").unwrap();
     world.disk.write_file("META", &[0; 4096]);
     assert!(world.try_open().is_err());
     assert_eq!(world.disk.files(), files);
-    world.disk.write_file("META", &sound);
+    world.disk.write_file("META", &intact);
     world.open_and_check("with a sound META");
     assert!(world.disk.files().iter().all(|path| path != "ckpt/0000000000000003.1.tmp"));
     assert!(world.disk.files().iter().all(|path| path != "seg/00000007.tmp"));

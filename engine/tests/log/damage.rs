@@ -18,7 +18,7 @@ const SLOT_BYTES: u64 = 64 << 10;
 const NEVER_US: u64 = 1 << 50;
 
 /// An intact, closed log and the content that recovery finds in it.
-struct Sound {
+struct IntactLog {
     world: World,
     image: SimImage,
     content: Content,
@@ -44,8 +44,8 @@ impl Segment {
     }
 }
 
-impl Sound {
-    fn of(mut world: World) -> Sound {
+impl IntactLog {
+    fn of(mut world: World) -> IntactLog {
         world.disk.kill();
         let image = world.disk.snapshot();
         let segments = segments(&image);
@@ -56,7 +56,7 @@ impl Sound {
         assert!(recovered.report.quarantined.is_empty());
         let content = world.read_content(&recovered);
         let checkpoint = recovered.checkpoint.map(|info| info.at);
-        Sound { world, image, content, checkpoint, segments }
+        IntactLog { world, image, content, checkpoint, segments }
     }
 
     fn last(&self) -> &Segment {
@@ -122,7 +122,7 @@ enum Last {
 }
 
 /// A log of three segments with one or two entries per frame, votes and two checkpoints.
-fn three_segments(last: Last) -> Sound {
+fn three_segments(last: Last) -> IntactLog {
     let mut world = World::new(81, small_options(), SimFaults::none());
     world.options.slot_bytes = SLOT_BYTES;
     world.options.note_after_us = NEVER_US;
@@ -155,16 +155,16 @@ fn three_segments(last: Last) -> Sound {
     if last == Last::Note {
         world.settle();
     }
-    let sound = Sound::of(world);
-    assert_eq!(sound.segments.len(), 3);
-    assert_eq!(sound.content.entries.len(), 7, "the older checkpoint is at 1");
-    let note = sound.last().frames.last().unwrap().is_note;
+    let intact = IntactLog::of(world);
+    assert_eq!(intact.segments.len(), 3);
+    assert_eq!(intact.content.entries.len(), 7, "the older checkpoint is at 1");
+    let note = intact.last().frames.last().unwrap().is_note;
     assert_eq!(note, last == Last::Note);
-    sound
+    intact
 }
 
 /// A log of two segments in 1 MiB slots. The last segment has single-block and multi-block frames.
-fn several_frames() -> Sound {
+fn several_frames() -> IntactLog {
     let mut world = World::opened(82);
     world.append_entries(1, 2, 200);
     world.settle();
@@ -176,16 +176,16 @@ fn several_frames() -> Sound {
         world.turn_until("durable", |world| world.oracle.is_settled());
     }
     world.settle();
-    let sound = Sound::of(world);
-    assert_eq!(sound.last().frames.len(), 4);
-    sound
+    let intact = IntactLog::of(world);
+    assert_eq!(intact.last().frames.len(), 4);
+    intact
 }
 
 #[test]
 fn slot_with_wrong_length_fails_open() {
-    let mut sound = several_frames();
-    let slot_bytes = sound.world.options.slot_bytes;
-    let slots = sound.world.disk.files().iter().filter(|path| path.starts_with("seg/")).count();
+    let mut intact = several_frames();
+    let slot_bytes = intact.world.options.slot_bytes;
+    let slots = intact.world.disk.files().iter().filter(|path| path.starts_with("seg/")).count();
     assert!(slots >= 2);
     let near = (0..3 * BLOCK).chain(slot_bytes - BLOCK..slot_bytes);
     let lengths: Vec<u64> = near.chain((0..slot_bytes).step_by(4093)).collect();
@@ -193,7 +193,7 @@ fn slot_with_wrong_length_fails_open() {
         for length in lengths.iter().copied().chain([slot_bytes + 1, 2 * slot_bytes]) {
             let cut = |disk: &SimDisk| disk.set_len(&format!("seg/{slot:08x}.seg"), length);
             let Err(OpenError::SlotLength { slot: named, found, expected, .. }) =
-                sound.open_after(cut)
+                intact.open_after(cut)
             else {
                 panic!("slot {slot} of {length} bytes is opened")
             };
@@ -224,28 +224,28 @@ fn content_end(file: &[u8], frame: &FrameView) -> u64 {
 #[test]
 #[ignore = "long: scripts/soak runs it"]
 fn zeroed_tail_keeps_earlier_frames() {
-    let mut sound = several_frames();
-    let (path, end) = (sound.last().path(), sound.last().end());
-    let file = sound.world.disk.read_file(&path).unwrap();
+    let mut intact = several_frames();
+    let (path, end) = (intact.last().path(), intact.last().end());
+    let file = intact.world.disk.read_file(&path).unwrap();
     let header_end = used_upto(&file, 0..BLOCK);
-    let frames = sound.last().frames.clone();
-    let everywhere = (0..end + BLOCK).chain((end..sound.world.options.slot_bytes).step_by(4_099));
+    let frames = intact.last().frames.clone();
+    let everywhere = (0..end + BLOCK).chain((end..intact.world.options.slot_bytes).step_by(4_099));
     let mut torn_count = 0;
     for x in everywhere {
         let recovered =
-            sound.open_after(|disk| zero_from(disk, &path, x)).unwrap_or_else(|error| {
+            intact.open_after(|disk| zero_from(disk, &path, x)).unwrap_or_else(|error| {
                 panic!("zeros from {x}: {error}");
             });
         // Zeroing only a frame's padding leaves the frame intact.
         let cut = frames.iter().find(|frame| content_end(&file, frame) > x);
         let kept_upto = cut.map_or(end, |frame| frame.offset);
-        let content = sound.content_of(&recovered);
-        assert_eq!(content, sound.content_upto(kept_upto), "zeros from {x}");
+        let content = intact.content_of(&recovered);
+        assert_eq!(content, intact.content_upto(kept_upto), "zeros from {x}");
         let torn = recovered.report.torn.map(|torn| (torn.slot, torn.offset, torn.seq));
         // A segment header without its first frame is also a torn write.
         let expected = cut
             .filter(|frame| if frame.offset == BLOCK { header_end <= x } else { frame.offset < x });
-        let expected = expected.map(|frame| (sound.last().slot, frame.offset, frame.seq));
+        let expected = expected.map(|frame| (intact.last().slot, frame.offset, frame.seq));
         assert_eq!(torn, expected, "zeros from {x}");
         torn_count += u32::from(torn.is_some());
     }
@@ -265,18 +265,18 @@ fn zeroed_frames_covered_by_watermark_fail_open() {
     let at = Position { index: 2, term: 1 };
     let info = world.checkpoint(at, CheckpointOrigin::Local, 10).unwrap();
     assert_eq!(info.durable_seq, 3, "everything that was durable when it was begun");
-    let mut sound = Sound::of(world);
-    let (path, end) = (sound.last().path(), sound.last().end());
-    let file = sound.world.disk.read_file(&path).unwrap();
-    let promised_end = content_end(&file, sound.last().frames.last().unwrap());
-    for x in (0..promised_end).chain([promised_end, end]) {
-        match sound.open_after(|disk| zero_from(disk, &path, x)) {
+    let mut intact = IntactLog::of(world);
+    let (path, end) = (intact.last().path(), intact.last().end());
+    let file = intact.world.disk.read_file(&path).unwrap();
+    let covered_end = content_end(&file, intact.last().frames.last().unwrap());
+    for x in (0..covered_end).chain([covered_end, end]) {
+        match intact.open_after(|disk| zero_from(disk, &path, x)) {
             Ok(recovered) => {
-                assert!(x >= promised_end, "zeros from {x}");
-                assert_eq!(sound.content_of(&recovered), sound.content, "zeros from {x}");
+                assert!(x >= covered_end, "zeros from {x}");
+                assert_eq!(intact.content_of(&recovered), intact.content, "zeros from {x}");
             }
             Err(OpenError::Damaged { damage, .. }) => {
-                assert!(x < promised_end);
+                assert!(x < covered_end);
                 assert!(matches!(damage.proof, Some(Proof::Checkpoint { index: 2, .. })));
                 assert!(
                     damage.offset <= x.next_multiple_of(BLOCK).max(BLOCK),
@@ -290,7 +290,7 @@ fn zeroed_frames_covered_by_watermark_fail_open() {
 
 /// Whether `error` identifies the corruption at `byte` of `segment`: by the frame that contains it
 /// or, for a corrupt header, by the segment or slot.
-fn names(error: &OpenError, segment: &Segment, byte: u64) -> bool {
+fn identifies(error: &OpenError, segment: &Segment, byte: u64) -> bool {
     if let OpenError::SegmentMissing { number, .. } = error {
         return byte < BLOCK && *number == segment.number;
     }
@@ -307,29 +307,32 @@ fn names(error: &OpenError, segment: &Segment, byte: u64) -> bool {
 
 /// Flips each bit in `bytes` of segment `at`, one at a time. Returns how many opens failed and how
 /// many truncated the last frame.
-fn flip_segment(sound: &mut Sound, at: usize, bytes: Range<u64>) -> (u32, u32) {
-    let is_last = at + 1 == sound.segments.len();
-    let path = sound.segments[at].path();
-    let last_frame = sound.segments[at].frames.last().unwrap().offset;
-    let without_last = sound.content_upto(sound.last().frames.last().unwrap().offset);
+fn flip_segment(intact: &mut IntactLog, at: usize, bytes: Range<u64>) -> (u32, u32) {
+    let is_last = at + 1 == intact.segments.len();
+    let path = intact.segments[at].path();
+    let last_frame = intact.segments[at].frames.last().unwrap().offset;
+    let without_last = intact.content_upto(intact.last().frames.last().unwrap().offset);
     let (mut refused, mut cut) = (0, 0);
     for bit in bytes.start * 8..bytes.end * 8 {
         let byte = bit / 8;
-        match sound.open_after(|disk| disk.flip_bit(&path, bit)) {
+        match intact.open_after(|disk| disk.flip_bit(&path, bit)) {
             Err(error) => {
                 refused += 1;
-                assert!(names(&error, &sound.segments[at], byte), "bit {bit} of {path}: {error}");
+                assert!(
+                    identifies(&error, &intact.segments[at], byte),
+                    "bit {bit} of {path}: {error}"
+                );
             }
             Ok(recovered) => {
-                let content = sound.content_of(&recovered);
-                assert_eq!(recovered.checkpoint.map(|info| info.at), sound.checkpoint);
+                let content = intact.content_of(&recovered);
+                assert_eq!(recovered.checkpoint.map(|info| info.at), intact.checkpoint);
                 let Some(torn) = recovered.report.torn else {
-                    assert_eq!(content, sound.content, "bit {bit} of {path}");
+                    assert_eq!(content, intact.content, "bit {bit} of {path}");
                     continue;
                 };
                 cut += 1;
                 let place = (torn.slot, torn.offset);
-                assert_eq!(place, (sound.segments[at].slot, last_frame), "bit {bit} of {path}");
+                assert_eq!(place, (intact.segments[at].slot, last_frame), "bit {bit} of {path}");
                 assert!(is_last && byte >= last_frame, "bit {bit} of {path}");
                 assert_eq!(content, without_last, "bit {bit} of {path}");
             }
@@ -340,10 +343,10 @@ fn flip_segment(sound: &mut Sound, at: usize, bytes: Range<u64>) -> (u32, u32) {
 
 /// Number of significant bits in a segment: the header, table and payloads of each frame with
 /// records. Excludes padding, and NOTE frames, which are redundant within the log.
-fn content_bits(sound: &Sound, at: usize) -> u32 {
-    sound.world.disk.restore(&sound.image);
-    let file = sound.world.disk.read_file(&sound.segments[at].path()).unwrap();
-    let frames = sound.segments[at].frames.iter().filter(|frame| !frame.is_note);
+fn content_bits(intact: &IntactLog, at: usize) -> u32 {
+    intact.world.disk.restore(&intact.image);
+    let file = intact.world.disk.read_file(&intact.segments[at].path()).unwrap();
+    let frames = intact.segments[at].frames.iter().filter(|frame| !frame.is_note);
     let bytes = frames.map(|frame| content_end(&file, frame) - frame.offset).sum::<u64>();
     u32::try_from(bytes * 8).unwrap()
 }
@@ -351,20 +354,20 @@ fn content_bits(sound: &Sound, at: usize) -> u32 {
 #[test]
 #[ignore = "long: scripts/soak runs it"]
 fn bit_flip_in_first_segment_is_harmless_or_located() {
-    let mut sound = three_segments(Last::Note);
-    let end = sound.segments[0].end();
-    let (refused, cut) = flip_segment(&mut sound, 0, 0..end);
-    assert!(refused >= content_bits(&sound, 0), "{refused} were refused");
+    let mut intact = three_segments(Last::Note);
+    let end = intact.segments[0].end();
+    let (refused, cut) = flip_segment(&mut intact, 0, 0..end);
+    assert!(refused >= content_bits(&intact, 0), "{refused} were refused");
     assert_eq!(cut, 0);
 }
 
 #[test]
 #[ignore = "long: scripts/soak runs it"]
 fn bit_flip_in_middle_segment_is_harmless_or_located() {
-    let mut sound = three_segments(Last::Note);
-    let end = sound.segments[1].end();
-    let (refused, cut) = flip_segment(&mut sound, 1, 0..end);
-    assert!(refused >= 8 * 512 + content_bits(&sound, 1), "{refused} were refused");
+    let mut intact = three_segments(Last::Note);
+    let end = intact.segments[1].end();
+    let (refused, cut) = flip_segment(&mut intact, 1, 0..end);
+    assert!(refused >= 8 * 512 + content_bits(&intact, 1), "{refused} were refused");
     assert_eq!(cut, 0);
 }
 
@@ -373,56 +376,60 @@ fn bit_flip_in_middle_segment_is_harmless_or_located() {
 #[test]
 #[ignore = "long: scripts/soak runs it"]
 fn bit_flip_in_idle_log_tail_loses_nothing_silently() {
-    let mut sound = three_segments(Last::Note);
-    let frames = sound.last().frames.clone();
+    let mut intact = three_segments(Last::Note);
+    let frames = intact.last().frames.clone();
     let [.., data, note] = &frames[..] else { panic!("{frames:?}") };
     assert!(!data.is_note && note.is_note);
-    let (refused, cut) = flip_segment(&mut sound, 2, 0..note.offset);
+    let (refused, cut) = flip_segment(&mut intact, 2, 0..note.offset);
     assert!(refused >= 8 * 512, "{refused} were refused");
     assert_eq!(cut, 0);
-    let (refused, cut) = flip_segment(&mut sound, 2, note.offset..note.offset + BLOCK);
+    let (refused, cut) = flip_segment(&mut intact, 2, note.offset..note.offset + BLOCK);
     assert_eq!(
         (refused, cut),
         (0, 128 * 8),
-        "the header of the note is cut, its padding is not looked at"
+        "a flip in the NOTE's header truncates it, and its padding is ignored"
     );
 }
 
 #[test]
 #[ignore = "long: scripts/soak runs it"]
 fn bit_flip_in_uncovered_last_frame_truncates_only_that_frame() {
-    let mut sound = three_segments(Last::Data);
-    let file = sound.world.disk.read_file(&sound.last().path()).unwrap();
-    let last = *sound.last().frames.last().unwrap();
+    let mut intact = three_segments(Last::Data);
+    let file = intact.world.disk.read_file(&intact.last().path()).unwrap();
+    let last = *intact.last().frames.last().unwrap();
     let used = content_end(&file, &last) - last.offset;
-    let (refused, cut) = flip_segment(&mut sound, 2, last.offset..last.offset + BLOCK);
+    let (refused, cut) = flip_segment(&mut intact, 2, last.offset..last.offset + BLOCK);
     assert_eq!(refused, 0);
     assert!(u64::from(cut) >= (used - 16) * 8, "{cut} of {used} bytes");
     // The bytes after the last frame are ignored.
     let unwritten = last.offset + BLOCK;
-    assert_eq!(flip_segment(&mut sound, 2, unwritten..unwritten + 64), (0, 0));
+    assert_eq!(flip_segment(&mut intact, 2, unwritten..unwritten + 64), (0, 0));
 }
 
 #[test]
 #[ignore = "long: scripts/soak runs it"]
 fn bit_flip_in_checkpoint_is_reported_and_keeps_log() {
-    let mut sound = three_segments(Last::Note);
+    let mut intact = three_segments(Last::Note);
     let older = "ckpt/0000000000000001.ckpt";
     let newest = "ckpt/0000000000000002.ckpt";
     for (path, left) in [(newest, 1), (older, 2)] {
-        let bytes = sound.world.disk.read_file(path).unwrap().len() as u64;
+        let bytes = intact.world.disk.read_file(path).unwrap().len() as u64;
         let mut reported = 0;
         for bit in 0..bytes * 8 {
-            let recovered = sound.open_after(|disk| disk.flip_bit(path, bit)).unwrap();
-            let content = sound.content_of(&recovered);
-            assert!(content.start <= sound.content.start);
-            assert_eq!(content.last(), sound.content.last(), "bit {bit} of {path}");
-            assert_eq!(content.hard_state, sound.content.hard_state, "bit {bit} of {path}");
+            let recovered = intact.open_after(|disk| disk.flip_bit(path, bit)).unwrap();
+            let content = intact.content_of(&recovered);
+            assert!(content.start <= intact.content.start);
+            assert_eq!(content.last(), intact.content.last(), "bit {bit} of {path}");
+            assert_eq!(content.hard_state, intact.content.hard_state, "bit {bit} of {path}");
             assert!(
-                sound.content.entries.iter().all(|(index, entry)| content.entries[index] == *entry)
+                intact
+                    .content
+                    .entries
+                    .iter()
+                    .all(|(index, entry)| content.entries[index] == *entry)
             );
             match &recovered.report.quarantined[..] {
-                [] => assert_eq!(recovered.checkpoint.map(|info| info.at), sound.checkpoint),
+                [] => assert_eq!(recovered.checkpoint.map(|info| info.at), intact.checkpoint),
                 [(aside, _)] => {
                     reported += 1;
                     assert!(aside.starts_with(path), "{aside}");
@@ -439,11 +446,11 @@ fn bit_flip_in_checkpoint_is_reported_and_keeps_log() {
 /// Samples the bits of `META`. The unit tests of `META` flip every bit.
 #[test]
 fn bit_flip_in_meta_is_reported_and_keeps_log() {
-    let mut sound = three_segments(Last::Note);
-    let bytes = sound.world.disk.read_file("META").unwrap().len() as u64;
+    let mut intact = three_segments(Last::Note);
+    let bytes = intact.world.disk.read_file("META").unwrap().len() as u64;
     for bit in (0..bytes * 8).step_by(61) {
-        let recovered = sound.open_after(|disk| disk.flip_bit("META", bit)).unwrap();
+        let recovered = intact.open_after(|disk| disk.flip_bit("META", bit)).unwrap();
         assert!(recovered.report.meta_damage.is_some(), "bit {bit}");
-        assert_eq!(sound.content_of(&recovered).last(), sound.content.last(), "bit {bit}");
+        assert_eq!(intact.content_of(&recovered).last(), intact.content.last(), "bit {bit}");
     }
 }

@@ -73,7 +73,7 @@ fn any_io_error_halts_engine_and_loses_nothing() {
                 world.settle();
             }
             world.disk.crash();
-            open_in_spite_of_faults(&mut world);
+            open_with_retries(&mut world);
         }
         assert!(met > 0, "{kind:?} never failed");
     }
@@ -101,7 +101,7 @@ fn work_until_halted(world: &mut World) -> Option<Content> {
 
 /// Opens and checks the directory, retrying if the open hits an injected fault that the workload
 /// did not reach.
-fn open_in_spite_of_faults(world: &mut World) {
+fn open_with_retries(world: &mut World) {
     for _ in 0..3 {
         match world.try_open() {
             Ok(recovered) => return world.check(&recovered, "after a fault and a crash"),
@@ -109,7 +109,7 @@ fn open_in_spite_of_faults(world: &mut World) {
             Err(other) => panic!("{other}"),
         }
     }
-    panic!("one fault refuses three opens");
+    panic!("one fault failed three opens");
 }
 
 #[test]
@@ -137,11 +137,11 @@ fn completions_in_same_turn_as_failure_are_not_reported() {
     assert!(world.turn_now().is_err());
     assert!(world.events.is_empty(), "{:?}", world.events);
     let recovered = world.open_and_check("after the fault");
-    assert_eq!(recovered.checkpoint.map(|info| info.at), Some(at), "it is there all the same");
+    assert_eq!(recovered.checkpoint.map(|info| info.at), Some(at), "the checkpoint survived");
 }
 
 /// Flips a bit in the payload of the newest entry.
-fn rot_newest(world: &mut World) {
+fn corrupt_newest(world: &mut World) {
     let path = "seg/00000000.seg";
     let file = world.disk.read_file(path).unwrap();
     let pattern = world.oracle.certain().entries.last_key_value().unwrap().1.payload.clone();
@@ -154,7 +154,7 @@ fn corrupt_frame_covered_by_watermark_fails_open() {
     let mut world = World::opened(42);
     world.append_entries(1, 4, 100);
     world.settle();
-    rot_newest(&mut world);
+    corrupt_newest(&mut world);
     let files = world.disk.files();
     let error = world.try_open().err().unwrap();
     let OpenError::Damaged { damage, .. } = &error else { panic!("{error}") };
@@ -169,7 +169,7 @@ fn corrupt_uncovered_last_frame_is_truncated_and_reported() {
     let mut world = World::opened(43);
     world.append_entries(1, 4, 100);
     world.turn_until("durable", |world| world.oracle.is_settled());
-    rot_newest(&mut world);
+    corrupt_newest(&mut world);
     let recovered = world.try_open().unwrap();
     assert_eq!(recovered.last.index, 0);
     let torn = recovered.report.torn.unwrap();
@@ -186,7 +186,7 @@ fn corrupt_frame_covered_by_checkpoint_fails_open() {
     world.turn_until("durable", |world| world.oracle.is_settled());
     let at = world.oracle.certain().last();
     world.checkpoint(at, engine::CheckpointOrigin::Local, 10).unwrap();
-    rot_newest(&mut world);
+    corrupt_newest(&mut world);
     let error = world.try_open().err().unwrap();
     let OpenError::Damaged { damage, .. } = &error else { panic!("{error}") };
     assert!(matches!(damage.proof, Some(Proof::Checkpoint { .. })), "{damage}");
@@ -238,7 +238,7 @@ fn lost_first_write_in_reused_slot_is_detected() {
     let OpenError::Damaged { damage, .. } = &error else { panic!("{error}") };
     let Some(Proof::OtherSlot { slot, .. }) = damage.proof else { panic!("{damage}") };
     let file = world.disk.read_file(&format!("seg/{slot:08x}.seg")).unwrap();
-    assert!(file.starts_with(b"HFSEG"), "the header of the life before is still there");
+    assert!(file.starts_with(b"HFSEG"), "the slot's previous header remains");
 }
 
 #[test]
@@ -263,11 +263,11 @@ fn unreadable_block_is_not_treated_as_log_end() {
     let mut world = World::opened(47);
     world.append_entries(1, 3, 100);
     world.settle();
-    let sound = world.disk.snapshot();
+    let intact = world.disk.snapshot();
     let faults = SimFaults { read_error_ppm: 200_000, ..SimFaults::none() };
     let mut refused = 0;
     for seed in 0..30 {
-        world.disk.restore(&sound);
+        world.disk.restore(&intact);
         world.disk.reseed(seed);
         world.disk.set_faults(faults.clone());
         match world.try_open() {
@@ -294,10 +294,10 @@ fn unreadable_checkpoint_or_meta_fails_open_without_quarantine() {
         world.checkpoint_here();
     }
     world.turn_until("quiet", |world| world.disk.in_flight() == 0);
-    let (sound, files) = (world.disk.snapshot(), world.disk.files());
+    let (intact, files) = (world.disk.snapshot(), world.disk.files());
     let mut unreadable = std::collections::BTreeSet::new();
     for seed in 0..200 {
-        world.disk.restore(&sound);
+        world.disk.restore(&intact);
         world.disk.reseed(seed);
         world.disk.set_faults(SimFaults { read_error_ppm: 300_000, ..SimFaults::none() });
         match world.try_open() {
@@ -326,9 +326,9 @@ fn read_of_corrupt_entry_reports_its_index() {
     world.settle();
     world.append_entries(1, 1, 3_000);
     world.settle();
-    rot_newest(&mut world);
+    corrupt_newest(&mut world);
     assert_eq!(world.read(1, 1, 1).unwrap().len(), 1);
-    assert_eq!(world.read(1, 2, 1 << 20).unwrap().len(), 1, "what is sound before it is an answer");
+    assert_eq!(world.read(1, 2, 1 << 20).unwrap().len(), 1, "the intact prefix is returned");
     let error = world.read(2, 2, 1).unwrap_err();
     let ReadError::Damaged(damage) = &error else { panic!("{error}") };
     assert_eq!(damage.indices, Some((2, 2)));

@@ -16,7 +16,7 @@ use engine::{
 
 /// The location and content of a frame on disk.
 #[derive(Clone, Debug)]
-struct OnDisk {
+struct DiskFrame {
     slot: u32,
     offset: u64,
     bytes: u64,
@@ -31,12 +31,12 @@ struct OnDisk {
 }
 
 /// A log under test, with its intact image, its content and its frames.
-struct Subject {
+struct TestLog {
     world: World,
-    sound: SimImage,
+    intact: SimImage,
     content: Content,
     hard_state: engine::HardState,
-    frames: Vec<OnDisk>,
+    frames: Vec<DiskFrame>,
     /// Sequence number of each live entry's frame, by entry index.
     owners: BTreeMap<u64, u64>,
     /// Indices of the live entries corrupted since the last restore.
@@ -44,10 +44,10 @@ struct Subject {
 }
 
 /// All readable frames, in sequence order.
-fn frames_of(world: &World) -> Vec<OnDisk> {
+fn frames_of(world: &World) -> Vec<DiskFrame> {
     let copy = SimDisk::new(1, SimFaults::none());
     copy.restore(&world.disk.snapshot());
-    let mut frames: Vec<OnDisk> = Vec::new();
+    let mut frames: Vec<DiskFrame> = Vec::new();
     let mut slot = 0;
     let mut last = 0;
     dump(copy.handle(), Path::new("data"), &mut |dumped| {
@@ -58,7 +58,7 @@ fn frames_of(world: &World) -> Vec<OnDisk> {
                 let (seq, durable_seq) = (frame.seq, frame.durable_seq);
                 let (entries, payloads) = (Vec::new(), Vec::new());
                 let (used, replaces) = (128, false);
-                frames.push(OnDisk {
+                frames.push(DiskFrame {
                     slot,
                     offset,
                     bytes,
@@ -94,9 +94,9 @@ fn frames_of(world: &World) -> Vec<OnDisk> {
     frames
 }
 
-impl Subject {
+impl TestLog {
     /// Captures a world whose writes are all durable, and kills its process.
-    fn new(mut world: World) -> Subject {
+    fn new(mut world: World) -> TestLog {
         world.options.tail_bytes_max = 0;
         world.options.on_damage = OnDamage::HandUp;
         world.disk.kill();
@@ -112,12 +112,12 @@ impl Subject {
             }
         }
         let owners = owners.split_off(&(found.log_start.index + 1));
-        let sound = world.disk.snapshot();
+        let intact = world.disk.snapshot();
         let (hard_state, lost) = (found.hard_state, RefCell::default());
-        Subject { world, sound, content, hard_state, frames, owners, lost }
+        TestLog { world, intact, content, hard_state, frames, owners, lost }
     }
 
-    fn frame(&self, seq: u64) -> &OnDisk {
+    fn frame(&self, seq: u64) -> &DiskFrame {
         self.frames.iter().find(|frame| frame.seq == seq).unwrap()
     }
 
@@ -150,7 +150,7 @@ impl Subject {
 
     fn restore(&self) {
         self.lost.borrow_mut().clear();
-        self.world.disk.restore(&self.sound);
+        self.world.disk.restore(&self.intact);
     }
 
     /// Indices of the live entries in the frames `seqs`.
@@ -203,7 +203,7 @@ impl Subject {
     }
 
     /// Opens the directory, expects `OpenError::Damaged` and returns the corruption.
-    fn refused(&mut self, what: &str) -> engine::Damage {
+    fn expect_rejected(&mut self, what: &str) -> engine::Damage {
         match self.world.try_open() {
             Err(OpenError::Damaged { damage, .. }) => *damage,
             Err(error) => panic!("{what}: {error}"),
@@ -223,7 +223,7 @@ fn term_of(recovered: &Recovered, index: u64) -> u64 {
 
 /// An append-only log of three segments, with single- and multi-entry frames of one or more blocks,
 /// and votes and NOTE frames in between.
-fn adding() -> Subject {
+fn append_only_log() -> TestLog {
     let mut world = World::opened(81);
     for (segment, term) in [1, 2, 4].into_iter().enumerate() {
         world.vote(term, 2);
@@ -238,11 +238,11 @@ fn adding() -> Subject {
             world.open_and_roll("a new segment");
         }
     }
-    Subject::new(world)
+    TestLog::new(world)
 }
 
 /// One byte offset in each region of a frame: each header field, the record table and the payloads.
-fn regions(frame: &OnDisk) -> Vec<u64> {
+fn regions(frame: &DiskFrame) -> Vec<u64> {
     let header =
         [0, 4, 9, 17, 25, 33, 37, 41, 45, 49, 52, 54, 55, 57, 65, 73, 81, 89, 97, 105, 113];
     let mut regions: Vec<u64> = header.into_iter().chain([121]).collect();
@@ -251,23 +251,23 @@ fn regions(frame: &OnDisk) -> Vec<u64> {
     regions
 }
 
-fn data_seqs(subject: &Subject) -> Vec<u64> {
-    let has_entries = |frame: &&OnDisk| !frame.entries.is_empty();
-    subject.frames.iter().filter(has_entries).map(|frame| frame.seq).collect()
+fn data_seqs(log: &TestLog) -> Vec<u64> {
+    let has_entries = |frame: &&DiskFrame| !frame.entries.is_empty();
+    log.frames.iter().filter(has_entries).map(|frame| frame.seq).collect()
 }
 
 #[test]
 fn corruption_in_any_frame_region_marks_only_its_entries_faulty() {
-    let mut subject = adding();
-    let seqs = data_seqs(&subject);
+    let mut log = append_only_log();
+    let seqs = data_seqs(&log);
     assert!(seqs.len() >= 9, "{}", seqs.len());
     for seq in seqs {
-        let frame = subject.frame(seq).clone();
+        let frame = log.frame(seq).clone();
         for byte in regions(&frame) {
-            subject.restore();
-            subject.flip(seq, byte);
+            log.restore();
+            log.flip(seq, byte);
             let what = format!("frame {seq} byte {byte}");
-            let recovered = subject.open_with_faulty(&what);
+            let recovered = log.open_with_faulty(&what);
             let [range] = &recovered.faulty[..] else { panic!("{what}: {:?}", recovered.faulty) };
             let damage = &range.hole.damage;
             assert_eq!((damage.slot, damage.offset, damage.seq), (frame.slot, frame.offset, seq));
@@ -278,33 +278,33 @@ fn corruption_in_any_frame_region_marks_only_its_entries_faulty() {
             if byte == frame.used - 1 && !frame.entries.is_empty() && frame.used > 200 {
                 assert!(range.terms.iter().all(|run| run.0 != TERM_UNKNOWN), "{what}");
             }
-            subject.world.disk.kill();
+            log.world.disk.kill();
         }
     }
 }
 
 #[test]
 fn faulty_entries_fail_open_unless_requested() {
-    let mut subject = adding();
-    subject.world.options.on_damage = OnDamage::Refuse;
-    for seq in data_seqs(&subject) {
-        let frame = subject.frame(seq).clone();
+    let mut log = append_only_log();
+    log.world.options.on_damage = OnDamage::Refuse;
+    for seq in data_seqs(&log) {
+        let frame = log.frame(seq).clone();
         for byte in [4, 130, frame.used - 1] {
-            subject.restore();
-            subject.flip(seq, byte);
-            let damage = subject.refused(&format!("frame {seq} byte {byte}"));
+            log.restore();
+            log.flip(seq, byte);
+            let damage = log.expect_rejected(&format!("frame {seq} byte {byte}"));
             assert_eq!((damage.slot, damage.offset, damage.seq), (frame.slot, frame.offset, seq));
             let (first, last) = damage.indices.unwrap();
             let held: Vec<u64> = (first..=last).collect();
-            assert_eq!(held, subject.lost());
+            assert_eq!(held, log.lost());
         }
     }
 }
 
 #[test]
 fn consecutive_corrupt_frames_form_one_hole_per_segment() {
-    let mut subject = adding();
-    let all: Vec<u64> = subject.frames.iter().map(|frame| frame.seq).collect();
+    let mut log = append_only_log();
+    let all: Vec<u64> = log.frames.iter().map(|frame| frame.seq).collect();
     let mut borders = 0;
     for count in 2..=6 {
         for row in all.windows(count) {
@@ -314,17 +314,17 @@ fn consecutive_corrupt_frames_form_one_hole_per_segment() {
                 continue;
             }
             for lose in [false, true] {
-                subject.restore();
+                log.restore();
                 for seq in row {
-                    if lose { subject.lose(*seq) } else { subject.flip(*seq, 4) }
+                    if lose { log.lose(*seq) } else { log.flip(*seq, 4) }
                 }
                 let what = format!("frames {row:?}, {lose}");
-                let recovered = subject.open_with_faulty(&what);
+                let recovered = log.open_with_faulty(&what);
                 let slots: std::collections::BTreeSet<u32> =
-                    row.iter().map(|seq| subject.frame(*seq).slot).collect();
+                    row.iter().map(|seq| log.frame(*seq).slot).collect();
                 assert_eq!(recovered.report.holes.len(), slots.len(), "{what}");
                 borders += u32::from(slots.len() > 1);
-                subject.world.disk.kill();
+                log.world.disk.kill();
             }
         }
     }
@@ -333,24 +333,24 @@ fn consecutive_corrupt_frames_form_one_hole_per_segment() {
 
 #[test]
 fn separate_corrupt_frames_form_separate_holes() {
-    let mut subject = adding();
-    let all = data_seqs(&subject);
+    let mut log = append_only_log();
+    let all = data_seqs(&log);
     for (at, first) in all.iter().enumerate() {
         for second in &all[at + 1..] {
-            subject.restore();
-            subject.flip(*first, 20);
-            subject.lose(*second);
+            log.restore();
+            log.flip(*first, 20);
+            log.lose(*second);
             let what = format!("frames {first} and {second}");
-            let recovered = subject.open_with_faulty(&what);
+            let recovered = log.open_with_faulty(&what);
             assert_eq!(recovered.report.holes.len(), 2, "{what}");
-            subject.world.disk.kill();
+            log.world.disk.kill();
         }
     }
 }
 
 /// A log in which a second leader replaces some of the first leader's entries and then appends
 /// more.
-fn replacing() -> Subject {
+fn replacing_log() -> TestLog {
     let mut world = World::opened(82);
     world.append_entries(1, 6, 300);
     world.settle();
@@ -360,31 +360,31 @@ fn replacing() -> Subject {
     world.settle();
     world.append_entries(2, 3, 300);
     world.settle();
-    Subject::new(world)
+    TestLog::new(world)
 }
 
 #[test]
 fn hole_that_replaced_entries_requires_intact_record_table() {
-    let mut subject = replacing();
-    let replacing = subject.frames.iter().find(|frame| frame.replaces).unwrap().clone();
-    subject.flip(replacing.seq, replacing.used - 1);
-    subject.open_with_faulty("its payload");
-    subject.world.disk.kill();
+    let mut log = replacing_log();
+    let replacing = log.frames.iter().find(|frame| frame.replaces).unwrap().clone();
+    log.flip(replacing.seq, replacing.used - 1);
+    log.open_with_faulty("its payload");
+    log.world.disk.kill();
     for byte in [4, 76, 130] {
-        subject.restore();
-        subject.flip(replacing.seq, byte);
-        let damage = subject.refused(&format!("byte {byte}"));
+        log.restore();
+        log.flip(replacing.seq, byte);
+        let damage = log.expect_rejected(&format!("byte {byte}"));
         assert_eq!((damage.offset, damage.seq), (replacing.offset, replacing.seq));
     }
     // Also corrupt the next two frames. Accepting this hole would resurrect the first leader's
     // entry 8.
     let after: Vec<u64> =
-        subject.frames.iter().map(|frame| frame.seq).filter(|seq| *seq > replacing.seq).collect();
-    subject.restore();
-    subject.flip(replacing.seq, 4);
-    subject.flip(after[0], 4);
-    subject.flip(after[1], 4);
-    assert_eq!(subject.refused("in a row").seq, replacing.seq);
+        log.frames.iter().map(|frame| frame.seq).filter(|seq| *seq > replacing.seq).collect();
+    log.restore();
+    log.flip(replacing.seq, 4);
+    log.flip(after[0], 4);
+    log.flip(after[1], 4);
+    assert_eq!(log.expect_rejected("in a row").seq, replacing.seq);
 }
 
 #[test]
@@ -396,18 +396,18 @@ fn hole_with_only_replaced_entries_loses_nothing() {
     world.settle();
     world.append_after(5, 2, 4, 100);
     world.settle();
-    let mut subject = Subject::new(world);
-    let replaced = data_seqs(&subject)[1];
+    let mut log = TestLog::new(world);
+    let replaced = data_seqs(&log)[1];
     for on_damage in [OnDamage::HandUp, OnDamage::Refuse] {
-        subject.world.options.on_damage = on_damage;
+        log.world.options.on_damage = on_damage;
         for byte in [4, 130] {
-            subject.restore();
-            subject.flip(replaced, byte);
-            let recovered = subject.open_with_faulty("replaced");
+            log.restore();
+            log.flip(replaced, byte);
+            let recovered = log.open_with_faulty("replaced");
             let [(hole, fate)] = &recovered.report.holes[..] else { panic!("{recovered:?}") };
             assert_eq!((hole.damage.seq, *fate), (replaced, HoleFate::Unneeded));
             assert!(recovered.report.to_string().contains("no required entries were lost"));
-            subject.world.disk.kill();
+            log.world.disk.kill();
         }
     }
     // If only some of a corrupt frame's entries were replaced, the others are faulty.
@@ -416,20 +416,20 @@ fn hole_with_only_replaced_entries_loses_nothing() {
     world.settle();
     world.append_after(3, 2, 4, 100);
     world.settle();
-    let mut subject = Subject::new(world);
-    let half = data_seqs(&subject)[0];
-    subject.flip(half, 4);
-    let recovered = subject.open_with_faulty("half of it");
+    let mut log = TestLog::new(world);
+    let half = data_seqs(&log)[0];
+    log.flip(half, 4);
+    let recovered = log.open_with_faulty("half of it");
     assert_eq!(indices(&recovered), [1, 2, 3]);
     assert_eq!(recovered.terms, [(TERM_UNKNOWN, 1), (2, 4)]);
 }
 
 #[test]
 fn corrupt_note_or_vote_inside_log_loses_nothing() {
-    let mut subject = adding();
-    subject.world.options.on_damage = OnDamage::Refuse;
-    let last = subject.frames.last().unwrap().seq;
-    let empty: Vec<u64> = subject
+    let mut log = append_only_log();
+    log.world.options.on_damage = OnDamage::Refuse;
+    let last = log.frames.last().unwrap().seq;
+    let empty: Vec<u64> = log
         .frames
         .iter()
         .filter(|frame| frame.entries.is_empty() && frame.seq != last)
@@ -437,11 +437,11 @@ fn corrupt_note_or_vote_inside_log_loses_nothing() {
         .collect();
     assert!(empty.len() >= 6);
     for seq in empty {
-        subject.restore();
-        subject.flip(seq, 4);
-        let recovered = subject.open_with_faulty("a note or a vote");
+        log.restore();
+        log.flip(seq, 4);
+        let recovered = log.open_with_faulty("a note or a vote");
         assert_eq!(recovered.report.holes.len(), 1);
-        subject.world.disk.kill();
+        log.world.disk.kill();
     }
 }
 
@@ -455,23 +455,23 @@ fn corruption_without_later_description_fails_open() {
     let at = world.oracle.certain().last();
     world.checkpoint(at, engine::CheckpointOrigin::Local, 10).unwrap();
     let image = world.disk.snapshot();
-    let mut subject = Subject::new(world);
+    let mut log = TestLog::new(world);
     // Use the image from before a NOTE frame was written.
-    subject.sound = image;
-    subject.restore();
-    let [seq] = data_seqs(&subject)[..] else { panic!("one frame") };
+    log.intact = image;
+    log.restore();
+    let [seq] = data_seqs(&log)[..] else { panic!("one frame") };
     // Only the checkpoint's watermark covers the frame, and it could refer to a frame with the same
     // number in a lost segment.
     for byte in [4, 20, 130, 200] {
-        subject.restore();
-        subject.flip(seq, byte);
-        let damage = subject.refused("promised by a checkpoint");
+        log.restore();
+        log.flip(seq, byte);
+        let damage = log.expect_rejected("promised by a checkpoint");
         assert!(matches!(damage.proof, Some(engine::Proof::Checkpoint { .. })), "{damage}");
     }
     // With a corrupt segment header, the frames cannot be attributed to a segment.
-    subject.restore();
-    subject.world.disk.flip_bit("seg/00000000.seg", 100 * 8);
-    assert!(subject.world.try_open().is_err());
+    log.restore();
+    log.world.disk.flip_bit("seg/00000000.seg", 100 * 8);
+    assert!(log.world.try_open().is_err());
 }
 
 /// Frame s had been durable, s + 1 is torn, and s + 2 is intact with a watermark of s. The hole's
@@ -579,78 +579,77 @@ fn watermark_of_other_segment_does_not_turn_torn_tail_into_hole() {
 /// two nodes.
 #[test]
 fn corrupt_payload_affects_only_its_entry() {
-    let mut subject = adding();
-    let frame = subject.frames.iter().max_by_key(|frame| frame.entries.len()).unwrap().clone();
-    let last = subject.content.last().index;
+    let mut log = append_only_log();
+    let frame = log.frames.iter().max_by_key(|frame| frame.entries.len()).unwrap().clone();
+    let last = log.content.last().index;
     assert!(frame.entries.len() > 40);
     for (at, payload) in frame.entries.iter().zip(&frame.payloads) {
         if payload.is_empty() {
             continue;
         }
-        subject.restore();
-        subject.flip(frame.seq, payload.start);
-        let recovered = subject.open_with_faulty("one payload");
+        log.restore();
+        log.flip(frame.seq, payload.start);
+        let recovered = log.open_with_faulty("one payload");
         assert_eq!(indices(&recovered), [at.index]);
-        let before = subject.world.read(1, last, 1 << 20).unwrap();
+        let before = log.world.read(1, last, 1 << 20).unwrap();
         assert_eq!(before.last().map(|entry| entry.index), Some(at.index - 1));
         if at.index < last {
-            let behind = subject.world.read(at.index + 1, last, 1 << 20).unwrap();
+            let behind = log.world.read(at.index + 1, last, 1 << 20).unwrap();
             assert_eq!(behind.last().map(|entry| entry.index), Some(last));
-            assert!(subject.world.engine().place(at.index + 1).is_some());
+            assert!(log.world.engine().place(at.index + 1).is_some());
         }
-        subject.world.disk.kill();
+        log.world.disk.kill();
     }
 }
 
 /// An opened log with corrupt frames in all three segments, and the indices of its faulty entries.
-fn damaged() -> (Subject, Vec<u64>) {
-    let mut subject = adding();
-    let all = data_seqs(&subject);
+fn damaged() -> (TestLog, Vec<u64>) {
+    let mut log = append_only_log();
+    let all = data_seqs(&log);
     let hit = [all[0], all[1], all[4], all[8]];
-    subject.flip(hit[0], 4);
-    subject.lose(hit[1]);
-    let used = subject.frame(hit[2]).used;
-    subject.flip(hit[2], used - 1);
-    subject.flip(hit[3], 140);
-    subject.sound = subject.world.disk.snapshot();
-    subject.open_with_faulty("damaged");
-    let faulty = subject.lost();
-    (subject, faulty)
+    log.flip(hit[0], 4);
+    log.lose(hit[1]);
+    let used = log.frame(hit[2]).used;
+    log.flip(hit[2], used - 1);
+    log.flip(hit[3], 140);
+    log.intact = log.world.disk.snapshot();
+    log.open_with_faulty("damaged");
+    let faulty = log.lost();
+    (log, faulty)
 }
 
-fn repair(subject: &mut Subject, faulty: &[u64]) {
-    let entries = faulty.iter().map(|index| subject.entry(*index)).collect();
-    subject.world.repair(entries);
+fn repair(log: &mut TestLog, faulty: &[u64]) {
+    let entries = faulty.iter().map(|index| log.entry(*index)).collect();
+    log.world.repair(entries);
 }
 
 #[test]
 fn repaired_entries_are_readable_before_and_after_restart() {
-    let (mut subject, faulty) = damaged();
-    repair(&mut subject, &faulty);
-    subject.world.settle();
-    let told =
-        subject.world.events.iter().any(|event| matches!(event, Event::Repaired { faulty: 0 }));
-    assert!(told, "{:?}", subject.world.events);
-    assert!(subject.world.engine().faulty().is_empty());
-    let last = subject.content.last().index;
+    let (mut log, faulty) = damaged();
+    repair(&mut log, &faulty);
+    log.world.settle();
+    let told = log.world.events.iter().any(|event| matches!(event, Event::Repaired { faulty: 0 }));
+    assert!(told, "{:?}", log.world.events);
+    assert!(log.world.engine().faulty().is_empty());
+    let last = log.content.last().index;
     for first in 1..=last {
-        let entries = subject.world.read(first, last, 1 << 20).unwrap();
+        let entries = log.world.read(first, last, 1 << 20).unwrap();
         for (entry, index) in entries.iter().zip(first..) {
-            assert_eq!(*entry, subject.content.entries[&index]);
+            assert_eq!(*entry, log.content.entries[&index]);
         }
     }
-    subject.world.options.on_damage = OnDamage::Refuse;
+    log.world.options.on_damage = OnDamage::Refuse;
     for _ in 0..3 {
-        let recovered = subject.world.open_and_check("repaired");
+        let recovered = log.world.open_and_check("repaired");
         assert_eq!(recovered.report.holes.len(), 4, "{}", recovered.report);
         let is_repaired = |(_, fate): &(_, HoleFate)| *fate == HoleFate::Repaired;
         assert!(recovered.report.holes.iter().all(is_repaired));
         assert!(recovered.marked.iter().any(|entry| faulty.contains(&entry.index)));
         let term = recovered.last.term;
-        subject.world.append_entries(term, 1, 100);
-        subject.world.settle();
+        log.world.append_entries(term, 1, 100);
+        log.world.settle();
     }
-    let inspected = verify(subject.world.disk.handle(), Path::new("data")).unwrap();
+    let inspected = verify(log.world.disk.handle(), Path::new("data")).unwrap();
     assert_eq!(inspected.recovered.report.holes.len(), 4);
     assert!(inspected.rotten.is_empty());
 }
@@ -659,7 +658,7 @@ fn repaired_entries_are_readable_before_and_after_restart() {
 /// `Event::Repaired`.
 #[test]
 fn repair_is_readable_early_and_reported_when_durable() {
-    let (mut subject, faulty) = damaged();
+    let (mut log, faulty) = damaged();
     let (first, rest) = faulty.split_at(3);
     let repaired = |world: &mut World| {
         let count = |event: &_| {
@@ -671,12 +670,12 @@ fn repair_is_readable_early_and_reported_when_durable() {
         let ranges = world.engine().faulty().into_iter();
         ranges.flat_map(|range| range.first..=range.last).collect::<Vec<u64>>()
     };
-    repair(&mut subject, first);
-    let entry = subject.entry(first[0]);
-    let world = &mut subject.world;
-    assert_eq!(listed(world), faulty, "it waits for its frame");
+    repair(&mut log, first);
+    let entry = log.entry(first[0]);
+    let world = &mut log.world;
+    assert_eq!(listed(world), faulty, "the repair is still queued");
     world.turn_until("in flight", |world| world.engine().in_flight() > 0);
-    assert_eq!(listed(world), rest, "it must not be repaired twice");
+    assert_eq!(listed(world), rest, "an entry must not be repaired twice");
     assert_eq!(world.engine().status().faulty, faulty.len() as u64);
     assert_eq!(repaired(world), []);
     world.engine().read_entries(5, first[0], first[0], 1);
@@ -687,29 +686,29 @@ fn repair_is_readable_early_and_reported_when_durable() {
     world.settle();
     let left = rest.len() as u64;
     assert_eq!((repaired(world), world.engine().status().faulty), (vec![left], left));
-    repair(&mut subject, rest);
-    subject.world.settle();
-    assert_eq!(repaired(&mut subject.world), [left, 0]);
-    assert_eq!(listed(&mut subject.world), []);
+    repair(&mut log, rest);
+    log.world.settle();
+    assert_eq!(repaired(&mut log.world), [left, 0]);
+    assert_eq!(listed(&mut log.world), []);
 }
 
 #[test]
 fn read_stops_before_first_faulty_entry() {
     for tail_bytes_max in [0, 1 << 20] {
-        let (mut subject, mut faulty) = damaged();
-        subject.world.options.tail_bytes_max = tail_bytes_max;
-        subject.world.try_open().unwrap();
+        let (mut log, mut faulty) = damaged();
+        log.world.options.tail_bytes_max = tail_bytes_max;
+        log.world.try_open().unwrap();
         // Interleave intact, repaired and faulty entries.
         let repaired: Vec<u64> = faulty.extract_if(.., |index| *index % 3 > 0).collect();
-        repair(&mut subject, &repaired);
-        subject.world.settle();
-        let last = subject.content.last().index;
+        repair(&mut log, &repaired);
+        log.world.settle();
+        let last = log.content.last().index;
         let mut answers = 0;
         for first in 1..=last {
             let end = faulty.iter().copied().find(|index| *index >= first).unwrap_or(last + 1);
-            let read = subject.world.read(first, last, 1 << 20);
+            let read = log.world.read(first, last, 1 << 20);
             if first < end {
-                let expected: Vec<Entry> = (first..end).map(|at| subject.entry(at)).collect();
+                let expected: Vec<Entry> = (first..end).map(|at| log.entry(at)).collect();
                 assert_eq!(read.unwrap(), expected);
                 answers += 1;
             } else {
@@ -726,32 +725,32 @@ fn crash_during_repair_keeps_acknowledged_repairs() {
     let mut repaired = 0;
     let mut operations = 0;
     loop {
-        let (mut subject, faulty) = damaged();
-        let entries: Vec<Entry> = faulty.iter().map(|index| subject.entry(*index)).collect();
+        let (mut log, faulty) = damaged();
+        let entries: Vec<Entry> = faulty.iter().map(|index| log.entry(*index)).collect();
         let half = entries.len() / 2;
-        let ended = subject.world.with_power_for(operations, |world| {
+        let ended = log.world.with_power_for(operations, |world| {
             world.repair(entries[..half].to_vec());
             world.settle();
             world.repair(entries[half..].to_vec());
             world.settle();
         });
-        let acknowledged = subject.world.oracle.is_settled() && ended;
-        subject.world.options.on_damage = OnDamage::Refuse;
-        match subject.world.try_open() {
+        let acknowledged = log.world.oracle.is_settled() && ended;
+        log.world.options.on_damage = OnDamage::Refuse;
+        match log.world.try_open() {
             Ok(recovered) => {
-                subject.world.check(&recovered, "repaired");
+                log.world.check(&recovered, "repaired");
                 repaired += 1;
             }
             Err(OpenError::Damaged { .. }) if !acknowledged => {
-                subject.world.options.on_damage = OnDamage::HandUp;
-                let recovered = subject.world.try_open().unwrap();
+                log.world.options.on_damage = OnDamage::HandUp;
+                let recovered = log.world.try_open().unwrap();
                 let left = indices(&recovered);
                 assert!(left.iter().all(|index| faulty.contains(index)));
                 // Repair the remaining entries, which makes the log complete.
-                repair(&mut subject, &left);
-                subject.world.settle();
-                subject.world.options.on_damage = OnDamage::Refuse;
-                subject.world.open_and_check("repaired in the second attempt");
+                repair(&mut log, &left);
+                log.world.settle();
+                log.world.options.on_damage = OnDamage::Refuse;
+                log.world.open_and_check("repaired in the second attempt");
             }
             Err(error) => panic!("operation {operations}: {error}"),
         }
@@ -765,24 +764,24 @@ fn crash_during_repair_keeps_acknowledged_repairs() {
 
 #[test]
 fn torn_repair_leaves_entries_faulty() {
-    let (mut subject, faulty) = damaged();
-    let image = subject.world.disk.snapshot();
+    let (mut log, faulty) = damaged();
+    let image = log.world.disk.snapshot();
     for sector in 0..16u64 {
-        subject.world.disk.kill();
-        subject.world.disk.restore(&image);
-        subject.world.options.on_damage = OnDamage::HandUp;
-        subject.world.try_open().unwrap();
-        repair(&mut subject, &faulty);
-        subject.world.turn_now().unwrap();
+        log.world.disk.kill();
+        log.world.disk.restore(&image);
+        log.world.options.on_damage = OnDamage::HandUp;
+        log.world.try_open().unwrap();
+        repair(&mut log, &faulty);
+        log.world.turn_now().unwrap();
         let mut number = 0;
-        subject.world.disk.crash_with(|unsynced| match unsynced {
+        log.world.disk.crash_with(|unsynced| match unsynced {
             Unsynced::Sector { .. } => {
                 number += 1;
                 if number == sector + 9 { Fate::Garbage } else { Fate::New }
             }
             Unsynced::Size { .. } | Unsynced::Entry { .. } => Fate::New,
         });
-        let recovered = subject.world.try_open().unwrap();
+        let recovered = log.world.try_open().unwrap();
         let left = indices(&recovered);
         assert!(left.is_empty() || left == faulty, "sector {sector}: {left:?}");
     }
@@ -790,89 +789,89 @@ fn torn_repair_leaves_entries_faulty() {
 
 #[test]
 fn repaired_entry_is_located_in_its_repair_record() {
-    let (mut subject, faulty) = damaged();
-    let sound = (1..=subject.content.last().index).find(|index| !faulty.contains(index)).unwrap();
-    let place_of_sound = subject.world.engine().place(sound);
+    let (mut log, faulty) = damaged();
+    let intact = (1..=log.content.last().index).find(|index| !faulty.contains(index)).unwrap();
+    let place_of_sound = log.world.engine().place(intact);
     assert!(place_of_sound.is_some());
-    assert!(faulty.iter().all(|index| subject.world.engine().place(*index).is_none()));
-    repair(&mut subject, &faulty);
-    subject.world.settle();
-    subject.world.options.on_damage = OnDamage::Refuse;
+    assert!(faulty.iter().all(|index| log.world.engine().place(*index).is_none()));
+    repair(&mut log, &faulty);
+    log.world.settle();
+    log.world.options.on_damage = OnDamage::Refuse;
     for _ in 0..2 {
-        for index in 1..=subject.content.last().index {
-            let place = subject.world.engine().place(index).unwrap();
-            let payload = subject.entry(index).payload;
+        for index in 1..=log.content.last().index {
+            let place = log.world.engine().place(index).unwrap();
+            let payload = log.entry(index).payload;
             let path = format!("seg/{:08x}.seg", place.slot());
-            let file = subject.world.disk.read_file(&path).unwrap();
+            let file = log.world.disk.read_file(&path).unwrap();
             let start = usize::try_from(place.offset()).unwrap();
             assert!(file[start..].starts_with(&payload), "entry {index} at {place}");
         }
-        assert_eq!(subject.world.engine().place(sound), place_of_sound);
-        subject.world.open_and_check("repaired");
+        assert_eq!(log.world.engine().place(intact), place_of_sound);
+        log.world.open_and_check("repaired");
     }
 }
 
 #[test]
 fn corrupt_repair_can_be_repaired_again() {
-    let (mut subject, faulty) = damaged();
-    repair(&mut subject, &faulty);
-    subject.world.settle();
-    subject.world.disk.kill();
-    let newest = frames_of(&subject.world);
+    let (mut log, faulty) = damaged();
+    repair(&mut log, &faulty);
+    log.world.settle();
+    log.world.disk.kill();
+    let newest = frames_of(&log.world);
     let repair_frame = newest.iter().rev().find(|frame| frame.used > 128).unwrap();
     let path = format!("seg/{:08x}.seg", repair_frame.slot);
     for byte in [4, 130, repair_frame.used - 1] {
-        let image = subject.world.disk.snapshot();
-        subject.world.disk.flip_bit(&path, (repair_frame.offset + byte) * 8);
-        let recovered = subject.world.try_open().unwrap();
+        let image = log.world.disk.snapshot();
+        log.world.disk.flip_bit(&path, (repair_frame.offset + byte) * 8);
+        let recovered = log.world.try_open().unwrap();
         let is_payload = byte == repair_frame.used - 1;
         let damaged = if is_payload { &faulty[faulty.len() - 1..] } else { &faulty[..] };
         assert_eq!(indices(&recovered), damaged, "byte {byte}");
-        repair(&mut subject, damaged);
-        subject.world.settle();
-        subject.world.options.on_damage = OnDamage::Refuse;
-        subject.world.open_and_check("repaired again");
-        subject.world.options.on_damage = OnDamage::HandUp;
-        subject.world.disk.kill();
-        subject.world.disk.restore(&image);
+        repair(&mut log, damaged);
+        log.world.settle();
+        log.world.options.on_damage = OnDamage::Refuse;
+        log.world.open_and_check("repaired again");
+        log.world.options.on_damage = OnDamage::HandUp;
+        log.world.disk.kill();
+        log.world.disk.restore(&image);
     }
 }
 
 #[test]
 fn faulty_entries_can_be_replaced() {
     for repaired in [false, true] {
-        let (mut subject, faulty) = damaged();
+        let (mut log, faulty) = damaged();
         if repaired {
-            repair(&mut subject, &faulty);
+            repair(&mut log, &faulty);
         }
         let middle = faulty[faulty.len() / 2];
-        subject.world.append_after(middle - 1, 9, 3, 100);
-        subject.world.settle();
+        log.world.append_after(middle - 1, 9, 3, 100);
+        log.world.settle();
         let left: Vec<u64> =
             faulty.iter().copied().filter(|index| *index < middle && !repaired).collect();
-        assert_eq!(subject.world.engine().status().faulty, left.len() as u64);
-        let recovered = subject.world.try_open().unwrap();
+        assert_eq!(log.world.engine().status().faulty, left.len() as u64);
+        let recovered = log.world.try_open().unwrap();
         assert_eq!(indices(&recovered), left, "{repaired}");
         assert_eq!(recovered.last, Position { index: middle + 2, term: 9 });
         if repaired {
-            subject.world.check(&recovered, "replaced");
+            log.world.check(&recovered, "replaced");
         }
         // Replace every entry.
-        subject.world.append_after(0, 10, 1, 100);
-        subject.world.settle();
-        subject.world.options.on_damage = OnDamage::Refuse;
-        subject.world.open_and_check("everything is replaced");
+        log.world.append_after(0, 10, 1, 100);
+        log.world.settle();
+        log.world.options.on_damage = OnDamage::Refuse;
+        log.world.open_and_check("everything is replaced");
     }
 }
 
 #[test]
 fn checkpoints_purge_faulty_and_repaired_entries() {
     for repaired in [false, true] {
-        let (mut subject, faulty) = damaged();
+        let (mut log, faulty) = damaged();
         if repaired {
-            repair(&mut subject, &faulty);
+            repair(&mut log, &faulty);
         }
-        let world = &mut subject.world;
+        let world = &mut log.world;
         world.options.on_damage = OnDamage::Refuse;
         for round in 0..4 {
             world.append_entries(9, 2, 200_000);
@@ -895,20 +894,20 @@ fn checkpoints_purge_faulty_and_repaired_entries() {
 /// A block was unreadable, and becomes readable again after its entries have been repaired.
 #[test]
 fn repair_is_ignored_if_original_is_intact() {
-    let mut subject = adding();
-    let seq = data_seqs(&subject)[1];
-    subject.flip(seq, 4);
-    subject.open_with_faulty("damaged");
-    let faulty = subject.entries_of(&[seq]);
-    repair(&mut subject, &faulty);
-    subject.world.settle();
-    subject.world.disk.kill();
-    subject.flip(seq, 4);
-    subject.world.options.on_damage = OnDamage::Refuse;
-    let recovered = subject.world.open_and_check("sound again");
+    let mut log = append_only_log();
+    let seq = data_seqs(&log)[1];
+    log.flip(seq, 4);
+    log.open_with_faulty("damaged");
+    let faulty = log.entries_of(&[seq]);
+    repair(&mut log, &faulty);
+    log.world.settle();
+    log.world.disk.kill();
+    log.flip(seq, 4);
+    log.world.options.on_damage = OnDamage::Refuse;
+    let recovered = log.world.open_and_check("sound again");
     assert!(recovered.report.holes.is_empty());
-    let place = subject.world.engine().place(faulty[0]).unwrap();
-    let frame = subject.frame(seq);
+    let place = log.world.engine().place(faulty[0]).unwrap();
+    let frame = log.frame(seq);
     assert_eq!(place.slot(), frame.slot);
     assert!((frame.offset..frame.offset + frame.bytes).contains(&place.offset()));
 }
@@ -922,32 +921,32 @@ fn repairs_are_batched_in_any_order() {
         world.append_entries(1, 20, 9_000);
         world.settle();
     }
-    let mut subject = Subject::new(world);
-    let hit: Vec<u64> = data_seqs(&subject).into_iter().step_by(2).collect();
+    let mut log = TestLog::new(world);
+    let hit: Vec<u64> = data_seqs(&log).into_iter().step_by(2).collect();
     for seq in &hit {
-        subject.flip(*seq, 140);
+        log.flip(*seq, 140);
     }
-    subject.open_with_faulty("damaged");
-    let mut faulty = subject.entries_of(&hit);
+    log.open_with_faulty("damaged");
+    let mut faulty = log.entries_of(&hit);
     assert!(faulty.len() > 20, "{}", faulty.len());
     faulty.reverse();
     let (one, other) = faulty.split_at(faulty.len() / 3);
-    repair(&mut subject, other);
-    subject.world.append_entries(1, 3, 9_000);
-    repair(&mut subject, one);
-    subject.world.settle();
-    let frames = frames_of(&subject.world);
+    repair(&mut log, other);
+    log.world.append_entries(1, 3, 9_000);
+    repair(&mut log, one);
+    log.world.settle();
+    let frames = frames_of(&log.world);
     assert!(frames.iter().all(|frame| frame.bytes <= 64 << 10));
-    assert!(subject.world.engine().faulty().is_empty());
-    subject.world.options.on_damage = OnDamage::Refuse;
-    subject.world.open_and_check("repaired");
+    assert!(log.world.engine().faulty().is_empty());
+    log.world.options.on_damage = OnDamage::Refuse;
+    log.world.open_and_check("repaired");
 }
 
 /// An unreadable block must not be treated as absent.
 #[test]
 fn unreadable_blocks_make_entries_faulty() {
-    let mut subject = adding();
-    let blocks: Vec<(u32, u64)> = subject
+    let mut log = append_only_log();
+    let blocks: Vec<(u32, u64)> = log
         .frames
         .iter()
         .flat_map(|frame| {
@@ -956,32 +955,32 @@ fn unreadable_blocks_make_entries_faulty() {
         .collect();
     let (mut faulty, mut refused) = (0, 0);
     for seed in 0..2 * blocks.len() {
-        subject.restore();
+        log.restore();
         for (slot, offset) in [blocks[seed % blocks.len()], blocks[seed * 7 % blocks.len()]] {
-            subject.world.disk.make_page_unreadable(&format!("seg/{slot:08x}.seg"), offset);
+            log.world.disk.make_page_unreadable(&format!("seg/{slot:08x}.seg"), offset);
         }
-        match subject.world.try_open() {
+        match log.world.try_open() {
             Ok(recovered) => {
-                assert_eq!(recovered.last, subject.content.last(), "seed {seed}");
+                assert_eq!(recovered.last, log.content.last(), "seed {seed}");
                 let found = indices(&recovered);
                 faulty += u32::from(!found.is_empty());
                 for index in 1..=recovered.last.index {
-                    let read = subject.world.read(index, index, 1);
+                    let read = log.world.read(index, index, 1);
                     assert_eq!(read.is_err(), found.contains(&index), "seed {seed}: {read:?}");
                 }
-                repair(&mut subject, &found);
-                subject.world.settle();
-                subject.world.options.on_damage = OnDamage::Refuse;
-                subject.world.open_and_check("what could not be read was repaired");
-                subject.world.disk.clear_unreadable_pages();
-                subject.world.open_and_check("what can be read again");
-                subject.world.options.on_damage = OnDamage::HandUp;
+                repair(&mut log, &found);
+                log.world.settle();
+                log.world.options.on_damage = OnDamage::Refuse;
+                log.world.open_and_check("what could not be read was repaired");
+                log.world.disk.clear_unreadable_pages();
+                log.world.open_and_check("what can be read again");
+                log.world.options.on_damage = OnDamage::HandUp;
             }
             Err(OpenError::Damaged { .. } | OpenError::Unreadable { .. }) => refused += 1,
             Err(error) => panic!("seed {seed}: {error}"),
         }
-        subject.world.disk.clear_unreadable_pages();
-        subject.world.disk.kill();
+        log.world.disk.clear_unreadable_pages();
+        log.world.disk.kill();
     }
     assert!(faulty > 20 && refused > 2, "{faulty} {refused}");
 }
@@ -989,18 +988,18 @@ fn unreadable_blocks_make_entries_faulty() {
 /// A transient read error either has no effect or fails the open. It never makes an entry faulty.
 #[test]
 fn transient_read_error_makes_no_entry_faulty() {
-    let mut subject = adding();
+    let mut log = append_only_log();
     let (mut opened, mut refused) = (0, 0);
     for seed in 0..200 {
-        subject.restore();
-        subject.world.disk.reseed(seed);
+        log.restore();
+        log.world.disk.reseed(seed);
         let errors = SimFaults { read_error_ppm: 60_000, ..SimFaults::none() };
-        subject.world.disk.set_faults(errors);
-        let result = subject.world.try_open();
-        subject.world.disk.set_faults(SimFaults::none());
+        log.world.disk.set_faults(errors);
+        let result = log.world.try_open();
+        log.world.disk.set_faults(SimFaults::none());
         match result {
             Ok(recovered) => {
-                assert_eq!(recovered.last, subject.content.last(), "seed {seed}");
+                assert_eq!(recovered.last, log.content.last(), "seed {seed}");
                 assert!(recovered.faulty.is_empty(), "seed {seed}");
                 opened += 1;
             }
@@ -1011,7 +1010,7 @@ fn transient_read_error_makes_no_entry_faulty() {
             ) => refused += 1,
             Err(error) => panic!("seed {seed}: {error}"),
         }
-        subject.world.disk.kill();
+        log.world.disk.kill();
     }
     assert!(opened > 100 && refused > 5, "{opened} {refused}");
 }
@@ -1035,12 +1034,13 @@ fn corruption_before_torn_tail_does_not_change_log_end() {
         world.options.on_damage = OnDamage::HandUp;
         let image = world.disk.snapshot();
         let frames = frames_of(&world);
-        let sound = world.try_open().unwrap();
-        let content = world.read_content(&sound);
+        let intact = world.try_open().unwrap();
+        let content = world.read_content(&intact);
         world.disk.kill();
         // Frames after the torn one are not part of the log.
-        let is_in_log =
-            |frame: &&OnDisk| frame.entries.last().is_some_and(|at| at.index <= sound.last.index);
+        let is_in_log = |frame: &&DiskFrame| {
+            frame.entries.last().is_some_and(|at| at.index <= intact.last.index)
+        };
         for frame in
             frames.iter().rev().filter(is_in_log).take(1 + usize::try_from(seed % 3).unwrap())
         {
@@ -1049,7 +1049,7 @@ fn corruption_before_torn_tail_does_not_change_log_end() {
             let byte = [4, 130, frame.used - 1][usize::try_from(seed % 3).unwrap()];
             world.disk.flip_bit(&path, (frame.offset + byte) * 8);
             match world.try_open() {
-                Ok(found) if found.last == sound.last => {
+                Ok(found) if found.last == intact.last => {
                     let mut held: Vec<u64> = frame.entries.iter().map(|at| at.index).collect();
                     if byte == frame.used - 1 {
                         held.drain(..held.len() - 1);
@@ -1085,18 +1085,18 @@ fn corruption_before_torn_tail_does_not_change_log_end() {
 #[test]
 #[should_panic(expected = "is not faulty")]
 fn repair_of_intact_entry_panics() {
-    let (mut subject, faulty) = damaged();
-    let last = subject.content.last().index;
-    let sound = (1..=last).find(|index| !faulty.contains(index)).unwrap();
-    repair(&mut subject, &[sound]);
+    let (mut log, faulty) = damaged();
+    let last = log.content.last().index;
+    let intact = (1..=last).find(|index| !faulty.contains(index)).unwrap();
+    repair(&mut log, &[intact]);
 }
 
 #[test]
 #[should_panic(expected = "is being replaced")]
 fn repair_of_entry_being_replaced_panics() {
-    let (mut subject, faulty) = damaged();
-    subject.world.append_after(faulty[0] - 1, 9, 1, 10);
-    repair(&mut subject, &faulty);
+    let (mut log, faulty) = damaged();
+    log.world.append_after(faulty[0] - 1, 9, 1, 10);
+    repair(&mut log, &faulty);
 }
 
 /// Corrupts random frames of random logs. An accepted log must differ from the intact one in
@@ -1145,14 +1145,14 @@ fn random_corruption_is_reported_exactly_or_fails_open() {
             }
         }
         world.settle();
-        let mut subject = Subject::new(world);
-        let all: Vec<OnDisk> = subject.frames.clone();
+        let mut log = TestLog::new(world);
+        let all: Vec<DiskFrame> = log.frames.clone();
         let Some((_, promised)) = all.split_last() else { continue };
         if promised.is_empty() {
             continue;
         }
         for _ in 0..12 {
-            subject.restore();
+            log.restore();
             let mut hit = Vec::new();
             for _ in 0..=draw(3) {
                 let frame = &promised[usize::try_from(draw(promised.len() as u64)).unwrap()];
@@ -1160,31 +1160,31 @@ fn random_corruption_is_reported_exactly_or_fails_open() {
                     continue;
                 }
                 match draw(3) {
-                    0 => subject.lose(frame.seq),
-                    1 => subject.flip(frame.seq, draw(128)),
+                    0 => log.lose(frame.seq),
+                    1 => log.flip(frame.seq, draw(128)),
                     _ => {
                         let regions = regions(frame);
                         let at = usize::try_from(draw(regions.len() as u64)).unwrap();
-                        subject.flip(frame.seq, regions[at]);
+                        log.flip(frame.seq, regions[at]);
                     }
                 }
                 hit.push(frame.seq);
             }
             let what = format!("seed {seed}, frames {hit:?}");
-            match subject.world.try_open() {
+            match log.world.try_open() {
                 Ok(_) => {
-                    subject.world.disk.kill();
-                    subject.open_with_faulty(&what);
+                    log.world.disk.kill();
+                    log.open_with_faulty(&what);
                     opened += 1;
                 }
                 Err(OpenError::Damaged { .. }) => {
-                    let replaces = |seq: &u64| subject.frame(*seq).replaces;
+                    let replaces = |seq: &u64| log.frame(*seq).replaces;
                     assert!(hit.iter().any(replaces), "{what}: refused without need");
                     refused += 1;
                 }
                 Err(error) => panic!("{what}: {error}"),
             }
-            subject.world.disk.kill();
+            log.world.disk.kill();
         }
     }
     assert!(opened > 300 && refused > 10, "{opened} opened, {refused} refused");

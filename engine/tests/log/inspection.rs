@@ -25,7 +25,7 @@ fn assert_finds_what_an_open_finds(world: &mut World, what: &str) -> Option<Insp
     let before: Vec<_> = looked_at.files().iter().map(|path| looked_at.read_file(path)).collect();
     let found = inspect(&looked_at);
     let after: Vec<_> = looked_at.files().iter().map(|path| looked_at.read_file(path)).collect();
-    assert!(before == after, "{what}: it was changed");
+    assert!(before == after, "{what}: verify modified the directory");
     match (found, world.try_open()) {
         (Ok(found), Ok(opened)) => {
             let recovered = &found.recovered;
@@ -53,11 +53,11 @@ fn verify_matches_open_after_bit_flips() {
     world.append_entries(2, 2, 100);
     world.settle();
     world.disk.kill();
-    let sound = world.disk.snapshot();
+    let intact = world.disk.snapshot();
     let bytes = 2 * 4096 + 8 * 4096;
     let (mut refused, mut torn) = (0, 0);
     for byte in (0..bytes).step_by(61) {
-        world.disk.restore(&sound);
+        world.disk.restore(&intact);
         world.disk.flip_bit("seg/00000000.seg", byte * 8 + byte % 8);
         match assert_finds_what_an_open_finds(&mut world, &format!("byte {byte}")) {
             None => refused += 1,
@@ -65,7 +65,7 @@ fn verify_matches_open_after_bit_flips() {
         }
         world.disk.kill();
     }
-    assert!(refused > 100, "{refused} of them were in promised frames");
+    assert!(refused > 100, "{refused} flips were in frames covered by a watermark");
     assert!(torn > 0, "none was in the last frame");
 }
 
@@ -116,13 +116,13 @@ fn verify_reports_corruption_in_checkpoint_only_slot() {
     }
     world.settle();
     assert!(world.engine().status().slots_held > 0);
-    let sound = copy(&world);
-    assert!(inspect(&sound).unwrap().rotten.is_empty());
-    sound.flip_bit("seg/00000000.seg", 20_000 * 8);
-    let found = inspect(&sound).unwrap();
+    let intact = copy(&world);
+    assert!(inspect(&intact).unwrap().rotten.is_empty());
+    intact.flip_bit("seg/00000000.seg", 20_000 * 8);
+    let found = inspect(&intact).unwrap();
     let [damage] = &found.rotten[..] else { panic!("{:?}", found.rotten) };
     assert_eq!((damage.slot, damage.offset), (0, 4_096));
-    world.disk.restore(&sound.snapshot());
+    world.disk.restore(&intact.snapshot());
     world.open_and_check("an open does not read that far");
 }
 

@@ -1,7 +1,7 @@
 //! Integration tests of the log: durability, recovery, corruption and space reclamation. They use
 //! the simulated disk, except for the backend tests.
 #![cfg(feature = "simulated")]
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
+#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 
 mod backends;
 mod checkpoints;
@@ -13,16 +13,16 @@ mod faults;
 mod holes;
 mod images;
 mod inspection;
-mod lies;
 mod marked;
 #[cfg(feature = "mutants")]
 mod mutants;
 mod reads;
 mod rebuild;
-mod refusals;
+mod rejections;
 mod restarts;
 mod scripts;
 mod scrub;
+mod silent_faults;
 mod slots;
 mod space;
 mod values;

@@ -51,7 +51,7 @@ fn marked_entries_are_returned_unless_replaced_or_truncated() {
     let recovered = world.open_and_check("cut");
     assert_eq!(marked(&recovered), [(2, 1, "b"), (5, 2, "e, again")]);
     world.options.marked_kind = None;
-    assert!(world.try_open().unwrap().marked.is_empty(), "nobody has asked");
+    assert!(world.try_open().unwrap().marked.is_empty(), "no marked kind is set");
 }
 
 #[test]

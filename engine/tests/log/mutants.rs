@@ -9,8 +9,8 @@ use engine::Mutant;
 
 /// The test that catches `mutant`, or `None` if that needs two processes, which the cluster
 /// simulator covers.
-#[expect(clippy::too_many_lines, reason = "a table")]
-fn killer(mutant: Mutant) -> Option<&'static str> {
+#[expect(clippy::too_many_lines, reason = "one arm per mutant")]
+fn catching_test(mutant: Mutant) -> Option<&'static str> {
     Some(match mutant {
         Mutant::LockEndsWithProcess => return None,
         Mutant::AckInFlight | Mutant::AckOutOfOrder => {
@@ -85,7 +85,7 @@ fn killer(mutant: Mutant) -> Option<&'static str> {
         }
         Mutant::FaultyOpened => "holes::faulty_entries_fail_open_unless_requested",
         Mutant::RepairForgotten => "holes::crash_during_repair_keeps_acknowledged_repairs",
-        Mutant::ReadOnceIsCut => "lies::one_bad_read_during_open_loses_nothing",
+        Mutant::ReadOnceIsCut => "silent_faults::one_bad_read_during_open_loses_nothing",
         Mutant::TailKept => "reads::recent_frames_respect_memory_limit",
         other => panic!("{other:?} has no test that catches it"),
     })
@@ -102,9 +102,12 @@ fn run(test: &str, mutant: Mutant) -> Output {
 #[test]
 fn all_mutants_are_caught() {
     for mutant in Mutant::ALL {
-        let Some(test) = killer(mutant) else { continue };
+        let Some(test) = catching_test(mutant) else { continue };
         let Output { stdout, .. } = run(test, mutant);
-        let said = String::from_utf8_lossy(&stdout);
-        assert!(said.contains(&format!("test {test} ... FAILED")), "{mutant:?} lives: {said}");
+        let output = String::from_utf8_lossy(&stdout);
+        assert!(
+            output.contains(&format!("test {test} ... FAILED")),
+            "{mutant:?} survived: {output}"
+        );
     }
 }

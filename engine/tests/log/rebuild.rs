@@ -36,9 +36,9 @@ fn directory_with_checkpoints_is_empty_after_log_id_change() {
 /// Each of these faults fails the open with the advice to rebuild the node.
 #[test]
 fn rejected_directory_opens_after_log_id_change() {
-    type Harm = fn(&World);
+    type Fault = fn(&World);
     let slot = "seg/00000000.seg";
-    let harms: [(&str, Harm); 4] = [
+    let faults: [(&str, Fault); 4] = [
         ("a slot that is missing", |world| world.disk.remove_file("seg/00000000.seg")),
         ("a slot that was cut", |world| world.disk.set_len("seg/00000000.seg", 4096)),
         ("a block that is lost", |world| world.disk.make_page_unreadable("seg/00000000.seg", 0)),
@@ -51,10 +51,10 @@ fn rejected_directory_opens_after_log_id_change() {
             });
         }),
     ];
-    for (name, harm) in harms {
+    for (name, fault) in faults {
         let mut world = with_checkpoints(72);
         assert!(world.disk.files().iter().any(|path| path == slot));
-        harm(&world);
+        fault(&world);
         let refused: Result<_, OpenError> = world.try_open();
         assert!(refused.is_err(), "{name}: {refused:?}");
         world.disk.kill();

@@ -5,7 +5,7 @@ use engine::disk::simulated::{Fate, Unsynced};
 use engine::fuzzing::World;
 
 /// Writes a vote and one entry, like a node that starts and immediately becomes leader.
-fn live(world: &mut World, term: u64) {
+fn lead_term(world: &mut World, term: u64) {
     world.append(Some(HardState { term, vote: 1 }), None, Vec::new());
     world.append_entries(term, 1, 30);
     world.settle();
@@ -18,7 +18,7 @@ fn live(world: &mut World, term: u64) {
 fn restarts_do_not_grow_directory() {
     for is_killed in [false, true] {
         let mut world = World::opened(91);
-        live(&mut world, 1);
+        lead_term(&mut world, 1);
         world.turn_until("slots", |world| world.engine().status().slots_ready > 0);
         world.turn_until("quiet", |world| world.disk.in_flight() == 0);
         let (files, live_slots) = (world.disk.files(), world.engine().status().slots_live);
@@ -27,7 +27,7 @@ fn restarts_do_not_grow_directory() {
                 world.disk.crash();
             }
             world.open_and_check("after a restart");
-            live(&mut world, term);
+            lead_term(&mut world, term);
         }
         assert_eq!(world.disk.files(), files);
         assert_eq!(world.engine().status().slots_live, live_slots);
@@ -41,15 +41,15 @@ fn full_directory_continues_in_newest_segment() {
     world.turn_until("slots", |world| world.engine().status().slots_ready > 0);
     let slots = world.engine().status().slots;
     world.disk.set_capacity(Some(world.disk.used_bytes()));
-    live(&mut world, 1);
+    lead_term(&mut world, 1);
     for term in 2..=slots as u64 {
         world.open_and_roll("a slot for each open");
-        live(&mut world, term);
+        lead_term(&mut world, term);
     }
     assert_eq!(world.engine().status().slots_ready, 0);
     for term in 100..110 {
         world.open_and_check("nothing is free");
-        live(&mut world, term);
+        lead_term(&mut world, term);
     }
 }
 
@@ -57,7 +57,7 @@ fn full_directory_continues_in_newest_segment() {
 #[test]
 fn new_segment_begins_after_torn_write() {
     let mut world = World::opened(93);
-    live(&mut world, 1);
+    lead_term(&mut world, 1);
     world.turn_until("slots", |world| world.engine().status().slots_ready > 0);
     world.append_entries(1, 1, 9_000);
     world.turn_now().unwrap();
@@ -71,7 +71,7 @@ fn new_segment_begins_after_torn_write() {
     });
     let recovered = world.open_and_check("cut");
     assert!(recovered.report.torn.is_some());
-    live(&mut world, 2);
+    lead_term(&mut world, 2);
     assert_eq!(world.engine().status().slots_live, 2);
     let again = world.open_and_check("after the cut");
     assert_eq!((again.report.segments, again.report.torn), (2, None));

@@ -8,7 +8,7 @@ use engine::fuzzing::World;
 use engine::{Check, Corruption, Damage, Event, Location, ScrubPlace, ScrubStatus, ValueBatch};
 
 const SLOT_BYTES: u64 = 1 << 20;
-const PIECE_BYTES: u64 = 256 << 10;
+const CHUNK_BYTES: u64 = 256 << 10;
 
 /// A world whose scrubber runs at `bytes_per_second` from the next open on.
 fn scrubbed(seed: u64, bytes_per_second: u64) -> World {
@@ -126,7 +126,7 @@ fn bit_flip_in_sealed_segment_is_found_in_one_pass() {
         assert!(damage.offset <= place.offset() && damage.offset + 300_000 > place.offset());
         match damage.indices {
             Some((first, last)) => assert!((first..=last).contains(&entry.index), "{damage}"),
-            None => assert_eq!(number % 3, 2, "only its own header or that behind it could tell"),
+            None => assert_eq!(number % 3, 2, "only header corruption hides the indices"),
         }
         found_in.insert(damage.slot);
         assert_eq!(status(&mut world).damaged, 1);
@@ -237,7 +237,7 @@ fn slot_reused_during_pass_is_not_reported() {
             }
         }
         scrubbed_bytes += status(&mut world).bytes;
-        assert!(scrubbed_bytes > 10 * PIECE_BYTES, "seed {seed}: {scrubbed_bytes}");
+        assert!(scrubbed_bytes > 10 * CHUNK_BYTES, "seed {seed}: {scrubbed_bytes}");
         assert!(world.engine().status().slots <= 10, "the scrubber keeps no slot");
     }
 }
@@ -303,7 +303,7 @@ fn only_the_unreadable_block_is_reported() {
     let found = reopened(&mut world, &image, |world| {
         world.disk.fail_next(OpKind::Read, ErrorKind::Other);
     });
-    assert_eq!(found, [], "each block is there when it is asked for alone");
+    assert_eq!(found, [], "every single-block retry succeeds");
 }
 
 #[test]
@@ -364,7 +364,7 @@ fn scrubber_respects_rate_and_pass_interval() {
     let (started_us, read_before) = (world.disk.now_us(), world.disk.counters().bytes_read);
     while status(&mut world).passes == 0 {
         let elapsed_us = world.disk.now_us() - started_us;
-        let allowed = elapsed_us * RATE / 1_000_000 + PIECE_BYTES;
+        let allowed = elapsed_us * RATE / 1_000_000 + CHUNK_BYTES;
         let read = world.disk.counters().bytes_read - read_before;
         assert!(read <= allowed, "{read} bytes in {elapsed_us} us");
         world.turn().unwrap();

@@ -46,7 +46,7 @@ fn fill(world: &mut World) {
         world.turn_until("durable", |world| world.oracle.is_settled());
         (0..20).for_each(|_| world.turn().unwrap());
     }
-    panic!("a hundred megabytes fit");
+    panic!("space is not low after 100 MB");
 }
 
 fn checkpoint(world: &mut World) -> Result<CheckpointInfo, CheckpointError> {
@@ -87,7 +87,7 @@ fn entries_do_not_use_hard_state_reserve() {
         world.turn().unwrap();
     }
     let status = world.engine().status();
-    assert!(!world.oracle.is_settled(), "they wait");
+    assert!(!world.oracle.is_settled(), "the entries are blocked");
     assert_eq!((status.slots_ready, status.room), (2, Room::Full), "{status:?}");
     // After each power loss, a vote still fits after the last entry.
     for term in 5..9 {
@@ -213,7 +213,7 @@ fn log_after_pinned_checkpoint_is_not_freeable() {
     let free = freeable(&mut world);
     world.engine().pin_checkpoint(older).unwrap();
     let with_pin = freeable(&mut world);
-    assert!(!with_pin.is_empty(), "what comes before it");
+    assert!(!with_pin.is_empty(), "slots before the pinned checkpoint are freeable");
     assert!(with_pin.len() < free.len(), "the log after it stays: {with_pin:?} of {free:?}");
     assert!(with_pin.iter().all(|slot| free.contains(slot)));
     world.engine().unpin_checkpoint(older);
@@ -238,7 +238,7 @@ fn checkpoint_succeeds_on_full_disk_after_restart() {
         world.turn_until("spare", |world| world.engine().status().spare_bytes > 0);
         full(&world);
         world.open_and_check("full");
-        assert!(world.engine().status().spare_bytes > 5_000, "it was found again");
+        assert!(world.engine().status().spare_bytes > 5_000, "the open found the spare file");
     }
 }
 
@@ -293,7 +293,7 @@ fn power_loss_during_checkpoints_on_full_disk_keeps_spare_space() {
     }
     world.turn_until("quiet", |world| world.disk.in_flight() == 0);
     full(&world);
-    let (sound, oracle, newest) = (world.disk.snapshot(), world.oracle.clone(), world.checkpoint);
+    let (intact, oracle, newest) = (world.disk.snapshot(), world.oracle.clone(), world.checkpoint);
     let work = |world: &mut World| {
         for _ in 0..2 {
             world.append_entries(1, 1, 100);
@@ -304,7 +304,7 @@ fn power_loss_during_checkpoints_on_full_disk_keeps_spare_space() {
     };
     let mut operations = 0;
     for cut in 0..1_000 {
-        world.disk.restore(&sound);
+        world.disk.restore(&intact);
         world.disk.reseed(cut);
         (world.oracle, world.checkpoint) = (oracle.clone(), newest);
         world.open_and_check("full");

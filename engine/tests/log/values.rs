@@ -237,7 +237,7 @@ fn value_is_cached_until_its_slot_is_reused() {
     world.settle();
     let (wanted, value) = all_wanted(&mut world).swap_remove(0);
     let (_, last) = fill_slot(&mut world, 0);
-    assert!(last.len() > 2_000, "the frame of the first value has left the memory");
+    assert!(last.len() > 2_000, "the first value's frame was evicted");
     for disk_reads in [1, 0, 0] {
         let before = world.engine().status().values_read;
         assert_eq!(world.read_values(vec![wanted.clone()]).remove(0).unwrap(), value);
@@ -268,7 +268,10 @@ fn slot_is_retained_while_a_checkpoint_references_it() {
     world.slots.clear();
     world.append_entries(1, 1, 100);
     world.checkpoint_here();
-    assert!(world.engine().status().slots_held > 0, "the older one names it still");
+    assert!(
+        world.engine().status().slots_held > 0,
+        "the older checkpoint still references the slot"
+    );
     churn(&mut world);
     assert_eq!(world.engine().status().slots_held, 0);
     let result = world.read_values(vec![wanted]).remove(0);
@@ -396,11 +399,11 @@ fn superseded_install_does_not_free_values_immediately() {
         world.turn().unwrap();
     }
     world.turn_until("the end of it", |world| {
-        let is_it = |event: &Event| {
+        let is_match = |event: &Event| {
             let Event::CheckpointFailed { error, .. } = event else { return false };
             matches!(error, CheckpointError::NotNewer { .. })
         };
-        world.events.iter().any(is_it)
+        world.events.iter().any(is_match)
     });
     world.events.clear();
     world.engine().values_dropped();
@@ -462,7 +465,7 @@ fn slot_with_write_in_flight_is_not_freed() {
     world.turn_now().unwrap();
     world.engine().values_dropped();
     world.turn_now().unwrap();
-    assert!(world.engine().status().slots_ready < free, "it is being written");
+    assert!(world.engine().status().slots_ready < free, "a write to the slot is in flight");
     world.turn_until("free again", |world| world.engine().status().slots_ready >= free);
 }
 
@@ -503,7 +506,7 @@ fn crash_during_install_leaves_readable_values() {
 
 /// Aborts an install after `turns` turns, then writes and drops enough snapshot values to reuse
 /// several slots.
-fn give_up_and_begin_anew(world: &mut World, at: Position, turns: usize) {
+fn abort_and_reuse_slots(world: &mut World, at: Position, turns: usize) {
     assert!(world.checkpoint_begin(at, INSTALLED).is_ok());
     let mut pushed = 0;
     while !world.checkpoint_push(at, INSTALLED, &mut pushed, 500) {
@@ -534,7 +537,7 @@ fn aborted_install_restored_by_power_loss_keeps_its_values() {
         fill_segment_of_values(&mut world);
         world.slots = vec![wanted.location.slot()];
         let at = Position { index: 100, term: 2 };
-        world.with_power_for(operations, |world| give_up_and_begin_anew(world, at, turns));
+        world.with_power_for(operations, |world| abort_and_reuse_slots(world, at, turns));
         world.disk.crash_drop_all();
         let recovered = world.open_and_check(&format!("{turns} turns, {operations} operations"));
         if recovered.checkpoint.is_some_and(|info| info.at == at) {

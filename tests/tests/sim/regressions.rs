@@ -70,7 +70,7 @@ pub(crate) const ALL: &[Regression] = &[
         profile: "ruin",
         story: "the newest segment's header was corrupt and one bad read hid the durability \
                 watermarks after it, so the log opened without that segment; tested in \
-                engine/tests/log/lies.rs",
+                engine/tests/log/silent_faults.rs",
     },
     Regression {
         seed: 10,
@@ -91,7 +91,7 @@ pub(crate) const ALL: &[Regression] = &[
         profile: "ruin",
         story: "a segment's first write was lost and the older checkpoint was corrupt; the log \
                 began in the previous segment of that slot, which was not searched for durability \
-                watermarks, and ended before the lost segment; tested in engine/tests/log/lies.rs",
+                watermarks, and ended before the lost segment; tested in engine/tests/log/silent_faults.rs",
     },
     Regression {
         seed: 492,

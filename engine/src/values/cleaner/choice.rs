@@ -30,7 +30,7 @@ impl Candidate {
         dead * age / cost
     }
 
-    fn is_worth_it(&self, slot_bytes: u64) -> bool {
+    fn is_worth_cleaning(&self, slot_bytes: u64) -> bool {
         self.live_bytes * 100 <= slot_bytes * LIVE_PERCENT_MAX
     }
 }
@@ -52,7 +52,7 @@ pub(crate) fn choose(
     if live * 100 >= whole * target_percent {
         return Vec::new();
     }
-    candidates.retain(|candidate| candidate.is_worth_it(slot_bytes));
+    candidates.retain(|candidate| candidate.is_worth_cleaning(slot_bytes));
     candidates
         .sort_by_key(|candidate| (std::cmp::Reverse(candidate.score(slot_bytes)), candidate.slot));
     let mut bytes = 0;

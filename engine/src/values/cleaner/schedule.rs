@@ -9,14 +9,14 @@ use crate::options::Options;
 use crate::segment::slots::SlotTable;
 use crate::types::{Location, ValuesOwner};
 use crate::values::cleaner::{
-    Candidate, Cleaner, Next, Pace, Request, Urgency, ValueIndex, choose,
+    Candidate, Cleaner, Next, RateLimiter, Request, Urgency, ValueIndex, choose,
 };
 use crate::values::writer::ValueLog;
 
 /// The collector searches for victims this many times per slot of written log.
-const LOOKS_PER_SLOT: u64 = 4;
+const SEARCHES_PER_SLOT: u64 = 4;
 /// Interval between searches for victims while writers wait for slots.
-const FULL_LOOK_US: u64 = 1_000_000;
+const FULL_SEARCH_US: u64 = 1_000_000;
 /// Target live percentage while writers wait for slots.
 const FULL_PERCENT: u64 = 100;
 
@@ -27,36 +27,36 @@ pub(crate) struct CleanContext<'a> {
     /// Bytes written to the log since the open.
     pub(crate) written_bytes: u64,
     /// Number of state captures since the open; see [`crate::ValueSlots`].
-    pub(crate) shown: u64,
+    pub(crate) capture_seq: u64,
     pub(crate) disk: &'a mut dyn Disk,
 }
 
 /// Schedules and rate-limits the garbage collector.
 pub(crate) struct Cleaning {
     cleaner: Cleaner,
-    pace: Pace,
+    limiter: RateLimiter,
     urgency: Urgency,
     slot_bytes: u64,
     below_percent: u64,
     /// Whether new victims may have appeared since the last search.
-    is_worth_a_look: bool,
+    needs_search: bool,
     /// Bytes written to the log at the last search for victims.
-    looked_bytes: u64,
+    searched_at_bytes: u64,
     /// When to search for victims again while slots are short.
-    look_due_us: u64,
+    search_due_us: u64,
 }
 
 impl Cleaning {
     pub(crate) fn new(log_id: u128, options: &Options) -> Cleaning {
         Cleaning {
             cleaner: Cleaner::new(log_id, options.slot_bytes, options.entry_bytes_max()),
-            pace: Pace::new(options.clean_bytes_per_second),
+            limiter: RateLimiter::new(options.clean_bytes_per_second),
             urgency: Urgency::Steady,
             slot_bytes: options.slot_bytes,
             below_percent: u64::from(options.clean_below_percent),
-            is_worth_a_look: true,
-            looked_bytes: 0,
-            look_due_us: 0,
+            needs_search: true,
+            searched_at_bytes: 0,
+            search_due_us: 0,
         }
     }
 
@@ -66,8 +66,8 @@ impl Cleaning {
     }
 
     /// Number of slots that are skipped because of an unreadable live value.
-    pub(crate) fn spared_count(&self) -> usize {
-        self.cleaner.spared_count()
+    pub(crate) fn skipped_count(&self) -> usize {
+        self.cleaner.skipped_count()
     }
 
     /// The number and total size of the values moved since the open.
@@ -76,31 +76,31 @@ impl Cleaning {
     }
 
     /// Requests a new search for victims, because the set of eligible slots has changed.
-    pub(crate) fn look_again(&mut self) {
-        self.is_worth_a_look = true;
+    pub(crate) fn request_search(&mut self) {
+        self.needs_search = true;
     }
 
     /// Whether `work` can run another step immediately.
     pub(crate) fn is_busy(&self) -> bool {
         self.cleaner.next_step().is_some_and(|next| match next {
-            Next::Look => self.pace.may_look(self.urgency),
-            Next::Copy(bytes) => self.pace.may_spend(self.urgency, bytes),
-            Next::Unpaced => true,
+            Next::Scan => self.limiter.may_scan(self.urgency),
+            Next::Copy(bytes) => self.limiter.may_spend(self.urgency, bytes),
+            Next::Unlimited => true,
         })
     }
 
     /// When the rate limiter allows the next step of `work`, if it is blocking one.
     pub(crate) fn next_due_us(&self) -> Option<u64> {
         match self.cleaner.next_step().filter(|_| !self.is_busy())? {
-            Next::Look => self.pace.calm_from_us(),
-            Next::Copy(bytes) => self.pace.next_due_us(bytes),
-            Next::Unpaced => None,
+            Next::Scan => self.limiter.idle_from_us(),
+            Next::Copy(bytes) => self.limiter.next_due_us(bytes),
+            Next::Unlimited => None,
         }
     }
 
     /// Handles the completion of a read from a victim slot.
-    pub(crate) fn arrived(&mut self, result: io::Result<Done>) {
-        self.cleaner.arrived(result);
+    pub(crate) fn complete_read(&mut self, result: io::Result<Done>) {
+        self.cleaner.complete_read(result);
     }
 
     /// Records that batch `id` is durable at `location`.
@@ -112,18 +112,18 @@ impl Cleaning {
     /// the total written to the log, and `is_starved` means that slots are short.
     pub(crate) fn is_due(&mut self, now_us: u64, written_bytes: u64, is_starved: bool) -> bool {
         self.urgency = if is_starved { Urgency::Full } else { Urgency::Steady };
-        if is_starved && now_us >= self.look_due_us {
+        if is_starved && now_us >= self.search_due_us {
             // Deletes create victims while writing almost nothing to the log, so search on a timer.
-            self.is_worth_a_look = true;
-            self.look_due_us = now_us.saturating_add(FULL_LOOK_US);
+            self.needs_search = true;
+            self.search_due_us = now_us.saturating_add(FULL_SEARCH_US);
         }
-        self.pace.earn(now_us, written_bytes);
+        self.limiter.earn(now_us, written_bytes);
         if self.cleaner.is_running() {
             return self.is_busy();
         }
-        let since = written_bytes - self.looked_bytes;
-        self.is_worth_a_look |= since >= self.slot_bytes / LOOKS_PER_SLOT;
-        self.is_on() && self.is_worth_a_look
+        let since = written_bytes - self.searched_at_bytes;
+        self.needs_search |= since >= self.slot_bytes / SEARCHES_PER_SLOT;
+        self.is_on() && self.needs_search
     }
 
     /// Runs one step of the current run, or searches for victims if there is no run.
@@ -131,7 +131,7 @@ impl Cleaning {
     /// Requires: `is_due` returned true.
     pub(crate) fn work(&mut self, index: &mut dyn ValueIndex, context: &mut CleanContext<'_>) {
         if !self.cleaner.is_running() {
-            return self.look(index, context);
+            return self.search_victims(index, context);
         }
         match self.cleaner.step(index) {
             None => {}
@@ -141,26 +141,26 @@ impl Cleaning {
                 let op = Op::Read { file, offset, buf };
                 context.disk.submit(Class::Cleaning, Owner::Cleaner(slot).tag(), op);
             }
-            Some(Request::Looked(bytes)) => self.pace.looked(bytes),
+            Some(Request::Scanned(bytes)) => self.limiter.record_scan(bytes),
             Some(Request::Append(mut batch)) => {
-                self.pace.spend(batch.len());
+                self.limiter.spend(batch.len());
                 let id = context.values.append(ValuesOwner::Cleaner, batch.take());
                 self.cleaner.appended(id);
             }
-            Some(Request::Settle(id)) => {
-                context.values.settle(ValuesOwner::Cleaner, id, context.shown);
+            Some(Request::Commit(id)) => {
+                context.values.commit(ValuesOwner::Cleaner, id, context.capture_seq);
             }
             Some(Request::End { victims }) => {
-                hold(context.slots, &victims, SlotTable::end_read);
-                self.is_worth_a_look = true;
+                for_each_victim(context.slots, &victims, SlotTable::end_read);
+                self.needs_search = true;
             }
         }
     }
 
     /// Begins a run if the eligible slots contain too much dead data.
-    fn look(&mut self, index: &dyn ValueIndex, context: &mut CleanContext<'_>) {
-        (self.is_worth_a_look, self.looked_bytes) = (false, context.written_bytes);
-        let candidates = context.slots.held().filter(|(slot, _)| !self.cleaner.spares(*slot));
+    fn search_victims(&mut self, index: &dyn ValueIndex, context: &mut CleanContext<'_>) {
+        (self.needs_search, self.searched_at_bytes) = (false, context.written_bytes);
+        let candidates = context.slots.held().filter(|(slot, _)| !self.cleaner.skips(*slot));
         let candidates = candidates.map(|(slot, since)| Candidate {
             slot,
             live_bytes: index.live_bytes(slot),
@@ -175,15 +175,15 @@ impl Cleaning {
             return;
         }
         let live = victims.iter().map(|slot| index.live_bytes(*slot)).sum();
-        self.pace.begin(live, victims.len() as u64 * self.slot_bytes);
-        hold(context.slots, &victims, SlotTable::begin_read);
+        self.limiter.begin(live, victims.len() as u64 * self.slot_bytes);
+        for_each_victim(context.slots, &victims, SlotTable::begin_read);
         self.cleaner.begin(victims);
     }
 }
 
 /// Applies `change` (`begin_read` or `end_read`) to each victim. Victims count as being read for
 /// the whole run, which prevents their reuse.
-fn hold(slots: &mut SlotTable, victims: &[u32], change: fn(&mut SlotTable, u32)) {
+fn for_each_victim(slots: &mut SlotTable, victims: &[u32], change: fn(&mut SlotTable, u32)) {
     for slot in victims {
         change(slots, *slot);
     }

@@ -9,20 +9,20 @@
 //! active. Scanning the victims takes less time than writers need to fill half of the space that
 //! the victims free.
 
-use super::LOOK_BYTES;
+use super::SCAN_BYTES;
 
 /// Maximum accumulated copy credit, which bounds the burst after a pause.
 const CREDIT_BYTES_MAX: u64 = 4 << 20;
 /// Maximum bytes copied per byte written.
 const RATIO_MAX: u64 = 8;
 
-/// Scan credit earned per byte written and, for `LOOKS_PER_COPIED`, per byte of copy credit.
-const LOOKS_PER_WRITTEN: u64 = 2;
-const LOOKS_PER_COPIED: u64 = 4;
+/// Scan credit earned per byte written and, for `SCANNED_PER_COPIED`, per byte of copy credit.
+const SCANNED_PER_WRITTEN: u64 = 2;
+const SCANNED_PER_COPIED: u64 = 4;
 /// Maximum accumulated scan credit.
-const LOOK_CREDIT_BYTES_MAX: u64 = 1 << 20;
+const SCAN_CREDIT_BYTES_MAX: u64 = 1 << 20;
 /// After this long without a write, scanning is not rate-limited.
-const CALM_US: u64 = 10_000;
+const IDLE_US: u64 = 10_000;
 
 /// How urgently garbage collection must free slots.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -36,26 +36,26 @@ pub(crate) enum Urgency {
 
 /// Token buckets for the garbage collector's copying and scanning.
 #[derive(Debug)]
-pub(crate) struct Pace {
+pub(crate) struct RateLimiter {
     /// Base copy rate, which applies even without writes.
     bytes_per_second: u64,
     credit_bytes: u64,
-    look_credit_bytes: u64,
+    scan_credit_bytes: u64,
     /// When the log will count as idle; `None` if it already does.
-    calm_from_us: Option<u64>,
+    idle_from_us: Option<u64>,
     seen_us: u64,
     seen_bytes: u64,
     /// The (live, dead) bytes of the current run's victim slots.
     victims: (u64, u64),
 }
 
-impl Pace {
-    pub(crate) fn new(bytes_per_second: u64) -> Pace {
-        Pace {
+impl RateLimiter {
+    pub(crate) fn new(bytes_per_second: u64) -> RateLimiter {
+        RateLimiter {
             bytes_per_second,
             credit_bytes: 0,
-            look_credit_bytes: 0,
-            calm_from_us: None,
+            scan_credit_bytes: 0,
+            idle_from_us: None,
             seen_us: 0,
             seen_bytes: 0,
             victims: (0, 1),
@@ -77,15 +77,15 @@ impl Pace {
         let by_writes = u128::from(written) * 2 * u128::from(live) / u128::from(dead);
         let by_writes = by_writes.min(u128::from(written) * u128::from(RATIO_MAX));
         let earned = u64::try_from(by_time + by_writes).unwrap_or(u64::MAX);
-        let calm_from_us =
-            if written > 0 { Some(now_us.saturating_add(CALM_US)) } else { self.calm_from_us };
-        self.calm_from_us = calm_from_us.filter(|from_us| now_us < *from_us);
+        let idle_from_us =
+            if written > 0 { Some(now_us.saturating_add(IDLE_US)) } else { self.idle_from_us };
+        self.idle_from_us = idle_from_us.filter(|from_us| now_us < *from_us);
         if earned > 0 || written > 0 {
-            let looks = written
-                .saturating_mul(LOOKS_PER_WRITTEN)
-                .saturating_add(earned.saturating_mul(LOOKS_PER_COPIED));
-            self.look_credit_bytes =
-                self.look_credit_bytes.saturating_add(looks).min(LOOK_CREDIT_BYTES_MAX);
+            let scan_bytes = written
+                .saturating_mul(SCANNED_PER_WRITTEN)
+                .saturating_add(earned.saturating_mul(SCANNED_PER_COPIED));
+            self.scan_credit_bytes =
+                self.scan_credit_bytes.saturating_add(scan_bytes).min(SCAN_CREDIT_BYTES_MAX);
             self.credit_bytes = self.credit_bytes.saturating_add(earned).min(CREDIT_BYTES_MAX);
             (self.seen_us, self.seen_bytes) = (now_us, written_bytes);
         }
@@ -99,19 +99,19 @@ impl Pace {
         self.credit_bytes = self.credit_bytes.saturating_sub(bytes as u64);
     }
 
-    pub(crate) fn may_look(&self, urgency: Urgency) -> bool {
+    pub(crate) fn may_scan(&self, urgency: Urgency) -> bool {
         urgency == Urgency::Full
-            || self.calm_from_us.is_none()
-            || self.look_credit_bytes >= LOOK_BYTES as u64
+            || self.idle_from_us.is_none()
+            || self.scan_credit_bytes >= SCAN_BYTES as u64
     }
 
-    pub(crate) fn looked(&mut self, bytes: usize) {
-        self.look_credit_bytes = self.look_credit_bytes.saturating_sub(bytes as u64);
+    pub(crate) fn record_scan(&mut self, bytes: usize) {
+        self.scan_credit_bytes = self.scan_credit_bytes.saturating_sub(bytes as u64);
     }
 
     /// When the log will count as idle, which lifts the limit on scanning.
-    pub(crate) fn calm_from_us(&self) -> Option<u64> {
-        self.calm_from_us
+    pub(crate) fn idle_from_us(&self) -> Option<u64> {
+        self.idle_from_us
     }
 
     /// When the base rate alone will have earned credit for `bytes`; `None` if the base rate is 0.
@@ -130,62 +130,62 @@ mod tests {
 
     #[test]
     fn writes_earn_twice_the_break_even_credit() {
-        let mut pace = Pace::new(0);
-        pace.begin(50, 100);
-        pace.earn(10, 1_000_000);
-        assert!(pace.may_spend(Urgency::Steady, 2_000_000));
-        assert!(!pace.may_spend(Urgency::Steady, 2_000_001));
-        pace.spend(2_000_000);
-        pace.begin(20, 100);
-        pace.earn(20, 2_000_000);
-        assert!(pace.may_spend(Urgency::Steady, 500_000));
-        assert!(!pace.may_spend(Urgency::Steady, 500_001));
-        assert!(pace.may_spend(Urgency::Full, usize::MAX));
-        assert_eq!(pace.next_due_us(1 << 20), None);
+        let mut limiter = RateLimiter::new(0);
+        limiter.begin(50, 100);
+        limiter.earn(10, 1_000_000);
+        assert!(limiter.may_spend(Urgency::Steady, 2_000_000));
+        assert!(!limiter.may_spend(Urgency::Steady, 2_000_001));
+        limiter.spend(2_000_000);
+        limiter.begin(20, 100);
+        limiter.earn(20, 2_000_000);
+        assert!(limiter.may_spend(Urgency::Steady, 500_000));
+        assert!(!limiter.may_spend(Urgency::Steady, 500_001));
+        assert!(limiter.may_spend(Urgency::Full, usize::MAX));
+        assert_eq!(limiter.next_due_us(1 << 20), None);
     }
 
     #[test]
     fn time_earns_credit_up_to_the_cap() {
-        let mut pace = Pace::new(1 << 20);
-        pace.earn(500_000, 0);
-        assert!(!pace.may_spend(Urgency::Steady, 1 << 20));
-        assert_eq!(pace.next_due_us(1 << 20), Some(1_000_000));
-        pace.earn(1_000_000, 0);
-        assert!(pace.may_spend(Urgency::Steady, 1 << 20));
-        pace.earn(1 << 40, 0);
-        assert!(!pace.may_spend(Urgency::Steady, (4 << 20) + 1));
+        let mut limiter = RateLimiter::new(1 << 20);
+        limiter.earn(500_000, 0);
+        assert!(!limiter.may_spend(Urgency::Steady, 1 << 20));
+        assert_eq!(limiter.next_due_us(1 << 20), Some(1_000_000));
+        limiter.earn(1_000_000, 0);
+        assert!(limiter.may_spend(Urgency::Steady, 1 << 20));
+        limiter.earn(1 << 40, 0);
+        assert!(!limiter.may_spend(Urgency::Steady, (4 << 20) + 1));
     }
 
     /// Regression: victims were scanned at full CPU speed, which delayed requests by 100 ms.
     #[test]
     fn scanning_is_limited_only_while_writes_are_active() {
-        let mut pace = Pace::new(0);
-        pace.begin(0, 100);
-        assert!(pace.may_look(Urgency::Steady));
-        pace.earn(1_000, LOOK_BYTES as u64);
-        for _ in 0..LOOKS_PER_WRITTEN {
-            assert!(pace.may_look(Urgency::Steady));
-            pace.looked(LOOK_BYTES);
+        let mut limiter = RateLimiter::new(0);
+        limiter.begin(0, 100);
+        assert!(limiter.may_scan(Urgency::Steady));
+        limiter.earn(1_000, SCAN_BYTES as u64);
+        for _ in 0..SCANNED_PER_WRITTEN {
+            assert!(limiter.may_scan(Urgency::Steady));
+            limiter.record_scan(SCAN_BYTES);
         }
-        pace.earn(10_999, LOOK_BYTES as u64);
-        assert!(!pace.may_look(Urgency::Steady) && pace.may_look(Urgency::Full));
-        assert_eq!(pace.calm_from_us(), Some(11_000));
-        pace.earn(11_000, LOOK_BYTES as u64);
-        assert!(pace.may_look(Urgency::Steady));
+        limiter.earn(10_999, SCAN_BYTES as u64);
+        assert!(!limiter.may_scan(Urgency::Steady) && limiter.may_scan(Urgency::Full));
+        assert_eq!(limiter.idle_from_us(), Some(11_000));
+        limiter.earn(11_000, SCAN_BYTES as u64);
+        assert!(limiter.may_scan(Urgency::Steady));
     }
 
     #[test]
     fn fractional_credit_accumulates() {
-        let mut pace = Pace::new(1_000);
-        (0..=10_000).for_each(|now_us| pace.earn(now_us, 0));
-        assert!(pace.may_spend(Urgency::Steady, 10));
+        let mut limiter = RateLimiter::new(1_000);
+        (0..=10_000).for_each(|now_us| limiter.earn(now_us, 0));
+        assert!(limiter.may_spend(Urgency::Steady, 10));
     }
 
     #[test]
     fn copy_ratio_is_capped_for_nearly_full_victims() {
-        let mut pace = Pace::new(0);
-        pace.begin(100, 100);
-        pace.earn(1, 1_000);
-        assert!(!pace.may_spend(Urgency::Steady, 8_001));
+        let mut limiter = RateLimiter::new(0);
+        limiter.begin(100, 100);
+        limiter.earn(1, 1_000);
+        assert!(!limiter.may_spend(Urgency::Steady, 8_001));
     }
 }

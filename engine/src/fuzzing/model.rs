@@ -18,8 +18,8 @@ use crate::values::cleaner::ValueIndex;
 pub(super) const KEY_BYTES: usize = 16;
 /// One in this many entries overwrites a cold cell.
 const COLD_EVERY: u64 = 4;
-const COLD_DRAWERS: u64 = 7;
-const HOT_DRAWERS: u64 = 2;
+const COLD_CELLS: u64 = 7;
+const HOT_CELLS: u64 = 2;
 
 /// A live value and its location.
 #[derive(Clone, Debug)]
@@ -46,31 +46,31 @@ impl Value {
 
 /// The model state after applying the log up to one entry.
 #[derive(Clone, Default, Debug)]
-pub(super) struct Cabinet {
+pub(super) struct ModelState {
     /// Index of the last applied entry.
     pub(super) applied: u64,
-    drawers: BTreeMap<u64, Value>,
+    cells: BTreeMap<u64, Value>,
 }
 
-impl Cabinet {
+impl ModelState {
     /// The state of a peer's snapshot at index `applied`, whose `values` have local locations.
-    pub(super) fn of_snapshot(applied: u64, values: Vec<Value>) -> Cabinet {
-        Cabinet { applied, drawers: (HOT_DRAWERS..).zip(values).collect() }
+    pub(super) fn of_snapshot(applied: u64, values: Vec<Value>) -> ModelState {
+        ModelState { applied, cells: (HOT_CELLS..).zip(values).collect() }
     }
 
     /// Applies the next entry. An empty value clears the entry's cell.
     pub(super) fn apply(&mut self, location: Location, payload: &Bytes) {
         self.applied += 1;
-        let drawer = drawer_of(self.applied);
+        let cell = cell_of(self.applied);
         match Value::of(location, payload) {
-            Some(value) => self.drawers.insert(drawer, value),
-            None => self.drawers.remove(&drawer),
+            Some(value) => self.cells.insert(cell, value),
+            None => self.cells.remove(&cell),
         };
     }
 
     /// The live values.
     pub(super) fn values(&self) -> impl Iterator<Item = &Value> {
-        self.drawers.values()
+        self.cells.values()
     }
 
     /// The slots that hold a live value.
@@ -79,15 +79,15 @@ impl Cabinet {
     }
 }
 
-fn drawer_of(index: u64) -> u64 {
+fn cell_of(index: u64) -> u64 {
     if index.is_multiple_of(COLD_EVERY) {
-        HOT_DRAWERS + index / COLD_EVERY % COLD_DRAWERS
+        HOT_CELLS + index / COLD_EVERY % COLD_CELLS
     } else {
-        index % HOT_DRAWERS
+        index % HOT_CELLS
     }
 }
 
-impl ValueIndex for Cabinet {
+impl ValueIndex for ModelState {
     fn live_bytes(&self, slot: u32) -> u64 {
         let there = self.values().filter(|value| value.wanted.location.slot() == slot);
         there.map(|value| value_footprint(KEY_BYTES, value.bytes.len()) as u64).sum()
@@ -100,18 +100,18 @@ impl ValueIndex for Cabinet {
     }
 
     fn is_live(&self, key: &[u8], at: Location, checksum: u32) -> bool {
-        self.values().any(|value| is_it(value, key, at, checksum))
+        self.values().any(|value| is_match(value, key, at, checksum))
     }
 
     fn relocate(&mut self, key: &[u8], from: Location, to: Location, checksum: u32) {
-        let live = self.drawers.values_mut().find(|value| is_it(value, key, from, checksum));
+        let live = self.cells.values_mut().find(|value| is_match(value, key, from, checksum));
         if let Some(value) = live {
             value.wanted.location = to;
         }
     }
 }
 
-fn is_it(value: &Value, key: &[u8], at: Location, checksum: u32) -> bool {
+fn is_match(value: &Value, key: &[u8], at: Location, checksum: u32) -> bool {
     let Wanted { location, key: known, checksum: of_value, .. } = &value.wanted;
     *location == at && *of_value == checksum && known == key
 }

@@ -23,11 +23,11 @@ use crate::mutant::{self, Mutant};
 use crate::types::{CheckpointInfo, Position, ValueSlots};
 
 /// Number of checkpoints that are retained even without pins or readers.
-pub(crate) const KEPT_COUNT: usize = 2;
+pub(crate) const RETAINED_COUNT: usize = 2;
 
 /// A durable, verified checkpoint, open for reading.
 #[derive(Clone, Debug)]
-pub(crate) struct Kept {
+pub(crate) struct CheckpointFile {
     info: CheckpointInfo,
     salt: u64,
     file: FileId,
@@ -35,15 +35,20 @@ pub(crate) struct Kept {
     slots: Vec<u32>,
     /// Capture number of the checkpointed state (see [`ValueSlots`]); 0 if the checkpoint predates
     /// the open.
-    shown: u64,
+    capture_seq: u64,
     pins: u32,
     readers: u32,
 }
 
-impl Kept {
-    pub(crate) fn new(info: CheckpointInfo, salt: u64, file: FileId, slots: ValueSlots) -> Kept {
-        let ValueSlots { slots, shown } = slots;
-        Kept { info, salt, file, slots, shown, pins: 0, readers: 0 }
+impl CheckpointFile {
+    pub(crate) fn new(
+        info: CheckpointInfo,
+        salt: u64,
+        file: FileId,
+        slots: ValueSlots,
+    ) -> CheckpointFile {
+        let ValueSlots { slots, capture_seq } = slots;
+        CheckpointFile { info, salt, file, slots, capture_seq, pins: 0, readers: 0 }
     }
 
     /// The slots that hold this checkpoint's values.
@@ -52,8 +57,8 @@ impl Kept {
     }
 
     /// Capture number of the checkpointed state; see [`ValueSlots`].
-    pub(crate) fn shown(&self) -> u64 {
-        self.shown
+    pub(crate) fn capture_seq(&self) -> u64 {
+        self.capture_seq
     }
 
     pub(crate) fn info(&self) -> CheckpointInfo {
@@ -81,7 +86,7 @@ enum Removal {
     Remove(String),
     RemovePart(String),
     /// Syncs the directory, which makes the unlinking of snapshot parts durable.
-    ForgetParts,
+    SyncPartRemoval,
     Shrink(FileId, u64),
     Close(FileId),
 }
@@ -92,17 +97,17 @@ const SHRINK_BYTES: u64 = 8 << 20;
 /// The retained checkpoints, newest first, and the pending deletions.
 #[derive(Debug, Default)]
 pub(crate) struct Retained {
-    kept: Vec<Kept>,
+    kept: Vec<CheckpointFile>,
     infos: Vec<CheckpointInfo>,
     /// The parts of one incoming snapshot, in order.
-    parts: Vec<Kept>,
+    parts: Vec<CheckpointFile>,
     /// Slots referenced by snapshot parts whose deletion is not durable yet.
-    parting: BTreeSet<u32>,
+    deleting_part_slots: BTreeSet<u32>,
     removals: VecDeque<Removal>,
     /// The deletion step in flight.
     removing: Option<Removal>,
     /// Deletion steps that failed on a full file system. They are retried at `retry_at_us`.
-    refused: VecDeque<Removal>,
+    failed: VecDeque<Removal>,
     retry_at_us: u64,
     has_changed: bool,
 }
@@ -110,9 +115,9 @@ pub(crate) struct Retained {
 impl Retained {
     /// Requires: `kept` is sorted newest first. `parts` are in order and belong to one snapshot,
     /// which is newer than every checkpoint.
-    pub(crate) fn new(kept: Vec<Kept>, parts: Vec<Kept>) -> Retained {
+    pub(crate) fn new(kept: Vec<CheckpointFile>, parts: Vec<CheckpointFile>) -> Retained {
         let mut retained = Retained { kept, parts, ..Retained::default() };
-        retained.list();
+        retained.refresh_infos();
         retained
     }
 
@@ -126,41 +131,45 @@ impl Retained {
 
     /// The position up to which the log can be purged: every retained checkpoint contains these
     /// entries and none retains them in the log. `None` with fewer than two checkpoints.
-    pub(crate) fn covered(&self) -> Option<Position> {
+    pub(crate) fn purgeable_upto(&self) -> Option<Position> {
         if mutant::is(Mutant::SlotFreedEarly) {
             return self.newest().map(|info| info.keeps_after);
         }
-        self.infos.last().filter(|_| self.infos.len() >= KEPT_COUNT).map(|info| info.keeps_after)
+        self.infos
+            .last()
+            .filter(|_| self.infos.len() >= RETAINED_COUNT)
+            .map(|info| info.keeps_after)
     }
 
     /// The lowest capture number of the retained checkpoints, or `None` with fewer than two.
-    pub(crate) fn oldest_shown(&self) -> Option<u64> {
-        let oldest = self.kept.iter().map(|kept| kept.shown).min();
-        oldest.filter(|_| self.kept.len() >= KEPT_COUNT)
+    pub(crate) fn oldest_capture_seq(&self) -> Option<u64> {
+        let oldest = self.kept.iter().map(|kept| kept.capture_seq).min();
+        oldest.filter(|_| self.kept.len() >= RETAINED_COUNT)
     }
 
     /// The slots that hold values of a retained checkpoint or a snapshot part.
     pub(crate) fn slots(&self) -> BTreeSet<u32> {
-        let named = self.kept.iter().chain(&self.parts).flat_map(|kept| kept.slots.iter().copied());
-        named.chain(self.parting.iter().copied()).collect()
+        let referenced =
+            self.kept.iter().chain(&self.parts).flat_map(|kept| kept.slots.iter().copied());
+        referenced.chain(self.deleting_part_slots.iter().copied()).collect()
     }
 
     /// The parts of the snapshot that is being received.
-    pub(crate) fn parts(&self) -> &[Kept] {
+    pub(crate) fn parts(&self) -> &[CheckpointFile] {
         &self.parts
     }
 
     /// Records the next snapshot part, which has become durable.
-    pub(crate) fn add_part(&mut self, part: Kept) {
+    pub(crate) fn add_part(&mut self, part: CheckpointFile) {
         assert!(self.parts.first().is_none_or(|first| first.info.at == part.info.at));
         self.parts.push(part);
     }
 
     /// Whether snapshot parts are being deleted. Their file names must not be reused until that
     /// finishes.
-    pub(crate) fn is_parting(&self) -> bool {
-        let mut steps = self.removals.iter().chain(&self.refused).chain(&self.removing);
-        steps.any(|removal| matches!(removal, Removal::ForgetParts))
+    pub(crate) fn is_deleting_parts(&self) -> bool {
+        let mut steps = self.removals.iter().chain(&self.failed).chain(&self.removing);
+        steps.any(|removal| matches!(removal, Removal::SyncPartRemoval))
     }
 
     /// Schedules all snapshot parts for deletion.
@@ -171,37 +180,37 @@ impl Retained {
         }
         for (number, part) in (0..).zip(&parts) {
             self.removals.push_back(Removal::RemovePart(part_path(part.info.at.index, number)));
-            self.parting.extend(&part.slots);
+            self.deleting_part_slots.extend(&part.slots);
         }
-        self.removals.push_back(Removal::ForgetParts);
-        for Kept { info, file, .. } in parts {
-            self.give_back(info, file);
+        self.removals.push_back(Removal::SyncPartRemoval);
+        for CheckpointFile { info, file, .. } in parts {
+            self.schedule_truncation(info, file);
         }
     }
 
-    pub(crate) fn find(&self, index: u64) -> Option<&Kept> {
+    pub(crate) fn find(&self, index: u64) -> Option<&CheckpointFile> {
         self.kept.iter().find(|kept| kept.info.at.index == index)
     }
 
     /// The oldest checkpoint at or after `index`.
-    pub(crate) fn first_from(&self, index: u64) -> Option<&Kept> {
+    pub(crate) fn first_from(&self, index: u64) -> Option<&CheckpointFile> {
         self.kept.iter().rev().find(|kept| kept.info.at.index >= index)
     }
 
-    fn find_mut(&mut self, index: u64) -> Option<&mut Kept> {
+    fn find_mut(&mut self, index: u64) -> Option<&mut CheckpointFile> {
         self.kept.iter_mut().find(|kept| kept.info.at.index == index)
     }
 
     /// Adds a durable checkpoint and deletes those that it supersedes.
     ///
     /// Requires: the checkpoint is newer than all others.
-    pub(crate) fn publish(&mut self, kept: Kept) {
+    pub(crate) fn publish(&mut self, kept: CheckpointFile) {
         assert!(self.newest().is_none_or(|newest| newest.at.index < kept.info.at.index));
         // The oldest checkpoint determines the log start, so a newer one cannot retain more of the
         // log.
         assert!(self.newest().is_none_or(|newest| newest.keeps_after <= kept.info.keeps_after));
         self.kept.insert(0, kept);
-        self.collect();
+        self.remove_superseded();
     }
 
     pub(crate) fn pin(&mut self, index: u64) -> Option<CheckpointInfo> {
@@ -215,12 +224,12 @@ impl Retained {
             assert!(kept.pins > 0, "checkpoint {index} is not pinned");
             kept.pins -= 1;
         }
-        self.collect();
+        self.remove_superseded();
     }
 
     /// The oldest pinned checkpoint. The log and slots that it needs are not freed until it is
     /// unpinned.
-    pub(crate) fn pinned(&self) -> Option<&Kept> {
+    pub(crate) fn pinned(&self) -> Option<&CheckpointFile> {
         self.kept.iter().rev().find(|kept| kept.pins > 0)
     }
 
@@ -231,26 +240,26 @@ impl Retained {
     }
 
     pub(crate) fn begin_read(&mut self, index: u64) {
-        self.find_mut(index).expect("a read is begun of a kept checkpoint").readers += 1;
+        self.find_mut(index).expect("only a retained checkpoint is read").readers += 1;
     }
 
     pub(crate) fn end_read(&mut self, index: u64) {
-        self.find_mut(index).expect("a checkpoint stays while it is read").readers -= 1;
-        self.collect();
+        self.find_mut(index).expect("a checkpoint is retained during a read").readers -= 1;
+        self.remove_superseded();
     }
 
     /// Deletes a checkpoint that was never published.
-    pub(crate) fn discard(&mut self, kept: &Kept) {
+    pub(crate) fn discard(&mut self, kept: &CheckpointFile) {
         self.remove(kept.info, kept.file);
     }
 
     fn remove(&mut self, info: CheckpointInfo, file: FileId) {
         self.removals.push_back(Removal::Remove(checkpoint_path(info.at.index)));
-        self.give_back(info, file);
+        self.schedule_truncation(info, file);
     }
 
     /// Schedules the gradual truncation and closing of an unlinked file.
-    fn give_back(&mut self, info: CheckpointInfo, file: FileId) {
+    fn schedule_truncation(&mut self, info: CheckpointInfo, file: FileId) {
         let mut bytes = file_bytes_of(info.stored_bytes()).unwrap_or(0);
         while bytes > SHRINK_BYTES {
             bytes = (bytes - 1) / SHRINK_BYTES * SHRINK_BYTES;
@@ -259,16 +268,16 @@ impl Retained {
         self.removals.push_back(Removal::Close(file));
     }
 
-    fn collect(&mut self) {
+    fn remove_superseded(&mut self) {
         let (kept, gone): (Vec<_>, Vec<_>) = std::mem::take(&mut self.kept)
             .into_iter()
             .enumerate()
-            .partition(|(at, kept)| *at < KEPT_COUNT || kept.is_read());
+            .partition(|(at, kept)| *at < RETAINED_COUNT || kept.is_read());
         self.kept = kept.into_iter().map(|(_, kept)| kept).collect();
-        for (_, Kept { info, file, .. }) in gone {
+        for (_, CheckpointFile { info, file, .. }) in gone {
             self.remove(info, file);
         }
-        self.list();
+        self.refresh_infos();
     }
 
     /// Whether the retained checkpoints or parts may have changed since the last call.
@@ -276,7 +285,7 @@ impl Retained {
         std::mem::take(&mut self.has_changed)
     }
 
-    fn list(&mut self) {
+    fn refresh_infos(&mut self) {
         self.has_changed = true;
         self.infos = self.kept.iter().map(|kept| kept.info).collect();
     }
@@ -289,13 +298,13 @@ impl Retained {
     /// When [`Retained::advance`] should retry failed deletions; `None` while a deletion is in
     /// progress.
     pub(crate) fn next_due_us(&self) -> Option<u64> {
-        (!self.is_removing() && !self.refused.is_empty()).then_some(self.retry_at_us)
+        (!self.is_removing() && !self.failed.is_empty()).then_some(self.retry_at_us)
     }
 
     /// Submits the next deletion step.
     pub(crate) fn advance(&mut self, now_us: u64, disk: &mut dyn Disk) {
         if self.next_due_us().is_some_and(|due_us| due_us <= now_us) {
-            self.removals = std::mem::take(&mut self.refused);
+            self.removals = std::mem::take(&mut self.failed);
         }
         if self.removing.is_some() {
             return;
@@ -305,7 +314,7 @@ impl Retained {
             Some(Removal::Remove(path) | Removal::RemovePart(path)) => {
                 Op::Remove { path: path.clone() }
             }
-            Some(Removal::ForgetParts) => Op::SyncDir { path: CHECKPOINT_DIR.to_owned() },
+            Some(Removal::SyncPartRemoval) => Op::SyncDir { path: CHECKPOINT_DIR.to_owned() },
             Some(Removal::Shrink(file, bytes)) => Op::Allocate { file: *file, bytes: *bytes },
             Some(Removal::Close(file)) => Op::Close { file: *file },
             None => return,
@@ -318,22 +327,22 @@ impl Retained {
     /// Some file systems need free space to unlink or truncate a file. A failed unlink is retried
     /// later, which also frees the blocks. A failed directory sync is fatal, like any failed sync.
     pub(crate) fn complete(&mut self, now_us: u64, result: io::Result<Done>) -> Result<(), Fault> {
-        let removal = self.removing.take().expect("a step is under way");
+        let removal = self.removing.take().expect("a deletion step is in flight");
         let is_part = |removal: &Removal| matches!(removal, Removal::RemovePart(_));
         match (removal, result) {
             // Parts that are not unlinked yet would reappear after a restart and reference slots
             // that have been reused.
-            (removal @ Removal::ForgetParts, Ok(_)) if self.refused.iter().any(is_part) => {
-                self.refuse(now_us, removal);
+            (removal @ Removal::SyncPartRemoval, Ok(_)) if self.failed.iter().any(is_part) => {
+                self.retry_later(now_us, removal);
             }
-            (Removal::ForgetParts, Ok(_)) => {
-                self.parting.clear();
+            (Removal::SyncPartRemoval, Ok(_)) => {
+                self.deleting_part_slots.clear();
                 self.has_changed = true;
             }
             (removal @ (Removal::Remove(_) | Removal::RemovePart(_)), Err(error))
                 if is_full(&error) =>
             {
-                self.refuse(now_us, removal);
+                self.retry_later(now_us, removal);
             }
             (Removal::Remove(_) | Removal::RemovePart(_), Err(error))
                 if error.kind() == io::ErrorKind::NotFound => {}
@@ -346,8 +355,8 @@ impl Retained {
         Ok(())
     }
 
-    fn refuse(&mut self, now_us: u64, removal: Removal) {
-        self.refused.push_back(removal);
+    fn retry_later(&mut self, now_us: u64, removal: Removal) {
+        self.failed.push_back(removal);
         self.retry_at_us = now_us.saturating_add(RETRY_US);
     }
 }
@@ -357,7 +366,7 @@ mod tests {
     use super::*;
     use crate::disk::simulated::{SimDisk, SimFaults};
 
-    fn part(slots: Vec<u32>) -> Kept {
+    fn part(slots: Vec<u32>) -> CheckpointFile {
         let at = Position { index: 9, term: 1 };
         let (keeps_after, slots_count) = (at, 1);
         let info = CheckpointInfo {
@@ -368,7 +377,7 @@ mod tests {
             durable_seq: 1,
             slots_count,
         };
-        Kept::new(info, 0, FileId(7), ValueSlots { slots, shown: 0 })
+        CheckpointFile::new(info, 0, FileId(7), ValueSlots { slots, capture_seq: 0 })
     }
 
     /// Starts the next deletion step, if one is due, and returns whether it unlinks a part.
@@ -388,13 +397,13 @@ mod tests {
             let result = if is_name { full() } else { Ok(Done::Nothing) };
             retained.complete(0, result).unwrap();
         }
-        assert!(retained.is_parting());
+        assert!(retained.is_deleting_parts());
         assert_eq!(retained.slots(), BTreeSet::from([4]));
         assert_eq!(retained.next_due_us(), Some(RETRY_US));
         while step(&mut retained, RETRY_US).is_some() {
             retained.complete(RETRY_US, Ok(Done::Nothing)).unwrap();
         }
-        assert!(!retained.is_parting());
+        assert!(!retained.is_deleting_parts());
         assert_eq!((retained.slots(), retained.next_due_us()), (BTreeSet::new(), None));
     }
 

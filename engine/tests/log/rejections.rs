@@ -14,7 +14,7 @@ fn world() -> World {
 }
 
 /// Expects the open to fail without changing any file, and returns the error.
-fn refused(world: &mut World) -> OpenError {
+fn expect_rejected(world: &mut World) -> OpenError {
     let before: Vec<_> = world.disk.files().into_iter().collect();
     let bytes: Vec<_> = before.iter().map(|path| world.disk.read_file(path)).collect();
     let error = world.try_open().expect_err("this directory is refused");
@@ -29,7 +29,7 @@ fn refused(world: &mut World) -> OpenError {
 fn slots_without_meta_are_rejected() {
     let mut world = world();
     world.disk.remove_file("META");
-    let error = refused(&mut world);
+    let error = expect_rejected(&mut world);
     assert!(matches!(error, OpenError::MetaMissing { .. }), "{error}");
 }
 
@@ -38,11 +38,11 @@ fn meta_with_both_copies_corrupt_is_rejected() {
     let mut world = world();
     world.disk.flip_bit("META", 40 * 8);
     world.disk.flip_bit("META", (4096 + 40) * 8);
-    let error = refused(&mut world);
+    let error = expect_rejected(&mut world);
     assert!(matches!(error, OpenError::MetaDamaged { check: Check::HeaderChecksum, .. }));
     for other in [&b"#!/bin/sh\n"[..], b""] {
         world.disk.write_file("META", other);
-        assert!(matches!(refused(&mut world), OpenError::MetaDamaged { .. }));
+        assert!(matches!(expect_rejected(&mut world), OpenError::MetaDamaged { .. }));
     }
 }
 
@@ -51,14 +51,14 @@ fn meta_with_both_copies_corrupt_is_rejected() {
 #[test]
 fn corrupt_meta_is_repaired_from_second_copy() {
     let mut world = world();
-    let sound = world.disk.read_file("META").unwrap();
+    let intact = world.disk.read_file("META").unwrap();
     for byte in [3, 10, 40, 4096 + 40] {
         world.disk.flip_bit("META", byte * 8);
         let looked = engine::verify(world.disk.handle(), Path::new("data")).unwrap();
         assert_eq!(looked.damaged.len(), 1, "byte {byte}");
         let recovered = world.open_and_check("from the second copy");
         assert!(recovered.report.meta_damage.is_some(), "byte {byte}");
-        assert_eq!(world.disk.read_file("META").unwrap(), sound, "byte {byte}");
+        assert_eq!(world.disk.read_file("META").unwrap(), intact, "byte {byte}");
         assert_eq!(world.open_and_check("whole again").report.meta_damage, None);
     }
 }
@@ -80,17 +80,20 @@ fn wrong_node_or_slot_size_is_rejected() {
 #[test]
 fn missing_or_truncated_slot_is_rejected() {
     let mut world = world();
-    let sound = world.disk.snapshot();
+    let intact = world.disk.snapshot();
     world.disk.remove_file("seg/00000000.seg");
-    assert!(matches!(refused(&mut world), OpenError::SlotMissing { slot: 0, .. }));
-    world.disk.restore(&sound);
+    assert!(matches!(expect_rejected(&mut world), OpenError::SlotMissing { slot: 0, .. }));
+    world.disk.restore(&intact);
     world.disk.set_len("seg/00000000.seg", 4096);
-    assert!(matches!(refused(&mut world), OpenError::SlotLength { slot: 0, found: 4096, .. }));
-    world.disk.restore(&sound);
+    assert!(matches!(
+        expect_rejected(&mut world),
+        OpenError::SlotLength { slot: 0, found: 4096, .. }
+    ));
+    world.disk.restore(&intact);
     for path in world.disk.files().iter().filter(|path| path.starts_with("seg/")) {
         world.disk.remove_file(path);
     }
-    assert!(matches!(refused(&mut world), OpenError::SlotMissing { slot: 0, .. }));
+    assert!(matches!(expect_rejected(&mut world), OpenError::SlotMissing { slot: 0, .. }));
 }
 
 #[test]
@@ -100,7 +103,7 @@ fn sealed_segment_with_corrupt_header_is_rejected() {
     world.append_entries(1, 1, 10);
     world.settle();
     world.disk.flip_bit("seg/00000000.seg", 50 * 8);
-    let error = refused(&mut world);
+    let error = expect_rejected(&mut world);
     assert!(matches!(error, OpenError::SegmentMissing { number: 1, .. }), "{error}");
 }
 

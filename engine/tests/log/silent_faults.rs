@@ -67,7 +67,7 @@ fn stale_location_never_returns_another_value() {
             Err(other) => panic!("{other}"),
         }
     }
-    assert!(at_same_place > 20, "{at_same_place} values lie where an older one lay");
+    assert!(at_same_place > 20, "{at_same_place} values reuse a location");
     assert!(gone >= at_same_place, "{gone} of {at_same_place}");
 }
 
@@ -77,7 +77,7 @@ fn stale_location_never_returns_another_value() {
 #[test]
 fn slot_reverted_to_older_content_fails_open() {
     let mut world = small_slots(92);
-    let mut lives = Vec::new();
+    let mut versions = Vec::new();
     let mut newest = String::new();
     for number in 0..60 {
         let place = put(&mut world, &value(number));
@@ -87,13 +87,13 @@ fn slot_reverted_to_older_content_fails_open() {
         }
         let files = world.disk.files().into_iter().filter(|path| path.starts_with("seg/"));
         let files = files.map(|path| (world.disk.read_file(&path).unwrap(), path));
-        lives.push(files.collect::<Vec<_>>());
+        versions.push(files.collect::<Vec<_>>());
     }
     world.settle();
     world.disk.kill();
-    let (image, sound) = (world.disk.snapshot(), world.oracle.certain());
+    let (image, intact) = (world.disk.snapshot(), world.oracle.certain());
     let (mut refused, mut harmless) = (0, 0);
-    for old in lives.iter().flatten() {
+    for old in versions.iter().flatten() {
         let (bytes, path) = old;
         world.disk.restore(&image);
         if *path == newest || world.disk.read_file(path).as_ref() == Some(bytes) {
@@ -103,9 +103,9 @@ fn slot_reverted_to_older_content_fails_open() {
         match world.try_open() {
             Ok(recovered) => {
                 harmless += 1;
-                assert_eq!(recovered.last, sound.last(), "{path}");
+                assert_eq!(recovered.last, intact.last(), "{path}");
                 let found = world.read_content(&recovered);
-                assert!(found.entries.values().all(|entry| sound.entries[&entry.index] == *entry));
+                assert!(found.entries.values().all(|entry| intact.entries[&entry.index] == *entry));
             }
             Err(
                 OpenError::Damaged { .. }
@@ -135,12 +135,12 @@ fn lost_or_misdirected_write_is_always_detected() {
         // lost write.
         put(&mut world, &value(1_000));
         put(&mut world, &value(1_001));
-        let sound = world.oracle.certain();
+        let intact = world.oracle.certain();
         match world.try_open() {
             // The lost write may have been part of a slot's preallocation instead of a frame.
             Ok(recovered) => {
                 let content = world.read_content(&recovered);
-                assert!(content.entries == sound.entries, "seed {seed}");
+                assert!(content.entries == intact.entries, "seed {seed}");
             }
             Err(OpenError::Io { what, .. }) => panic!("seed {seed}: {what}"),
             Err(_) => found += 1,
@@ -180,7 +180,7 @@ fn one_bad_read_during_open_loses_nothing() {
         let recovered = world.try_open().unwrap();
         let reads = world.disk.counters().reads - before;
         world.check(&recovered, "sound");
-        let sound = found(&mut world, &recovered);
+        let intact = found(&mut world, &recovered);
         for draw in 0..8 * reads {
             world.disk.restore(&image);
             world.disk.reseed(draw);
@@ -193,7 +193,7 @@ fn one_bad_read_during_open_loses_nothing() {
                 Ok(recovered) => {
                     assert!(recovered.report.quarantined.is_empty());
                     assert_eq!(recovered.report.torn, None, "seed {seed}, draw {draw}");
-                    assert!(found(&mut world, &recovered) == sound, "seed {seed}, draw {draw}");
+                    assert!(found(&mut world, &recovered) == intact, "seed {seed}, draw {draw}");
                     same += 1;
                 }
                 Err(_) => refused += 1,

@@ -11,15 +11,15 @@ use crate::segment::header::{FirstBlock, SegmentHeader, SegmentKind};
 
 /// Identifies the segment that a slot currently holds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Life {
+struct SlotUse {
     kind: SegmentKind,
     salt: u64,
 }
 
 /// Slot usage statistics of one simulation.
 #[derive(Clone, Default, Debug)]
-pub(super) struct Census {
-    lives: BTreeMap<u32, Life>,
+pub(super) struct SlotStats {
+    uses: BTreeMap<u32, SlotUse>,
     /// Slots from which the garbage collector has moved all live values.
     emptied: BTreeSet<u32>,
     slots_cleaned: u64,
@@ -27,7 +27,7 @@ pub(super) struct Census {
     values_reused: u64,
 }
 
-impl Census {
+impl SlotStats {
     /// Records that the garbage collector moved the last live value out of `slots`.
     pub(super) fn emptied(&mut self, slots: impl Iterator<Item = u32>) {
         let before = self.emptied.len();
@@ -44,9 +44,9 @@ impl Census {
             let block = &file[..SEGMENT_HEADER_BYTES];
             let head = SegmentHeader::classify(block, IDENTITY.log_id, slot, slot_bytes);
             let FirstBlock::Segment(SegmentHeader { kind, salt, .. }) = head else { continue };
-            let present = Life { kind, salt };
+            let present = SlotUse { kind, salt };
             if let Some(before) =
-                self.lives.insert(slot, present).filter(|before| *before != present)
+                self.uses.insert(slot, present).filter(|before| *before != present)
             {
                 self.values_reused += u64::from(before.kind == SegmentKind::Values);
                 self.cleaned_reused += u64::from(self.emptied.remove(&slot));

@@ -17,7 +17,7 @@ use crate::types::Room;
 
 /// The inputs that determine the space level.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Reading {
+pub(crate) struct SpaceInputs {
     /// Too few slots are free, and no more can be created.
     pub(crate) is_starved: bool,
     /// No further slot is available for entries.
@@ -30,16 +30,16 @@ pub(crate) struct Reading {
 
 /// Tracks the space level.
 #[derive(Debug)]
-pub(crate) struct Gauge {
+pub(crate) struct SpaceGauge {
     room: Room,
     slot_bytes: u64,
     /// Log bytes consumed when the current half-slot budget began.
-    paced_from: u64,
+    budget_start: u64,
 }
 
-impl Gauge {
-    pub(crate) fn new(slot_bytes: u64) -> Gauge {
-        Gauge { room: Room::Plenty, slot_bytes, paced_from: 0 }
+impl SpaceGauge {
+    pub(crate) fn new(slot_bytes: u64) -> SpaceGauge {
+        SpaceGauge { room: Room::Plenty, slot_bytes, budget_start: 0 }
     }
 
     pub(crate) fn room(&self) -> Room {
@@ -48,30 +48,30 @@ impl Gauge {
 
     /// Bytes of space-freeing entries that may be written before the next checkpoint. Meaningful
     /// only while space is low.
-    pub(crate) fn pace_bytes_left(&self, consumed_bytes: u64) -> u64 {
-        (self.slot_bytes / 2).saturating_sub(consumed_bytes - self.paced_from)
+    pub(crate) fn budget_bytes_left(&self, consumed_bytes: u64) -> u64 {
+        (self.slot_bytes / 2).saturating_sub(consumed_bytes - self.budget_start)
     }
 
     /// Restarts the budget for a durable checkpoint that began when the log had consumed
     /// `consumed_bytes`.
     pub(crate) fn checkpoint_begun_at(&mut self, consumed_bytes: u64) {
-        self.paced_from = self.paced_from.max(consumed_bytes);
+        self.budget_start = self.budget_start.max(consumed_bytes);
     }
 
     /// Recomputes the space level and returns it if it changed.
-    pub(crate) fn observe(&mut self, reading: Reading) -> Option<Room> {
+    pub(crate) fn observe(&mut self, inputs: SpaceInputs) -> Option<Room> {
         if self.room == Room::Plenty {
-            self.paced_from = reading.consumed_bytes;
+            self.budget_start = inputs.consumed_bytes;
         }
-        let room = self.of(reading);
+        let room = self.of(inputs);
         (room != std::mem::replace(&mut self.room, room)).then_some(room)
     }
 
-    fn of(&self, reading: Reading) -> Room {
-        let is_spent = self.pace_bytes_left(reading.consumed_bytes) == 0;
+    fn of(&self, inputs: SpaceInputs) -> Room {
+        let is_spent = self.budget_bytes_left(inputs.consumed_bytes) == 0;
         // Without another slot, the rest of the active segment is reserved for Raft's own entries.
-        let is_at_end = reading.is_exhausted && reading.open_bytes_left < self.slot_bytes / 4;
-        match reading.is_starved {
+        let is_at_end = inputs.is_exhausted && inputs.open_bytes_left < self.slot_bytes / 4;
+        match inputs.is_starved {
             true if mutant::is(Mutant::PaceIgnored) => Room::Low,
             false => Room::Plenty,
             true if is_spent || is_at_end => Room::Full,
@@ -86,32 +86,36 @@ mod tests {
 
     const SLOT: u64 = 1 << 20;
 
-    fn starved(consumed_bytes: u64) -> Reading {
-        Reading { is_starved: true, is_exhausted: false, open_bytes_left: SLOT, consumed_bytes }
+    fn starved(consumed_bytes: u64) -> SpaceInputs {
+        SpaceInputs { is_starved: true, is_exhausted: false, open_bytes_left: SLOT, consumed_bytes }
     }
 
     #[test]
     fn low_space_budget_is_renewed_by_checkpoints() {
-        let mut gauge = Gauge::new(SLOT);
-        assert_eq!(gauge.observe(Reading { is_starved: false, ..starved(5 * SLOT) }), None);
-        assert_eq!(gauge.observe(starved(6 * SLOT)), Some(Room::Low), "counted from here on");
+        let mut gauge = SpaceGauge::new(SLOT);
+        assert_eq!(gauge.observe(SpaceInputs { is_starved: false, ..starved(5 * SLOT) }), None);
+        assert_eq!(gauge.observe(starved(6 * SLOT)), Some(Room::Low), "the budget starts here");
         assert_eq!(gauge.observe(starved(6 * SLOT + SLOT / 2 - 1)), None);
         assert_eq!(gauge.observe(starved(6 * SLOT + SLOT / 2)), Some(Room::Full));
         gauge.checkpoint_begun_at(6 * SLOT - 1);
-        assert_eq!(gauge.observe(starved(6 * SLOT + SLOT / 2)), None, "it was begun before that");
+        assert_eq!(
+            gauge.observe(starved(6 * SLOT + SLOT / 2)),
+            None,
+            "the checkpoint predates the budget"
+        );
         gauge.checkpoint_begun_at(6 * SLOT + 1);
         assert_eq!(gauge.observe(starved(6 * SLOT + SLOT / 2)), Some(Room::Low));
-        let plenty = Reading { is_starved: false, ..starved(7 * SLOT) };
+        let plenty = SpaceInputs { is_starved: false, ..starved(7 * SLOT) };
         assert_eq!(gauge.observe(plenty), Some(Room::Plenty));
     }
 
     #[test]
     fn rest_of_active_segment_is_reserved_when_no_slot_is_left() {
-        let mut gauge = Gauge::new(SLOT);
-        let reading = Reading { is_exhausted: true, open_bytes_left: SLOT / 4, ..starved(0) };
-        assert_eq!(gauge.observe(reading), Some(Room::Low));
-        let reading = Reading { open_bytes_left: SLOT / 4 - 1, ..reading };
-        assert_eq!(gauge.observe(reading), Some(Room::Full));
-        assert_eq!(gauge.observe(Reading { is_exhausted: false, ..reading }), Some(Room::Low));
+        let mut gauge = SpaceGauge::new(SLOT);
+        let inputs = SpaceInputs { is_exhausted: true, open_bytes_left: SLOT / 4, ..starved(0) };
+        assert_eq!(gauge.observe(inputs), Some(Room::Low));
+        let inputs = SpaceInputs { open_bytes_left: SLOT / 4 - 1, ..inputs };
+        assert_eq!(gauge.observe(inputs), Some(Room::Full));
+        assert_eq!(gauge.observe(SpaceInputs { is_exhausted: false, ..inputs }), Some(Room::Low));
     }
 }
