@@ -16,7 +16,7 @@
 use std::process::ExitCode;
 use std::time::Instant;
 
-use engine::fuzzing::{Choice, Tally, crash_images, replay};
+use engine::fuzzing::{Choice, Counters, crash_images, replay};
 
 const USAGE: &str = "usage: crash_images [--images N] [--seed S] | --replay SCENARIO:POINT:CHOICE";
 /// Limits the images per scenario, so that a run covers many scenarios.
@@ -44,35 +44,35 @@ fn usage() -> ExitCode {
 
 fn explore(images: u64, seed: u64) -> ExitCode {
     let (begun, mut said) = (Instant::now(), 0);
-    let mut tally = Tally::default();
-    while tally.images < images {
-        let scenario = seed.wrapping_mul(1_000_000) + tally.scenarios;
-        let rest = (images - tally.images).min(IMAGES_PER_SCENARIO_MAX);
-        if let Err(difference) = crash_images(scenario, rest, &mut tally) {
+    let mut counters = Counters::default();
+    while counters.images < images {
+        let scenario = seed.wrapping_mul(1_000_000) + counters.scenarios;
+        let rest = (images - counters.images).min(IMAGES_PER_SCENARIO_MAX);
+        if let Err(difference) = crash_images(scenario, rest, &mut counters) {
             println!("check failed: {}", difference.what);
             let choice = difference.choice.map_or("none".to_owned(), |choice| choice.to_string());
             println!("replay: --replay {scenario}:{}:{choice}", difference.point);
-            print(&tally, begun);
+            print(&counters, begun);
             return ExitCode::FAILURE;
         }
         if begun.elapsed().as_secs() / 10 > said {
             said = begun.elapsed().as_secs() / 10;
-            print(&tally, begun);
+            print(&counters, begun);
         }
     }
-    print(&tally, begun);
+    print(&counters, begun);
     ExitCode::SUCCESS
 }
 
-fn print(tally: &Tally, begun: Instant) {
-    let Tally { scenarios, points, points_in_open, points_exhausted, images, .. } = tally;
-    let Tally { whole, torn, replaced, cut_in_open, values_read, gone_on, .. } = tally;
+fn print(counters: &Counters, begun: Instant) {
+    let Counters { scenarios, points, points_in_open, points_exhausted, images, .. } = counters;
+    let Counters { whole, torn, replaced, cut_in_open, values_read, gone_on, .. } = counters;
     println!(
         "{images} images of {points} crash points ({points_exhausted} exhausted, {points_in_open} within an open) of \
          {scenarios} scenarios in {} s",
         begun.elapsed().as_secs()
     );
-    let Tally { scenarios_cleaned, slots_cleaned, cleaned_reused, values_reused, .. } = tally;
+    let Counters { scenarios_cleaned, slots_cleaned, cleaned_reused, values_reused, .. } = counters;
     println!(
         "  {whole} whole, {torn} with a torn tail cut, {replaced} replaced by a snapshot; {cut_in_open} cut again in \
          their open, {values_read} with every value read, {gone_on} appended to"

@@ -326,14 +326,14 @@ impl<D: Disk> Engine<D> {
     }
 
     /// The location of an entry's payload. `None` until the entry's frame is submitted to the disk,
-    /// and after `forget_places_upto`. Every entry after the newest checkpoint has a location by
+    /// and after `forget_locations_upto`. Every entry after the newest checkpoint has a location by
     /// the time it is first read back.
-    pub fn place(&self, index: u64) -> Option<Location> {
+    pub fn location(&self, index: u64) -> Option<Location> {
         self.log.location(index)
     }
 
     /// Discards the locations of entries up to `index`, which the caller has applied.
-    pub fn forget_places_upto(&mut self, index: u64) {
+    pub fn forget_locations_upto(&mut self, index: u64) {
         self.log.forget_locations_upto(index);
     }
 

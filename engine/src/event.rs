@@ -5,7 +5,7 @@ use bytes::Bytes;
 use crate::damage::Corruption;
 use crate::error::{CheckpointError, ReadError};
 use crate::latencies::Latencies;
-use crate::types::{CheckpointInfo, CheckpointOrigin, Entry, Location, Position, Room};
+use crate::types::{CheckpointInfo, CheckpointOrigin, Entry, Location, Position, SpaceLevel};
 
 /// An event reported by [`crate::Engine::turn`].
 #[derive(Debug)]
@@ -51,7 +51,7 @@ pub enum Event {
         /// One verified value or error per requested value, in request order.
         results: Vec<Result<Bytes, ReadError>>,
     },
-    /// A batch from `append_values` or `mend_values` is durable and readable.
+    /// A batch from `append_values` or `append_repaired_values` is durable and readable.
     ValuesPlaced {
         /// The batch ID returned when the batch was queued.
         id: u64,
@@ -69,8 +69,8 @@ pub enum Event {
         /// Number of faulty entries that still have no durable repair.
         faulty: u64,
     },
-    /// The space level ([`crate::Engine::room`]) has changed.
-    RoomChanged(Room),
+    /// The space level ([`crate::Engine::space_level`]) has changed.
+    RoomChanged(SpaceLevel),
     /// The scrubber found corruption. The engine modifies nothing and keeps running. Each pass
     /// reports a location once.
     Damaged(Corruption),
@@ -149,7 +149,7 @@ pub struct Status {
     /// Number of corrupt entries without a durable repair.
     pub faulty: u64,
     /// The current space level.
-    pub room: Room,
+    pub room: SpaceLevel,
     /// The scrubber's progress.
     pub scrub: ScrubStatus,
 }

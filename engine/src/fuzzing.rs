@@ -23,7 +23,7 @@ mod world;
 
 pub use checkpoint::checkpoint_decode;
 pub use fuse::{Fuse, FusedDisk, PowerCut};
-pub use images::{Choice, Difference, Tally, crash_images, replay};
+pub use images::{Choice, Counters, ImageFailure, crash_images, replay};
 pub use oracle::{Content, Oracle, payload};
 pub use script::{run_script, run_script_cleaned, run_script_scrubbed};
 pub use store::store_ops;

@@ -142,8 +142,8 @@ pub use segment::header::SegmentKind;
 pub use segment::pins::Pin;
 pub use types::{
     Append, CheckpointInfo, CheckpointOrigin, Entry, HardState, Identity, Location, Meta, Position,
-    Room, ValueSlots, Wanted,
+    SpaceLevel, ValueRequest, ValueSlots,
 };
 pub use values::batch::{StoredValue, ValueBatch, value_footprint, values_in};
 pub use values::cleaner::ValueIndex;
-pub use values::read::{Reader, Reading};
+pub use values::read::{CachePolicy, Reader};

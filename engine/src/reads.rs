@@ -30,8 +30,8 @@ use crate::segment::frame::{
     FrameExtent, FrameHeader, LogTag, Record, RecordKind, decode_records, trusted_records,
 };
 use crate::segment::slots::SlotTable;
-use crate::types::{Entry, Wanted};
-use crate::values::read::{Reader, Reading, Span, ValuesRead};
+use crate::types::{Entry, ValueRequest};
+use crate::values::read::{CachePolicy, Reader, Span, ValuesRead};
 
 /// Adjacent frames are read together up to this size.
 const SPAN_BYTES_MAX: usize = 1 << 20;
@@ -117,8 +117,8 @@ impl Reads {
     pub(crate) fn begin_values(
         &mut self,
         id: u64,
-        wanted: Vec<Wanted>,
-        reading: Reading,
+        wanted: Vec<ValueRequest>,
+        reading: CachePolicy,
         context: &mut Context<'_>,
     ) {
         let mut read = ValuesRead::new(id, wanted, reading);

@@ -13,7 +13,7 @@
 //! about one slot long, so the reserve never runs out, however little the entries free.
 
 use crate::mutant::{self, Mutant};
-use crate::types::Room;
+use crate::types::SpaceLevel;
 
 /// The inputs that determine the space level.
 #[derive(Clone, Copy, Debug)]
@@ -31,7 +31,7 @@ pub(crate) struct SpaceInputs {
 /// Tracks the space level.
 #[derive(Debug)]
 pub(crate) struct SpaceGauge {
-    room: Room,
+    room: SpaceLevel,
     slot_bytes: u64,
     /// Log bytes consumed when the current half-slot budget began.
     budget_start: u64,
@@ -39,10 +39,10 @@ pub(crate) struct SpaceGauge {
 
 impl SpaceGauge {
     pub(crate) fn new(slot_bytes: u64) -> SpaceGauge {
-        SpaceGauge { room: Room::Plenty, slot_bytes, budget_start: 0 }
+        SpaceGauge { room: SpaceLevel::Plenty, slot_bytes, budget_start: 0 }
     }
 
-    pub(crate) fn room(&self) -> Room {
+    pub(crate) fn room(&self) -> SpaceLevel {
         self.room
     }
 
@@ -59,23 +59,23 @@ impl SpaceGauge {
     }
 
     /// Recomputes the space level and returns it if it changed.
-    pub(crate) fn observe(&mut self, inputs: SpaceInputs) -> Option<Room> {
-        if self.room == Room::Plenty {
+    pub(crate) fn observe(&mut self, inputs: SpaceInputs) -> Option<SpaceLevel> {
+        if self.room == SpaceLevel::Plenty {
             self.budget_start = inputs.consumed_bytes;
         }
         let room = self.of(inputs);
         (room != std::mem::replace(&mut self.room, room)).then_some(room)
     }
 
-    fn of(&self, inputs: SpaceInputs) -> Room {
+    fn of(&self, inputs: SpaceInputs) -> SpaceLevel {
         let is_spent = self.budget_bytes_left(inputs.consumed_bytes) == 0;
         // Without another slot, the rest of the active segment is reserved for Raft's own entries.
         let is_at_end = inputs.is_exhausted && inputs.open_bytes_left < self.slot_bytes / 4;
         match inputs.is_starved {
-            true if mutant::is(Mutant::PaceIgnored) => Room::Low,
-            false => Room::Plenty,
-            true if is_spent || is_at_end => Room::Full,
-            true => Room::Low,
+            true if mutant::is(Mutant::PaceIgnored) => SpaceLevel::Low,
+            false => SpaceLevel::Plenty,
+            true if is_spent || is_at_end => SpaceLevel::Full,
+            true => SpaceLevel::Low,
         }
     }
 }
@@ -94,9 +94,13 @@ mod tests {
     fn low_space_budget_is_renewed_by_checkpoints() {
         let mut gauge = SpaceGauge::new(SLOT);
         assert_eq!(gauge.observe(SpaceInputs { is_starved: false, ..starved(5 * SLOT) }), None);
-        assert_eq!(gauge.observe(starved(6 * SLOT)), Some(Room::Low), "the budget starts here");
+        assert_eq!(
+            gauge.observe(starved(6 * SLOT)),
+            Some(SpaceLevel::Low),
+            "the budget starts here"
+        );
         assert_eq!(gauge.observe(starved(6 * SLOT + SLOT / 2 - 1)), None);
-        assert_eq!(gauge.observe(starved(6 * SLOT + SLOT / 2)), Some(Room::Full));
+        assert_eq!(gauge.observe(starved(6 * SLOT + SLOT / 2)), Some(SpaceLevel::Full));
         gauge.checkpoint_begun_at(6 * SLOT - 1);
         assert_eq!(
             gauge.observe(starved(6 * SLOT + SLOT / 2)),
@@ -104,18 +108,21 @@ mod tests {
             "the checkpoint predates the budget"
         );
         gauge.checkpoint_begun_at(6 * SLOT + 1);
-        assert_eq!(gauge.observe(starved(6 * SLOT + SLOT / 2)), Some(Room::Low));
+        assert_eq!(gauge.observe(starved(6 * SLOT + SLOT / 2)), Some(SpaceLevel::Low));
         let plenty = SpaceInputs { is_starved: false, ..starved(7 * SLOT) };
-        assert_eq!(gauge.observe(plenty), Some(Room::Plenty));
+        assert_eq!(gauge.observe(plenty), Some(SpaceLevel::Plenty));
     }
 
     #[test]
     fn rest_of_active_segment_is_reserved_when_no_slot_is_left() {
         let mut gauge = SpaceGauge::new(SLOT);
         let inputs = SpaceInputs { is_exhausted: true, open_bytes_left: SLOT / 4, ..starved(0) };
-        assert_eq!(gauge.observe(inputs), Some(Room::Low));
+        assert_eq!(gauge.observe(inputs), Some(SpaceLevel::Low));
         let inputs = SpaceInputs { open_bytes_left: SLOT / 4 - 1, ..inputs };
-        assert_eq!(gauge.observe(inputs), Some(Room::Full));
-        assert_eq!(gauge.observe(SpaceInputs { is_exhausted: false, ..inputs }), Some(Room::Low));
+        assert_eq!(gauge.observe(inputs), Some(SpaceLevel::Full));
+        assert_eq!(
+            gauge.observe(SpaceInputs { is_exhausted: false, ..inputs }),
+            Some(SpaceLevel::Low)
+        );
     }
 }

@@ -97,7 +97,7 @@ impl fmt::Display for Location {
 
 /// A request to read one value. The key is stored at `location`, and the value follows it.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Wanted {
+pub struct ValueRequest {
     /// The location of the key's first byte.
     pub location: Location,
     /// The key that must be stored at `location`.
@@ -170,7 +170,7 @@ impl CheckpointInfo {
 
 /// The disk space level, which determines the entries that may be appended.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash, Debug)]
-pub enum Room {
+pub enum SpaceLevel {
     /// Slots are ready or can be created. Any entry may be appended.
     #[default]
     Plenty,

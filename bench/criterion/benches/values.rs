@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use engine::disk::open::{AnyDisk, Backend, open_disk};
-use engine::{Append, Engine, Entry, Event, Identity, Options, Reading, Wanted, open};
+use engine::{Append, CachePolicy, Engine, Entry, Event, Identity, Options, ValueRequest, open};
 
 const KEY_BYTES: usize = 32;
 const VALUE_BYTES: usize = 1024;
@@ -19,7 +19,7 @@ const ENTRIES: u64 = 2_000;
 
 struct Store {
     engine: Engine<AnyDisk>,
-    values: Vec<Wanted>,
+    values: Vec<ValueRequest>,
     events: Vec<Event>,
     started: Instant,
     _dir: tempfile::TempDir,
@@ -56,11 +56,11 @@ impl Store {
         while !self.events.drain(..).any(|event| matches!(event, Event::Durable { .. })) {
             self.turn();
         }
-        let place = self.engine.place(index).expect("the entry is durable");
+        let place = self.engine.location(index).expect("the entry is durable");
         for number in 0..VALUES_PER_ENTRY {
             let start = number * (KEY_BYTES + VALUE_BYTES);
             let value = &payload[start + KEY_BYTES..][..VALUE_BYTES];
-            self.values.push(Wanted {
+            self.values.push(ValueRequest {
                 location: place.plus(start),
                 key: payload.slice(start..start + KEY_BYTES),
                 value_bytes: u32::try_from(VALUE_BYTES).expect("1,024"),
@@ -78,8 +78,8 @@ impl Store {
         }
     }
 
-    fn read(&mut self, wanted: Vec<Wanted>) {
-        self.engine.read_values(1, wanted, Reading::Once);
+    fn read(&mut self, wanted: Vec<ValueRequest>) {
+        self.engine.read_values(1, wanted, CachePolicy::Once);
         loop {
             self.turn();
             let results = self.events.drain(..).find_map(|event| {
@@ -95,7 +95,7 @@ impl Store {
 }
 
 /// Picks `count` values scattered over the older half of the log.
-fn scattered(values: &[Wanted], from: usize, count: usize) -> Vec<Wanted> {
+fn scattered(values: &[ValueRequest], from: usize, count: usize) -> Vec<ValueRequest> {
     let half = values.len() / 2;
     (0..count).map(|n| values[(from + n * 7_919) % half].clone()).collect()
 }

@@ -9,12 +9,12 @@ use crate::event::Event;
 use crate::log::Log;
 use crate::segment::slots::Needs;
 use crate::space_level::SpaceInputs;
-use crate::types::Room;
+use crate::types::SpaceLevel;
 use crate::values::writer::ValueLog;
 
 impl<D: Disk> Engine<D> {
     /// The current space level, which determines the entries that may be appended.
-    pub fn room(&self) -> Room {
+    pub fn space_level(&self) -> SpaceLevel {
         self.gauge.room()
     }
 
@@ -22,16 +22,16 @@ impl<D: Disk> Engine<D> {
     /// the entries would wait for slots that only later entries can free.
     pub fn appendable_bytes(&self) -> u64 {
         let slot_bytes = self.meta.slot_bytes;
-        let bytes = match self.room() {
-            Room::Plenty => {
+        let bytes = match self.space_level() {
+            SpaceLevel::Plenty => {
                 let slots = self.slots.ready_for_entries() as u64;
                 // A large entry can leave a quarter of a slot unused. Half a slot is always
                 // allowed, so that a new directory does not wait for its first slots.
                 let bytes = self.log.open_bytes_left() + slots * (slot_bytes / 4 * 3);
                 bytes.max(slot_bytes / 2)
             }
-            Room::Low => self.gauge.budget_bytes_left(self.log.consumed_bytes()),
-            Room::Full => 0,
+            SpaceLevel::Low => self.gauge.budget_bytes_left(self.log.consumed_bytes()),
+            SpaceLevel::Full => 0,
         };
         bytes.saturating_sub(self.log.queued_bytes() as u64)
     }

@@ -9,11 +9,11 @@ use crate::mutant;
 use crate::mutant::Mutant;
 use crate::segment::slots::Purpose;
 use crate::segment::writer::BuiltFrame;
-use crate::types::{ValueSlots, ValuesOwner, Wanted};
+use crate::types::{ValueRequest, ValueSlots, ValuesOwner};
 use crate::values::batch::ValueBatch;
 use crate::values::cleaner::ValueIndex;
 use crate::values::cleaner::schedule::CleanContext;
-use crate::values::read::{Reader, Reading};
+use crate::values::read::{CachePolicy, Reader};
 use crate::values::writer::PlacedValues;
 
 impl<D: Disk> Engine<D> {
@@ -26,7 +26,7 @@ impl<D: Disk> Engine<D> {
     ///
     /// Requires: the caller holds a [`crate::Pin`] taken before it looked up the locations. The pin
     /// may be dropped after this call, because reads in flight retain their slots.
-    pub fn read_values(&mut self, id: u64, wanted: Vec<Wanted>, reading: Reading) {
+    pub fn read_values(&mut self, id: u64, wanted: Vec<ValueRequest>, reading: CachePolicy) {
         let (reads, mut context) = self.reads_with_context();
         reads.begin_values(id, wanted, reading, &mut context);
     }
@@ -35,7 +35,7 @@ impl<D: Disk> Engine<D> {
     /// [`Event::ValuesPlaced`] reports the location once the batch is durable.
     ///
     /// The values belong to the next installed checkpoint. They are retained until one is durable
-    /// or `values_dropped` is called.
+    /// or `drop_snapshot_values` is called.
     ///
     /// Requires: the batch is at most [`crate::Options::entry_bytes_max`] bytes.
     pub fn append_values(&mut self, mut batch: ValueBatch) -> u64 {
@@ -47,7 +47,7 @@ impl<D: Disk> Engine<D> {
     /// [`Event::ValuesPlaced`] reports the location once the batch is durable.
     ///
     /// Requires: the batch is at most [`crate::Options::entry_bytes_max`] bytes.
-    pub fn mend_values(&mut self, mut batch: ValueBatch) -> u64 {
+    pub fn append_repaired_values(&mut self, mut batch: ValueBatch) -> u64 {
         assert!(batch.len() <= self.entry_bytes_max(), "values are too large");
         self.values.append(ValuesOwner::Repair, batch.take())
     }
@@ -56,7 +56,7 @@ impl<D: Disk> Engine<D> {
     /// that are still live.
     ///
     /// Requires: batches are passed in the order of their [`Event::ValuesPlaced`] events.
-    pub fn values_mended(&mut self, id: u64) {
+    pub fn commit_repaired_values(&mut self, id: u64) {
         self.values.commit(ValuesOwner::Repair, id, self.capture_seq);
     }
 
@@ -72,7 +72,7 @@ impl<D: Disk> Engine<D> {
     ///
     /// If an aborted installed checkpoint or part is still being deleted, the values are retained
     /// until the deletion is durable, because a power loss could bring the file back.
-    pub fn values_dropped(&mut self) {
+    pub fn drop_snapshot_values(&mut self) {
         let upto = self.values.newest_id();
         if self.is_receiving() && !mutant::is(Mutant::DroppedBeforeItsFile) {
             self.drop_after = Some(upto);
@@ -82,7 +82,7 @@ impl<D: Disk> Engine<D> {
     }
 
     /// Whether snapshot values are blocked until a slot is freed or created.
-    pub fn values_starve(&self) -> bool {
+    pub fn snapshot_values_are_blocked(&self) -> bool {
         self.values.needs_slot(ValuesOwner::Snapshot) && self.slots.is_exhausted()
     }
 
@@ -143,7 +143,7 @@ impl<D: Disk> Engine<D> {
     }
 
     /// Whether the garbage collector has work to do. Call this before each [`Engine::clean`].
-    pub fn cleans(&mut self, now_us: u64) -> bool {
+    pub fn is_cleaning_due(&mut self, now_us: u64) -> bool {
         let is_starved = self.slots.is_starved();
         self.halted.is_none() && self.cleaning.is_due(now_us, self.log.consumed_bytes(), is_starved)
     }

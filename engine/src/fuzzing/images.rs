@@ -69,7 +69,7 @@ impl fmt::Display for Choice {
 
 /// Counts of the crash images tried and of their outcomes.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
-pub struct Tally {
+pub struct Counters {
     /// Scenarios run.
     pub scenarios: u64,
     /// Crash points explored.
@@ -104,7 +104,7 @@ pub struct Tally {
 
 /// A crash image that recovered incorrectly.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Difference {
+pub struct ImageFailure {
     /// The scenario's number.
     pub scenario: u64,
     /// Index of the crash point in the scenario.
@@ -116,20 +116,24 @@ pub struct Difference {
 }
 
 /// Runs a scenario and checks its images until about `images_max` are done, counting them in
-/// `tally`. Starts at a crash point derived from `scenario` and wraps around.
-pub fn crash_images(scenario: u64, images_max: u64, tally: &mut Tally) -> Result<(), Difference> {
+/// `counters`. Starts at a crash point derived from `scenario` and wraps around.
+pub fn crash_images(
+    scenario: u64,
+    images_max: u64,
+    counters: &mut Counters,
+) -> Result<(), ImageFailure> {
     let (points, slot_stats) = points_of(scenario)?;
-    tally.scenarios += 1;
-    slot_stats.add_to(tally);
+    counters.scenarios += 1;
+    slot_stats.add_to(counters);
     let mut explorer = Explorer::new(scenario);
-    let end = tally.images.saturating_add(images_max);
+    let end = counters.images.saturating_add(images_max);
     let begin = usize::try_from(scenario % 1_009).expect("the value is small") * 13 % points.len();
     let numbered = points.iter().enumerate();
     for (number, point) in numbered.clone().skip(begin).chain(numbered.take(begin)) {
-        if tally.images >= end {
+        if counters.images >= end {
             break;
         }
-        explorer.explore(number, point, tally)?;
+        explorer.explore(number, point, counters)?;
     }
     Ok(())
 }
@@ -142,7 +146,7 @@ pub fn replay(
     point: usize,
     choice: Choice,
     show: &mut dyn FnMut(String),
-) -> Result<(), Difference> {
+) -> Result<(), ImageFailure> {
     let (points, _) = points_of(scenario)?;
     let point = points.get(point).expect("the scenario has this crash point");
     let mut explorer = Explorer::new(scenario);
@@ -171,7 +175,7 @@ pub fn replay(
     if let Err(error) = shown {
         show(error.to_string());
     }
-    explorer.try_image(point, &differing, choice, 0, &mut Tally::default());
+    explorer.try_image(point, &differing, choice, 0, &mut Counters::default());
     Ok(())
 }
 
@@ -208,7 +212,7 @@ fn script_of(scenario: u64) -> Vec<u8> {
     script
 }
 
-fn points_of(scenario: u64) -> Result<(Vec<CrashPoint>, SlotStats), Difference> {
+fn points_of(scenario: u64) -> Result<(Vec<CrashPoint>, SlotStats), ImageFailure> {
     let script = script_of(scenario);
     let ran = catch_unwind(|| {
         let mut world = World::new(scenario, options(scenario), SimFaults::none());
@@ -247,13 +251,13 @@ impl Explorer {
         &mut self,
         number: usize,
         point: &CrashPoint,
-        tally: &mut Tally,
-    ) -> Result<(), Difference> {
+        counters: &mut Counters,
+    ) -> Result<(), ImageFailure> {
         let differing = differing(point);
-        tally.points += 1;
-        tally.points_in_open += u64::from(point.in_open);
+        counters.points += 1;
+        counters.points_in_open += u64::from(point.in_open);
         let is_small = differing.len() <= EXHAUSTIVE_MAX;
-        tally.points_exhausted += u64::from(is_small);
+        counters.points_exhausted += u64::from(is_small);
         let subsets = if is_small { 1 << differing.len() } else { 0 };
         let draws = match differing.len() {
             0 => 0,
@@ -263,9 +267,9 @@ impl Explorer {
         let seed = self.scenario.rotate_left(32) ^ (number as u64) << 16;
         let choices = (0..subsets).map(Choice::Subset);
         for choice in choices.chain((0..draws).map(|draw| Choice::Draw(seed ^ draw))) {
-            let count = tally.images;
+            let count = counters.images;
             catch_unwind(AssertUnwindSafe(|| {
-                self.try_image(point, &differing, choice, count, tally);
+                self.try_image(point, &differing, choice, count, counters);
             }))
             .map_err(|panic| difference(self.scenario, number, Some(choice), panic.as_ref()))?;
         }
@@ -279,32 +283,32 @@ impl Explorer {
         differing: &[usize],
         choice: Choice,
         count: u64,
-        tally: &mut Tally,
+        counters: &mut Counters,
     ) {
         self.cut_power(point, differing, choice);
         let found = self.world.open_and_check("the image");
-        tally.images += 1;
+        counters.images += 1;
         let report = &found.report;
         assert!(
             report.quarantined.is_empty(),
             "a power loss must not corrupt a checkpoint: {report}"
         );
         match (report.was_reset, report.torn) {
-            (true, _) => tally.replaced += 1,
-            (false, Some(_)) => tally.torn += 1,
-            (false, None) => tally.whole += 1,
+            (true, _) => counters.replaced += 1,
+            (false, Some(_)) => counters.torn += 1,
+            (false, None) => counters.whole += 1,
         }
         if count.is_multiple_of(VALUES_EVERY) {
             self.world.check_values("the image's values");
-            tally.values_read += 1;
+            counters.values_read += 1;
         }
         if count.is_multiple_of(CUT_IN_OPEN_EVERY) {
             self.cut_in_open(point, differing, choice, count, &found);
-            tally.cut_in_open += 1;
+            counters.cut_in_open += 1;
         }
         if count.is_multiple_of(CONTINUE_EVERY) {
             self.continue_run();
-            tally.gone_on += 1;
+            counters.gone_on += 1;
         }
     }
 
@@ -434,11 +438,11 @@ fn difference(
     point: usize,
     choice: Option<Choice>,
     panic: &(dyn std::any::Any + Send),
-) -> Difference {
+) -> ImageFailure {
     let what = panic
         .downcast_ref::<String>()
         .cloned()
         .or_else(|| panic.downcast_ref::<&str>().map(|what| (*what).to_owned()));
     let what = what.unwrap_or_else(|| "unknown panic".to_owned());
-    Difference { scenario, point, choice, what }
+    ImageFailure { scenario, point, choice, what }
 }

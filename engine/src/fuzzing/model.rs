@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use crate::codec::crc;
-use crate::types::{Location, Wanted};
+use crate::types::{Location, ValueRequest};
 use crate::values::batch::{StoredValue, value_footprint};
 use crate::values::cleaner::ValueIndex;
 
@@ -25,7 +25,7 @@ const HOT_CELLS: u64 = 2;
 #[derive(Clone, Debug)]
 pub(super) struct Value {
     /// The request that reads this value.
-    pub(super) wanted: Wanted,
+    pub(super) wanted: ValueRequest,
     /// The bytes that a read must return.
     pub(super) bytes: Bytes,
 }
@@ -34,7 +34,7 @@ impl Value {
     /// The value in `payload`, which is stored at `location`. `None` if the value is empty.
     pub(super) fn of(location: Location, payload: &Bytes) -> Option<Value> {
         let bytes = payload.get(KEY_BYTES..).filter(|bytes| !bytes.is_empty())?;
-        let wanted = Wanted {
+        let wanted = ValueRequest {
             location,
             key: payload.slice(..KEY_BYTES),
             value_bytes: u32::try_from(bytes.len()).expect("a payload fits a frame"),
@@ -112,6 +112,6 @@ impl ValueIndex for ModelState {
 }
 
 fn is_match(value: &Value, key: &[u8], at: Location, checksum: u32) -> bool {
-    let Wanted { location, key: known, checksum: of_value, .. } = &value.wanted;
+    let ValueRequest { location, key: known, checksum: of_value, .. } = &value.wanted;
     *location == at && *of_value == checksum && known == key
 }

@@ -201,7 +201,7 @@ impl Runner {
         match self.begin_of(world, (at, CheckpointOrigin::Local), model, slots) {
             Ok(()) => {
                 assert!(
-                    world.surely_holds(at),
+                    world.survives_power_loss(at),
                     "the checkpoint at {at} is ahead of the durable log"
                 );
             }
@@ -258,7 +258,7 @@ impl Runner {
         }
         if self.begin_of(world, (at, CheckpointOrigin::Installed), model, slots).is_err() {
             world.engine().drop_parts();
-            world.engine().values_dropped();
+            world.engine().drop_snapshot_values();
         }
     }
 
@@ -268,7 +268,7 @@ impl Runner {
                 (self.abort_in, self.incoming) = (None, None);
                 world.engine().checkpoint_abort(CheckpointOrigin::Installed);
                 world.engine().drop_parts();
-                world.engine().values_dropped();
+                world.engine().drop_snapshot_values();
             }
             Some(turns) => *turns -= 1,
             None => {}

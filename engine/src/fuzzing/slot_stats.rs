@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::images::Tally;
+use super::images::Counters;
 use super::world::IDENTITY;
 use crate::disk::simulated::SimDisk;
 use crate::format::{SEGMENT_HEADER_BYTES, slot_path};
@@ -54,11 +54,11 @@ impl SlotStats {
         }
     }
 
-    /// Adds these counts to `tally`.
-    pub(super) fn add_to(&self, tally: &mut Tally) {
-        tally.scenarios_cleaned += u64::from(self.slots_cleaned > 0);
-        tally.slots_cleaned += self.slots_cleaned;
-        tally.cleaned_reused += self.cleaned_reused;
-        tally.values_reused += self.values_reused;
+    /// Adds these counts to `counters`.
+    pub(super) fn add_to(&self, counters: &mut Counters) {
+        counters.scenarios_cleaned += u64::from(self.slots_cleaned > 0);
+        counters.slots_cleaned += self.slots_cleaned;
+        counters.cleaned_reused += self.cleaned_reused;
+        counters.values_reused += self.values_reused;
     }
 }

@@ -19,10 +19,10 @@ use crate::options::Options;
 use crate::report::Recovered;
 use crate::types::{
     Append, CheckpointInfo, CheckpointOrigin, Entry, HardState, Identity, Location, Position,
-    Wanted,
+    ValueRequest,
 };
 use crate::values::batch::ValueBatch;
-use crate::values::read::Reading;
+use crate::values::read::CachePolicy;
 
 /// Number of turns after which a test considers the engine stuck.
 const TURNS_MAX: usize = 200_000;
@@ -243,7 +243,7 @@ impl World {
     }
 
     /// Whether the entry at `at` would survive a power loss now that drops all unsynced data.
-    pub fn surely_holds(&self, at: Position) -> bool {
+    pub fn survives_power_loss(&self, at: Position) -> bool {
         let copy = SimDisk::new(self.seed, SimFaults::none());
         copy.restore(&self.disk.snapshot());
         copy.crash_drop_all();
@@ -286,8 +286,8 @@ impl World {
     }
 
     /// Reads values and waits for the results.
-    pub fn read_values(&mut self, wanted: Vec<Wanted>) -> Vec<Result<Bytes, ReadError>> {
-        self.engine().read_values(79, wanted, Reading::Again);
+    pub fn read_values(&mut self, wanted: Vec<ValueRequest>) -> Vec<Result<Bytes, ReadError>> {
+        self.engine().read_values(79, wanted, CachePolicy::Again);
         loop {
             let is_match = |event: &Event| matches!(event, Event::Values { .. });
             if let Some(at) = self.events.iter().position(is_match)
@@ -306,7 +306,7 @@ impl World {
         let mut model = self.model.clone();
         let entries = self.oracle.newest().entries;
         for next in model.applied + 1..=index {
-            model.apply(self.engine().place(next)?, &entries.get(&next)?.payload);
+            model.apply(self.engine().location(next)?, &entries.get(&next)?.payload);
         }
         Some(model)
     }
@@ -322,7 +322,7 @@ impl World {
     pub(super) fn clean(&mut self) {
         let now_us = self.disk.now_us();
         let engine = self.engine.as_mut().expect("the engine runs");
-        if engine.cleans(now_us) {
+        if engine.is_cleaning_due(now_us) {
             let before = self.model.slots();
             engine.clean(&mut self.model);
             let after = self.model.slots();
@@ -349,7 +349,7 @@ impl World {
             checkpoint_models.iter().flat_map(ModelState::values).cloned().collect();
         let entries = self.oracle.certain().entries;
         for (index, Entry { payload, .. }) in entries.range(self.model.applied + 1..) {
-            let Some(place) = self.engine().place(*index) else {
+            let Some(place) = self.engine().location(*index) else {
                 panic!("{what}: entry {index} after {} has no place", self.model.applied);
             };
             values.extend(Value::of(place, payload));

@@ -53,7 +53,7 @@ const ZERO_BYTES: u64 = 256 << 10;
 /// The purpose for which a slot is requested, which determines its access to the reserve.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Purpose {
-    /// Entries and snapshot values. On a full disk, the proposer uses [`crate::Room`] to decide
+    /// Entries and snapshot values. On a full disk, the proposer uses [`crate::SpaceLevel`] to decide
     /// which entries to write.
     Entries,
     /// Garbage collection. It frees more slots than it takes, but only later, so it leaves one slot

@@ -12,7 +12,7 @@ use quick_cache::unsync::{Cache, DefaultLifecycle};
 use quick_cache::{OptionsBuilder, Weighter};
 
 use crate::mutant::{self, Mutant};
-use crate::types::{Location, Wanted};
+use crate::types::{Location, ValueRequest};
 
 /// Memory overhead per cache entry, for the hash table and the allocator.
 const OVERHEAD_BYTES: usize = 128;
@@ -127,7 +127,7 @@ impl ValueCache {
     }
 
     /// Caches a copy of the value, because the value may be a small slice of a large read buffer.
-    pub(crate) fn put(&self, wanted: &Wanted, value: &[u8], salt: u64) {
+    pub(crate) fn put(&self, wanted: &ValueRequest, value: &[u8], salt: u64) {
         if wanted.bytes() <= self.cached_bytes_max {
             let bytes = [&wanted.key, value].concat().into();
             self.shard(wanted.location)
@@ -161,15 +161,15 @@ mod tests {
         none.put(&wanted(1), b"value", 7);
         assert_eq!((none.get(wanted(1).location, 7).as_deref(), none.held_bytes()), (None, 0));
         let small = ValueCache::new(64 << 10);
-        small.put(&Wanted { value_bytes: 2_000, ..wanted(1) }, &[1; 2_000], 7);
+        small.put(&ValueRequest { value_bytes: 2_000, ..wanted(1) }, &[1; 2_000], 7);
         assert_eq!(small.held_bytes(), 0);
-        small.put(&Wanted { value_bytes: 500, ..wanted(1) }, &[1; 500], 7);
+        small.put(&ValueRequest { value_bytes: 500, ..wanted(1) }, &[1; 500], 7);
         assert!(small.get(wanted(1).location, 7).is_some());
     }
 
-    fn wanted(number: u64) -> Wanted {
+    fn wanted(number: u64) -> ValueRequest {
         let location = Location::new(1, 4_096 * (number + 1));
-        Wanted { location, key: Bytes::from_static(b"key"), value_bytes: 1_000, checksum: 0 }
+        ValueRequest { location, key: Bytes::from_static(b"key"), value_bytes: 1_000, checksum: 0 }
     }
 
     #[test]

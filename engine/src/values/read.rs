@@ -21,7 +21,7 @@ use crate::segment::pins::{Pin, Pins};
 use crate::segment::recent::{Cached, SharedFrames};
 use crate::segment::slots::SlotTable;
 use crate::tree::touch;
-use crate::types::{Location, Wanted};
+use crate::types::{Location, ValueRequest};
 use crate::values::cache::{CacheGuard, ValueCache};
 
 /// Nearby values are coalesced into one read of up to this size.
@@ -56,7 +56,7 @@ impl Reader {
 
     /// Returns the value if it is in a recent frame (without copying) or in the cache. A copy that
     /// fails verification counts as absent, so that the caller reads from disk.
-    pub fn recent(&self, wanted: &Wanted) -> Option<Bytes> {
+    pub fn recent(&self, wanted: &ValueRequest) -> Option<Bytes> {
         let bytes = match self.lookup(wanted.location, wanted.bytes()) {
             Found::InFrame(cached) => cached.frame.slice(cached.start, wanted.bytes()),
             Found::InCache(bytes) => Bytes::copy_from_slice(&bytes),
@@ -89,14 +89,14 @@ impl Reader {
     }
 
     /// Whether the value is in memory.
-    pub fn has(&self, wanted: &Wanted) -> bool {
+    pub fn has(&self, wanted: &ValueRequest) -> bool {
         let value = (wanted.value_bytes, wanted.checksum);
         self.with_recent(wanted.location, &wanted.key, value, |_| ()).is_some()
     }
 
     /// Prefetches the in-memory bytes at each (location, length) into the CPU cache. The cache
     /// misses overlap, so a batch takes little longer than one value.
-    pub fn warm(&self, wanted: &[(Location, usize)]) {
+    pub fn prefetch(&self, wanted: &[(Location, usize)]) {
         let tail = self.tail.read();
         // Find all values before touching any, because only loads a few instructions apart overlap.
         let (mut found, mut others) = (Vec::with_capacity(wanted.len()), Vec::new());
@@ -113,7 +113,7 @@ impl Reader {
 
     /// Caches a value just read from disk. The slot's salt is still valid, because a slot is not
     /// reused during a read.
-    fn cache_value(&self, wanted: &Wanted, value: &[u8]) {
+    fn cache_value(&self, wanted: &ValueRequest, value: &[u8]) {
         let life = self.tail.read().segment_salt(wanted.location.slot());
         self.cache.put(wanted, value, life);
     }
@@ -147,7 +147,7 @@ enum Found<'a> {
     Nothing,
 }
 
-impl Wanted {
+impl ValueRequest {
     /// Length of the key plus the value.
     pub(crate) fn bytes(&self) -> usize {
         self.key.len() + self.value_bytes as usize
@@ -189,7 +189,7 @@ pub(crate) struct Span {
 
 /// Whether values read from disk are cached.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Reading {
+pub enum CachePolicy {
     /// Cache the values, because they may be read again.
     Again,
     /// Do not cache the values, for example when sending a snapshot.
@@ -200,15 +200,15 @@ pub enum Reading {
 #[derive(Debug)]
 pub(crate) struct ValuesRead {
     pub(crate) id: u64,
-    reading: Reading,
-    wanted: Vec<Wanted>,
+    reading: CachePolicy,
+    wanted: Vec<ValueRequest>,
     results: Vec<Option<Result<Bytes, ReadError>>>,
     /// Number of spans whose disk read has not completed.
     pub(crate) outstanding: usize,
 }
 
 impl ValuesRead {
-    pub(crate) fn new(id: u64, wanted: Vec<Wanted>, reading: Reading) -> ValuesRead {
+    pub(crate) fn new(id: u64, wanted: Vec<ValueRequest>, reading: CachePolicy) -> ValuesRead {
         let results = std::iter::repeat_with(|| None).take(wanted.len()).collect();
         ValuesRead { id, reading, wanted, results, outstanding: 0 }
     }
@@ -277,7 +277,7 @@ impl ValuesRead {
                         .expect("a span is small")
                         .min(whole.len());
                     let value = wanted.verify(&whole.slice(start..));
-                    if let (Reading::Again, Ok(value)) = (self.reading, &value) {
+                    if let (CachePolicy::Again, Ok(value)) = (self.reading, &value) {
                         reader.cache_value(wanted, value);
                     }
                     self.results[*at] = Some(value);
@@ -309,15 +309,15 @@ mod tests {
     use crate::options::Options;
     use crate::segment::recent::RecentFrames;
 
-    fn wanted(offset: u64, bytes: u32) -> Wanted {
+    fn wanted(offset: u64, bytes: u32) -> ValueRequest {
         let key = Bytes::from_static(b"key");
-        Wanted { location: Location::new(3, offset), key, value_bytes: bytes, checksum: 0 }
+        ValueRequest { location: Location::new(3, offset), key, value_bytes: bytes, checksum: 0 }
     }
 
-    fn spans_of(wanted: Vec<Wanted>) -> Vec<(u64, u64, Vec<usize>)> {
+    fn spans_of(wanted: Vec<ValueRequest>) -> Vec<(u64, u64, Vec<usize>)> {
         let tail = Arc::new(RwLock::new(RecentFrames::new(0)));
         let reader = Reader::new(tail, 0, Arc::default());
-        let mut read = ValuesRead::new(1, wanted, Reading::Once);
+        let mut read = ValuesRead::new(1, wanted, CachePolicy::Once);
         let files = (0..4).map(FileId).collect();
         let options = Options { slot_bytes: 4 << 20, slots_ready: 1, ..Options::default() };
         let spans = read.plan(&reader, &SlotTable::new(files, &options));
@@ -347,9 +347,9 @@ mod tests {
         right.checksum = crc(value);
         let bytes = Bytes::from_static(b"keyvalue and more");
         assert_eq!(right.verify(&bytes).unwrap(), &value[..]);
-        let other_key = Wanted { key: Bytes::from_static(b"kez"), ..right.clone() };
-        let other_length = Wanted { value_bytes: 4, ..right.clone() };
-        let other_value = Wanted { checksum: 1, ..right.clone() };
+        let other_key = ValueRequest { key: Bytes::from_static(b"kez"), ..right.clone() };
+        let other_length = ValueRequest { value_bytes: 4, ..right.clone() };
+        let other_value = ValueRequest { checksum: 1, ..right.clone() };
         for wrong in [other_key, other_length, other_value] {
             assert!(wrong.verify(&bytes).is_err(), "{wrong:?}");
         }

@@ -380,7 +380,7 @@ fn checkpoint_at_in_flight_replacement_is_rejected() {
     let durable = Position { index: 9, term: 1 };
     assert!(matches!(error, CheckpointError::NotDurable { durable: d, .. } if d == durable));
     assert_eq!(world.engine().status().durable, durable);
-    assert!(!world.surely_holds(at));
+    assert!(!world.survives_power_loss(at));
     world.settle();
     assert_eq!(world.engine().status().durable, at);
     world.checkpoint(at, LOCAL, 100).unwrap();

@@ -8,7 +8,7 @@ use engine::disk::simulated::SimFaults;
 use engine::fuzzing::{World, body_of, small_options};
 use engine::{
     CheckpointOrigin, Entry, Event, Location, OnDamage, Position, StoredValue, ValueBatch,
-    ValueIndex, Wanted, values_in,
+    ValueIndex, ValueRequest, values_in,
 };
 
 const LOCAL: CheckpointOrigin = CheckpointOrigin::Local;
@@ -74,7 +74,7 @@ impl Store {
     fn turn(&mut self, world: &mut World) {
         world.turn().unwrap();
         let now_us = world.disk.now_us();
-        if world.engine().cleans(now_us) {
+        if world.engine().is_cleaning_due(now_us) {
             world.engine().clean(self);
         }
     }
@@ -85,7 +85,7 @@ impl Store {
             let now_us = world.disk.now_us();
             let is_at_rest = world.disk.next_due().is_none() && world.engine().is_idle();
             if is_at_rest
-                && !world.engine().cleans(now_us)
+                && !world.engine().is_cleaning_due(now_us)
                 && world.engine().next_due_us().is_none()
             {
                 return;
@@ -115,7 +115,7 @@ impl Store {
         let durable = world.engine().status().durable.index;
         for index in self.applied + 1..=durable {
             let payload = world.oracle.certain().entries[&index].payload.clone();
-            let place = world.engine().place(index).unwrap();
+            let place = world.engine().location(index).unwrap();
             for stored in values_in(&payload).map(Result::unwrap) {
                 let key = payload.slice_ref(stored.key);
                 let value = payload.slice_ref(stored.value);
@@ -128,7 +128,7 @@ impl Store {
             }
             self.applied = index;
         }
-        world.engine().forget_places_upto(durable);
+        world.engine().forget_locations_upto(durable);
     }
 
     fn settle(&mut self, world: &mut World) {
@@ -170,8 +170,8 @@ impl Store {
         self.settle(world);
     }
 
-    fn wanted(&self) -> Vec<Wanted> {
-        let wanted = |(key, item): (&Bytes, &Item)| Wanted {
+    fn wanted(&self) -> Vec<ValueRequest> {
+        let wanted = |(key, item): (&Bytes, &Item)| ValueRequest {
             location: item.location,
             key: key.clone(),
             value_bytes: u32::try_from(item.value.len()).unwrap(),
@@ -481,7 +481,7 @@ fn snapshot_does_not_block_cleaner() {
             world.engine().append_values(batch)
         })
         .collect();
-    world.turn_until("no slot", |world| world.engine().values_starve());
+    world.turn_until("no slot", |world| world.engine().snapshot_values_are_blocked());
     // A collected slot becomes free only after two checkpoints.
     for _ in 0..4 {
         (0..2_000).for_each(|_| store.turn(&mut world));
@@ -545,7 +545,7 @@ fn scan_stops_when_victim_has_no_live_values() {
         for _ in 0..1_000 {
             world.turn().unwrap();
             let now_us = world.disk.now_us();
-            if world.engine().cleans(now_us) {
+            if world.engine().is_cleaning_due(now_us) {
                 world.engine().clean(&mut store);
                 steps += 1;
                 store.items.retain(|key, _| !is_removed || key != "key 00001");

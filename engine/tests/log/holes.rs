@@ -596,7 +596,7 @@ fn corrupt_payload_affects_only_its_entry() {
         if at.index < last {
             let behind = log.world.read(at.index + 1, last, 1 << 20).unwrap();
             assert_eq!(behind.last().map(|entry| entry.index), Some(last));
-            assert!(log.world.engine().place(at.index + 1).is_some());
+            assert!(log.world.engine().location(at.index + 1).is_some());
         }
         log.world.disk.kill();
     }
@@ -791,22 +791,22 @@ fn torn_repair_leaves_entries_faulty() {
 fn repaired_entry_is_located_in_its_repair_record() {
     let (mut log, faulty) = damaged();
     let intact = (1..=log.content.last().index).find(|index| !faulty.contains(index)).unwrap();
-    let place_of_sound = log.world.engine().place(intact);
+    let place_of_sound = log.world.engine().location(intact);
     assert!(place_of_sound.is_some());
-    assert!(faulty.iter().all(|index| log.world.engine().place(*index).is_none()));
+    assert!(faulty.iter().all(|index| log.world.engine().location(*index).is_none()));
     repair(&mut log, &faulty);
     log.world.settle();
     log.world.options.on_damage = OnDamage::Refuse;
     for _ in 0..2 {
         for index in 1..=log.content.last().index {
-            let place = log.world.engine().place(index).unwrap();
+            let place = log.world.engine().location(index).unwrap();
             let payload = log.entry(index).payload;
             let path = format!("seg/{:08x}.seg", place.slot());
             let file = log.world.disk.read_file(&path).unwrap();
             let start = usize::try_from(place.offset()).unwrap();
             assert!(file[start..].starts_with(&payload), "entry {index} at {place}");
         }
-        assert_eq!(log.world.engine().place(intact), place_of_sound);
+        assert_eq!(log.world.engine().location(intact), place_of_sound);
         log.world.open_and_check("repaired");
     }
 }
@@ -906,7 +906,7 @@ fn repair_is_ignored_if_original_is_intact() {
     log.world.options.on_damage = OnDamage::Refuse;
     let recovered = log.world.open_and_check("sound again");
     assert!(recovered.report.holes.is_empty());
-    let place = log.world.engine().place(faulty[0]).unwrap();
+    let place = log.world.engine().location(faulty[0]).unwrap();
     let frame = log.frame(seq);
     assert_eq!(place.slot(), frame.slot);
     assert!((frame.offset..frame.offset + frame.bytes).contains(&place.offset()));

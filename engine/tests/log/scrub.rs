@@ -106,7 +106,7 @@ fn bit_flip_in_sealed_segment_is_found_in_one_pass() {
     for (number, entry) in payloads.values().enumerate() {
         let mut place = None;
         let found = reopened(&mut world, &image, |world| {
-            let at = world.engine().place(entry.index);
+            let at = world.engine().location(entry.index);
             let Some(at) = at.filter(|at| sealed(world, at.slot())) else { return };
             // Alternate between the payload, the record table and the frame header.
             let offset = match number % 3 {
@@ -137,7 +137,7 @@ fn bit_flip_in_sealed_segment_is_found_in_one_pass() {
 /// Whether `slot` does not hold the active segment.
 fn sealed(world: &mut World, slot: u32) -> bool {
     let last = world.engine().status().last.index;
-    world.engine().place(last).is_some_and(|at| at.slot() != slot)
+    world.engine().location(last).is_some_and(|at| at.slot() != slot)
 }
 
 #[test]
@@ -190,7 +190,7 @@ fn pass_continues_after_corruption() {
     let payloads = world.oracle.certain().entries;
     let found = reopened(&mut world, &image, |world| {
         for index in payloads.keys() {
-            let place = world.engine().place(*index);
+            let place = world.engine().location(*index);
             if let Some(place) = place.filter(|place| sealed(world, place.slot())) {
                 world.disk.flip_bit(&slot_path(place.slot()), (place.offset() + 10_000) * 8);
             }

@@ -9,7 +9,7 @@ use engine::disk::simulated::{OpKind, SimFaults};
 use engine::fuzzing::{Content, World, small_options};
 use engine::{
     CheckpointInfo, CheckpointOrigin, Entry, Location, OnDamage, OpenError, ReadError, Recovered,
-    Wanted,
+    ValueRequest,
 };
 
 const KEY: &[u8] = b"the key of all..";
@@ -35,12 +35,17 @@ fn put(world: &mut World, value: &Bytes) -> Location {
     let payload = [KEY, value].concat().into();
     world.append(None, None, vec![Entry { index, term: 1, kind: 1, payload }]);
     world.settle();
-    world.engine().place(index).unwrap()
+    world.engine().location(index).unwrap()
 }
 
-fn wanted(location: Location, value: &Bytes) -> Wanted {
+fn wanted(location: Location, value: &Bytes) -> ValueRequest {
     let checksum = crc32fast::hash(value);
-    Wanted { location, key: KEY.into(), value_bytes: VALUE_BYTES.try_into().unwrap(), checksum }
+    ValueRequest {
+        location,
+        key: KEY.into(),
+        value_bytes: VALUE_BYTES.try_into().unwrap(),
+        checksum,
+    }
 }
 
 /// A stale location in a reused slot points to another value with the same key and length. The read

@@ -1,7 +1,7 @@
 //! Tests that slots are preallocated and reused, and are freed only when no longer needed.
 
 use engine::fuzzing::World;
-use engine::{CheckpointOrigin, Event, HardState, Position, Room};
+use engine::{CheckpointOrigin, Event, HardState, Position, SpaceLevel};
 
 #[test]
 fn reused_slots_never_resurrect_old_data() {
@@ -77,9 +77,9 @@ fn full_disk_lowers_space_level_and_keeps_acknowledged_writes() {
     world.turn_until("slots", |world| world.engine().status().slots_ready == 2);
     world.disk.set_capacity(Some(0));
     world.append_entries(1, 1, 100_000);
-    world.turn_until("low room", |world| world.engine().room() == Room::Low);
+    world.turn_until("low room", |world| world.engine().space_level() == SpaceLevel::Low);
     assert_eq!(world.engine().status().slots_ready, 1, "the reserve");
-    assert!(world.events.iter().any(|event| matches!(event, Event::RoomChanged(Room::Low))));
+    assert!(world.events.iter().any(|event| matches!(event, Event::RoomChanged(SpaceLevel::Low))));
     // Votes can still be written to the remaining space.
     world.vote(5, 1);
     world.turn_until("vote", |world| world.oracle.is_settled());
@@ -96,7 +96,7 @@ fn full_disk_lowers_space_level_and_keeps_acknowledged_writes() {
     world.disk.set_capacity(None);
     world.append_entries(1, 12, 100_000);
     world.settle();
-    world.turn_until("room", |world| world.engine().room() == Room::Plenty);
+    world.turn_until("room", |world| world.engine().space_level() == SpaceLevel::Plenty);
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::io::ErrorKind;
 use engine::disk::simulated::{OpKind, SimFaults};
 use engine::fuzzing::{World, small_options};
 use engine::{
-    CheckpointError, CheckpointInfo, CheckpointOrigin, EngineError, Event, Options, Room,
+    CheckpointError, CheckpointInfo, CheckpointOrigin, EngineError, Event, Options, SpaceLevel,
 };
 
 const LOCAL: CheckpointOrigin = CheckpointOrigin::Local;
@@ -39,7 +39,7 @@ fn full(world: &World) {
 /// Appends entries until space is low.
 fn fill(world: &mut World) {
     for _ in 0..1_000 {
-        if world.engine().room() != Room::Plenty {
+        if world.engine().space_level() != SpaceLevel::Plenty {
             return;
         }
         world.append_entries(1, 1, 100_000);
@@ -88,7 +88,7 @@ fn entries_do_not_use_hard_state_reserve() {
     }
     let status = world.engine().status();
     assert!(!world.oracle.is_settled(), "the entries are blocked");
-    assert_eq!((status.slots_ready, status.room), (2, Room::Full), "{status:?}");
+    assert_eq!((status.slots_ready, status.room), (2, SpaceLevel::Full), "{status:?}");
     // After each power loss, a vote still fits after the last entry.
     for term in 5..9 {
         world.disk.crash();
@@ -128,24 +128,24 @@ fn low_space_limits_appends_between_checkpoints() {
     full(&world);
     fill(&mut world);
     let status = world.engine().status();
-    assert_eq!((status.room, status.slots_ready), (Room::Low, 4), "{status:?}");
+    assert_eq!((status.room, status.slots_ready), (SpaceLevel::Low, 4), "{status:?}");
     let has = |world: &World, room| {
         world.events.iter().any(|event| matches!(event, Event::RoomChanged(r) if *r == room))
     };
-    assert!(has(&world, Room::Low));
+    assert!(has(&world, SpaceLevel::Low));
     // Alternate between half a slot of entries and a checkpoint. The reserve must last even if the
     // entries free nothing.
     world.slots = freeable(&mut world);
     for _ in 0..40 {
         let mut count = 0;
-        while world.engine().room() == Room::Low {
+        while world.engine().space_level() == SpaceLevel::Low {
             count += 1;
             assert!(count < 200, "half a slot is 128 frames of 4 KiB");
             world.append_entries(1, 1, 3_000);
             world.turn_until("durable", |world| world.oracle.is_settled());
             world.turn().unwrap();
         }
-        assert_eq!(world.engine().room(), Room::Full);
+        assert_eq!(world.engine().space_level(), SpaceLevel::Full);
         checkpoint(&mut world).unwrap();
         world.turn_until("removed", |world| world.disk.in_flight() == 0);
         let status = world.engine().status();
@@ -176,10 +176,10 @@ fn two_checkpoints_free_unneeded_slots_on_full_disk() {
         world.turn_until("durable", |world| world.oracle.is_settled());
         let at = world.oracle.certain().last();
         assert!(freeable_bytes(&mut world, at.index, &live) > 0);
-        assert_ne!(world.engine().room(), Room::Plenty);
+        assert_ne!(world.engine().space_level(), SpaceLevel::Plenty);
         checkpoint(&mut world).unwrap();
         world.turn_until("removed", |world| world.disk.in_flight() == 0);
-        let is_free = world.engine().room() == Room::Plenty;
+        let is_free = world.engine().space_level() == SpaceLevel::Plenty;
         assert_eq!(is_free, is_last, "{:?}", world.engine().status());
     }
     let at = world.oracle.certain().last();
@@ -250,7 +250,7 @@ fn checkpoint_space_is_reserved_before_slots() {
     // Leave enough space for a slot, but not for the checkpoint.
     world.disk.set_capacity(Some(world.disk.used_bytes() + (3 << 20)));
     world.engine().expect_checkpoint(4 << 20);
-    world.turn_until("low room", |world| world.engine().room() == Room::Low);
+    world.turn_until("low room", |world| world.engine().space_level() == SpaceLevel::Low);
     let slots = world.engine().status().slots;
     world.append_entries(1, 16, 100_000);
     world.turn_until("durable", |world| world.oracle.is_settled());
@@ -259,7 +259,7 @@ fn checkpoint_space_is_reserved_before_slots() {
     }
     assert_eq!(world.engine().status().slots, slots);
     world.disk.set_capacity(None);
-    world.turn_until("room", |world| world.engine().room() == Room::Plenty);
+    world.turn_until("room", |world| world.engine().space_level() == SpaceLevel::Plenty);
     assert!(world.engine().status().spare_bytes > 4 << 20);
 }
 
@@ -342,7 +342,7 @@ fn space_limit_behaves_like_full_disk() {
             world.turn_until("removed", |world| world.disk.in_flight() == 0);
             assert!(world.disk.used_bytes() <= limit + META_BYTES);
         }
-        assert_eq!(world.engine().room(), Room::Plenty);
+        assert_eq!(world.engine().space_level(), SpaceLevel::Plenty);
     }
 }
 
@@ -357,12 +357,12 @@ fn slot_creation_is_retried_after_full_disk_at_any_step() {
             let mut world = World::new(skip, options(), SimFaults::none());
             world.try_open().unwrap();
             world.disk.fail_after(kind, skip, ErrorKind::StorageFull);
-            world.turn_until("low room", |world| world.engine().room() == Room::Low);
+            world.turn_until("low room", |world| world.engine().space_level() == SpaceLevel::Low);
             world.turn_until("taken back", |world| world.disk.in_flight() == 0);
             let slots = world.engine().status().slots;
             let files = world.disk.files();
             assert_eq!(files.len(), 1 + slots, "{kind:?} {skip}: META and the slots: {files:?}");
-            world.turn_until("room", |world| world.engine().room() == Room::Plenty);
+            world.turn_until("room", |world| world.engine().space_level() == SpaceLevel::Plenty);
             world.turn_until("slots", |world| world.engine().status().slots_ready == 5);
             world.append_entries(1, 12, 200_000);
             world.settle();

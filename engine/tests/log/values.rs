@@ -8,16 +8,16 @@ use engine::disk::simulated::OpKind;
 use engine::fuzzing::World;
 use engine::{
     Check, CheckpointError, CheckpointOrigin, Entry, Event, Location, OpenError, Position,
-    ReadError, ValueBatch, Wanted,
+    ReadError, ValueBatch, ValueRequest,
 };
 
 const INSTALLED: CheckpointOrigin = CheckpointOrigin::Installed;
 const KEY_BYTES: usize = 16;
 
 /// A read request that treats the payload's first `KEY_BYTES` as the key and the rest as the value.
-fn wanted_of(location: Location, payload: &Bytes) -> Wanted {
+fn wanted_of(location: Location, payload: &Bytes) -> ValueRequest {
     let value = payload.slice(KEY_BYTES..);
-    Wanted {
+    ValueRequest {
         location,
         key: payload.slice(..KEY_BYTES),
         value_bytes: u32::try_from(value.len()).unwrap(),
@@ -26,20 +26,20 @@ fn wanted_of(location: Location, payload: &Bytes) -> Wanted {
 }
 
 /// A read request and the expected value for every entry after the newest checkpoint.
-fn all_wanted(world: &mut World) -> Vec<(Wanted, Bytes)> {
+fn all_wanted(world: &mut World) -> Vec<(ValueRequest, Bytes)> {
     let start = world.checkpoint.map_or(0, |info| info.at.index);
     let entries: Vec<Entry> = world.oracle.certain().entries.values().cloned().collect();
     let entries = entries.into_iter().filter(|entry| entry.index > start);
     let engine = world.engine();
     let wanted = entries.map(|Entry { index, payload, .. }| {
-        let place = engine.place(index).expect("an entry in a frame has a place");
+        let place = engine.location(index).expect("an entry in a frame has a place");
         (wanted_of(place, &payload), payload.slice(KEY_BYTES..))
     });
     wanted.collect()
 }
 
 fn assert_readable(world: &mut World, what: &str) -> usize {
-    let (wanted, expected): (Vec<Wanted>, Vec<Bytes>) = all_wanted(world).into_iter().unzip();
+    let (wanted, expected): (Vec<ValueRequest>, Vec<Bytes>) = all_wanted(world).into_iter().unzip();
     let results = world.read_values(wanted);
     let values: Vec<Bytes> = results.into_iter().map(Result::unwrap).collect();
     assert!(values == expected, "{what}");
@@ -47,13 +47,13 @@ fn assert_readable(world: &mut World, what: &str) -> usize {
 }
 
 /// Appends until `slot` is full and sealed. Returns one value in that slot.
-fn fill_slot(world: &mut World, slot: u32) -> (Wanted, Bytes) {
+fn fill_slot(world: &mut World, slot: u32) -> (ValueRequest, Bytes) {
     let mut kept = None;
     loop {
         world.append_entries(1, 4, 50_000);
         world.settle();
         let last = world.engine().status().last.index;
-        let place = world.engine().place(last).unwrap();
+        let place = world.engine().location(last).unwrap();
         if place.slot() == slot {
             let payload = world.oracle.certain().entries[&last].payload.clone();
             kept = Some((wanted_of(place, &payload), payload.slice(KEY_BYTES..)));
@@ -103,13 +103,13 @@ fn replacing_entry_has_new_location() {
     let mut world = World::opened(62);
     world.append_entries(1, 10, 3_000);
     world.settle();
-    let replaced = world.engine().place(6).unwrap();
+    let replaced = world.engine().location(6).unwrap();
     world.append_after(5, 2, 3, 3_000);
     // The old entry is gone, and the new one has no location until it is in a frame.
-    assert_eq!(world.engine().place(6), None);
+    assert_eq!(world.engine().location(6), None);
     world.settle();
-    assert_ne!(world.engine().place(6), Some(replaced));
-    assert_eq!(world.engine().place(9), None);
+    assert_ne!(world.engine().location(6), Some(replaced));
+    assert_eq!(world.engine().location(9), None);
     assert_eq!(assert_readable(&mut world, "after the replacement"), 8);
     world.open_and_check("reopen");
     assert_eq!(assert_readable(&mut world, "after a start"), 8);
@@ -131,8 +131,8 @@ fn queued_replacement_never_has_location_of_replaced_entry() {
             let durable =
                 |event: &Event| matches!(event, Event::Durable { write: w } if *w == write);
             let is_durable = world.events.iter().any(durable);
-            places.extend(world.engine().place(21));
-            assert_eq!(world.engine().place(22), None);
+            places.extend(world.engine().location(21));
+            assert_eq!(world.engine().location(22), None);
             if is_durable {
                 break;
             }
@@ -153,12 +153,12 @@ fn mismatched_request_fails_only_that_value() {
     for at in [0, 29] {
         let (right, value) = all_wanted(&mut world).swap_remove(at);
         let wrong = [
-            Wanted { key: Bytes::from_static(b"another key here"), ..right.clone() },
-            Wanted { value_bytes: right.value_bytes - 1, ..right.clone() },
-            Wanted { checksum: right.checksum ^ 1, ..right.clone() },
-            Wanted { location: right.location.plus(16), ..right.clone() },
-            Wanted { location: Location::new(77, 4_096), ..right.clone() },
-            Wanted { location: Location::new(0, (1 << 20) - 16), ..right.clone() },
+            ValueRequest { key: Bytes::from_static(b"another key here"), ..right.clone() },
+            ValueRequest { value_bytes: right.value_bytes - 1, ..right.clone() },
+            ValueRequest { checksum: right.checksum ^ 1, ..right.clone() },
+            ValueRequest { location: right.location.plus(16), ..right.clone() },
+            ValueRequest { location: Location::new(77, 4_096), ..right.clone() },
+            ValueRequest { location: Location::new(0, (1 << 20) - 16), ..right.clone() },
         ];
         let results = world.read_values(wrong.into_iter().chain([right]).collect());
         let (last, wrong) = results.split_last().unwrap();
@@ -181,9 +181,9 @@ fn value_past_slot_end_is_rejected_without_reading() {
         let (right, value) = all_wanted(&mut world).swap_remove(1);
         let slot = right.location.slot();
         let wrong = [
-            Wanted { value_bytes: u32::MAX, ..right.clone() },
-            Wanted { location: Location::new(slot, (1 << 20) - 16), ..right.clone() },
-            Wanted { location: Location::new(slot, (1 << 30) - 16), ..right.clone() },
+            ValueRequest { value_bytes: u32::MAX, ..right.clone() },
+            ValueRequest { location: Location::new(slot, (1 << 20) - 16), ..right.clone() },
+            ValueRequest { location: Location::new(slot, (1 << 30) - 16), ..right.clone() },
         ];
         let read_before = world.disk.counters().bytes_read;
         let results = world.read_values(wrong.to_vec());
@@ -319,7 +319,7 @@ fn fill_segment_of_values(world: &mut World) {
     }
 }
 
-fn place_values(world: &mut World, pair: &Bytes) -> Wanted {
+fn place_values(world: &mut World, pair: &Bytes) -> ValueRequest {
     let location = world.place_values(batch_of(pair));
     wanted_of(location.plus(16), pair)
 }
@@ -406,7 +406,7 @@ fn superseded_install_does_not_free_values_immediately() {
         world.events.iter().any(is_match)
     });
     world.events.clear();
-    world.engine().values_dropped();
+    world.engine().drop_snapshot_values();
     world.settle();
     world.turn().unwrap();
     assert_eq!(world.engine().status().slots_values, 1);
@@ -422,7 +422,7 @@ fn values_dropped_while_queued_retain_no_slot() {
     world.append_entries(1, 5, 100);
     world.settle();
     world.engine().append_values(batch_of(&pair()));
-    world.engine().values_dropped();
+    world.engine().drop_snapshot_values();
     world.settle();
     churn(&mut world);
     let slots = world.engine().status().slots;
@@ -444,7 +444,7 @@ fn dropped_values_free_their_slots_immediately() {
         place_values(&mut world, &pair());
         fill_segment_of_values(&mut world);
         assert_eq!(world.engine().status().slots_values, 2);
-        world.engine().values_dropped();
+        world.engine().drop_snapshot_values();
         world.turn().unwrap();
         let after = world.engine().status();
         assert_eq!((after.slots_values, after.slots_held), (0, before.slots_held));
@@ -463,7 +463,7 @@ fn slot_with_write_in_flight_is_not_freed() {
     let free = world.engine().status().slots_ready;
     world.engine().append_values(large_batch());
     world.turn_now().unwrap();
-    world.engine().values_dropped();
+    world.engine().drop_snapshot_values();
     world.turn_now().unwrap();
     assert!(world.engine().status().slots_ready < free, "a write to the slot is in flight");
     world.turn_until("free again", |world| world.engine().status().slots_ready >= free);
@@ -514,11 +514,11 @@ fn abort_and_reuse_slots(world: &mut World, at: Position, turns: usize) {
     }
     (0..turns).for_each(|_| world.turn().unwrap());
     world.engine().checkpoint_abort(INSTALLED);
-    world.engine().values_dropped();
+    world.engine().drop_snapshot_values();
     for _ in 0..30 {
         world.engine().append_values(large_batch());
         (0..6).for_each(|_| world.turn().unwrap());
-        world.engine().values_dropped();
+        world.engine().drop_snapshot_values();
     }
 }
 

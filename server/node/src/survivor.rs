@@ -21,9 +21,9 @@ use std::time::Duration;
 use bytes::BytesMut;
 use engine::disk::open::{AnyDisk, Backend, OpenDiskError, open_disk};
 use engine::{
-    CheckpointError, CheckpointOrigin, DirLock, Engine, EngineError, Entry, Event, FaultyRange,
-    Identity, Location, LockWait, Meta, OnDamage, OpenError, Opened, Options, Position, ReadError,
-    Reading, Wanted,
+    CachePolicy, CheckpointError, CheckpointOrigin, DirLock, Engine, EngineError, Entry, Event,
+    FaultyRange, Identity, Location, LockWait, Meta, OnDamage, OpenError, Opened, Options,
+    Position, ReadError, ValueRequest,
 };
 use raft::{Kind, LogIndex, NodeId, SnapshotMeta};
 use replica::log_store::{MEMBERSHIP_KIND, UnknownKind, kind_of, log_id_of, position_of};
@@ -293,7 +293,7 @@ impl Log {
             for entry in entries {
                 self.apply(state, &entry)?;
             }
-            self.engine.forget_places_upto(state.applied_index());
+            self.engine.forget_locations_upto(state.applied_index());
         }
         Ok(())
     }
@@ -306,20 +306,20 @@ impl Log {
         }
         let loaded = self.load(state.values_to_load(payload));
         let loaded = loaded?.map_err(|source| SurvivorError::Read { index: *index, source })?;
-        let place = self.engine.place(*index).expect("what was read back lies in a frame");
+        let place = self.engine.location(*index).expect("what was read back lies in a frame");
         Ok(state.apply(*index, payload, place, &loaded, &mut Vec::new())?)
     }
 
     /// Reads values that an entry compares.
     fn load(
         &mut self,
-        wanted: Vec<Wanted>,
+        wanted: Vec<ValueRequest>,
     ) -> Result<Result<LoadedValues, ReadError>, EngineError> {
         if wanted.is_empty() {
             return Ok(Ok(LoadedValues::new()));
         }
         let locations: Vec<Location> = wanted.iter().map(|wanted| wanted.location).collect();
-        self.engine.read_values(0, wanted, Reading::Once);
+        self.engine.read_values(0, wanted, CachePolicy::Once);
         let results = self.until(|event| {
             if let Event::Values { results, .. } = event { Some(results) } else { None }
         })?;
@@ -468,7 +468,7 @@ mod tests {
             panic!("it is long")
         };
         let (key, checksum) = (Bytes::from("long"), crc32fast::hash(LONG));
-        let wanted = Wanted { location, key, value_bytes: 1000, checksum };
+        let wanted = ValueRequest { location, key, value_bytes: 1000, checksum };
         let (disk, _) = open_disk(dir, Backend::Syscall).unwrap();
         let options = options(&meta).unwrap();
         let mut log = Log::new(engine::open(disk, dir, options, identity(&meta)).unwrap().engine);

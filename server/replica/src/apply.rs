@@ -70,7 +70,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         }
         drop(state);
         if self.applied.index > before {
-            self.engine.forget_places_upto(self.applied.index.0);
+            self.engine.forget_locations_upto(self.applied.index.0);
             self.values.applied(self.applied.index.0);
             self.raft.applied(self.applied.index);
             self.way.applied(self.applied.index);
@@ -96,7 +96,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         payload: &[u8],
     ) -> Result<bool, ReplicaError> {
         if batch.kind() == Kind::Normal {
-            let Some(place) = self.engine.place(index.0) else { return Ok(false) };
+            let Some(place) = self.engine.location(index.0) else { return Ok(false) };
             let loaded = self.values.loaded(&mut self.engine, state, index.0, payload);
             let loaded = loaded.map_err(|source| ReplicaError::Value { index: index.0, source })?;
             let Some(loaded) = loaded else { return Ok(false) };

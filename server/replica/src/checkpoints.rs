@@ -7,7 +7,7 @@
 //! A checkpoint that is not urgent is rate-limited; see [`Pace`].
 
 use engine::disk::Disk;
-use engine::{CheckpointOrigin, Engine, Position, Room, ValueSlots};
+use engine::{CheckpointOrigin, Engine, Position, SpaceLevel, ValueSlots};
 use raft::{Micros, SnapshotMeta};
 use state::bytes_reader::length_u32;
 use state::{DeferredDrop, State, ViewProgress};
@@ -323,7 +323,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     fn is_checkpoint_due(&self) -> bool {
         !self.is_receiving()
             && !self.is_quarantined()
-            && (!self.is_replaying() || self.engine.room() != Room::Plenty)
+            && (!self.is_replaying() || self.engine.space_level() != SpaceLevel::Plenty)
             && self.checkpointer.is_due(&self.engine, self.now)
             && self.applied.index.0 > self.newest_checkpoint()
             && !self.state.read().is_within_entry()

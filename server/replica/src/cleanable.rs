@@ -54,7 +54,7 @@ impl ValueIndex for Cleanable<'_> {
 impl<D: Disk, O: Outbox> Replica<D, O> {
     /// Runs a step of the garbage collector, if it has work.
     pub(crate) fn clean(&mut self) {
-        if !self.is_replaying() && self.engine.cleans(self.now.0) {
+        if !self.is_replaying() && self.engine.is_cleaning_due(self.now.0) {
             self.engine.clean(&mut Cleanable(&mut self.state.write()));
         }
     }

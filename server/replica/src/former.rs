@@ -9,7 +9,7 @@
 
 use std::collections::VecDeque;
 
-use engine::{Location, Wanted};
+use engine::{Location, ValueRequest};
 
 /// Maximum number of recorded locations (5 MiB). The oldest are evicted first.
 const COUNT_MAX: usize = 1 << 17;
@@ -36,11 +36,11 @@ pub(crate) struct Former {
 impl Former {
     /// Records that the entry at `index`, which is being applied, compares the value written at
     /// `revision`.
-    pub(crate) fn note(&mut self, index: u64, revision: u64, wanted: &Wanted) {
+    pub(crate) fn note(&mut self, index: u64, revision: u64, wanted: &ValueRequest) {
         if self.places.len() == COUNT_MAX {
             self.places.pop_front();
         }
-        let &Wanted { location, ref key, value_bytes, checksum } = wanted;
+        let &ValueRequest { location, ref key, value_bytes, checksum } = wanted;
         let key_checksum = crc32fast::hash(key);
         self.places.push_back(Place {
             index,
@@ -53,14 +53,14 @@ impl Former {
     }
 
     /// Returns the read request for the value of `key` at `revision`, if an entry compared it.
-    pub(crate) fn find(&self, key: &[u8], revision: u64) -> Option<Wanted> {
+    pub(crate) fn find(&self, key: &[u8], revision: u64) -> Option<ValueRequest> {
         let key_checksum = crc32fast::hash(key);
         let is_it =
             |place: &&Place| (place.revision, place.key_checksum) == (revision, key_checksum);
         let &Place { location, value_bytes, checksum, .. } =
             self.places.iter().rev().find(is_it)?;
         let key = bytes::Bytes::copy_from_slice(key);
-        Some(Wanted { location, key, value_bytes, checksum })
+        Some(ValueRequest { location, key, value_bytes, checksum })
     }
 
     /// Forgets the values compared by entries up to `index`. Every retained checkpoint covers those
@@ -77,9 +77,9 @@ mod tests {
 
     use super::*;
 
-    fn wanted(key: &'static [u8], at: u64) -> Wanted {
+    fn wanted(key: &'static [u8], at: u64) -> ValueRequest {
         let (location, key) = (Location::new(1, at), Bytes::from_static(key));
-        Wanted { location, key, value_bytes: 100, checksum: 7 }
+        ValueRequest { location, key, value_bytes: 100, checksum: 7 }
     }
 
     #[test]

@@ -59,7 +59,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             return;
         }
         self.history_due = Micros(self.now.0 + LOOK_US);
-        let has_room = self.room() == engine::Room::Plenty;
+        let has_room = self.room() == engine::SpaceLevel::Plenty;
         let Some(limits) = self.options.history.or((!has_room).then(HistoryLimits::default)) else {
             return;
         };

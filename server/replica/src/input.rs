@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use engine::disk::Disk;
-use engine::{Pin, ReadError, Wanted};
+use engine::{Pin, ReadError, ValueRequest};
 use protocol::{
     Certainty, ChangePosition, IfNotLeader, KeyRange, LeaderHint, MemberChange, NodeStatus,
     Response, Watch,
@@ -80,7 +80,7 @@ pub enum Input {
         /// The destination of the reply.
         reply_to: ReplyTo,
         /// The values to read.
-        wanted: Vec<Wanted>,
+        wanted: Vec<ValueRequest>,
         /// Keeps the values' slots from being reused. Must be taken before the locations are looked
         /// up.
         pin: Pin,

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use engine::disk::Disk;
-use engine::{Engine, Location, Room, ValueBatch, Wanted};
+use engine::{Engine, Location, SpaceLevel, ValueBatch, ValueRequest};
 use state::State;
 
 use crate::values::Purpose;
@@ -25,7 +25,7 @@ const READ_BYTES: u64 = 1 << 20;
 /// A value that is being rewritten.
 #[derive(Debug)]
 struct Moving {
-    wanted: Wanted,
+    wanted: ValueRequest,
     /// The value's byte offset in its batch.
     start: usize,
 }
@@ -50,11 +50,11 @@ impl Mender {
         &mut self,
         engine: &mut Engine<D>,
         state: &State,
-        wanted: Wanted,
+        wanted: ValueRequest,
         value: &Bytes,
     ) {
-        let Wanted { location, ref key, checksum, .. } = wanted;
-        if !state.is_stored_at(key, location, checksum) || engine.room() != Room::Plenty {
+        let ValueRequest { location, ref key, checksum, .. } = wanted;
+        if !state.is_stored_at(key, location, checksum) || engine.space_level() != SpaceLevel::Plenty {
             return;
         }
         let mut batch = ValueBatch::default();
@@ -62,7 +62,7 @@ impl Mender {
         if batch.len() > engine.entry_bytes_max() || !self.places.insert(location) {
             return;
         }
-        let id = engine.mend_values(batch);
+        let id = engine.append_repaired_values(batch);
         self.moving.insert(id, Moving { wanted, start });
     }
 
@@ -79,10 +79,10 @@ impl Mender {
         (id, place): (u64, Location),
     ) {
         let Some(Moving { wanted, start }) = self.moving.remove(&id) else { return };
-        let Wanted { location, key, checksum, .. } = wanted;
+        let ValueRequest { location, key, checksum, .. } = wanted;
         self.places.remove(&location);
         state.relocate(&key, location, place.plus(start), checksum);
-        engine.values_mended(id);
+        engine.commit_repaired_values(id);
     }
 
     /// Records that the scrubber found corruption in `slot`.
@@ -97,7 +97,7 @@ impl Mender {
     }
 
     /// Continues the key scan, and returns the next values to read from corrupt slots.
-    pub(crate) fn look(&mut self, state: &State) -> Vec<Wanted> {
+    pub(crate) fn look(&mut self, state: &State) -> Vec<ValueRequest> {
         let mut wanted = Vec::new();
         if self.looked_for.is_empty() {
             self.looked_for = std::mem::take(&mut self.found);
@@ -114,7 +114,8 @@ impl Mender {
                 self.is_reading = !wanted.is_empty();
                 return wanted;
             }
-            let lies_there = |value: &Wanted| self.looked_for.contains(&value.location.slot());
+            let lies_there =
+                |value: &ValueRequest| self.looked_for.contains(&value.location.slot());
             if let Some(value) = item.value_request(key).filter(lies_there) {
                 bytes += u64::from(value.value_bytes);
                 wanted.push(value);

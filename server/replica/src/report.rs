@@ -101,7 +101,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             checkpoint_age: Micros(self.now.0.saturating_sub(self.tally.checkpoint_done.0)),
             checkpoint_bytes: checkpoints.first().map_or(0, |info| info.body_bytes),
             used_bytes: slots_bytes + kept_bytes + engine.spare_bytes,
-            refuses_data: self.room() != engine::Room::Plenty,
+            refuses_data: self.room() != engine::SpaceLevel::Plenty,
             lock_waiters: self.state.read().lock_waits() as u64,
             checks: self.checks(),
             engine,
@@ -137,7 +137,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                     "this node is loading its state: it is replaying its log or receiving a snapshot from a peer".to_owned()
                 })
             },
-            Check::new("disk", self.room() == engine::Room::Plenty, || {
+            Check::new("disk", self.room() == engine::SpaceLevel::Plenty, || {
                 "writes that add data are rejected: the disk is full on this node or on a majority of nodes; free disk space or delete keys".to_owned()
             }),
         ]

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use engine::disk::Disk;
-use engine::{Location, ReadError, Wanted};
+use engine::{Location, ReadError, ValueRequest};
 use raft::{Lane, Micros, NodeId};
 use state::{ItemRef, State, ValueRef};
 
@@ -38,7 +38,7 @@ const OPEN_MAX: usize = 64;
 #[derive(Debug)]
 pub(crate) struct Read {
     pub(crate) purpose: Purpose,
-    pub(crate) wanted: Vec<Wanted>,
+    pub(crate) wanted: Vec<ValueRequest>,
     pub(crate) results: Vec<Result<Bytes, ReadError>>,
 }
 
@@ -87,7 +87,7 @@ pub(crate) struct Rescues {
     /// The location of the last fetched value, so that it is logged only once.
     named: Option<Location>,
     /// Fetched values that should be rewritten locally.
-    brought: Vec<(Wanted, Bytes)>,
+    brought: Vec<(ValueRequest, Bytes)>,
 }
 
 impl Rescues {
@@ -154,7 +154,7 @@ impl Rescues {
 
     /// Returns the values fetched since the last call. Compared values are omitted, because they
     /// are about to be overwritten.
-    pub(crate) fn take_brought(&mut self) -> Vec<(Wanted, Bytes)> {
+    pub(crate) fn take_brought(&mut self) -> Vec<(ValueRequest, Bytes)> {
         std::mem::take(&mut self.brought)
     }
 
@@ -248,7 +248,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
 const VERSIONS_MAX: usize = 1_000;
 
 /// The revision that wrote the value, if it is among the key's recent versions.
-fn revision_of(state: &State, wanted: &Wanted) -> Option<u64> {
+fn revision_of(state: &State, wanted: &ValueRequest) -> Option<u64> {
     let mut versions = state.versions(&wanted.key, 0).take(VERSIONS_MAX);
     let lies_there = |item: &ItemRef<'_>| item.value == ValueRef::At(wanted.location);
     versions.find(|(_, item)| item.as_ref().is_some_and(lies_there)).map(|(revision, _)| revision)

@@ -74,24 +74,26 @@ impl Space {
 
 impl<D: Disk, O: Outbox> Replica<D, O> {
     /// The space level of this node or of a majority, whichever is worse.
-    pub(crate) fn room(&self) -> engine::Room {
-        let own = self.engine.room();
+    pub(crate) fn room(&self) -> engine::SpaceLevel {
+        let own = self.engine.space_level();
         let majority = match self.raft.quorum_credit_bytes() {
-            Some(bytes) if bytes < CREDIT_LOW_BYTES => engine::Room::Full,
-            Some(bytes) if bytes == CREDIT_LOW_BYTES => engine::Room::Low,
-            Some(_) | None => engine::Room::Plenty,
+            Some(bytes) if bytes < CREDIT_LOW_BYTES => engine::SpaceLevel::Full,
+            Some(bytes) if bytes == CREDIT_LOW_BYTES => engine::SpaceLevel::Low,
+            Some(_) | None => engine::SpaceLevel::Plenty,
         };
         match (own, majority) {
-            (engine::Room::Full, _) | (_, engine::Room::Full) => engine::Room::Full,
-            (engine::Room::Low, _) | (_, engine::Room::Low) => engine::Room::Low,
-            (engine::Room::Plenty, engine::Room::Plenty) => engine::Room::Plenty,
+            (engine::SpaceLevel::Full, _) | (_, engine::SpaceLevel::Full) => {
+                engine::SpaceLevel::Full
+            }
+            (engine::SpaceLevel::Low, _) | (_, engine::SpaceLevel::Low) => engine::SpaceLevel::Low,
+            (engine::SpaceLevel::Plenty, engine::SpaceLevel::Plenty) => engine::SpaceLevel::Plenty,
         }
     }
 
     /// Returns the error for a command of `bytes` bytes if there is no space for it.
     pub(crate) fn lack_of_room(&self, bytes: usize, needs: SpaceNeed) -> Option<protocol::Error> {
         let room = self.room();
-        if needs == SpaceNeed::Needs && room != engine::Room::Plenty {
+        if needs == SpaceNeed::Needs && room != engine::SpaceLevel::Plenty {
             return Some(protocol::Error::not_done(
                 ErrorCode::ResourceExhausted,
                 "no disk space for new data on the leader or on a majority of the nodes; free \
@@ -99,7 +101,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             ));
         }
         let bytes = self.space.taken_bytes + bytes as u64;
-        if room == engine::Room::Full || bytes > self.engine.appendable_bytes() {
+        if room == engine::SpaceLevel::Full || bytes > self.engine.appendable_bytes() {
             let message =
                 "the disk is overloaded: writes are waiting for a checkpoint or a free log file";
             let error = protocol::Error::not_done(ErrorCode::TooManyRequests, message);
@@ -109,15 +111,15 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     }
 
     /// Handles a change of the local space level.
-    pub(crate) fn handle_room(&mut self, room: engine::Room) {
+    pub(crate) fn handle_room(&mut self, room: engine::SpaceLevel) {
         match room {
-            engine::Room::Low => {
+            engine::SpaceLevel::Low => {
                 tracing::warn!("the disk is full: new data is rejected until space is freed");
             }
-            engine::Room::Full => {
+            engine::SpaceLevel::Full => {
                 tracing::warn!("the disk is full: all writes are waiting for a checkpoint");
             }
-            engine::Room::Plenty => tracing::info!("disk space is available again"),
+            engine::SpaceLevel::Plenty => tracing::info!("disk space is available again"),
         }
         self.mind_space();
     }
@@ -127,11 +129,11 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.space.expect_checkpoint(&mut self.engine, &self.state.read());
         let is_moved = self.applied.index.0 > self.newest_checkpoint();
         let frees = self.would_free();
-        let is_waited_for = frees || self.engine.room() == engine::Room::Full;
+        let is_waited_for = frees || self.engine.space_level() == engine::SpaceLevel::Full;
         self.checkpointer.press(is_moved && is_waited_for);
         let needs_entry = frees && !is_moved;
         self.raft.set_credit(self.credit_bytes(needs_entry));
-        if needs_entry || self.room() != engine::Room::Plenty {
+        if needs_entry || self.room() != engine::SpaceLevel::Plenty {
             self.maybe_propose_empty();
         }
     }
@@ -143,7 +145,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             return false;
         }
         let state = self.state.read();
-        let has_room = self.engine.room() == engine::Room::Plenty;
+        let has_room = self.engine.space_level() == engine::SpaceLevel::Plenty;
         // When space is low, the leader compacts all history, so superseded values will not hold
         // their slots for long.
         let superseded_bytes = |slot| if has_room { state.superseded_bytes(slot) } else { 0 };
@@ -155,14 +157,14 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     }
 
     fn credit_bytes(&self, needs_entry: bool) -> u32 {
-        match self.engine.room() {
-            engine::Room::Plenty => {
+        match self.engine.space_level() {
+            engine::SpaceLevel::Plenty => {
                 let half = self.engine.meta().slot_bytes / 2;
                 u32::try_from(half).unwrap_or(u32::MAX).min(CREDIT_BYTES_MAX)
             }
-            engine::Room::Low => CREDIT_LOW_BYTES,
-            engine::Room::Full if needs_entry => CREDIT_NEXT_BYTES,
-            engine::Room::Full => 0,
+            engine::SpaceLevel::Low => CREDIT_LOW_BYTES,
+            engine::SpaceLevel::Full if needs_entry => CREDIT_NEXT_BYTES,
+            engine::SpaceLevel::Full => 0,
         }
     }
 

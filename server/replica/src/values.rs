@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use engine::disk::Disk;
-use engine::{Engine, Location, ReadError, Reading, Wanted};
+use engine::{CachePolicy, Engine, Location, ReadError, ValueRequest};
 use raft::{Lane, Link, NodeId, SendId};
 use state::{ItemRef, LoadedValues, State};
 
@@ -47,15 +47,15 @@ pub(crate) enum Purpose {
 impl Purpose {
     /// The cache policy for a read. Client reads tend to repeat and are cached, except for large
     /// ranges. Compared values are about to be overwritten.
-    fn reading(&self, wanted: &[Wanted]) -> Reading {
+    fn reading(&self, wanted: &[ValueRequest]) -> CachePolicy {
         let bytes: usize = wanted.iter().map(|wanted| wanted.value_bytes as usize).sum();
         match self {
-            Purpose::Fetch(_) if wanted.len() == 1 || bytes < SCAN_BYTES_MIN => Reading::Again,
+            Purpose::Fetch(_) if wanted.len() == 1 || bytes < SCAN_BYTES_MIN => CachePolicy::Again,
             Purpose::Fetch(_)
             | Purpose::Compare(_)
             | Purpose::Snapshot(_)
             | Purpose::Mend
-            | Purpose::Peer(..) => Reading::Once,
+            | Purpose::Peer(..) => CachePolicy::Once,
         }
     }
 
@@ -73,7 +73,7 @@ impl Purpose {
 /// A value that entries compare.
 #[derive(Debug)]
 struct Compared {
-    wanted: Wanted,
+    wanted: ValueRequest,
     /// `None` while the read is in flight. An error matters only if the entry is applied, which may
     /// never happen.
     value: Option<Result<Bytes, ReadError>>,
@@ -82,7 +82,7 @@ struct Compared {
 }
 
 /// Whether `value` has the length and checksum of the requested value.
-pub(crate) fn is_wanted(wanted: &Wanted, value: &[u8]) -> bool {
+pub(crate) fn is_wanted(wanted: &ValueRequest, value: &[u8]) -> bool {
     wanted.value_bytes as usize == value.len() && wanted.checksum == crc32fast::hash(value)
 }
 
@@ -90,7 +90,7 @@ pub(crate) fn is_wanted(wanted: &Wanted, value: &[u8]) -> bool {
 #[derive(Debug, Default)]
 pub(crate) struct Values {
     /// The purpose of each read and, if peers may be asked, the requested values.
-    reads: BTreeMap<u64, (Purpose, Vec<Wanted>)>,
+    reads: BTreeMap<u64, (Purpose, Vec<ValueRequest>)>,
     next: u64,
     compared: BTreeMap<Location, Compared>,
     /// An upper bound on the bytes held in `compared`.
@@ -104,7 +104,7 @@ impl Values {
         &mut self,
         engine: &mut Engine<D>,
         purpose: Purpose,
-        wanted: Vec<Wanted>,
+        wanted: Vec<ValueRequest>,
     ) {
         let reading = purpose.reading(&wanted);
         self.next += 1;
@@ -185,7 +185,12 @@ impl Values {
 
     /// Returns the read request for the value of `key` at `revision`, even if an entry has since
     /// compared and overwritten it.
-    pub(crate) fn of_revision(&self, state: &State, key: &[u8], revision: u64) -> Option<Wanted> {
+    pub(crate) fn of_revision(
+        &self,
+        state: &State,
+        key: &[u8],
+        revision: u64,
+    ) -> Option<ValueRequest> {
         let is_it = |item: &ItemRef<'_>| item.mod_revision == revision;
         let past = || state.versions(key, revision + 1).next().and_then(|(_, item)| item);
         let item = state.get(key).filter(is_it).or_else(|| past().filter(is_it));
@@ -203,7 +208,7 @@ impl Values {
         &mut self,
         engine: &mut Engine<D>,
         index: u64,
-        wanted: Wanted,
+        wanted: ValueRequest,
     ) -> Option<Result<Bytes, ReadError>> {
         let location = wanted.location;
         if let Some(compared) = self.compared.get_mut(&location)

@@ -5,7 +5,7 @@
 //! writes is in the entry itself, and a transaction that compares the values of a range is always
 //! the first command.
 
-use engine::Wanted;
+use engine::ValueRequest;
 use protocol::{
     Condition, Relation, TRANSACTION_RANGE_VALUES_BYTES_MAX, TRANSACTION_RANGE_VALUES_MAX,
 };
@@ -26,7 +26,7 @@ pub(crate) enum Ranges {
 }
 
 /// Returns the values that must be loaded before the entry is applied.
-pub(crate) fn values_to_load(keys: &Keys, payload: &[u8], ranges: Ranges) -> Vec<Wanted> {
+pub(crate) fn values_to_load(keys: &Keys, payload: &[u8], ranges: Ranges) -> Vec<ValueRequest> {
     let mut requests = Vec::new();
     for command in EntryReader::comparing(payload) {
         // A transaction that exceeds the range limits is aborted, so it needs no values.
@@ -41,7 +41,7 @@ fn add_values_to_load(
     keys: &Keys,
     command: &DecodedCommand<'_>,
     ranges: Ranges,
-    requests: &mut Vec<Wanted>,
+    requests: &mut Vec<ValueRequest>,
 ) {
     for condition in command.conditions() {
         let mut add = |key, item: &Item, relation, other| {

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use engine::{Location, Wanted, value_footprint};
+use engine::{Location, ValueRequest, value_footprint};
 use protocol::Expiry;
 
 use crate::hash::{Domain, ItemHash};
@@ -48,10 +48,10 @@ impl ItemRef<'_> {
     }
 
     /// Returns the request that reads the value from the log, or `None` if the value is inline.
-    pub fn value_request(&self, key: &[u8]) -> Option<Wanted> {
+    pub fn value_request(&self, key: &[u8]) -> Option<ValueRequest> {
         let ValueRef::At(location) = self.value else { return None };
         let key = Bytes::copy_from_slice(key);
-        Some(Wanted { location, key, value_bytes: self.value_bytes, checksum: self.checksum })
+        Some(ValueRequest { location, key, value_bytes: self.value_bytes, checksum: self.checksum })
     }
 }
 

@@ -62,7 +62,7 @@ use consumers::Consumers;
 pub use consumers::{CONSUMER_NAME_BYTES_MAX, CONSUMERS_MAX};
 pub use deferred_drop::DeferredDrop;
 use engine::tree::Hint;
-use engine::{Location, Wanted};
+use engine::{Location, ValueRequest};
 pub use entry::Compaction;
 pub use entry::{
     COMMAND_ALIGN_BYTES, COMMAND_HEADER_BYTES, DecodedCommand, ENTRY_HEADER_BYTES, ENTRY_VERSION,
@@ -206,7 +206,7 @@ impl State {
 
     /// Returns the values that must be loaded from the log before the next entry is applied,
     /// because its conditions compare them. Values that the entry itself writes need no loading.
-    pub fn values_to_load(&self, payload: &[u8]) -> Vec<Wanted> {
+    pub fn values_to_load(&self, payload: &[u8]) -> Vec<ValueRequest> {
         // Only the first command of an entry may compare the values of a range.
         let is_past_first =
             self.partial_entry.as_ref().is_some_and(|partial_entry| partial_entry.commands > 0);
@@ -216,7 +216,7 @@ impl State {
 
     /// Returns the values that a later entry will probably compare, for prefetching. Ranges are
     /// left out.
-    pub fn values_to_prefetch(&self, payload: &[u8]) -> Vec<Wanted> {
+    pub fn values_to_prefetch(&self, payload: &[u8]) -> Vec<ValueRequest> {
         compare::values_to_load(&self.store.keys, payload, Ranges::Without)
     }
 

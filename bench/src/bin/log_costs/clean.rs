@@ -109,11 +109,11 @@ impl Store {
             && self.applied < driver.engine.status().durable.index
         {
             let index = self.applied + 1;
-            let place = driver.engine.place(index).expect("the entry is durable");
+            let place = driver.engine.location(index).expect("the entry is durable");
             let loaded = LoadedValues::new();
             let applied = self.state.apply(index, payload, place, &loaded, &mut self.outcomes);
             applied.map_err(io::Error::other)?;
-            driver.engine.forget_places_upto(index);
+            driver.engine.forget_locations_upto(index);
             self.outcomes.clear();
             self.pending.pop_front();
             self.applied = index;
@@ -128,7 +128,7 @@ impl Store {
     pub(crate) fn clean(&mut self, driver: &mut Driver) {
         for _ in 0..STEPS_MAX {
             let now_us = driver.now_us();
-            if !driver.engine.cleans(now_us) {
+            if !driver.engine.is_cleaning_due(now_us) {
                 return;
             }
             driver.engine.clean(&mut Cleanable(&mut self.state));

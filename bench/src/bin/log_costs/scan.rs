@@ -3,7 +3,7 @@
 use std::io;
 
 use bytes::Bytes;
-use engine::{Location, Reading, Wanted};
+use engine::{CachePolicy, Location, ValueRequest};
 
 use crate::driver::Driver;
 
@@ -57,8 +57,8 @@ impl Scan {
         let append = |driver: &mut Driver| {
             let write = driver.append(&payload);
             driver.wait_for(write)?;
-            let place = driver.engine.place(driver.last.index).expect("the entry is durable");
-            driver.engine.forget_places_upto(driver.last.index);
+            let place = driver.engine.location(driver.last.index).expect("the entry is durable");
+            driver.engine.forget_locations_upto(driver.last.index);
             io::Result::Ok(place)
         };
         for _ in 0..ENTRIES {
@@ -106,7 +106,7 @@ impl Scan {
             let wanted = self.next_request();
             self.outstanding += 1;
             let _pin = driver.engine.reader().pin();
-            driver.engine.read_values(0, wanted, Reading::Once);
+            driver.engine.read_values(0, wanted, CachePolicy::Once);
         }
         Ok(())
     }
@@ -122,7 +122,7 @@ impl Scan {
         Ok(())
     }
 
-    fn next_request(&mut self) -> Vec<Wanted> {
+    fn next_request(&mut self) -> Vec<ValueRequest> {
         let per_entry = self.checksums.len() as u64;
         let total = per_entry * self.locations.len() as u64;
         let count = match self.shape {
@@ -138,10 +138,10 @@ impl Scan {
         (first..first + count).map(|at| self.wanted(number(at), per_entry)).collect()
     }
 
-    fn wanted(&self, number: u64, per_entry: u64) -> Wanted {
+    fn wanted(&self, number: u64, per_entry: u64) -> ValueRequest {
         let (entry, part) = (index(number / per_entry), index(number % per_entry));
         let start = part * VALUE_STRIDE;
-        Wanted {
+        ValueRequest {
             location: self.locations[entry].plus(start),
             key: self.payload.slice(start..start + KEY_BYTES),
             value_bytes: length(VALUE_STRIDE - KEY_BYTES),
@@ -149,10 +149,10 @@ impl Scan {
         }
     }
 
-    fn large(&mut self) -> Wanted {
+    fn large(&mut self) -> ValueRequest {
         let entry = index(self.next % self.locations.len() as u64);
         self.next += 1;
-        Wanted {
+        ValueRequest {
             location: self.locations[entry],
             key: self.payload.slice(..KEY_BYTES),
             value_bytes: length(ENTRY_BYTES - KEY_BYTES),

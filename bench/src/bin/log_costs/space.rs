@@ -131,9 +131,9 @@ fn step(
     let payload = entry(*next, commands, KEYS, VALUE_BYTES);
     let write = driver.append(&payload);
     driver.wait_for(write)?;
-    let place = driver.engine.place(driver.last.index).expect("the entry is durable");
+    let place = driver.engine.location(driver.last.index).expect("the entry is durable");
     (*next..*next + commands).for_each(|number| live.put(number % KEYS, place.slot()));
-    driver.engine.forget_places_upto(driver.last.index);
+    driver.engine.forget_locations_upto(driver.last.index);
     *next += commands;
     if driver.engine.log_bytes_since_checkpoint() > INTERVAL_BYTES {
         driver.begin_checkpoint(CHECKPOINT_BYTES, live.slots());

@@ -159,7 +159,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             self.applied = meta.last;
             self.publish_rights(&state);
             self.time.note(self.now, state.time_ms());
-            self.engine.forget_places_upto(meta.last.index.0);
+            self.engine.forget_locations_upto(meta.last.index.0);
             self.values.applied(meta.last.index.0);
             // The snapshot skips entries, so their outcomes are unknown here. Sessions can retry to
             // learn them.

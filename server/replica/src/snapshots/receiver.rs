@@ -12,7 +12,9 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use engine::disk::Disk;
-use engine::{CheckpointError, CheckpointOrigin, Engine, Location, Position, Room, ValueSlots};
+use engine::{
+    CheckpointError, CheckpointOrigin, Engine, Location, Position, SpaceLevel, ValueSlots,
+};
 use raft::{InstallId, LogId, NodeId, SendId, SnapshotMeta};
 use state::{State, ViewProgress};
 
@@ -58,7 +60,7 @@ enum Phase {
 
 /// Returns the reason if the disk is too full to receive a snapshot.
 pub(in super::super) fn lack_of_room<D: Disk>(engine: &Engine<D>) -> Option<String> {
-    (engine.room() == Room::Full).then(|| "the disk is full".to_owned())
+    (engine.space_level() == SpaceLevel::Full).then(|| "the disk is full".to_owned())
 }
 
 /// The sender of a snapshot, and the local and remote IDs of the transfer.
@@ -214,7 +216,7 @@ impl Receiver {
         if self.attempt.is_none() {
             return Progress::Wait;
         }
-        if !self.batches.is_empty() && engine.values_starve() {
+        if !self.batches.is_empty() && engine.snapshot_values_are_blocked() {
             return Progress::NoRoom("no free log file for the snapshot's values".to_owned());
         }
         match std::mem::replace(&mut self.phase, Phase::Over) {
@@ -313,7 +315,7 @@ impl Receiver {
             engine.checkpoint_abort(CheckpointOrigin::Installed);
         }
         engine.drop_parts();
-        engine.values_dropped();
+        engine.drop_snapshot_values();
     }
 
     /// Returns the snapshot's position and state.

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::{Bytes, BytesMut};
 use engine::disk::Disk;
-use engine::{CheckpointInfo, Engine, ReadError, Room, Wanted};
+use engine::{CheckpointInfo, Engine, ReadError, SpaceLevel, ValueRequest};
 use raft::{Lane, Link, Micros, NodeId, SendId};
 use state::{Expander, Piece};
 
@@ -151,7 +151,7 @@ impl Senders {
     /// transfers if disk space is low.
     pub(in super::super) fn tick<D: Disk>(&mut self, engine: &mut Engine<D>, now: Micros) {
         self.now = now;
-        if engine.room() != Room::Plenty {
+        if engine.space_level() != SpaceLevel::Plenty {
             return self.forget(engine);
         }
         let is_over = |_: &NodeId, (_, until): &mut (u64, Micros)| now >= *until;
@@ -333,7 +333,7 @@ impl Stream {
     }
 
     /// Moves pieces into the next chunk until it is full. Returns the values that must be read.
-    fn take_chunk(&mut self) -> Vec<Wanted> {
+    fn take_chunk(&mut self) -> Vec<ValueRequest> {
         let (mut bytes, mut wanted) = (0, Vec::new());
         while bytes < CHUNK_BYTES
             && wanted.len() < CHUNK_VALUES_MAX

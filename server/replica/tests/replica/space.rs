@@ -126,7 +126,7 @@ fn fill_and_resume(half: Half, full: impl Fn(u64, u64) -> bool) {
             let has_room = |id| {
                 let status = cluster.node(id).engine().status();
                 let is_free = !full(id, leader) || status.slots_ready >= SLOTS_AGAIN;
-                status.room == engine::Room::Plenty && is_free
+                status.room == engine::SpaceLevel::Plenty && is_free
             };
             (1..=3).all(has_room).then_some(())
         });

@@ -120,7 +120,7 @@ impl Confirmed {
                 values.push((location, key.len() + item.value_bytes as usize));
             }
         }
-        reader.warm(&values);
+        reader.prefetch(&values);
     }
 
     pub(super) fn push(&mut self, read: Read) {

@@ -3,7 +3,7 @@
 #![expect(clippy::wildcard_enum_match_arm, reason = "few kinds of replies have items")]
 
 use bytes::Bytes;
-use engine::{Pin, ReadError, Reader, Wanted};
+use engine::{Pin, ReadError, Reader, ValueRequest};
 use protocol::{Error, ErrorCode, Item, OperationResult, RangeItem, RangeReply, Response};
 
 use super::{Looked, transcript};
@@ -30,7 +30,7 @@ pub(super) struct Page {
 struct Missing {
     /// Which item of the reply has it, counted from 0.
     item: usize,
-    wanted: Wanted,
+    wanted: ValueRequest,
 }
 
 impl Page {
@@ -70,7 +70,7 @@ impl Page {
     }
 
     /// The next item of the last entry lacks this value, or none.
-    pub(super) fn note_item(&mut self, missing: Option<Wanted>) {
+    pub(super) fn note_item(&mut self, missing: Option<ValueRequest>) {
         self.missing.extend(missing.map(|wanted| Missing { item: self.items, wanted }));
         self.items += 1;
     }
@@ -92,7 +92,7 @@ impl Page {
         if self.missing.is_empty() {
             return Looked::Found(reply);
         }
-        let (places, wanted): (Vec<usize>, Vec<Wanted>) =
+        let (places, wanted): (Vec<usize>, Vec<ValueRequest>) =
             self.missing.into_iter().map(|missing| (missing.item, missing.wanted)).unzip();
         // Keys and values that were in memory are in the reply already.
         let bytes = self.bytes + wanted.len() * READ_BYTES_AROUND;
@@ -108,12 +108,12 @@ pub struct Fetch {
     places: Vec<usize>,
     bytes: usize,
     /// With what holds their slots.
-    wanted: Option<(Vec<Wanted>, Pin)>,
+    wanted: Option<(Vec<ValueRequest>, Pin)>,
 }
 
 impl Fetch {
     /// The values to be read, with what keeps their slots.
-    pub fn take_wanted(&mut self) -> (Vec<Wanted>, Pin) {
+    pub fn take_wanted(&mut self) -> (Vec<ValueRequest>, Pin) {
         self.wanted.take().expect("the values of a read are fetched once")
     }
 

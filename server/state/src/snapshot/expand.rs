@@ -3,7 +3,7 @@
 #![deny(clippy::indexing_slicing)]
 
 use bytes::Bytes;
-use engine::{Location, Wanted};
+use engine::{Location, ValueRequest};
 
 use super::super::codec::Reader;
 use super::records::{
@@ -16,7 +16,7 @@ pub enum Piece {
     /// Bytes to send unchanged.
     Bytes(Vec<u8>),
     /// A value that the caller must read from the log and send.
-    Value(Wanted),
+    Value(ValueRequest),
 }
 
 /// Incrementally turns a checkpoint into the pieces of a snapshot. The caller has verified the
@@ -121,7 +121,7 @@ fn put_item(record: &[u8], extent: RecordExtent, pieces: &mut Vec<Piece>) -> Opt
     bytes +=
         put(lengths, pieces) + put(&VALUE_EMBEDDED.to_le_bytes(), pieces) + put(middle, pieces);
     let key = Bytes::copy_from_slice(key);
-    pieces.push(Piece::Value(Wanted { location, key, value_bytes, checksum }));
+    pieces.push(Piece::Value(ValueRequest { location, key, value_bytes, checksum }));
     Some(bytes + u64::from(value_bytes))
 }
 

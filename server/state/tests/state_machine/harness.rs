@@ -2,7 +2,7 @@
 //! recomputed one.
 
 use bytes::{Bytes, BytesMut};
-use engine::{Location, Wanted};
+use engine::{Location, ValueRequest};
 use state::{
     Applied, ApplyError, Command, EntryBuilder, Expander, Expect, FIRST_LEVEL, ItemRef,
     LoadedValues, Origin, Outcome, Piece, RESOLVED, RestoreError, Restorer, State, ValueRef,
@@ -70,7 +70,7 @@ impl FakeLog {
         Location::new(u32::try_from(self.payloads.len() - 1).unwrap(), 0)
     }
 
-    pub(crate) fn read(&self, wanted: &Wanted) -> Bytes {
+    pub(crate) fn read(&self, wanted: &ValueRequest) -> Bytes {
         let payload = &self.payloads[wanted.location.slot() as usize];
         let start = usize::try_from(wanted.location.offset()).unwrap();
         let (key, value) = (wanted.key.len(), wanted.value_bytes as usize);

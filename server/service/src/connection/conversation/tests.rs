@@ -70,7 +70,7 @@ fn node_after(puts: impl IntoIterator<Item = (Vec<u8>, Vec<u8>)>) -> Arc<Shared>
     }
     let (mut state, entry) = (State::new(), entry.finish());
     let log = log_of(&entry);
-    let place = log.place(1).unwrap();
+    let place = log.location(1).unwrap();
     state.apply(1, &entry, place, &LoadedValues::new(), &mut Vec::new()).unwrap();
     Arc::new(Shared {
         inbox: Arc::new(Inbox::default()),
