@@ -166,6 +166,8 @@ impl Scrub {
             context.retained.begin_read(*index);
         }
         let (offset, bytes) = reading.next_read();
+        assert!(!reading.is_in_flight && self.reading.is_none(), "one scrubber read at a time");
+        assert!(bytes <= CHUNK_BYTES, "a scrubber read of {bytes} bytes exceeds one chunk");
         reading.is_in_flight = true;
         self.reading = Some(reading);
         let spare = self.spare.take().filter(|spare| spare.len() == bytes);

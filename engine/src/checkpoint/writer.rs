@@ -495,6 +495,8 @@ impl CheckpointWriter {
     }
 
     fn rename(&mut self, disk: &mut dyn Disk) {
+        let is_written = self.is_finished && self.waiting.is_empty() && self.in_flight == 0;
+        assert!(is_written, "only a completely written checkpoint is renamed");
         self.state = State::Renaming;
         let (from, to) = (self.path.clone(), self.final_path.clone());
         self.submit(Op::Rename { from, to }, disk);

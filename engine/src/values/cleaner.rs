@@ -292,6 +292,8 @@ impl Cleaner {
     /// skipped from now on.
     fn end(&mut self, index: &dyn ValueIndex) -> Request {
         let run = self.run.take().expect("a run is in progress");
+        assert!(!run.is_reading && run.batch.is_none(), "a run ends with no I/O in flight");
+        assert_eq!(run.live_bytes, 0, "a run ends with no value left to copy");
         self.skipped.extend(run.victims.iter().filter(|slot| index.live_bytes(**slot) > 0));
         Request::End { victims: run.victims }
     }

@@ -235,6 +235,7 @@ impl ValueLog {
 
     /// Dequeues as many batches as fit in one frame.
     fn stage(&mut self, owner: ValuesOwner) -> Vec<Staged> {
+        debug_assert!(self.in_flight.is_empty(), "one value frame is in flight at a time");
         let Lane { queue, writer } = &mut self.lanes[lane_of(owner)];
         let left = usize::try_from(writer.bytes_left()).expect("a slot is at most 1 GiB");
         let limit = left.min(self.frame_bytes_max);

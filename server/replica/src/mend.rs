@@ -54,7 +54,9 @@ impl Mender {
         value: &Bytes,
     ) {
         let ValueRequest { location, ref key, checksum, .. } = wanted;
-        if !state.is_stored_at(key, location, checksum) || engine.space_level() != SpaceLevel::Plenty {
+        if !state.is_stored_at(key, location, checksum)
+            || engine.space_level() != SpaceLevel::Plenty
+        {
             return;
         }
         let mut batch = ValueBatch::default();

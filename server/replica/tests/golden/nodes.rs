@@ -127,7 +127,10 @@ impl KnownNodes {
     }
 
     /// Steps until `probe` returns `Some`. Panics after one minute of simulated time.
-    pub(crate) fn run_until<T>(&mut self, mut probe: impl FnMut(&mut KnownNodes) -> Option<T>) -> T {
+    pub(crate) fn run_until<T>(
+        &mut self,
+        mut probe: impl FnMut(&mut KnownNodes) -> Option<T>,
+    ) -> T {
         for _ in 0..60_000 {
             if let Some(found) = probe(self) {
                 return found;
