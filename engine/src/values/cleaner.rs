@@ -1,5 +1,6 @@
-//! The garbage collector, named *cleaner* as in log-structured file systems. It copies the live values of mostly dead slots into value segments and
-//! updates their locations in the caller's state.
+//! The garbage collector, named *cleaner* as in log-structured file systems. It copies the live
+//! values of mostly dead slots into value segments and updates their locations in the caller's
+//! state.
 //!
 //! A run chooses victim slots, reads them completely and collects the values that the caller
 //! reports as live. It writes them in batches, sorted by key, so that cold key ranges become

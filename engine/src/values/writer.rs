@@ -198,8 +198,8 @@ impl ValueLog {
     }
 
     /// Builds the next frame for `owner`, if it has queued batches and no frame is in flight. A new
-    /// segment uses `ready_slot`; without one, the batches wait. `capture_seq` is the number of state
-    /// captures.
+    /// segment uses `ready_slot`; without one, the batches wait. `capture_seq` is the number of
+    /// state captures.
     pub(crate) fn next_frame(
         &mut self,
         owner: ValuesOwner,
