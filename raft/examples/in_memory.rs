@@ -1,10 +1,10 @@
-//! Three nodes in one process, over disks and a network that are plain memory. Two of them elect a leader
-//! and commit; then the third joins.
+//! Three nodes in one process, with in-memory disks and an in-memory network. Two nodes elect a
+//! leader and commit entries, then the third joins.
 //!
 //! `cargo run -p holdfast-raft --example in_memory`
 //!
-//! To drive the core with a disk and a network of your own, start from [`Node::turn`]: it is all that a
-//! program owes the core, and its numbers are those of the contract on the first page of the crate's
+//! To drive the core with your own disk and network, start from [`Node::turn`]. It does everything
+//! that the core requires of its caller. The numbered comments refer to the contract in the crate
 //! documentation.
 #![expect(clippy::print_stdout, reason = "it is here to tell what happens")]
 
@@ -16,19 +16,20 @@ use raft::{
     NodeId, Raft, Ready, RecoverError, RoleKind, Stored, Write, WriteNumber,
 };
 
-/// What a node must find again after a crash.
+/// The state that must survive a crash.
 #[derive(Default)]
 struct Disk {
     hard_state: HardState,
-    /// One entry each; the first has index 1.
+    /// The log, one entry per batch. The first entry has index 1.
     log: Vec<Batch>,
-    /// The newest write that is durable, until the core has been told.
+    /// The newest durable write that has not been reported to the core yet.
     finished: Option<WriteNumber>,
 }
 
 impl Disk {
-    /// The order matters: a crash may leave any beginning of these steps. In memory all is done at once; a
-    /// real disk sets `finished` later, when the device has said that this write and all before are safe.
+    /// Applies a write. The order matters, because a crash may leave any prefix of these steps. A
+    /// real disk sets `finished` later, once the device confirms that this write and all earlier
+    /// ones are durable.
     fn write(&mut self, write: &Write) {
         self.hard_state = write.hard_state.unwrap_or(self.hard_state);
         if let Some(from) = write.truncate_from {
@@ -45,7 +46,7 @@ fn position(index: LogIndex) -> usize {
     usize::try_from(index.0 - 1).expect("what is in memory can be counted")
 }
 
-/// A message under way, with the connection that it belongs to.
+/// A message in flight, with its connection.
 struct Flying {
     from: NodeId,
     to: NodeId,
@@ -62,24 +63,25 @@ struct Node {
 }
 
 impl Node {
-    /// A node that has never run. One that has gives [`Raft::recover`] what its disk holds.
+    /// Creates a new node. A restarting node passes its stored state to [`Raft::recover`] instead.
     fn new(id: NodeId, founders: &Membership) -> Result<Node, RecoverError> {
         let stored = Stored::founding(founders.clone());
         let raft = Raft::recover(Config::new(id), stored, id.0)?;
         Ok(Node { raft, disk: Disk::default(), state: Vec::new(), out: Ready::default() })
     }
 
-    /// One turn of the loop: what has happened goes in, what is to be done comes out.
+    /// Runs one event-loop iteration: feeds the inputs to the core and executes its output.
     fn turn(&mut self, inbox: Vec<Flying>, now: Micros, network: &mut Vec<Flying>) {
-        // 1. The disk has finished everything up to this write.
+        // 1. Report the writes that have become durable.
         if let Some(upto) = self.disk.finished.take() {
             self.raft.wrote(upto);
         }
-        // 2. Messages come with the connection they arrived over. After an error it must be closed.
+        // 2. Pass each message with the connection it arrived on. An error must close that
+        //    connection.
         for Flying { from, link, message, .. } in inbox {
             self.raft.step(from, link, message).expect("nobody here breaks a rule");
         }
-        // 6. Time passes at most once a turn, after the messages.
+        // 6. Tick at most once per iteration, after the messages.
         self.raft.tick(now);
 
         let mut out = std::mem::take(&mut self.out);
@@ -93,16 +95,17 @@ impl Node {
     fn obey(&mut self, out: &mut Ready, network: &mut Vec<Flying>) {
         let from = self.raft.id();
         out.events.iter().for_each(|event| self.report(event));
-        // 1. Writes go to the disk in the order of their numbers.
+        // 1. Submit writes to the disk in write-number order.
         if let Some(write) = out.write.take() {
             self.disk.write(&write);
         }
-        // 2. No message waits for them: the core says only what is already true.
+        // 2. Send messages without waiting for the write: the core only promises what is already
+        //    durable.
         network.extend(out.messages.drain(..).map(|envelope| {
             let (to, link, message) = (envelope.to, envelope.link, envelope.message);
             Flying { from, to, link, message }
         }));
-        // 4. Committed entries are applied in order, each once.
+        // 4. Apply committed entries in order, exactly once.
         for batch in out.committed.drain(..) {
             for (index, command) in batch.entries().filter(|_| batch.kind() == Kind::Normal) {
                 println!("node {from} applies entry {index}: {command:?}");
@@ -110,12 +113,13 @@ impl Node {
             }
             self.raft.applied(batch.last());
         }
-        // 5. Entries that the core does not keep in memory are read back: one at least, more if they fit.
+        // 5. Read back entries that the core has evicted: at least one, and more if they fit.
         for load in out.loads.drain(..) {
             let entry = self.disk.log[position(load.first)].clone();
             self.raft.loaded(load.id, Some(vec![entry]));
         }
-        // This log is never purged, so nobody needs a snapshot; and nobody reads.
+        // This example never purges the log and issues no reads, so it gets no snapshot or read
+        // work.
         assert!(out.snapshots.is_empty() && out.reads.is_empty());
     }
 
@@ -139,15 +143,16 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// Connections have numbers that are never used again.
+    /// Connects two nodes. A link number must never be reused.
     fn connect(&mut self, a: usize, b: usize, link: Link) {
-        // 3. Both ends hear of it before its first message. One that breaks is reported with `peer_lost`.
+        // 3. Report the connection to both ends before its first message. Report a broken
+        //    connection with `peer_lost`.
         let [a, b] = self.nodes.get_disjoint_mut([a, b]).expect("two nodes");
         a.raft.peer_up(b.raft.id(), link);
         b.raft.peer_up(a.raft.id(), link);
     }
 
-    /// Turns follow each other until `is_done` is true of a node; returns that one.
+    /// Runs the cluster until `is_done` holds for some node, and returns that node.
     fn run_until(&mut self, is_done: impl Fn(&Node) -> bool) -> &mut Node {
         while !self.nodes.iter().any(&is_done) {
             self.now.0 += 10_000;
@@ -175,13 +180,13 @@ fn main() -> Result<(), Box<dyn Error>> {
     let leader = cluster.run_until(|node| node.raft.is_leader_ready());
     leader.raft.propose("hello".into())?;
     let last = leader.raft.propose("world".into())?;
-    // A client is answered when the entry that was proposed for it is applied.
+    // A server would reply to its client once the proposed entry is applied.
     cluster.run_until(|node| node.raft.applied_index() >= last.index);
 
     let everybody = Membership::of_voters([one, two, three]);
     let leader = cluster.run_until(|node| node.raft.is_leader_ready());
     leader.raft.propose_membership(everybody.clone())?;
-    // It is done when this is the membership and its entry is committed.
+    // The change is complete once the target membership is in force and its entry is committed.
     cluster.run_until(|Node { raft, .. }| {
         raft.id() == three
             && *raft.membership() == everybody

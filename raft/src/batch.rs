@@ -1,7 +1,7 @@
-//! The unit of sharing: contiguous entries of one term and one kind over one shared body.
+//! Batches: contiguous entries of one term and one kind that share one buffer.
 //!
-//! Where one batch ends and the next begins is no part of the log's identity: the same entries may
-//! be cut differently each time they are sent or read back.
+//! Batch boundaries are not part of the log's identity. The same entries may be split differently
+//! each time they are sent or read back.
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
@@ -17,19 +17,19 @@ use crate::{DoubtId, LogIndex, Membership, NodeId, Term};
 pub enum Kind {
     /// Commands for the state machine.
     Normal,
-    /// A new leader's first entry; no payload. Always alone in its batch.
+    /// A new leader's first entry. It has no payload and is always alone in its batch.
     Noop,
     /// A [`Membership`](crate::Membership), encoded. Always alone in its batch.
     Membership,
-    /// Ends the doubt of one member: its id and its [`DoubtId`], each as a little-endian u64.
-    /// Always alone in its batch.
+    /// Ends one member's recovery from possible data loss. The payload is the node ID and the
+    /// [`DoubtId`], each a little-endian u64. Always alone in its batch.
     Barrier,
 }
 
 /// The length of a barrier's payload.
 const BARRIER_BYTES: usize = 16;
 
-/// The payload of a barrier.
+/// Encodes the payload of a barrier entry.
 pub(crate) fn barrier_for(id: NodeId, doubt: DoubtId) -> Bytes {
     let mut payload = BytesMut::with_capacity(BARRIER_BYTES);
     payload.put_u64_le(id.0);
@@ -44,18 +44,19 @@ pub struct Batch {
     term: Term,
     first: LogIndex,
     kind: Kind,
-    /// The end of each payload within `body`, before slicing. `None`: `body` is the only payload.
+    /// The end offset of each payload in `body`, before slicing. `None` if `body` is a single
+    /// payload.
     ends: Option<Arc<[u32]>>,
-    /// Which of `ends` this slice holds.
+    /// The range of `ends` that this slice covers.
     view: Range<u32>,
     body: Bytes,
 }
 
 impl Batch {
-    /// Makes a batch of `payloads`, the first of them at `first`. A single payload is not copied.
+    /// Creates a batch of `payloads` starting at index `first`. A single payload is not copied.
     ///
-    /// Requires: at least one payload, exactly one unless `kind` is [`Kind::Normal`]; together at
-    /// most 4 GiB; `first` is not 0.
+    /// Requires: at least one payload, exactly one unless `kind` is [`Kind::Normal`]; at most 4 GiB
+    /// in total; `first` is not 0.
     pub fn new(term: Term, first: LogIndex, kind: Kind, payloads: &[Bytes]) -> Batch {
         if let [payload] = payloads {
             return Batch::single(term, first, kind, payload.clone());
@@ -72,16 +73,16 @@ impl Batch {
             .expect("the ends were computed here, and the caller gave payloads that fit the kind")
     }
 
-    /// A batch of one entry whose payload is `payload` itself.
+    /// Creates a batch of one entry without copying `payload`.
     pub(crate) fn single(term: Term, first: LogIndex, kind: Kind, payload: Bytes) -> Batch {
         assert!(first > LogIndex(0));
         assert!(u32::try_from(payload.len()).is_ok());
         Batch { term, first, kind, ends: None, view: 0..1, body: payload }
     }
 
-    /// Makes a batch of payloads that lie back to back in `body`, where payload `i` ends at
-    /// `ends[i]`. Copies nothing of `body`. For decoding: returns `None` when the parts do not
-    /// fit together, so that no byte from outside can make a batch that breaks a promise.
+    /// Creates a batch from payloads stored back to back in `body`, where payload `i` ends at
+    /// `ends[i]`. Does not copy `body`. Intended for decoders: returns `None` if the arguments are
+    /// inconsistent, so untrusted input cannot violate a batch's invariants.
     pub fn from_body(
         term: Term,
         first: LogIndex,
@@ -101,7 +102,7 @@ impl Batch {
         Some(Batch { term, first, kind, ends, view: 0..count, body })
     }
 
-    /// The term of the leader that made the entries.
+    /// The term of the leader that created the entries.
     pub fn term(&self) -> Term {
         self.term
     }
@@ -121,7 +122,7 @@ impl Batch {
         self.kind
     }
 
-    /// Whether the entries hold what their kind promises.
+    /// Whether the payload is valid for the batch's kind.
     pub(crate) fn is_sound(&self) -> bool {
         let payload = || self.payload(self.first);
         match self.kind {
@@ -132,7 +133,7 @@ impl Batch {
         }
     }
 
-    /// The size of all payloads together.
+    /// The total size of the payloads.
     pub fn bytes(&self) -> u32 {
         self.end_of(self.view.end - 1) - self.start_of(self.view.start)
     }
@@ -143,7 +144,7 @@ impl Batch {
         sizes.max().expect("a batch has at least one entry")
     }
 
-    /// How many entries there are; at least 1.
+    /// The number of entries; at least 1.
     pub fn len(&self) -> usize {
         self.view.len()
     }
@@ -181,7 +182,7 @@ impl Batch {
         self.body.slice(range.start as usize..range.end as usize)
     }
 
-    /// The entries `first..=last` of this batch.
+    /// Returns the entries `first..=last` of this batch.
     ///
     /// Requires: `self.first() <= first <= last <= self.last()`.
     #[must_use]
@@ -191,7 +192,7 @@ impl Batch {
         Batch { first, view, ..self.clone() }
     }
 
-    /// How many entries from the front fit into `bytes_max`; may be 0.
+    /// The number of leading entries that fit into `bytes_max`; may be 0.
     pub(crate) fn fitting(&self, bytes_max: u64) -> u64 {
         let start = u64::from(self.start_of(self.view.start));
         let fits = |end: &u32| u64::from(*end) - start <= bytes_max;
@@ -228,10 +229,10 @@ impl Batch {
     }
 }
 
-/// Copies the entries `from..=upto` of contiguous `batches` into `taken` while they fit into
-/// `bytes_max`, but always at least one entry when `taken` is empty. Returns the bytes taken.
+/// Appends the entries `from..=upto` of contiguous `batches` to `taken` while they fit into
+/// `bytes_max`. Always takes at least one entry if `taken` is empty. Returns the bytes taken.
 ///
-/// Requires: `from` lies in the first of `batches`.
+/// Requires: `from` is in the first of `batches`.
 pub(crate) fn take_front<'a>(
     batches: impl Iterator<Item = &'a Batch>,
     from: LogIndex,
@@ -359,8 +360,8 @@ mod tests {
         assert_eq!(taken, [batches[0].slice(LogIndex(5), LogIndex(5))]);
     }
 
-    // After an entry that was taken although too large, an empty one still seemed to fit: nothing
-    // was left of the limit, and it needs nothing.
+    // Regression: after an oversized entry had used up the limit, an empty entry still appeared to
+    // fit.
     #[test]
     fn take_front_takes_nothing_after_an_entry_that_is_too_large() {
         let whole = batch(&["aaaa", ""]);

@@ -1,19 +1,21 @@
-//! Elections: pre-votes (thesis, section 9.6), then votes.
+//! Elections: pre-vote (thesis, section 9.6), then vote.
 //!
-//! A pre-vote changes no state. A vote is asked for, and a candidate's own counted, only when
-//! (term, self) is durable; writes are one stream, so the whole log is durable then, too.
+//! A pre-vote changes no state. A candidate requests votes, and counts its own, only once its term
+//! and its vote for itself are durable. Writes form one ordered stream, so its whole log is durable
+//! by then too.
 
 use crate::core::{Core, Next};
 use crate::{Message, NodeId, Term};
 
-/// Asks whether it could win an election. Knows no leader.
+/// A node that is collecting pre-votes. It has no known leader.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct PreCandidate {
     granted: Vec<NodeId>,
 }
 
 impl PreCandidate {
-    /// Asks every member. Its own answer may be enough.
+    /// Sends a pre-vote request to every member and counts the node's own pre-vote, which may
+    /// already be a quorum.
     pub(crate) fn begin(&mut self, core: &mut Core) -> Option<Next> {
         core.send_to_all(&pre_vote(core));
         self.count(core, core.config.id)
@@ -41,11 +43,12 @@ pub(crate) fn pre_vote(core: &Core) -> Message {
     Message::PreVote { term: core.term().next(), last: core.log.last_id() }
 }
 
-/// Asks for votes in its term, or waits for its own to be durable.
+/// A node that is collecting votes, or waiting for its own vote to become durable.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Candidate {
     has_asked: bool,
-    /// The leader has asked for this election: voters grant it although they hear that leader.
+    /// Whether this election is a leadership transfer. Voters then grant their vote even though the
+    /// leader is alive.
     transfer: bool,
     granted: Vec<NodeId>,
 }
@@ -55,8 +58,8 @@ impl Candidate {
         Candidate { has_asked: false, transfer, granted: Vec::new() }
     }
 
-    /// Asks for votes once this candidate's own is durable: asked before, others could elect a
-    /// leader that a crash makes forget its term and stand in it a second time.
+    /// Requests votes once the candidate's own vote is durable. If it requested them earlier, it
+    /// could be elected, crash, forget the term, and campaign in the same term again.
     pub(crate) fn maybe_ask_for_votes(&mut self, core: &mut Core) -> Option<Next> {
         let durable = core.log.durable();
         let is_promised = durable.hard_state == core.hard_state();
@@ -75,7 +78,7 @@ impl Candidate {
         }
     }
 
-    /// A reply to a request that was not sent yet has no part in this election.
+    /// Counts a granted vote. Replies that arrive before the request was sent are ignored.
     pub(crate) fn handle_reply(
         &mut self,
         core: &Core,
@@ -99,7 +102,8 @@ impl Candidate {
     }
 }
 
-/// Counts the vote of `from`, once. Returns whether those who have `granted` theirs elect.
+/// Adds the vote of `from` to `granted`, ignoring duplicates. Returns whether `granted` is an
+/// election quorum.
 fn elects(core: &Core, granted: &mut Vec<NodeId>, from: NodeId) -> bool {
     if !granted.contains(&from) {
         granted.push(from);

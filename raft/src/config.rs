@@ -1,56 +1,58 @@
-//! Limits and timings of one node, checked before anything uses them.
+//! Limits and timeouts of one node, validated before use.
 
 use crate::mutant::Bugs;
 use crate::{LogIndex, Micros, NodeId, RecoverError};
 
-/// How one node behaves. Start from [`Config::new`]; [`Raft::recover`](crate::Raft::recover)
-/// refuses values out of range. Members may differ in all of it but `entry_bytes_max`, though
-/// election timeouts that differ much make elections slow.
+/// The configuration of one node. Start from [`Config::new`];
+/// [`Raft::recover`](crate::Raft::recover) rejects values that are out of range. Members may differ
+/// in everything but `entry_bytes_max`, though very different election timeouts slow down
+/// elections.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Config {
-    /// This node. Not 0.
+    /// The ID of this node. Not 0.
     pub id: NodeId,
-    /// A committed entry that this node may lack: it leaves elections to the others until its log
-    /// reaches that far. For nodes that begin with an empty log in a cluster that has run before. 0
-    /// for none.
+    /// The node does not campaign until its log reaches this committed index. Set it for a node
+    /// that starts with an empty log in an existing cluster. 0 disables the restriction.
     pub stands_from: LogIndex,
     /// The interval at which the caller calls [`Raft::tick`](crate::Raft::tick). At least 1.
     pub tick: Micros,
     /// The interval of a leader's heartbeats. At least 1.
     pub heartbeat_ticks: u32,
-    /// The election timeout E: a follower waits between E and 1.5 E ticks for a silent leader, and
-    /// up to 2 E for an election; a leader that hears no quorum for E steps down. At least 3
-    /// heartbeats.
+    /// The election timeout E. A follower waits between E and 1.5 E ticks for a silent leader, and
+    /// up to 2 E for an election to finish. A leader steps down after E ticks without hearing from
+    /// a quorum. At least 3 heartbeat intervals.
     pub election_ticks: u32,
-    /// Entries sent to one peer and not acknowledged, in bytes. At least `append_bytes_max`.
+    /// The limit on unacknowledged entries per peer, in bytes. At least `append_bytes_max`.
     pub window_bytes_max: u64,
-    /// Entries sent to one peer and not acknowledged, in messages. At least 1.
+    /// The limit on unacknowledged appends per peer, in messages. At least 1.
     pub window_count_max: u32,
-    /// Entries in one message, in bytes; a larger single entry travels alone. At least 1.
+    /// The limit on entries per message, in bytes. A larger entry is sent alone. At least 1.
     pub append_bytes_max: u32,
-    /// Entries kept in memory, for slow peers and for applying. Those that are not yet durable, and
-    /// on a leader those that are not yet committed, are kept beyond this limit.
+    /// The size of the entry cache, which serves slow peers and the state machine. Entries that are
+    /// not durable yet, and a leader's uncommitted entries, are kept beyond this limit.
     pub cache_bytes_max: u64,
-    /// Entries that a leader holds and that are not yet committed, their bookkeeping included;
-    /// above it proposals are refused.
+    /// The limit on a leader's uncommitted entries, including bookkeeping overhead. Above it,
+    /// proposals are rejected.
     pub uncommitted_bytes_max: u64,
-    /// The largest payload of one entry. The same for all members: a follower closes the link over
-    /// which a larger one arrives, since its log cannot take it.
+    /// The largest payload of one entry. Must be equal on all members: a follower cannot store a
+    /// larger entry, and closes the connection that delivers one.
     pub entry_bytes_max: u32,
-    /// Payload bytes in one [`Ready::committed`](crate::Ready::committed), unless a single entry
-    /// is larger, or one [`Load`](crate::Load) has read all of them. At least 1.
+    /// The limit on payload bytes in one [`Ready::committed`](crate::Ready::committed). It is
+    /// exceeded only by a single larger entry, or by the entries of one [`Load`](crate::Load). At
+    /// least 1.
     pub committed_bytes_per_ready: u64,
-    /// Reads that wait for their index; more are refused. At least 1.
+    /// The limit on reads waiting for their read index. Further reads are rejected. At least 1.
     pub reads_max: u32,
-    /// Payload bytes asked for in one [`Load`](crate::Load). At least 1.
+    /// The limit on payload bytes requested in one [`Load`](crate::Load). At least 1.
     pub load_bytes_max: u32,
-    /// How long after a heartbeat was sent the leader may serve reads without asking again, once a
-    /// commit quorum has answered it. `None`: every read waits for a round. The same for all
-    /// members.
+    /// The leader lease: how long the leader may serve reads without a read round, counted from
+    /// sending a heartbeat that a commit quorum has acknowledged. With `None`, every read waits for
+    /// a round. Must be equal on all members.
     ///
-    /// Reads then rest on clocks: a member that has answered votes for no other leader within
-    /// `election_ticks - 1` ticks of its own clock, so a lease must be shorter than that by more
-    /// than any two members' clocks can drift apart in the meantime. At most nine tenths of it.
+    /// Lease reads depend on clocks. A member that has acknowledged a heartbeat votes for no other
+    /// leader for `election_ticks - 1` ticks of its own clock. The lease must be shorter than that
+    /// period by more than the clocks of any two members can drift apart during it, and may be at
+    /// most 90% of the period.
     pub lease: Option<Micros>,
     /// The deliberate bug to run with.
     #[cfg(feature = "mutants")]
@@ -81,7 +83,7 @@ impl Config {
         }
     }
 
-    /// Refuses values out of range.
+    /// Rejects values that are out of range.
     pub fn validate(&self) -> Result<(), RecoverError> {
         let rules = [
             (self.id.0 > 0, "id must not be 0"),
@@ -118,7 +120,7 @@ impl Config {
         }
     }
 
-    /// The longest lease: clocks may then differ by a tenth in speed.
+    /// The longest allowed lease. It tolerates a 10% difference in clock rates.
     pub fn lease_max(&self) -> Micros {
         Micros(self.tick.0 * (u64::from(self.election_ticks) - 1) / 10 * 9)
     }

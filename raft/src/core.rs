@@ -1,7 +1,7 @@
-//! The state that every role shares: term and vote, the log and its commit index, connections,
-//! ticks, and the next [`Ready`].
+//! The state that all roles share: term and vote, the log and its commit index, connections,
+//! timers, and the next [`Ready`].
 //!
-//! The code of a role gets it as `&mut Core`. Nothing here knows which role that is.
+//! Each role's code receives it as `&mut Core`. This module does not know the current role.
 
 mod apply;
 mod check;
@@ -28,70 +28,70 @@ use crate::{
 pub(crate) use crate::core::check::is_in_range;
 pub use crate::core::recover::Stored;
 
-/// See the module.
+/// The role-independent state of a node.
 #[derive(Clone, Hash, Debug)]
 pub(crate) struct Core {
     pub(crate) config: Config,
     pub(crate) log: Log,
     term: Term,
     vote: Option<NodeId>,
-    /// The candidate that waits for this node's vote, which is not durable yet.
+    /// The candidate to reply to once this node's vote is durable.
     vote_reply_due: Option<NodeId>,
     commit_index: LogIndex,
-    /// Up to here, entries were handed out for applying.
+    /// The last entry handed to the caller for applying.
     applying_index: LogIndex,
     applied_index: LogIndex,
     replay: Replay,
     install: Option<Install>,
     doubt: Option<Doubt>,
-    /// Who the members are may stand in entries that cannot be read.
+    /// Whether an unreadable entry may contain a newer membership.
     pub(crate) lacks_members: bool,
-    /// This node's own room for entries.
+    /// How many bytes of entries this node has space for.
     pub(crate) credit_bytes: u32,
 
     rng: Rng,
-    /// The caller's clock. Only leases rest on it.
+    /// The caller's clock. Only leases depend on it.
     now: Micros,
-    /// Calls of `tick` so far. Every timeout is counted in it.
+    /// The number of `tick` calls so far. All timeouts are measured in ticks.
     ticks: u64,
-    /// The tick at which this node asks for an election, unless it leads.
+    /// The tick at which this node starts a pre-vote, unless it is the leader.
     election_at: u64,
     turns: Option<Turns>,
-    /// Where reads rest on leases, no other node than the last leader gets a vote before this tick.
+    /// With leases enabled, the node grants no vote to a new leader before this tick.
     vote_withheld_until: u64,
-    /// The tick since which no node leads, as far as this one knows. Lies ahead while it hears a
-    /// leader.
+    /// The tick since which this node has known no leader. It is in the future while a leader is
+    /// alive.
     leaderless_since: u64,
     /// The tick at which the disk last made progress.
     disk_moved: u64,
 
-    /// The connections that are up, to members and to others, by rising id.
+    /// The open connections, to members and non-members, sorted by node ID.
     links: Vec<(NodeId, Link)>,
     /// The newest read round.
     round: Round,
-    /// The last number given to a load, a send, an install or a question.
+    /// The last ID assigned to a load, a snapshot send or install, or a read request.
     last_number: u64,
-    /// Outputs that wait for nothing but the next `ready`.
+    /// Output collected for the next `ready` call.
     out: Ready,
-    /// Role, term and leader as last reported.
+    /// The role, term and leader in the last `RoleChanged` event.
     reported: (RoleKind, Term, Option<NodeId>),
 }
 
-/// The role that a node takes next, as the code of its present role decides.
+/// A role transition, requested by the code of the current role.
 pub(crate) enum Next {
-    /// In this term or a newer one.
+    /// Become a follower in the current term or a newer one.
     Follower {
         term: Term,
     },
     PreCandidate,
-    /// In the next term. With `transfer`, because the leader wants it to take over.
+    /// Become a candidate in the next term. `transfer` is set if the leader requested the election.
     Candidate {
         transfer: bool,
     },
     Leader,
 }
 
-// Term, log, and how far it is committed.
+// Term, log and commit index.
 impl Core {
     pub(crate) fn bugs(&self) -> Bugs {
         self.config.bugs()
@@ -109,7 +109,8 @@ impl Core {
         self.commit_index
     }
 
-    /// Enters a newer term; promises that were not sent yet are void. Nothing else forgets a vote.
+    /// Enters a newer term and cancels any pending vote reply. This is the only place that clears a
+    /// vote.
     pub(crate) fn enter_term(&mut self, term: Term, vote: Option<NodeId>) {
         assert!(term > self.term || self.bugs().vote_forgotten_in_term());
         self.term = term;
@@ -121,7 +122,7 @@ impl Core {
         }
     }
 
-    /// Moves the commit index forward to `index`, never back.
+    /// Advances the commit index to `index`. A lower index is ignored.
     pub(crate) fn commit_to(&mut self, index: LogIndex) {
         if index > self.commit_index {
             assert!(index <= self.log.last_index());
@@ -130,13 +131,13 @@ impl Core {
         }
     }
 
-    /// Appends entries of this leader or another one.
+    /// Appends entries, whether proposed locally or received from the leader.
     pub(crate) fn append(&mut self, batch: Batch) {
         self.look_for_barrier(&batch);
         self.change_log(|log| log.append(batch));
     }
 
-    /// Cuts off the entries from `from` on, which another leader has replaced.
+    /// Removes the entries from `from` on, which conflict with the current leader's log.
     pub(crate) fn truncate_suffix(&mut self, from: LogIndex) {
         assert!(from > self.commit_index);
         self.forget_barrier(from);
@@ -145,15 +146,16 @@ impl Core {
         self.change_log(|log| log.truncate(from, bugs));
     }
 
-    /// Writes again the entries of `batches` that this log holds and cannot read. Returns whether
-    /// another membership is in force then.
+    /// Rewrites the faulty entries for which `batches` has copies. Returns whether the membership
+    /// changed as a result.
     pub(crate) fn repair(&mut self, batches: &[Batch]) -> bool {
         let sound: Vec<&Batch> =
             batches.iter().filter(|b| self.check_contents(b).is_ok()).collect();
         self.change_log(|log| sound.into_iter().for_each(|batch| log.repair(batch)))
     }
 
-    /// A membership is in force as soon as the log holds it, committed or not.
+    /// Applies `change` to the log and returns whether the membership changed. A membership is in
+    /// force as soon as it is in the log, committed or not.
     fn change_log(&mut self, change: impl FnOnce(&mut Log)) -> bool {
         let was = self.log.memberships.newest().0;
         change(&mut self.log);
@@ -164,8 +166,8 @@ impl Core {
         changes_members
     }
 
-    /// Takes the acknowledgement of the disk. Returns the first entry that can be read again
-    /// because of it.
+    /// Records that the writes up to `upto` are durable. Returns the first entry that became
+    /// readable again, if any.
     pub(crate) fn wrote(&mut self, upto: WriteNumber) -> Option<LogIndex> {
         self.disk_moves();
         let readable = self.log.readable_upto();
@@ -196,7 +198,7 @@ impl Core {
         self.links.insert(at, (peer, link));
     }
 
-    /// The connection is lost, with all messages that wait for it.
+    /// Removes a lost connection and drops the messages queued for it.
     pub(crate) fn peer_lost(&mut self, peer: NodeId) {
         self.links.retain(|known| known.0 != peer);
         self.out.messages.retain(|envelope| envelope.to != peer);
@@ -234,8 +236,7 @@ impl Core {
         Message::HeartbeatReply { term: self.term, round, sent_at, report: self.report() }
     }
 
-    /// Answers a request of an older term with the newer one. Answers of an older term need no
-    /// answer.
+    /// Replies to a request from an older term with the current term. Stale replies are ignored.
     pub(crate) fn answer_outdated(&mut self, from: NodeId, message: &Message) {
         let term = self.term;
         let reply = match message {
@@ -262,7 +263,7 @@ impl Core {
 
     // Other outputs.
 
-    /// Fills `out` with all work that there is now, given the present role and leader.
+    /// Fills `out` with all pending work, given the current role and leader.
     pub(crate) fn fill(&mut self, out: &mut Ready, role: RoleKind, leader: Option<NodeId>) -> More {
         self.maybe_grant_vote();
         let more = self.hand_out();
@@ -287,7 +288,7 @@ impl Core {
         self.out.snapshots.push(order);
     }
 
-    /// Ends reads of the caller.
+    /// Completes the caller's reads with `outcome`.
     pub(crate) fn answer_reads(
         &mut self,
         tokens: impl IntoIterator<Item = ReadToken>,

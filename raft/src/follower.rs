@@ -1,4 +1,5 @@
-//! Following a leader: appends, heartbeats, and the acknowledgement that waits for the disk.
+//! The follower role: handles appends and heartbeats, and acknowledges entries once they are
+//! durable.
 
 mod reads;
 
@@ -9,37 +10,39 @@ use crate::{
     SnapshotMeta, StepError,
 };
 
-/// Whether the leader may rest a lease on this node's answers, by what its heartbeats have said.
-/// It only moves down this list.
+/// Whether the leader may base a lease on this node's replies, judging by its heartbeats. The value
+/// only moves to later variants.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 enum LeaderLease {
-    /// None has come. This node may have answered one before it started.
+    /// No heartbeat has arrived. The node may have replied to one before it restarted.
     Unknown,
-    /// None has named a time that a lease could be counted from.
+    /// No heartbeat has carried a send time, so the leader does not use leases.
     Waived,
     Possible,
 }
 
-/// See the module.
+/// The state of a follower.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Follower {
     /// The leader of the current term, if it is known.
     leader: Option<NodeId>,
-    /// The tick at which it was last heard, unless it was given up since.
+    /// The tick of the leader's last message; `None` if there was none or the leader is presumed
+    /// dead.
     heard: Option<u64>,
     leader_lease: LeaderLease,
-    /// Up to here the log is known to equal the leader's.
+    /// The last index up to which the log is known to match the leader's.
     matched: LogIndex,
-    /// The newest acknowledgement over the present connection to the leader.
+    /// The last index acknowledged on the current connection to the leader.
     acknowledged: Option<LogIndex>,
-    /// An answer is owed as soon as everything up to here is durable.
+    /// An acknowledgement is due once the entries up to this index are durable.
     answer_from: Option<LogIndex>,
-    /// Reads that wait for the leader's answer.
+    /// Reads that are waiting for a read index from the leader.
     questions: Questions,
 }
 
 impl Follower {
-    /// Committed entries are in every later leader's log, hence in this one's.
+    /// Creates a follower. `matched` starts at the commit index, because every later leader has the
+    /// committed entries.
     pub(crate) fn new(core: &Core) -> Follower {
         Follower {
             leader: None,
@@ -52,7 +55,7 @@ impl Follower {
         }
     }
 
-    /// Follows no more. `leader` is the next one, if it is known.
+    /// Leaves the follower role and fails its pending reads. `leader` is the new leader, if known.
     pub(crate) fn end(mut self, core: &mut Core, leader: Option<NodeId>) {
         core.answer_reads(self.questions.drain(), Err(ReadError::NotLeader { leader }));
     }
@@ -61,18 +64,19 @@ impl Follower {
         self.leader
     }
 
-    /// Notes that the leader of the current term is alive.
+    /// Records that the leader of the current term is alive.
     pub(crate) fn hear(&mut self, core: &Core, leader: NodeId) {
         (self.leader, self.heard) = (Some(leader), Some(core.ticks()));
     }
 
-    /// A follower without a vote keeps its last leader for ever, but does not hear it.
+    /// Whether the leader sent a message within the election timeout. A non-voting follower
+    /// remembers its last leader indefinitely, so `leader` alone does not show this.
     pub(crate) fn hears_its_leader(&self, core: &Core) -> bool {
         self.heard.is_some_and(|heard| core.is_recent(heard))
     }
 
-    /// A connection is gone. If it was the leader's, so are the answers that were given or owed
-    /// over it.
+    /// Handles a lost connection. If it was the leader's, resets the acknowledgement state and
+    /// fails pending reads.
     pub(crate) fn peer_lost(&mut self, core: &mut Core, peer: NodeId) {
         if self.leader == Some(peer) {
             (self.acknowledged, self.answer_from) = (None, None);
@@ -80,9 +84,10 @@ impl Follower {
         }
     }
 
-    /// A connection has broken, and no other has taken its place. A leader whose process has ended
-    /// is not worth an election timeout, and one that lives is kept by those who still hear it. But
-    /// a lease counts on this node to wait, whatever becomes of the connection (P29).
+    /// Starts fast failover if the leader's connection broke and was not replaced. There is no
+    /// point in waiting an election timeout for a dead leader, and a live one is protected by the
+    /// followers that still hear it. If the leader may hold a lease, the node must wait regardless
+    /// of the connection.
     pub(crate) fn suspect(&mut self, core: &mut Core, peer: NodeId) {
         let is_free = self.leader_lease == LeaderLease::Waived && !core.withholds_vote();
         if self.leader == Some(peer) && (is_free || core.bugs().lease_ends_with_link()) {
@@ -91,7 +96,7 @@ impl Follower {
         }
     }
 
-    /// Sends everything that there is to send now.
+    /// Sends pending read requests and any acknowledgement that is due.
     pub(crate) fn ready(&mut self, core: &mut Core) {
         self.ask_leader(core);
         self.maybe_acknowledge(core);
@@ -103,10 +108,10 @@ impl Follower {
         assert!(self.acknowledged.is_none_or(|index| index <= self.matched));
     }
 
-    // Messages of the leader.
+    // Messages from the leader.
 
-    /// `AppendEntries` (paper, section 5.3). Entries that are already there stay: an append that
-    /// is late or comes twice never shortens the log.
+    /// Handles `AppendEntries` (paper, section 5.3). Matching entries are kept, so a late or
+    /// duplicate append never shortens the log.
     pub(crate) fn handle_append(
         &mut self,
         core: &mut Core,
@@ -118,7 +123,7 @@ impl Follower {
                 self.reject(core, prev);
                 return Ok(());
             }
-            // Entries before the start of the log are committed, and no longer known.
+            // Entries before the log's start are committed and purged, so they cannot be compared.
             if prev.index >= core.log.start().index {
                 return Err(StepError::ContradictsMatched { index: prev.index });
             }
@@ -131,8 +136,8 @@ impl Follower {
         core.check_against_install(upto, batches)?;
         merge(core, conflict.or(needless_cut(core, upto, batches)), batches);
         self.matched = self.matched.max(upto);
-        // An answer is owed for entries and for probes, not for a mere commit notice. The two look
-        // alike: an empty append without news of the commit index is a probe.
+        // Entries and probes need a reply; a commit notice does not. Probes and notices are both
+        // empty appends, and one that does not advance the commit index is a probe.
         let is_notice = batches.is_empty()
             && commit.min(self.matched) > core.commit_index()
             && self.acknowledged.is_some_and(|acknowledged| prev.index <= acknowledged);
@@ -146,13 +151,13 @@ impl Follower {
     fn reject(&self, core: &mut Core, prev: LogId) {
         let committed = core.log.id(core.commit_index());
         let committed = committed.expect("the log never starts above the commit index");
-        // The leader holds every entry that is committed here, whatever terms follow.
+        // The hint never goes below the commit index: the leader has every committed entry.
         let agrees = core.log.terms.last_at_most(prev);
         let hint = agrees.map_or(committed, |hint| hint.max(committed));
         self.answer(core, core.append_reply(AppendOutcome::Rejected { prev, hint }));
     }
 
-    /// Heartbeats are answered at once: nothing in the answer depends on the disk.
+    /// Replies to a heartbeat immediately, because the reply does not depend on the disk.
     pub(crate) fn handle_heartbeat(
         &mut self,
         core: &mut Core,
@@ -167,7 +172,7 @@ impl Follower {
         self.answer(core, core.heartbeat_reply(round, sent_at));
     }
 
-    /// The leader offers a snapshot.
+    /// Handles the leader's snapshot offer.
     pub(crate) fn handle_snapshot(
         &mut self,
         core: &mut Core,
@@ -186,22 +191,22 @@ impl Follower {
         Ok(())
     }
 
-    // The acknowledgement.
+    // Acknowledgements.
 
-    /// Owes the leader an answer as soon as everything up to `from` is durable.
+    /// Schedules an acknowledgement for when the entries up to `from` are durable.
     pub(crate) fn owe_answer(&mut self, from: LogIndex) {
         self.answer_from = Some(self.answer_from.map_or(from, |owed| owed.min(from)));
     }
 
-    /// The state machine stands at a snapshot.
+    /// Records that a snapshot ending at `last` is installed, and schedules its acknowledgement.
     pub(crate) fn installed(&mut self, last: LogIndex) {
         self.matched = self.matched.max(last);
         self.owe_answer(last);
     }
 
-    /// Acknowledges the durable entries that match, if an answer is owed. Many appends covered by
-    /// one write make one acknowledgement. An answer that ends before an unreadable entry is given
-    /// at once, so that the leader knows of it.
+    /// Acknowledges the durable, matching entries if an acknowledgement is due. Appends covered by
+    /// one write share one acknowledgement. If an unreadable entry blocks progress, the node
+    /// replies immediately so that the leader finds out.
     fn maybe_acknowledge(&mut self, core: &mut Core) {
         let Some(from) = self.answer_from.filter(|_| self.leader.is_some()) else { return };
         let match_index = self.promised_index(core);
@@ -223,7 +228,7 @@ impl Follower {
     }
 }
 
-/// Cuts off the log from `conflict` on and appends the entries that are missing.
+/// Truncates the log at `conflict`, appends the missing entries, and repairs faulty ones.
 fn merge(core: &mut Core, conflict: Option<LogIndex>, batches: &[Batch]) {
     if let Some(from) = conflict {
         core.truncate_suffix(from);
@@ -239,14 +244,14 @@ fn merge(core: &mut Core, conflict: Option<LogIndex>, batches: &[Batch]) {
     }
 }
 
-// Questions that a deliberate bug answers wrongly.
+// Decisions that a deliberate bug changes.
 impl Follower {
-    /// Entries behind those that match may be another leader's.
+    /// The highest index that may be committed. Entries after `matched` may be from another leader.
     fn committable_index(&self, core: &Core) -> LogIndex {
         if core.bugs().commits_beyond_matched() { core.log.last_index() } else { self.matched }
     }
 
-    /// Up to here the log matches, is durable and can be read.
+    /// The last index up to which the log matches the leader's, is durable and is readable.
     fn promised_index(&self, core: &Core) -> LogIndex {
         let bugs = core.bugs();
         let sound = core.log.sound_index();
@@ -259,7 +264,8 @@ fn term_is_durable(core: &Core) -> bool {
     core.log.durable().hard_state.term == core.term() || core.bugs().ack_without_durable_term()
 }
 
-/// From where to cut off entries that nothing contradicts.
+/// The index at which a deliberate bug truncates entries that do not conflict. `None` without the
+/// bug.
 fn needless_cut(core: &Core, upto: LogIndex, batches: &[Batch]) -> Option<LogIndex> {
     let bugs = core.bugs();
     let cuts = if batches.is_empty() {
@@ -272,12 +278,12 @@ fn needless_cut(core: &Core, upto: LogIndex, batches: &[Batch]) -> Option<LogInd
 
 #[cfg(feature = "explore")]
 impl Follower {
-    /// See `raft/explore.rs`.
+    /// Normalizes the follower for the model checker (`raft/explore.rs`).
     pub(crate) fn rest(&mut self, core: &Core) {
         if self.leader.is_some() {
-            // It takes part in elections: not to answer looks like a lost question.
+            // Let the follower take part in elections: a refusal is equivalent to a lost request.
             (self.heard, self.leader_lease) = (Some(core.long_ago()), LeaderLease::Unknown);
-            // It owes an answer, as if it had been asked again.
+            // Schedule an acknowledgement, as if the leader had probed again.
             (self.acknowledged, self.answer_from) = (None, Some(LogIndex(0)));
         }
     }

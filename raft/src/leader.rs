@@ -1,7 +1,7 @@
-//! Leading: proposals, commit, heartbeats, and giving up in time.
+//! The leader role: proposals, commit, heartbeats, and stepping down.
 //!
-//! A leader sends entries before its own disk holds them, but counts itself only up to what is
-//! durable.
+//! A leader sends entries before they are durable locally, but counts only its durable entries
+//! towards a quorum.
 
 mod barriers;
 mod membership_change;
@@ -23,26 +23,27 @@ use crate::{
     Batch, Event, Kind, LogId, LogIndex, NodeId, PeerStatus, ProposeError, ReadError, StepDownCause,
 };
 
-/// See the module.
+/// The state of a leader.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Leader {
-    /// Every other member, and those it has removed until they know; by rising id.
+    /// The progress of every other member, sorted by ID. Includes removed members until they learn
+    /// of their removal.
     progress: Vec<Progress>,
     reads: Reads,
     transfer: Option<Transfer>,
-    /// Whether this leader has ever asked another node to stand for election.
+    /// Whether this leader has sent `TimeoutNow` in its term.
     has_handed_over: bool,
     /// The first entry of this term.
     noop: LogIndex,
-    /// Entries of this term that take long to apply, and are not applied here.
+    /// This term's slow-to-apply entries that the leader has not applied yet.
     long: VecDeque<LogIndex>,
     /// The tick of the next heartbeats.
     heartbeat_at: u64,
 }
 
 impl Leader {
-    /// Elected. The first entry of the new term carries nothing; its commit is what makes all
-    /// earlier entries committed (paper, section 5.4.2).
+    /// Takes office and appends a no-op. Committing the no-op commits all earlier entries (paper,
+    /// section 5.4.2).
     pub(crate) fn new(core: &mut Core) -> Leader {
         let mut leader = Leader {
             progress: Vec::new(),
@@ -67,14 +68,15 @@ impl Leader {
         }
         self.question_silent_peers(core);
         self.append_barriers(core);
-        self.maybe_complete_rounds(core); // A smaller quorum may have answered already.
+        // The quorum may have shrunk to peers that already replied.
+        self.maybe_complete_rounds(core);
         if core.ticks() >= self.heartbeat_at {
             self.send_heartbeats(core);
         }
         None
     }
 
-    /// Sends everything that there is to send now.
+    /// Sends all pending read rounds, appends and transfer requests.
     pub(crate) fn ready(&mut self, core: &mut Core) {
         while self.long.pop_front_if(|long| *long <= core.applied_index()).is_some() {}
         self.begin_round(core);
@@ -84,8 +86,8 @@ impl Leader {
         self.maybe_hand_over(core);
     }
 
-    /// Leads no more: answers every read, stops every snapshot, and reports which proposals are
-    /// open. `leader` is the next one, if it is known.
+    /// Leaves the leader role: fails all reads, stops all snapshot transfers, and reports the
+    /// uncommitted proposals. `leader` is the new leader, if known.
     pub(crate) fn end(self, core: &mut Core, leader: Option<NodeId>) {
         core.reset_election_timer();
         core.answer_reads(self.reads.into_tokens(), Err(ReadError::NotLeader { leader }));
@@ -95,7 +97,7 @@ impl Leader {
         }
     }
 
-    /// Its term and its vote for itself have been durable since before the election.
+    /// Asserts, among other things, that the leader's term and its vote for itself are durable.
     pub(crate) fn assert_invariants(&self, core: &Core) {
         assert!(core.log.durable().hard_state == core.hard_state());
         assert!(core.hard_state().vote == Some(core.config.id));
@@ -131,7 +133,7 @@ impl Leader {
         self.peer(id).map(|progress| progress.status(core))
     }
 
-    /// The oldest snapshot that is being sent.
+    /// The last index of the oldest snapshot being sent.
     pub(crate) fn oldest_offer(&self) -> Option<LogIndex> {
         let offers = self.progress.iter().filter_map(|progress| match progress.state {
             State::Snapshot { offered, .. } => offered,
@@ -146,8 +148,8 @@ impl Leader {
         self.progress.iter().for_each(|progress| progress.send_heartbeat(core, told));
     }
 
-    /// The largest value that a commit quorum has reached: this leader has `own`, and every member
-    /// that does not doubt its promises the result of `of`.
+    /// The largest value that a commit quorum has reached. The leader contributes `own`, and each
+    /// peer that is not recovering contributes the result of `of`.
     fn reached_by_quorum<T: Ord + Copy + Default>(
         &self,
         core: &Core,
@@ -160,12 +162,12 @@ impl Leader {
         })
     }
 
-    /// How much the commit quorum with the most room has room for.
+    /// The most bytes of entries that every member of some commit quorum has space for.
     pub(crate) fn quorum_credit_bytes(&self, core: &Core) -> u32 {
         self.reached_by_quorum(core, core.credit_bytes, |peer| peer.report.credit_bytes)
     }
 
-    // Proposals and their commit.
+    // Proposals and commit.
 
     pub(crate) fn propose(&self, core: &mut Core, payload: Bytes) -> Result<LogId, ProposeError> {
         self.accepts_proposals()?;
@@ -193,15 +195,16 @@ impl Leader {
         Ok(id)
     }
 
-    /// Up to here others may have seen what entries do. A long one is told to nobody as committed before it is applied here,
-    /// so until then reads of this leader need not wait for it.
+    /// The last entry whose effects may be visible on another node. The commit of a slow-to-apply
+    /// entry is not announced until the leader has applied it, so until then the leader's own reads
+    /// need not wait for that entry.
     fn shown_index(&self, core: &Core) -> LogIndex {
         let commit = core.commit_index();
         let long = self.long.iter().find(|long| **long > core.applied_index());
         long.map_or(commit, |long| commit.min(long.prev()))
     }
 
-    /// Up to here others hear that entries are committed.
+    /// The commit index to announce to peers.
     fn told_index(&self, core: &Core) -> LogIndex {
         if core.bugs().long_entry_told() { core.commit_index() } else { self.shown_index(core) }
     }
@@ -221,9 +224,9 @@ impl Leader {
         core.commit_index() >= self.noop
     }
 
-    /// Commits what a quorum durably holds. Entries of earlier terms are never counted, they
-    /// follow an entry of this one (paper, section 5.4.2). There is no special case for a single
-    /// voter: its quorum is its own disk.
+    /// Commits the entries that are durable on a quorum. Entries of earlier terms are never
+    /// committed by counting replicas, only together with an entry of the current term (paper,
+    /// section 5.4.2). A single voter needs no special case: its quorum is its own disk.
     pub(crate) fn maybe_commit(&mut self, core: &mut Core) {
         let index = self.reached_by_quorum(core, own_match_index(core), Progress::confirmed_index);
         if index <= core.commit_index() || !is_countable(core, index) {
@@ -238,17 +241,17 @@ impl Leader {
     }
 }
 
-/// Appends an entry of the present term.
+/// Appends an entry of the current term.
 fn append(core: &mut Core, kind: Kind, payload: Bytes) -> LogId {
     let id = LogId { term: core.term(), index: core.log.last_index().next() };
     core.append(Batch::single(id.term, id.index, kind, payload));
     id
 }
 
-// Giving up.
+// Stepping down.
 impl Leader {
-    /// Why this node must lead no longer. While another node is about to take over it waits for
-    /// that.
+    /// Why the leader must step down now, if it must. It lets a transfer in progress finish unless
+    /// it has lost its quorum.
     fn step_down_cause(&self, core: &Core) -> Option<StepDownCause> {
         if !self.has_quorum(core) {
             return Some(StepDownCause::QuorumSilent);
@@ -256,15 +259,15 @@ impl Leader {
         if self.transfer.is_some() { None } else { reason_to_go(core) }
     }
 
-    /// Whether a commit quorum was heard within an election timeout. A leader without one must fall
-    /// silent: its heartbeats would keep its followers from a better one.
+    /// Whether a commit quorum has replied within the election timeout. A leader without a quorum
+    /// must step down, because its heartbeats would stop its followers from electing a better one.
     fn has_quorum(&self, core: &Core) -> bool {
         let heard = self.reached_by_quorum(core, core.ticks(), |peer| peer.heard);
         core.is_recent(heard) || core.bugs().no_check_quorum()
     }
 }
 
-/// Why another node should lead, if one can.
+/// Why this node should give up leadership, if it should.
 fn reason_to_go(core: &Core) -> Option<StepDownCause> {
     let (index, membership) = core.log.memberships.newest();
     if core.disk_is_stalled() {
@@ -278,9 +281,9 @@ fn reason_to_go(core: &Core) -> Option<StepDownCause> {
     }
 }
 
-// Questions that a deliberate bug answers wrongly.
+// Decisions that a deliberate bug changes.
 
-/// Up to where this leader counts itself.
+/// The index up to which the leader counts itself towards a quorum.
 fn own_match_index(core: &Core) -> LogIndex {
     let counts_all = core.bugs().leader_counts_last_index();
     if counts_all { core.log.last_index() } else { core.log.sound_index() }
@@ -292,13 +295,13 @@ fn is_countable(core: &Core, index: LogIndex) -> bool {
 
 #[cfg(feature = "explore")]
 impl Leader {
-    /// See `raft/explore.rs`.
+    /// Normalizes the leader for the model checker (`raft/explore.rs`).
     pub(crate) fn rest(&mut self, core: &Core) {
         self.heartbeat_at = core.ticks();
         self.progress.iter_mut().for_each(|progress| progress.rest(core));
     }
 
-    /// No peer was heard for an election timeout.
+    /// Marks every peer as silent for an election timeout.
     pub(crate) fn silence_peers(&mut self, core: &Core) {
         self.progress.iter_mut().for_each(|progress| progress.heard = core.long_ago());
     }

@@ -1,48 +1,49 @@
-//! Voters, learners, and the change from one set of voters to another.
+//! Voters, learners, and changes to the set of voters.
 //!
-//! A membership is in force from the moment its entry is appended, committed or not, until that
-//! entry is cut off. Voters change by joint consensus only (paper, section 6): first an entry with
-//! both sets, each of which must agree; when that is committed, one with the new set alone.
+//! A membership is in force from the moment its entry is appended, committed or not, unless that
+//! entry is truncated. Voters change only by joint consensus (paper, section 6). The first entry
+//! contains both sets, and decisions need a quorum of each. Once it is committed, a second entry
+//! contains only the new set.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::quorum::{VOTERS_MAX, reached};
 use crate::{NodeId, Quorums};
 
-/// The most members that receive the log and have no vote.
+/// The maximum number of learners.
 pub const LEARNERS_MAX: usize = 16;
 
-/// The longest context of a membership.
+/// The maximum size of [`Membership::context`].
 pub const CONTEXT_BYTES_MAX: usize = 16 << 10;
 
-/// Members that decide together, and how many of them it takes.
+/// A set of voters and its quorum sizes.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Voters {
     /// The voters; sorted.
     pub ids: Vec<NodeId>,
-    /// How many elect and commit.
+    /// The election and commit quorum sizes.
     pub quorums: Quorums,
 }
 
-/// The members, and which of them decide. Part of every snapshot, and of entries of
-/// [`Kind::Membership`](crate::Kind::Membership).
+/// The voters and learners of a cluster. Stored in every snapshot and in
+/// [`Kind::Membership`](crate::Kind::Membership) entries.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Membership {
-    /// The voters; while a change is under way, those after it.
+    /// The voters. During joint consensus, the incoming set.
     pub voters: Voters,
-    /// While a change is under way, the voters before it: then both sets must agree.
+    /// During joint consensus, the previous voters. Decisions then need a quorum of both sets.
     pub outgoing: Option<Voters>,
     /// Members that receive the log and have no vote; sorted.
     pub learners: Vec<NodeId>,
-    /// The caller's own knowledge of the members, such as their addresses. At most
-    /// [`CONTEXT_BYTES_MAX`].
+    /// Opaque caller data about the members, such as their addresses. At most [`CONTEXT_BYTES_MAX`]
+    /// bytes.
     pub context: Bytes,
 }
 
 impl Voters {
-    /// Voters that decide by majority.
+    /// Creates a voter set with majority quorums.
     ///
-    /// Requires: at most [`VOTERS_MAX`] of them.
+    /// Requires: at most [`VOTERS_MAX`] voters.
     pub fn by_majority(ids: impl IntoIterator<Item = NodeId>) -> Voters {
         let mut ids: Vec<NodeId> = ids.into_iter().collect();
         ids.sort_unstable();
@@ -87,34 +88,34 @@ impl Voters {
 }
 
 impl Membership {
-    /// These voters, which decide by majority, and no learners.
+    /// Creates a membership with majority quorums and no learners.
     ///
-    /// Requires: at most [`VOTERS_MAX`] of them.
+    /// Requires: at most [`VOTERS_MAX`] voters.
     pub fn of_voters(ids: impl IntoIterator<Item = NodeId>) -> Membership {
         Membership { voters: Voters::by_majority(ids), ..Membership::default() }
     }
 
-    /// Whether a change of voters is under way.
+    /// Whether this is a joint membership, in the middle of a voter change.
     pub fn is_joint(&self) -> bool {
         self.outgoing.is_some()
     }
 
-    /// Whether `id` is a voter now.
+    /// Whether `id` is a voter in the incoming or the outgoing set.
     pub fn is_voter(&self, id: NodeId) -> bool {
         self.halves().any(|half| half.ids.contains(&id))
     }
 
-    /// Whether `id` alone has a vote.
+    /// Whether `id` is the only voter.
     pub fn is_sole_voter(&self, id: NodeId) -> bool {
         !self.is_joint() && self.voters.ids == [id]
     }
 
-    /// Whether `id` receives the log.
+    /// Whether `id` is a voter or a learner.
     pub fn contains(&self, id: NodeId) -> bool {
         self.is_voter(id) || self.learners.contains(&id)
     }
 
-    /// All voters and learners, by rising id.
+    /// All voters and learners, sorted by ID.
     pub fn members(&self) -> Vec<NodeId> {
         let voters = self.halves().flat_map(|half| &half.ids);
         let mut members: Vec<NodeId> = voters.chain(&self.learners).copied().collect();
@@ -123,7 +124,7 @@ impl Membership {
         members
     }
 
-    /// Whether this can be a membership, and if not, why.
+    /// Validates the membership. The error gives the reason.
     pub fn check(&self) -> Result<(), &'static str> {
         self.halves().try_for_each(Voters::check)?;
         if self.learners.len() > LEARNERS_MAX {
@@ -141,11 +142,13 @@ impl Membership {
         Ok(())
     }
 
-    /// Its bytes, as entries and snapshots hold them.
+    /// Encodes the membership as stored in entries and snapshots.
     ///
     /// ```text
-    /// voters: count u8, ids u64…, election quorum u8, commit quorum u8    outgoing: the same, or a count of 0
-    /// learners: count u8, ids u64…                                        context: length u32, bytes
+    /// voters:   count u8, ids u64…, election quorum u8, commit quorum u8
+    /// outgoing: as voters, or a count of 0
+    /// learners: count u8, ids u64…
+    /// context:  length u32, bytes
     /// ```
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
@@ -178,15 +181,15 @@ impl Membership {
         (is_whole && membership.check().is_ok()).then_some(membership)
     }
 
-    /// The membership that leads from this one to `target`: the target itself if the voters stay as
-    /// they are, else the joint one.
+    /// The next membership on the way to `target`: `target` itself if the voters do not change,
+    /// otherwise the joint membership.
     pub(crate) fn towards(&self, target: Membership) -> Membership {
         assert!(!self.is_joint());
         let outgoing = (self.voters != target.voters).then(|| self.voters.clone());
         Membership { outgoing, ..target }
     }
 
-    /// The one after a joint one.
+    /// The membership that ends joint consensus.
     pub(crate) fn without_outgoing(&self) -> Membership {
         Membership { outgoing: None, ..self.clone() }
     }
@@ -195,7 +198,8 @@ impl Membership {
         std::iter::once(&self.voters).chain(&self.outgoing)
     }
 
-    /// The largest value that a commit quorum has reached; of both sets while there are two.
+    /// The largest value that a commit quorum has reached, in both voter sets during joint
+    /// consensus.
     pub(crate) fn reached_by_commit_quorum<T: Ord + Copy + Default>(
         &self,
         value: impl Fn(NodeId) -> T,
@@ -205,7 +209,7 @@ impl Membership {
         self.outgoing.as_ref().map_or(new, |outgoing| new.min(reached(outgoing)))
     }
 
-    /// Whether the nodes that have `granted` their votes elect.
+    /// Whether the nodes in `granted` form an election quorum.
     pub(crate) fn elects(&self, granted: &[NodeId]) -> bool {
         self.halves().all(|half| half.reached(half.quorums.election, &|id| granted.contains(&id)))
     }
@@ -269,7 +273,7 @@ mod tests {
         )
     }
 
-    /// They are those of docs/internals/state-format.md.
+    /// The expected bytes follow `docs/internals/state-format.md`.
     #[test]
     fn bytes_of_a_membership_never_change() {
         let membership = Membership {
@@ -331,7 +335,7 @@ mod tests {
         assert!(refused(Membership { learners: (3..20).map(NodeId).collect(), ..of(&[1]) }));
         let context = Bytes::from(vec![0; CONTEXT_BYTES_MAX + 1]);
         assert!(refused(Membership { context, ..of(&[1]) }));
-        // Who is on the way from voter to learner is both for a while.
+        // A voter that is being demoted is both an outgoing voter and a learner.
         assert!(!refused(Membership { learners: ids(&[2]), ..joint(&[1], &[1, 2]) }));
     }
 
@@ -347,8 +351,8 @@ mod tests {
             prop_assert_eq!(Membership::decode(&bytes), Some(membership));
         }
 
-        /// Whoever wins an election has a voter in common with whoever committed, also across the
-        /// two steps of a change.
+        /// Every election quorum intersects every commit quorum, including across both steps of a
+        /// voter change.
         #[test]
         fn quorums_of_neighbouring_memberships_share_a_voter(
             from in prop::collection::btree_set(1_u64..7, 1..6),

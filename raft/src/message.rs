@@ -3,7 +3,8 @@
 
 use crate::{Batch, DoubtId, LogId, LogIndex, Membership, Micros, Round, SendId, Term};
 
-/// One message. Each carries its sender's term; a pre-vote carries the proposed one.
+/// A Raft message. Each carries its sender's term, except that a pre-vote carries the proposed
+/// term.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Message {
     /// `AppendEntries` (paper, section 5.3). `batches` are contiguous and start at `prev.index +
@@ -13,24 +14,24 @@ pub enum Message {
         /// The entry before the first of `batches`.
         prev: LogId,
         commit: LogIndex,
-        /// The entries; empty as a probe or as a commit notice.
+        /// The entries. Empty in a probe or a commit notice.
         batches: Vec<Batch>,
     },
-    /// The follower's answer to an append.
+    /// The follower's reply to an append.
     AppendReply { term: Term, outcome: AppendOutcome, report: PeerReport },
-    /// The leader is alive.
+    /// The leader's heartbeat, also used for read rounds and leases.
     Heartbeat {
         term: Term,
         /// The commit index, but at most `match_index`.
         commit: LogIndex,
-        /// The follower has acknowledged the log up to here.
+        /// The last index that the follower has acknowledged.
         match_index: LogIndex,
         round: Round,
-        /// The leader's clock when it was sent; comes back unchanged. 0 if no lease will rest on
-        /// the answer.
+        /// The leader's clock at send time, echoed in the reply. 0 if the leader does not use
+        /// leases.
         sent_at: Micros,
     },
-    /// The follower's answer to a heartbeat. It does not wait for the disk.
+    /// The follower's reply to a heartbeat. It does not wait for the disk.
     HeartbeatReply { term: Term, round: Round, sent_at: Micros, report: PeerReport },
     /// Asks whether the receiver would vote for the sender in `term`. Changes no state (thesis,
     /// section 9.6).
@@ -39,42 +40,43 @@ pub enum Message {
         term: Term,
         last: LogId,
     },
-    /// The answer to a pre-vote.
+    /// The reply to a pre-vote.
     PreVoteReply {
-        /// Granted: the proposed term. Refused: the replier's own.
+        /// The proposed term if granted, otherwise the replying node's term.
         term: Term,
         granted: bool,
     },
-    /// `RequestVote` (paper, section 5.2). Sent only after (term, self) is durable.
+    /// `RequestVote` (paper, section 5.2). Sent only once the candidate's term and own vote are
+    /// durable.
     Vote {
         term: Term,
         last: LogId,
-        /// Whether the old leader asked for this election: then voters grant it although they hear
-        /// that leader.
+        /// Whether this election is a leadership transfer. Voters then grant their vote even though
+        /// the leader is alive.
         transfer: bool,
     },
-    /// The answer to a vote request. A grant is sent only after it is durable.
+    /// The reply to a vote request. A granted vote is sent only once it is durable.
     VoteReply { term: Term, granted: bool },
-    /// The leader offers a snapshot; the callers transfer its bytes.
+    /// The leader offers a snapshot. The caller transfers the bytes.
     Snapshot { term: Term, meta: SnapshotMeta, send: SendId },
-    /// The leader hands over: stand for election at once (thesis, section 3.10).
+    /// Tells the target of a leadership transfer to campaign immediately (thesis, section 3.10).
     TimeoutNow { term: Term },
-    /// A follower asks for an index at which it may serve reads (thesis, section 6.4).
+    /// A follower requests a read index (thesis, section 6.4).
     Read {
         term: Term,
-        /// The follower's number for this question; never used again while it runs.
+        /// The request number, unique until the follower restarts.
         request: u64,
     },
-    /// The answer to a read.
+    /// The reply to a read-index request.
     ReadReply {
         term: Term,
         request: u64,
-        /// The index; `None` if too many reads wait.
+        /// The read index; `None` if too many reads are pending.
         index: Option<LogIndex>,
     },
 }
 
-/// What a snapshot stands for: the state after `last`, and the membership in force there.
+/// Describes a snapshot: the state after entry `last`, and the membership in force at that entry.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct SnapshotMeta {
     /// The last entry that the snapshot covers.
@@ -83,25 +85,26 @@ pub struct SnapshotMeta {
     pub membership: Membership,
 }
 
-/// A follower's report on itself, part of every answer.
+/// A follower's status, included in every append and heartbeat reply.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct PeerReport {
-    /// Its last index, durable or not.
+    /// The follower's last index, durable or not.
     pub last_index: LogIndex,
-    /// How many bytes of entries it has room for now.
+    /// How many bytes of entries the follower has space for.
     pub credit_bytes: u32,
-    /// Set while it doubts its promises: then its answers count for nothing.
+    /// Set while the follower is recovering from possible data loss. Its replies then count towards
+    /// no quorum.
     pub doubt: Option<DoubtId>,
 }
 
-/// How an append ended on the follower.
+/// The result of an append on the follower.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum AppendOutcome {
-    /// Everything up to `match_index` equals the leader's log and is durable here.
+    /// The entries up to `match_index` match the leader's log and are durable on the follower.
     Accepted { match_index: LogIndex },
     /// `prev` is not in the follower's log.
     Rejected {
-        /// The `prev` of the refused append. It shows whether the rejection is stale.
+        /// The `prev` of the rejected append, which lets the leader detect a stale rejection.
         prev: LogId,
         /// Where the logs may still agree: the follower's last entry with index and term at most
         /// those of `prev`, never below its commit index.
@@ -110,7 +113,7 @@ pub enum AppendOutcome {
 }
 
 impl Message {
-    /// The term that it carries.
+    /// The term in the message.
     pub fn term(&self) -> Term {
         match self {
             Message::Append { term, .. }

@@ -1,7 +1,7 @@
-//! Deliberate bugs, each a line somewhere in the core, that the tests must catch.
+//! Deliberate bugs that the tests must catch, each injected at one line of the core.
 //!
-//! A rule that one of them breaks asks for it by name: `core.bugs().votes_twice()`. Without the
-//! feature `mutants` there are none, and every such question is answered `false` at compile time.
+//! The affected code checks for a bug by name, as in `core.bugs().votes_twice()`. Without the
+//! `mutants` feature, every such check is `false` at compile time.
 
 /// The deliberate bug that a node runs with, if there is one.
 #[derive(Clone, Copy)]
@@ -42,7 +42,7 @@ macro_rules! mutants {
 }
 
 mutants! {
-    /// A truncation leaves the marks of writes in flight where they were.
+    /// A truncation does not clamp the last indices of writes in flight.
     NoClampOnTruncate no_clamp_on_truncate
     /// An append is acknowledged although the term it was accepted in is not durable.
     AckWithoutDurableTerm ack_without_durable_term
@@ -54,13 +54,13 @@ mutants! {
     VoteGrantAtOnce vote_grant_at_once
     /// A leader counts its last index instead of its durable one.
     LeaderCountsLastIndex leader_counts_last_index
-    /// A leader commits an entry of an earlier term by counting.
+    /// A leader commits an entry of an earlier term by counting replicas.
     CommitsPriorTerm commits_prior_term
-    /// A follower commits whatever it holds, matched or not.
+    /// A follower commits entries that are not known to match the leader's.
     CommitsBeyondMatched commits_beyond_matched
-    /// An append without entries cuts off the entries behind its `prev`.
+    /// An empty append truncates the entries after its `prev`.
     EmptyAppendTruncates empty_append_truncates
-    /// An append whose entries are all there cuts off the entries behind them.
+    /// A duplicate append truncates the entries after its last one.
     DuplicateAppendTruncates duplicate_append_truncates
     /// A second candidate gets a vote in the same term.
     VotesTwice votes_twice
@@ -70,64 +70,64 @@ mutants! {
     NoStickiness no_stickiness
     /// A leader without a quorum keeps leading.
     NoCheckQuorum no_check_quorum
-    /// A leader whose disk hangs keeps leading.
+    /// A leader with a stalled disk keeps leading.
     NoStallStepDown no_stall_step_down
     /// A read is served before an entry of the leader's own term has committed.
     ReadBeforeNoop read_before_noop
-    /// A read is served without asking the others.
+    /// A read is served without a read round.
     ReadWithoutRound read_without_round
     /// Losing a connection does not empty the window.
     WindowKeptOnPeerLost window_kept_on_peer_lost
-    /// An installed snapshot leaves entries behind it that contradict it.
+    /// Installing a snapshot keeps later entries that conflict with it.
     InstallKeepsConflictingTail install_keeps_conflicting_tail
-    /// An answer to a request for entries of an earlier connection is used.
+    /// A load that was requested for an earlier connection is used.
     StaleLoadAccepted stale_load_accepted
-    /// Voters change in one step, without the joint one between.
+    /// Voters change in one step, without joint consensus.
     ChangeInOneStep change_in_one_step
-    /// A transfer that comes to nothing keeps proposals out for ever.
+    /// A failed leadership transfer blocks proposals forever.
     TransferNeverEnds transfer_never_ends
-    /// A leader that has asked another node to take over still trusts its lease.
+    /// A leader keeps using its lease after sending `TimeoutNow`.
     LeaseKeptInTransfer lease_kept_in_transfer
-    /// A node that may have lost a vote votes.
+    /// A recovering node grants votes.
     VotesInDoubt votes_in_doubt
-    /// A node no longer doubts as soon as it hears a leader.
+    /// A node stops recovering as soon as it hears from a leader.
     DoubtEndsAtOnce doubt_ends_at_once
     /// A change of voters is completed before its joint step has committed.
     LeavesJointEarly leaves_joint_early
-    /// While voters change, the old ones have no say.
+    /// During joint consensus, the outgoing voters are ignored.
     JointNeedsOneHalf joint_needs_one_half
-    /// A leader completes no change that another one has begun.
+    /// A leader does not finish a voter change that an earlier leader began.
     LeaveForgotten leave_forgotten
-    /// An installed snapshot does not bring its membership.
+    /// Installing a snapshot does not adopt its membership.
     MembershipKeptOnInstall membership_kept_on_install
-    /// A membership stays in force although its entry is cut off.
+    /// A membership stays in force after its entry is truncated.
     MembershipKeptOnTruncate membership_kept_on_truncate
-    /// Half of the voters elect.
+    /// A candidate wins with exactly half of the votes.
     ElectsWithHalf elects_with_half
     /// A candidate that steps down within its term forgets its vote.
     VoteForgottenInTerm vote_forgotten_in_term
     /// Granting a pre-vote enters the proposed term.
     PreVoteRaisesTerm pre_vote_raises_term
-    /// Any refusal lowers the search, also one of an earlier question.
+    /// A stale rejection lowers the leader's next index.
     StaleRejectionLowers stale_rejection_lowers
-    /// An answer to a read round confirms the next one, too.
+    /// A reply to a read round also confirms the next round.
     EarlierRoundConfirms earlier_round_confirms
-    /// A lease is counted from the answer to a heartbeat.
+    /// A lease starts when the heartbeat reply arrives.
     LeaseFromReceipt lease_from_receipt
-    /// The answers of a member in doubt count.
+    /// The replies of a recovering member count towards quorums.
     DoubtfulCounted doubtful_counted
-    /// Entries are acknowledged although one before them cannot be read.
+    /// Entries are acknowledged although an earlier entry is unreadable.
     FaultyAcknowledged faulty_acknowledged
-    /// Entries are handed out for applying although earlier ones wait for it.
+    /// Entries are handed out for applying before the earlier ones are applied.
     HandsOutUnapplied hands_out_unapplied
     /// Entries stay in memory until they are handed out for applying.
     UnappliedKept unapplied_kept
-    /// A node does not mind that its leader knows it to hold more than it does.
+    /// A node ignores that the leader's match index is beyond the end of its log.
     LossIgnored loss_ignored
-    /// What a peer has acknowledged counts although its connection is gone.
+    /// A peer's acknowledgements still count after its connection is lost.
     LostPeerCounts lost_peer_counts
-    /// Others hear that a long entry is committed while its leader still applies it.
+    /// A leader announces the commit of a slow-to-apply entry before it has applied the entry.
     LongEntryTold long_entry_told
-    /// A follower whose connection breaks gives up a leader that may have a lease.
+    /// A follower whose connection breaks starts failover although the leader may hold a lease.
     LeaseEndsWithLink lease_ends_with_link
 }

@@ -1,25 +1,25 @@
-//! How many voters must agree.
+//! Quorum sizes.
 //!
-//! Elections and commits may need different numbers (Howard, Malkhi and Spiegelman, *Flexible
-//! Paxos*, 2016). Every election quorum must share a voter with every commit quorum, so that a new
-//! leader knows all committed entries, and with every other election quorum, so that a term has one
-//! leader. Read rounds and the quorum that a leader must hear are commit quorums: no election can
-//! avoid one.
+//! Elections and commits may use different quorum sizes (Howard, Malkhi and Spiegelman, *Flexible
+//! Paxos*, 2016). Every election quorum must intersect every commit quorum, so that a new leader
+//! has all committed entries, and every other election quorum, so that a term has one leader. Read
+//! rounds and the leader's quorum check use commit quorums, because every election intersects one.
 
-/// The most voters that elect or commit together.
+/// The maximum number of voters in one set.
 pub const VOTERS_MAX: usize = 9;
 
 /// How many voters of one set elect a leader, and how many commit an entry.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct Quorums {
-    /// This many votes elect: more than half of the voters.
+    /// The votes needed to win an election. More than half of the voters.
     pub election: u8,
-    /// On this many disks an entry is committed: together with `election` more than all voters.
+    /// The durable copies needed to commit an entry. `election + commit` must exceed the number of
+    /// voters.
     pub commit: u8,
 }
 
 impl Quorums {
-    /// A majority for both, as in the Raft paper.
+    /// Majority quorums for elections and commits, as in the Raft paper.
     ///
     /// Requires: at most [`VOTERS_MAX`] voters.
     pub fn majority(voters: usize) -> Quorums {
@@ -28,9 +28,9 @@ impl Quorums {
         Quorums { election: majority, commit: majority }
     }
 
-    /// The fewest copies that commit, given that `election` voters elect.
+    /// The given election quorum with the smallest commit quorum that is safe.
     ///
-    /// Requires: `1 <= election <= voters`, at most [`VOTERS_MAX`].
+    /// Requires: `1 <= election <= voters <= VOTERS_MAX`.
     pub fn with_election(election: usize, voters: usize) -> Quorums {
         assert!((1..=voters).contains(&election));
         assert!(voters <= VOTERS_MAX);
@@ -38,7 +38,8 @@ impl Quorums {
         Quorums { election: small(election), commit: small(voters - election + 1) }
     }
 
-    /// Whether any two quorums that must share a voter do.
+    /// Whether every election quorum intersects every other election quorum and every commit
+    /// quorum.
     pub fn intersect(self, voters: usize) -> bool {
         let (election, commit) = (usize::from(self.election), usize::from(self.commit));
         let are_possible = election <= voters && (1..=voters).contains(&commit);
@@ -46,7 +47,8 @@ impl Quorums {
     }
 }
 
-/// The largest value that `quorum` of `values`, one per voter, have reached. Reorders them.
+/// The largest value that at least `quorum` of `values`, one per voter, have reached. Reorders
+/// `values`.
 ///
 /// Requires: `1 <= quorum <= values.len()`.
 pub(crate) fn reached<T: Ord>(values: &mut [T], quorum: u8) -> &T {
@@ -60,7 +62,7 @@ mod tests {
 
     use super::*;
 
-    /// By definition: some subset of that many voters is at or above the value.
+    /// Brute force: whether some subset of `quorum` voters is at or above `value`.
     fn some_quorum_reached(values: &[u8], quorum: u8, value: u8) -> bool {
         (0_u32..1 << values.len()).any(|subset| {
             let members: Vec<u8> =
@@ -69,7 +71,7 @@ mod tests {
         })
     }
 
-    /// Whether each of the quorums of one size shares a voter with each of the other size.
+    /// Brute force: whether every quorum of size `one` intersects every quorum of size `other`.
     fn all_share_a_voter(voters: usize, one: u8, other: u8) -> bool {
         let subsets = |size: u8| {
             (0_u32..1 << voters).filter(move |subset| subset.count_ones() == u32::from(size))

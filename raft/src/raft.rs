@@ -1,8 +1,7 @@
-//! One member: its inputs, its one output, and the only place where it changes its role.
+//! A Raft node: its inputs, its output, and the only place where its role changes.
 //!
-//! Each input asks once which role the node has, and hands over to the code of that role. Knowledge
-//! of one role alone lies in its variant of [`Role`], so it cannot outlive that role. [`Core`]
-//! holds the rest.
+//! Each input matches on the role once and delegates to that role's code. Role-specific state is
+//! stored in the [`Role`] variant, so it cannot outlive the role. [`Core`] holds the rest.
 
 #[cfg(feature = "explore")]
 pub(crate) mod explore;
@@ -27,7 +26,7 @@ pub struct Raft {
     role: Role,
 }
 
-/// The role, with the knowledge that no other role needs.
+/// The current role, with its role-specific state.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 enum Role {
     Follower(Follower),
@@ -37,17 +36,17 @@ enum Role {
 }
 
 impl Raft {
-    /// Rebuilds a node from what recovery found. There is no default membership. `seed` decides
-    /// nothing but election timeouts and the names of doubts; give every node and every start
-    /// another one.
+    /// Builds a node from its stored state. There is no default membership. `seed` only determines
+    /// election timeouts and recovery IDs; use a different seed for every node and every start.
     pub fn recover(config: Config, stored: Stored, seed: u64) -> Result<Raft, RecoverError> {
         let core = Core::recover(config, stored, seed)?;
         Ok(Raft { role: Role::Follower(Follower::new(&core)), core })
     }
 
-    /// Time has passed. Call it every [`Config::tick`], at most once per turn of the caller's
-    /// loop and after the messages of that turn: then a pause of the process is not taken for the
-    /// silence of a leader. `now` is the caller's monotonic clock; an earlier one is ignored.
+    /// Advances the timers by one tick. Call it every [`Config::tick`], at most once per event-loop
+    /// iteration and after that iteration's messages, so that a process pause is not mistaken for a
+    /// silent leader. `now` is the caller's monotonic clock; a value below the previous one is
+    /// ignored.
     pub fn tick(&mut self, now: Micros) {
         let core = &mut self.core;
         core.tick(now);
@@ -62,14 +61,14 @@ impl Raft {
         self.change_role(next);
     }
 
-    /// The caller's clock, more often than [`Raft::tick`] gives it: as late as possible before
-    /// reads that a lease may answer ([`Config::lease`]), but after they have arrived.
+    /// Updates the clock between ticks. For reads that a lease may serve ([`Config::lease`]), call
+    /// it after they have arrived and as late as possible before they are answered.
     pub fn set_now(&mut self, now: Micros) {
         self.core.set_now(now);
     }
 
-    /// Replaces the content of `out` with all work that there is now. Cheap when there is none;
-    /// never proportional to the log.
+    /// Replaces the contents of `out` with all pending work. Cheap when there is none, and never
+    /// proportional to the size of the log.
     pub fn ready(&mut self, out: &mut Ready) -> More {
         let core = &mut self.core;
         core.stop_outdated_install();
@@ -98,9 +97,9 @@ impl Raft {
 
     // Messages.
 
-    /// A message has arrived over `link`. One that did not come over the connection last named in
-    /// [`Raft::peer_up`] belongs to the past and is dropped. After an error the caller closes the
-    /// link: no correct peer causes one.
+    /// Handles a message that arrived on `link`. The message is dropped as stale unless `link` is
+    /// the connection last passed to [`Raft::peer_up`]. After an error the caller must close the
+    /// connection; a correct peer never causes one.
     pub fn step(&mut self, from: NodeId, link: Link, message: Message) -> Result<(), StepError> {
         if !is_in_range(&message) {
             return Err(StepError::OutOfRange { from });
@@ -112,12 +111,12 @@ impl Raft {
         self.dispatch(from, message)
     }
 
-    /// Compares terms, once for all messages: a newer one is adopted, an older one is answered with
-    /// the newer. Returns whether the message is to be handled.
+    /// Applies the term rules common to all messages: adopts a newer term, and replies to an older
+    /// term with the current one. Returns whether the message should be handled.
     fn settles_term(&mut self, from: NodeId, message: &Message) -> bool {
         let term = message.term();
         if matches!(message, Message::PreVote { .. } | Message::PreVoteReply { .. }) {
-            return true; // Their term is only proposed.
+            return true; // The term of a pre-vote is only a proposal.
         }
         let is_vote = matches!(message, Message::Vote { transfer: false, .. });
         if is_vote && self.core.withholds_vote() {
@@ -129,15 +128,15 @@ impl Raft {
         }
         if term > self.core.term() {
             if is_vote && self.hears_a_leader() {
-                return false; // A member that cannot hear the leader must not unseat it.
+                return false; // A member that cannot reach the leader must not unseat it.
             }
             self.change_role(Some(Next::Follower { term }));
         }
         true
     }
 
-    /// Hands a message of this term to the role that handles it. Three kinds come from the leader
-    /// of the term alone: the node follows it first.
+    /// Passes a message of the current term to the role that handles it. Only the leader sends
+    /// appends, heartbeats and snapshot offers, so for those the node first follows the sender.
     fn dispatch(&mut self, from: NodeId, message: Message) -> Result<(), StepError> {
         if let Message::Append { .. } | Message::Heartbeat { .. } | Message::Snapshot { .. } =
             message
@@ -189,7 +188,7 @@ impl Raft {
                 let hears_a_leader = self.hears_a_leader();
                 next = self.core.answer_pre_vote(from, (term, last), hears_a_leader);
             }
-            // The answer to a question of an earlier role, or a question to another one.
+            // A late reply to an earlier role, or a request that this role does not serve.
             (
                 _,
                 Message::Append { .. }
@@ -208,13 +207,13 @@ impl Raft {
         Ok(())
     }
 
-    /// Part of a message has arrived over `link`. On a slow line a large entry takes longer than an
-    /// election timeout, and every heartbeat waits behind it. Call it every few milliseconds while
-    /// that lasts.
+    /// Reports that part of a message has arrived on `link`. On a slow network a large entry can
+    /// take longer than an election timeout, and heartbeats queue behind it. Call this every few
+    /// milliseconds while such a message arrives.
     ///
-    /// Such bytes prove that their sender was alive when it sent them, not that it still leads. So
-    /// a follower does not stand for election meanwhile, and its leader learns that it is heard;
-    /// but it votes as if it had heard nothing, and neither reads nor leases rest on this answer.
+    /// Partial bytes prove that the sender was alive when it sent them, not that it is still the
+    /// leader. So a follower postpones its own campaign and tells the leader that it is reachable.
+    /// But it votes as if it had heard nothing, and its reply confirms neither reads nor leases.
     pub fn receives_from(&mut self, from: NodeId, link: Link) {
         let core = &mut self.core;
         if core.link_to(from) != Some(link) {
@@ -224,15 +223,17 @@ impl Raft {
             Role::Leader(leader) => leader.receives_from(core, from),
             Role::Follower(follower) if follower.leader() == Some(from) => {
                 core.wait_for_leader();
-                core.send(from, core.heartbeat_reply(Round(0), Micros(0))); // Of no heartbeat.
+                // Round 0 and time 0 confirm no read and no lease.
+                core.send(from, core.heartbeat_reply(Round(0), Micros(0)));
             }
             Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) => {}
         }
     }
 
-    /// Whether a peer knows other members as of some entry than this log says: then an entry that
-    /// cannot be read has changed them. Until that one is repaired, or a snapshot has come, this node
-    /// neither leads nor stands for election. Call it before [`Raft::peer_up`] of that peer.
+    /// Sets whether a peer reports a membership that differs from this log's at the same entry,
+    /// which means that an unreadable entry changed the membership. The node neither leads nor
+    /// campaigns until that entry is repaired or a snapshot arrives. Call this before
+    /// [`Raft::peer_up`] for that peer.
     pub fn set_lacks_members(&mut self, lacks: bool) {
         self.core.lacks_members = lacks;
         if lacks && !matches!(self.role, Role::Follower(_)) {
@@ -240,9 +241,9 @@ impl Raft {
         }
     }
 
-    // The role.
+    // Role changes.
 
-    /// Takes `from` for the leader of the current term, and notes that it is alive.
+    /// Accepts `from` as the leader of the current term, and records that it is alive.
     fn follow(&mut self, from: NodeId) -> Result<(), StepError> {
         let known = self.leader();
         if let Some(leader) = known.filter(|&leader| leader != from) {
@@ -256,16 +257,16 @@ impl Raft {
         if let Role::Follower(follower) = &mut self.role {
             follower.hear(&self.core, from);
             if has_missed_it {
-                // It has forgotten which answer it owed, and after a snapshot the leader only waits
-                // for that.
+                // Becoming a pre-candidate discarded any pending acknowledgement, and after a
+                // snapshot transfer the leader does nothing but wait for one.
                 follower.owe_answer(self.core.commit_index());
             }
         }
         Ok(())
     }
 
-    /// Takes the next role, if there is one, and ends the one before. Nothing else changes the
-    /// role.
+    /// Switches to the `next` role, if any, and cleans up the previous role. This is the only place
+    /// where the role changes.
     fn change_role(&mut self, next: Option<Next>) {
         let Some(next) = next else { return };
         let core = &mut self.core;
@@ -299,11 +300,11 @@ impl Raft {
 
     // Connections, the disk, and the state machine.
 
-    /// A connection to `peer` is up; until it is lost, everything to `peer` goes over it. The peer
-    /// need not be a member that this node knows of: a node that is behind may have to vote for a
+    /// Reports a new connection to `peer`, which carries all messages to that peer until it is
+    /// lost. The peer need not be a known member, because a lagging node may have to vote for a
     /// newer member.
     ///
-    /// Requires: `link` was never used before for this peer, which is not this node.
+    /// Requires: `peer` is not this node, and `link` was never used for this peer before.
     pub fn peer_up(&mut self, peer: NodeId, link: Link) {
         assert!(peer != self.id());
         if self.core.link_to(peer).is_some() {
@@ -319,9 +320,9 @@ impl Raft {
         }
     }
 
-    /// The connection is gone, and with it everything that was under way on it. One that is not
-    /// the current one is ignored. If it was that of a leader without leases, this node takes part
-    /// in elections at once, and soon asks for one.
+    /// Reports that a connection is lost, along with its messages in flight. Ignored unless `link`
+    /// is the current connection. If the peer was a leader without leases, this node grants votes
+    /// immediately and soon campaigns.
     pub fn peer_lost(&mut self, peer: NodeId, link: Link) {
         if self.core.link_to(peer) != Some(link) {
             return;
@@ -342,7 +343,7 @@ impl Raft {
         }
     }
 
-    /// Everything up to and including write `upto` is durable.
+    /// Reports that the writes up to and including `upto` are durable.
     ///
     /// Requires: `upto` was handed out in a [`Ready::write`] and is above every earlier `upto`.
     pub fn wrote(&mut self, upto: WriteNumber) {
@@ -358,22 +359,23 @@ impl Raft {
         self.change_role(next);
     }
 
-    /// Part of a write is durable. Writes may be large, and many wait for each other: the disk
-    /// hangs only if it makes no progress at all.
+    /// Reports that part of a write is durable. Writes can be large and can queue up, so the disk
+    /// counts as stalled only if it makes no progress at all.
     pub fn disk_moves(&mut self) {
         self.core.disk_moves();
     }
 
-    /// The state machine has applied everything up to and including `upto`. An index at or below
-    /// an earlier one, or below an installed snapshot, is ignored.
+    /// Reports that the state machine has applied the entries up to and including `upto`. An index
+    /// at or below an earlier one, or below an installed snapshot, is ignored.
     ///
     /// Requires: `upto` was handed out in [`Ready::committed`].
     pub fn applied(&mut self, upto: LogIndex) {
         self.core.applied(upto);
     }
 
-    /// The answer to a [`Load`](crate::Load): contiguous entries from the first wanted one on, at
-    /// least one, or `None` when they cannot be had. Ignored if the load is no longer awaited.
+    /// Completes a [`Load`](crate::Load) with at least one contiguous entry starting at the first
+    /// requested index, or with `None` if the entries are unavailable. Ignored if the load is no
+    /// longer needed.
     pub fn loaded(&mut self, load: LoadId, batches: Option<Vec<Batch>>) {
         if self.replays(load) {
             self.core.replay(batches);
@@ -382,23 +384,24 @@ impl Raft {
         }
     }
 
-    /// The log now starts after `log_start`. A start at or before the present one is ignored.
+    /// Reports that the log now starts after `log_start`. A start at or before the current one is
+    /// ignored.
     ///
-    /// Requires: the entry is applied and durable here, and in the log.
+    /// Requires: the entry is in the log, and is applied and durable on this node.
     pub fn purged(&mut self, log_start: LogId) {
         self.core.purged(log_start);
     }
 
-    /// How many bytes of entries this node has room for; its leader learns it from every answer.
-    /// Starts without a limit. 0 stops the leader from sending entries.
+    /// Sets how many bytes of entries this node has space for. Every reply reports this credit to
+    /// the leader. It is initially unlimited; 0 stops the leader from sending entries.
     pub fn set_credit(&mut self, bytes: u32) {
         if std::mem::replace(&mut self.core.credit_bytes, bytes) == 0 && bytes > 0 {
             self.owe_answer(LogIndex(0));
         }
     }
 
-    /// Takes entries of a peer's log. Those that are faulty here, with the same term, are written
-    /// again ([`Write::repairs`](crate::Write::repairs)); all others are ignored.
+    /// Repairs the log with entries from a peer. Entries that are faulty locally and have the same
+    /// term are rewritten ([`Write::repairs`](crate::Write::repairs)); all others are ignored.
     pub fn repair(&mut self, batches: &[Batch]) {
         if self.core.repair(batches)
             && let Ok((leader, core)) = self.leading()
@@ -407,18 +410,18 @@ impl Raft {
         }
     }
 
-    /// This node counts from its next message on.
+    /// Ends this node's recovery, so that it counts towards quorums from its next message on.
     ///
-    /// Requires: [`Raft::can_end_doubt`], and a crash does not bring the doubt back: the others
-    /// rely on this node afterwards, too.
+    /// Requires: [`Raft::can_end_doubt`], and the caller has durably removed the recovery ID. Other
+    /// nodes rely on this one from now on, so a crash must not restart the recovery.
     pub fn end_doubt(&mut self) {
         assert!(self.can_end_doubt());
         self.core.end_doubt();
-        self.owe_answer(LogIndex(0)); // The first that counts.
+        self.owe_answer(LogIndex(0)); // Send the first acknowledgement that counts.
     }
 
-    /// The snapshot is durable and loaded into the state machine, or will not come. An install
-    /// that has been stopped or replaced in the meantime is ignored; the caller must not load a
+    /// Reports that the snapshot is durable and loaded into the state machine, or that the install
+    /// failed. Ignored if the install was cancelled or replaced; the caller must not load a
     /// snapshot after [`SnapshotOrder::StopInstalling`](crate::SnapshotOrder::StopInstalling).
     pub fn snapshot_received(&mut self, install: InstallId, ok: bool) {
         let Some(last) = self.core.end_install(install, ok) else { return };
@@ -429,7 +432,7 @@ impl Raft {
         }
     }
 
-    /// Owes the leader an answer when everything up to `from` is durable.
+    /// On a follower, schedules an acknowledgement for when the entries up to `from` are durable.
     fn owe_answer(&mut self, from: LogIndex) {
         if let Role::Follower(follower) = &mut self.role {
             follower.owe_answer(from);
@@ -438,56 +441,58 @@ impl Raft {
 
     // Requests to a leader.
 
-    /// The leader's part of this node and the core, or else the leader that this node knows.
+    /// Borrows the leader state and the core. If this node is not the leader, the error is the
+    /// known leader.
     fn leading(&mut self) -> Result<(&mut Leader, &mut Core), Option<NodeId>> {
         let known = self.leader();
         let Role::Leader(leader) = &mut self.role else { return Err(known) };
         Ok((leader, &mut self.core))
     }
 
-    /// Appends one entry and returns its identity. The proposal has happened when an entry with
-    /// that identity is handed out as committed, and has failed when another one is handed out at
-    /// that index. Until then its outcome is open, also after
+    /// Appends one entry and returns its ID. The proposal has succeeded when an entry with that ID
+    /// is handed out as committed, and has failed when a different entry is committed at that
+    /// index. Until then its outcome is unknown, even after
     /// [`Event::ProposalsLost`](crate::Event::ProposalsLost).
     pub fn propose(&mut self, payload: Bytes) -> Result<LogId, ProposeError> {
         let (leader, core) = self.leading().map_err(|leader| ProposeError::NotLeader { leader })?;
         leader.propose(core, payload)
     }
 
-    /// The same for an entry that the caller will take long to apply. Until it has done so
-    /// ([`Raft::applied`]) no peer hears that it is committed, and reads of this leader do not wait for
-    /// it: nobody else can have seen what it does.
+    /// Like [`Raft::propose`], for an entry that is slow to apply. Until the caller has applied it
+    /// ([`Raft::applied`]), the leader does not announce its commit to peers. The leader's own
+    /// reads do not wait for the entry, because no other node can have exposed its effects.
     pub fn propose_long(&mut self, payload: Bytes) -> Result<LogId, ProposeError> {
         let (leader, core) = self.leading().map_err(|leader| ProposeError::NotLeader { leader })?;
         leader.propose_long(core, payload)
     }
 
-    /// Proposes an entry that changes nothing but the length of the log.
+    /// Proposes a no-op entry.
     pub fn propose_noop(&mut self) -> Result<LogId, ProposeError> {
         let (leader, core) = self.leading().map_err(|leader| ProposeError::NotLeader { leader })?;
         leader.propose_noop(core)
     }
 
-    /// Proposes another membership, which must not be joint: the steps between are the leader's
-    /// own. It is in force at once, and done when [`Raft::membership`] is `target` and its entry
-    /// committed.
+    /// Proposes a new membership. `target` must not be joint: the leader adds the joint step
+    /// itself. The first step is in force immediately. The change is complete when
+    /// [`Raft::membership`] equals `target` and its entry is committed.
     pub fn propose_membership(&mut self, target: Membership) -> Result<LogId, ProposeError> {
         let (leader, core) = self.leading().map_err(|leader| ProposeError::NotLeader { leader })?;
         leader.propose_membership(core, target)
     }
 
-    /// Hands leadership to `target`, or to the voter that is furthest. Proposals are refused from
-    /// now on, until this node follows or [`Event::TransferFailed`](crate::Event::TransferFailed)
-    /// is reported.
+    /// Transfers leadership to `target`, or to the most up-to-date voter if `None`. Proposals are
+    /// rejected until this node becomes a follower or reports
+    /// [`Event::TransferFailed`](crate::Event::TransferFailed).
     pub fn transfer(&mut self, target: Option<NodeId>) -> Result<NodeId, TransferError> {
         let (leader, core) =
             self.leading().map_err(|leader| TransferError::NotLeader { leader })?;
         leader.transfer(core, target)
     }
 
-    /// Asks for an index at or above which a read is linearizable; a follower asks its leader.
-    /// Answered exactly once through [`Ready::reads`](crate::Ready::reads), unless this returns an
-    /// error. Waits while no entry of the leader's own term has committed.
+    /// Requests a read index: the index at or above which a read is linearizable. A follower asks
+    /// its leader. Unless this returns an error, the result arrives exactly once in
+    /// [`Ready::reads`](crate::Ready::reads). The read waits until the leader has committed an
+    /// entry of its own term.
     pub fn read(&mut self, token: ReadToken) -> Result<(), ReadError> {
         match &mut self.role {
             Role::Leader(leader) => leader.read(&self.core, token),
@@ -498,7 +503,8 @@ impl Raft {
         }
     }
 
-    /// The caller will stream the snapshot `meta` for `send`. Ignored when `send` has been stopped.
+    /// Reports that the caller will stream the snapshot `meta` for `send`. Ignored if `send` was
+    /// cancelled.
     ///
     /// Requires: the snapshot is durable and reaches the start of the log.
     pub fn snapshot_offered(&mut self, send: SendId, meta: SnapshotMeta) {
@@ -507,9 +513,9 @@ impl Raft {
         }
     }
 
-    /// The caller has sent the whole snapshot, or has given up. After success the peer's
-    /// acknowledgement ends the transfer; after a failure the leader tries again a heartbeat
-    /// interval later. Ignored when `send` has been stopped.
+    /// Reports that the caller has sent the whole snapshot, or has failed to. After success, the
+    /// peer's acknowledgement ends the transfer. After a failure, the leader retries one heartbeat
+    /// interval later. Ignored if `send` was cancelled.
     pub fn snapshot_sent(&mut self, peer: NodeId, send: SendId, ok: bool) {
         if let Ok((leader, core)) = self.leading() {
             leader.snapshot_sent(core, peer, send, ok);

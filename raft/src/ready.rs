@@ -1,4 +1,4 @@
-//! The output of the core, and what its caller can read of a node.
+//! The core's output, and the status types that the caller can query.
 #![expect(missing_docs, reason = "the name of a field says what it holds")]
 
 use crate::{
@@ -6,29 +6,30 @@ use crate::{
     ReadToken, SendId, SnapshotMeta, Term, WriteNumber,
 };
 
-/// Work for the caller, in one reusable buffer. No part of it waits for another part.
+/// Work for the caller, in one reusable buffer. No part has to wait for another part.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Ready {
-    /// Pass it to the log, in the order of the `Ready`s, and report its completion with
+    /// A write to submit to the log, in `Ready` order. Report its completion with
     /// [`Raft::wrote`](crate::Raft::wrote).
     pub write: Option<Write>,
-    /// Send at once, in this order; none of them waits for `write`.
+    /// Messages to send immediately, in this order, without waiting for `write`.
     pub messages: Vec<Envelope>,
-    /// Apply all of them in order, then call [`Raft::applied`](crate::Raft::applied): only then do
-    /// others follow. Contiguous with the previous `Ready`'s.
+    /// Entries to apply in order, contiguous with those of the previous `Ready`. No more are handed
+    /// out until the caller reports these with [`Raft::applied`](crate::Raft::applied).
     pub committed: Vec<Batch>,
-    /// Serve each when the applied index has reached its index.
+    /// Completed read-index requests. Serve each read once the applied index reaches its read
+    /// index.
     pub reads: Vec<ReadReady>,
-    /// Entries to read from the log; answer with [`Raft::loaded`](crate::Raft::loaded).
+    /// Entries to read from the log and pass to [`Raft::loaded`](crate::Raft::loaded).
     pub loads: Vec<Load>,
     /// Snapshot transfers to start or stop.
     pub snapshots: Vec<SnapshotOrder>,
-    /// Facts for waiters, metrics and logs. Safety never depends on them.
+    /// Notifications for waiting requests, metrics and logs. Safety never depends on them.
     pub events: Vec<Event>,
 }
 
 impl Ready {
-    /// Empties every list and keeps its memory.
+    /// Empties every list and keeps its capacity.
     pub fn clear(&mut self) {
         self.write = None;
         self.messages.clear();
@@ -43,9 +44,9 @@ impl Ready {
 /// Whether [`Raft::ready`](crate::Raft::ready) must be called again.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum More {
-    /// Nothing is left.
+    /// No work is left.
     No,
-    /// Call again after handling this one.
+    /// Call again after handling this `Ready`.
     Yes,
 }
 
@@ -56,11 +57,11 @@ pub struct Write {
     pub number: WriteNumber,
     /// The new term and vote, if they changed.
     pub hard_state: Option<HardState>,
-    /// The log is now empty and starts after this durable snapshot.
+    /// Discards the log and restarts it after this durable snapshot.
     pub reset: Option<SnapshotMeta>,
-    /// Entries from here on are cut off; `batches` then begin exactly here.
+    /// Removes the entries from this index on. `batches` then start exactly at this index.
     pub truncate_from: Option<LogIndex>,
-    /// Faulty entries to write again, in any order. They replace nothing.
+    /// Faulty entries to rewrite, in any order. A repair does not change the log's contents.
     pub repairs: Vec<Batch>,
     /// Entries to append.
     pub batches: Vec<Batch>,
@@ -71,27 +72,27 @@ pub struct Write {
 pub struct Envelope {
     /// The receiver; never this node.
     pub to: NodeId,
-    /// The connection it belongs to; drop the message when that one is lost.
+    /// The connection to use. Drop the message if this connection is lost.
     pub link: Link,
-    /// Its queue.
+    /// The priority class of the message.
     pub lane: Lane,
     pub message: Message,
 }
 
-/// Heartbeats and elections never wait behind entries.
+/// A message's priority class, which keeps heartbeats and elections from queueing behind entries.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Lane {
-    /// Small and time-critical.
+    /// Small, time-critical messages.
     Urgent,
-    /// Entries and their answers.
+    /// Appends, their replies, and snapshot offers.
     Bulk,
 }
 
-/// The end of one read.
+/// The result of one read-index request.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct ReadReady {
     pub token: ReadToken,
-    /// At or above this index it is linearizable.
+    /// The read index: the read is linearizable at or above it.
     pub outcome: Result<LogIndex, ReadError>,
 }
 
@@ -101,18 +102,18 @@ pub struct Load {
     pub id: LoadId,
     pub first: LogIndex,
     pub last: LogIndex,
-    /// Stop after this many payload bytes, but after one entry at least.
+    /// Stop after this many payload bytes, but read at least one entry.
     pub bytes_max: u32,
 }
 
-/// Work on snapshots.
+/// A snapshot transfer for the caller to start or stop.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum SnapshotOrder {
-    /// Send the newest durable snapshot to `peer`: name it with
-    /// [`Raft::snapshot_offered`](crate::Raft::snapshot_offered), stream it, and end with
+    /// Send the newest durable snapshot to `peer`: announce it with
+    /// [`Raft::snapshot_offered`](crate::Raft::snapshot_offered), stream it, and finish with
     /// [`Raft::snapshot_sent`](crate::Raft::snapshot_sent).
     Send { id: SendId, peer: NodeId, link: Link },
-    /// The attempt is over; stop streaming and unpin.
+    /// The transfer is over: stop streaming and unpin the snapshot.
     StopSending { id: SendId },
     /// Receive the snapshot that `from` streams as `send`, make it durable and load it, then call
     /// [`Raft::snapshot_received`](crate::Raft::snapshot_received). Replaces an earlier install.
@@ -120,14 +121,14 @@ pub enum SnapshotOrder {
         id: InstallId,
         meta: SnapshotMeta,
         from: NodeId,
-        /// The name of the transfer at the sender.
+        /// The sender's ID for the transfer.
         send: SendId,
     },
-    /// The leader changed or the snapshot is not needed: drop its bytes.
+    /// The leader changed or the snapshot is no longer needed: discard the received bytes.
     StopInstalling { id: InstallId },
 }
 
-/// News for waiters, metrics and logs.
+/// A notification for waiting requests, metrics and logs.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Event {
     /// This node's role, the term or the known leader changed.
@@ -137,44 +138,46 @@ pub enum Event {
         /// The leader of that term, if known.
         leader: Option<NodeId>,
     },
-    /// The first entry of this leader's own term has committed: reads and changes are possible.
+    /// The leader has committed an entry of its own term, so reads and membership changes can
+    /// proceed.
     LeaderReady { term: Term },
-    /// This leader stepped down by itself.
+    /// The leader stepped down voluntarily.
     SteppedDown { term: Term, cause: StepDownCause },
-    /// This node leads no more. Whether its proposals from `first` on will commit is unknown.
+    /// This node is no longer the leader. Whether its proposals from `first` on will commit is
+    /// unknown.
     ProposalsLost {
         /// The first index that is not known to be committed.
         first: LogIndex,
     },
-    /// The log was cut: other entries replace those from here on.
+    /// The log was truncated, and other entries replace those from index `from` on.
     Truncated { from: LogIndex },
     /// Another membership is in force; see [`Raft::membership`](crate::Raft::membership).
     MembershipChanged,
-    /// A transfer of leadership has failed: this node still leads, or has stepped down.
+    /// A leadership transfer failed. This node is still the leader, or has stepped down.
     TransferFailed { target: NodeId },
-    /// A peer of this leader has lost entries that it had acknowledged. It counts for nothing until
-    /// it holds them again.
+    /// A peer lost entries that it had acknowledged to this leader. It counts towards no quorum
+    /// until it has recovered.
     PeerForgot {
         peer: NodeId,
-        /// Up to here it had acknowledged entries.
+        /// The last index that the peer had acknowledged.
         acknowledged: LogIndex,
-        /// Here its log ends now.
+        /// The index at which the peer's log now ends.
         last: LogIndex,
     },
-    /// This node votes and acknowledges again.
+    /// This node has finished recovering, and counts as a voter again.
     DoubtEnded { doubt: DoubtId },
 }
 
-/// Why a leader steps down by itself.
+/// Why a leader stepped down voluntarily.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum StepDownCause {
-    /// Its oldest write has been under way for two election timeouts.
+    /// The disk made no progress on a pending write for two election timeouts.
     DiskStalled,
-    /// No quorum was heard within an election timeout.
+    /// No quorum replied within an election timeout.
     QuorumSilent,
-    /// It is no voter any more, and no other node has taken over.
+    /// The leader is no longer a voter, and no other node took over.
     Removed,
-    /// It cannot read all of its log, and no other node has taken over.
+    /// The leader's log has unreadable entries, and no other node took over.
     Damaged,
 }
 
@@ -184,36 +187,39 @@ pub enum RoleKind {
     /// Follows a leader, or waits for one.
     #[default]
     Follower,
-    /// Asks whether an election could be won.
+    /// Collects pre-votes to find out whether it could win an election.
     PreCandidate,
-    /// Asks for votes.
+    /// Collects votes.
     Candidate,
     /// Leads its term.
     Leader,
 }
 
-/// One peer as this node sees it. Only a leader knows more than whether it is connected.
+/// This node's view of one peer. A node that is not the leader only knows whether the peer is
+/// connected.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct PeerStatus {
     pub id: NodeId,
-    /// Up to here it durably holds the log, as far as the leader knows; 0 unless this node leads.
+    /// The last index known to be durable on the peer; 0 unless this node is the leader.
     pub match_index: LogIndex,
-    /// The next entry to send to it; 0 unless this node leads.
+    /// The next entry to send to the peer; 0 unless this node is the leader.
     pub next_index: LogIndex,
-    /// Its last index, durable or not, as it last reported; 0 unless this node leads.
+    /// The last index that the peer reported, durable or not; 0 unless this node is the leader.
     pub last_index: LogIndex,
-    /// How the log is replicated to it.
+    /// The peer's replication state.
     pub state: PeerState,
-    /// Bytes of entries sent to it and not acknowledged.
+    /// The bytes of entries sent to the peer and not yet acknowledged.
     pub inflight_bytes: u64,
-    /// Whether it is connected and, if this node leads, was heard within an election timeout.
+    /// Whether the peer is connected and, if this node is the leader, has replied within the
+    /// election timeout.
     pub active: bool,
-    /// Whether it doubts its promises, so that it does not count; false unless this node leads.
+    /// Whether the peer is recovering and so counts towards no quorum; `false` unless this node is
+    /// the leader.
     pub is_in_doubt: bool,
 }
 
 impl PeerStatus {
-    /// A peer of which only the connection is known.
+    /// The status of a peer when only its connection state is known.
     pub(crate) fn unknown(id: NodeId, is_up: bool) -> PeerStatus {
         PeerStatus {
             id,
@@ -231,10 +237,10 @@ impl PeerStatus {
 /// How a leader replicates the log to a peer.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum PeerState {
-    /// Looking for the point up to which the logs agree.
+    /// The leader is searching for the last index at which the logs agree.
     Probe,
-    /// Entries stream.
+    /// The leader is pipelining entries.
     Replicate,
-    /// It needs a snapshot.
+    /// The peer needs a snapshot.
     Snapshot,
 }

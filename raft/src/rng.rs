@@ -1,6 +1,6 @@
 //! The source of election timeouts: splitmix64, seeded by the caller and part of the state.
 
-/// A generator of 64-bit numbers. Good enough to spread timeouts; not for secrets.
+/// A pseudorandom generator. Good enough for timeout jitter; not cryptographically secure.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Rng(u64);
 

@@ -1,9 +1,8 @@
-//! The words of the paper as types: each newtype keeps one kind of number from being taken for
-//! another.
+//! Newtypes for Raft's numbers, so that one kind cannot be confused with another.
 
 use std::fmt;
 
-/// A member's label, chosen by its operator. Never 0.
+/// A member's ID, chosen by the operator. Never 0.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct NodeId(pub u64);
 
@@ -43,10 +42,10 @@ impl LogIndex {
 /// An entry's identity: no two different entries share it (Log Matching, paper section 5.3).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct LogId {
-    /// The term of the leader that created the entry. First, so that the derived order is the
-    /// "more up-to-date" order of the paper's section 5.4.1.
+    /// The term of the leader that created the entry. This field is first so that the derived order
+    /// is the "more up-to-date" order of the paper's section 5.4.1.
     pub term: Term,
-    /// Its position.
+    /// The entry's position in the log.
     pub index: LogIndex,
 }
 
@@ -59,40 +58,41 @@ pub struct HardState {
     pub vote: Option<NodeId>,
 }
 
-/// The number of one [`Write`](crate::Write); dense, from 1 at every start.
+/// The sequence number of a [`Write`](crate::Write). Numbers are consecutive and restart at 1 when
+/// the node starts.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct WriteNumber(pub u64);
 
-/// The number of one read round; strictly increasing within a node's run.
+/// The number of a read round; strictly increasing until the node restarts.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct Round(pub u64);
 
-/// One connection's epoch: a reply that arrives over an older link is not mistaken for a new one.
+/// Identifies one connection, so that a message from an older connection is recognized as stale.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct Link(pub u64);
 
-/// The caller's monotonic clock in microseconds since any fixed point.
+/// The caller's monotonic clock, in microseconds since an arbitrary fixed point.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct Micros(pub u64);
 
-/// Names one read of the caller; comes back in [`Ready::reads`](crate::Ready::reads).
+/// Identifies one of the caller's reads. It is returned in [`Ready::reads`](crate::Ready::reads).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct ReadToken(pub u64);
 
-/// Names one [`Load`](crate::Load).
+/// Identifies one [`Load`](crate::Load).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct LoadId(pub u64);
 
-/// Names one attempt to send a snapshot to a peer.
+/// Identifies one attempt to send a snapshot to a peer.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct SendId(pub u64);
 
-/// Names one attempt to install a snapshot on this node.
+/// Identifies one attempt to install a snapshot on this node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct InstallId(pub u64);
 
-/// Names the doubt of a node: drawn at random when it begins, and durable before any later write.
-/// Never 0.
+/// Identifies one recovery of a node from possible data loss. It is drawn at random when the
+/// recovery starts, and persisted before any later write. Never 0.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct DoubtId(pub u64);
 

@@ -1,4 +1,5 @@
-//! How soon a leader is replaced, and when it is not (`docs/internals/raft.md`, rules C6 and D9).
+//! How quickly a leader is replaced, and when it must not be (`docs/internals/raft.md`, rules C6
+//! and D9).
 
 use raft::{Config, Link, NodeId, RoleKind, Term};
 
@@ -8,7 +9,7 @@ use crate::common::world::World;
 const TURN_TICKS: u64 = 5;
 const ELECTION_TICKS: u64 = 25;
 
-/// Node 1 leads term 1, and all have just answered its heartbeat.
+/// A cluster in which node 1 leads term 1 and all followers have just acknowledged its heartbeat.
 fn led(count: u64, seed: u64) -> World {
     let mut world = World::new(count, seed, Config::new);
     world.elect(1);
@@ -17,7 +18,7 @@ fn led(count: u64, seed: u64) -> World {
     world
 }
 
-/// Time passes for these nodes, and they hear each other.
+/// Ticks the given nodes and delivers the messages between them.
 fn pass(world: &mut World, ids: &[u64], ticks: u64) {
     for _ in 0..ticks {
         for &id in ids {
@@ -32,7 +33,7 @@ fn expect_leader(world: &mut World, id: u64, term: u64) {
     assert_eq!((world.leader(), world.raft(id).term()), (Some(id), Term(term)));
 }
 
-/// Node 2 lacks an entry that node 3 has.
+/// A cluster in which node 2 lacks an entry that node 3 has.
 fn with_node_2_behind() -> World {
     let mut world = led(3, 7);
     world.propose(1).expect("it leads");
@@ -69,7 +70,7 @@ fn follower_with_the_shorter_log_costs_one_turn() {
     expect_leader(&mut world, 3, 2);
 }
 
-/// The only node that can win is refused at its first turn.
+/// The first pre-vote of the only node that can win is rejected.
 #[test]
 fn follower_that_learns_of_the_break_later_is_asked_again() {
     let mut world = with_node_2_behind();

@@ -1,4 +1,4 @@
-//! One program: what the tests share takes longer to compile than to run.
+//! All tests form one binary, because the shared harness takes longer to compile than to run.
 
 mod common;
 mod explore;

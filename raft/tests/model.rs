@@ -1,11 +1,11 @@
 //! Random histories of one to five nodes, with every invariant checked at every step.
 //!
-//! `RAFT_SEEDS=100000 cargo test -p holdfast-raft model` runs more of them;
-//! `RAFT_SEED=17 cargo test -p holdfast-raft model replayed` runs one, and tells it with `RAFT_TRACE=1`.
+//! `RAFT_SEEDS=100000 cargo test -p holdfast-raft model` runs more seeds. `RAFT_SEED=17 cargo test
+//! -p holdfast-raft model replayed` runs one seed, and `RAFT_TRACE=1` prints its steps.
 
 use crate::common::model::{Counts, run};
 
-/// Says which seed to replay when the test fails in its midst.
+/// Prints the command that replays the seed if the test panics.
 struct Replay(u64);
 
 impl Drop for Replay {
@@ -34,7 +34,7 @@ fn invariants_hold_and_the_cluster_recovers_whatever_happens() {
     let seeds = number("RAFT_SEEDS").unwrap_or(500);
     let counts = run_seeds(0, seeds);
     eprintln!("{seeds} seeds: {counts:?}");
-    // A run that met too little proves nothing.
+    // Check the coverage: a run that exercised too little proves nothing.
     assert!(counts.committed > 10 * seeds);
     assert!(counts.leaders > 2 * seeds);
     assert!(counts.crashes > seeds);
@@ -56,7 +56,7 @@ fn invariants_hold_and_the_cluster_recovers_whatever_happens() {
     }
 }
 
-/// The corpus of the fuzz target `raft_step`, on a stable compiler.
+/// Replays the corpus of the `raft_step` fuzz target on a stable compiler.
 #[test]
 fn corpus_breaks_no_invariant() {
     let corpus = concat!(env!("CARGO_MANIFEST_DIR"), "/../fuzz/corpus/raft_step");

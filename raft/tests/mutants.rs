@@ -1,6 +1,5 @@
-//! Each deliberate bug must be found, by a story of its own or by the random histories, and is named with what
-//! found it:
-//! `cargo test -p holdfast-raft mutants -- --include-ignored --nocapture`.
+//! Every deliberate bug must be caught, by a scripted case or by the random histories. To list what
+//! caught each bug, run `cargo test -p holdfast-raft mutants -- --include-ignored --nocapture`.
 
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -9,10 +8,10 @@ use crate::common::model::run;
 use crate::common::stories::{self, Story};
 use raft::{Config, Mutant};
 
-/// After this many seeds a mutant counts as alive. The unharmed core passes as many.
+/// A mutant that passes this many seeds has survived. The unmodified core passes as many.
 const SEEDS_MAX: u64 = 6_000;
 
-/// Those that chance seldom meets.
+/// The mutants that random histories rarely catch, each with its scripted case.
 const STORIES: [(Mutant, Story); 9] = [
     (Mutant::LeaseEndsWithLink, stories::lease_outlasts_the_connections_of_its_leader),
     (Mutant::StaleRejectionLowers, stories::stale_refusal_does_not_move_the_search),
@@ -28,7 +27,7 @@ const STORIES: [(Mutant, Story); 9] = [
     (Mutant::LostPeerCounts, stories::loss_of_what_was_acknowledged_and_not_committed_is_seen),
 ];
 
-/// What finds the mutant, and what it says: its story, or the first such seed.
+/// Describes the scripted case or first seed that kills the mutant, with the panic message.
 fn killed_by(mutant: Mutant) -> Option<String> {
     let harm = |config: &mut Config| config.mutant = Some(mutant);
     let complaint = |run: &dyn Fn()| {
@@ -52,7 +51,7 @@ fn said(panic: &(dyn Any + Send)) -> String {
     text.unwrap_or_default().lines().take(3).collect::<Vec<_>>().join(" ")
 }
 
-/// Says what kills each of them, and that something does.
+/// Prints what kills each mutant, and asserts that none survives.
 fn expect_kills(mutants: impl Iterator<Item = Mutant>) {
     let kills: Vec<_> = mutants.map(|mutant| (mutant, killed_by(mutant))).collect();
     for (mutant, kill) in &kills {

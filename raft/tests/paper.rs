@@ -1,8 +1,8 @@
-//! What the paper says, sentence by sentence, as far as it concerns what is here: fixed
-//! membership, elections, replication, commit, snapshots, read index.
+//! Tests the Raft paper's statements one by one: fixed membership, elections, replication, commit,
+//! snapshots and read index.
 //!
-//! "Section" is of Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorithm
-//! (extended version)"; "thesis" is Ongaro, "Consensus: Bridging Theory and Practice".
+//! "Section" refers to Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorithm
+//! (extended version)". "Thesis" is Ongaro, "Consensus: Bridging Theory and Practice".
 
 use std::collections::BTreeSet;
 
@@ -18,7 +18,7 @@ use raft::{
 
 // Section 5.1: terms.
 
-/// Whoever meets a larger term takes it over.
+/// A node that sees a higher term adopts it.
 #[test]
 fn smaller_term_is_updated_by_any_message_that_carries_a_larger_one() {
     let vote = Message::Vote { term: Term(5), last: id(0, 0), transfer: false };
@@ -29,7 +29,7 @@ fn smaller_term_is_updated_by_any_message_that_carries_a_larger_one() {
     }
 }
 
-/// A candidate or leader that learns of a newer term is one no more.
+/// A candidate or leader that learns of a newer term becomes a follower.
 #[test]
 fn candidate_and_leader_of_an_older_term_become_followers() {
     let mut world = world(3);
@@ -43,7 +43,7 @@ fn candidate_and_leader_of_an_older_term_become_followers() {
     assert_eq!((world.raft(2).role(), world.raft(2).term()), (RoleKind::Follower, Term(30)));
 }
 
-/// A request from an older term is refused.
+/// A request from an older term is rejected.
 #[test]
 fn request_of_a_stale_term_is_refused_and_told_the_newer_one() {
     let mut world = world(3);
@@ -61,7 +61,7 @@ fn request_of_a_stale_term_is_refused_and_told_the_newer_one() {
 
 // Section 5.2: leader election.
 
-/// Whatever a node was before, it starts as a follower.
+/// A node always starts as a follower, whatever its previous role.
 #[test]
 fn every_start_is_as_a_follower() {
     let mut world = world(3);
@@ -71,7 +71,7 @@ fn every_start_is_as_a_follower() {
     assert!(world.ids().into_iter().all(|id| world.raft(id).role() == RoleKind::Follower));
 }
 
-/// A leader keeps its place by heartbeats at regular intervals.
+/// A leader maintains its authority with periodic heartbeats.
 #[test]
 fn leader_sends_a_heartbeat_to_each_follower_every_interval() {
     let mut world = world(3);
@@ -90,7 +90,7 @@ fn leader_sends_a_heartbeat_to_each_follower_every_interval() {
     assert_eq!(beats, 8);
 }
 
-/// Whoever hears a leader stays its follower.
+/// A node remains a follower as long as it hears from a leader.
 #[test]
 fn follower_that_hears_its_leader_never_campaigns() {
     let mut world = world(3);
@@ -105,8 +105,8 @@ fn follower_that_hears_its_leader_never_campaigns() {
     assert!([2, 3].into_iter().all(|id| world.raft(id).term() == Term(1)));
 }
 
-/// A follower that hears nothing for an election timeout begins an election: here, by asking
-/// whether it could win (thesis, section 9.6), which leaves its term as it is.
+/// A follower that hears nothing for an election timeout starts an election. It begins with a
+/// pre-vote (thesis, section 9.6), which does not change its term.
 #[test]
 fn silence_makes_a_follower_ask_for_pre_votes_in_the_next_term() {
     let mut world = world(3);
@@ -119,8 +119,8 @@ fn silence_makes_a_follower_ask_for_pre_votes_in_the_next_term() {
     assert_eq!((world.raft(1).term(), world.raft(1).role()), (Term(3), RoleKind::PreCandidate));
 }
 
-/// An election begins with a new term and a vote for oneself, then everybody is asked at once. The
-/// vote for oneself is durable before anybody is asked.
+/// A candidate increments its term, votes for itself, and requests votes from all members in
+/// parallel. Its own vote is durable before it sends any request.
 #[test]
 fn candidate_votes_for_itself_durably_and_then_asks_everybody() {
     let mut world = world(5);
@@ -144,7 +144,7 @@ fn candidate_votes_for_itself_durably_and_then_asks_everybody() {
     }
 }
 
-/// A majority of the whole cluster, in one term, makes a leader.
+/// A candidate wins with the votes of a majority of the whole cluster in one term.
 #[test]
 fn candidate_wins_with_a_majority_and_not_with_less() {
     for (count, votes, wins) in
@@ -161,14 +161,14 @@ fn candidate_wins_with_a_majority_and_not_with_less() {
         for from in 2..2 + votes {
             let vote = Message::VoteReply { term: Term(1), granted: true };
             step(&mut world, from, 1, vote.clone()).unwrap();
-            step(&mut world, from, 1, vote).unwrap(); // Twice is once.
+            step(&mut world, from, 1, vote).unwrap(); // A duplicate vote counts once.
         }
         let is_leader = world.raft(1).role() == RoleKind::Leader;
         assert_eq!(is_leader, wins, "{votes} votes of {count}");
     }
 }
 
-/// One vote per term, for the first who asks.
+/// A node grants one vote per term, first come, first served.
 #[test]
 fn vote_goes_to_the_first_who_asks_and_to_no_other_even_after_a_restart() {
     let mut world = world(3);
@@ -221,7 +221,7 @@ fn election_timeouts_spread_over_the_whole_interval_and_stay_in_it() {
     assert!(seen.len() as u64 > timeout * 3 / 4);
 }
 
-/// Each election draws its timeout anew: two that split the votes once do not do so for ever.
+/// Each election draws a new timeout, so two nodes do not split the vote forever.
 #[test]
 fn split_votes_end() {
     let mut world = world(2);
@@ -240,8 +240,8 @@ fn split_votes_end() {
 
 // Section 5.3: log replication.
 
-/// A new entry goes to everybody at once, before the leader's own disk has answered (thesis,
-/// section 10.2.1).
+/// The leader sends a new entry to all followers before it is durable locally (thesis, section
+/// 10.2.1).
 #[test]
 fn leader_sends_a_new_entry_to_everybody_before_it_is_durable_itself() {
     let mut world = world(3);
@@ -259,8 +259,7 @@ fn leader_sends_a_new_entry_to_everybody_before_it_is_durable_itself() {
     }
 }
 
-/// An entry is committed when a majority holds it: durably, and whether or not the leader is among
-/// them.
+/// An entry is committed when it is durable on a majority, whether or not that includes the leader.
 #[test]
 fn entry_commits_with_a_majority_of_durable_copies_even_without_the_leaders_own() {
     for (count, copies, commits) in [(3, 1, false), (3, 2, true), (5, 2, false), (5, 3, true)] {
@@ -280,7 +279,8 @@ fn entry_commits_with_a_majority_of_durable_copies_even_without_the_leaders_own(
     }
 }
 
-/// A commit takes all earlier entries of the leader's log along, whoever made them.
+/// Committing an entry commits all earlier entries in the leader's log, including those of earlier
+/// leaders.
 #[test]
 fn commit_of_a_new_entry_commits_those_of_earlier_leaders() {
     for log in [vec![], vec![2], vec![1, 2], vec![1]] {
@@ -294,7 +294,7 @@ fn commit_of_a_new_entry_commits_those_of_earlier_leaders() {
     }
 }
 
-/// Followers apply what they learn to be committed, in the order of the log.
+/// Followers apply committed entries in log order.
 #[test]
 fn followers_learn_of_commits_at_once_and_apply_in_order() {
     let mut world = world(3);
@@ -308,7 +308,7 @@ fn followers_learn_of_commits_at_once_and_apply_in_order() {
     }
 }
 
-/// New entries are refused unless the one before them is in the follower's log.
+/// A follower rejects an append unless its log contains the preceding entry.
 #[test]
 fn append_is_refused_where_the_previous_entry_is_missing_or_another() {
     for (prev, accepted) in
@@ -325,8 +325,8 @@ fn append_is_refused_where_the_previous_entry_is_missing_or_another() {
     }
 }
 
-/// An entry of another term at the same index goes, with all that follow it; entries that are not
-/// there yet are appended (figure 2).
+/// A conflicting entry is removed with all entries after it, and missing entries are appended
+/// (figure 2).
 #[test]
 fn conflicting_entries_are_replaced_and_others_stay() {
     for (prev, batches, result) in [
@@ -343,7 +343,8 @@ fn conflicting_entries_are_replaced_and_others_stay() {
     }
 }
 
-/// The leader's log wins over every follower's (figure 7: missing entries, extra entries, both).
+/// The leader's log overwrites every follower's (figure 7: missing entries, extra entries, or
+/// both).
 #[test]
 fn leader_brings_every_follower_of_figure_7_to_its_own_log() {
     let leader = [1, 1, 1, 4, 4, 5, 5, 6, 6, 6];
@@ -367,8 +368,7 @@ fn leader_brings_every_follower_of_figure_7_to_its_own_log() {
     }
 }
 
-/// Refusals can be made fewer: with the runs of terms known on both sides there is at most one per
-/// conflicting term.
+/// With conflict hints from both sides, there is at most one rejection per conflicting term.
 #[test]
 fn search_for_the_common_point_takes_a_round_trip_per_term_not_per_entry() {
     let long: Vec<u64> = std::iter::repeat_n(1, 40).chain(std::iter::repeat_n(2, 400)).collect();
@@ -399,7 +399,8 @@ fn search_for_the_common_point_takes_a_round_trip_per_term_not_per_entry() {
 
 // Section 5.4: safety.
 
-/// No vote for an older log: the later last term wins, and with equal terms the longer log.
+/// A candidate with an older log gets no vote. The higher last term wins; with equal terms, the
+/// longer log does.
 #[test]
 fn vote_is_denied_to_a_candidate_with_an_older_log() {
     for (log, last, votes) in [
@@ -424,10 +425,11 @@ fn vote_is_denied_to_a_candidate_with_an_older_log() {
     }
 }
 
-/// Copies of an entry of an earlier term do not count (figure 8).
+/// An entry of an earlier term is not committed by counting replicas (figure 8).
 #[test]
 fn entry_of_an_earlier_term_is_not_committed_by_counting() {
-    // A leader of term 3, whose own entry is 3. Everybody acknowledges what came before.
+    // Node 1 leads term 3, and its no-op is entry 3. Both followers acknowledge only the earlier
+    // entries.
     let mut world = world(3);
     world.restore(1, hard_state(2), &[1, 2]);
     world.campaign(1);
@@ -450,7 +452,7 @@ fn entry_of_an_earlier_term_is_not_committed_by_counting() {
     assert_eq!(world.raft(1).commit_index(), LogIndex(3));
 }
 
-/// The follower's side of figure 2: committed is what the leader says, as far as it matches.
+/// A follower adopts the leader's commit index only as far as its log is known to match (figure 2).
 #[test]
 fn follower_commits_what_matches_and_not_what_lies_behind_it() {
     for (prev, batches, leader_commit, commit) in [
@@ -467,10 +469,9 @@ fn follower_commits_what_matches_and_not_what_lies_behind_it() {
     }
 }
 
-// Section 5.5 and 6: crashes, and leaders that others cannot hear.
+// Sections 5.5 and 6: crashes and unreachable leaders.
 
-/// Messages are idempotent: an append that comes late or twice changes nothing, and never shortens
-/// a log.
+/// Appends are idempotent: a late or duplicate append changes nothing and never shortens a log.
 #[test]
 fn late_and_duplicated_appends_change_nothing() {
     let mut world = world(3);
@@ -485,7 +486,7 @@ fn late_and_duplicated_appends_change_nothing() {
     assert!(world.node(1).events.iter().all(|e| !matches!(e, Event::Truncated { .. })));
 }
 
-/// Within the shortest election timeout of hearing a leader, a request for votes changes nothing
+/// A node ignores vote requests within the minimum election timeout of hearing from a leader
 /// (section 6).
 #[test]
 fn vote_and_pre_vote_are_not_considered_while_a_leader_is_heard() {
@@ -505,8 +506,8 @@ fn vote_and_pre_vote_are_not_considered_while_a_leader_is_heard() {
     }
 }
 
-/// As above; but when the leader itself has asked for the election, the vote counts
-/// (thesis, section 4.2.3).
+/// A vote request for a leadership transfer is considered even while the leader is alive (thesis,
+/// section 4.2.3).
 #[test]
 fn vote_that_the_leader_asked_for_is_considered_while_it_is_heard() {
     let mut world = world(3);
@@ -518,7 +519,7 @@ fn vote_that_the_leader_asked_for_is_considered_while_it_is_heard() {
     assert_eq!(world.raft(2).term(), Term(2));
 }
 
-/// A leader that no majority answers for an election timeout steps down (thesis, section 6.2).
+/// A leader steps down if no majority replies for an election timeout (thesis, section 6.2).
 #[test]
 fn leader_without_a_quorum_steps_down_and_falls_silent() {
     let mut world = world(3);
@@ -539,7 +540,7 @@ fn leader_without_a_quorum_steps_down_and_falls_silent() {
 
 // Section 7: snapshots.
 
-/// A follower that lacks what the leader has discarded gets a snapshot instead, and goes on from
+/// A follower that needs purged entries gets a snapshot instead, and replication continues from
 /// there.
 #[test]
 fn snapshot_reaches_a_follower_whose_entries_are_gone_from_the_leaders_log() {
@@ -563,7 +564,7 @@ fn snapshot_reaches_a_follower_whose_entries_are_gone_from_the_leaders_log() {
 
 // Section 8 and thesis 6.4: clients.
 
-/// A leader learns what is committed by committing an empty entry of its own.
+/// A new leader learns the commit index by committing a no-op entry.
 #[test]
 fn leader_begins_its_term_with_an_entry_that_carries_nothing() {
     let mut world = world(3);
@@ -573,8 +574,8 @@ fn leader_begins_its_term_with_an_entry_that_carries_nothing() {
     assert!(world.raft(2).is_leader_ready());
 }
 
-/// Before a read the leader makes sure that it is still one, by a round of heartbeats that a
-/// majority answers after the read has arrived.
+/// Before serving a read, the leader confirms its leadership with a round of heartbeats sent after
+/// the read arrived.
 #[test]
 fn read_waits_for_a_majority_that_answers_after_it_was_asked() {
     let mut world = world(5);
@@ -599,7 +600,7 @@ fn read_waits_for_a_majority_that_answers_after_it_was_asked() {
     assert_eq!(world.node(1).read[0].outcome, Ok(commit));
 }
 
-/// Whoever is not the leader refuses, and names the leader it knows.
+/// A follower rejects a proposal and returns the leader that it knows.
 #[test]
 fn follower_refuses_a_proposal_and_names_the_leader() {
     let mut world = world(3);

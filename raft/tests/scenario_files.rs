@@ -1,9 +1,9 @@
-//! Every file of `scenarios/` is a story: commands, and under each what the nodes do. A core that does
-//! anything else fails here with the difference, and whoever meant it to reads that and accepts it:
-//! `UPDATE=1 cargo test -p holdfast-raft scenario_files` writes the files anew.
+//! Golden tests. Each file in `scenarios/` has commands, and the nodes' expected actions below each
+//! command. A mismatch fails with a diff. If the change is intended, regenerate the files with
+//! `UPDATE=1 cargo test -p holdfast-raft scenario_files` and review the diff.
 //!
-//! `SCENARIO=lease` plays those alone that have the word in their name. `scenarios/README.md` explains
-//! commands and traces.
+//! `SCENARIO=lease` plays only the files with that word in their name. `scenarios/README.md`
+//! explains the commands and traces.
 
 use std::panic::catch_unwind;
 use std::path::{Path, PathBuf};
@@ -31,7 +31,7 @@ fn scenarios_unfold_as_they_are_written() {
     for path in scenarios() {
         let expected = std::fs::read_to_string(&path).unwrap();
         let name = path.display().to_string();
-        // The others are worth seeing, too, when one meets a broken invariant.
+        // Keep playing the other scenarios if one violates an invariant.
         let Ok(actual) = catch_unwind(|| crate::player::play(&name, &expected)) else {
             broken += 1;
             continue;
@@ -47,7 +47,7 @@ fn scenarios_unfold_as_they_are_written() {
     assert_eq!(differing, 0, "scenarios differ; UPDATE=1 accepts what is marked with +");
 }
 
-/// The lines that only one text has, marked, with some around them.
+/// A line diff of the two texts, with context.
 fn difference(expected: &str, actual: &str) -> String {
     let (old, new): (Vec<&str>, Vec<&str>) = (expected.lines().collect(), actual.lines().collect());
     // common[i][j]: the length of the longest common subsequence of old[i..] and new[j..].

@@ -1,5 +1,5 @@
-//! Stories of what went wrong elsewhere, and the rule that keeps it from happening here. The label
-//! at the head of each section names the rule's place in `docs/internals/raft.md`.
+//! Regression tests for known Raft failure modes, each with the rule that prevents it. The prefix
+//! of a test's name is the rule's label in `docs/internals/raft.md`.
 
 use crate::common::id;
 use crate::common::random::Random;
@@ -22,14 +22,14 @@ fn status(world: &mut World, leader: u64, peer: u64) -> PeerStatus {
     peers.find(|status| status.id.0 == peer).expect("a member")
 }
 
-/// A leader (1) of three whose followers have everything.
+/// A three-node cluster led by node 1, with both followers up to date.
 fn led() -> World {
     let mut world = world(3);
     world.elect(1);
     world
 }
 
-/// As [`led`], with limits of one's own.
+/// Like [`led`], with a custom configuration.
 fn led_with(change: impl Fn(&mut Config)) -> World {
     let mut world = World::new(3, 7, |id| {
         let mut config = Config::new(id);
@@ -44,8 +44,7 @@ fn propose_bytes(world: &mut World, bytes: usize) -> Result<raft::LogId, Propose
     world.raft(1).propose(Bytes::from(vec![7; bytes]))
 }
 
-/// The appends with entries that are on the wire from the leader (1) to a peer: the first and last
-/// index of each.
+/// The first and last index of each non-empty append in flight from the leader (node 1) to a peer.
 fn entries_sent(world: &World, to: u64) -> Vec<(u64, u64)> {
     let span = |message: &Message| {
         let Message::Append { batches, .. } = message else { return None };
@@ -78,8 +77,8 @@ fn a1_leader_counts_itself_only_when_its_disk_has_answered() {
     assert_eq!(world.raft(1).commit_index(), proposed.index);
 }
 
-/// A write of a deposed leader's entries completes after they have been replaced. It must not vouch
-/// for the new leader's entries at the same indices.
+/// A write of a deposed leader's entries completes after they were replaced. It must not mark the
+/// new leader's entries at the same indices as durable.
 #[test]
 fn a2_completion_of_an_old_write_acknowledges_nothing_that_replaced_its_entries() {
     let mut world = world(5);
@@ -92,7 +91,8 @@ fn a2_completion_of_an_old_write_acknowledges_nothing_that_replaced_its_entries(
     world.ready(2);
     world.wire.clear();
 
-    world.sync(2, 1); // (term 2, entries 11 to 14): entries that are no longer in the log.
+    // Completes the write of entries 11 to 14 of term 2, which are no longer in the log.
+    world.sync(2, 1);
     world.ready(2);
     assert_eq!(world.raft(2).durable_index(), LogIndex(10));
     assert!(world.wire.is_empty());
@@ -102,8 +102,8 @@ fn a2_completion_of_an_old_write_acknowledges_nothing_that_replaced_its_entries(
     assert_eq!(said(&world, 2, 3).iter().filter_map(matched).collect::<Vec<_>>(), [12]);
 }
 
-/// Were votes requested before the candidate's own is durable, the others could elect it, it could
-/// replicate in its term, crash, forget the term, and be elected in it once more.
+/// If a candidate requested votes before its own was durable, it could be elected, replicate
+/// entries, crash, forget the term, and be elected in that term again.
 #[test]
 fn a3_candidate_that_crashes_before_its_vote_is_durable_was_seen_by_nobody() {
     let mut world = world(3);
@@ -118,7 +118,8 @@ fn a3_candidate_that_crashes_before_its_vote_is_durable_was_seen_by_nobody() {
     assert_eq!(world.raft(1).term(), Term(0));
 }
 
-/// A vote that nobody can have asked for yet: a leader whose term is not durable could crash and lead in it once more.
+/// Unsolicited votes must not count: a leader whose term is not durable could crash and lead that
+/// term again.
 #[test]
 fn a3_vote_that_comes_before_it_was_asked_for_elects_nobody() {
     let mut world = world(3);
@@ -144,8 +145,8 @@ fn a3_vote_is_granted_only_when_it_is_durable() {
     assert_eq!(said(&world, 1, 2), [Message::VoteReply { term: Term(4), granted: true }]);
 }
 
-/// All entries of a probe are durable, but not the term in which they were accepted: a restart
-/// could let a deposed leader overwrite them.
+/// The probed entries are durable, but the term in which they were accepted is not. After a
+/// restart, a deposed leader could overwrite them.
 #[test]
 fn a4_acknowledgement_waits_for_its_term_to_be_durable() {
     let mut world = world(3);
@@ -165,7 +166,8 @@ fn a4_many_appends_covered_by_one_write_make_one_acknowledgement() {
         let prev = id(u64::from(index > 1), index - 1);
         step(&mut world, 2, 1, append(1, prev, 0, vec![batch(1, index, 1)])).unwrap();
         world.ready(1);
-        world.sync(1, usize::from(index == 1)); // The term, and that nothing is acknowledged yet.
+        // Complete only the first write, which has the term.
+        world.sync(1, usize::from(index == 1));
         world.ready(1);
     }
     world.wire.clear();
@@ -217,7 +219,7 @@ fn b1_follower_answers_entries_and_probes_but_no_commit_notice() {
     world.settle();
     world.wire.clear();
     let notice = append(1, proposed, proposed.index.0, vec![]);
-    // The same empty append is a notice while it brings news, and a probe when it does not.
+    // An empty append is a commit notice if it advances the commit index, and a probe otherwise.
     let mut fresh = self::world(3);
     step(&mut fresh, 2, 1, append(1, id(0, 0), 0, vec![batch(1, 1, 2)])).unwrap();
     fresh.ready(1);
@@ -285,8 +287,8 @@ fn c1_read_waits_until_an_entry_of_the_leaders_own_term_has_committed() {
     assert_eq!(world.node(1).read[0].outcome, Ok(LogIndex(3)));
 }
 
-/// An answer to an earlier round was given before the read was asked, perhaps by a member that has
-/// elected another leader since.
+/// A reply to an earlier round predates the read, and its sender may have elected another leader
+/// since.
 #[test]
 fn c2_answer_to_an_earlier_round_confirms_no_later_read() {
     let mut world = led();
@@ -354,8 +356,9 @@ fn c5_lease_is_void_once_leadership_was_offered() {
     stories::lease_is_void_once_leadership_was_offered(&|_| {});
 }
 
-/// A late refusal brought a newer term to a member on whose answer a lease rested. It forgot the leader, and at once elected
-/// another one, while reads were still served under the lease.
+/// Regression: a late vote rejection raised the term of a member that backed a lease. The member
+/// forgot the leader and immediately voted for another, while reads were still served under the
+/// lease.
 #[test]
 fn c5_answer_that_a_lease_rests_on_binds_whatever_becomes_of_the_term() {
     let mut world = led_with(|config| config.lease = Some(config.lease_max()));
@@ -378,7 +381,8 @@ fn c5_answer_that_a_lease_rests_on_binds_whatever_becomes_of_the_term() {
     assert!(asks(&mut world));
 }
 
-/// The only voter that is left may have been one of two a moment ago, and have answered the other one's heartbeat.
+/// A sole voter may have been one of two just before it restarted, and may have acknowledged the
+/// other's heartbeat.
 #[test]
 fn c5_voter_that_starts_alone_waits_until_no_lease_can_rest_on_it() {
     for lease in [None, Some(Config::new(NodeId(1)).lease_max())] {
@@ -390,8 +394,9 @@ fn c5_voter_that_starts_alone_waits_until_no_lease_can_rest_on_it() {
     }
 }
 
-/// Node 1 had founded a cluster alone, and a second one joined. Rebuilt, and trusted because that one could not lead without it, it
-/// began with the founding membership and an empty log, elected itself, and served an empty database.
+/// Regression: node 1 bootstrapped a cluster alone, and node 2 joined. Node 1 was rebuilt, and
+/// trusted because node 2 could not lead without it. It started with the initial membership and an
+/// empty log, elected itself, and served an empty database.
 #[test]
 fn a11_node_of_a_cluster_that_has_run_does_not_lead_with_an_empty_log() {
     for (stands_from, role) in [(0, RoleKind::Leader), (1, RoleKind::Follower)] {
@@ -408,8 +413,9 @@ fn a11_node_of_a_cluster_that_has_run_does_not_lead_with_an_empty_log() {
     }
 }
 
-/// Three members had become five, and the entry that said so could not be read on one of the three. It stood as a last resort,
-/// won with two votes of three, and led beside the other three of five.
+/// Regression: a cluster grew from three members to five, and the membership entry was unreadable
+/// on one of the original three. That node campaigned as a last resort, won with two votes of
+/// three, and led while a majority of the five had another leader.
 #[test]
 fn a12_node_that_cannot_read_who_the_members_are_does_not_stand() {
     for told_at in [None, Some(1), Some(999)] {
@@ -440,7 +446,8 @@ fn a12_node_that_cannot_read_who_the_members_are_does_not_stand() {
     }
 }
 
-/// A follower numbers its questions from 1 after each start, and took the answer to an old one for that to a new one.
+/// Regression: a follower numbers its read requests from 1 after each restart, and mistook the
+/// reply to an old request for the reply to a new one.
 #[test]
 fn c2_question_is_answered_over_its_own_connection_or_not_at_all() {
     for is_cut in [false, true] {
@@ -465,8 +472,9 @@ fn c2_question_is_answered_over_its_own_connection_or_not_at_all() {
     }
 }
 
-/// It had confirmed everything, missed a few heartbeats, and forgot with its role how much it had confirmed. The leader took
-/// a heartbeat for news of the commit, and said no more while nothing was proposed.
+/// Regression: a follower acknowledged everything, missed a few heartbeats, and lost its match
+/// index when its role changed. The leader assumed that a heartbeat had delivered the commit index,
+/// and sent nothing more until the next proposal.
 #[test]
 fn b_follower_that_had_lost_its_leader_learns_of_a_commit_while_nothing_is_proposed() {
     let mut world = led();
@@ -485,7 +493,7 @@ fn b_follower_that_had_lost_its_leader_learns_of_a_commit_while_nothing_is_propo
         world.deliver_at(at);
     }
     world.wire.clear();
-    // The heartbeat that is due goes out before anything else.
+    // Send the overdue heartbeat before anything else.
     let now = world.now;
     (0..10).for_each(|_| world.raft(1).tick(now));
     world.settle_among(&[1, 3]);
@@ -506,8 +514,9 @@ fn call_about_a_snapshot_that_nobody_waits_for_is_ignored() {
 
 // D: elections.
 
-/// One has the better log in a low term, the other the higher term with a worse log; the third is
-/// down. Each would refuse the other for ever, did a refusal not carry a term to be adopted.
+/// One node has the better log in a low term, another has a worse log in a higher term, and the
+/// third is down. They would reject each other forever if a rejection did not carry a term to
+/// adopt.
 #[test]
 fn d1_better_log_in_a_low_term_wins_over_a_higher_term() {
     let mut world = world(3);
@@ -566,8 +575,8 @@ fn d4_member_that_returns_from_isolation_unseats_nobody() {
     assert!((1..=3).all(|id| world.raft(id).term() == Term(1)));
 }
 
-/// One link is broken, and the two others are not: the member that cannot hear the leader must not
-/// unseat it through the one that can.
+/// One of three links is broken. The member that cannot reach the leader must not unseat it through
+/// the member that can.
 #[test]
 fn d4_broken_link_between_leader_and_one_follower_unseats_nobody() {
     let mut world = led();
@@ -605,8 +614,8 @@ fn d7_leader_whose_disk_hangs_steps_down_and_stays_down_until_a_write_completes(
     world.campaign(1);
 }
 
-/// Many large values came at once. Each write was durable soon after the one before it, but the
-/// last ones had waited for long, and the leader took its disk for one that hangs.
+/// Regression: during a burst of large values each write completed soon after the previous one, but
+/// the last ones had queued for so long that the leader considered its disk stalled.
 #[test]
 fn d7_disk_that_is_behind_and_gets_on_does_not_hang() {
     let mut world = led();
@@ -622,7 +631,7 @@ fn d7_disk_that_is_behind_and_gets_on_does_not_hang() {
                 step(&mut world, peer, 1, accepted(1, 1)).unwrap();
             }
         }
-        // Of a large write only a part is durable.
+        // Alternate between a completed write and partial progress on a large one.
         if at % 2 == 0 {
             world.sync(1, 1);
         } else {
@@ -644,8 +653,8 @@ fn d7_leader_that_steps_down_says_which_proposals_are_in_doubt() {
     assert!(world.node(1).events.contains(&lost));
 }
 
-/// A value of a megabyte took a second on the lines between the nodes. The heartbeats waited behind
-/// it, the followers elected another leader, and that one sent it anew.
+/// Regression: a 1 MB value took one second to cross a slow network. Heartbeats queued behind it,
+/// the followers elected another leader, and the new leader sent the value again.
 #[test]
 fn d8_leader_leads_on_while_a_large_entry_is_on_its_way() {
     let mut world = led();
@@ -662,7 +671,7 @@ fn d8_leader_leads_on_while_a_large_entry_is_on_its_way() {
             world.deliver_part(1, peer);
             world.ready(peer);
         }
-        // What followers say is short, and goes the other way.
+        // The followers' replies are small and travel the other way, so they are not delayed.
         while let Some(at) = world.wire.iter().position(|flying| flying.envelope.to.0 == 1) {
             world.deliver_at(at);
         }
@@ -673,8 +682,8 @@ fn d8_leader_leads_on_while_a_large_entry_is_on_its_way() {
     assert!((1..=3).all(|id| world.raft(id).term() == Term(1)));
 }
 
-/// The leader's process has died, and what it had sent before still comes to node 2, slowly: node 2
-/// must not keep node 3 from leading.
+/// The leader has died, but bytes that it sent earlier still trickle in at node 2. Node 2 must not
+/// stop node 3 from being elected.
 #[test]
 fn d8_bytes_of_a_leader_that_has_died_keep_nobody_from_being_elected() {
     let mut world = led();
@@ -733,7 +742,7 @@ fn a10_member_in_doubt_votes_for_nobody() {
     stories::member_in_doubt_votes_for_nobody(&|_| {});
 }
 
-// E: flow.
+// E: flow control.
 
 #[test]
 fn e1_window_is_empty_after_a_lost_connection_and_entries_are_sent_again() {
@@ -792,8 +801,8 @@ fn e1_message_of_an_earlier_connection_is_dropped() {
     assert_eq!(world.raft(2).last_index(), LogIndex(1));
 }
 
-/// Only the answer to the last question may lower the next one; an earlier one would make the
-/// search run in circles.
+/// Only the rejection of the latest probe may lower the next index; acting on an earlier one would
+/// make probing loop.
 #[test]
 fn e3_stale_refusal_does_not_move_the_search() {
     stories::stale_refusal_does_not_move_the_search(&|_| {});
@@ -906,7 +915,7 @@ fn e5_payload_above_the_limit_is_refused_for_good() {
     assert_eq!(propose_bytes(&mut world, 11), Err(refused));
 }
 
-/// A cluster whose leader keeps nothing in memory and whose third member has missed entries.
+/// A cluster whose leader caches no entries and whose third member lags.
 fn lagging() -> World {
     let mut world = led_with(|config| config.cache_bytes_max = 0);
     world.cut(1, 3);
@@ -932,8 +941,8 @@ fn e6_entries_that_are_not_in_memory_are_read_back_one_request_at_a_time() {
     assert_eq!(world.raft(3).applied_index(), LogIndex(12));
 }
 
-/// The log had been freed further than the core knew. The leader asked for the same entries again with
-/// each turn, and was told each time that they are gone.
+/// Regression: the log had been purged further than the core knew. The leader requested the same
+/// purged entries again in every iteration.
 #[test]
 fn e6_peer_whose_entries_are_gone_from_the_log_is_sent_a_snapshot() {
     let mut world = lagging();
@@ -1015,7 +1024,8 @@ fn e6_what_waits_to_be_applied_takes_no_memory() {
     stories::what_waits_to_be_applied_takes_no_memory(&|_| {});
 }
 
-/// A follower that lacks much receives it all before it hears that any of it is committed.
+/// A follower that lags far behind receives many entries before it learns that any of them is
+/// committed.
 #[test]
 fn e6_what_a_follower_holds_uncommitted_takes_no_memory() {
     let mut world = World::new(5, 7, |id| {
@@ -1040,7 +1050,8 @@ fn e6_what_a_follower_holds_uncommitted_takes_no_memory() {
     assert!((1..=5).all(|id| world.raft(id).applied_index() == LogIndex(51)));
 }
 
-/// The limit of a leader, and what it has beside that, came to next to nothing when added up.
+/// Regression: adding a leader's uncommitted bytes to an unlimited cache size overflowed to a tiny
+/// limit.
 #[test]
 fn e6_cache_without_a_limit_keeps_everything() {
     let mut world = led_with(|config| config.cache_bytes_max = u64::MAX);
@@ -1049,8 +1060,8 @@ fn e6_cache_without_a_limit_keeps_everything() {
     assert!(world.raft(1).cached_bytes() > 10 * 400);
 }
 
-/// What was read back came in two parts when it was a little more than one `Ready` may hold, and nothing was read
-/// meanwhile.
+/// Regression: a load slightly larger than the per-`Ready` limit was handed out in two parts, and
+/// no new load started in the meantime.
 #[test]
 fn e6_next_entries_are_read_back_while_others_are_applied() {
     let mut world = led_with(|config| {
@@ -1085,7 +1096,8 @@ fn offer(term: u64, meta: SnapshotMeta) -> Message {
     Message::Snapshot { term: Term(term), meta, send: SendId(1) }
 }
 
-/// A node with this log that was offered a snapshot by node 2, and the order it gave.
+/// A node with the given log that node 2 has offered a snapshot, and the ID of the resulting
+/// install.
 fn offered(log: &[u64], meta: &SnapshotMeta) -> (Raft, InstallId, Ready) {
     let terms = (1..).zip(log).fold(Vec::new(), |mut runs: Vec<(Term, LogIndex)>, (at, &term)| {
         if runs.last().is_none_or(|run| run.0.0 < term) {
@@ -1149,8 +1161,7 @@ fn f1_failed_install_is_refused_and_offered_again() {
     assert!(matches!(out.snapshots[..], [SnapshotOrder::Install { .. }]));
 }
 
-/// The log would go when the snapshot has come, and what was acknowledged of it with it.
-/// As [`offered`], and then the leader was not heard for long.
+/// Like [`offered`], after which the leader stays silent until the node becomes a pre-candidate.
 fn offered_and_left_alone() -> (Raft, InstallId, Ready) {
     let (mut raft, install, mut out) = offered(&[1], &meta(5, 3));
     for now in 1..=50 {
@@ -1162,8 +1173,8 @@ fn offered_and_left_alone() -> (Raft, InstallId, Ready) {
     (raft, install, out)
 }
 
-/// The leader waits for the end of the transfer and asks for nothing meanwhile. A refusal that was not
-/// said because no leader was known left it waiting for good.
+/// Regression: the leader sends no probes while it waits for a transfer to end. The follower
+/// withheld its rejection because it knew no leader, so the leader waited forever.
 #[test]
 fn f1_failed_install_is_refused_also_while_the_leader_is_out_of_hearing() {
     let (mut raft, install, mut out) = offered_and_left_alone();
@@ -1230,7 +1241,7 @@ fn f6_offer_of_what_is_already_committed_is_answered_with_an_acknowledgement() {
     assert_eq!(said(&world, 2, 1).iter().filter_map(matched).collect::<Vec<_>>(), [2]);
 }
 
-/// A leader (1) that has sent a snapshot order for node 3, which has nothing.
+/// A cluster whose leader (node 1) has ordered a snapshot transfer to the lagging node 3.
 fn sending() -> World {
     let mut world = led();
     world.cut(1, 3);
@@ -1310,8 +1321,8 @@ fn f4_transfer_that_fails_or_loses_its_connection_is_tried_again() {
     }
 }
 
-/// The snapshot ends exactly at the leader's last entry: nothing is left to send, and yet the peer
-/// must be fed from here on.
+/// The snapshot ends exactly at the leader's last entry. Nothing is left to send, but the peer must
+/// still move to the replicate state.
 #[test]
 fn f5_snapshot_up_to_the_last_entry_ends_in_replication() {
     let mut world = sending();
@@ -1334,7 +1345,7 @@ fn f5_any_acknowledgement_that_reaches_the_log_ends_a_transfer() {
     assert!(world.node(1).sendings.is_empty(), "the order to stop has come");
 }
 
-// Input that no correct caller or peer gives.
+// Invalid input from callers and peers.
 
 #[test]
 fn message_that_breaks_a_rule_is_an_error_and_changes_no_log() {
@@ -1383,8 +1394,8 @@ fn message_that_breaks_a_rule_is_an_error_and_changes_no_log() {
     assert_eq!(error, StepError::TwoLeaders { from, leader, term });
 }
 
-/// The log of a member with larger slots takes larger entries. The log here would not, and ended the
-/// process, again after each restart.
+/// Regression: a member with larger log files accepts larger entries. A follower that could not
+/// store such an entry exited, and did so again after every restart.
 #[test]
 fn entry_above_the_own_limit_is_an_error_and_appended_by_nobody() {
     let mut world = led_with(|config| config.entry_bytes_max = 10);
@@ -1427,7 +1438,7 @@ fn append_across_the_start_of_the_log_must_agree_with_it() {
     assert_eq!((raft.last_index(), raft.log_start()), (LogIndex(12), id(5, 10)));
 }
 
-/// Whatever a peer sends comes back as an error or is dealt with; no assertion is a peer's to trip.
+/// A peer's message is either handled or rejected with an error. It never triggers an assertion.
 #[test]
 fn appends_and_offers_of_a_faulty_leader_reach_no_assertion() {
     let mut random = Random::new(11);
@@ -1518,7 +1529,7 @@ fn answers_that_nobody_waits_for_are_ignored() {
     assert_eq!(format!("{before:?}"), format!("{:?}", world.raft(1)));
 }
 
-/// What the refusal must speak of, and what to do to a sound state.
+/// The expected error text, and the corruption to apply to a valid stored state.
 type Damage = (&'static str, fn(&mut Stored));
 
 #[test]

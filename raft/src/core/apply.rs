@@ -1,5 +1,5 @@
-//! Committed entries on their way to the state machine: portion by portion, each when the one
-//! before is applied. The rest waits in the log, where it takes no memory.
+//! Hands committed entries to the state machine in bounded chunks, each after the previous one is
+//! applied. The remaining entries wait in the log, where they use no memory.
 
 use std::collections::VecDeque;
 
@@ -23,19 +23,19 @@ impl Core {
         self.applied_index = self.applied_index.max(upto);
     }
 
-    /// The state machine stands at a snapshot.
+    /// Moves the applied index to `index` after the state machine has loaded a snapshot.
     pub(super) fn skip_to(&mut self, index: LogIndex) {
         self.applying_index = index;
         self.applied_index = index;
         self.replay = Replay::default();
     }
 
-    /// Everything up to here is committed, and can be applied without a snapshot or a repair.
+    /// The last committed entry that can be applied without a snapshot or a repair.
     pub(crate) fn appliable_index(&self) -> LogIndex {
         self.commit_index.min(self.log.readable_upto())
     }
 
-    /// Hands out committed entries, from memory or from what was read back.
+    /// Adds committed entries to the output, from the cache or from a completed load.
     pub(super) fn hand_out(&mut self) -> More {
         if self.applied_index < self.applying_index && !self.bugs().hands_out_unapplied() {
             return More::No;
@@ -49,7 +49,8 @@ impl Core {
             let bytes = if let Some(newest) = self.replay.loaded.back() {
                 let upto = upto.min(newest.last());
                 let loaded = self.replay.loaded.iter().filter(|batch| batch.last() >= next);
-                // A portion already; the next one is read while this one is applied.
+                // A load is already bounded, so hand it out whole. The next load is read while this
+                // one is applied.
                 crate::batch::take_front(loaded, next, upto, u64::MAX, out)
             } else if self.log.cached_from() <= next {
                 self.log.cache.take(next, upto, room, out)
@@ -69,8 +70,8 @@ impl Core {
         More::No
     }
 
-    /// Asks the caller for entries that are no longer in memory, from `first` on and at most up to
-    /// `upto`.
+    /// Asks the caller to read evicted entries from the log, starting at `first` and ending no
+    /// later than `upto`.
     pub(crate) fn load(&mut self, first: LogIndex, upto: LogIndex) -> LoadId {
         let (id, bytes_max) = (LoadId(self.fresh_number()), self.config.load_bytes_max);
         let last = self.log.cached_from().prev().min(upto);
@@ -78,7 +79,7 @@ impl Core {
         id
     }
 
-    /// Whether the entries of this load are to be applied here.
+    /// Whether `load` reads entries for the local state machine, rather than for a peer.
     pub(crate) fn replays(&self, load: LoadId) -> bool {
         self.replay.load == Some(load)
     }
@@ -96,8 +97,8 @@ impl Core {
         }
     }
 
-    /// Keeps the entries in memory within their limit. A leader counts and sends uncommitted
-    /// entries, and so keeps them beyond it.
+    /// Shrinks the cache to its limit. A leader keeps uncommitted entries beyond the limit, because
+    /// it still counts and sends them.
     pub(super) fn evict(&mut self, role: RoleKind) {
         let bytes_max = self.config.cache_bytes_max;
         if self.bugs().unapplied_kept() {

@@ -1,14 +1,15 @@
-//! Messages that no correct peer sends. They are refused before they change anything, and the
-//! caller closes the link.
+//! Validates incoming messages. A message that no correct peer would send is rejected before it
+//! changes any state, and the caller closes the connection.
 
 use crate::core::Core;
 use crate::{AppendOutcome, Batch, Kind, LogId, Message, NodeId, SnapshotMeta, StepError, Term};
 
-/// Larger terms and indices can only come from corruption. Below it, adding cannot overflow.
+/// The largest valid term or index. Larger values can only come from corruption, and additions
+/// below this limit cannot overflow.
 pub(crate) const NUMBER_MAX: u64 = u64::MAX / 4;
 
 impl Core {
-    /// Checks a message of the current term, whatever the role of this node.
+    /// Validates a message of the current term, in any role.
     pub(crate) fn check(&self, from: NodeId, message: &Message) -> Result<(), StepError> {
         if let Message::HeartbeatReply { round, sent_at, .. } = message
             && (*round > self.round || *sent_at > self.now)
@@ -35,8 +36,8 @@ impl Core {
         }
     }
 
-    /// The log takes no larger entry, and cannot be given one later: an operator must give this
-    /// node the limits of its leader. And an entry that changes the membership must be readable.
+    /// Checks that the payload is valid for its kind and within the size limit. The log cannot
+    /// store a larger entry, now or later: the operator must give this node the leader's limits.
     pub(crate) fn check_contents(&self, batch: &Batch) -> Result<(), StepError> {
         if !batch.is_sound() {
             return Err(StepError::Malformed { index: batch.first() });
@@ -67,8 +68,8 @@ impl Core {
     }
 }
 
-/// Batches follow `prev` and each other without a gap, terms never fall and never pass the
-/// leader's.
+/// Checks that the batches follow `prev` and each other without gaps, and that their terms never
+/// decrease or exceed the leader's term.
 fn check_contiguous(term: Term, prev: LogId, batches: &[Batch]) -> Result<(), StepError> {
     let mut before = prev;
     for batch in batches {
@@ -83,7 +84,7 @@ fn check_contiguous(term: Term, prev: LogId, batches: &[Batch]) -> Result<(), St
     Ok(())
 }
 
-/// Whether every term and index of a message can be one.
+/// Whether every term and index in the message is at most `NUMBER_MAX`.
 pub(crate) fn is_in_range(message: &Message) -> bool {
     let of_id = |id: &LogId| id.term.0.max(id.index.0);
     let largest = match message {

@@ -1,24 +1,25 @@
-//! A member that doubts its promises.
+//! The recovering state: a member that may have lost votes or acknowledgements. Status output and
+//! public fields call this state "in doubt".
 //!
-//! A disk that has lost the newest part of its log may have lost votes and acknowledgements with
-//! it. Its node does not know which, so it gives no vote, does not stand, and its answers count for
-//! nothing, until it durably holds a barrier: an entry that a leader appended for this very doubt,
-//! hence after the loss, and that the others have committed without this node. A candidate with the
-//! help of a lost promise needs a voter that holds the barrier, and has a log without it.
-//! `spec/README.md` lists weaker rules that a model checker has refuted.
+//! A disk that lost the tail of its log may have lost votes and acknowledgements with it, and the
+//! node cannot tell which. So the node does not vote or campaign, and its replies count towards no
+//! quorum, until it durably holds a barrier. A barrier is an entry that a leader appended for this
+//! specific recovery, hence after the loss, and that the other members committed without this node.
+//! A candidate that benefits from a lost vote lacks the barrier, but needs the vote of a member
+//! that holds it. `spec/README.md` lists weaker rules that the model checker refuted.
 //!
-//! The caller stores the doubt before any later write, and removes it before it calls
+//! The caller persists the recovery ID before any later write, and removes it before calling
 //! [`Raft::end_doubt`](crate::Raft::end_doubt).
 
 use crate::batch::barrier_for;
 use crate::core::Core;
 use crate::{Batch, DoubtId, Event, Kind, LogIndex};
 
-/// See the module.
+/// The state of a member that is recovering from possible data loss.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) struct Doubt {
     id: DoubtId,
-    /// The index of its barrier, if the log holds it.
+    /// The index of this recovery's barrier, if it is in the log.
     barrier: Option<LogIndex>,
 }
 
@@ -33,9 +34,9 @@ impl Core {
         self.doubt.as_ref().map(|doubt| doubt.id)
     }
 
-    /// The leader knows that this member has `acknowledged` the log up to there. A log that ends
-    /// before proves a loss: an older copy of the directory was put back, or the disk forgets.
-    /// Votes may be lost, too, and the node begins to doubt.
+    /// Starts recovering if the log ends before `acknowledged`, the index that the leader has
+    /// recorded for this member. A shorter log proves data loss: the directory was restored from an
+    /// older copy, or the disk dropped durable writes. Votes may be lost too.
     pub(crate) fn look_for_loss(&mut self, acknowledged: LogIndex) {
         let has_lost = acknowledged > self.log.last_index() && self.doubt.is_none();
         if has_lost && !self.bugs().loss_ignored() {
@@ -44,7 +45,7 @@ impl Core {
         }
     }
 
-    /// The log grows by `batch`.
+    /// Records the barrier's index if the newly appended `batch` is this member's barrier.
     pub(super) fn look_for_barrier(&mut self, batch: &Batch) {
         let Some(doubt) = &mut self.doubt else { return };
         if batch.kind() == Kind::Barrier
@@ -54,14 +55,14 @@ impl Core {
         }
     }
 
-    /// The log has lost the entries from `from` on.
+    /// Forgets the barrier if it was among the entries removed from `from` on.
     pub(super) fn forget_barrier(&mut self, from: LogIndex) {
         if let Some(doubt) = &mut self.doubt {
             doubt.barrier = doubt.barrier.filter(|&barrier| barrier < from);
         }
     }
 
-    /// Whether this node durably holds its barrier, and the others have committed it.
+    /// Whether this node's barrier is committed, durable and readable.
     pub(crate) fn holds_barrier(&self) -> bool {
         let barrier = self.doubt.as_ref().and_then(|doubt| doubt.barrier);
         barrier.is_some_and(|barrier| barrier <= self.commit_index.min(self.log.sound_index()))

@@ -1,7 +1,7 @@
-//! Taking over a snapshot when the leader's log no longer reaches back far enough.
+//! Installs a snapshot when the leader's log no longer has the entries that this node needs.
 //!
-//! The core only decides; the callers transfer the bytes. An install ends with its term, and as
-//! soon as the log has caught up: the state machine must not go back.
+//! The core only decides; the caller transfers the bytes. An install is cancelled when the term
+//! changes, and as soon as the log catches up, because the state machine must not move backwards.
 
 use crate::core::Core;
 use crate::{
@@ -9,19 +9,20 @@ use crate::{
     SnapshotOrder, StepError,
 };
 
-/// One attempt.
+/// One attempt to install a snapshot.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) struct Install {
     id: InstallId,
     pub(super) meta: SnapshotMeta,
     from: NodeId,
     send: SendId,
-    /// The term has changed since: the next `Ready` stops it.
+    /// Whether the term has changed since the install began. The next `Ready` then cancels the
+    /// install.
     pub(super) is_outdated: bool,
 }
 
 impl Core {
-    /// Orders the caller to receive a snapshot, unless it does so already.
+    /// Tells the caller to receive a snapshot, unless it is already receiving this one.
     pub(crate) fn begin_install(&mut self, from: NodeId, meta: SnapshotMeta, send: SendId) {
         let known = |i: &Install| !i.is_outdated && (i.from, i.send) == (from, send);
         if self.install.as_ref().is_some_and(known) {
@@ -33,8 +34,9 @@ impl Core {
         self.install = Some(Install { id, meta, from, send, is_outdated: false });
     }
 
-    /// While a snapshot is on its way, a log that matches beyond its last entry must hold that
-    /// entry: otherwise the install would drop acknowledged entries.
+    /// Checks an append against the snapshot being installed. A log that matches the leader's
+    /// beyond the snapshot's last entry must contain that entry; otherwise the install would drop
+    /// acknowledged entries.
     pub(crate) fn check_against_install(
         &self,
         upto: LogIndex,
@@ -51,8 +53,8 @@ impl Core {
         Ok(())
     }
 
-    /// Ends the install `id`, unless it was stopped. If the state machine stands at the snapshot
-    /// now, returns its last index.
+    /// Finishes the install `id`, unless it was cancelled. On success, returns the snapshot's last
+    /// index.
     pub(crate) fn end_install(&mut self, id: InstallId, ok: bool) -> Option<LogIndex> {
         let ended = self.install.take_if(|current| current.id == id)?;
         let last = ended.meta.last;
@@ -61,7 +63,7 @@ impl Core {
             return Some(last.index);
         }
         if !ended.is_outdated {
-            // Also when the leader is not heard: it waits for this answer.
+            // Reply even if no leader is known: the sender is waiting for this rejection.
             let hint = self.log.id(self.commit_index).expect("the log reaches the commit index");
             let outcome = AppendOutcome::Rejected { prev: last, hint };
             self.send(ended.from, self.append_reply(outcome));
@@ -69,8 +71,8 @@ impl Core {
         None
     }
 
-    /// A log that holds the snapshot's last entry holds nothing that contradicts it and keeps what
-    /// follows. Any other log is dropped.
+    /// Applies a received snapshot to the log. A log that contains the snapshot's last entry is
+    /// consistent with the snapshot and keeps its later entries. Any other log is discarded.
     fn install(&mut self, mut meta: SnapshotMeta) {
         let last = meta.last;
         assert!(last.index > self.applying_index);
@@ -82,7 +84,7 @@ impl Core {
             let was = self.log.membership().clone();
             self.log.covered_by_snapshot(meta);
             if *self.log.membership() != was {
-                self.emit(Event::MembershipChanged); // It was in an entry that cannot be read.
+                self.emit(Event::MembershipChanged); // The change was in an unreadable entry.
             }
         } else {
             if self.log.last_index() > self.commit_index {
@@ -101,7 +103,7 @@ impl Core {
         self.log.contains(last) || (reaches_it && self.bugs().install_keeps_conflicting_tail())
     }
 
-    /// Ends an install of an earlier term, or one that the log has overtaken.
+    /// Cancels an install that began in an earlier term, or that the log has overtaken.
     pub(crate) fn stop_outdated_install(&mut self) {
         let reached = self.appliable_index();
         let is_over = |i: &Install| i.is_outdated || i.meta.last.index <= reached;

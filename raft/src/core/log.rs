@@ -1,6 +1,6 @@
-//! The log as this node sees it: its shape, its newest entries, and how much of it is durable.
+//! The core's view of the log: its terms, its cached entries, and how much of it is durable.
 //!
-//! Every role reads it; only [`Core`](crate::core::Core) changes it.
+//! Every role reads the log; only [`Core`](crate::core::Core) changes it.
 
 mod cache;
 pub(crate) mod faulty;
@@ -17,7 +17,7 @@ use crate::{Batch, HardState, LogId, LogIndex, Membership, SnapshotMeta, Term};
 
 pub(crate) use crate::core::log::memberships::Memberships;
 
-/// See the module.
+/// The log's metadata, entry cache and pending writes.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Log {
     pub(crate) terms: TermRuns,
@@ -26,7 +26,7 @@ pub(crate) struct Log {
     pub(crate) writes: WriteStream,
 }
 
-// Questions.
+// Queries.
 impl Log {
     /// The entry before the first one of the log.
     pub(crate) fn start(&self) -> LogId {
@@ -45,7 +45,7 @@ impl Log {
         self.terms.term(index)
     }
 
-    /// The identity of the entry at `index`, if it is in the log or right before it.
+    /// The ID of the entry at `index`, if that entry is in the log or is the log's start.
     pub(crate) fn id(&self, index: LogIndex) -> Option<LogId> {
         self.term(index).map(|term| LogId { term, index })
     }
@@ -54,7 +54,7 @@ impl Log {
         self.terms.contains(id)
     }
 
-    /// The first entry of `batches` in whose place the log holds another one.
+    /// The first index at which `batches` conflicts with the log.
     pub(crate) fn first_conflict(&self, batches: &[Batch]) -> Option<LogIndex> {
         let conflict = |b: &Batch| self.terms.conflict(b.term(), b.first(), b.last());
         batches.iter().find_map(conflict)
@@ -69,23 +69,22 @@ impl Log {
         self.writes.durable()
     }
 
-    /// Everything up to here is durable and can be read, so it may be promised.
+    /// The last index up to which all entries are durable and readable, and so may be acknowledged.
     pub(crate) fn sound_index(&self) -> LogIndex {
         self.writes.sound_index()
     }
 
-    /// Entries that are there and cannot be read, or not after a crash.
+    /// Entries that are present but unreadable, including those whose repair is not durable yet.
     pub(crate) fn faulty(&self) -> &Faulty {
         self.writes.faulty()
     }
 
-    /// Everything up to here can be read, from memory or from the disk.
+    /// The last index up to which all entries are readable, from the cache or from disk.
     pub(crate) fn readable_upto(&self) -> LogIndex {
         self.faulty().first().map_or(self.last_index(), LogIndex::prev)
     }
 
-    /// The faulty entries that no repair has brought back, in runs of one term each, by first and
-    /// last index.
+    /// The faulty entries that have no repair yet, as (term, first index, last index) runs.
     pub(crate) fn unrepaired(&self) -> Vec<(Term, LogIndex, LogIndex)> {
         let mut runs = Vec::new();
         for (first, last) in self.writes.unrepaired_within(LogIndex(0), self.last_index()) {
@@ -105,8 +104,8 @@ impl Log {
         self.cache.first().unwrap_or(self.last_index().next())
     }
 
-    /// Checks entries that the caller has read back for `next`: the log answers for its own bytes,
-    /// so any others are a mistake of the caller.
+    /// Validates entries that the caller read back for index `next`. The storage layer verifies its
+    /// own bytes, so a mismatch is a bug in the caller and panics.
     pub(crate) fn checked_load(&self, next: LogIndex, batches: Option<Vec<Batch>>) -> Vec<Batch> {
         let batches = batches.unwrap_or_default();
         let mut expected = batches.first().map_or(next, Batch::first);
@@ -130,9 +129,9 @@ impl Log {
         self.writes.assert_invariants();
     }
 
-    // Changes.
+    // Mutations.
 
-    /// A log of which everything is durable and nothing is in memory.
+    /// Creates a log whose entries are all durable and whose cache is empty.
     pub(super) fn recovered(
         terms: TermRuns,
         memberships: Memberships,
@@ -152,7 +151,7 @@ impl Log {
         self.writes.append(batch);
     }
 
-    /// Takes from `batch` the entries that are faulty here, if they are those that the log held.
+    /// Repairs the faulty entries that `batch` covers, if their terms match the log's.
     pub(super) fn repair(&mut self, batch: &Batch) {
         for (first, last) in self.writes.unrepaired_within(batch.first(), batch.last()) {
             if self.terms.conflict(batch.term(), first, last).is_none() {
@@ -163,7 +162,7 @@ impl Log {
         }
     }
 
-    /// Cuts off everything from `from` on.
+    /// Removes the entries from `from` on.
     pub(super) fn truncate(&mut self, from: LogIndex, bugs: Bugs) {
         self.terms.truncate(from);
         self.cache.truncate(from);
@@ -176,8 +175,8 @@ impl Log {
         }
     }
 
-    /// Drops everything and starts again after a durable snapshot. Until that is written, writes in
-    /// flight vouch for nothing above `committed`.
+    /// Discards the log and restarts it after a durable snapshot. Until the reset is written,
+    /// writes in flight make nothing above `committed` durable.
     pub(super) fn reset(&mut self, meta: SnapshotMeta, committed: LogIndex) {
         self.terms = TermRuns::new(meta.last);
         self.memberships.install((meta.last.index, meta.membership.clone()), false);
@@ -186,7 +185,7 @@ impl Log {
         self.writes.reset(meta);
     }
 
-    /// A durable snapshot covers the entries up to its last one, which the log holds, too.
+    /// Records a durable snapshot whose last entry is also in the log.
     pub(super) fn covered_by_snapshot(&mut self, meta: SnapshotMeta) {
         self.writes.covered_by_snapshot(meta.last.index);
         self.memberships.install((meta.last.index, meta.membership), true);
@@ -198,7 +197,7 @@ impl Log {
         self.cache.purge(start.index);
     }
 
-    /// Shrinks the memory to `bytes_max` as far as everything up to `upto` allows.
+    /// Shrinks the cache towards `bytes_max`, evicting only durable entries up to `upto`.
     pub(super) fn evict(&mut self, upto: LogIndex, bytes_max: u64) {
         self.cache.evict(upto.min(self.durable().index), bytes_max);
     }
@@ -206,7 +205,7 @@ impl Log {
 
 #[cfg(feature = "explore")]
 impl Log {
-    /// See `raft/explore.rs`.
+    /// Adds a recovered batch to the cache, for the model checker (`raft/explore.rs`).
     pub(crate) fn remember(&mut self, batch: Batch) {
         self.cache.push(batch);
     }

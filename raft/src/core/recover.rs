@@ -1,4 +1,4 @@
-//! The start: checks the stored state and makes a node of it.
+//! Startup: validates the stored state and builds the core from it.
 
 use crate::core::Core;
 use crate::core::apply::Replay;
@@ -13,15 +13,16 @@ use crate::{
     Round, SnapshotMeta, Term,
 };
 
-/// The state on disk. All of it is durable.
+/// The durable state of a node.
 ///
-/// An installed snapshot that the log does not reach, or contradicts, replaces the log: the caller
-/// drops every entry first, and `log_start` and `last_index` are the snapshot's.
+/// If the log ends before an installed snapshot or contradicts it, the snapshot replaces the log.
+/// The caller then drops every entry first, and sets `log_start` and `last_index` to the snapshot's
+/// last entry.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Stored {
     /// The newest term and vote.
     pub hard_state: HardState,
-    /// The newest snapshot; its index is 0, with the founding membership, when there is none yet.
+    /// The newest snapshot. If there is none yet, it has index 0 and the initial membership.
     pub snapshot: SnapshotMeta,
     /// The entry before the first one of the log; at or before the snapshot's last.
     pub log_start: LogId,
@@ -31,13 +32,14 @@ pub struct Stored {
     pub last_index: LogIndex,
     /// The last entry that the state machine has applied; at or after the snapshot's last.
     pub applied: LogIndex,
-    /// Each entry of [`Kind::Membership`](crate::Kind::Membership) after the snapshot, in order,
-    /// except those that cannot be read.
+    /// The readable [`Kind::Membership`](crate::Kind::Membership) entries after the snapshot, in
+    /// order.
     pub memberships: Vec<(LogIndex, Membership)>,
-    /// Entries that the log holds and cannot read, by first and last index, in order. They count in
-    /// everything above.
+    /// Entries that are present but unreadable, as sorted inclusive index ranges. The other fields
+    /// count them as present.
     pub faulty: Vec<(LogIndex, LogIndex)>,
-    /// Set if this node may have lost promises; see [`Raft::doubt`](crate::Raft::doubt).
+    /// Set if this node may have lost votes or acknowledgements; see
+    /// [`Raft::doubt`](crate::Raft::doubt).
     pub doubt: Option<DoubtId>,
 }
 
@@ -88,7 +90,8 @@ impl Stored {
         let is_in_log = |range: &(LogIndex, LogIndex)| {
             self.log_start.index < range.0 && range.0 <= range.1 && range.1 <= self.last_index
         };
-        // Entries that were applied after the snapshot are applied again when that is loaded.
+        // Entries applied after the snapshot must be readable: they are applied again when the
+        // snapshot is loaded.
         let snapshot = self.snapshot.last.index;
         let is_applied =
             |range: &(LogIndex, LogIndex)| range.1 > snapshot && range.0 <= self.applied;
@@ -129,8 +132,8 @@ impl Core {
     pub(crate) fn recover(config: Config, stored: Stored, seed: u64) -> Result<Core, RecoverError> {
         config.validate()?;
         let runs = stored.validate()?;
-        // A snapshot may become durable before the term of the leader that sent it does. In such a
-        // term nothing was promised here, so it can be entered without a vote.
+        // A snapshot may become durable before the term of the leader that sent it. This node
+        // promised nothing in such a term, so it can enter the term without a vote.
         let known = stored.hard_state.term.max(runs.last_id().term);
         let is_behind = known > stored.hard_state.term;
         let snapshot = (stored.snapshot.last.index, stored.snapshot.membership);
@@ -145,7 +148,8 @@ impl Core {
             ticks: 0,
             election_at: 0,
             turns: None,
-            // It may have answered a leader right before it went down.
+            // The node may have acknowledged a heartbeat, and so granted a lease, just before it
+            // stopped.
             vote_withheld_until: u64::from(config.election_ticks),
             leaderless_since: u64::from(config.election_ticks),
             disk_moved: 0,
@@ -169,8 +173,8 @@ impl Core {
         };
         core.reset_election_timer();
         if is_alone && core.config.lease.is_none() {
-            // No other node can lead, so there is nothing to wait for. But an earlier leader may
-            // have a lease.
+            // No other node can lead, so campaign immediately. With leases the node must wait,
+            // because an earlier leader may still hold one.
             core.election_at = 0;
         }
         Ok(core)

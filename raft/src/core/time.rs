@@ -1,14 +1,15 @@
-//! Timeouts, all counted in calls of [`Raft::tick`](crate::Raft::tick).
+//! Timeouts, all measured in calls of [`Raft::tick`](crate::Raft::tick).
 
 use crate::Micros;
 use crate::core::{Core, Next};
 
-/// The connection to the leader has broken: the voters that are left ask for pre-votes in turns.
+/// The fast-failover schedule: after the connection to the leader breaks, the remaining voters take
+/// turns to start a pre-vote.
 #[derive(Clone, Copy, Hash, Debug)]
 pub(super) struct Turns {
-    /// The tick of the break. They end an election timeout later.
+    /// The tick at which the connection broke. The schedule ends one election timeout later.
     since: u64,
-    /// From one turn of this node to its next.
+    /// The ticks between two attempts of this node.
     round_ticks: u64,
 }
 
@@ -34,7 +35,7 @@ impl Core {
         u64::from(self.config.election_ticks)
     }
 
-    /// Whether an election timeout has not yet passed since `tick`.
+    /// Whether less than an election timeout has passed since `tick`.
     pub(crate) fn is_recent(&self, tick: u64) -> bool {
         self.ticks - tick < self.election_timeout()
     }
@@ -45,17 +46,18 @@ impl Core {
         self.turns = None;
     }
 
-    /// The leader is alive. Clients wait for the first attempt to replace it, so that one is spread
-    /// over half the time of those after a split vote.
+    /// Restarts the election timer after contact with the leader. Clients wait for the first
+    /// attempt to replace a leader, so its jitter is half of that used after a split vote.
     pub(crate) fn wait_for_leader(&mut self) {
         let timeout = self.election_timeout();
         self.election_at = self.ticks + self.rng.within(timeout, timeout.div_ceil(2));
         self.turns = None;
     }
 
-    /// Asks for an election without waiting for the timeout. All followers of a leader that was
-    /// killed do so in the same moment, so they go by rising id, a heartbeat interval apart; and
-    /// more than once, since a voter refuses until it has seen its own connection break.
+    /// Schedules a pre-vote without waiting for the election timeout. All followers of a killed
+    /// leader get here at the same moment, so they start in order of node ID, one heartbeat
+    /// interval apart. They retry, because a voter rejects pre-votes until it sees its own
+    /// connection break.
     pub(crate) fn begin_turns(&mut self) {
         let (own, turn_ticks) = (self.config.id, u64::from(self.config.heartbeat_ticks));
         let linked = self.links.iter().map(|known| known.0);
@@ -66,15 +68,15 @@ impl Core {
         self.turns = Some(Turns { since: self.ticks, round_ticks });
     }
 
-    /// An election has begun, which another turn would only disturb.
+    /// Cancels the fast-failover schedule once an election has begun, which another attempt would
+    /// only disturb.
     pub(super) fn end_turns(&mut self) {
         if self.turns.is_some() {
             self.reset_election_timer();
         }
     }
 
-    /// Asks for an election when the leader was silent for too long, or the last attempt has
-    /// failed.
+    /// Starts a pre-vote if the leader has been silent for too long or the last election failed.
     pub(crate) fn maybe_campaign(&mut self) -> Option<Next> {
         if self.ticks < self.election_at {
             return None;
@@ -86,13 +88,14 @@ impl Core {
         self.may_stand().then_some(Next::PreCandidate)
     }
 
-    /// The leader was alive when it sent the heartbeat that this node answers now.
+    /// Records a heartbeat: the leader counts as alive, and may hold a lease, for one election
+    /// timeout.
     pub(crate) fn heard_heartbeat(&mut self) {
         self.leaderless_since = self.ticks + self.election_timeout();
         self.vote_withheld_until = self.leaderless_since;
     }
 
-    /// This node leads no more, and leaves elections to the others for a while.
+    /// Records that this node stepped down, which restarts its wait before a last-resort campaign.
     pub(crate) fn stepped_down(&mut self) {
         self.leaderless_since = self.leaderless_since.max(self.ticks);
     }
@@ -101,8 +104,8 @@ impl Core {
         self.disk_moved = self.ticks;
     }
 
-    /// Whether there was something to write for two election timeouts, and the disk has done
-    /// nothing of it: this node's promises would come too late to be of use.
+    /// Whether a write has been pending for two election timeouts with no disk progress. The node's
+    /// votes and acknowledgements would then come too late to be useful.
     pub(crate) fn disk_is_stalled(&self) -> bool {
         let issued = self.log.writes.oldest_issued().map(|issued| issued.max(self.disk_moved));
         issued.is_some_and(|issued| self.ticks - issued >= 2 * self.election_timeout())
@@ -112,7 +115,7 @@ impl Core {
 
 #[cfg(feature = "explore")]
 impl Core {
-    /// See `raft/explore.rs`.
+    /// Normalizes the clock, timers and random generator for the model checker (`raft/explore.rs`).
     pub(crate) fn rest(&mut self, now: u64, election_at: u64) {
         self.rng = crate::rng::Rng::new(0);
         (self.ticks, self.election_at, self.disk_moved) = (now, election_at, 0);
@@ -121,7 +124,7 @@ impl Core {
         self.log.writes.rest(now);
     }
 
-    /// A tick that lies an election timeout back.
+    /// The tick one election timeout ago.
     pub(crate) fn long_ago(&self) -> u64 {
         self.ticks - self.election_timeout()
     }

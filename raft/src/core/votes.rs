@@ -1,16 +1,16 @@
-//! Elections, as far as every role takes part in them: which nodes may stand, and which one gets
-//! this node's vote.
+//! Election rules shared by all roles: when a node may campaign, and which candidate gets its vote.
 
 use crate::core::{Core, Next};
 use crate::{LogId, Membership, Message, NodeId, Term};
 
-/// After this many election timeouts without a leader, a node stands although its log has faulty
+/// After this many election timeouts without a leader, a node campaigns even if its log has faulty
 /// entries.
 const LAST_RESORT_TIMEOUTS: u64 = 5;
 
 impl Core {
-    /// Whether this node may ask for votes: it has one, or had one in any membership from the last
-    /// committed one on (the log that removes it may exist here alone), and could lead.
+    /// Whether this node may campaign. It must be able to lead, and be a voter in the last
+    /// committed membership or a later one, because the entry that removes it may exist only in its
+    /// own log.
     pub(crate) fn may_stand(&self) -> bool {
         let has_vote = |membership: &Membership| membership.is_voter(self.config.id);
         self.log.memberships.since(self.commit_index).any(has_vote)
@@ -20,17 +20,20 @@ impl Core {
             && (self.log.faulty().is_empty() || self.is_last_resort())
     }
 
-    /// Whether a leader may rest its lease on this node's last answer to it.
+    /// Whether the node must withhold its vote because a leader's lease may depend on its last
+    /// heartbeat reply.
     pub(crate) fn withholds_vote(&self) -> bool {
         self.config.lease.is_some()
             && self.ticks < self.vote_withheld_until
             && !self.bugs().no_stickiness()
     }
 
-    /// Grants a pre-vote if the proposed term is new, the log is good, no leader is heard, and a
-    /// vote could be given: one that a hanging disk keeps back wins no election. A refusal carries
-    /// this node's term, which a pre-candidate that is behind adopts: so a long log in a low term
-    /// and a short one in a high term cannot block each other for ever.
+    /// Grants a pre-vote if the proposed term is new, the candidate's log is up to date, no leader
+    /// is alive, and this node could actually vote. A vote held up by a stalled disk wins no
+    /// election.
+    ///
+    /// A rejection carries this node's term, which a lagging pre-candidate adopts. So a long log in
+    /// a low term and a short log in a high term cannot block each other forever.
     pub(crate) fn answer_pre_vote(
         &mut self,
         from: NodeId,
@@ -47,8 +50,8 @@ impl Core {
         (granted && self.bugs().pre_vote_raises_term()).then_some(Next::Follower { term })
     }
 
-    /// Gives one vote per term, for a log at least as good (paper, section 5.4.1). The candidate
-    /// need not be a member that this node knows of: its own log may be the one that is behind.
+    /// Grants one vote per term, to a candidate whose log is at least as up to date (paper, section
+    /// 5.4.1). The candidate need not be a known member, because this node's log may be behind.
     pub(crate) fn handle_vote(&mut self, from: NodeId, last: LogId) {
         if self.may_vote_for(from) && self.is_up_to_date(last) {
             self.vote = Some(from);
@@ -59,7 +62,7 @@ impl Core {
         }
     }
 
-    /// Grants the vote that a candidate waits for, once it is durable.
+    /// Sends the pending vote reply once the vote is durable.
     pub(super) fn maybe_grant_vote(&mut self) {
         let Some(candidate) = self.vote_reply_due else { return };
         assert!(self.vote == Some(candidate));
@@ -80,10 +83,13 @@ impl Core {
         last >= self.log.last_id() || self.bugs().votes_for_old_log()
     }
 
-    /// Whether there has been no leader for so long that no other node can lead. A node that cannot
-    /// read all of its log may be what keeps a sound one with a shorter log from leading: it brings
-    /// that one up to date, and hands over. A node that elects itself has no other to hand over to.
-    /// One that does not know the members would count votes by an old membership, while others commit by the new one.
+    /// Whether there has been no leader for so long that a node with faulty entries should
+    /// campaign. Its longer log may be what stops an intact node from winning, so it leads, brings
+    /// that node up to date, and transfers leadership.
+    ///
+    /// Two cases are excluded. A node that is a quorum on its own has no successor. A node that
+    /// cannot read the latest membership would count votes by an old membership while others commit
+    /// by the new one.
     fn is_last_resort(&self) -> bool {
         let patience = LAST_RESORT_TIMEOUTS * self.election_timeout();
         self.ticks >= self.leaderless_since + patience

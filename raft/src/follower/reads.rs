@@ -1,4 +1,5 @@
-//! Reads through the leader (thesis, section 6.4): one question for all reads of a turn.
+//! Follower reads (thesis, section 6.4). All reads of one event-loop iteration share one read-index
+//! request to the leader.
 
 use std::collections::VecDeque;
 
@@ -6,16 +7,16 @@ use crate::core::Core;
 use crate::follower::Follower;
 use crate::{LogIndex, Message, ReadError, ReadToken};
 
-/// A question to the leader that stands for all reads of a turn.
+/// One read-index request to the leader, with the reads that it serves.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 struct Question {
     request: u64,
-    /// The tick at which it was asked.
+    /// The tick at which the request was sent.
     asked: u64,
     tokens: Vec<ReadToken>,
 }
 
-/// The reads of a follower.
+/// A follower's pending reads.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct Questions {
     waiting: Vec<ReadToken>,
@@ -27,7 +28,7 @@ impl Questions {
         self.waiting.len() + self.asked.iter().map(|question| question.tokens.len()).sum::<usize>()
     }
 
-    /// Takes the tokens of those that `is_over` says it of.
+    /// Removes the requests that match `is_over` and returns their tokens.
     fn take(&mut self, is_over: impl Fn(&Question) -> bool) -> Vec<ReadToken> {
         let mut taken = Vec::new();
         self.asked.retain_mut(|question| {
@@ -40,7 +41,7 @@ impl Questions {
         taken
     }
 
-    /// All of them.
+    /// Removes all pending reads and returns their tokens.
     pub(crate) fn drain(&mut self) -> Vec<ReadToken> {
         let mut tokens = self.take(|_| true);
         tokens.append(&mut self.waiting);
@@ -60,7 +61,7 @@ impl Follower {
         Ok(())
     }
 
-    /// Asks the leader once for all reads that have arrived since the last `Ready`.
+    /// Sends the leader one request for all reads that have arrived since the last `Ready`.
     pub(super) fn ask_leader(&mut self, core: &mut Core) {
         let Some(leader) = self.leader.filter(|_| !self.questions.waiting.is_empty()) else {
             return;
@@ -71,7 +72,7 @@ impl Follower {
         core.send(leader, Message::Read { term: core.term(), request });
     }
 
-    /// An answer to a question that was given up finds none.
+    /// Completes the reads of `request`. A reply to an expired request is ignored.
     pub(crate) fn handle_read_reply(
         &mut self,
         core: &mut Core,
@@ -82,7 +83,8 @@ impl Follower {
         core.answer_reads(tokens, index.ok_or(ReadError::Full));
     }
 
-    /// A question or its answer may be lost: no read waits longer than an election timeout.
+    /// Fails requests older than an election timeout, because the request or its reply may have
+    /// been lost.
     pub(crate) fn give_up_questions(&mut self, core: &mut Core) {
         let late = self.questions.take(|question| !core.is_recent(question.asked));
         core.answer_reads(late, Err(ReadError::Unanswered));

@@ -1,4 +1,4 @@
-//! The entries that end the doubts of members, see `core/doubt.rs`.
+//! Appends the barrier entries that end a member's recovery; see `core/doubt.rs`.
 
 use crate::Kind;
 use crate::batch::barrier_for;
@@ -7,11 +7,12 @@ use crate::leader::progress::Barrier;
 use crate::leader::{Leader, append};
 
 impl Leader {
-    /// Appends a barrier for each member in doubt that has none. A member that holds its barrier
-    /// and still doubts after an election timeout has not seen it, because a snapshot covers it or
-    /// it has restarted.
+    /// Appends a barrier for each recovering member that has none. A member that holds its barrier
+    /// but is still recovering after an election timeout gets a new one: it missed the first
+    /// because a snapshot covered it or the member restarted.
     pub(super) fn append_barriers(&mut self, core: &mut Core) {
-        // A successor must not lack one: it appends its own.
+        // Append nothing during a transfer: the target must have the whole log, and will append its
+        // own barriers.
         if !self.is_ready(core) || self.transfer.is_some() {
             return;
         }

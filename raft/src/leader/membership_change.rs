@@ -1,12 +1,13 @@
-//! Changing the membership as a leader (paper, section 6; thesis, section 4.3).
+//! Membership changes on the leader (paper, section 6; thesis, section 4.3).
 //!
-//! One change at a time, and none before an entry of the leader's own term has committed. The
-//! second step of a change of voters is not remembered but follows from the log: a leader whose
-//! newest membership is joint and committed appends the one without the old voters, whichever
-//! leader began it.
+//! Only one change runs at a time, and none before the leader has committed an entry of its own
+//! term. The second step of a voter change is derived from the log: a leader whose newest
+//! membership is joint and committed appends the membership without the old voters, whichever
+//! leader began the change.
 //!
-//! A removed member is sent the log until it knows. A removed leader leads until its removal is
-//! committed, without counting itself, and hands over.
+//! The leader replicates to a removed member until that member learns of its removal. A removed
+//! leader leads, without counting itself, until its removal is committed, and then transfers
+//! leadership.
 
 use crate::core::Core;
 use crate::leader::progress::Progress;
@@ -45,7 +46,7 @@ impl Leader {
         id
     }
 
-    /// Appends the second step of a change whose first step has committed.
+    /// Leaves joint consensus once the joint membership is committed.
     pub(super) fn finish_joint_change(&mut self, core: &mut Core) {
         let (index, current) = core.log.memberships.newest();
         if current.is_joint() && index <= core.commit_index() && !is_forgotten(core, index) {
@@ -54,7 +55,8 @@ impl Leader {
         }
     }
 
-    /// Has progress for every member of the newest membership.
+    /// Tracks progress for every member of the newest membership, and marks the other peers as
+    /// removed.
     pub(crate) fn follow_membership(&mut self, core: &Core) {
         let (since, membership) = core.log.memberships.newest();
         for progress in &mut self.progress {
@@ -68,7 +70,7 @@ impl Leader {
         }
     }
 
-    /// Forgets removed members that know of it, or are not connected.
+    /// Stops tracking removed members that have learned of their removal or are disconnected.
     pub(super) fn forget_removed(&mut self, core: &mut Core) {
         self.progress.retain(|progress| {
             let is_gone = progress.removed.is_some()
@@ -81,9 +83,9 @@ impl Leader {
     }
 }
 
-// Questions that a deliberate bug answers wrongly.
+// Decisions that a deliberate bug changes.
 
-/// The membership that leads from `current` to `target`.
+/// The first membership to append on the way from `current` to `target`.
 fn first_step(core: &Core, current: &Membership, target: Membership) -> Membership {
     let (bugs, mut next) = (core.bugs(), current.towards(target));
     if bugs.change_in_one_step() {

@@ -1,6 +1,6 @@
-//! A leader's knowledge of one peer.
+//! The leader's replication state for one peer.
 //!
-//! `docs/internals/raft.md`, section 5, shows how the states follow each other.
+//! `docs/internals/raft.md`, section 5, shows the state transitions.
 
 use std::collections::VecDeque;
 
@@ -11,51 +11,52 @@ use crate::{
     SendId, SnapshotOrder,
 };
 
-/// See the module.
+/// What the leader knows about one peer.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) struct Progress {
     pub(super) id: NodeId,
-    /// Up to here the peer durably holds the leader's log.
+    /// The last index up to which the peer durably holds the leader's log.
     pub(super) match_index: LogIndex,
-    /// Whether it has said so over the present connection. A node that comes back may come back with an older copy of its
-    /// disk.
+    /// Whether the peer has confirmed `match_index` on the current connection. A node that
+    /// reconnects may have been restored from an older copy of its disk.
     pub(super) is_confirmed: bool,
     /// The next entry to send.
     pub(super) next_index: LogIndex,
     pub(super) state: State,
-    /// The newest report of the peer on itself.
+    /// The peer's latest report on its own state.
     pub(super) report: PeerReport,
-    /// The tick of its newest message.
+    /// The tick of the peer's latest message.
     pub(super) heard: u64,
-    /// The newest read round it answered.
+    /// The newest read round that the peer acknowledged.
     pub(super) round: Round,
-    /// When the newest heartbeat that it answered was sent.
+    /// The send time of the newest heartbeat that the peer acknowledged.
     pub(super) answered_at: Micros,
-    /// The newest commit index that was sent to it.
+    /// The newest commit index sent to the peer.
     pub(super) commit_sent: LogIndex,
-    /// The entry that ends its doubt.
+    /// The barrier appended for the peer's recovery.
     pub(super) barrier: Option<Barrier>,
-    /// The entry that has removed it. It is sent the log until it knows.
+    /// The index of the entry that removed the peer. Replication continues until the peer learns of
+    /// its removal.
     pub(super) removed: Option<LogIndex>,
 }
 
-/// An entry that was appended for a member in doubt.
+/// A barrier entry appended for a recovering member.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(super) struct Barrier {
     pub(super) doubt: DoubtId,
     pub(super) index: LogIndex,
-    /// The tick at which it was appended.
+    /// The tick at which the barrier was appended.
     pub(super) appended: u64,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) enum State {
-    /// Looking for the point up to which the logs agree: one empty append at a time.
+    /// Searching for the last index at which the logs agree, one empty append at a time.
     Probe {
-        /// When the last one was sent.
+        /// The tick at which the last probe was sent.
         asked: Option<u64>,
     },
-    /// The logs agree up to `next_index`; entries stream.
+    /// The logs agree before `next_index`, and entries are pipelined.
     Replicate(Replicate),
     /// The peer needs entries from before the start of the log.
     Snapshot {
@@ -68,18 +69,19 @@ pub(super) enum State {
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(super) struct Replicate {
     pub(super) window: Window,
-    /// The tick since which the head of the window has not moved.
+    /// The tick since which the oldest append in the window has been waiting for its
+    /// acknowledgement.
     pub(super) waiting_since: u64,
-    /// Whether to ask again for an acknowledgement.
+    /// Whether to send an empty append that requests an acknowledgement again.
     pub(super) asks_again: bool,
     /// The outstanding request for entries that are not in memory.
     pub(super) load: Option<LoadId>,
-    /// Entries read back, next to be sent.
+    /// Entries read back from the log and waiting to be sent.
     pub(super) loaded: VecDeque<Batch>,
 }
 
 impl Progress {
-    /// A peer of a leader whose log ends at `last`.
+    /// Starts tracking a peer, given that the leader's log ends at `last`.
     pub(super) fn new(id: NodeId, last: LogIndex, ticks: u64) -> Progress {
         Progress {
             id,
@@ -97,18 +99,19 @@ impl Progress {
         }
     }
 
-    /// Up to where it counts in a commit quorum.
+    /// The index up to which the peer counts towards a commit quorum.
     pub(super) fn confirmed_index(&self) -> LogIndex {
         if self.is_confirmed { self.match_index } else { LogIndex(0) }
     }
 
-    /// Whether it doubts its promises: then its answers count for nothing.
+    /// Whether the peer is recovering from possible data loss. Its replies then count towards no
+    /// quorum.
     pub(super) fn is_in_doubt(&self) -> bool {
         self.report.doubt.is_some()
     }
 
-    /// The peer was heard. When it begins to doubt its promises, they are void, and the search
-    /// begins again at the end of the log.
+    /// Records a message from the peer. If the peer has started a new recovery, its earlier
+    /// acknowledgements are void and probing restarts at the end of the log.
     pub(super) fn hear(&mut self, core: &mut Core, report: PeerReport) {
         let has_lost = report.doubt.is_some() && report.doubt != self.report.doubt;
         self.heard = core.ticks();
@@ -121,14 +124,14 @@ impl Progress {
         }
     }
 
-    /// Whether it was sent its removal, and that this is committed.
+    /// Whether the peer has the entry that removed it and has been sent that entry's commit.
     pub(super) fn has_left(&self) -> bool {
         self.removed
             .is_some_and(|removed| self.match_index >= removed && self.commit_sent >= removed)
     }
 
-    /// The peer durably holds everything up to `match_index`. During the search this replaces
-    /// earlier answers: entries may have become unreadable.
+    /// Records that the peer durably holds the entries up to `match_index`. While probing, this
+    /// replaces earlier acknowledgements, because entries may have become unreadable.
     pub(super) fn acknowledged(&mut self, match_index: LogIndex, ticks: u64) {
         let known = match &self.state {
             State::Probe { .. } => LogIndex(0),
@@ -145,8 +148,8 @@ impl Progress {
         }
     }
 
-    /// The peer does not hold the entry before `next_index`. Tries `next` at once, if that is
-    /// lower.
+    /// Handles a rejected probe by probing again immediately from `next`, if that is below
+    /// `next_index`.
     pub(super) fn back_up(&mut self, next: LogIndex) {
         let next = next.max(self.match_index.next());
         if next < self.next_index {
@@ -155,15 +158,15 @@ impl Progress {
         }
     }
 
-    /// Searches again from `next`; nothing counts as being on its way. With `asked`, a heartbeat
-    /// interval after that tick.
+    /// Restarts probing from `next` and forgets the appends in flight. With `asked`, the first
+    /// probe waits until one heartbeat interval after that tick.
     pub(super) fn become_probe(&mut self, core: &mut Core, next: LogIndex, asked: Option<u64>) {
         self.stop_sending(core);
         self.next_index = next.max(self.match_index.next());
         self.state = State::Probe { asked };
     }
 
-    /// Streams the entries after `match_index`.
+    /// Starts pipelining the entries after `match_index`.
     pub(super) fn become_replicate(&mut self, core: &mut Core) {
         self.stop_sending(core);
         self.next_index = self.match_index.next();
@@ -171,7 +174,7 @@ impl Progress {
         self.state = State::Replicate(replicate);
     }
 
-    /// Ends the transfer of a snapshot, if there is one.
+    /// Cancels the snapshot transfer to the peer, if there is one.
     pub(super) fn stop_sending(&self, core: &mut Core) {
         if let State::Snapshot { send: id, .. } = self.state {
             core.order(SnapshotOrder::StopSending { id });
@@ -203,17 +206,18 @@ impl Progress {
 
 #[cfg(feature = "explore")]
 impl Progress {
-    /// See `raft/explore.rs`.
+    /// Normalizes the progress for the model checker (`raft/explore.rs`).
     pub(super) fn rest(&mut self, core: &Core) {
         let sent = self.next_index.prev();
         self.heard = core.ticks();
         self.report.last_index = LogIndex(0);
-        self.commit_sent = LogIndex(0); // The news may come twice.
+        self.commit_sent = LogIndex(0); // Equivalent to a duplicated commit notice.
         match &mut self.state {
             State::Probe { asked } => *asked = asked.map(|_| core.ticks()),
             State::Replicate(replicate) => {
                 replicate.waiting_since = core.long_ago();
-                // No limit is near: all that matters is whether anything is on its way.
+                // The search never reaches a window limit, so only whether the window is empty
+                // matters.
                 if !replicate.window.is_empty() {
                     replicate.window = Window::default();
                     replicate.window.push(sent, 0);

@@ -1,13 +1,13 @@
-//! Linearizable reads by rounds (thesis, section 6.4).
+//! Linearizable reads with read-index rounds (thesis, section 6.4).
 //!
-//! Reads that arrive between two `Ready`s share one round: one heartbeat per peer confirms them
-//! all. The numbers of rounds rise over all terms of a node, and an answer echoes (term, round), so
-//! an answer to an earlier heartbeat confirms nothing.
+//! Reads that arrive between two `Ready`s share one round, so one heartbeat per peer confirms them
+//! all. Round numbers increase across all terms of a node, and a reply echoes its term and round,
+//! so a reply to an earlier heartbeat confirms nothing.
 //!
-//! With a lease, a leader whose heartbeats a commit quorum has answered needs no round until the
-//! lease ends: until then none of them votes for another node. A leader that has asked another node
-//! to take over never has a lease again in its term, since voters grant that node their votes
-//! although they hear the leader.
+//! With leases, once a commit quorum has acknowledged a heartbeat, the leader needs no round until
+//! the lease expires, because those members vote for no other node until then. A leader that has
+//! sent `TimeoutNow` has no lease for the rest of its term, because voters grant the transfer
+//! target their votes even though the leader is alive.
 
 use std::collections::VecDeque;
 
@@ -19,7 +19,8 @@ use crate::{Link, LogIndex, Message, Micros, NodeId, ReadError, ReadToken, Round
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(crate) enum Asker {
     Caller(ReadToken),
-    /// Over this connection: on another one the number may mean another question.
+    /// A follower's request. It is tied to its connection, because on another connection the same
+    /// number may identify a different request.
     Follower {
         id: NodeId,
         link: Link,
@@ -30,14 +31,14 @@ pub(crate) enum Asker {
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 struct ReadRound {
     round: Round,
-    /// The commit index when it began.
+    /// The commit index when the round began.
     index: LogIndex,
-    /// What others may have seen of it by then.
+    /// The last entry whose effects may have been visible on another node when the round began.
     shown: LogIndex,
     askers: Vec<Asker>,
 }
 
-/// The reads of a leader.
+/// A leader's pending reads.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct Reads {
     waiting: Vec<Asker>,
@@ -45,7 +46,7 @@ pub(crate) struct Reads {
 }
 
 impl Reads {
-    /// How many reads have not been answered.
+    /// The number of pending reads.
     fn count(&self) -> usize {
         let confirming: usize = self.rounds.iter().map(|round| round.askers.len()).sum();
         self.waiting.len() + confirming
@@ -59,28 +60,32 @@ impl Reads {
         Ok(())
     }
 
-    /// Everything that waits is answered by `round`: this node's caller with `shown`, others with `index`.
+    /// Assigns all waiting reads to `round`. Local reads will get the read index `shown`, and
+    /// followers' reads `index`.
     fn begin(&mut self, round: Round, index: LogIndex, shown: LogIndex) {
         assert!(self.rounds.back().is_none_or(|newest| newest.round < round));
         let askers = std::mem::take(&mut self.waiting);
         self.rounds.push_back(ReadRound { round, index, shown, askers });
     }
 
-    /// A quorum has answered `upto`: it had no newer leader when that round began.
+    /// Completes the rounds up to `upto` and returns their reads. A quorum has acknowledged `upto`,
+    /// so there was no newer leader when that round began.
     fn complete(&mut self, upto: Round) -> Vec<(Asker, LogIndex)> {
         let mut answered = Vec::new();
         while let Some(round) = self.rounds.pop_front_if(|round| round.round <= upto) {
             let ReadRound { index, shown, askers, .. } = round;
             answered.extend(askers.into_iter().map(|asker| match asker {
                 Asker::Caller(_) => (asker, shown),
-                // The caller may show a part of a long entry already: no read elsewhere may fall behind that.
+                // The leader may already expose part of a slow-to-apply entry, and a follower's
+                // read must not return older data.
                 Asker::Follower { .. } => (asker, index),
             }));
         }
         answered
     }
 
-    /// The reads of this node's caller. A follower learns from the new term that its own are lost.
+    /// Returns the tokens of all local reads. Followers learn from the new term that their requests
+    /// are lost.
     pub(super) fn into_tokens(self) -> impl Iterator<Item = ReadToken> {
         let confirming = self.rounds.into_iter().flat_map(|round| round.askers);
         confirming.chain(self.waiting).filter_map(|asker| match asker {
@@ -102,7 +107,8 @@ impl Leader {
         }
     }
 
-    /// One heartbeat per peer confirms every read that has arrived since the last `Ready`.
+    /// Starts a round: one heartbeat per peer confirms every read that has arrived since the last
+    /// `Ready`.
     pub(super) fn begin_round(&mut self, core: &mut Core) {
         if self.reads.waiting.is_empty() || !(self.is_ready(core) || core.bugs().read_before_noop())
         {
@@ -113,7 +119,7 @@ impl Leader {
         if self.has_lease(core) || core.bugs().read_without_round() {
             self.complete_rounds(core, round);
         } else {
-            self.maybe_complete_rounds(core); // Its own answer may be all that it takes.
+            self.maybe_complete_rounds(core); // The leader alone may be a quorum.
             self.send_heartbeats(core);
         }
     }
@@ -136,8 +142,8 @@ impl Leader {
         }
     }
 
-    /// Whether this node may answer reads alone: a commit quorum has answered a heartbeat that was
-    /// sent within the length of a lease.
+    /// Whether the leader holds a lease: a commit quorum has acknowledged a heartbeat that was sent
+    /// less than one lease duration ago.
     pub(crate) fn has_lease(&self, core: &Core) -> bool {
         let Some(lease) = core.config.lease else { return false };
         let sent_at = self.reached_by_quorum(core, core.now(), |progress| progress.answered_at);
@@ -146,7 +152,7 @@ impl Leader {
     }
 }
 
-/// The newest round that an answer to `round` confirms. A deliberate bug confirms the next one.
+/// The newest round that a reply to `round` confirms. A deliberate bug confirms the next round too.
 fn confirmed_by(core: &Core, round: Round) -> Round {
     Round(round.0 + u64::from(core.bugs().earlier_round_confirms()))
 }

@@ -45,7 +45,8 @@ impl Leader {
         self.maybe_complete_rounds(core);
     }
 
-    /// Notes that a peer is alive, and its report. None for a node that is no peer.
+    /// Records that a peer is alive, and stores its report. Returns `None` if the leader does not
+    /// track the node.
     fn hear(
         &mut self,
         core: &mut Core,
@@ -64,10 +65,11 @@ impl Leader {
         Some(progress)
     }
 
-    /// The safety net under lost messages, which on a stream mean a lost connection anyway: when
-    /// nothing was acknowledged for an election timeout, an empty append after the last entry sent
-    /// asks again. The peer acknowledges it if the entries have arrived, and else refuses it. Its
-    /// reported last index would not do: it may hold entries that it has not compared.
+    /// Recovers from lost messages, which on a stream transport only happen with a lost connection.
+    /// If a peer has acknowledged nothing for an election timeout, the leader sends an empty append
+    /// after the last entry sent. The peer accepts it if the entries arrived and rejects it
+    /// otherwise. The peer's reported last index cannot be used instead, because it may include
+    /// entries that were never compared.
     pub(super) fn question_silent_peers(&mut self, core: &Core) {
         for progress in &mut self.progress {
             let State::Replicate(replicate) = &mut progress.state else { continue };
@@ -78,7 +80,7 @@ impl Leader {
         }
     }
 
-    /// A connection is lost, with all messages on their way.
+    /// Handles a lost connection: all messages in flight are lost, so probing restarts.
     pub(crate) fn peer_lost(&mut self, core: &mut Core, peer: NodeId) {
         let Some(progress) = self.peer_mut(peer) else { return };
         progress.is_confirmed = core.bugs().lost_peer_counts() && progress.is_confirmed;
@@ -93,21 +95,21 @@ impl Leader {
         progress.become_probe(core, next, None);
     }
 
-    /// The first entry of a load that a peer still waits for.
+    /// The first entry of `load` that a peer is still waiting for.
     pub(crate) fn awaited(&self, load: LoadId) -> Option<LogIndex> {
         let waiting = self.progress.iter().find(|progress| progress.awaits(load))?;
         Some(waiting.next_index)
     }
 
-    /// Entries for a peer have been read. After a change of its leader, its connection or its state
-    /// no peer waits for this load.
+    /// Accepts entries that were read back for a peer. The load is ignored if the leader, the
+    /// connection or the peer's state has changed since the request.
     pub(crate) fn loaded(&mut self, core: &mut Core, load: LoadId, batches: Option<Vec<Batch>>) {
         let bugs = core.bugs();
         let waits = |peer: &&mut Progress| peer.awaits(load) || bugs.stale_load_accepted();
         let Some(progress) = self.progress.iter_mut().find(waits) else { return };
         let next = progress.next_index;
         if batches.is_none() {
-            // The caller has purged them, and has not reported it yet.
+            // The caller has purged the entries but has not reported the purge yet.
             progress.order_snapshot(core);
         } else if let State::Replicate(replicate) = &mut progress.state {
             replicate.load = None;
@@ -131,30 +133,31 @@ impl Leader {
     pub(crate) fn snapshot_sent(&mut self, core: &mut Core, peer: NodeId, send: SendId, ok: bool) {
         let Some(progress) = self.peer_mut(peer) else { return };
         if !ok && matches!(progress.state, State::Snapshot { send: id, .. } if id == send) {
-            progress.state = State::Probe { asked: None }; // The caller has stopped already.
+            // The caller has already stopped sending.
+            progress.state = State::Probe { asked: None };
             progress.become_probe(core, core.log.last_index().next(), Some(core.ticks()));
         }
     }
 }
 
-// Answers of one peer.
+// Replies from one peer.
 impl Progress {
     fn handle_accepted(&mut self, core: &mut Core, match_index: LogIndex) {
         let asked = self.next_index.prev();
         self.acknowledged(match_index, core.ticks());
         match self.state {
-            // It cannot read the next entry. Or this answers no question, and the real answer is on
-            // its way.
+            // Either the peer cannot read the next entry, or this reply is unsolicited and the
+            // reply to the probe is still in flight.
             State::Probe { .. } if match_index < asked => {
                 self.become_probe(core, match_index.next(), Some(core.ticks()));
             }
             State::Probe { .. } => self.become_replicate(core),
-            // Any acknowledgement counts that reaches the log.
+            // Any acknowledgement at or after the log's start makes the snapshot unnecessary.
             State::Snapshot { .. } if self.match_index >= core.log.start().index => {
                 self.become_replicate(core);
             }
             State::Snapshot { offered: Some(offered), .. } if match_index >= offered => {
-                // The log moved on meanwhile.
+                // The log was purged past the snapshot during the transfer.
                 self.become_probe(core, core.log.last_index().next(), None);
             }
             State::Replicate(_) | State::Snapshot { .. } => {}
@@ -164,7 +167,7 @@ impl Progress {
     fn handle_rejected(&mut self, core: &mut Core, prev: LogId, hint: LogId) {
         let is_last_question = core.log.contains(prev) && prev.index.next() == self.next_index;
         match self.state {
-            // Only the answer to the last question counts.
+            // Only the reply to the latest probe counts.
             State::Probe { .. } if is_last_question || core.bugs().stale_rejection_lowers() => {
                 self.back_up(agreement_upto(core, hint).next());
             }
@@ -184,7 +187,7 @@ impl Progress {
 
     // Messages to one peer.
 
-    /// Sends the peer what its state allows, and that entries up to `commit` are committed.
+    /// Sends the peer what its state allows, announcing `commit` as the commit index.
     pub(super) fn replicate(&mut self, core: &mut Core, commit: LogIndex) {
         if core.link_to(self.id).is_none() {
             return;
@@ -209,7 +212,7 @@ impl Progress {
         self.send_append(core, (self.next_index.prev(), commit), Vec::new());
     }
 
-    /// The peer needs entries that are no longer in the log.
+    /// Starts a snapshot transfer, because the peer needs entries that are no longer in the log.
     fn order_snapshot(&mut self, core: &mut Core) {
         let id = SendId(core.fresh_number());
         self.state = State::Snapshot { send: id, offered: None };
@@ -218,8 +221,8 @@ impl Progress {
         }
     }
 
-    /// Fills the window. Every append carries the commit index; when none is sent, an empty one
-    /// reports a new commit.
+    /// Sends appends until the window is full. Every append carries the commit index; if none is
+    /// sent, an empty append announces a new commit index.
     fn fill_window(&mut self, core: &mut Core, commit: LogIndex) {
         let mut has_sent = false;
         while let Some(batches) = self.next_entries(core) {
@@ -229,7 +232,7 @@ impl Progress {
             self.send_append(core, (prev, commit), batches);
             has_sent = true;
             if core.log.term(last).is_none() {
-                return; // Its entries were read before the log was purged.
+                return; // These entries were loaded before the log was purged.
             }
         }
         let (known, sent) = (self.match_index, self.next_index.prev());
@@ -242,8 +245,8 @@ impl Progress {
         }
     }
 
-    /// The next entries for the peer, if there are any and the window has room. Asks for them if
-    /// they are not in memory.
+    /// Returns the next entries for the peer, if there are any and the window has space. Requests a
+    /// load if they are not in memory.
     fn next_entries(&mut self, core: &mut Core) -> Option<Vec<Batch>> {
         let (next, last) = (self.next_index, core.log.last_index());
         let State::Replicate(replicate) = &mut self.state else { return None };
@@ -260,14 +263,15 @@ impl Progress {
         } else if core.log.cached_from() <= next {
             core.log.cache.take(next, last, bytes_max, &mut batches)
         } else {
-            // An entry that cannot be read comes from the next leader, or a snapshot covers it.
+            // Do not load an unreadable entry: the next leader will send it, or a snapshot will
+            // cover it.
             if replicate.load.is_none() && core.log.faulty().within(next, next).is_empty() {
                 replicate.load = Some(core.load(next, last));
             }
             return None;
         };
         if bytes > room && !replicate.window.is_empty() {
-            return None; // A single entry above the room travels when nothing else does.
+            return None; // An oversized entry is sent only when the window is empty.
         }
         let sent = batches.last().expect("at least one entry is always taken").last();
         if replicate.window.is_empty() {
@@ -278,7 +282,8 @@ impl Progress {
         Some(batches)
     }
 
-    /// Reports no commit beyond the acknowledged entries: the peer may hold others there.
+    /// Sends a heartbeat. Its commit index is capped at `match_index`, because the peer's later
+    /// entries may differ from the leader's.
     pub(super) fn send_heartbeat(&self, core: &mut Core, commit: LogIndex) {
         let (term, round) = (core.term(), core.round());
         let sent_at = if core.config.lease.is_some() { core.now() } else { Micros(0) };
@@ -299,15 +304,15 @@ impl Progress {
     }
 }
 
-/// The last index at which a peer whose log ends, or at least continues, with `hint` may still
-/// agree. Below the start of the log when only a snapshot can help.
+/// The last index at which the peer's log may still agree with the leader's, given its rejection
+/// `hint`. The result is below the log's start if the peer needs a snapshot.
 fn agreement_upto(core: &Core, hint: LogId) -> LogIndex {
     let before_start = LogIndex(core.log.start().index.0.saturating_sub(1));
     core.log.terms.last_at_most(hint).map_or(before_start.min(hint.index), |id| id.index)
 }
 
-/// How many bytes may follow those on their way: within the window and the peer's own room.
-/// A peer without any room gets nothing; one with some always gets one message.
+/// How many more bytes may be sent, within both the window and the peer's credit. A peer without
+/// credit gets nothing; a peer with any credit always gets one message.
 fn room(config: &Config, window: &Window, credit_bytes: u32) -> u64 {
     let limit = config.window_bytes_max.min(u64::from(credit_bytes));
     if window.count() >= config.window_count_max as usize {
@@ -316,7 +321,7 @@ fn room(config: &Config, window: &Window, credit_bytes: u32) -> u64 {
     limit.saturating_sub(window.bytes())
 }
 
-/// A lease counts from the sending of a heartbeat. A deliberate bug counts it from the answer.
+/// A lease starts when the heartbeat is sent. A deliberate bug starts it when the reply arrives.
 fn lease_start(core: &Core, sent_at: Micros) -> Micros {
     if core.bugs().lease_from_receipt() { core.now() } else { sent_at }
 }

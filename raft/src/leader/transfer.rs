@@ -1,21 +1,21 @@
-//! Handing leadership over (thesis, section 3.10): no new proposals, until everything is committed
-//! and the target holds it; then the target stands for election at once. So the outcome of every
-//! proposal made here is known. If no other node leads within an election timeout, this one keeps
-//! leading.
+//! Leadership transfer (thesis, section 3.10). The leader rejects new proposals until all entries
+//! are committed and the target has them, then tells the target to campaign immediately. The
+//! outcome of every accepted proposal is therefore known. If no other node takes over within an
+//! election timeout, the leader resumes.
 //!
-//! A leader hands over by itself when its disk hangs, when it cannot read all of its log, and when
-//! it is no voter any more.
+//! A leader starts a transfer automatically if its disk stalls, if its log has unreadable entries,
+//! or if it is no longer a voter.
 
 use crate::core::Core;
 use crate::leader::progress::Progress;
 use crate::leader::{Leader, reason_to_go};
 use crate::{Event, Message, NodeId, TransferError};
 
-/// See the module.
+/// A leadership transfer in progress.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Transfer {
     pub(crate) target: NodeId,
-    /// The tick at which it has failed.
+    /// The tick at which the transfer times out.
     deadline: u64,
     has_asked: bool,
 }
@@ -49,7 +49,7 @@ impl Leader {
         self.transfer.map(|transfer| transfer.target)
     }
 
-    /// Whether a peer is a voter that is heard and counts.
+    /// Whether a peer is a voter that is connected, responsive and not recovering.
     fn can_take_over(&self, core: &Core, id: NodeId) -> bool {
         let is_heard =
             self.peer(id).is_some_and(|peer| !peer.is_in_doubt() && core.is_recent(peer.heard));
@@ -57,8 +57,7 @@ impl Leader {
         is_voter && is_heard && core.link_to(id).is_some()
     }
 
-    /// The peer that holds most of the log among those that can take over; `chosen`, if others hold
-    /// as much.
+    /// The eligible transfer target with the highest match index. Ties go to `chosen`.
     fn furthest(&self, core: &Core, chosen: Option<NodeId>) -> Option<NodeId> {
         let able = self.progress.iter().filter(|progress| self.can_take_over(core, progress.id));
         let furthest =
@@ -66,11 +65,12 @@ impl Leader {
         furthest.map(|progress| progress.id)
     }
 
-    /// Tells the target to stand as soon as it holds everything.
+    /// Sends `TimeoutNow` to the target once it has the whole log.
     pub(super) fn maybe_hand_over(&mut self, core: &mut Core) {
         let Some(Transfer { target, has_asked: false, .. }) = self.transfer else { return };
         let last = core.log.last_index();
-        // Without its own copies a quorum may be out of reach: then the next leader commits.
+        // A leader with faulty entries may be unable to reach a quorum, so it leaves the commit to
+        // its successor.
         let is_committed = core.commit_index() == last || !core.log.faulty().is_empty();
         let holds_all = |progress: &Progress| progress.id == target && progress.match_index == last;
         if is_committed && self.progress.iter().any(holds_all) {
@@ -80,9 +80,9 @@ impl Leader {
         }
     }
 
-    /// Ends a transfer that takes too long, and begins one where this node should not lead. The
-    /// target of that one may change: a new leader begins it before it has heard how far the others
-    /// are.
+    /// Aborts a transfer that has timed out, and starts one if this node should not lead. The
+    /// target of an automatic transfer may change, because a new leader starts the transfer before
+    /// it knows its peers' progress.
     pub(super) fn drive_transfer(&mut self, core: &mut Core) {
         let should_go = reason_to_go(core).is_some();
         match self.transfer {
@@ -98,7 +98,7 @@ impl Leader {
                 self.transfer = Some(Transfer { target, ..transfer });
             }
             None if should_go => {
-                // Without a successor this node steps down.
+                // If there is no eligible target, the leader steps down instead.
                 self.transfer(core, None).ok();
             }
             Some(_) | None => {}

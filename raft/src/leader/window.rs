@@ -1,6 +1,6 @@
-//! The window of entries sent to one peer and not yet acknowledged.
+//! The window of appends sent to one peer and not yet acknowledged.
 //!
-//! Its size in bytes is summed when asked for, so it cannot drift from the list.
+//! Its size in bytes is summed on demand, so it cannot drift from the list.
 
 use std::collections::VecDeque;
 
@@ -12,10 +12,10 @@ struct Sent {
     bytes: u64,
 }
 
-/// See the module.
+/// The appends in flight to one peer.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(super) struct Window {
-    /// By rising index.
+    /// Sorted by index.
     sent: VecDeque<Sent>,
 }
 
@@ -25,7 +25,7 @@ impl Window {
         self.sent.push_back(Sent { last, bytes });
     }
 
-    /// Removes the entries up to `match_index`; returns whether there were any.
+    /// Removes the appends that end at or before `match_index`. Returns whether there were any.
     pub(super) fn acknowledge(&mut self, match_index: LogIndex) -> bool {
         let before = self.sent.len();
         while self.sent.front().is_some_and(|oldest| oldest.last <= match_index) {

@@ -1,32 +1,32 @@
-//! For a search through all behaviours: timers that fire on demand, and nodes without a past.
+//! Hooks for the model checker: timers that fire on demand, and state normalization.
 //!
-//! Nodes *at rest* have equal clocks, generators and counters, so that nodes which will behave
-//! alike are equal. Where rest changes more than that, a lost message, a repeated one or a slow
-//! clock could have done the same: a search over nodes at rest sees more than can happen, never
-//! less.
+//! Normalized nodes have equal clocks, random generators and counters, so nodes that will behave
+//! alike compare equal. Any other change that normalization makes could also result from a lost
+//! message, a duplicate or a slow clock. The search therefore covers a superset of the real
+//! behaviours.
 //!
-//! Only with the feature `explore`. A field that counts ticks or events must be set by the `rest`
-//! of its struct, or the search will not end.
+//! Requires the `explore` feature. Every field that counts ticks or events must be reset by the
+//! `rest` method of its struct, or the search will not terminate.
 
 use crate::raft::{Raft, Role};
 use crate::{Batch, Micros};
 
-/// The tick of every node at rest, late enough for anything to lie an election timeout back.
+/// The tick of every normalized node, large enough to subtract an election timeout from.
 const NOW: u64 = 1 << 32;
 
-/// Something that has taken so long that a node acts.
+/// A timeout that the model checker can trigger.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Timer {
-    /// The silence of the leader, at a node that is none.
+    /// The election timeout of a node that is not the leader.
     Election,
-    /// A heartbeat interval, and the silence of peers that owe a leader an answer.
+    /// The leader's heartbeat interval, and its timeout for unacknowledged appends.
     Heartbeat,
-    /// The silence of all peers, at a leader.
+    /// The leader's quorum check, with all peers silent.
     Quorum,
 }
 
 impl Raft {
-    /// Lets a timer fire. Requires: the node is at rest.
+    /// Fires a timer. Requires: the node is normalized.
     pub fn fire(&mut self, timer: Timer) {
         match timer {
             Timer::Election => self.core.rest(NOW, NOW),
@@ -43,10 +43,9 @@ impl Raft {
         self.tick(Micros(0));
     }
 
-    /// Brings the node to rest.
+    /// Normalizes the node's clocks and counters.
     ///
-    /// Requires: everything that [`Raft::ready`] had to say was taken; no read, load or snapshot is
-    /// open.
+    /// Requires: [`Raft::ready`] has no more output, and no read, load or snapshot is pending.
     pub fn rest(&mut self) {
         self.core.rest(NOW, u64::MAX);
         match &mut self.role {
@@ -56,8 +55,8 @@ impl Raft {
         }
     }
 
-    /// Puts the entries of a recovered log into memory, where those of a node that never stopped
-    /// are. Requires: `batches` are the whole log.
+    /// Fills the cache of a recovered node, so that it equals a node that never stopped. Requires:
+    /// `batches` are the whole log.
     pub fn remember(&mut self, batches: impl Iterator<Item = Batch>) {
         batches.for_each(|batch| self.core.log.remember(batch));
     }

@@ -1,4 +1,4 @@
-//! Questions to a node. None of them changes it.
+//! Read-only queries on a node.
 
 use crate::leader::Leader;
 use crate::raft::{Raft, Role};
@@ -12,12 +12,12 @@ impl Raft {
         if let Role::Leader(leader) = &self.role { Some(leader) } else { None }
     }
 
-    /// This node.
+    /// The ID of this node.
     pub fn id(&self) -> NodeId {
         self.core.config.id
     }
 
-    /// Its configuration.
+    /// The configuration of this node.
     pub fn config(&self) -> &Config {
         &self.core.config
     }
@@ -46,8 +46,8 @@ impl Raft {
         }
     }
 
-    /// Whether a leader is alive, as far as this node can tell: it leads, or has heard one within
-    /// an election timeout. Then it takes no part in elections.
+    /// Whether this node is the leader or has heard from one within the election timeout. If so, it
+    /// rejects vote requests.
     pub fn hears_a_leader(&self) -> bool {
         let hears = match &self.role {
             Role::Leader(_) => true,
@@ -62,26 +62,26 @@ impl Raft {
         self.as_leader().is_some_and(|leader| leader.is_ready(&self.core))
     }
 
-    /// Whether this node may answer reads alone: a commit quorum has answered a heartbeat that was
-    /// sent within the length of a lease.
+    /// Whether this node holds a leader lease: a commit quorum has acknowledged a heartbeat that
+    /// was sent less than one lease duration ago.
     pub fn has_lease(&self) -> bool {
         self.as_leader().is_some_and(|leader| leader.has_lease(&self.core))
     }
 
-    /// The node to which this one is handing leadership.
+    /// The target of the leadership transfer in progress, if any.
     pub fn transfer_target(&self) -> Option<NodeId> {
         self.as_leader()?.transfer_target()
     }
 
-    /// How many bytes of entries the commit quorum with the most room has room for; see
-    /// [`Raft::set_credit`]. None unless this node leads.
+    /// The most bytes of entries that every member of some commit quorum has space for; see
+    /// [`Raft::set_credit`]. `None` unless this node is the leader.
     pub fn quorum_credit_bytes(&self) -> Option<u32> {
         Some(self.as_leader()?.quorum_credit_bytes(&self.core))
     }
 
     // Members.
 
-    /// Every other member, by rising id.
+    /// The status of every other member, sorted by ID.
     pub fn peers(&self) -> impl Iterator<Item = PeerStatus> + '_ {
         let members = self.core.log.membership().members().into_iter();
         members.filter(|&id| id != self.id()).map(|id| {
@@ -95,24 +95,25 @@ impl Raft {
         self.core.log.membership()
     }
 
-    /// The entry that it is from; not committed yet if above the commit index.
+    /// The index of the current membership's entry. It may be above the commit index.
     pub fn membership_index(&self) -> LogIndex {
         self.core.log.memberships.newest().0
     }
 
-    /// The membership after the entry at `index`, for a snapshot of it. `None` before the newest
-    /// snapshot of an earlier start.
+    /// The membership in force after the entry at `index`, for a snapshot at that index. `None` if
+    /// `index` is before the oldest membership that the node knows.
     pub fn membership_at(&self, index: LogIndex) -> Option<&Membership> {
         self.core.log.memberships.at(index)
     }
 
-    /// Set if this node doubts its promises. It may begin to at any time; then the caller stores
-    /// the doubt before the next [`Ready::write`](crate::Ready::write).
+    /// Set while this node is recovering from possible loss of votes or acknowledgements. Recovery
+    /// can start at any time; the caller must then persist the ID before the next
+    /// [`Ready::write`](crate::Ready::write).
     pub fn doubt(&self) -> Option<DoubtId> {
         self.core.doubt()
     }
 
-    /// Whether this node holds the entry that ends its doubt.
+    /// Whether this node durably holds the committed barrier that ends its recovery.
     pub fn can_end_doubt(&self) -> bool {
         self.core.holds_barrier()
             || (self.core.bugs().doubt_ends_at_once()
@@ -137,7 +138,7 @@ impl Raft {
         self.core.log.last_index()
     }
 
-    /// The last entry that is durable here. Neither below nor above the commit index in general.
+    /// The last entry that is durable on this node. It may be above or below the commit index.
     pub fn durable_index(&self) -> LogIndex {
         self.core.log.durable().index
     }
@@ -147,8 +148,8 @@ impl Raft {
         self.core.log.start()
     }
 
-    /// The log may be purged up to here and no further: everything below is applied and durable,
-    /// and no peer that receives a snapshot would find a gap behind it.
+    /// The highest index up to which the log may be purged. All entries up to it are applied and
+    /// durable, and a peer that is receiving a snapshot can continue from the log without a gap.
     pub fn purge_floor(&self) -> LogIndex {
         let own = self.core.applied_index().min(self.durable_index());
         let offer = self.as_leader().and_then(Leader::oldest_offer);
@@ -160,26 +161,26 @@ impl Raft {
         self.core.lacks_members
     }
 
-    /// Entries that this node's log holds and cannot read: runs of one term, by first and last
-    /// index. Get them from any peer whose log has the same entries, and give them to
-    /// [`Raft::repair`]. Until that is durable this node acknowledges and applies nothing from the
-    /// first of them on, and does not stand for election as long as another one can lead.
+    /// The entries that are present but unreadable, as (term, first index, last index) runs. Fetch
+    /// them from any peer that has the same entries and pass them to [`Raft::repair`]. Until the
+    /// repair is durable, this node acknowledges and applies nothing from the first of them on, and
+    /// campaigns only as a last resort.
     pub fn faulty(&self) -> Vec<(Term, LogIndex, LogIndex)> {
         self.core.log.unrepaired()
     }
 
-    /// The size of the entries in memory, in bytes, with their bookkeeping.
+    /// The size of the entry cache in bytes, including bookkeeping overhead.
     pub fn cached_bytes(&self) -> u64 {
         self.core.log.cache.bytes()
     }
 
-    /// Whether this node itself has to apply the entries of a [`Load`](crate::Load). Any other load
-    /// is for a peer, which gets a snapshot if they cannot be read.
+    /// Whether a [`Load`](crate::Load) reads entries for the local state machine. Any other load is
+    /// for a peer, which gets a snapshot if the entries are unreadable.
     pub fn replays(&self, load: LoadId) -> bool {
         self.core.replays(load)
     }
 
-    /// The first entry of a [`Load`](crate::Load) that a peer still waits for, if one does.
+    /// The first entry of a [`Load`](crate::Load) that a peer is still waiting for, if any.
     pub fn awaited(&self, load: LoadId) -> Option<LogIndex> {
         self.as_leader()?.awaited(load)
     }

@@ -1,5 +1,5 @@
-//! What must hold whatever happens, checked from the outside: on messages, writes and disk images,
-//! not on what a node believes of itself.
+//! Checks the safety invariants from outside the nodes: on messages, writes and disk images, not on
+//! a node's internal state.
 
 use std::collections::BTreeMap;
 
@@ -11,19 +11,19 @@ use raft::{
 
 use super::disk::{Disk, Entry};
 
-/// The history of the whole cluster, as far as the invariants need it.
+/// The part of the cluster's history that the invariants need.
 #[derive(Default)]
 pub(crate) struct Checker {
-    /// What each entry ever written was, and which one came before it.
+    /// The kind, payload and predecessor of every entry ever written.
     identity: BTreeMap<LogId, (Kind, Bytes, LogId)>,
     /// Every committed entry, from index 1 on.
     pub(crate) committed: Vec<LogId>,
-    /// The term of the leader that committed it.
+    /// For each committed entry, the term of the leader that committed it.
     committed_in: Vec<Term>,
     /// The state after each applied entry, from index 0 on.
     states: Vec<u64>,
-    /// Whether a test has put words into a node's mouth: then nobody need hold what was committed
-    /// on the strength of them.
+    /// Whether a test has injected forged messages. Entries committed on forged acknowledgements
+    /// need not be stored on a quorum.
     pub(crate) hears_fakes: bool,
     leaders: BTreeMap<Term, NodeId>,
     votes: BTreeMap<(NodeId, Term), NodeId>,
@@ -43,8 +43,8 @@ impl Checker {
         self.committed.get(at).copied()
     }
 
-    /// Log matching over everything ever written, and no truncation of what is committed.
-    /// `disk` is as it was before the write.
+    /// Checks a write for Log Matching against everything ever written, and that it truncates no
+    /// committed entry. `disk` is the state before the write.
     pub(crate) fn wrote(&mut self, node: NodeId, disk: &Disk, write: &Write) {
         let was = disk.volatile.hard_state;
         if let Some(now) = write.hard_state {
@@ -79,12 +79,13 @@ impl Checker {
         }
     }
 
-    /// An entry that was there before the test began.
+    /// Registers an entry that was on disk before the test began.
     pub(crate) fn found(&mut self, id: LogId, entry: &Entry, prev: LogId) {
         self.identity.insert(id, (entry.kind, entry.payload.clone(), prev));
     }
 
-    /// What a node says must rest on its disk, and on no other vote and no other leader.
+    /// Checks that a message is backed by the sender's disk and implies no second vote or second
+    /// leader in its term.
     pub(crate) fn said(&mut self, from: NodeId, to: NodeId, message: &Message, disk: &Disk) {
         assert_promise(from, to, message, disk);
         let term = message.term();
@@ -113,8 +114,9 @@ impl Checker {
         assert_eq!(first, candidate, "node {voter} votes twice in term {term}");
     }
 
-    /// At most one leader per term; it holds everything that was committed in earlier ones. It may
-    /// learn of its votes late, when the leader of a later term has committed more.
+    /// Checks that a term has at most one leader, and that this leader has every entry committed in
+    /// earlier terms. A node may learn that it won late, after the leader of a later term has
+    /// committed more.
     pub(crate) fn leads(&mut self, node: NodeId, term: Term, disk: &Disk) {
         if let Some(&leader) = self.leaders.get(&term) {
             assert_eq!(leader, node, "two leaders in term {term}");
@@ -129,15 +131,15 @@ impl Checker {
         }
     }
 
-    /// A node has lost what it had promised: it may vote again in a term that it has forgotten. That
-    /// this elects nobody is for the check on leaders.
+    /// Forgets the votes of a node that lost data, because it may vote again in a forgotten term.
+    /// The one-leader-per-term check still catches any harm.
     pub(crate) fn forgets(&mut self, node: NodeId) {
         self.votes.retain(|(voter, _), _| *voter != node);
     }
 
-    /// Everything a node takes for committed is kept by a quorum whatever crashes, and is the same
-    /// everywhere. A change may have been proposed since it was committed, so `members` are the
-    /// memberships of then and now.
+    /// Checks that the entries a node considers committed survive any crash on a quorum, and are
+    /// equal on all nodes. A membership change may have been proposed since the commit, so
+    /// `members` has the memberships from then and now.
     pub(crate) fn committed(
         &mut self,
         node: NodeId,
@@ -146,7 +148,8 @@ impl Checker {
         disks: &[&Disk],
     ) {
         let own = disks[usize::try_from(node.0 - 1).unwrap()];
-        // Seen first at the leader, whose commit index stands at an entry of its own term.
+        // A commit is first observed on the leader, whose commit index points to an entry of its
+        // own term.
         let by = own.volatile.id(upto).map(|id| id.term);
         while self.commit_index() < upto {
             let index = self.commit_index().next();
@@ -162,7 +165,8 @@ impl Checker {
         }
     }
 
-    /// State machine safety: the same entry at each index everywhere. Returns the new state.
+    /// Checks State Machine Safety: every node applies the same entry at each index. Returns the
+    /// new state.
     pub(crate) fn applied(&mut self, node: NodeId, batch: &Batch, mut state: u64) -> u64 {
         for (index, payload) in batch.entries() {
             let id = LogId { term: batch.term(), index };
@@ -179,7 +183,8 @@ impl Checker {
         state
     }
 
-    /// A leader moves its commit index only over an entry of its own term (paper, 5.4.2).
+    /// Checks that a leader advances its commit index only to an entry of its own term (paper,
+    /// section 5.4.2).
     pub(crate) fn leader_committed(&self, term: Term, upto: LogIndex) {
         assert_eq!(self.committed_id(upto).map(|id| id.term), Some(term));
     }
@@ -191,7 +196,8 @@ impl Checker {
     }
 }
 
-/// Whether those of whom `holds` is true are enough to commit; by definition.
+/// Whether the nodes for which `holds` is true form a commit quorum. Independent of the core's
+/// implementation.
 pub(crate) fn commits(members: &Membership, holds: impl Fn(NodeId) -> bool) -> bool {
     let is_enough = |half: &Voters| {
         let count = half.ids.iter().filter(|&&id| holds(id)).count();
@@ -200,7 +206,7 @@ pub(crate) fn commits(members: &Membership, holds: impl Fn(NodeId) -> bool) -> b
     is_enough(&members.voters) && members.outgoing.as_ref().is_none_or(is_enough)
 }
 
-/// What a node says must rest on what its disk holds for certain.
+/// Asserts that everything a message promises is durable on the sender's disk.
 pub(crate) fn assert_promise(from: NodeId, to: NodeId, message: &Message, disk: &Disk) {
     assert_ne!(from, to);
     let term = message.term();

@@ -1,11 +1,11 @@
-//! A disk that keeps the contract of the write stream and nothing more.
+//! A simulated disk that guarantees the write-stream contract and nothing more.
 //!
 //! Fault model: a crash leaves the state after some write at or above the last acknowledged one,
-//! plus any prefix of the steps (hard state, reset, truncation, entries) of the write after it.
-//! A snapshot is durable when it is stored, on its own, in no order with the writes.
+//! plus any prefix of the next write's steps (hard state, reset, truncation, entries). A snapshot
+//! is durable as soon as it is stored, independently of the writes.
 //!
-//! Two more faults, which a test asks for: entries that are there and cannot be read, and the loss of
-//! a tail that had been durable, with the term and the vote.
+//! Tests can inject two more faults: unreadable entries, and the loss of a durable log tail
+//! together with the term and vote.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -23,7 +23,7 @@ pub(crate) struct Entry {
     pub(crate) payload: Bytes,
 }
 
-/// What the log holds at one moment.
+/// The contents of the log at one moment.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct Image {
     pub(crate) hard_state: HardState,
@@ -73,7 +73,7 @@ impl Image {
         self.damaged.split_off(&from);
     }
 
-    /// Carries out at most `steps` steps of `write`; returns how many there were.
+    /// Applies at most `steps` steps of `write` and returns how many it applied.
     fn apply(&mut self, write: &Write, steps: usize) -> usize {
         let mut left = steps;
         let mut step = || {
@@ -118,27 +118,27 @@ impl Image {
     }
 }
 
-/// A state machine's state at an index, with what a member must know of it.
+/// The state machine's state at an index, with its snapshot metadata.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct Snapshot {
     pub(crate) meta: SnapshotMeta,
     pub(crate) state: u64,
 }
 
-/// See the module.
+/// One node's simulated disk.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Disk {
     pub(crate) snapshot: Snapshot,
-    /// What every crash leaves at least.
+    /// The state that survives every crash.
     pub(crate) durable: Image,
-    /// What is there as long as nothing crashes.
+    /// The state including unacknowledged writes.
     pub(crate) volatile: Image,
     pub(crate) unacknowledged: VecDeque<Write>,
-    /// Entries up to here may be gone.
+    /// Entries up to this one may have been purged.
     pub(crate) purged: LogId,
-    /// What this node doubts.
+    /// The persisted recovery ID, if the node is recovering.
     pub(crate) doubt: Option<DoubtId>,
-    /// What it had before its last loss.
+    /// The durable state before the last injected data loss.
     lost: Image,
     newest: WriteNumber,
 }
@@ -158,8 +158,8 @@ impl Disk {
         }
     }
 
-    /// Entries up to `last` become unreadable, from `first` on, as far as they are in the log and no
-    /// snapshot covers them. Requires: the node is down.
+    /// Makes the entries `first..=last` unreadable, if they are in the log and not covered by a
+    /// snapshot. Requires: the node is down.
     pub(crate) fn damage(&mut self, first: LogIndex, last: LogIndex) {
         let first = first.max(self.snapshot.meta.last.index.next());
         let last = last.min(self.durable.last_index());
@@ -167,8 +167,8 @@ impl Disk {
         self.volatile = self.durable.clone();
     }
 
-    /// Loses the entries from `from` on, the term and the vote, and knows it. Requires: the node is
-    /// down.
+    /// Drops the entries from `from` on, the term and the vote, and marks the node as recovering.
+    /// Requires: the node is down.
     pub(crate) fn lose_from(&mut self, from: LogIndex, doubt: DoubtId) {
         let from = from.max(self.snapshot.meta.last.index.next());
         self.lost = self.durable.clone();
@@ -191,7 +191,7 @@ impl Disk {
         self.unacknowledged.push_back(write);
     }
 
-    /// Numbers the unacknowledged writes from 1 on, as if there had never been others.
+    /// Renumbers the unacknowledged writes from 1, as if there had been no earlier writes.
     pub(crate) fn renumber(&mut self) {
         for (write, number) in self.unacknowledged.iter_mut().zip(1..) {
             write.number = WriteNumber(number);
@@ -211,7 +211,7 @@ impl Disk {
         upto
     }
 
-    /// A durable snapshot of this node's own state, or one that was received.
+    /// Durably stores a local or received snapshot, if it is newer than the current one.
     pub(crate) fn store_snapshot(&mut self, snapshot: Snapshot) {
         if snapshot.meta.last.index > self.snapshot.meta.last.index {
             self.snapshot = snapshot;
@@ -227,7 +227,8 @@ impl Disk {
         }
     }
 
-    /// Keeps the first `writes` unacknowledged writes and `steps` steps of the one after them.
+    /// Simulates a crash that keeps the first `writes` unacknowledged writes and `steps` steps of
+    /// the next one.
     pub(crate) fn crash(&mut self, writes: usize, steps: usize) {
         let kept: Vec<Write> = self.unacknowledged.drain(..).collect();
         for write in kept.iter().take(writes) {
@@ -244,7 +245,7 @@ impl Disk {
         self.volatile = self.durable.clone();
     }
 
-    /// What recovery finds after [`Disk::crash`].
+    /// The state that recovery finds after [`Disk::crash`].
     pub(crate) fn stored(&self) -> Stored {
         let image = &self.durable;
         let mut terms: Vec<(Term, LogIndex)> = Vec::new();
@@ -266,7 +267,7 @@ impl Disk {
         }
     }
 
-    /// The readable entries of memberships that follow the snapshot.
+    /// The readable membership entries after the snapshot.
     fn memberships(&self) -> Vec<(LogIndex, Membership)> {
         let first = self.snapshot.meta.last.index.next().0;
         let indices = (first..=self.durable.last_index().0).map(LogIndex);
@@ -279,7 +280,7 @@ impl Disk {
         changes.collect()
     }
 
-    /// The membership that snapshot and log give.
+    /// The newest membership in the log, or else the snapshot's.
     pub(crate) fn membership(&self) -> Membership {
         let indices = (self.snapshot.meta.last.index.0 + 1..=self.volatile.last_index().0).rev();
         let entries = indices.filter_map(|index| self.volatile.entry(LogIndex(index)));
@@ -288,15 +289,15 @@ impl Disk {
         decoded.unwrap_or_else(|| self.snapshot.meta.membership.clone())
     }
 
-    /// Whether the entry, or a snapshot of what it led to, survives every crash; or did, until a test
-    /// took it away.
+    /// Whether the entry, or a snapshot that covers it, survives every crash, or did until the test
+    /// injected data loss.
     pub(crate) fn keeps(&self, id: LogId) -> bool {
         id.index <= self.snapshot.meta.last.index
             || self.durable.contains(id)
             || self.lost.contains(id)
     }
 
-    /// Reads entries back; `None` if the first is gone, or damaged.
+    /// Reads entries back; `None` if the first one is purged or corrupt.
     pub(crate) fn read(
         &self,
         first: LogIndex,

@@ -1,5 +1,5 @@
-//! Nodes over a disk that can lose its tail and a network that can do anything, with every
-//! invariant checked at every step. Tests that tell a story and tests that roll dice share it.
+//! The test harness shared by scripted and randomized tests: nodes on a simulated disk and network,
+//! with every invariant checked at every step.
 #![allow(dead_code, reason = "each test binary uses a part of it")]
 #![allow(clippy::unwrap_used, reason = "only tests use it, though not from functions marked so")]
 
@@ -14,7 +14,7 @@ pub(crate) mod world;
 
 use raft::{LogId, LogIndex, Term};
 
-/// The identity of an entry, in short.
+/// Shorthand for a [`LogId`].
 pub(crate) fn id(term: u64, index: u64) -> LogId {
     LogId { term: Term(term), index: LogIndex(index) }
 }

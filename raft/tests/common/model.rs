@@ -1,8 +1,8 @@
-//! Random inputs: one seed is one cluster, one set of limits, one mix of faults, one schedule.
+//! Randomized tests. A seed determines the cluster, its limits, the mix of faults and the schedule.
 //!
-//! Each seed turns whole kinds of faults on or off and draws how often the others come, so that
-//! rare combinations are met in some seeds rather than drowned in all. After the faults comes a
-//! calm phase in which the cluster must elect a leader, commit, and bring everybody up to date.
+//! Each seed disables some kinds of faults and draws the frequency of the others (swarm testing),
+//! so that rare combinations dominate some seeds. A fault-free phase follows, in which the cluster
+//! must elect a leader, commit, and bring every member up to date.
 
 use std::ops::AddAssign;
 
@@ -12,7 +12,7 @@ use super::random::Random;
 use super::stranger;
 use super::world::World;
 
-/// What has happened, by which a run proves that it was worth something.
+/// Coverage counters, which show that a run exercised the interesting cases.
 #[derive(Clone, Copy, Default, Debug)]
 pub(crate) struct Counts {
     pub(crate) committed: u64,
@@ -85,31 +85,31 @@ enum Action {
     Fill,
 }
 
-/// How often each action comes; what is not listed never does.
+/// The weight of each action. Unlisted actions never happen.
 type Mix = Vec<(Action, u64)>;
 
-/// Longer inputs add time and nothing else.
+/// The limit on fuzzer input. Longer inputs add run time but no coverage.
 const BYTES_MAX: usize = 4_000;
 
 struct Model {
     random: Random,
     world: World,
     mix: Mix,
-    /// In percent: how often a message overtakes others.
+    /// The percentage of deliveries that reorder messages.
     reorder: u64,
-    /// In percent: how often a node is asked for its output after an input.
+    /// The percentage of inputs after which the node's output is collected immediately.
     eager: u64,
-    /// Nodes on the other side of a partition.
+    /// For each node, which side of the partition it is on.
     apart: Vec<bool>,
     hangs: Vec<bool>,
-    /// Whether crashes may leave entries that cannot be read, and lose what was durable.
+    /// Whether crashes may corrupt entries. `loses` also lets them drop durable data.
     damages: bool,
     loses: bool,
     counts: Counts,
 }
 
-/// Lets bytes choose: what the nodes are like and what happens to them; or, if the first one is odd, what the peers of a single
-/// node say, see [`stranger`].
+/// The fuzz target. The bytes choose the cluster and its faults or, if the first byte is odd,
+/// arbitrary messages to a single node; see [`stranger`].
 pub(crate) fn raft_step(bytes: &[u8]) {
     let Some((first, rest)) = bytes.split_first() else { return };
     let random = Random::of_bytes(&rest[..rest.len().min(BYTES_MAX)]);
@@ -124,7 +124,7 @@ pub(crate) fn raft_step(bytes: &[u8]) {
     model.finish();
 }
 
-/// Runs one seed and returns a hash of everything the nodes said, and what happened.
+/// Runs one seed. Returns a hash of all node output, and the coverage counters.
 pub(crate) fn run(seed: u64, configure: impl Fn(&mut Config)) -> (u64, Counts) {
     let mut model = Model::new(Random::new(seed), seed, configure);
     let steps = 400 + model.random.below(1_600);
@@ -335,7 +335,7 @@ impl Model {
         }
     }
 
-    /// For a while, messages arrive and disks answer as they should.
+    /// Delivers messages and completes writes normally for a while.
     fn flow(&mut self) {
         for _ in 0..self.random.below(40) {
             for id in self.world.ids() {
@@ -349,8 +349,8 @@ impl Model {
         }
     }
 
-    /// The leader's process stands still while the others go on. They may have another leader, and
-    /// commit under it, when it wakes up and knows nothing of that.
+    /// Pauses the leader while the other nodes continue. They may elect a new leader and commit
+    /// entries before the old one resumes.
     fn pause_leader(&mut self) {
         let Some(paused) = self.world.leader() else { return };
         for _ in 0..self.random.below(60) {
@@ -396,7 +396,8 @@ impl Model {
         }
     }
 
-    /// Some of the newest entries cannot be read any more, if another node can read them.
+    /// May corrupt some of the node's newest entries, provided that another node has readable
+    /// copies.
     fn maybe_damage(&mut self, id: u64) {
         let is_in_doubt = self.world.nodes.iter().any(|node| node.disk.doubt.is_some());
         if !self.damages || is_in_doubt || self.random.chance(25) {
@@ -418,7 +419,7 @@ impl Model {
         }
     }
 
-    /// What was durable is gone, with promises; one node at a time.
+    /// May drop the node's durable log tail and vote. At most one node has lost data at a time.
     fn maybe_lose(&mut self, id: u64) {
         let is_free =
             |disk: &super::disk::Disk| disk.doubt.is_none() && disk.durable.damaged.is_empty();
@@ -480,7 +481,7 @@ impl Model {
         (self.pick_node(), self.pick_node())
     }
 
-    /// Mostly the leader, or one of those who take themselves for it.
+    /// Usually picks a node that believes it is the leader, and otherwise `id`.
     fn leader_or(&mut self, id: u64) -> u64 {
         if self.random.chance(20) || self.world.node(id).role() == RoleKind::Leader {
             return id;
@@ -488,7 +489,8 @@ impl Model {
         self.world.leader().unwrap_or(id)
     }
 
-    /// Of several leaders the one of the oldest term: it has been replaced and does not know.
+    /// Usually picks the leader with the oldest term, which may have been replaced without knowing
+    /// it, and otherwise `id`.
     fn reader_or(&mut self, id: u64) -> u64 {
         let leaders = self.world.nodes.iter().filter(|node| node.role() == RoleKind::Leader);
         let oldest = leaders.min_by_key(|node| node.raft.as_ref().map(Raft::term));
@@ -505,8 +507,8 @@ impl Model {
         Some(if overtakes { self.random.index(count) } else { 0 })
     }
 
-    /// What is on the wire is lost one last time, with the connections or, unlike on a stream,
-    /// without them; then there are no more faults.
+    /// Drops the messages in flight one last time, with or without breaking their connections, and
+    /// stops injecting faults.
     fn end_faults(&mut self) {
         self.world.is_prompt = true;
         self.world.is_full = false;
@@ -525,7 +527,8 @@ impl Model {
         self.world.connect_all();
     }
 
-    /// A leader must come, an entry commit, and everybody have everything.
+    /// Checks liveness: the cluster must elect a leader, commit an entry, and bring every member up
+    /// to date.
     fn calm_down(&mut self) {
         self.end_faults();
         let timeout = u64::from(self.world.nodes[0].config.election_ticks);
@@ -543,13 +546,14 @@ impl Model {
             let ready = self.world.leader().filter(|&id| self.world.raft(id).is_leader_ready());
             if let Some(id) = ready.filter(|_| wanted.is_none()) {
                 wanted = self.world.propose(id);
-                self.world.read(id); // Refused only if as many as allowed wait already.
+                self.world.read(id); // Rejected only if the limit on pending reads is reached.
             }
         }
         panic!("the cluster does not recover:\n{}", self.world.describe());
     }
 
-    /// Whether every member has applied the whole log and is sure of itself, and every read is answered.
+    /// Whether every member has applied the whole log and finished recovering, and every read has
+    /// completed.
     fn is_level(&mut self) -> bool {
         let last = self.world.checker.commit_index();
         let leader = self.world.leader().and_then(|id| self.world.nodes[at(id)].raft.as_ref());
@@ -603,7 +607,7 @@ fn at(id: u64) -> usize {
     usize::try_from(id - 1).unwrap()
 }
 
-/// Small limits, so that every limit is met.
+/// Draws a configuration with small limits, so that runs reach every limit.
 fn draw_config(random: &mut Random) -> Config {
     let heartbeat_ticks = random.one_of(&[1, 2]);
     let append_bytes_max = random.one_of(&[1, 16, 64, 4096]);
@@ -626,8 +630,9 @@ fn draw_config(random: &mut Random) -> Config {
     Config { lease, ..config }
 }
 
-/// So many voters of the first `nodes`, and some of the others as learners; now and then with other
-/// quorums than majorities, unless elections must do without one of them.
+/// Draws `voters` voters from the first `nodes` nodes, and makes some of the others learners.
+/// Sometimes uses non-majority quorums, unless `spares_one` requires elections to succeed without
+/// one voter.
 fn draw_membership(random: &mut Random, nodes: u64, voters: u64, spares_one: bool) -> Membership {
     let mut ids: Vec<NodeId> = (1..=nodes).map(NodeId).collect();
     while ids.len() as u64 > voters {
@@ -644,7 +649,7 @@ fn draw_membership(random: &mut Random, nodes: u64, voters: u64, spares_one: boo
     Membership { voters, learners, ..Membership::default() }
 }
 
-/// With `same_clocks` no clock runs faster than another.
+/// Draws the action weights. With `same_clocks`, all nodes tick at the same rate.
 fn draw_mix(random: &mut Random, same_clocks: bool) -> Mix {
     let mut mix = vec![
         (Action::Deliver, 60 + random.below(120)),

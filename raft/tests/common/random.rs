@@ -1,8 +1,8 @@
-//! A source of choices, the same on every machine: a seed, or bytes that a fuzzer has thought of.
+//! A deterministic source of choices, driven by a seed or by fuzzer input.
 
 use std::collections::VecDeque;
 
-/// splitmix64, once there are no bytes left.
+/// Returns the input bytes first, then falls back to splitmix64.
 #[derive(Clone, Debug)]
 pub(crate) struct Random {
     state: u64,
@@ -15,7 +15,7 @@ impl Random {
         Random { state, bytes: VecDeque::new() }
     }
 
-    /// Choices of one byte each, while there are any.
+    /// Uses one byte of `bytes` per choice until they run out.
     pub(crate) fn of_bytes(bytes: &[u8]) -> Random {
         Random { bytes: bytes.iter().copied().collect(), ..Random::new(0) }
     }
@@ -40,7 +40,7 @@ impl Random {
         self.next() % count
     }
 
-    /// An index into something of `len` elements, which is not 0.
+    /// An index below `len`, which is not 0.
     pub(crate) fn index(&mut self, len: usize) -> usize {
         usize::try_from(self.below(len as u64)).unwrap()
     }

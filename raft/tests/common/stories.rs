@@ -1,5 +1,5 @@
-//! Stories that end badly with one deliberate bug each, and that chance seldom tells: run unharmed as
-//! scenarios, and with the bug to see that it is found.
+//! Scripted cases for deliberate bugs that random runs rarely trigger. Each runs without its bug as
+//! a regular test, and with the bug to show that the test catches it.
 
 use bytes::Bytes;
 use raft::{Batch, Config, Event, LogIndex, Message, NodeId, PeerState, RoleKind, Term};
@@ -8,7 +8,7 @@ use super::id;
 use super::talk::{hard_state, rejected, step};
 use super::world::World;
 
-/// Runs with a configuration that the caller may change.
+/// A scripted case. Its argument adjusts each node's configuration.
 pub(crate) type Story = fn(&dyn Fn(&mut Config));
 
 fn world(count: u64, configure: &dyn Fn(&mut Config), change: impl Fn(&mut Config)) -> World {
@@ -20,8 +20,8 @@ fn world(count: u64, configure: &dyn Fn(&mut Config), change: impl Fn(&mut Confi
     })
 }
 
-/// The new leader commits while the old one still has a lease by the clock. It must not use it: whoever
-/// votes in a transfer does not wait for leases to end.
+/// The new leader commits while the old leader's lease has not expired. The old leader must not use
+/// the lease, because voters in a transfer do not wait for leases to expire.
 pub(crate) fn lease_is_void_once_leadership_was_offered(configure: &dyn Fn(&mut Config)) {
     let mut world = world(3, configure, |config| config.lease = Some(config.lease_max()));
     world.elect(1);
@@ -46,8 +46,8 @@ pub(crate) fn lease_is_void_once_leadership_was_offered(configure: &dyn Fn(&mut 
     assert_eq!(world.node(1).open_reads(), 1);
 }
 
-/// Node 2 has elected node 1, loses that vote with the newest part of its log, and is asked by node 3 in
-/// the same term.
+/// Node 2 votes for node 1, loses that vote with the tail of its log, and gets a vote request from
+/// node 3 in the same term.
 pub(crate) fn member_in_doubt_votes_for_nobody(configure: &dyn Fn(&mut Config)) {
     let mut world = world(3, configure, |_| {});
     world.elect_among(1, &[1, 2]);
@@ -56,13 +56,13 @@ pub(crate) fn member_in_doubt_votes_for_nobody(configure: &dyn Fn(&mut Config)) 
     world.start(2);
     world.connect(2, 3);
     world.campaign(3);
-    // Somebody has granted it a pre-vote before all this.
+    // A delayed pre-vote, granted before the data loss.
     step(&mut world, 2, 3, Message::PreVoteReply { term: Term(1), granted: true }).unwrap();
     world.settle_among(&[2, 3]);
     assert_eq!(world.node(3).role(), RoleKind::Candidate);
 }
 
-/// Refusals of earlier questions come late. Followed, they would send the search back again and again.
+/// Rejections of earlier probes arrive late. Acting on them would keep moving the next index back.
 pub(crate) fn stale_refusal_does_not_move_the_search(configure: &dyn Fn(&mut Config)) {
     let mut world = world(3, configure, |_| {});
     world.restore(1, hard_state(1), &[1; 20]);
@@ -82,7 +82,8 @@ pub(crate) fn stale_refusal_does_not_move_the_search(configure: &dyn Fn(&mut Con
     assert_eq!(next(&mut world), 13);
 }
 
-/// A node that had much to apply when it started kept all that came meanwhile in memory.
+/// Regression: a node that started with a large apply backlog kept every newly received entry in
+/// memory.
 pub(crate) fn what_waits_to_be_applied_takes_no_memory(configure: &dyn Fn(&mut Config)) {
     let mut world = world(3, configure, |config| config.cache_bytes_max = 1_000);
     world.elect(1);
@@ -102,7 +103,8 @@ pub(crate) fn what_waits_to_be_applied_takes_no_memory(configure: &dyn Fn(&mut C
     assert!((1..=3).all(|id| world.raft(id).applied_index() == LogIndex(51)));
 }
 
-/// Its leader applies a long entry: nobody else hears that it is committed, and reads go on as before it.
+/// While the leader applies a slow entry, no peer learns of its commit, and the leader serves reads
+/// from the state before it.
 pub(crate) fn long_entry_is_shown_by_nobody_before_its_leader_has_applied_it(
     configure: &dyn Fn(&mut Config),
 ) {
@@ -127,8 +129,8 @@ pub(crate) fn long_entry_is_shown_by_nobody_before_its_leader_has_applied_it(
     assert!((2..=3).all(|id| world.raft(id).commit_index() == long.next()));
 }
 
-/// An older copy of a node's directory was put back while its leader stayed up. The leader held it
-/// for level and asked for ever whether it was; nobody said a word.
+/// Regression: a node's directory was restored from an older copy while its leader stayed up. The
+/// leader considered the node up to date and probed it forever, without reporting anything.
 pub(crate) fn node_with_an_older_copy_of_its_disk_doubts_until_it_is_level(
     configure: &dyn Fn(&mut Config),
 ) {
@@ -147,7 +149,7 @@ pub(crate) fn node_with_an_older_copy_of_its_disk_doubts_until_it_is_level(
     let forgot =
         Event::PeerForgot { peer: NodeId(3), acknowledged: LogIndex(5), last: LogIndex(2) };
     assert!(world.node(1).events.contains(&forgot));
-    // What it holds counts for nothing, so that nothing is committed without node 2.
+    // Node 3's entries do not count, so nothing commits without node 2.
     world.propose(1).unwrap();
     world.settle();
     assert_eq!(world.raft(1).commit_index(), LogIndex(5));
@@ -162,8 +164,9 @@ pub(crate) fn node_with_an_older_copy_of_its_disk_doubts_until_it_is_level(
     assert_eq!(world.raft(3).doubt(), None);
 }
 
-/// Node 3 had acknowledged an entry that was not committed yet, and came back from a copy without it. Nobody noticed, its
-/// acknowledgement counted on, and the entry was committed while the leader alone held it.
+/// Regression: node 3 acknowledged an uncommitted entry and was then restored from a copy without
+/// it. The old acknowledgement still counted, and the entry was committed while only the leader had
+/// it.
 pub(crate) fn loss_of_what_was_acknowledged_and_not_committed_is_seen(
     configure: &dyn Fn(&mut Config),
 ) {
@@ -180,7 +183,7 @@ pub(crate) fn loss_of_what_was_acknowledged_and_not_committed_is_seen(
         assert_eq!(acknowledged.map(|peer| peer.match_index), Some(proposed));
         world.crash(3, 0, 0);
         world.put_back(3, proposed);
-        // The leader's own disk gets on before node 3 is back, or after it.
+        // The leader's own write completes either before or after node 3 returns.
         world.node(1).disk_hangs = !leader_is_first;
         world.settle_among(&[1]);
         assert_eq!(world.raft(1).commit_index(), committed);
@@ -194,8 +197,8 @@ pub(crate) fn loss_of_what_was_acknowledged_and_not_committed_is_seen(
     }
 }
 
-/// Node 1 alone is configured with leases. Its connections break, and it lives on and reads: the others
-/// must not commit anything before its lease is over.
+/// Only node 1 is configured with leases. Its connections break while it keeps serving reads. The
+/// other nodes must not commit anything before its lease expires.
 pub(crate) fn lease_outlasts_the_connections_of_its_leader(configure: &dyn Fn(&mut Config)) {
     let mut world = world(3, configure, |config| {
         config.lease = (config.id == NodeId(1)).then(|| config.lease_max());

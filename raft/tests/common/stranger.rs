@@ -1,5 +1,5 @@
-//! One node among peers that say anything. It may refuse them, believe them, and come to nothing; it must
-//! not panic, and its disk must keep the contract of the write stream.
+//! One node receives arbitrary messages from its peers. It may reject them, accept them, or make no
+//! progress, but it must not panic and its writes must follow the write-stream contract.
 
 use bytes::Bytes;
 use raft::{
@@ -16,13 +16,13 @@ struct Stranger {
     random: Random,
     raft: Raft,
     disk: Disk,
-    /// That of both peers.
+    /// The current link number of both peers.
     last_link: u64,
     ticks: u64,
     out: Ready,
 }
 
-/// Lets peers say what `random` gives, until that has no more of its own.
+/// Feeds the node inputs chosen by `random` until its bytes run out.
 pub(crate) fn run(random: Random) {
     let disk = Disk::new(Membership::of_voters((1..=3).map(NodeId)));
     let raft = Raft::recover(Config::new(ME), disk.stored(), 1).unwrap();

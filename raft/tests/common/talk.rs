@@ -1,4 +1,4 @@
-//! Words for tests that put messages into a node's mouth.
+//! Helpers for tests that inject and inspect messages.
 
 use bytes::Bytes;
 use raft::{
@@ -17,7 +17,7 @@ pub(crate) fn hard_state(term: u64) -> HardState {
     HardState { term: Term(term), vote: None }
 }
 
-/// Gives `to` a message from `from` over their connection.
+/// Injects a message from `from` to `to` on their connection.
 pub(crate) fn step(
     world: &mut World,
     from: u64,
@@ -30,7 +30,7 @@ pub(crate) fn step(
     world.step(Flying { from: NodeId(from), envelope })
 }
 
-/// What `from` has said to `to` and is still on the wire.
+/// The messages in flight from `from` to `to`.
 pub(crate) fn said(world: &World, from: u64, to: u64) -> Vec<Message> {
     let between = |f: &&Flying| (f.from.0, f.envelope.to.0) == (from, to);
     world.wire.iter().filter(between).map(|f| f.envelope.message.clone()).collect()
@@ -46,7 +46,7 @@ pub(crate) fn append(term: u64, prev: LogId, commit: u64, batches: Vec<Batch>) -
     Message::Append { term: Term(term), prev, commit: LogIndex(commit), batches }
 }
 
-/// What a sound follower with some room says of itself.
+/// The report of a healthy follower with 1 MiB of credit.
 pub(crate) fn report(last: u64) -> PeerReport {
     PeerReport { last_index: LogIndex(last), credit_bytes: 1 << 20, doubt: None }
 }
@@ -79,7 +79,7 @@ pub(crate) fn terms(world: &mut World, node: u64) -> Vec<u64> {
     world.node(node).disk.volatile.entries.iter().map(|entry| entry.term.0).collect()
 }
 
-/// What an answer acknowledges, if it does.
+/// The match index in an accepting append reply; `None` for any other message.
 pub(crate) fn matched(message: &Message) -> Option<u64> {
     let Message::AppendReply { outcome, .. } = message else { return None };
     match outcome {
@@ -88,7 +88,7 @@ pub(crate) fn matched(message: &Message) -> Option<u64> {
     }
 }
 
-/// Whether a message gives a vote or a pre-vote.
+/// Whether a message grants a vote or a pre-vote.
 pub(crate) fn granted(message: &Message) -> bool {
     matches!(
         message,

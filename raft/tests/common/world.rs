@@ -1,4 +1,5 @@
-//! A cluster in one value: nodes, their disks, the wire, and a checker that sees everything.
+//! A simulated cluster: the nodes, their disks, the network, and a checker that observes all of
+//! them.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -13,10 +14,10 @@ use raft::{
 use super::checker::{Checker, commits};
 use super::disk::{Disk, Entry, Image, Snapshot};
 
-/// A membership is larger than the limit of the model's commands.
+/// An upper bound on entry size. A membership entry can exceed the model's limit for commands.
 const LARGEST_ENTRY_BYTES: u64 = 1 << 10;
 
-/// A message under way.
+/// A message in flight.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Flying {
     pub(crate) from: NodeId,
@@ -28,7 +29,7 @@ pub(crate) struct Flying {
 pub(crate) struct Sending {
     pub(crate) id: SendId,
     pub(crate) peer: NodeId,
-    /// What was offered.
+    /// The snapshot that was offered, if any yet.
     pub(crate) snapshot: Option<Snapshot>,
 }
 
@@ -41,15 +42,15 @@ pub(crate) struct Installing {
     pub(crate) send: SendId,
 }
 
-/// Something that a node did, for whoever writes it down.
+/// A node's action, recorded for the scenario trace.
 pub(crate) enum Seen {
-    /// What its core gave out, and the membership that was in force then.
+    /// The core's output, and the membership in force at that time.
     Output(NodeId, Box<Ready>, Membership),
-    /// It has taken a snapshot over.
+    /// The node installed a snapshot.
     Installed(NodeId, LogId),
 }
 
-/// What must never fall while a node runs.
+/// Values that must never decrease while a node runs.
 #[derive(Clone, Copy, Default)]
 struct Marks {
     term: Term,
@@ -73,24 +74,25 @@ pub(crate) struct Node {
     pub(crate) read: Vec<ReadReady>,
     pub(crate) events: Vec<Event>,
     pub(crate) ticks: u64,
-    /// Whether its disk answers nothing at present.
+    /// Whether the node's disk is stalled.
     pub(crate) disk_hangs: bool,
-    /// Snapshots installed.
+    /// The number of snapshots installed.
     pub(crate) installs: u64,
-    /// Leaderships given up because the disk hung.
+    /// The number of ticks during which the node led with a stalled disk.
     pub(crate) stalls: u64,
     out: Ready,
-    /// Each read not yet answered, with the commit index of the cluster when it was asked.
+    /// Each pending read, with the lowest read index that is linearizable for it.
     reads: BTreeMap<ReadToken, LogIndex>,
-    /// The tick at which each unacknowledged write was issued, or one before it was durable.
+    /// For each unacknowledged write, the tick at which it was issued or the disk last made
+    /// progress.
     issued: VecDeque<u64>,
-    /// The tick of each peer's newest message in the present term.
+    /// The tick of each peer's newest message in the current term.
     heard: BTreeMap<NodeId, u64>,
-    /// Its membership, and the tick at which that was first seen.
+    /// The node's membership, and the tick at which the harness first saw it.
     members: (Membership, u64),
-    /// The newest term that this node led, and the tick at which it began to.
+    /// The newest term that this node led, and the tick at which it became leader.
     led_since: (Term, u64),
-    /// The term and tick of the newest message of a leader.
+    /// The term and tick of the newest message from a leader.
     contact: Option<(Term, u64)>,
     marks: Marks,
 }
@@ -104,12 +106,12 @@ impl Node {
         self.raft.is_some()
     }
 
-    /// Whether nothing will come from its disk.
+    /// Whether the disk has no write that it can complete.
     fn is_idle(&self) -> bool {
         self.disk_hangs || self.disk.unacknowledged.is_empty()
     }
 
-    /// How many reads have not been answered.
+    /// The number of pending reads.
     pub(crate) fn open_reads(&self) -> usize {
         self.reads.len()
     }
@@ -118,7 +120,7 @@ impl Node {
         self.raft.as_ref().map_or(RoleKind::Follower, Raft::role)
     }
 
-    /// Notes when a leadership begins.
+    /// Records the term and tick if the node has just become leader.
     fn note_role(&mut self) {
         let Some(raft) = &self.raft else { return };
         if raft.role() == RoleKind::Leader && raft.term() > self.led_since.0 {
@@ -126,7 +128,7 @@ impl Node {
         }
     }
 
-    /// Whether this node must not take part in an election now.
+    /// Whether this node must reject vote requests because a leader is alive.
     fn is_sticky(&self) -> bool {
         let Some(raft) = &self.raft else { return false };
         let timeout = u64::from(self.config.election_ticks);
@@ -138,26 +140,26 @@ impl Node {
     }
 }
 
-/// See the module.
+/// A simulated cluster.
 pub(crate) struct World {
     pub(crate) nodes: Vec<Node>,
     pub(crate) wire: Vec<Flying>,
     pub(crate) checker: Checker,
-    /// Whether committed entries are applied, and loads answered, as soon as they appear.
+    /// Whether committed entries are applied, and loads completed, as soon as they appear.
     pub(crate) is_prompt: bool,
-    /// Whether no disk has room for the word that a doubt is over.
+    /// Whether all disks are too full to persist the end of a recovery.
     pub(crate) is_full: bool,
-    /// What every clock shows, unless a node has ticked more often.
+    /// The shared clock. A node that has ticked more often is ahead of it.
     pub(crate) now: Micros,
-    /// What has happened since somebody last took it out, if anybody does.
+    /// The actions since the scenario player last took them; `None` if recording is off.
     pub(crate) seen: Option<Vec<Seen>>,
-    /// Whether everything that happens is told, for who replays a seed.
+    /// Whether to print every step, for replaying a seed (`RAFT_TRACE`).
     is_told: bool,
     trace: DefaultHasher,
     last_link: u64,
     last_token: u64,
     last_payload: u64,
-    /// Entries that were proposed as long ones.
+    /// Entries that were proposed as slow to apply.
     long: BTreeSet<LogIndex>,
     /// The last entry that any node has applied.
     shown: LogIndex,
@@ -165,13 +167,13 @@ pub(crate) struct World {
 }
 
 impl World {
-    /// `count` members, running and connected.
+    /// Creates `count` voters, running and connected.
     pub(crate) fn new(count: u64, seed: u64, config: impl Fn(NodeId) -> Config) -> World {
         let membership = Membership::of_voters((1..=count).map(NodeId));
         World::founded(&membership, count, seed, config)
     }
 
-    /// `count` nodes, running and connected, of which these are members.
+    /// Creates `count` nodes, running and connected, with the given initial membership.
     pub(crate) fn founded(
         membership: &Membership,
         count: u64,
@@ -228,14 +230,14 @@ impl World {
         world
     }
 
-    /// Says what happens, if anybody wants to know.
+    /// Prints a trace line if tracing is on.
     pub(crate) fn tell(&self, what: impl FnOnce() -> String) {
         if self.is_told {
             eprintln!("{}", what());
         }
     }
 
-    /// Writes something down, if anybody wants to read it.
+    /// Records an action if recording is on.
     fn note(&mut self, what: Seen) {
         if let Some(seen) = &mut self.seen {
             seen.push(what);
@@ -258,14 +260,14 @@ impl World {
         self.trace.finish()
     }
 
-    /// A node that leads, in the newest term in which one does.
+    /// The leader with the newest term, if any.
     pub(crate) fn leader(&self) -> Option<u64> {
         let leaders = self.nodes.iter().filter(|node| node.role() == RoleKind::Leader);
         let newest = leaders.max_by_key(|node| node.raft.as_ref().map(Raft::term));
         newest.map(|node| node.id.0)
     }
 
-    /// Replaces what a node has on disk, and starts it from that.
+    /// Replaces the contents of a node's disk and restarts the node.
     pub(crate) fn restore(&mut self, id: u64, hard_state: HardState, terms: &[u64]) {
         self.crash(id, 0, 0);
         let at = usize::try_from(id - 1).unwrap();
@@ -304,7 +306,8 @@ impl World {
         node.raft = Some(raft);
     }
 
-    /// Stops a node at once. Its disk keeps `writes` unacknowledged writes and `steps` more steps.
+    /// Crashes a node. Its disk keeps `writes` unacknowledged writes and `steps` steps of the next
+    /// one.
     pub(crate) fn crash(&mut self, id: u64, writes: usize, steps: usize) {
         self.tell(|| format!("{id} crashes, keeps {writes} writes and {steps} steps"));
         for peer in self.ids() {
@@ -349,14 +352,14 @@ impl World {
         }
     }
 
-    /// Breaks the connection; both sides notice. What was under way may still be delivered, and
-    /// is then of the past.
+    /// Breaks the connection and notifies both ends. Messages in flight may still be delivered, as
+    /// stale messages.
     pub(crate) fn cut(&mut self, a: u64, b: u64) {
         self.lose(a, b);
         self.lose(b, a);
     }
 
-    /// `id` notices that its connection to `peer` is gone.
+    /// Notifies only `id` that its connection to `peer` is lost.
     pub(crate) fn lose(&mut self, id: u64, peer: u64) {
         let has_leases = self.node(peer).config.lease.is_some();
         let node = self.node(id);
@@ -389,8 +392,8 @@ impl World {
         self.check_after_tick(id, was);
     }
 
-    /// A leader that a quorum is silent to, or whose disk hangs, is none any more; nor does a
-    /// node whose disk hangs begin an election.
+    /// Checks that a leader steps down if its quorum is silent or its disk stalls, and that a node
+    /// with a stalled disk does not campaign.
     fn check_after_tick(&mut self, id: u64, was: RoleKind) {
         let node = self.node(id);
         let timeout = u64::from(node.config.election_ticks);
@@ -408,7 +411,7 @@ impl World {
                 peer.0 == id || heard.is_some_and(|tick| node.ticks - tick < timeout)
             };
             let (members, since) = (raft.membership(), node.members.1);
-            // Who has just become a member counts as heard.
+            // A newly added member counts as responsive for one election timeout.
             let is_sure = !is_new && *members == node.members.0 && node.ticks - since >= timeout;
             let is_fine = !is_sure || commits(members, is_heard);
             assert!(is_fine, "node {id} leads although a quorum is silent");
@@ -427,7 +430,7 @@ impl World {
         (0..count).for_each(|_| self.tick(id));
     }
 
-    /// Delivers message `at` of the wire.
+    /// Delivers the in-flight message at position `at`.
     pub(crate) fn deliver_at(&mut self, at: usize) {
         let flying = self.wire.remove(at);
         self.deliver(flying);
@@ -438,7 +441,7 @@ impl World {
         assert_eq!(result, Ok(()), "a correct node is refused");
     }
 
-    /// Gives a message to its receiver, if that runs.
+    /// Passes a message to its receiver, if that node is running.
     pub(crate) fn step(&mut self, flying: Flying) -> Result<(), StepError> {
         let Flying { from, envelope } = flying;
         let Envelope { to, link, message, .. } = envelope;
@@ -486,7 +489,7 @@ impl World {
         result
     }
 
-    /// Some bytes of a long message from `from` arrive, and not all.
+    /// Simulates the arrival of part of a large message from `from`.
     pub(crate) fn deliver_part(&mut self, from: u64, to: u64) {
         let node = self.node(to);
         let Some(&link) = node.links.get(&NodeId(from)) else { return };
@@ -517,7 +520,7 @@ impl World {
         }
     }
 
-    /// Part of the oldest write of a node is durable.
+    /// Reports partial progress on a node's oldest write.
     pub(crate) fn move_disk(&mut self, id: u64) {
         let node = self.node(id);
         node.issued.iter_mut().for_each(|issued| *issued = node.ticks);
@@ -544,12 +547,12 @@ impl World {
         Bytes::from(format!("{:>size$}", self.last_payload))
     }
 
-    /// Asks for a read; returns its token if it was taken.
+    /// Requests a read; returns its token if the node accepted it.
     pub(crate) fn read(&mut self, id: u64) -> Option<ReadToken> {
         self.try_read(id).ok()
     }
 
-    /// As [`World::read`], with the reason of a refusal.
+    /// Like [`World::read`], but returns the reason for a rejection.
     pub(crate) fn try_read(&mut self, id: u64) -> Result<ReadToken, ReadError> {
         self.last_token += 1;
         let token = ReadToken(self.last_token);
@@ -560,8 +563,9 @@ impl World {
         Ok(token)
     }
 
-    /// A read that this node is asked for now is linearizable from this index on: everything committed, but for a leader what
-    /// begins with a long entry that nobody has applied.
+    /// The lowest read index that is linearizable for a read that starts now on this node. This is
+    /// the cluster's commit index, except that a leader may stop before a slow entry that no node
+    /// has applied.
     fn least_index(&mut self, id: u64) -> LogIndex {
         let committed = self.checker.commit_index();
         let long = self.long.range(self.shown.next()..).next().copied();
@@ -584,7 +588,7 @@ impl World {
         }
     }
 
-    /// Answers the oldest load of a node.
+    /// Completes the oldest load of a node.
     pub(crate) fn answer_load(&mut self, id: u64) {
         let node = self.node(id);
         if node.loads.is_empty() {
@@ -595,7 +599,8 @@ impl World {
         node.raft().loaded(load.id, batches);
     }
 
-    /// Makes a snapshot of what is applied and durable, and purges the log up to `keep` before it.
+    /// Snapshots the applied state if it is durable, and purges the log except for the last `keep`
+    /// applied entries.
     pub(crate) fn snapshot(&mut self, id: u64, keep: u64) {
         let node = self.node(id);
         let raft = node.raft.as_ref().expect("the node runs");
@@ -614,7 +619,7 @@ impl World {
         }
     }
 
-    /// Offers the newest snapshot for each order to send one.
+    /// Offers the newest snapshot for each pending send order.
     pub(crate) fn offer_snapshots(&mut self, id: u64) {
         let node = self.node(id);
         let snapshot = node.disk.snapshot.clone();
@@ -625,7 +630,7 @@ impl World {
         }
     }
 
-    /// Ends the install of a node: with the snapshot if it can be had and `ok`, else without.
+    /// Finishes a node's install. It succeeds if `ok` is set and the sender still has the snapshot.
     pub(crate) fn finish_install(&mut self, id: u64, ok: bool) {
         let Some(install) = self.node(id).installing.take() else { return };
         let sender = self.node(install.from.0);
@@ -653,9 +658,10 @@ impl World {
     }
 }
 
-// Damage, loss, and what becomes of them.
+// Corruption, data loss and repair.
 impl World {
-    /// A stopped node finds that its disk has lost the entries from `from` on, the term and the vote.
+    /// Makes a stopped node lose its entries from `from` on, its term and its vote. The node
+    /// detects the loss.
     pub(crate) fn lose_from(&mut self, id: u64, from: LogIndex) {
         self.last_token += 1;
         let doubt = DoubtId(self.last_token);
@@ -664,13 +670,14 @@ impl World {
         self.checker.forgets(NodeId(id));
     }
 
-    /// A stopped node gets an older copy of its disk, which ends before `from`, and cannot know it.
+    /// Restores a stopped node from an older copy of its disk that ends before `from`. The node
+    /// cannot detect this.
     pub(crate) fn put_back(&mut self, id: u64, from: LogIndex) {
         self.lose_from(id, from);
         self.node(id).disk.doubt = None;
     }
 
-    /// Entries that a node cannot read come from any other that runs and can.
+    /// Repairs one of the node's unreadable entries from any running node that can read it.
     pub(crate) fn rescue(&mut self, id: u64) {
         for (term, first, last) in self.raft(id).faulty() {
             for other in self.ids().into_iter().filter(|&other| other != id) {
@@ -693,7 +700,7 @@ impl World {
     }
 }
 
-// More inputs: what drivers say of transfers that broke.
+// Failed snapshot transfers.
 impl World {
     pub(crate) fn break_transfers(&mut self, id: u64) {
         self.finish_install(id, false);
@@ -707,7 +714,7 @@ impl World {
 
 // Outputs.
 impl World {
-    /// Takes and checks everything that a node has to say.
+    /// Collects and checks all of a node's output.
     pub(crate) fn ready(&mut self, id: u64) {
         if !self.node(id).is_up() {
             return;
@@ -740,7 +747,7 @@ impl World {
         }
     }
 
-    /// Keeps on disk what a node doubts.
+    /// Persists the node's recovery ID, and ends the recovery when possible.
     fn mind_doubt(&mut self, id: u64) {
         self.node(id).disk.doubt = self.raft(id).doubt();
         if !self.is_full && self.raft(id).can_end_doubt() {
@@ -749,7 +756,7 @@ impl World {
         }
     }
 
-    /// Whether an answered load has made more entries available.
+    /// Whether the node has more output, for example after a completed load.
     fn has_more(&mut self, id: u64) -> bool {
         let mut copy = self.raft(id).clone();
         let mut out = Ready::default();
@@ -767,7 +774,7 @@ impl World {
         }
     }
 
-    /// What can be asked of a node is consistent, and never goes back.
+    /// Checks that a node's reported state is consistent and never moves backwards.
     fn check_node(&mut self, id: u64) {
         let disks: Vec<&Disk> = self.nodes.iter().map(|node| &node.disk).collect();
         let node = &self.nodes[usize::try_from(id - 1).unwrap()];
@@ -843,9 +850,9 @@ impl World {
     }
 }
 
-// Stories.
+// Helpers for scripted tests.
 impl World {
-    /// Where everybody stands, for whoever must find out why they do not move.
+    /// Describes the state of every node, for debugging a stuck cluster.
     pub(crate) fn describe(&self) -> String {
         let describe = |node: &Node| {
             let Some(raft) = &node.raft else { return format!("{}: down", node.id) };
@@ -873,12 +880,13 @@ impl World {
         self.nodes.iter().map(describe).collect::<Vec<_>>().join("\n")
     }
 
-    /// Everything happens at once and in order until nothing happens any more.
+    /// Completes writes and delivers messages in order until the cluster is idle.
     pub(crate) fn settle(&mut self) {
         self.settle_among(&self.ids());
     }
 
-    /// As [`World::settle`], for some of the nodes; what they say to others stays on the wire.
+    /// Like [`World::settle`], for the given nodes only. Their messages to other nodes stay in
+    /// flight.
     pub(crate) fn settle_among(&mut self, ids: &[u64]) {
         let among: BTreeSet<NodeId> = ids.iter().map(|&id| NodeId(id)).collect();
         for _ in 0..10_000 {
@@ -904,17 +912,17 @@ impl World {
         panic!("the cluster does not come to rest");
     }
 
-    /// Makes `id` campaign and win, with everybody's help.
+    /// Makes `id` campaign and win, with all nodes voting.
     pub(crate) fn elect(&mut self, id: u64) {
         self.elect_among(id, &self.ids());
     }
 
-    /// Makes `id` campaign and win, with the help of some: they no longer hear a leader, and what
-    /// they say on their own is lost.
+    /// Makes `id` campaign and win, with only `ids` voting. Those nodes first time out their
+    /// leader, and their own campaign messages are dropped.
     pub(crate) fn elect_among(&mut self, id: u64, ids: &[u64]) {
         self.forget_leader(id, ids);
         for _ in 0..3 {
-            self.campaign(id); // Once more where the first attempt only brings a newer term.
+            self.campaign(id); // Retried if an attempt only learns of a newer term.
             self.settle_among(ids);
             if self.node(id).role() == RoleKind::Leader {
                 return;
@@ -923,7 +931,8 @@ impl World {
         panic!("node {id} does not win:\n{}", self.describe());
     }
 
-    /// As [`World::elect_among`], but up to the last vote only: the new leader has not said anything yet.
+    /// Like [`World::elect_among`], but stops after the deciding vote, before any message of the
+    /// new leader is delivered.
     pub(crate) fn win(&mut self, id: u64, ids: &[u64]) {
         self.forget_leader(id, ids);
         self.campaign(id);
@@ -940,7 +949,8 @@ impl World {
         }
     }
 
-    /// Time passes for everybody but `id` until they no longer hear a leader; what they say is lost.
+    /// Ticks the nodes in `ids` other than `id` until they time out their leader, and drops their
+    /// messages.
     fn forget_leader(&mut self, id: u64, ids: &[u64]) {
         for &other in ids.iter().filter(|&&other| other != id) {
             let timeout = u64::from(self.node(other).config.election_ticks);
@@ -950,7 +960,7 @@ impl World {
         }
     }
 
-    /// Lets time pass for `id` until it asks whether it could win.
+    /// Ticks `id` until it starts a pre-vote.
     pub(crate) fn campaign(&mut self, id: u64) {
         let timeout = u64::from(self.node(id).config.election_ticks);
         for _ in 0..2 * timeout {
@@ -967,7 +977,7 @@ impl World {
     }
 }
 
-/// Whether a message asks for votes or pre-votes, or answers that.
+/// Whether a message is a vote or pre-vote request or reply.
 pub(crate) fn is_about_election(flying: &Flying) -> bool {
     matches!(
         flying.envelope.message,

@@ -1,32 +1,33 @@
-//! What a member does before anything else happens.
+//! Partial-order reduction: steps that a member takes eagerly, before anything else happens.
 //!
-//! Some steps keep a member from nothing: whatever else could happen, can still happen after them and ends the same
-//! way. Nobody needs to look at states in which such a step is still to come. That rests on the core being right, so
-//! within small bounds [`Space::confirm`] checks it, with the core itself.
+//! An eager step disables no other step: everything else can still happen after it, with the same
+//! result. The search can therefore skip the states in which such a step is pending. This assumes
+//! that the core is correct, so [`Space::confirm`] verifies the reduction against the core within
+//! small bounds.
 
 use raft::{Message, RoleKind};
 
 use super::mail::MailId;
 use super::space::{Cause, MEMBERS, MemberId, Move, Space, at_of};
 
-/// A member, and what is on its way to each.
+/// A member's state, and the messages in flight to each member.
 pub(crate) type Place = (MemberId, [MailId; MEMBERS]);
 
 impl Space {
-    /// The next thing that the member does at once.
+    /// The member's next eager step, if any.
     pub(crate) fn at_once(&mut self, at: MemberId, mail: MailId, may_crash: bool) -> Option<Move> {
         let facts = self.facts(at);
         let is_idle = facts.role == RoleKind::Follower && !facts.knows_leader;
         let cause = if facts.broken.is_some() {
             return None;
         } else if facts.writes > 0 && facts.role != RoleKind::Leader && !may_crash {
-            // What waits for the disk is only said later, and any message may be late.
+            // A slow write only delays messages, and any message may be delayed anyway.
             Cause::Sync
         } else if is_idle && facts.term < self.bounds.terms {
-            // To ask for an election binds it to nothing.
+            // Starting a pre-vote commits the member to nothing.
             Cause::Silence
         } else if is_idle {
-            // It cannot stand any more. To know who leads keeps it from nothing else.
+            // The member can no longer campaign, so learning the leader disables no other step.
             let (id, now) = (self.id(at), facts.term);
             let says_who_leads = |number: &usize| {
                 let message = self.mails.message(id, *number).1;
@@ -39,8 +40,9 @@ impl Space {
         Some(self.after(at, cause))
     }
 
-    /// Checks that whatever the member could do now, it can do after what it does at once, too: it gets to the same
-    /// end, and says no less. What it has not done at once by then is checked in turn.
+    /// Checks that every step the member could take now is still possible after its eager steps,
+    /// reaches the same state, and sends at least the same messages. Recurses into successors that
+    /// have eager steps pending.
     pub(crate) fn confirm(&mut self, now: Place, may_crash: bool) {
         let mail = now.1[at_of(self.id(now.0))];
         if self.at_once(now.0, mail, may_crash).is_none()
@@ -64,7 +66,7 @@ impl Space {
         }
     }
 
-    /// Where the member may be a step later.
+    /// The states that the member can reach in one step followed by its eager steps.
     fn steps_from(&mut self, now: Place, may_crash: bool) -> Vec<Place> {
         let moves = self.moves(now.0, now.1[at_of(self.id(now.0))]);
         let next = moves.iter().filter(|step| may_crash || !step.is_crash).map(|step| {
@@ -79,7 +81,7 @@ impl Space {
         one.0 == other.0 && mails.all(|(&one, other)| self.mails.holds(one, other))
     }
 
-    /// Goes on until nothing is left to do at once.
+    /// Takes eager steps until none is left.
     fn hasten(&mut self, mut now: Place, may_crash: bool) -> Place {
         let own = at_of(self.id(now.0));
         loop {

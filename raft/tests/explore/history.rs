@@ -1,23 +1,23 @@
-//! What the invariants need to know of the past, and the invariants.
+//! The safety invariants, and the history that they need.
 
 use raft::RoleKind;
 
 use super::member::Facts;
 use super::terms::Terms;
 
-/// What has happened once for all, as far as it matters.
+/// The irreversible facts of a run that the invariants depend on.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct History {
-    /// The terms that have had a leader, as bits.
+    /// The terms that have had a leader, as a bit set.
     led: u16,
-    /// Every entry that a member ever took for committed.
+    /// Every entry that any member has considered committed.
     committed: Terms,
-    /// How it contradicts itself.
+    /// The invariant that the history violates, if any.
     broken: Option<&'static str>,
 }
 
 impl History {
-    /// A member was one thing and is another now.
+    /// Records a member's transition from `was` to `now`.
     pub(crate) fn note(&mut self, was: &Facts, now: &Facts) {
         let leads = |facts: &Facts| (facts.role == RoleKind::Leader).then_some(facts.term);
         if let Some(term) = leads(now).filter(|_| leads(was) != leads(now)) {
@@ -33,7 +33,7 @@ impl History {
         }
     }
 
-    /// Checks what must hold between the members at any time.
+    /// Checks the invariants that relate the members to each other.
     pub(crate) fn check(&self, members: &[&Facts]) -> Result<(), String> {
         if let Some(broken) = members.iter().find_map(|facts| facts.broken.as_ref()) {
             return Err(broken.clone());
@@ -45,7 +45,8 @@ impl History {
         if keepers.count() * 2 <= members.len() {
             return Err(format!("no majority keeps {:?}, which is committed", self.committed));
         }
-        // Committed by a leader of the last one's term, since it counts no others.
+        // The last committed entry was committed in its own term, so leaders of that term or later
+        // must have all committed entries.
         let elected = |f: &&&Facts| f.role == RoleKind::Leader && f.term >= self.committed.last();
         if !members.iter().filter(elected).all(|leader| leader.log.begins_with(self.committed)) {
             return Err(format!("a leader lacks some of {:?}, which is committed", self.committed));

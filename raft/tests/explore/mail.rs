@@ -1,4 +1,4 @@
-//! The messages that may reach a member: a set that only grows, since a message may come late and
+//! The messages that may reach a member. The set only grows, because a message may arrive late and
 //! any number of times.
 
 use raft::{Message, NodeId};
@@ -9,11 +9,11 @@ use super::space::{MEMBERS, at_of};
 
 const WORDS: usize = 16;
 
-/// A set of messages to one member, by their numbers.
+/// A set of messages to one member, as a bit set of message numbers.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub(crate) struct Mail([u64; WORDS]);
 
-/// The number of a set.
+/// The ID of an interned message set.
 pub(crate) type MailId = u32;
 
 impl Mail {
@@ -29,7 +29,7 @@ impl Mail {
         self.0.iter().zip(other.0).all(|(word, other)| other & !word == 0)
     }
 
-    /// The numbers of the messages, rising.
+    /// The message numbers in ascending order.
     pub(crate) fn numbers(self) -> impl Iterator<Item = usize> {
         self.0.into_iter().enumerate().flat_map(|(at, mut word)| {
             std::iter::from_fn(move || {
@@ -41,9 +41,9 @@ impl Mail {
     }
 }
 
-/// All messages and all sets of them that have occurred.
+/// Interns all messages and message sets seen so far.
 pub(crate) struct Mails {
-    /// By receiver.
+    /// The messages, indexed by receiver and message number.
     messages: [Vec<(NodeId, Message)>; MEMBERS],
     numbers: Map<u128, usize>,
     sets: Vec<Mail>,
@@ -53,7 +53,7 @@ pub(crate) struct Mails {
     namings: Vec<[NodeId; MEMBERS]>,
 }
 
-/// The empty set.
+/// The ID of the empty message set.
 pub(crate) const NO_MAIL: MailId = 0;
 
 impl Mails {
@@ -72,13 +72,13 @@ impl Mails {
         mails
     }
 
-    /// Every way to name the members: `names[n - 1]` is the new name of node `n`. The first changes
-    /// nothing.
+    /// Every permutation of the node IDs: `names[n - 1]` is the new ID of node `n`. The first
+    /// permutation is the identity.
     pub(crate) fn namings(&self) -> &[[NodeId; MEMBERS]] {
         &self.namings
     }
 
-    /// Numbers a message among those to its receiver.
+    /// Interns a message and returns its number among the messages to its receiver.
     pub(crate) fn number(&mut self, from: NodeId, to: NodeId, message: Message) -> usize {
         let messages = &mut self.messages[at_of(to)];
         *self.numbers.entry(fingerprint(&(from, to, &message))).or_insert_with(|| {
@@ -124,12 +124,12 @@ impl Mails {
         union
     }
 
-    /// Whether the first set holds the second.
+    /// Whether set `a` is a superset of set `b`.
     pub(crate) fn holds(&self, a: MailId, b: MailId) -> bool {
         a == b || self.mail(a).holds(self.mail(b))
     }
 
-    /// What the same messages to `to` are with other names.
+    /// The message set `mail` for `to`, with node IDs permuted.
     pub(crate) fn renamed(&mut self, to: NodeId, mail: MailId, naming: usize) -> MailId {
         let key = (mail, to.0 << 32 | naming as u64);
         if let Some(&renamed) = self.renamed.get(&key) {

@@ -1,15 +1,15 @@
-//! A hash map for small keys, the same in every run.
+//! A deterministic hash map for small keys.
 
 use std::hash::{BuildHasherDefault, Hasher};
 
 #[expect(clippy::disallowed_types, reason = "this hasher has no seed, and nobody iterates")]
 pub(crate) type Map<K, V> = std::collections::HashMap<K, V, BuildHasherDefault<Mixer>>;
 
-/// A set of the same kind.
+/// A deterministic hash set for small keys.
 #[expect(clippy::disallowed_types, reason = "this hasher has no seed, and nobody iterates")]
 pub(crate) type Set<K> = std::collections::HashSet<K, BuildHasherDefault<Mixer>>;
 
-/// Multiplies and folds word by word: cheap, and good enough for numbers that we gave ourselves.
+/// A multiply-and-fold hasher. It is fast, and good enough for IDs that the search assigns itself.
 #[derive(Default)]
 pub(crate) struct Mixer(u64);
 

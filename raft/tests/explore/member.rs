@@ -1,7 +1,7 @@
-//! One member: the real core over a disk, and what it does with one input.
+//! One member in the model checker: the real core on a simulated disk.
 //!
-//! After each input everything is taken that the core has to say, and it is brought to rest. What
-//! concerns the member alone is checked here, by panics like those of the core itself.
+//! After each input, the member collects all of the core's output and normalizes the core.
+//! Single-node invariants are checked here with assertions, like those in the core.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -15,10 +15,11 @@ use super::terms::Terms;
 use crate::common::checker::assert_promise;
 use crate::common::disk::Disk;
 
-/// Connections have no epochs: what was said before one broke, or before a crash, may still come.
+/// All connections share one link number, so a message sent before a disconnect or a crash may
+/// still arrive.
 const LINK: Link = Link(1);
 
-/// See the module.
+/// One node with its disk.
 #[derive(Clone, Hash)]
 pub(crate) struct Member {
     pub(crate) raft: Raft,
@@ -26,7 +27,7 @@ pub(crate) struct Member {
     config: Config,
 }
 
-/// What can happen to a member.
+/// An input to a member.
 #[derive(Clone, Debug)]
 pub(crate) enum Input {
     Hear {
@@ -35,18 +36,18 @@ pub(crate) enum Input {
     },
     Fire(Timer),
     Propose,
-    /// As many of the oldest writes are durable now.
+    /// This many of the oldest writes become durable.
     Sync(usize),
-    /// A crash that leaves so many writes, and so many steps of the next one; and a new start.
+    /// A crash that keeps `writes` writes and `steps` steps of the next one, followed by a restart.
     Crash {
         writes: usize,
         steps: usize,
     },
-    /// The connection to a peer was lost and made anew.
+    /// The connection to a peer breaks and is re-established.
     Reconnect(NodeId),
 }
 
-/// What the invariants and the search ask of a member.
+/// The properties of a member that the invariants and the search use.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) struct Facts {
     pub(crate) term: u64,
@@ -55,18 +56,19 @@ pub(crate) struct Facts {
     pub(crate) knows_leader: bool,
     pub(crate) log: Terms,
     pub(crate) committed: Terms,
-    /// What is left of the log whatever crashes.
+    /// The prefix of the log that survives every crash.
     pub(crate) kept: Terms,
-    /// Every log that a crash may leave, and the one in memory, but none that begins another.
+    /// The in-memory log and every log that a crash may leave, omitting prefixes of logs already
+    /// listed.
     pub(crate) possible: Vec<Terms>,
     pub(crate) proposed: usize,
     pub(crate) writes: usize,
-    /// How a check has failed.
+    /// The message of the failed check, if any.
     pub(crate) broken: Option<String>,
 }
 
 impl Member {
-    /// Member `config.id` of `count`, which has never run, connected to all others.
+    /// Creates new member `config.id` in a cluster of `count`, connected to all other members.
     pub(crate) fn new(config: Config, count: u64) -> Member {
         let disk = Disk::new(Membership::of_voters((1..=count).map(NodeId)));
         let raft = start(&disk, &config);
@@ -79,7 +81,7 @@ impl Member {
         self.config.id
     }
 
-    /// Takes one input; returns what the member says, and to whom.
+    /// Handles one input and returns the messages sent, with their receivers.
     pub(crate) fn take(&mut self, input: &Input) -> Vec<(NodeId, Message)> {
         match input {
             Input::Hear { from, message } => {
@@ -104,7 +106,7 @@ impl Member {
         self.settle()
     }
 
-    /// Takes all that the core has to say, and brings it to rest.
+    /// Collects all of the core's output, then normalizes the core.
     fn settle(&mut self) -> Vec<(NodeId, Message)> {
         let mut said = Vec::new();
         let mut out = Ready::default();
@@ -138,7 +140,8 @@ impl Member {
         assert_eq!(self.disk.volatile.last_index(), self.raft.last_index());
     }
 
-    /// Applies what has committed: the log, in order, and in it what was once proposed.
+    /// Applies committed entries, checking that they are in order, in the log, and equal to what
+    /// was proposed.
     fn apply(&mut self, committed: &[Batch]) {
         for batch in committed {
             assert_eq!(batch.first(), self.raft.applied_index().next());
@@ -181,7 +184,7 @@ impl Member {
         }
     }
 
-    /// Every place in the stream of writes at which a crash may cut it.
+    /// Every point at which a crash may cut the write stream, as (writes, steps).
     pub(crate) fn crashes(&self) -> Vec<(usize, usize)> {
         let mut cuts = vec![(self.disk.unacknowledged.len(), 0)];
         for (at, write) in self.disk.unacknowledged.iter().enumerate() {
@@ -193,7 +196,7 @@ impl Member {
         cuts
     }
 
-    /// Two members are the same if, and but for one chance in 2^128 only if, this is.
+    /// A 128-bit hash of the member's state. The search treats equal fingerprints as equal states.
     pub(crate) fn fingerprint(&self) -> u128 {
         fingerprint(self)
     }
@@ -209,7 +212,7 @@ pub(crate) fn fingerprint(value: &impl Hash) -> u128 {
     half(1) << 64 | half(2)
 }
 
-/// What a restart makes of a disk. Nobody else notices it.
+/// Restarts a node from its disk without notifying its peers.
 fn start(disk: &Disk, config: &Config) -> Raft {
     let stored = disk.stored();
     let peers = stored.snapshot.membership.voters.ids.clone();
@@ -228,7 +231,7 @@ fn payload(term: Term, index: LogIndex) -> Bytes {
     Bytes::from(format!("{term}/{index}"))
 }
 
-/// A message without what is only shown to operators.
+/// Clears the message fields that only serve status output.
 fn plain(mut message: Message) -> Message {
     if let Message::AppendReply { report, .. } | Message::HeartbeatReply { report, .. } =
         &mut message

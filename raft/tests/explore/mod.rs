@@ -1,8 +1,9 @@
-//! Everything that three members can do within bounds, by the real core: every order of messages, which may come late, twice or never,
-//! every timer at any time, every cut that a crash can leave of the stream of writes.
+//! A bounded model checker that runs the real core with three members. It explores every message
+//! order, including delay, duplication and loss, every timer at any time, and every prefix of the
+//! write stream that a crash can leave.
 //!
-//! `RAFT_EXPLORE=2,1,1 cargo test -p holdfast-raft explore::wanted -- --nocapture` goes through other bounds: terms, entries besides
-//! barriers, crashes, and breaks of a connection, if there is a fourth number.
+//! `RAFT_EXPLORE=2,1,1 cargo test -p holdfast-raft explore::wanted -- --nocapture` checks other
+//! bounds. The numbers are terms, entries other than no-ops, crashes and, optionally, reconnects.
 
 #![allow(clippy::unwrap_used, reason = "it is a test, though most of it lies in functions")]
 
@@ -18,13 +19,14 @@ mod terms;
 use search::{Search, Tally};
 use space::Bounds;
 
-/// How many states there are between two words to whoever waits.
+/// The number of states between two progress lines.
 const TELL_EVERY: u64 = 1 << 20;
 
 const ONE_TERM: Bounds = Bounds { terms: 1, entries: 1, crashes: 1, reconnects: 0 };
 const TWO_TERMS: Bounds = Bounds { terms: 2, entries: 0, crashes: 1, reconnects: 0 };
 
-/// Goes through all of it. Panics with the shortest way that is known to where an invariant fails.
+/// Runs the search to completion. If an invariant fails, panics with the shortest known path to the
+/// violation.
 fn explore(mut search: Search) -> Tally {
     let mut steps = Vec::new();
     loop {
@@ -46,8 +48,8 @@ fn three_members_keep_every_invariant_within_small_bounds() {
     assert!(tally.states > 100_000, "the search looks at too little");
 }
 
-/// With a second term there would be one thing more before than after: to acknowledge less than is durable, which
-/// only a node at rest does.
+/// Verifies the partial-order reduction. With a second term the check would fail spuriously: before
+/// an eager step a node can acknowledge less than is durable, which only a normalized node does.
 #[test]
 fn what_members_do_at_once_keeps_them_from_nothing_within_one_term() {
     let bounds = Bounds { reconnects: 1, ..ONE_TERM };
@@ -58,7 +60,7 @@ fn what_members_do_at_once_keeps_them_from_nothing_within_one_term() {
     assert!(tally.states > 30_000, "the search looks at too little");
 }
 
-/// What the search leaves out must not be where bugs are.
+/// The search's reductions must not hide bugs.
 #[cfg(feature = "mutants")]
 #[test]
 fn deliberate_bugs_are_found_within_small_bounds() {

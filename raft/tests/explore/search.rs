@@ -1,8 +1,8 @@
-//! The search through everything that a cluster can do within bounds.
+//! The state-space search.
 //!
-//! A message may come late, twice or never, so the messages that may come only grow in number, and
-//! a cluster with more of them can do all that one with fewer can. Of the states with the same
-//! members and the same history only those are kept whose messages no other one holds.
+//! A message may be delayed, duplicated or lost, so the set of deliverable messages only grows, and
+//! a cluster with more messages can do everything that one with fewer can. Among states with equal
+//! members and history, the search keeps only those whose message sets are maximal.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
@@ -24,7 +24,7 @@ pub(crate) struct State {
     pub(crate) faults: Faults,
 }
 
-/// How much may still go wrong.
+/// The remaining fault budget.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct Faults {
     crashes: u8,
@@ -33,46 +33,46 @@ pub(crate) struct Faults {
 
 struct Found {
     state: State,
-    /// The state before it.
+    /// The index of the predecessor state.
     before: u32,
-    /// The next one with the same members and history.
+    /// The next state with the same members and history.
     next: Option<u32>,
     is_covered: bool,
 }
 
-/// See the module.
+/// The visited states and the work queue of a search.
 pub(crate) struct Search {
     pub(crate) space: Space,
     pub(crate) histories: Vec<History>,
     history_ids: Map<History, u32>,
     found: Vec<Found>,
-    /// The newest of those with the same members and history.
+    /// For each combination of members and history, the newest state found.
     heads: Map<([MemberId; MEMBERS], u32), u32>,
-    /// By how much may go wrong, the most first, and by how far they have come, the least first: so that most of
-    /// what covers a state is known before it is looked at.
+    /// Pending states, ordered by largest fault budget and then by least progress. Most states that
+    /// subsume a given state are then known before it is visited.
     queue: BTreeMap<(Reverse<Faults>, u64), VecDeque<u32>>,
     pub(crate) tally: Tally,
-    /// Whether to check that what members do at once keeps them from nothing.
+    /// Whether to verify the partial-order reduction during the search.
     pub(crate) is_wary: bool,
 }
 
-/// What a search has seen.
+/// Search statistics.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Tally {
-    /// Members and history, without messages.
+    /// Distinct combinations of members and history, ignoring messages.
     pub(crate) states: u64,
-    /// The same with messages, without those that others cover.
+    /// Distinct states including messages, not counting subsumed states.
     pub(crate) with_messages: u64,
-    /// How many were looked at.
+    /// The number of states visited.
     pub(crate) visited: u64,
     pub(crate) steps: u64,
 }
 
-/// A check failed.
+/// A violated invariant.
 #[derive(Debug)]
 pub(crate) struct Violation {
     pub(crate) what: String,
-    /// Every state on the way, the first one first.
+    /// The path from the initial state to the violation.
     pub(crate) way: Vec<State>,
 }
 
@@ -96,7 +96,7 @@ impl Search {
         search
     }
 
-    /// Looks at one more state; returns whether there was one.
+    /// Visits one more state. Returns `false` if the queue is empty.
     pub(crate) fn advance(&mut self, steps: &mut Vec<State>) -> Result<bool, Box<Violation>> {
         let Some(mut first) = self.queue.first_entry() else { return Ok(false) };
         let Some(at) = first.get_mut().pop_front() else {
@@ -117,13 +117,13 @@ impl Search {
         Ok(true)
     }
 
-    /// Everything that can happen next.
+    /// Appends all successors of `state` to `steps`.
     pub(crate) fn steps(&mut self, state: &State, steps: &mut Vec<State>) {
         let (may_crash, may_reconnect) = (state.faults.crashes > 0, state.faults.reconnects > 0);
         for at in 0..MEMBERS {
             for step in self.space.moves(state.members[at], state.mails[at]).iter() {
                 if may_crash || !step.is_crash {
-                    // Who has fallen back by a crash may be told anew what it knew.
+                    // A crash can make old messages relevant again, so recheck them all.
                     let settled = (!step.is_crash).then_some(state);
                     let next = self.moved(*state, at, step);
                     steps.push(self.settle(settled, next));
@@ -142,7 +142,7 @@ impl Search {
         }
     }
 
-    /// One member moves, and what it says is under way.
+    /// Applies one member's step and adds the messages it sends to the state.
     fn moved(&mut self, mut state: State, at: usize, step: &Move) -> State {
         let (was, now) = (self.space.facts(state.members[at]), self.space.facts(step.next));
         let before = &self.histories[state.history as usize];
@@ -159,8 +159,9 @@ impl Search {
         state
     }
 
-    /// Lets everybody do what they do at once, and say what they can say without changing; drops what can do
-    /// nothing any more. `before` was settled; of that only what has changed is looked at.
+    /// Takes all eager steps, adds the messages that members can send without changing state, and
+    /// drops messages that can have no further effect. `before` is already settled, so only the
+    /// differences from it are examined.
     fn settle(&mut self, before: Option<&State>, mut state: State) -> State {
         let mut done = self.done(&state);
         let may_crash = state.faults.crashes > 0;
@@ -201,8 +202,8 @@ impl Search {
         state
     }
 
-    /// The members that no answer to an old request can tell anything: they know the last term, and
-    /// lead it neither now nor later.
+    /// A bit set of the members that cannot learn anything from a reply to an old request: they are
+    /// in the last term, and neither lead it nor can win it.
     fn done(&self, state: &State) -> u64 {
         let is_done = |id: MemberId| {
             let facts = self.space.facts(id);
@@ -223,7 +224,7 @@ impl Search {
         id
     }
 
-    /// Keeps a state unless one is known that covers it.
+    /// Records a state, unless a known state subsumes it.
     fn arrive(&mut self, state: State, before: u32) -> Result<(), Box<Violation>> {
         let same = self.renamed(state);
         let state = same[0];
@@ -254,7 +255,7 @@ impl Search {
         Ok(())
     }
 
-    /// Takes those that `same` covers out of a list; returns its head.
+    /// Unlinks the states that `same` subsumes from a list, and returns the new head.
     fn drop_covered(&mut self, head: Option<u32>, same: &[State]) -> Option<u32> {
         let at = head?;
         let next = self.drop_covered(self.found[at as usize].next, same);
@@ -266,7 +267,8 @@ impl Search {
         if is_covered { next } else { head }
     }
 
-    /// Whether all that can happen to `other`, which has the same members and history, can happen to `one`.
+    /// Whether `one` subsumes `other`: it allows every behaviour that `other` does. Both must have
+    /// the same members and history.
     fn covers(&self, one: &State, other: &State) -> bool {
         let mut mails = one.mails.iter().zip(other.mails);
         one.faults.crashes >= other.faults.crashes
@@ -274,7 +276,7 @@ impl Search {
             && mails.all(|(&one, other)| self.space.mails.holds(one, other))
     }
 
-    /// What is wrong, and how it came about.
+    /// Formats a violation and the path to it.
     pub(crate) fn tell(&self, violation: &Violation) -> String {
         let states = violation.way.iter().map(|state| {
             let members = state.members.map(|id| format!("\n  {:?}", self.space.facts(id)));
@@ -293,8 +295,8 @@ impl Search {
         way
     }
 
-    /// The names of the members mean nothing: of all states that differ in them alone, the smallest
-    /// stands for all. Returned in every way in which it can be had.
+    /// Symmetry reduction: of all states that differ only in node IDs, the smallest represents them
+    /// all. Returns every permutation that yields the smallest members.
     pub(crate) fn renamed(&mut self, state: State) -> Vec<State> {
         let mut smallest = vec![state];
         for naming in 1..self.space.mails.namings().len() {
@@ -327,8 +329,8 @@ impl Search {
     }
 }
 
-/// How far a member has come. It hardly ever falls, so whoever goes by it seldom looks at a state
-/// twice.
+/// Ranks a member's progress. The rank rarely decreases, so a search in rank order rarely visits a
+/// state twice.
 fn progress(facts: &Facts) -> u64 {
     let counts = [facts.log, facts.kept, facts.committed].map(|log| u64::from(log.count()));
     let far = [facts.term, u64::from(facts.vote.is_some()), facts.log.last()];

@@ -1,7 +1,7 @@
-//! Everything that a member can be, can be told and can say, numbered; and what follows from what.
+//! Interns member states and messages, and memoizes the transitions between them.
 //!
-//! The core is a pure function, so each pair of a member and an input is run once, however many
-//! states of the cluster it occurs in. That is what makes millions of those affordable.
+//! The core is deterministic, so each pair of a member state and an input runs only once, however
+//! many cluster states contain it. This makes millions of cluster states affordable.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
@@ -16,70 +16,70 @@ use super::member::{Facts, Input, Member, fingerprint};
 /// How many members there are.
 pub(crate) const MEMBERS: usize = 3;
 
-/// How far the search goes. Messages have no limit.
+/// The bounds of the search. Messages are unbounded.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Bounds {
-    /// Nobody stands in a term above this one.
+    /// No member campaigns for a term above this one.
     pub(crate) terms: u64,
-    /// Nobody proposes into a log that holds so many entries, barriers of leaders not counted.
+    /// A leader stops proposing once its log has this many entries, not counting no-ops.
     pub(crate) entries: usize,
     pub(crate) crashes: u8,
-    /// How many connections break and are made anew, apart from those of who crashes.
+    /// How many connections may break and reconnect, not counting those of crashed members.
     pub(crate) reconnects: u8,
 }
 
-/// A member in some state.
+/// The ID of an interned member state.
 pub(crate) type MemberId = u32;
 
-/// What one input makes of a member.
+/// The result of one input to a member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Move {
     pub(crate) next: MemberId,
-    /// What it says to each member.
+    /// The messages sent to each member.
     pub(crate) said: [MailId; MEMBERS],
     pub(crate) is_crash: bool,
 }
 
-/// Inputs whose consequences are kept.
+/// An input whose result is memoized.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Cause {
-    /// By its number.
+    /// A message, identified by its number.
     Message(usize),
     Reconnect(NodeId),
-    /// No leader is heard.
+    /// The election timer fires.
     Silence,
-    /// The oldest write is durable.
+    /// The oldest write becomes durable.
     Sync,
 }
 
 struct Known {
     member: Member,
-    /// The first way to get there.
+    /// The predecessor and the input that first led to this state.
     origin: Option<(MemberId, Input)>,
-    /// What it may do without being told anything.
+    /// The cached steps that need no incoming message.
     alone: Option<Rc<[Move]>>,
 }
 
-/// See the module.
+/// The interned member states and their memoized transitions.
 pub(crate) struct Space {
     pub(crate) bounds: Bounds,
     known: Vec<Known>,
     facts: Vec<Facts>,
-    /// Each member with other names, by the number of the naming.
+    /// For each member state, its image under each permutation of node IDs.
     renamed: Vec<[Option<MemberId>; 6]>,
     ids: Map<u128, MemberId>,
     pub(crate) mails: Mails,
     after: Map<(MemberId, Cause), Move>,
     moves: Map<(MemberId, MailId), Rc<[Move]>>,
     settled: Map<u128, (MailId, [MailId; MEMBERS])>,
-    /// Where it was checked that what a member does at once keeps it from nothing.
+    /// The states for which the partial-order reduction has been verified.
     pub(crate) confirmed: Set<(Place, bool)>,
     /// How often the core was run.
     pub(crate) runs: u64,
 }
 
 impl Space {
-    /// The members' first states are numbered from 0 on.
+    /// Creates the space. The members' initial states have IDs from 0.
     pub(crate) fn new(bounds: Bounds, change: impl Fn(&mut Config)) -> Space {
         let mut space = Space {
             bounds,
@@ -128,7 +128,7 @@ impl Space {
         id
     }
 
-    /// Runs the core.
+    /// Runs the core on one input and interns the result.
     fn run(&mut self, at: MemberId, input: &Input) -> Move {
         self.runs += 1;
         let mut member = self.known[at as usize].member.clone();
@@ -152,7 +152,7 @@ impl Space {
         Move { next, said: said.map(|mail| self.mails.id(mail)), is_crash }
     }
 
-    /// A state that stands for a check that failed on the way there.
+    /// Interns an error state that represents a failed assertion.
     fn broken(&mut self, at: MemberId, input: &Input, text: &str) -> MemberId {
         let fingerprint = fingerprint(&(at, format!("{input:?} {text}")));
         if let Some(&id) = self.ids.get(&fingerprint) {
@@ -164,7 +164,7 @@ impl Space {
         self.add(fingerprint, facts, Known { member, origin, alone: None })
     }
 
-    /// What the member may do by itself.
+    /// The member's possible inputs other than messages and reconnects.
     pub(crate) fn inputs(&self, at: MemberId) -> Vec<Input> {
         let (member, facts) = (&self.known[at as usize].member, self.facts(at));
         let mut inputs = vec![Input::Fire(Timer::Heartbeat)];
@@ -192,7 +192,7 @@ impl Space {
         moves
     }
 
-    /// What follows from `cause`. The core is run the first time only.
+    /// The memoized result of applying `cause` to a member state.
     pub(crate) fn after(&mut self, at: MemberId, cause: Cause) -> Move {
         if let Some(&known) = self.after.get(&(at, cause)) {
             return known;
@@ -208,7 +208,7 @@ impl Space {
         step
     }
 
-    /// Every way in which the member may change now.
+    /// All steps that change the member's state.
     pub(crate) fn moves(&mut self, at: MemberId, mail: MailId) -> Rc<[Move]> {
         if let Some(moves) = self.moves.get(&(at, mail)) {
             return Rc::clone(moves);
@@ -223,8 +223,9 @@ impl Space {
         moves
     }
 
-    /// Drops the mail that can do nothing any more, and finds what the member will say to it, or of
-    /// itself, without changing. `done` are the members that no answer can tell anything.
+    /// Drops messages that can have no further effect, and collects the messages that the member
+    /// sends without changing state. `done` is the bit set of members that cannot learn anything
+    /// from a reply.
     pub(crate) fn settle(
         &mut self,
         at: MemberId,
@@ -265,12 +266,12 @@ impl Space {
         settled
     }
 
-    /// A connection between two members was lost and made anew.
+    /// The member's step when its connection to `peer` breaks and is re-established.
     pub(crate) fn reconnect(&mut self, at: MemberId, peer: NodeId) -> Move {
         self.after(at, Cause::Reconnect(peer))
     }
 
-    /// The same member with other names, found by going its way with other names.
+    /// The member state with node IDs permuted, found by replaying its inputs with permuted IDs.
     pub(crate) fn renamed(&mut self, at: MemberId, naming: usize) -> MemberId {
         if let Some(id) = self.renamed[at as usize][naming] {
             return id;
@@ -295,9 +296,9 @@ impl Space {
     }
 }
 
-/// Whether a message can still do anything, now or later. Terms only rise, and who has led a term or
-/// stood in it in vain will not lead it. After a crash they may fall, but then the connections over
-/// which the messages came are gone.
+/// Whether a message can still have an effect, now or later. Terms only increase, and a node that
+/// has stepped down or lost in a term will not lead that term. A crash can lower a term, but it
+/// also closes the connections that the messages came on.
 fn matters(message: &Message, to: &Facts, sender_is_done: bool) -> bool {
     let term = message.term().0;
     let is_news = term > to.term;
@@ -306,7 +307,7 @@ fn matters(message: &Message, to: &Facts, sender_is_done: bool) -> bool {
         Message::HeartbeatReply { .. } | Message::PreVoteReply { .. } => is_news,
         Message::VoteReply { .. } => is_news || (term == to.term && to.role == RoleKind::Candidate),
         Message::AppendReply { .. } => is_news || (term == to.term && leads_or_may),
-        // An outdated request is answered with the newer term.
+        // A stale request still gets a reply that carries the newer term.
         Message::PreVote { .. } => is_news || !sender_is_done,
         Message::Append { .. }
         | Message::Heartbeat { .. }
@@ -318,8 +319,8 @@ fn matters(message: &Message, to: &Facts, sender_is_done: bool) -> bool {
     }
 }
 
-/// Whether a message that changes nothing now never will, in the last term and without a crash: then it is
-/// enough to answer it once.
+/// Whether a message that changes nothing now will never change anything, assuming the last term
+/// and no more crashes. One reply to it is then enough.
 fn has_no_future(message: &Message, to: &Facts) -> bool {
     let is_known = |commit: LogIndex| commit.0 <= u64::from(to.committed.count());
     match message {

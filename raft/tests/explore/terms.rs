@@ -1,18 +1,18 @@
-//! Logs as numbers.
+//! Logs packed into integers.
 
 use raft::LogId;
 
 use crate::common::disk::Image;
 
-/// The terms of a log's entries, four bits each, the first one lowest. Entries are told apart by
-/// nothing else: what they hold follows from term and index, see `member.rs`.
+/// The terms of a log's entries, four bits each, with the first entry in the lowest bits. The terms
+/// are enough to identify a log, because payloads derive from term and index; see `member.rs`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub(crate) struct Terms(u128);
 
 impl Terms {
-    /// Terms up to this one fit.
+    /// The largest term that fits.
     pub(crate) const TERM_MAX: u64 = 15;
-    /// As many entries fit.
+    /// The largest number of entries that fits.
     pub(crate) const COUNT_MAX: usize = 32;
 
     pub(crate) fn of(image: &Image) -> Terms {
@@ -32,7 +32,7 @@ impl Terms {
         Terms(self.0 & !cut)
     }
 
-    /// What two logs have in common up to their first difference.
+    /// The longest common prefix of two logs.
     pub(crate) fn shared(self, other: Terms) -> Terms {
         self.front((self.0 ^ other.0).trailing_zeros() / 4)
     }
@@ -46,13 +46,14 @@ impl Terms {
         self.count().checked_sub(1).map_or(0, |at| self.term(at))
     }
 
-    /// Whether the entry is there; the one before the first always is.
+    /// Whether the log contains the entry. Index 0 is always contained.
     pub(crate) fn holds(self, id: LogId) -> bool {
         let at = u32::try_from(id.index.0).unwrap().checked_sub(1);
         at.is_none_or(|at| at < self.count() && self.term(at) == id.term.0)
     }
 
-    /// Log Matching (paper, section 5.3): an entry that both hold is preceded by the same in both.
+    /// Log Matching (paper, section 5.3): if both logs contain an entry, they agree on all earlier
+    /// entries.
     pub(crate) fn matches(self, other: Terms) -> bool {
         let differ_from = self.shared(other).count();
         let both = self.count().min(other.count());

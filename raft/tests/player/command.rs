@@ -11,7 +11,7 @@ pub(crate) struct Command<'a> {
 }
 
 impl<'a> Command<'a> {
-    /// What follows ` #` is a remark.
+    /// Parses a line. Everything after ` #` is a comment.
     pub(crate) fn parse(line: &'a str) -> Command<'a> {
         let line = line.split(" #").next().unwrap_or_default();
         let mut words = line.split_whitespace();
@@ -25,7 +25,7 @@ impl<'a> Command<'a> {
         self.options.iter().find(|option| option.0 == name).map(|option| option.1)
     }
 
-    /// The word at `at`, which is a number.
+    /// Parses the word at position `at` as a number.
     pub(crate) fn number<T: FromStr>(&self, at: usize) -> Option<T> {
         self.words.get(at).map(|word| number(word))
     }
@@ -35,12 +35,12 @@ impl<'a> Command<'a> {
         self.number(0).expect("the command names a node")
     }
 
-    /// The nodes that the command is for; all of them if it names none.
+    /// The nodes that the command names, or `all` if it names none.
     pub(crate) fn nodes(&self, all: Vec<u64>) -> Vec<u64> {
         self.words.first().map_or(all, |word| numbers(word))
     }
 
-    /// `voters=`, `quorums=ELECT/COMMIT` and `learners=`.
+    /// Builds a membership from the options `voters=`, `quorums=ELECT/COMMIT` and `learners=`.
     pub(crate) fn membership(&self, otherwise: &[u64]) -> Membership {
         let ids = self.option("voters").map_or(otherwise.to_vec(), numbers);
         let learners = self.option("learners").map_or(Vec::new(), numbers);
@@ -57,18 +57,18 @@ pub(crate) fn number<T: FromStr>(text: &str) -> T {
     text.parse().unwrap_or_else(|_| panic!("`{text}` is no number"))
 }
 
-/// `1,2,3`
+/// Parses a list such as `1,2,3`.
 pub(crate) fn numbers(text: &str) -> Vec<u64> {
     text.split(',').map(number).collect()
 }
 
-/// `4..7`, or `4` for one.
+/// Parses an inclusive range such as `4..7`, or a single index such as `4`.
 pub(crate) fn range(text: &str) -> (LogIndex, LogIndex) {
     let (first, last) = text.split_once("..").unwrap_or((text, text));
     (LogIndex(number(first)), LogIndex(number(last)))
 }
 
-/// Entries as traces show them: `t1/1..10`.
+/// Parses a run of entries in trace notation, such as `t1/1..10`.
 pub(crate) fn run(text: &str) -> (Term, LogIndex, LogIndex) {
     let (term, indices) = text.split_once('/').expect("entries are written t1/1..10");
     let (first, last) = range(indices);

@@ -1,8 +1,8 @@
-//! Plays scenarios: obeys their commands one by one, and writes under each what the nodes do.
+//! Plays scenario files: executes each command and writes the nodes' resulting actions below it.
 //!
-//! `scenarios/README.md` has the commands. After each of them every node that runs has a turn, in the
-//! order of their numbers; disks and the network wait until a command moves them. The world checks its
-//! invariants at every step, so no scenario can pass over one that it does not speak of.
+//! `scenarios/README.md` lists the commands. After each command, the player collects the output of
+//! every running node in ID order. Disks and the network advance only when a command says so. The
+//! harness checks all invariants at every step, including those that the scenario is not about.
 
 mod command;
 mod trace;
@@ -16,10 +16,10 @@ use crate::common::world::{Flying, Node, World, is_about_election};
 use command::{Command, number, numbers, range, run};
 use trace::Detail;
 
-/// The same in every run, so that traces are.
+/// A fixed seed, so that traces are reproducible.
 const SEED: u64 = 7;
 
-/// What the nodes do under each command of `script`, in place of what stands there.
+/// Runs `script` and returns it with the trace below each command regenerated.
 pub(crate) fn play(name: &str, script: &str) -> String {
     assert!(script.starts_with("# "), "{name} does not begin with its story");
     let mut text = String::new();
@@ -40,7 +40,7 @@ pub(crate) fn play(name: &str, script: &str) -> String {
     text
 }
 
-/// Says where a scenario was when a check failed.
+/// Prints the scenario's current line if a check panics.
 struct Place<'a> {
     name: &'a str,
     at: u32,
@@ -57,12 +57,12 @@ impl Drop for Place<'_> {
 
 struct Player {
     world: World,
-    /// Pairs that have no connection, the lower number first.
+    /// The disconnected pairs of nodes, lower ID first.
     cut: BTreeSet<(u64, u64)>,
 }
 
 impl Player {
-    /// `nodes 4 voters=1,2,3 learners=4`
+    /// Creates the cluster from a command such as `nodes 4 voters=1,2,3 learners=4`.
     fn found(command: &Command<'_>) -> Player {
         assert_eq!(command.verb, "nodes", "the first command says how many nodes there are");
         let count = command.node();
@@ -79,7 +79,7 @@ impl Player {
         Player { world, cut: BTreeSet::new() }
     }
 
-    /// Obeys one line; returns what is to stand under it.
+    /// Executes one line and returns its trace.
     fn play(&mut self, line: &str) -> Vec<String> {
         let (line, is_quiet) = match line.strip_prefix("quietly ") {
             Some(line) => (line, true),
@@ -103,7 +103,7 @@ impl Player {
         lines
     }
 
-    /// Carries a command out; returns what it says itself.
+    /// Executes a command and returns its direct output, without the nodes' trace.
     fn obey(&mut self, command: &Command<'_>) -> Vec<String> {
         let mut lines = Vec::new();
         match command.verb {
@@ -188,7 +188,7 @@ impl Player {
         }
     }
 
-    /// Time passes for everybody who runs, and disks and network do their work meanwhile.
+    /// Ticks all running nodes, letting disks and the network settle after each tick.
     fn pass(&mut self, ticks: u64) {
         for _ in 0..ticks {
             for id in self.ids() {
@@ -203,14 +203,14 @@ impl Player {
 
 // Elections.
 impl Player {
-    /// Time passes for a node until it asks whether it could win; what it has asked before is lost.
+    /// Drops the node's earlier election messages, then ticks it until it starts a pre-vote.
     fn campaign(&mut self, id: u64) {
         self.world.wire.retain(|flying| flying.from.0 != id || !is_about_election(flying));
         self.world.campaign(id);
     }
 
-    /// `elect 1 by=1,2`: a node wins and everybody among them has its first entry; `win`: nobody has yet.
-    /// Whoever was not asked hears nothing of the election.
+    /// `elect 1 by=1,2` makes a node win and replicate its no-op to the given nodes; `win` stops
+    /// before the no-op is delivered. Other nodes never receive the election messages.
     fn elect(&mut self, command: &Command<'_>) {
         let ids = command.option("by").map_or(self.ids(), numbers);
         if command.verb == "win" {
@@ -224,8 +224,8 @@ impl Player {
 
 // The network.
 impl Player {
-    /// `deliver 1→2 append`: what is on the wire now; with `oldest` or `newest`, one message of it. `drop`
-    /// loses it instead.
+    /// `deliver 1→2 append` delivers the matching messages in flight, or only one with `oldest` or
+    /// `newest`. `drop` discards them instead.
     fn deliver(&mut self, command: &Command<'_>) {
         let mut words = command.words.iter().copied().peekable();
         let way = words.next_if(|word| word.contains('→')).and_then(|word| word.split_once('→'));
@@ -257,7 +257,7 @@ impl Player {
         }
     }
 
-    /// The pairs that `cut 1 3`, `cut 3` or `connect` speak of.
+    /// The node pairs selected by `cut 1 3`, `cut 3` or `connect`.
     fn pairs(&self, command: &Command<'_>) -> Vec<(u64, u64)> {
         let ids = self.ids();
         let named: Vec<u64> = command.words.iter().map(|word| number(word)).collect();
@@ -282,7 +282,7 @@ impl Player {
 
 // Disks.
 impl Player {
-    /// `log 1,2 t1/1..10 t2/11 term=3`: what is on these disks when the story begins.
+    /// `log 1,2 t1/1..10 t2/11 term=3` sets the initial contents of the given nodes' disks.
     fn restore(&mut self, command: &Command<'_>) {
         let mut terms: Vec<u64> = Vec::new();
         for (term, first, last) in command.words[1..].iter().map(|word| run(word)) {
@@ -296,7 +296,7 @@ impl Player {
         }
     }
 
-    /// `sync 2`: all writes of a node become durable; `sync 2 1`: the oldest.
+    /// `sync 2` makes all writes of node 2 durable, and `sync 2 1` only the oldest.
     fn sync(&mut self, command: &Command<'_>) -> String {
         let id = command.node();
         self.world.sync(id, command.number(1).unwrap_or(usize::MAX));
@@ -305,9 +305,9 @@ impl Player {
         format!("{id}: durable {} upto {index}", trace::hard_state(promise))
     }
 
-    /// `crash 2 keep=3 steps=1`: what survives ends with write 3, which may not lie before the last durable
-    /// one, and with the first step of the write after it. Nothing survives but what is durable if it does
-    /// not say.
+    /// `crash 2 keep=3 steps=1` crashes node 2, keeping the writes up to number 3 and the first
+    /// step of the next one. `keep` must not be below the last durable write. By default only
+    /// durable writes survive.
     fn crash(&mut self, command: &Command<'_>) {
         let id = command.node();
         let writes = &self.world.node(id).disk.unacknowledged;
@@ -321,7 +321,7 @@ impl Player {
         self.world.crash(id, kept, steps);
     }
 
-    /// Starts a node from its disk; whoever it can reach is connected.
+    /// Starts a node from its disk and connects it to every reachable peer.
     fn start(&mut self, id: u64) -> String {
         let promise = trace::hard_state(self.world.node(id).disk.durable.hard_state);
         self.world.start(id);
@@ -342,7 +342,7 @@ impl Player {
 
 // Clients.
 impl Player {
-    /// `propose 1 a b`: one entry each.
+    /// `propose 1 a b` proposes one entry per word.
     fn propose(&mut self, command: &Command<'_>) -> Vec<String> {
         let raft = self.world.raft(command.node());
         let payloads = command.words[1..].iter().map(|word| Bytes::from((*word).to_owned()));
@@ -355,9 +355,9 @@ fn refusal<T, E: std::fmt::Display>(id: u64, outcome: Result<T, E>) -> Option<St
     outcome.err().map(|error| format!("{id}: refused: {error}"))
 }
 
-// How nodes stand.
+// Node status.
 impl Player {
-    /// `2: follows 1 t1, log t1/1..4, commit 3`
+    /// Formats a node's status, such as `2: follows 1 t1, log t1/1..4, commit 3`.
     fn state(&self, id: u64) -> String {
         let node = self.node(id);
         let Some(raft) = &node.raft else { return format!("{id}: is down") };
@@ -381,7 +381,7 @@ impl Player {
         text
     }
 
-    /// `log t1/1..4 t2/5`, from the first entry that has not been purged.
+    /// Formats a node's log from its first unpurged entry, such as `log t1/1..4 t2/5`.
     fn log(&self, id: u64) -> String {
         let log = &self.node(id).disk.volatile;
         let mut runs: Vec<(u64, u64, u64)> = Vec::new();
@@ -401,7 +401,7 @@ impl Player {
         format!("log {}", runs.collect::<Vec<_>>().join(" "))
     }
 
-    /// What a leader knows of each peer.
+    /// Formats the leader's progress for each peer.
     fn peers(&self, id: u64) -> Vec<String> {
         let peers = self.node(id).raft.iter().flat_map(Raft::peers);
         let line = |peer: raft::PeerStatus| {

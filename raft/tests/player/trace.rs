@@ -1,7 +1,7 @@
-//! What nodes write, say and decide, one line each.
+//! Formats the nodes' writes, messages and events, one per line.
 //!
-//! Left out is what only repeats: the clock in heartbeats, a follower's last index, and a truncation
-//! that the write beside it shows.
+//! Redundant details are omitted: the clock in heartbeats, a follower's last index, and a
+//! truncation event that the accompanying write already shows.
 
 use raft::{
     AppendOutcome, Batch, Event, HardState, Kind, LogId, Membership, Message, NodeId, PeerReport,
@@ -10,18 +10,18 @@ use raft::{
 
 use crate::common::world::Seen;
 
-/// How much a reader wants to know; each level includes the ones before it.
+/// The verbosity of a trace. Each level includes the ones before it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Detail {
-    /// Answers, changes of the membership, and what went wrong.
+    /// Read results, membership changes and failures.
     Facts,
     /// Everything but heartbeats.
     News,
-    /// Everything.
+    /// Everything, including heartbeats.
     All,
 }
 
-/// What has happened, as far as `wanted`.
+/// Formats the recorded actions at verbosity `wanted`.
 pub(crate) fn lines(seen: &[Seen], wanted: Detail) -> Vec<String> {
     let mut lines = Vec::new();
     for what in seen {
@@ -36,7 +36,7 @@ pub(crate) fn lines(seen: &[Seen], wanted: Detail) -> Vec<String> {
     lines
 }
 
-/// The output of one node.
+/// Formats the output of one node.
 struct Trace<'a> {
     node: NodeId,
     wanted: Detail,
@@ -108,7 +108,7 @@ impl Trace<'_> {
                 (Detail::Facts, format!("proposals from {first} on are in doubt"))
             }
             Event::Truncated { from } => (Detail::News, format!("cuts its log from {from} on")),
-            Event::MembershipChanged => return, // Told once, with the membership.
+            Event::MembershipChanged => return, // Printed by `output`, with the membership.
             Event::TransferFailed { target } => {
                 (Detail::Facts, format!("hand-over to {target} failed"))
             }
@@ -122,7 +122,7 @@ impl Trace<'_> {
     }
 }
 
-/// A role with its term, and the leader if that is somebody else.
+/// Formats a role with its term, and a follower's leader.
 pub(crate) fn role(role: RoleKind, term: u64, leader: Option<NodeId>) -> String {
     match (role, leader) {
         (RoleKind::Follower, Some(leader)) => format!("follows {leader} t{term}"),
@@ -141,7 +141,7 @@ pub(crate) fn id(LogId { term, index }: LogId) -> String {
     if index.0 == 0 { "0".to_owned() } else { format!("t{term}/{index}") }
 }
 
-/// Entries as runs of one term and kind; where batches begin and end is no part of a log.
+/// Formats entries as runs of one term and kind, ignoring batch boundaries.
 fn entries(batches: &[Batch]) -> String {
     let mut runs: Vec<(u64, Kind, u64, u64)> = Vec::new();
     for batch in batches {
@@ -167,7 +167,7 @@ fn entries(batches: &[Batch]) -> String {
     runs.iter().map(run).collect::<Vec<_>>().join(", ")
 }
 
-/// Entries of one term.
+/// Formats a range of entries of one term.
 pub(crate) fn span(term: u64, first: u64, last: u64) -> String {
     if first == last { format!("t{term}/{first}") } else { format!("t{term}/{first}..{last}") }
 }
@@ -188,7 +188,7 @@ fn written(write: &Write) -> String {
     parts.into_iter().flatten().collect::<Vec<_>>().join(" ")
 }
 
-/// The name by which commands speak of a message.
+/// The name of a message type in scenario commands.
 pub(crate) fn name(message: &Message) -> &'static str {
     match message {
         Message::Append { .. } => "append",
@@ -247,7 +247,7 @@ fn outcome_of(outcome: AppendOutcome) -> String {
     }
 }
 
-/// What a follower says of itself, where it is out of the ordinary.
+/// Formats a follower's credit and recovery state, unless they are the defaults.
 fn limits(report: &PeerReport) -> String {
     let credit = match report.credit_bytes {
         u32::MAX => String::new(),
@@ -268,7 +268,8 @@ fn snapshot_order(order: &SnapshotOrder) -> String {
     }
 }
 
-/// `members 1,2,4 and 1,2,3, learners 5`: while voters change, the new ones come first.
+/// Formats a membership, such as `members 1,2,4 and 1,2,3, learners 5`. In a joint membership the
+/// incoming voters come first.
 pub(crate) fn membership(members: &Membership) -> String {
     let outgoing = members.outgoing.iter().map(|outgoing| format!(" and {}", voters(outgoing)));
     let outgoing: String = outgoing.collect();

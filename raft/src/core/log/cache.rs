@@ -1,14 +1,14 @@
-//! The newest entries, kept in memory for peers and for applying.
+//! Caches the newest entries for replication and for applying.
 //!
-//! Sums are differences of running totals, so that none can go stale when the log is cut.
+//! Sizes are computed as differences of running totals, so truncating the log cannot leave a stale
+//! sum.
 
 use std::collections::VecDeque;
 
 use crate::batch::take_front;
 use crate::{Batch, LogIndex};
 
-/// The memory that a batch takes besides its payloads. A round figure; it keeps entries without
-/// payload from being free.
+/// The approximate memory overhead of a batch. It keeps empty entries from counting as free.
 const BATCH_OVERHEAD_BYTES: u64 = 128;
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -18,7 +18,7 @@ struct Cached {
     total: u64,
 }
 
-/// A suffix of the log.
+/// An in-memory suffix of the log.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct Cache {
     batches: VecDeque<Cached>,
@@ -29,7 +29,7 @@ pub(crate) struct Cache {
 }
 
 impl Cache {
-    /// The first index held, if any is.
+    /// The first cached index, if any.
     pub(crate) fn first(&self) -> Option<LogIndex> {
         self.batches.front().map(|cached| cached.batch.first())
     }
@@ -42,7 +42,7 @@ impl Cache {
         self.batches.push_back(Cached { batch, total });
     }
 
-    /// Forgets the entries from `from` on.
+    /// Removes the entries from `from` on.
     pub(super) fn truncate(&mut self, from: LogIndex) {
         while let Some(cut) = self.batches.pop_back_if(|newest| newest.batch.last() >= from) {
             if cut.batch.first() < from {
@@ -51,17 +51,18 @@ impl Cache {
         }
     }
 
-    /// Forgets whole batches up to and including `upto`.
+    /// Removes the batches that end at or before `upto`.
     pub(super) fn purge(&mut self, upto: LogIndex) {
         while self.pop_front(upto) {}
     }
 
-    /// Forgets whole batches up to and including `upto` while the cache is above `bytes_max`.
+    /// Removes batches that end at or before `upto` while the cache exceeds `bytes_max`.
     pub(super) fn evict(&mut self, upto: LogIndex, bytes_max: u64) {
         while self.bytes() > bytes_max && self.pop_front(upto) {}
     }
 
-    /// Notes that everything up to `index` is committed. Entries that are not held count nothing.
+    /// Records that the entries up to `index` are committed. Entries that are not cached are not
+    /// counted.
     pub(in crate::core) fn commit(&mut self, index: LogIndex) {
         let after = self.batches.partition_point(|cached| cached.batch.first() <= index);
         let Some(cached) = after.checked_sub(1).map(|at| &self.batches[at]) else { return };
@@ -72,18 +73,18 @@ impl Cache {
         self.committed = cached.total - rest;
     }
 
-    /// The cost of all entries.
+    /// The size of all cached entries, including overhead.
     pub(crate) fn bytes(&self) -> u64 {
         self.total() - self.base
     }
 
-    /// The cost of the entries above the commit index.
+    /// The size of the cached entries above the commit index, including overhead.
     pub(crate) fn uncommitted_bytes(&self) -> u64 {
         self.total() - self.committed.max(self.base)
     }
 
-    /// Entries `first..=upto` as far as they fit into `bytes_max`, at least one; returns their
-    /// size.
+    /// Appends the entries `first..=upto` to `taken` while they fit into `bytes_max`, and always at
+    /// least one. Returns their size.
     ///
     /// Requires: the cache holds `first`.
     pub(crate) fn take(
@@ -99,7 +100,7 @@ impl Cache {
         take_front(batches, first, upto, bytes_max, taken)
     }
 
-    /// The batches follow each other, up to the `last` index of the log.
+    /// Asserts that the batches are contiguous and end at the log's `last` index.
     pub(super) fn assert_invariants(&self, last: LogIndex) {
         assert!(self.batches.back().is_none_or(|newest| newest.batch.last() == last));
         let follows = |a: &Cached, b: &Cached| a.batch.last().next() == b.batch.first();
@@ -110,7 +111,7 @@ impl Cache {
         self.batches.back().map_or(self.base, |cached| cached.total)
     }
 
-    /// Forgets the first batch, if it ends by `upto`.
+    /// Removes the first batch if it ends at or before `upto`.
     fn pop_front(&mut self, upto: LogIndex) -> bool {
         let first = self.batches.pop_front_if(|cached| cached.batch.last() <= upto);
         self.base = first.as_ref().map_or(self.base, |cached| cached.total);

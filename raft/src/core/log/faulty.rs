@@ -1,13 +1,13 @@
-//! Entries that are there and cannot be read.
+//! Faulty entries: entries that are present in the log but unreadable.
 //!
-//! They count as present in elections and in the last index. Nothing is promised from the first of
-//! them on, and a node that holds one leaves elections to the others, since it could neither send
-//! that entry nor skip it. Any member that holds the same entry can bring it back: index and term
-//! name an entry for good.
+//! They count as present in elections and in the last index. The node acknowledges nothing from the
+//! first faulty entry on. It also avoids campaigning, because as leader it could neither send nor
+//! skip that entry. Index and term identify an entry permanently, so any member that has the entry
+//! can supply the repair.
 
 use crate::LogIndex;
 
-/// Ranges of entries, by first and last index, in order.
+/// A set of entries, as sorted inclusive index ranges.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct Faulty {
     ranges: Vec<(LogIndex, LogIndex)>,
@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     proptest! {
-        /// Against a set of numbers.
+        /// Compares the ranges with a plain list of indices.
         #[test]
         fn ranges_hold_what_is_left_of_a_set(
             removals in prop::collection::vec((1_u64..30, 0_u64..8), 0..8),

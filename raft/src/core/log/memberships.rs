@@ -1,17 +1,17 @@
-//! The memberships of a log: that of its snapshot, or of its start, and one for each entry that
-//! changed it since. Nothing about who votes is remembered apart from the log.
+//! The memberships in a log: the one at its snapshot or start, and one for each later membership
+//! entry. The log is the only record of the voters.
 
 use crate::{Batch, Kind, LogIndex, Membership};
 
-/// See the module.
+/// The known memberships, each with the index at which it took effect.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Memberships {
-    /// By rising index; never empty.
+    /// Sorted by index; never empty.
     known: Vec<(LogIndex, Membership)>,
 }
 
 impl Memberships {
-    /// That of a snapshot, and after it those of the log.
+    /// Starts with the snapshot's membership, followed by the log's later memberships.
     pub(in crate::core) fn new(
         snapshot: (LogIndex, Membership),
         log: impl IntoIterator<Item = (LogIndex, Membership)>,
@@ -21,7 +21,7 @@ impl Memberships {
         Memberships { known: std::iter::once(snapshot).chain(later).collect() }
     }
 
-    /// The one in force, and the index of its entry.
+    /// The membership in force, and the index of its entry.
     pub(crate) fn newest(&self) -> (LogIndex, &Membership) {
         let (index, membership) = self.known.last().expect("never empty");
         (*index, membership)
@@ -31,19 +31,20 @@ impl Memberships {
         self.newest().1
     }
 
-    /// The one in force after the entry at `index`; `None` before the first that is known.
+    /// The membership in force after the entry at `index`; `None` before the first known
+    /// membership.
     pub(crate) fn at(&self, index: LogIndex) -> Option<&Membership> {
         let known = self.known.iter().rev().find(|known| known.0 <= index);
         known.map(|(_, membership)| membership)
     }
 
-    /// The one in force after the entry at `index`, and every later one.
+    /// The membership in force after the entry at `index`, and all later memberships.
     pub(crate) fn since(&self, index: LogIndex) -> impl Iterator<Item = &Membership> {
         let later = self.known.partition_point(|known| known.0 <= index);
         self.known.iter().skip(later.saturating_sub(1)).map(|(_, membership)| membership)
     }
 
-    /// The log has grown by `batch`, or can read it again.
+    /// Records the membership in `batch`, if any, after the batch was appended or repaired.
     pub(super) fn add(&mut self, batch: &Batch) {
         let index = batch.first();
         let at = self.known.partition_point(|known| known.0 < index);
@@ -54,18 +55,19 @@ impl Memberships {
         }
     }
 
-    /// The entries from `from` on are gone.
+    /// Removes the memberships whose entries are at `from` or later.
     pub(super) fn truncate(&mut self, from: LogIndex) {
         self.known.retain(|known| known.0 < from);
     }
 
-    /// A snapshot has been installed; `keeps_log` if the log after it stays.
+    /// Adopts the membership of an installed snapshot. With `keeps_log`, later memberships are
+    /// kept.
     pub(super) fn install(&mut self, snapshot: (LogIndex, Membership), keeps_log: bool) {
         let log = std::mem::take(&mut self.known);
         *self = Memberships::new(snapshot, log.into_iter().filter(|_| keeps_log));
     }
 
-    /// The log now starts after `start`.
+    /// Removes the memberships that were superseded at or before the log's new `start`.
     pub(super) fn purge(&mut self, start: LogIndex) {
         let after = self.known.partition_point(|known| known.0 <= start);
         self.known.drain(..after.saturating_sub(1));

@@ -1,15 +1,15 @@
-//! The term-run index: which term each entry has, without touching entries or the disk.
+//! The term-run index: looks up an entry's term without reading the entry.
 //!
-//! One element per distinct term in the log, usually fewer than ten. It answers `term(index)` and
-//! the conflict hints of both sides, so that finding the point where two logs agree takes at most
-//! one round trip per distinct term.
+//! It has one element per distinct term in the log, usually fewer than ten. It serves `term(index)`
+//! and the conflict hints of leader and follower, so finding the point where two logs agree takes
+//! at most one round trip per distinct term.
 
 use crate::{LogId, LogIndex, Term};
 
-/// The shape of the log after `start`.
+/// The terms of all entries after `start`, run-length encoded.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct TermRuns {
-    /// The entry before the first of the log; its term is known, its payload gone.
+    /// The entry before the log's first entry. Its term is known, but its payload is purged.
     start: LogId,
     /// Each term with the first index that has it.
     runs: Vec<(Term, LogIndex)>,
@@ -34,7 +34,7 @@ impl TermRuns {
         LogId { term, index: self.last }
     }
 
-    /// The term of the entry at `index`; `None` before `start` and after the last.
+    /// The term of the entry at `index`; `None` before `start` and after the last entry.
     pub(crate) fn term(&self, index: LogIndex) -> Option<Term> {
         if index == self.start.index {
             Some(self.start.term)
@@ -49,7 +49,7 @@ impl TermRuns {
         self.term(id.index) == Some(id.term)
     }
 
-    /// Continues the log with entries of `term` up to and including `last`.
+    /// Extends the log with entries of `term` up to and including `last`.
     pub(in crate::core) fn extend(&mut self, term: Term, last: LogIndex) {
         assert!(last > self.last);
         let newest = self.runs.last().map(|run| run.0);
@@ -60,14 +60,14 @@ impl TermRuns {
         self.last = last;
     }
 
-    /// Forgets the entries from `from` on.
+    /// Removes the entries from `from` on.
     pub(super) fn truncate(&mut self, from: LogIndex) {
         assert!(from > self.start.index);
         self.runs.retain(|run| run.1 < from);
         self.last = self.last.min(from.prev());
     }
 
-    /// Forgets the entries up to and including `start`.
+    /// Removes the entries up to and including `start`.
     pub(super) fn purge(&mut self, start: LogId) {
         assert!(self.contains(start));
         let keeps_on = self.run_last(start.index) > start.index;
@@ -78,8 +78,8 @@ impl TermRuns {
         self.start = start;
     }
 
-    /// The first entry of `first..=last`, all of `term`, that this log holds with another term, its
-    /// start included.
+    /// The first index in `first..=last` at which this log, including its start, has a term other
+    /// than `term`.
     pub(super) fn conflict(&self, term: Term, first: LogIndex, last: LogIndex) -> Option<LogIndex> {
         let (mut next, last) = (first.max(self.start.index), last.min(self.last));
         while next <= last && self.term(next) == Some(term) {
@@ -100,7 +100,8 @@ impl TermRuns {
         Some(LogId { term, index })
     }
 
-    /// The last index of the run that holds `index`; `start` is one by itself.
+    /// The last index of the run that contains `index`. The log's `start` counts as a run of its
+    /// own.
     pub(super) fn run_last(&self, index: LogIndex) -> LogIndex {
         self.runs.get(self.runs_upto(index)).map_or(self.last, |next| next.1.prev())
     }
@@ -129,7 +130,7 @@ mod tests {
         LogId { term: Term(term), index: LogIndex(index) }
     }
 
-    /// A log that starts after `start`, with one term per entry, and its runs.
+    /// Builds the runs of a log that starts after `start` and has one entry per element of `terms`.
     fn build(start: LogId, terms: &[u64]) -> TermRuns {
         let mut runs = TermRuns::new(start);
         for &term in terms {
@@ -138,7 +139,7 @@ mod tests {
         runs
     }
 
-    /// The same log as a list of (term, index), the start included.
+    /// Lists the IDs of `start` and of one entry per element of `terms`.
     fn listed(start: LogId, terms: &[u64]) -> Vec<LogId> {
         let entries = (start.index.0 + 1..).zip(terms).map(|(index, &term)| id(term, index));
         std::iter::once(start).chain(entries).collect()

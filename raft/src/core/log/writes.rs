@@ -1,17 +1,17 @@
-//! The one stream of writes, and the mirror of the durable state.
+//! The ordered stream of writes, and the in-memory mirror of the durable state.
 //!
-//! Every change of persistent state becomes part of the pending write. Sealing numbers it and puts
-//! its effect into the queue of writes in flight; an acknowledgement moves that effect into
-//! [`Durable`]. Nothing that depends on durability is stored waiting for a write: it is computed
-//! from [`Durable`] when that moves.
+//! Every change to persistent state joins the pending write. Sealing numbers that write and queues
+//! its effect as in flight. The caller's acknowledgement then moves the effect into [`Durable`]. No
+//! action is stored to wait for a write: anything that depends on durability is recomputed from
+//! [`Durable`] when it advances.
 //!
-//! Cutting the log at `from` clamps the mark of every write in flight, and the durable index, to
-//! `from - 1`. That is the whole protection against a write of an earlier leader's entries
-//! vouching for the entries that replaced them.
+//! Truncating the log at `from` clamps the durable index, and the last index of every write in
+//! flight, to `from - 1`. This is the only thing that stops a completed write of an old leader's
+//! entries from marking their replacements as durable.
 //!
-//! Entries that are on disk and cannot be read count as durable in `Durable.index`, since they are
-//! there and must not be taken for absent; but nothing from the first of them on is promised
-//! ([`WriteStream::sound_index`]) until its repair is durable.
+//! Unreadable entries count as durable in `Durable.index`, because they must not be mistaken for
+//! absent. But nothing from the first of them on is acknowledged ([`WriteStream::sound_index`])
+//! until its repair is durable.
 
 use std::collections::VecDeque;
 
@@ -22,7 +22,7 @@ use crate::{Batch, HardState, LogIndex, SnapshotMeta, Write, WriteNumber};
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Durable {
     pub(crate) hard_state: HardState,
-    /// Everything up to here in the log as it is now.
+    /// The last durable entry of the current log.
     pub(crate) index: LogIndex,
 }
 
@@ -30,28 +30,28 @@ pub(crate) struct Durable {
 struct InFlight {
     number: WriteNumber,
     hard_state: HardState,
-    /// The last index of the log after this write, as far as it is still in the log.
+    /// The log's last index after this write, clamped by later truncations.
     last: LogIndex,
-    /// The tick at which it was handed out.
+    /// The tick at which the write was handed to the caller.
     issued: u64,
-    /// The faulty entries that it brings back.
+    /// The faulty entries that the write repairs.
     repaired: Faulty,
 }
 
-/// See the module.
+/// Tracks the pending write, the writes in flight, and the durable state.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct WriteStream {
     durable: Durable,
     in_flight: VecDeque<InFlight>,
-    /// The next write, as far as it is known; not numbered yet.
+    /// The next write, still being assembled and not numbered yet.
     pending: Write,
-    /// Entries that no durable write holds readably.
+    /// Entries that have no durable, readable copy.
     faulty: Faulty,
-    /// Those of them that no write holds at all.
+    /// The faulty entries for which no repair has been queued.
     unrepaired: Faulty,
-    /// The hard state after everything handed out.
+    /// The hard state once all sealed writes complete.
     sealed_hard_state: HardState,
-    /// The last index on disk before the pending entries, once everything handed out is written.
+    /// The last index on disk once all sealed writes and any pending truncation complete.
     sealed_last: LogIndex,
     newest: WriteNumber,
 }
@@ -74,18 +74,18 @@ impl WriteStream {
         self.durable
     }
 
-    /// Everything up to here is durable and can be read.
+    /// The last index up to which all entries are durable and readable.
     pub(crate) fn sound_index(&self) -> LogIndex {
         let before_faulty = self.faulty.first().map(LogIndex::prev);
         before_faulty.map_or(self.durable.index, |index| index.min(self.durable.index))
     }
 
-    /// Entries that are there and cannot be read, or not after a crash.
+    /// Entries that are present but unreadable, including those whose repair is not durable yet.
     pub(crate) fn faulty(&self) -> &Faulty {
         &self.faulty
     }
 
-    /// The entries among `first..=last` that must still come from elsewhere.
+    /// The faulty entries in `first..=last` that must still be fetched from a peer.
     pub(super) fn unrepaired_within(
         &self,
         first: LogIndex,
@@ -94,7 +94,7 @@ impl WriteStream {
         self.unrepaired.within(first, last)
     }
 
-    /// The tick at which the oldest write in flight was handed out.
+    /// The tick at which the oldest write in flight was handed to the caller.
     pub(crate) fn oldest_issued(&self) -> Option<u64> {
         self.in_flight.front().map(|write| write.issued)
     }
@@ -103,15 +103,15 @@ impl WriteStream {
         self.pending.batches.push(batch);
     }
 
-    /// Brings back faulty entries.
+    /// Queues a repair of faulty entries.
     ///
-    /// Requires: all of them are [unrepaired](WriteStream::unrepaired_within).
+    /// Requires: all entries of `batch` are [unrepaired](WriteStream::unrepaired_within).
     pub(super) fn repair(&mut self, batch: Batch) {
         self.unrepaired.remove(batch.first(), batch.last());
         self.pending.repairs.push(batch);
     }
 
-    /// The entries from `from` on are no longer in the log.
+    /// Removes the entries from `from` on, and queues a truncation if any were already sealed.
     pub(super) fn truncate(&mut self, from: LogIndex) {
         for batches in [&mut self.pending.batches, &mut self.pending.repairs] {
             batches.retain(|batch| batch.first() < from);
@@ -127,7 +127,7 @@ impl WriteStream {
         }
     }
 
-    /// From now on no write handed out so far vouches for anything above `index`.
+    /// Ensures that no write sealed so far marks an entry above `index` as durable.
     pub(super) fn clamp(&mut self, index: LogIndex) {
         self.durable.index = self.durable.index.min(index);
         for write in &mut self.in_flight {
@@ -135,7 +135,7 @@ impl WriteStream {
         }
     }
 
-    /// The log starts again after a snapshot that is already durable.
+    /// Queues a reset of the log to a snapshot that is already durable.
     pub(super) fn reset(&mut self, meta: SnapshotMeta) {
         self.faulty = Faulty::default();
         self.unrepaired = Faulty::default();
@@ -143,14 +143,15 @@ impl WriteStream {
         self.pending = Write { reset: Some(meta), ..Write::default() };
     }
 
-    /// A durable snapshot covers the log up to `index`.
+    /// Records that a durable snapshot covers the log up to `index`.
     pub(super) fn covered_by_snapshot(&mut self, index: LogIndex) {
         self.durable.index = self.durable.index.max(index);
         self.faulty.remove(LogIndex(0), index);
         self.unrepaired.remove(LogIndex(0), index);
     }
 
-    /// Numbers the pending write. `hard_state` and `last` are the present ones.
+    /// Numbers and returns the pending write, if there is one. `hard_state` and `last` are the
+    /// node's current values.
     pub(in crate::core) fn seal(
         &mut self,
         hard_state: HardState,
@@ -162,7 +163,7 @@ impl WriteStream {
             return None;
         }
         let Write { truncate_from, repairs, batches, .. } = &self.pending;
-        // A cut and the entries that replace those behind it are one write.
+        // A truncation and the entries that replace the removed ones must be in the same write.
         assert!(truncate_from.is_none_or(|from| batches.first().map(Batch::first) == Some(from)));
         let repaired = repairs.iter().map(|batch| (batch.first(), batch.last())).collect();
         let number = WriteNumber(self.newest.0 + 1);
@@ -171,9 +172,9 @@ impl WriteStream {
         Some(Write { number, hard_state: changed, ..std::mem::take(&mut self.pending) })
     }
 
-    /// Everything up to `upto` is durable.
+    /// Records that the writes up to `upto` are durable.
     ///
-    /// Requires: `upto` was handed out, and is above all acknowledged before.
+    /// Requires: `upto` was sealed, and is above every write acknowledged earlier.
     pub(in crate::core) fn wrote(&mut self, upto: WriteNumber) {
         assert!(upto <= self.newest);
         assert!(self.in_flight.front().is_some_and(|oldest| oldest.number <= upto));
@@ -184,7 +185,7 @@ impl WriteStream {
         }
     }
 
-    /// Numbers are dense, and along the queue no write vouches for less than the one before.
+    /// Asserts that writes in flight have consecutive numbers and non-decreasing last indices.
     pub(super) fn assert_invariants(&self) {
         let follows = |a: &InFlight, b: &InFlight| a.number.0 + 1 == b.number.0 && a.last <= b.last;
         debug_assert!(self.in_flight.iter().is_sorted_by(|a, b| follows(a, b)));
@@ -195,7 +196,7 @@ impl WriteStream {
 
 #[cfg(feature = "explore")]
 impl WriteStream {
-    /// See `raft/explore.rs`.
+    /// Normalizes write numbers and ticks for the model checker (`raft/explore.rs`).
     pub(crate) fn rest(&mut self, now: u64) {
         for (write, number) in self.in_flight.iter_mut().zip(1..) {
             (write.number, write.issued) = (WriteNumber(number), now);
@@ -345,8 +346,8 @@ mod tests {
         }
     }
 
-    /// A naive disk: the list of all writes, of which the first `acknowledged` are durable, and the
-    /// newest snapshot, which is.
+    /// A reference disk: the list of all writes, of which the first `acknowledged` are durable, and
+    /// the newest snapshot, which is always durable.
     #[derive(Default)]
     struct Disk {
         writes: Vec<Write>,
@@ -355,7 +356,7 @@ mod tests {
     }
 
     impl Disk {
-        /// What recovery makes of the first `writes` writes.
+        /// The log that recovery finds if the first `writes` writes survive.
         fn recovered(&self, writes: usize) -> Plain {
             let mut log = Plain::default();
             self.writes[..writes].iter().for_each(|write| log.apply(write));
@@ -369,15 +370,16 @@ mod tests {
     #[derive(Clone, Copy, Debug)]
     enum Step {
         Append(u64),
-        /// Keeps some of what is not committed.
+        /// Replaces a suffix of the uncommitted entries with `count` entries of a new term.
         Replace {
             keep: prop::sample::Index,
             count: u64,
         },
         Commit(prop::sample::Index),
-        /// Takes a snapshot that the log does not hold, this far after the commit index.
+        /// Installs a snapshot that is not in the log and ends this many entries after the commit
+        /// index.
         Reset(u64),
-        /// Takes a snapshot at an entry of the log that is not known to be committed.
+        /// Installs a snapshot that ends at an uncommitted entry of the log.
         Cover(prop::sample::Index),
         Seal,
         Wrote(prop::sample::Index),
@@ -396,7 +398,7 @@ mod tests {
         ]
     }
 
-    /// The stream and, in lists, what it is told.
+    /// The stream under test, with a reference log and disk that receive the same steps.
     struct Model {
         stream: WriteStream,
         disk: Disk,
@@ -418,7 +420,7 @@ mod tests {
             }
         }
 
-        /// An index from the commit index to the last.
+        /// Picks an index between the commit index and the last index, inclusive.
         fn uncommitted(&self, place: prop::sample::Index) -> u64 {
             let count = usize::try_from(self.log.last() - self.committed).unwrap() + 1;
             self.committed + place.index(count) as u64
@@ -478,8 +480,8 @@ mod tests {
     }
 
     proptest! {
-        /// Against the list of all writes: the durable index never exceeds the prefix of the log
-        /// that is there after every write that may survive a crash, in a snapshot or on its own.
+        /// After any legal crash, the recovered log or its snapshot contains every entry up to the
+        /// durable index.
         #[test]
         fn durable_index_is_on_disk_after_every_legal_crash(
             steps in prop::collection::vec(step(), 1..40),
