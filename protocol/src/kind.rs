@@ -46,6 +46,12 @@ pub const HISTORY: u8 = 0x25;
 pub const WATCH: u8 = 0x26;
 /// Lists the stored reader cursors.
 pub const READERS: u8 = 0x27;
+/// Opens a watch stream.
+pub const WATCH_OPEN: u8 = 0x28;
+/// Cancels a watch stream.
+pub const WATCH_CANCEL: u8 = 0x29;
+/// Requests the progress of the connection's watch streams.
+pub const WATCH_PROGRESS: u8 = 0x2a;
 /// Opens a session.
 pub const SESSION_OPEN: u8 = 0x30;
 /// Keeps a session alive.
@@ -99,10 +105,14 @@ pub const RANGE_PAGE: u8 = 0xa1;
 pub const COUNTED: u8 = 0xa4;
 /// Answers [`HISTORY`].
 pub const HISTORY_PAGE: u8 = 0xa5;
-/// Answers [`WATCH`].
+/// Answers [`WATCH`] once, and [`WATCH_OPEN`] repeatedly.
 pub const EVENTS: u8 = 0xa6;
 /// Answers [`READERS`].
 pub const READER_LIST: u8 = 0xa7;
+/// Answers [`WATCH_CANCEL`].
+pub const WATCH_CANCELED: u8 = 0xa9;
+/// Answers [`WATCH_PROGRESS`].
+pub const WATCH_PROGRESSED: u8 = 0xaa;
 /// Answers [`SESSION_OPEN`].
 pub const SESSION_OPENED: u8 = 0xb0;
 /// Answers [`SESSION_KEEP_ALIVE`].

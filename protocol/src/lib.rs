@@ -46,6 +46,7 @@ mod request;
 mod response;
 mod scan;
 mod status;
+mod stream;
 mod transaction;
 mod watch;
 
@@ -79,6 +80,7 @@ pub use response::{
 };
 pub use scan::{Filter, Order, Scan};
 pub use status::{DiskStatus, NodeStatus, PeerState, PeerStatus, Role};
+pub use stream::{StreamRequest, StreamResponse};
 pub use transaction::{Condition, Operation, OperationResult, Property, Relation, Tally};
 pub use watch::{ChangePosition, Event, EventKind, Watch};
 
@@ -94,7 +96,7 @@ pub use response::Stat as Figure;
 pub use watch::ChangePosition as Moment;
 
 /// The newest protocol version that this crate supports. The handshake negotiates the version.
-pub const PROTOCOL_VERSION: u16 = 3;
+pub const PROTOCOL_VERSION: u16 = 4;
 
 /// The oldest protocol version that this crate supports.
 pub const PROTOCOL_VERSION_MIN: u16 = 1;
