@@ -7,7 +7,7 @@ use raft::LogId;
 use state::mutant::{self, Mutant};
 use state::{Applied, CommandRef, EntryReader, Outcome, RESOLVED};
 
-use crate::relays::not_heard_of;
+use crate::forwarder::forward_outcome_unknown;
 use crate::waiters::{Decided, Waiter};
 use crate::{AcquireWait, Answer, Outbox, Replica};
 
@@ -41,8 +41,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         }
         let mut revoked = Vec::new();
         let mut outcomes = std::mem::take(&mut self.outcomes);
-        self.relays.applied(id, &outcomes);
-        self.tally.commands += outcomes.len() as u64;
+        self.forwarder.applied(id, &outcomes);
+        self.counters.commands += outcomes.len() as u64;
         for applied in outcomes.drain(..) {
             self.note_session(&applied.outcome);
             if let Outcome::Revoked { session } = applied.outcome {
@@ -53,7 +53,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         }
         // Any waiter left was given a position that the entry does not have.
         for reply_to in waiters.into_iter().flatten().filter_map(|waiter| waiter.reply_to) {
-            self.out.answer(reply_to, Answer::Error(not_heard_of()));
+            self.out.answer(reply_to, Answer::Error(forward_outcome_unknown()));
         }
         self.outcomes = outcomes;
         if !revoked.is_empty() && self.raft.is_leader_ready() {
@@ -65,7 +65,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         let (session, sequence) = (applied.session, applied.sequence);
         if applied.position == RESOLVED {
             // This outcome resolves an earlier, queued acquire. It is not a command of this entry.
-            self.tally.commands -= 1;
+            self.counters.commands -= 1;
             self.deadlines.wait_ended(session, sequence);
             if let Some(reply_to) = self.waiters.unqueue(session, sequence)
                 && !mutant::is(Mutant::GrantNotTold)
@@ -91,7 +91,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         }
         // A client that already waits for this acquire has retried it, perhaps on another node.
         if let Some(replaced) = self.waiters.unqueue(session, sequence) {
-            self.out.answer(replaced, Answer::Error(sent_again()));
+            self.out.answer(replaced, Answer::Error(acquire_retried()));
         }
         // The leader that proposed the acquire times its wait. If that leader is gone, the client
         // must retry with the next one.
@@ -118,7 +118,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
 
     pub(crate) fn why_nobody_leads(&self) -> String {
         if let Some((_, first, _)) = self.raft.faulty().first()
-            && self.repairs.is_refused()
+            && self.log_repair.is_refused()
         {
             return format!(
                 "entries from index {first} are corrupt on this node, and no reachable peer has a \
@@ -156,7 +156,7 @@ pub(crate) fn leadership_lost() -> protocol::Error {
     )
 }
 
-fn sent_again() -> protocol::Error {
+fn acquire_retried() -> protocol::Error {
     protocol::Error::unknown(
         ErrorCode::Unavailable,
         "this acquire request was retried; the response goes to the retry",

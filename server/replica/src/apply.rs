@@ -14,8 +14,8 @@ use state::{ApplyBudget, EntrySource, Progress, State, time_of};
 use crate::{Outbox, Replica, ReplicaError, Stop, TURN_APPLY_BYTES};
 
 /// How long a leader waits for a missing compared value before it transfers leadership.
-const LACKS_VALUE_US: u64 = 1_000_000;
-const HANDS_OVER_US: u64 = 5_000_000;
+const BLOCKED_TIMEOUT_US: u64 = 1_000_000;
+const TRANSFER_RETRY_US: u64 = 5_000_000;
 
 impl<D: Disk, O: Outbox> Replica<D, O> {
     /// Starts reading the values that newly appended entries compare.
@@ -51,10 +51,10 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             let last = batch.last();
             for (index, payload) in batch.entries() {
                 let is_next = index == self.applied.index.next();
-                let may_go_on = !is_next
+                let may_continue = !is_next
                     || !self.portion.is_spent()
                         && self.apply_entry(&mut state, &batch, index, &payload)?;
-                if !may_go_on {
+                if !may_continue {
                     break;
                 }
             }
@@ -64,7 +64,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             self.applied_bytes += u64::from(batch.bytes());
             self.committed.pop_front();
         }
-        self.checkpointer.bury_remains(state.take_deferred_drop());
+        self.checkpointer.defer_drop(state.take_deferred_drop());
         if state.access_control_version() != self.rights_told {
             self.publish_rights(&state);
         }
@@ -73,7 +73,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             self.engine.forget_locations_upto(self.applied.index.0);
             self.values.applied(self.applied.index.0);
             self.raft.applied(self.applied.index);
-            self.way.applied(self.applied.index);
+            self.stage_times.applied(self.applied.index);
         }
         Ok(())
     }
@@ -108,7 +108,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             if progress == Progress::Part {
                 return Ok(false);
             }
-            self.time.note(self.now, time_of(payload));
+            self.time.observe(self.now, time_of(payload));
         } else {
             state.set_applied_index(index.0);
         }
@@ -124,12 +124,12 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     /// Transfers leadership if applying is blocked on a missing value. A blocked leader serves no
     /// client, and another member may have the value.
     pub(crate) fn mind_lack(&mut self) {
-        let Some(since) = self.rescues.needs_since() else { return };
-        let waits = !self.committed.is_empty() && self.now.0 >= since.0 + LACKS_VALUE_US;
+        let Some(since) = self.fetches.blocked_since() else { return };
+        let waits = !self.committed.is_empty() && self.now.0 >= since.0 + BLOCKED_TIMEOUT_US;
         if !waits || self.now < self.hands_over_from {
             return;
         }
-        self.hands_over_from = Micros(self.now.0 + HANDS_OVER_US);
+        self.hands_over_from = Micros(self.now.0 + TRANSFER_RETRY_US);
         let index = self.applied.index.next();
         tracing::warn!(
             %index,

@@ -158,15 +158,15 @@ pub struct LocalNode {
 /// Bootstraps the cluster, and decides which peers this node dials and accepts.
 #[derive(Clone, Debug)]
 pub struct MembershipGate {
-    part: LocalNode,
+    local: LocalNode,
     /// Incarnations of the configured peers that are not members yet either.
-    heard: BTreeMap<NodeId, u128>,
-    known: Option<ClusterView>,
+    candidates: BTreeMap<NodeId, u128>,
+    view: Option<ClusterView>,
     /// The newest membership in this node's log, committed or not. Supplies peer addresses.
-    in_force: MemberTable,
+    latest: MemberTable,
     /// The view of the peer that reported this node's admission. Needed because a new member's log
     /// is empty until the leader replicates to it.
-    told: Option<ClusterView>,
+    admitted_by: Option<ClusterView>,
     /// The address at which each peer was last reached.
     reached: BTreeMap<NodeId, String>,
     /// Nodes that are waiting to join.
@@ -174,41 +174,41 @@ pub struct MembershipGate {
 }
 
 impl MembershipGate {
-    /// Creates the gate. `charter` is the persisted membership record, if this node has one.
-    pub fn new(part: LocalNode, charter: Option<&LocalMembership>) -> MembershipGate {
-        let mut founder = MembershipGate {
-            part,
-            heard: BTreeMap::new(),
-            known: None,
-            in_force: MemberTable::default(),
-            told: None,
+    /// Creates the gate. `record` is the persisted membership record, if this node has one.
+    pub fn new(local: LocalNode, record: Option<&LocalMembership>) -> MembershipGate {
+        let mut gate = MembershipGate {
+            local,
+            candidates: BTreeMap::new(),
+            view: None,
+            latest: MemberTable::default(),
+            admitted_by: None,
             reached: BTreeMap::new(),
             joining: BTreeMap::new(),
         };
-        if let Some(charter) = charter {
-            founder.become_member(charter);
+        if let Some(record) = record {
+            gate.become_member(record);
         }
-        founder
+        gate
     }
 
     /// This node's ID and incarnation.
     pub fn me(&self) -> Member {
-        self.part.me
+        self.local.me
     }
 
     /// This node's view of the cluster, or `None` if it is not a member yet.
     pub fn view(&self) -> Option<&ClusterView> {
-        self.known.as_ref()
+        self.view.as_ref()
     }
 
     /// The configured peers that have not replied yet.
     pub fn missing_peers(&self) -> Vec<NodeId> {
-        self.others().map(|(id, _)| *id).filter(|id| !self.heard.contains_key(id)).collect()
+        self.others().map(|(id, _)| *id).filter(|id| !self.candidates.contains_key(id)).collect()
     }
 
     /// Whether this node is still waiting to be added to a cluster.
     pub fn is_joining(&self) -> bool {
-        self.part.joins && self.known.is_none()
+        self.local.joins && self.view.is_none()
     }
 
     /// The record of node `id`, if it has connected and is waiting to join.
@@ -235,15 +235,15 @@ impl MembershipGate {
 
     fn known_addresses(&self, id: NodeId) -> impl Iterator<Item = &str> {
         let reached = self.reached.get(&id).map(String::as_str);
-        let listed = self.part.listed.get(&id).map(String::as_str);
+        let listed = self.local.listed.get(&id).map(String::as_str);
         reached.into_iter().chain(self.address_of_member(id)).chain(listed)
     }
 
     fn address_of_member(&self, id: NodeId) -> Option<&str> {
-        let known = self.known.as_ref().map(|known| &known.roster);
-        let cards = [Some(&self.in_force), known].into_iter().flatten().filter_map(|of| of.get(id));
+        let known = self.view.as_ref().map(|known| &known.roster);
+        let infos = [Some(&self.latest), known].into_iter().flatten().filter_map(|of| of.get(id));
         // Initial members have an empty address in the membership.
-        let mut addresses = cards.map(|card| card.address.as_str()).filter(|at| !at.is_empty());
+        let mut addresses = infos.map(|info| info.address.as_str()).filter(|at| !at.is_empty());
         addresses.next()
     }
 
@@ -257,11 +257,11 @@ impl MembershipGate {
 
     /// The addresses of all known nodes, and the nodes that are waiting to join.
     pub fn nodes(&self) -> KnownNodes {
-        let known = self.known.iter().flat_map(|known| known.roster.members());
-        let ids = known.map(|card| card.member.id).chain(self.part.listed.keys().copied());
+        let known = self.view.iter().flat_map(|known| known.roster.members());
+        let ids = known.map(|info| info.member.id).chain(self.local.listed.keys().copied());
         let mut addresses: BTreeMap<NodeId, String> =
             ids.filter_map(|id| self.address(id).map(|address| (id, address.to_owned()))).collect();
-        addresses.insert(self.part.me.id, self.part.address.clone());
+        addresses.insert(self.local.me.id, self.local.address.clone());
         KnownNodes { addresses, joining: self.joining.values().cloned().collect() }
     }
 
@@ -275,21 +275,21 @@ impl MembershipGate {
         search: DialScope,
         is_linked: impl Fn(NodeId) -> bool,
     ) -> Vec<NodeId> {
-        let me = self.part.me.id;
-        let asks_all = search == DialScope::Everybody || self.is_joining();
-        let looks = asks_all || search == DialScope::Members;
-        let known = self.known.iter().flat_map(|known| known.roster.members());
-        let cards = known.chain(self.in_force.members()).map(|card| card.member.id);
-        let listed = self.part.listed.keys().copied();
-        let listed = listed.filter(|_| asks_all || self.known.is_none());
-        let all: BTreeSet<NodeId> = cards.chain(listed).collect();
-        let is_ours = |id: &NodeId| *id > me || (looks && *id != me && !is_linked(*id));
-        all.into_iter().filter(is_ours).collect()
+        let me = self.local.me.id;
+        let dials_all = search == DialScope::Everybody || self.is_joining();
+        let searches = dials_all || search == DialScope::Members;
+        let known = self.view.iter().flat_map(|known| known.roster.members());
+        let infos = known.chain(self.latest.members()).map(|info| info.member.id);
+        let listed = self.local.listed.keys().copied();
+        let listed = listed.filter(|_| dials_all || self.view.is_none());
+        let all: BTreeSet<NodeId> = infos.chain(listed).collect();
+        let is_target = |id: &NodeId| *id > me || (searches && *id != me && !is_linked(*id));
+        all.into_iter().filter(is_target).collect()
     }
 
     /// Returns the membership record for a single-node cluster, if no peers are configured.
     pub fn bootstrap_alone(&self) -> Option<LocalMembership> {
-        if self.known.is_some() || self.part.joins || self.others().next().is_some() {
+        if self.view.is_some() || self.local.joins || self.others().next().is_some() {
             return None;
         }
         self.complete()
@@ -297,75 +297,77 @@ impl MembershipGate {
 
     /// Records that the membership record is durable. From now on, hellos announce this node as a
     /// member.
-    pub fn become_member(&mut self, charter: &LocalMembership) {
-        let (founding, admitted) = (charter.founding.clone(), charter.admitted);
+    pub fn become_member(&mut self, record: &LocalMembership) {
+        let (founding, admitted) = (record.founding.clone(), record.admitted);
         let roster = MemberTable::initial(&founding);
         let index = LogIndex(0);
-        self.known.get_or_insert(ClusterView { founding, admitted, index, roster });
-        if let Some(told) = self.told.take().filter(|told| told.founding == charter.founding) {
-            self.learn(told.index, &told.roster);
+        self.view.get_or_insert(ClusterView { founding, admitted, index, roster });
+        if let Some(admitted_by) =
+            self.admitted_by.take().filter(|admitted_by| admitted_by.founding == record.founding)
+        {
+            self.observe_membership(admitted_by.index, &admitted_by.roster);
         }
     }
 
     /// Updates the view from this node's log. `roster` is the newest committed membership, from the
-    /// entry at `index`; `in_force` is the newest membership, committed or not.
-    pub fn members(&mut self, index: LogIndex, roster: &MemberTable, in_force: MemberTable) {
-        self.in_force = in_force;
-        self.learn(index, roster);
+    /// entry at `index`; `latest` is the newest membership, committed or not.
+    pub fn members(&mut self, index: LogIndex, roster: &MemberTable, latest: MemberTable) {
+        self.latest = latest;
+        self.observe_membership(index, roster);
     }
 
     /// Adopts a committed membership, unless a newer one is already known.
-    fn learn(&mut self, index: LogIndex, roster: &MemberTable) {
-        let known = self.known.as_mut().filter(|known| known.index <= index);
+    fn observe_membership(&mut self, index: LogIndex, roster: &MemberTable) {
+        let known = self.view.as_mut().filter(|known| known.index <= index);
         if let Some(known) = known {
-            let is_news = index > known.index;
+            let is_newer = index > known.index;
             (known.index, known.roster) = (index, roster.clone());
             // A waiting node that only shares a member's ID is dropped too; it will dial again.
-            self.joining.retain(|id, _| !is_news || known.roster.get(*id).is_none());
+            self.joining.retain(|id, _| !is_newer || known.roster.get(*id).is_none());
         }
     }
 
     /// Builds the hello that this node sends to `to`.
     pub fn hello(&self, to: NodeId, advertise: &str) -> Hello {
         Hello {
-            from: self.part.me,
+            from: self.local.me,
             to,
             advertise: advertise.to_owned(),
-            address: self.part.address.clone(),
+            address: self.local.address.clone(),
             joins: self.is_joining(),
-            known: self.known.clone(),
+            known: self.view.clone(),
         }
     }
 
     /// Validates a peer's hello and updates the view of the cluster.
     pub fn handle_hello(&mut self, hello: &Hello) -> Result<HelloOutcome, Refusal> {
-        let here = self.part.me.id;
+        let here = self.local.me.id;
         if hello.to != here {
             return Err(Refusal::WrongAddress { wanted: hello.to, here });
         }
         if hello.from.id == here {
             return Err(Refusal::Namesake { id: here });
         }
-        match (&self.known, &hello.known) {
+        match (&self.view, &hello.known) {
             (Some(ours), Some(theirs)) => {
-                judge((ours, self.part.me), (theirs, hello.from))?;
-                self.learn(theirs.index, &theirs.roster);
-                if self.part.listed.get(&hello.from.id) == Some(&hello.address) {
+                check_members((ours, self.local.me), (theirs, hello.from))?;
+                self.observe_membership(theirs.index, &theirs.roster);
+                if self.local.listed.get(&hello.from.id) == Some(&hello.address) {
                     // Configuration and peer agree on the address.
                     self.reached.insert(hello.from.id, hello.address.clone());
                 }
                 Ok(HelloOutcome::Linked)
             }
             (Some(ours), None) => {
-                let standing = standing(ours, hello.from, None);
-                self.keep_waiting(hello, standing)
+                let check_member = check_member(ours, hello.from, None);
+                self.handle_non_member(hello, check_member)
             }
             (None, Some(theirs)) => {
                 // The cluster's leader may not be among the configured peers.
-                self.in_force = theirs.roster.clone();
+                self.latest = theirs.roster.clone();
                 let heard = self.adopt(theirs, hello.from);
                 if matches!(heard, Ok(HelloOutcome::Found(_))) {
-                    self.told = Some(theirs.clone());
+                    self.admitted_by = Some(theirs.clone());
                 }
                 heard
             }
@@ -376,13 +378,13 @@ impl MembershipGate {
 
     /// Handles the hello of a non-member: an initial member that has not learned of the bootstrap
     /// yet, or a node that wants to join.
-    fn keep_waiting(
+    fn handle_non_member(
         &mut self,
         hello: &Hello,
-        standing: Result<(), Refusal>,
+        check_member: Result<(), Refusal>,
     ) -> Result<HelloOutcome, Refusal> {
         let Member { id, .. } = hello.from;
-        match standing {
+        match check_member {
             Ok(()) => Ok(HelloOutcome::Later), // Our hello tells the peer that it is a member.
             Err(_) if hello.joins => {
                 if self.joining.len() >= JOINING_MAX && !self.joining.contains_key(&id) {
@@ -392,19 +394,19 @@ impl MembershipGate {
                 self.joining.insert(id, MemberInfo { member, address, becomes_voter: true });
                 Ok(HelloOutcome::Later)
             }
-            Err(Refusal::Removed { .. }) => Err(Refusal::NotListed { id, here: self.part.me.id }),
+            Err(Refusal::Removed { .. }) => Err(Refusal::NotListed { id, here: self.local.me.id }),
             Err(refusal) => Err(refusal),
         }
     }
 
     fn adopt(&self, theirs: &ClusterView, peer: Member) -> Result<HelloOutcome, Refusal> {
-        let me = self.part.me;
-        match standing(theirs, me, None) {
+        let me = self.local.me;
+        match check_member(theirs, me, None) {
             Ok(()) => {
-                let is_founder = theirs.founding.incarnation_of(me.id) == Some(me.incarnation);
-                let admitted = if is_founder { LogIndex(0) } else { theirs.index };
+                let is_initial = theirs.founding.incarnation_of(me.id) == Some(me.incarnation);
+                let admitted = if is_initial { LogIndex(0) } else { theirs.index };
                 let founding = theirs.founding.clone();
-                let doubt = (!is_founder).then(|| doubt_of(me));
+                let doubt = (!is_initial).then(|| recovery_id(me));
                 Ok(HelloOutcome::Found(LocalMembership {
                     founding,
                     admitted,
@@ -412,50 +414,50 @@ impl MembershipGate {
                     is_guarded: true,
                 }))
             }
-            Err(_) if self.part.joins => Ok(HelloOutcome::Later),
+            Err(_) if self.local.joins => Ok(HelloOutcome::Later),
             Err(Refusal::Removed { id }) => Err(Refusal::FoundedWithoutUs { peer: peer.id, id }),
             Err(refusal) => Err(refusal),
         }
     }
 
     fn collect(&mut self, peer: Member) -> Result<HelloOutcome, Refusal> {
-        if self.part.joins {
+        if self.local.joins {
             return Ok(HelloOutcome::Later);
         }
-        if !self.part.listed.contains_key(&peer.id) {
-            return Err(Refusal::NotListed { id: peer.id, here: self.part.me.id });
+        if !self.local.listed.contains_key(&peer.id) {
+            return Err(Refusal::NotListed { id: peer.id, here: self.local.me.id });
         }
         // Keep the latest incarnation: a peer may be wiped and restarted before the bootstrap
         // completes.
-        self.heard.insert(peer.id, peer.incarnation);
+        self.candidates.insert(peer.id, peer.incarnation);
         Ok(self.complete().map_or(HelloOutcome::Later, HelloOutcome::Found))
     }
 
     fn complete(&self) -> Option<LocalMembership> {
-        if self.heard.len() < self.others().count() {
+        if self.candidates.len() < self.others().count() {
             return None;
         }
-        let heard = self.heard.iter();
+        let heard = self.candidates.iter();
         let others = heard.map(|(id, incarnation)| Member { id: *id, incarnation: *incarnation });
-        let members = others.chain([self.part.me]).collect();
+        let members = others.chain([self.local.me]).collect();
         InitialMembership::new(members).ok().map(LocalMembership::initial)
     }
 
     fn others(&self) -> impl Iterator<Item = (&NodeId, &String)> {
-        self.part.listed.iter().filter(|(id, _)| **id != self.part.me.id)
+        self.local.listed.iter().filter(|(id, _)| **id != self.local.me.id)
     }
 }
 
 /// The recovery ID of a newly admitted node. The node starts in recovery because peers that have
 /// not seen its admission may confuse it with the previous holder of its ID, and rely on that
 /// node's votes and acknowledgements.
-fn doubt_of(me: Member) -> DoubtId {
+fn recovery_id(me: Member) -> DoubtId {
     let half = u64::try_from(me.incarnation >> 64).expect("the upper half of a u128 fits in a u64");
     DoubtId(half | 1)
 }
 
 /// Checks two members against the newer of their two memberships.
-fn judge(
+fn check_members(
     (ours, me): (&ClusterView, Member),
     (theirs, peer): (&ClusterView, Member),
 ) -> Result<(), Refusal> {
@@ -468,20 +470,20 @@ fn judge(
         });
     }
     let newest = if theirs.index > ours.index { theirs } else { ours };
-    standing(newest, peer, Some(theirs.admitted))?;
-    standing(newest, me, Some(ours.admitted))
+    check_member(newest, peer, Some(theirs.admitted))?;
+    check_member(newest, me, Some(ours.admitted))
 }
 
 /// Checks that `member` is in the membership of `known`, or was `admitted` after it.
-fn standing(
+fn check_member(
     known: &ClusterView,
     member: Member,
     admitted: Option<LogIndex>,
 ) -> Result<(), Refusal> {
-    let is_news = admitted.is_some_and(|admitted| admitted > known.index);
+    let is_newer = admitted.is_some_and(|admitted| admitted > known.index);
     match known.roster.get(member.id) {
-        Some(card) if card.member == member || mutant::is(Mutant::WipedAccepted) => Ok(()),
-        _ if is_news => Ok(()),
+        Some(info) if info.member == member || mutant::is(Mutant::WipedAccepted) => Ok(()),
+        _ if is_newer => Ok(()),
         Some(_) => Err(Refusal::Wiped { id: member.id }),
         None => Err(Refusal::Removed { id: member.id }),
     }
@@ -491,7 +493,7 @@ fn standing(
 mod tests {
     use super::*;
 
-    fn nobody(_: NodeId) -> bool {
+    fn none_linked(_: NodeId) -> bool {
         false
     }
 
@@ -499,65 +501,65 @@ mod tests {
         Member { id: NodeId(id), incarnation: u128::from(id) * 100 }
     }
 
-    fn part(me: Member, listed: impl IntoIterator<Item = u64>, joins: bool) -> LocalNode {
+    fn local(me: Member, listed: impl IntoIterator<Item = u64>, joins: bool) -> LocalNode {
         let listed = listed.into_iter().map(|id| (NodeId(id), format!("n{id}:1"))).collect();
         LocalNode { me, address: format!("n{}:1", me.id), listed, joins }
     }
 
-    fn founder(id: u64) -> MembershipGate {
-        MembershipGate::new(part(member(id), 1..=3, false), None)
+    fn gate(id: u64) -> MembershipGate {
+        MembershipGate::new(local(member(id), 1..=3, false), None)
     }
 
     fn joiner(me: Member) -> MembershipGate {
-        MembershipGate::new(part(me, [1, 2], true), None)
+        MembershipGate::new(local(me, [1, 2], true), None)
     }
 
-    fn card(id: u64) -> MemberInfo {
+    fn info(id: u64) -> MemberInfo {
         MemberInfo { member: member(id), address: format!("n{id}:1"), becomes_voter: true }
     }
 
-    fn hear(founder: &mut MembershipGate, other: &MembershipGate) -> Result<HelloOutcome, Refusal> {
-        let to = founder.me().id;
-        founder.handle_hello(&other.hello(to, ""))
+    fn hear(gate: &mut MembershipGate, other: &MembershipGate) -> Result<HelloOutcome, Refusal> {
+        let to = gate.me().id;
+        gate.handle_hello(&other.hello(to, ""))
     }
 
-    fn found(founder: &mut MembershipGate, others: &[&MembershipGate]) -> LocalMembership {
-        let last = others.iter().map(|other| hear(founder, other).unwrap()).last();
-        let Some(HelloOutcome::Found(charter)) = last else { panic!("not bootstrapped: {last:?}") };
-        founder.become_member(&charter);
-        charter
+    fn bootstrap(gate: &mut MembershipGate, others: &[&MembershipGate]) -> LocalMembership {
+        let last = others.iter().map(|other| hear(gate, other).unwrap()).last();
+        let Some(HelloOutcome::Found(record)) = last else { panic!("not bootstrapped: {last:?}") };
+        gate.become_member(&record);
+        record
     }
 
     /// Returns three nodes that have bootstrapped a cluster.
     fn cluster() -> [MembershipGate; 3] {
-        let mut all = [founder(1), founder(2), founder(3)];
+        let mut all = [gate(1), gate(2), gate(3)];
         let fresh = all.clone();
-        for founder in &mut all {
-            let me = founder.me().id;
+        for gate in &mut all {
+            let me = gate.me().id;
             let others: Vec<&MembershipGate> =
                 fresh.iter().filter(|other| other.me().id != me).collect();
-            found(founder, &others);
+            bootstrap(gate, &others);
         }
         all
     }
 
     #[test]
-    fn all_three_found_the_same_cluster_once_each_has_heard_the_others() {
-        let (mut a, mut b, mut c) = (founder(1), founder(2), founder(3));
+    fn three_nodes_bootstrap_the_same_cluster() {
+        let (mut a, mut b, mut c) = (gate(1), gate(2), gate(3));
         assert_eq!(hear(&mut a, &b), Ok(HelloOutcome::Later));
         assert_eq!(a.missing_peers(), [NodeId(3)]);
-        let first = found(&mut a, &[&c]);
-        let second = found(&mut b, &[&a]);
-        let third = found(&mut c, &[&a]);
+        let first = bootstrap(&mut a, &[&c]);
+        let second = bootstrap(&mut b, &[&a]);
+        let third = bootstrap(&mut c, &[&a]);
         assert!(first == second && second == third);
         assert_eq!(hear(&mut a, &b), Ok(HelloOutcome::Linked));
     }
 
     #[test]
-    fn node_that_lost_its_disk_is_told_that_it_was_wiped() {
+    fn wiped_member_is_rejected() {
         let [mut a, ..] = cluster();
         let fresh = Member { id: NodeId(2), incarnation: 7 };
-        let mut wiped = MembershipGate::new(part(fresh, 1..=3, false), None);
+        let mut wiped = MembershipGate::new(local(fresh, 1..=3, false), None);
         let refusal = hear(&mut wiped, &a).unwrap_err();
         assert_eq!(refusal, Refusal::Wiped { id: NodeId(2) });
         assert!(refusal.is_fatal_for(NodeId(2)));
@@ -565,69 +567,69 @@ mod tests {
     }
 
     #[test]
-    fn unfounded_peer_that_restarts_empty_is_founded_with_its_last_incarnation() {
-        let (mut a, b, c) = (founder(1), founder(2), founder(3));
+    fn bootstrap_uses_the_latest_incarnation_of_a_peer() {
+        let (mut a, b, c) = (gate(1), gate(2), gate(3));
         assert_eq!(hear(&mut a, &b), Ok(HelloOutcome::Later));
         let restarted = Member { id: NodeId(2), incarnation: 8 };
-        let b2 = MembershipGate::new(part(restarted, 1..=3, false), None);
+        let b2 = MembershipGate::new(local(restarted, 1..=3, false), None);
         assert_eq!(hear(&mut a, &b2), Ok(HelloOutcome::Later));
-        let charter = found(&mut a, &[&c]);
-        assert_eq!(charter.founding.incarnation_of(NodeId(2)), Some(8));
+        let record = bootstrap(&mut a, &[&c]);
+        assert_eq!(record.founding.incarnation_of(NodeId(2)), Some(8));
     }
 
     #[test]
-    fn node_of_another_cluster_is_refused_by_name() {
-        let mut a = MembershipGate::new(part(member(1), [1, 2], false), None);
-        let mut b = founder(2);
-        found(&mut a, &[&b.clone()]);
-        found(&mut b, &[&founder(1), &founder(3)]);
+    fn node_of_another_cluster_is_rejected() {
+        let mut a = MembershipGate::new(local(member(1), [1, 2], false), None);
+        let mut b = gate(2);
+        bootstrap(&mut a, &[&b.clone()]);
+        bootstrap(&mut b, &[&gate(1), &gate(3)]);
         let refusal = hear(&mut a, &b).unwrap_err();
         assert!(matches!(refusal, Refusal::WrongCluster { .. }), "{refusal}");
     }
 
     #[test]
     fn wrong_address_and_unlisted_caller_are_refused() {
-        let (mut a, b) = (founder(1), founder(2));
+        let (mut a, b) = (gate(1), gate(2));
         let lost = a.handle_hello(&b.hello(NodeId(3), ""));
         assert!(matches!(lost, Err(Refusal::WrongAddress { .. })));
-        let stranger = MembershipGate::new(part(member(9), [1], false), None);
+        let stranger = MembershipGate::new(local(member(9), [1], false), None);
         assert!(matches!(hear(&mut a, &stranger), Err(Refusal::NotListed { .. })));
         let [mut a, ..] = cluster();
         assert!(matches!(hear(&mut a, &stranger), Err(Refusal::NotListed { .. })));
     }
 
     #[test]
-    fn cluster_of_one_needs_nobody() {
-        let alone = MembershipGate::new(part(member(1), [1], false), None);
+    fn single_node_bootstraps_without_peers() {
+        let alone = MembershipGate::new(local(member(1), [1], false), None);
         assert_eq!(alone.bootstrap_alone().unwrap().founding.members(), [member(1)]);
-        assert!(founder(1).bootstrap_alone().is_none());
-        assert!(MembershipGate::new(part(member(1), [], true), None).bootstrap_alone().is_none());
+        assert!(gate(1).bootstrap_alone().is_none());
+        assert!(MembershipGate::new(local(member(1), [], true), None).bootstrap_alone().is_none());
     }
 
     #[test]
-    fn joining_node_founds_nothing_and_waits_until_a_membership_names_it() {
+    fn joining_node_waits_until_a_membership_includes_it() {
         let [mut a, mut b, _] = cluster();
         let mut four = joiner(member(4));
-        assert_eq!(four.dial_targets(DialScope::Nobody, nobody), [NodeId(1), NodeId(2)]);
-        assert_eq!(hear(&mut four, &founder(1)), Ok(HelloOutcome::Later));
+        assert_eq!(four.dial_targets(DialScope::Nobody, none_linked), [NodeId(1), NodeId(2)]);
+        assert_eq!(hear(&mut four, &gate(1)), Ok(HelloOutcome::Later));
         assert_eq!(hear(&mut a, &four), Ok(HelloOutcome::Later));
         assert_eq!(hear(&mut four, &a), Ok(HelloOutcome::Later));
-        let card = a.joining(NodeId(4)).unwrap().clone();
-        assert_eq!((card.member, card.address.as_str()), (member(4), "n4:1"));
+        let info = a.joining(NodeId(4)).unwrap().clone();
+        assert_eq!((info.member, info.address.as_str()), (member(4), "n4:1"));
 
-        let roster = a.view().unwrap().roster.with(card);
+        let roster = a.view().unwrap().roster.with(info);
         a.members(LogIndex(9), &roster, MemberTable::default());
         assert_eq!(a.joining(NodeId(4)), None);
         assert_eq!(
-            (a.dial_targets(DialScope::Nobody, nobody), a.address(NodeId(4))),
+            (a.dial_targets(DialScope::Nobody, none_linked), a.address(NodeId(4))),
             (vec![NodeId(2), NodeId(3), NodeId(4)], Some("n4:1"))
         );
-        let Ok(HelloOutcome::Found(charter)) = hear(&mut four, &a) else {
+        let Ok(HelloOutcome::Found(record)) = hear(&mut four, &a) else {
             panic!("the node should be admitted")
         };
-        assert_eq!(charter.admitted, LogIndex(9));
-        assert!(charter.doubt.is_some());
-        four.become_member(&charter);
+        assert_eq!(record.admitted, LogIndex(9));
+        assert!(record.doubt.is_some());
+        four.become_member(&record);
         assert_eq!(hear(&mut a, &four), Ok(HelloOutcome::Linked));
         // Other members may not know of the admission yet, and the new node may have applied
         // nothing.
@@ -638,9 +640,9 @@ mod tests {
     /// Regression: adding a member stored all addresses in the membership. After all nodes moved,
     /// they ignored their new `--peers` and could not elect a leader.
     #[test]
-    fn configured_address_is_tried_beside_that_of_the_membership() {
+    fn configured_address_is_a_fallback_for_the_membership_address() {
         let [mut a, two, _] = cluster();
-        let moved = MemberInfo { address: "old:1".to_owned(), ..card(2) };
+        let moved = MemberInfo { address: "old:1".to_owned(), ..info(2) };
         a.members(
             LogIndex(9),
             &a.view().unwrap().roster.with(moved.clone()),
@@ -663,38 +665,38 @@ mod tests {
     /// Regression: a new node with an empty log knew only the initial members, and its leader had a
     /// larger ID, so neither dialed the other and the node never caught up.
     #[test]
-    fn node_that_was_let_in_calls_members_of_whom_its_log_does_not_tell_yet() {
+    fn new_member_dials_members_that_are_not_in_its_log_yet() {
         let [mut a, b, _] = cluster();
         a.members(
             LogIndex(9),
-            &MemberTable::default().with(card(4)).with(card(5)),
+            &MemberTable::default().with(info(4)).with(info(5)),
             MemberTable::default(),
         );
         let mut four = joiner(member(4));
-        let Ok(HelloOutcome::Found(charter)) = hear(&mut four, &a) else {
+        let Ok(HelloOutcome::Found(record)) = hear(&mut four, &a) else {
             panic!("the node should be admitted")
         };
         // While the record is being persisted, two nodes dial: a member that has not seen the
         // admission, and a member of another cluster.
-        let mut foreign = MembershipGate::new(part(member(7), [7], false), None);
+        let mut foreign = MembershipGate::new(local(member(7), [7], false), None);
         foreign.become_member(&foreign.bootstrap_alone().unwrap());
         for other in [b, foreign] {
             assert_eq!(hear(&mut four, &other), Ok(HelloOutcome::Later));
         }
-        four.become_member(&charter);
+        four.become_member(&record);
         // An empty log yields the initial members without their addresses.
-        let founders = MemberTable::initial(&charter.founding);
+        let initial = MemberTable::initial(&record.founding);
         four.members(
             LogIndex(0),
-            &founders,
-            founders.with(MemberInfo { address: String::new(), ..card(5) }),
+            &initial,
+            initial.with(MemberInfo { address: String::new(), ..info(5) }),
         );
-        assert_eq!(four.dial_targets(DialScope::Nobody, nobody), [NodeId(5)]);
+        assert_eq!(four.dial_targets(DialScope::Nobody, none_linked), [NodeId(5)]);
         assert_eq!(four.address(NodeId(5)), Some("n5:1"));
     }
 
     #[test]
-    fn removed_node_learns_of_it_from_whoever_knows_and_is_let_in_by_whoever_does_not() {
+    fn removed_node_is_rejected_only_by_peers_that_know_of_the_removal() {
         let [mut a, mut b, mut c] = cluster();
         let roster = a.view().unwrap().roster.without(NodeId(3));
         a.members(LogIndex(9), &roster, MemberTable::default());
@@ -709,68 +711,70 @@ mod tests {
     /// restarted after nodes 4 and 5 had replaced 1 and 2; two removed nodes were linked only to
     /// each other; or a new node 1 restarted before it had received any entries.
     #[test]
-    fn member_that_follows_nobody_calls_everybody_it_has_heard_of() {
+    fn member_without_a_leader_dials_all_known_nodes() {
         let [mut a, _, c] = cluster();
         let is_two = |id| id == NodeId(2);
-        assert_eq!(c.dial_targets(DialScope::Nobody, nobody), []);
-        assert_eq!(c.dial_targets(DialScope::Everybody, nobody), [NodeId(1), NodeId(2)]);
+        assert_eq!(c.dial_targets(DialScope::Nobody, none_linked), []);
+        assert_eq!(c.dial_targets(DialScope::Everybody, none_linked), [NodeId(1), NodeId(2)]);
         assert_eq!(c.dial_targets(DialScope::Members, is_two), [NodeId(1)]);
-        let card_of = |id| MemberInfo {
+        let info_of = |id| MemberInfo {
             member: member(id),
             address: format!("n{id}:1"),
             becomes_voter: false,
         };
-        a.members(LogIndex(9), &MemberTable::default().with(card_of(4)), MemberTable::default());
+        a.members(LogIndex(9), &MemberTable::default().with(info_of(4)), MemberTable::default());
         assert_eq!(a.dial_targets(DialScope::Everybody, is_two), [NodeId(2), NodeId(3), NodeId(4)]);
         // A leader does not dial configured nodes that are no longer members.
         let mut five = joiner(member(5));
-        let roster = MemberTable::default().with(card_of(5)).with(card_of(4));
+        let roster = MemberTable::default().with(info_of(5)).with(info_of(4));
         let known = ClusterView { roster, ..a.view().unwrap().clone() };
         five.become_member(&LocalMembership::initial(known.founding.clone()));
         five.members(known.index, &known.roster, known.roster.clone());
-        assert_eq!(five.dial_targets(DialScope::Members, nobody), [NodeId(4)]);
+        assert_eq!(five.dial_targets(DialScope::Members, none_linked), [NodeId(4)]);
         assert_eq!(
-            five.dial_targets(DialScope::Everybody, nobody),
+            five.dial_targets(DialScope::Everybody, none_linked),
             [NodeId(1), NodeId(2), NodeId(4)]
         );
     }
 
     #[test]
-    fn node_with_our_own_id_is_refused() {
+    fn duplicate_node_id_is_rejected() {
         let [mut a, ..] = cluster();
-        let namesake =
-            MembershipGate::new(part(Member { id: NodeId(1), incarnation: 5 }, 1..=3, false), None);
-        assert_eq!(hear(&mut a, &namesake), Err(Refusal::Namesake { id: NodeId(1) }));
+        let duplicate = MembershipGate::new(
+            local(Member { id: NodeId(1), incarnation: 5 }, 1..=3, false),
+            None,
+        );
+        assert_eq!(hear(&mut a, &duplicate), Err(Refusal::Namesake { id: NodeId(1) }));
     }
 
     /// Regression: node 1 bootstrapped a single-node cluster and was replaced. Its replacement had
     /// an empty log, used the initial membership, and elected itself.
     #[test]
-    fn successor_of_a_founder_doubts_what_that_one_had_promised() {
-        let mut a = founder(2);
-        found(&mut a, &[&founder(1), &founder(3)]);
+    fn replacement_of_an_initial_member_starts_in_recovery() {
+        let mut a = gate(2);
+        bootstrap(&mut a, &[&gate(1), &gate(3)]);
         let mut fresh = joiner(Member { id: NodeId(1), incarnation: 7 << 64 });
         assert_eq!(hear(&mut a, &fresh), Ok(HelloOutcome::Later));
-        let card = a.joining(NodeId(1)).unwrap().clone();
-        a.members(LogIndex(9), &a.view().unwrap().roster.with(card), MemberTable::default());
-        let Ok(HelloOutcome::Found(charter)) = hear(&mut fresh, &a) else {
+        let info = a.joining(NodeId(1)).unwrap().clone();
+        a.members(LogIndex(9), &a.view().unwrap().roster.with(info), MemberTable::default());
+        let Ok(HelloOutcome::Found(record)) = hear(&mut fresh, &a) else {
             panic!("the node should be admitted")
         };
-        assert_eq!(charter.doubt, Some(DoubtId(7)));
+        assert_eq!(record.doubt, Some(DoubtId(7)));
         // An initial member has no earlier votes or acknowledgements, so it needs no recovery.
-        let Ok(HelloOutcome::Found(charter)) = hear(&mut founder(3), &a) else {
+        let Ok(HelloOutcome::Found(record)) = hear(&mut gate(3), &a) else {
             panic!("the node should be admitted")
         };
-        assert_eq!(charter.doubt, None);
+        assert_eq!(record.doubt, None);
     }
 
     /// Regression: an added learner was still listed as waiting, as if another node had its ID.
     #[test]
-    fn learner_that_was_let_in_does_not_wait_any_more() {
+    fn admitted_learner_is_no_longer_waiting() {
         let [mut a, ..] = cluster();
         assert_eq!(hear(&mut a, &joiner(member(4))), Ok(HelloOutcome::Later));
-        let card = MemberInfo { becomes_voter: false, ..a.joining(NodeId(4)).unwrap().clone() };
-        a.members(LogIndex(9), &a.view().unwrap().roster.with(card), MemberTable::default());
+        let info = MemberInfo { becomes_voter: false, ..a.joining(NodeId(4)).unwrap().clone() };
+        a.members(LogIndex(9), &a.view().unwrap().roster.with(info), MemberTable::default());
         assert_eq!(a.joining(NodeId(4)), None);
     }
 
@@ -781,8 +785,8 @@ mod tests {
         let mut wiped = joiner(fresh);
         assert_eq!(hear(&mut a, &wiped), Ok(HelloOutcome::Later));
         assert_eq!(hear(&mut wiped, &a), Ok(HelloOutcome::Later));
-        let card = a.joining(NodeId(2)).unwrap().clone();
-        let roster = a.view().unwrap().roster.with(card);
+        let info = a.joining(NodeId(2)).unwrap().clone();
+        let roster = a.view().unwrap().roster.with(info);
         a.members(LogIndex(9), &roster, MemberTable::default());
         assert!(matches!(hear(&mut wiped, &a), Ok(HelloOutcome::Found(_))));
     }

@@ -4,7 +4,7 @@
 //! accumulated, and is streamed in small steps. It never covers an index that is not locally
 //! durable: the file is opened only once the view's index is durable.
 //!
-//! A checkpoint that is not urgent is rate-limited; see [`Pace`].
+//! A checkpoint that is not urgent is rate-limited; see [`RateLimiter`].
 
 use engine::disk::Disk;
 use engine::{CheckpointOrigin, Engine, Position, SpaceLevel, ValueSlots};
@@ -15,9 +15,9 @@ use state::{DeferredDrop, State, ViewProgress};
 use crate::peer_message::encode_snapshot_meta;
 use crate::{Finding, Outbox, Replica};
 
-mod pace;
+mod limiter;
 
-use pace::Pace;
+use limiter::RateLimiter;
 
 /// Backoff after a failed checkpoint. The usual cause is a full disk, so an immediate retry would
 /// fail too.
@@ -31,7 +31,7 @@ const TURN_NODES_MAX: usize = 64;
 
 /// The checkpoint before shutdown is due after the interval divided by this. With less log between
 /// two checkpoints, a slightly lagging peer would need a snapshot.
-const LAST_INTERVAL_PART: u64 = 16;
+const LAST_INTERVAL_DIVISOR: u64 = 16;
 
 #[derive(Debug, Default)]
 enum Phase {
@@ -51,9 +51,9 @@ enum Phase {
 #[must_use]
 pub(crate) enum Streamed {
     /// No corruption was found so far.
-    Sound,
+    Valid,
     /// The state does not match its hash. The file must not be finished.
-    Rotten,
+    Corrupt,
 }
 
 /// Takes checkpoints of the local state.
@@ -61,18 +61,18 @@ pub(crate) enum Streamed {
 pub(crate) struct Checkpointer {
     interval_bytes: u64,
     phase: Phase,
-    wanted: bool,
+    is_requested: bool,
     /// Whether a checkpoint is needed to free disk space.
-    pressed: bool,
+    needs_space: bool,
     /// Whether the next checkpoint is the last one before shutdown.
-    is_next_last: bool,
+    is_last_requested: bool,
     /// The rate limiter of the running checkpoint; `None` if the checkpoint is urgent.
-    pace: Option<Pace>,
+    limiter: Option<RateLimiter>,
     /// No checkpoint starts before this monotonic time.
     retry_at: Micros,
     buffer: Vec<u8>,
     /// Trees of closed views and replaced states, which are freed in steps.
-    remains: Vec<DeferredDrop>,
+    deferred: Vec<DeferredDrop>,
 }
 
 impl Checkpointer {
@@ -80,54 +80,55 @@ impl Checkpointer {
     /// is larger.
     pub(crate) fn new(interval_bytes: u64) -> Checkpointer {
         let (phase, retry_at) = (Phase::Idle, Micros(0));
-        let (buffer, remains) = (Vec::new(), Vec::new());
+        let (buffer, deferred) = (Vec::new(), Vec::new());
         Checkpointer {
             interval_bytes,
             phase,
-            wanted: false,
-            pressed: false,
-            is_next_last: false,
-            pace: None,
+            is_requested: false,
+            needs_space: false,
+            is_last_requested: false,
+            limiter: None,
             retry_at,
             buffer,
-            remains,
+            deferred,
         }
     }
 
     /// Requests a checkpoint soon, regardless of the interval.
-    pub(crate) fn want(&mut self) {
-        self.wanted = true;
+    pub(crate) fn request(&mut self) {
+        self.is_requested = true;
     }
 
     /// Sets whether a checkpoint is needed to free disk space.
-    pub(crate) fn press(&mut self, pressed: bool) {
-        self.pressed = pressed;
+    pub(crate) fn set_needs_space(&mut self, needs_space: bool) {
+        self.needs_space = needs_space;
     }
 
     /// Prepares for shutdown: the next checkpoint is due sooner, and none is rate-limited.
-    pub(crate) fn want_last(&mut self) {
-        self.is_next_last = true;
+    pub(crate) fn request_last(&mut self) {
+        self.is_last_requested = true;
     }
 
     /// Withdraws the request for a last checkpoint, because shutdown has begun.
-    pub(crate) fn forgo_last(&mut self) {
-        self.is_next_last = false;
+    pub(crate) fn cancel_last(&mut self) {
+        self.is_last_requested = false;
     }
 
     /// Whether the checkpointer has work to do now.
     pub(crate) fn is_busy<D: Disk>(&self, engine: &Engine<D>, now: Micros) -> bool {
-        self.streamable_bytes(engine, now) > 0 || !self.remains.is_empty()
+        self.streamable_bytes(engine, now) > 0 || !self.deferred.is_empty()
     }
 
-    fn is_waited_for(&self) -> bool {
-        self.wanted || self.pressed || self.is_next_last
+    fn is_urgent(&self) -> bool {
+        self.is_requested || self.needs_space || self.is_last_requested
     }
 
     /// The number of bytes that may be streamed in this turn.
     fn streamable_bytes<D: Disk>(&self, engine: &Engine<D>, now: Micros) -> usize {
-        let is_ahead = |pace: Pace| pace.is_ahead(now, engine.log_bytes_since_checkpoint());
-        let rests = || !self.is_waited_for() && self.pace.is_some_and(is_ahead);
-        if !matches!(self.phase, Phase::Streaming) || rests() {
+        let is_ahead =
+            |limiter: RateLimiter| limiter.is_ahead(now, engine.log_bytes_since_checkpoint());
+        let is_throttled = || !self.is_urgent() && self.limiter.is_some_and(is_ahead);
+        if !matches!(self.phase, Phase::Streaming) || is_throttled() {
             return 0;
         }
         engine.checkpoint_room(CheckpointOrigin::Local).min(TURN_BYTES_MAX)
@@ -137,8 +138,8 @@ impl Checkpointer {
     /// replay that it saves.
     fn due_bytes<D: Disk>(&self, engine: &Engine<D>) -> u64 {
         let last_bytes = engine.checkpoints().first().map_or(0, |info| info.body_bytes);
-        if self.is_next_last {
-            (self.interval_bytes / LAST_INTERVAL_PART).max(last_bytes)
+        if self.is_last_requested {
+            (self.interval_bytes / LAST_INTERVAL_DIVISOR).max(last_bytes)
         } else {
             self.interval_bytes.max(last_bytes.saturating_mul(2))
         }
@@ -150,7 +151,7 @@ impl Checkpointer {
             return false;
         }
         let is_long = engine.log_bytes_since_checkpoint() >= self.due_bytes(engine);
-        (self.wanted || self.pressed || is_long) && matches!(self.phase, Phase::Idle)
+        (self.is_requested || self.needs_space || is_long) && matches!(self.phase, Phase::Idle)
     }
 
     /// Starts a checkpoint by opening a view of the state. `meta` is the state's position.
@@ -167,11 +168,11 @@ impl Checkpointer {
         state.trim(u64::MAX);
         let bytes = state.view_bytes_estimate();
         let began = (now, engine.log_bytes_since_checkpoint());
-        self.pace =
-            (!self.is_waited_for()).then(|| Pace::new(bytes, began, self.due_bytes(engine)));
-        self.wanted = false;
-        self.pressed = false;
-        self.is_next_last = false;
+        self.limiter =
+            (!self.is_urgent()).then(|| RateLimiter::new(bytes, began, self.due_bytes(engine)));
+        self.is_requested = false;
+        self.needs_space = false;
+        self.is_last_requested = false;
         state.view_begin();
         let slots = engine.value_slots(state.view_slots().to_vec());
         self.phase = Phase::Viewing(meta, slots, bytes);
@@ -191,25 +192,25 @@ impl Checkpointer {
     }
 
     fn end_view(&mut self, state: &mut State) {
-        self.remains.extend(state.view_end());
+        self.deferred.extend(state.view_end());
     }
 
     /// Schedules a replaced state to be freed in steps.
-    pub(crate) fn bury(&mut self, state: State) {
-        self.remains.extend(state.into_deferred_drops());
+    pub(crate) fn defer_drop_state(&mut self, state: State) {
+        self.deferred.extend(state.into_deferred_drops());
     }
 
     /// Schedules the tree nodes left by a large delete to be freed in steps.
-    pub(crate) fn bury_remains(&mut self, remains: Option<DeferredDrop>) {
-        self.remains.extend(remains);
+    pub(crate) fn defer_drop(&mut self, deferred: Option<DeferredDrop>) {
+        self.deferred.extend(deferred);
     }
 
     /// Frees a few of the tree nodes that are scheduled to be dropped.
     pub(crate) fn sweep(&mut self) {
-        if let Some(remains) = self.remains.last_mut()
-            && remains.work(TURN_NODES_MAX)
+        if let Some(deferred) = self.deferred.last_mut()
+            && deferred.work(TURN_NODES_MAX)
         {
-            self.remains.pop();
+            self.deferred.pop();
         }
     }
 
@@ -258,25 +259,25 @@ impl Checkpointer {
     ) -> Streamed {
         let room = self.streamable_bytes(engine, now);
         if room == 0 {
-            return Streamed::Sound;
+            return Streamed::Valid;
         }
         self.buffer.clear();
         let progress = state.view_next(room, &mut self.buffer);
         engine.checkpoint_push(CheckpointOrigin::Local, &self.buffer);
-        self.remains.extend(state.view_release_streamed());
-        if let Some(pace) = &mut self.pace {
-            pace.streamed(self.buffer.len());
+        self.deferred.extend(state.view_release_streamed());
+        if let Some(limiter) = &mut self.limiter {
+            limiter.streamed(self.buffer.len());
         }
         if progress == ViewProgress::Done {
             if !state.view_is_valid() {
-                return Streamed::Rotten;
+                return Streamed::Corrupt;
             }
             engine.checkpoint_finish(CheckpointOrigin::Local);
             self.end_view(state);
             self.buffer = Vec::new();
             self.phase = Phase::Finishing;
         }
-        Streamed::Sound
+        Streamed::Valid
     }
 
     /// Records that the checkpoint is durable.
@@ -301,12 +302,12 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             let membership = membership.expect("the log has the membership of the applied index");
             let meta = SnapshotMeta { last: self.applied, membership };
             self.checkpointer.begin(&mut self.engine, &mut self.state.write(), meta, self.now);
-            self.tally.checkpoint_begins(self.now);
+            self.counters.checkpoint_begins(self.now);
         }
         self.checkpointer.sweep();
         if self.checkpointer.is_active(&self.engine, self.now) {
             let Replica { checkpointer, engine, state, now, .. } = self;
-            if checkpointer.work(engine, &mut state.write(), *now) == Streamed::Rotten {
+            if checkpointer.work(engine, &mut state.write(), *now) == Streamed::Corrupt {
                 self.quarantine(Finding::Rotten);
             }
         }
@@ -314,8 +315,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
 
     /// Whether a checkpoint is running, or the last one before shutdown is about to start.
     pub(crate) fn has_checkpoint_to_finish(&self) -> bool {
-        let Checkpointer { phase, is_next_last, .. } = &self.checkpointer;
-        let is_next = *is_next_last && self.is_checkpoint_due();
+        let Checkpointer { phase, is_last_requested, .. } = &self.checkpointer;
+        let is_next = *is_last_requested && self.is_checkpoint_due();
         (is_next || !matches!(phase, Phase::Idle)) && !self.engine.is_stuck()
     }
 
@@ -334,7 +335,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             self.values.kept_from(oldest.at.index);
         }
         self.checkpointer.done();
-        self.tally.checkpoint_is_durable(self.now);
+        self.counters.checkpoint_is_durable(self.now);
         self.offer_waiting_snapshots();
     }
 

@@ -70,7 +70,7 @@ mod tests {
 
     /// With 50,000 keys or more, the index lookups are batched.
     #[test]
-    fn of_the_values_of_an_entry_in_a_large_index_those_are_live_that_nothing_has_replaced() {
+    fn only_values_that_were_not_overwritten_are_live() {
         let (mut state, mut entries) = (State::new(), Vec::new());
         for (slot, step) in [(1, 1), (2, 3)] {
             let mut entry = EntryBuilder::new();

@@ -5,7 +5,7 @@ use engine::{CheckpointError, CheckpointOrigin, Corruption, Entry, Event, ReadEr
 use raft::{LoadId, LogIndex, WriteNumber};
 
 use crate::log_store::{batches_of, log_id_of};
-use crate::snapshots::{Means, Progress};
+use crate::snapshots::{Progress, SendContext};
 use crate::{Outbox, Replica, ReplicaError};
 
 impl<D: Disk, O: Outbox> Replica<D, O> {
@@ -23,14 +23,14 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     fn handle_engine_event(&mut self, event: Event) -> Result<(), ReplicaError> {
         match event {
             Event::Durable { write } => {
-                self.way.durable(LogIndex(self.engine.durable().0.index), self.now);
+                self.stage_times.durable(LogIndex(self.engine.durable().0.index), self.now);
                 self.raft.wrote(WriteNumber(write));
             }
             Event::Entries { id, result } => self.handle_entries(id, result)?,
             Event::Values { id, results } => self.handle_values(id, results),
-            Event::ValuesPlaced { id, location } if self.mender.writes(id) => {
-                let Replica { mender, engine, state, .. } = self;
-                mender.placed(engine, &mut state.write(), (id, location));
+            Event::ValuesPlaced { id, location } if self.value_repair.writes(id) => {
+                let Replica { value_repair, engine, state, .. } = self;
+                value_repair.placed(engine, &mut state.write(), (id, location));
             }
             Event::ValuesPlaced { id, location } => {
                 if let Some(receiver) = &mut self.receiver {
@@ -62,12 +62,12 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             }
             Event::CheckpointFailed { error, .. } => {
                 tracing::warn!(%error, "checkpoint failed");
-                self.tally.checkpoints_failed += 1;
+                self.counters.checkpoints_failed += 1;
                 self.checkpointer.failed(&mut self.state.write(), self.now);
             }
             Event::CheckpointBytes { id, result } => {
                 let Replica { senders, engine, values, out, .. } = self;
-                senders.body_arrived(&mut Means { engine, values, out }, id, result);
+                senders.body_arrived(&mut SendContext { engine, values, out }, id, result);
             }
             Event::LogStart { log_start } => self.raft.purged(log_id_of(log_start)),
             Event::Repaired { faulty } => {
@@ -81,8 +81,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                      from its peers; repeated corruption indicates a failing disk"
                 );
                 match rot {
-                    Corruption::Segment(damage) => self.mender.found(damage.slot),
-                    Corruption::Checkpoint { .. } => self.checkpointer.want(),
+                    Corruption::Segment(damage) => self.value_repair.add_corrupt_slot(damage.slot),
+                    Corruption::Checkpoint { .. } => self.checkpointer.request(),
                 }
             }
             Event::SlowWrite { latency_us } => {
@@ -100,7 +100,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         id: u64,
         result: Result<Vec<Entry>, ReadError>,
     ) -> Result<(), ReplicaError> {
-        if self.repairs.take_read(id, &result, &mut self.out) {
+        if self.log_repair.complete_peer_read(id, &result, &mut self.out) {
             return Ok(());
         }
         match result {
@@ -137,7 +137,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             waits
         });
         if !self.unreadable.is_empty() {
-            self.checkpointer.want();
+            self.checkpointer.request();
         }
     }
 

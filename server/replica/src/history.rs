@@ -13,12 +13,12 @@ use crate::peer_message::{Forward, PeerMessage};
 use crate::{Outbox, Replica, Stop};
 
 /// How often the leader checks the retention limits.
-const LOOK_US: u64 = 1_000_000;
+const CHECK_INTERVAL_US: u64 = 1_000_000;
 
 /// Minimum number of changes freed per turn: a few hundredths of a millisecond of work.
 const TURN_CHANGES: u64 = 512;
 /// Each turn also frees at least the backlog divided by this, to keep up with writers.
-const TURN_PART: u64 = 16;
+const TURN_BACKLOG_DIVISOR: u64 = 16;
 
 /// Limits on the history that is retained.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -41,7 +41,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     /// Reports this node's scans to the leader, which decides what is compacted. A lost report is
     /// replaced by the one for the next page.
     pub(crate) fn forward_scans(&mut self) {
-        if let Some(revision) = self.scans.take_unreported()
+        if let Some(revision) = self.revision_pins.take_unreported()
             && let Some((leader, link)) = self.leader_supporting(CREDENTIAL_LEVEL)
         {
             let report = PeerMessage::Relay { id: 0, relay: Forward::Scan { revision } };
@@ -52,13 +52,13 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     /// On the leader, proposes a compaction of the history that exceeds the limits.
     pub(crate) fn mind_history(&mut self) {
         if !self.raft.is_leader_ready() || self.stop != Stop::No {
-            self.scans.listen_anew(self.now);
+            self.revision_pins.set_not_leading(self.now);
             return;
         }
         if self.now < self.history_due {
             return;
         }
-        self.history_due = Micros(self.now.0 + LOOK_US);
+        self.history_due = Micros(self.now.0 + CHECK_INTERVAL_US);
         let has_room = self.room() == engine::SpaceLevel::Plenty;
         let Some(limits) = self.options.history.or((!has_room).then(HistoryLimits::default)) else {
             return;
@@ -67,10 +67,10 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         let since_ms = self.wall_ms.saturating_sub(age_ms);
         let is_short = self.engine.is_short_of_slots();
         let needs_room = !has_room || is_short;
-        if !needs_room && !self.scans.are_known(self.now) {
+        if !needs_room && !self.revision_pins.are_known(self.now) {
             return;
         }
-        let scan = self.scans.oldest(self.now);
+        let scan = self.revision_pins.oldest(self.now);
         let state = Arc::clone(&self.state);
         let state = state.read();
         let keep = if !has_room {
@@ -98,7 +98,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         let left = self.state.read().untrimmed();
         self.is_trimmed = left == 0;
         if left > 0 {
-            self.state.write().trim(TURN_CHANGES.max(left / TURN_PART));
+            self.state.write().trim(TURN_CHANGES.max(left / TURN_BACKLOG_DIVISOR));
         }
     }
 }

@@ -263,7 +263,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                 self.out.answer(reply_to, Answer::Error(error));
             }
             Input::Read(reply_to) => self.reads.open(reply_to.arrived(self.arrived)),
-            Input::Scan { revision } => self.scans.note(revision),
+            Input::Scan { revision } => self.revision_pins.note(revision),
             Input::Watch { reply_to, watch, after } => {
                 self.wait_for_change(reply_to, &watch, after);
             }

@@ -17,7 +17,7 @@ use crate::{Outbox, Replica, ReplicaError, Stop};
 
 /// Interval between attempts to raise the level. Raising is idempotent, so a lost proposal is
 /// simply repeated.
-const LOOKS_AGAIN_AFTER_US: u64 = 1_000_000;
+const RAISE_RETRY_US: u64 = 1_000_000;
 
 /// The feature levels of this node and its peers.
 #[derive(Debug)]
@@ -30,7 +30,7 @@ pub(crate) struct Levels {
     /// The state's level as of the last check.
     pub(crate) reached: u16,
     /// When the leader next checks whether the level can be raised.
-    next_look: Micros,
+    next_attempt: Micros,
 }
 
 impl Default for Levels {
@@ -40,7 +40,7 @@ impl Default for Levels {
             heard: FIRST_LEVEL,
             peers: BTreeMap::new(),
             reached: FIRST_LEVEL,
-            next_look: Micros(0),
+            next_attempt: Micros(0),
         }
     }
 }
@@ -49,7 +49,7 @@ impl Levels {
     pub(crate) fn heard(&mut self, (peer, link): (NodeId, Link), state: u16, supported: u16) {
         self.heard = self.heard.max(state);
         self.peers.insert(peer, (link, supported));
-        self.next_look = Micros(0);
+        self.next_attempt = Micros(0);
     }
 
     /// Whether the peer announced support for `level` over this link.
@@ -91,10 +91,10 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             self.levels.reached = state;
         }
         let may_raise = state < supported && self.stop == Stop::No && self.raft.is_leader_ready();
-        if !may_raise || self.now < self.levels.next_look {
+        if !may_raise || self.now < self.levels.next_attempt {
             return Ok(());
         }
-        self.levels.next_look = Micros(self.now.0 + LOOKS_AGAIN_AFTER_US);
+        self.levels.next_attempt = Micros(self.now.0 + RAISE_RETRY_US);
         let common = self.common_level();
         if common > state
             && let Err(error) = self.raft.propose(encode_raise(self.wall_ms, common))

@@ -36,30 +36,27 @@ mod checkpoints;
 mod cleanable;
 mod disk;
 mod doubt;
-mod former;
+mod forwarder;
 #[cfg(feature = "simulated")]
 pub mod fuzzing;
 mod history;
 mod input;
 mod levels;
+mod log_repair;
 pub mod log_store;
 mod members;
 pub mod membership;
-mod mend;
 #[cfg(test)]
 mod mutant_tests;
-mod owed;
+mod outstanding;
 pub mod peer_message;
 mod peers;
 mod proposals;
 mod reads;
 mod ready;
-mod relays;
-mod repairs;
 mod report;
-mod rescue;
 mod restore;
-mod scans;
+mod revision_pins;
 mod self_check;
 mod sessions;
 mod shutdown;
@@ -68,38 +65,41 @@ pub mod simulated;
 mod snapshots;
 mod space;
 mod status;
+mod superseded;
 mod time;
 mod took;
+mod value_fetch;
+mod value_repair;
 mod values;
 mod waiters;
 mod watches;
 
 use checkpoints::Checkpointer;
 pub use cleanable::Cleanable;
+use forwarder::{Forwarder, Requester};
 pub use history::HistoryLimits;
 pub use input::{AcquireWait, Answer, ClientId, Input, MembersRequest, Outbox, Proposal, ReplyTo};
 use levels::Levels;
-use members::CatchingUp;
+use log_repair::LogRepair;
+use members::CatchUp;
 pub use membership::KnownNodes;
-use mend::Mender;
 pub use peer_message::SpaceNeed;
 use peers::Peers;
-use reads::{Alone, Reads};
-use relays::{Asker, Relays};
-use repairs::Repairs;
+use reads::{Reads, SoleVoter};
 pub use report::{Check, Counters, Report, ReportTo};
-use rescue::Rescues;
 pub use restore::{BodyError, BodyReader, Loader};
-use scans::Scans;
+use revision_pins::RevisionPins;
 use self_check::SelfCheck;
 pub use self_check::{Finding, StateReloads};
 use sessions::Deadlines;
 use shutdown::Stop;
-use snapshots::{Patience, Receiver, Senders};
+use snapshots::{Backoff, Receiver, Senders};
 use space::Space;
-use time::ReplicatedTime;
+use time::ClusterTime;
 pub use took::LatencyBreakdown;
-use took::Way;
+use took::StageTimes;
+use value_fetch::ValueFetches;
+use value_repair::ValueRepair;
 use values::Values;
 use waiters::{Waiter, Waiters};
 use watches::Watches;
@@ -228,7 +228,7 @@ pub enum ReplicaError {
 /// One node's replica. The module documentation describes its event loop.
 pub struct Replica<D: Disk, O: Outbox> {
     /// Dropped first, so that no read bypasses the replica after the log is closed.
-    alone: Alone,
+    alone: SoleVoter,
     options: ReplicaOptions,
     raft: Raft,
     engine: Engine<D>,
@@ -256,27 +256,27 @@ pub struct Replica<D: Disk, O: Outbox> {
     /// Entry bytes applied in this turn.
     applied_bytes: u64,
     values: Values,
-    rescues: Rescues,
-    mender: Mender,
+    fetches: ValueFetches,
+    value_repair: ValueRepair,
     /// Earliest time at which a leader that cannot apply an entry may transfer leadership again.
     hands_over_from: Micros,
-    repairs: Repairs,
+    log_repair: LogRepair,
     /// Raft loads of entries that a peer needs and this node cannot read.
     unreadable: Vec<LoadId>,
     /// This node's membership record, as persisted.
     charter: LocalMembership,
     /// Retry time after the disk was too full to record the end of recovery.
     doubts_until: Option<Micros>,
-    catching_up: Option<CatchingUp>,
+    catching_up: Option<CatchUp>,
     levels: Levels,
     self_check: SelfCheck,
-    tally: Counters,
-    way: Way,
+    counters: Counters,
+    stage_times: StageTimes,
     /// When the leader next checks the history retention limits.
     history_due: Micros,
     /// When the leader next checks for expired keys.
     expiry_due: Micros,
-    scans: Scans,
+    revision_pins: RevisionPins,
     /// Whether all compacted changes have been freed.
     is_trimmed: bool,
     next_tick: Micros,
@@ -285,15 +285,15 @@ pub struct Replica<D: Disk, O: Outbox> {
     /// turn.
     arrived: Micros,
     has_waited: bool,
-    /// The timestamp for new entries; see [`ReplicatedTime`].
+    /// The timestamp for new entries; see [`ClusterTime`].
     wall_ms: u64,
-    time: ReplicatedTime,
+    time: ClusterTime,
     entry: EntryBuilder,
     entry_waiters: Vec<Option<Waiter>>,
     /// The forwarded commands in the open entry, with their positions.
-    entry_askers: Vec<(u32, Asker)>,
+    entry_requesters: Vec<(u32, Requester)>,
     waiters: Waiters,
-    relays: Relays,
+    forwarder: Forwarder,
     watches: Watches,
     reads: Reads,
     deadlines: Deadlines,
@@ -304,7 +304,7 @@ pub struct Replica<D: Disk, O: Outbox> {
     /// When a partial snapshot without a sender is discarded. If unset, the next tick sets it.
     cut_off_until: Option<Micros>,
     /// Backoff after a snapshot install ran out of space.
-    patience: Patience,
+    backoff: Backoff,
     space: Space,
     /// The disk's progress counter at the last tick.
     disk_done: u64,
@@ -327,7 +327,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         out: O,
     ) -> Result<Replica<D, O>, ReplicaError> {
         let (snapshot, state) = load_state(loader, recovered, charter.founding.membership())?;
-        let (applied, time) = (snapshot.last, ReplicatedTime::restored(state.time_ms()));
+        let (applied, time) = (snapshot.last, ClusterTime::restored(state.time_ms()));
         let stored = stored_of(recovered, snapshot, charter.doubt)?;
         let raft = raft::Config { stands_from: charter.admitted, ..options.raft.clone() };
         let raft = Raft::recover(raft, stored, options.seed)?;
@@ -350,21 +350,21 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             turn_portion: ApplyBudget::new(TURN_KEYS),
             applied_bytes: 0,
             values: Values::default(),
-            rescues: Rescues::default(),
-            mender: Mender::default(),
+            fetches: ValueFetches::default(),
+            value_repair: ValueRepair::default(),
             hands_over_from: Micros(0),
-            repairs: Repairs::default(),
+            log_repair: LogRepair::default(),
             unreadable: Vec::new(),
             charter: charter.clone(),
             doubts_until: None,
             catching_up: None,
             levels: Levels::default(),
             self_check: SelfCheck::default(),
-            tally: Counters::default(),
-            way: Way::default(),
+            counters: Counters::default(),
+            stage_times: StageTimes::default(),
             history_due: Micros(0),
             expiry_due: Micros(0),
-            scans: Scans::default(),
+            revision_pins: RevisionPins::default(),
             is_trimmed: true,
             next_tick: Micros(0),
             now: Micros(0),
@@ -374,19 +374,19 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             time,
             entry: EntryBuilder::default(),
             entry_waiters: Vec::new(),
-            entry_askers: Vec::new(),
+            entry_requesters: Vec::new(),
             waiters: Waiters::default(),
-            relays: Relays::default(),
+            forwarder: Forwarder::default(),
             watches: Watches::default(),
             reads: Reads::default(),
-            alone: Alone::default(),
+            alone: SoleVoter::default(),
             deadlines: Deadlines::default(),
             peers: Peers::default(),
             checkpointer: Checkpointer::new(options.checkpoint_interval_bytes),
             senders: Senders::default(),
             receiver,
             cut_off_until: None,
-            patience: Patience::default(),
+            backoff: Backoff::default(),
             space: Space::default(),
             disk_done: 0,
             ready: Ready::default(),
@@ -407,7 +407,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
 
     /// This node's estimate of the cluster time, in milliseconds since the Unix epoch.
     pub fn time_ms(&self) -> Arc<AtomicU64> {
-        self.time.shown()
+        self.time.published()
     }
 
     /// The applied index from which absence in the state is meaningful. Before that index the node
@@ -559,9 +559,9 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             self.offer_waiting_snapshots();
         }
         self.look_for_lost();
-        self.rescue(Rescues::tick);
+        self.value_fetch(ValueFetches::tick);
         self.mind_lack();
-        self.repairs.tick(&self.raft.faulty(), &self.peers, &mut self.out, self.now);
+        self.log_repair.tick(&self.raft.faulty(), &self.peers, &mut self.out, self.now);
         self.mind_members();
         self.mind_disk();
         self.raft.tick(self.now);

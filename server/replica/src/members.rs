@@ -22,7 +22,7 @@ const QUICK_ROUNDS: u32 = 5;
 
 /// The catch-up progress of a learner that is to be promoted.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct CatchingUp {
+pub(crate) struct CatchUp {
     node: NodeId,
     /// The index that the learner must reach within an election timeout.
     target: LogIndex,
@@ -35,10 +35,11 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     pub(crate) fn handle_members(&mut self) -> Result<(), ReplicaError> {
         let index = self.applied.index;
         let applied = self.raft.membership_at(index).unwrap_or(self.raft.membership());
-        let is_news = index > self.charter.admitted || mutant::is(Mutant::AdmissionForgotten);
-        let is_removed = !applied.contains(self.raft.id()) && is_news;
-        let applied = roster_of(applied, index)?;
-        let in_force = roster_of(self.raft.membership(), self.raft.last_index())?;
+        let is_after_admission =
+            index > self.charter.admitted || mutant::is(Mutant::AdmissionForgotten);
+        let is_removed = !applied.contains(self.raft.id()) && is_after_admission;
+        let applied = member_table(applied, index)?;
+        let in_force = member_table(self.raft.membership(), self.raft.last_index())?;
         self.out.members(index, &applied, in_force);
         if is_removed {
             tracing::warn!(%index, "this node has been removed from the cluster and is stopping");
@@ -50,8 +51,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     /// Closes the links to replaced members. A replaced process may keep running, and its messages
     /// must not count for its successor with the same ID.
     pub(crate) fn part_from_namesakes(&mut self) {
-        let roster = MemberTable::from_membership(self.raft.membership()).unwrap_or_default();
-        for (peer, link) in self.peers.namesakes(&roster, self.raft.membership_index()) {
+        let table = MemberTable::from_membership(self.raft.membership()).unwrap_or_default();
+        for (peer, link) in self.peers.stale_incarnations(&table, self.raft.membership_index()) {
             tracing::info!(%peer, "peer was replaced; closing its connection");
             self.part_from(peer, link);
         }
@@ -109,7 +110,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         }
         match self.raft.transfer(node.map(NodeId)) {
             Ok(NodeId(target)) => {
-                if self.deadlines.has_unheard() {
+                if self.deadlines.has_unrenewed() {
                     tracing::warn!(
                         "leadership is being transferred again before every session has sent a \
                          keep-alive or expired: each transfer restarts the session TTLs, so a \
@@ -140,9 +141,9 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         nodes: &KnownNodes,
     ) -> Result<(), protocol::Error> {
         let current = self.raft.membership();
-        let roster = roster_of(current, self.raft.last_index())
+        let table = member_table(current, self.raft.last_index())
             .map_err(|error| protocol::Error::not_done(ErrorCode::Internal, error.to_string()))?;
-        let next = next_membership(current, &roster, change, nodes);
+        let next = next_membership(current, &table, change, nodes);
         let next = next.map_err(|why| protocol::Error::not_done(ErrorCode::BadRequest, why))?;
         let Some(next) = next else { return Ok(()) };
         if matches!(change, MemberChange::Remove { .. }) {
@@ -188,35 +189,38 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             self.catching_up = None;
             return;
         }
-        let roster = MemberTable::from_membership(membership).unwrap_or_default();
+        let table = MemberTable::from_membership(membership).unwrap_or_default();
         let is_linked = |node: &NodeId| self.peers.link(*node).is_some();
-        let joining: Vec<NodeId> = joining(membership, &roster).filter(is_linked).collect();
+        let joining: Vec<NodeId> = joining(membership, &table).filter(is_linked).collect();
         let timeout = self.options.raft.tick.0 * u64::from(self.options.raft.election_ticks);
-        let fresh = |node| CatchingUp {
+        let fresh = |node| CatchUp {
             node,
             target: self.raft.commit_index(),
             begun: self.now,
             quick_rounds: 0,
         };
-        let is_in_time = |round: &CatchingUp| self.now.0 - round.begun.0 <= timeout;
+        let is_in_time = |round: &CatchUp| self.now.0 - round.begun.0 <= timeout;
         let round =
             self.catching_up.filter(|round| is_in_time(round) && joining.contains(&round.node));
-        let round = round.or_else(|| next_of(&joining, self.catching_up).map(fresh));
+        let round = round.or_else(|| next_learner(&joining, self.catching_up).map(fresh));
         self.catching_up = round;
-        let Some(CatchingUp { node, target, quick_rounds, .. }) = round else { return };
+        let Some(CatchUp { node, target, quick_rounds, .. }) = round else { return };
         // A recovering learner must first receive the barrier that ends its recovery. If committing
         // the barrier needed its vote, it would never recover.
-        let minds = !mutant::is(Mutant::DoubtfulPromoted);
-        let peer = self.raft.peers().find(|peer| peer.id == node && !(minds && peer.is_in_doubt));
+        let checks_recovery = !mutant::is(Mutant::DoubtfulPromoted);
+        let peer = self
+            .raft
+            .peers()
+            .find(|peer| peer.id == node && !(checks_recovery && peer.is_in_doubt));
         if peer.is_none_or(|peer| peer.match_index < target) {
             return;
         }
-        self.catching_up = Some(CatchingUp { quick_rounds: quick_rounds + 1, ..fresh(node) });
+        self.catching_up = Some(CatchUp { quick_rounds: quick_rounds + 1, ..fresh(node) });
         if quick_rounds + 1 < QUICK_ROUNDS {
             return;
         }
-        let card = roster.get(node).expect("a joining learner is in the member table");
-        let next = with_vote(membership, &roster, card.clone());
+        let info = table.get(node).expect("a joining learner is in the member table");
+        let next = with_voter(membership, &table, info.clone());
         // With a commit quorum below a majority, a leader may run with fewer voters than the new
         // membership needs. The promotion would then stop all commits, so it waits.
         if let Err(why) = self.check_reachable(&next, node) {
@@ -235,7 +239,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         let membership = self.raft.membership();
         // Include members that were just removed, so that their old join requests are not listed as
         // waiting.
-        let roster = MemberTable::from_membership(membership).unwrap_or_default();
+        let table = MemberTable::from_membership(membership).unwrap_or_default();
         let me = self.raft.id();
         let own = protocol::PeerStatus {
             node: me.0,
@@ -253,10 +257,10 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         let in_doubt = |node| self.raft.peers().any(|peer| peer.id == node && peer.is_in_doubt);
         let status = |peer: protocol::PeerStatus| {
             let id = NodeId(peer.node);
-            let address = || roster.get(id).map(|card| card.address.clone());
+            let address = || table.get(id).map(|info| info.address.clone());
             MemberStatus {
                 peer_addr: nodes.addresses.get(&id).cloned().or_else(address).unwrap_or_default(),
-                role: role_of(membership, &roster, id),
+                role: role_of(membership, &table, id),
                 in_doubt: in_doubt(id),
                 peer,
             }
@@ -268,13 +272,13 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             election_quorum: quorums.election,
             commit_quorum: quorums.commit,
             members: peers.into_iter().map(status).collect(),
-            waiting: waiting(&roster, nodes).map(|card| card.member.id.0).collect(),
+            waiting: waiting(&table, nodes).map(|info| info.member.id.0).collect(),
         }
     }
 }
 
-fn role_of(membership: &Membership, roster: &MemberTable, id: NodeId) -> MemberRole {
-    let becomes_voter = roster.get(id).is_some_and(|card| card.becomes_voter);
+fn role_of(membership: &Membership, table: &MemberTable, id: NodeId) -> MemberRole {
+    let becomes_voter = table.get(id).is_some_and(|info| info.becomes_voter);
     if membership.voters.ids.contains(&id) {
         MemberRole::Voter
     } else if membership.is_voter(id) {
@@ -287,40 +291,37 @@ fn role_of(membership: &Membership, roster: &MemberTable, id: NodeId) -> MemberR
 }
 
 /// The member table of a membership, without the removed nodes that its context may still list.
-pub(crate) fn roster_of(
+pub(crate) fn member_table(
     membership: &Membership,
     index: LogIndex,
 ) -> Result<MemberTable, ReplicaError> {
-    let roster = MemberTable::from_membership(membership)
+    let table = MemberTable::from_membership(membership)
         .map_err(|source| ReplicaError::Members { index, source })?;
-    let ids = roster.members().iter().map(|card| card.member.id);
+    let ids = table.members().iter().map(|info| info.member.id);
     let gone: Vec<NodeId> = ids.filter(|id| !membership.contains(*id)).collect();
-    Ok(gone.into_iter().fold(roster, |roster, id| roster.without(id)))
+    Ok(gone.into_iter().fold(table, |table, id| table.without(id)))
 }
 
 /// The nodes that are waiting to join, except those that are already members and do not know it
 /// yet.
 fn waiting<'a>(
-    roster: &'a MemberTable,
+    table: &'a MemberTable,
     nodes: &'a KnownNodes,
 ) -> impl Iterator<Item = &'a MemberInfo> {
     let is_member =
-        |card: &MemberInfo| roster.get(card.member.id).is_some_and(|of| of.member == card.member);
-    nodes.joining.iter().filter(move |card| !is_member(card))
+        |info: &MemberInfo| table.get(info.member.id).is_some_and(|of| of.member == info.member);
+    nodes.joining.iter().filter(move |info| !is_member(info))
 }
 
 /// The learners that are to be promoted, in ID order.
-fn joining<'a>(
-    membership: &'a Membership,
-    roster: &'a MemberTable,
-) -> impl Iterator<Item = NodeId> {
-    let becomes_voter = |id: &NodeId| roster.get(*id).is_some_and(|card| card.becomes_voter);
+fn joining<'a>(membership: &'a Membership, table: &'a MemberTable) -> impl Iterator<Item = NodeId> {
+    let becomes_voter = |id: &NodeId| table.get(*id).is_some_and(|info| info.becomes_voter);
     membership.learners.iter().copied().filter(becomes_voter)
 }
 
 /// Picks the next learner after `last`, round-robin, so that a slow or full learner does not block
 /// the others.
-fn next_of(joining: &[NodeId], last: Option<CatchingUp>) -> Option<NodeId> {
+fn next_learner(joining: &[NodeId], last: Option<CatchUp>) -> Option<NodeId> {
     let last = last.map_or(NodeId(0), |round| round.node);
     joining.iter().find(|node| **node > last).or(joining.first()).copied()
 }
@@ -329,19 +330,19 @@ fn next_of(joining: &[NodeId], last: Option<CatchingUp>) -> Option<NodeId> {
 /// why it is invalid.
 fn next_membership(
     current: &Membership,
-    roster: &MemberTable,
+    table: &MemberTable,
     change: MemberChange,
     nodes: &KnownNodes,
 ) -> Result<Option<Membership>, String> {
     // Store the current addresses, so that nodes that join later can reach every member.
-    let addressed = roster.members().iter().map(|card| {
-        let known = nodes.addresses.get(&card.member.id);
-        MemberInfo { address: known.unwrap_or(&card.address).clone(), ..card.clone() }
+    let addressed = table.members().iter().map(|info| {
+        let known = nodes.addresses.get(&info.member.id);
+        MemberInfo { address: known.unwrap_or(&info.address).clone(), ..info.clone() }
     });
-    let roster = addressed.fold(MemberTable::default(), |roster, card| roster.with(card));
+    let table = addressed.fold(MemberTable::default(), |table, info| table.with(info));
     match change {
-        MemberChange::Add { node, votes } => add(current, &roster, (NodeId(node), votes), nodes),
-        MemberChange::Promote { node } => promote(current, &roster, NodeId(node)),
+        MemberChange::Add { node, votes } => add(current, &table, (NodeId(node), votes), nodes),
+        MemberChange::Promote { node } => promote(current, &table, NodeId(node)),
         MemberChange::Remove { node } => remove(current, NodeId(node)),
         MemberChange::Quorum { election } => with_quorum(current, usize::from(election)),
     }
@@ -349,32 +350,31 @@ fn next_membership(
 
 fn add(
     current: &Membership,
-    roster: &MemberTable,
+    table: &MemberTable,
     (node, votes): (NodeId, bool),
     nodes: &KnownNodes,
 ) -> Result<Option<Membership>, String> {
-    let waiting = waiting(roster, nodes).find(|card| card.member.id == node);
-    match (roster.get(node), waiting) {
+    let waiting = waiting(table, nodes).find(|info| info.member.id == node);
+    match (table.get(node), waiting) {
         (Some(_), Some(_)) => Err(format!(
             "node {node} is already a member, with a different data directory than the node \
              {node} that is waiting to join; run `holdfast member replace {node}` to replace the \
              old node with the new one"
         )),
-        (Some(_), None) if votes => promote(current, roster, node),
+        (Some(_), None) if votes => promote(current, table, node),
         (Some(_), None) => Ok(None),
         (None, None) => Err(format!(
             "no node {node} is waiting to join; start it with --join, --id {node} and the --peers \
              of this cluster"
         )),
-        (None, Some(card)) => {
+        (None, Some(info)) => {
             if votes {
-                check_room_for_vote(current, roster)?;
+                check_voter_limit(current, table)?;
             }
             let mut next = current.clone();
             let at = next.learners.partition_point(|other| *other < node);
             next.learners.insert(at, node);
-            next.context =
-                roster.with(MemberInfo { becomes_voter: votes, ..card.clone() }).encode();
+            next.context = table.with(MemberInfo { becomes_voter: votes, ..info.clone() }).encode();
             Ok(Some(next))
         }
     }
@@ -382,21 +382,21 @@ fn add(
 
 fn promote(
     current: &Membership,
-    roster: &MemberTable,
+    table: &MemberTable,
     node: NodeId,
 ) -> Result<Option<Membership>, String> {
-    let card = roster.get(node).ok_or_else(|| format!("node {node} is not a member"))?;
-    if card.becomes_voter || current.voters.ids.contains(&node) {
+    let info = table.get(node).ok_or_else(|| format!("node {node} is not a member"))?;
+    if info.becomes_voter || current.voters.ids.contains(&node) {
         return Ok(None);
     }
-    check_room_for_vote(current, roster)?;
-    let context = roster.with(MemberInfo { becomes_voter: true, ..card.clone() }).encode();
+    check_voter_limit(current, table)?;
+    let context = table.with(MemberInfo { becomes_voter: true, ..info.clone() }).encode();
     Ok(Some(Membership { context, ..current.clone() }))
 }
 
 /// Checks that another voter fits, counting the learners that are already due for promotion.
-fn check_room_for_vote(current: &Membership, roster: &MemberTable) -> Result<(), String> {
-    if current.voters.ids.len() + joining(current, roster).count() < VOTERS_MAX {
+fn check_voter_limit(current: &Membership, table: &MemberTable) -> Result<(), String> {
+    if current.voters.ids.len() + joining(current, table).count() < VOTERS_MAX {
         return Ok(());
     }
     Err(format!(
@@ -406,13 +406,13 @@ fn check_room_for_vote(current: &Membership, roster: &MemberTable) -> Result<(),
 }
 
 /// Returns the membership with the learner promoted. Quorums are reset to a majority.
-fn with_vote(current: &Membership, roster: &MemberTable, card: MemberInfo) -> Membership {
-    let node = card.member.id;
+fn with_voter(current: &Membership, table: &MemberTable, info: MemberInfo) -> Membership {
+    let node = info.member.id;
     let voters = current.voters.ids.iter().copied().chain([node]);
     Membership {
         voters: Voters::by_majority(voters),
         learners: current.learners.iter().copied().filter(|id| *id != node).collect(),
-        context: roster.with(MemberInfo { becomes_voter: false, ..card }).encode(),
+        context: table.with(MemberInfo { becomes_voter: false, ..info }).encode(),
         ..current.clone()
     }
 }
@@ -459,18 +459,18 @@ mod tests {
         Member { id: NodeId(id), incarnation }
     }
 
-    fn founded() -> Membership {
+    fn three_voters() -> Membership {
         InitialMembership::new((1..=3).map(|id| member(id, 1)).collect()).unwrap().membership()
     }
 
     fn nodes(joining: &[Member]) -> KnownNodes {
-        let card = |member: &Member| MemberInfo {
+        let info = |member: &Member| MemberInfo {
             member: *member,
             address: format!("n{}:1", member.id),
             becomes_voter: true,
         };
         let addresses = (1..=3).map(|id| (NodeId(id), format!("n{id}:1"))).collect();
-        KnownNodes { addresses, joining: joining.iter().map(card).collect() }
+        KnownNodes { addresses, joining: joining.iter().map(info).collect() }
     }
 
     fn next(
@@ -478,8 +478,8 @@ mod tests {
         change: MemberChange,
         joining: &[Member],
     ) -> Result<Option<Membership>, String> {
-        let roster = roster_of(current, LogIndex(0)).unwrap();
-        next_membership(current, &roster, change, &nodes(joining))
+        let table = member_table(current, LogIndex(0)).unwrap();
+        next_membership(current, &table, change, &nodes(joining))
     }
 
     fn ids(ids: &[u64]) -> Vec<NodeId> {
@@ -487,24 +487,24 @@ mod tests {
     }
 
     #[test]
-    fn node_that_waits_is_let_in_as_a_learner_and_everybody_gets_an_address() {
+    fn waiting_node_is_added_as_a_learner_and_addresses_are_stored() {
         let change = MemberChange::Add { node: 4, votes: true };
-        let next = next(&founded(), change, &[member(4, 9)]).unwrap().unwrap();
+        let next = next(&three_voters(), change, &[member(4, 9)]).unwrap().unwrap();
         assert_eq!((&next.learners, &next.voters.ids), (&ids(&[4]), &ids(&[1, 2, 3])));
-        let roster = MemberTable::from_membership(&next).unwrap();
-        assert!(roster.get(NodeId(4)).unwrap().becomes_voter);
+        let table = MemberTable::from_membership(&next).unwrap();
+        assert!(table.get(NodeId(4)).unwrap().becomes_voter);
         assert!(
-            roster.members().iter().all(|card| card.address == format!("n{}:1", card.member.id))
+            table.members().iter().all(|info| info.address == format!("n{}:1", info.member.id))
         );
 
-        let voting = with_vote(&next, &roster, roster.get(NodeId(4)).unwrap().clone());
+        let voting = with_voter(&next, &table, table.get(NodeId(4)).unwrap().clone());
         assert_eq!((voting.learners, voting.voters.ids), (ids(&[]), ids(&[1, 2, 3, 4])));
         assert_eq!(voting.voters.quorums, Quorums::majority(4));
     }
 
     #[test]
-    fn change_that_is_done_is_not_done_again() {
-        let current = founded();
+    fn membership_changes_are_idempotent() {
+        let current = three_voters();
         let add = MemberChange::Add { node: 2, votes: true };
         assert_eq!(next(&current, add, &[]), Ok(None));
         assert_eq!(next(&current, add, &[member(2, 1)]), Ok(None), "a stale join request");
@@ -514,8 +514,8 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_done_says_what_can() {
-        let current = founded();
+    fn invalid_change_suggests_a_remedy() {
+        let current = three_voters();
         let refused = |change, joining: &[Member]| next(&current, change, joining).unwrap_err();
         let add = |node| MemberChange::Add { node, votes: false };
         assert!(refused(add(4), &[]).contains("--join"));
@@ -529,7 +529,7 @@ mod tests {
 
     /// Regression: a tenth voter was admitted, and every leader crashed when it had caught up.
     #[test]
-    fn nobody_is_let_in_to_vote_when_there_are_as_many_voters_as_can_be() {
+    fn voter_limit_is_enforced() {
         let of = |voters| {
             InitialMembership::new((1..=voters).map(|id| member(id, 1)).collect())
                 .unwrap()
@@ -554,26 +554,26 @@ mod tests {
     }
 
     #[test]
-    fn learner_that_takes_long_does_not_hold_up_the_others() {
+    fn slow_learner_does_not_block_the_others() {
         let last = |node| {
             let (target, begun) = (LogIndex(9), Micros(0));
-            Some(CatchingUp { node: NodeId(node), target, begun, quick_rounds: 0 })
+            Some(CatchUp { node: NodeId(node), target, begun, quick_rounds: 0 })
         };
         let joining = ids(&[4, 7]);
-        assert_eq!(next_of(&joining, None), Some(NodeId(4)));
-        assert_eq!(next_of(&joining, last(4)), Some(NodeId(7)));
-        assert_eq!(next_of(&joining, last(7)), Some(NodeId(4)));
-        assert_eq!(next_of(&ids(&[4]), last(4)), Some(NodeId(4)));
-        assert_eq!(next_of(&[], last(4)), None);
+        assert_eq!(next_learner(&joining, None), Some(NodeId(4)));
+        assert_eq!(next_learner(&joining, last(4)), Some(NodeId(7)));
+        assert_eq!(next_learner(&joining, last(7)), Some(NodeId(4)));
+        assert_eq!(next_learner(&ids(&[4]), last(4)), Some(NodeId(4)));
+        assert_eq!(next_learner(&[], last(4)), None);
     }
 
     #[test]
-    fn removed_member_is_on_no_roster_once_it_is_gone() {
-        let next = next(&founded(), MemberChange::Remove { node: 2 }, &[]).unwrap().unwrap();
+    fn removed_member_leaves_the_table_after_the_joint_phase() {
+        let next = next(&three_voters(), MemberChange::Remove { node: 2 }, &[]).unwrap().unwrap();
         assert_eq!(next.voters.ids, ids(&[1, 3]));
-        let roster = roster_of(&next, LogIndex(5)).unwrap();
-        assert_eq!(roster.get(NodeId(2)), None);
-        let joint = Membership { outgoing: Some(founded().voters), ..next };
-        assert!(roster_of(&joint, LogIndex(5)).unwrap().get(NodeId(2)).is_some());
+        let table = member_table(&next, LogIndex(5)).unwrap();
+        assert_eq!(table.get(NodeId(2)), None);
+        let joint = Membership { outgoing: Some(three_voters().voters), ..next };
+        assert!(member_table(&joint, LogIndex(5)).unwrap().get(NodeId(2)).is_some());
     }
 }

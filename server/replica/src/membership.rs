@@ -183,18 +183,18 @@ pub struct MemberInfo {
 /// The members of one membership, sorted by ID.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct MemberTable {
-    cards: Vec<MemberInfo>,
+    members: Vec<MemberInfo>,
 }
 
 impl MemberTable {
     /// The table of a cluster's initial membership.
     pub fn initial(founding: &InitialMembership) -> MemberTable {
-        let card = |member: &Member| MemberInfo {
+        let info = |member: &Member| MemberInfo {
             member: *member,
             address: String::new(),
             becomes_voter: false,
         };
-        MemberTable { cards: founding.members().iter().map(card).collect() }
+        MemberTable { members: founding.members().iter().map(info).collect() }
     }
 
     /// Decodes the table from the context of a Raft membership.
@@ -204,28 +204,28 @@ impl MemberTable {
 
     /// All members, sorted by ID.
     pub fn members(&self) -> &[MemberInfo] {
-        &self.cards
+        &self.members
     }
 
     /// The member with this ID.
     pub fn get(&self, id: NodeId) -> Option<&MemberInfo> {
-        self.cards.iter().find(|card| card.member.id == id)
+        self.members.iter().find(|info| info.member.id == id)
     }
 
-    /// Returns a copy with `card` added, replacing any member with the same ID.
+    /// Returns a copy with `info` added, replacing any member with the same ID.
     #[must_use]
-    pub fn with(&self, card: MemberInfo) -> MemberTable {
-        let mut roster = self.without(card.member.id);
-        let at = roster.cards.partition_point(|other| other.member.id < card.member.id);
-        roster.cards.insert(at, card);
-        roster
+    pub fn with(&self, info: MemberInfo) -> MemberTable {
+        let mut table = self.without(info.member.id);
+        let at = table.members.partition_point(|other| other.member.id < info.member.id);
+        table.members.insert(at, info);
+        table
     }
 
     /// Returns a copy without the member `id`.
     #[must_use]
     pub fn without(&self, id: NodeId) -> MemberTable {
-        let others = self.cards.iter().filter(|card| card.member.id != id);
-        MemberTable { cards: others.cloned().collect() }
+        let others = self.members.iter().filter(|info| info.member.id != id);
+        MemberTable { members: others.cloned().collect() }
     }
 
     /// Encodes the table as a membership context: the count (u32), then for each member the ID
@@ -238,8 +238,8 @@ impl MemberTable {
 
     /// Like [`MemberTable::encode`], but appends to `out`.
     pub fn encode_into(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(&length_u32(self.cards.len()).to_le_bytes());
-        for MemberInfo { member, address, becomes_voter } in &self.cards {
+        out.extend_from_slice(&length_u32(self.members.len()).to_le_bytes());
+        for MemberInfo { member, address, becomes_voter } in &self.members {
             assert!(address.len() <= ADDRESS_BYTES_MAX);
             out.extend_from_slice(&member.id.0.to_le_bytes());
             out.extend_from_slice(&member.incarnation.to_le_bytes());
@@ -257,7 +257,7 @@ impl MemberTable {
         if count > 2 * raft::VOTERS_MAX + raft::LEARNERS_MAX {
             return Err(Malformed { what: WHAT });
         }
-        let mut cards = Vec::with_capacity(count);
+        let mut members = Vec::with_capacity(count);
         for _ in 0..count {
             let id = NodeId(reader.u64(WHAT)?);
             let member = Member { id, incarnation: reader.u128(WHAT)? };
@@ -266,10 +266,10 @@ impl MemberTable {
             if address.len() > ADDRESS_BYTES_MAX {
                 return Err(Malformed { what: WHAT });
             }
-            cards.push(MemberInfo { member, address, becomes_voter });
+            members.push(MemberInfo { member, address, becomes_voter });
         }
-        let is_sorted = cards.is_sorted_by(|a, b| a.member.id < b.member.id);
-        if is_sorted { Ok(MemberTable { cards }) } else { Err(Malformed { what: WHAT }) }
+        let is_sorted = members.is_sorted_by(|a, b| a.member.id < b.member.id);
+        if is_sorted { Ok(MemberTable { members }) } else { Err(Malformed { what: WHAT }) }
     }
 }
 
@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn founding_is_the_same_whatever_the_order_of_its_members() {
+    fn initial_membership_ignores_member_order() {
         let one = InitialMembership::new(vec![member(2, 20), member(1, 10)]).unwrap();
         let other = InitialMembership::new(vec![member(1, 10), member(2, 20)]).unwrap();
         assert_eq!(one, other);
@@ -312,14 +312,14 @@ mod tests {
     }
 
     #[test]
-    fn another_incarnation_is_another_cluster() {
+    fn cluster_id_depends_on_incarnations() {
         let one = InitialMembership::new(vec![member(1, 10), member(2, 20)]).unwrap();
         let other = InitialMembership::new(vec![member(1, 10), member(2, 21)]).unwrap();
         assert_ne!(one.cluster_id(), other.cluster_id());
     }
 
     #[test]
-    fn encoded_founding_decodes_and_every_cut_of_it_is_refused() {
+    fn initial_membership_round_trips_and_rejects_truncation() {
         let founding = InitialMembership::new(vec![member(1, 10), member(2, 20)]).unwrap();
         let mut bytes = Vec::new();
         founding.encode_into(&mut bytes);
@@ -330,18 +330,18 @@ mod tests {
     }
 
     #[test]
-    fn encoded_charter_decodes_and_that_of_an_older_release_is_refused_by_name() {
+    fn local_membership_round_trips_and_rejects_older_formats() {
         let founding = InitialMembership::new(vec![member(1, 10), member(2, 20)]).unwrap();
         let admitted = LogIndex(7);
         let doubt = Some(DoubtId(9));
-        let charter = LocalMembership { founding, admitted, doubt, is_guarded: true };
-        let bytes = charter.encode();
-        assert_eq!(LocalMembership::decode(&bytes), Ok(charter.clone()));
+        let record = LocalMembership { founding, admitted, doubt, is_guarded: true };
+        let bytes = record.encode();
+        assert_eq!(LocalMembership::decode(&bytes), Ok(record.clone()));
         for end in 0..bytes.len() {
             assert!(LocalMembership::decode(&bytes[..end]).is_err());
         }
         let mut older = Vec::new();
-        charter.founding.encode_into(&mut older);
+        record.founding.encode_into(&mut older);
         assert!(
             LocalMembership::decode(&older)
                 .unwrap_err()
@@ -352,22 +352,22 @@ mod tests {
 
     /// Golden bytes for the format in docs/internals/state-format.md.
     #[test]
-    fn charter_has_these_bytes() {
+    fn local_membership_has_fixed_bytes() {
         let founding = InitialMembership::new(vec![member(3, 0x0102)]).unwrap();
         let (admitted, doubt) = (LogIndex(7), Some(DoubtId(9)));
-        let charter = LocalMembership { founding, admitted, doubt, is_guarded: true };
+        let record = LocalMembership { founding, admitted, doubt, is_guarded: true };
         let mut expected = vec![0, 0, 3, 0, 7, 0, 0, 0, 0, 0, 0, 0, 9, 0, 0, 0, 0, 0, 0, 0];
         expected.extend([1, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0, 2, 1]);
         expected.extend([0; 14]);
-        assert_eq!(charter.encode(), expected);
+        assert_eq!(record.encode(), expected);
         // Releases without TLS wrote version 2.
         expected[2] = 2;
-        assert_eq!(LocalMembership { is_guarded: false, ..charter }.encode(), expected);
+        assert_eq!(LocalMembership { is_guarded: false, ..record }.encode(), expected);
     }
 
     /// Regression: the decoder accepted unsorted members, so one cluster had many encodings.
     #[test]
-    fn founders_out_of_order_are_refused() {
+    fn unsorted_initial_members_are_rejected() {
         let mut bytes = 2_u32.to_le_bytes().to_vec();
         for id in [2_u64, 1] {
             bytes.extend_from_slice(&id.to_le_bytes());
@@ -377,33 +377,33 @@ mod tests {
     }
 
     #[test]
-    fn two_members_under_one_label_are_refused() {
+    fn duplicate_member_ids_are_rejected() {
         assert!(InitialMembership::new(vec![member(1, 10), member(1, 20)]).is_err());
     }
 
-    fn card(id: u64, address: &str) -> MemberInfo {
+    fn info(id: u64, address: &str) -> MemberInfo {
         let member = Member { id: NodeId(id), incarnation: u128::from(id) << 90 };
         MemberInfo { member, address: address.to_owned(), becomes_voter: id == 4 }
     }
 
-    fn roster() -> MemberTable {
-        MemberTable::default().with(card(4, "d:1")).with(card(1, "")).with(card(2, "b:1"))
+    fn table() -> MemberTable {
+        MemberTable::default().with(info(4, "d:1")).with(info(1, "")).with(info(2, "b:1"))
     }
 
     #[test]
-    fn card_takes_the_place_of_the_one_with_its_id() {
-        let roster = roster().with(card(2, "c:1"));
-        let ids: Vec<u64> = roster.members().iter().map(|card| card.member.id.0).collect();
+    fn member_replaces_the_one_with_the_same_id() {
+        let table = table().with(info(2, "c:1"));
+        let ids: Vec<u64> = table.members().iter().map(|info| info.member.id.0).collect();
         assert_eq!(ids, [1, 2, 4]);
-        assert_eq!(roster.get(NodeId(2)), Some(&card(2, "c:1")));
-        assert_eq!(roster.without(NodeId(2)).get(NodeId(2)), None);
+        assert_eq!(table.get(NodeId(2)), Some(&info(2, "c:1")));
+        assert_eq!(table.without(NodeId(2)).get(NodeId(2)), None);
     }
 
     #[test]
-    fn encoded_roster_decodes_and_every_cut_of_it_is_refused() {
-        let roster = roster();
-        let bytes = roster.encode();
-        assert_eq!(MemberTable::decode(&mut Reader::new(&bytes)), Ok(roster));
+    fn member_table_round_trips_and_rejects_truncation() {
+        let table = table();
+        let bytes = table.encode();
+        assert_eq!(MemberTable::decode(&mut Reader::new(&bytes)), Ok(table));
         for end in 0..bytes.len() {
             assert!(MemberTable::decode(&mut Reader::new(&bytes[..end])).is_err());
         }
@@ -411,21 +411,21 @@ mod tests {
 
     /// Golden bytes for the format in docs/internals/state-format.md.
     #[test]
-    fn roster_has_these_bytes() {
+    fn member_table_has_fixed_bytes() {
         let member = Member { id: NodeId(4), incarnation: 0x0102 };
-        let card = MemberInfo { member, address: "d:1".to_owned(), becomes_voter: true };
+        let info = MemberInfo { member, address: "d:1".to_owned(), becomes_voter: true };
         let mut expected = vec![1, 0, 0, 0, 4, 0, 0, 0, 0, 0, 0, 0, 2, 1];
         expected.extend([0; 14]);
         expected.extend([1, 3, 0]);
         expected.extend(b"d:1");
-        assert_eq!(MemberTable::default().with(card).encode(), expected);
+        assert_eq!(MemberTable::default().with(info).encode(), expected);
     }
 
     #[test]
-    fn largest_roster_fits_a_membership() {
+    fn largest_member_table_fits_a_membership() {
         let address = "x".repeat(ADDRESS_BYTES_MAX);
         let count = 2 * raft::VOTERS_MAX + raft::LEARNERS_MAX;
-        let cards = (1..=count as u64).map(|id| card(id, &address)).collect();
-        assert!(MemberTable { cards }.encode().len() <= raft::CONTEXT_BYTES_MAX);
+        let members = (1..=count as u64).map(|id| info(id, &address)).collect();
+        assert!(MemberTable { members }.encode().len() <= raft::CONTEXT_BYTES_MAX);
     }
 }

@@ -5,18 +5,15 @@ use state::mutant::Mutant;
 #[test]
 fn mutants_of_single_parts_are_caught() {
     Mutant::PassedNotTold
-        .assert_caught_by("waiters::tests::whoever_waits_for_what_a_snapshot_holds_is_told");
-    Mutant::ReplacedToldDone.assert_caught_by(
-        "waiters::tests::entry_replaced_by_another_leader_is_told_from_an_applied_one",
-    );
+        .assert_caught_by("waiters::tests::clients_of_entries_covered_by_a_snapshot_are_returned");
+    Mutant::ReplacedToldDone
+        .assert_caught_by("waiters::tests::replaced_entry_is_distinguished_from_an_applied_one");
     Mutant::KeptAliveWhileExpiring
-        .assert_caught_by("sessions::tests::session_whose_end_is_under_way_is_not_kept_alive");
-    Mutant::NamesakeKept
-        .assert_caught_by("peers::tests::link_to_a_replaced_member_is_not_one_to_its_successor");
-    Mutant::RemovedNotTold.assert_caught_by(
-        "peers::tests::link_to_a_removed_member_ends_when_it_has_had_time_to_hear_of_it",
-    );
+        .assert_caught_by("sessions::tests::expiring_session_cannot_be_renewed");
+    Mutant::NamesakeKept.assert_caught_by("peers::tests::link_to_a_replaced_member_is_stale");
+    Mutant::RemovedNotTold
+        .assert_caught_by("peers::tests::link_to_a_removed_member_closes_after_a_grace_period");
     Mutant::AskedWhileOwed.assert_caught_by(
-        "repairs::tests::link_over_which_an_answer_is_owed_carries_no_further_question",
+        "log_repair::tests::link_with_an_overdue_response_gets_no_further_request",
     );
 }

@@ -221,7 +221,7 @@ pub enum PeerFrameError {
     Checksum,
     /// The two nodes have no protocol version in common.
     #[error(
-        "the peer supports peer protocol version {theirs}, but this node supports {}: {APART}",
+        "the peer supports peer protocol version {theirs}, but this node supports {}: {INCOMPATIBLE_HINT}",
         Versions::SUPPORTED
     )]
     Version {
@@ -234,7 +234,7 @@ pub enum PeerFrameError {
 }
 
 /// Advice for the operator when two nodes have no protocol version in common.
-const APART: &str =
+const INCOMPATIBLE_HINT: &str =
     "these releases are incompatible; stop all nodes, then start them all with the same release";
 
 /// An encoded frame, as buffers to write in order.
@@ -253,7 +253,7 @@ pub fn encode(message: &PeerMessage) -> Parts {
 pub fn encode_refusal(theirs: Versions) -> Parts {
     let ours = Versions::SUPPORTED;
     let reason = format!(
-        "the peer supports peer protocol version {ours}, but this node supports {theirs}: {APART}"
+        "the peer supports peer protocol version {ours}, but this node supports {theirs}: {INCOMPATIBLE_HINT}"
     );
     let mut body = Vec::new();
     put_string(&mut body, &reason);
@@ -268,8 +268,8 @@ pub fn keep_alive() -> Parts {
 
 pub(crate) fn encode_frame(kind: u8, body: &[u8], tail: Vec<Bytes>) -> Parts {
     let Versions { oldest, newest } = Versions::SUPPORTED;
-    let speaks = if kind == FrameKind::Hello as u8 { [oldest, newest] } else { [0; 2] };
-    encode_frame_as([kind, version_of(kind), speaks[0], speaks[1]], body, tail)
+    let versions = if kind == FrameKind::Hello as u8 { [oldest, newest] } else { [0; 2] };
+    encode_frame_as([kind, version_of(kind), versions[0], versions[1]], body, tail)
 }
 
 /// The version that frames of this kind carry on a link of [`PEER_VERSION`].
@@ -278,12 +278,12 @@ fn version_of(kind: u8) -> u8 {
     if is_greeting { GREETING_VERSION } else { PEER_VERSION }
 }
 
-fn encode_frame_as(says: [u8; 4], body: &[u8], mut tail: Vec<Bytes>) -> Parts {
+fn encode_frame_as(kind_and_versions: [u8; 4], body: &[u8], mut tail: Vec<Bytes>) -> Parts {
     let body_bytes = body.len() + tail.iter().map(Bytes::len).sum::<usize>();
     let mut head = Vec::with_capacity(HEADER_BYTES + body.len());
     head.extend_from_slice(&length_u32(body_bytes).to_le_bytes());
     head.extend_from_slice(&[0; 4]);
-    head.extend_from_slice(&says);
+    head.extend_from_slice(&kind_and_versions);
     head.extend_from_slice(&[0; 4]);
     head.extend_from_slice(body);
     let mut crc = crc32fast::Hasher::new();
@@ -906,7 +906,7 @@ mod tests {
             ),
             Batch::new(term, LogIndex(11), Kind::Noop, &[Bytes::new()]),
         ];
-        let lent = batches.clone();
+        let peer_reads = batches.clone();
         let meta = SnapshotMeta { last: log_id(4, 7), membership: founding.membership() };
         let accepted = AppendOutcome::Accepted { match_index: LogIndex(11) };
         let rejected = AppendOutcome::Rejected { prev: log_id(4, 9), hint: log_id(3, 2) };
@@ -966,7 +966,7 @@ mod tests {
                 PeerMessage::Value { id: 9, value: None },
                 PeerMessage::ValueLater { id: 9 },
                 PeerMessage::EntriesPull { id: 9, term, first: LogIndex(3), last: LogIndex(4) },
-                PeerMessage::Entries { id: 9, batches: lent },
+                PeerMessage::Entries { id: 9, batches: peer_reads },
                 PeerMessage::Entries { id: 9, batches: Vec::new() },
                 PeerMessage::Levels { state: 1, supported: 2 },
                 PeerMessage::StateHash { index: LogIndex(64), hash: 1 << 100 | 7 },
@@ -975,7 +975,7 @@ mod tests {
     }
 
     #[test]
-    fn every_message_comes_back_as_it_was_sent_whole_or_byte_by_byte() {
+    fn every_message_round_trips_byte_by_byte() {
         for message in samples() {
             let wire = joined(&message);
             let mut arrived = BytesMut::new();
@@ -1004,7 +1004,7 @@ mod tests {
     /// A valid checksum does not imply valid fields: every truncated body is rejected without a
     /// panic.
     #[test]
-    fn cut_bodies_with_sound_checksums_are_refused() {
+    fn truncated_bodies_with_valid_checksums_are_rejected() {
         for message in samples() {
             let wire = joined(&message);
             for bytes in 0..wire.len() - HEADER_BYTES {
@@ -1026,7 +1026,7 @@ mod tests {
     }
 
     #[test]
-    fn keep_alives_are_sixteen_bytes_that_say_nothing() {
+    fn keep_alives_are_sixteen_bytes_and_are_skipped() {
         let message = PeerMessage::SnapshotGone { send: SendId(6) };
         let mut wire = BytesMut::new();
         wire.extend(keep_alive().into_iter().flatten());
@@ -1041,7 +1041,7 @@ mod tests {
     /// Regression: each entry that a follower retained kept its 256 KiB receive buffer alive. One
     /// client's puts used gigabytes, and zeroing that memory took half of the CPU.
     #[test]
-    fn a_short_message_that_is_kept_does_not_keep_the_buffer_it_came_in() {
+    fn small_message_does_not_retain_the_receive_buffer() {
         let message = |bytes| PeerMessage::SnapshotChunk {
             send: SendId(6),
             offset: 0,
@@ -1079,7 +1079,7 @@ mod tests {
     }
 
     #[test]
-    fn announced_length_is_held_against_the_limit_before_it_is_waited_for() {
+    fn oversized_frame_is_rejected_before_its_body_arrives() {
         let mut wire = BytesMut::from(&u32::MAX.to_le_bytes()[..]);
         wire.extend_from_slice(&[0; HEADER_BYTES]);
         let refused = decode(&mut wire, HELLO_BYTES_MAX);
@@ -1101,7 +1101,7 @@ mod tests {
     }
 
     #[test]
-    fn other_version_is_refused_by_name() {
+    fn unsupported_version_is_reported() {
         let versions = |oldest, newest| Versions { oldest, newest };
         let gone = joined(&PeerMessage::SnapshotGone { send: SendId(1) });
         let newer = PEER_VERSION + 1;
@@ -1115,14 +1115,14 @@ mod tests {
 
     /// The peer supports the current version and the next one.
     #[test]
-    fn hello_of_a_neighbouring_release_is_heard() {
+    fn hello_with_overlapping_versions_is_accepted() {
         let hello = hello();
         let mut wire = with(&joined(&hello), 11, PEER_VERSION + 1);
         assert_eq!(decode(&mut wire, HELLO_BYTES_MAX), Ok(Some(hello)));
     }
 
     #[test]
-    fn link_has_the_newest_version_that_both_speak() {
+    fn link_uses_the_newest_common_version() {
         let common = |(a, b), (c, d)| {
             let of = |oldest, newest| Versions { oldest, newest };
             assert_eq!(of(a, b).common(of(c, d)), of(c, d).common(of(a, b)));

@@ -8,12 +8,12 @@ use state::mutant::{self, Mutant};
 
 use crate::membership::{ClusterView, Member, MemberTable};
 use crate::peer_message::PeerMessage;
-use crate::rescue::Given;
-use crate::snapshots::Means;
-use crate::{Asker, Outbox, Replica};
+use crate::snapshots::SendContext;
+use crate::value_fetch::FetchReply;
+use crate::{Outbox, Replica, Requester};
 
 /// How long a removed node is given to learn of its removal from the log.
-const HEARS_OF_REMOVAL_US: u64 = 1_000_000;
+const REMOVAL_GRACE_US: u64 = 1_000_000;
 
 #[derive(Debug)]
 struct Peer {
@@ -52,22 +52,29 @@ impl Peers {
     /// Whether a peer reported a different membership for some index than this node's log has.
     /// Reports are of committed memberships, so they stay valid after a link closes. Indexes that
     /// the log no longer covers are ignored.
-    pub(crate) fn know_others(&self, members_at: impl Fn(LogIndex) -> Option<MemberTable>) -> bool {
+    pub(crate) fn reports_other_members(
+        &self,
+        members_at: impl Fn(LogIndex) -> Option<MemberTable>,
+    ) -> bool {
         let mut known = self.seen.values().filter_map(|peer| peer.members.as_ref());
         known.any(|(index, theirs)| members_at(*index).is_some_and(|ours| ours != *theirs))
     }
 
     /// The links to nodes whose incarnation differs from that in `roster`, the membership at
     /// `index`. Nodes admitted after `index` are skipped.
-    pub(crate) fn namesakes(&self, roster: &MemberTable, index: LogIndex) -> Vec<(NodeId, Link)> {
+    pub(crate) fn stale_incarnations(
+        &self,
+        roster: &MemberTable,
+        index: LogIndex,
+    ) -> Vec<(NodeId, Link)> {
         let linked = self.seen.iter().filter_map(|(id, peer)| Some((*id, peer.link?, peer)));
-        let is_another = |id, peer: &Peer| {
+        let is_replaced = |id, peer: &Peer| {
             let card = roster.get(id);
             peer.admitted <= index
                 && card.is_some_and(|card| card.member.incarnation != peer.incarnation)
         };
         let is_kept = mutant::is(Mutant::NamesakeKept);
-        let others = linked.filter(|(id, _, peer)| is_another(*id, peer) && !is_kept);
+        let others = linked.filter(|(id, _, peer)| is_replaced(*id, peer) && !is_kept);
         others.map(|(id, link, _)| (id, link)).collect()
     }
 
@@ -84,7 +91,7 @@ impl Peers {
             let Some(link) = peer.link else { continue };
             if peer.admitted > index || membership.contains(*id) {
                 peer.removed = None;
-            } else if now.0 - peer.removed.get_or_insert(now).0 >= HEARS_OF_REMOVAL_US
+            } else if now.0 - peer.removed.get_or_insert(now).0 >= REMOVAL_GRACE_US
                 && !mutant::is(Mutant::RemovedNotTold)
             {
                 removed.push((*id, link));
@@ -132,7 +139,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             }
             PeerMessage::SnapshotPull { send, offset } => {
                 let Replica { senders, engine, values, out, .. } = self;
-                if !senders.pull(&mut Means { engine, values, out }, (from, send), offset) {
+                if !senders.pull(&mut SendContext { engine, values, out }, (from, send), offset) {
                     let gone = PeerMessage::SnapshotGone { send };
                     self.out.send(from, link, Lane::Bulk, gone);
                 }
@@ -145,20 +152,22 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                 self.lend_value((from, link, id), &key, revision);
             }
             PeerMessage::Value { id, value } => {
-                let answer = value.map_or(Given::Refusal, Given::Value);
-                self.rescue(|rescues, means| rescues.answered((from, id), answer, means));
+                let answer = value.map_or(FetchReply::Refusal, FetchReply::Value);
+                self.value_fetch(|fetches, means| fetches.answered((from, id), answer, means));
             }
             PeerMessage::ValueLater { id } => {
-                self.rescue(|rescues, means| rescues.answered((from, id), Given::Later, means));
+                self.value_fetch(|fetches, means| {
+                    fetches.answered((from, id), FetchReply::Later, means)
+                });
             }
             PeerMessage::EntriesPull { id, term, first, last } => {
-                let Replica { repairs, engine, out, .. } = self;
-                repairs.lend(engine, out, (from, link, id), (term, first, last));
+                let Replica { log_repair, engine, out, .. } = self;
+                log_repair.serve(engine, out, (from, link, id), (term, first, last));
             }
             PeerMessage::Entries { id, batches } => {
                 // A late response over a slow link is still valid, even if another peer has been
                 // asked since.
-                self.repairs.answered(from, id, &batches);
+                self.log_repair.answered(from, id, &batches);
                 self.raft.repair(&batches);
             }
             PeerMessage::Levels { state, supported } => {
@@ -166,7 +175,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             }
             PeerMessage::StateHash { index, hash } => self.hear_hash(from, index, hash),
             PeerMessage::Relay { id, relay } => {
-                self.handle_relay(Asker { peer: from, link, id }, relay);
+                self.handle_relay(Requester { peer: from, link, id }, relay);
             }
             PeerMessage::Relayed { id, relayed } => self.handle_relayed(from, id, relayed),
             PeerMessage::Hello(_) | PeerMessage::Refused { .. } => {
@@ -204,7 +213,7 @@ mod tests {
     /// Regression: a node could not read the entry that grew the cluster from three members to
     /// five, and elected itself with two votes.
     #[test]
-    fn peer_that_knows_other_members_as_of_the_same_entry_is_seen() {
+    fn peer_with_a_different_membership_at_the_same_index_is_detected() {
         let (three, five) = ([1, 2, 3], [1, 2, 3, 4, 5]);
         let of = |ids: &[u64]| ids.iter().map(|id| member(*id, 1)).collect::<Vec<_>>();
         let ours = |index| (index >= LogIndex(7)).then(|| roster(&of(&three)));
@@ -213,23 +222,23 @@ mod tests {
         {
             let mut peers = Peers::default();
             peers.up(member(2, 1), Some(known(0, index, &of(ids))), Link(5), String::new());
-            assert_eq!(peers.know_others(ours), is_other);
+            assert_eq!(peers.reports_other_members(ours), is_other);
             peers.lost(NodeId(2), Link(5));
-            assert_eq!(peers.know_others(ours), is_other);
+            assert_eq!(peers.reports_other_members(ours), is_other);
         }
     }
 
     /// Regression: a replaced node 2 kept running, and its acknowledgements counted for the new
     /// node 2.
     #[test]
-    fn link_to_a_replaced_member_is_not_one_to_its_successor() {
+    fn link_to_a_replaced_member_is_stale() {
         let mut peers = Peers::default();
         peers.up(member(2, 20), None, Link(5), String::new());
         peers.up(member(3, 30), None, Link(6), String::new());
         let index = LogIndex(9);
-        assert_eq!(peers.namesakes(&roster(&[member(3, 30)]), index), []);
+        assert_eq!(peers.stale_incarnations(&roster(&[member(3, 30)]), index), []);
         let roster = roster(&[member(2, 21), member(3, 30)]);
-        assert_eq!(peers.namesakes(&roster, index), [(NodeId(2), Link(5))]);
+        assert_eq!(peers.stale_incarnations(&roster, index), [(NodeId(2), Link(5))]);
     }
 
     /// Regression: a replaced node 3 became leader. Lagging nodes knew only the old node 3, and
@@ -239,20 +248,20 @@ mod tests {
         let mut peers = Peers::default();
         peers.up(member(3, 31), Some(known(7, 0, &[])), Link(5), String::new());
         let old = roster(&[member(3, 30)]);
-        assert_eq!(peers.namesakes(&old, LogIndex(0)), []);
-        assert_eq!(peers.namesakes(&old, LogIndex(7)), [(NodeId(3), Link(5))]);
+        assert_eq!(peers.stale_incarnations(&old, LogIndex(0)), []);
+        assert_eq!(peers.stale_incarnations(&old, LogIndex(7)), [(NodeId(3), Link(5))]);
     }
 
     /// Regression: a node that missed its removal considered itself a member forever.
     #[test]
-    fn link_to_a_removed_member_ends_when_it_has_had_time_to_hear_of_it() {
+    fn link_to_a_removed_member_closes_after_a_grace_period() {
         let mut peers = Peers::default();
         peers.up(member(2, 20), None, Link(5), String::new());
         peers.up(member(3, 30), None, Link(6), String::new());
         peers.up(member(4, 40), Some(known(9, 0, &[])), Link(7), String::new());
         let membership = Membership::of_voters([1, 2].map(NodeId));
         let mut at = |us| peers.removed(&membership, LogIndex(8), Micros(us));
-        assert_eq!((at(5), at(4 + HEARS_OF_REMOVAL_US)), (vec![], vec![]));
-        assert_eq!(at(5 + HEARS_OF_REMOVAL_US), [(NodeId(3), Link(6))]);
+        assert_eq!((at(5), at(4 + REMOVAL_GRACE_US)), (vec![], vec![]));
+        assert_eq!(at(5 + REMOVAL_GRACE_US), [(NodeId(3), Link(6))]);
     }
 }

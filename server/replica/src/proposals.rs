@@ -12,7 +12,7 @@ use state::{CREDENTIAL_LEVEL, Command, Origin, encode_command, strip_credential}
 use crate::answers::shutting_down;
 use crate::peer_message::ForwardReply;
 use crate::waiters::Waiter;
-use crate::{Answer, Asker, Outbox, Proposal, Replica, SpaceNeed, Stop};
+use crate::{Answer, Outbox, Proposal, Replica, Requester, SpaceNeed, Stop};
 
 /// An entry is proposed once it holds this many bytes. Further commands start a new entry.
 const ENTRY_BYTES_TARGET: usize = 256 << 10;
@@ -37,7 +37,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         &mut self,
         command: &[u8],
         waiter: Option<Waiter>,
-        asker: Option<Asker>,
+        requester: Option<Requester>,
     ) {
         let has_level = self.levels.reached >= CREDENTIAL_LEVEL;
         let command = &*if has_level { Cow::Borrowed(command) } else { strip_credential(command) };
@@ -47,7 +47,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             self.propose_entry();
         }
         let position = length_u32(self.entry_waiters.len());
-        self.entry_askers.extend(asker.map(|asker| (position, asker)));
+        self.entry_requesters.extend(requester.map(|requester| (position, requester)));
         self.push_command(command, waiter);
         if self.entry.bytes() >= ENTRY_BYTES_TARGET {
             self.propose_entry();
@@ -101,17 +101,17 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             return;
         }
         let waiters = std::mem::take(&mut self.entry_waiters);
-        let askers = std::mem::take(&mut self.entry_askers);
+        let requesters = std::mem::take(&mut self.entry_requesters);
         let payload = self.entry.finish();
         let is_long = self.state.read().exceeds_budget(&payload, &self.portion);
         let proposed =
             if is_long { self.raft.propose_long(payload) } else { self.raft.propose(payload) };
         match proposed {
             Ok(entry) => {
-                self.way.proposed(entry.index, self.now);
+                self.stage_times.proposed(entry.index, self.now);
                 self.waiters.proposed(entry, waiters);
-                for (position, asker) in askers {
-                    self.answer_asker(asker, ForwardReply::Placed { entry, position });
+                for (position, requester) in requesters {
+                    self.answer_asker(requester, ForwardReply::Placed { entry, position });
                 }
             }
             Err(error) => {
@@ -119,8 +119,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                 for reply_to in waiters.into_iter().flatten().filter_map(|waiter| waiter.reply_to) {
                     self.out.answer(reply_to, Answer::Error(error.clone()));
                 }
-                for (_, asker) in askers {
-                    self.refuse_asker(asker, error.clone());
+                for (_, requester) in requesters {
+                    self.refuse_asker(requester, error.clone());
                 }
             }
         }

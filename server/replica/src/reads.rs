@@ -10,10 +10,10 @@ use raft::{LogIndex, Micros, ReadError, ReadReady, ReadToken, RoleKind};
 use state::mutant::{self, Mutant};
 
 use crate::peer_message::ForwardReply;
-use crate::{Answer, Asker, Outbox, Replica, ReplyTo};
+use crate::{Answer, Outbox, Replica, ReplyTo, Requester};
 
 /// How long a confirmed read on a follower waits for entries while the leader is reachable.
-const ENTRIES_US: u64 = 2_000_000;
+const ENTRIES_TIMEOUT_US: u64 = 2_000_000;
 
 /// A request that needs a read round.
 #[derive(Clone, Copy, Debug)]
@@ -23,7 +23,7 @@ pub(crate) enum Reader {
     /// A session keep-alive. The round proves that this node is still the leader.
     KeepAlive(ReplyTo, u64),
     /// A session keep-alive that another node forwarded.
-    Relayed(Asker, u64),
+    Forwarded(Requester, u64),
 }
 
 /// The reads that are waiting for confirmation or for entries to be applied.
@@ -32,7 +32,7 @@ pub(crate) struct Reads {
     /// Reads that arrived in this turn. They share the next token.
     open: Vec<Reader>,
     next_token: u64,
-    asked: BTreeMap<ReadToken, Vec<Reader>>,
+    unconfirmed: BTreeMap<ReadToken, Vec<Reader>>,
     /// Confirmed reads, by read index and confirmation time. They are served once that index is
     /// applied.
     indexed: BTreeMap<(LogIndex, Micros), Vec<Reader>>,
@@ -48,21 +48,21 @@ impl Reads {
         self.open.push(Reader::KeepAlive(reply_to, session));
     }
 
-    pub(crate) fn open_relayed(&mut self, asker: Asker, session: u64) {
-        self.open.push(Reader::Relayed(asker, session));
+    pub(crate) fn open_forwarded(&mut self, requester: Requester, session: u64) {
+        self.open.push(Reader::Forwarded(requester, session));
     }
 
-    /// Assigns one token to all new reads, and passes it to the Raft core through `ask`.
-    pub(crate) fn ask(&mut self, ask: impl FnOnce(ReadToken) -> Result<(), ReadError>) {
+    /// Assigns one token to all new reads, and passes it to the Raft core through `request`.
+    pub(crate) fn request(&mut self, request: impl FnOnce(ReadToken) -> Result<(), ReadError>) {
         if self.open.is_empty() {
             return;
         }
         let readers = std::mem::take(&mut self.open);
         self.next_token += 1;
         let token = ReadToken(self.next_token);
-        match ask(token) {
+        match request(token) {
             Ok(()) => {
-                self.asked.insert(token, readers);
+                self.unconfirmed.insert(token, readers);
             }
             Err(error) => self.failed.extend(readers.into_iter().map(|reader| (reader, error))),
         }
@@ -70,7 +70,7 @@ impl Reads {
 
     /// Records the Raft core's result for one token.
     pub(crate) fn indexed(&mut self, ready: ReadReady, now: Micros) {
-        let Some(readers) = self.asked.remove(&ready.token) else { return };
+        let Some(readers) = self.unconfirmed.remove(&ready.token) else { return };
         match ready.outcome {
             Ok(index) => self.indexed.entry((index, now)).or_default().extend(readers),
             Err(error) => self.failed.extend(readers.into_iter().map(|reader| (reader, error))),
@@ -93,7 +93,7 @@ impl Reads {
 
     /// Fails the reads that were confirmed at or before `upto` and still wait for entries. Another
     /// node may be able to serve them.
-    pub(crate) fn give_up_waiting(&mut self, upto: Micros) {
+    pub(crate) fn fail_confirmed_upto(&mut self, upto: Micros) {
         let late = self.indexed.extract_if(.., |(_, since), _| *since <= upto);
         let error = ReadError::NotLeader { leader: None };
         self.failed.extend(late.flat_map(|(_, readers)| readers).map(|reader| (reader, error)));
@@ -106,11 +106,11 @@ impl Reads {
 
     /// Removes and returns all reads, for shutdown.
     pub(crate) fn drain(&mut self) -> Vec<Reader> {
-        let asked = std::mem::take(&mut self.asked).into_values().flatten();
+        let unconfirmed = std::mem::take(&mut self.unconfirmed).into_values().flatten();
         let indexed = std::mem::take(&mut self.indexed).into_values().flatten();
         let failed = std::mem::take(&mut self.failed).into_iter().map(|(reader, _)| reader);
         let open = std::mem::take(&mut self.open).into_iter();
-        open.chain(asked).chain(indexed).chain(failed).collect()
+        open.chain(unconfirmed).chain(indexed).chain(failed).collect()
     }
 }
 
@@ -118,9 +118,9 @@ impl Reads {
 /// votes, because nothing can be committed without this node. The flag is cleared before another
 /// member can vote, and when the replica is dropped.
 #[derive(Debug, Default)]
-pub(crate) struct Alone(Arc<AtomicBool>);
+pub(crate) struct SoleVoter(Arc<AtomicBool>);
 
-impl Alone {
+impl SoleVoter {
     pub(crate) fn shown(&self) -> Arc<AtomicBool> {
         Arc::clone(&self.0)
     }
@@ -132,7 +132,7 @@ impl Alone {
     }
 }
 
-impl Drop for Alone {
+impl Drop for SoleVoter {
     fn drop(&mut self) {
         self.tell(false);
     }
@@ -152,7 +152,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     }
 
     pub(crate) fn ask_reads(&mut self) {
-        self.reads.ask(|token| self.raft.read(token));
+        self.reads.request(|token| self.raft.read(token));
     }
 
     pub(crate) fn serve_reads(&mut self) {
@@ -162,15 +162,15 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                     self.account_read(reply_to, confirmed);
                     Answer::ReadNow
                 }
-                Reader::KeepAlive(_, session) | Reader::Relayed(_, session) => {
+                Reader::KeepAlive(_, session) | Reader::Forwarded(_, session) => {
                     self.keep_alive(session)
                 }
             };
             self.answer_reader(reader, answer);
         }
         if self.raft.role() != RoleKind::Leader {
-            let patience = if self.raft.hears_a_leader() { ENTRIES_US } else { 0 };
-            self.reads.give_up_waiting(Micros(self.now.0.saturating_sub(patience)));
+            let timeout_us = if self.raft.hears_a_leader() { ENTRIES_TIMEOUT_US } else { 0 };
+            self.reads.fail_confirmed_upto(Micros(self.now.0.saturating_sub(timeout_us)));
         }
         let failed = self.reads.failed();
         for (reader, error) in failed.into_iter().filter(|_| !mutant::is(Mutant::ReadNotRefused)) {
@@ -189,11 +189,13 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             (Reader::State(reply_to) | Reader::KeepAlive(reply_to, _), answer) => {
                 self.out.answer(reply_to, answer);
             }
-            (Reader::Relayed(asker, _), Answer::Alive { ttl_ms }) => {
-                self.answer_asker(asker, ForwardReply::Alive { ttl_ms });
+            (Reader::Forwarded(requester, _), Answer::Alive { ttl_ms }) => {
+                self.answer_asker(requester, ForwardReply::Alive { ttl_ms });
             }
-            (Reader::Relayed(asker, _), Answer::Error(error)) => self.refuse_asker(asker, error),
-            (Reader::Relayed(..), answer) => {
+            (Reader::Forwarded(requester, _), Answer::Error(error)) => {
+                self.refuse_asker(requester, error)
+            }
+            (Reader::Forwarded(..), answer) => {
                 unreachable!("invalid reply to a keep-alive: {answer:?}")
             }
         }
@@ -208,16 +210,16 @@ mod tests {
     /// Regression: a follower was partitioned after it had received the read index, and its reads
     /// hung until the link was back.
     #[test]
-    fn confirmed_reads_do_not_wait_for_entries_that_nobody_sends() {
+    fn confirmed_reads_time_out_waiting_for_entries() {
         let mut reads = Reads::default();
         for request in [1, 2, 3] {
             reads.open(ReplyTo::new(ClientId(1), request));
-            reads.ask(|_| Ok(()));
+            reads.request(|_| Ok(()));
             let (token, outcome) = (ReadToken(request), Ok(LogIndex(10 * request)));
             reads.indexed(ReadReady { token, outcome }, Micros(request));
         }
         assert_eq!(reads.served(LogIndex(10)).len(), 1);
-        reads.give_up_waiting(Micros(2));
+        reads.fail_confirmed_upto(Micros(2));
         let request = |(reader, _)| {
             let Reader::State(reply_to) = reader else { panic!("unexpected reader: {reader:?}") };
             reply_to.request

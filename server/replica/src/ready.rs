@@ -32,7 +32,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             }
             self.committed.extend(ready.committed.drain(..));
             if let Some(batch) = self.committed.back() {
-                self.way.committed(batch.last(), self.now);
+                self.stage_times.committed(batch.last(), self.now);
             }
             if !self.is_replaying() {
                 self.apply_committed()?;
@@ -65,7 +65,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         match event {
             Event::RoleChanged { role, term, leader } => {
                 tracing::info!(role = %role_name(*role), %term, leader = leader.map(|id| id.0), "role");
-                self.tally.leads(*leader);
+                self.counters.leads(*leader);
                 if *role != RoleKind::Leader {
                     self.leadership_over();
                 }

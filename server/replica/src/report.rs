@@ -97,8 +97,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         Report {
             status: self.node_status(),
             figures: self.figures(),
-            tally: self.tally,
-            checkpoint_age: Micros(self.now.0.saturating_sub(self.tally.checkpoint_done.0)),
+            tally: self.counters,
+            checkpoint_age: Micros(self.now.0.saturating_sub(self.counters.checkpoint_done.0)),
             checkpoint_bytes: checkpoints.first().map_or(0, |info| info.body_bytes),
             used_bytes: slots_bytes + kept_bytes + engine.spare_bytes,
             refuses_data: self.room() != engine::SpaceLevel::Plenty,
@@ -149,11 +149,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn leader_that_comes_back_after_an_election_without_a_winner_is_no_other_one() {
-        let mut tally = Counters::default();
+    fn reelected_leader_is_not_a_leader_change() {
+        let mut counters = Counters::default();
         for leader in [None, Some(1), None, Some(1), Some(2), None, Some(1)] {
-            tally.leads(leader.map(NodeId));
+            counters.leads(leader.map(NodeId));
         }
-        assert_eq!(tally.leader_changes, 2);
+        assert_eq!(counters.leader_changes, 2);
     }
 }

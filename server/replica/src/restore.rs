@@ -162,7 +162,7 @@ impl Loader {
     /// The engine must have streamed the checkpoint at `index` into this loader.
     pub fn finish(mut self, index: u64) -> Result<(SnapshotMeta, State), BodyError> {
         assert_eq!(self.index, index, "the engine loaded a different checkpoint");
-        self.hand_over();
+        self.flush();
         let body = match self.reading {
             Reading::Nothing => unreachable!("the engine has started the checkpoint"),
             Reading::Inline(body, result) => {
@@ -177,7 +177,7 @@ impl Loader {
         body.finish(index)
     }
 
-    fn hand_over(&mut self) {
+    fn flush(&mut self) {
         let piece = std::mem::take(&mut self.piece);
         match &mut self.reading {
             Reading::Nothing => {}
@@ -208,7 +208,7 @@ impl CheckpointSink for Loader {
     fn push(&mut self, body: &[u8]) {
         self.piece.extend_from_slice(body);
         if self.piece.len() >= PIECE_BYTES {
-            self.hand_over();
+            self.flush();
         }
     }
 }

@@ -29,17 +29,17 @@ use crate::{Outbox, Replica, ReplicaError, Stop};
 const TICK_ITEMS_MIN: usize = 256;
 /// Each tick also verifies at least the key count divided by this, so that a pass ends even if the
 /// state grows.
-const TICK_PART: usize = 50_000;
+const TICK_ITEMS_DIVISOR: usize = 50_000;
 
 /// The state hash is recorded at every index that is a multiple of this.
-const NOTE_ENTRIES: u64 = 64;
+const HASH_INTERVAL_ENTRIES: u64 = 64;
 /// Maximum number of recorded hashes. Bounds how old the entry that the leader picks may be.
-const NOTES_MAX: usize = 256;
+const HASHES_MAX: usize = 256;
 
 /// How often the leader starts a hash comparison.
 const ROUND_US: u64 = 1_000_000;
 /// How long a comparison waits for a member's hash.
-const SILENT_US: u64 = 5_000_000;
+const ROUND_TIMEOUT_US: u64 = 5_000_000;
 /// Maximum number of open comparisons. A lagging follower may have several.
 const ROUNDS_MAX: usize = 64;
 
@@ -107,15 +107,15 @@ impl Round {
         for hash in voters.iter().filter_map(|voter| self.hashes.get(voter)) {
             *groups.entry(*hash).or_default() += 1;
         }
-        let spoken = groups.values().sum();
+        let reported = groups.values().sum();
         // After the timeout, voters that have not reported are excluded.
-        let count = if waits { voters.len() } else { spoken };
+        let count = if waits { voters.len() } else { reported };
         match groups.iter().max_by_key(|(_, same)| **same) {
             // A single hash cannot be compared.
-            _ if spoken < 2 => Verdict::Open,
+            _ if reported < 2 => Verdict::Open,
             Some((hash, same)) if 2 * same > count && hash == own => Verdict::Agreed,
             Some((_, same)) if 2 * same > count => Verdict::Minority,
-            Some((_, same)) if 2 * (same + count - spoken) <= count => Verdict::Split,
+            Some((_, same)) if 2 * (same + count - reported) <= count => Verdict::Split,
             _ => Verdict::Open,
         }
     }
@@ -125,37 +125,37 @@ impl Round {
 #[derive(Debug, Default)]
 pub(crate) struct SelfCheck {
     /// The state hashes at recent indexes.
-    notes: VecDeque<(LogIndex, u128)>,
+    hashes: VecDeque<(LogIndex, u128)>,
     /// The last index for which this node, as leader, started a comparison.
-    named: LogIndex,
+    last_started: LogIndex,
     next_round: Micros,
     /// The index that the leader picked, until this node has reported its hash for it.
-    asked: Option<LogIndex>,
+    requested: Option<LogIndex>,
     rounds: BTreeMap<LogIndex, Round>,
     /// The number of completed passes over the state.
     passes: u64,
-    found: Option<Finding>,
+    finding: Option<Finding>,
     renewals: StateReloads,
 }
 
 impl SelfCheck {
     /// Records the state hash after the entry at `index`, if one is due.
     pub(crate) fn applied(&mut self, index: LogIndex, state: &State) {
-        if !index.0.is_multiple_of(NOTE_ENTRIES) {
+        if !index.0.is_multiple_of(HASH_INTERVAL_ENTRIES) {
             return;
         }
-        if self.notes.len() == NOTES_MAX {
-            self.notes.pop_front();
+        if self.hashes.len() == HASHES_MAX {
+            self.hashes.pop_front();
         }
-        self.notes.push_back((index, state.hash()));
+        self.hashes.push_back((index, state.hash()));
     }
 
-    fn note(&self, index: LogIndex) -> Option<u128> {
-        let at = self.notes.partition_point(|(noted, _)| *noted < index);
-        self.notes.get(at).filter(|(noted, _)| *noted == index).map(|(_, hash)| *hash)
+    fn hash_at(&self, index: LogIndex) -> Option<u128> {
+        let at = self.hashes.partition_point(|(recorded, _)| *recorded < index);
+        self.hashes.get(at).filter(|(recorded, _)| *recorded == index).map(|(_, hash)| *hash)
     }
 
-    fn hear(&mut self, index: LogIndex, from: NodeId, hash: u128, now: Micros) {
+    fn record(&mut self, index: LogIndex, from: NodeId, hash: u128, now: Micros) {
         let fresh = || Round { since: now, hashes: BTreeMap::new() };
         self.rounds.entry(index).or_insert_with(fresh).hashes.insert(from, hash);
         while self.rounds.len() > ROUNDS_MAX {
@@ -164,10 +164,10 @@ impl SelfCheck {
     }
 
     /// Returns the index and hash that this node must report, once it has applied that index.
-    fn owed(&mut self, applied: LogIndex) -> Option<(LogIndex, u128)> {
-        let index = self.asked.take_if(|asked| *asked <= applied)?;
+    fn take_due_hash(&mut self, applied: LogIndex) -> Option<(LogIndex, u128)> {
+        let index = self.requested.take_if(|requested| *requested <= applied)?;
         // No hash is recorded for an index that is too old or that a snapshot skipped.
-        Some((index, self.note(index)?))
+        Some((index, self.hash_at(index)?))
     }
 
     /// The numbers of passes and reloads, under their names in status output.
@@ -188,7 +188,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     /// The replica must be [stopped](Replica::is_stopped).
     pub fn ended(&self) -> Result<(), ReplicaError> {
         let StateReloads { count, is_disputed } = self.self_check.renewals;
-        match self.self_check.found {
+        match self.self_check.finding {
             None => Ok(()),
             Some(Finding::Minority(index)) if is_disputed => Err(ReplicaError::Minority { index }),
             Some(Finding::Split(index)) if is_disputed => Err(ReplicaError::Split { index }),
@@ -202,7 +202,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
 
     /// Whether the state has failed verification.
     pub(crate) fn is_quarantined(&self) -> bool {
-        self.self_check.found.is_some()
+        self.self_check.finding.is_some()
     }
 
     /// Verifies some items, and sends and compares the hashes that are due.
@@ -212,7 +212,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         }
         let checked = {
             let mut state = self.state.write();
-            let items_max = (state.keys() / TICK_PART).max(TICK_ITEMS_MIN);
+            let items_max = (state.keys() / TICK_ITEMS_DIVISOR).max(TICK_ITEMS_MIN);
             state.check(items_max)
         };
         match checked {
@@ -220,33 +220,33 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             CheckStatus::Sound => self.self_check.passes += 1,
             CheckStatus::Rotten => return self.quarantine(Finding::Rotten),
         }
-        self.name_entry();
-        if let Some((index, hash)) = self.self_check.owed(self.applied.index) {
-            self.tell_hash(index, hash);
+        self.start_round();
+        if let Some((index, hash)) = self.self_check.take_due_hash(self.applied.index) {
+            self.report_hash(index, hash);
         }
-        self.judge();
+        self.compare_hashes();
     }
 
     /// On the leader, starts a comparison at the newest recorded hash.
-    fn name_entry(&mut self) {
+    fn start_round(&mut self) {
         if self.now < self.self_check.next_round || !self.raft.is_leader_ready() {
             return;
         }
         self.self_check.next_round = Micros(self.now.0 + ROUND_US);
-        if let Some((index, hash)) = self.self_check.notes.back().copied()
-            && index > self.self_check.named
+        if let Some((index, hash)) = self.self_check.hashes.back().copied()
+            && index > self.self_check.last_started
         {
-            self.self_check.named = index;
-            self.tell_hash(index, hash);
+            self.self_check.last_started = index;
+            self.report_hash(index, hash);
         }
     }
 
-    fn tell_hash(&mut self, index: LogIndex, hash: u128) {
-        self.self_check.hear(index, self.raft.id(), hash, self.now);
-        self.say_hash(index, hash);
+    fn report_hash(&mut self, index: LogIndex, hash: u128) {
+        self.self_check.record(index, self.raft.id(), hash, self.now);
+        self.broadcast_hash(index, hash);
     }
 
-    fn say_hash(&mut self, index: LogIndex, hash: u128) {
+    fn broadcast_hash(&mut self, index: LogIndex, hash: u128) {
         for peer in self.peers.linked() {
             if let Some(link) = self.peers.link(peer)
                 && self.levels.supports(peer, link, HISTORY_LEVEL)
@@ -264,18 +264,18 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             }
             return;
         }
-        self.self_check.hear(index, from, hash, self.now);
+        self.self_check.record(index, from, hash, self.now);
         if self.raft.leader() == Some(from) {
             // An earlier request that this node cannot answer yet takes priority.
-            self.self_check.asked.get_or_insert(index);
+            self.self_check.requested.get_or_insert(index);
         }
     }
 
     /// Compares the reported hashes, newest index first.
-    fn judge(&mut self) {
+    fn compare_hashes(&mut self) {
         let (me, now, membership) = (self.raft.id(), self.now, self.raft.membership());
         let verdicts = self.self_check.rounds.iter().rev().map(|(index, round)| {
-            let waits = now.0 < round.since.0 + SILENT_US;
+            let waits = now.0 < round.since.0 + ROUND_TIMEOUT_US;
             (*index, round.verdict(me, membership, waits))
         });
         let decided = verdicts.into_iter().find(|(_, verdict)| *verdict != Verdict::Open);
@@ -299,11 +299,11 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             %finding, applied = %self.applied.index,
             "in-memory state failed verification and is no longer used; the log is intact"
         );
-        self.self_check.found = Some(finding);
+        self.self_check.finding = Some(finding);
         if finding == Finding::Rotten {
             // Retract this node's hashes. Otherwise a healthy peer without a majority would reload
             // its own state.
-            self.say_hash(LogIndex(0), 0);
+            self.broadcast_hash(LogIndex(0), 0);
         }
         let state = Arc::clone(&self.state);
         let mut state = state.write();
@@ -311,7 +311,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.checkpointer.cancel(&mut self.engine, &mut state);
         drop(state);
         // The retained outcomes were computed from the corrupt state.
-        self.relays.forget_outcomes();
+        self.forwarder.forget_outcomes();
         self.handle_stop();
     }
 }
@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn majority_of_the_voters_is_right_whoever_leads() {
+    fn majority_of_the_voters_decides() {
         assert_eq!(verdict(3, &[(1, 7), (2, 7)], true), Verdict::Agreed);
         assert_eq!(verdict(3, &[(1, 7), (2, 7), (3, 8)], true), Verdict::Agreed);
         assert_eq!(verdict(3, &[(1, 8), (2, 7), (3, 7)], true), Verdict::Minority);
@@ -343,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn where_no_majority_can_agree_nobody_is_right() {
+    fn result_is_split_when_no_majority_can_agree() {
         assert_eq!(verdict(2, &[(1, 7), (2, 8)], true), Verdict::Split);
         assert_eq!(verdict(3, &[(1, 7), (2, 8), (3, 9)], true), Verdict::Split);
         assert_eq!(verdict(5, &[(1, 7), (2, 7), (3, 8), (4, 8), (5, 9)], true), Verdict::Split);

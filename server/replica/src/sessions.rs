@@ -26,12 +26,12 @@ const RETRY_US: u64 = 1_000_000;
 const EXPIRY_US: u64 = 100_000;
 
 /// Maximum number of sessions expired per tick.
-const TICK_ENDED_MAX: usize = 1_000;
+const TICK_EXPIRED_MAX: usize = 1_000;
 
 #[derive(Clone, Copy, Debug)]
-struct Lifetime {
+struct SessionDeadline {
     generation: u64,
-    full_us: u64,
+    ttl_us: u64,
     deadline_us: u64,
 }
 
@@ -40,7 +40,7 @@ struct Lifetime {
 pub(crate) struct Deadlines {
     clock_us: u64,
     last_tick: Option<Micros>,
-    sessions: BTreeMap<u64, Lifetime>,
+    sessions: BTreeMap<u64, SessionDeadline>,
     due_sessions: BTreeSet<(u64, u64)>,
     /// Sessions whose expiry is proposed but not applied. They can no longer be renewed.
     expiring: BTreeSet<u64>,
@@ -63,8 +63,8 @@ impl Deadlines {
     }
 
     /// Whether some session has sent no keep-alive since this node became leader.
-    pub(crate) fn has_unheard(&self) -> bool {
-        self.sessions.values().any(|lifetime| lifetime.deadline_us == lifetime.full_us)
+    pub(crate) fn has_unrenewed(&self) -> bool {
+        self.sessions.values().any(|deadline| deadline.deadline_us == deadline.ttl_us)
     }
 
     /// Starts the TTL of a newly opened session.
@@ -81,17 +81,17 @@ impl Deadlines {
 
     fn open(&mut self, from_us: u64, (session, generation, ttl_ms): (u64, u64, u64)) {
         self.ended(session);
-        let full_us = ttl_ms.saturating_mul(1000);
-        let deadline_us = from_us.saturating_add(full_us);
-        self.sessions.insert(session, Lifetime { generation, full_us, deadline_us });
+        let ttl_us = ttl_ms.saturating_mul(1000);
+        let deadline_us = from_us.saturating_add(ttl_us);
+        self.sessions.insert(session, SessionDeadline { generation, ttl_us, deadline_us });
         self.due_sessions.insert((deadline_us, session));
     }
 
     /// Forgets a session that was closed or has expired.
     pub(crate) fn ended(&mut self, session: u64) {
         self.expiring.remove(&session);
-        if let Some(lifetime) = self.sessions.remove(&session) {
-            self.due_sessions.remove(&(lifetime.deadline_us, session));
+        if let Some(deadline) = self.sessions.remove(&session) {
+            self.due_sessions.remove(&(deadline.deadline_us, session));
         }
     }
 
@@ -101,14 +101,14 @@ impl Deadlines {
         if self.expiring.contains(&session) && !mutant::is(Mutant::KeptAliveWhileExpiring) {
             return None;
         }
-        let lifetime = self.sessions.get_mut(&session)?;
+        let deadline = self.sessions.get_mut(&session)?;
         if mutant::is(Mutant::KeepAliveNotCounted) {
-            return Some(lifetime.full_us / 1000);
+            return Some(deadline.ttl_us / 1000);
         }
-        self.due_sessions.remove(&(lifetime.deadline_us, session));
-        lifetime.deadline_us = clock_us.saturating_add(lifetime.full_us);
-        self.due_sessions.insert((lifetime.deadline_us, session));
-        Some(lifetime.full_us / 1000)
+        self.due_sessions.remove(&(deadline.deadline_us, session));
+        deadline.deadline_us = clock_us.saturating_add(deadline.ttl_us);
+        self.due_sessions.insert((deadline.deadline_us, session));
+        Some(deadline.ttl_us / 1000)
     }
 
     /// Starts the timeout of a queued acquire.
@@ -130,7 +130,7 @@ impl Deadlines {
     pub(crate) fn tick(&mut self, now: Micros, mut propose: impl FnMut(Command)) {
         self.clock_us = self.clock_at(now);
         self.last_tick = Some(now);
-        for _ in 0..TICK_ENDED_MAX {
+        for _ in 0..TICK_EXPIRED_MAX {
             let due = pop_due(&mut self.due_sessions, self.clock_us, |key| key.0);
             let Some((_, session)) = due else { break };
             self.expire(session, &mut propose);
@@ -141,11 +141,11 @@ impl Deadlines {
     }
 
     fn expire(&mut self, session: u64, propose: &mut impl FnMut(Command)) {
-        let Some(lifetime) = self.sessions.get_mut(&session) else { return };
+        let Some(deadline) = self.sessions.get_mut(&session) else { return };
         self.expiring.insert(session);
-        lifetime.deadline_us = self.clock_us + RETRY_US;
-        self.due_sessions.insert((lifetime.deadline_us, session));
-        propose(Command::SessionExpire { session, generation: lifetime.generation });
+        deadline.deadline_us = self.clock_us + RETRY_US;
+        self.due_sessions.insert((deadline.deadline_us, session));
+        propose(Command::SessionExpire { session, generation: deadline.generation });
     }
 
     fn cancel(&mut self, (session, sequence): (u64, u64), propose: &mut impl FnMut(Command)) {
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn keep_alive_gives_the_full_time_again() {
+    fn keep_alive_restores_the_full_ttl() {
         let mut deadlines = Deadlines::default();
         deadlines.opened(Micros(0), (1, 1, 1000));
         run(&mut deadlines, 0, 900_000);
@@ -251,7 +251,7 @@ mod tests {
     /// Regression: the deadline was counted from the previous tick, so a lock was reassigned just
     /// before its holder's TTL ended.
     #[test]
-    fn session_whose_owner_is_heard_between_two_ticks_lives_from_then_on() {
+    fn keep_alive_between_ticks_counts_from_its_arrival() {
         let mut deadlines = Deadlines::default();
         deadlines.opened(Micros(0), (1, 1, 1000));
         run(&mut deadlines, 0, 900_000);
@@ -262,7 +262,7 @@ mod tests {
 
     /// Otherwise the owner would be told that the session is alive just before it expires.
     #[test]
-    fn session_whose_end_is_under_way_is_not_kept_alive() {
+    fn expiring_session_cannot_be_renewed() {
         let mut deadlines = Deadlines::default();
         deadlines.opened(Micros(0), (7, 1, 1_000));
         assert_eq!(run(&mut deadlines, 0, 1_100_000), [7]);
@@ -272,7 +272,7 @@ mod tests {
     /// A leader that was paused for longer than every TTL must not expire all sessions when it
     /// resumes.
     #[test]
-    fn pause_of_the_process_shifts_deadlines_instead_of_passing_them() {
+    fn process_pause_delays_deadlines() {
         let mut deadlines = Deadlines::default();
         deadlines.opened(Micros(0), (1, 1, 1000));
         run(&mut deadlines, 0, 500_000);
@@ -289,15 +289,15 @@ mod tests {
         deadlines.begin([(1, 1, 4_000), (2, 1, 4_000)].into_iter());
         assert_eq!(run(&mut deadlines, 0, 3_000_000), [0; 0]);
         let kept = deadlines.keep_alive(Micros(3_000_000), 1);
-        assert_eq!((kept, deadlines.has_unheard()), (Some(4_000), true));
+        assert_eq!((kept, deadlines.has_unrenewed()), (Some(4_000), true));
         assert_eq!(run(&mut deadlines, 3_010_000, 3_990_000), [0; 0]);
         assert_eq!(run(&mut deadlines, 4_000_000, 4_500_000), [2]);
         deadlines.ended(2);
-        assert!(!deadlines.has_unheard());
+        assert!(!deadlines.has_unrenewed());
     }
 
     #[test]
-    fn queued_acquire_is_cancelled_by_name_when_its_wait_is_over() {
+    fn queued_acquire_is_cancelled_after_its_timeout() {
         let mut deadlines = Deadlines::default();
         deadlines.wait(4, 9, Bytes::from_static(b"lock"), 20);
         let mut cancelled = Vec::new();

@@ -36,7 +36,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             return;
         }
         self.stops_by = Some(Micros(self.now.0 + CHECKPOINT_US));
-        self.checkpointer.want_last();
+        self.checkpointer.request_last();
         self.maybe_stop();
         if self.stop == Stop::No {
             tracing::info!("writing a checkpoint before shutdown to speed up the next start");
@@ -65,7 +65,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             return;
         }
         self.stop = Stop::Draining { until: Micros(self.now.0 + DRAIN_US) };
-        self.checkpointer.forgo_last();
+        self.checkpointer.cancel_last();
         self.step_aside();
         self.refuse_watches();
         for reader in self.reads.drain() {
@@ -87,13 +87,13 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         let is_handing_over = self.raft.transfer_target().is_some();
         // A quarantined state applies nothing, so its proposals cannot complete.
         let has_pending = self.waiters.has_pending() && !self.is_quarantined();
-        let has_pending = has_pending || self.relays.has_asked();
+        let has_pending = has_pending || self.forwarder.has_pending();
         if (has_pending || is_handing_over) && self.now < until {
             return;
         }
         self.stop = Stop::Settling;
         // Peer responses are ignored from now on.
-        for read in self.rescues.give_up() {
+        for read in self.fetches.give_up() {
             self.deliver(read);
         }
         let is_mutant = mutant::is(Mutant::StopToldNotDone);
@@ -101,7 +101,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         // Queued acquires need a reply too, because an unanswered request would count as not
         // executed.
         let queued = self.waiters.lost_queued();
-        let asked = self.relays.drain();
+        let asked = self.forwarder.drain();
         for reply_to in self.waiters.lost(LogIndex(0)).into_iter().chain(queued).chain(asked) {
             self.out.answer(reply_to, Answer::Error(shutting_down(certainty)));
         }

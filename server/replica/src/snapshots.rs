@@ -15,18 +15,18 @@ use raft::{SnapshotMeta, SnapshotOrder};
 use crate::log_store::log_id_of;
 use crate::{Outbox, Replica};
 
+mod backoff;
 mod install;
-mod keeper;
-mod patience;
 mod receiver;
+mod resume;
 mod sender;
 
-pub(crate) use patience::Patience;
+pub(crate) use backoff::Backoff;
 pub(crate) use receiver::{Attempt, Progress, Receiver, lack_of_room};
-pub(crate) use sender::{Means, Senders};
+pub(crate) use sender::{SendContext, Senders};
 
 /// How long each side of an interrupted transfer waits for it to resume.
-pub(crate) const CUT_OFF_US_MAX: u64 = 60_000_000;
+pub(crate) const RESUME_TIMEOUT_US: u64 = 60_000_000;
 
 /// The size of a chunk, unless a single value is larger.
 const CHUNK_BYTES: usize = 1 << 20;
@@ -43,7 +43,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                             membership.expect("the log has the checkpoint's membership");
                         self.raft.snapshot_offered(id, SnapshotMeta { last, membership });
                     }
-                    None => self.checkpointer.want(),
+                    None => self.checkpointer.request(),
                 }
             }
             SnapshotOrder::StopSending { id } => {

@@ -129,8 +129,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.space.expect_checkpoint(&mut self.engine, &self.state.read());
         let is_moved = self.applied.index.0 > self.newest_checkpoint();
         let frees = self.would_free();
-        let is_waited_for = frees || self.engine.space_level() == engine::SpaceLevel::Full;
-        self.checkpointer.press(is_moved && is_waited_for);
+        let is_urgent = frees || self.engine.space_level() == engine::SpaceLevel::Full;
+        self.checkpointer.set_needs_space(is_moved && is_urgent);
         let needs_entry = frees && !is_moved;
         self.raft.set_credit(self.credit_bytes(needs_entry));
         if needs_entry || self.room() != engine::SpaceLevel::Plenty {

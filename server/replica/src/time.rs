@@ -18,7 +18,7 @@ use state::mutant::{self, Mutant};
 const AHEAD_MS: u64 = 10_000;
 
 #[derive(Default)]
-pub(crate) struct ReplicatedTime {
+pub(crate) struct ClusterTime {
     /// The greatest timestamp of any applied entry.
     applied_ms: u64,
     /// The timestamp that is advanced with the monotonic clock.
@@ -29,18 +29,18 @@ pub(crate) struct ReplicatedTime {
     is_leading: bool,
     has_warned: bool,
     /// The estimate of the cluster time that connections read.
-    shown: Arc<AtomicU64>,
+    published: Arc<AtomicU64>,
 }
 
-impl ReplicatedTime {
+impl ClusterTime {
     /// Continues from the time of a state that was loaded from a checkpoint.
-    pub(crate) fn restored(time_ms: u64) -> ReplicatedTime {
-        ReplicatedTime { applied_ms: time_ms, base_ms: time_ms, ..ReplicatedTime::default() }
+    pub(crate) fn restored(time_ms: u64) -> ClusterTime {
+        ClusterTime { applied_ms: time_ms, base_ms: time_ms, ..ClusterTime::default() }
     }
 
     /// Records the timestamp of an applied entry or an installed snapshot. The time in the live
     /// state is not used, because a bit flip in a leader's memory would spread to all members.
-    pub(crate) fn note(&mut self, now: Micros, entry_ms: u64) {
+    pub(crate) fn observe(&mut self, now: Micros, entry_ms: u64) {
         self.applied_ms = self.applied_ms.max(entry_ms);
         // A leader that rebased on its own entries would lose their commit latency each time.
         if !self.is_leading || entry_ms > self.estimate_ms(now) {
@@ -71,7 +71,7 @@ impl ReplicatedTime {
             );
         }
         self.has_warned = ahead_ms > AHEAD_MS;
-        self.shown.store(ms, Ordering::Relaxed);
+        self.published.store(ms, Ordering::Relaxed);
         if self.is_leading { ms } else { wall_ms.max(self.applied_ms) }
     }
 
@@ -80,8 +80,8 @@ impl ReplicatedTime {
     }
 
     /// The estimate of the cluster time as of the last turn.
-    pub(crate) fn shown(&self) -> Arc<AtomicU64> {
-        Arc::clone(&self.shown)
+    pub(crate) fn published(&self) -> Arc<AtomicU64> {
+        Arc::clone(&self.published)
     }
 }
 
@@ -96,13 +96,13 @@ mod tests {
     /// Regression: a leader whose clock was a day behind its predecessor's stopped the cluster time
     /// for a day.
     #[test]
-    fn time_goes_on_where_the_clock_of_an_earlier_leader_was_ahead() {
-        let mut time = ReplicatedTime::default();
+    fn time_advances_after_a_leader_with_a_fast_clock() {
+        let mut time = ClusterTime::default();
         assert_eq!(time.at(at(0), 5_000), 5_000);
-        time.note(at(1), 90_000);
+        time.observe(at(1), 90_000);
         time.begin_leading(at(1));
         assert_eq!(time.at(at(3), 8_000), 92_000);
-        time.note(at(4), 92_500);
+        time.observe(at(4), 92_500);
         // The time does not follow the wall clock backwards, but it follows it forwards.
         assert_eq!(time.at(at(4), 1_000), 93_000);
         assert_eq!(time.at(at(5), 99_000), 99_000);
@@ -112,9 +112,9 @@ mod tests {
     /// expired early.
     #[test]
     fn reloaded_state_does_not_add_the_uptime() {
-        let mut time = ReplicatedTime::restored(50_000);
+        let mut time = ClusterTime::restored(50_000);
         assert_eq!(time.at(at(3_600), 51_000), 51_000);
-        assert_eq!(time.shown().load(Ordering::Relaxed), 51_000);
+        assert_eq!(time.published().load(Ordering::Relaxed), 51_000);
         time.begin_leading(at(3_601));
         assert_eq!(time.at(at(3_602), 53_000), 53_000);
     }
@@ -123,9 +123,9 @@ mod tests {
     /// was elected.
     #[test]
     fn new_leader_continues_from_the_last_entry() {
-        let mut time = ReplicatedTime::default();
-        time.note(at(0), 1_000);
-        time.note(at(120), 101_000);
+        let mut time = ClusterTime::default();
+        time.observe(at(0), 1_000);
+        time.observe(at(120), 101_000);
         assert_eq!(
             time.at(at(121), 0),
             101_000,

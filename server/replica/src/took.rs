@@ -29,10 +29,10 @@ pub struct LatencyBreakdown {
 
 /// The times at which entries reached one stage, keyed by the last index of each group.
 #[derive(Debug, Default)]
-struct Reached(VecDeque<(LogIndex, Micros)>);
+struct Stage(VecDeque<(LogIndex, Micros)>);
 
-impl Reached {
-    fn note(&mut self, upto: LogIndex, now: Micros) {
+impl Stage {
+    fn record(&mut self, upto: LogIndex, now: Micros) {
         match self.0.back_mut() {
             Some((last, _)) if *last >= upto => {}
             Some((last, at)) if *at == now => *last = upto,
@@ -59,35 +59,35 @@ impl Reached {
 
 /// When each unapplied entry was proposed, became durable and was committed.
 #[derive(Debug, Default)]
-pub(crate) struct Way {
-    proposed: Reached,
-    durable: Reached,
-    committed: Reached,
+pub(crate) struct StageTimes {
+    proposed: Stage,
+    durable: Stage,
+    committed: Stage,
 }
 
-impl Way {
+impl StageTimes {
     pub(crate) fn proposed(&mut self, last: LogIndex, now: Micros) {
-        self.proposed.note(last, now);
+        self.proposed.record(last, now);
     }
 
     pub(crate) fn durable(&mut self, last: LogIndex, now: Micros) {
-        self.durable.note(last, now);
+        self.durable.record(last, now);
     }
 
     pub(crate) fn committed(&mut self, last: LogIndex, now: Micros) {
-        self.committed.note(last, now);
+        self.committed.record(last, now);
     }
 
     /// Forgets the times of applied entries.
     pub(crate) fn applied(&mut self, upto: LogIndex) {
-        for reached in [&mut self.proposed, &mut self.durable, &mut self.committed] {
-            reached.forget(upto);
+        for stage in [&mut self.proposed, &mut self.durable, &mut self.committed] {
+            stage.forget(upto);
         }
     }
 
     /// The breakdown for a command in the entry at `index` that arrived at `since` and is applied
     /// `now`.
-    fn took(&self, index: LogIndex, since: Micros, now: Micros) -> LatencyBreakdown {
+    fn breakdown(&self, index: LogIndex, since: Micros, now: Micros) -> LatencyBreakdown {
         let committed = self.committed.when(index).unwrap_or(now);
         // If another node proposed the entry, that time is attributed to the peers.
         let proposed = self.proposed.when(index).unwrap_or(since);
@@ -107,7 +107,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     /// Sends the latency breakdown of a command, if its reply is slow.
     pub(crate) fn account_command(&mut self, reply_to: ReplyTo, index: LogIndex) {
         if self.is_late(reply_to) {
-            let took = self.way.took(index, reply_to.since, self.now);
+            let took = self.stage_times.breakdown(index, reply_to.since, self.now);
             self.out.answer(reply_to, Answer::Took(took));
         }
     }
@@ -135,21 +135,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn time_of_a_command_is_shared_out_among_those_it_waited_for() {
-        let mut way = Way::default();
+    fn latency_is_split_by_stage() {
+        let mut stage_times = StageTimes::default();
         for index in [3, 5] {
-            way.proposed(LogIndex(index), Micros(200));
+            stage_times.proposed(LogIndex(index), Micros(200));
         }
-        way.durable(LogIndex(4), Micros(300));
-        way.committed(LogIndex(5), Micros(700));
-        way.durable(LogIndex(5), Micros(800));
-        let took = |index| way.took(LogIndex(index), Micros(100), Micros(1_000));
+        stage_times.durable(LogIndex(4), Micros(300));
+        stage_times.committed(LogIndex(5), Micros(700));
+        stage_times.durable(LogIndex(5), Micros(800));
+        let took = |index| stage_times.breakdown(LogIndex(index), Micros(100), Micros(1_000));
         assert_eq!(took(4), LatencyBreakdown { turn: 100, disk: 100, peers: 400, applying: 300 });
         // A quorum stored this entry before the local disk did.
         assert_eq!(took(5), LatencyBreakdown { turn: 100, disk: 0, peers: 500, applying: 300 });
-        way.applied(LogIndex(5));
+        stage_times.applied(LogIndex(5));
         assert!(
-            way.proposed.0.is_empty() && way.durable.0.is_empty() && way.committed.0.is_empty()
+            stage_times.proposed.0.is_empty()
+                && stage_times.durable.0.is_empty()
+                && stage_times.committed.0.is_empty()
         );
     }
 }

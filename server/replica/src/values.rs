@@ -14,13 +14,13 @@ use engine::{CachePolicy, Engine, Location, ReadError, ValueRequest};
 use raft::{Lane, Link, NodeId, SendId};
 use state::{ItemRef, LoadedValues, State};
 
-use crate::former::Former;
 use crate::peer_message::PeerMessage;
-use crate::rescue::Read;
+use crate::superseded::SupersededValues;
+use crate::value_fetch::Read;
 use crate::{Answer, Outbox, Replica, ReplyTo, Stop};
 
 /// Maximum number of concurrent value reads for peers. Further requests are told to retry.
-const LENT_MAX: usize = 16;
+const PEER_READS_MAX: usize = 16;
 
 /// A client read of several values with at least this many bytes in total counts as a range scan.
 const SCAN_BYTES_MIN: usize = 64 << 10;
@@ -39,7 +39,7 @@ pub(crate) enum Purpose {
     /// An outgoing snapshot includes the values.
     Snapshot(SendId),
     /// The values are in a corrupt slot and are being checked for repair.
-    Mend,
+    Repair,
     /// A peer cannot read the value. Holds the peer, its link and its request ID.
     Peer(NodeId, Link, u64),
 }
@@ -54,13 +54,13 @@ impl Purpose {
             Purpose::Fetch(_)
             | Purpose::Compare(_)
             | Purpose::Snapshot(_)
-            | Purpose::Mend
+            | Purpose::Repair
             | Purpose::Peer(..) => CachePolicy::Once,
         }
     }
 
     /// Whether unreadable values are fetched from peers.
-    fn is_rescued(&self) -> bool {
+    fn may_fetch_from_peer(&self) -> bool {
         !matches!(self, Purpose::Peer(..))
     }
 
@@ -95,7 +95,7 @@ pub(crate) struct Values {
     compared: BTreeMap<Location, Compared>,
     /// An upper bound on the bytes held in `compared`.
     compared_bytes: u64,
-    former: Former,
+    superseded: SupersededValues,
 }
 
 impl Values {
@@ -108,7 +108,7 @@ impl Values {
     ) {
         let reading = purpose.reading(&wanted);
         self.next += 1;
-        let again = if purpose.is_rescued() { wanted.clone() } else { Vec::new() };
+        let again = if purpose.may_fetch_from_peer() { wanted.clone() } else { Vec::new() };
         self.reads.insert(self.next, (purpose, again));
         engine.read_values(self.next, wanted, reading);
     }
@@ -124,7 +124,7 @@ impl Values {
     }
 
     /// How many values are being read for peers.
-    pub(crate) fn lent(&self) -> usize {
+    pub(crate) fn peer_reads(&self) -> usize {
         self.reads.values().filter(|(purpose, _)| matches!(purpose, Purpose::Peer(..))).count()
     }
 
@@ -178,7 +178,7 @@ impl Values {
         let is_begun = state.is_within_entry();
         for wanted in all.iter().filter(|_| !is_begun) {
             let revision = state.get(&wanted.key).map_or(0, |item| item.mod_revision);
-            self.former.note(index, revision, wanted);
+            self.superseded.record(index, revision, wanted);
         }
         Ok(Some(loaded))
     }
@@ -194,12 +194,13 @@ impl Values {
         let is_it = |item: &ItemRef<'_>| item.mod_revision == revision;
         let past = || state.versions(key, revision + 1).next().and_then(|(_, item)| item);
         let item = state.get(key).filter(is_it).or_else(|| past().filter(is_it));
-        item.and_then(|item| item.value_request(key)).or_else(|| self.former.find(key, revision))
+        item.and_then(|item| item.value_request(key))
+            .or_else(|| self.superseded.find(key, revision))
     }
 
     /// Records that every retained checkpoint covers the entries up to `index`.
     pub(crate) fn kept_from(&mut self, index: u64) {
-        self.former.forget_upto(index);
+        self.superseded.forget_upto(index);
     }
 
     /// Returns a compared value if it is loaded. Otherwise starts reading it, unless a read is in
@@ -255,7 +256,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         if is_whole || read.wanted.is_empty() || self.stop == Stop::Settling {
             self.deliver(read);
         } else {
-            self.rescue(|rescues, means| rescues.begin(read, means));
+            self.value_fetch(|fetches, means| fetches.begin(read, means));
         }
     }
 
@@ -263,8 +264,9 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         match purpose {
             Purpose::Fetch(reply_to) => self.out.answer(reply_to, Answer::Values(results)),
             Purpose::Snapshot(send) => self.senders.values_arrived(send, results, &mut self.out),
-            Purpose::Mend => {
-                self.mender.looked(results.iter().filter(|read| read.is_err()).count());
+            Purpose::Repair => {
+                self.value_repair
+                    .read_completed(results.iter().filter(|read| read.is_err()).count());
             }
             Purpose::Compare(location) => {
                 let value = results.pop().expect("each value to compare is read alone");
@@ -292,7 +294,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         let state = Arc::clone(&self.state);
         let state = state.read();
         let is_behind = revision > state.revision() || state.is_quarantined();
-        if is_behind || self.values.lent() >= LENT_MAX {
+        if is_behind || self.values.peer_reads() >= PEER_READS_MAX {
             // The peer will retry.
             return self.out.send(peer, link, Lane::Bulk, PeerMessage::ValueLater { id });
         }
@@ -326,7 +328,7 @@ mod tests {
     /// Regression: while a node waited for a missing value, it prefetched values for all later
     /// entries without limit.
     #[test]
-    fn values_for_entries_that_wait_take_no_more_than_a_stated_amount_of_memory() {
+    fn prefetched_values_respect_the_memory_limit() {
         let disk = SimDisk::new(1, SimFaults::none());
         let identity = Identity { node: 1, incarnation: 1, log_id: 1 };
         let opened = engine::open(disk.handle(), Path::new("sim"), Options::default(), identity);

@@ -96,14 +96,14 @@ impl Waiters {
     }
 
     /// Removes the clients of the entries up to `last`, which a snapshot has replaced.
-    pub(crate) fn passed(&mut self, last: LogIndex) -> Vec<ReplyTo> {
+    pub(crate) fn skipped(&mut self, last: LogIndex) -> Vec<ReplyTo> {
         let later = self.pending.split_off(&(last.next(), Term(0)));
-        let passed = std::mem::replace(&mut self.pending, later).into_values().flat_map(clients);
-        passed.filter(|_| !mutant::is(Mutant::PassedNotTold)).collect()
+        let skipped = std::mem::replace(&mut self.pending, later).into_values().flat_map(clients);
+        skipped.filter(|_| !mutant::is(Mutant::PassedNotTold)).collect()
     }
 
     /// Removes the clients of an entry after a timeout.
-    pub(crate) fn given_up(&mut self, id: LogId) -> Vec<ReplyTo> {
+    pub(crate) fn timed_out(&mut self, id: LogId) -> Vec<ReplyTo> {
         self.pending.remove(&(id.index, id.term)).into_iter().flat_map(clients).collect()
     }
 
@@ -142,20 +142,20 @@ mod tests {
     /// Regression: a former leader that installed a snapshot never replied to clients whose entries
     /// the snapshot covered.
     #[test]
-    fn whoever_waits_for_what_a_snapshot_holds_is_told() {
+    fn clients_of_entries_covered_by_a_snapshot_are_returned() {
         let mut waiters = Waiters::default();
         for index in 5..9 {
             waiters.proposed(id(3, index), vec![Some(waiter(index)), None]);
         }
-        let mut passed = || -> Vec<u64> {
-            waiters.passed(LogIndex(7)).iter().map(|reply_to| reply_to.request).collect()
+        let mut skipped = || -> Vec<u64> {
+            waiters.skipped(LogIndex(7)).iter().map(|reply_to| reply_to.request).collect()
         };
-        assert_eq!((passed(), passed()), (vec![5, 6, 7], vec![]));
+        assert_eq!((skipped(), skipped()), (vec![5, 6, 7], vec![]));
         assert!(waiters.has_pending());
     }
 
     #[test]
-    fn entry_replaced_by_another_leader_is_told_from_an_applied_one() {
+    fn replaced_entry_is_distinguished_from_an_applied_one() {
         let mut waiters = Waiters::default();
         waiters.proposed(id(2, 5), vec![Some(waiter(1))]);
         waiters.proposed(id(2, 6), vec![Some(waiter(2))]);
@@ -167,7 +167,7 @@ mod tests {
 
     /// A node forwarded commands to the previous leader, then became leader with a shorter log.
     #[test]
-    fn entry_of_this_node_and_one_that_it_waits_for_may_have_one_index() {
+    fn proposed_and_forwarded_entries_may_share_an_index() {
         let mut waiters = Waiters::default();
         waiters.placed(id(2, 6), 3, waiter(1));
         waiters.placed(id(2, 6), 1, waiter(2));

@@ -130,7 +130,7 @@ pub(crate) const ALL: &[Regression] = &[
         seed: 2_000_269,
         profile: "churn",
         story: "a new node caught up on a full disk, could not persist the end of its recovery, \
-                and exited; tested in server/replica/tests/replica/doubt.rs",
+                and exited; tested in server/replica/tests/replica/recovery.rs",
     },
     Regression {
         seed: 65_291_702_137_395,

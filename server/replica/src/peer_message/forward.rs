@@ -8,7 +8,7 @@ use state::bytes_reader::{Malformed, Reader};
 
 use super::{log_id, put_log_id, put_string, put_u64};
 
-const COMMAND_THAT_NEEDS_ROOM: u8 = 0;
+const COMMAND_THAT_NEEDS_SPACE: u8 = 0;
 const COMMAND_THAT_FREES: u8 = 1;
 const KEEP_ALIVE: u8 = 2;
 const SCAN: u8 = 3;
@@ -96,7 +96,7 @@ impl Forward {
         match self {
             Forward::Command { room, wait_ms, command } => {
                 body.push(match room {
-                    SpaceNeed::Needs => COMMAND_THAT_NEEDS_ROOM,
+                    SpaceNeed::Needs => COMMAND_THAT_NEEDS_SPACE,
                     SpaceNeed::Frees => COMMAND_THAT_FREES,
                 });
                 put_u64(body, *wait_ms);
@@ -122,7 +122,7 @@ impl Forward {
         const WHAT: &str = "relayed request";
         let (kind, number) = (reader.u8(WHAT)?, reader.u64(WHAT)?);
         let room = match kind {
-            COMMAND_THAT_NEEDS_ROOM => SpaceNeed::Needs,
+            COMMAND_THAT_NEEDS_SPACE => SpaceNeed::Needs,
             COMMAND_THAT_FREES => SpaceNeed::Frees,
             KEEP_ALIVE => {
                 reader.finish(WHAT)?;

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use engine::disk::Disk;
 use raft::{InstallId, LogId, Micros, NodeId, SendId, SnapshotMeta};
 
-use super::{Attempt, CUT_OFF_US_MAX, Progress, Receiver, lack_of_room};
+use super::{Attempt, Progress, RESUME_TIMEOUT_US, Receiver, lack_of_room};
 use crate::answers::leadership_lost;
 use crate::peer_message::PeerMessage;
 use crate::{Answer, Outbox, Replica, ReplicaError};
@@ -27,7 +27,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
 
     /// Starts or resumes receiving the snapshot that the Raft core has accepted.
     pub(crate) fn install(&mut self, attempt: Attempt, meta: SnapshotMeta) {
-        if !self.patience.is_over(self.now) {
+        if !self.backoff.is_over(self.now) {
             return self.raft.snapshot_received(attempt.id, false);
         }
         if self.receiver.as_ref().is_some_and(|receiver| receiver.meta != meta) {
@@ -79,7 +79,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     /// disk.
     pub(crate) fn mind_cut_off(&mut self) {
         let Some(Receiver { attempt: None, meta, .. }) = &self.receiver else { return };
-        let fresh = Micros(self.now.0 + CUT_OFF_US_MAX);
+        let fresh = Micros(self.now.0 + RESUME_TIMEOUT_US);
         if self.now >= *self.cut_off_until.get_or_insert(fresh)
             || self.applied.index >= meta.last.index
             || lack_of_room(&self.engine).is_some()
@@ -100,7 +100,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                 }
             }
             Some(Progress::NoRoom(reason)) => {
-                if self.patience.begin(self.now) {
+                if self.backoff.begin(self.now) {
                     tracing::warn!(
                         %from,
                         reason,
@@ -150,23 +150,23 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         };
         self.engine.drop_parts();
         let (meta, new_state) = receiver.finish();
-        self.patience.end();
+        self.backoff.end();
         let state = Arc::clone(&self.state);
         let mut state = state.write();
         if meta.last.index > self.applied.index {
             self.checkpointer.cancel(&mut self.engine, &mut state);
-            self.checkpointer.bury(std::mem::replace(&mut *state, new_state));
+            self.checkpointer.defer_drop_state(std::mem::replace(&mut *state, new_state));
             self.applied = meta.last;
             self.publish_rights(&state);
-            self.time.note(self.now, state.time_ms());
+            self.time.observe(self.now, state.time_ms());
             self.engine.forget_locations_upto(meta.last.index.0);
             self.values.applied(meta.last.index.0);
             // The snapshot skips entries, so their outcomes are unknown here. Sessions can retry to
             // learn them.
-            self.relays.forget_outcomes();
-            let passed = self.waiters.passed(meta.last.index);
+            self.forwarder.forget_outcomes();
+            let skipped = self.waiters.skipped(meta.last.index);
             // A skipped entry may have granted a lock to a queued acquire.
-            for reply_to in passed.into_iter().chain(self.waiters.lost_queued()) {
+            for reply_to in skipped.into_iter().chain(self.waiters.lost_queued()) {
                 self.out.answer(reply_to, Answer::Error(leadership_lost()));
             }
             tracing::info!(index = %meta.last.index, "snapshot installed");

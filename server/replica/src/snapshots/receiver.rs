@@ -21,7 +21,7 @@ use state::{State, ViewProgress};
 use super::super::checkpoints::encode_head;
 use super::super::restore::BodyReader;
 use super::CHUNK_BYTES;
-use super::keeper::Keeper;
+use super::resume::ResumeWriter;
 
 /// No chunk is requested while more than this many value batches wait to become durable.
 const BATCHES_MAX: usize = 4;
@@ -43,9 +43,9 @@ pub(in super::super) enum Progress {
 }
 
 enum Phase {
-    /// Chunks are arriving. `is_asked` is set while a chunk request is outstanding.
+    /// Chunks are arriving. `is_requested` is set while a chunk request is outstanding.
     Receiving {
-        is_asked: bool,
+        is_requested: bool,
     },
     /// All chunks have arrived, but the last values are not durable yet.
     Placing,
@@ -82,7 +82,7 @@ pub(in super::super) struct Receiver {
     body: BodyReader,
     /// The engine's IDs of the value batches that are not durable yet.
     batches: VecDeque<u64>,
-    keeper: Keeper,
+    resume: ResumeWriter,
     phase: Phase,
 }
 
@@ -97,8 +97,8 @@ impl Receiver {
             value_bytes_max,
             body: BodyReader::of_peer(CHUNK_BYTES.min(value_bytes_max)),
             batches: VecDeque::new(),
-            keeper: Keeper::new(0),
-            phase: Phase::Receiving { is_asked: false },
+            resume: ResumeWriter::new(0),
+            phase: Phase::Receiving { is_requested: false },
         }
     }
 
@@ -127,14 +127,14 @@ impl Receiver {
             bytes = offset,
             "found a partially received snapshot"
         );
-        let keeper = Keeper::new(offset);
-        Some(Receiver { offset, body, keeper, ..Receiver::new(meta, value_bytes_max) })
+        let resume = ResumeWriter::new(offset);
+        Some(Receiver { offset, body, resume, ..Receiver::new(meta, value_bytes_max) })
     }
 
     /// Resumes the download for a new attempt.
     pub(in super::super) fn resume<D: Disk>(&mut self, engine: &mut Engine<D>) -> Progress {
-        if let Phase::Receiving { is_asked } = &mut self.phase {
-            *is_asked = false;
+        if let Phase::Receiving { is_requested } = &mut self.phase {
+            *is_requested = false;
         }
         self.advance(engine)
     }
@@ -151,18 +151,18 @@ impl Receiver {
 
     /// Records that a part file became durable or failed.
     pub(in super::super) fn part_ended(&mut self, is_durable: bool) {
-        self.keeper.ended(is_durable);
+        self.resume.ended(is_durable);
     }
 
     /// Persists the download's progress, for a restart.
-    pub(in super::super) fn keep<D: Disk>(&mut self, engine: &mut Engine<D>) {
+    pub(in super::super) fn persist_progress<D: Disk>(&mut self, engine: &mut Engine<D>) {
         if !self.can_wait() {
             return;
         }
         let LogId { index, term } = self.meta.last;
         let Some(arrived) = self.body.arrived() else { return };
-        if self.keeper.is_on() {
-            self.keeper.advance(engine, Position { index: index.0, term: term.0 }, arrived);
+        if self.resume.is_on() {
+            self.resume.advance(engine, Position { index: index.0, term: term.0 }, arrived);
         } else {
             drop(arrived.take());
         }
@@ -174,7 +174,7 @@ impl Receiver {
         engine: &mut Engine<D>,
         (offset, total, bytes): (u64, u64, Bytes),
     ) -> Progress {
-        if offset != self.offset || !matches!(self.phase, Phase::Receiving { is_asked: true }) {
+        if offset != self.offset || !matches!(self.phase, Phase::Receiving { is_requested: true }) {
             return Progress::Wait; // Ignore a duplicate response.
         }
         let end = offset.saturating_add(bytes.len() as u64);
@@ -188,7 +188,7 @@ impl Receiver {
         if let Err(error) = self.body.push(&bytes) {
             return Progress::Failed(error.to_string());
         }
-        self.phase = Phase::Receiving { is_asked: false };
+        self.phase = Phase::Receiving { is_requested: false };
         if end == total {
             self.body.seal();
             self.phase = Phase::Placing;
@@ -212,7 +212,7 @@ impl Receiver {
 
     /// Advances the install as far as the disk allows.
     pub(in super::super) fn advance<D: Disk>(&mut self, engine: &mut Engine<D>) -> Progress {
-        self.keep(engine);
+        self.persist_progress(engine);
         if self.attempt.is_none() {
             return Progress::Wait;
         }
@@ -220,8 +220,8 @@ impl Receiver {
             return Progress::NoRoom("no free log file for the snapshot's values".to_owned());
         }
         match std::mem::replace(&mut self.phase, Phase::Over) {
-            Phase::Receiving { is_asked: false } if self.batches.len() <= BATCHES_MAX => {
-                self.phase = Phase::Receiving { is_asked: true };
+            Phase::Receiving { is_requested: false } if self.batches.len() <= BATCHES_MAX => {
+                self.phase = Phase::Receiving { is_requested: true };
                 return Progress::Pull(self.offset);
             }
             Phase::Placing if self.batches.is_empty() => match self.restore() {
@@ -296,13 +296,13 @@ impl Receiver {
 
     /// Whether the receiver has work to do now.
     pub(in super::super) fn is_busy<D: Disk>(&self, engine: &Engine<D>) -> bool {
-        let is_keeping = self.keeper.is_busy(engine);
+        let is_persisting = self.resume.is_busy(engine);
         match &self.phase {
-            Phase::Receiving { .. } | Phase::Placing if self.attempt.is_none() => is_keeping,
-            Phase::Receiving { is_asked } => {
-                !is_asked && self.batches.len() <= BATCHES_MAX || is_keeping
+            Phase::Receiving { .. } | Phase::Placing if self.attempt.is_none() => is_persisting,
+            Phase::Receiving { is_requested } => {
+                !is_requested && self.batches.len() <= BATCHES_MAX || is_persisting
             }
-            Phase::Placing => self.batches.is_empty() || is_keeping,
+            Phase::Placing => self.batches.is_empty() || is_persisting,
             Phase::Writing(_) => engine.checkpoint_room(CheckpointOrigin::Installed) > 0,
             // These phases wait for an engine event, which wakes the loop.
             Phase::Beginning(..) | Phase::Finishing(_) | Phase::Over => false,

@@ -18,7 +18,7 @@ use state::{Expander, Piece};
 use super::super::input::Outbox;
 use super::super::peers::Peers;
 use super::super::values::{Purpose, Values};
-use super::{CHUNK_BYTES, CUT_OFF_US_MAX, Patience};
+use super::{Backoff, CHUNK_BYTES, RESUME_TIMEOUT_US};
 use crate::peer_message::PeerMessage;
 
 /// Marks the IDs of checkpoint reads, to distinguish them from the Raft core's loads.
@@ -37,7 +37,7 @@ struct Sending {
     wanted: bool,
     is_reading: bool,
     /// Set after a read failed. No more chunks are sent.
-    is_over: bool,
+    is_failed: bool,
     /// The last chunk and its offset, in case the receiver requests it again.
     last: Option<(u64, Bytes)>,
 }
@@ -48,9 +48,9 @@ struct Stream {
     /// Bytes of the checkpoint that were read.
     read: u64,
     /// Bytes of the snapshot that were sent, including those of earlier attempts.
-    given: u64,
+    sent: u64,
     /// Bytes that remain to be skipped because the receiver already has them.
-    had: u64,
+    skip: u64,
     expander: Expander,
     pieces: VecDeque<Piece>,
     pieces_bytes: u64,
@@ -66,17 +66,17 @@ pub(in super::super) struct Senders {
     waiting: Vec<(SendId, NodeId, Link)>,
     /// Index of the newest unreadable checkpoint. No checkpoint up to it is sent during the
     /// backoff.
-    spoiled: u64,
-    patience: Patience,
+    unreadable_index: u64,
+    backoff: Backoff,
     now: Micros,
     reads: BTreeMap<u64, SendId>,
     next_read: u64,
     /// For each peer with an interrupted transfer, the pinned checkpoint and when the pin expires.
-    cut_off: BTreeMap<NodeId, (u64, Micros)>,
+    interrupted: BTreeMap<NodeId, (u64, Micros)>,
 }
 
 /// What a sender borrows from the replica.
-pub(in super::super) struct Means<'a, D: Disk, O: Outbox> {
+pub(in super::super) struct SendContext<'a, D: Disk, O: Outbox> {
     pub(in super::super) engine: &'a mut Engine<D>,
     pub(in super::super) values: &'a mut Values,
     pub(in super::super) out: &'a mut O,
@@ -90,11 +90,11 @@ impl Senders {
         engine: &mut Engine<D>,
         (send, peer, link): (SendId, NodeId, Link),
     ) -> Option<CheckpointInfo> {
-        let begun = self.cut_off.remove(&peer).map(|(index, _)| index);
+        let begun = self.interrupted.remove(&peer).map(|(index, _)| index);
         let newest = engine.checkpoints().first().map(|info| info.at.index);
-        let is_over = self.patience.is_over(self.now);
-        let may_go = |index: &u64| is_over || *index > self.spoiled;
-        let index = begun.filter(may_go).or(newest.filter(may_go));
+        let may_retry = self.backoff.is_over(self.now);
+        let may_send = |index: &u64| may_retry || *index > self.unreadable_index;
+        let index = begun.filter(may_send).or(newest.filter(may_send));
         let pinned = index.and_then(|index| engine.pin_checkpoint(index));
         if let Some(index) = begun {
             engine.unpin_checkpoint(index);
@@ -110,7 +110,7 @@ impl Senders {
             stream: Stream::default(),
             wanted: false,
             is_reading: false,
-            is_over: false,
+            is_failed: false,
             last: None,
         };
         self.sending.insert(send.0, sending);
@@ -133,18 +133,18 @@ impl Senders {
         self.waiting.retain(|(waiting, _, _)| *waiting != send);
         let Some(sending) = self.sending.remove(&send.0) else { return };
         let Sending { peer, link, info, stream, .. } = sending;
-        if peers.link(peer) == Some(link) || stream.given == 0 {
+        if peers.link(peer) == Some(link) || stream.sent == 0 {
             return engine.unpin_checkpoint(info.at.index);
         }
-        let kept = (info.at.index, Micros(now.0 + CUT_OFF_US_MAX));
-        if let Some((before, _)) = self.cut_off.insert(peer, kept) {
+        let kept = (info.at.index, Micros(now.0 + RESUME_TIMEOUT_US));
+        if let Some((before, _)) = self.interrupted.insert(peer, kept) {
             engine.unpin_checkpoint(before);
         }
     }
 
     /// Whether an order is waiting and the backoff for an unreadable checkpoint has ended.
     pub(in super::super) fn may_try_again(&mut self) -> bool {
-        self.spoiled > 0 && !self.waiting.is_empty() && self.patience.is_over(self.now)
+        self.unreadable_index > 0 && !self.waiting.is_empty() && self.backoff.is_over(self.now)
     }
 
     /// Unpins the checkpoints of transfers that were not resumed in time, or of all interrupted
@@ -154,15 +154,15 @@ impl Senders {
         if engine.space_level() != SpaceLevel::Plenty {
             return self.forget(engine);
         }
-        let is_over = |_: &NodeId, (_, until): &mut (u64, Micros)| now >= *until;
-        for (_, (index, _)) in self.cut_off.extract_if(.., is_over) {
+        let is_expired = |_: &NodeId, (_, until): &mut (u64, Micros)| now >= *until;
+        for (_, (index, _)) in self.interrupted.extract_if(.., is_expired) {
             engine.unpin_checkpoint(index);
         }
     }
 
     /// Unpins the checkpoints of all interrupted transfers.
     pub(in super::super) fn forget<D: Disk>(&mut self, engine: &mut Engine<D>) {
-        for (index, _) in std::mem::take(&mut self.cut_off).into_values() {
+        for (index, _) in std::mem::take(&mut self.interrupted).into_values() {
             engine.unpin_checkpoint(index);
         }
     }
@@ -171,37 +171,37 @@ impl Senders {
     /// resume offset at the start. Returns whether the request can be served.
     pub(in super::super) fn pull<D: Disk, O: Outbox>(
         &mut self,
-        means: &mut Means<'_, D, O>,
+        cx: &mut SendContext<'_, D, O>,
         (from, send): (NodeId, SendId),
         offset: u64,
     ) -> bool {
         let Some(sending) = self.sending.get_mut(&send.0) else { return false };
-        if sending.peer != from || sending.is_over {
+        if sending.peer != from || sending.is_failed {
             return false;
         }
         if let Some((last, bytes)) = &sending.last
             && *last == offset
         {
             let bytes = bytes.clone();
-            sending.give(send, offset, bytes, means.out);
+            sending.send_bytes(send, offset, bytes, cx.out);
             return true;
         }
-        let Stream { read, given, had, .. } = &mut sending.stream;
-        if *read == 0 && *given == 0 {
-            (*given, *had) = (offset, offset);
+        let Stream { read, sent, skip, .. } = &mut sending.stream;
+        if *read == 0 && *sent == 0 {
+            (*sent, *skip) = (offset, offset);
         }
-        if offset != *given {
+        if offset != *sent {
             return false;
         }
         sending.wanted = true;
-        self.advance(means, send);
+        self.advance(cx, send);
         true
     }
 
     /// Handles a completed read of checkpoint bytes.
     pub(in super::super) fn body_arrived<D: Disk, O: Outbox>(
         &mut self,
-        means: &mut Means<'_, D, O>,
+        cx: &mut SendContext<'_, D, O>,
         id: u64,
         result: Result<Bytes, ReadError>,
     ) {
@@ -211,8 +211,8 @@ impl Senders {
         let bytes = result.map_err(|error| error.to_string());
         let taken = bytes.and_then(|bytes| sending.stream.take(&bytes).map_err(str::to_owned));
         match taken {
-            Ok(()) => self.advance(means, send),
-            Err(error) => self.give_up(send, &error, means.out),
+            Ok(()) => self.advance(cx, send),
+            Err(error) => self.abort(send, &error, cx.out),
         }
     }
 
@@ -226,20 +226,20 @@ impl Senders {
         let Some(sending) = self.sending.get_mut(&send.0) else { return };
         sending.is_reading = false;
         match values.into_iter().collect::<Result<Vec<Bytes>, ReadError>>() {
-            Ok(values) => sending.give_chunk(send, values, out),
-            Err(error) => self.give_up(send, &error.to_string(), out),
+            Ok(values) => sending.send_chunk(send, values, out),
+            Err(error) => self.abort(send, &error.to_string(), out),
         }
     }
 
-    fn give_up(&mut self, send: SendId, error: &str, out: &mut impl Outbox) {
+    fn abort(&mut self, send: SendId, error: &str, out: &mut impl Outbox) {
         let Some(sending) = self.sending.get_mut(&send.0) else { return };
-        sending.give_up(send, error, out);
-        self.spoiled = self.spoiled.max(sending.info.at.index);
-        self.patience.begin(self.now);
+        sending.abort(send, error, out);
+        self.unreadable_index = self.unreadable_index.max(sending.info.at.index);
+        self.backoff.begin(self.now);
     }
 
     /// Starts the next read for the requested chunk, or sends the chunk if it is complete.
-    fn advance<D: Disk, O: Outbox>(&mut self, means: &mut Means<'_, D, O>, send: SendId) {
+    fn advance<D: Disk, O: Outbox>(&mut self, cx: &mut SendContext<'_, D, O>, send: SendId) {
         let Some(sending) = self.sending.get_mut(&send.0) else { return };
         if !sending.wanted || sending.is_reading {
             return;
@@ -250,39 +250,39 @@ impl Senders {
             let id = READ_ID_BIT | self.next_read;
             self.reads.insert(id, send);
             sending.is_reading = true;
-            means.engine.read_checkpoint(id, sending.info.at.index, read, CHUNK_BYTES);
+            cx.engine.read_checkpoint(id, sending.info.at.index, read, CHUNK_BYTES);
             return;
         }
         let wanted = sending.stream.take_chunk();
         if wanted.is_empty() {
-            return sending.give_chunk(send, Vec::new(), means.out);
+            return sending.send_chunk(send, Vec::new(), cx.out);
         }
         sending.is_reading = true;
-        means.values.read(means.engine, Purpose::Snapshot(send), wanted);
+        cx.values.read(cx.engine, Purpose::Snapshot(send), wanted);
     }
 }
 
 impl Sending {
-    fn give_chunk(&mut self, send: SendId, values: Vec<Bytes>, out: &mut impl Outbox) {
-        let offset = self.stream.given;
+    fn send_chunk(&mut self, send: SendId, values: Vec<Bytes>, out: &mut impl Outbox) {
+        let offset = self.stream.sent;
         let bytes = self.stream.fill_chunk(values);
-        self.stream.given += bytes.len() as u64;
+        self.stream.sent += bytes.len() as u64;
         self.wanted = false;
         self.last = Some((offset, bytes.clone()));
-        self.give(send, offset, bytes, out);
+        self.send_bytes(send, offset, bytes, out);
     }
 
-    fn give(&self, send: SendId, offset: u64, bytes: Bytes, out: &mut impl Outbox) {
+    fn send_bytes(&self, send: SendId, offset: u64, bytes: Bytes, out: &mut impl Outbox) {
         let located = self.stream.expander.located_bytes().unwrap_or(0);
         let total = self.info.body_bytes + located;
         let chunk = PeerMessage::SnapshotChunk { send, offset, total, bytes };
         out.send(self.peer, self.link, Lane::Bulk, chunk);
     }
 
-    fn give_up(&mut self, send: SendId, error: &str, out: &mut impl Outbox) {
+    fn abort(&mut self, send: SendId, error: &str, out: &mut impl Outbox) {
         tracing::warn!(error, peer = %self.peer, "cannot read a snapshot that a peer needs");
         self.wanted = false;
-        self.is_over = true;
+        self.is_failed = true;
         self.last = None;
         out.send(self.peer, self.link, Lane::Bulk, PeerMessage::SnapshotGone { send });
     }
@@ -305,25 +305,25 @@ impl Stream {
         let added = self.expander.push(state, &mut pieces);
         self.pieces_bytes += added.map_err(|_| "the checkpoint's state cannot be decoded")?;
         self.pieces.extend(pieces);
-        self.pass_over()
+        self.skip_received()
     }
 
     /// Skips the bytes that the receiver already has. A resume offset lies between two records.
-    fn pass_over(&mut self) -> Result<(), &'static str> {
-        while self.had > 0
+    fn skip_received(&mut self) -> Result<(), &'static str> {
+        while self.skip > 0
             && let Some(piece) = self.pieces.pop_front()
         {
             let length = match &piece {
                 Piece::Bytes(bytes) => bytes.len() as u64,
                 Piece::Value(value) => u64::from(value.value_bytes),
             };
-            let passed = length.min(self.had);
-            self.had -= passed;
-            self.pieces_bytes -= passed;
+            let skipped = length.min(self.skip);
+            self.skip -= skipped;
+            self.pieces_bytes -= skipped;
             match piece {
-                _ if passed == length => {}
+                _ if skipped == length => {}
                 Piece::Bytes(mut bytes) => {
-                    let at = usize::try_from(passed).expect("the offset is within the piece");
+                    let at = usize::try_from(skipped).expect("the offset is within the piece");
                     self.pieces.push_front(Piece::Bytes(bytes.split_off(at)));
                 }
                 Piece::Value(_) => return Err("the receiver's resume offset is inside a value"),

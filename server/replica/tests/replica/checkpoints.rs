@@ -65,7 +65,7 @@ fn stop(cluster: &mut Cluster, id: u64) -> u64 {
 }
 
 #[test]
-fn node_that_stops_leaves_its_next_start_nothing_to_replay() {
+fn shutdown_checkpoint_leaves_nothing_to_replay() {
     let (mut cluster, follower) = follower_with_keys(200);
     assert_eq!(newest_checkpoint(&mut cluster, follower), None);
     let applied = cluster.node(follower).raft().applied_index();
@@ -77,7 +77,7 @@ fn node_that_stops_leaves_its_next_start_nothing_to_replay() {
 
 /// Two checkpoints in quick succession would leave no log for a slightly lagging peer.
 #[test]
-fn node_that_stops_takes_no_checkpoint_for_little_log() {
+fn shutdown_skips_the_checkpoint_for_a_short_log() {
     let (mut cluster, leader) = Cluster::led_with_interval(INTERVAL_BYTES);
     fill(&mut cluster, leader, 20);
     stop(&mut cluster, leader);
@@ -85,7 +85,7 @@ fn node_that_stops_takes_no_checkpoint_for_little_log() {
 }
 
 #[test]
-fn checkpoint_that_nobody_waits_for_takes_its_time_and_lets_the_node_rest() {
+fn background_checkpoint_is_rate_limited() {
     let (mut cluster, leader) = Cluster::led_with_interval(INTERVAL_BYTES);
     fill_until_checkpoint(&mut cluster, leader);
     let mut rests = 0;
@@ -99,7 +99,7 @@ fn checkpoint_that_nobody_waits_for_takes_its_time_and_lets_the_node_rest() {
 /// Regression: shutdown aborted the running checkpoint, so the next start replayed a whole interval
 /// of log.
 #[test]
-fn node_that_stops_finishes_its_checkpoint_in_a_hurry() {
+fn shutdown_lifts_the_checkpoint_rate_limit() {
     let (mut cluster, leader) = Cluster::led_with_interval(INTERVAL_BYTES);
     fill_until_checkpoint(&mut cluster, leader);
     let ms = stop(&mut cluster, leader);
@@ -108,7 +108,7 @@ fn node_that_stops_finishes_its_checkpoint_in_a_hurry() {
 }
 
 #[test]
-fn node_serves_during_its_last_checkpoint_and_stops_however_much_is_written() {
+fn node_serves_during_its_last_checkpoint_and_stops_under_load() {
     let (mut cluster, follower) = follower_with_keys(200);
     cluster.relay();
     cluster.push(follower, Input::Stop);
@@ -125,7 +125,7 @@ fn node_serves_during_its_last_checkpoint_and_stops_however_much_is_written() {
 /// Regression: a stopping leader kept leading for up to five seconds during an unthrottled
 /// checkpoint, which slowed all clients.
 #[test]
-fn leader_that_stops_hands_over_before_its_last_checkpoint() {
+fn stopping_leader_transfers_leadership_before_its_last_checkpoint() {
     let (mut cluster, leader) = Cluster::led_with_interval(INTERVAL_BYTES);
     fill(&mut cluster, leader, 200);
     check_count(&mut cluster, 200);
@@ -153,7 +153,7 @@ fn node_is_not_ready_during_its_last_checkpoint() {
 }
 
 #[test]
-fn node_that_stops_waits_five_seconds_for_its_checkpoint_and_loses_nothing_without_it() {
+fn shutdown_abandons_its_checkpoint_after_five_seconds() {
     let (mut cluster, follower) = follower_with_keys(200);
     cluster.run_until(|cluster| cluster.node(follower).engine().is_idle().then_some(()));
     cluster.disk(follower).stall(6_000_000);

@@ -126,7 +126,7 @@ struct Settings {
     history: Option<HistoryLimits>,
 }
 
-const USUAL: Settings = Settings {
+const DEFAULT_SETTINGS: Settings = Settings {
     interval_bytes: 1 << 30,
     slot_bytes: 1 << 20,
     scrub_bytes_per_second: 0,
@@ -145,7 +145,7 @@ pub(crate) struct Cluster {
 impl Cluster {
     /// Creates three connected nodes without a leader.
     pub(crate) fn new() -> Cluster {
-        Cluster::with(USUAL)
+        Cluster::with(DEFAULT_SETTINGS)
     }
 
     fn with(settings: Settings) -> Cluster {
@@ -168,17 +168,17 @@ impl Cluster {
 
     /// Returns a cluster with this checkpoint interval, and its leader.
     pub(crate) fn led_with_interval(interval_bytes: u64) -> (Cluster, u64) {
-        Cluster::with(Settings { interval_bytes, ..USUAL }).into_led()
+        Cluster::with(Settings { interval_bytes, ..DEFAULT_SETTINGS }).into_led()
     }
 
     /// Returns a cluster whose followers grant megabytes of credit, and its leader.
     pub(crate) fn led_with_large_slots() -> (Cluster, u64) {
-        Cluster::with(Settings { slot_bytes: 8 << 20, ..USUAL }).into_led()
+        Cluster::with(Settings { slot_bytes: 8 << 20, ..DEFAULT_SETTINGS }).into_led()
     }
 
     /// Returns a cluster with these retention limits, and its leader.
     pub(crate) fn led_with_history(history: HistoryLimits) -> (Cluster, u64) {
-        Cluster::with(Settings { history: Some(history), ..USUAL }).into_led()
+        Cluster::with(Settings { history: Some(history), ..DEFAULT_SETTINGS }).into_led()
     }
 
     /// Makes later requests allow forwarding to the leader.
@@ -249,7 +249,7 @@ impl Cluster {
 
     /// Replaces a quarantined replica with a new one, as the process does. Returns why it was
     /// quarantined.
-    pub(crate) fn renew(&mut self, id: u64) -> Finding {
+    pub(crate) fn reload(&mut self, id: u64) -> Finding {
         let ended = self.node(id).ended().expect_err("the replica is quarantined");
         let ReplicaError::Quarantined { finding, renewals } = ended else { panic!("{ended}") };
         self.restart(id);

@@ -5,7 +5,7 @@ use replica::Answer;
 use state::{Command, Expect, Origin, Outcome};
 
 use crate::cluster::Cluster;
-use crate::rot::rot;
+use crate::corruption::corrupt;
 use crate::space::put;
 
 /// A value that is too large to inline, so that each disk holds exactly one copy.
@@ -68,21 +68,21 @@ pub(crate) fn check_equal(cluster: &mut Cluster) {
 /// Regression: two nodes each had a different corrupt value and exited at every start, although
 /// each value was intact on two disks.
 #[test]
-fn values_that_rotted_on_different_nodes_are_compared_with_what_the_peers_have() {
+fn compared_values_that_are_corrupt_on_different_nodes_are_fetched() {
     let (mut cluster, leader) = stored(&["a", "b"]);
-    rot(&mut cluster, leader, &value("a"));
-    rot(&mut cluster, leader % 3 + 1, &value("b"));
+    corrupt(&mut cluster, leader, &value("a"));
+    corrupt(&mut cluster, leader % 3 + 1, &value("b"));
     let requests = ["a", "b"].map(|name| swap(&mut cluster, leader, name));
     check_swapped(&mut cluster, leader, requests);
     check_equal(&mut cluster);
 }
 
 #[test]
-fn two_values_that_one_entry_compares_are_brought_both() {
+fn both_values_that_an_entry_compares_are_fetched() {
     let (mut cluster, leader) = stored(&["a", "b"]);
     let follower = leader % 3 + 1;
     for name in ["a", "b"] {
-        rot(&mut cluster, follower, &value(name));
+        corrupt(&mut cluster, follower, &value(name));
     }
     let requests = ["a", "b"].map(|name| swap(&mut cluster, leader, name));
     check_swapped(&mut cluster, leader, requests);
@@ -91,14 +91,14 @@ fn two_values_that_one_entry_compares_are_brought_both() {
 
 /// By the time the lagging node requests the value, its peers have overwritten the key.
 #[test]
-fn node_that_was_away_gets_the_value_that_an_entry_compares_after_the_others_have_applied_it() {
+fn lagging_node_fetches_a_compared_value_that_peers_have_overwritten() {
     let (mut cluster, leader) = stored(&["a"]);
     let away = leader % 3 + 1;
     cluster.cut_off(away);
     let request = swap(&mut cluster, leader, "a");
     check_swapped(&mut cluster, leader, [request]);
     assert!(put(&mut cluster, leader, 1));
-    rot(&mut cluster, away, &value("a"));
+    corrupt(&mut cluster, away, &value("a"));
     cluster.reconnect(away);
     check_equal(&mut cluster);
 }
@@ -106,24 +106,24 @@ fn node_that_was_away_gets_the_value_that_an_entry_compares_after_the_others_hav
 /// The restarted node replays the entry before it is connected, and must wait for peers that have
 /// already applied it.
 #[test]
-fn value_that_a_replay_needs_is_waited_for() {
+fn replay_waits_for_a_compared_value() {
     let (mut cluster, leader) = stored(&["a"]);
     let follower = leader % 3 + 1;
     let request = swap(&mut cluster, leader, "a");
     check_swapped(&mut cluster, leader, [request]);
     check_equal(&mut cluster);
-    rot(&mut cluster, follower, &value("a"));
+    corrupt(&mut cluster, follower, &value("a"));
     cluster.restart(follower);
     check_equal(&mut cluster);
 }
 
 /// A leader that waits for a value serves no client, so it must transfer leadership.
 #[test]
-fn leader_that_lacks_a_value_hands_over_while_who_could_give_it_is_away() {
+fn leader_blocked_on_a_value_transfers_leadership() {
     let (mut cluster, leader) = stored(&["a"]);
     let (second, third) = (leader % 3 + 1, (leader + 1) % 3 + 1);
-    rot(&mut cluster, leader, &value("a"));
-    rot(&mut cluster, second, &value("a"));
+    corrupt(&mut cluster, leader, &value("a"));
+    corrupt(&mut cluster, second, &value("a"));
     cluster.cut_off(third);
     swap(&mut cluster, leader, "a");
     (0..3_000).for_each(|_| cluster.step());
@@ -133,9 +133,9 @@ fn leader_that_lacks_a_value_hands_over_while_who_could_give_it_is_away() {
 
 /// The node must neither skip the entry nor wait forever.
 #[test]
-fn node_ends_when_every_member_has_said_that_the_value_is_lost() {
+fn node_exits_when_a_compared_value_is_lost_everywhere() {
     let (mut cluster, leader) = stored(&["a"]);
-    (1..=3).for_each(|id| rot(&mut cluster, id, &value("a")));
+    (1..=3).for_each(|id| corrupt(&mut cluster, id, &value("a")));
     swap(&mut cluster, leader, "a");
     let ended = (0..5_000).find_map(|_| cluster.try_step().err());
     let message = ended.expect("a node exits").to_string();
@@ -145,13 +145,13 @@ fn node_ends_when_every_member_has_said_that_the_value_is_lost() {
 /// Regression: a stopping node ignores peers, so the pending fetch made both the shutdown and the
 /// next start fail.
 #[test]
-fn node_that_waits_for_a_value_stops_when_it_is_asked_to() {
+fn node_blocked_on_a_value_can_shut_down() {
     let (mut cluster, leader) = stored(&["a"]);
     let follower = leader % 3 + 1;
     cluster.cut_off(follower);
     let request = swap(&mut cluster, leader, "a");
     check_swapped(&mut cluster, leader, [request]);
-    rot(&mut cluster, follower, &value("a"));
+    corrupt(&mut cluster, follower, &value("a"));
     cluster.reconnect(follower);
     cluster.run_until(|cluster| {
         let raft = cluster.node(follower).raft();

@@ -32,7 +32,7 @@ fn propose(cluster: &mut Cluster, leader: u64) -> Answer {
 /// Regression: after a cluster-wide power failure, a new leader that was still replaying reported a
 /// pending upgrade, which `holdfast tail --as` and transactions treat as a permanent error.
 #[test]
-fn leader_that_has_just_started_takes_nobody_for_too_old() {
+fn replaying_leader_does_not_report_a_pending_upgrade() {
     let (mut cluster, leader) = Cluster::led();
     cluster.run_until(|cluster| cluster.node(leader).state().read().retained());
     cluster.put(leader);

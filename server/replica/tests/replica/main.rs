@@ -3,17 +3,17 @@
 mod checkpoints;
 mod cluster;
 mod compares;
-mod doubt;
+mod corruption;
+mod forwarding;
 mod levels;
-mod mending;
 mod payloads;
-mod relays;
+mod recovery;
 mod resume;
-mod rot;
 mod scans;
 mod self_check;
 mod space;
 mod transfers;
+mod value_repair;
 mod watches;
 
 use std::sync::atomic::Ordering;
@@ -61,7 +61,7 @@ fn follower_stops_although_its_leader_has_steady_work() {
 /// Regression: shutdown failed all pending proposals as unknown, although most committed a moment
 /// later.
 #[test]
-fn stopping_leader_tells_the_outcome_of_what_it_has_proposed() {
+fn stopping_leader_completes_pending_proposals() {
     let (mut cluster, leader) = Cluster::led();
     let before = cluster.put(leader);
     cluster.push(leader, Input::Stop);
@@ -86,7 +86,7 @@ fn stopping_leader_without_a_majority_ends_with_an_unknown_outcome() {
 }
 
 #[test]
-fn late_answer_comes_with_where_its_time_went() {
+fn slow_reply_has_a_latency_breakdown() {
     let (mut cluster, leader) = Cluster::led();
     let prompt = cluster.put(leader);
     cluster.answer(leader, prompt);
@@ -118,7 +118,7 @@ fn stopping_leader_whose_followers_cannot_write_ends_with_an_unknown_outcome() {
 /// Regression: a client may retry its acquire on a new leader before that leader has committed an
 /// entry of its term. The acquire's timeout was lost when the leader became ready.
 #[test]
-fn acquire_that_came_before_the_leader_was_ready_gives_up_when_its_wait_is_over() {
+fn acquire_submitted_before_the_leader_is_ready_times_out() {
     let (mut cluster, old, waiter) = with_held_lock();
     cluster.cut_off(old);
     let new = cluster.run_until(|cluster| {
@@ -161,7 +161,7 @@ fn is_heartbeat_reply(input: &Input) -> bool {
 }
 
 #[test]
-fn retried_acquire_takes_the_answer_and_the_first_try_is_told_so() {
+fn retried_acquire_supersedes_the_first_attempt() {
     let (mut cluster, leader, waiter) = with_held_lock();
     let first = cluster.acquire(leader, origin(waiter), 100);
     let second = cluster.acquire(leader, origin(waiter), 100);
@@ -213,7 +213,7 @@ fn mutants_of_a_stop_are_caught() {
 /// Regression: a node that had been added but did not know it yet was listed as waiting, so its
 /// operator replaced it.
 #[test]
-fn member_is_not_said_to_wait_for_its_own_place() {
+fn added_member_is_not_listed_as_waiting() {
     let (mut cluster, leader) = Cluster::led();
     for (incarnation, waiting) in [(2, vec![]), (9, vec![2])] {
         let member = Member { id: NodeId(2), incarnation };
@@ -232,7 +232,7 @@ fn member_is_not_said_to_wait_for_its_own_place() {
 /// A sole voter needs no read round. The flag must be cleared when the replica stops, because
 /// another process may then use the directory.
 #[test]
-fn node_answers_reads_by_itself_only_while_nobody_else_has_a_vote() {
+fn only_a_sole_voter_skips_the_read_round() {
     let (mut cluster, leader) = Cluster::led();
     for node in (1..=3).filter(|id| *id != leader) {
         // Retry until the previous membership change has completed.
@@ -271,7 +271,7 @@ fn put_is_applied_on_every_node() {
 /// Regression: an overloaded leader applied all committed entries in one turn. Its heartbeats were
 /// delayed, which caused an election every few seconds.
 #[test]
-fn much_that_is_committed_at_once_is_applied_in_several_turns() {
+fn large_commit_is_applied_over_several_turns() {
     let (mut cluster, leader) = Cluster::led_with_large_slots();
     let first = cluster.put(leader);
     cluster.answer(leader, first);

@@ -29,7 +29,7 @@ impl Random {
 }
 
 /// An idle cluster whose disks can be restored to their current contents.
-struct Ground {
+struct Fixture {
     cluster: Cluster,
     images: BTreeMap<u64, SimImage>,
     /// For each node and entry index, the file and byte range of the entry's payload.
@@ -44,9 +44,9 @@ fn value(number: u64) -> Bytes {
     Bytes::from(vec![u8::try_from(number).expect("the number is small"); VALUE_BYTES])
 }
 
-impl Ground {
+impl Fixture {
     /// Entries are written while the disks are slow, so that many of them share a frame.
-    fn new((mut cluster, leader): (Cluster, u64)) -> Ground {
+    fn new((mut cluster, leader): (Cluster, u64)) -> Fixture {
         for first in (0..KEYS).step_by(10) {
             (1..=3).for_each(|id| cluster.disk(id).stall(20_000));
             let put = |number| {
@@ -70,14 +70,14 @@ impl Ground {
         });
         let images = (1..=3).map(|id| (id, cluster.disk(id).snapshot())).collect();
         let payloads = (1..=3).map(|id| (id, payloads_on(cluster.disk(id)))).collect();
-        Ground { cluster, images, payloads }
+        Fixture { cluster, images, payloads }
     }
 
     /// Flips bits in payloads, on at most two nodes per entry. Returns the number of corrupted
     /// copies.
     fn damage(&mut self, random: &mut Random) -> usize {
         let entries: Vec<u64> = self.payloads[&1].keys().copied().collect();
-        let Ground { cluster, images, payloads } = self;
+        let Fixture { cluster, images, payloads } = self;
         for (id, image) in images {
             cluster.disk(*id).kill();
             cluster.disk(*id).restore(image);
@@ -153,11 +153,11 @@ fn payloads_on(disk: &SimDisk) -> BTreeMap<u64, (String, Range<u64>)> {
 }
 
 fn damage_everywhere(led: fn() -> (Cluster, u64), seeds: Range<u64>) {
-    let mut ground = Ground::new(led());
+    let mut fixture = Fixture::new(led());
     let mut hits = 0;
     for seed in seeds.clone() {
-        hits += ground.damage(&mut Random(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1));
-        ground.check(&format!("seed {seed}"));
+        hits += fixture.damage(&mut Random(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1));
+        fixture.check(&format!("seed {seed}"));
     }
     assert!(hits as u64 > 5 * (seeds.end - seeds.start), "{hits}");
 }
@@ -165,7 +165,7 @@ fn damage_everywhere(led: fn() -> (Cluster, u64), seeds: Range<u64>) {
 /// Regression: one flipped bit per node, in different entries of one frame, marked the whole frame
 /// corrupt everywhere and took the cluster down permanently.
 #[test]
-fn damage_in_other_entries_of_the_same_frames_on_all_nodes_takes_nothing_from_anybody() {
+fn different_corrupt_entries_in_shared_frames_lose_no_data() {
     damage_everywhere(Cluster::led, 0..30);
 }
 

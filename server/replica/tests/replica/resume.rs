@@ -11,7 +11,7 @@ fn receive(cluster: &mut Cluster, follower: u64, bytes: u64) {
     });
 }
 
-fn check_level(cluster: &mut Cluster, (leader, follower): (u64, u64), keys: u64) {
+fn check_caught_up(cluster: &mut Cluster, (leader, follower): (u64, u64), keys: u64) {
     check_count(cluster, usize::try_from(keys).expect("the number is small"));
     cluster.run_until(|cluster| {
         let hashes = [leader, follower].map(|id| {
@@ -24,7 +24,7 @@ fn check_level(cluster: &mut Cluster, (leader, follower): (u64, u64), keys: u64)
 }
 
 #[test]
-fn follower_whose_power_fails_halfway_through_a_snapshot_goes_on_from_there() {
+fn snapshot_download_resumes_after_a_power_failure() {
     let (mut cluster, leader, follower, keys) = with_follower_behind();
     cluster.reconnect(follower);
     receive(&mut cluster, follower, 8 << 20);
@@ -35,19 +35,19 @@ fn follower_whose_power_fails_halfway_through_a_snapshot_goes_on_from_there() {
     receive(&mut cluster, follower, 0);
     let first = cluster.node(follower).outbox().pulls()[0];
     assert!(first > 6 << 20, "8 MiB had arrived, and it goes on from {first}");
-    check_level(&mut cluster, (leader, follower), keys);
+    check_caught_up(&mut cluster, (leader, follower), keys);
     // After a restart the follower has all data, and no partial download remains.
     cluster.restart(follower);
-    check_level(&mut cluster, (leader, follower), keys);
+    check_caught_up(&mut cluster, (leader, follower), keys);
     assert!(cluster.node(follower).outbox().pulls().is_empty());
 }
 
 #[test]
-fn transfer_of_a_snapshot_outlives_its_link() {
+fn snapshot_download_resumes_on_a_new_link() {
     let (mut cluster, leader, follower, keys) = with_follower_behind();
     cluster.reconnect(follower);
     receive(&mut cluster, follower, 8 << 20);
     cluster.reconnect(follower);
-    check_level(&mut cluster, (leader, follower), keys);
+    check_caught_up(&mut cluster, (leader, follower), keys);
     assert_eq!(cluster.node(follower).outbox().installs_begun(), 1);
 }

@@ -61,7 +61,7 @@ fn assert_same_states(cluster: &mut Cluster) {
 }
 
 #[test]
-fn flipped_bit_is_found_within_one_pass_and_mended() {
+fn flipped_bit_is_found_within_one_pass_and_repaired() {
     for what in [BitFlip::Key, BitFlip::Value, BitFlip::Session, BitFlip::Lock] {
         for is_leader in [false, true] {
             let (mut cluster, leader) = filled();
@@ -70,7 +70,7 @@ fn flipped_bit_is_found_within_one_pass_and_mended() {
             let took_ms = ended(&mut cluster, id);
             assert!(took_ms < PASS_MS, "{what:?}: {took_ms} milliseconds");
             assert!(cluster.node(id).state().read().is_quarantined());
-            assert_eq!(cluster.renew(id), Finding::Rotten);
+            assert_eq!(cluster.reload(id), Finding::Rotten);
             let leader = cluster.run_until(Cluster::ready_leader);
             assert!(!is_leader || leader != id, "a quarantined leader transfers leadership");
             put(&mut cluster, leader, 10);
@@ -82,14 +82,14 @@ fn flipped_bit_is_found_within_one_pass_and_mended() {
 /// Corruption that is consistent with the node's own hash is detected by comparing hashes with
 /// peers.
 #[test]
-fn node_that_a_majority_contradicts_loads_its_state_anew() {
+fn node_that_differs_from_the_majority_reloads_its_state() {
     for is_leader in [false, true] {
         let (mut cluster, leader) = filled();
         let id = if is_leader { leader } else { leader % 3 + 1 };
         flip(&mut cluster, id, BitFlip::Time);
         put(&mut cluster, leader, 64);
         ended(&mut cluster, id);
-        assert!(matches!(cluster.renew(id), Finding::Minority(_)));
+        assert!(matches!(cluster.reload(id), Finding::Minority(_)));
         let leader = cluster.run_until(Cluster::ready_leader);
         put(&mut cluster, leader, 10);
         assert_same_states(&mut cluster);
@@ -98,7 +98,7 @@ fn node_that_a_majority_contradicts_loads_its_state_anew() {
 
 /// A node whose checkpoint or log is wrong would otherwise reload the same state forever.
 #[test]
-fn node_that_is_contradicted_again_stops_and_says_what_to_do() {
+fn node_that_differs_again_after_a_reload_exits() {
     let (mut cluster, leader) = filled();
     let id = leader % 3 + 1;
     for _ in 0..2 {
@@ -106,7 +106,7 @@ fn node_that_is_contradicted_again_stops_and_says_what_to_do() {
         put(&mut cluster, leader, 64);
         ended(&mut cluster, id);
         if matches!(cluster.node(id).ended(), Err(ReplicaError::Quarantined { .. })) {
-            cluster.renew(id);
+            cluster.reload(id);
         }
     }
     let error = cluster.node(id).ended().unwrap_err();
@@ -115,7 +115,7 @@ fn node_that_is_contradicted_again_stops_and_says_what_to_do() {
 }
 
 #[test]
-fn two_that_contradict_each_other_without_a_third_both_load_their_states_anew() {
+fn two_differing_nodes_without_a_majority_both_reload() {
     let (mut cluster, leader) = filled();
     let (other, third) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     cluster.cut_off(third);
@@ -125,7 +125,7 @@ fn two_that_contradict_each_other_without_a_third_both_load_their_states_anew() 
         ended(&mut cluster, id);
     }
     for id in [leader, other] {
-        assert!(matches!(cluster.renew(id), Finding::Split(_)));
+        assert!(matches!(cluster.reload(id), Finding::Split(_)));
     }
     cluster.reconnect(third);
     let leader = cluster.run_until(Cluster::ready_leader);
@@ -135,7 +135,7 @@ fn two_that_contradict_each_other_without_a_third_both_load_their_states_anew() 
 }
 
 #[test]
-fn node_that_goes_on_with_a_wrong_state_is_noticed() {
+fn mutant_that_keeps_a_corrupt_state_is_caught() {
     state::mutant::Mutant::WrongStateKept
-        .assert_caught_by("self_check::node_that_a_majority_contradicts_loads_its_state_anew");
+        .assert_caught_by("self_check::node_that_differs_from_the_majority_reloads_its_state");
 }

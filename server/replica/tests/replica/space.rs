@@ -100,7 +100,7 @@ impl Half {
 }
 
 /// The number of slots that must become free: two more than a node normally preallocates.
-const SLOTS_AGAIN: usize = 8;
+const FREED_SLOTS_MIN: usize = 8;
 
 /// Repeatedly fills the disks, deletes half of the keys, and checks that writes resume.
 fn fill_and_resume(half: Half, full: impl Fn(u64, u64) -> bool) {
@@ -125,7 +125,7 @@ fn fill_and_resume(half: Half, full: impl Fn(u64, u64) -> bool) {
         cluster.run_until(|cluster| {
             let has_room = |id| {
                 let status = cluster.node(id).engine().status();
-                let is_free = !full(id, leader) || status.slots_ready >= SLOTS_AGAIN;
+                let is_free = !full(id, leader) || status.slots_ready >= FREED_SLOTS_MIN;
                 status.room == engine::SpaceLevel::Plenty && is_free
             };
             (1..=3).all(has_room).then_some(())
@@ -148,7 +148,7 @@ fn cluster_whose_disks_are_full_serves_again_when_every_other_key_is_deleted() {
 }
 
 #[test]
-fn leader_whose_disk_alone_is_full_refuses_and_serves_again() {
+fn full_leader_rejects_writes_and_recovers() {
     fill_and_resume(Half::Older, |id, leader| id == leader);
     fill_and_resume(Half::EveryOther, |id, leader| id == leader);
 }
@@ -156,13 +156,13 @@ fn leader_whose_disk_alone_is_full_refuses_and_serves_again() {
 /// Regression: a leader with free space accepted writes that a majority could not store, which
 /// blocked all later deletes.
 #[test]
-fn leader_with_room_refuses_what_a_majority_has_none_for() {
+fn leader_rejects_writes_when_a_majority_is_full() {
     fill_and_resume(Half::Older, |id, leader| id != leader);
     fill_and_resume(Half::EveryOther, |id, leader| id != leader);
 }
 
 #[test]
-fn deletes_that_free_nothing_go_on_on_a_full_disk() {
+fn deletes_of_missing_keys_succeed_on_a_full_disk() {
     let (mut cluster, leader) = Cluster::led();
     for id in 1..=3 {
         cluster.disk(id).set_capacity(Some(24 << 20));
@@ -175,7 +175,7 @@ fn deletes_that_free_nothing_go_on_on_a_full_disk() {
 }
 
 /// Starts a leadership transfer to a partitioned node, so that the transfer times out.
-fn hand_over_in_vain(cluster: &mut Cluster, leader: u64, target: u64) {
+fn start_failing_transfer(cluster: &mut Cluster, leader: u64, target: u64) {
     cluster.cut_off(target);
     let request = cluster.ask(leader, MembersRequest::Transfer(Some(target)));
     let answer = cluster.answer(leader, request);
@@ -185,9 +185,9 @@ fn hand_over_in_vain(cluster: &mut Cluster, leader: u64, target: u64) {
 /// Regression: the bytes of rejected commands stayed accounted as pending writes, and only a write
 /// would have reset the count.
 #[test]
-fn what_was_refused_during_a_transfer_takes_no_room_from_what_comes_after() {
+fn commands_rejected_during_a_transfer_reserve_no_space() {
     let (mut cluster, leader) = Cluster::led();
-    hand_over_in_vain(&mut cluster, leader, leader % 3 + 1);
+    start_failing_transfer(&mut cluster, leader, leader % 3 + 1);
     let propose = |cluster: &mut Cluster, number| {
         let value = Bytes::from(vec![7; VALUE_BYTES]);
         let command = Command::Put { key: key(number), value };
@@ -209,7 +209,7 @@ fn what_was_refused_during_a_transfer_takes_no_room_from_what_comes_after() {
 
 /// A full leader proposes an empty entry every second, but must not do so during a transfer.
 #[test]
-fn leader_without_room_can_hand_over() {
+fn full_leader_can_transfer_leadership() {
     let (mut cluster, leader) = Cluster::led();
     for id in 1..=3 {
         cluster.disk(id).set_capacity(Some(24 << 20));
@@ -217,7 +217,7 @@ fn leader_without_room_can_hand_over() {
     let keys = fill(&mut cluster, leader, 0);
     let target = leader % 3 + 1;
     for _ in 0..10 {
-        hand_over_in_vain(&mut cluster, leader, target);
+        start_failing_transfer(&mut cluster, leader, target);
         (0..300).for_each(|_| cluster.step());
         cluster.reconnect(target);
         (0..100).for_each(|_| cluster.step());
@@ -285,7 +285,7 @@ pub(crate) fn with_follower_behind() -> (Cluster, u64, u64, u64) {
 /// Regression: the snapshot's values waited forever for a slot, and blocked the checkpoints that
 /// would have freed one.
 #[test]
-fn follower_without_room_for_a_snapshot_gives_it_up_and_installs_it_when_there_is_room() {
+fn full_follower_aborts_a_snapshot_and_retries_when_space_is_freed() {
     let (logged, _guard) = Logged::warnings();
     let (mut cluster, leader, follower, keys) = with_follower_behind();
     let before = cluster.node(follower).engine().status();
@@ -313,7 +313,7 @@ fn follower_without_room_for_a_snapshot_gives_it_up_and_installs_it_when_there_i
 /// Regression: each failed attempt filled slots that only a checkpoint could free, and a node that
 /// needs a snapshot takes none.
 #[test]
-fn attempts_that_found_no_room_take_none_from_the_one_that_does() {
+fn failed_snapshot_attempts_leak_no_space() {
     let (mut cluster, _, follower, keys) = with_follower_behind();
     let used = cluster.disk(follower).used_bytes();
     cluster.disk(follower).set_capacity(Some(used));

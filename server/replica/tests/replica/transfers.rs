@@ -17,7 +17,7 @@ fn transfer(cluster: &mut Cluster, leader: u64, node: u64) -> Result<(), ErrorCo
 }
 
 #[test]
-fn voter_that_is_not_heard_is_unavailable_until_it_is() {
+fn transfer_to_an_unreachable_voter_is_retryable() {
     let (mut cluster, leader) = Cluster::led();
     let target = leader % 3 + 1;
     cluster.cut_off(target);
@@ -29,7 +29,7 @@ fn voter_that_is_not_heard_is_unavailable_until_it_is() {
 }
 
 #[test]
-fn node_without_a_vote_is_a_bad_request_and_the_leader_itself_is_not() {
+fn transfer_to_a_non_voter_is_rejected_and_to_the_leader_succeeds() {
     let (mut cluster, leader) = Cluster::led();
     assert_eq!(transfer(&mut cluster, leader, 9), Err(ErrorCode::BadRequest));
     assert_eq!(transfer(&mut cluster, leader, leader), Ok(()));

@@ -19,17 +19,17 @@ use engine::{Location, ReadError, ValueRequest};
 use raft::{Lane, Micros, NodeId};
 use state::{ItemRef, State, ValueRef};
 
-use crate::owed::{ANSWER_US, Owed};
+use crate::outstanding::{Outstanding, RESPONSE_TIMEOUT_US};
 use crate::peer_message::PeerMessage;
 use crate::peers::Peers;
 use crate::values::{Purpose, is_wanted};
 use crate::{Outbox, Replica};
 
 /// How long a client or a snapshot waits for all missing values of a read.
-const READ_US: u64 = 5_000_000;
+const READ_TIMEOUT_US: u64 = 5_000_000;
 
 /// Retry delay when no peer could be asked.
-const PAUSE_US: u64 = 100_000;
+const RETRY_US: u64 = 100_000;
 
 /// Maximum number of concurrent fetches. Compared values are exempt.
 const OPEN_MAX: usize = 64;
@@ -44,7 +44,7 @@ pub(crate) struct Read {
 
 /// A peer's response to a value request.
 #[derive(Debug)]
-pub(crate) enum Given {
+pub(crate) enum FetchReply {
     Value(Bytes),
     /// The peer cannot supply the value.
     Refusal,
@@ -54,12 +54,12 @@ pub(crate) enum Given {
 
 /// A read with missing values that are being fetched from peers.
 #[derive(Debug)]
-struct Rescue {
+struct PeerFetch {
     read: Read,
     /// Index, within the read, of the value being fetched.
     at: usize,
     /// The peers that remain to be asked in this round.
-    left: VecDeque<NodeId>,
+    remaining: VecDeque<NodeId>,
     /// The peers that cannot supply the value.
     refused: BTreeSet<NodeId>,
     /// When the next peer is asked.
@@ -68,7 +68,7 @@ struct Rescue {
 }
 
 /// What a fetch borrows from the replica.
-pub(crate) struct Means<'a, O> {
+pub(crate) struct FetchContext<'a, O> {
     pub(crate) state: &'a State,
     /// All other members, connected or not.
     pub(crate) others: &'a [NodeId],
@@ -79,29 +79,29 @@ pub(crate) struct Means<'a, O> {
 
 /// The value fetches in progress.
 #[derive(Debug, Default)]
-pub(crate) struct Rescues {
+pub(crate) struct ValueFetches {
     /// The most recent request ID. A value keeps its ID across all peers that are asked.
-    last_number: u64,
-    open: BTreeMap<u64, Rescue>,
-    owed: Owed,
+    last_id: u64,
+    open: BTreeMap<u64, PeerFetch>,
+    outstanding: Outstanding,
     /// The location of the last fetched value, so that it is logged only once.
-    named: Option<Location>,
+    last_logged: Option<Location>,
     /// Fetched values that should be rewritten locally.
-    brought: Vec<(ValueRequest, Bytes)>,
+    fetched: Vec<(ValueRequest, Bytes)>,
 }
 
-impl Rescues {
+impl ValueFetches {
     /// Starts fetching the missing values of a read. Returns the read if none is missing or no peer
     /// can be asked.
     pub(crate) fn begin<O: Outbox>(
         &mut self,
         read: Read,
-        means: &mut Means<'_, O>,
+        cx: &mut FetchContext<'_, O>,
     ) -> Option<Read> {
         if self.open.len() >= OPEN_MAX && !read.purpose.is_needed() {
             return Some(read);
         }
-        self.turn_to(0, read, means.now, means)
+        self.fetch_from(0, read, cx.now, cx)
     }
 
     /// Handles a peer's response to request `id`, even a late one. Returns the read if it is
@@ -109,18 +109,19 @@ impl Rescues {
     pub(crate) fn answered<O: Outbox>(
         &mut self,
         (from, id): (NodeId, u64),
-        given: Given,
-        means: &mut Means<'_, O>,
+        reply: FetchReply,
+        cx: &mut FetchContext<'_, O>,
     ) -> Option<Read> {
-        if !self.owed.answered(from, id) {
+        if !self.outstanding.answered(from, id) {
             return None;
         }
-        let Rescue { mut read, at, left, mut refused, until, since } = self.open.remove(&id)?;
+        let PeerFetch { mut read, at, remaining, mut refused, until, since } =
+            self.open.remove(&id)?;
         let wanted = &read.wanted[at];
-        match given {
-            Given::Value(value) if is_wanted(wanted, &value) => {
+        match reply {
+            FetchReply::Value(value) if is_wanted(wanted, &value) => {
                 let location = wanted.location;
-                if self.named.replace(location) != Some(location) {
+                if self.last_logged.replace(location) != Some(location) {
                     tracing::warn!(
                         %location,
                         %from,
@@ -128,117 +129,122 @@ impl Rescues {
                     );
                 }
                 if !read.purpose.is_needed() {
-                    self.brought.push((wanted.clone(), value.clone()));
+                    self.fetched.push((wanted.clone(), value.clone()));
                 }
                 read.results[at] = Ok(value);
-                return self.turn_to(at + 1, read, since, means);
+                return self.fetch_from(at + 1, read, since, cx);
             }
-            Given::Value(_) | Given::Refusal => drop(refused.insert(from)),
-            Given::Later => {}
+            FetchReply::Value(_) | FetchReply::Refusal => drop(refused.insert(from)),
+            FetchReply::Later => {}
         }
-        self.ask(id, Rescue { read, at, left, refused, until, since }, means)
+        self.request_value(id, PeerFetch { read, at, remaining, refused, until, since }, cx)
     }
 
     /// Asks the next peer for each overdue fetch. Returns the reads that fail.
-    pub(crate) fn tick<O: Outbox>(&mut self, means: &mut Means<'_, O>) -> Vec<Read> {
-        let due = self.open.extract_if(.., |_, rescue| rescue.until <= means.now);
-        let due: Vec<(u64, Rescue)> = due.collect();
-        let ask_on = |(id, mut rescue): (u64, Rescue)| {
-            if rescue.left.is_empty() {
-                rescue.left = means.peers.linked(); // More peers may be connected by now.
+    pub(crate) fn tick<O: Outbox>(&mut self, cx: &mut FetchContext<'_, O>) -> Vec<Read> {
+        let due = self.open.extract_if(.., |_, fetch| fetch.until <= cx.now);
+        let due: Vec<(u64, PeerFetch)> = due.collect();
+        let retry = |(id, mut fetch): (u64, PeerFetch)| {
+            if fetch.remaining.is_empty() {
+                fetch.remaining = cx.peers.linked(); // More peers may be connected by now.
             }
-            self.ask(id, rescue, means)
+            self.request_value(id, fetch, cx)
         };
-        due.into_iter().filter_map(ask_on).collect()
+        due.into_iter().filter_map(retry).collect()
     }
 
     /// Returns the values fetched since the last call. Compared values are omitted, because they
     /// are about to be overwritten.
-    pub(crate) fn take_brought(&mut self) -> Vec<(ValueRequest, Bytes)> {
-        std::mem::take(&mut self.brought)
+    pub(crate) fn take_fetched(&mut self) -> Vec<(ValueRequest, Bytes)> {
+        std::mem::take(&mut self.fetched)
     }
 
     /// The start time of the oldest fetch that blocks applying.
-    pub(crate) fn needs_since(&self) -> Option<Micros> {
-        let needed = self.open.values().filter(|rescue| rescue.read.purpose.is_needed());
-        needed.map(|rescue| rescue.since).min()
+    pub(crate) fn blocked_since(&self) -> Option<Micros> {
+        let needed = self.open.values().filter(|fetch| fetch.read.purpose.is_needed());
+        needed.map(|fetch| fetch.since).min()
     }
 
     /// Abandons all fetches and returns their reads.
     pub(crate) fn give_up(&mut self) -> Vec<Read> {
-        std::mem::take(&mut self.open).into_values().map(|rescue| rescue.read).collect()
+        std::mem::take(&mut self.open).into_values().map(|fetch| fetch.read).collect()
     }
 
     /// Requests the first missing value at or after index `at`.
-    fn turn_to<O: Outbox>(
+    fn fetch_from<O: Outbox>(
         &mut self,
         at: usize,
         read: Read,
         since: Micros,
-        means: &mut Means<'_, O>,
+        cx: &mut FetchContext<'_, O>,
     ) -> Option<Read> {
         let Some(at) = (at..read.results.len()).find(|at| read.results[*at].is_err()) else {
             return Some(read);
         };
-        self.last_number += 1;
-        let (left, refused) = (means.peers.linked(), BTreeSet::new());
-        let rescue = Rescue { read, at, left, refused, until: means.now, since };
-        self.ask(self.last_number, rescue, means)
+        self.last_id += 1;
+        let (remaining, refused) = (cx.peers.linked(), BTreeSet::new());
+        let fetch = PeerFetch { read, at, remaining, refused, until: cx.now, since };
+        self.request_value(self.last_id, fetch, cx)
     }
 
     /// Asks the next available peer that may have the value. Returns the read if the fetch fails.
-    fn ask<O: Outbox>(
+    fn request_value<O: Outbox>(
         &mut self,
         id: u64,
-        mut rescue: Rescue,
-        means: &mut Means<'_, O>,
+        mut fetch: PeerFetch,
+        cx: &mut FetchContext<'_, O>,
     ) -> Option<Read> {
-        let purpose = &rescue.read.purpose;
-        let is_mend = matches!(purpose, Purpose::Mend);
-        let is_in_time = purpose.is_needed() || is_mend || means.now.0 < rescue.since.0 + READ_US;
-        let wanted = &rescue.read.wanted[rescue.at];
-        let revision = revision_of(means.state, wanted).filter(|_| is_in_time);
-        let is_left = |peer: &NodeId| !rescue.refused.contains(peer);
+        let purpose = &fetch.read.purpose;
+        let is_repair = matches!(purpose, Purpose::Repair);
+        let is_in_time =
+            purpose.is_needed() || is_repair || cx.now.0 < fetch.since.0 + READ_TIMEOUT_US;
+        let wanted = &fetch.read.wanted[fetch.at];
+        let revision = revision_of(cx.state, wanted).filter(|_| is_in_time);
+        let is_candidate = |peer: &NodeId| !fetch.refused.contains(peer);
         let may_come = if purpose.is_needed() {
-            means.others.iter().any(is_left)
+            cx.others.iter().any(is_candidate)
         } else {
-            means.peers.linked().iter().any(is_left)
+            cx.peers.linked().iter().any(is_candidate)
         };
         let Some(revision) = revision.filter(|_| may_come) else {
             // Only a repair can use the remaining values without this one.
-            let Rescue { read, at, .. } = rescue;
-            return if is_mend { self.turn_to(at + 1, read, means.now, means) } else { Some(read) };
+            let PeerFetch { read, at, .. } = fetch;
+            return if is_repair { self.fetch_from(at + 1, read, cx.now, cx) } else { Some(read) };
         };
-        let free = std::iter::from_fn(|| rescue.left.pop_front()).find_map(|peer| {
-            let to = (peer, means.peers.link(peer)?);
-            let is_free = !rescue.refused.contains(&peer) && self.owed.is_free(to, id, means.now);
+        let free = std::iter::from_fn(|| fetch.remaining.pop_front()).find_map(|peer| {
+            let to = (peer, cx.peers.link(peer)?);
+            let is_free =
+                !fetch.refused.contains(&peer) && self.outstanding.is_free(to, id, cx.now);
             is_free.then_some(to)
         });
         if let Some((peer, link)) = free {
-            let ask = PeerMessage::ValuePull { id, key: wanted.key.clone(), revision };
-            means.out.send(peer, link, Lane::Bulk, ask);
-            self.owed.asked((peer, link), id, means.now);
+            let request_value = PeerMessage::ValuePull { id, key: wanted.key.clone(), revision };
+            cx.out.send(peer, link, Lane::Bulk, request_value);
+            self.outstanding.sent((peer, link), id, cx.now);
         }
-        let pause_us = if free.is_some() { ANSWER_US } else { PAUSE_US };
-        rescue.until = Micros(means.now.0 + pause_us);
-        self.open.insert(id, rescue);
+        let pause_us = if free.is_some() { RESPONSE_TIMEOUT_US } else { RETRY_US };
+        fetch.until = Micros(cx.now.0 + pause_us);
+        self.open.insert(id, fetch);
         None
     }
 }
 
 impl<D: Disk, O: Outbox> Replica<D, O> {
     /// Runs an operation on the value fetches, and delivers the reads that it completes.
-    pub(crate) fn rescue<R: IntoIterator<Item = Read>>(
+    pub(crate) fn value_fetch<R: IntoIterator<Item = Read>>(
         &mut self,
-        ask: impl FnOnce(&mut Rescues, &mut Means<'_, O>) -> R,
+        request_value: impl FnOnce(&mut ValueFetches, &mut FetchContext<'_, O>) -> R,
     ) {
         let mut others = self.raft.membership().members();
         others.retain(|id| *id != self.raft.id());
-        let Replica { rescues, state, peers, out, now, .. } = self;
+        let Replica { fetches, state, peers, out, now, .. } = self;
         let (others, now) = (others.as_slice(), *now);
-        let ended = ask(rescues, &mut Means { state: &state.read(), others, peers, out, now });
-        for (wanted, value) in self.rescues.take_brought() {
-            self.mender.write(&mut self.engine, &self.state.read(), wanted, &value);
+        let ended = request_value(
+            fetches,
+            &mut FetchContext { state: &state.read(), others, peers, out, now },
+        );
+        for (wanted, value) in self.fetches.take_fetched() {
+            self.value_repair.write(&mut self.engine, &self.state.read(), wanted, &value);
         }
         ended.into_iter().for_each(|read| self.deliver(read));
     }
@@ -250,8 +256,10 @@ const VERSIONS_MAX: usize = 1_000;
 /// The revision that wrote the value, if it is among the key's recent versions.
 fn revision_of(state: &State, wanted: &ValueRequest) -> Option<u64> {
     let mut versions = state.versions(&wanted.key, 0).take(VERSIONS_MAX);
-    let lies_there = |item: &ItemRef<'_>| item.value == ValueRef::At(wanted.location);
-    versions.find(|(_, item)| item.as_ref().is_some_and(lies_there)).map(|(revision, _)| revision)
+    let is_stored_there = |item: &ItemRef<'_>| item.value == ValueRef::At(wanted.location);
+    versions
+        .find(|(_, item)| item.as_ref().is_some_and(is_stored_there))
+        .map(|(revision, _)| revision)
 }
 
 #[cfg(test)]
@@ -270,9 +278,9 @@ mod tests {
 
     /// Records the peer, request ID and revision of each value request.
     #[derive(Default)]
-    struct Asked(Vec<(u64, u64, u64)>);
+    struct Requests(Vec<(u64, u64, u64)>);
 
-    impl Outbox for Asked {
+    impl Outbox for Requests {
         fn send(&mut self, to: NodeId, link: Link, _: Lane, message: PeerMessage) {
             assert_eq!(link, LINK);
             let PeerMessage::ValuePull { id, revision, .. } = message else {
@@ -292,11 +300,11 @@ mod tests {
         fn flush(&mut self) {}
     }
 
-    struct World {
+    struct Fixture {
         state: State,
-        rescues: Rescues,
+        fetches: ValueFetches,
         peers: Peers,
-        asked: Asked,
+        requests: Requests,
         now: Micros,
     }
 
@@ -304,21 +312,21 @@ mod tests {
         vec![number; 100].into()
     }
 
-    impl World {
-        fn new(peers: &[u64]) -> World {
-            let mut world = World {
+    impl Fixture {
+        fn new(peers: &[u64]) -> Fixture {
+            let mut fixture = Fixture {
                 state: State::new(),
-                rescues: Rescues::default(),
+                fetches: ValueFetches::default(),
                 peers: Peers::default(),
-                asked: Asked::default(),
+                requests: Requests::default(),
                 now: Micros(5),
             };
             for id in peers {
                 let member = Member { id: NodeId(*id), incarnation: 1 };
-                world.peers.up(member, None, LINK, String::new());
+                fixture.peers.up(member, None, LINK, String::new());
             }
-            (1..).zip(KEYS).for_each(|(number, key)| world.put(number, key));
-            world
+            (1..).zip(KEYS).for_each(|(number, key)| fixture.put(number, key));
+            fixture
         }
 
         /// Puts value `number` at log index `number`, which creates revision `number + 1`.
@@ -344,19 +352,22 @@ mod tests {
             let gone = || Err(ReadError::Beyond { last: engine::Position::default() });
             let results = vec![gone(), Ok(value(2)), gone()];
             let read = Read { purpose, wanted: wanted.into(), results };
-            self.act(|rescues, means| rescues.begin(read, means))
+            self.act(|fetches, cx| fetches.begin(read, cx))
         }
 
-        fn act<R>(&mut self, act: impl FnOnce(&mut Rescues, &mut Means<'_, Asked>) -> R) -> R {
-            let World { state, rescues, peers, asked, now } = self;
+        fn act<R>(
+            &mut self,
+            act: impl FnOnce(&mut ValueFetches, &mut FetchContext<'_, Requests>) -> R,
+        ) -> R {
+            let Fixture { state, fetches, peers, requests, now } = self;
             let others = &[2, 3].map(NodeId);
-            act(rescues, &mut Means { state, others, peers, out: asked, now: *now })
+            act(fetches, &mut FetchContext { state, others, peers, out: requests, now: *now })
         }
 
         fn answer(&mut self, from: u64, value: Option<Bytes>) -> Option<Read> {
-            let (_, id, _) = *self.asked.0.last().unwrap();
-            let given = value.map_or(Given::Refusal, Given::Value);
-            self.act(|rescues, means| rescues.answered((NodeId(from), id), given, means))
+            let (_, id, _) = *self.requests.0.last().unwrap();
+            let reply = value.map_or(FetchReply::Refusal, FetchReply::Value);
+            self.act(|fetches, cx| fetches.answered((NodeId(from), id), reply, cx))
         }
     }
 
@@ -365,123 +376,125 @@ mod tests {
     }
 
     #[test]
-    fn one_peer_after_the_other_is_asked_for_one_value_after_the_other() {
-        let mut world = World::new(&[2, 3]);
-        assert!(world.begin().is_none());
-        assert!(world.answer(2, None).is_none());
-        assert!(world.answer(3, Some(value(1))).is_none());
-        let read = world.answer(2, Some(value(3))).unwrap();
+    fn values_and_peers_are_tried_in_order() {
+        let mut fixture = Fixture::new(&[2, 3]);
+        assert!(fixture.begin().is_none());
+        assert!(fixture.answer(2, None).is_none());
+        assert!(fixture.answer(3, Some(value(1))).is_none());
+        let read = fixture.answer(2, Some(value(3))).unwrap();
         assert_eq!(found(&read), [1, 2, 3].map(|number| Some(value(number))));
-        assert_eq!(world.asked.0, [(2, 1, 2), (3, 1, 2), (2, 2, 4)]);
+        assert_eq!(fixture.requests.0, [(2, 1, 2), (3, 1, 2), (2, 2, 4)]);
     }
 
     #[test]
-    fn another_value_and_an_answer_that_nobody_asked_for_are_not_taken() {
-        let mut world = World::new(&[2]);
-        world.begin();
-        assert!(world.answer(4, Some(value(1))).is_none(), "node 4 was not asked");
-        assert_eq!(world.asked.0.len(), 1, "the request is still outstanding");
-        let read = world.answer(2, Some(value(2))).unwrap();
+    fn wrong_and_unsolicited_values_are_rejected() {
+        let mut fixture = Fixture::new(&[2]);
+        fixture.begin();
+        assert!(fixture.answer(4, Some(value(1))).is_none(), "node 4 was not asked");
+        assert_eq!(fixture.requests.0.len(), 1, "the request is still outstanding");
+        let read = fixture.answer(2, Some(value(2))).unwrap();
         assert_eq!(found(&read), [None, Some(value(2)), None]);
-        assert!(world.answer(2, Some(value(1))).is_none(), "the fetch has ended");
+        assert!(fixture.answer(2, Some(value(1))).is_none(), "the fetch has ended");
     }
 
     /// The new value could have the same length and checksum, and would be mistaken for the old
     /// one.
     #[test]
-    fn a_value_that_was_set_anew_is_not_asked_for() {
-        let mut world = World::new(&[2]);
-        world.begin();
-        world.put(4, KEYS[2]);
-        let read = world.answer(2, Some(value(1))).unwrap();
+    fn overwritten_value_is_not_requested() {
+        let mut fixture = Fixture::new(&[2]);
+        fixture.begin();
+        fixture.put(4, KEYS[2]);
+        let read = fixture.answer(2, Some(value(1))).unwrap();
         assert_eq!(found(&read), [Some(value(1)), Some(value(2)), None]);
     }
 
     #[test]
-    fn without_a_peer_or_an_answer_the_error_stands() {
-        let mut world = World::new(&[]);
-        assert_eq!(found(&world.begin().unwrap()), [None, Some(value(2)), None]);
-        assert!(world.asked.0.is_empty());
-        let mut world = World::new(&[2, 3]);
-        world.begin();
-        for second in 1..READ_US / ANSWER_US {
-            world.now.0 += ANSWER_US;
-            assert!(world.act(Rescues::tick).is_empty(), "after {second} s");
+    fn read_fails_without_a_peer_or_a_response() {
+        let mut fixture = Fixture::new(&[]);
+        assert_eq!(found(&fixture.begin().unwrap()), [None, Some(value(2)), None]);
+        assert!(fixture.requests.0.is_empty());
+        let mut fixture = Fixture::new(&[2, 3]);
+        fixture.begin();
+        for second in 1..READ_TIMEOUT_US / RESPONSE_TIMEOUT_US {
+            fixture.now.0 += RESPONSE_TIMEOUT_US;
+            assert!(fixture.act(ValueFetches::tick).is_empty(), "after {second} s");
         }
-        assert_eq!(world.asked.0, [(2, 1, 2), (3, 1, 2)]);
-        world.now.0 += ANSWER_US;
-        let ended = world.act(Rescues::tick);
+        assert_eq!(fixture.requests.0, [(2, 1, 2), (3, 1, 2)]);
+        fixture.now.0 += RESPONSE_TIMEOUT_US;
+        let ended = fixture.act(ValueFetches::tick);
         assert_eq!(found(&ended[0]), [None, Some(value(2)), None]);
     }
 
     /// Regression: each retry used a new request ID, so a slow response was always dropped and
     /// every retry loaded the link further.
     #[test]
-    fn value_that_is_long_on_the_line_is_asked_for_once_and_taken_when_it_comes() {
-        for purpose in [Purpose::Compare(Location::new(1, 4096)), Purpose::Mend] {
-            let mut world = World::new(&[2, 3]);
-            assert!(world.begin_for(purpose).is_none());
+    fn slow_value_is_requested_once_and_accepted_late() {
+        for purpose in [Purpose::Compare(Location::new(1, 4096)), Purpose::Repair] {
+            let mut fixture = Fixture::new(&[2, 3]);
+            assert!(fixture.begin_for(purpose).is_none());
             for _ in 0..100 {
-                world.now.0 += ANSWER_US;
-                assert!(world.act(Rescues::tick).is_empty());
+                fixture.now.0 += RESPONSE_TIMEOUT_US;
+                assert!(fixture.act(ValueFetches::tick).is_empty());
             }
-            assert_eq!(world.asked.0, [(2, 1, 2), (3, 1, 2)]);
-            assert!(world.answer(2, Some(value(1))).is_none());
-            assert_eq!(world.asked.0[2..], [(2, 2, 4)], "node 3 has an outstanding request");
-            assert_eq!(found(&world.answer(2, Some(value(3))).unwrap()).len(), 3);
+            assert_eq!(fixture.requests.0, [(2, 1, 2), (3, 1, 2)]);
+            assert!(fixture.answer(2, Some(value(1))).is_none());
+            assert_eq!(fixture.requests.0[2..], [(2, 2, 4)], "node 3 has an outstanding request");
+            assert_eq!(found(&fixture.answer(2, Some(value(3))).unwrap()).len(), 3);
         }
     }
 
     /// Regression: a peer that could not supply the value yet was never asked again.
     #[test]
     fn peer_that_cannot_give_the_value_yet_is_asked_again() {
-        let mut world = World::new(&[2]);
-        world.begin();
+        let mut fixture = Fixture::new(&[2]);
+        fixture.begin();
         let later = (NodeId(2), 1);
-        assert!(world.act(|rescues, means| rescues.answered(later, Given::Later, means)).is_none());
-        assert_eq!(world.asked.0.len(), 1);
-        world.now.0 += PAUSE_US;
-        assert!(world.act(Rescues::tick).is_empty());
-        assert_eq!(world.asked.0, [(2, 1, 2); 2]);
+        assert!(
+            fixture.act(|fetches, cx| fetches.answered(later, FetchReply::Later, cx)).is_none()
+        );
+        assert_eq!(fixture.requests.0.len(), 1);
+        fixture.now.0 += RETRY_US;
+        assert!(fixture.act(ValueFetches::tick).is_empty());
+        assert_eq!(fixture.requests.0, [(2, 1, 2); 2]);
     }
 
     /// Regression: the node exited because one peer lacked the value while the other was
     /// restarting.
     #[test]
-    fn value_that_is_needed_is_asked_for_until_every_other_member_has_refused() {
-        let mut world = World::new(&[2]);
-        assert!(world.begin_for(Purpose::Compare(Location::new(1, 4096))).is_none());
-        assert!(world.answer(2, None).is_none(), "node 3 may have it");
+    fn compared_value_is_requested_until_every_member_refuses() {
+        let mut fixture = Fixture::new(&[2]);
+        assert!(fixture.begin_for(Purpose::Compare(Location::new(1, 4096))).is_none());
+        assert!(fixture.answer(2, None).is_none(), "node 3 may have it");
         for _ in 0..100 {
-            world.now.0 += READ_US;
-            assert!(world.act(Rescues::tick).is_empty());
+            fixture.now.0 += READ_TIMEOUT_US;
+            assert!(fixture.act(ValueFetches::tick).is_empty());
         }
-        assert_eq!(world.asked.0.len(), 1, "a peer that refused is not asked again");
+        assert_eq!(fixture.requests.0.len(), 1, "a peer that refused is not asked again");
         let member = Member { id: NodeId(3), incarnation: 1 };
-        world.peers.up(member, None, LINK, String::new());
-        world.now.0 += PAUSE_US;
-        assert!(world.act(Rescues::tick).is_empty());
-        assert!(world.answer(3, None).is_some());
+        fixture.peers.up(member, None, LINK, String::new());
+        fixture.now.0 += RETRY_US;
+        assert!(fixture.act(ValueFetches::tick).is_empty());
+        assert!(fixture.answer(3, None).is_some());
     }
 
     /// Regression: a corrupt frame held two values, and the loss of the first on all nodes
     /// prevented repair of the second.
     #[test]
-    fn value_that_is_lost_everywhere_keeps_the_mender_from_no_other() {
-        let mut world = World::new(&[2]);
-        world.begin_for(Purpose::Mend);
-        assert!(world.answer(2, None).is_none());
-        let read = world.answer(2, Some(value(3))).unwrap();
+    fn lost_value_does_not_block_the_repair_of_others() {
+        let mut fixture = Fixture::new(&[2]);
+        fixture.begin_for(Purpose::Repair);
+        assert!(fixture.answer(2, None).is_none());
+        let read = fixture.answer(2, Some(value(3))).unwrap();
         assert_eq!(found(&read), [None, Some(value(2)), Some(value(3))]);
-        assert_eq!(world.rescues.take_brought().len(), 1);
+        assert_eq!(fixture.fetches.take_fetched().len(), 1);
     }
 
     #[test]
-    fn all_asking_for_one_read_has_an_end() {
-        let mut world = World::new(&[2]);
-        world.begin();
-        world.now.0 += READ_US;
-        let read = world.answer(2, Some(value(1))).unwrap();
+    fn one_timeout_covers_all_values_of_a_read() {
+        let mut fixture = Fixture::new(&[2]);
+        fixture.begin();
+        fixture.now.0 += READ_TIMEOUT_US;
+        let read = fixture.answer(2, Some(value(1))).unwrap();
         assert_eq!(found(&read), [Some(value(1)), Some(value(2)), None]);
     }
 }

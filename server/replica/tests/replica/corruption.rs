@@ -8,7 +8,7 @@ use crate::cluster::Cluster;
 use crate::space::{check_count, put};
 
 /// Flips a bit in the single copy of `bytes` in a node's log.
-pub(crate) fn rot(cluster: &mut Cluster, id: u64, bytes: &[u8]) {
+pub(crate) fn corrupt(cluster: &mut Cluster, id: u64, bytes: &[u8]) {
     let disk = cluster.disk(id);
     let found = disk.files().into_iter().filter(|file| file.starts_with("seg")).find_map(|file| {
         let content = disk.read_file(&file)?;
@@ -21,7 +21,7 @@ pub(crate) fn rot(cluster: &mut Cluster, id: u64, bytes: &[u8]) {
 
 /// Writes a value while a follower is partitioned, restarts the other nodes to empty their caches,
 /// and corrupts the value on the new leader. Returns the cluster, that leader and the follower.
-fn rotted((mut cluster, leader): (Cluster, u64), keys: u64) -> (Cluster, u64, u64) {
+fn with_corrupt_leader((mut cluster, leader): (Cluster, u64), keys: u64) -> (Cluster, u64, u64) {
     let away = leader % 3 + 1;
     (0..keys).for_each(|number| assert!(put(&mut cluster, leader, number)));
     check_count(&mut cluster, usize::try_from(keys).expect("the number is small"));
@@ -35,13 +35,13 @@ fn rotted((mut cluster, leader): (Cluster, u64), keys: u64) -> (Cluster, u64, u6
     }
     let leader = cluster.run_until(Cluster::ready_leader);
     assert!(put(&mut cluster, leader, keys));
-    rot(&mut cluster, leader, marker);
+    corrupt(&mut cluster, leader, marker);
     (cluster, leader, away)
 }
 
 /// Reconnects the follower and waits until it has caught up.
-fn feed_past_rot(led: (Cluster, u64), keys: u64) -> (Cluster, u64) {
-    let (mut cluster, leader, away) = rotted(led, keys);
+fn catch_up_past_corruption(led: (Cluster, u64), keys: u64) -> (Cluster, u64) {
+    let (mut cluster, leader, away) = with_corrupt_leader(led, keys);
     cluster.reconnect(away);
     check_count(&mut cluster, usize::try_from(keys).expect("the number is small") + 2);
     (cluster, leader)
@@ -49,8 +49,8 @@ fn feed_past_rot(led: (Cluster, u64), keys: u64) -> (Cluster, u64) {
 
 /// Regression: the leader exited when it could not read entries that a follower had missed.
 #[test]
-fn leader_whose_log_has_rotted_feeds_a_follower_that_was_away_by_a_snapshot() {
-    let (mut cluster, leader) = feed_past_rot(Cluster::led(), 10);
+fn leader_with_a_corrupt_log_sends_a_snapshot() {
+    let (mut cluster, leader) = catch_up_past_corruption(Cluster::led(), 10);
     assert_eq!(cluster.node(leader).outbox().offers(), 1);
 }
 
@@ -58,15 +58,15 @@ fn leader_whose_log_has_rotted_feeds_a_follower_that_was_away_by_a_snapshot() {
 /// not help the follower.
 #[test]
 fn leader_does_not_offer_a_snapshot_that_ends_before_the_damage() {
-    let (mut cluster, leader) = feed_past_rot(Cluster::led_with_short_logs(), 30);
+    let (mut cluster, leader) = catch_up_past_corruption(Cluster::led_with_short_logs(), 30);
     assert_eq!(cluster.node(leader).outbox().offers(), 1);
 }
 
 /// Regression: the snapshot had to reach the end of the log, which could not commit without this
 /// follower, so two live nodes served nothing.
 #[test]
-fn follower_without_which_nothing_commits_is_fed_past_the_rot() {
-    let (mut cluster, leader, away) = rotted(Cluster::led(), 10);
+fn follower_needed_for_quorum_catches_up_past_corruption() {
+    let (mut cluster, leader, away) = with_corrupt_leader(Cluster::led(), 10);
     cluster.cut_off(6 - leader - away);
     let request = cluster.put(leader);
     cluster.step();

@@ -16,7 +16,7 @@ use crate::values::Purpose;
 use crate::{Outbox, Replica};
 
 /// Keys scanned per tick.
-const LOOK_COUNT: usize = 10_000;
+const SCAN_KEYS_MAX: usize = 10_000;
 
 /// Maximum number of values in one read.
 const READ_COUNT: usize = 256;
@@ -24,7 +24,7 @@ const READ_BYTES: u64 = 1 << 20;
 
 /// A value that is being rewritten.
 #[derive(Debug)]
-struct Moving {
+struct Rewrite {
     wanted: ValueRequest,
     /// The value's byte offset in its batch.
     start: usize,
@@ -32,19 +32,19 @@ struct Moving {
 
 /// Finds and rewrites corrupt values.
 #[derive(Debug, Default)]
-pub(crate) struct Mender {
+pub(crate) struct ValueRepair {
     /// The values being rewritten, by the engine's batch ID.
-    moving: BTreeMap<u64, Moving>,
-    places: BTreeSet<Location>,
+    rewrites: BTreeMap<u64, Rewrite>,
+    locations: BTreeSet<Location>,
     /// Slots that the scrubber has reported since the current key scan began.
-    found: BTreeSet<u32>,
+    corrupt_slots: BTreeSet<u32>,
     /// The slots whose values the current key scan looks for.
-    looked_for: BTreeSet<u32>,
+    scanned_slots: BTreeSet<u32>,
     next_key: Vec<u8>,
     is_reading: bool,
 }
 
-impl Mender {
+impl ValueRepair {
     /// Rewrites a value that was fetched from a peer.
     pub(crate) fn write<D: Disk>(
         &mut self,
@@ -61,16 +61,16 @@ impl Mender {
         }
         let mut batch = ValueBatch::default();
         let start = batch.push(key, value, checksum);
-        if batch.len() > engine.entry_bytes_max() || !self.places.insert(location) {
+        if batch.len() > engine.entry_bytes_max() || !self.locations.insert(location) {
             return;
         }
         let id = engine.append_repaired_values(batch);
-        self.moving.insert(id, Moving { wanted, start });
+        self.rewrites.insert(id, Rewrite { wanted, start });
     }
 
     /// Whether the engine's batch `id` holds a value that is being repaired.
     pub(crate) fn writes(&self, id: u64) -> bool {
-        self.moving.contains_key(&id)
+        self.rewrites.contains_key(&id)
     }
 
     /// Points the state to a rewritten value once its batch is durable.
@@ -80,56 +80,56 @@ impl Mender {
         state: &mut State,
         (id, place): (u64, Location),
     ) {
-        let Some(Moving { wanted, start }) = self.moving.remove(&id) else { return };
+        let Some(Rewrite { wanted, start }) = self.rewrites.remove(&id) else { return };
         let ValueRequest { location, key, checksum, .. } = wanted;
-        self.places.remove(&location);
+        self.locations.remove(&location);
         state.relocate(&key, location, place.plus(start), checksum);
         engine.commit_repaired_values(id);
     }
 
     /// Records that the scrubber found corruption in `slot`.
-    pub(crate) fn found(&mut self, slot: u32) {
-        self.found.insert(slot);
+    pub(crate) fn add_corrupt_slot(&mut self, slot: u32) {
+        self.corrupt_slots.insert(slot);
     }
 
     /// Whether corrupt slots remain to be scanned and no read is in flight.
-    pub(crate) fn is_looking(&self) -> bool {
-        let has_slots = !self.found.is_empty() || !self.looked_for.is_empty();
+    pub(crate) fn is_scanning(&self) -> bool {
+        let has_slots = !self.corrupt_slots.is_empty() || !self.scanned_slots.is_empty();
         has_slots && !self.is_reading
     }
 
     /// Continues the key scan, and returns the next values to read from corrupt slots.
-    pub(crate) fn look(&mut self, state: &State) -> Vec<ValueRequest> {
+    pub(crate) fn next_values(&mut self, state: &State) -> Vec<ValueRequest> {
         let mut wanted = Vec::new();
-        if self.looked_for.is_empty() {
-            self.looked_for = std::mem::take(&mut self.found);
+        if self.scanned_slots.is_empty() {
+            self.scanned_slots = std::mem::take(&mut self.corrupt_slots);
             self.next_key.clear();
         }
-        if self.looked_for.iter().all(|slot| state.live_bytes(*slot) == 0) {
-            self.looked_for.clear();
+        if self.scanned_slots.iter().all(|slot| state.live_bytes(*slot) == 0) {
+            self.scanned_slots.clear();
             return wanted;
         }
         let mut bytes = 0;
-        for (looked, (key, item)) in state.scan(&self.next_key, None).enumerate() {
-            if looked == LOOK_COUNT || wanted.len() == READ_COUNT || bytes >= READ_BYTES {
+        for (scanned, (key, item)) in state.scan(&self.next_key, None).enumerate() {
+            if scanned == SCAN_KEYS_MAX || wanted.len() == READ_COUNT || bytes >= READ_BYTES {
                 self.next_key = key.to_vec();
                 self.is_reading = !wanted.is_empty();
                 return wanted;
             }
-            let lies_there =
-                |value: &ValueRequest| self.looked_for.contains(&value.location.slot());
-            if let Some(value) = item.value_request(key).filter(lies_there) {
+            let is_in_slots =
+                |value: &ValueRequest| self.scanned_slots.contains(&value.location.slot());
+            if let Some(value) = item.value_request(key).filter(is_in_slots) {
                 bytes += u64::from(value.value_bytes);
                 wanted.push(value);
             }
         }
-        self.looked_for.clear();
+        self.scanned_slots.clear();
         self.is_reading = !wanted.is_empty();
         wanted
     }
 
     /// Records that the scan's read has completed. `lost` values were unreadable on every node.
-    pub(crate) fn looked(&mut self, lost: usize) {
+    pub(crate) fn read_completed(&mut self, lost: usize) {
         self.is_reading = false;
         if lost > 0 {
             tracing::error!(
@@ -143,12 +143,12 @@ impl Mender {
 impl<D: Disk, O: Outbox> Replica<D, O> {
     /// Reads the next live values in slots that the scrubber reported as corrupt.
     pub(crate) fn look_for_lost(&mut self) {
-        if self.is_replaying() || !self.mender.is_looking() {
+        if self.is_replaying() || !self.value_repair.is_scanning() {
             return;
         }
-        let wanted = self.mender.look(&self.state.read());
+        let wanted = self.value_repair.next_values(&self.state.read());
         if !wanted.is_empty() {
-            self.values.read(&mut self.engine, Purpose::Mend, wanted);
+            self.values.read(&mut self.engine, Purpose::Repair, wanted);
         }
     }
 }

@@ -14,7 +14,7 @@ const BYTES_PER_US_MIN: u64 = 16;
 
 /// Compares the bytes that a checkpoint has streamed with its allowance.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Pace {
+pub(super) struct RateLimiter {
     bytes: u64,
     began: Micros,
     /// The log size when the checkpoint began.
@@ -24,11 +24,15 @@ pub(super) struct Pace {
     streamed_bytes: u64,
 }
 
-impl Pace {
+impl RateLimiter {
     /// Creates the limiter for a checkpoint of at most `bytes` bytes, given the time and log size
     /// at its start.
-    pub(super) fn new(bytes: u64, (began, log_bytes): (Micros, u64), interval_bytes: u64) -> Pace {
-        Pace { bytes, began, log_bytes, interval_bytes, streamed_bytes: 0 }
+    pub(super) fn new(
+        bytes: u64,
+        (began, log_bytes): (Micros, u64),
+        interval_bytes: u64,
+    ) -> RateLimiter {
+        RateLimiter { bytes, began, log_bytes, interval_bytes, streamed_bytes: 0 }
     }
 
     pub(super) fn streamed(&mut self, bytes: usize) {
@@ -55,29 +59,29 @@ mod tests {
 
     /// Returns the milliseconds needed to stream `bytes` while the log grows at the given rate.
     fn streaming_ms(bytes: u64, log_bytes_per_ms: u64) -> u64 {
-        let mut pace = Pace::new(bytes, (Micros(7), 11), INTERVAL_BYTES);
+        let mut limiter = RateLimiter::new(bytes, (Micros(7), 11), INTERVAL_BYTES);
         let is_done = |ms: &u64| {
-            while !pace.is_ahead(Micros(7 + ms * 1000), 11 + ms * log_bytes_per_ms) {
-                pace.streamed(4 << 10);
+            while !limiter.is_ahead(Micros(7 + ms * 1000), 11 + ms * log_bytes_per_ms) {
+                limiter.streamed(4 << 10);
             }
-            pace.streamed_bytes >= bytes
+            limiter.streamed_bytes >= bytes
         };
         (0..10_000).find(is_done).expect("streaming finishes")
     }
 
     #[test]
-    fn large_one_takes_four_seconds_beside_a_log_that_stands_still() {
+    fn large_checkpoint_takes_four_seconds_with_an_idle_log() {
         assert_eq!(streaming_ms(1 << 30, 0), 4_000);
     }
 
     #[test]
-    fn small_one_takes_less_and_the_first_piece_no_time() {
+    fn small_checkpoint_streams_at_the_minimum_rate() {
         assert_eq!(streaming_ms(1_600_000, 0), 100);
         assert_eq!(streaming_ms(4 << 10, 0), 0);
     }
 
     #[test]
-    fn it_is_done_before_the_next_is_due_however_fast_the_log_grows() {
+    fn checkpoint_finishes_before_the_next_is_due() {
         for log_bytes_per_ms in [1 << 18, 1 << 20, 1 << 24] {
             let ms = streaming_ms(200 << 20, log_bytes_per_ms);
             assert!((1..=INTERVAL_BYTES / log_bytes_per_ms).contains(&ms), "{ms} ms");

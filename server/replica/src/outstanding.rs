@@ -10,33 +10,33 @@ use raft::{Link, Micros, NodeId};
 use state::mutant::{self, Mutant};
 
 /// How long a peer may take to respond before another peer is asked.
-pub(crate) const ANSWER_US: u64 = 1_000_000;
+pub(crate) const RESPONSE_TIMEOUT_US: u64 = 1_000_000;
 
 /// The requests that peers have not answered yet.
 #[derive(Debug, Default)]
-pub(crate) struct Owed {
+pub(crate) struct Outstanding {
     /// Maps (peer, request ID) to the link and the time at which the response is overdue.
-    answers: BTreeMap<(NodeId, u64), (Link, Micros)>,
+    requests: BTreeMap<(NodeId, u64), (Link, Micros)>,
 }
 
-impl Owed {
+impl Outstanding {
     /// Whether request `id` may be sent to the peer over this link.
     pub(crate) fn is_free(&self, (peer, link): (NodeId, Link), id: u64, now: Micros) -> bool {
-        let mut owed = self.answers.range((peer, 0)..=(peer, u64::MAX));
-        let holds_up = owed.any(|((_, asked), (over, late_from))| {
-            *over == link && (*asked == id || *late_from <= now)
+        let mut outstanding = self.requests.range((peer, 0)..=(peer, u64::MAX));
+        let is_blocked = outstanding.any(|((_, sent_id), (sent_on, overdue_at))| {
+            *sent_on == link && (*sent_id == id || *overdue_at <= now)
         });
-        !holds_up || mutant::is(Mutant::AskedWhileOwed)
+        !is_blocked || mutant::is(Mutant::AskedWhileOwed)
     }
 
     /// Records a sent request, and forgets the peer's requests on earlier links.
-    pub(crate) fn asked(&mut self, (peer, link): (NodeId, Link), id: u64, now: Micros) {
-        self.answers.retain(|(of, _), (over, _)| *of != peer || *over == link);
-        self.answers.insert((peer, id), (link, Micros(now.0 + ANSWER_US)));
+    pub(crate) fn sent(&mut self, (peer, link): (NodeId, Link), id: u64, now: Micros) {
+        self.requests.retain(|(of, _), (sent_on, _)| *of != peer || *sent_on == link);
+        self.requests.insert((peer, id), (link, Micros(now.0 + RESPONSE_TIMEOUT_US)));
     }
 
     /// Records a response. Returns whether the request was outstanding.
     pub(crate) fn answered(&mut self, peer: NodeId, id: u64) -> bool {
-        self.answers.remove(&(peer, id)).is_some()
+        self.requests.remove(&(peer, id)).is_some()
     }
 }

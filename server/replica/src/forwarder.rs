@@ -27,12 +27,12 @@ use crate::waiters::Waiter;
 use crate::{AcquireWait, Answer, KnownNodes, Outbox, Proposal, Replica, ReplyTo, Stop};
 
 /// Timeout for the leader's response and the entry's commit, while that leader remains the leader.
-const PATIENCE_US: u64 = 5_000_000;
+const TIMEOUT_US: u64 = 5_000_000;
 /// The shorter timeout after that leader is lost. A response that is in flight may still arrive.
-const LOST_PATIENCE_US: u64 = 1_000_000;
+const LEADER_LOST_TIMEOUT_US: u64 = 1_000_000;
 /// Limit on forwarded bytes in flight, because append responses queue behind them.
-const ASKED_BYTES_MAX: usize = 16 << 20;
-const ASKED_MAX: usize = 65_536;
+const IN_FLIGHT_BYTES_MAX: usize = 16 << 20;
+const IN_FLIGHT_MAX: usize = 65_536;
 /// Maximum number of retained outcomes.
 const OUTCOMES_MAX: usize = 65_536;
 /// The retry delay suggested to a client when too many requests are in flight.
@@ -40,7 +40,7 @@ const RETRY_AFTER_MS: u32 = 20;
 
 /// Identifies a request that a peer forwarded.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Asker {
+pub(crate) struct Requester {
     pub(crate) peer: NodeId,
     pub(crate) link: Link,
     /// The request ID that the peer chose.
@@ -49,7 +49,7 @@ pub(crate) struct Asker {
 
 /// A forwarded request that the leader has not answered yet.
 #[derive(Debug)]
-struct Asked {
+struct InFlight {
     /// `None` after a timeout. The request still counts as in flight.
     reply_to: Option<ReplyTo>,
     leader: NodeId,
@@ -69,10 +69,10 @@ struct Awaited {
 
 /// The requests that this node has forwarded to the leader.
 #[derive(Debug, Default)]
-pub(crate) struct Relays {
+pub(crate) struct Forwarder {
     last_id: u64,
-    asked: BTreeMap<u64, Asked>,
-    asked_bytes: usize,
+    in_flight: BTreeMap<u64, InFlight>,
+    in_flight_bytes: usize,
     /// Entries with forwarded commands, in the order in which the leader reported them.
     awaited: VecDeque<Awaited>,
     /// The outcomes of the most recent entries, without gaps. Kept only while a forwarded command
@@ -83,7 +83,7 @@ pub(crate) struct Relays {
 
 /// The result of a command whose entry was applied before its position was known.
 #[derive(Debug)]
-enum Past {
+enum PastOutcome {
     Applied(Applied),
     /// A different entry was committed at that index.
     Replaced,
@@ -91,45 +91,47 @@ enum Past {
     Forgotten,
 }
 
-impl Relays {
+impl Forwarder {
     /// Whether a client is waiting for a response from the leader.
-    pub(crate) fn has_asked(&self) -> bool {
-        self.asked.values().any(|asked| asked.reply_to.is_some())
+    pub(crate) fn has_pending(&self) -> bool {
+        self.in_flight.values().any(|in_flight| in_flight.reply_to.is_some())
     }
 
     fn has_room(&self, bytes: usize) -> bool {
-        let is_within = self.asked_bytes + bytes <= ASKED_BYTES_MAX || self.asked_bytes == 0;
-        is_within && self.asked.len() < ASKED_MAX
+        let is_within =
+            self.in_flight_bytes + bytes <= IN_FLIGHT_BYTES_MAX || self.in_flight_bytes == 0;
+        is_within && self.in_flight.len() < IN_FLIGHT_MAX
     }
 
-    fn ask(&mut self, asked: Asked) -> u64 {
+    fn insert(&mut self, in_flight: InFlight) -> u64 {
         self.last_id += 1;
-        self.asked_bytes += asked.bytes;
-        self.asked.insert(self.last_id, asked);
+        self.in_flight_bytes += in_flight.bytes;
+        self.in_flight.insert(self.last_id, in_flight);
         self.last_id
     }
 
     /// Removes a request that was answered or can no longer be answered.
-    fn take(&mut self, id: u64) -> Option<Asked> {
-        let asked = self.asked.remove(&id)?;
-        self.asked_bytes -= asked.bytes;
-        if self.asked_bytes == 0 {
+    fn take(&mut self, id: u64) -> Option<InFlight> {
+        let in_flight = self.in_flight.remove(&id)?;
+        self.in_flight_bytes -= in_flight.bytes;
+        if self.in_flight_bytes == 0 {
             self.forget_outcomes();
         }
-        Some(asked)
+        Some(in_flight)
     }
 
-    fn take_if(&mut self, is_over: impl Fn(&Asked) -> bool) -> Vec<ReplyTo> {
-        let over = self.asked.iter().filter(|(_, asked)| is_over(asked)).map(|(id, _)| *id);
+    fn take_if(&mut self, is_over: impl Fn(&InFlight) -> bool) -> Vec<ReplyTo> {
+        let over =
+            self.in_flight.iter().filter(|(_, in_flight)| is_over(in_flight)).map(|(id, _)| *id);
         let over: Vec<u64> = over.collect();
         over.into_iter().filter_map(|id| self.take(id)?.reply_to).collect()
     }
 
     /// Returns the clients whose requests timed out. The requests still count toward the limits, so
     /// that a slow link is not loaded further.
-    fn late(&mut self, is_late: impl Fn(&Asked) -> bool) -> Vec<ReplyTo> {
-        let late = self.asked.values_mut().filter(|asked| is_late(asked));
-        late.filter_map(|asked| asked.reply_to.take()).collect()
+    fn late(&mut self, is_late: impl Fn(&InFlight) -> bool) -> Vec<ReplyTo> {
+        let late = self.in_flight.values_mut().filter(|in_flight| is_late(in_flight));
+        late.filter_map(|in_flight| in_flight.reply_to.take()).collect()
     }
 
     /// Removes all requests and returns their clients, for shutdown.
@@ -139,7 +141,7 @@ impl Relays {
 
     /// Retains an entry's outcomes, for forwarded commands whose position is not known yet.
     pub(crate) fn applied(&mut self, entry: LogId, outcomes: &[Applied]) {
-        if self.asked_bytes == 0 {
+        if self.in_flight_bytes == 0 {
             return;
         }
         self.outcomes_count += outcomes.len() + 1;
@@ -157,28 +159,28 @@ impl Relays {
         self.outcomes_count = 0;
     }
 
-    fn past(&self, entry: LogId, position: u32) -> Past {
+    fn past_outcome(&self, entry: LogId, position: u32) -> PastOutcome {
         let first = self.outcomes.partition_point(|(kept, _)| kept.index < entry.index);
         let since = || self.outcomes.range(first..);
         let Some((kept, outcomes)) = since().next().filter(|(kept, _)| kept.index == entry.index)
         else {
-            return Past::Forgotten;
+            return PastOutcome::Forgotten;
         };
         if *kept != entry {
-            return Past::Replaced;
+            return PastOutcome::Replaced;
         }
         let Some(applied) = outcomes.iter().find(|applied| applied.position == position) else {
-            return Past::Forgotten;
+            return PastOutcome::Forgotten;
         };
         if applied.outcome != Outcome::Queued {
-            return Past::Applied(*applied);
+            return PastOutcome::Applied(*applied);
         }
         // A queued acquire may have been resolved or retried since, so use its latest outcome.
-        let is_it = |later: &&Applied| {
+        let is_same_acquire = |later: &&Applied| {
             (later.session, later.sequence) == (applied.session, applied.sequence)
         };
-        let last = since().flat_map(|(_, outcomes)| outcomes).rfind(is_it);
-        Past::Applied(*last.unwrap_or(applied))
+        let last = since().flat_map(|(_, outcomes)| outcomes).rfind(is_same_acquire);
+        PastOutcome::Applied(*last.unwrap_or(applied))
     }
 
     fn placed(&mut self, awaited: Awaited) {
@@ -189,9 +191,9 @@ impl Relays {
     }
 }
 
-/// The timeout, in microseconds, of a request that was sent to `asked`, given the current leader.
-fn patience(asked: NodeId, leads: Option<NodeId>) -> u64 {
-    if leads == Some(asked) { PATIENCE_US } else { LOST_PATIENCE_US }
+/// The timeout, in microseconds, of a request that was sent to `sent_to`, given the current leader.
+fn timeout_us(sent_to: NodeId, current_leader: Option<NodeId>) -> u64 {
+    if current_leader == Some(sent_to) { TIMEOUT_US } else { LEADER_LOST_TIMEOUT_US }
 }
 
 impl<D: Disk, O: Outbox> Replica<D, O> {
@@ -235,7 +237,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     fn relay(&mut self, reply_to: ReplyTo, level: u16, relay: Forward) {
         let bytes = relay.command_bytes();
         let (leader, link) = match self.reached_leader(level) {
-            Ok(reached) if self.relays.has_room(bytes) => reached,
+            Ok(reached) if self.forwarder.has_room(bytes) => reached,
             Ok(_) => {
                 let message = "too many requests are being forwarded to the leader";
                 let error = protocol::Error::not_done(ErrorCode::TooManyRequests, message);
@@ -245,7 +247,13 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             Err(error) => return self.out.answer(reply_to, Answer::Error(error)),
         };
         let since = self.now;
-        let id = self.relays.ask(Asked { reply_to: Some(reply_to), leader, link, since, bytes });
+        let id = self.forwarder.insert(InFlight {
+            reply_to: Some(reply_to),
+            leader,
+            link,
+            since,
+            bytes,
+        });
         // Keep-alives must not queue behind commands, or sessions could expire.
         let lane = if bytes == 0 { Lane::Urgent } else { Lane::Bulk };
         self.out.send(leader, link, lane, PeerMessage::Relay { id, relay });
@@ -271,12 +279,12 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
 
     /// Handles the leader's response to a forwarded request.
     pub(crate) fn handle_relayed(&mut self, from: NodeId, id: u64, relayed: ForwardReply) {
-        let Some(Asked { leader, .. }) = self.relays.asked.get(&id) else { return };
+        let Some(InFlight { leader, .. }) = self.forwarder.in_flight.get(&id) else { return };
         if *leader != from {
             return;
         }
         match relayed {
-            ForwardReply::Placed { entry, position } => self.handle_place(id, entry, position),
+            ForwardReply::Placed { entry, position } => self.handle_position(id, entry, position),
             ForwardReply::Alive { ttl_ms } => self.answer_relayed(id, Answer::Alive { ttl_ms }),
             ForwardReply::Members(members) => {
                 self.answer_relayed(id, Answer::Reply(Box::new(Response::Members(members))));
@@ -284,8 +292,9 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             ForwardReply::Refused { code, retry_after_ms, message } => {
                 // These codes describe the remote node, and the client would attribute them to this
                 // one.
-                let is_its_own = matches!(code, ErrorCode::NotLeader | ErrorCode::ShuttingDown);
-                let code = if is_its_own { ErrorCode::Unavailable } else { code };
+                let is_about_sender =
+                    matches!(code, ErrorCode::NotLeader | ErrorCode::ShuttingDown);
+                let code = if is_about_sender { ErrorCode::Unavailable } else { code };
                 let mut error = protocol::Error::not_done(code, format!("node {from}: {message}"));
                 error.retry_after_ms = Some(retry_after_ms).filter(|millis| *millis > 0);
                 self.answer_relayed(id, Answer::Error(error));
@@ -294,92 +303,96 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     }
 
     fn answer_relayed(&mut self, id: u64, answer: Answer) {
-        if let Some(reply_to) = self.relays.take(id).and_then(|asked| asked.reply_to) {
+        if let Some(reply_to) = self.forwarder.take(id).and_then(|in_flight| in_flight.reply_to) {
             self.out.answer(reply_to, answer);
         }
     }
 
     /// Handles the log position of a forwarded command. The client gets the outcome that this node
     /// computes, or has computed, for that position.
-    fn handle_place(&mut self, id: u64, entry: LogId, position: u32) {
-        let past = self.relays.past(entry, position);
-        let Some(Asked { reply_to: Some(reply_to), leader, since, .. }) = self.relays.take(id)
+    fn handle_position(&mut self, id: u64, entry: LogId, position: u32) {
+        let past_outcome = self.forwarder.past_outcome(entry, position);
+        let Some(InFlight { reply_to: Some(reply_to), leader, since, .. }) =
+            self.forwarder.take(id)
         else {
             return;
         };
         let waiter = Waiter { reply_to: Some(reply_to), wait: None };
         let positions = self.options.raft.entry_bytes_max as usize / COMMAND_HEADER_BYTES;
         if entry.index > self.applied.index && (position as usize) < positions {
-            self.relays.placed(Awaited { entry, leader, since });
+            self.forwarder.placed(Awaited { entry, leader, since });
             return self.waiters.placed(entry, position, waiter);
         }
-        match past {
-            Past::Applied(applied) => self.settle_waiter(entry, applied, waiter),
-            Past::Replaced => self.out.answer(reply_to, Answer::Error(self.not_leader())),
-            Past::Forgotten => self.out.answer(reply_to, Answer::Error(not_heard_of())),
+        match past_outcome {
+            PastOutcome::Applied(applied) => self.settle_waiter(entry, applied, waiter),
+            PastOutcome::Replaced => self.out.answer(reply_to, Answer::Error(self.not_leader())),
+            PastOutcome::Forgotten => {
+                self.out.answer(reply_to, Answer::Error(forward_outcome_unknown()))
+            }
         }
     }
 
     /// Fails the forwarded requests of a closed link with an unknown outcome.
     pub(crate) fn relays_lost(&mut self, peer: NodeId, link: Link) {
-        let is_over = |asked: &Asked| (asked.leader, asked.link) == (peer, link);
-        for reply_to in self.relays.take_if(is_over) {
-            self.out.answer(reply_to, Answer::Error(not_heard_of()));
+        let is_over = |in_flight: &InFlight| (in_flight.leader, in_flight.link) == (peer, link);
+        for reply_to in self.forwarder.take_if(is_over) {
+            self.out.answer(reply_to, Answer::Error(forward_outcome_unknown()));
         }
     }
 
     /// Fails the forwarded requests that have timed out.
     pub(crate) fn mind_relays(&mut self) {
-        let (now, leads) = (self.now.0, self.raft.leader());
+        let (now, current_leader) = (self.now.0, self.raft.leader());
         let (committed, applied) = (self.raft.commit_index(), self.applied.index);
         let last = self.raft.last_index();
-        let is_over = |since: Micros, leader| now >= since.0 + patience(leader, leads);
-        let mut late = self.relays.late(|asked| is_over(asked.since, asked.leader));
-        self.relays.awaited.retain(|Awaited { entry, leader, since }| {
+        let is_over = |since: Micros, leader| now >= since.0 + timeout_us(leader, current_leader);
+        let mut late = self.forwarder.late(|in_flight| is_over(in_flight.since, in_flight.leader));
+        self.forwarder.awaited.retain(|Awaited { entry, leader, since }| {
             // An entry in the local log does not time out while its leader remains, because a large
             // delete can delay the entries after it.
-            let known = if leads == Some(*leader) { committed.max(last) } else { committed };
+            let known =
+                if current_leader == Some(*leader) { committed.max(last) } else { committed };
             let is_late = entry.index > known && is_over(*since, *leader);
             if is_late {
-                late.extend(self.waiters.given_up(*entry));
+                late.extend(self.waiters.timed_out(*entry));
             }
             !is_late && entry.index > applied
         });
         for reply_to in late {
-            self.out.answer(reply_to, Answer::Error(not_heard_of()));
+            self.out.answer(reply_to, Answer::Error(forward_outcome_unknown()));
         }
     }
 
     /// Handles a request that a peer forwarded to this node.
-    pub(crate) fn handle_relay(&mut self, asker: Asker, relay: Forward) {
+    pub(crate) fn handle_relay(&mut self, requester: Requester, relay: Forward) {
         let (room, wait_ms, command) = match relay {
             Forward::Command { room, wait_ms, command } => (room, wait_ms, command),
             Forward::KeepAlive { .. } if self.stop != Stop::No => {
-                return self.refuse_asker(asker, shutting_down(Certainty::NotDone));
+                return self.refuse_asker(requester, shutting_down(Certainty::NotDone));
             }
-            Forward::KeepAlive { session } => return self.reads.open_relayed(asker, session),
-            Forward::Scan { revision } => return self.scans.note(revision),
+            Forward::KeepAlive { session } => return self.reads.open_forwarded(requester, session),
+            Forward::Scan { revision } => return self.revision_pins.note(revision),
             Forward::Members if self.raft.role() != RoleKind::Leader => {
-                return self.refuse_asker(asker, self.not_leader());
+                return self.refuse_asker(requester, self.not_leader());
             }
             Forward::Members => {
                 let members = Box::new(self.members(&KnownNodes::default()));
-                return self.answer_asker(asker, ForwardReply::Members(members));
+                return self.answer_asker(requester, ForwardReply::Members(members));
             }
         };
         let decoded = match open_command(&command) {
             Ok(decoded) => decoded,
             Err(error) => {
                 tracing::warn!(
-                    from = %asker.peer,
+                    from = %requester.peer,
                     %error,
                     "peer forwarded a malformed command; closing its connection"
                 );
-                return self.out.close(asker.peer, asker.link);
+                return self.out.close(requester.peer, requester.link);
             }
         };
         if let Some(error) = self.refusal(command.len(), room, decoded.command.level()) {
-            return self.refuse_asker(asker, error);
+            return self.refuse_asker(requester, error);
         }
         let wait = if let CommandRef::LockAcquire { name, .. } = decoded.command {
             let (session, sequence) = (decoded.origin.session, decoded.origin.sequence);
@@ -389,23 +402,23 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             None
         };
         let waiter = wait.map(|wait| Waiter { reply_to: None, wait: Some(wait) });
-        self.take_command(&command, waiter, Some(asker));
+        self.take_command(&command, waiter, Some(requester));
     }
 
-    pub(crate) fn refuse_asker(&mut self, asker: Asker, error: protocol::Error) {
+    pub(crate) fn refuse_asker(&mut self, requester: Requester, error: protocol::Error) {
         assert_eq!(error.certainty, Certainty::NotDone, "peers treat a rejection as not executed");
         let protocol::Error { code, message, retry_after_ms, .. } = error;
         let retry_after_ms = retry_after_ms.unwrap_or(0);
-        self.answer_asker(asker, ForwardReply::Refused { code, retry_after_ms, message });
+        self.answer_asker(requester, ForwardReply::Refused { code, retry_after_ms, message });
     }
 
-    pub(crate) fn answer_asker(&mut self, asker: Asker, relayed: ForwardReply) {
-        let Asker { peer, link, id } = asker;
+    pub(crate) fn answer_asker(&mut self, requester: Requester, relayed: ForwardReply) {
+        let Requester { peer, link, id } = requester;
         self.out.send(peer, link, Lane::Urgent, PeerMessage::Relayed { id, relayed });
     }
 }
 
-pub(crate) fn not_heard_of() -> protocol::Error {
+pub(crate) fn forward_outcome_unknown() -> protocol::Error {
     let is_mutant = mutant::is(Mutant::RelayedToldNotDone);
     let certainty = if is_mutant { Certainty::NotDone } else { Certainty::Unknown };
     let message =

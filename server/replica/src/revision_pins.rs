@@ -6,28 +6,28 @@
 use raft::Micros;
 
 /// An idle scan is remembered for at least this long, and at most twice this long.
-const PATIENCE_US: u64 = 60_000_000;
+const PERIOD_US: u64 = 60_000_000;
 /// How long a new leader waits to hear of scans that started before its election.
 const NEXT_PAGE_US: u64 = 5_000_000;
 
 /// The oldest revisions that were read recently.
 #[derive(Debug, Default)]
-pub(crate) struct Scans {
+pub(crate) struct RevisionPins {
     /// The oldest revision read in the current period.
-    lately: Option<u64>,
+    current: Option<u64>,
     /// The oldest revision read in the previous period.
-    before: Option<u64>,
-    turns_at: Micros,
+    previous: Option<u64>,
+    period_ends: Micros,
     /// The oldest revision that was read since the last report to the leader.
     unreported: Option<u64>,
     /// The last time at which this node was not the leader.
-    listens_from: Micros,
+    leads_since: Micros,
 }
 
-impl Scans {
+impl RevisionPins {
     /// Records that a page of `revision` was requested.
     pub(crate) fn note(&mut self, revision: u64) {
-        for oldest in [&mut self.lately, &mut self.unreported] {
+        for oldest in [&mut self.current, &mut self.unreported] {
             *oldest = Some(oldest.map_or(revision, |oldest| oldest.min(revision)));
         }
     }
@@ -38,23 +38,23 @@ impl Scans {
     }
 
     /// Records that this node is not the leader, and so is not told of other nodes' scans.
-    pub(crate) fn listen_anew(&mut self, now: Micros) {
-        self.listens_from = now;
+    pub(crate) fn set_not_leading(&mut self, now: Micros) {
+        self.leads_since = now;
     }
 
     /// Whether this node has led for long enough to have heard of every active scan.
     pub(crate) fn are_known(&self, now: Micros) -> bool {
-        now.0 >= self.listens_from.0 + NEXT_PAGE_US
+        now.0 >= self.leads_since.0 + NEXT_PAGE_US
     }
 
     /// The oldest revision that is being read. Must be called regularly, because it also expires
     /// scans.
     pub(crate) fn oldest(&mut self, now: Micros) -> Option<u64> {
-        if now >= self.turns_at {
-            self.turns_at = Micros(now.0 + PATIENCE_US);
-            self.before = self.lately.take();
+        if now >= self.period_ends {
+            self.period_ends = Micros(now.0 + PERIOD_US);
+            self.previous = self.current.take();
         }
-        self.lately.into_iter().chain(self.before).min()
+        self.current.into_iter().chain(self.previous).min()
     }
 }
 
@@ -63,18 +63,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn scan_is_remembered_from_page_to_page_and_forgotten_when_none_follows() {
-        let mut scans = Scans::default();
-        let at = |part: u64| Micros(part * PATIENCE_US / 2);
-        assert_eq!(scans.oldest(at(0)), None);
+    fn scan_pins_its_revision_until_it_goes_idle() {
+        let mut pins = RevisionPins::default();
+        let at = |part: u64| Micros(part * PERIOD_US / 2);
+        assert_eq!(pins.oldest(at(0)), None);
         for part in 1..9 {
-            scans.note(7);
-            scans.note(9);
-            assert_eq!(scans.oldest(at(part)), Some(7));
+            pins.note(7);
+            pins.note(9);
+            assert_eq!(pins.oldest(at(part)), Some(7));
         }
-        scans.note(9);
-        assert_eq!(scans.oldest(at(9)), Some(7), "a slow scan is still remembered");
-        assert_eq!(scans.oldest(at(12)), Some(9));
-        assert_eq!(scans.oldest(at(14)), None);
+        pins.note(9);
+        assert_eq!(pins.oldest(at(9)), Some(7), "a slow scan is still remembered");
+        assert_eq!(pins.oldest(at(12)), Some(9));
+        assert_eq!(pins.oldest(at(14)), None);
     }
 }

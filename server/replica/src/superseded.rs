@@ -15,7 +15,7 @@ use engine::{Location, ValueRequest};
 const COUNT_MAX: usize = 1 << 17;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Place {
+struct Superseded {
     /// Index of the entry that compared the value.
     index: u64,
     /// The revision that wrote the value.
@@ -29,20 +29,20 @@ struct Place {
 
 /// The locations of compared values, ordered by entry index.
 #[derive(Debug, Default)]
-pub(crate) struct Former {
-    places: VecDeque<Place>,
+pub(crate) struct SupersededValues {
+    values: VecDeque<Superseded>,
 }
 
-impl Former {
+impl SupersededValues {
     /// Records that the entry at `index`, which is being applied, compares the value written at
     /// `revision`.
-    pub(crate) fn note(&mut self, index: u64, revision: u64, wanted: &ValueRequest) {
-        if self.places.len() == COUNT_MAX {
-            self.places.pop_front();
+    pub(crate) fn record(&mut self, index: u64, revision: u64, wanted: &ValueRequest) {
+        if self.values.len() == COUNT_MAX {
+            self.values.pop_front();
         }
         let &ValueRequest { location, ref key, value_bytes, checksum } = wanted;
         let key_checksum = crc32fast::hash(key);
-        self.places.push_back(Place {
+        self.values.push_back(Superseded {
             index,
             revision,
             location,
@@ -55,10 +55,10 @@ impl Former {
     /// Returns the read request for the value of `key` at `revision`, if an entry compared it.
     pub(crate) fn find(&self, key: &[u8], revision: u64) -> Option<ValueRequest> {
         let key_checksum = crc32fast::hash(key);
-        let is_it =
-            |place: &&Place| (place.revision, place.key_checksum) == (revision, key_checksum);
-        let &Place { location, value_bytes, checksum, .. } =
-            self.places.iter().rev().find(is_it)?;
+        let matches =
+            |value: &&Superseded| (value.revision, value.key_checksum) == (revision, key_checksum);
+        let &Superseded { location, value_bytes, checksum, .. } =
+            self.values.iter().rev().find(matches)?;
         let key = bytes::Bytes::copy_from_slice(key);
         Some(ValueRequest { location, key, value_bytes, checksum })
     }
@@ -66,8 +66,8 @@ impl Former {
     /// Forgets the values compared by entries up to `index`. Every retained checkpoint covers those
     /// entries, so the slots may be reused.
     pub(crate) fn forget_upto(&mut self, index: u64) {
-        let kept_from = self.places.partition_point(|place| place.index <= index);
-        self.places.drain(..kept_from);
+        let kept_from = self.values.partition_point(|value| value.index <= index);
+        self.values.drain(..kept_from);
     }
 }
 
@@ -83,25 +83,25 @@ mod tests {
     }
 
     #[test]
-    fn place_is_found_by_key_and_revision_until_every_checkpoint_is_past_its_entry() {
-        let mut former = Former::default();
-        former.note(10, 5, &wanted(b"a", 4096));
-        former.note(10, 5, &wanted(b"b", 8192));
-        former.note(12, 6, &wanted(b"a", 12288));
-        assert_eq!(former.find(b"b", 5), Some(wanted(b"b", 8192)));
-        assert_eq!((former.find(b"b", 6), former.find(b"c", 5)), (None, None));
-        former.forget_upto(11);
-        assert_eq!(former.find(b"a", 5), None);
-        assert_eq!(former.find(b"a", 6), Some(wanted(b"a", 12288)));
+    fn location_is_kept_until_every_checkpoint_covers_its_entry() {
+        let mut superseded = SupersededValues::default();
+        superseded.record(10, 5, &wanted(b"a", 4096));
+        superseded.record(10, 5, &wanted(b"b", 8192));
+        superseded.record(12, 6, &wanted(b"a", 12288));
+        assert_eq!(superseded.find(b"b", 5), Some(wanted(b"b", 8192)));
+        assert_eq!((superseded.find(b"b", 6), superseded.find(b"c", 5)), (None, None));
+        superseded.forget_upto(11);
+        assert_eq!(superseded.find(b"a", 5), None);
+        assert_eq!(superseded.find(b"a", 6), Some(wanted(b"a", 12288)));
     }
 
     #[test]
-    fn the_oldest_places_go_when_there_are_too_many() {
-        let mut former = Former::default();
+    fn oldest_locations_are_evicted_at_the_limit() {
+        let mut superseded = SupersededValues::default();
         for index in 0..=COUNT_MAX as u64 {
-            former.note(index, index, &wanted(b"a", 4096));
+            superseded.record(index, index, &wanted(b"a", 4096));
         }
-        assert_eq!((former.find(b"a", 0), former.places.len()), (None, COUNT_MAX));
-        assert!(former.find(b"a", 1).is_some());
+        assert_eq!((superseded.find(b"a", 0), superseded.values.len()), (None, COUNT_MAX));
+        assert!(superseded.find(b"a", 1).is_some());
     }
 }

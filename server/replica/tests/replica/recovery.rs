@@ -20,7 +20,7 @@ fn remove(cluster: &mut Cluster, leader: u64, node: u64) -> Answer {
 /// Regression: a recovering node counted as reachable, so a removal could leave the cluster unable
 /// to elect a leader.
 #[test]
-fn member_is_not_removed_while_one_of_those_left_is_in_doubt() {
+fn removal_is_rejected_while_a_remaining_voter_is_recovering() {
     let (mut cluster, leader) = Cluster::led();
     let (rebuilt, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     cluster.rebuild(rebuilt);
@@ -42,7 +42,7 @@ fn member_is_not_removed_while_one_of_those_left_is_in_doubt() {
 
 /// Returns a cluster with a rebuilt node whose disk failed while it recorded the end of its
 /// recovery.
-fn with_end_of_doubt_cut_short() -> (Cluster, u64) {
+fn with_failed_end_of_recovery() -> (Cluster, u64) {
     let attempt = |renames| {
         let (mut cluster, leader) = Cluster::led();
         let rebuilt = leader % 3 + 1;
@@ -57,8 +57,8 @@ fn with_end_of_doubt_cut_short() -> (Cluster, u64) {
 
 /// A leader that counts this node must be able to rely on it after a crash too.
 #[test]
-fn node_counts_no_sooner_than_the_end_of_its_doubt_is_durable() {
-    let (mut cluster, rebuilt) = with_end_of_doubt_cut_short();
+fn node_counts_only_after_the_end_of_recovery_is_durable() {
+    let (mut cluster, rebuilt) = with_failed_end_of_recovery();
     let messages = cluster.node(rebuilt).outbox().messages();
     assert!(!messages.iter().any(|(_, message)| counts(message)), "{messages:?}");
     cluster.restart(rebuilt);
@@ -71,7 +71,7 @@ fn node_counts_no_sooner_than_the_end_of_its_doubt_is_durable() {
 /// Regression: recording the end of recovery failed on a full disk, and the process exited at every
 /// start.
 #[test]
-fn node_on_a_full_disk_doubts_on_until_there_is_space_to_write_that_it_does_not() {
+fn recovery_ends_only_when_there_is_space_to_record_it() {
     let (mut cluster, leader) = Cluster::led();
     let rebuilt = leader % 3 + 1;
     cluster.rebuild(rebuilt);
@@ -90,7 +90,7 @@ fn node_on_a_full_disk_doubts_on_until_there_is_space_to_write_that_it_does_not(
 /// Regression: the node continued without recording that it had lost entries, caught up, restarted,
 /// and voted.
 #[test]
-fn node_without_space_to_write_that_it_doubts_stops() {
+fn node_exits_if_it_cannot_record_the_start_of_recovery() {
     let (mut cluster, leader) = Cluster::led();
     let follower = leader % 3 + 1;
     let used = cluster.disk(follower).used_bytes();

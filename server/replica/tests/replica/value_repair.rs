@@ -6,7 +6,7 @@ use state::{Command, Origin};
 
 use crate::cluster::Cluster;
 use crate::compares::{check_equal, stored, value};
-use crate::rot::rot;
+use crate::corruption::corrupt;
 use crate::space::put;
 
 /// The location of a key's value on a node.
@@ -37,11 +37,11 @@ fn leave_behind(cluster: &mut Cluster, leader: u64) -> u64 {
 /// Regression: the leader aborted the snapshot and the follower requested it again immediately, 400
 /// times in 30 seconds.
 #[test]
-fn snapshot_is_sent_with_a_value_that_the_leader_gets_from_another_node() {
+fn snapshot_includes_a_value_fetched_from_a_peer() {
     let (mut cluster, leader) = stored(&["a"]);
     let away = leave_behind(&mut cluster, leader);
     let before = place(&mut cluster, leader, b"a");
-    rot(&mut cluster, leader, &value("a"));
+    corrupt(&mut cluster, leader, &value("a"));
     // Ignore the offers made during the partition.
     let offers = cluster.node(leader).outbox().offers();
     cluster.reconnect(away);
@@ -51,10 +51,10 @@ fn snapshot_is_sent_with_a_value_that_the_leader_gets_from_another_node() {
 }
 
 #[test]
-fn snapshot_that_nobody_can_complete_is_tried_ever_less_and_sent_when_it_does_without_the_value() {
+fn unreadable_snapshot_backs_off_until_the_lost_value_is_deleted() {
     let (mut cluster, leader) = stored(&["a"]);
     let away = leave_behind(&mut cluster, leader);
-    (1..=3).for_each(|id| rot(&mut cluster, id, &value("a")));
+    (1..=3).for_each(|id| corrupt(&mut cluster, id, &value("a")));
     cluster.reconnect(away);
     (0..9_000).for_each(|_| cluster.step());
     let offers = cluster.node(leader).outbox().offers();
@@ -72,12 +72,12 @@ fn snapshot_that_nobody_can_complete_is_tried_ever_less_and_sent_when_it_does_wi
 
 /// No client reads the value, so without repair it would be lost when the next disk fails.
 #[test]
-fn value_in_whose_slot_the_scrubber_finds_damage_is_written_anew() {
+fn scrubber_triggers_the_repair_of_corrupt_values() {
     let (mut cluster, leader) = stored(&["a", "b"]);
     let follower = leader % 3 + 1;
     let before = ["a", "b"].map(|key| place(&mut cluster, follower, key.as_bytes()));
     for name in ["a", "b"] {
-        rot(&mut cluster, follower, &value(name));
+        corrupt(&mut cluster, follower, &value(name));
     }
     // Peers supply a current value even if its revision was compacted.
     let revision = cluster.node(leader).state().read().revision() + 1;

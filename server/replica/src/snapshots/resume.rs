@@ -9,7 +9,7 @@ use state::ReceivedPrefix;
 
 /// A part covers at least half a slot, and at least the bytes before it divided by this, so that
 /// there are few parts.
-const PART_SHARE: u64 = 16;
+const PART_DIVISOR: u64 = 16;
 
 #[derive(Debug)]
 enum Phase {
@@ -24,16 +24,16 @@ enum Phase {
 
 /// Writes the part files of a snapshot download.
 #[derive(Debug)]
-pub(super) struct Keeper {
+pub(super) struct ResumeWriter {
     /// The snapshot offset that the parts cover.
-    kept: u64,
+    persisted: u64,
     phase: Phase,
 }
 
-impl Keeper {
-    /// Creates a writer whose existing parts cover the snapshot up to offset `kept`.
-    pub(super) fn new(kept: u64) -> Keeper {
-        Keeper { kept, phase: Phase::Waiting }
+impl ResumeWriter {
+    /// Creates a writer whose existing parts cover the snapshot up to offset `persisted`.
+    pub(super) fn new(persisted: u64) -> ResumeWriter {
+        ResumeWriter { persisted, phase: Phase::Waiting }
     }
 
     /// Starts a part if one is due, and writes as much of it as the engine accepts.
@@ -43,8 +43,8 @@ impl Keeper {
         at: Position,
         arrived: &mut ReceivedPrefix,
     ) {
-        let part_bytes = (engine.meta().slot_bytes / 2).max(self.kept / PART_SHARE);
-        if matches!(self.phase, Phase::Waiting) && arrived.upto - self.kept >= part_bytes {
+        let part_bytes = (engine.meta().slot_bytes / 2).max(self.persisted / PART_DIVISOR);
+        if matches!(self.phase, Phase::Waiting) && arrived.upto - self.persisted >= part_bytes {
             self.begin(engine, at, arrived.take());
         }
         let Phase::Writing(bytes, written) = &mut self.phase else { return };
@@ -62,7 +62,7 @@ impl Keeper {
         let ReceivedPrefix { bytes, slots, upto } = arrived;
         let slots = engine.value_slots(slots.into_iter().collect());
         let begun = engine.checkpoint_begin(at, CheckpointOrigin::Part, bytes.len() as u64, slots);
-        self.kept = upto;
+        self.persisted = upto;
         self.phase = if begun.is_ok() { Phase::Writing(bytes, 0) } else { Phase::Off };
     }
 

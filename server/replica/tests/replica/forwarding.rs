@@ -11,13 +11,13 @@ use crate::cluster::Cluster;
 use crate::{origin, with_held_lock};
 
 /// Returns a cluster with forwarding enabled, its leader, and a follower.
-fn relaying() -> (Cluster, u64, u64) {
+fn forwarding() -> (Cluster, u64, u64) {
     let (mut cluster, leader) = Cluster::led();
     cluster.relay();
     (cluster, leader, leader % 3 + 1)
 }
 
-fn is_relayed(message: &PeerMessage) -> bool {
+fn is_forward_reply(message: &PeerMessage) -> bool {
     matches!(message, PeerMessage::Relayed { .. })
 }
 
@@ -33,9 +33,9 @@ fn waiters(cluster: &mut Cluster, id: u64) -> Option<usize> {
 
 /// Runs until the node is about to receive the position of its forwarded command, and withholds the
 /// entry itself.
-fn place_alone(cluster: &mut Cluster, id: u64) {
+fn deliver_only_position(cluster: &mut Cluster, id: u64) {
     loop {
-        let places = cluster.hold_back(id, is_relayed);
+        let places = cluster.hold_back(id, is_forward_reply);
         if !places.is_empty() {
             cluster.hold_back(id, |message| matches!(message, PeerMessage::Raft(_)));
             return cluster.push_all(id, places);
@@ -48,8 +48,8 @@ const UNKNOWN: (ErrorCode, Certainty) = (ErrorCode::Unavailable, Certainty::Unkn
 const NOT_DONE: (ErrorCode, Certainty) = (ErrorCode::Unavailable, Certainty::NotDone);
 
 #[test]
-fn client_of_a_follower_is_answered_when_that_has_applied_its_write() {
-    let (mut cluster, leader, follower) = relaying();
+fn follower_replies_after_applying_the_forwarded_write() {
+    let (mut cluster, leader, follower) = forwarding();
     let request = cluster.put(follower);
     let revision = cluster.run_until(|cluster| {
         let revision = cluster.node(follower).state().read().revision();
@@ -65,13 +65,13 @@ fn client_of_a_follower_is_answered_when_that_has_applied_its_write() {
 /// The leader responds once per turn, and a small cluster may apply the entry before the response
 /// arrives.
 #[test]
-fn outcome_is_found_when_the_place_comes_after_the_entry_was_applied() {
-    let (mut cluster, _, follower) = relaying();
+fn outcome_is_found_when_the_position_arrives_after_apply() {
+    let (mut cluster, _, follower) = forwarding();
     let request = cluster.put(follower);
     let mut held = Vec::new();
     while cluster.node(follower).state().read().revision() == 1 {
         cluster.step();
-        held.extend(cluster.hold_back(follower, is_relayed));
+        held.extend(cluster.hold_back(follower, is_forward_reply));
     }
     assert!(!cluster.node(follower).outbox().has_answered(request));
     cluster.push_all(follower, held);
@@ -80,7 +80,7 @@ fn outcome_is_found_when_the_place_comes_after_the_entry_was_applied() {
 }
 
 #[test]
-fn acquire_that_got_its_lock_before_its_place_was_known_is_told_so() {
+fn acquire_granted_before_its_position_arrives_is_reported() {
     let (mut cluster, leader, waiter) = with_held_lock();
     cluster.relay();
     let follower = leader % 3 + 1;
@@ -89,7 +89,7 @@ fn acquire_that_got_its_lock_before_its_place_was_known_is_told_so() {
     let mut until = |cluster: &mut Cluster, count: usize| {
         while waiters(cluster, follower) != Some(count) {
             cluster.step();
-            held.extend(cluster.hold_back(follower, is_relayed));
+            held.extend(cluster.hold_back(follower, is_forward_reply));
         }
     };
     until(&mut cluster, 1);
@@ -103,8 +103,8 @@ fn acquire_that_got_its_lock_before_its_place_was_known_is_told_so() {
 }
 
 #[test]
-fn link_that_breaks_before_the_place_is_known_leaves_the_outcome_unknown() {
-    let (mut cluster, leader, follower) = relaying();
+fn link_loss_before_the_position_arrives_leaves_the_outcome_unknown() {
+    let (mut cluster, leader, follower) = forwarding();
     let request = cluster.put(follower);
     cluster.step();
     let peer = NodeId(leader);
@@ -117,10 +117,10 @@ fn link_that_breaks_before_the_place_is_known_leaves_the_outcome_unknown() {
 /// at that index.
 #[test]
 fn command_whose_entry_is_replaced_was_not_done() {
-    let (mut cluster, leader, follower) = relaying();
+    let (mut cluster, leader, follower) = forwarding();
     let other = 6 - leader - follower;
     let request = cluster.put(follower);
-    place_alone(&mut cluster, follower);
+    deliver_only_position(&mut cluster, follower);
     cluster.hold_back(other, |message| matches!(message, PeerMessage::Raft(_)));
     cluster.cut_off(leader);
     let answer = cluster.answer(follower, request);
@@ -130,8 +130,8 @@ fn command_whose_entry_is_replaced_was_not_done() {
 }
 
 #[test]
-fn leader_that_stops_refuses_and_its_followers_do_not_pass_for_stopping() {
-    let (mut cluster, leader, follower) = relaying();
+fn leader_shutdown_is_reported_as_unavailable_by_followers() {
+    let (mut cluster, leader, follower) = forwarding();
     cluster.push(leader, Input::Stop);
     cluster.step();
     let request = cluster.put(follower);
@@ -140,8 +140,8 @@ fn leader_that_stops_refuses_and_its_followers_do_not_pass_for_stopping() {
 
 /// The command may have been executed, but this node will not learn the outcome soon.
 #[test]
-fn client_of_a_follower_that_is_far_behind_does_not_wait_for_ever() {
-    let (mut cluster, leader, follower) = relaying();
+fn forwarded_write_times_out_on_a_lagging_follower() {
+    let (mut cluster, leader, follower) = forwarding();
     let request = cluster.put(follower);
     let mut steps = 0;
     while !cluster.node(follower).outbox().has_answered(request) {
@@ -163,7 +163,7 @@ fn snapshot_that_holds_the_entry_leaves_the_outcome_unknown() {
     cluster.relay();
     let follower = leader % 3 + 1;
     let request = cluster.put(follower);
-    place_alone(&mut cluster, follower);
+    deliver_only_position(&mut cluster, follower);
     cluster.step();
     cluster.cut_off(follower);
     let value = Bytes::from(vec![7; 100 << 10]);
@@ -179,7 +179,7 @@ fn snapshot_that_holds_the_entry_leaves_the_outcome_unknown() {
 /// Regression: a snapshot skipped the entry that granted the lock, so the client waited forever for
 /// a lock that it held.
 #[test]
-fn snapshot_that_passes_over_a_grant_has_its_client_ask_again() {
+fn snapshot_that_skips_a_grant_makes_the_client_retry() {
     let (mut cluster, leader) = Cluster::led_with_short_logs();
     cluster.relay();
     let follower = leader % 3 + 1;
@@ -207,7 +207,7 @@ fn snapshot_that_passes_over_a_grant_has_its_client_ask_again() {
 }
 
 #[test]
-fn acquire_waits_at_a_follower_for_as_long_as_it_says() {
+fn forwarded_acquire_times_out() {
     let (mut cluster, leader, waiter) = with_held_lock();
     cluster.relay();
     let follower = leader % 3 + 1;
@@ -218,7 +218,7 @@ fn acquire_waits_at_a_follower_for_as_long_as_it_says() {
 
 /// The acquire's timeout was tracked by the lost leader.
 #[test]
-fn acquire_that_waits_at_a_follower_is_sent_to_the_next_leader_by_its_client() {
+fn forwarded_acquire_fails_when_the_leader_is_lost() {
     let (mut cluster, leader, waiter) = with_held_lock();
     cluster.relay();
     let follower = leader % 3 + 1;
@@ -231,7 +231,7 @@ fn acquire_that_waits_at_a_follower_is_sent_to_the_next_leader_by_its_client() {
 }
 
 #[test]
-fn acquire_that_is_sent_again_to_another_node_is_answered_there_alone() {
+fn acquire_retried_on_another_node_is_answered_there() {
     let (mut cluster, leader, waiter) = with_held_lock();
     cluster.relay();
     let follower = leader % 3 + 1;
@@ -245,7 +245,7 @@ fn acquire_that_is_sent_again_to_another_node_is_answered_there_alone() {
 
 #[test]
 fn keep_alive_through_a_follower_costs_no_entry() {
-    let (mut cluster, leader, follower) = relaying();
+    let (mut cluster, leader, follower) = forwarding();
     let session = cluster.open_session(follower, 1);
     let last = cluster.node(leader).raft().last_index();
     let keep_alive = |cluster: &mut Cluster, session| {
@@ -262,7 +262,7 @@ fn keep_alive_through_a_follower_costs_no_entry() {
 
 /// An older leader would reject the request as malformed and close the link.
 #[test]
-fn leader_of_an_older_release_is_asked_for_nothing() {
+fn nothing_is_forwarded_to_an_older_leader() {
     let mut cluster = Cluster::new();
     (1..=3).for_each(|id| cluster.node(id).support_levels_upto(0));
     let leader = cluster.run_until(Cluster::ready_leader);
@@ -276,8 +276,8 @@ fn leader_of_an_older_release_is_asked_for_nothing() {
 }
 
 #[test]
-fn command_that_is_none_closes_the_link_of_the_peer_that_relays_it() {
-    let (mut cluster, leader, follower) = relaying();
+fn malformed_forwarded_command_closes_the_link() {
+    let (mut cluster, leader, follower) = forwarding();
     let relay = Forward::Command {
         room: SpaceNeed::Needs,
         wait_ms: 0,
@@ -291,13 +291,13 @@ fn command_that_is_none_closes_the_link_of_the_peer_that_relays_it() {
 
 /// The reported position has an older term than the entry that is committed at its index.
 #[test]
-fn place_in_an_entry_of_another_term_is_not_taken_for_its_own() {
-    let (mut cluster, leader, follower) = relaying();
+fn position_in_another_term_is_reported_as_not_done() {
+    let (mut cluster, leader, follower) = forwarding();
     let request = cluster.put(follower);
     let mut places = Vec::new();
     while places.is_empty() {
         cluster.step();
-        places = cluster.hold_back(follower, is_relayed);
+        places = cluster.hold_back(follower, is_forward_reply);
     }
     for input in &mut places {
         if let Input::Peer { message: PeerMessage::Relayed { relayed, .. }, .. } = input

@@ -10,30 +10,30 @@ use engine::{Engine, Entry, ReadError};
 use raft::{Batch, Lane, Link, LogIndex, Micros, NodeId, Term};
 
 use crate::log_store::batches_of;
-use crate::members::roster_of;
-use crate::owed::{ANSWER_US, Owed};
+use crate::members::member_table;
+use crate::outstanding::{Outstanding, RESPONSE_TIMEOUT_US};
 use crate::peer_message::PeerMessage;
 use crate::peers::Peers;
 use crate::{Outbox, Replica};
 
-/// Delay before the next peer is asked, after a peer did not have the entries.
-const PAUSE_US: u64 = 100_000;
+/// Delay before the next peer is request, after a peer did not have the entries.
+const RETRY_US: u64 = 100_000;
 
 /// Maximum bytes of entries in one response, unless a single entry is larger.
-const ANSWER_BYTES_MAX: usize = 1 << 20;
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
 /// Maximum number of concurrent reads for peers.
-const LENT_MAX: usize = 4;
+const PEER_READS_MAX: usize = 4;
 
 /// Marks the IDs of reads for peers, to distinguish them from the Raft core's, which count from 1.
-const LENT_READS: u64 = 1 << 63;
+const PEER_READ_ID_BIT: u64 = 1 << 63;
 
 /// A run of entries of one term: the term, and the first and last index.
 pub(crate) type Run = (Term, LogIndex, LogIndex);
 
 /// The most recent repair request.
 #[derive(Debug)]
-struct Asked {
+struct Request {
     /// The request ID; `None` once the request is answered.
     id: Option<u64>,
     peer: NodeId,
@@ -43,16 +43,16 @@ struct Asked {
 
 /// The entry requests that this node has sent, and those that it is serving.
 #[derive(Debug, Default)]
-pub(crate) struct Repairs {
-    asked: Option<Asked>,
-    owed: Owed,
-    last_number: u64,
+pub(crate) struct LogRepair {
+    request: Option<Request>,
+    outstanding: Outstanding,
+    last_id: u64,
     /// Whether the last response was empty.
     is_refused: bool,
-    lent: BTreeMap<u64, (NodeId, Link, u64, Run)>,
+    peer_reads: BTreeMap<u64, (NodeId, Link, u64, Run)>,
 }
 
-impl Repairs {
+impl LogRepair {
     /// Requests the first run in `faulty`, from the next peer if the previous one timed out.
     pub(crate) fn tick(
         &mut self,
@@ -62,37 +62,42 @@ impl Repairs {
         now: Micros,
     ) {
         let Some(&(term, first, last)) = faulty.first() else { return };
-        let Some((id, peer, link)) = self.ask(peers, now) else { return };
+        let Some((id, peer, link)) = self.next_request(peers, now) else { return };
         out.send(peer, link, Lane::Bulk, PeerMessage::EntriesPull { id, term, first, last });
     }
 
     /// Picks the ID, peer and link for the next request, if one is due.
-    fn ask(&mut self, peers: &Peers, now: Micros) -> Option<(u64, NodeId, Link)> {
-        if self.asked.as_ref().is_some_and(|asked| now < asked.until) {
+    fn next_request(&mut self, peers: &Peers, now: Micros) -> Option<(u64, NodeId, Link)> {
+        if self.request.as_ref().is_some_and(|request| now < request.until) {
             return None;
         }
-        let before = self.asked.as_ref().map_or(NodeId(0), |asked| asked.peer);
+        let before = self.request.as_ref().map_or(NodeId(0), |request| request.peer);
         let linked = peers.linked().into_iter().filter_map(|peer| Some((peer, peers.link(peer)?)));
-        let id = self.last_number + 1;
-        let free: Vec<_> = linked.filter(|to| self.owed.is_free(*to, id, now)).collect();
+        let id = self.last_id + 1;
+        let free: Vec<_> = linked.filter(|to| self.outstanding.is_free(*to, id, now)).collect();
         let (peer, link) = *free.iter().find(|(peer, _)| *peer > before).or(free.first())?;
-        self.last_number = id;
-        self.asked = Some(Asked { id: Some(id), peer, until: Micros(now.0 + ANSWER_US) });
-        self.owed.asked((peer, link), id, now);
+        self.last_id = id;
+        self.request =
+            Some(Request { id: Some(id), peer, until: Micros(now.0 + RESPONSE_TIMEOUT_US) });
+        self.outstanding.sent((peer, link), id, now);
         Some((id, peer, link))
     }
 
     /// Records a peer's response. A response to the current request allows the next request.
     pub(crate) fn answered(&mut self, from: NodeId, id: u64, batches: &[Batch]) {
-        self.owed.answered(from, id);
+        self.outstanding.answered(from, id);
         self.is_refused = batches.is_empty();
-        let is_open = |asked: &&mut Asked| (asked.id, asked.peer) == (Some(id), from);
-        let Some(asked) = self.asked.as_mut().filter(is_open) else { return };
+        let is_open = |request: &&mut Request| (request.id, request.peer) == (Some(id), from);
+        let Some(request) = self.request.as_mut().filter(is_open) else { return };
         // Ask a peer that had entries again immediately. Otherwise ask the next peer after a delay.
-        *asked = if batches.is_empty() {
-            Asked { id: None, peer: from, until: Micros(asked.until.0 - ANSWER_US + PAUSE_US) }
+        *request = if batches.is_empty() {
+            Request {
+                id: None,
+                peer: from,
+                until: Micros(request.until.0 - RESPONSE_TIMEOUT_US + RETRY_US),
+            }
         } else {
-            Asked { id: None, peer: NodeId(from.0 - 1), until: Micros(0) }
+            Request { id: None, peer: NodeId(from.0 - 1), until: Micros(0) }
         };
     }
 
@@ -102,7 +107,7 @@ impl Repairs {
     }
 
     /// Serves a peer's request for entries. Responds immediately if there are none to read.
-    pub(crate) fn lend<D: Disk>(
+    pub(crate) fn serve<D: Disk>(
         &mut self,
         engine: &mut Engine<D>,
         out: &mut impl Outbox,
@@ -111,24 +116,27 @@ impl Repairs {
     ) {
         let (_, first, last) = run;
         let holds = first <= last && first.0 > engine.status().log_start.index;
-        if !holds || last.0 > engine.status().last.index || self.lent.len() >= LENT_MAX {
+        if !holds || last.0 > engine.status().last.index || self.peer_reads.len() >= PEER_READS_MAX
+        {
             let message = PeerMessage::Entries { id, batches: Vec::new() };
             return out.send(peer, link, Lane::Bulk, message);
         }
-        self.last_number += 1;
-        let read = LENT_READS | self.last_number;
-        self.lent.insert(read, (peer, link, id, run));
-        engine.read_entries(read, first.0, last.0, ANSWER_BYTES_MAX);
+        self.last_id += 1;
+        let read = PEER_READ_ID_BIT | self.last_id;
+        self.peer_reads.insert(read, (peer, link, id, run));
+        engine.read_entries(read, first.0, last.0, RESPONSE_BYTES_MAX);
     }
 
     /// If the completed read was for a peer, responds to that peer and returns `true`.
-    pub(crate) fn take_read(
+    pub(crate) fn complete_peer_read(
         &mut self,
         read: u64,
         result: &Result<Vec<Entry>, ReadError>,
         out: &mut impl Outbox,
     ) -> bool {
-        let Some((peer, link, id, (term, ..))) = self.lent.remove(&read) else { return false };
+        let Some((peer, link, id, (term, ..))) = self.peer_reads.remove(&read) else {
+            return false;
+        };
         let entries = result.iter().flatten().take_while(|entry| entry.term == term.0);
         let batches = batches_of(entries.cloned().collect()).unwrap_or_default();
         out.send(peer, link, Lane::Bulk, PeerMessage::Entries { id, batches });
@@ -140,8 +148,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     /// Stops this node from campaigning if one of its corrupt entries may be a membership change.
     pub(crate) fn mind_members(&mut self) {
         let Replica { raft, peers, .. } = self;
-        let members_at = |index| roster_of(raft.membership_at(index)?, index).ok();
-        let lacks_members = !raft.faulty().is_empty() && peers.know_others(members_at);
+        let members_at = |index| member_table(raft.membership_at(index)?, index).ok();
+        let lacks_members = !raft.faulty().is_empty() && peers.reports_other_members(members_at);
         if lacks_members && !raft.lacks_members() {
             tracing::warn!(
                 "the membership entry is corrupt on this node; it will not campaign until the \
@@ -160,30 +168,30 @@ mod tests {
     /// Regression: each duplicate of an empty response moved the next request earlier, until the
     /// time underflowed and the node crashed.
     #[test]
-    fn answer_that_comes_again_is_not_taken_again() {
-        let (from, until) = (NodeId(2), Micros(ANSWER_US));
-        let asked = Some(Asked { id: Some(1), peer: from, until });
-        let mut repairs = Repairs { asked, last_number: 1, ..Repairs::default() };
-        repairs.answered(from, 1, &[]);
-        repairs.answered(from, 1, &[]);
-        assert_eq!(repairs.asked.map(|asked| asked.until), Some(Micros(PAUSE_US)));
+    fn duplicate_response_is_ignored() {
+        let (from, until) = (NodeId(2), Micros(RESPONSE_TIMEOUT_US));
+        let request = Some(Request { id: Some(1), peer: from, until });
+        let mut log_repair = LogRepair { request, last_id: 1, ..LogRepair::default() };
+        log_repair.answered(from, 1, &[]);
+        log_repair.answered(from, 1, &[]);
+        assert_eq!(log_repair.request.map(|request| request.until), Some(Micros(RETRY_US)));
     }
 
     /// Regression: on links with more than a second of latency, a new request was queued every
     /// second.
     #[test]
-    fn link_over_which_an_answer_is_owed_carries_no_further_question() {
-        let (mut repairs, mut peers) = (Repairs::default(), Peers::default());
+    fn link_with_an_overdue_response_gets_no_further_request() {
+        let (mut log_repair, mut peers) = (LogRepair::default(), Peers::default());
         let member = |id| Member { id: NodeId(id), incarnation: 1 };
         peers.up(member(2), None, Link(5), String::new());
         peers.up(member(3), None, Link(6), String::new());
-        let at = |second| Micros(second * ANSWER_US);
-        assert_eq!(repairs.ask(&peers, at(1)), Some((1, NodeId(2), Link(5))));
-        assert_eq!(repairs.ask(&peers, at(2)), Some((2, NodeId(3), Link(6))));
-        assert_eq!(repairs.ask(&peers, at(3)), None);
+        let at = |second| Micros(second * RESPONSE_TIMEOUT_US);
+        assert_eq!(log_repair.next_request(&peers, at(1)), Some((1, NodeId(2), Link(5))));
+        assert_eq!(log_repair.next_request(&peers, at(2)), Some((2, NodeId(3), Link(6))));
+        assert_eq!(log_repair.next_request(&peers, at(3)), None);
         peers.up(member(2), None, Link(7), String::new());
-        assert_eq!(repairs.ask(&peers, at(3)), Some((3, NodeId(2), Link(7))));
-        repairs.answered(NodeId(3), 2, &[]);
-        assert_eq!(repairs.ask(&peers, at(4)), Some((4, NodeId(3), Link(6))));
+        assert_eq!(log_repair.next_request(&peers, at(3)), Some((3, NodeId(2), Link(7))));
+        log_repair.answered(NodeId(3), 2, &[]);
+        assert_eq!(log_repair.next_request(&peers, at(4)), Some((4, NodeId(3), Link(6))));
     }
 }

@@ -1,0 +1,79 @@
+//! Exponential backoff between snapshot attempts.
+//!
+//! The sender offers a snapshot again within a heartbeat, and each attempt writes until the disk is
+//! full. After such a failure, offers are therefore rejected for a growing delay.
+
+use raft::Micros;
+
+/// The delay after the first failure.
+const DELAY_US_MIN: u64 = 1_000_000;
+const DELAY_US_MAX: u64 = 30_000_000;
+
+/// The backoff between two snapshot attempts.
+#[derive(Debug, Default)]
+pub(in super::super) struct Backoff {
+    until: Micros,
+    /// The previous delay; 0 if there was none.
+    delay_us: u64,
+}
+
+impl Backoff {
+    /// Whether an attempt may start. The backoff resets if no attempt starts for a long time; the
+    /// duration of an attempt does not count.
+    pub(in super::super) fn is_over(&mut self, now: Micros) -> bool {
+        if now.0 >= self.until.0 + DELAY_US_MAX {
+            self.delay_us = 0;
+        }
+        now >= self.until
+    }
+
+    /// Starts the delay after a failed attempt. Returns whether this is the first failure in a
+    /// series.
+    pub(in super::super) fn begin(&mut self, now: Micros) -> bool {
+        let is_first = self.delay_us == 0;
+        self.delay_us = (self.delay_us * 2).clamp(DELAY_US_MIN, DELAY_US_MAX);
+        self.until = Micros(now.0 + self.delay_us);
+        is_first
+    }
+
+    /// Resets the backoff after a successful install.
+    pub(in super::super) fn end(&mut self) {
+        *self = Backoff::default();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Simulates a failed attempt that starts `after_us` after the backoff and takes `takes_us`.
+    /// Returns the next delay, and whether it was the first failure.
+    fn attempt(backoff: &mut Backoff, after_us: u64, takes_us: u64) -> (u64, bool) {
+        let now = Micros(backoff.until.0 + after_us);
+        assert!(backoff.is_over(now));
+        let end = Micros(now.0 + takes_us);
+        let is_first = backoff.begin(end);
+        assert!(!backoff.is_over(Micros(backoff.until.0 - 1)));
+        (backoff.until.0 - end.0, is_first)
+    }
+
+    #[test]
+    fn delay_doubles_up_to_the_limit() {
+        let mut backoff = Backoff::default();
+        let delays = (0..7).map(|_| attempt(&mut backoff, 50_000, 100_000_000));
+        let delays: Vec<_> = delays.map(|(us, is_first)| (us / 1_000_000, is_first)).collect();
+        let expected = [1, 2, 4, 8, 16, 30, 30].map(|seconds| (seconds, seconds == 1));
+        assert_eq!(delays, expected);
+    }
+
+    #[test]
+    fn delay_resets_after_a_success_or_a_long_idle_time() {
+        let mut backoff = Backoff::default();
+        for _ in 0..3 {
+            assert_eq!(attempt(&mut backoff, DELAY_US_MAX, 5), (DELAY_US_MIN, true));
+            assert_eq!(attempt(&mut backoff, 5, 5), (2 * DELAY_US_MIN, false));
+        }
+        backoff.end();
+        assert_eq!(attempt(&mut backoff, 5, 5), (DELAY_US_MIN, true));
+    }
+}
