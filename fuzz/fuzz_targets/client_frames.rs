@@ -8,4 +8,4 @@
 
 use libfuzzer_sys::fuzz_target;
 
-fuzz_target!(|data: &[u8]| service::connection::fuzzing::client_frames(data));
+fuzz_target!(|data: &[u8]| service::native::fuzzing::client_frames(data));

@@ -20,12 +20,12 @@ use replica::bootstrap::{LocalNode, MembershipGate, Refusal};
 use replica::log_store::MEMBERSHIP_KIND;
 use replica::membership::{LocalMembership, Member};
 use replica::{Input, Loader, Replica, ReplicaError, ReplicaOptions, StateReloads};
-use service::connection::{self, Budget, Seats, Shared};
-use service::counters::Tallies;
-use service::edge::{Clients, Closing};
+use service::authenticator::Authenticator;
+use service::clients::{Clients, Closing};
+use service::counters::ClientCounters;
 use service::inbox::Inbox;
 use service::listener::{self, Phase};
-use service::login::Doorkeeper;
+use service::native::{self as connection, Budget, InlineSlots, Shared};
 use state::bytes_reader::{Malformed, length_u32};
 use support::certificates::{self, FirstEnd};
 use support::clock::Clock;
@@ -192,22 +192,23 @@ fn run_as(
     let connections_max = descriptors::connections_max(config.connections_max);
     let runtime = clients_runtime(config)?;
     let slow_us = u64::try_from(config.slow_request.as_micros()).unwrap_or(u64::MAX);
-    let (clock, tallies) = (Clock::start(), Arc::new(Tallies::telling_from(slow_us)));
+    let (clock, counters) =
+        (Clock::start(), Arc::new(ClientCounters::with_slow_threshold(slow_us)));
     let budget = Arc::new(Budget::new(config.client_bytes_max));
     let accepts = {
         let _guard = runtime.enter();
         let sockets = listeners.clients.into_iter().map(TcpListener::from_std);
         let sockets = sockets.collect::<io::Result<_>>()?;
-        let (budget, tallies) = (Arc::clone(&budget), Arc::clone(&tallies));
+        let (budget, counters) = (Arc::clone(&budget), Arc::clone(&counters));
         let port = ports.clients.clone();
-        listener::accept(sockets, port, Arc::clone(phase), connections_max, budget, tallies)
+        listener::accept(sockets, port, Arc::clone(phase), connections_max, budget, counters)
     };
     let acceptor = runtime.spawn(accepts);
     let certificate_end = FirstEnd::default();
     runtime.spawn(certificates::mind(ports.credentials.clone(), certificate_end.clone(), clock));
-    runtime.spawn(connection::admit(Arc::clone(&budget), Arc::clone(&tallies), clock));
+    runtime.spawn(connection::admit(Arc::clone(&budget), Arc::clone(&counters), clock));
     let node = metrics::Node {
-        tallies: Arc::clone(&tallies),
+        counters: Arc::clone(&counters),
         budget,
         connections_max,
         data: config.data.clone(),
@@ -234,7 +235,7 @@ fn run_as(
     loop {
         let peers =
             listeners.peers.iter().map(StdListener::try_clone).collect::<io::Result<_>>()?;
-        let life = Life::spawn(config, (ports, peers), phase, renewals, (clock, &tallies))?;
+        let life = Life::spawn(config, (ports, peers), phase, renewals, (clock, &counters))?;
         let lived = runtime.block_on(life.run(&mut stopping))?;
         if let Some(next) = lived.renewals() {
             tracing::warn!(renewals = next.count, "reloading the in-memory state from disk");
@@ -289,9 +290,9 @@ impl Life {
         (ports, peers): (&Ports, Vec<StdListener>),
         phase: &Arc<RwLock<Phase>>,
         renewals: StateReloads,
-        (clock, tallies): (Clock, &Arc<Tallies>),
+        (clock, counters): (Clock, &Arc<ClientCounters>),
     ) -> Result<Life, NodeError> {
-        let clients = Arc::new(Clients::counted(Arc::clone(tallies)));
+        let clients = Arc::new(Clients::counted(Arc::clone(counters)));
         let (events, heard) = mpsc::unbounded_channel();
         let (inbox, stops) = (Arc::default(), Arc::default());
         let replica = Starter {
@@ -492,7 +493,7 @@ impl Starter {
         if survivor::is_cut_off(&charter, me, LogIndex(recovered.0.last.index)) {
             return Err(NodeError::CutOff { path: self.config.data.clone() });
         }
-        let tallies = Arc::clone(&self.clients.tallies);
+        let counters = Arc::clone(&self.clients.counters);
         let outbox = NetworkOutbox::new(Arc::clone(&self.clients), links);
         let options = replica_options(&self.config, &charter, self.entry_bytes_max)?;
         let mut replica = Replica::new(options, engine, recovered, &charter, outbox)?;
@@ -507,10 +508,10 @@ impl Starter {
             );
         }
         // Until now there was nobody to take turns.
-        tallies.requests.turn(self.clock.now());
+        counters.requests.turn(self.clock.now());
         let shared = Arc::new(Shared {
             inbox: self.inbox,
-            seats: Seats::on(Handle::current()),
+            inline_slots: InlineSlots::on(Handle::current()),
             clients: self.clients,
             founder,
             state: replica.state(),
@@ -519,7 +520,7 @@ impl Starter {
             is_alone: replica.is_alone(),
             time_ms: replica.time_ms(),
             rights_changes: replica.rights_changes(),
-            doorkeeper: Doorkeeper::default(),
+            authenticator: Authenticator::default(),
             limits: Limits::with_value_bytes_max(self.config.value_bytes_max),
             cluster_id: charter.founding.cluster_id(),
             node: self.config.id,

@@ -8,7 +8,7 @@ use raft::{Lane, Link, LogIndex, NodeId};
 use replica::membership::MemberTable;
 use replica::peer_message::PeerMessage;
 use replica::{Answer, ClientId, Outbox, ReplyTo};
-use service::edge::{ClientOutbox, Clients};
+use service::clients::{ClientOutbox, Clients};
 
 use crate::peer::{Links, PeerQueue};
 

@@ -16,7 +16,7 @@ use std::process::ExitCode;
 
 use bytes::{Bytes, BytesMut};
 use protocol::{Consistency, Origin, Request, Wait};
-use service::connection::fuzzing::Asker;
+use service::native::fuzzing::Requester;
 
 /// Number of distinct keys that the requests cycle through.
 const KEYS: u64 = 1_000;
@@ -47,7 +47,7 @@ fn get(number: u64) -> Request {
 }
 
 /// Sends `count` requests in batches of `at_once`.
-fn run(asker: &mut Asker, request: fn(u64) -> Request, at_once: u64, count: u64) {
+fn run(asker: &mut Requester, request: fn(u64) -> Request, at_once: u64, count: u64) {
     let mut requests = BytesMut::new();
     for number in 1..=count {
         request(number).encode_into(number, &mut requests);
@@ -68,8 +68,8 @@ fn main() -> ExitCode {
     let number = |at: usize| arguments.get(at).and_then(|text| text.parse().ok());
     let (Some(at_once), Some(count)) = (number(1), number(2)) else { return ExitCode::from(2) };
     let mut asker = match arguments.get(3).map(String::as_str) {
-        None => Asker::start(),
-        Some("user") => Asker::start_as_user(PREFIX),
+        None => Requester::start(),
+        Some("user") => Requester::start_as_user(PREFIX),
         Some(_) => return ExitCode::from(2),
     };
     let (nonce, ttl_ms, label) = (1, 60_000, Bytes::new());

@@ -6,26 +6,26 @@ use protocol::Stat;
 use support::latency::latency_figures;
 use support::process::resident_bytes;
 
-mod pace;
+mod rate_limiter;
 mod requests;
 mod slow;
 
-pub(crate) use pace::Pace;
+pub(crate) use rate_limiter::RateLimiter;
 pub use requests::{Class, Ended, Requests};
 pub(crate) use slow::Slow;
 
 /// What the clients of a process have it count, whichever replica serves them.
 #[derive(Debug, Default)]
-pub struct Tallies {
+pub struct ClientCounters {
     pub requests: Requests,
     pub connections: Connections,
     pub(crate) slow: Slow,
 }
 
-impl Tallies {
+impl ClientCounters {
     /// Requests that take so long are logged; 0 is none.
-    pub fn telling_from(slow_us: u64) -> Tallies {
-        Tallies { slow: Slow::new(slow_us), ..Tallies::default() }
+    pub fn with_slow_threshold(slow_us: u64) -> ClientCounters {
+        ClientCounters { slow: Slow::new(slow_us), ..ClientCounters::default() }
     }
 
     /// What clients are told by name.

@@ -1,13 +1,19 @@
 //! The service layer between the replica and the client protocols.
 
+mod admission;
 mod audit;
-pub mod connection;
+pub mod authenticator;
+mod authorizer;
+mod budget;
+pub mod clients;
+mod connection_slots;
 pub mod counters;
-pub mod edge;
+mod dispatcher;
+mod handle;
 pub mod inbox;
 pub mod listener;
-pub mod login;
+pub mod native;
 pub mod queries;
 pub mod requests;
+pub mod sink;
 pub mod socket;
-pub mod wire;

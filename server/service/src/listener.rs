@@ -15,13 +15,11 @@ use tls::Port;
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::audit;
-use crate::connection::{self, Budget, Shared};
-use crate::counters::{Refused, Tallies};
+use crate::counters::{ClientCounters, Refused};
+use crate::native::{self, Budget, Shared};
 
-mod places;
-
-use places::Places;
-pub use places::{Place, Standing};
+use crate::connection_slots::ConnectionSlots;
+pub use crate::connection_slots::{ConnectionSlot, EvictionClass};
 
 /// After a failed accept: out of file descriptors passes only when connections end.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -83,9 +81,9 @@ pub async fn accept(
     phase: Arc<RwLock<Phase>>,
     connections_max: usize,
     budget: Arc<Budget>,
-    tallies: Arc<Tallies>,
+    counters: Arc<ClientCounters>,
 ) {
-    let places = Arc::new(Places::new(connections_max, Arc::clone(&tallies)));
+    let places = Arc::new(ConnectionSlots::new(connections_max, Arc::clone(&counters)));
     let next = AtomicU64::new(1);
     loop {
         let stream = match accept_any(&mut listeners).await {
@@ -98,10 +96,10 @@ pub async fn accept(
         };
         let id = ClientId(next.fetch_add(1, Ordering::Relaxed));
         let (phase, port, budget) = (Arc::clone(&phase), port.clone(), Arc::clone(&budget));
-        let tallies = Arc::clone(&tallies);
+        let counters = Arc::clone(&counters);
         let from = stream.peer_addr().ok();
         places.serve(id, move |place| async move {
-            let served = serve(stream, (id, place), &port, (&phase, budget), &tallies).await;
+            let served = serve(stream, (id, place), &port, (&phase, budget), &counters).await;
             if let Err(error) = served {
                 if let Some((why, from)) = tls::refusal(&error).zip(from) {
                     audit::refused("nobody", format_args!("connection from {from}: {why}"));
@@ -124,20 +122,20 @@ async fn accept_any(listeners: &mut [TcpListener]) -> io::Result<TcpStream> {
 
 async fn serve(
     stream: TcpStream,
-    client: (ClientId, Place),
+    client: (ClientId, ConnectionSlot),
     port: &Port,
     (phase, budget): (&RwLock<Phase>, Arc<Budget>),
-    tallies: &Tallies,
+    counters: &ClientCounters,
 ) -> io::Result<()> {
     // Apart: what a handshake takes is free again when it is over.
-    let entered = Box::pin(connection::enter(stream, port)).await?;
+    let entered = Box::pin(native::enter(stream, port)).await?;
     let Some(stream) = entered else { return Ok(()) };
     let shared = phase.read().shared();
     match shared {
-        Ok(shared) => connection::serve(stream, client, shared, budget).await,
+        Ok(shared) => native::serve(stream, client, shared, budget).await,
         Err(reason) => {
-            tallies.connections.refuse(Refused::Starting);
-            connection::refuse(stream, Error::not_done(ErrorCode::Unavailable, reason)).await
+            counters.connections.refuse(Refused::Starting);
+            native::refuse(stream, Error::not_done(ErrorCode::Unavailable, reason)).await
         }
     }
 }

@@ -15,16 +15,16 @@ use state::bytes_reader::length_u32;
 use state::mutant::{self, Mutant};
 use state::{ItemRef as StoredItem, LockView, Order, RevisionError, ScannedKey, State, ValueRef};
 
-use crate::wire::Wire;
+use crate::sink::ReplySink;
 
 mod events;
 mod locks;
 mod page;
-mod transcript;
+mod transaction;
 
 pub use page::Fetch;
 use page::Page;
-pub use transcript::Transcript;
+pub use transaction::TxnRecord;
 
 /// Versions and changes that one look goes through, and keys that it passes by: some milliseconds of work.
 const LOOK_COST_MAX: usize = 8_192;
@@ -57,7 +57,7 @@ pub enum Query {
     /// What became of keys.
     Watch(Watch),
     /// What a transaction did.
-    Transaction(Transcript),
+    Transaction(TxnRecord),
     /// Where readers that come back are.
     Readers,
     /// One page of locks with all of their claims.
@@ -87,7 +87,7 @@ pub struct Count {
 
 /// What came of a look.
 #[derive(Debug)]
-pub enum Looked {
+pub enum QueryStep {
     /// The reply is written.
     Answered,
     /// This is the reply.
@@ -119,31 +119,31 @@ pub struct View<'a> {
 }
 
 impl View<'_> {
-    /// Answers a query from memory, or says what it lacks. What need not be copied for its reply is written to `wire`.
-    pub fn answer(&self, request_id: u64, query: &Query, wire: &mut impl Wire) -> Looked {
+    /// Answers a query from memory, or says what it lacks. What need not be copied for its reply is written to `sink`.
+    pub fn answer(&self, request_id: u64, query: &Query, sink: &mut impl ReplySink) -> QueryStep {
         if self.state.is_quarantined() {
             let message = "this node's in-memory state failed verification and is being reloaded";
-            return Looked::Found(Response::Error(if let Query::Transaction(transcript) = query {
-                transcript::forgotten(transcript.revision, message)
+            return QueryStep::Found(Response::Error(if let Query::Transaction(record) = query {
+                transaction::forgotten(record.revision, message)
             } else {
                 Error::not_done(ErrorCode::Unavailable, message)
             }));
         }
         let looked = match query {
             Query::Get { key, revision, hint } => {
-                self.answer_get(request_id, (key, *hint), *revision, wire)
+                self.answer_get(request_id, (key, *hint), *revision, sink)
             }
-            Query::Scan(scan) if scan.keys_only => self.answer_keys(request_id, scan, wire),
+            Query::Scan(scan) if scan.keys_only => self.answer_keys(request_id, scan, sink),
             Query::Scan(scan) => self.answer_scan(scan),
             Query::Count(count) => self.answer_count(count),
             Query::History { key, before, limit } => Ok(self.answer_history(key, *before, *limit)),
             Query::Watch(watch) => self.answer_watch(watch),
-            Query::Transaction(transcript) => Ok(self.answer_transaction(transcript)),
-            Query::Readers => Ok(Looked::Found(self.answer_readers())),
-            Query::Lock { name } => Ok(Looked::Found(self.answer_lock(name))),
-            Query::Locks { range, limit } => Ok(Looked::Found(locks::page(self, range, *limit))),
+            Query::Transaction(record) => Ok(self.answer_transaction(record)),
+            Query::Readers => Ok(QueryStep::Found(self.answer_readers())),
+            Query::Lock { name } => Ok(QueryStep::Found(self.answer_lock(name))),
+            Query::Locks { range, limit } => Ok(QueryStep::Found(locks::page(self, range, *limit))),
         };
-        looked.unwrap_or_else(|error| Looked::Found(Response::Error(refusal(&error))))
+        looked.unwrap_or_else(|error| QueryStep::Found(Response::Error(refusal(&error))))
     }
 
     /// Passes the value to `take` if it is in memory.
@@ -180,18 +180,18 @@ impl View<'_> {
         request_id: u64,
         (key, hint): (&[u8], Hint),
         revision: u64,
-        wire: &mut impl Wire,
-    ) -> Result<Looked, RevisionError> {
+        sink: &mut impl ReplySink,
+    ) -> Result<QueryStep, RevisionError> {
         let revision = self.state.readable(revision)?;
         let item = self.state.get_hinted(key, hint, revision);
         let revision = revision + u64::from(mutant::is(Mutant::ReadPostdated));
         let Some(item) = item else {
-            wire.got(request_id, revision, None);
-            return Ok(Looked::Answered);
+            sink.got(request_id, revision, None);
+            return Ok(QueryStep::Answered);
         };
-        let answer = |value: &[u8]| wire.got(request_id, revision, Some(item_ref(&item, value)));
+        let answer = |value: &[u8]| sink.got(request_id, revision, Some(item_ref(&item, value)));
         if self.value(key, &item, answer).is_some() {
-            return Ok(Looked::Answered);
+            return Ok(QueryStep::Answered);
         }
         let mut page = Page::of(1);
         page.take(RangeReply::item_bytes(key, item.value_bytes as usize));
@@ -203,11 +203,11 @@ impl View<'_> {
         &self,
         request_id: u64,
         scan: &Scan,
-        wire: &mut impl Wire,
-    ) -> Result<Looked, RevisionError> {
+        sink: &mut impl ReplySink,
+    ) -> Result<QueryStep, RevisionError> {
         let revision = self.state.readable(scan.revision)?;
-        let (mut page, mut looked) = (Page::of(scan.limit), Looked::Answered);
-        wire.keys(request_id, revision, |tell| {
+        let (mut page, mut looked) = (Page::of(scan.limit), QueryStep::Answered);
+        sink.keys(request_id, revision, |tell| {
             let ended = walk(self.state, (scan, revision.into()), &mut 0, |key, item| {
                 if !page.take(RangeReply::item_bytes(key, 0)) {
                     return false;
@@ -218,7 +218,7 @@ impl View<'_> {
             if let Walked::Passed(key) = &ended
                 && page.is_empty()
             {
-                looked = Looked::Unfinished(Query::Scan(scan.after_page(revision, key)));
+                looked = QueryStep::Unfinished(Query::Scan(scan.after_page(revision, key)));
                 return None;
             }
             Some(!matches!(ended, Walked::All))
@@ -226,7 +226,7 @@ impl View<'_> {
         Ok(looked)
     }
 
-    fn answer_scan(&self, scan: &Scan) -> Result<Looked, RevisionError> {
+    fn answer_scan(&self, scan: &Scan) -> Result<QueryStep, RevisionError> {
         let revision = self.state.readable(scan.revision)?;
         let (mut page, mut items) = (Page::of(scan.limit), Vec::new());
         let ended = walk(self.state, (scan, revision.into()), &mut 0, |key, item| {
@@ -240,13 +240,13 @@ impl View<'_> {
         if let Walked::Passed(key) = &ended
             && items.is_empty()
         {
-            return Ok(Looked::Unfinished(Query::Scan(scan.after_page(revision, key))));
+            return Ok(QueryStep::Unfinished(Query::Scan(scan.after_page(revision, key))));
         }
         let more = !matches!(ended, Walked::All);
         Ok(page.finish(Response::Range { revision, items, more }, self.reader))
     }
 
-    fn answer_count(&self, count: &Count) -> Result<Looked, RevisionError> {
+    fn answer_count(&self, count: &Count) -> Result<QueryStep, RevisionError> {
         let Count { range, revision, mut counted } = count.clone();
         let revision = self.state.readable(revision)?;
         let (start, end) = (&range.start[..], range.end.as_deref());
@@ -257,7 +257,7 @@ impl View<'_> {
             for seen in self.state.scan_at((start, end), Order::Ascending, revision.into()) {
                 if cost > LOOK_COST_MAX {
                     let range = KeyRange { start: Bytes::copy_from_slice(seen.key), ..range };
-                    return Ok(Looked::Unfinished(Query::Count(Count {
+                    return Ok(QueryStep::Unfinished(Query::Count(Count {
                         range,
                         revision,
                         counted,
@@ -267,10 +267,10 @@ impl View<'_> {
                 counted += u64::from(seen.item.is_some());
             }
         }
-        Ok(Looked::Found(Response::Counted { revision, count: counted }))
+        Ok(QueryStep::Found(Response::Counted { revision, count: counted }))
     }
 
-    fn answer_history(&self, key: &[u8], before: u64, limit: u32) -> Looked {
+    fn answer_history(&self, key: &[u8], before: u64, limit: u32) -> QueryStep {
         let (mut page, mut changes, mut more) = (Page::of(limit), Vec::new(), false);
         for (revision, item) in self.state.versions(key, before) {
             let value_bytes = item.map(|item| item.value_bytes as usize);
@@ -412,7 +412,7 @@ mod tests {
     use state::{Command, EntryBuilder, LoadedValues, Origin, encode_command};
 
     use super::*;
-    use crate::connection::Frames;
+    use crate::native::Frames;
 
     /// What a read lacks of keys that are numbered, with values of these lengths. A long one is not in memory.
     fn look(values: impl IntoIterator<Item = usize>, query: &Query) -> Fetch {
@@ -437,7 +437,9 @@ mod tests {
         state.apply(1, &payload, place, &LoadedValues::new(), &mut Vec::new()).unwrap();
         let view = View { state: &state, reader: &reader, now_ms: 0 };
         let looked = view.answer(9, query, &mut Frames::new(BytesMut::new()));
-        let Looked::Lacks(fetch) = looked else { panic!("values are not in memory: {looked:?}") };
+        let QueryStep::Lacks(fetch) = looked else {
+            panic!("values are not in memory: {looked:?}")
+        };
         fetch
     }
 
@@ -458,8 +460,8 @@ mod tests {
     fn values_from_the_disk_come_to_the_items_that_lack_them() {
         let read = |keys_only| Operation::Read(Scan { keys_only, ..Scan::new(KeyRange::all()) });
         let operations = [read(true), read(false), read(false)].into();
-        let transcript = Transcript { operations, revision: 5, changed: false, branches: 0 };
-        let mut fetch = look([1, 100, 0, 200], &Query::Transaction(transcript));
+        let record = TxnRecord { operations, revision: 5, changed: false, branches: 0 };
+        let mut fetch = look([1, 100, 0, 200], &Query::Transaction(record));
         let (wanted, _) = fetch.take_wanted();
         let lengths: Vec<u32> = wanted.iter().map(|wanted| wanted.value_bytes).collect();
         assert_eq!(lengths, [100, 200, 100, 200]);

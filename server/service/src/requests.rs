@@ -13,12 +13,12 @@ use state::{
     encode_lock_names, encode_operations,
 };
 
-use crate::connection::{Guard, Work};
 use crate::queries::{Count, Query};
+use crate::{admission::Work, authorizer::Authorizer};
 
-mod own_keys;
+mod reserved_keys;
 
-use own_keys::leave_out_own_keys;
+use reserved_keys::leave_out_own_keys;
 
 // An entry with a command beyond the state's limits would stop every replica: whatever the protocol lets through is within them.
 const _: () = assert!(protocol::KEY_BYTES_MAX <= state::KEY_BYTES_MAX);
@@ -104,11 +104,15 @@ pub fn work_that_can_wait(request: &Request) -> Option<Work> {
 ///
 /// The request has been validated by the protocol's limits; the state machine's own are held against it here, because
 /// an entry with a command beyond them would stop every replica.
-pub fn plan(mut request: Request, guard: &Guard, command: &mut BytesMut) -> Result<Plan, Error> {
-    if guard.hides_reserved_keys() {
+pub fn plan(
+    mut request: Request,
+    authorizer: &Authorizer,
+    command: &mut BytesMut,
+) -> Result<Plan, Error> {
+    if authorizer.hides_reserved_keys() {
         leave_out_own_keys(&mut request);
     }
-    plan_into(request, &mut Draft { guard, bytes: command })
+    plan_into(request, &mut Draft { authorizer, bytes: command })
 }
 
 fn plan_into(request: Request, command: &mut Draft<'_>) -> Result<Plan, Error> {
@@ -117,9 +121,11 @@ fn plan_into(request: Request, command: &mut Draft<'_>) -> Result<Plan, Error> {
         Request::Status => Plan::Status,
         Request::Members => Plan::Members(MembersRequest::List),
         Request::ChangeMembers(change) => {
-            plan_members(command.guard, MembersRequest::Change(change))?
+            plan_members(command.authorizer, MembersRequest::Change(change))?
         }
-        Request::Transfer { node } => plan_members(command.guard, MembersRequest::Transfer(node))?,
+        Request::Transfer { node } => {
+            plan_members(command.authorizer, MembersRequest::Transfer(node))?
+        }
         Request::SessionKeepAlive { session } => Plan::KeepAlive { session },
         Request::Get { consistency, key } => Plan::Read(Query::get(key, 0), consistency),
         Request::Range { consistency, range, limit, keys_only } => {
@@ -218,12 +224,12 @@ fn plan_into(request: Request, command: &mut Draft<'_>) -> Result<Plan, Error> {
 
 /// Where a command is written to, if its sender may send it.
 struct Draft<'a> {
-    guard: &'a Guard,
+    authorizer: &'a Authorizer,
     bytes: &'a mut BytesMut,
 }
 
-fn plan_members(guard: &Guard, ask: MembersRequest) -> Result<Plan, Error> {
-    guard.check_admin().map(|()| Plan::Members(ask))
+fn plan_members(authorizer: &Authorizer, ask: MembersRequest) -> Result<Plan, Error> {
+    authorizer.check_admin().map(|()| Plan::Members(ask))
 }
 
 fn plan_write(
@@ -232,7 +238,7 @@ fn plan_write(
     command: &CommandRef<'_>,
     out: &mut Draft<'_>,
 ) -> Result<Plan, Error> {
-    out.guard.check_command(command)?;
+    out.authorizer.check_command(command)?;
     let origin = origin_of(origin);
     let checked = command.check(origin);
     checked.map_err(|error| Error::not_done(ErrorCode::BadRequest, error.to_string()))?;
@@ -245,7 +251,7 @@ fn plan_transaction(
     operations: Vec<Operation>,
     command: &mut Draft<'_>,
 ) -> Result<Plan, Error> {
-    command.guard.check_reads(&operations)?;
+    command.authorizer.check_reads(&operations)?;
     let room =
         if operations.iter().any(Operation::stores) { SpaceNeed::Needs } else { SpaceNeed::Frees };
     let encoded = encode_operations(&operations);
@@ -430,7 +436,7 @@ mod tests {
     use super::*;
 
     fn room_of(request: Request) -> SpaceNeed {
-        match plan(request, &Guard::default(), &mut BytesMut::new()) {
+        match plan(request, &Authorizer::default(), &mut BytesMut::new()) {
             Ok(Plan::Write { room, .. }) => room,
             other => panic!("{other:?}"),
         }

@@ -13,7 +13,7 @@ use client::core::{Call, Micros};
 use protocol::{
     Condition, Error, ErrorCode, KeyRange, Lifetime, Login, Operation, Origin, Request, Response,
 };
-use service::login::{Caller, Proof};
+use service::authenticator::{Caller, Proof};
 use state::{ADMIN_ROLE, Grant, Record, ResourceKind, State, Verb, Verbs};
 use support::password::token_hash;
 

@@ -9,8 +9,8 @@ use protocol::{
     Error, ErrorCode, HANDSHAKE_BODY_BYTES_MAX, Limits, Login, Request, Response, frame, kind,
 };
 use replica::{Answer, ClientId, ReplyTo};
-use service::connection::{Budget, Conversation, Frames, Shared, answer_hello};
-use service::login::Caller;
+use service::authenticator::Caller;
+use service::native::{Budget, Dispatcher, Frames, Shared, answer_hello};
 
 use super::access;
 use super::network::{ConnId, Host, Network};
@@ -21,7 +21,7 @@ struct Conn {
     /// Bytes received before the handshake has completed.
     greeting: BytesMut,
     /// The request dispatcher, present once the handshake has completed.
-    conversation: Option<Conversation>,
+    conversation: Option<Dispatcher>,
     observer: SessionObserver,
 }
 
@@ -71,7 +71,7 @@ impl Connections {
     /// Number of outstanding requests on all connections.
     pub fn requests(&self) -> usize {
         let conversations = self.conns.values().filter_map(|conn| conn.conversation.as_ref());
-        conversations.map(Conversation::requests).sum()
+        conversations.map(Dispatcher::requests).sum()
     }
 
     /// Handles bytes from a client. Without `serving`, the handshake fails because the node is
@@ -117,7 +117,7 @@ impl Connections {
         let rest = conn.greeting.split();
         conn.observer.observe_requests(&rest, network.now_us(), &mut self.session_events);
         let budget = Arc::clone(&self.budget);
-        let conversation = Conversation::begin(shared, conn.client, Frames::new(rest), budget);
+        let conversation = Dispatcher::begin(shared, conn.client, Frames::new(rest), budget);
         conn.conversation = Some(conversation.with_caller(caller.unwrap_or_default()));
         self.work(id, network);
     }

@@ -22,10 +22,10 @@ use replica::{
     Answer, Finding, HistoryLimits, Input, Loader, Outbox, Replica, ReplicaError, ReplicaOptions,
     ReplyTo, StateReloads,
 };
-use service::connection::{Seats, Shared};
-use service::edge::Clients;
+use service::authenticator::Authenticator;
+use service::clients::Clients;
 use service::inbox::Inbox;
-use service::login::Doorkeeper;
+use service::native::{InlineSlots, Shared};
 use state::State;
 
 use self::memory::Bounds;
@@ -558,11 +558,11 @@ impl Node {
             state: replica.state(),
             reader: replica.reader(),
             known_from: replica.known_from(),
-            seats: Seats::default(),
+            inline_slots: InlineSlots::default(),
             is_alone: replica.is_alone(),
             time_ms: replica.time_ms(),
             rights_changes: replica.rights_changes(),
-            doorkeeper: Doorkeeper::default(),
+            authenticator: Authenticator::default(),
             limits: Limits::default(),
             cluster_id: charter.founding.cluster_id(),
             node: self.id.0,

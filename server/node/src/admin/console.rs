@@ -13,8 +13,8 @@ use protocol::{
 };
 use replica::Input;
 use serde_json::{Map, Value, json};
-use service::connection::{self, Shared};
-use service::login::Caller;
+use service::authenticator::Caller;
+use service::native::{self as connection, Shared};
 use support::certificates::Certificate;
 use support::json::Values;
 use support::json::insert_bytes;

@@ -97,7 +97,7 @@ pub(super) async fn sample(admin: Arc<Admin>) {
     loop {
         let disk = admin.report().await.ok().map(|report| report.engine.writes);
         let [read, write, lock] =
-            Class::ALL.map(|class| Some(admin.node.tallies.requests.latencies(class)));
+            Class::ALL.map(|class| Some(admin.node.counters.requests.latencies(class)));
         admin.history.lock().record(admin.clock.now().0, &[read, write, lock, disk]);
         tokio::time::sleep(INTERVAL).await;
     }

@@ -130,9 +130,9 @@ impl Body for Whole {
 #[cfg(test)]
 mod tests {
     use parking_lot::RwLock;
-    use service::connection::Budget;
-    use service::counters::Tallies;
+    use service::counters::ClientCounters;
     use service::listener::Phase;
+    use service::native::Budget;
     use support::certificates::FirstEnd;
     use support::clock::Clock;
     use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
@@ -146,7 +146,7 @@ mod tests {
         let flags = [("admin-listen", "db-1.example.org:7420".to_owned())];
         let config = NodeConfig::load(None, |_| None, &flags).unwrap();
         let node = Node {
-            tallies: Arc::new(Tallies::default()),
+            counters: Arc::new(ClientCounters::default()),
             budget: Arc::new(Budget::new(1 << 20)),
             connections_max: 7,
             data: config.data.clone(),

@@ -80,7 +80,7 @@ impl Admin {
 
     /// Whether a restart would help: only if the replica hangs. One that opens its log or waits for others gets on.
     fn livez(&self) -> Page {
-        let last = self.node.tallies.requests.last_turn();
+        let last = self.node.counters.requests.last_turn();
         let silent_us = self.clock.now().0.saturating_sub(last.0);
         if self.phase.read().shared().is_ok() && silent_us > TURN_US_MAX {
             let text = format!(

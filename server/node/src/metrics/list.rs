@@ -98,7 +98,7 @@ fn of_figure(at: &Snapshot, name: &str, value: fn(u64) -> Value) -> Vec<Sample> 
 }
 
 fn requests(at: &Snapshot) -> Vec<Sample> {
-    of_each(at.node.tallies.requests.ended(), |ended| {
+    of_each(at.node.counters.requests.ended(), |ended| {
         Sample::of([&ended.kind, &ended.result], ended.count)
     })
 }
@@ -132,7 +132,7 @@ pub(crate) const METRICS: &[Metric] = &[
         labels: &["class"],
         help: "Latency of successful requests inside the node, excluding the client's network time. The `lock` class covers releases and acquires, including the time spent waiting for the lock",
         read: |at| {
-            let latencies = |class| at.node.tallies.requests.latencies(class);
+            let latencies = |class| at.node.counters.requests.latencies(class);
             of_each(Class::ALL, |class| Sample::of([&class.name()], latencies(class)))
         },
     },
@@ -176,7 +176,7 @@ pub(crate) const METRICS: &[Metric] = &[
         kind: Kind::Counter,
         labels: &[],
         help: "Client connections accepted",
-        read: |at| one(at.node.tallies.connections.accepted()),
+        read: |at| one(at.node.counters.connections.accepted()),
     },
     Metric {
         name: "holdfast_connections_refused_total",
@@ -184,7 +184,7 @@ pub(crate) const METRICS: &[Metric] = &[
         labels: &["reason"],
         help: "Client connections rejected or evicted, by reason: `full` (connection limit reached) or `starting` (the node is not serving yet)",
         read: |at| {
-            let refused = at.node.tallies.connections.refused();
+            let refused = at.node.counters.connections.refused();
             of_each(refused, |(reason, count)| Sample::of([&reason], count))
         },
     },

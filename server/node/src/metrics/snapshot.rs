@@ -5,15 +5,15 @@ use std::sync::Arc;
 
 use replica::Report;
 use rustix::fs::statvfs;
-use service::connection::Budget;
-use service::counters::Tallies;
+use service::counters::ClientCounters;
+use service::native::Budget;
 use support::certificates::FirstEnd;
 use support::process::Process;
 
 /// What stays the same while a process runs.
 #[derive(Clone, Debug)]
 pub(crate) struct Node {
-    pub(crate) tallies: Arc<Tallies>,
+    pub(crate) counters: Arc<ClientCounters>,
     pub(crate) budget: Arc<Budget>,
     /// How many clients may be connected at once.
     pub(crate) connections_max: usize,

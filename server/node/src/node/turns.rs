@@ -13,7 +13,7 @@ use engine::disk::open::AnyDisk;
 use engine::disk::signal::Signal;
 use raft::Micros;
 use replica::Replica;
-use service::connection::Shared;
+use service::native::Shared;
 use support::clock::Clock;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
@@ -62,7 +62,7 @@ async fn take_turns(
         completed.try_io(Interest::READABLE, |_| Err::<(), _>(WouldBlock.into())).ok();
         inbox.take(&mut inputs);
         let began = clock.now();
-        shared.clients.tallies.requests.turn(began);
+        shared.clients.counters.requests.turn(began);
         if !inputs.is_empty() {
             spin.arrived(began);
         }

@@ -3,8 +3,8 @@
 use bytes::{Bytes, BytesMut};
 use protocol::{Certainty, ChangePosition, Event, KeyRange, Response, Watch};
 use replica::{Answer, Input};
-use service::connection::Frames;
-use service::queries::{Looked, Query, View};
+use service::native::Frames;
+use service::queries::{Query, QueryStep, View};
 use state::{Command, Origin, Outcome};
 
 use crate::cluster::Cluster;
@@ -57,10 +57,12 @@ fn page(cluster: &mut Cluster, id: u64, watch: &Watch) -> (ChangePosition, Vec<E
     let view = View { state: &state, reader: &reader, now_ms: 0 };
     loop {
         match view.answer(1, &query, &mut wire) {
-            Looked::Found(Response::Events { upto, events, .. }) => return (upto, events),
-            Looked::Unfinished(rest) => query = rest,
-            looked
-            @ (Looked::Answered | Looked::Found(_) | Looked::Lacks(_) | Looked::Waits(_)) => {
+            QueryStep::Found(Response::Events { upto, events, .. }) => return (upto, events),
+            QueryStep::Unfinished(rest) => query = rest,
+            looked @ (QueryStep::Answered
+            | QueryStep::Found(_)
+            | QueryStep::Lacks(_)
+            | QueryStep::Waits(_)) => {
                 panic!("{looked:?}")
             }
         }

@@ -10,7 +10,7 @@ use engine::Latencies;
 use protocol::{ErrorCode, kind};
 use raft::Micros;
 
-use crate::connection::Work;
+use crate::admission::Work;
 
 /// Sets of counters; more than there are threads that serve clients, as a rule.
 const SETS: usize = 8;

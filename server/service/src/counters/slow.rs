@@ -1,6 +1,6 @@
 //! Which requests are slow.
 
-use super::Pace;
+use super::RateLimiter;
 
 /// Ten lines in a second show what is wrong as well as ten thousand.
 const PAUSE_US: u64 = 100_000;
@@ -10,14 +10,14 @@ const PAUSE_US: u64 = 100_000;
 pub(crate) struct Slow {
     /// What takes less is not slow, in microseconds.
     pub(crate) from_us: u64,
-    pub(crate) pace: Pace,
+    pub(crate) limiter: RateLimiter,
 }
 
 impl Slow {
     /// What takes so long is slow; 0 is nothing.
     pub(crate) fn new(from_us: u64) -> Slow {
         let from_us = if from_us == 0 { u64::MAX } else { from_us };
-        Slow { from_us, pace: Pace::new(PAUSE_US) }
+        Slow { from_us, limiter: RateLimiter::new(PAUSE_US) }
     }
 }
 

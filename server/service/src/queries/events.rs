@@ -9,7 +9,7 @@ use protocol::{ChangePosition, Event, EventsReply, Response, Watch};
 use state::mutant::{self, Mutant};
 use state::{ChangeRef, ItemRef, RevisionError, State};
 
-use super::{LOOK_COST_MAX, Looked, Page, Query, View};
+use super::{LOOK_COST_MAX, Page, Query, QueryStep, View};
 
 /// What a look has gathered.
 struct Gathered {
@@ -65,7 +65,7 @@ pub(super) fn lengths(state: &State, watch: &Watch) -> impl Iterator<Item = usiz
 }
 
 impl View<'_> {
-    pub(super) fn answer_watch(&self, watch: &Watch) -> Result<Looked, RevisionError> {
+    pub(super) fn answer_watch(&self, watch: &Watch) -> Result<QueryStep, RevisionError> {
         let newest = ChangePosition::from(self.state.revision());
         let after = watch.after.unwrap_or(newest);
         let Gathered { events, page, stopped_at } = self.gather(watch, after)?;
@@ -82,9 +82,9 @@ impl View<'_> {
         if events.is_empty() && watch.after.is_some() && (more || watch.wait) {
             let rest = Watch { after: Some(upto), ..watch.clone() };
             return Ok(if more {
-                Looked::Unfinished(Query::Watch(rest))
+                QueryStep::Unfinished(Query::Watch(rest))
             } else {
-                Looked::Waits(rest)
+                QueryStep::Waits(rest)
             });
         }
         Ok(page.finish(Response::Events { upto, events, more }, self.reader))

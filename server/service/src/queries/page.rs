@@ -6,7 +6,7 @@ use bytes::Bytes;
 use engine::{Pin, ReadError, Reader, ValueRequest};
 use protocol::{Error, ErrorCode, Item, OperationResult, RangeItem, RangeReply, Response};
 
-use super::{Looked, transcript};
+use super::{QueryStep, transaction};
 
 /// What reading one value from the disk may bring in besides.
 const READ_BYTES_AROUND: usize = 8 << 10;
@@ -88,15 +88,15 @@ impl Page {
 
     /// The reply with all items that were noted, in their order; or what is to be read for it. The state is guarded still, so
     /// the slots of the values are those of its items until the pin holds them.
-    pub(super) fn finish(self, reply: Response, reader: &Reader) -> Looked {
+    pub(super) fn finish(self, reply: Response, reader: &Reader) -> QueryStep {
         if self.missing.is_empty() {
-            return Looked::Found(reply);
+            return QueryStep::Found(reply);
         }
         let (places, wanted): (Vec<usize>, Vec<ValueRequest>) =
             self.missing.into_iter().map(|missing| (missing.item, missing.wanted)).unzip();
         // Keys and values that were in memory are in the reply already.
         let bytes = self.bytes + wanted.len() * READ_BYTES_AROUND;
-        Looked::Lacks(Fetch { reply, places, bytes, wanted: Some((wanted, reader.pin())) })
+        QueryStep::Lacks(Fetch { reply, places, bytes, wanted: Some((wanted, reader.pin())) })
     }
 }
 
@@ -148,7 +148,7 @@ impl Fetch {
     pub fn refuse(self, error: Error) -> Response {
         Response::Error(match self.reply {
             Response::Transaction { revision, .. } => {
-                transcript::forgotten(revision, &error.message)
+                transaction::forgotten(revision, &error.message)
             }
             _ => error,
         })

@@ -15,10 +15,10 @@ use replica::simulated::{Node, charter, member};
 use replica::{ClientId, Input};
 use state::{Grant, Record, ResourceKind, Verb, Verbs, prefix_end};
 
-use super::{Budget, Conversation, Frames, Seats, Shared, answer_hello};
-use crate::edge::{ClientOutbox, Clients, Closing};
+use super::{Budget, Dispatcher, Frames, InlineSlots, Shared, answer_hello};
+use crate::authenticator::{Authenticator, Caller, Proof};
+use crate::clients::{ClientOutbox, Clients, Closing};
 use crate::inbox::Inbox;
-use crate::login::{Caller, Doorkeeper, Proof};
 
 /// Longer inputs say nothing that shorter ones do not.
 const BYTES_MAX: usize = 4_096;
@@ -177,11 +177,11 @@ impl Server {
             state: node.replica.state(),
             reader: node.replica.reader(),
             known_from: node.replica.known_from(),
-            seats: Seats::default(),
+            inline_slots: InlineSlots::default(),
             is_alone: node.replica.is_alone(),
             time_ms: node.replica.time_ms(),
             rights_changes: node.replica.rights_changes(),
-            doorkeeper: Doorkeeper::default(),
+            authenticator: Authenticator::default(),
             limits,
             cluster_id: charter.founding.cluster_id(),
             node: 1,
@@ -208,7 +208,7 @@ impl Server {
         &mut self,
         client: &mut Client,
         next_cut: &mut impl FnMut() -> Cut,
-    ) -> Option<Conversation> {
+    ) -> Option<Dispatcher> {
         let (mut input, mut output) = (BytesMut::new(), BytesMut::new());
         let first = loop {
             match frame::decode_request(&mut input, HANDSHAKE_BODY_BYTES_MAX).transpose() {
@@ -228,15 +228,15 @@ impl Server {
             unanswered.remove(&reply.header.request_id);
         }
         is_welcome.then(|| {
-            let wire = Frames::new(input);
-            Conversation::begin(&self.shared, ClientId(1), wire, Arc::clone(&self.budget))
+            let sink = Frames::new(input);
+            Dispatcher::begin(&self.shared, ClientId(1), sink, Arc::clone(&self.budget))
         })
     }
 
     /// The client sends all it has, unless the connection ends or takes no more.
     fn converse(
         &mut self,
-        connection: &mut Conversation,
+        connection: &mut Dispatcher,
         client: &mut Client,
         next_cut: &mut impl FnMut() -> Cut,
     ) {
@@ -244,7 +244,7 @@ impl Server {
         while idle < TURNS_MAX && !client.is_over && !client.stream.is_empty() {
             let mut cut = next_cut();
             if connection.may_read() {
-                connection.wire.intake.buffer.extend_from_slice(&client.send(cut));
+                connection.sink.intake.buffer.extend_from_slice(&client.send(cut));
             } else {
                 (cut.is_turn, cut.is_heard) = (true, true);
                 idle += 1;
@@ -253,9 +253,9 @@ impl Server {
         }
     }
 
-    fn step(&mut self, connection: &mut Conversation, client: &mut Client, cut: Cut) {
+    fn step(&mut self, connection: &mut Dispatcher, client: &mut Client, cut: Cut) {
         if !connection.work() {
-            client.hear(&mut connection.wire.output);
+            client.hear(&mut connection.sink.output);
             assert!(client.is_over);
             return;
         }
@@ -264,12 +264,12 @@ impl Server {
             connection.take_answers();
         }
         if cut.is_heard {
-            client.hear(&mut connection.wire.output);
+            client.hear(&mut connection.sink.output);
         }
     }
 
     /// The client waits for its answers.
-    fn settle(&mut self, connection: &mut Conversation, client: &mut Client) {
+    fn settle(&mut self, connection: &mut Dispatcher, client: &mut Client) {
         for _ in 0..TURNS_MAX {
             if !client.is_over {
                 self.step(connection, client, Cut::EVERYTHING.into());
@@ -282,23 +282,23 @@ impl Server {
 }
 
 /// One client of a leader that is alone, driven by hand: what requests cost is counted over it.
-pub struct Asker {
+pub struct Requester {
     server: Server,
-    connection: Conversation,
+    connection: Dispatcher,
 }
 
-impl Asker {
+impl Requester {
     /// The client has been welcomed.
-    pub fn start() -> Asker {
+    pub fn start() -> Requester {
         let server = Server::start(Limits::default());
-        let (wire, budget) = (Frames::new(BytesMut::new()), Arc::clone(&server.budget));
-        let connection = Conversation::begin(&server.shared, ClientId(1), wire, budget);
-        Asker { server, connection }
+        let (sink, budget) = (Frames::new(BytesMut::new()), Arc::clone(&server.budget));
+        let connection = Dispatcher::begin(&server.shared, ClientId(1), sink, budget);
+        Requester { server, connection }
     }
 
     /// The same for a client that has shown that it is a user, who may read and write the keys that begin with this.
-    pub fn start_as_user(prefix: &str) -> Asker {
-        let mut founder = Asker::start();
+    pub fn start_as_user(prefix: &str) -> Requester {
+        let mut founder = Requester::start();
         let (user, role) = ("app", "app");
         let end = prefix_end(prefix.as_bytes());
         let verbs = Verbs::of([Verb::Read, Verb::Write]);
@@ -316,12 +316,12 @@ impl Asker {
         while !founder.server.shared.state.read().access_control().is_enforced() {
             founder.ask(&requests);
         }
-        let Asker { server, .. } = founder;
+        let Requester { server, .. } = founder;
         let names = vec![user.to_owned()];
         let caller = Caller::User { name: user.to_owned(), proof: Proof::Certificate { names } };
-        let (wire, budget) = (Frames::new(BytesMut::new()), Arc::clone(&server.budget));
-        let connection = Conversation::begin(&server.shared, ClientId(2), wire, budget);
-        Asker { server, connection: connection.with_caller(caller) }
+        let (sink, budget) = (Frames::new(BytesMut::new()), Arc::clone(&server.budget));
+        let connection = Dispatcher::begin(&server.shared, ClientId(2), sink, budget);
+        Requester { server, connection: connection.with_caller(caller) }
     }
 
     /// Sends requests in one piece, and returns the bytes of their answers when all are there.
@@ -338,16 +338,16 @@ impl Asker {
 }
 
 /// The node ends: what can be answered is.
-fn close(connection: &mut Conversation, client: &mut Client) {
+fn close(connection: &mut Dispatcher, client: &mut Client) {
     if client.is_over {
         return;
     }
     connection.take_answers();
     connection.refuse_rest(Closing::Stopped);
-    while connection.wire.output.has_remaining() || !connection.confirmed.is_empty() {
+    while connection.sink.output.has_remaining() || !connection.confirmed.is_empty() {
         connection.answer_reads();
         connection.refuse_rest(Closing::Stopped);
-        client.hear(&mut connection.wire.output);
+        client.hear(&mut connection.sink.output);
     }
 }
 

@@ -1,7 +1,7 @@
 //! `holdfast status --ready` with a node's certificate, which names no user.
 //!
 //! Health checks next to a node often have no other identity. Such a client is not logged in, and
-//! its requests never reach a [`Conversation`](super::Conversation). It learns only whether a test
+//! its requests never reach a [`Dispatcher`](super::Conversation). It learns only whether a test
 //! write commits. The write is a constant that changes nothing, and carries no user's permissions.
 
 use std::io;
@@ -16,8 +16,8 @@ use tls::Stream;
 use tokio::io::AsyncWriteExt;
 use tokio::time::{sleep, timeout};
 
-use super::{First, Guard, Shared, greet, read_hello};
-use crate::listener::{Place, Standing};
+use super::{Authorizer, First, Shared, greet, read_hello};
+use crate::connection_slots::{ConnectionSlot, EvictionClass};
 use crate::requests::{Plan, plan};
 
 /// A probe connection is closed after this time.
@@ -28,7 +28,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 /// Whether the client asks to be a probe, and may be one: it is on this machine, and the TLS
 /// handshake has verified a certificate that was not issued to a user.
-pub(super) fn is_probe(stream: &Stream, first: &First) -> bool {
+pub(crate) fn is_probe(stream: &Stream, first: &First) -> bool {
     let Ok(Frame { header, body }) = first else { return false };
     let is_local = || match (stream.socket().peer_addr(), stream.socket().local_addr()) {
         (Ok(from), Ok(to)) => from.ip() == to.ip() || from.ip().to_canonical().is_loopback(),
@@ -44,13 +44,13 @@ pub(super) fn is_probe(stream: &Stream, first: &First) -> bool {
 }
 
 /// Serves a probe connection until either side closes it.
-pub(super) async fn serve(
+pub(crate) async fn serve(
     (mut stream, mut input): (Stream, BytesMut),
     first: First,
-    (id, mut place): (ClientId, Place),
+    (id, mut place): (ClientId, ConnectionSlot),
     shared: &Shared,
 ) -> io::Result<()> {
-    let admitted = place.settle(Standing::Nobody);
+    let admitted = place.settle(EvictionClass::Nobody);
     // Without a leader's address the client stays with this node, which relays the write.
     let welcome = |hello: &Hello| {
         admitted.clone()?;
@@ -66,7 +66,9 @@ pub(super) async fn serve(
             number += 1;
             let response = match Request::decode(header.kind, body) {
                 Ok(Request::Ping) => Response::Pong,
-                Ok(asked) if asked == request() => write(shared, ReplyTo::new(id, number)).await,
+                Ok(pending) if pending == request() => {
+                    write(shared, ReplyTo::new(id, number)).await
+                }
                 Ok(_) | Err(_) => {
                     let message = "a readiness probe can send no other request";
                     Response::Error(Error::not_done(ErrorCode::Unauthenticated, message))
@@ -86,17 +88,17 @@ pub(super) async fn serve(
 async fn write(shared: &Shared, reply_to: ReplyTo) -> Response {
     let mut command = BytesMut::new();
     let Ok(Plan::Write { room, wait, level, .. }) =
-        plan(request(), &Guard::default(), &mut command)
+        plan(request(), &Authorizer::default(), &mut command)
     else {
         unreachable!("the test write is a valid write")
     };
-    let (presence, command) = (shared.clients.enter(reply_to.client), command.freeze());
+    let (registration, command) = (shared.clients.enter(reply_to.client), command.freeze());
     let if_not_leader = IfNotLeader::Relay;
     let proposal = Proposal { reply_to, if_not_leader, command, room, wait, level };
     shared.inbox.push(Input::Propose(proposal));
     let mut closing = shared.clients.closing();
     let answer = tokio::select! {
-        answer = presence.answer() => answer,
+        answer = registration.answer() => answer,
         _ = super::closed(&mut closing) => Answer::Error(super::shutting_down()),
     };
     if let Answer::Error(error) = answer {

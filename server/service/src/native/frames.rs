@@ -3,15 +3,15 @@
 use bytes::{Buf, BytesMut};
 use protocol::{Error, ErrorCode, Frame, ItemRef, RangeReply, Request, Response, encode_get_reply};
 
-use super::budget::SMALL_BYTES;
-use super::conversation::Conversation;
-use super::inflight::Asked;
 use super::intake::{Arrived, Intake};
-use super::seats::Load;
-use crate::wire::Wire;
+use crate::budget::SMALL_BYTES;
+use crate::dispatcher::Dispatcher;
+use crate::dispatcher::inflight::PendingRequest;
+use crate::native::inline::Load;
+use crate::sink::ReplySink;
 
 /// After so many checks without progress a client is let go.
-pub(super) const STALLS_MAX: u32 = 4;
+pub(crate) const STALLS_MAX: u32 = 4;
 /// Less than that between two checks is no progress. Who sends a byte now and then would keep the room for a large request for days.
 const PROGRESS_BYTES: usize = 10 << 10;
 /// An answered client keeps a buffer of up to this size for its next answers.
@@ -23,29 +23,29 @@ const COMMANDS_BYTES_MAX: usize = 32 << 10;
 /// The bytes of one client.
 #[derive(Debug)]
 pub struct Frames {
-    pub(super) intake: Intake,
-    pub(super) output: BytesMut,
+    pub(crate) intake: Intake,
+    pub(crate) output: BytesMut,
     /// The largest size of `output` since it was empty.
     output_bytes: usize,
     /// How the client gets on with its request.
-    pub(super) sending: Progress,
+    pub(crate) sending: Progress,
     /// How it gets on with its answers.
-    pub(super) taking: Taking,
+    pub(crate) taking: Taking,
 }
 
 /// Answers on their way to a client.
 #[derive(Debug, Default)]
-pub(super) struct Taking {
+pub(crate) struct Taking {
     /// Whether some of what was written may not have left.
-    pub(super) is_unflushed: bool,
-    pub(super) progress: Progress,
+    pub(crate) is_unflushed: bool,
+    pub(crate) progress: Progress,
 }
 
 /// What a client does of what is awaited from it.
 #[derive(Debug, Default)]
-pub(super) struct Progress {
+pub(crate) struct Progress {
     /// Since the last check.
-    pub(super) bytes: usize,
+    pub(crate) bytes: usize,
     /// Checks that have found too little.
     stalls: u32,
 }
@@ -72,12 +72,12 @@ impl Frames {
     }
 
     /// Whether the client has not taken everything.
-    pub(super) fn is_unsent(&self) -> bool {
+    pub(crate) fn is_unsent(&self) -> bool {
         self.output.has_remaining() || self.taking.is_unflushed
     }
 }
 
-impl Wire for Frames {
+impl ReplySink for Frames {
     fn reply(&mut self, request_id: u64, reply: &Response) {
         reply.encode_into(request_id, &mut self.output);
     }
@@ -119,15 +119,15 @@ impl Wire for Frames {
     }
 }
 
-impl Conversation {
+impl Dispatcher {
     /// The client has sent something.
     pub fn receive(&mut self, bytes: &[u8]) {
-        self.wire.intake.buffer.extend_from_slice(bytes);
+        self.sink.intake.buffer.extend_from_slice(bytes);
     }
 
     /// What is to be sent to the client.
     pub fn take_output(&mut self) -> BytesMut {
-        self.wire.output.split()
+        self.sink.output.split()
     }
 
     /// Answers and parses as much as there is room for. Returns whether the connection may go on: if what has arrived is no
@@ -147,23 +147,23 @@ impl Conversation {
             self.part(error.clone().into());
         }
         self.note_held();
-        parsed.is_ok() && !(self.is_stranger && self.requests() == 0)
+        parsed.is_ok() && !(self.is_logged_out && self.requests() == 0)
     }
 
     /// Parses all whole frames and hands them on.
-    pub(super) fn parse(&mut self) -> Result<(), protocol::FrameError> {
+    pub(crate) fn parse(&mut self) -> Result<(), protocol::FrameError> {
         let limits = self.shared.limits;
-        let (mut result, arrived_bytes) = (Ok(()), self.wire.intake.buffer.len());
+        let (mut result, arrived_bytes) = (Ok(()), self.sink.intake.buffer.len());
         let is_burst = arrived_bytes >= BURST_BYTES_MIN;
         if is_burst {
             // A command is somewhat longer than its request.
             self.commands = BytesMut::with_capacity(COMMANDS_BYTES_MAX.min(2 * arrived_bytes));
         }
         while self.may_read() {
-            match self.wire.intake.next(&limits, &self.share) {
+            match self.sink.intake.next(&limits, &self.share) {
                 Ok(Some(Arrived::Frame(frame))) => self.handle_frame(frame),
                 Ok(Some(Arrived::Refused { header, error })) => {
-                    self.refuse_one(Asked::of(header), error);
+                    self.refuse_one(PendingRequest::of(header), error);
                 }
                 Ok(None) => break,
                 Err(error) => {
@@ -171,14 +171,14 @@ impl Conversation {
                     break;
                 }
             }
-            self.wire.sending = Progress::default();
+            self.sink.sending = Progress::default();
         }
         if is_burst {
             // A client that falls silent now keeps none of it.
             self.commands = BytesMut::new();
         }
-        self.wire.intake.make_room();
-        self.hand_on();
+        self.sink.intake.make_room();
+        self.flush();
         result
     }
 
@@ -186,7 +186,7 @@ impl Conversation {
         let bytes = frame.header.body_bytes;
         match Request::decode(frame.header.kind, frame.body) {
             Ok(request) => self.ask(frame.header, request),
-            Err(error) => self.refuse_one(Asked::of(frame.header), error.into()),
+            Err(error) => self.refuse_one(PendingRequest::of(frame.header), error.into()),
         }
         if bytes as usize > SMALL_BYTES {
             self.note_held();
@@ -194,23 +194,23 @@ impl Conversation {
     }
 
     /// With what has arrived and is not parsed yet.
-    pub(super) fn load(&self) -> Load {
-        let (load, next_bytes) = (self.asked_load(), self.wire.intake.next_bytes());
-        let has_more = load.has_more || self.wire.intake.buffer.len() > next_bytes;
+    pub(crate) fn load(&self) -> Load {
+        let (load, next_bytes) = (self.asked_load(), self.sink.intake.next_bytes());
+        let has_more = load.has_more || self.sink.intake.buffer.len() > next_bytes;
         Load { bytes: load.bytes.saturating_add(next_bytes), has_more, ..load }
     }
 
     /// Whether it is the client's turn: to send the rest of a request, or to take its answers.
-    pub(super) fn is_client_awaited(&self) -> bool {
-        self.wire.is_unsent() || self.wire.intake.is_within_request() && self.may_read()
+    pub(crate) fn is_client_awaited(&self) -> bool {
+        self.sink.is_unsent() || self.sink.intake.is_within_request() && self.may_read()
     }
 
     /// Holds it against a client if it keeps what is awaited from it.
-    pub(super) fn check_stall(&mut self) -> Result<(), Error> {
-        let sends = self.wire.intake.is_within_request() && self.may_read();
-        let what = if sends && !self.wire.sending.check() {
+    pub(crate) fn check_stall(&mut self) -> Result<(), Error> {
+        let sends = self.sink.intake.is_within_request() && self.may_read();
+        let what = if sends && !self.sink.sending.check() {
             "sending its request"
-        } else if self.wire.is_unsent() && !self.wire.taking.progress.check() {
+        } else if self.sink.is_unsent() && !self.sink.taking.progress.check() {
             "reading its responses"
         } else {
             return Ok(());

@@ -12,14 +12,14 @@ use state::{
     UserPermissions, Verb,
 };
 
-use super::Shared;
 use crate::audit;
-use crate::login::{Caller, not_known_yet, permissions_changed};
+use crate::authenticator::{Caller, not_known_yet, permissions_changed};
+use crate::native::Shared;
 use crate::queries::Query;
 
 /// The rights of one client.
 #[derive(Debug)]
-pub struct Guard {
+pub struct Authorizer {
     caller: Caller,
     rights: Arc<AccessControl>,
     /// Whether everybody may do everything, by those.
@@ -38,15 +38,15 @@ pub struct Guard {
 }
 
 /// Of a client that nobody has asked who it is.
-impl Default for Guard {
-    fn default() -> Guard {
-        Guard::new(Caller::Nobody)
+impl Default for Authorizer {
+    fn default() -> Authorizer {
+        Authorizer::new(Caller::Nobody)
     }
 }
 
-impl Guard {
-    pub(super) fn new(caller: Caller) -> Guard {
-        Guard {
+impl Authorizer {
+    pub(crate) fn new(caller: Caller) -> Authorizer {
+        Authorizer {
             credential: caller.credential(),
             caller,
             rights: Arc::default(),
@@ -61,7 +61,7 @@ impl Guard {
 
     /// Takes the newest rights, if others have come.
     #[inline]
-    pub(super) fn refresh(&mut self, shared: &Shared) {
+    pub(crate) fn refresh(&mut self, shared: &Shared) {
         let newest = Some(shared.rights_changes.load(Ordering::Acquire));
         if self.seen != newest || self.is_behind {
             self.seen = newest;
@@ -72,12 +72,12 @@ impl Guard {
     }
 
     /// Looks who leads, before a command is checked.
-    pub(super) fn note_leader(&mut self, shared: &Shared) {
+    pub(crate) fn note_leader(&mut self, shared: &Shared) {
         self.leads = self.is_open() || shared.clients.is_led_by(shared.node);
     }
 
     /// The same from a state at hand.
-    pub(super) fn refresh_from(&mut self, state: &State) {
+    pub(crate) fn refresh_from(&mut self, state: &State) {
         let newest = state.access_control();
         if !Arc::ptr_eq(newest, &self.rights) {
             self.rights = Arc::clone(newest);
@@ -93,12 +93,12 @@ impl Guard {
     }
 
     /// Whose rights its commands need; 0 if none are asked for.
-    pub(super) fn user(&self) -> u64 {
+    pub(crate) fn user(&self) -> u64 {
         if self.is_open() { 0 } else { self.user }
     }
 
     /// The credential that its commands carry.
-    pub(super) fn credential(&self) -> Credential {
+    pub(crate) fn credential(&self) -> Credential {
         self.credential
     }
 
@@ -109,7 +109,7 @@ impl Guard {
     }
 
     /// Identifies the permissions in use. The value changes whenever they may have changed.
-    pub(super) fn generation(&self) -> Option<u64> {
+    pub(crate) fn generation(&self) -> Option<u64> {
         self.seen
     }
 
@@ -117,7 +117,7 @@ impl Guard {
     ///
     /// Requires: the guard was refreshed after the command was applied.
     #[cold]
-    pub(super) fn explain(&self, refused: Denial) -> Error {
+    pub(crate) fn explain(&self, refused: Denial) -> Error {
         match (refused, self.check_user()) {
             // The command was signed before authentication was enabled, or before the feature
             // level rose. A retry is signed in full.
@@ -132,7 +132,7 @@ impl Guard {
 
     /// Whether it has logged in, if that is asked for.
     #[inline]
-    pub(super) fn check_user(&self) -> Result<(), Error> {
+    pub(crate) fn check_user(&self) -> Result<(), Error> {
         if self.is_open() || self.user != 0 { Ok(()) } else { Err(self.not_logged_in()) }
     }
 
@@ -178,19 +178,19 @@ impl Guard {
     }
 
     /// Whether it may keep a session alive that has this owner.
-    pub(super) fn check_session(&self, owner: u64) -> Result<(), Error> {
+    pub(crate) fn check_session(&self, owner: u64) -> Result<(), Error> {
         self.check_user()?;
         let is_own = self.is_open() || self.rights.may_use(self.user, owner);
         if is_own { Ok(()) } else { Err(self.refusal(Denial::Session)) }
     }
 
     /// Whether it may watch these keys. Unlike the checks, this writes no audit line.
-    pub(super) fn may_watch(&self, range: &KeyRange) -> bool {
+    pub(crate) fn may_watch(&self, range: &KeyRange) -> bool {
         self.permits(&Permission::keys(Verb::Watch, &range.start, range.end.as_deref()))
     }
 
     /// Whether it may know this.
-    pub(super) fn check_query(&self, query: &Query) -> Result<(), Error> {
+    pub(crate) fn check_query(&self, query: &Query) -> Result<(), Error> {
         let keys = |verb, range: &KeyRange| {
             self.check(&Permission::keys(verb, &range.start, range.end.as_deref()))
         };
@@ -202,7 +202,7 @@ impl Guard {
             Query::Scan(scan) => keys(Verb::Read, &scan.range),
             Query::Count(count) => keys(Verb::Read, &count.range),
             Query::Watch(watch) => keys(Verb::Watch, &watch.range),
-            Query::Transaction(transcript) => self.check_reads(&transcript.operations),
+            Query::Transaction(record) => self.check_reads(&record.operations),
             Query::Readers => self.check(&Permission { verb: Verb::Tail, target: Target::Nothing }),
             Query::Lock { name } => self.check(&Permission::lock(Verb::Read, name)),
             Query::Locks { range, .. } => {
@@ -245,7 +245,7 @@ impl Guard {
 
     /// Says what its user has no right to, here and in the log.
     #[cold]
-    pub(super) fn refusal(&self, refused: Denial) -> Error {
+    pub(crate) fn refusal(&self, refused: Denial) -> Error {
         let name = self.caller.name();
         audit::refused(name, format_args!("no permission to {refused}"));
         let message = format!("permission denied: user {name} may not {refused}");

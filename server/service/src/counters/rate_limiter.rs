@@ -6,20 +6,20 @@ use raft::Micros;
 
 /// Lets some of them through, and counts the others.
 #[derive(Debug)]
-pub(crate) struct Pace {
+pub(crate) struct RateLimiter {
     /// After one there is no other for so long.
     pause_us: u64,
     next_us: AtomicU64,
     left_out: AtomicU64,
 }
 
-impl Pace {
-    pub(crate) fn new(pause_us: u64) -> Pace {
-        Pace { pause_us, next_us: AtomicU64::new(0), left_out: AtomicU64::new(0) }
+impl RateLimiter {
+    pub(crate) fn new(pause_us: u64) -> RateLimiter {
+        RateLimiter { pause_us, next_us: AtomicU64::new(0), left_out: AtomicU64::new(0) }
     }
 
     /// Whether one may be told now; how many were not since the last one.
-    pub(crate) fn may_tell(&self, now: Micros) -> Option<u64> {
+    pub(crate) fn try_acquire(&self, now: Micros) -> Option<u64> {
         let next_us = self.next_us.load(Ordering::Relaxed);
         let then_us = now.0 + self.pause_us;
         let may = now.0 >= next_us
@@ -41,8 +41,8 @@ mod tests {
 
     #[test]
     fn burst_is_one_line_and_the_next_one_counts_the_others() {
-        let pace = Pace::new(100);
-        let told = [0, 1, 2, 100, 101, 900].map(|us| pace.may_tell(Micros(us)));
+        let limiter = RateLimiter::new(100);
+        let told = [0, 1, 2, 100, 101, 900].map(|us| limiter.try_acquire(Micros(us)));
         assert_eq!(told, [Some(0), None, None, Some(2), None, Some(1)]);
     }
 }

@@ -12,7 +12,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
 
-use super::Conversation;
+use super::Dispatcher;
 
 /// How many there are, and how many requests a node may have that is quiet.
 const SEATS: u8 = 4;
@@ -21,43 +21,43 @@ const LIGHT_BYTES_MAX: usize = 16 << 10;
 /// A client gets a seat when it was seen to wait for the replica so many times in a row: moving takes some system calls.
 const WAITS_MIN: u32 = 32;
 /// Then it has to earn it again, so that nobody keeps one who has fallen silent.
-pub(super) const TERM: Duration = Duration::from_secs(1);
+pub(crate) const TERM: Duration = Duration::from_secs(1);
 
 /// The seats of a replica. By default there are none.
 #[derive(Debug, Default)]
-pub struct Seats(Option<(Handle, Arc<Semaphore>)>);
+pub struct InlineSlots(Option<(Handle, Arc<Semaphore>)>);
 
-impl Seats {
+impl InlineSlots {
     /// Those of the replica that runs on this runtime.
-    pub fn on(runtime: Handle) -> Seats {
-        Seats(Some((runtime, Arc::new(Semaphore::new(SEATS.into())))))
+    pub fn on(runtime: Handle) -> InlineSlots {
+        InlineSlots(Some((runtime, Arc::new(Semaphore::new(SEATS.into())))))
     }
 
-    fn take(&self) -> Option<Seat> {
+    fn take(&self) -> Option<InlineSlot> {
         let (runtime, free) = self.0.as_ref()?;
         let permit = Arc::clone(free).try_acquire_owned().ok()?;
-        Some(Seat { runtime: runtime.clone(), _permit: permit })
+        Some(InlineSlot { runtime: runtime.clone(), _permit: permit })
     }
 }
 
 /// One of them, until it is dropped.
 #[derive(Debug)]
-pub(super) struct Seat {
+pub(crate) struct InlineSlot {
     runtime: Handle,
     _permit: OwnedSemaphorePermit,
 }
 
 /// What a client means to its node at the moment.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Load {
+pub(crate) struct Load {
     /// Whether a request of its own waits for the replica.
-    pub(super) waits: bool,
+    pub(crate) waits: bool,
     /// Of its requests and answers.
-    pub(super) bytes: usize,
+    pub(crate) bytes: usize,
     /// Whether there is more to do for it than one request, or one look at the state.
-    pub(super) has_more: bool,
+    pub(crate) has_more: bool,
     /// Of all clients.
-    pub(super) requests: u64,
+    pub(crate) requests: u64,
 }
 
 impl Load {
@@ -68,7 +68,7 @@ impl Load {
 
 /// Where a client is served.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Spot {
+pub(crate) enum Placement {
     /// By the clients' threads.
     Beside {
         waits: u32,
@@ -78,16 +78,16 @@ pub(super) enum Spot {
 
 /// Why it is served there no longer.
 #[derive(Debug)]
-pub(super) enum Leaving {
+pub(crate) enum Leaving {
     Ends,
-    SitsDown(Seat),
+    SitsDown(InlineSlot),
     StandsUp,
 }
 
-impl Spot {
+impl Placement {
     /// Whether a client with this load belongs elsewhere.
-    pub(super) fn review(&mut self, load: Load, seats: &Seats) -> Option<Leaving> {
-        let Spot::Beside { waits } = self else {
+    pub(crate) fn review(&mut self, load: Load, inline_slots: &InlineSlots) -> Option<Leaving> {
+        let Placement::Beside { waits } = self else {
             return (!load.is_light()).then_some(Leaving::StandsUp);
         };
         *waits = if load.is_light() { *waits + u32::from(load.waits) } else { 0 };
@@ -95,20 +95,20 @@ impl Spot {
             return None;
         }
         *waits = 0;
-        seats.take().map(Leaving::SitsDown)
+        inline_slots.take().map(Leaving::SitsDown)
     }
 }
 
 /// A client after its welcome.
-pub(super) struct Served {
-    pub(super) conversation: Conversation,
-    pub(super) stream: Stream,
+pub(crate) struct Served {
+    pub(crate) dispatcher: Dispatcher,
+    pub(crate) stream: Stream,
 }
 
 impl Served {
     /// Serves it to its end, wherever it belongs.
-    pub(super) async fn run(mut self: Box<Self>) -> io::Result<()> {
-        while let Leaving::SitsDown(seat) = self.stay(Spot::Beside { waits: 0 }).await? {
+    pub(crate) async fn run(mut self: Box<Self>) -> io::Result<()> {
+        while let Leaving::SitsDown(seat) = self.stay(Placement::Beside { waits: 0 }).await? {
             // In a set, so that it ends with this task: a client may have to give way to another.
             let mut seated = JoinSet::new();
             seated.spawn_on(self.sit(), &seat.runtime);
@@ -124,11 +124,11 @@ impl Served {
     /// Gives the client back unless it has ended.
     async fn sit(mut self: Box<Self>) -> io::Result<Option<Box<Served>>> {
         tracing::trace!(
-            client = self.conversation.presence.client.0,
+            client = self.dispatcher.registration.client.0,
             "client moved to the replica thread"
         );
         self.settle();
-        let leaving = self.stay(Spot::Seated).await?;
+        let leaving = self.stay(Placement::Seated).await?;
         Ok(matches!(leaving, Leaving::StandsUp).then_some(self))
     }
 
@@ -141,10 +141,10 @@ impl Served {
         }
     }
 
-    async fn stay(&mut self, spot: Spot) -> io::Result<Leaving> {
+    async fn stay(&mut self, placement: Placement) -> io::Result<Leaving> {
         match &mut self.stream {
-            Stream::Plain(stream) => self.conversation.run(stream.split(), spot).await,
-            Stream::Tls(stream) => self.conversation.run(tokio::io::split(stream), spot).await,
+            Stream::Plain(stream) => self.dispatcher.run(stream.split(), placement).await,
+            Stream::Tls(stream) => self.dispatcher.run(tokio::io::split(stream), placement).await,
         }
     }
 }
@@ -161,31 +161,34 @@ mod tests {
     ];
 
     /// What becomes of a client that has these loads by turns.
-    fn after(loads: &[Load], seats: &Seats) -> Option<Leaving> {
-        let mut spot = Spot::Beside { waits: 0 };
-        loads.iter().cycle().take(1_000).find_map(|load| spot.review(*load, seats))
+    fn after(loads: &[Load], inline_slots: &InlineSlots) -> Option<Leaving> {
+        let mut placement = Placement::Beside { waits: 0 };
+        loads.iter().cycle().take(1_000).find_map(|load| placement.review(*load, inline_slots))
     }
 
     #[tokio::test]
     async fn light_clients_get_the_seats_that_are_free() {
-        let seats = Seats::on(Handle::current());
-        let mut seated: Vec<_> = (0..9).filter_map(|_| after(&[LIGHT], &seats)).collect();
+        let inline_slots = InlineSlots::on(Handle::current());
+        let mut seated: Vec<_> = (0..9).filter_map(|_| after(&[LIGHT], &inline_slots)).collect();
         assert_eq!(seated.len(), usize::from(SEATS));
         seated.pop();
         assert!(
-            after(&[Load { waits: false, ..LIGHT }], &seats).is_none(),
+            after(&[Load { waits: false, ..LIGHT }], &inline_slots).is_none(),
             "it would gain nothing"
         );
-        assert!(matches!(after(&[LIGHT], &seats), Some(Leaving::SitsDown(_))));
+        assert!(matches!(after(&[LIGHT], &inline_slots), Some(Leaving::SitsDown(_))));
     }
 
     #[tokio::test]
     async fn heavy_load_gets_no_seat_and_ends_one_at_once() {
-        let seats = Seats::on(Handle::current());
-        assert!(Spot::Seated.review(LIGHT, &seats).is_none());
+        let inline_slots = InlineSlots::on(Handle::current());
+        assert!(Placement::Seated.review(LIGHT, &inline_slots).is_none());
         for heavy in HEAVY {
-            assert!(after(&[LIGHT, LIGHT, heavy], &seats).is_none());
-            assert!(matches!(Spot::Seated.review(heavy, &seats), Some(Leaving::StandsUp)));
+            assert!(after(&[LIGHT, LIGHT, heavy], &inline_slots).is_none());
+            assert!(matches!(
+                Placement::Seated.review(heavy, &inline_slots),
+                Some(Leaving::StandsUp)
+            ));
         }
     }
 }

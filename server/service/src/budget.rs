@@ -6,10 +6,10 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::admission::Work;
+use crate::admission::Work;
 
 /// A request or an answer of up to this size is small.
-pub(super) const SMALL_BYTES: usize = 64 << 10;
+pub(crate) const SMALL_BYTES: usize = 64 << 10;
 
 /// What a connection takes on which nothing happens.
 const CONNECTION_BYTES: u64 = 16 << 10;
@@ -55,7 +55,7 @@ impl Budget {
     }
 
     /// There is one more connection until this is dropped.
-    pub(super) fn connection(&self) -> Connected<'_> {
+    pub(crate) fn connection(&self) -> Connected<'_> {
         self.connections.fetch_add(1, Ordering::Relaxed);
         Connected(self)
     }
@@ -67,19 +67,19 @@ impl Budget {
     }
 
     /// How many of them wait for this work of the node, and not for their own clients.
-    pub(super) fn waiting(&self, work: Work) -> u64 {
+    pub(crate) fn waiting(&self, work: Work) -> u64 {
         self.waiting[work as usize].load(Ordering::Relaxed)
     }
 
     /// So many may do so from now on.
-    pub(super) fn admit(&self, work: Work, waiting_max: u64) {
+    pub(crate) fn admit(&self, work: Work, waiting_max: u64) {
         self.waiting_max[work as usize].store(waiting_max, Ordering::Relaxed);
     }
 }
 
 /// A connection as such.
 #[derive(Debug)]
-pub(super) struct Connected<'a>(&'a Budget);
+pub(crate) struct Connected<'a>(&'a Budget);
 
 impl Drop for Connected<'_> {
     fn drop(&mut self) {
@@ -89,20 +89,20 @@ impl Drop for Connected<'_> {
 
 /// What one connection holds of it. Free when dropped.
 #[derive(Debug)]
-pub(super) struct Share {
+pub(crate) struct BudgetShare {
     budget: Arc<Budget>,
     held: u64,
     waiting: [u64; 2],
     untaken: u64,
 }
 
-impl Share {
-    pub(super) fn new(budget: Arc<Budget>) -> Share {
-        Share { budget, held: 0, waiting: [0; 2], untaken: 0 }
+impl BudgetShare {
+    pub(crate) fn new(budget: Arc<Budget>) -> BudgetShare {
+        BudgetShare { budget, held: 0, waiting: [0; 2], untaken: 0 }
     }
 
     /// The connection holds so much now.
-    pub(super) fn hold(&mut self, bytes: usize) {
+    pub(crate) fn hold(&mut self, bytes: usize) {
         let bytes = bytes as u64;
         if bytes.abs_diff(self.held) < GRAIN_BYTES && bytes > 0 {
             return;
@@ -116,7 +116,7 @@ impl Share {
     }
 
     /// So many of the connection's requests wait for each work of the node now, and so many for their client to take other answers.
-    pub(super) fn count(&mut self, waiting: [usize; 2], untaken: usize) {
+    pub(crate) fn count(&mut self, waiting: [usize; 2], untaken: usize) {
         for (work, waiting) in waiting.into_iter().enumerate() {
             count(&self.budget.waiting[work], &mut self.waiting[work], waiting as u64);
         }
@@ -124,12 +124,12 @@ impl Share {
     }
 
     /// See [`Budget::requests`].
-    pub(super) fn requests_of_all(&self) -> u64 {
+    pub(crate) fn requests_of_all(&self) -> u64 {
         self.budget.requests()
     }
 
     /// Whether one more would have to wait for too long, when so many of the connection do.
-    pub(super) fn is_crowded(&self, work: Work, waiting: usize) -> bool {
+    pub(crate) fn is_crowded(&self, work: Work, waiting: usize) -> bool {
         let others = self.budget.waiting(work).saturating_sub(self.waiting[work as usize]);
         let most = self.budget.waiting_max[work as usize].load(Ordering::Relaxed);
         others + waiting as u64 >= most
@@ -137,24 +137,24 @@ impl Share {
 
     /// Whether it holds anything.
     #[cfg(test)]
-    pub(super) fn is_held(&self) -> bool {
+    pub(crate) fn is_held(&self) -> bool {
         self.held > 0
     }
 
     /// Whether there is room for so much more. The last eighth is for what is small.
-    pub(super) fn has_room(&self, bytes: usize) -> bool {
+    pub(crate) fn has_room(&self, bytes: usize) -> bool {
         let bytes_max = self.budget.bytes_max;
         let reserve = if bytes > SMALL_BYTES { bytes_max / 8 } else { 0 };
         self.budget.held().saturating_add(bytes as u64) <= bytes_max - reserve
     }
 
     /// Whether nobody should hold more than what is small.
-    pub(super) fn is_tight(&self) -> bool {
+    pub(crate) fn is_tight(&self) -> bool {
         !self.has_room(SMALL_BYTES + 1)
     }
 }
 
-impl Drop for Share {
+impl Drop for BudgetShare {
     fn drop(&mut self) {
         self.hold(0);
         self.count([0; 2], 0);
@@ -177,8 +177,8 @@ mod tests {
     #[test]
     fn large_requests_leave_room_for_small_ones() {
         let budget = Arc::new(Budget::new(8 << 20));
-        let mut large = Share::new(Arc::clone(&budget));
-        let small = Share::new(Arc::clone(&budget));
+        let mut large = BudgetShare::new(Arc::clone(&budget));
+        let small = BudgetShare::new(Arc::clone(&budget));
         assert!(large.has_room(7 << 20) && !large.has_room((7 << 20) + 1));
         large.hold(7 << 20);
         large.count([2, 3], 0);
@@ -201,8 +201,8 @@ mod tests {
     #[test]
     fn connection_that_waits_for_its_client_crowds_nobody_out() {
         let budget = Arc::new(Budget::new(8 << 20));
-        let mut first = Share::new(Arc::clone(&budget));
-        let second = Share::new(Arc::clone(&budget));
+        let mut first = BudgetShare::new(Arc::clone(&budget));
+        let second = BudgetShare::new(Arc::clone(&budget));
         first.count([7, 9], 1_000);
         assert!(!second.is_crowded(Work::Write, 1_000_000));
         budget.admit(Work::Write, 10);

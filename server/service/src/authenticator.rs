@@ -146,16 +146,16 @@ fn sha256(parts: &[&[u8]]) -> [u8; 32] {
 
 /// Looks at what clients log in with.
 #[derive(Debug)]
-pub struct Doorkeeper {
+pub struct Authenticator {
     hashing: Arc<Semaphore>,
     /// Hashes of what was found right: of the user's record and the password.
     known: Mutex<BTreeSet<[u8; 32]>>,
     failures: Mutex<BTreeMap<String, Failures>>,
 }
 
-impl Default for Doorkeeper {
-    fn default() -> Doorkeeper {
-        Doorkeeper {
+impl Default for Authenticator {
+    fn default() -> Authenticator {
+        Authenticator {
             hashing: Arc::new(Semaphore::new(HASHING_MAX)),
             known: Mutex::default(),
             failures: Mutex::default(),
@@ -180,7 +180,7 @@ impl Failures {
     }
 }
 
-impl Doorkeeper {
+impl Authenticator {
     /// Who logs in so. Where not all users are known yet, nobody is told that he is none.
     pub async fn admit(
         &self,
@@ -392,7 +392,7 @@ mod tests {
 
     #[tokio::test]
     async fn login_ends_with_the_password_or_the_token_that_it_was_made_with() {
-        let (state, keeper) = (with_user(), Doorkeeper::default());
+        let (state, keeper) = (with_user(), Authenticator::default());
         let token = Record::Token { hash: token_hash("t"), user: "u" };
         put(&state, token, b"");
         let mut by_password = keeper.admit(password("right"), &state, true).await.unwrap();
@@ -409,7 +409,7 @@ mod tests {
     /// All that had come before the first was found wrong were tried, however many they were.
     #[tokio::test]
     async fn guesses_at_once_are_counted_as_those_in_a_row() {
-        let (state, keeper) = (with_user(), Arc::new(Doorkeeper::default()));
+        let (state, keeper) = (with_user(), Arc::new(Authenticator::default()));
         let mut guesses = JoinSet::new();
         for guess in 0..40 {
             let (state, keeper) = (Arc::clone(&state), Arc::clone(&keeper));
@@ -426,7 +426,7 @@ mod tests {
     /// After a change of the password one forgotten job kept out whoever had the new one, for a minute each time.
     #[tokio::test]
     async fn same_wrong_password_again_counts_once() {
-        let (state, keeper) = (with_user(), Doorkeeper::default());
+        let (state, keeper) = (with_user(), Authenticator::default());
         let stranger = || Login::Password { user: "v".to_owned(), password: "old".to_owned() };
         for _ in 0..2 * FAILURES_FREE {
             // Nobody can tell by it whether there is such a user.
@@ -440,7 +440,7 @@ mod tests {
     /// A follower that had not heard of a new user refused it.
     #[tokio::test]
     async fn user_that_is_added_a_moment_later_gets_in() {
-        let (state, keeper) = (Arc::new(RwLock::new(State::new())), Doorkeeper::default());
+        let (state, keeper) = (Arc::new(RwLock::new(State::new())), Authenticator::default());
         let login = keeper.admit(password("right"), &state, true);
         let add = async {
             put(&state, Record::User("u"), &PasswordHash::new("right", [1; 16]).to_bytes());
@@ -452,7 +452,7 @@ mod tests {
     /// The log held the user, but the checkpoint did not: a right password was a wrong one until the log was read.
     #[tokio::test]
     async fn node_that_still_reads_its_log_calls_no_password_wrong() {
-        let (state, keeper) = (with_user(), Doorkeeper::default());
+        let (state, keeper) = (with_user(), Authenticator::default());
         for login in [password("new"), Login::Token("new".to_owned())] {
             for _ in 0..2 * FAILURES_FREE {
                 let refused = keeper.admit(login.clone(), &state, false).await.unwrap_err();

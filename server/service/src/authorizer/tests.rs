@@ -5,8 +5,8 @@ use protocol::{Scan, Watch};
 use state::{Grant, Record, ResourceKind, Verbs};
 
 use super::*;
-use crate::login::Proof;
-use crate::queries::{Count, Transcript};
+use crate::authenticator::Proof;
+use crate::queries::{Count, TxnRecord};
 
 /// A right, which is over the names from `b` to before `d` if it has any.
 type Need = (Verb, ResourceKind);
@@ -41,7 +41,7 @@ fn ranges() -> [(KeyRange, bool); 7] {
 }
 
 /// That of the user `u`, who has this right alone.
-fn guard_with((verb, over): Need) -> Guard {
+fn guard_with((verb, over): Need) -> Authorizer {
     let (start, end) = if verb.is_scoped() {
         (b"b".as_slice(), Some(b"d".as_slice()))
     } else {
@@ -58,7 +58,13 @@ fn guard_with((verb, over): Need) -> Guard {
     let user = rights.user_id("u").unwrap();
     let granted = rights.permissions_of(user).cloned();
     let caller = Caller::User { name: "u".to_owned(), proof: Proof::Password { revision: 7 } };
-    Guard { rights: Arc::new(rights), is_open: false, granted, user, ..Guard::new(caller) }
+    Authorizer {
+        rights: Arc::new(rights),
+        is_open: false,
+        granted,
+        user,
+        ..Authorizer::new(caller)
+    }
 }
 
 /// An operation by itself, and in each branch of one `if` and of two, always behind one that is no read.
@@ -105,13 +111,13 @@ fn queries() -> Vec<(Query, Need, bool)> {
             (Query::Locks { range, limit: 0 }, READ_LOCKS, is_within),
         ]);
         for operations in placed(Operation::Read(scan)) {
-            let transcript = Transcript {
+            let record = TxnRecord {
                 operations: operations.into(),
                 revision: 1,
                 changed: true,
                 branches: 0,
             };
-            queries.push((Query::Transaction(transcript), READ_KEYS, is_within));
+            queries.push((Query::Transaction(record), READ_KEYS, is_within));
         }
     }
     assert_rows!(queries:
@@ -132,12 +138,12 @@ fn refusal_of((verb, over): Need) -> Error {
 #[test]
 fn query_is_answered_only_with_its_right_over_all_that_it_names() {
     for right in RIGHTS {
-        let guard = guard_with(right);
+        let authorizer = guard_with(right);
         for (query, need, is_within) in queries() {
             let expected = if right == need && is_within { Ok(()) } else { Err(refusal_of(need)) };
-            assert_eq!(guard.check_query(&query), expected, "{query:?} with {right:?}");
-            if let Query::Transaction(transcript) = &query {
-                let before = guard.check_reads(&transcript.operations);
+            assert_eq!(authorizer.check_query(&query), expected, "{query:?} with {right:?}");
+            if let Query::Transaction(record) = &query {
+                let before = authorizer.check_reads(&record.operations);
                 assert_eq!(before, expected, "{query:?} with {right:?}");
             }
         }
@@ -146,8 +152,8 @@ fn query_is_answered_only_with_its_right_over_all_that_it_names() {
 
 #[test]
 fn every_query_is_answered_without_users_and_to_administrators_but_none_without_a_login() {
-    let (open, admin) = (Guard::default(), guard_with((Verb::Admin, ResourceKind::Keys)));
-    let nobody = Guard { is_open: false, ..Guard::default() };
+    let (open, admin) = (Authorizer::default(), guard_with((Verb::Admin, ResourceKind::Keys)));
+    let nobody = Authorizer { is_open: false, ..Authorizer::default() };
     for (query, ..) in queries() {
         assert_eq!(open.check_query(&query), Ok(()), "{query:?}");
         assert_eq!(admin.check_query(&query), Ok(()), "{query:?}");

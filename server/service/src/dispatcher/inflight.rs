@@ -8,97 +8,97 @@ use protocol::{Error, Header, Operation, Watch};
 use raft::Micros;
 use state::{State, ValueRef};
 
-use crate::edge::Closing;
+use crate::clients::Closing;
 use crate::queries::{Fetch, Query};
 
 /// What is remembered of a request until it is answered.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Asked {
-    pub(super) request_id: u64,
+pub(crate) struct PendingRequest {
+    pub(crate) request_id: u64,
     /// What it holds in memory.
-    pub(super) bytes: u64,
+    pub(crate) bytes: u64,
     /// Its type on the wire.
-    pub(super) kind: u8,
+    pub(crate) kind: u8,
     /// When it had arrived at the replica, once that has answered; see [`ReplyTo::since`](replica::ReplyTo::since).
-    pub(super) since: Micros,
+    pub(crate) since: Micros,
 }
 
-impl Asked {
-    pub(super) fn of(header: Header) -> Asked {
+impl PendingRequest {
+    pub(crate) fn of(header: Header) -> PendingRequest {
         let Header { request_id, body_bytes, kind, .. } = header;
-        Asked { request_id, bytes: u64::from(body_bytes), kind, since: Micros(0) }
+        PendingRequest { request_id, bytes: u64::from(body_bytes), kind, since: Micros(0) }
     }
 
     /// The replica has answered, and says when it had arrived there.
-    pub(super) fn since(self, since: Micros) -> Asked {
-        Asked { since, ..self }
+    pub(crate) fn since(self, since: Micros) -> PendingRequest {
+        PendingRequest { since, ..self }
     }
 }
 
 /// What an answer of the replica belongs to.
 #[derive(Debug)]
-pub(super) enum Slot {
+pub(crate) enum Slot {
     Free {
         next: usize,
     },
-    One(Asked),
+    One(PendingRequest),
     Reads(Vec<Read>),
     /// A transaction, and what its answer is made of.
     Transaction {
-        asked: Asked,
+        pending: PendingRequest,
         operations: Arc<[Operation]>,
     },
     /// A request that this node's permissions deny. The denial is final only if they have not
     /// changed by the time the node has caught up with the leader.
     Denial {
-        asked: Asked,
+        pending: PendingRequest,
         error: Box<Error>,
         /// The generation of the permissions that denied it.
         generation: Option<u64>,
     },
     /// An acquire that may wait for its lock.
-    Acquire(Asked),
+    Acquire(PendingRequest),
     /// A watch that waits for a change, and may do so for long.
     Watch {
-        asked: Asked,
+        pending: PendingRequest,
         watch: Box<Watch>,
     },
     /// A read whose values come from the disk.
     Fetch {
-        asked: Asked,
+        pending: PendingRequest,
         fetch: Box<Fetch>,
     },
 }
 
 /// A read that waits for its answer.
 #[derive(Debug)]
-pub(super) struct Read {
-    pub(super) asked: Asked,
-    pub(super) query: Query,
+pub(crate) struct Read {
+    pub(crate) pending: PendingRequest,
+    pub(crate) query: Query,
 }
 
 /// Reads that may be answered, and what their requests hold.
 #[derive(Debug, Default)]
-pub(super) struct Confirmed {
+pub(crate) struct Confirmed {
     reads: VecDeque<Read>,
-    pub(super) bytes: u64,
+    pub(crate) bytes: u64,
 }
 
 impl Confirmed {
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.reads.len()
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.reads.is_empty()
     }
 
-    pub(super) fn front(&self) -> Option<&Read> {
+    pub(crate) fn front(&self) -> Option<&Read> {
         self.reads.front()
     }
 
     /// Searches the keys of the gets among the next so many, all at once, and then their values.
-    pub(super) fn warm(&mut self, state: &State, reader: &Reader, reads_max: usize) {
+    pub(crate) fn warm(&mut self, state: &State, reader: &Reader, reads_max: usize) {
         let keys = self.reads.iter().take(reads_max).filter_map(|read| {
             let Query::Get { key, .. } = &read.query else { return None };
             Some(&key[..])
@@ -123,38 +123,38 @@ impl Confirmed {
         reader.prefetch(&values);
     }
 
-    pub(super) fn push(&mut self, read: Read) {
-        self.bytes += read.asked.bytes;
+    pub(crate) fn push(&mut self, read: Read) {
+        self.bytes += read.pending.bytes;
         self.reads.push_back(read);
     }
 
-    pub(super) fn pop(&mut self) -> Option<Read> {
+    pub(crate) fn pop(&mut self) -> Option<Read> {
         let read = self.reads.pop_front()?;
-        self.bytes -= read.asked.bytes;
+        self.bytes -= read.pending.bytes;
         Some(read)
     }
 }
 
 /// Requests in flight, by the number under which the replica knows them.
 #[derive(Debug, Default)]
-pub(super) struct Inflight {
+pub(crate) struct Inflight {
     slots: Vec<Slot>,
     free: usize,
-    pub(super) requests: usize,
+    pub(crate) requests: usize,
     /// The reads among them.
-    pub(super) reads: usize,
-    pub(super) bytes: u64,
+    pub(crate) reads: usize,
+    pub(crate) bytes: u64,
     /// Acquires that may wait for their locks, and watches that wait for a change: they count apart, or a client that fills its
     /// window with them could not send the release that they wait for.
-    pub(super) waiting: usize,
-    pub(super) waiting_bytes: u64,
+    pub(crate) waiting: usize,
+    pub(crate) waiting_bytes: u64,
 }
 
 impl Inflight {
-    pub(super) fn enter(&mut self, slot: Slot) -> u64 {
-        if let Slot::Acquire(asked) | Slot::Watch { asked, .. } = slot {
+    pub(crate) fn enter(&mut self, slot: Slot) -> u64 {
+        if let Slot::Acquire(pending) | Slot::Watch { pending, .. } = slot {
             self.waiting += 1;
-            self.waiting_bytes += asked.bytes;
+            self.waiting_bytes += pending.bytes;
         }
         self.reads += slot.reads();
         let (requests, bytes) = slot.cost();
@@ -173,31 +173,31 @@ impl Inflight {
     }
 
     /// What was asked under this number; of reads that were asked for together the first.
-    pub(super) fn asked(&self, number: u64) -> Option<Asked> {
+    pub(crate) fn pending(&self, number: u64) -> Option<PendingRequest> {
         match self.slots.get(usize::try_from(number).ok()?)? {
             Slot::Free { .. } => None,
-            Slot::Reads(reads) => reads.first().map(|read| read.asked),
-            Slot::One(asked)
-            | Slot::Acquire(asked)
-            | Slot::Transaction { asked, .. }
-            | Slot::Denial { asked, .. }
-            | Slot::Watch { asked, .. }
-            | Slot::Fetch { asked, .. } => Some(*asked),
+            Slot::Reads(reads) => reads.first().map(|read| read.pending),
+            Slot::One(pending)
+            | Slot::Acquire(pending)
+            | Slot::Transaction { pending, .. }
+            | Slot::Denial { pending, .. }
+            | Slot::Watch { pending, .. }
+            | Slot::Fetch { pending, .. } => Some(*pending),
         }
     }
 
     /// What all of it holds, in bytes.
-    pub(super) fn held_bytes(&self) -> u64 {
+    pub(crate) fn held_bytes(&self) -> u64 {
         self.bytes + self.waiting_bytes
     }
 
     /// How many watches wait for a change.
-    pub(super) fn watches(&self) -> usize {
+    pub(crate) fn watches(&self) -> usize {
         self.slots.iter().filter(|slot| matches!(slot, Slot::Watch { .. })).count()
     }
 
     /// The numbers of those that were certainly not done if they are not answered now.
-    pub(super) fn unanswered(&self, closing: Closing) -> Vec<u64> {
+    pub(crate) fn unanswered(&self, closing: Closing) -> Vec<u64> {
         let is_certain = |slot: &Slot| match slot {
             Slot::Free { .. } => false,
             Slot::One(_) | Slot::Transaction { .. } | Slot::Acquire(_) => {
@@ -209,14 +209,14 @@ impl Inflight {
         certain.map(|(number, _)| number).collect()
     }
 
-    pub(super) fn leave(&mut self, number: u64) -> Option<Slot> {
+    pub(crate) fn leave(&mut self, number: u64) -> Option<Slot> {
         let at = usize::try_from(number).ok()?;
         let slot = self.slots.get_mut(at).filter(|slot| !matches!(slot, Slot::Free { .. }))?;
         let slot = std::mem::replace(slot, Slot::Free { next: self.free });
         self.free = at;
-        if let Slot::Acquire(asked) | Slot::Watch { asked, .. } = slot {
+        if let Slot::Acquire(pending) | Slot::Watch { pending, .. } = slot {
             self.waiting -= 1;
-            self.waiting_bytes -= asked.bytes;
+            self.waiting_bytes -= pending.bytes;
         }
         self.reads -= slot.reads();
         let (requests, bytes) = slot.cost();
@@ -242,11 +242,11 @@ impl Slot {
     fn cost(&self) -> (usize, u64) {
         match self {
             Slot::Free { .. } | Slot::Acquire(_) | Slot::Watch { .. } => (0, 0),
-            Slot::One(asked)
-            | Slot::Transaction { asked, .. }
-            | Slot::Denial { asked, .. }
-            | Slot::Fetch { asked, .. } => (1, asked.bytes),
-            Slot::Reads(reads) => (reads.len(), reads.iter().map(|read| read.asked.bytes).sum()),
+            Slot::One(pending)
+            | Slot::Transaction { pending, .. }
+            | Slot::Denial { pending, .. }
+            | Slot::Fetch { pending, .. } => (1, pending.bytes),
+            Slot::Reads(reads) => (reads.len(), reads.iter().map(|read| read.pending.bytes).sum()),
         }
     }
 }
@@ -259,21 +259,22 @@ mod tests {
 
     #[test]
     fn slots_are_reused_and_their_cost_is_returned() {
-        let asked = |request_id, bytes| Asked { request_id, bytes, kind: 0, since: Micros(0) };
+        let pending =
+            |request_id, bytes| PendingRequest { request_id, bytes, kind: 0, since: Micros(0) };
         let mut inflight = Inflight::default();
-        let first = inflight.enter(Slot::One(asked(7, 10)));
+        let first = inflight.enter(Slot::One(pending(7, 10)));
         let query = Query::get(Bytes::from_static(b"k"), 0);
         let read =
-            |request_id, bytes| Read { asked: asked(request_id, bytes), query: query.clone() };
+            |request_id, bytes| Read { pending: pending(request_id, bytes), query: query.clone() };
         let second = inflight.enter(Slot::Reads(vec![read(8, 2), read(9, 3)]));
         assert_eq!((inflight.requests, inflight.reads, inflight.bytes), (3, 2, 15));
         assert!(inflight.leave(first).is_some());
         assert!(inflight.leave(first).is_none());
-        assert_eq!(inflight.enter(Slot::One(asked(1, 1))), first);
+        assert_eq!(inflight.enter(Slot::One(pending(1, 1))), first);
         assert!(inflight.leave(second).is_some());
         assert_eq!((inflight.requests, inflight.reads, inflight.bytes), (1, 0, 1));
         assert!(inflight.leave(99).is_none());
-        let acquire = inflight.enter(Slot::Acquire(asked(5, 40)));
+        let acquire = inflight.enter(Slot::Acquire(pending(5, 40)));
         assert_eq!((inflight.requests, inflight.waiting, inflight.held_bytes()), (1, 1, 41));
         assert!(inflight.leave(acquire).is_some());
         assert_eq!((inflight.waiting, inflight.held_bytes()), (0, 1));

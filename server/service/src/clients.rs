@@ -13,7 +13,7 @@ use replica::{Answer, ClientId, Outbox, ReplyTo};
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
-use crate::counters::Tallies;
+use crate::counters::ClientCounters;
 
 mod told;
 
@@ -48,7 +48,7 @@ impl ClientQueue {
 
 /// A connection that this node answers: until it is dropped, however its task ends.
 #[derive(Debug)]
-pub struct Presence {
+pub struct ClientRegistration {
     clients: Arc<Clients>,
     /// Its number.
     pub client: ClientId,
@@ -56,7 +56,7 @@ pub struct Presence {
     pub queue: Arc<ClientQueue>,
 }
 
-impl Presence {
+impl ClientRegistration {
     /// Waits for the answer to the only request in flight.
     pub(crate) async fn answer(&self) -> Answer {
         loop {
@@ -73,7 +73,7 @@ impl Presence {
     }
 }
 
-impl Drop for Presence {
+impl Drop for ClientRegistration {
     fn drop(&mut self) {
         self.clients.leave(self.client);
     }
@@ -101,20 +101,20 @@ pub struct Clients {
     /// What those who watch were told last.
     pub(crate) told: Told,
     /// What they make this process count.
-    pub tallies: Arc<Tallies>,
+    pub counters: Arc<ClientCounters>,
 }
 
 impl Clients {
     /// No connections yet; what they make this process count goes there.
-    pub fn counted(tallies: Arc<Tallies>) -> Clients {
-        Clients { tallies, ..Clients::default() }
+    pub fn counted(counters: Arc<ClientCounters>) -> Clients {
+        Clients { counters, ..Clients::default() }
     }
 
     /// A new connection.
-    pub fn enter(self: &Arc<Self>, client: ClientId) -> Presence {
+    pub fn enter(self: &Arc<Self>, client: ClientId) -> ClientRegistration {
         let queue = Arc::new(ClientQueue::default());
         self.queues.write().insert(client, Arc::clone(&queue));
-        Presence { clients: Arc::clone(self), client, queue }
+        ClientRegistration { clients: Arc::clone(self), client, queue }
     }
 
     /// The connection is gone; answers for it are dropped from now on.
@@ -218,7 +218,7 @@ impl Outbox for ClientOutbox {
         } else if let Answer::Reply(reply) = &mut answer
             && let Response::Figures(figures) = &mut **reply
         {
-            figures.extend(self.clients.tallies.figures());
+            figures.extend(self.clients.counters.figures());
         }
         if let Some(queue) = self.queue_of(to.client) {
             queue.push(to, answer);
@@ -226,7 +226,7 @@ impl Outbox for ClientOutbox {
     }
 
     fn slow_us(&self) -> u64 {
-        self.clients.tallies.slow.from_us
+        self.clients.counters.slow.from_us
     }
 
     fn is_there(&self, client: ClientId) -> bool {

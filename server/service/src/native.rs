@@ -1,4 +1,4 @@
-//! One client connection: its socket, and the [`Conversation`] over it.
+//! One client connection: its socket, and the [`Dispatcher`] over it.
 //!
 //! A task reads whatever has arrived, parses all of it, and hands the writes to the replica in one go; answers are
 //! encoded and written in one go as well, so that system calls are paid per wake-up and not per request.
@@ -31,37 +31,30 @@ use tokio::sync::watch;
 use tokio::task::yield_now;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
-use self::conversation::shutting_down;
 use self::intake::FIRST_READ_BYTES;
-use crate::edge::{Clients, Closing};
+use crate::authenticator::{Authenticator, Caller, REFUSAL, not_known_yet, permissions_changed};
+use crate::clients::{Clients, Closing};
+use crate::connection_slots::{ConnectionSlot, EvictionClass};
+use crate::dispatcher::shutting_down;
 use crate::inbox::Inbox;
-use crate::listener::{Place, Standing};
-use crate::login::{Caller, Doorkeeper, REFUSAL, not_known_yet, permissions_changed};
 use crate::socket;
 
-mod admission;
-mod budget;
-mod conversation;
-mod frames;
+pub(crate) mod frames;
 #[cfg(any(test, feature = "simulated"))]
 pub mod fuzzing;
-mod guard;
-mod inflight;
+pub(crate) mod inline;
 mod intake;
 pub mod probe;
-mod question;
-mod seats;
-mod slow;
 
-pub use self::admission::{Work, admit};
-pub use self::budget::Budget;
-pub use self::conversation::Conversation;
 pub use self::frames::Frames;
 use self::frames::{Progress, Taking};
-pub use self::guard::Guard;
-pub use self::question::{ask, check_admin};
-pub use self::seats::Seats;
-use self::seats::{Leaving, Served, Spot};
+pub use self::inline::InlineSlots;
+use self::inline::{Leaving, Placement, Served};
+pub use crate::admission::{Work, admit};
+pub use crate::authorizer::Authorizer;
+pub use crate::budget::Budget;
+pub use crate::dispatcher::Dispatcher;
+pub use crate::handle::{ask, check_admin};
 
 /// A client that has not said hello by then is let go.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -84,7 +77,7 @@ pub struct Shared {
     /// Into the replica.
     pub inbox: Arc<Inbox>,
     /// On the replica's thread.
-    pub seats: Seats,
+    pub inline_slots: InlineSlots,
     /// The table of connections.
     pub clients: Arc<Clients>,
     /// Who belongs to the cluster.
@@ -102,7 +95,7 @@ pub struct Shared {
     /// Grows when somebody's rights may have changed.
     pub rights_changes: Arc<AtomicU64>,
     /// Looks at who clients are.
-    pub doorkeeper: Doorkeeper,
+    pub authenticator: Authenticator,
     /// Told to clients, and held against them.
     pub limits: Limits,
     /// This cluster.
@@ -130,7 +123,7 @@ impl Shared {
     ) -> Result<Caller, Error> {
         let knows_users = self.knows_users(&self.state.read());
         let mut caller = match (login, certificate) {
-            (Some(login), _) => self.doorkeeper.admit(login, &self.state, knows_users).await?,
+            (Some(login), _) => self.authenticator.admit(login, &self.state, knows_users).await?,
             (None, Some(certificate)) if certificate.names.is_empty() => {
                 return Err(Error::not_done(ErrorCode::Unauthenticated, NAMELESS));
             }
@@ -154,7 +147,7 @@ impl Shared {
         &self,
         stream: &Stream,
         hello: Bytes,
-        (id, place): (ClientId, &mut Place),
+        (id, place): (ClientId, &mut ConnectionSlot),
     ) -> Result<Caller, Error> {
         let (login, certificate) = (Login::of_hello(hello)?, stream.certificate());
         let certificate = certificate.and_then(Certificate::of);
@@ -168,22 +161,22 @@ impl Shared {
             identified => identified?,
         };
         let is_nobody = caller == Caller::Nobody;
-        place.settle(if is_nobody { Standing::Nobody } else { Standing::Known })?;
-        self.clients.tallies.connections.accept();
+        place.settle(if is_nobody { EvictionClass::Nobody } else { EvictionClass::Known })?;
+        self.clients.counters.connections.accept();
         Ok(caller)
     }
 
     /// Whether this node applies everything that the leader has committed within `limit`.
     pub async fn catches_up(&self, id: ClientId, limit: Duration) -> bool {
-        let presence = self.clients.enter(id);
+        let registration = self.clients.enter(id);
         self.inbox.push(Input::Read(ReplyTo::new(id, 0)));
-        matches!(timeout(limit, presence.answer()).await, Ok(Answer::ReadNow))
+        matches!(timeout(limit, registration.answer()).await, Ok(Answer::ReadNow))
     }
 
     /// Returns the error for a credential that this node does not know. Clients do not retry
     /// `rejection`, so it is returned only if the node is current: a lagging node may lack a user
     /// or a token that the leader has already acknowledged.
-    async fn confirm_rejection(&self, id: ClientId, rejection: Error) -> Error {
+    pub(crate) async fn confirm_rejection(&self, id: ClientId, rejection: Error) -> Error {
         let generation = || self.rights_changes.load(Ordering::Acquire);
         let before = generation();
         if !self.catches_up(id, CONFIRMATION_TIMEOUT).await {
@@ -198,7 +191,7 @@ impl Shared {
     }
 
     /// Whether the state has all that this node's log held at its start, and so all users that it can know of.
-    fn knows_users(&self, state: &State) -> bool {
+    pub(crate) fn knows_users(&self, state: &State) -> bool {
         state.applied_index() >= self.known_from.load(Ordering::Relaxed)
     }
 
@@ -244,7 +237,7 @@ pub async fn enter(stream: TcpStream, port: &Port) -> io::Result<Option<Stream>>
 /// Serves a connection until either side ends it. An error is for the log only.
 pub async fn serve(
     mut stream: Stream,
-    (id, mut place): (ClientId, Place),
+    (id, mut place): (ClientId, ConnectionSlot),
     shared: Arc<Shared>,
     budget: Arc<Budget>,
 ) -> io::Result<()> {
@@ -269,10 +262,10 @@ pub async fn serve(
         return Ok(());
     }
     let caller = caller.unwrap_or_default();
-    let conversation = Conversation::begin(&shared, id, Frames::new(input), budget);
-    let mut conversation = conversation.with_caller(caller);
-    conversation.from = stream.socket().peer_addr().ok();
-    Box::new(Served { conversation, stream }).run().await
+    let dispatcher = Dispatcher::begin(&shared, id, Frames::new(input), budget);
+    let mut dispatcher = dispatcher.with_caller(caller);
+    dispatcher.from = stream.socket().peer_addr().ok();
+    Box::new(Served { dispatcher, stream }).run().await
 }
 
 type First = Result<Frame, protocol::FrameError>;
@@ -338,39 +331,39 @@ async fn read_hello(stream: &mut Stream, input: &mut BytesMut) -> io::Result<May
     }
 }
 
-impl Conversation {
+impl Dispatcher {
     /// Goes on until the connection ends or belongs in another spot.
     async fn run(
         &mut self,
         (mut read, mut write): (impl AsyncRead + Unpin, impl AsyncWrite + Unpin),
-        mut spot: Spot,
+        mut placement: Placement,
     ) -> io::Result<Leaving> {
-        let queue = Arc::clone(&self.presence.queue);
+        let queue = Arc::clone(&self.registration.queue);
         let mut closing = self.shared.clients.closing();
-        let (mut closed, mut term) = (pin!(closed(&mut closing)), pin!(sleep(seats::TERM)));
+        let (mut closed, mut term) = (pin!(closed(&mut closing)), pin!(sleep(inline::TERM)));
         let mut stall_check = interval(STALL_CHECK);
         stall_check.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             // Before the work, so that a burst is not done in a seat; and after it, when it is known what waits.
-            if let Some(leaving) = spot.review(self.load(), &self.shared.seats) {
+            if let Some(leaving) = placement.review(self.load(), &self.shared.inline_slots) {
                 return Ok(leaving);
             }
             // What came with the hello is parsed before anything is waited for.
             if !self.work() {
-                timeout(LAST_TIMEOUT, write.write_all_buf(&mut self.wire.output)).await??;
+                timeout(LAST_TIMEOUT, write.write_all_buf(&mut self.sink.output)).await??;
                 return shut(&mut write).await.map(|()| Leaving::Ends);
             }
-            if let Some(leaving) = spot.review(self.load(), &self.shared.seats) {
+            if let Some(leaving) = placement.review(self.load(), &self.shared.inline_slots) {
                 return Ok(leaving);
             }
             tokio::select! {
-                read = read.read_buf(&mut self.wire.intake.buffer), if self.may_read() => {
+                read = read.read_buf(&mut self.sink.intake.buffer), if self.may_read() => {
                     let bytes = read?;
                     if bytes == 0 {
                         return Ok(Leaving::Ends);
                     }
-                    self.wire.sending.bytes += bytes;
-                    self.wire.intake.note_read(bytes);
+                    self.sink.sending.bytes += bytes;
+                    self.sink.intake.note_read(bytes);
                     if bytes >= LARGE_READ_BYTES {
                         // Where more has come already, others would wait until this client stops sending: also one with a session.
                         yield_now().await;
@@ -378,16 +371,16 @@ impl Conversation {
                 }
                 () = queue.ready() => self.take_answers(),
                 () = yield_now(), if self.is_unfinished => {}
-                written = write_some(&mut write, &mut self.wire.output, &mut self.wire.taking), if self.wire.is_unsent() => written?,
+                written = write_some(&mut write, &mut self.sink.output, &mut self.sink.taking), if self.sink.is_unsent() => written?,
                 _ = stall_check.tick(), if self.is_client_awaited() => {
                     if let Err(error) = self.check_stall() {
                         self.part(error);
                         // As much of it as the client takes at once.
-                        write_at_once(&mut write, &self.wire.output).await;
+                        write_at_once(&mut write, &self.sink.output).await;
                         return shut(&mut write).await.map(|()| Leaving::Ends);
                     }
                 }
-                () = &mut term, if spot == Spot::Seated => return Ok(Leaving::StandsUp),
+                () = &mut term, if placement == Placement::Seated => return Ok(Leaving::StandsUp),
                 closing = &mut closed => {
                     self.take_answers();
                     timeout(LAST_TIMEOUT, self.write_last_answers(&mut write, closing)).await??;
@@ -404,10 +397,10 @@ impl Conversation {
         closing: Closing,
     ) -> io::Result<()> {
         self.refuse_rest(closing);
-        while self.wire.output.has_remaining() || !self.confirmed.is_empty() {
+        while self.sink.output.has_remaining() || !self.confirmed.is_empty() {
             self.answer_reads();
             self.refuse_rest(closing);
-            write.write_all_buf(&mut self.wire.output).await?;
+            write.write_all_buf(&mut self.sink.output).await?;
             if self.is_unfinished {
                 yield_now().await;
             }
@@ -415,7 +408,7 @@ impl Conversation {
         if closing == Closing::Stopped {
             // For what is on its way: nobody reads it any more.
             self.part(shutting_down());
-            write.write_all_buf(&mut self.wire.output).await?;
+            write.write_all_buf(&mut self.sink.output).await?;
         }
         shut(write).await
     }

@@ -16,12 +16,12 @@ use state::{
     CommandRef, EntryBuilder, HISTORY_LEVEL, LoadedValues, Origin, encode_command_ref, encode_raise,
 };
 
-use super::super::frames::STALLS_MAX;
-use super::super::question::Heard;
 use super::*;
-use crate::edge::Clients;
+use crate::authenticator::Authenticator;
+use crate::clients::Clients;
+use crate::handle::Recorded;
 use crate::inbox::Inbox;
-use crate::login::Doorkeeper;
+use crate::native::frames::STALLS_MAX;
 
 mod access;
 
@@ -41,14 +41,14 @@ fn log_of(payload: &Bytes) -> Log {
 }
 
 /// A connection to a node whose key `k` has a value of so many bytes.
-fn connection(value_bytes: usize) -> Conversation {
+fn connection(value_bytes: usize) -> Dispatcher {
     connection_within(value_bytes, &Arc::new(Budget::new(Budget::BYTES_MAX_DEFAULT)))
 }
 
 /// The same, sharing a budget with others.
-fn connection_within(value_bytes: usize, budget: &Arc<Budget>) -> Conversation {
-    let wire = Frames::new(BytesMut::new());
-    Conversation::begin(&node(value_bytes), ClientId(1), wire, Arc::clone(budget))
+fn connection_within(value_bytes: usize, budget: &Arc<Budget>) -> Dispatcher {
+    let sink = Frames::new(BytesMut::new());
+    Dispatcher::begin(&node(value_bytes), ClientId(1), sink, Arc::clone(budget))
 }
 
 fn node(value_bytes: usize) -> Arc<Shared> {
@@ -79,11 +79,11 @@ fn node_after(puts: impl IntoIterator<Item = (Vec<u8>, Vec<u8>)>) -> Arc<Shared>
         state: Arc::new(RwLock::new(state)),
         reader: log.reader(),
         known_from: Arc::new(AtomicU64::new(1)),
-        seats: crate::connection::Seats::default(),
+        inline_slots: crate::native::InlineSlots::default(),
         is_alone: Arc::default(),
         time_ms: Arc::new(AtomicU64::new(0)),
         rights_changes: Arc::new(AtomicU64::new(0)),
-        doorkeeper: Doorkeeper::default(),
+        authenticator: Authenticator::default(),
         limits: Limits::default(),
         cluster_id: ClusterId(1),
         node: 1,
@@ -102,7 +102,7 @@ fn get(key: &'static [u8]) -> Request {
 }
 
 /// The replica's part: every read is confirmed.
-fn confirm(connection: &mut Conversation<impl Wire>) {
+fn confirm(connection: &mut Dispatcher<impl ReplySink>) {
     let mut inputs = Vec::new();
     connection.shared.inbox.take(&mut inputs);
     for input in inputs {
@@ -122,19 +122,18 @@ fn puts_and_gets_of_a_large_index_find_their_own_keys_and_values() {
     // New keys move those behind them, between the search and the put.
     let puts: Vec<_> = first.chain((0..300).rev().map(|number| put(number, 1))).collect();
     let expected: BTreeMap<_, _> = puts.iter().cloned().collect();
-    let (wire, budget) = (Frames::new(BytesMut::new()), Budget::new(Budget::BYTES_MAX_DEFAULT));
-    let mut connection =
-        Conversation::begin(&node_after(puts), ClientId(1), wire, Arc::new(budget));
+    let (sink, budget) = (Frames::new(BytesMut::new()), Budget::new(Budget::BYTES_MAX_DEFAULT));
+    let mut connection = Dispatcher::begin(&node_after(puts), ClientId(1), sink, Arc::new(budget));
     assert!(!connection.shared.state.read().prefetch(4, [&b"k"[..]].into_iter()).is_empty());
     for number in 0..500 {
         let get = Request::Get { consistency: Consistency::Linearizable, key: key(number).into() };
-        get.encode_into(number as u64 + 1, &mut connection.wire.intake.buffer);
+        get.encode_into(number as u64 + 1, &mut connection.sink.intake.buffer);
     }
     connection.parse().unwrap();
     confirm(&mut connection);
     connection.answer_reads();
     for number in 0..500 {
-        let frame = frame::decode(&mut connection.wire.output, u32::MAX).unwrap().unwrap();
+        let frame = frame::decode(&mut connection.sink.output, u32::MAX).unwrap().unwrap();
         let answer = Response::decode(frame.header.kind, frame.body).unwrap();
         let Response::Get { item, .. } = answer else { panic!("{answer:?}") };
         assert_eq!(item.map(|item| item.value.to_vec()).as_ref(), expected.get(&key(number)));
@@ -151,11 +150,11 @@ fn request_that_a_stopped_replica_has_not_answered_was_not_done() {
             protocol::Origin::NONE,
             b"k",
             b"v",
-            &mut connection.wire.intake.buffer,
+            &mut connection.sink.intake.buffer,
         );
         connection.parse().unwrap();
         connection.refuse_rest(closing);
-        let Some(frame) = frame::decode(&mut connection.wire.output, u32::MAX).unwrap() else {
+        let Some(frame) = frame::decode(&mut connection.sink.output, u32::MAX).unwrap() else {
             assert!(!is_certain, "its client hears nothing, and takes it for done");
             continue;
         };
@@ -173,9 +172,9 @@ fn stale_read_says_nothing_of_what_the_log_may_hold() {
     let read = |key| Request::Get { consistency: Consistency::Stale, key };
     let mut answer = |known_from, key: &'static [u8]| {
         connection.shared.known_from.store(known_from, Ordering::Relaxed);
-        read(Bytes::from_static(key)).encode_into(1, &mut connection.wire.intake.buffer);
+        read(Bytes::from_static(key)).encode_into(1, &mut connection.sink.intake.buffer);
         connection.parse().unwrap();
-        let frame = frame::decode(&mut connection.wire.output, u32::MAX).unwrap().unwrap();
+        let frame = frame::decode(&mut connection.sink.output, u32::MAX).unwrap().unwrap();
         Response::decode(frame.header.kind, frame.body).unwrap()
     };
     assert!(matches!(answer(1, b"k"), Response::Get { item: Some(_), .. }));
@@ -196,16 +195,16 @@ fn pipelined_reads_of_large_values_are_answered_as_fast_as_they_are_written() {
     let value_bytes = 1 << 20;
     let mut connection = connection(value_bytes);
     for request_id in 1..=READS {
-        get(b"k").encode_into(request_id, &mut connection.wire.intake.buffer);
+        get(b"k").encode_into(request_id, &mut connection.sink.intake.buffer);
     }
     connection.parse().unwrap();
     confirm(&mut connection);
     let mut answered = Vec::new();
     while !connection.confirmed.is_empty() {
         connection.answer_reads();
-        assert!(connection.wire.output.len() < UNWRITTEN_BYTES_MAX + value_bytes + 1024);
+        assert!(connection.sink.output.len() < UNWRITTEN_BYTES_MAX + value_bytes + 1024);
         assert!(connection.confirmed.is_empty() || !connection.may_read());
-        while let Some(frame) = frame::decode(&mut connection.wire.output, u32::MAX).unwrap() {
+        while let Some(frame) = frame::decode(&mut connection.sink.output, u32::MAX).unwrap() {
             assert!(frame.body.len() > value_bytes);
             answered.push(frame.header.request_id);
         }
@@ -219,26 +218,25 @@ fn pipelined_reads_of_large_values_are_answered_as_fast_as_they_are_written() {
 #[test]
 fn answers_that_nobody_takes_hold_no_more_than_the_budget_and_small_reads_go_on() {
     let budget = Arc::new(Budget::new(8 << 20));
-    let ask = |connection: &mut Conversation, reads| {
+    let ask = |connection: &mut Dispatcher, reads| {
         for request_id in 1..=reads {
-            get(b"k").encode_into(request_id, &mut connection.wire.intake.buffer);
+            get(b"k").encode_into(request_id, &mut connection.sink.intake.buffer);
         }
         connection.parse().unwrap();
         confirm(connection);
         assert!(connection.work());
     };
-    let mut deaf: Vec<Conversation> =
-        (0..10).map(|_| connection_within(1 << 20, &budget)).collect();
+    let mut deaf: Vec<Dispatcher> = (0..10).map(|_| connection_within(1 << 20, &budget)).collect();
     for connection in &mut deaf {
         ask(connection, 10);
     }
-    let held: usize = deaf.iter().map(|connection| connection.wire.output.len()).sum();
+    let held: usize = deaf.iter().map(|connection| connection.sink.output.len()).sum();
     assert!(held > 6 << 20 && held < 9 << 20, "{held}");
 
     let answer = |value_bytes| {
         let mut connection = connection_within(value_bytes, &budget);
         ask(&mut connection, 1);
-        let reply = frame::decode(&mut connection.wire.output, u32::MAX).unwrap().unwrap();
+        let reply = frame::decode(&mut connection.sink.output, u32::MAX).unwrap().unwrap();
         Response::decode(reply.header.kind, reply.body).unwrap()
     };
     assert!(matches!(answer(1_000), Response::Get { .. }));
@@ -251,8 +249,8 @@ fn answers_that_nobody_takes_hold_no_more_than_the_budget_and_small_reads_go_on(
 fn client_that_keeps_the_rest_of_its_request_is_let_go_and_an_idle_one_is_not() {
     let mut connection = connection(1);
     assert!(connection.work() && !connection.is_client_awaited());
-    get(b"k").encode_into(1, &mut connection.wire.intake.buffer);
-    connection.wire.intake.buffer.truncate(frame::HEADER_BYTES + 1);
+    get(b"k").encode_into(1, &mut connection.sink.intake.buffer);
+    connection.sink.intake.buffer.truncate(frame::HEADER_BYTES + 1);
     assert!(connection.work() && connection.is_client_awaited());
     let checks = (0..STALLS_MAX).map(|_| connection.check_stall().is_ok());
     assert_eq!(checks.collect::<Vec<_>>(), [true, true, true, false]);
@@ -264,12 +262,12 @@ fn client_that_sends_a_byte_a_second_is_let_go_and_one_on_a_slow_line_is_not() {
     for (bytes, is_let_go) in [(10, true), (20 << 10, false)] {
         let mut connection = connection(1);
         let (origin, value) = (protocol::Origin::NONE, vec![7; 1 << 20]);
-        let buffer = &mut connection.wire.intake.buffer;
+        let buffer = &mut connection.sink.intake.buffer;
         protocol::encode_put_request(1, origin, b"k", &value, buffer);
-        connection.wire.intake.buffer.truncate(100);
+        connection.sink.intake.buffer.truncate(100);
         assert!(connection.work() && connection.is_client_awaited());
         let checks = (0..STALLS_MAX).map(|_| {
-            connection.wire.sending.bytes += bytes;
+            connection.sink.sending.bytes += bytes;
             connection.check_stall().is_ok()
         });
         assert_eq!(checks.last(), Some(!is_let_go), "{bytes}");
@@ -295,11 +293,11 @@ fn crowded_node_sends_away_who_may_come_back_and_takes_the_rest() {
         Request::Ping,
     ];
     for (request_id, request) in (1..).zip(requests) {
-        request.encode_into(request_id, &mut connection.wire.intake.buffer);
+        request.encode_into(request_id, &mut connection.sink.intake.buffer);
     }
     assert!(connection.work());
     let mut refused = Vec::new();
-    while let Some(reply) = frame::decode(&mut connection.wire.output, u32::MAX).unwrap() {
+    while let Some(reply) = frame::decode(&mut connection.sink.output, u32::MAX).unwrap() {
         if let Response::Error(error) = Response::decode(reply.header.kind, reply.body).unwrap() {
             assert!(error.retry_after_ms > Some(0), "{error:?}");
             refused.push((reply.header.request_id, error.code));
@@ -320,18 +318,18 @@ fn acquires_that_fill_the_window_leave_the_release_that_they_wait_for_to_be_read
     for sequence in 1..=acquires + 1 {
         let (name, wait) = (name.clone(), protocol::Wait::Forever);
         let acquire = Request::LockAcquire { origin: origin(sequence), name, wait };
-        acquire.encode_into(sequence, &mut connection.wire.intake.buffer);
+        acquire.encode_into(sequence, &mut connection.sink.intake.buffer);
     }
     let release = Request::LockRelease { origin: origin(acquires + 2), name, token: 1 };
-    release.encode_into(acquires + 2, &mut connection.wire.intake.buffer);
+    release.encode_into(acquires + 2, &mut connection.sink.intake.buffer);
     assert!(connection.work());
     let mut inputs = Vec::new();
     connection.shared.inbox.take(&mut inputs);
     assert_eq!(inputs.len() as u64, acquires + 1, "all but the one too many");
     assert_eq!((connection.inflight.waiting as u64, connection.inflight.requests), (acquires, 1));
-    let refused = frame::decode(&mut connection.wire.output, u32::MAX).unwrap().unwrap();
+    let refused = frame::decode(&mut connection.sink.output, u32::MAX).unwrap().unwrap();
     assert_eq!(refused.header.request_id, acquires + 1);
-    assert!(connection.may_read() && connection.wire.output.is_empty());
+    assert!(connection.may_read() && connection.sink.output.is_empty());
 }
 
 #[test]
@@ -340,22 +338,22 @@ fn state_is_locked_for_a_portion_of_the_reads_at_a_time() {
     let value_bytes = 100;
     let mut connection = connection(value_bytes);
     for request_id in 1..=READS {
-        get(b"k").encode_into(request_id, &mut connection.wire.intake.buffer);
+        get(b"k").encode_into(request_id, &mut connection.sink.intake.buffer);
     }
     connection.parse().unwrap();
     confirm(&mut connection);
     let mut portions = 0;
     while !connection.confirmed.is_empty() {
-        let before = connection.wire.output.len();
+        let before = connection.sink.output.len();
         connection.answer_portion();
         portions += 1;
-        assert!(connection.wire.output.len() - before < PORTION_BYTES + value_bytes + 1024);
+        assert!(connection.sink.output.len() - before < PORTION_BYTES + value_bytes + 1024);
     }
     assert!(portions > 5, "{portions}");
 }
 
 /// Carries out puts of this key, one after the other, as the replica does.
-fn change(connection: &Conversation<impl Wire>, key: &[u8], count: u64) {
+fn change(connection: &Dispatcher<impl ReplySink>, key: &[u8], count: u64) {
     let mut state = connection.shared.state.write();
     for _ in 0..count {
         let (mut entry, mut command) = (EntryBuilder::new(), BytesMut::new());
@@ -368,7 +366,7 @@ fn change(connection: &Conversation<impl Wire>, key: &[u8], count: u64) {
 }
 
 /// The entry that begins the history of a new cluster.
-fn begin_history(connection: &Conversation<impl Wire>) {
+fn begin_history(connection: &Dispatcher<impl ReplySink>) {
     let (place, raise) = (engine::Location::new(0, 1 << 16), encode_raise(1, HISTORY_LEVEL));
     let mut state = connection.shared.state.write();
     state.apply(2, &raise, place, &LoadedValues::new(), &mut Vec::new()).unwrap();
@@ -380,12 +378,12 @@ fn begin_history(connection: &Conversation<impl Wire>) {
 fn watch_that_comes_before_a_started_node_knows_of_history_waits_for_that() {
     let mut connection = connection(10);
     let watch = Request::Watch(Watch::after(protocol::KeyRange::key("a"), 2));
-    watch.encode_into(1, &mut connection.wire.intake.buffer);
+    watch.encode_into(1, &mut connection.sink.intake.buffer);
     connection.parse().unwrap();
-    assert!(connection.wire.output.is_empty(), "it is told nothing yet");
+    assert!(connection.sink.output.is_empty(), "it is told nothing yet");
     begin_history(&connection);
     confirm(&mut connection);
-    assert!(connection.work() && connection.wire.output.is_empty());
+    assert!(connection.work() && connection.sink.output.is_empty());
     let mut inputs = Vec::new();
     connection.shared.inbox.take(&mut inputs);
     assert!(matches!(&inputs[..], [Input::Watch { .. }]), "{inputs:?}");
@@ -398,8 +396,8 @@ fn client_that_takes_no_answers_is_told_of_all_changes_when_it_does() {
     begin_history(&connection);
     let revision = connection.shared.state.read().revision();
     let watch = Request::Watch(Watch::after(protocol::KeyRange::key("a"), revision));
-    watch.encode_into(1, &mut connection.wire.intake.buffer);
-    assert!(connection.work() && connection.wire.output.is_empty());
+    watch.encode_into(1, &mut connection.sink.intake.buffer);
+    assert!(connection.work() && connection.sink.output.is_empty());
     let mut inputs = Vec::new();
     connection.shared.inbox.take(&mut inputs);
     let [Input::Watch { reply_to, after, .. }] = &inputs[..] else { panic!("{inputs:?}") };
@@ -407,21 +405,21 @@ fn client_that_takes_no_answers_is_told_of_all_changes_when_it_does() {
     let key = Bytes::from_static(b"k");
     for request_id in 2..7 {
         let get = Request::Get { consistency: Consistency::Stale, key: key.clone() };
-        get.encode_into(request_id, &mut connection.wire.intake.buffer);
+        get.encode_into(request_id, &mut connection.sink.intake.buffer);
     }
     assert!(connection.work() && !connection.may_read());
-    let unread = connection.wire.output.len();
+    let unread = connection.sink.output.len();
     change(&connection, b"a", 1);
     connection.shared.clients.answer(*reply_to, Answer::ReadOn { after: *after });
     connection.take_answers();
     assert!(connection.work());
     change(&connection, b"a", 2);
     assert!(connection.work());
-    assert_eq!(connection.wire.output.len(), unread);
+    assert_eq!(connection.sink.output.len(), unread);
 
     connection.take_output();
     assert!(connection.work());
-    let reply = frame::decode(&mut connection.wire.output, u32::MAX).unwrap().unwrap();
+    let reply = frame::decode(&mut connection.sink.output, u32::MAX).unwrap().unwrap();
     let reply = Response::decode(reply.header.kind, reply.body).unwrap();
     assert!(matches!(&reply, Response::Events { events, .. } if events.len() == 3), "{reply:?}");
 }
@@ -429,7 +427,7 @@ fn client_that_takes_no_answers_is_told_of_all_changes_when_it_does() {
 #[test]
 fn client_of_another_protocol_asks_and_is_answered_without_a_frame() {
     let budget = Arc::new(Budget::new(Budget::BYTES_MAX_DEFAULT));
-    let mut connection = Conversation::begin(&node(3), ClientId(1), Heard::default(), budget);
+    let mut connection = Dispatcher::begin(&node(3), ClientId(1), Recorded::default(), budget);
     let keys = Request::Range {
         consistency: Consistency::Linearizable,
         range: protocol::KeyRange::all(),
@@ -443,7 +441,7 @@ fn client_of_another_protocol_asks_and_is_answered_without_a_frame() {
         let header = Header { kind: request.kind(), if_not_leader, request_id, body_bytes };
         connection.ask(header, request);
     }
-    connection.hand_on();
+    connection.flush();
     confirm(&mut connection);
     connection.answer_reads();
 
@@ -454,9 +452,9 @@ fn client_of_another_protocol_asks_and_is_answered_without_a_frame() {
         version: 1,
         session: 0,
     };
-    let [(4, Response::Pong), (5, Response::Error(error)), reads @ ..] = &connection.wire.0[..]
+    let [(4, Response::Pong), (5, Response::Error(error)), reads @ ..] = &connection.sink.0[..]
     else {
-        panic!("{:?}", connection.wire.0)
+        panic!("{:?}", connection.sink.0)
     };
     assert_eq!(error.code, ErrorCode::BadRequest);
     let key = RangeItem { key: Bytes::from_static(b"k"), item: item(b"") };

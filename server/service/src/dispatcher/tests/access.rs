@@ -4,7 +4,7 @@ use protocol::KeyRange;
 use state::{Denial, Grant, RESERVED_KEYS, Record, ResourceKind, Verb, Verbs};
 
 use super::*;
-use crate::login::Proof;
+use crate::authenticator::Proof;
 
 fn grant_key() -> Vec<u8> {
     let verbs = Verbs::of([Verb::Read, Verb::Write]);
@@ -13,42 +13,42 @@ fn grant_key() -> Vec<u8> {
 }
 
 /// A connection to a node that holds the key `k` and these keys.
-fn connection_with(keys: &[Vec<u8>], caller: Caller) -> Conversation<Heard> {
+fn connection_with(keys: &[Vec<u8>], caller: Caller) -> Dispatcher<Recorded> {
     let keys = keys.iter().cloned().chain([b"k".to_vec()]);
     let node = node_after(keys.map(|key| (key, Vec::new())));
     let budget = Arc::new(Budget::new(Budget::BYTES_MAX_DEFAULT));
-    Conversation::begin(&node, ClientId(1), Heard::default(), budget).with_caller(caller)
+    Dispatcher::begin(&node, ClientId(1), Recorded::default(), budget).with_caller(caller)
 }
 
 /// A connection of the user `u`, whose role has no permissions yet, to a follower.
-fn connection_of_user() -> Conversation<Heard> {
+fn connection_of_user() -> Dispatcher<Recorded> {
     let records = [Record::User("u"), Record::Member { user: "u", role: "r" }];
     let caller = Caller::User { name: "u".to_owned(), proof: Proof::Password { revision: 2 } };
     connection_with(&records.map(Record::to_key), caller)
 }
 
-fn send(connection: &mut Conversation<Heard>, request: Request) {
+fn send(connection: &mut Dispatcher<Recorded>, request: Request) {
     let if_not_leader = protocol::IfNotLeader::Relay;
     let header = Header { kind: request.kind(), if_not_leader, request_id: 1, body_bytes: 10 };
     connection.ask(header, request);
-    connection.hand_on();
+    connection.flush();
 }
 
 /// Applies a put of a reserved key, as the replica does.
-fn apply(connection: &Conversation<Heard>, key: &[u8]) {
+fn apply(connection: &Dispatcher<Recorded>, key: &[u8]) {
     change(connection, key, 1);
     connection.shared.rights_changes.fetch_add(1, Ordering::Release);
 }
 
-fn error_code(connection: &mut Conversation<Heard>) -> ErrorCode {
-    let Some((_, Response::Error(error))) = connection.wire.0.pop() else { panic!("no error") };
+fn error_code(connection: &mut Dispatcher<Recorded>) -> ErrorCode {
+    let Some((_, Response::Error(error))) = connection.sink.0.pop() else { panic!("no error") };
     error.code
 }
 
 fn count(keys: &[Vec<u8>], range: KeyRange) -> u64 {
     let mut connection = connection_with(keys, Caller::Nobody);
     send(&mut connection, Request::Count { consistency: Consistency::Stale, revision: 0, range });
-    let Some((_, Response::Counted { count, .. })) = connection.wire.0.pop() else { panic!() };
+    let Some((_, Response::Counted { count, .. })) = connection.sink.0.pop() else { panic!() };
     count
 }
 
@@ -81,7 +81,7 @@ fn denial_is_final_only_if_the_permissions_were_current() {
         let mut connection = connection_of_user();
         let operations = vec![Operation::get("k")];
         send(&mut connection, Request::Transaction { origin: protocol::Origin::NONE, operations });
-        assert!(connection.wire.0.is_empty());
+        assert!(connection.sink.0.is_empty());
         if is_granted {
             apply(&connection, &grant_key());
         }
@@ -105,7 +105,7 @@ fn command_rejected_for_its_credential_is_retried_only_if_the_login_is_still_val
         let rejected = Answer::Outcome(Outcome::Forbidden(Denial::Credential));
         connection.shared.clients.answer(proposal.reply_to, rejected);
         connection.take_answers();
-        assert_eq!((error_code(&mut connection), connection.is_stranger), (code, is_revoked));
+        assert_eq!((error_code(&mut connection), connection.is_logged_out), (code, is_revoked));
     }
 }
 
@@ -141,7 +141,7 @@ fn watch_is_denied_only_after_the_node_has_caught_up() {
     let mut connection = connection_of_user();
     begin_history(&connection);
     send(&mut connection, Request::Watch(Watch::after(KeyRange::key("k"), 2)));
-    assert!(connection.wire.0.is_empty());
+    assert!(connection.sink.0.is_empty());
     confirm(&mut connection);
     connection.answer_reads();
     assert_eq!(error_code(&mut connection), ErrorCode::PermissionDenied);

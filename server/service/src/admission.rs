@@ -11,8 +11,8 @@ use raft::Micros;
 use support::clock::Clock;
 use tokio::time::{MissedTickBehavior, interval};
 
-use super::budget::Budget;
-use crate::counters::Tallies;
+use crate::budget::Budget;
+use crate::counters::ClientCounters;
 
 /// Nobody who is taken should have to wait longer.
 const WAIT_US: u64 = 500_000;
@@ -36,7 +36,7 @@ pub enum Work {
 
 impl Work {
     /// Both.
-    pub(super) const ALL: [Work; 2] = [Work::Read, Work::Write];
+    pub(crate) const ALL: [Work; 2] = [Work::Read, Work::Write];
 
     fn name(self) -> &'static str {
         match self {
@@ -85,7 +85,7 @@ impl Capacity {
 }
 
 /// Has a node take what it gets done, for ever.
-pub async fn admit(budget: Arc<Budget>, tallies: Arc<Tallies>, clock: Clock) {
+pub async fn admit(budget: Arc<Budget>, counters: Arc<ClientCounters>, clock: Clock) {
     let mut capacities = [Capacity::default(), Capacity::default()];
     let mut tells_at = Micros(0);
     let mut looks = interval(LOOK_EVERY);
@@ -94,7 +94,7 @@ pub async fn admit(budget: Arc<Budget>, tallies: Arc<Tallies>, clock: Clock) {
         looks.tick().await;
         for (work, capacity) in Work::ALL.into_iter().zip(&mut capacities) {
             let (at, waiting) = (clock.now(), budget.waiting(work));
-            let answered = if waiting < BUSY { 0 } else { tallies.requests.answered(work) };
+            let answered = if waiting < BUSY { 0 } else { counters.requests.answered(work) };
             let requests_max = capacity.requests_max(Look { at, waiting, answered });
             budget.admit(work, requests_max);
             if waiting > requests_max && at >= tells_at {

@@ -12,14 +12,14 @@ use replica::ClientId;
 use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 
-use crate::counters::{Refused, Tallies};
+use crate::counters::{ClientCounters, Refused};
 
 /// So many who find no place may say who they are, or are told that there is none. The oldest give way to others.
 const GUESTS_MAX: usize = 64;
 
 /// What is known of a client. Those with less go first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Standing {
+pub enum EvictionClass {
     /// It has come when there was no place, and has not said who it is.
     Guest,
     /// It has not said who it is.
@@ -32,61 +32,61 @@ pub enum Standing {
 
 /// The places of a node.
 #[derive(Debug)]
-pub(super) struct Places {
+pub(crate) struct ConnectionSlots {
     max: usize,
-    tallies: Arc<Tallies>,
+    counters: Arc<ClientCounters>,
     table: Mutex<Table>,
 }
 
 /// The tasks that serve clients.
 #[derive(Debug, Default)]
 struct Table {
-    tasks: BTreeMap<(Standing, ClientId), AbortHandle>,
+    tasks: BTreeMap<(EvictionClass, ClientId), AbortHandle>,
     guests: usize,
 }
 
 impl Table {
     /// Whether there is a place for somebody of this standing, if need be that of somebody with less.
-    fn make_room(&mut self, max: usize, standing: Standing, tallies: &Tallies) -> bool {
+    fn make_room(&mut self, max: usize, class: EvictionClass, counters: &ClientCounters) -> bool {
         if self.tasks.len() - self.guests < max {
             return true;
         }
-        let places = (Standing::Unknown, ClientId(0))..;
+        let places = (EvictionClass::Unknown, ClientId(0))..;
         let first = self.tasks.range(places).next().map(|(key, _)| *key);
-        let Some(first) = first.filter(|(other, _)| *other < standing) else { return false };
-        self.give_up(first, tallies);
+        let Some(first) = first.filter(|(other, _)| *other < class) else { return false };
+        self.give_up(first, counters);
         true
     }
 
-    fn make_room_for_guest(&mut self, tallies: &Tallies) {
+    fn make_room_for_guest(&mut self, counters: &ClientCounters) {
         if self.guests == GUESTS_MAX
             && let Some((first, _)) = self.tasks.first_key_value()
         {
-            self.give_up(*first, tallies);
+            self.give_up(*first, counters);
             self.guests -= 1;
         }
         self.guests += 1;
     }
 
-    fn give_up(&mut self, client: (Standing, ClientId), tallies: &Tallies) {
+    fn give_up(&mut self, client: (EvictionClass, ClientId), counters: &ClientCounters) {
         if let Some(task) = self.tasks.remove(&client) {
             task.abort();
-            tallies.connections.refuse(Refused::Full);
+            counters.connections.refuse(Refused::Full);
         }
     }
 }
 
-impl Places {
+impl ConnectionSlots {
     /// So many, all free.
-    pub(super) fn new(max: usize, tallies: Arc<Tallies>) -> Places {
-        Places { max, tallies, table: Mutex::default() }
+    pub(crate) fn new(max: usize, counters: Arc<ClientCounters>) -> ConnectionSlots {
+        ConnectionSlots { max, counters, table: Mutex::default() }
     }
 
     /// Serves a client in a task of its own.
-    pub(super) fn serve<Served>(
-        self: &Arc<Places>,
+    pub(crate) fn serve<Served>(
+        self: &Arc<ConnectionSlots>,
         id: ClientId,
-        serve: impl FnOnce(Place) -> Served + Send + 'static,
+        serve: impl FnOnce(ConnectionSlot) -> Served + Send + 'static,
     ) where
         Served: Future<Output = ()> + Send + 'static,
     {
@@ -99,66 +99,66 @@ impl Places {
         });
         let mut table = self.table.lock();
         // Whoever comes is as good as somebody who has said nothing for longer.
-        let standing = if table.make_room(self.max, Standing::Nobody, &self.tallies) {
-            Standing::Unknown
+        let class = if table.make_room(self.max, EvictionClass::Nobody, &self.counters) {
+            EvictionClass::Unknown
         } else {
-            table.make_room_for_guest(&self.tallies);
-            Standing::Guest
+            table.make_room_for_guest(&self.counters);
+            EvictionClass::Guest
         };
-        table.tasks.insert((standing, id), task.abort_handle());
+        table.tasks.insert((class, id), task.abort_handle());
         drop(table);
-        drop(place.send(Place { places: Arc::clone(self), id, standing }));
+        drop(place.send(ConnectionSlot { places: Arc::clone(self), id, class }));
     }
 }
 
 /// A client's place, until it is dropped.
 #[derive(Debug)]
-pub struct Place {
-    places: Arc<Places>,
+pub struct ConnectionSlot {
+    places: Arc<ConnectionSlots>,
     id: ClientId,
-    standing: Standing,
+    class: EvictionClass,
 }
 
-impl Place {
+impl ConnectionSlot {
     /// The client has said something. Until that is looked at it counts as somebody: to check a password takes a while.
     pub fn heard(&mut self) {
-        if self.standing == Standing::Unknown {
+        if self.class == EvictionClass::Unknown {
             let places = Arc::clone(&self.places);
-            self.stand(&mut places.table.lock(), Standing::Known);
+            self.stand(&mut places.table.lock(), EvictionClass::Known);
         }
     }
 
     /// The client has said who it is. It may stay if there is a place for it now.
-    pub fn settle(&mut self, standing: Standing) -> Result<(), Error> {
+    pub fn settle(&mut self, class: EvictionClass) -> Result<(), Error> {
         let places = Arc::clone(&self.places);
-        let Places { max, tallies, table } = &*places;
+        let ConnectionSlots { max, counters, table } = &*places;
         let mut table = table.lock();
-        let is_guest = self.standing == Standing::Guest;
-        if is_guest && !table.make_room(*max, standing, tallies) {
-            tallies.connections.refuse(Refused::Full);
+        let is_guest = self.class == EvictionClass::Guest;
+        if is_guest && !table.make_room(*max, class, counters) {
+            counters.connections.refuse(Refused::Full);
             let message =
                 format!("this node has reached its limit of {max} connections; retry later");
             return Err(Error::not_done(ErrorCode::TooManyRequests, message));
         }
-        self.stand(&mut table, standing);
+        self.stand(&mut table, class);
         Ok(())
     }
 
-    fn stand(&mut self, table: &mut Table, standing: Standing) {
+    fn stand(&mut self, table: &mut Table, class: EvictionClass) {
         // Somebody else may have its place already: then this task is about to end.
-        if let Some(task) = table.tasks.remove(&(self.standing, self.id)) {
-            table.guests -= usize::from(self.standing == Standing::Guest);
-            self.standing = standing;
-            table.tasks.insert((standing, self.id), task);
+        if let Some(task) = table.tasks.remove(&(self.class, self.id)) {
+            table.guests -= usize::from(self.class == EvictionClass::Guest);
+            self.class = class;
+            table.tasks.insert((class, self.id), task);
         }
     }
 }
 
-impl Drop for Place {
+impl Drop for ConnectionSlot {
     fn drop(&mut self) {
         let mut table = self.places.table.lock();
-        if table.tasks.remove(&(self.standing, self.id)).is_some() {
-            table.guests -= usize::from(self.standing == Standing::Guest);
+        if table.tasks.remove(&(self.class, self.id)).is_some() {
+            table.guests -= usize::from(self.class == EvictionClass::Guest);
         }
     }
 }
@@ -174,7 +174,7 @@ mod tests {
     /// A client that says who it is and stays, and tells when it has ended.
     struct Client {
         id: u64,
-        says: Option<Standing>,
+        says: Option<EvictionClass>,
         ended: UnboundedSender<(u64, bool)>,
     }
 
@@ -185,8 +185,8 @@ mod tests {
     }
 
     impl Client {
-        async fn stay(self, mut place: Place) {
-            let settled = self.says.map(|standing| place.settle(standing).is_ok());
+        async fn stay(self, mut place: ConnectionSlot) {
+            let settled = self.says.map(|class| place.settle(class).is_ok());
             self.ended.send((self.id, true)).unwrap();
             if settled != Some(false) {
                 pending::<()>().await;
@@ -195,8 +195,8 @@ mod tests {
     }
 
     /// Clients that come one after the other to a node with two places; returns those that are left.
-    async fn come(clients: &[Option<Standing>]) -> Vec<u64> {
-        let places = Arc::new(Places::new(2, Arc::default()));
+    async fn come(clients: &[Option<EvictionClass>]) -> Vec<u64> {
+        let places = Arc::new(ConnectionSlots::new(2, Arc::default()));
         let (ended, mut events) = unbounded_channel();
         let mut left = Vec::new();
         for (id, &says) in (1..).zip(clients) {
@@ -216,13 +216,16 @@ mod tests {
     /// Ten thousand connections that said nothing kept everybody out.
     #[tokio::test]
     async fn who_has_said_nothing_gives_way_to_whoever_comes() {
-        assert_eq!(come(&[None, None, Some(Standing::Nobody)]).await, [2, 3]);
-        assert_eq!(come(&[Some(Standing::Nobody), None, Some(Standing::Nobody)]).await, [1, 3]);
+        assert_eq!(come(&[None, None, Some(EvictionClass::Nobody)]).await, [2, 3]);
+        assert_eq!(
+            come(&[Some(EvictionClass::Nobody), None, Some(EvictionClass::Nobody)]).await,
+            [1, 3]
+        );
     }
 
     #[tokio::test]
     async fn who_has_logged_in_comes_before_who_has_not() {
-        let (nobody, known) = (Some(Standing::Nobody), Some(Standing::Known));
+        let (nobody, known) = (Some(EvictionClass::Nobody), Some(EvictionClass::Known));
         assert_eq!(come(&[nobody, nobody, known]).await, [2, 3]);
         assert_eq!(come(&[nobody, nobody, nobody]).await, [1, 2]);
         assert_eq!(come(&[known, known, known]).await, [1, 2]);
@@ -231,7 +234,7 @@ mod tests {
 
     #[tokio::test]
     async fn guests_are_few_and_the_newest_stay() {
-        let places = Arc::new(Places::new(0, Arc::default()));
+        let places = Arc::new(ConnectionSlots::new(0, Arc::default()));
         for id in 0..100 {
             places.serve(ClientId(id), |place| async move {
                 let _place = place;
@@ -242,7 +245,7 @@ mod tests {
             let table = places.table.lock();
             let first = table.tasks.first_key_value().map(|(key, _)| *key);
             assert_eq!((table.guests, table.tasks.len()), (GUESTS_MAX, GUESTS_MAX));
-            assert_eq!(first, Some((Standing::Guest, ClientId(100 - GUESTS_MAX as u64))));
+            assert_eq!(first, Some((EvictionClass::Guest, ClientId(100 - GUESTS_MAX as u64))));
             table.tasks.values().for_each(AbortHandle::abort);
         }
         while places.table.lock().guests > 0 {

@@ -14,14 +14,14 @@ use protocol::{
 };
 use state::{ChangeRef, RevisionError, sequential_key};
 
-use super::{Looked, Page, View, Walked, walk};
+use super::{Page, QueryStep, View, Walked, walk};
 
 /// The longest of a result's own fields.
 const RESULT_BYTES: usize = 9;
 
 /// A transaction that was carried out.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Transcript {
+pub struct TxnRecord {
     /// What the client has asked for.
     pub operations: Arc<[Operation]>,
     /// The store's revision after it.
@@ -32,7 +32,7 @@ pub struct Transcript {
     pub branches: u64,
 }
 
-impl Transcript {
+impl TxnRecord {
     /// What an operation did that needs no look at the changes: the name of a sequential key follows from the revision.
     fn made_by(&self, operation: &Operation) -> OperationResult {
         let Operation::PutSequential { prefix, .. } = operation else {
@@ -60,9 +60,9 @@ fn results_bytes(operations: &[Operation]) -> usize {
 }
 
 /// Follows a transaction through the changes that it made.
-struct Teller<'v, I: Iterator<Item = ChangeRef<'v>>> {
+struct TxnReplyBuilder<'v, I: Iterator<Item = ChangeRef<'v>>> {
     view: &'v View<'v>,
-    transcript: &'v Transcript,
+    record: &'v TxnRecord,
     changes: Peekable<I>,
     /// How many of them are behind.
     passed: u64,
@@ -75,18 +75,20 @@ struct Teller<'v, I: Iterator<Item = ChangeRef<'v>>> {
 }
 
 impl View<'_> {
-    pub(super) fn answer_transaction(&self, transcript: &Transcript) -> Looked {
-        let revision = transcript.revision;
-        match self.tell(transcript) {
+    pub(super) fn answer_transaction(&self, record: &TxnRecord) -> QueryStep {
+        let revision = record.revision;
+        match self.tell(record) {
             Ok((results, page)) => {
                 page.finish(Response::Transaction { revision, results }, self.reader)
             }
-            Err(error) => Looked::Found(Response::Error(forgotten(revision, &error.to_string()))),
+            Err(error) => {
+                QueryStep::Found(Response::Error(forgotten(revision, &error.to_string())))
+            }
         }
     }
 
     /// What the operations did.
-    fn tell(&self, transcript: &Transcript) -> Result<(Vec<OperationResult>, Page), RevisionError> {
+    fn tell(&self, record: &TxnRecord) -> Result<(Vec<OperationResult>, Page), RevisionError> {
         let is_silent = |operation: &Operation| {
             matches!(
                 operation,
@@ -96,25 +98,24 @@ impl View<'_> {
                     | Operation::Require(_)
             )
         };
-        if transcript.operations.iter().all(is_silent) {
-            let told = transcript.operations.iter().map(|operation| transcript.made_by(operation));
+        if record.operations.iter().all(is_silent) {
+            let told = record.operations.iter().map(|operation| record.made_by(operation));
             return Ok((told.collect(), Page::of(0)));
         }
-        let own = transcript.revision;
+        let own = record.revision;
         let before = ChangePosition::from(own - 1);
-        let changes =
-            if transcript.changed { Some(self.state.changes_after(before)?) } else { None };
+        let changes = if record.changed { Some(self.state.changes_after(before)?) } else { None };
         let changes = changes.into_iter().flatten().take_while(|change| change.revision == own);
         let (changes, mut page) = (changes.peekable(), Page::of(0));
-        page.reserve(results_bytes(&transcript.operations));
-        let mut teller =
-            Teller { view: self, transcript, changes, passed: 0, branch: 0, page, cost: 0 };
-        let told = teller.tell_all(&transcript.operations)?;
-        Ok((told, teller.page))
+        page.reserve(results_bytes(&record.operations));
+        let mut builder =
+            TxnReplyBuilder { view: self, record, changes, passed: 0, branch: 0, page, cost: 0 };
+        let told = builder.tell_all(&record.operations)?;
+        Ok((told, builder.page))
     }
 }
 
-impl<'v, I: Iterator<Item = ChangeRef<'v>>> Teller<'v, I> {
+impl<'v, I: Iterator<Item = ChangeRef<'v>>> TxnReplyBuilder<'v, I> {
     fn tell_all(
         &mut self,
         operations: &[Operation],
@@ -137,7 +138,7 @@ impl<'v, I: Iterator<Item = ChangeRef<'v>>> Teller<'v, I> {
             }
             Operation::PutSequential { .. } => {
                 self.pass(|_| true);
-                self.transcript.made_by(operation)
+                self.record.made_by(operation)
             }
             // Until something is set there, whatever follows finds nothing left in the range.
             Operation::Delete(range) => {
@@ -151,7 +152,7 @@ impl<'v, I: Iterator<Item = ChangeRef<'v>>> Teller<'v, I> {
             }
             Operation::Read(scan) => self.read(scan)?,
             Operation::If { then, otherwise, .. } => {
-                let held = self.transcript.branches >> self.branch & 1 == 1;
+                let held = self.record.branches >> self.branch & 1 == 1;
                 self.branch += 1;
                 let results = if held {
                     let results = self.tell_all(then)?;
@@ -175,7 +176,7 @@ impl<'v, I: Iterator<Item = ChangeRef<'v>>> Teller<'v, I> {
 
     /// What a read has seen between the last change and the next.
     fn read(&mut self, scan: &Scan) -> Result<OperationResult, RevisionError> {
-        let (view, revision) = (self.view, self.transcript.revision);
+        let (view, revision) = (self.view, self.record.revision);
         let at = if self.changes.peek().is_none() {
             ChangePosition::from(revision)
         } else {

@@ -22,7 +22,7 @@ impl Told {
     /// What somebody else was answered who had asked the same, if there is such an answer.
     pub(crate) fn to(&self, watch: &Watch) -> Option<Arc<Response>> {
         let answers = self.0.lock();
-        answers.iter().find(|(asked, _)| asked == watch).map(|(_, answer)| Arc::clone(answer))
+        answers.iter().find(|(pending, _)| pending == watch).map(|(_, answer)| Arc::clone(answer))
     }
 
     /// Keeps an answer. Nobody asks twice for all that has happened until now.
@@ -52,8 +52,8 @@ mod tests {
             Response::Events { upto: ChangePosition::from(7), more: false, events: Vec::new() };
         let watch = |revision| Watch::after(KeyRange::key("a"), revision);
         let at_once = Watch { wait: false, ..watch(5) };
-        for asked in [watch(5), at_once.clone(), Watch { after: None, ..watch(5) }] {
-            told.keep(&asked, answer.clone());
+        for pending in [watch(5), at_once.clone(), Watch { after: None, ..watch(5) }] {
+            told.keep(&pending, answer.clone());
         }
         assert!(told.to(&watch(6)).is_none() && told.to(&at_once).is_none());
         assert_eq!(told.to(&watch(5)).as_deref(), Some(&answer));

@@ -4,9 +4,9 @@ use protocol::{ItemRef, Response};
 
 /// Writes typed replies as the protocol of one client has them, and holds them until they are taken.
 ///
-/// What is answered to whom, and when, is decided before: by [`Conversation`](crate::connection::Conversation) and
+/// What is answered to whom, and when, is decided before: by [`Dispatcher`](crate::native::Conversation) and
 /// [`queries`](crate::queries).
-pub trait Wire {
+pub trait ReplySink {
     /// Writes a reply. That to request 0 is for the client as a whole.
     fn reply(&mut self, request_id: u64, reply: &Response);
 

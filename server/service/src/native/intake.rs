@@ -6,20 +6,20 @@
 use bytes::BytesMut;
 use protocol::{Error, ErrorCode, Frame, FrameError, Header, Limits, PASSED_BODY_BYTES_MAX, frame};
 
-use super::budget::Share;
-use super::conversation::RETRY_AFTER_MS;
+use crate::budget::BudgetShare;
+use crate::dispatcher::RETRY_AFTER_MS;
 
 /// Room for one read of a client that sends much.
 const READ_BYTES: usize = 64 << 10;
 /// The same of one that sends little.
 const SMALL_READ_BYTES: usize = 4 << 10;
 /// The same of one that has said hello and nothing more: ten thousand that only are there must not take much.
-pub(super) const FIRST_READ_BYTES: usize = 512;
+pub(crate) const FIRST_READ_BYTES: usize = 512;
 
 /// Bytes on their way to becoming requests.
 #[derive(Debug)]
-pub(super) struct Intake {
-    pub(super) buffer: BytesMut,
+pub(crate) struct Intake {
+    pub(crate) buffer: BytesMut,
     /// Room for the next read.
     read_bytes: usize,
     /// How long the first frame of the buffer will be, if room is kept for it.
@@ -36,7 +36,7 @@ struct Refusing {
 
 /// A request that has arrived.
 #[derive(Debug)]
-pub(super) enum Arrived {
+pub(crate) enum Arrived {
     /// It was taken.
     Frame(Frame),
     /// It was not.
@@ -49,17 +49,17 @@ pub(super) enum Arrived {
 }
 
 impl Intake {
-    pub(super) fn new(buffer: BytesMut) -> Intake {
+    pub(crate) fn new(buffer: BytesMut) -> Intake {
         Intake { buffer, read_bytes: FIRST_READ_BYTES, awaited_bytes: 0, passing: None }
     }
 
     /// What is held for the client.
-    pub(super) fn held_bytes(&self) -> usize {
+    pub(crate) fn held_bytes(&self) -> usize {
         self.buffer.len().max(self.awaited_bytes)
     }
 
     /// How long the next request is, as far as that is known.
-    pub(super) fn next_bytes(&self) -> usize {
+    pub(crate) fn next_bytes(&self) -> usize {
         let header = match &self.passing {
             Some(refusing) => Some(refusing.frame.header()),
             None => frame::peek(&self.buffer, u32::MAX).unwrap_or_default(),
@@ -68,27 +68,27 @@ impl Intake {
     }
 
     /// Whether a request has arrived in part.
-    pub(super) fn is_within_request(&self) -> bool {
+    pub(crate) fn is_within_request(&self) -> bool {
         !self.buffer.is_empty() || self.passing.is_some()
     }
 
     /// The client has sent so much at once, and may do so again.
-    pub(super) fn note_read(&mut self, bytes: usize) {
+    pub(crate) fn note_read(&mut self, bytes: usize) {
         self.read_bytes = (2 * bytes).next_power_of_two().clamp(SMALL_READ_BYTES, READ_BYTES);
     }
 
     /// Makes room for the next read: for the rest of a large request exactly, as a buffer that grows by doubling would hold
     /// twice as much.
-    pub(super) fn make_room(&mut self) {
+    pub(crate) fn make_room(&mut self) {
         let missing = self.awaited_bytes.saturating_sub(self.buffer.len());
         self.buffer.reserve(if missing > 0 { missing } else { self.read_bytes });
     }
 
     /// The next request, if it has arrived whole.
-    pub(super) fn next(
+    pub(crate) fn next(
         &mut self,
         limits: &Limits,
-        share: &Share,
+        share: &BudgetShare,
     ) -> Result<Option<Arrived>, FrameError> {
         if self.passing.is_none() {
             let cap = limits.request_body_bytes_max();
@@ -104,7 +104,7 @@ impl Intake {
     }
 
     /// Why a request is not taken.
-    fn refusal(&self, header: Header, limits: &Limits, share: &Share) -> Option<Error> {
+    fn refusal(&self, header: Header, limits: &Limits, share: &BudgetShare) -> Option<Error> {
         let (bytes, cap) = (header.body_bytes, limits.request_body_bytes_max());
         if bytes > cap {
             let value = limits.value_bytes_max;
@@ -150,8 +150,8 @@ mod tests {
     use bytes::Bytes;
     use protocol::{Origin, Request};
 
-    use super::super::budget::Budget;
     use super::*;
+    use crate::budget::Budget;
 
     fn put(id: u64, value_bytes: usize) -> BytesMut {
         let (key, value) = (Bytes::from_static(b"k"), vec![7; value_bytes].into());
@@ -163,7 +163,7 @@ mod tests {
     /// The ids of what was taken, and the ids and codes of what was refused.
     fn arrive(
         intake: &mut Intake,
-        share: &mut Share,
+        share: &mut BudgetShare,
         wire: &[u8],
     ) -> Vec<(u64, Option<ErrorCode>)> {
         let mut arrived = Vec::new();
@@ -188,7 +188,7 @@ mod tests {
     /// Beyond some kilobytes above the limit it used to end the connection, and everything else on it.
     #[test]
     fn value_of_any_size_above_the_limit_is_refused_alone() {
-        let mut share = Share::new(Arc::new(Budget::new(64 << 20)));
+        let mut share = BudgetShare::new(Arc::new(Budget::new(64 << 20)));
         let wire = [put(1, 2 << 20), put(2, 30 << 20), put(3, 5)].concat();
         let arrived = arrive(&mut intake(), &mut share, &wire);
         let too_large = Some(ErrorCode::TooLarge);
@@ -201,7 +201,7 @@ mod tests {
         let budget = Arc::new(Budget::new(16 << 20));
         let mut uploads = Vec::new();
         for _ in 0..100 {
-            let (mut intake, mut share) = (intake(), Share::new(Arc::clone(&budget)));
+            let (mut intake, mut share) = (intake(), BudgetShare::new(Arc::clone(&budget)));
             let wire = put(1, 1 << 20);
             assert_eq!(arrive(&mut intake, &mut share, &wire[..wire.len() - 1]), []);
             uploads.push((intake, share));
@@ -210,7 +210,7 @@ mod tests {
         let held: usize = uploads.iter().map(|(intake, _)| intake.buffer.capacity()).sum();
         assert!(held < 32 << 20, "{held}");
 
-        let mut share = Share::new(Arc::clone(&budget));
+        let mut share = BudgetShare::new(Arc::clone(&budget));
         assert_eq!(arrive(&mut intake(), &mut share, &put(2, 1000)), [(2, None)]);
         let refused = arrive(&mut intake(), &mut share, &put(3, 1 << 20));
         assert_eq!(refused, [(3, Some(ErrorCode::TooManyRequests))]);

@@ -7,15 +7,15 @@ use protocol::{Error, Header, IfNotLeader, Item, ItemRef, RangeItem, Request, Re
 use replica::ClientId;
 use tokio::task::yield_now;
 
-use super::{Budget, Conversation, Guard, Shared};
-use crate::login::Caller;
-use crate::wire::Wire;
+use crate::authenticator::Caller;
+use crate::native::{Authorizer, Budget, Dispatcher, Shared};
+use crate::sink::ReplySink;
 
 /// Replies as they are, with the numbers of their requests.
 #[derive(Debug, Default)]
-pub(super) struct Heard(pub(super) Vec<(u64, Response)>);
+pub(crate) struct Recorded(pub(super) Vec<(u64, Response)>);
 
-impl Wire for Heard {
+impl ReplySink for Recorded {
     fn reply(&mut self, request_id: u64, reply: &Response) {
         self.0.push((request_id, reply.clone()));
     }
@@ -59,30 +59,30 @@ pub async fn ask(
     (id, caller): (ClientId, Caller),
     request: Request,
 ) -> Result<Response, Error> {
-    let conversation = Conversation::begin(shared, id, Heard::default(), Arc::clone(budget));
-    let mut conversation = conversation.with_caller(caller);
-    let queue = Arc::clone(&conversation.presence.queue);
+    let dispatcher = Dispatcher::begin(shared, id, Recorded::default(), Arc::clone(budget));
+    let mut dispatcher = dispatcher.with_caller(caller);
+    let queue = Arc::clone(&dispatcher.registration.queue);
     let (if_not_leader, request_id, body_bytes) = (IfNotLeader::Refuse, 1, 0);
     let header = Header { kind: request.kind(), if_not_leader, request_id, body_bytes };
-    conversation.ask(header, request);
-    conversation.hand_on();
+    dispatcher.ask(header, request);
+    dispatcher.flush();
     loop {
-        conversation.answer_reads();
-        if let Some((_, reply)) = conversation.wire.0.pop() {
+        dispatcher.answer_reads();
+        if let Some((_, reply)) = dispatcher.sink.0.pop() {
             return if let Response::Error(error) = reply { Err(error) } else { Ok(reply) };
         }
-        if conversation.is_unfinished {
+        if dispatcher.is_unfinished {
             yield_now().await;
         } else {
             queue.ready().await;
-            conversation.take_answers();
+            dispatcher.take_answers();
         }
     }
 }
 
 /// Whether a caller may do and see what only administrators may.
 pub fn check_admin(shared: &Shared, caller: Caller) -> Result<(), Error> {
-    let mut guard = Guard::new(caller);
-    guard.refresh(shared);
-    guard.check_admin()
+    let mut authorizer = Authorizer::new(caller);
+    authorizer.refresh(shared);
+    authorizer.check_admin()
 }
