@@ -414,6 +414,31 @@ impl<'a> CommandRef<'a> {
         }
     }
 
+    /// Returns whether the command is deduplicated through its session's window.
+    pub(crate) fn is_deduplicated(&self) -> bool {
+        matches!(
+            self,
+            CommandRef::Put { .. }
+                | CommandRef::Delete { .. }
+                | CommandRef::DeleteRange { .. }
+                | CommandRef::CompareAndSet { .. }
+                | CommandRef::Transaction { .. }
+                | CommandRef::LockAcquire { .. }
+                | CommandRef::LockRelease { .. }
+        )
+    }
+
+    /// Returns whether only the leader itself issues this command.
+    pub(crate) fn is_leader_only(&self) -> bool {
+        matches!(
+            self,
+            CommandRef::Compact { by_leader: true, .. }
+                | CommandRef::Expire
+                | CommandRef::SessionExpire { .. }
+                | CommandRef::LockCancel { .. }
+        )
+    }
+
     /// See [`Command::check`].
     pub fn check(&self, origin: Origin) -> Result<(), CommandError> {
         match *self {

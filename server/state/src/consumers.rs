@@ -5,13 +5,14 @@ use std::collections::BTreeMap;
 
 use crate::hash::{Domain, ItemHash};
 use crate::key::Key;
-use crate::{Outcome, State};
+use crate::outcome::Outcome;
 
 /// The maximum number of consumers. A listing returns all of them in one response.
 pub const CONSUMERS_MAX: usize = 1_000;
 /// The maximum length of a consumer's name, in bytes.
 pub const CONSUMER_NAME_BYTES_MAX: usize = 255;
 
+/// The offset of each consumer, by name.
 #[derive(Clone, Default)]
 pub(crate) struct Consumers(BTreeMap<Key, u64>);
 
@@ -39,24 +40,18 @@ impl Consumers {
         };
         self.iter().map(hash).fold(0, u128::wrapping_add)
     }
-}
 
-impl State {
-    /// Iterates over the consumers in name order as (name, offset).
-    pub fn consumers(&self) -> impl Iterator<Item = (&[u8], u64)> {
-        self.consumers.iter().map(|(name, revision)| (name.as_slice(), revision))
-    }
-
-    /// Stores the offset of a consumer. Revision 0 deletes the consumer.
-    pub(crate) fn commit_offset(&mut self, name: &[u8], revision: u64) -> Outcome {
-        let (name, newest) = (Key::new(name), self.store.revision);
+    /// Stores the offset of a consumer. Revision 0 deletes the consumer. `newest` is the store's
+    /// current revision.
+    pub(crate) fn commit_offset(&mut self, name: &[u8], revision: u64, newest: u64) -> Outcome {
+        let name = Key::new(name);
         if revision > newest {
             return Outcome::RevisionAhead { revision: newest };
         }
         if revision == 0 {
-            self.consumers.0.remove(&name);
-        } else if self.consumers.len() < CONSUMERS_MAX || self.consumers.0.contains_key(&name) {
-            self.consumers.insert(name, revision);
+            self.0.remove(&name);
+        } else if self.len() < CONSUMERS_MAX || self.0.contains_key(&name) {
+            self.insert(name, revision);
         } else {
             return Outcome::TooManyReaders;
         }

@@ -13,6 +13,7 @@
 //! - The feature level never decreases.
 //! - An acquire is in a lock's queue exactly while its live session records it as `Queued`.
 
+mod authorizer;
 mod budget;
 pub mod bytes_reader;
 mod changes;
@@ -46,6 +47,7 @@ mod value;
 use std::mem;
 use std::sync::Arc;
 
+use authorizer::Authorizer;
 pub use budget::{ApplyBudget, Progress};
 use budget::{IncrementalDelete, PartialEntry};
 use bytes::Bytes;
@@ -647,6 +649,11 @@ impl State {
         to_usize(self.sessions.table.len())
     }
 
+    /// Iterates over the consumers in name order as (name, offset).
+    pub fn consumers(&self) -> impl Iterator<Item = (&[u8], u64)> {
+        self.consumers.iter().map(|(name, revision)| (name.as_slice(), revision))
+    }
+
     /// Returns the access control table.
     pub fn access_control(&self) -> &Arc<AccessControl> {
         self.store.access_control()
@@ -725,7 +732,8 @@ impl State {
         if decoded.command.is_deduplicated() {
             return self.execute_once(decoded, hints, source, budget);
         }
-        let denial = self.sender_denial(decoded).or_else(|| self.denial(decoded));
+        let authorizer = self.authorizer();
+        let denial = authorizer.sender_denial(decoded).or_else(|| authorizer.denial(decoded));
         if let Some(denial) = denial {
             return Some(Outcome::Forbidden(denial));
         }
@@ -739,7 +747,9 @@ impl State {
                 Outcome::Deleted { revision: self.store.revision, deleted }
             }
             CommandRef::JumpAhead { number } => self.bump_if_empty(number),
-            CommandRef::KeepPlace { reader, revision } => self.commit_offset(reader, revision),
+            CommandRef::KeepPlace { reader, revision } => {
+                self.consumers.commit_offset(reader, revision, self.store.revision)
+            }
             CommandRef::SessionOpen { ttl_ms, nonce, label } => {
                 self.sessions.open(ttl_ms, nonce, label, decoded.user)
             }
@@ -784,12 +794,12 @@ impl State {
         budget: &mut ApplyBudget,
     ) -> Option<Outcome> {
         // Authorize before touching the window: only the session's owner may read or advance it.
-        if let Some(denial) = self.sender_denial(decoded) {
+        if let Some(denial) = self.authorizer().sender_denial(decoded) {
             return Some(Outcome::Forbidden(denial));
         }
         let origin = decoded.origin;
         if origin.session == 0 {
-            return match self.denial(decoded) {
+            return match self.authorizer().denial(decoded) {
                 Some(denial) => Some(Outcome::Forbidden(denial)),
                 None => self.perform(decoded, hints.key, source, budget),
             };
@@ -802,13 +812,13 @@ impl State {
         self.withdraw_evicted(origin.session);
         match admission {
             Admission::Reply(Outcome::SessionUnknown) => {
-                let denial = self.denial(decoded).map(Outcome::Forbidden);
+                let denial = self.authorizer().denial(decoded).map(Outcome::Forbidden);
                 Some(denial.unwrap_or(Outcome::SessionUnknown))
             }
             // A retry gets the cached response even if the permission has since been revoked.
             Admission::Reply(outcome) => Some(outcome),
             Admission::Execute => {
-                if let Some(denial) = self.denial(decoded) {
+                if let Some(denial) = self.authorizer().denial(decoded) {
                     return Some(Outcome::Forbidden(denial));
                 }
                 let outcome = self.perform(decoded, hints.key, source, budget)?;
@@ -819,54 +829,8 @@ impl State {
         }
     }
 
-    /// Returns the access control table that the command must be checked against. Returns `None` if
-    /// access control is off, or if the sender is the administrator or the leader itself.
-    fn applicable_access_control(&self, decoded: &DecodedCommand<'_>) -> Option<&AccessControl> {
-        let DecodedCommand { user, command, .. } = *decoded;
-        let access_control = self.store.access_control();
-        let is_exempt =
-            self.level == FIRST_LEVEL || !access_control.is_enforced() || user == ADMINISTRATOR;
-        let is_exempt = is_exempt || user == 0 && command.is_leader_only();
-        (!is_exempt && !mutant::is(Mutant::RightsIgnored)).then_some(access_control)
-    }
-
-    /// Checks that the sender is a user with a valid credential, and that it owns the session.
-    fn sender_denial(&self, decoded: &DecodedCommand<'_>) -> Option<Denial> {
-        let access_control = self.applicable_access_control(decoded)?;
-        let DecodedCommand { user, credential, command, origin, .. } = *decoded;
-        if !access_control.user_exists(user) {
-            return Some(Denial::Everything);
-        }
-        let is_checked =
-            self.level >= CREDENTIAL_LEVEL && !mutant::is(Mutant::CredentialNotChecked);
-        if is_checked && !access_control.is_valid(credential) {
-            return Some(Denial::Credential);
-        }
-        let session = if let CommandRef::SessionClose { session } = command {
-            session
-        } else {
-            origin.session
-        };
-        (session != 0 && !access_control.may_use(user, self.owner_of(session)))
-            .then_some(Denial::Session)
-    }
-
-    /// Returns the user who opened a session, or 0 if it was opened without authentication or does
-    /// not exist.
-    fn owner_of(&self, session: u64) -> u64 {
-        self.sessions.view(session).map_or(0, |view| view.user)
-    }
-
-    /// Returns the first permission that the command needs and its sender lacks.
-    fn denial(&self, decoded: &DecodedCommand<'_>) -> Option<Denial> {
-        let access_control = self.applicable_access_control(decoded)?;
-        let DecodedCommand { user, command, .. } = *decoded;
-        let denial = command.first_denial(|permission| access_control.permits(user, permission));
-        if denial.is_some() || !matches!(command, CommandRef::Transaction { .. }) {
-            return denial;
-        }
-        let is_foreign = |session| !access_control.may_use(user, self.owner_of(session));
-        command.ephemeral_owners().any(is_foreign).then_some(Denial::Session)
+    fn authorizer(&self) -> Authorizer<'_> {
+        Authorizer::new(self.level, &self.store, &self.sessions)
     }
 
     /// Returns the time and user to record for the revision that this command creates.
@@ -902,7 +866,16 @@ impl State {
                 Outcome::CompareAndSet { revision: self.store.revision, swapped, mod_revision }
             }
             CommandRef::Transaction { .. } => {
-                self.transact(decoded.operations(), meta, source, budget)
+                let State { store, locks, sessions, .. } = self;
+                transaction::execute(
+                    store,
+                    locks,
+                    sessions,
+                    decoded.operations(),
+                    meta,
+                    source,
+                    budget,
+                )
             }
             CommandRef::LockAcquire { name: first, others, terms, wait } => {
                 let (names, claim) = (LockNames { first, others }, Claim { session, sequence });

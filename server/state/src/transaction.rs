@@ -12,6 +12,7 @@ use protocol::{
     TRANSACTION_RANGE_VALUES_MAX,
 };
 
+use crate::EntrySource;
 use crate::budget::ApplyBudget;
 use crate::command::ExpectRef;
 use crate::compare::{compares, count_in_ranges};
@@ -23,8 +24,7 @@ use crate::mutant::{self, Mutant};
 use crate::operation::{ConditionRef, LocatedOperation, Operation, Operations};
 use crate::outcome::{AbortReason, Outcome};
 use crate::session::Sessions;
-use crate::store::Edit;
-use crate::{EntrySource, State};
+use crate::store::{Edit, Store};
 
 /// The execution state of one transaction.
 struct Execution<'s> {
@@ -59,40 +59,39 @@ struct Failed {
     why: AbortReason,
 }
 
-impl State {
-    pub(crate) fn transact(
-        &mut self,
-        operations: Operations<'_>,
-        meta: RevisionMeta,
-        source: &EntrySource<'_>,
-        budget: &mut ApplyBudget,
-    ) -> Outcome {
-        let State { store, locks, sessions, .. } = self;
-        let mut visited = VisitedKeys::default();
-        let loaded = count_in_ranges(&store.keys, operations.conditions());
-        budget.spend(loaded.unwrap_or(TRANSACTION_RANGE_VALUES_MAX) as u64);
-        let decide = |_| branches(operations, &store.keys, locks, source, &mut visited);
-        let branches = match loaded.ok_or(AbortReason::TooManyValues).and_then(decide) {
-            Ok(branches) => branches,
-            Err(why) => {
-                budget.spend(visited.0);
-                return Outcome::TransactionUndone { revision: store.revision, operation: 0, why };
-            }
-        };
-        let edit = store.edit(meta);
-        let mut execution =
-            Execution { edit, locks, sessions, source, branches, branch: 0, visited };
-        let result = execution.execute_all(operations);
-        budget.spend(execution.visited.0);
-        match result {
-            Ok(()) => {
-                let changed = execution.edit.is_changed();
-                Outcome::Transaction { revision: execution.edit.finish(), changed, branches }
-            }
-            Err(Failed { number, why }) => {
-                execution.edit.undo();
-                Outcome::TransactionUndone { revision: store.revision, operation: number, why }
-            }
+/// Executes a transaction on `store`, and charges the keys that it visits to `budget`.
+pub(crate) fn execute(
+    store: &mut Store,
+    locks: &Locks,
+    sessions: &Sessions,
+    operations: Operations<'_>,
+    meta: RevisionMeta,
+    source: &EntrySource<'_>,
+    budget: &mut ApplyBudget,
+) -> Outcome {
+    let mut visited = VisitedKeys::default();
+    let loaded = count_in_ranges(&store.keys, operations.conditions());
+    budget.spend(loaded.unwrap_or(TRANSACTION_RANGE_VALUES_MAX) as u64);
+    let decide = |_| branches(operations, &store.keys, locks, source, &mut visited);
+    let branches = match loaded.ok_or(AbortReason::TooManyValues).and_then(decide) {
+        Ok(branches) => branches,
+        Err(why) => {
+            budget.spend(visited.0);
+            return Outcome::TransactionUndone { revision: store.revision, operation: 0, why };
+        }
+    };
+    let edit = store.edit(meta);
+    let mut execution = Execution { edit, locks, sessions, source, branches, branch: 0, visited };
+    let result = execution.execute_all(operations);
+    budget.spend(execution.visited.0);
+    match result {
+        Ok(()) => {
+            let changed = execution.edit.is_changed();
+            Outcome::Transaction { revision: execution.edit.finish(), changed, branches }
+        }
+        Err(Failed { number, why }) => {
+            execution.edit.undo();
+            Outcome::TransactionUndone { revision: store.revision, operation: number, why }
         }
     }
 }

@@ -145,31 +145,6 @@ impl<'a> CommandRef<'a> {
             if let Lifetime::Session(session) = life { Some(session) } else { None }
         })
     }
-
-    /// Returns whether the command is deduplicated through its session's window.
-    pub(crate) fn is_deduplicated(&self) -> bool {
-        matches!(
-            self,
-            CommandRef::Put { .. }
-                | CommandRef::Delete { .. }
-                | CommandRef::DeleteRange { .. }
-                | CommandRef::CompareAndSet { .. }
-                | CommandRef::Transaction { .. }
-                | CommandRef::LockAcquire { .. }
-                | CommandRef::LockRelease { .. }
-        )
-    }
-
-    /// Returns whether only the leader itself issues this command.
-    pub(crate) fn is_leader_only(&self) -> bool {
-        matches!(
-            self,
-            CommandRef::Compact { by_leader: true, .. }
-                | CommandRef::Expire
-                | CommandRef::SessionExpire { .. }
-                | CommandRef::LockCancel { .. }
-        )
-    }
 }
 
 /// The reason why access was denied, without the names of the keys or locks.

@@ -1,0 +1,75 @@
+//! Checks a command against the access control table at the time when the command is applied.
+//!
+//! The result depends only on the replicated state, so all replicas reach the same decision.
+
+use crate::command::CommandRef;
+use crate::entry::DecodedCommand;
+use crate::mutant::{self, Mutant};
+use crate::rbac::{ADMINISTRATOR, AccessControl, Denial};
+use crate::session::Sessions;
+use crate::store::Store;
+use crate::{CREDENTIAL_LEVEL, FIRST_LEVEL};
+
+/// A borrowed view of the parts of the state that authorization reads.
+#[derive(Clone, Copy)]
+pub(crate) struct Authorizer<'a> {
+    level: u16,
+    store: &'a Store,
+    sessions: &'a Sessions,
+}
+
+impl<'a> Authorizer<'a> {
+    pub(crate) fn new(level: u16, store: &'a Store, sessions: &'a Sessions) -> Authorizer<'a> {
+        Authorizer { level, store, sessions }
+    }
+
+    /// Checks that the sender is a user with a valid credential, and that it owns the session.
+    pub(crate) fn sender_denial(&self, decoded: &DecodedCommand<'_>) -> Option<Denial> {
+        let access_control = self.applicable_access_control(decoded)?;
+        let DecodedCommand { user, credential, command, origin, .. } = *decoded;
+        if !access_control.user_exists(user) {
+            return Some(Denial::Everything);
+        }
+        let is_checked =
+            self.level >= CREDENTIAL_LEVEL && !mutant::is(Mutant::CredentialNotChecked);
+        if is_checked && !access_control.is_valid(credential) {
+            return Some(Denial::Credential);
+        }
+        let session = if let CommandRef::SessionClose { session } = command {
+            session
+        } else {
+            origin.session
+        };
+        (session != 0 && !access_control.may_use(user, self.owner_of(session)))
+            .then_some(Denial::Session)
+    }
+
+    /// Returns the first permission that the command needs and its sender lacks.
+    pub(crate) fn denial(&self, decoded: &DecodedCommand<'_>) -> Option<Denial> {
+        let access_control = self.applicable_access_control(decoded)?;
+        let DecodedCommand { user, command, .. } = *decoded;
+        let denial = command.first_denial(|permission| access_control.permits(user, permission));
+        if denial.is_some() || !matches!(command, CommandRef::Transaction { .. }) {
+            return denial;
+        }
+        let is_foreign = |session| !access_control.may_use(user, self.owner_of(session));
+        command.ephemeral_owners().any(is_foreign).then_some(Denial::Session)
+    }
+
+    /// Returns the access control table that the command must be checked against. Returns `None` if
+    /// access control is off, or if the sender is the administrator or the leader itself.
+    fn applicable_access_control(&self, decoded: &DecodedCommand<'_>) -> Option<&AccessControl> {
+        let DecodedCommand { user, command, .. } = *decoded;
+        let access_control = self.store.access_control();
+        let is_exempt =
+            self.level == FIRST_LEVEL || !access_control.is_enforced() || user == ADMINISTRATOR;
+        let is_exempt = is_exempt || user == 0 && command.is_leader_only();
+        (!is_exempt && !mutant::is(Mutant::RightsIgnored)).then_some(access_control)
+    }
+
+    /// Returns the user who opened a session, or 0 if it was opened without authentication or does
+    /// not exist.
+    fn owner_of(&self, session: u64) -> u64 {
+        self.sessions.view(session).map_or(0, |view| view.user)
+    }
+}
